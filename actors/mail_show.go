@@ -62,6 +62,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)
 			s.subscriptions.confirm(msg) // without its receipt, the publisher would wait forever
+			ml.notifyDrop(g, msg)
 		} else {
 			ml.retry(g, ib, msg, c.kindIndex)
 		}

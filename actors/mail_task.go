@@ -99,6 +99,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		if !msg.awaitsMethod() {
 			log := s.taskLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
 			log.Warn("this node's program does not define the task; waiting for a node that does")
+			ml.notify(g, kind.Notice{Name: msg.GetName(), Failing: true})
 		}
 		msg.Failure = record.FailureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
@@ -212,6 +213,9 @@ func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bo
 		log(slots.Failed).Warn("task failed; retrying", failures, slog.Duration("delay", time.Duration(delay)*time.Millisecond))
 		msg.Failure = record.FailureText(e)
 		ml.delayTask(g, msg, s.now()+delay)
+		if msg.GetFailures()%failuresPerNotice == 0 {
+			ml.notify(g, kind.Notice{Name: msg.GetName(), Failing: true})
+		}
 	}
 }
 

@@ -102,16 +102,16 @@ var (
 	// usingMethods only use their declarations.
 	usingMethods = map[string]string{
 		"WriteMethod": "Allow Batch Call DecodeReply Encode In Send",
-		"ReadMethod":  "Allow Batch Call In Watch",
+		"ReadMethod":  "Allow Batch Call DecodeReply Encode In Watch",
 		"Task":        "Start",
 		"Feed":        "After Allow Append Backward Before Follow FollowNew Last Len Resume Subscribe Trim Unsubscribe",
 		"Table":       "All Backward Before Clear Delete DeleteBefore DeleteRange From Get Has Len Put",
 		"Index":       "Count CountBy Find Page Scan Sum SumBy",
 		"Local":       "Discard Of",
 		"Rule":        "Allow",
-		"Kind":        "Name",
+		"Kind":        "Name StoredName",
 	}
-	notDeclarations = []string{"Answer", "EncodedCall", "Later", "Reply", "Retries", "SlowTurn", "TaskTurn", "Turn", "View"}
+	notDeclarations = []string{"Answer", "Codec", "EncodedCall", "Later", "Reply", "Retries", "SlowTurn", "TaskTurn", "Turn", "View"}
 )
 
 func TestEachMethodOfADeclarationIsChecked(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// EncodedCall is a call of a write method, in a form that a state or the request of a task can hold.
+// EncodedCall is a call of a method, in a form that a state or the request of a task can hold.
 type EncodedCall struct {
 	Kind    Name
 	Method  string
@@ -21,6 +21,7 @@ type EncodedCall struct {
 	// Binary is set if the method takes protobuf messages. The JSON of its request and of its reply is then
 	// the message in base64.
 	Binary         bool           `json:",omitempty"`
+	Read           bool           `json:",omitempty"`
 	IdempotencyKey string         `json:",omitempty"`
 	Guard          *handles.Guard `json:",omitempty"`
 }
@@ -32,6 +33,13 @@ func (m WriteMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
 	if m.guard != nil {
 		c.Guard = new(*m.guard)
 	}
+	err := m.to.encodeCall(&c, place(m.to.request, in, nil))
+	return c, err
+}
+
+// Encode is like [WriteMethod.Encode].
+func (m ReadMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
+	c := EncodedCall{Key: key, Read: true}
 	err := m.to.encodeCall(&c, place(m.to.request, in, nil))
 	return c, err
 }
@@ -67,6 +75,9 @@ func (c EncodedCall) Call(ctx context.Context, to handles.Invoker) (json.RawMess
 	}
 	a := new(answer)
 	op := &handles.Operation{Method: handles.GrainWrite, Key: c.Key, IdempotencyKey: c.IdempotencyKey, Request: q, Reply: a}
+	if c.Read {
+		op.Method = handles.GrainRead
+	}
 	if err := to.Invoke(ctx, op); err != nil {
 		return nil, err
 	}
@@ -83,17 +94,27 @@ func (m WriteMethod[Q, A]) DecodeReply(reply json.RawMessage) (out A, err error)
 	return load[A](m.to.reply, at), nil
 }
 
+// DecodeReply is like [WriteMethod.DecodeReply].
+func (m ReadMethod[Q, A]) DecodeReply(reply json.RawMessage) (A, error) {
+	return WriteMethod[Q, A]{to: m.to}.DecodeReply(reply)
+}
+
 func (m *method) decodeStoredReply(reply json.RawMessage) (unsafe.Pointer, error) {
 	b, err := unwrapJSON(reply, m.reply.message)
 	if err != nil {
 		return nil, err
 	}
-	at := m.reply.empty()
-	complete, err := m.reply.decodeStored(b, at)
+	return m.reply.decodeUnlessRenamed(b)
+}
+
+// decodeUnlessRenamed decodes a stored value, and fails if one of its fields appears to have been renamed.
+func (c *coder) decodeUnlessRenamed(b []byte) (unsafe.Pointer, error) {
+	at := c.empty()
+	complete, err := c.decodeStored(b, at)
 	if err != nil || complete {
 		return at, err
 	}
-	if unknown, missing := m.reply.plan.Renamed(b); unknown != "" {
+	if unknown, missing := c.plan.Renamed(b); unknown != "" {
 		return nil, fmt.Errorf("it has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag", unknown, missing)
 	}
 	return at, nil

@@ -24,6 +24,7 @@ var (
 	_ kind.Declarer   = (*machine)(nil)
 	_ kind.Keeper     = (*machine)(nil)
 	_ kind.Tasker     = (*machine)(nil)
+	_ kind.Noticer    = (*machine)(nil)
 	_ kind.Waiter     = (*machine)(nil)
 	_ kind.Warner     = (*machine)(nil)
 	_ kind.Measured   = (*machine)(nil)

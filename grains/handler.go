@@ -193,11 +193,24 @@ func (m *method) decode(q *command, into *room) (in unsafe.Pointer, as encoding,
 	if as, err = m.request.form(q.GetEncoding()); err != nil {
 		return nil, as, m.invalidRequest(err)
 	}
+	if err = m.checkTaskCall(q); err != nil {
+		return nil, as, err
+	}
 	in = into.zero(m.request)
 	if err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
 		in, err = m.decodeAgain(q, as, err)
 	}
 	return in, as, err
+}
+
+// checkTaskCall applies checkMembers to a write of a task. Like a message, it may come from another version of
+// the program, and is repeated until that is resolved.
+func (m *method) checkTaskCall(q *command) error {
+	callers := q.GetCallers()
+	if len(callers) == 0 || callers[len(callers)-1].GetAttempt() == 0 || !json.Valid(q.GetRequest()) {
+		return nil
+	}
+	return m.checkMembers(q)
 }
 
 func (m *method) invalidRequest(err error) error {

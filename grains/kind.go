@@ -55,6 +55,7 @@ type part struct {
 	description *kind.TypeDescription
 	site        string
 	internal    bool
+	notices     bool // see OnNotice
 	// keepsIndexes is set by Part.KeepsIndexes.
 	keepsIndexes bool
 }
@@ -101,6 +102,9 @@ func (k *Kind) Invalid(err error) *Kind {
 
 // Name returns the kind's name.
 func (k *Kind) Name() Name { return k.name }
+
+// StoredName returns the argument of [Kind.StoredAs], or else the kind's name.
+func (k *Kind) StoredName() Name { return k.stored }
 
 // OnWrite binds a write method to its handler, which may change the state. A handler that needs to
 // block, on I/O or on other grains, takes a [*SlowTurn] instead of a [*Turn].
@@ -168,6 +172,7 @@ type machine struct {
 	values        []*storedValue
 	tracked       bool // see Kind.TrackChanges
 	publicQueries bool
+	noticeMethod  string       // see OnNotice
 	declared      []kind.Index // the result of Indexes
 	periods       string       // the result of Periods
 	program       []*Kind      // all kinds of the node
@@ -218,8 +223,13 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 			report(cmp.Or(p.site, k.site), "a Part of %s is marked as Internal, which applies only to OnWrite and OnRead", k.name)
 		case p.keepsIndexes && p.upgrade == nil:
 			report(cmp.Or(p.site, k.site), "a Part of %s is marked with KeepsIndexes, which applies only to Upgrade and Retire", k.name)
+		case p.notices && m.noticeMethod != "":
+			report(p.site, "%s has two OnNotice handlers", k.name)
 		case p.handler != nil:
 			m.addHandler(p, report)
+			if p.notices && p.handler.method != nil {
+				m.noticeMethod = p.handler.name
+			}
 		case p.refusal != nil:
 			m.addRefusal(p.refusal, p.site, report)
 		case p.task != nil:

@@ -98,15 +98,22 @@ func (of *valueType) hashValue(value unsafe.Pointer) (uint64, error) {
 // grain, a node refuses to start if V has changed so that it would misread them. The name consists of letters,
 // digits and underscores. The path of a field for [Kind.Drops] is NAME.value.Field.
 //
-// Such values have no upgrades, so another type needs another name. A name may be removed at any time.
+// A name may be removed at any time. For values that have upgrades, use [StoresWith].
 func Stores[S, V any](name string) Part[S] {
-	return Part[S]{part: part{value: &storedValue{name: name, of: valueTypeOf[V]()}, site: caller()}}
+	return Part[S]{part: part{value: Codec[V]{}.stored(name), site: caller()}}
+}
+
+// StoresWith is like [Stores], for the results of [Codec.Marshal].
+func StoresWith[S, V any](name string, c Codec[V]) Part[S] {
+	return Part[S]{part: part{value: c.stored(name), site: caller()}}
 }
 
 // storedValue is a result of Stores with its types erased.
 type storedValue struct {
-	name string
-	of   *valueType
+	name     string
+	of       *valueType
+	versions *versions
+	problems []string // of the upgrades
 }
 
 func (m *machine) addValue(v *storedValue, site string, report func(site, format string, args ...any)) {
@@ -117,6 +124,9 @@ func (m *machine) addValue(v *storedValue, site string, report func(site, format
 		report(site, "value name %q must contain only letters, digits and underscores", v.name)
 	case slices.ContainsFunc(m.values, func(other *storedValue) bool { return other.name == v.name }):
 		report(site, "%s stores two values named %s", m.name, v.name)
+	}
+	for _, problem := range v.problems {
+		report(site, "the value %s of %s: %s", v.name, m.name, problem)
 	}
 	m.values = append(m.values, v)
 }

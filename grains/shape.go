@@ -49,7 +49,7 @@ func (m *machine) places() (all []storagePlace) {
 		add(shape.Result, task.name, &task.replies)
 	}
 	for _, v := range m.values {
-		add(shape.Inner, v.name, new(newVersions(v.of.coder, valueTerms)))
+		add(shape.Inner, v.name, v.versions)
 	}
 	slices.SortFunc(all, func(a, b storagePlace) int { return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Place, b.Place)) })
 	return all

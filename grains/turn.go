@@ -15,6 +15,7 @@ import (
 // View is passed to a read handler, along with the state and the request. The View is valid until
 // the handler returns.
 type View struct {
+	machine *machine // the kind that has used the View last
 	of, key string
 	turn    *kind.Turn
 	call    uint64 // see kind.Outside; 0 unless the handler is running on the shard
@@ -73,6 +74,9 @@ func (v *View) TraceContext() context.Context { return tracing.Context(v.info) }
 // A library can use it to drop what it keeps in memory beside the states.
 func (v *View) Lifetime() context.Context { return v.turn.Lifetime() }
 
+// Kinds returns the kinds of the node's program. The caller must not change the slice.
+func (v *View) Kinds() []*Kind { return v.machine.program }
+
 // Turn is passed to a write handler, along with the state and the request. The Turn is valid until
 // the handler returns. Turn is deliberately not a context: the handler must not do I/O or call
 // other grains, because all grains in the same shard have to wait until the handler returns.
@@ -82,7 +86,6 @@ type Turn struct {
 	View
 	effects
 
-	machine        *machine // the kind that has used the Turn last
 	request, reply room
 
 	slices   accessSlices // View.access points here

@@ -42,11 +42,22 @@ func (a *Attempt) Log() *slog.Logger { return a.task.Log() }
 
 // Invoke implements handles.Invoker.
 func (a *Attempt) Invoke(ctx context.Context, op *handles.Operation) error {
+	if err := awaitChildren(ctx, a.task, op); err != nil {
+		return err
+	}
 	return a.task.Invoke(ctx, op)
 }
 
 // InvokeAll implements handles.Batcher, so that the writes of a batch keep their order in all attempts.
 func (a *Attempt) InvokeAll(ctx context.Context, ops []*handles.Operation) {
+	for _, op := range ops {
+		if err := awaitChildren(ctx, a.task, op); err != nil {
+			for _, op := range ops {
+				op.Err = err
+			}
+			return
+		}
+	}
 	a.task.InvokeAll(ctx, ops)
 }
 

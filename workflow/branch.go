@@ -20,6 +20,8 @@ type branch struct {
 	now      int64 // the time of that record
 	started  []*operation
 	raced    map[*operation]bool // the operations that the branch has passed to First
+	held     []*operation        // its waits for signals whose values it may not have read
+	knowsNow bool                // the branch has called Now since it last waited
 	canceled bool
 	ended    bool
 
@@ -57,15 +59,20 @@ func (m moment) compare(other moment) int {
 func (b *branch) observe(r *record) {
 	if r.End > b.clock {
 		b.clock, b.now = r.End, r.Ended
+		b.knowsNow = false
 	}
 }
 
 // fork starts a child, and returns the operation that ends with it.
 func (b *branch) fork(path string, code body) *operation {
 	x := b.of
+	if _, ended := x.unreached[path+"/"+endName]; !ended {
+		x.checkGoroutine()
+	}
 	x.claim(path)
 	x.count()
 	child := &branch{of: x, parent: b, prefix: path + "/", position: b.moment().position, clock: b.clock, now: b.now}
+	child.knowsNow = b.knowsNow
 	child.canceled = b.canceled || x.names[child.prefix+cancelName]
 	op := &operation{path: path, branch: child}
 	b.started = append(b.started, op)
@@ -128,17 +135,18 @@ func (b *branch) run(code body, atEnd func()) {
 	defer func() {
 		reason := recover()
 		if !b.ended && !b.suspended && x.problem == "" {
-			x.problem, x.stack = fmt.Sprintf("the function panicked: %v", reason), debug.Stack()
+			x.problem, x.stack = fmt.Sprintf("the function panicked: %v%s", reason, site()), debug.Stack()
 		}
 	}()
 	w := &Run{branch: b}
-	succeeded := code(w)
+	succeeded := callBody(code, w)
 	w.enter()
 	for _, op := range b.started {
-		if isWork := op.isTask() || op.isDelegated(); !succeeded || !isWork || b.raced[op] {
+		if !succeeded || !op.isWork() || b.raced[op] {
 			x.cancel(op)
 		}
 	}
+	x.released = append(x.released, b.held...)
 	b.awaitAll(b.started...)
 	atEnd()
 	b.ended, b.started = true, nil
@@ -194,7 +202,8 @@ type suspension struct{}
 
 // Error implements error, in case the program recovers the panic and logs it.
 func (suspension) Error() string {
-	return "workflow: this panic suspends the function of a run; it is intentional, not a bug"
+	return "workflow: this panic suspends the function of a run, and Quern recovers it; " +
+		"if it ends the process, the function has waited in its own goroutine, and must use workflow.Go instead"
 }
 
 func (b *branch) unwind() {

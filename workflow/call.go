@@ -32,19 +32,36 @@ type callRequest struct {
 // Call calls a method of a grain exactly once, and returns its reply or its refusal. The operation has
 // the name of the method, as in Account.Debit.
 func Call[Q, A any](w *Run, m grains.WriteMethod[Q, A], key string, in Q) (out A, err error) {
+	return callMethod(w, m, key, in)
+}
+
+// Read is like [Call], for a read method. The run records the reply, so each evaluation gets the same one.
+func Read[Q, A any](w *Run, m grains.ReadMethod[Q, A], key string, in Q) (A, error) {
+	return callMethod(w, m, key, in)
+}
+
+// encoder is a write method or a read method.
+type encoder[Q, A any] interface {
+	Encode(key string, in Q) (grains.EncodedCall, error)
+	DecodeReply(reply json.RawMessage) (A, error)
+}
+
+func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q) (A, error) {
 	call, err := m.Encode(key, in)
 	if err != nil {
 		w.enter().of.block("cannot encode a call to %s: %v", key, err)
 	}
-	name := string(call.Kind) + "." + call.Method
-	op := w.beginCall(name, wish{kind: call.Kind, key: key, hash: hashOf(w, name, in)}, callRequest{Call: &call})
+	name := w.nameOf(call.Kind, "."+call.Method)
+	op := w.beginCall(name, wish{kind: call.Kind, key: key, hash: hashOf(w, name, in)}, callRequest{Call: &call}, key)
 	return Future[A]{op: op, decode: m.DecodeReply}.Wait(w)
 }
 
-func (w *Run) beginCall(name string, want wish, request callRequest) *operation {
+// beginCall returns the operation of a call or a transaction that reaches the grains with the given keys.
+func (w *Run) beginCall(name string, want wish, request callRequest, keys ...string) *operation {
 	want.as = typeCall
 	return w.begin(name, want, func(o *order) {
 		o.task = w.branch.of.engine.calls
+		o.children = w.branch.of.childrenAt(keys...)
 		o.job.Request = encode(w, name, request)
 	})
 }
@@ -77,8 +94,8 @@ func (c *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 	if err != nil {
 		w.enter().of.block("cannot encode the transaction %s: %v", w.path(c.name), err)
 	}
-	want := wish{kind: handles.KindTransaction, key: q.GetKey(), hash: hashOf(w, c.name, canonical(q))}
-	reply, err := Future[[]byte]{op: w.beginCall(c.name, want, callRequest{Transaction: request})}.Wait(w)
+	want := wish{kind: handles.KindTransaction, key: q.GetKey(), hash: c.hash(q)}
+	reply, err := Future[[]byte]{op: w.beginCall(c.name, want, callRequest{Transaction: request}, keysOf(q)...)}.Wait(w)
 	if err != nil {
 		return err
 	}
@@ -86,6 +103,22 @@ func (c *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 		w.enter().of.block("the result of %s cannot be read: %v", w.path(c.name), err)
 	}
 	return nil
+}
+
+// hash returns the hash of a transaction. If its record has another, kinds may have been renamed since.
+func (c *recorder) hash(q *quernv1.TransactionServiceCommitRequest) uint64 {
+	w, x := c.run, c.run.branch.of
+	q = canonical(q)
+	hash := hashOf(w, c.name, q)
+	if r, recorded := x.unreached[w.path(c.name)]; !recorded || r.Unsent || r.Hash == hash {
+		return hash
+	}
+	for _, one := range q.GetOperations() {
+		if call := one.GetCall(); call != nil {
+			call.Kind = string(x.storedName(grains.Name(call.GetKind())))
+		}
+	}
+	return hashOf(w, c.name, q)
 }
 
 // canonical returns a copy of a transaction that stays the same if the requests of its calls get other fields with
@@ -126,6 +159,27 @@ var finalReasons = []failure.Reason{
 	failure.InvalidField, failure.InvalidKey, failure.IDReused, failure.CrossShard, failure.Purged,
 }
 
+// confirm returns an error unless this program makes the same call as the one that has started a task. No check of
+// types sees the request of a pending call, so its recipient might take it for another.
+func (e *engine) confirm(t *grains.TaskTurn, q taskRequest) error {
+	if q.Code == e.instance {
+		return nil
+	}
+	same, err := e.reaches.Call(t, t, t.Key(), q.Path)
+	if err == nil && !same {
+		err = fmt.Errorf("%s waits for a program that makes the recorded request", q.Path)
+	}
+	return err
+}
+
+// isReached reports whether the code reaches a pending operation with its recorded request.
+func (e *engine) isReached(s *state, t *grains.View, path string) (bool, error) {
+	of := run{key: t.Key(), round: s.Round, canceled: s.Cancel != nil, program: t.Kinds(), sought: path}
+	x := e.newExecution(of, maps.Collect(e.records.All(t)))
+	x.evaluate(t.Now().UnixMilli(), s.Seq)
+	return x.found, nil
+}
+
 // attemptCall is the attempter of callTask.
 func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (ending, error) {
 	in, err := grains.Unmarshal[callRequest](request)
@@ -133,10 +187,11 @@ func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (
 		return ending{}, err
 	}
 	var reply json.RawMessage
+	a := &Attempt{Context: t, task: t}
 	if in.Call != nil {
-		reply, err = in.Call.Call(t, t)
+		reply, err = in.Call.Call(t, a)
 	} else {
-		reply, err = commit(t, in.Transaction)
+		reply, err = commit(a, in.Transaction)
 	}
 	if e, ok := errors.AsType[*failure.Error](err); ok && slices.Contains(finalReasons, e.Reason) {
 		return ending{Fault: faultOf(err)}, nil
@@ -145,14 +200,14 @@ func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (
 }
 
 // commit commits an encoded transaction, and returns the encoded response as a JSON string.
-func commit(t *grains.TaskTurn, request []byte) (json.RawMessage, error) {
+func commit(t *Attempt, request []byte) (json.RawMessage, error) {
 	q, a := new(quernv1.TransactionServiceCommitRequest), new(quernv1.TransactionServiceCommitResponse)
 	if err := proto.Unmarshal(request, q); err != nil {
 		return nil, err
 	}
 	op := &handles.Operation{Method: handles.TransactionCommit, Key: q.GetKey(), Request: q, Reply: a}
 	op.IdempotencyKey = q.GetIdempotencyKey()
-	if err := t.Invoke(t, op); err != nil {
+	if err := t.Invoke(t.Context, op); err != nil {
 		return nil, nameCall(q, err)
 	}
 	reply, err := proto.Marshal(a)

@@ -35,6 +35,11 @@ func engineOf(kind *grains.Kind) *engine {
 // Check evaluates the unfinished runs of a cluster with the code of kind, which must be a result of
 // [Workflow.Kind]. It changes nothing, and returns the Status.Problem of each key that would be blocked.
 func Check(ctx context.Context, to handles.Invoker, kind *grains.Kind) (map[string]string, error) {
+	return CheckIn(ctx, to, kind, []*grains.Kind{kind})
+}
+
+// CheckIn is like [Check], but knows all kinds of the new program, and so which of them have been renamed.
+func CheckIn(ctx context.Context, to handles.Invoker, kind *grains.Kind, program []*grains.Kind) (map[string]string, error) {
 	e := engineOf(kind)
 	if e == nil {
 		return nil, failure.New(failure.InvalidField, "the kind is not a workflow")
@@ -48,7 +53,7 @@ func Check(ctx context.Context, to handles.Invoker, kind *grains.Kind) (map[stri
 		if !run.State.isUnfinished() {
 			continue
 		}
-		problem, err := e.check(ctx, to, run.Key, run.State.ID)
+		problem, err := e.check(ctx, to, program, run.Key, run.State.ID)
 		if err != nil {
 			return nil, fmt.Errorf("cannot check %s/%s: %w", e.name, run.Key, err)
 		}
@@ -60,7 +65,7 @@ func Check(ctx context.Context, to handles.Invoker, kind *grains.Kind) (map[stri
 }
 
 // check evaluates a run as it was when its first page was read.
-func (e *engine) check(ctx context.Context, to handles.Invoker, key, id string) (problem string, err error) {
+func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grains.Kind, key, id string) (problem string, err error) {
 	var first, next page
 	records := make(map[string]record)
 	for after := ""; ; after = next.Rows[len(next.Rows)-1].Path {
@@ -73,7 +78,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, key, id string) 
 		case after == "":
 			first = next
 		case next.Round != first.Round || next.Retries != first.Retries: // records have been removed
-			return e.check(ctx, to, key, id)
+			return e.check(ctx, to, program, key, id)
 		}
 		for _, one := range next.Rows {
 			r := one.Record
@@ -89,7 +94,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, key, id string) 
 			break
 		}
 	}
-	x := e.newExecution(run{key: key, round: first.Round, canceled: first.Canceled}, records)
+	x := e.newExecution(run{key: key, round: first.Round, canceled: first.Canceled, unread: first.Unread, program: program}, records)
 	x.evaluate(time.Now().UnixMilli(), first.Seq)
 	return x.problem, nil
 }
@@ -103,6 +108,7 @@ type page struct {
 	Round, Retries, Seq int
 	Canceled, More      bool
 	Rows                []row
+	Unread              []string `json:",omitempty"` // see run.unread
 }
 
 func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {
@@ -112,6 +118,7 @@ func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {
 	}
 	rows, err := readPage(t, e.records, q.After, pageRecords, func(path string, r record) (row, bool) { return row{path, r}, true })
 	p := page{Phase: s.Phase, Round: s.Round, Retries: s.Retries, Seq: s.Seq, Canceled: s.Cancel != nil, Rows: rows}
+	p.Unread = e.unreadNames(t)
 	p.More = len(rows) > 0 && (q.After != "" || len(rows) < e.records.Len(t))
 	return p, err
 }

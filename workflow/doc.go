@@ -21,6 +21,9 @@
 // A long run keeps its suspended branches on goroutines while it is active (cache.go), so that an event does
 // not cost a replay. Resuming them makes the same decisions as a replay, in the same order.
 //
+// Attempts run beside the turns. Undoing waits for those that have outlived their operations (strays.go), and
+// their calls wait for children that have yet to begin (children.go).
+//
 // Runs and queues give each other work in one envelope (envelope.go), and notice through inquiries if the other
 // side has lost it (inquiry.go).
 //

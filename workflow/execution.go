@@ -9,12 +9,16 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/grains"
 )
 
 // These limits of a round keep a replay within the time limit of a handler.
 const (
-	maxOperations  = 10_000
-	maxResultBytes = 128 << 20
+	maxOperations         = 10_000
+	maxCanceledOperations = 10 * maxOperations // a canceled function needs room to get to its end
+	maxResultBytes        = 128 << 20
 )
 
 // mode is the way in which an execution runs its branches.
@@ -30,9 +34,14 @@ const (
 type run struct {
 	key      string
 	round    int
-	canceled bool // the method Cancel has been called
-	// restarts selects the operations in flight that are to be started again. It may be nil.
-	restarts func(*record) bool
+	canceled bool           // the method Cancel has been called
+	restart  bool           // see state.Restart
+	retried  bool           // an operator has called Retry, so the lost operations start again
+	accepted string         // the problem that the run had when an operator retried it
+	unread   []string       // the names of the signals that have unread values
+	held     []string       // see state.Held
+	program  []*grains.Kind // tells which kinds have been renamed
+	sought   string         // the path of a pending call; see execution.found
 }
 
 // execution is one call of a workflow's function, and of its undo functions. It has no effects: the turn that
@@ -46,10 +55,13 @@ type execution struct {
 	now     int64
 	seq     int // see state.Seq
 
-	unreached map[string]record // the stored records that the code has yet to reach
-	sorted    []string          // the paths of those records, or nil until they are needed
-	names     map[string]bool   // the paths that the code has used, and those of stored cancellations
-	answers   map[string]bool   // of Run.Since
+	unreached map[string]record      // the stored records that the code has yet to reach
+	sorted    []string               // the paths of those records, or nil until they are needed
+	names     map[string]bool        // the paths that the code has used, and those of stored cancellations
+	answers   map[string]bool        // of Run.Since
+	lastStart int                    // the highest Start of a stored operation
+	found     bool                   // the code has reached run.sought, with the recorded request
+	misuse    atomic.Pointer[string] // a problem that another goroutine has found
 
 	top        *branch // the function, and then one undo function after another
 	current    *branch // the branch whose code is running
@@ -64,15 +76,20 @@ type execution struct {
 	inFlight  map[string]*operation // nil unless the mode is parking
 	tasks     int                   // counts the steps and calls in flight
 	taskBytes int
-	waits     []*operation // for signals
+	waits     []*operation       // for signals
+	released  []*operation       // waits whose values go back unless this evaluation reads them
+	removed   []row              // the work that Removed has found and that may only have been renamed
+	lingering []*operation       // canceled, but running to their end; may include operations that have ended
+	children  map[string][]child // the pending ones, by key
 	lost      []*operation
 	unsent    []*operation // may include operations that have ended
 	backlog   []*operation // like unsent, for steps and calls that have found no room
 
 	// These fields hold the outcome of the latest evaluation.
 	changes    []change
-	need       int  // see state.Need
-	stale      bool // an operation has ended for which a branch may already have been suspended
+	read       []string // the paths of the waits whose values the function has read
+	need       int      // see state.Need
+	stale      bool     // an operation has ended for which a branch may already have been suspended
 	progress   json.RawMessage
 	outcome    outcome
 	problem    string
@@ -91,7 +108,8 @@ type outcome struct {
 type change struct {
 	row
 
-	stop bool
+	stop   bool
+	unread json.RawMessage // the value that a wait gives back
 }
 
 type undo struct {
@@ -106,6 +124,9 @@ func (e *engine) newExecution(of run, records map[string]record) *execution {
 	x.names = make(map[string]bool, len(records))
 	for path, r := range records {
 		x.results += len(r.Result)
+		if r.Start > x.lastStart && r.isOperation() {
+			x.lastStart = r.Start
+		}
 		if r.Type == markCancel {
 			x.names[path] = true // no code reaches it
 			delete(records, path)
@@ -118,7 +139,7 @@ func (e *engine) newExecution(of run, records map[string]record) *execution {
 // evaluate runs the code as far as the results allow.
 func (x *execution) evaluate(now int64, seq int) {
 	x.now, x.seq = now, seq
-	x.changes = nil
+	x.changes, x.read = nil, nil
 	x.need, x.stale = math.MaxInt, false
 	if x.top != nil {
 		x.top.resume()
@@ -129,9 +150,14 @@ func (x *execution) evaluate(now int64, seq int) {
 	for x.problem == "" && x.top.ended && x.outcome.fault != nil && len(x.undos) > 0 {
 		x.startUndo()
 	}
+	if misuse := x.misuse.Load(); misuse != nil {
+		x.problem = *misuse
+	}
 	if x.problem == "" {
 		x.problem = x.validate()
 	}
+	x.returnUnread()
+	x.removed, x.unread = nil, nil
 	x.unreached, x.sorted = nil, nil
 }
 
@@ -172,9 +198,12 @@ func (x *execution) validate() string {
 		first := slices.MinFunc(slices.Collect(maps.Keys(x.unreached)), func(a, b string) int {
 			return x.unreached[a].Start - x.unreached[b].Start
 		})
-		return "the code does not reach " + first + ", which the run has recorded; use Removed or Since, or roll back"
+		return "the code does not reach " + first + ", which the run has recorded; use StoredAs, Removed or Since, or roll back"
 	}
 	for _, op := range x.lost {
+		if op.Lost && op.isTask() {
+			return "the task of " + op.path + " was dropped, so the outcome is unknown; retry the run to start it again, or cancel the run"
+		}
 		if op.Lost {
 			return fmt.Sprintf("%s/%s no longer knows %s, so the outcome is unknown; retry the run to start that again, or cancel the run", op.Kind, op.Key, op.path)
 		}
@@ -184,6 +213,45 @@ func (x *execution) validate() string {
 		if at := slices.IndexFunc(x.waits[:i], func(other *operation) bool { return other.Kind == op.Kind }); at >= 0 {
 			return op.path + " waits for the same signal as " + x.waits[at].path + "; cancel that future, or use it again"
 		}
+	}
+	if x.canceled {
+		return ""
+	}
+	for _, name := range x.unread {
+		if x.engine.signals[name].kind == "" {
+			return "the signal " + name + " has an unread value, but is not bound; declare StoredAs if it was renamed, or keep its OnSignal"
+		}
+	}
+	return x.validateRemovals()
+}
+
+// validateRemovals returns a problem if other work would take the place of removed work that has begun. If that is
+// the same work under another name, it would have its effect twice.
+func (x *execution) validateRemovals() string {
+	for _, old := range x.removed {
+		for _, op := range x.unsent {
+			if op.Start != 0 || !op.isWork() || (old.Record.End != 0 && op.order.clock > old.Record.End) {
+				continue
+			}
+			problem := fmt.Sprintf("%s had begun when it was removed, and %s may repeat its effect; "+
+				"if it was renamed, use StoredAs instead of Removed; otherwise retry the run", old.Path, op.path)
+			if problem == x.accepted {
+				return ""
+			}
+			return problem
+		}
+	}
+	return ""
+}
+
+// lingerer returns the path of a canceled operation that has yet to end, or "". It prefers the latest, which is
+// likely to end last.
+func (x *execution) lingerer() string {
+	for last := len(x.lingering) - 1; last >= 0; last-- {
+		if op := x.lingering[last]; op.End == 0 {
+			return op.path
+		}
+		x.lingering = x.lingering[:last]
 	}
 	return ""
 }
@@ -216,7 +284,7 @@ func (x *execution) evaluateReversed(records map[string]record) {
 // block records the problem that blocks the run, and unwinds the running branch.
 func (x *execution) block(format string, args ...any) {
 	if x.problem == "" {
-		x.problem = fmt.Sprintf(format, args...)
+		x.problem = fmt.Sprintf(format, args...) + site()
 	}
 	x.current.unwind()
 }
@@ -233,7 +301,7 @@ func (x *execution) claim(path string) {
 // count blocks the run if it has no room for another operation.
 func (x *execution) count() {
 	x.operations++
-	if x.operations > maxOperations {
+	if x.operations > maxOperations && (!x.top.canceled || x.operations > maxCanceledOperations) {
 		x.block("the run has more than %d operations; use Again or child runs", maxOperations)
 	}
 }
@@ -291,6 +359,9 @@ func (x *execution) track(op *operation) {
 
 func (x *execution) untrack(op *operation) {
 	delete(x.inFlight, op.path)
+	if op.Type == typeChild {
+		x.forgetChild(op)
+	}
 	if op.isTask() {
 		x.tasks--
 		x.taskBytes -= op.Bytes

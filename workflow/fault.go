@@ -14,7 +14,7 @@ const (
 	Exists   = failure.Refusal("RUN_EXISTS")   // the key already has a run with another request or parent
 	NotFound = failure.Refusal("NOT_FOUND")    // there is no such run or job
 	Ended    = failure.Refusal("RUN_ENDED")    // the run has ended, or cannot be retried
-	Full     = failure.Refusal("FULL")         // the run has 1,000 unread signals, or too many jobs to be erased
+	Full     = failure.Refusal("FULL")         // the run has 1,000 unread signals
 	Lost     = failure.Refusal("LEASE_LOST")   // the lease has expired or has been finished
 	TooLarge = failure.Refusal("TOO_LARGE")    // a request or a signal exceeds its limit
 )

@@ -210,7 +210,7 @@ func TestEraseLeavesNothing(t *testing.T) {
 		n.Settle()
 		do(t, n, order.Erase, "o", none{})
 		wantRun(t, n, "", "")
-		if child := status(t, n, ship, "s"); child.Phase != workflow.Stopped {
+		if child := status(t, n, ship, "s"); child.Phase != "" {
 			t.Errorf("the child is %+v", child)
 		}
 		remains := func() (lines []string) {
@@ -235,7 +235,7 @@ func TestEraseLeavesNothing(t *testing.T) {
 	})
 }
 
-func TestEraseNeedsAnAbortWithManyChildren(t *testing.T) {
+func TestEraseWithManyChildren(t *testing.T) {
 	t.Parallel()
 	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(ships(), order.Kind(func(w *workflow.Run, count int) (string, error) {
@@ -247,19 +247,9 @@ func TestEraseNeedsAnAbortWithManyChildren(t *testing.T) {
 		const count = 1100 // more than a grain's pending messages
 		do(t, n, order.Start, "o", count)
 		n.Settle()
-		wantRefusal(t, n, order.Erase, "o", none{}, workflow.Full)
-		do(t, n, order.Abort, "o", "")
-		n.Settle()
 		do(t, n, order.Erase, "o", none{})
-		stopped := 0
-		for _, err := range ship.List(t.Context(), n, workflow.Stopped) {
-			if err != nil {
-				t.Fatal(err)
-			}
-			stopped++
-		}
-		if stopped != count {
-			t.Errorf("%d children have stopped, want %d", stopped, count)
-		}
+		n.Advance(5 * time.Second)
+		n.wantNoGrains("Ship")
+		n.wantNoGrains("Order")
 	})
 }

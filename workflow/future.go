@@ -12,8 +12,9 @@ import (
 // end, unless it has passed them to [First].
 type Future[A any] struct {
 	op     *operation
-	decode func(json.RawMessage) (A, error) // nil for grains.Unmarshal
-	result *branchResult[A]                 // nil unless op is a branch
+	decode func(json.RawMessage) (A, error) // nil if the codec decodes the result
+	codec  grains.Codec[A]
+	result *branchResult[A] // nil unless op is a branch
 }
 
 type branchResult[A any] struct {
@@ -33,6 +34,7 @@ func (f Future[A]) Wait(w *Run) (out A, err error) {
 		b.awaitAll(f.op)
 	}
 	b.observe(&f.op.record)
+	b.of.noteRead(f.op)
 	switch {
 	case f.result != nil:
 		return f.result.value, f.result.err
@@ -41,7 +43,7 @@ func (f Future[A]) Wait(w *Run) (out A, err error) {
 	case f.decode != nil:
 		out, err = f.decode(f.op.Result)
 	default:
-		out, err = grains.Unmarshal[A](f.op.Result)
+		out, err = f.codec.Unmarshal(f.op.Result)
 	}
 	if err != nil {
 		b.of.block("the result of %s cannot be read: %v", f.op.path, err)
@@ -49,7 +51,8 @@ func (f Future[A]) Wait(w *Run) (out A, err error) {
 	return out, nil
 }
 
-// Cancel is like Workflow.Cancel, for one operation or branch. It does not wait.
+// Cancel is like Workflow.Cancel, for one operation or branch. It does not wait. A value of a signal that the
+// future has taken goes back to the run, unless the function reads it before it is next suspended.
 func (f Future[A]) Cancel(w *Run) { w.enter().of.cancel(f.op) }
 
 // Go starts a branch, which is also a scope. A branch must pass on its findings only through its result.
@@ -82,7 +85,7 @@ func All[A any](w *Run, futures ...Future[A]) (all []A, first error) {
 }
 
 // First waits until a future has ended, and returns the position of the one that ended first. The others
-// continue until they are canceled, or the function returns.
+// continue until they are canceled, or the function returns. If the first one waits for a signal, its value counts as read.
 func First(w *Run, futures ...AnyFuture) int {
 	b := w.enter()
 	if len(futures) == 0 {
@@ -108,5 +111,6 @@ func First(w *Run, futures ...AnyFuture) int {
 		return 0
 	})
 	b.observe(&futures[first].future().record)
+	b.of.noteRead(futures[first].future())
 	return first
 }

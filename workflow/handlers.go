@@ -3,7 +3,9 @@ package workflow
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -12,15 +14,18 @@ import (
 )
 
 // start handles Workflow.Start.
-func start[Q any](r *turn, in Q) (Phase, error) {
+func (f Workflow[Q, A]) start(r *turn, in Q) (Phase, error) {
 	hash, err := grains.Hash(in)
 	if err != nil {
 		return "", err
 	}
-	if r.Phase != "" && r.Parent == nil && r.Hash == hash {
+	if r.replaces {
+		r.vacate()
+	}
+	if r.Phase != "" && r.Parent == nil && r.Hash == hash && !r.Erasing {
 		return r.Phase, nil
 	}
-	request, err := grains.Marshal(in)
+	request, err := f.types.requests.Marshal(in)
 	if err != nil {
 		return "", err
 	}
@@ -32,16 +37,15 @@ func start[Q any](r *turn, in Q) (Phase, error) {
 func (r *turn) begin(j assignment) error {
 	parent := senderOf(r.t, doneMethod, j.ID, j.Tag)
 	if !r.isParent(j.ID) {
-		if r.Phase.Final() && j.FromQueue && j.IfTaken.replaces(r.Parent, parent) {
-			r.records.Clear(r.t)
-			r.unread.Clear(r.t)
-			r.Phase = ""
+		if err := r.checkRequest(j.Request); err != nil {
+			return fmt.Errorf("cannot read the request of the run: %w", err)
 		}
+		r.makeRoom(j.IfTaken, j.FromQueue)
 		return r.create(j.Request, state{Parent: parent, Seed: j.ID + "/" + strconv.Itoa(j.Try)})
 	}
 	r.Parent = parent
 	if r.mayRetry() && r.reopen() {
-		r.resume(nil)
+		r.resume()
 	} else {
 		r.sendResult()
 	}
@@ -53,8 +57,61 @@ func (r *turn) isParent(id string) bool {
 	return r.Parent != nil && r.Parent.ID == id && r.Parent.Key == r.t.Caller().Key
 }
 
+// isCaller reports whether an address, which may be nil, is that of the calling grain.
+func (r *turn) isCaller(a *address) bool {
+	from, names := r.t.Caller(), run{program: r.t.Kinds()}
+	return a != nil && a.Key == from.Key && names.storedName(a.Kind) == names.storedName(grains.Name(from.Kind))
+}
+
+// isQueuedAs reports whether the run waits in the calling queue, as the job with the given ID.
+func (r *turn) isQueuedAs(id string) bool {
+	return r.phase() == Queued && r.Queued.ID == id && r.isCaller(r.Queued)
+}
+
+// makeRoom frees the key for a job of the caller, if the job's choice or the workflow allows that.
+func (r *turn) makeRoom(choice IfTaken, fromQueue bool) {
+	switch {
+	case r.phase() == Queued && r.isCaller(r.Queued):
+		r.Queued, r.Survey = nil, 0
+		r.t.Cancel(surveyMethod)
+	case choice == Refuse:
+	case choice.supersedes(), r.replaces, fromQueue && r.isCaller(r.Parent):
+		r.vacate()
+	}
+}
+
+// vacate forgets the run if it has ended, unless another parent may still retry it.
+func (r *turn) vacate() {
+	if !r.Phase.Final() || r.Erasing || (r.mayRetry() && r.Parent != nil && !r.isCaller(r.Parent)) {
+		return
+	}
+	*r.state = state{}
+	r.records.Clear(r.t)
+	r.unread.Clear(r.t)
+	r.t.Cancel(wakeMethod)
+}
+
+// accept gives the key the phase Queued, if the calling queue's job could begin a run now.
+func (r *turn) accept(in inquiry) {
+	if r.isParent(in.ID) {
+		return
+	}
+	r.makeRoom(in.IfTaken, true)
+	if r.phase() != "" {
+		return
+	}
+	r.Queued = senderOf(r.t, doneMethod, in.ID, in.Tag)
+	r.Since, r.Requester = r.now(), r.t.Requester()
+	r.Signals = r.unread.Len(r.t) - maxSignals - 1 // if version 0.5.0 begins the run, it counts from 0 again
+	r.surveyAfter(idleSurvey)
+}
+
 func (r *turn) create(request json.RawMessage, initial state) error {
 	switch {
+	case r.phase() == Queued:
+		return Exists.Refuse("%s/%s already has a run that waits in a queue", r.name, r.t.Key())
+	case r.Erasing:
+		return Exists.Refuse("%s/%s has a run that is being erased", r.name, r.t.Key())
 	case r.Phase != "":
 		return Exists.Refuse("%s/%s already has a run with another request or parent", r.name, r.t.Key())
 	case len(request) > maxValueBytes:
@@ -62,7 +119,9 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 	}
 	*r.state = initial
 	r.ID, r.Requester = r.t.ID(), r.t.Requester()
+	r.Signals = r.unread.Len(r.t)
 	r.enter(Running)
+	r.startClock()
 	r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.Since, Result: request})
 	r.advance(nil)
 	return nil
@@ -70,10 +129,10 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 
 // withdraw cancels the run for its parent.
 func (r *turn) withdraw(id string) error {
-	if !r.isParent(id) {
+	if !r.isParent(id) && !r.isQueuedAs(id) {
 		return nil
 	}
-	_, err := r.cancel("canceled by " + string(r.Parent.Kind) + "/" + r.Parent.Key)
+	_, err := r.cancel("canceled by " + r.t.Caller().Kind + "/" + r.t.Caller().Key)
 	return err
 }
 
@@ -91,9 +150,15 @@ func (r *turn) wake(none) error {
 	switch {
 	case r.isUnfinished():
 		r.advance(r.takeCached())
+	case r.phase() == Queued:
+	case r.Erasing && r.Queued != nil:
+		method[inquiry](r.Queued.Kind, inquireMethod).Send(r.t, r.Queued.Key, inquiry{ID: flushID})
+		r.wakeAfter(blockedDelay)
+	case r.Erasing:
+		r.eraseSome(r.nextToErase())
 	case !r.hasExpired():
 		r.wakeAfter(r.expiry().Sub(r.t.Now()))
-	case r.mayRetry() && r.Parent != nil:
+	case (r.mayRetry() || r.Queued != nil) && r.Parent != nil: // the parent may yet send the job
 		method[inquiry](r.Parent.Kind, inquireMethod).Send(r.t, r.Parent.Key, inquiry{ID: r.Parent.ID})
 		r.wakeAfter(max(r.keep, time.Hour))
 	default:
@@ -118,7 +183,9 @@ func (r *turn) refused(m grains.Refused[grains.EncodedCall]) error {
 		if !overloaded {
 			r.unknown(in)
 		}
-		return err
+		if !overloaded || !in.Erase {
+			return err
+		}
 	case !overloaded:
 		return m.Why // nothing refuses the other messages, so an operator should see it
 	}
@@ -147,15 +214,24 @@ func (r *turn) notBegun(m grains.Refused[grains.EncodedCall]) error {
 	return nil
 }
 
-func statusOf[A any](s *state, _ *grains.View, _ none) (Status[A], error) {
-	result, err := grains.Unmarshal[A](s.Result)
+func (f Workflow[Q, A]) status(s *state, unread int) (Status[A], error) {
+	result, err := f.types.replies.Unmarshal(s.Result)
 	return Status[A]{
-		Phase: s.Phase, Since: timeOf(s.Since), Progress: s.Progress, Problem: s.Problem,
-		Cancel: s.Cancel, Result: result, Fault: s.Fault,
+		Phase: s.phase(), Since: timeOf(s.Since), Progress: s.Progress, Problem: s.Problem,
+		Cancel: s.Cancel, Result: result, Fault: s.Fault, Unread: unread, Lingering: s.Lingering,
 	}, err
 }
 
 func (e *engine) history(s *state, t *grains.View, after string) ([]Record, error) {
+	if !strings.HasPrefix(after, unreadPrefix) {
+		if page, err := e.operationsPage(s, t, after); err != nil || len(page) > 0 || !s.Phase.Final() {
+			return page, err
+		}
+	}
+	return e.unreadPage(s, t, after), nil
+}
+
+func (e *engine) operationsPage(s *state, t *grains.View, after string) ([]Record, error) {
 	return readPage(t, e.records, after, pageItems, func(path string, r record) (Record, bool) {
 		one := Record{
 			Name: path, Type: r.Type, Seq: r.Start, Result: r.Result, Fault: r.Fault,

@@ -27,6 +27,8 @@ type inquiry struct {
 	// Queued tells a run that its job waits in the sender's queue. IfTaken is then that of the job.
 	Queued  bool    `json:",omitempty"`
 	IfTaken IfTaken `json:",omitempty"`
+	// Erase asks the performer to erase the job's run. Version 0.5.0 ignores it.
+	Erase bool `json:",omitempty"`
 }
 
 // nextInquiry returns the time until an inquiry, given the time before the previous one, or 0.
@@ -39,9 +41,15 @@ const surveyMethod = "workflow_survey"
 
 // survey makes a run look after its pending operations, starting after a path.
 type survey struct {
+	grains.Notice
+
 	After string        `json:",omitempty"`
 	Delay time.Duration `json:",omitempty"` // after which the reminder was due
 }
+
+// idleSurvey is the time between the surveys of a run for which nothing else may ever happen: it waits for a signal
+// without a limit, or in a queue.
+const idleSurvey = 24 * time.Hour
 
 // surveyAfter sets the reminder for a survey, unless an earlier one is set.
 func (r *turn) surveyAfter(d time.Duration) {
@@ -52,10 +60,24 @@ func (r *turn) surveyAfter(d time.Duration) {
 }
 
 // survey sends the inquiries for some jobs and children. It also sets the timers again, which may have been lost too.
-func (r *turn) survey(in survey) error {
+// And it has the run evaluated, because a deployment may have removed the operations for which it waits.
+func (r *turn) survey(in survey) {
 	const batch = 128
-	if !r.isUnfinished() {
-		return nil
+	switch {
+	case in.Notice != grains.Notice{}:
+		r.notice(in.Notice)
+		return
+	case r.phase() == Queued:
+		method[inquiry](r.Queued.Kind, inquireMethod).Send(r.t, r.Queued.Key, inquiry{ID: r.Queued.ID})
+		r.surveyAfter(idleSurvey)
+		return
+	case !r.isUnfinished():
+		return
+	case in.After == "" && in.Delay > 0 && r.Phase == Running:
+		r.wakeAfter(0)
+	}
+	if r.Deadline > r.now() {
+		r.wakeAtDeadline()
 	}
 	seen := 0
 	for path, op := range r.records.From(r.t, in.After+"\x00") {
@@ -63,21 +85,56 @@ func (r *turn) survey(in survey) error {
 		case op.inFlight() && op.isDelegated() && !op.Lost:
 			method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{ID: r.idOf(path), Tag: path, At: r.now()}, grains.After(0))
 			r.surveyAfter(nextInquiry(in.Delay))
+			if op.Canceled {
+				r.stop(path, &op, withdrawMethod, grains.After(0))
+			}
 		case op.inFlight() && op.Due != 0:
 			r.setTimer(path, &op)
+		case op.inFlight() && op.Type == typeSignal:
+			r.surveyAfter(idleSurvey)
 		}
 		seen++
 		if seen == batch {
-			method[survey](r.name, surveyMethod).Send(r.t, r.t.Key(), survey{path, in.Delay}, grains.After(0))
+			method[survey](r.name, surveyMethod).Send(r.t, r.t.Key(), survey{After: path, Delay: in.Delay}, grains.After(0))
 			break
 		}
 	}
-	return nil
+}
+
+// notice handles trouble with the run's tasks and reminders. Setting a reminder again is harmless. But an operator
+// has dropped a task for a reason, so that blocks the run.
+func (r *turn) notice(n grains.Notice) {
+	if r.phase() == "" || (n.Failing && r.Phase != Running) {
+		return
+	}
+	if r.phase() != Queued {
+		r.wakeAfter(0)
+	}
+	if n.Failing || r.Phase.Final() {
+		return
+	}
+	r.takeCached().discard()
+	r.Survey = 0
+	r.surveyAfter(0)
+	for path, op := range r.records.All(r.t) {
+		if op.inFlight() && op.isTask() && r.idOf(path) == n.Name {
+			op.Lost = true
+			r.Interrupted = true
+			r.put(path, op)
+			return
+		}
+	}
 }
 
 // inquire answers the run's parent, or the performer of one of its operations.
 func (r *turn) inquire(in inquiry) error {
 	switch {
+	case in.Queued:
+		r.accept(in)
+	case in.Erase:
+		if r.isParent(in.ID) {
+			r.eraseForParent()
+		}
 	case r.isParent(in.ID):
 		r.Parent.Tag = in.Tag
 		r.sendResult() // the parent may have lost it
@@ -89,8 +146,15 @@ func (r *turn) inquire(in inquiry) error {
 
 // unknown handles an inquiry of the run that has been refused.
 func (r *turn) unknown(in inquiry) {
-	if in.Tag == "" && r.isParent(in.ID) && r.hasExpired() {
+	if in.Tag == "" && r.isParent(in.ID) && r.hasExpired() && !r.Erasing {
 		r.t.Delete()
+	}
+	if in.ID == flushID && r.Erasing {
+		r.Queued = nil
+		r.wakeAfter(0)
+	}
+	if r.isQueuedAs(in.ID) {
+		r.halt(faultOf(Canceled.Refuse("the queue no longer has the run's job")))
 	}
 	if op, ok := r.awaited(in.Tag, in.ID); ok && op.Began <= in.At { // otherwise the job has been sent again since
 		op.Lost = true
@@ -100,6 +164,12 @@ func (r *turn) unknown(in inquiry) {
 
 // inquire answers the run that has added a job, or the run that has performed it.
 func (q *queueTurn) inquire(in inquiry) error {
+	if in.Erase {
+		if q.workflow != "" {
+			q.ask(q.workflow, in.ID, in)
+		}
+		return nil
+	}
 	if q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
 		return nil
 	}

@@ -1,8 +1,12 @@
 package workflow
 
 import (
+	"context"
+	"crypto/rand"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -16,20 +20,49 @@ func Keep(d time.Duration) Part {
 	return Part{bind: func(e *engine) { e.keep = max(d, time.Second) }}
 }
 
-// engine is a workflow with its code, and with its types erased. Only its cache changes after Kind has returned.
+// Timeout limits each run that begins from now on to d, over all its rounds; 0 means no limit. A run that takes longer
+// is canceled, and so undone, and its fault is TimedOut. A failed run that is retried gets the time anew.
+func Timeout(d time.Duration) Part {
+	return Part{bind: func(e *engine) {
+		e.timeout = d
+		if d < 0 {
+			e.invalid = errors.Join(e.invalid, fmt.Errorf("invalid timeout %v: must not be negative", d))
+		}
+	}}
+}
+
+// IfEnded says what Start and a parent do with the key of a run that has ended and is still kept. The default is
+// Refuse. With Replace, they begin a new run even for the same request, so a repeated Start needs an idempotency key.
+func IfEnded(choice IfTaken) Part {
+	return Part{bind: func(e *engine) {
+		e.replaces = choice == Replace
+		if choice != Refuse && choice != Replace {
+			e.invalid = errors.Join(e.invalid, fmt.Errorf("IfEnded takes Refuse or Replace, not %q", choice))
+		}
+	}}
+}
+
+// engine is a workflow with its code, and with its types erased. Only its cache and its attempts change after Kind has returned.
 type engine struct {
-	name    grains.Name
-	code    func(w *Run, request json.RawMessage) outcome
-	keep    time.Duration
-	steps   map[string]boundStep
-	signals map[string]grains.Name // the kind for which each signal was declared
-	parts   []grains.Part[state]
+	name         grains.Name
+	code         func(w *Run, request json.RawMessage) outcome
+	keep         time.Duration
+	steps        map[string]boundStep
+	signals      map[string]boundSignal
+	timeout      time.Duration
+	replaces     bool   // see IfEnded
+	invalid      error  // of the parts
+	instance     string // differs from that of every other engine, whose code may differ
+	checkRequest func(json.RawMessage) error
+	parts        []grains.Part[state]
 
-	records grains.Table[string, record]
-	unread  grains.Table[signalKey, json.RawMessage]
-	calls   grains.Task[taskRequest, ending]
-	pages   grains.ReadMethod[pageRequest, page]
+	records          grains.Table[string, record]
+	unread           grains.Table[signalKey, json.RawMessage]
+	calls            grains.Task[taskRequest, ending]
+	pages            grains.ReadMethod[pageRequest, page]
+	pending, reaches grains.ReadMethod[string, bool] // for tasks; each takes a path
 
+	attempts   attempts
 	cache      cache
 	cachedFrom int // the weight of the lightest execution that is parked
 }
@@ -45,11 +78,17 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		code:    f.erase(code),
 		keep:    7 * 24 * time.Hour,
 		steps:   make(map[string]boundStep),
-		signals: make(map[string]grains.Name),
+		signals: make(map[string]boundSignal),
 		records: grains.NewTable[string, record](f.name, "records"),
 		unread:  grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
 		pages:   grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
+		pending: grains.Read[string, bool](f.name, "workflow_pending"),
+		reaches: grains.Read[string, bool](f.name, "workflow_reaches"),
+
+		instance:     rand.Text()[:12],
+		checkRequest: f.types.requests.Check,
 	}
+	e.attempts.rounds = make(map[string]*attemptCount)
 	e.cache.entries, e.cachedFrom = make(map[uint64]cached), minCachedWeight
 	e.calls = e.bindTask(callTask, attemptCall)
 	for _, p := range parts {
@@ -60,28 +99,33 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		p.bind(e)
 	}
 	e.parts = append(e.parts,
-		onWrite(e, f.Start, start[Q]),
+		onWrite(e, f.Start, f.start),
 		onWrite(e, f.Cancel, (*turn).cancel),
 		onWrite(e, f.Abort, (*turn).abort),
 		onWrite(e, f.Retry, (*turn).retry),
 		onCommand(e, f.Erase, (*turn).erase),
-		grains.OnRead(f.Status, statusOf[A]),
+		grains.OnRead(f.Status, func(s *state, t *grains.View, _ none) (Status[A], error) { return f.status(s, e.unread.Len(t)) }),
 		grains.OnRead(f.History, e.history),
 		grains.OnRead(e.pages, e.page),
+		grains.OnRead(e.pending, e.isPending).Internal(),
+		grains.OnRead(e.reaches, e.isReached).Internal(),
 		grains.OnRead(grains.Read[string, record](f.name, "workflow_request").Refuses(NotFound), e.request),
 		onCommand(e, method[assignment](f.name, beginMethod), (*turn).begin).Internal(),
 		onCommand(e, method[string](f.name, withdrawMethod), (*turn).withdraw).Internal(),
 		onCommand(e, method[inquiry](f.name, inquireMethod), (*turn).inquire).Internal(),
 		onCommand(e, method[rawDone](f.name, doneMethod), (*turn).done).Internal(),
 		onCommand(e, method[none](f.name, wakeMethod), (*turn).wake).Internal(),
-		onCommand(e, method[survey](f.name, surveyMethod), (*turn).survey).Internal(),
+		grains.OnNotice(method[survey](f.name, surveyMethod), func(s *state, t *grains.Turn, in survey) (none, error) {
+			e.turn(s, t).survey(in)
+			return none{}, nil
+		}),
 		grains.OnAnyRefusal(func(s *state, t *grains.Turn, m grains.Refused[grains.EncodedCall]) error {
 			return e.turn(s, t).refused(m)
 		}),
-		grains.OnIndex(byPhase(f.name), func(s *state) []listing { return []listing{{s.Phase, s.Since}} }),
-		grains.Stores[state, Q]("request"),
-		grains.Stores[state, A]("result"))
-	kind := grains.New(f.name, e.parts...).Keeps(e.records, e.unread).Audit(e.audit)
+		grains.OnIndex(byPhase(f.name), func(s *state) []listing { return []listing{{s.phase(), s.Since}} }),
+		grains.StoresWith[state]("request", f.types.requests),
+		grains.StoresWith[state]("result", f.types.replies))
+	kind := grains.New(f.name, e.parts...).Keeps(e.records, e.unread).Audit(e.audit).Invalid(e.invalid)
 	register(kind, e)
 	return kind
 }
@@ -90,7 +134,7 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 func (f Workflow[Q, A]) erase(code func(*Run, Q) (A, error)) func(*Run, json.RawMessage) outcome {
 	return func(w *Run, request json.RawMessage) (o outcome) {
 		x := w.branch.of
-		in, err := grains.Unmarshal[Q](request)
+		in, err := f.types.requests.Unmarshal(request)
 		if err != nil {
 			x.block("the request of the run cannot be read: %v", err)
 		}
@@ -102,11 +146,11 @@ func (f Workflow[Q, A]) erase(code func(*Run, Q) (A, error)) func(*Run, json.Raw
 			if !fits || next.kind != f.name {
 				x.block("the function has returned the Again of %s", next.kind)
 			}
-			o.next = encode(w, "the next round", in)
+			o.next = f.types.requests.Wrap(encode(w, "the next round", in))
 		case faultOf(err) != nil:
 			o.fault = faultOf(err)
 		default:
-			o.result = encode(w, "the result", out)
+			o.result = f.types.replies.Wrap(encode(w, "the result", out))
 		}
 		if size := len(o.next) + len(o.result); size > maxValueBytes {
 			return outcome{fault: faultOf(errLimit("the value that the function has returned", size))}
@@ -129,14 +173,36 @@ func onCommand[Q any](e *engine, m grains.WriteMethod[Q, none], handle func(*tur
 func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskRequest, ending] {
 	task := grains.NewTask[taskRequest, ending](e.name, name)
 	run := func(t *grains.TaskTurn, q taskRequest) (ending, error) {
+		if q.Strays != "" {
+			return ending{}, e.attempts.wait(t, q.Strays)
+		}
+		round := q.ID[:roundLength]
+		defer e.attempts.end(round, e.attempts.begin(round))
+		if err := t.Err(); errors.Is(err, context.Canceled) { // the run may have looked for strays already
+			return ending{}, err
+		}
+		if name == callTask {
+			if err := e.confirm(t, q); err != nil {
+				return ending{}, err
+			}
+		}
+		if len(q.Children) > 0 {
+			t.Context = context.WithValue(t.Context, familyKey{}, &family{e, q.Children})
+		}
+		t.Repeat(strings.Fields(q.Repeats)...)
 		return attempt(t, q.ID, t.Attempt(), q.Request)
 	}
 	ended := func(s *state, t *grains.Turn, result grains.Result[taskRequest, ending]) error {
 		r, path := e.turn(s, t), result.Request.Path
 		if result.Err != nil {
 			result.Reply.Fault = faultOf(result.Err)
+		} else if result.Request.Strays != "" {
+			r.straysEnded(result.Request.Strays)
 		}
 		if pending, ok := r.awaited(path, result.Name); ok {
+			if result.Refused != "" {
+				pending.Repeats += " " + result.Refused
+			}
 			r.finish(path, pending, result.Reply.Reply, result.Reply.Fault)
 		}
 		return nil

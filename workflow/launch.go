@@ -2,7 +2,6 @@ package workflow
 
 import (
 	"strconv"
-	"time"
 
 	"github.com/quern-io/quern/grains"
 )
@@ -16,6 +15,7 @@ const (
 // launch starts the unsent operations for which there is room, and puts the execution into the cache if that
 // is worthwhile. The other operations have no record, so a replay finds them again.
 func (r *turn) launch(x *execution) {
+	r.takeUnread(x)
 	for len(x.backlog) > 0 && r.spent <= maxTurnBytes && r.tryLaunch(x, x.backlog[0]) {
 		x.backlog = x.backlog[1:]
 	}
@@ -48,7 +48,11 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	for name, value := range r.Requester.Meta {
 		size += len(name) + len(value)
 	}
+	for _, c := range o.children {
+		size += len(c.Kind) + len(c.Key) + len(c.Path) + rowBytes
+	}
 	if op.inFlight() { // it starts again
+		r.Interrupted = r.Interrupted || op.isTask()
 		x.untrack(op)
 	} else if op.isTask() && x.tasks > 0 && (x.tasks >= maxTasks || x.taskBytes+size > maxTaskBytes) {
 		return false
@@ -70,43 +74,26 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		o.job.ID, o.job.Tag = r.idOf(op.path), op.path
 		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{rawJob: o.job, Try: op.Try}, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.surveyAfter(nextInquiry(0))
-	case op.Type == typeSignal && r.takeUnread(x, op):
-		x.stale = true
-	case op.Type == typeSleep || o.delay != 0:
-		op.Due = r.t.Now().Add(max(0, o.delay)).Add(time.Millisecond - 1).UnixMilli()
+	case o.timer.isSet:
+		op.Due = o.timer.due(r.t.Now())
 		r.setTimer(op.path, &op.record)
+	default:
+		r.surveyAfter(idleSurvey)
 	}
 	r.put(op.path, op.record)
-	if op.inFlight() {
-		x.track(op)
-	}
+	x.track(op)
 	return true
 }
 
 func (r *turn) startTask(op *operation, o *order) {
 	id := r.idOf(op.path)
 	options := []grains.SendOption{grains.Named(id), grains.OnBehalfOf(r.Requester)}
-	if op.Type == typeCall { // otherwise a retry would get a replay of the refusal
-		id += strconv.Itoa(op.Try)
+	request := taskRequest{ID: id, Path: op.path, Request: o.job.Request, Children: o.children, Repeats: op.Repeats}
+	if op.Type == typeCall {
+		request.ID += strconv.Itoa(op.Try) // otherwise a retry would get a replay of the refusal
+		request.Code = r.instance
 	}
-	o.task.With(o.retries).Start(r.t, taskRequest{ID: id, Path: op.path, Request: o.job.Request}, options...)
-}
-
-// takeUnread ends a wait with the oldest unread value of its signal, and reports whether there is one.
-func (r *turn) takeUnread(x *execution, op *operation) bool {
-	if r.Signals == 0 {
-		return false
-	}
-	key, value, ok := firstEntry(r.unread.From(r.t, signalKey{Name: string(op.Kind)}))
-	if !ok || key.Name != string(op.Kind) {
-		return false
-	}
-	r.unread.Delete(r.t, key)
-	r.Seq++
-	op.finish(r.Seq, r.now(), value, nil)
-	r.spent += len(value)
-	x.results += len(value)
-	return true
+	o.task.With(o.retries).Start(r.t, request, options...)
 }
 
 // setTimer sets the reminder that ends a sleep, or a wait for a signal, when it is due.

@@ -16,8 +16,9 @@ type operation struct {
 	path   string
 	order  *order  // nil unless the record is unsent
 	branch *branch // nil for an operation; the record is then the mark of the branch's end
-	// interruptible is true for a step that a cancellation ends at once.
+	// interruptible is true for work that a cancellation ends at once.
 	interruptible bool
+	read          bool // Wait has returned the signal's value, or First has chosen it
 }
 
 func (op *operation) hasEnded() bool {
@@ -29,20 +30,53 @@ func (op *operation) hasEnded() bool {
 
 // wish is what the function asks of an operation, as far as the operation's record must agree.
 type wish struct {
-	as   string // the type
-	kind grains.Name
-	key  string
-	hash uint64
+	as       string // the type
+	kind     grains.Name
+	key      string
+	hash     uint64
+	upgrades int // see record
 
 	interruptible, anyRequest bool
 }
 
 // order has all else that is needed to start an operation.
 type order struct {
-	job     rawJob
-	task    grains.Task[taskRequest, ending]
-	retries Retries
-	delay   time.Duration // of a timer or a timeout
+	job      rawJob
+	task     grains.Task[taskRequest, ending]
+	retries  Retries
+	clock    int     // of the branch
+	children []child // see taskRequest
+	timer    timer
+}
+
+// timer says when a sleep or a wait for a signal ends. The zero value means never.
+type timer struct {
+	isSet bool
+	at    time.Time // if zero, the delay counts from the start of the operation
+	delay time.Duration
+}
+
+// after returns a timer for a duration. If the branch has just read its clock, it may have computed the duration from
+// that time, which is in the past if the run was held up since.
+func (b *branch) after(d time.Duration) timer {
+	if b.knowsNow {
+		return until(timeOf(b.now).Add(d))
+	}
+	return timer{isSet: true, delay: d}
+}
+
+func until(at time.Time) timer { return timer{isSet: true, at: at} }
+
+// due returns the stored time of a timer that is set now.
+func (t timer) due(now time.Time) int64 {
+	at := now.Add(max(0, t.delay))
+	if t.at.After(now) {
+		at = t.at
+	}
+	if latest := time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC); at.After(latest) { // see grains.At
+		at = latest
+	}
+	return at.Add(time.Millisecond - 1).UnixMilli()
 }
 
 // begin returns the operation with the given name. It is new, unless the run has a record of it. If the operation
@@ -50,26 +84,35 @@ type order struct {
 func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	path := w.path(name)
 	b, x := w.branch, w.branch.of
+	r, recorded := x.unreached[path]
+	if recorded {
+		delete(x.unreached, path)
+	} else {
+		x.checkGoroutine()
+	}
 	x.claim(path)
 	x.count()
-	r, recorded := x.reach(path)
 	switch {
+	case !recorded && x.operations > maxOperations:
+		// The run is canceled, and has no room for a record. In every evaluation, this operation has ended first.
+		return &operation{record: record{Type: want.as, End: -1, Fault: faultOf(Canceled)}, path: path}
 	case recorded && r.Type != want.as:
 		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.as)
 	case !recorded || r.Unsent:
-		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Start: r.Start, Try: r.Try, Unsent: true}
-	case !want.anyRequest && (r.Hash != want.hash || (r.Key != want.key && r.Key != "")):
+		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, Unsent: true}
+	case !want.anyRequest && ((r.Hash != want.hash && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
 	op := &operation{record: r, path: path, interruptible: want.interruptible}
 	if op.End != 0 {
 		return op
 	}
+	x.found = x.found || path == x.sought
 	if !recorded && x.results > maxResultBytes && !b.canceled && !isUndo(path) {
 		x.block("the results before %s exceed %d MiB; use Again or child runs", path, maxResultBytes>>20)
 	}
-	if op.Unsent || (x.restarts != nil && x.restarts(&op.record)) {
-		op.order, op.Lost = new(order), false
+	if op.Unsent || (x.retried && op.Lost) || (x.restart && op.isTask()) {
+		op.order, op.Lost = &order{clock: b.clock}, false
 		prepare(op.order)
 		x.unsent = append(x.unsent, op)
 		x.weight += len(op.order.job.Request)
@@ -106,6 +149,9 @@ func (b *branch) adopt(op *operation) {
 	if op.Type == typeSignal {
 		b.of.waits = append(b.of.waits, op)
 	}
+	if op.Type == typeChild {
+		b.of.noteChild(op)
+	}
 	if op.Lost {
 		b.of.lost = append(b.of.lost, op)
 	}
@@ -116,6 +162,9 @@ func (b *branch) adopt(op *operation) {
 
 // cancel asks an operation or a branch to end.
 func (x *execution) cancel(op *operation) {
+	if op.Type == typeSignal {
+		x.released = append(x.released, op)
+	}
 	if op.hasEnded() {
 		return
 	}
@@ -137,9 +186,12 @@ func (x *execution) interrupt(op *operation) {
 	case op.Unsent || op.Lost || op.isTimer() || op.interruptible:
 		op.Canceled = true
 		x.end(op, faultOf(Canceled))
-	case !op.Canceled:
-		op.Canceled = true
-		x.changes = append(x.changes, change{row{op.path, op.record}, op.isDelegated()})
+	default:
+		x.lingering = append(x.lingering, op)
+		if !op.Canceled {
+			op.Canceled = true
+			x.changes = append(x.changes, change{row: row{op.path, op.record}, stop: op.isDelegated()})
+		}
 	}
 }
 
@@ -152,7 +204,7 @@ func (x *execution) end(op *operation, f *Fault) {
 	x.seq++
 	op.finish(x.seq, x.now, nil, f)
 	op.order = nil
-	x.changes = append(x.changes, change{row{op.path, op.record}, stop})
+	x.changes = append(x.changes, change{row: row{op.path, op.record}, stop: stop})
 	x.stale = x.stale || x.branches > 0
 }
 
@@ -174,14 +226,46 @@ func encode[V any](w *Run, name string, value V) json.RawMessage {
 	return encoded
 }
 
+// nameOf returns the name of an operation that consists of a kind's name and a suffix. If the kind has been renamed
+// since the operation was recorded, that is the former name.
+func (w *Run) nameOf(kind grains.Name, suffix string) string {
+	x := w.branch.of
+	if stored := x.storedName(kind); stored != kind && x.unreached[w.path(string(stored)+suffix)].Kind == stored {
+		kind = stored
+	}
+	return string(kind) + suffix
+}
+
+// storedName returns the name under which a kind of the program is stored.
+func (r *run) storedName(kind grains.Name) grains.Name {
+	for _, k := range r.program {
+		if k.Name() == kind {
+			return k.StoredName()
+		}
+	}
+	return kind
+}
+
 // delegate gives work to another grain, which is a queue or a child run.
-func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q]) Future[A] {
-	name := string(kind)
-	op := w.begin(name, wish{as: as, kind: kind, key: key, hash: hashOf(w, name, j.Request)}, func(o *order) {
+func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q], types codecs[Q, A]) Future[A] {
+	name := w.nameOf(kind, "")
+	want := wish{as: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
+	op := w.begin(name, want, func(o *order) {
 		o.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
 		encode(w, name, o.job)
-		o.job.Request = encode(w, name, j.Request)
+		o.job.Request = types.requests.Wrap(encode(w, name, j.Request))
 	})
 	// The node's check of types does not know these results, so they are decoded like the replies of calls.
-	return Future[A]{op: op, decode: declare[none, A](kind, doneMethod).DecodeReply}
+	return Future[A]{op: op, decode: func(result json.RawMessage) (out A, err error) {
+		if result, err = types.replies.Unwrap(result); err != nil {
+			return out, err
+		}
+		return declare[none, A](kind, doneMethod).DecodeReply(result)
+	}}
+}
+
+// codecs holds the versions of the types of a step or a workflow.
+type codecs[Q, A any] struct {
+	requests grains.Codec[Q]
+	replies  grains.Codec[A]
 }

@@ -62,7 +62,7 @@ func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
 
 // Go adds a job on behalf of a run, and ignores j.ID, j.IfTaken, j.Reply and j.Tag. The operation's name is the queue's kind.
 func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
-	return delegate[A](w, typeJob, q.name, key, j)
+	return delegate(w, typeJob, q.name, key, j, codecs[Q, A]{})
 }
 
 // Do is Go followed by Wait.

@@ -24,7 +24,7 @@ func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grain
 func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 	l.Retries = Retries{}
 	q.Add = declareAdd[Q](q.name).Reaches(func(j Job[Q]) string { return j.ID }) // leaves the caller's declaration unchanged
-	return q.bind(&queueKind{limits: l, workflow: f.name})
+	return q.bind(&queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap})
 }
 
 // queueKind is what the queues of a kind share. It does not change after Queue.bind.
@@ -37,6 +37,9 @@ type queueKind struct {
 	// At most one of these is set. Otherwise, workers take the jobs.
 	function attempter
 	workflow grains.Name
+	// The workflow's values have versions, and the queue's have none. These are nil without a workflow.
+	toRun   func(request json.RawMessage) json.RawMessage
+	fromRun func(reply json.RawMessage) (json.RawMessage, error)
 
 	tick    grains.WriteMethod[none, none]
 	task    grains.Task[jobTask, jobEnding]

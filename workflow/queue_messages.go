@@ -24,7 +24,7 @@ func (q *queueTurn) post(m jobBody) {
 func (q *queueTurn) startRun(j *jobState, body jobBody) {
 	j.Run = q.workflow
 	to := &address{Kind: j.Run, Key: j.ID, Method: beginMethod}
-	job := rawJob{Request: body.Request, ID: j.Key, Reply: doneMethod, Tag: j.Token, IfTaken: j.IfTaken}
+	job := rawJob{Request: q.toRun(body.Request), ID: j.Key, Reply: doneMethod, Tag: j.Token, IfTaken: j.IfTaken}
 	q.post(messageTo(to, body.Requester, assignment{rawJob: job, Try: j.Try + j.Attempt, FromQueue: true}))
 	q.watchRun(j, 0)
 }
@@ -47,7 +47,12 @@ func (q *queueTurn) cancelRun(kind grains.Name, j *jobState) {
 	q.post(messageTo(&address{Kind: kind, Key: j.ID, Method: withdrawMethod}, q.t.Requester(), j.Key))
 }
 
-func (q *queueTurn) runEnded(d rawDone) error {
+func (q *queueTurn) runEnded(d rawDone) (err error) {
+	if q.fromRun != nil {
+		if d.Reply, err = q.fromRun(d.Reply); err != nil {
+			return err
+		}
+	}
 	if j, ok := q.attemptOf(d.Tag); ok && j.Run != "" {
 		q.finish(j, d.Reply, d.Fault, 0)
 	}

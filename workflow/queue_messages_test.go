@@ -106,7 +106,7 @@ func TestQueueLimitsRuns(t *testing.T) {
 		queueDo(r, assign, textJob{ID: id})
 	}
 	r.counts(3, 1, 0)
-	r.runIs(errand, "erased", "", "")
+	r.runIs(errand, "erased", workflow.Queued, "")
 	queueTell(r, errandEnds.WriteMethod, "first", "well")
 	queueTell(r, errand.Erase, "erased", struct{}{})
 	queueDo(r, chores.Interrupt, "interrupted")

@@ -9,10 +9,6 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// maxErasedJobs is the number of jobs and children that a purge can withdraw. It cancels scheduled messages, so
-// these count toward the limit on pending messages.
-const maxErasedJobs = 500
-
 // logRepair adds a client's call to the audit trail. A handler cannot know whether its turn will be committed.
 func logRepair(t *grains.Turn, command string, about ...slog.Attr) {
 	if by := t.Caller(); by.Kind == "" {
@@ -24,12 +20,16 @@ func logRepair(t *grains.Turn, command string, about ...slog.Attr) {
 func (r *turn) errNoRun() error { return NotFound.Refuse("%s/%s has no run", r.name, r.t.Key()) }
 
 func (r *turn) cancel(reason string) (Phase, error) {
-	if r.Phase == "" {
+	if r.phase() == "" {
 		return "", r.errNoRun()
 	}
 	if !r.Phase.Final() && r.Cancel == nil {
 		r.Cancel = &Fault{Refusal: string(Canceled), Message: clip(reason)}
-		r.resume(nil)
+		if r.phase() == Queued {
+			r.halt(r.Cancel)
+		} else {
+			r.resume()
+		}
 		logRepair(r.t, "workflow-cancel")
 	}
 	r.surveyNow()
@@ -37,46 +37,38 @@ func (r *turn) cancel(reason string) (Phase, error) {
 }
 
 func (r *turn) abort(reason string) (Phase, error) {
-	if r.Phase == "" {
+	if r.phase() == "" {
 		return "", r.errNoRun()
 	}
 	if !r.Phase.Final() {
-		r.stopAll(grains.After(0))
-		r.end(Stopped, nil, &Fault{Refusal: string(Canceled), Message: clip(reason)})
+		r.halt(&Fault{Refusal: string(Canceled), Message: clip(reason)})
 		logRepair(r.t, "workflow-abort")
 	}
 	return r.Phase, nil
 }
 
-// stopAll stops the operations in flight, and returns the number of jobs and children among them. Their
-// records stay pending, because their outcomes are unknown.
-func (r *turn) stopAll(options ...grains.SendOption) (delegated int) {
+// halt ends a run that has not ended, and stops its operations. Their records stay pending, because their outcomes
+// are unknown.
+func (r *turn) halt(why *Fault) {
+	if r.phase() == Queued {
+		r.Parent = new(*r.Queued)
+	}
 	r.takeCached().discard()
 	for path, op := range r.records.All(r.t) {
 		if op.inFlight() {
-			r.stop(path, &op, abandonMethod, options...)
-		}
-		if op.inFlight() && op.isDelegated() {
-			delegated++
+			r.stop(path, &op, abandonMethod, grains.After(0))
 		}
 	}
-	return delegated
-}
-
-func (r *turn) erase(none) error {
-	if r.isUnfinished() && r.stopAll() > maxErasedJobs {
-		return Full.Refuse("the run has more than %d pending jobs and children; abort it first", maxErasedJobs)
-	}
-	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
-	r.Parent.send(r.t, nil, &Fault{Refusal: string(Canceled), Message: "the run was erased"})
-	r.t.Purge()
-	logRepair(r.t, "workflow-erase")
-	return nil
+	r.t.Cancel(straysName)
+	r.putAllBack()
+	r.end(Stopped, nil, why)
 }
 
 func (r *turn) retry(none) (Phase, error) {
-	restarts := func(op *record) bool { return op.Lost }
 	switch {
+	case r.phase() == Queued:
+		r.surveyAfter(0)
+		return Queued, nil
 	case r.Phase == "":
 		return "", r.errNoRun()
 	case r.Phase.Final() && !r.mayRetry():
@@ -85,20 +77,22 @@ func (r *turn) retry(none) (Phase, error) {
 		return "", Ended.Refuse("%s/%s has the result of the run; retry that run, or its dead job", r.Parent.Kind, r.Parent.Key)
 	case r.Phase == Failed && !r.reopen():
 		return "", Ended.Refuse("the run has not failed because of its last operations, or has done more since")
-	case r.Phase == Running:
-		restarts = func(op *record) bool { return op.Lost || op.isTask() }
 	case r.UndoFailed:
 		r.reopen()
 	}
-	r.resume(restarts)
+	r.retried, r.Restart = true, true
+	r.resume()
 	r.surveyNow()
 	logRepair(r.t, "workflow-retry")
 	return r.Phase, nil
 }
 
 // resume replays the run, even if it has failed. The reminder that would have deleted it only wakes it.
-func (r *turn) resume(restarts func(*record) bool) {
-	r.Fault, r.restarts = nil, restarts
+func (r *turn) resume() {
+	if r.Phase == Failed {
+		r.startClock()
+	}
+	r.Fault = nil
 	r.takeCached().discard()
 	r.advance(nil)
 }
@@ -128,12 +122,15 @@ func (r *turn) reopen() bool {
 	for path, one := range records {
 		if one.End >= acted && one.isRepeatable() && isUndo(path) == r.UndoFailed {
 			earliest = min(earliest, one.End)
-			r.put(path, record{Type: one.Type, Kind: one.Kind, Key: one.Key, Start: one.Start, Try: one.Try + 1, Unsent: true})
+			r.put(path, record{Type: one.Type, Kind: one.Kind, Key: one.Key, Start: one.Start, Try: one.Try + 1, Repeats: one.Repeats, Unsent: true})
 		}
 	}
 	for path, one := range records {
 		if !one.isOperation() && one.End > earliest {
 			r.records.Delete(r.t, path)
+		}
+		if one.Returned >= earliest { // the function may read the value after all
+			r.put(path, record{Type: one.Type, Kind: one.Kind, Start: one.Start, Unsent: true})
 		}
 	}
 	r.Retries++

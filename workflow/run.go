@@ -31,7 +31,11 @@ func (w *Run) Round() int { return w.branch.of.round }
 
 // Now returns the time at which the latest operation that the function has waited for ended, or else the
 // time at which the run began. It returns the same time at the same point of each evaluation.
-func (w *Run) Now() time.Time { return timeOf(w.enter().now) }
+func (w *Run) Now() time.Time {
+	b := w.enter()
+	b.knowsNow = true
+	return timeOf(b.now)
+}
 
 // Scope returns a view of w in which all names are free again. The key is a string or an integer, such as
 // the ID of an item or the counter of a loop.
@@ -54,6 +58,7 @@ func (w *Run) Report(progress any) {
 	x, at := b.of, b.moment()
 	encoded, err := json.Marshal(progress)
 	switch {
+	case x.canceled && (err != nil || len(encoded) > maxProgressBytes): // it must not keep the run from ending
 	case err != nil:
 		x.block("cannot encode the progress: %v", err)
 	case len(encoded) > maxProgressBytes:
@@ -70,8 +75,20 @@ func (w *Run) Sleep(name string, d time.Duration) error {
 }
 
 // Timer returns a future that ends after d. A timer that has been set keeps its time if d changes.
+// If the branch has called [Run.Now] since it last waited, d counts from that time.
 func (w *Run) Timer(name string, d time.Duration) Future[struct{}] {
-	return Future[none]{op: w.begin(name, wish{as: typeSleep}, func(o *order) { o.delay = d })}
+	return Future[none]{op: w.begin(name, wish{as: typeSleep}, func(o *order) { o.timer = w.branch.after(d) })}
+}
+
+// SleepUntil is like Sleep, but ends at a time. That may have passed.
+func (w *Run) SleepUntil(name string, at time.Time) error {
+	_, err := w.TimerUntil(name, at).Wait(w)
+	return err
+}
+
+// TimerUntil is like Timer, but ends at a time. That may have passed.
+func (w *Run) TimerUntil(name string, at time.Time) Future[struct{}] {
+	return Future[none]{op: w.begin(name, wish{as: typeSleep}, func(o *order) { o.timer = until(at) })}
 }
 
 // Undo registers a function that runs if the workflow's function returns an error. The undo functions run
@@ -113,19 +130,27 @@ func (w *Run) Since(name string) bool {
 }
 
 // Removed stands in for an operation, a branch, an undo function or a Since that the code no longer has.
-// If the operation is pending, it is canceled.
+// If the operation is pending, it gets no further attempt. If other work would then begin in its place, the run is
+// blocked until it is retried, because that may repeat the effect. To rename a step or a signal, use its StoredAs.
 func (w *Run) Removed(name string) {
 	path := w.path(name)
 	b, x := w.branch, w.branch.of
 	x.claim(path)
 	for _, one := range slices.Concat([]string{path}, x.under(path+"/"), x.under(undoPrefix+path+"/")) {
 		r, recorded := x.reach(one)
+		op := &operation{path: one, record: r, interruptible: r.Type != typeChild}
+		isLast := r.End >= x.lastStart // the run has begun nothing with the result
+		isRefused := r.Fault != nil && r.Fault.Refusal != ""
+		if r.isWork() && !r.Canceled && !isRefused && (r.inFlight() || isLast) {
+			x.removed = append(x.removed, row{one, r})
+		}
 		switch {
-		case !recorded:
+		case !recorded, r.Returned != 0:
 		case r.End == 0:
-			op := &operation{path: one, record: r}
 			b.adopt(op)
 			x.interrupt(op)
+		case op.holdsValue() && slices.Contains(x.held, one):
+			x.cancel(op)
 		case one == path && r.isOperation() && !r.Canceled, one == path+"/"+endName:
 			b.observe(&r) // as the removed code did when it waited, so that Now stays the same
 		}
@@ -136,6 +161,9 @@ func (w *Run) Removed(name string) {
 // has recovered from its suspension.
 func (w *Run) enter() *branch {
 	x := w.branch.of
+	if x.current != w.branch || w.branch.suspended {
+		x.checkGoroutine()
+	}
 	if x.current.suspended || x.problem != "" {
 		x.current.unwind()
 	}

@@ -27,9 +27,6 @@ func TestLifeOfARun(t *testing.T) {
 		n, err := workflow.Call(w, addSlowly, w.Key(), n)
 		return fmt.Sprint(n, w.Now().Sub(began)), err
 	}, workflow.Keep(time.Minute)))
-	if _, err := order.Wait(t.Context(), w, "o"); !errors.Is(err, workflow.NotFound) {
-		t.Errorf("before the start, Wait returned %v", err)
-	}
 	for _, key := range []string{"p", "o", "o"} {
 		do(t, w, order.Start, key, 5)
 		w.Advance(time.Second)

@@ -23,10 +23,14 @@ type state struct {
 	Hash      uint64           `json:"hash,omitempty"` // of the first request
 	Requester grains.Requester `json:"requester,omitzero"`
 	Parent    *address         `json:"parent,omitempty"`
-	Round     int              `json:"round,omitempty"`   // counts the returns of Again
-	Retries   int              `json:"retries,omitempty"` // counts the calls of Retry that have changed records
-	Seq       int              `json:"seq,omitempty"`     // the highest Start or End of a record
-	Survey    int64            `json:"survey,omitempty"`  // when the latest reminder for surveyMethod is due
+	Round     int              `json:"round,omitempty"`    // counts the returns of Again
+	Retries   int              `json:"retries,omitempty"`  // counts the calls of Retry that have changed records
+	Seq       int              `json:"seq,omitempty"`      // the highest Start or End of a record
+	Survey    int64            `json:"survey,omitempty"`   // when the latest reminder for surveyMethod is due
+	Deadline  int64            `json:"deadline,omitempty"` // see Timeout
+	// Queued is the queue whose job has yet to begin the run. Phase and Parent are empty meanwhile, so that
+	// version 0.5.0 sees a free key. Queued stays set if the run is stopped before it has begun.
+	Queued *address `json:"queued,omitempty"`
 
 	// Need is the number of results before which another evaluation cannot get any further. Backlog is true
 	// if steps or calls are waiting for others to end.
@@ -34,9 +38,22 @@ type state struct {
 	Backlog bool `json:"backlog,omitempty"`
 	// Waits maps the name of a signal to the path of its pending wait. Such a signal has no unread values.
 	Waits   map[string]string `json:"waits,omitempty"`
-	Signals int               `json:"signals,omitempty"` // the highest number of an unread value
+	Signals int               `json:"signals,omitempty"` // the number of the latest value
+	// Held has the paths of the waits that have taken a value which the function has not read.
+	Held []string `json:"held,omitempty"`
+	// Restart is true if the next valid evaluation must start the pending steps and calls again.
+	Restart bool `json:"restart,omitempty"`
+	// Interrupted is true if a task has been canceled whose attempt may still run. StraysUntil is the time until
+	// which the run waits for such attempts, or 0; see strays.go.
+	Interrupted bool  `json:"interrupted,omitempty"`
+	StraysUntil int64 `json:"straysUntil,omitempty"`
+	// Erasing is true if the run is to be erased once it has ended. Erased is the path of the last job or child
+	// that has been told.
+	Erasing bool   `json:"erasing,omitempty"`
+	Erased  string `json:"erased,omitempty"`
 
-	Cancel     *Fault          `json:"cancel,omitempty"` // is set by the method Cancel
+	Lingering  string          `json:"lingering,omitempty"` // see Status
+	Cancel     *Fault          `json:"cancel,omitempty"`    // is set by the method Cancel, or at the deadline
 	Problem    string          `json:"problem,omitempty"`
 	UndoFailed bool            `json:"undoFailed,omitempty"` // the problem is the error of an undo function
 	Progress   json.RawMessage `json:"progress,omitempty"`
@@ -63,8 +80,19 @@ func (s *state) idOf(path string) string {
 	return string(base32.StdEncoding.AppendEncode(buffer[:0], own[:20])[:idLength])
 }
 
+// roundID returns the beginning that the IDs of the current round share.
+func (s *state) roundID() string { return s.idOf("")[:roundLength] }
+
+// phase returns the phase as users see it.
+func (s *state) phase() Phase {
+	if s.Phase == "" && s.Queued != nil {
+		return Queued
+	}
+	return s.Phase
+}
+
 // mayRetry reports whether Retry may let the run continue although it has ended.
-func (s *state) mayRetry() bool { return s.Phase == Failed && s.Cancel == nil }
+func (s *state) mayRetry() bool { return s.Phase == Failed && s.Cancel == nil && !s.Erasing }
 
 // isUnfinished reports whether the run has begun and not ended.
 func (s *state) isUnfinished() bool { return s.Phase != "" && !s.Phase.Final() }
@@ -72,7 +100,7 @@ func (s *state) isUnfinished() bool { return s.Phase != "" && !s.Phase.Final() }
 // mayRepeat reports whether the operation with the given ID may still run, so that its writes must be
 // remembered; see grains.Resumable.
 func (s *state) mayRepeat(_ *grains.View, id string) bool {
-	return (s.isUnfinished() || s.mayRetry()) && strings.HasPrefix(id, s.idOf("")[:roundLength])
+	return (s.isUnfinished() || s.mayRetry()) && strings.HasPrefix(id, s.roundID())
 }
 
 // The types of operations.
@@ -95,10 +123,11 @@ const (
 
 // The paths that the package itself uses. The function escape keeps the program's names apart from them.
 const (
-	requestPath = "$request"
-	undoPrefix  = "$undo/"
-	endName     = "$end"
-	cancelName  = "$cancel"
+	requestPath  = "$request"
+	undoPrefix   = "$undo/"
+	unreadPrefix = "$unread/" // only in History
+	endName      = "$end"
+	cancelName   = "$cancel"
 )
 
 // record is the stored trace of an operation. Its key in the table is the operation's path.
@@ -117,9 +146,16 @@ type record struct {
 	Result json.RawMessage `json:"result,omitempty"`
 	Fault  *Fault          `json:"fault,omitempty"`
 
+	// Repeats has the refused writes that have failed a step, separated by spaces; see grains.TaskTurn.Repeat.
+	Repeats string `json:"repeats,omitempty"`
+
+	Upgrades int `json:"upgrades,omitempty"` // the version of the request that Hash describes, minus 1
+	Arrival  int `json:"arrival,omitempty"`  // the number of a signal's value; see signalKey
+	Returned int `json:"returned,omitempty"` // the run's Seq when the wait gave its value back
+
 	Try      int  `json:"try,omitempty"`      // counts how often Retry has made the operation pending again
 	Bytes    int  `json:"bytes,omitempty"`    // the size of the pending task
-	Lost     bool `json:"lost,omitempty"`     // the queue or the child no longer knows the pending operation
+	Lost     bool `json:"lost,omitempty"`     // the queue or the child no longer knows the operation, or its task was dropped
 	Unsent   bool `json:"unsent,omitempty"`   // the operation is pending, but nobody is working on it
 	Canceled bool `json:"canceled,omitempty"` // the function has asked for the operation to end
 }
@@ -133,7 +169,8 @@ type row struct {
 func (r *record) isTask() bool      { return r.Type == typeStep || r.Type == typeCall }
 func (r *record) isTimer() bool     { return r.Type == typeSleep || r.Type == typeSignal }
 func (r *record) isDelegated() bool { return r.Type == typeJob || r.Type == typeChild }
-func (r *record) isOperation() bool { return r.isTask() || r.isTimer() || r.isDelegated() }
+func (r *record) isWork() bool      { return r.isTask() || r.isDelegated() }
+func (r *record) isOperation() bool { return r.isWork() || r.isTimer() }
 
 // inFlight reports whether a task, a reminder, a signal or another grain is going to end the operation.
 func (r *record) inFlight() bool { return r.isOperation() && r.End == 0 && !r.Unsent }
@@ -155,7 +192,7 @@ func timeOf(millis int64) time.Time {
 	return time.UnixMilli(millis).UTC()
 }
 
-// signalKey is the key of an unread value of a signal.
+// signalKey is the key of an unread value of a signal. The numbers give the order of arrival, across all signals.
 type signalKey struct {
 	Name   string
 	Number int
@@ -175,4 +212,9 @@ func byPhase(kind grains.Name) grains.Index[state, listing] {
 type taskRequest struct {
 	ID, Path string // ID also names the task's work
 	Request  json.RawMessage
+
+	Code     string  `json:",omitempty"` // the engine.instance that has started a call
+	Children []child `json:",omitempty"` // must have begun before the task calls them
+	Repeats  string  `json:",omitempty"` // see record
+	Strays   string  `json:",omitempty"` // if set, the task only waits for the attempts of this round
 }

@@ -1,15 +1,19 @@
 package workflow
 
 import (
-	"reflect"
+	"encoding/json"
+	"errors"
+	"fmt"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 )
 
 // Step is work with effects outside the run. It runs at least once, and its result is recorded once.
 type Step[Q, A any] struct {
 	_                         [0]func(Q) A // prevents comparison, so that fields can be added later
-	name                      string
+	name                      string       // as it is stored
+	types                     codecs[Q, A]
 	retries                   Retries
 	interruptible, anyRequest bool
 }
@@ -23,7 +27,28 @@ func (s Step[Q, A]) With(r Retries) Step[Q, A] {
 	return s
 }
 
-// Interruptible returns a copy of s that a cancellation ends at once. The attempt's context ends too.
+// StoredAs returns a copy of s for a step that was renamed. All runs keep recording it under its old name, so pending
+// attempts keep their IDs, and the program can be rolled back.
+func (s Step[Q, A]) StoredAs(old string) Step[Q, A] {
+	s.name = old
+	return s
+}
+
+// UpgradeRequest returns a copy of s that converts the requests of earlier types; see [grains.UpgradeValue]. It
+// accepts a record that has such a request, as with [Step.AnyRequest].
+func (s Step[Q, A]) UpgradeRequest(upgrades ...grains.ValueUpgrade[Q]) Step[Q, A] {
+	s.types.requests = s.types.requests.Upgrade(upgrades...)
+	return s
+}
+
+// UpgradeReply returns a copy of s that converts the recorded results of earlier types.
+func (s Step[Q, A]) UpgradeReply(upgrades ...grains.ValueUpgrade[A]) Step[Q, A] {
+	s.types.replies = s.types.replies.Upgrade(upgrades...)
+	return s
+}
+
+// Interruptible returns a copy of s that a cancellation ends at once. The attempt's context ends too, and undo
+// functions wait until the attempt has returned.
 func (s Step[Q, A]) Interruptible() Step[Q, A] {
 	s.interruptible = true
 	return s
@@ -39,18 +64,24 @@ func (s Step[Q, A]) AnyRequest() Step[Q, A] {
 func (s Step[Q, A]) Go(w *Run, in Q) Future[A] {
 	x := w.branch.of
 	bound := x.engine.steps[s.name]
+	types, isBound := bound.types.(codecs[Q, A]) // s may be a copy without the upgrades
+	if !isBound {
+		types = s.types
+	}
 	want := wish{as: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
+	want.upgrades = types.requests.Version() - 1
 	op := w.begin(s.name, want, func(o *order) {
 		if _, err := s.retries.WithDefaults(); err != nil {
 			x.block("the step %s: %v", s.name, err)
 		}
 		o.task, o.retries = bound.task, s.retries
-		o.job.Request = encode(w, s.name, in)
+		o.job.Request = types.requests.Wrap(encode(w, s.name, in))
+		o.children = x.fewChildren()
 	})
-	if op.End == 0 && bound.declared != reflect.TypeFor[Step[Q, A]]() {
+	if op.End == 0 && !isBound {
 		x.block("the step %s is not bound with OnStep, or is bound with other types", s.name)
 	}
-	return Future[A]{op: op}
+	return Future[A]{op: op, codec: types.replies}
 }
 
 // Do is Go followed by Wait.
@@ -58,15 +89,30 @@ func (s Step[Q, A]) Do(w *Run, in Q) (A, error) { return s.Go(w, in).Wait(w) }
 
 // boundStep is a step that a kind has bound.
 type boundStep struct {
-	task     grains.Task[taskRequest, ending]
-	declared reflect.Type
+	task  grains.Task[taskRequest, ending]
+	types any // a codecs
 }
 
 // OnStep binds a step to the function that makes one attempt. A refusal ends the step. Any other error
 // fails only the attempt.
 func OnStep[Q, A any](s Step[Q, A], attempt func(*Attempt, Q) (A, error)) Part {
+	plain := attemptWith(attempt)
+	versioned := func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error) {
+		request, err := s.types.requests.Unwrap(request)
+		if errors.Is(err, failure.StateTooNew) { // a rollout must not use up the attempts
+			return ending{}, grains.Later(blockedDelay)
+		}
+		if err != nil {
+			return ending{}, fmt.Errorf("cannot read the request: %w", err)
+		}
+		end, err := plain(t, id, number, request)
+		end.Reply = s.types.replies.Wrap(end.Reply)
+		return end, err
+	}
 	return Part{bind: func(e *engine) {
-		e.steps[s.name] = boundStep{e.bindTask(s.name, attemptWith(attempt)), reflect.TypeFor[Step[Q, A]]()}
-		e.parts = append(e.parts, grains.Stores[state, Q]("request_"+s.name), grains.Stores[state, A]("result_"+s.name))
+		e.steps[s.name] = boundStep{e.bindTask(s.name, versioned), s.types}
+		e.parts = append(e.parts,
+			grains.StoresWith[state]("request_"+s.name, s.types.requests),
+			grains.StoresWith[state]("result_"+s.name, s.types.replies))
 	}}
 }

@@ -18,9 +18,3 @@ const (
 func (c IfTaken) isValid() bool { return c == "" || c == Refuse || c.supersedes() }
 
 func (c IfTaken) supersedes() bool { return c == Replace || c == Follow }
-
-// replaces reports whether a job of the queue may take the key of a finished run, whose parent may be nil.
-func (c IfTaken) replaces(parent, queue *address) bool {
-	isOwn := parent != nil && parent.Kind == queue.Kind && parent.Key == queue.Key
-	return c.supersedes() || (c == "" && isOwn)
-}

@@ -5,14 +5,18 @@ import (
 	"log/slog"
 	"maps"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/grains"
 )
 
-// wakeMethod receives the one reminder that a run sets for itself. It evaluates the run, or deletes it if it has
+// wakeMethod receives the reminder that a run sets for itself. It evaluates the run, or deletes it if it has
 // ended. The method's name is also the reminder's.
 const wakeMethod = "workflow_wake"
+
+// deadlineName is the name of a second reminder for that method; see Timeout.
+const deadlineName = "workflow_deadline"
 
 const (
 	blockedDelay = time.Minute            // between the evaluations of a blocked run
@@ -29,9 +33,9 @@ type turn struct {
 	*engine
 	*state
 
-	t        *grains.Turn
-	spent    int                // toward maxTurnBytes
-	restarts func(*record) bool // see run.restarts
+	t       *grains.Turn
+	spent   int  // toward maxTurnBytes
+	retried bool // an operator has called Retry
 }
 
 func (e *engine) turn(s *state, t *grains.Turn) *turn { return &turn{engine: e, state: s, t: t} }
@@ -46,6 +50,19 @@ func (r *turn) enter(p Phase) {
 
 func (r *turn) wakeAfter(d time.Duration) {
 	method[none](r.name, wakeMethod).Send(r.t, r.t.Key(), none{}, grains.Named(wakeMethod), grains.After(d))
+}
+
+// startClock gives the run its deadline, if the workflow has a timeout.
+func (r *turn) startClock() {
+	r.Deadline = 0
+	if r.timeout > 0 {
+		r.Deadline = timer{delay: r.timeout}.due(r.t.Now())
+		r.wakeAtDeadline()
+	}
+}
+
+func (r *turn) wakeAtDeadline() {
+	method[none](r.name, wakeMethod).Send(r.t, r.t.Key(), none{}, grains.Named(deadlineName), grains.At(timeOf(r.Deadline)))
 }
 
 // takeCached returns the execution that belongs to the state, or nil. A turn that changes a record must call it.
@@ -95,7 +112,7 @@ func (r *turn) finish(path string, op record, result json.RawMessage, f *Fault) 
 		x.deliver(path, op)
 	}
 	switch {
-	case r.Need <= 0:
+	case r.Need <= 0, path == r.Lingering:
 		r.advance(x)
 	case x != nil:
 		defer r.release(x)
@@ -130,6 +147,11 @@ func (r *turn) put(path string, op record) {
 
 // advance evaluates the run, and carries out the decisions. It replays the run if x is nil.
 func (r *turn) advance(x *execution) {
+	if r.Deadline != 0 && r.Deadline <= r.now() && r.Cancel == nil {
+		r.Cancel = faultOf(TimedOut.Refuse("the run has not ended within its timeout"))
+		x.discard()
+		x = nil
+	}
 	if x == nil {
 		x = r.replay()
 	} else {
@@ -137,6 +159,7 @@ func (r *turn) advance(x *execution) {
 	}
 	defer r.release(x)
 	r.Need, r.Backlog = 0, false
+	r.Lingering = ""
 	if x.problem != "" {
 		r.block(x)
 		return
@@ -149,10 +172,12 @@ func (r *turn) advance(x *execution) {
 	switch {
 	case !r.store(x):
 		r.wakeAfter(0)
+	case r.awaitStrays(x):
 	case x.hasEnded():
 		r.conclude(x.outcome)
 	default:
-		r.Need = x.need
+		r.Need, r.Lingering = x.need, x.lingerer()
+		r.Restart = false
 		r.launch(x)
 	}
 }
@@ -166,7 +191,13 @@ func (r *turn) replay() *execution {
 	if strict {
 		before = maps.Clone(records)
 	}
-	x := r.newExecution(run{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restarts: r.restarts}, records)
+	of := run{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
+	of.program, of.unread = r.t.Kinds(), r.unreadNames(&r.t.View)
+	of.held = r.Held
+	if r.retried {
+		of.accepted = r.Problem
+	}
+	x := r.newExecution(of, records)
 	if !inWorld && len(records)*operationWeight+x.results >= r.cachedFrom {
 		x.mode, x.inFlight = parking, make(map[string]*operation)
 	}
@@ -199,12 +230,18 @@ func (r *turn) block(x *execution) {
 // evaluation makes the remaining decisions again.
 func (r *turn) store(x *execution) bool {
 	r.Seq = x.seq
+	r.Held = slices.DeleteFunc(r.Held, func(path string) bool { return slices.Contains(x.read, path) })
 	for _, c := range x.changes {
 		if r.spent > maxTurnBytes {
 			return false
 		}
 		r.put(c.Path, c.Record)
-		if c.stop {
+		switch {
+		case c.unread != nil:
+			r.putBack(c.Path, &c.Record, c.unread)
+		case c.stop && c.Record.End != 0:
+			r.stop(c.Path, &c.Record, abandonMethod, grains.After(0))
+		case c.stop:
 			r.stop(c.Path, &c.Record, withdrawMethod, grains.After(0))
 		}
 	}
@@ -221,6 +258,7 @@ func (r *turn) stop(path string, op *record, ofQueue string, options ...grains.S
 		method[string](op.Kind, withdrawMethod).Send(r.t, op.Key, id, options...)
 	default:
 		r.t.Cancel(id)
+		r.Interrupted = r.Interrupted || op.isTask()
 	}
 }
 
@@ -233,7 +271,7 @@ func (r *turn) conclude(o outcome) {
 		r.records.Clear(r.t)
 		r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.now(), Result: o.next})
 		r.Round++
-		r.Seq = 0
+		r.Seq, r.Held = 0, nil
 		r.wakeAfter(0) // in another turn, so that rounds without operations cannot keep the shard busy
 	case o.fault != nil:
 		r.end(Failed, nil, o.fault)
@@ -246,8 +284,19 @@ func (r *turn) end(p Phase, result json.RawMessage, f *Fault) {
 	r.enter(p)
 	r.Result, r.Fault = result, f
 	r.Problem, r.UndoFailed = "", false
+	r.Lingering = ""
 	r.sendResult()
-	r.wakeAfter(r.keep)
+	if r.Erasing {
+		r.wakeAfter(0)
+	} else {
+		r.wakeAfter(r.keep)
+	}
+	if names := r.unreadNames(&r.t.View); names != nil {
+		r.t.Log().Warn("a run has ended with unread signals", slog.Any("signals", names))
+	}
+	if r.Deadline != 0 {
+		r.t.Cancel(deadlineName)
+	}
 	if r.Survey != 0 {
 		r.Survey = 0
 		r.t.Cancel(surveyMethod)

@@ -16,6 +16,7 @@ type Phase string
 
 // The phases of a run. The last three are final.
 const (
+	Queued    Phase = "queued" // the run's job waits in a queue; see Queue.KindFor
 	Running   Phase = "running"
 	Blocked   Phase = "blocked" // the run needs other code or an operator; see Status.Problem
 	Succeeded Phase = "succeeded"
@@ -35,10 +36,13 @@ type Status[A any] struct {
 	Cancel   *Fault          `json:",omitempty"`                  // is set once the run has been canceled, even if it goes on
 	Result   A               `json:",omitzero"`
 	Fault    *Fault          `json:",omitempty"`
+
+	Unread    int    `json:",omitempty"` // counts the values of signals that no wait has taken
+	Lingering string `json:",omitempty"` // names an operation that was canceled, but has begun and must end first
 }
 
 // Record describes one operation of a run. An operation outside all scopes and branches has its plain
-// name. Type is step, call, sleep, signal, job or child.
+// name. Type is step, call, sleep, signal, job or child. The type unread describes a value of a signal instead.
 type Record struct {
 	Name, Type string
 	Seq        int             // is higher for operations that began later
@@ -55,7 +59,7 @@ type Record struct {
 // ordinary methods, with the same names over HTTP. So they work with Call, Send, In, Allow and Watch.
 type Workflow[Q, A any] struct {
 	// Start begins the run of a key. Repeating it with the same request has no effect while the run is
-	// kept, so it needs no idempotency key. Another request is refused with Exists.
+	// kept, so it needs no idempotency key. Another request is refused with Exists. See also IfEnded.
 	Start grains.WriteMethod[Q, Phase]
 	// Cancel takes a reason. Timers, signal waits, interruptible steps and everything that has not begun end
 	// with Canceled, and so does each later operation outside undo functions. Children are canceled. Other
@@ -66,15 +70,18 @@ type Workflow[Q, A any] struct {
 	// Retry lets a blocked run try again now, and repeats its undo step if that has failed. For a failed
 	// run, it repeats the steps, jobs and children that failed last, with the same Attempt.ID. It is refused with
 	// Ended if the run has begun or canceled anything since, such as an undo step, or if a parent has the result.
-	// For a running run, it starts the pending steps and calls again at once, as a restart of the node would.
+	// It also starts the pending steps and calls again at once, as a restart of the node would.
 	Retry grains.WriteMethod[struct{}, Phase]
-	// Erase aborts the run, and purges it; see grains.Turn.Purge.
+	// Erase aborts the run, and purges it; see grains.Turn.Purge. Its children, and the runs that perform its jobs, are
+	// canceled and then erased. A queued run, or one with more than 200 jobs and children, is purged after the reply.
 	Erase  grains.WriteMethod[struct{}, struct{}]
 	Status grains.ReadMethod[struct{}, Status[A]]
 	// History returns up to 100 records whose names follow the given name. Only an empty page is the last.
+	// Once the run has ended, its unread values follow the operations.
 	History grains.ReadMethod[string, []Record]
 
-	name grains.Name
+	name  grains.Name
+	types codecs[Q, A]
 }
 
 // New declares a workflow. A program that only starts and watches runs needs nothing else.
@@ -84,23 +91,56 @@ func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound),
 		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound),
 		Retry:   grains.Write[none, Phase](kind, "Retry").Refuses(NotFound, Ended),
-		Erase:   grains.Write[none, none](kind, "Erase").Refuses(Full),
+		Erase:   grains.Write[none, none](kind, "Erase"),
 		Status:  grains.Read[none, Status[A]](kind, "Status"),
 		History: grains.Read[string, []Record](kind, "History"),
 		name:    kind,
 	}
 }
 
-// Wait returns the result or the error of a run once it has ended, or NotFound. It survives restarts.
+// UpgradeRequest returns a copy of f that converts the requests of earlier types that runs have stored; see
+// [grains.UpgradeValue]. It includes Start.UpgradeRequest, so call it where f is declared.
+func (f Workflow[Q, A]) UpgradeRequest(upgrades ...grains.ValueUpgrade[Q]) Workflow[Q, A] {
+	f.Start = f.Start.UpgradeRequest(upgrades...)
+	f.types.requests = f.types.requests.Upgrade(upgrades...)
+	return f
+}
+
+// UpgradeReply returns a copy of f that converts the results of earlier types that runs and their parents have stored.
+func (f Workflow[Q, A]) UpgradeReply(upgrades ...grains.ValueUpgrade[A]) Workflow[Q, A] {
+	f.types.replies = f.types.replies.Upgrade(upgrades...)
+	return f
+}
+
+// startPatience is how long Wait gives the message that starts a run.
+const startPatience = 5 * time.Second
+
+// Wait returns the result or the error of a run once it has ended. It survives restarts. The message that starts the
+// run may still be on its way, so Wait returns NotFound only if no run appears within 5 s, or before ctx is done.
 func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string) (out A, err error) {
-	for s, err := range f.Status.Watch(ctx, to, key, none{}) {
+	missing := func() error { return NotFound.Refuse("%s/%s has no run", f.name, key) }
+	watching, stop := context.WithCancel(ctx)
+	defer stop()
+	patience := time.AfterFunc(math.MaxInt64, stop)
+	defer patience.Stop()
+	absent, found := false, false
+	for s, err := range f.Status.Watch(watching, to, key, none{}) {
 		switch {
+		case err != nil && absent && watching.Err() != nil:
+			return out, missing()
 		case err != nil:
 			return out, err
-		case s.Phase == "":
-			return out, NotFound.Refuse("%s/%s has no run", f.name, key)
 		case s.Phase.Final():
 			return s.Result, s.Fault.Err()
+		case s.Phase == "" && found:
+			return out, missing()
+		case s.Phase == "":
+			absent = true
+			patience.Reset(startPatience)
+		case !found && !patience.Stop(): // the run has appeared just as the watch was stopped
+			return f.Wait(ctx, to, key)
+		default:
+			absent, found = false, true
 		}
 	}
 	return out, ctx.Err()
@@ -135,7 +175,7 @@ func (a *again) Error() string { return "the run of " + string(a.kind) + " begin
 
 // Go starts a child run with the given key, which must be free. The operation's name is the child's kind.
 func (f Workflow[Q, A]) Go(w *Run, key string, in Q) Future[A] {
-	return delegate[A](w, typeChild, f.name, key, Job[Q]{Request: in})
+	return delegate(w, typeChild, f.name, key, Job[Q]{Request: in}, f.types)
 }
 
 // Do is Go followed by Wait.

@@ -30,6 +30,7 @@ type engine interface {
 	kind.Warner
 	kind.Keeper
 	kind.Tasker
+	kind.Noticer
 	kind.Measured
 	kind.Indexer
 	kind.SumChecker

@@ -51,7 +51,7 @@ func (Kind) Compose(command, reply proto.Message) ([]kind.Step, error) {
 		r := &results[i]
 		a.Results[i] = r
 		if call := operation.GetCall(); call != nil {
-			if err := c.call(call, r); err != nil {
+			if err := c.call(call, q.GetCallers(), r); err != nil {
 				return nil, failure.New(failure.InvalidField, "operations[%d] %v", i, err)
 			}
 		} else if !c.counter(operation, r) && !c.entry(operation, r) {
@@ -136,7 +136,7 @@ func (c *composition) read(kindName string, q command, reply proto.Message) {
 }
 
 // call adds a call of a user-defined kind, and links its result into r.
-func (c *composition) call(q *quernv1.TransactionCall, r *quernv1.TransactionResult) error {
+func (c *composition) call(q *quernv1.TransactionCall, callers []*quernv1.GrainCaller, r *quernv1.TransactionResult) error {
 	switch {
 	case strings.HasPrefix(q.GetMethod(), "$"):
 		return errors.New("calls a built-in method, which cannot be part of a transaction")
@@ -153,6 +153,7 @@ func (c *composition) call(q *quernv1.TransactionCall, r *quernv1.TransactionRes
 	command.Kind = q.GetKind()
 	command.Key = q.GetKey()
 	command.Method = q.GetMethod()
+	command.Callers = callers
 	command.Request, command.Strict = q.GetRequest(), q.GetStrict()
 	if q.Request == nil {
 		command.Request, command.Encoding = []byte(q.GetJson()), quernv1.Encoding_ENCODING_JSON

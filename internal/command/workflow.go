@@ -51,7 +51,7 @@ func (k *workflowTarget) errNoRun(key string) error {
 
 type workflowListCommand struct {
 	workflowTarget
-	Phase string `enum:"blocked,failed,running,stopped,succeeded," default:"" placeholder:"PHASE" help:"List only the runs that are blocked, failed, running, stopped or succeeded."`
+	Phase string `enum:"blocked,failed,queued,running,stopped,succeeded," default:"" placeholder:"PHASE" help:"List only the runs that are blocked, failed, queued, running, stopped or succeeded."`
 }
 
 // Run prints one line for each run. Within a phase, the run that has been in it longest comes first.
@@ -75,6 +75,7 @@ func (k *workflowListCommand) Run(ctx context.Context, a *app) error {
 				return err
 			}
 			run.Key = g.GetKey()
+			run.Phase = cmp.Or(run.Phase, string(workflow.Queued)) // that phase is not stored by name
 			detail := cmp.Or(run.Problem, faultText(run.Fault), shorten(cmp.Or(string(run.Result), string(run.Progress))))
 			k.print(a, a.out.row(run.Key, run.Phase, timeCell(time.UnixMilli(run.Since)), detail), run)
 		}
@@ -114,6 +115,9 @@ func (k *workflowShowCommand) Run(ctx context.Context, a *app) error {
 		fmt.Fprintf(a.stdout, "%s since %s: %s\n", s.Phase, timeCell(s.Since), a.out.cell(detail))
 		if s.Cancel != nil && !s.Phase.Final() {
 			fmt.Fprintf(a.stdout, "canceled (%s), but waits for the operations that have begun\n", a.out.cell(s.Cancel.Message))
+		}
+		if s.Cancel == nil && s.Lingering != "" {
+			fmt.Fprintf(a.stdout, "waits for %s, which it has canceled\n", a.out.cell(s.Lingering))
 		}
 		t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
 		fmt.Fprintln(t, "\nBEGAN\tENDED\tDUE\tTYPE\tOPERATION\tTARGET\tOUTCOME")
@@ -192,7 +196,7 @@ func (k *workflowEraseCommand) Run(ctx context.Context, a *app) error {
 type workflowRetryCommand struct {
 	workflowTarget
 	All   bool           `help:"Act on all runs in the phase that --phase names."`
-	Phase workflow.Phase `enum:"blocked,failed,running," default:"" placeholder:"PHASE" help:"The phase for --all: blocked, failed or running."`
+	Phase workflow.Phase `enum:"blocked,failed,queued,running," default:"" placeholder:"PHASE" help:"The phase for --all: blocked, failed, queued or running."`
 	Key   *string        `arg:"" optional:"" help:"The run's key."`
 }
 
@@ -262,7 +266,7 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 		var blocked error
 		for _, kind := range a.serve.Kinds {
 			name := string(kind.Name())
-			problems, err := workflow.Check(ctx, c, kind)
+			problems, err := workflow.CheckIn(ctx, c, kind, a.serve.Kinds)
 			skipped := errors.Is(err, failure.UnknownKind) || errors.Is(err, failure.InvalidField) // it is new, or no workflow
 			if err != nil && (!skipped || slices.Contains(served, name)) {
 				return err
@@ -272,7 +276,7 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 				if err != nil {
 					return err
 				}
-				if now.Problem == problems[key] {
+				if withoutSite(now.Problem) == withoutSite(problems[key]) {
 					fmt.Fprintf(a.stderr, "quern: %s is blocked already, and would stay so\n", printable(name+"/"+key))
 					continue
 				}
@@ -289,6 +293,12 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 		}
 		return blocked
 	})
+}
+
+// withoutSite returns a run's problem without its line of code, which differs between builds.
+func withoutSite(problem string) string {
+	text, _, _ := strings.Cut(problem, " (at ")
+	return text
 }
 
 func faultText(f *workflow.Fault) string {

@@ -66,7 +66,7 @@ func (c *conflict) describe(k *Kind, of *Value) string {
 	case of.Place == Collection:
 		convert = fmt.Sprintf("declare UpgradeValue(%d, …)", c.version)
 	case of.Place == Inner:
-		convert = "rename the step, the signal, the workflow or the queue that stores it"
+		convert = fmt.Sprintf("give its step, signal or workflow an UpgradeValue(%d, …), or rename the queue that stores it", c.version)
 	case of.Place == Request, of.Place == Task:
 		convert = fmt.Sprintf("declare %s.UpgradeRequest(UpgradeValue(%d, …))", of.Name, c.version)
 	default:

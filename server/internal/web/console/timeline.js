@@ -47,7 +47,7 @@ const styles = { blocked: "bad", failed: "bad", stopped: "warn", succeeded: "goo
 
 // timeline shows the latest operations whose Seq is below before, and all pending ones.
 export function timeline(of, run, messages, before) {
-  if (run.error || !run.phase) return h("section", {}, h("h2", {}, "Run"), h("p", { class: run.error && "bad" }, name(run.error ?? "This key has no run.")));
+  if (run.error || !run.phase) return h("section", {}, h("h2", {}, "Run"), h("p", { class: run.error && "bad" }, name(run.error ?? (run.queued ? `The run waits in the queue ${run.queued.Kind}/${run.queued.Key}.` : "This key has no run."))));
   const { phase, since, first, requester, parent, round, records } = run;
   const earlier = records.filter(({ Seq }) => !before || Seq < before);
   const page = earlier.slice(-shown);
@@ -60,6 +60,7 @@ export function timeline(of, run, messages, before) {
         fact("Why it is blocked", run.problem && name(run.problem)),
         fact("Fault", run.fault && fault(run.fault)),
         fact("Canceled", run.cancel && fault(run.cancel)),
+        fact("Must end first", run.lingering && name(run.lingering)),
         fact("Result", run.result !== undefined && value(run.result)),
         fact("Progress", run.progress !== undefined && value(run.progress)),
         fact(round ? `Began again, after ${plural(round, "round")} without records` : "Started", first && [

@@ -1,0 +1,75 @@
+package workflow
+
+import (
+	"time"
+)
+
+// A purge cancels scheduled messages, so an erasure tells jobs and children with ordinary ones. Those count toward
+// a grain's limit on pending messages, so a run that has more than eraseBatch of them needs several turns.
+const (
+	eraseBatch = 200
+	eraseDelay = 10 * time.Millisecond
+)
+
+// flushID is the ID of no job. A queued run is purged only after its queue has refused an inquiry for it. That
+// refusal follows any message that would begin the run after all.
+const flushID = "workflow_flush"
+
+func faultOfErasure() *Fault { return faultOf(Canceled.Refuse("the run was erased")) }
+
+// erase handles Workflow.Erase.
+func (r *turn) erase(none) error {
+	logRepair(r.t, "workflow-erase")
+	r.Erasing = true
+	switch batch, more := r.nextToErase(); {
+	case !more && r.Queued == nil:
+		r.eraseSome(batch, more)
+	case !r.Phase.Final():
+		r.halt(faultOfErasure()) // its reminder follows the scheduled messages that begin jobs and children
+	default:
+		r.wakeAfter(0)
+	}
+	return nil
+}
+
+// eraseForParent erases the run once it has ended. The parent has already canceled it, so it is undone first.
+func (r *turn) eraseForParent() {
+	r.Erasing = true
+	if r.Phase.Final() {
+		r.wakeAfter(0)
+	}
+}
+
+// nextToErase returns the next jobs and children that have to be told, and reports whether there are more.
+func (r *turn) nextToErase() (batch []row, more bool) {
+	for path, op := range r.records.From(r.t, r.Erased+"\x00") {
+		if !op.isDelegated() || op.Key == "" {
+			continue
+		}
+		if len(batch) == eraseBatch {
+			return batch, true
+		}
+		batch = append(batch, row{path, op})
+	}
+	return batch, false
+}
+
+// eraseSome acts on a result of nextToErase. After the last batch, it purges the run.
+func (r *turn) eraseSome(batch []row, more bool) {
+	for _, one := range batch {
+		op := &one.Record
+		if op.End == 0 || op.Canceled { // the purge may drop the message that has stopped it already
+			r.stop(one.Path, op, abandonMethod)
+		}
+		method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{ID: r.idOf(one.Path), Erase: true})
+		r.Erased = one.Path
+	}
+	if more {
+		r.wakeAfter(eraseDelay)
+		return
+	}
+	r.takeCached().discard()
+	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
+	r.Parent.send(r.t, nil, faultOfErasure())
+	r.t.Purge()
+}
