@@ -65,6 +65,9 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	wrong = errors.Join(wrong, k.limits.Total.check(), k.limits.Group.check())
 	if wrong != nil {
 		_, file, line, _ := runtime.Caller(2) // has called Kind or KindFor
+		if path.Base(file) == "quern_gen.go" {
+			_, file, line, _ = runtime.Caller(3)
+		}
 		wrong = fmt.Errorf("the limits of the queue %s, at %s:%d: %w", q.name, path.Base(file), line, wrong)
 	}
 	return grains.New(q.name,

@@ -31,24 +31,21 @@ type Question struct {
 	Messages     []Message
 }
 
-var (
-	// Answer is the workflow that answers one question.
-	Answer = workflow.New[Question, struct{}]("Answer")
-	// Think is the step that asks the model. A cancellation ends its request.
-	Think = workflow.NewStep[Question, string]("Think").Interruptible().
-		With(workflow.Retries{Timeout: 10 * time.Minute, Attempts: 5})
-)
-
 func kinds(m Model) []*grains.Kind {
-	return []*grains.Kind{NewConversationKind(), Answer.Kind(answer, workflow.OnStep(Think, m.think), workflow.Keep(time.Hour))}
+	return []*grains.Kind{NewConversationKind(), NewAnswerKind(m, workflow.Keep(time.Hour))}
 }
 
-// answer is the agent's loop. It asks the model, and uses the tool, until the model has finished.
-func answer(w *workflow.Run, q Question) (struct{}, error) {
+// Answer answers one question.
+//
+//quern:workflow
+type Answer struct{}
+
+// Run is the agent's loop. It asks the model, and uses the tool, until the model has finished.
+func (Answer) Run(w *workflow.Run, q Question) error {
 	result := Result{Number: q.Number}
 	for ; ; q.Waits++ {
 		turn := w.Scope(q.Waits)
-		text, err := Think.Do(turn, q)
+		text, err := AnswerStep(turn).Think(q)
 		if err != nil {
 			result.Problem = err.Error()
 			break
@@ -59,11 +56,11 @@ func answer(w *workflow.Run, q Question) (struct{}, error) {
 			break
 		}
 		if err := turn.Sleep("wait", d); err != nil {
-			return struct{}{}, err
+			return err
 		}
 		q.Messages = append(q.Messages, Message{"assistant", text}, Message{"user", timeIsUp})
 	}
-	return workflow.Call(w, ConversationMethods.Finish, q.Conversation, result)
+	return ConversationFrom(w, q.Conversation).Finish(result)
 }
 
 func wantedWait(text string) (d time.Duration, wanted bool) {
@@ -75,8 +72,11 @@ func wantedWait(text string) (d time.Duration, wanted bool) {
 	return d, err == nil
 }
 
-// think is one attempt of the step. It streams the model's reply into the feed Events.
-func (m Model) think(a *workflow.Attempt, q Question) (string, error) {
+// Think asks the model, and streams its reply into the feed Events. A cancellation ends its request.
+//
+//quern:retries attempts=5 timeout=10m
+//quern:with Interruptible()
+func (Answer) Think(m Model, a *workflow.Attempt, q Question) (string, error) {
 	emit := func(e Event) error {
 		// Each attempt writes different text, so none may get a replay of an earlier one's writes.
 		return ConversationAt(a.Afresh(), q.Conversation).Emit(a, Piece{Writer{q.Number, q.Waits, a.Number()}, e})

@@ -89,7 +89,7 @@ func (c *Conversation) Ask(t *grains.Turn, question string) error {
 	Events.Trim(t, keptEvents)
 	History.Append(t, Message{"user", question})
 	History.Trim(t, keptMessages)
-	Answer.Start.Send(t, c.runKey(t), Question{Conversation: t.Key(), Number: c.Latest.Question, Messages: prompt(t)})
+	SendToAnswer(t, c.runKey(t)).Start(Question{Conversation: t.Key(), Number: c.Latest.Question, Messages: prompt(t)})
 	return nil
 }
 
@@ -148,7 +148,7 @@ func (c *Conversation) Finish(t *grains.Turn, r Result) {
 // Stop cancels the run, which ends its request to the model or its wait.
 func (c *Conversation) Stop(t *grains.Turn) {
 	if c.Answering {
-		Answer.Cancel.Send(t, c.runKey(t), "stopped by the user")
+		SendToAnswer(t, c.runKey(t)).Cancel("stopped by the user")
 		c.Answering = false
 		Events.Append(t, Event{Type: stopped})
 	}

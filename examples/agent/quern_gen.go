@@ -6,11 +6,272 @@ package main
 import (
 	context "context"
 	iter "iter"
+	time "time"
 
 	grains "github.com/quern-io/quern/grains"
 	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
+	workflow "github.com/quern-io/quern/workflow"
 )
+
+// AnswerKind is the kind's name.
+const AnswerKind grains.Name = "Answer"
+
+// AnswerMethods declares the workflow, and has the methods of its runs.
+var AnswerMethods = workflow.New[Question, struct{}](AnswerKind)
+
+// AnswerSteps are the steps of Answer.
+var AnswerSteps = struct {
+	// Think asks the model, and streams its reply into the feed Events. A cancellation ends its request.
+	Think workflow.Step[Question, string]
+}{
+	workflow.NewStep[Question, string]("Think").
+		With(grains.Retries{Attempts: 5, Timeout: 10 * time.Minute}).
+		Interruptible(),
+}
+
+// AnswerSignals has the signals of Answer. Its methods run on a copy of this value.
+var AnswerSignals = Answer{}
+
+// This conversion stops compiling if Answer gains a signal.
+var _ = struct{}(AnswerSignals)
+
+// NewAnswerKind returns the kind, with Run as its function.
+func NewAnswerKind(m2 Model, more ...workflow.Part) *grains.Kind {
+	parts := []workflow.Part{
+		workflow.OnStep(AnswerSteps.Think, func(t *workflow.Attempt, in Question) (string, error) {
+			state := AnswerSignals
+			return state.Think(m2, t, in)
+		}),
+	}
+	k := AnswerMethods.Kind(func(t *workflow.Run, in Question) (struct{}, error) {
+		state := AnswerSignals
+		return struct{}{}, state.Run(t, in)
+	}, append(parts, more...)...)
+	k.Describe("Answer answers one question.")
+	return k.Invalid(generated.Check[Answer]("Run", "Think"))
+}
+
+// AnswerStepper runs the steps of Answer.
+type AnswerStepper struct{ turn *workflow.Run }
+
+// AnswerStep returns a handle whose methods run a step, and wait for its result.
+func AnswerStep(w *workflow.Run) AnswerStepper { return AnswerStepper{w} }
+
+// Think asks the model, and streams its reply into the feed Events. A cancellation ends its request.
+func (h AnswerStepper) Think(q Question) (string, error) {
+	return AnswerSteps.Think.Do(h.turn, q)
+}
+
+// AnswerHandle calls one grain of Answer.
+type AnswerHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// AnswerAt returns a handle for the grain with the given key.
+func AnswerAt(to handles.Invoker, key string) AnswerHandle { return AnswerHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h AnswerHandle) IdempotencyKey(id string) AnswerHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h AnswerHandle) Once(id string) AnswerHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h AnswerHandle) Guarded(g handles.Guard) AnswerHandle { h.guard = &g; return h }
+
+// Start is described at [workflow.Workflow].
+func (h AnswerHandle) Start(ctx context.Context, in Question) (workflow.Phase, error) {
+	m := AnswerMethods.Start.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h AnswerHandle) Cancel(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := AnswerMethods.Cancel.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h AnswerHandle) Abort(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := AnswerMethods.Abort.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h AnswerHandle) Retry(ctx context.Context) (workflow.Phase, error) {
+	m := AnswerMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h AnswerHandle) Erase(ctx context.Context) error {
+	m := AnswerMethods.Erase.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h AnswerHandle) Status(ctx context.Context) (workflow.Status[struct{}], error) {
+	return AnswerMethods.Status.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStatus yields the reply of Status, and then a new reply after each change that alters it.
+func (h AnswerHandle) WatchStatus(ctx context.Context) iter.Seq2[workflow.Status[struct{}], error] {
+	return AnswerMethods.Status.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// History is described at [workflow.Workflow].
+func (h AnswerHandle) History(ctx context.Context, after string) ([]workflow.Record, error) {
+	return AnswerMethods.History.Call(ctx, h.to, h.key, after)
+}
+
+// WatchHistory yields the reply of History, and then a new reply after each change that alters it.
+func (h AnswerHandle) WatchHistory(ctx context.Context, after string) iter.Seq2[[]workflow.Record, error] {
+	return AnswerMethods.History.Watch(ctx, h.to, h.key, after)
+}
+
+// Wait returns the result or the error of the run once it has ended.
+func (h AnswerHandle) Wait(ctx context.Context) error {
+	_, err := AnswerMethods.Wait(ctx, h.to, h.key)
+	return err
+}
+
+// AnswerSender sends messages to one grain of Answer.
+type AnswerSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToAnswer returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToAnswer(t grains.AnyTurn, key string) AnswerSender { return AnswerSender{t, key} }
+
+// Start is described at [workflow.Workflow].
+func (h AnswerSender) Start(in Question, options ...grains.SendOption) {
+	AnswerMethods.Start.Send(h.turn, h.key, in, options...)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h AnswerSender) Cancel(reason string, options ...grains.SendOption) {
+	AnswerMethods.Cancel.Send(h.turn, h.key, reason, options...)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h AnswerSender) Abort(reason string, options ...grains.SendOption) {
+	AnswerMethods.Abort.Send(h.turn, h.key, reason, options...)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h AnswerSender) Retry(options ...grains.SendOption) {
+	AnswerMethods.Retry.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Erase is described at [workflow.Workflow].
+func (h AnswerSender) Erase(options ...grains.SendOption) {
+	AnswerMethods.Erase.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// AnswerTxn adds calls of one grain of Answer to a transaction.
+type AnswerTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// AnswerIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func AnswerIn(txn *handles.Txn, key string) AnswerTxn { return AnswerTxn{txn, key} }
+
+// Start is described at [workflow.Workflow].
+func (h AnswerTxn) Start(in Question) grains.Reply[workflow.Phase] {
+	return AnswerMethods.Start.In(h.txn, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h AnswerTxn) Cancel(reason string) grains.Reply[workflow.Phase] {
+	return AnswerMethods.Cancel.In(h.txn, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h AnswerTxn) Abort(reason string) grains.Reply[workflow.Phase] {
+	return AnswerMethods.Abort.In(h.txn, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h AnswerTxn) Retry() grains.Reply[workflow.Phase] {
+	return AnswerMethods.Retry.In(h.txn, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h AnswerTxn) Erase() grains.Reply[struct{}] {
+	return AnswerMethods.Erase.In(h.txn, h.key, struct{}{})
+}
+
+// Status is described at [workflow.Workflow].
+func (h AnswerTxn) Status() grains.Reply[workflow.Status[struct{}]] {
+	return AnswerMethods.Status.In(h.txn, h.key, struct{}{})
+}
+
+// AnswerCaller calls one grain of Answer from a workflow.
+type AnswerCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// AnswerFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func AnswerFrom(w *workflow.Run, key string) AnswerCaller { return AnswerCaller{w, key} }
+
+// Do is like Start, but the work belongs to the run, which waits for its result.
+func (h AnswerCaller) Do(in Question) error {
+	_, err := AnswerMethods.Do(h.turn, h.key, in)
+	return err
+}
+
+// Start is described at [workflow.Workflow].
+func (h AnswerCaller) Start(in Question) (workflow.Phase, error) {
+	return workflow.Call(h.turn, AnswerMethods.Start, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h AnswerCaller) Cancel(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, AnswerMethods.Cancel, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h AnswerCaller) Abort(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, AnswerMethods.Abort, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h AnswerCaller) Retry() (workflow.Phase, error) {
+	return workflow.Call(h.turn, AnswerMethods.Retry, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h AnswerCaller) Erase() error {
+	_, err := workflow.Call(h.turn, AnswerMethods.Erase, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h AnswerCaller) Status() (workflow.Status[struct{}], error) {
+	return workflow.Read(h.turn, AnswerMethods.Status, h.key, struct{}{})
+}
 
 // ConversationKind is the kind's name.
 const ConversationKind grains.Name = "Conversation"
@@ -225,11 +486,53 @@ func (h ConversationTxn) Status() grains.Reply[Progress] {
 	return ConversationMethods.Status.In(h.txn, h.key, struct{}{})
 }
 
+// ConversationCaller calls one grain of Conversation from a workflow.
+type ConversationCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// ConversationFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func ConversationFrom(w *workflow.Run, key string) ConversationCaller {
+	return ConversationCaller{w, key}
+}
+
+// Ask records a question, and starts the run that answers it.
+func (h ConversationCaller) Ask(question string) error {
+	_, err := workflow.Call(h.turn, ConversationMethods.Ask, h.key, question)
+	return err
+}
+
+// Emit appends an event on behalf of an attempt. Attempts can overlap after a shard has moved, so it
+// refuses an attempt that was canceled or replaced.
+func (h ConversationCaller) Emit(p Piece) error {
+	_, err := workflow.Call(h.turn, ConversationMethods.Emit, h.key, p)
+	return err
+}
+
+// Finish receives the result of a run, exactly once.
+func (h ConversationCaller) Finish(r Result) error {
+	_, err := workflow.Call(h.turn, ConversationMethods.Finish, h.key, r)
+	return err
+}
+
+// Stop cancels the run, which ends its request to the model or its wait.
+func (h ConversationCaller) Stop() error {
+	_, err := workflow.Call(h.turn, ConversationMethods.Stop, h.key, struct{}{})
+	return err
+}
+
+func (h ConversationCaller) Status() (Progress, error) {
+	return workflow.Read(h.turn, ConversationMethods.Status, h.key, struct{}{})
+}
+
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
+//quern:serves Answer/Start
+//quern:serves Answer/Think
 //quern:serves Conversation/Ask
 //quern:serves Conversation/Emit
 //quern:serves Conversation/Finish
 //quern:serves Conversation/Status
 //quern:serves Conversation/Stop
-//quern:sum d8219c40a7ea700d
+//quern:sum 1adedc1120f93814

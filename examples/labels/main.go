@@ -16,22 +16,28 @@ import (
 // Notice tells a seller about a label.
 type Notice struct{ Seller, Label string }
 
-var Notices = workflow.NewQueue[Notice, struct{}]("Notices")
+// Notices tells sellers about their labels.
+//
+//quern:queue
+type Notices struct{}
 
-var notices = Notices.Kind(workflow.Limits{
-	Total:   workflow.Limit{Starts: 100, Per: time.Second},
-	Group:   workflow.Limit{Running: 5},
-	Retries: workflow.Retries{Attempts: 10},
-}, notify)
+var notices = NewNoticesKind(workflow.Limits{
+	Total: workflow.Limit{Starts: 100, Per: time.Second},
+	Group: workflow.Limit{Running: 5},
+})
 
-// notify is one attempt. It can run more than once, always with the same a.ID().
-func notify(a *workflow.Attempt, n Notice) (struct{}, error) {
+// Notify is one attempt. It can run more than once, always with the same a.ID().
+//
+//quern:retries attempts=10
+func (Notices) Notify(a *workflow.Attempt, n Notice) error {
 	a.Log().Info("told a seller", slog.String("seller", n.Seller), slog.String("id", a.ID()))
-	return struct{}{}, nil
+	return nil
 }
 
-// Labels takes an address, and returns a label.
-var Labels = workflow.NewQueue[string, string]("Labels")
+// Labels leaves its jobs to workers.
+//
+//quern:queue
+type Labels func(address string) (label string)
 
 // Parcel is the state of one parcel.
 //
@@ -40,21 +46,19 @@ type Parcel struct{ Seller, Address, Label, Problem string }
 
 func (p *Parcel) Ship(t *grains.Turn, in Parcel) {
 	p.Seller, p.Address = in.Seller, in.Address
-	Labels.Add.Send(t, "main", workflow.Job[string]{Request: p.Address, Group: p.Seller, Reply: "Labeled"})
+	SendToLabels(t, "main").Add(workflow.Job[string]{Request: p.Address, Group: p.Seller, Reply: "Labeled"})
 }
 
 // Labeled receives the result of the job, exactly once.
-//
-//quern:internal
 func (p *Parcel) Labeled(t *grains.Turn, done workflow.Done[string]) {
 	if done.Fault != nil {
 		p.Problem = done.Fault.Message
 		return
 	}
 	p.Label = done.Reply
-	Notices.Add.Send(t, "main", workflow.Job[Notice]{Request: Notice{p.Seller, p.Label}, Group: p.Seller})
+	SendToNotices(t, "main").Add(workflow.Job[Notice]{Request: Notice{p.Seller, p.Label}, Group: p.Seller})
 }
 
 func (p *Parcel) Show(*grains.View) Parcel { return *p }
 
-func main() { serve.Main(NewParcelKind(), notices, Labels.Kind(workflow.Limits{}, nil)) }
+func main() { serve.Main(NewParcelKind(), notices, NewLabelsKind(workflow.Limits{})) }

@@ -10,23 +10,23 @@ import (
 func TestShip(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	w := grainstest.Strict(t, NewParcelKind(), notices, Labels.Kind(workflow.Limits{}, nil))
+	w := grainstest.Strict(t, NewParcelKind(), notices, NewLabelsKind(workflow.Limits{}))
 	if err := ParcelAt(w, "p1").Ship(ctx, Parcel{Seller: "ann", Address: "1 Mill Lane"}); err != nil {
 		t.Fatal(err)
 	}
 	w.Settle()
-	leases, err := Labels.Take.Call(ctx, w, "main", workflow.Take{})
+	leases, err := LabelsAt(w, "main").Take(ctx, workflow.Take{})
 	if err != nil || len(leases) != 1 {
 		t.Fatal(leases, err)
 	}
-	if _, err := Labels.Finish.Call(ctx, w, "main", workflow.Outcome[string]{Token: leases[0].Token, Reply: "a label"}); err != nil {
+	if err := LabelsAt(w, "main").Finish(ctx, workflow.Outcome[string]{Token: leases[0].Token, Reply: "a label"}); err != nil {
 		t.Fatal(err)
 	}
 	w.Settle()
 	if p, err := ParcelAt(w, "p1").Show(ctx); err != nil || p.Label != "a label" {
 		t.Error(p, err)
 	}
-	if left, err := Notices.Stats.Call(ctx, w, "main", struct{}{}); err != nil || left != (workflow.Stats{}) {
+	if left, err := NoticesAt(w, "main").Stats(ctx); err != nil || left != (workflow.Stats{}) {
 		t.Error(left, err)
 	}
 }

@@ -4,14 +4,503 @@
 package main
 
 import (
+	cmp "cmp"
 	context "context"
 	iter "iter"
+	time "time"
 
 	grains "github.com/quern-io/quern/grains"
 	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
 	workflow "github.com/quern-io/quern/workflow"
 )
+
+// NoticesKind is the kind's name.
+const NoticesKind grains.Name = "Notices"
+
+// NoticesMethods declares the queue, and has its methods.
+var NoticesMethods = workflow.NewQueue[Notice, struct{}](NoticesKind)
+
+// NewNoticesKind returns the kind, with Notify to perform its jobs.
+func NewNoticesKind(limits workflow.Limits) *grains.Kind {
+	limits.Retries.Attempts = cmp.Or(limits.Retries.Attempts, 10)
+	k := NoticesMethods.Kind(limits, func(t *workflow.Attempt, in Notice) (struct{}, error) {
+		return struct{}{}, new(Notices).Notify(t, in)
+	})
+	k.Describe("Notices tells sellers about their labels.")
+	return k.Invalid(generated.Check[Notices]("Notify"))
+}
+
+// NoticesHandle calls one grain of Notices.
+type NoticesHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// NoticesAt returns a handle for the grain with the given key.
+func NoticesAt(to handles.Invoker, key string) NoticesHandle { return NoticesHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h NoticesHandle) IdempotencyKey(id string) NoticesHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h NoticesHandle) Once(id string) NoticesHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h NoticesHandle) Guarded(g handles.Guard) NoticesHandle { h.guard = &g; return h }
+
+// Add is described at [workflow.Queue].
+func (h NoticesHandle) Add(ctx context.Context, job workflow.Job[Notice]) (string, error) {
+	m := NoticesMethods.Add.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h NoticesHandle) Retry(ctx context.Context, jobID string) error {
+	m := NoticesMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h NoticesHandle) Drop(ctx context.Context, jobID string) error {
+	m := NoticesMethods.Drop.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h NoticesHandle) Interrupt(ctx context.Context, jobID string) error {
+	m := NoticesMethods.Interrupt.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h NoticesHandle) Pause(ctx context.Context, paused bool) error {
+	m := NoticesMethods.Pause.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h NoticesHandle) SetLimit(ctx context.Context, in workflow.Override) error {
+	m := NoticesMethods.SetLimit.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h NoticesHandle) Stats(ctx context.Context) (workflow.Stats, error) {
+	return NoticesMethods.Stats.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStats yields the reply of Stats, and then a new reply after each change that alters it.
+func (h NoticesHandle) WatchStats(ctx context.Context) iter.Seq2[workflow.Stats, error] {
+	return NoticesMethods.Stats.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Take is described at [workflow.Queue].
+func (h NoticesHandle) Take(ctx context.Context, in workflow.Take) ([]workflow.Lease[Notice], error) {
+	m := NoticesMethods.Take.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Extend is described at [workflow.Queue].
+func (h NoticesHandle) Extend(ctx context.Context, token string) (time.Time, error) {
+	m := NoticesMethods.Extend.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, token)
+}
+
+// Finish is described at [workflow.Queue].
+func (h NoticesHandle) Finish(ctx context.Context, in workflow.Outcome[struct{}]) error {
+	m := NoticesMethods.Finish.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Describe is described at [workflow.Queue].
+func (h NoticesHandle) Describe(ctx context.Context) (workflow.QueueInfo, error) {
+	return NoticesMethods.Describe.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchDescribe yields the reply of Describe, and then a new reply after each change that alters it.
+func (h NoticesHandle) WatchDescribe(ctx context.Context) iter.Seq2[workflow.QueueInfo, error] {
+	return NoticesMethods.Describe.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Dead is described at [workflow.Queue].
+func (h NoticesHandle) Dead(ctx context.Context, after string) ([]workflow.DeadJob[Notice], error) {
+	return NoticesMethods.Dead.Call(ctx, h.to, h.key, after)
+}
+
+// WatchDead yields the reply of Dead, and then a new reply after each change that alters it.
+func (h NoticesHandle) WatchDead(ctx context.Context, after string) iter.Seq2[[]workflow.DeadJob[Notice], error] {
+	return NoticesMethods.Dead.Watch(ctx, h.to, h.key, after)
+}
+
+// Pending is described at [workflow.Queue].
+func (h NoticesHandle) Pending(ctx context.Context, from string) ([]workflow.PendingJob, error) {
+	return NoticesMethods.Pending.Call(ctx, h.to, h.key, from)
+}
+
+// WatchPending yields the reply of Pending, and then a new reply after each change that alters it.
+func (h NoticesHandle) WatchPending(ctx context.Context, from string) iter.Seq2[[]workflow.PendingJob, error] {
+	return NoticesMethods.Pending.Watch(ctx, h.to, h.key, from)
+}
+
+// NoticesSender sends messages to one grain of Notices.
+type NoticesSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToNotices returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToNotices(t grains.AnyTurn, key string) NoticesSender { return NoticesSender{t, key} }
+
+// Add is described at [workflow.Queue].
+func (h NoticesSender) Add(job workflow.Job[Notice], options ...grains.SendOption) {
+	NoticesMethods.Add.Send(h.turn, h.key, job, options...)
+}
+
+// Retry is described at [workflow.Queue].
+func (h NoticesSender) Retry(jobID string, options ...grains.SendOption) {
+	NoticesMethods.Retry.Send(h.turn, h.key, jobID, options...)
+}
+
+// Drop is described at [workflow.Queue].
+func (h NoticesSender) Drop(jobID string, options ...grains.SendOption) {
+	NoticesMethods.Drop.Send(h.turn, h.key, jobID, options...)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h NoticesSender) Interrupt(jobID string, options ...grains.SendOption) {
+	NoticesMethods.Interrupt.Send(h.turn, h.key, jobID, options...)
+}
+
+// Pause is described at [workflow.Queue].
+func (h NoticesSender) Pause(paused bool, options ...grains.SendOption) {
+	NoticesMethods.Pause.Send(h.turn, h.key, paused, options...)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h NoticesSender) SetLimit(in workflow.Override, options ...grains.SendOption) {
+	NoticesMethods.SetLimit.Send(h.turn, h.key, in, options...)
+}
+
+// NoticesTxn adds calls of one grain of Notices to a transaction.
+type NoticesTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// NoticesIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func NoticesIn(txn *handles.Txn, key string) NoticesTxn { return NoticesTxn{txn, key} }
+
+// Add is described at [workflow.Queue].
+func (h NoticesTxn) Add(job workflow.Job[Notice]) grains.Reply[string] {
+	return NoticesMethods.Add.In(h.txn, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h NoticesTxn) Retry(jobID string) grains.Reply[struct{}] {
+	return NoticesMethods.Retry.In(h.txn, h.key, jobID)
+}
+
+// Drop is described at [workflow.Queue].
+func (h NoticesTxn) Drop(jobID string) grains.Reply[struct{}] {
+	return NoticesMethods.Drop.In(h.txn, h.key, jobID)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h NoticesTxn) Interrupt(jobID string) grains.Reply[struct{}] {
+	return NoticesMethods.Interrupt.In(h.txn, h.key, jobID)
+}
+
+// Pause is described at [workflow.Queue].
+func (h NoticesTxn) Pause(paused bool) grains.Reply[struct{}] {
+	return NoticesMethods.Pause.In(h.txn, h.key, paused)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h NoticesTxn) SetLimit(in workflow.Override) grains.Reply[struct{}] {
+	return NoticesMethods.SetLimit.In(h.txn, h.key, in)
+}
+
+// Stats is described at [workflow.Queue].
+func (h NoticesTxn) Stats() grains.Reply[workflow.Stats] {
+	return NoticesMethods.Stats.In(h.txn, h.key, struct{}{})
+}
+
+// LabelsKind is the kind's name.
+const LabelsKind grains.Name = "Labels"
+
+// LabelsMethods declares the queue, and has its methods.
+var LabelsMethods = workflow.NewQueue[string, string](LabelsKind)
+
+// NewLabelsKind returns the kind, with workers to perform its jobs.
+func NewLabelsKind(limits workflow.Limits) *grains.Kind {
+	k := LabelsMethods.Kind(limits, nil)
+	k.Describe("Labels leaves its jobs to workers.")
+	return k.Invalid(generated.Check[Labels]())
+}
+
+// LabelsHandle calls one grain of Labels.
+type LabelsHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// LabelsAt returns a handle for the grain with the given key.
+func LabelsAt(to handles.Invoker, key string) LabelsHandle { return LabelsHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h LabelsHandle) IdempotencyKey(id string) LabelsHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h LabelsHandle) Once(id string) LabelsHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h LabelsHandle) Guarded(g handles.Guard) LabelsHandle { h.guard = &g; return h }
+
+// Add is described at [workflow.Queue].
+func (h LabelsHandle) Add(ctx context.Context, job workflow.Job[string]) (string, error) {
+	m := LabelsMethods.Add.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h LabelsHandle) Retry(ctx context.Context, jobID string) error {
+	m := LabelsMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h LabelsHandle) Drop(ctx context.Context, jobID string) error {
+	m := LabelsMethods.Drop.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h LabelsHandle) Interrupt(ctx context.Context, jobID string) error {
+	m := LabelsMethods.Interrupt.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h LabelsHandle) Pause(ctx context.Context, paused bool) error {
+	m := LabelsMethods.Pause.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h LabelsHandle) SetLimit(ctx context.Context, in workflow.Override) error {
+	m := LabelsMethods.SetLimit.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h LabelsHandle) Stats(ctx context.Context) (workflow.Stats, error) {
+	return LabelsMethods.Stats.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStats yields the reply of Stats, and then a new reply after each change that alters it.
+func (h LabelsHandle) WatchStats(ctx context.Context) iter.Seq2[workflow.Stats, error] {
+	return LabelsMethods.Stats.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Take is described at [workflow.Queue].
+func (h LabelsHandle) Take(ctx context.Context, in workflow.Take) ([]workflow.Lease[string], error) {
+	m := LabelsMethods.Take.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Extend is described at [workflow.Queue].
+func (h LabelsHandle) Extend(ctx context.Context, token string) (time.Time, error) {
+	m := LabelsMethods.Extend.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, token)
+}
+
+// Finish is described at [workflow.Queue].
+func (h LabelsHandle) Finish(ctx context.Context, in workflow.Outcome[string]) error {
+	m := LabelsMethods.Finish.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Describe is described at [workflow.Queue].
+func (h LabelsHandle) Describe(ctx context.Context) (workflow.QueueInfo, error) {
+	return LabelsMethods.Describe.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchDescribe yields the reply of Describe, and then a new reply after each change that alters it.
+func (h LabelsHandle) WatchDescribe(ctx context.Context) iter.Seq2[workflow.QueueInfo, error] {
+	return LabelsMethods.Describe.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Dead is described at [workflow.Queue].
+func (h LabelsHandle) Dead(ctx context.Context, after string) ([]workflow.DeadJob[string], error) {
+	return LabelsMethods.Dead.Call(ctx, h.to, h.key, after)
+}
+
+// WatchDead yields the reply of Dead, and then a new reply after each change that alters it.
+func (h LabelsHandle) WatchDead(ctx context.Context, after string) iter.Seq2[[]workflow.DeadJob[string], error] {
+	return LabelsMethods.Dead.Watch(ctx, h.to, h.key, after)
+}
+
+// Pending is described at [workflow.Queue].
+func (h LabelsHandle) Pending(ctx context.Context, from string) ([]workflow.PendingJob, error) {
+	return LabelsMethods.Pending.Call(ctx, h.to, h.key, from)
+}
+
+// WatchPending yields the reply of Pending, and then a new reply after each change that alters it.
+func (h LabelsHandle) WatchPending(ctx context.Context, from string) iter.Seq2[[]workflow.PendingJob, error] {
+	return LabelsMethods.Pending.Watch(ctx, h.to, h.key, from)
+}
+
+// LabelsSender sends messages to one grain of Labels.
+type LabelsSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToLabels returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToLabels(t grains.AnyTurn, key string) LabelsSender { return LabelsSender{t, key} }
+
+// Add is described at [workflow.Queue].
+func (h LabelsSender) Add(job workflow.Job[string], options ...grains.SendOption) {
+	LabelsMethods.Add.Send(h.turn, h.key, job, options...)
+}
+
+// Retry is described at [workflow.Queue].
+func (h LabelsSender) Retry(jobID string, options ...grains.SendOption) {
+	LabelsMethods.Retry.Send(h.turn, h.key, jobID, options...)
+}
+
+// Drop is described at [workflow.Queue].
+func (h LabelsSender) Drop(jobID string, options ...grains.SendOption) {
+	LabelsMethods.Drop.Send(h.turn, h.key, jobID, options...)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h LabelsSender) Interrupt(jobID string, options ...grains.SendOption) {
+	LabelsMethods.Interrupt.Send(h.turn, h.key, jobID, options...)
+}
+
+// Pause is described at [workflow.Queue].
+func (h LabelsSender) Pause(paused bool, options ...grains.SendOption) {
+	LabelsMethods.Pause.Send(h.turn, h.key, paused, options...)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h LabelsSender) SetLimit(in workflow.Override, options ...grains.SendOption) {
+	LabelsMethods.SetLimit.Send(h.turn, h.key, in, options...)
+}
+
+// LabelsTxn adds calls of one grain of Labels to a transaction.
+type LabelsTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// LabelsIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func LabelsIn(txn *handles.Txn, key string) LabelsTxn { return LabelsTxn{txn, key} }
+
+// Add is described at [workflow.Queue].
+func (h LabelsTxn) Add(job workflow.Job[string]) grains.Reply[string] {
+	return LabelsMethods.Add.In(h.txn, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h LabelsTxn) Retry(jobID string) grains.Reply[struct{}] {
+	return LabelsMethods.Retry.In(h.txn, h.key, jobID)
+}
+
+// Drop is described at [workflow.Queue].
+func (h LabelsTxn) Drop(jobID string) grains.Reply[struct{}] {
+	return LabelsMethods.Drop.In(h.txn, h.key, jobID)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h LabelsTxn) Interrupt(jobID string) grains.Reply[struct{}] {
+	return LabelsMethods.Interrupt.In(h.txn, h.key, jobID)
+}
+
+// Pause is described at [workflow.Queue].
+func (h LabelsTxn) Pause(paused bool) grains.Reply[struct{}] {
+	return LabelsMethods.Pause.In(h.txn, h.key, paused)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h LabelsTxn) SetLimit(in workflow.Override) grains.Reply[struct{}] {
+	return LabelsMethods.SetLimit.In(h.txn, h.key, in)
+}
+
+// Stats is described at [workflow.Queue].
+func (h LabelsTxn) Stats() grains.Reply[workflow.Stats] {
+	return LabelsMethods.Stats.In(h.txn, h.key, struct{}{})
+}
 
 // ParcelKind is the kind's name.
 const ParcelKind grains.Name = "Parcel"
@@ -158,7 +647,9 @@ func (h ParcelTxn) Show() grains.Reply[Parcel] {
 
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
+//quern:serves Labels/Add
+//quern:serves Notices/Add
 //quern:serves Parcel/Labeled
 //quern:serves Parcel/Ship
 //quern:serves Parcel/Show
-//quern:sum 834359f877d1c184
+//quern:sum 08a202ea30246223

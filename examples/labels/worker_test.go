@@ -60,7 +60,7 @@ func testWorker(t *testing.T, worker *exec.Cmd) {
 	limits := workflow.Limits{Retries: workflow.Retries{Timeout: time.Hour, Attempts: 2, First: time.Millisecond}}
 	config := quern.Config{
 		DataDir: t.TempDir(), HTTP: "127.0.0.1:0", Logger: slog.New(slog.DiscardHandler),
-		Kinds: []*grains.Kind{NewParcelKind(), notices, Labels.Kind(limits, nil)},
+		Kinds: []*grains.Kind{NewParcelKind(), notices, NewLabelsKind(limits)},
 	}
 	var node atomic.Pointer[quern.Node]
 	open := func() {
@@ -108,10 +108,10 @@ func testWorker(t *testing.T, worker *exec.Cmd) {
 	}
 
 	link.interrupt.Store(true)
-	if _, err := Labels.Add.Call(ctx, node.Load(), "main", workflow.Job[string]{ID: interrupted, Request: "2 Mill Lane"}); err != nil {
+	if _, err := LabelsAt(node.Load(), "main").Add(ctx, workflow.Job[string]{ID: interrupted, Request: "2 Mill Lane"}); err != nil {
 		t.Fatal(err)
 	}
-	for left, err := range Labels.Stats.Watch(ctx, node.Load(), "main", struct{}{}) {
+	for left, err := range LabelsAt(node.Load(), "main").WatchStats(ctx) {
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -161,7 +161,7 @@ func (l *faultyLink) handler(ctx context.Context) http.Handler {
 			body = bytes.Replace(body, []byte(`"`+rejected+`"`), []byte("{}"), 1)
 			r.Out.Body, r.Out.ContentLength = io.NopCloser(bytes.NewReader(body)), int64(len(body))
 			if r.In.URL.Path == "/Labels/Finish" && l.interrupt.Swap(false) {
-				_, _ = Labels.Interrupt.Call(ctx, l.node.Load(), "main", interrupted)
+				_ = LabelsAt(l.node.Load(), "main").Interrupt(ctx, interrupted)
 			}
 		},
 		ModifyResponse: func(r *http.Response) error {

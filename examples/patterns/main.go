@@ -19,7 +19,7 @@ func kinds(cards Cards) []*grains.Kind {
 	return []*grains.Kind{
 		NewAccountKind(cards), NewSubscriptionKind(cards), NewBuyerKind(),
 		NewLoginKind(), NewMeterKind(), NewAuthorKind(), NewTimelineKind(),
-		purchases(cards), charges(cards), // a workflow and a queue
+		NewPurchaseKind(cards), NewChargesKind(cards, chargeLimits), // a workflow and a queue
 	}
 }
 

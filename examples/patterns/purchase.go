@@ -22,52 +22,53 @@ const (
 	TurnedDown   = failure.Refusal("TURNED_DOWN")   // by the seller
 )
 
-var (
-	Purchase = workflow.New[Sale, string]("Purchase") // returns the receipt
-	Accept   = workflow.NewSignal[bool]("Purchase", "Accept")
-	Refund   = workflow.NewStep[string, struct{}]("Refund").With(workflow.Retries{Timeout: 10 * time.Second})
-)
+// Purchase charges a customer, and pays the seller if the seller accepts.
+//
+//quern:workflow
+type Purchase struct {
+	Accept workflow.Signal[bool]
+}
 
-func purchase(w *workflow.Run, sale Sale) (string, error) {
+// Run returns the receipt.
+func (p Purchase) Run(w *workflow.Run, sale Sale) (string, error) {
 	receipt, err := charge(w, sale)
 	if err != nil {
 		return "", err
 	}
-	w.Undo("refund", func(w *workflow.Run) error {
-		_, err := Refund.Do(w, receipt)
-		return err
-	})
+	w.Undo("refund", func(w *workflow.Run) error { return PurchaseStep(w).Refund(receipt) })
 
 	w.Report("waiting for the seller")
-	accepted, err := Accept.Wait(w, 72*time.Hour) // or fails with workflow.TimedOut
+	accepted, err := p.Accept.Wait(w, 72*time.Hour) // or fails with workflow.TimedOut
 	if !accepted {
 		return "", cmp.Or(err, error(TurnedDown))
 	}
-	_, err = workflow.Call(w, AccountMethods.Deposit, sale.Seller, sale.Cents)
+	_, err = AccountFrom(w, sale.Seller).Deposit(sale.Cents)
 	return receipt, err
 }
 
-func purchases(cards Cards) *grains.Kind {
-	refund := func(a *workflow.Attempt, receipt string) (struct{}, error) {
-		return struct{}{}, cards.Refund(a, a.ID(), receipt)
-	}
-	return Purchase.Kind(purchase, workflow.OnSignal(Accept), workflow.OnStep(Refund, refund))
+// Refund is one attempt to return the money.
+//
+//quern:retries timeout=10s
+func (Purchase) Refund(cards Cards, a *workflow.Attempt, receipt string) error {
+	return cards.Refund(a, a.ID(), receipt)
 }
 
-var Charges = workflow.NewQueue[Sale, string]("Charges")
+// Charges keeps to the rate that the payment provider allows.
+//
+//quern:queue
+type Charges struct{}
 
-func charges(cards Cards) *grains.Kind {
-	limits := workflow.Limits{Total: workflow.Limit{Starts: 25, Per: time.Second}}
-	return Charges.Kind(limits, func(a *workflow.Attempt, sale Sale) (string, error) {
-		return cards.Charge(a, a.ID(), sale.Customer, sale.Cents)
-	})
+var chargeLimits = workflow.Limits{Total: workflow.Limit{Starts: 25, Per: time.Second}} // for NewChargesKind
+
+func (Charges) Charge(cards Cards, a *workflow.Attempt, sale Sale) (string, error) {
+	return cards.Charge(a, a.ID(), sale.Customer, sale.Cents)
 }
 
 // charge tries a declined card again on the next two days.
 func charge(w *workflow.Run, sale Sale) (string, error) {
 	for try := 1; ; try++ {
 		w := w.Scope(try)
-		receipt, err := Charges.Do(w, "main", workflow.Job[Sale]{Request: sale})
+		receipt, err := ChargesFrom(w, "main").Do(workflow.Job[Sale]{Request: sale})
 		if !errors.Is(err, CardDeclined) || try == 3 {
 			return receipt, err
 		}
@@ -86,6 +87,6 @@ type Buyer struct{ Orders int }
 func (b *Buyer) Buy(t *grains.Turn, p Payment) string {
 	b.Orders++
 	order := fmt.Sprint(t.Key(), "/", b.Orders)
-	Purchase.Start.Send(t, order, Sale{Customer: t.Key(), Seller: p.To, Cents: p.Cents})
+	SendToPurchase(t, order).Start(Sale{Customer: t.Key(), Seller: p.To, Cents: p.Cents})
 	return order
 }

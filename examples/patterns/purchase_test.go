@@ -14,9 +14,10 @@ func TestPurchase(t *testing.T) {
 	node, cards := newWorld(t)
 	sale := Sale{Customer: "alice", Seller: "bob", Cents: 100}
 
-	_, started := Purchase.Start.Call(ctx, node, "o17", sale)
-	_, accepted := Accept.Call(ctx, node, "o17", true)
-	receipt, err := Purchase.Wait(ctx, node, "o17")
+	order := PurchaseAt(node, "o17")
+	_, started := order.Start(ctx, sale)
+	_, accepted := order.Accept(ctx, true)
+	receipt, err := order.Wait(ctx)
 
 	if err := errors.Join(started, accepted, err); err != nil || receipt == "" {
 		t.Fatal(receipt, err)
@@ -37,7 +38,7 @@ func TestUnansweredPurchaseIsRefunded(t *testing.T) {
 	cards.want(t, 100)
 
 	w.Advance(72 * time.Hour)
-	if _, err := Purchase.Wait(t.Context(), w, order); !errors.Is(err, workflow.TimedOut) {
+	if _, err := PurchaseAt(w, order).Wait(t.Context()); !errors.Is(err, workflow.TimedOut) {
 		t.Errorf("got %v, want %v", err, workflow.TimedOut)
 	}
 	wantBalance(t, w, "bob", 0)
@@ -51,7 +52,7 @@ func TestDeclinedCardEndsThePurchase(t *testing.T) {
 	order, err := BuyerAt(w, "alice").Buy(t.Context(), Payment{"bob", 100})
 	must(t, err)
 	w.Advance(2*day + time.Hour)
-	status, err := Purchase.Status.Call(t.Context(), w, order, struct{}{})
+	status, err := PurchaseAt(w, order).Status(t.Context())
 	if err != nil || !errors.Is(status.Fault.Err(), CardDeclined) {
 		t.Errorf("got %+v, %v; want %v", status, err, CardDeclined)
 	}

@@ -6,10 +6,12 @@ package main
 import (
 	context "context"
 	iter "iter"
+	time "time"
 
 	grains "github.com/quern-io/quern/grains"
 	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
+	workflow "github.com/quern-io/quern/workflow"
 )
 
 // AccountKind is the kind's name.
@@ -234,6 +236,46 @@ func (h AccountTxn) Transfer(p Payment) grains.Reply[struct{}] {
 	return AccountMethods.Transfer.In(h.txn, h.key, p)
 }
 
+// AccountCaller calls one grain of Account from a workflow.
+type AccountCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// AccountFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func AccountFrom(w *workflow.Run, key string) AccountCaller { return AccountCaller{w, key} }
+
+// Withdraw returns the new balance.
+func (h AccountCaller) Withdraw(cents int64) (int64, error) {
+	return workflow.Call(h.turn, AccountMethods.Withdraw, h.key, cents)
+}
+
+func (h AccountCaller) Balance() (int64, error) {
+	return workflow.Read(h.turn, AccountMethods.Balance, h.key, struct{}{})
+}
+
+func (h AccountCaller) Close() error {
+	_, err := workflow.Call(h.turn, AccountMethods.Close, h.key, struct{}{})
+	return err
+}
+
+// Deposit returns the new balance.
+func (h AccountCaller) Deposit(cents int64) (int64, error) {
+	return workflow.Call(h.turn, AccountMethods.Deposit, h.key, cents)
+}
+
+// Transfer stores the debit and the message in one commit.
+func (h AccountCaller) Transfer(p Payment) error {
+	_, err := workflow.Call(h.turn, AccountMethods.Transfer, h.key, p)
+	return err
+}
+
+// TopUp charges the customer's card and pays the shop a fee of 1%.
+func (h AccountCaller) TopUp(cents int64) error {
+	_, err := workflow.Call(h.turn, AccountMethods.TopUp, h.key, cents)
+	return err
+}
+
 // LoginKind is the kind's name.
 const LoginKind grains.Name = "Login"
 
@@ -378,6 +420,31 @@ func (h LoginTxn) expire() grains.Reply[struct{}] {
 // Who checks the time itself, because a reminder can be late.
 func (h LoginTxn) Who() grains.Reply[string] {
 	return LoginMethods.Who.In(h.txn, h.key, struct{}{})
+}
+
+// LoginCaller calls one grain of Login from a workflow.
+type LoginCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// LoginFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func LoginFrom(w *workflow.Run, key string) LoginCaller { return LoginCaller{w, key} }
+
+// Extend makes the login last for another day. The new reminder replaces the old one.
+func (h LoginCaller) Extend(user string) error {
+	_, err := workflow.Call(h.turn, LoginMethods.Extend, h.key, user)
+	return err
+}
+
+func (h LoginCaller) expire() error {
+	_, err := workflow.Call(h.turn, LoginMethods.expire, h.key, struct{}{})
+	return err
+}
+
+// Who checks the time itself, because a reminder can be late.
+func (h LoginCaller) Who() (string, error) {
+	return workflow.Read(h.turn, LoginMethods.Who, h.key, struct{}{})
 }
 
 // MeterKind is the kind's name.
@@ -527,6 +594,31 @@ func (h MeterTxn) History(after uint64) grains.Reply[[]grains.Entry[Reading]] {
 // Sizes returns the numbers of events and readings.
 func (h MeterTxn) Sizes() grains.Reply[[2]int] {
 	return MeterMethods.Sizes.In(h.txn, h.key, struct{}{})
+}
+
+// MeterCaller calls one grain of Meter from a workflow.
+type MeterCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// MeterFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func MeterFrom(w *workflow.Run, key string) MeterCaller { return MeterCaller{w, key} }
+
+// Record also removes up to 100 of the readings that are older than a week.
+func (h MeterCaller) Record(r Reading) error {
+	_, err := workflow.Call(h.turn, MeterMethods.Record, h.key, r)
+	return err
+}
+
+// History returns up to 100 events that follow the given sequence number.
+func (h MeterCaller) History(after uint64) ([]grains.Entry[Reading], error) {
+	return workflow.Read(h.turn, MeterMethods.History, h.key, after)
+}
+
+// Sizes returns the numbers of events and readings.
+func (h MeterCaller) Sizes() ([2]int, error) {
+	return workflow.Read(h.turn, MeterMethods.Sizes, h.key, struct{}{})
 }
 
 // SubscriptionKind is the kind's name.
@@ -705,6 +797,615 @@ func (h SubscriptionTxn) Unsubscribe() grains.Reply[struct{}] {
 	return SubscriptionMethods.Unsubscribe.In(h.txn, h.key, struct{}{})
 }
 
+// SubscriptionCaller calls one grain of Subscription from a workflow.
+type SubscriptionCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// SubscriptionFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func SubscriptionFrom(w *workflow.Run, key string) SubscriptionCaller {
+	return SubscriptionCaller{w, key}
+}
+
+// Subscribe starts the renewals.
+func (h SubscriptionCaller) Subscribe() error {
+	_, err := workflow.Call(h.turn, SubscriptionMethods.Subscribe, h.key, struct{}{})
+	return err
+}
+
+// renew runs at each tick, and bills the time since the previous one.
+func (h SubscriptionCaller) renew() error {
+	_, err := workflow.Call(h.turn, SubscriptionMethods.renew, h.key, struct{}{})
+	return err
+}
+
+// Unsubscribe ends the renewals. Charges that are waiting are still made.
+func (h SubscriptionCaller) Unsubscribe() error {
+	_, err := workflow.Call(h.turn, SubscriptionMethods.Unsubscribe, h.key, struct{}{})
+	return err
+}
+
+// PurchaseKind is the kind's name.
+const PurchaseKind grains.Name = "Purchase"
+
+// PurchaseMethods declares the workflow, and has the methods of its runs.
+var PurchaseMethods = workflow.New[Sale, string](PurchaseKind)
+
+// PurchaseSteps are the steps of Purchase.
+var PurchaseSteps = struct {
+	// Refund is one attempt to return the money.
+	Refund workflow.Step[string, struct{}]
+}{
+	workflow.NewStep[string, struct{}]("Refund").
+		With(grains.Retries{Timeout: 10 * time.Second}),
+}
+
+// PurchaseSignals has the signals of Purchase. Its methods run on a copy of this value.
+var PurchaseSignals = Purchase{
+	Accept: workflow.NewSignal[bool](PurchaseKind, "Accept"),
+}
+
+// This conversion stops compiling if Purchase gains a signal.
+var _ = struct{ Accept workflow.Signal[bool] }(PurchaseSignals)
+
+// NewPurchaseKind returns the kind, with Run as its function.
+func NewPurchaseKind(cards Cards, more ...workflow.Part) *grains.Kind {
+	parts := []workflow.Part{
+		workflow.OnSignal(PurchaseSignals.Accept),
+		workflow.OnStep(PurchaseSteps.Refund, func(t *workflow.Attempt, in string) (struct{}, error) {
+			state := PurchaseSignals
+			return struct{}{}, state.Refund(cards, t, in)
+		}),
+	}
+	k := PurchaseMethods.Kind(func(t *workflow.Run, in Sale) (string, error) {
+		state := PurchaseSignals
+		return state.Run(t, in)
+	}, append(parts, more...)...)
+	k.Describe("Purchase charges a customer, and pays the seller if the seller accepts.")
+	return k.Invalid(generated.Check[Purchase]("Run", "Refund"))
+}
+
+// PurchaseStepper runs the steps of Purchase.
+type PurchaseStepper struct{ turn *workflow.Run }
+
+// PurchaseStep returns a handle whose methods run a step, and wait for its result.
+func PurchaseStep(w *workflow.Run) PurchaseStepper { return PurchaseStepper{w} }
+
+// Refund is one attempt to return the money.
+func (h PurchaseStepper) Refund(receipt string) error {
+	_, err := PurchaseSteps.Refund.Do(h.turn, receipt)
+	return err
+}
+
+// PurchaseHandle calls one grain of Purchase.
+type PurchaseHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// PurchaseAt returns a handle for the grain with the given key.
+func PurchaseAt(to handles.Invoker, key string) PurchaseHandle {
+	return PurchaseHandle{to: to, key: key}
+}
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h PurchaseHandle) IdempotencyKey(id string) PurchaseHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h PurchaseHandle) Once(id string) PurchaseHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h PurchaseHandle) Guarded(g handles.Guard) PurchaseHandle { h.guard = &g; return h }
+
+// Start is described at [workflow.Workflow].
+func (h PurchaseHandle) Start(ctx context.Context, in Sale) (workflow.Phase, error) {
+	m := PurchaseMethods.Start.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h PurchaseHandle) Cancel(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := PurchaseMethods.Cancel.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h PurchaseHandle) Abort(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := PurchaseMethods.Abort.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h PurchaseHandle) Retry(ctx context.Context) (workflow.Phase, error) {
+	m := PurchaseMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h PurchaseHandle) Erase(ctx context.Context) error {
+	m := PurchaseMethods.Erase.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h PurchaseHandle) Status(ctx context.Context) (workflow.Status[string], error) {
+	return PurchaseMethods.Status.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStatus yields the reply of Status, and then a new reply after each change that alters it.
+func (h PurchaseHandle) WatchStatus(ctx context.Context) iter.Seq2[workflow.Status[string], error] {
+	return PurchaseMethods.Status.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// History is described at [workflow.Workflow].
+func (h PurchaseHandle) History(ctx context.Context, after string) ([]workflow.Record, error) {
+	return PurchaseMethods.History.Call(ctx, h.to, h.key, after)
+}
+
+// WatchHistory yields the reply of History, and then a new reply after each change that alters it.
+func (h PurchaseHandle) WatchHistory(ctx context.Context, after string) iter.Seq2[[]workflow.Record, error] {
+	return PurchaseMethods.History.Watch(ctx, h.to, h.key, after)
+}
+
+func (h PurchaseHandle) Accept(ctx context.Context, in bool) (bool, error) {
+	m := PurchaseSignals.Accept.WriteMethod.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Wait returns the result or the error of the run once it has ended.
+func (h PurchaseHandle) Wait(ctx context.Context) (string, error) {
+	return PurchaseMethods.Wait(ctx, h.to, h.key)
+}
+
+// PurchaseSender sends messages to one grain of Purchase.
+type PurchaseSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToPurchase returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToPurchase(t grains.AnyTurn, key string) PurchaseSender { return PurchaseSender{t, key} }
+
+// Start is described at [workflow.Workflow].
+func (h PurchaseSender) Start(in Sale, options ...grains.SendOption) {
+	PurchaseMethods.Start.Send(h.turn, h.key, in, options...)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h PurchaseSender) Cancel(reason string, options ...grains.SendOption) {
+	PurchaseMethods.Cancel.Send(h.turn, h.key, reason, options...)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h PurchaseSender) Abort(reason string, options ...grains.SendOption) {
+	PurchaseMethods.Abort.Send(h.turn, h.key, reason, options...)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h PurchaseSender) Retry(options ...grains.SendOption) {
+	PurchaseMethods.Retry.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Erase is described at [workflow.Workflow].
+func (h PurchaseSender) Erase(options ...grains.SendOption) {
+	PurchaseMethods.Erase.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+func (h PurchaseSender) Accept(in bool, options ...grains.SendOption) {
+	PurchaseSignals.Accept.WriteMethod.Send(h.turn, h.key, in, options...)
+}
+
+// PurchaseTxn adds calls of one grain of Purchase to a transaction.
+type PurchaseTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// PurchaseIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func PurchaseIn(txn *handles.Txn, key string) PurchaseTxn { return PurchaseTxn{txn, key} }
+
+// Start is described at [workflow.Workflow].
+func (h PurchaseTxn) Start(in Sale) grains.Reply[workflow.Phase] {
+	return PurchaseMethods.Start.In(h.txn, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h PurchaseTxn) Cancel(reason string) grains.Reply[workflow.Phase] {
+	return PurchaseMethods.Cancel.In(h.txn, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h PurchaseTxn) Abort(reason string) grains.Reply[workflow.Phase] {
+	return PurchaseMethods.Abort.In(h.txn, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h PurchaseTxn) Retry() grains.Reply[workflow.Phase] {
+	return PurchaseMethods.Retry.In(h.txn, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h PurchaseTxn) Erase() grains.Reply[struct{}] {
+	return PurchaseMethods.Erase.In(h.txn, h.key, struct{}{})
+}
+
+// Status is described at [workflow.Workflow].
+func (h PurchaseTxn) Status() grains.Reply[workflow.Status[string]] {
+	return PurchaseMethods.Status.In(h.txn, h.key, struct{}{})
+}
+
+func (h PurchaseTxn) Accept(in bool) grains.Reply[bool] {
+	return PurchaseSignals.Accept.WriteMethod.In(h.txn, h.key, in)
+}
+
+// PurchaseCaller calls one grain of Purchase from a workflow.
+type PurchaseCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// PurchaseFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func PurchaseFrom(w *workflow.Run, key string) PurchaseCaller { return PurchaseCaller{w, key} }
+
+// Do is like Start, but the work belongs to the run, which waits for its result.
+func (h PurchaseCaller) Do(in Sale) (string, error) {
+	return PurchaseMethods.Do(h.turn, h.key, in)
+}
+
+// Start is described at [workflow.Workflow].
+func (h PurchaseCaller) Start(in Sale) (workflow.Phase, error) {
+	return workflow.Call(h.turn, PurchaseMethods.Start, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h PurchaseCaller) Cancel(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, PurchaseMethods.Cancel, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h PurchaseCaller) Abort(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, PurchaseMethods.Abort, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h PurchaseCaller) Retry() (workflow.Phase, error) {
+	return workflow.Call(h.turn, PurchaseMethods.Retry, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h PurchaseCaller) Erase() error {
+	_, err := workflow.Call(h.turn, PurchaseMethods.Erase, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h PurchaseCaller) Status() (workflow.Status[string], error) {
+	return workflow.Read(h.turn, PurchaseMethods.Status, h.key, struct{}{})
+}
+
+func (h PurchaseCaller) Accept(in bool) (bool, error) {
+	return workflow.Call(h.turn, PurchaseSignals.Accept.WriteMethod, h.key, in)
+}
+
+// ChargesKind is the kind's name.
+const ChargesKind grains.Name = "Charges"
+
+// ChargesMethods declares the queue, and has its methods.
+var ChargesMethods = workflow.NewQueue[Sale, string](ChargesKind)
+
+// NewChargesKind returns the kind, with Charge to perform its jobs.
+func NewChargesKind(cards Cards, limits workflow.Limits) *grains.Kind {
+	k := ChargesMethods.Kind(limits, func(t *workflow.Attempt, in Sale) (string, error) {
+		return new(Charges).Charge(cards, t, in)
+	})
+	k.Describe("Charges keeps to the rate that the payment provider allows.")
+	return k.Invalid(generated.Check[Charges]("Charge"))
+}
+
+// ChargesHandle calls one grain of Charges.
+type ChargesHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// ChargesAt returns a handle for the grain with the given key.
+func ChargesAt(to handles.Invoker, key string) ChargesHandle { return ChargesHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h ChargesHandle) IdempotencyKey(id string) ChargesHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h ChargesHandle) Once(id string) ChargesHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h ChargesHandle) Guarded(g handles.Guard) ChargesHandle { h.guard = &g; return h }
+
+// Add is described at [workflow.Queue].
+func (h ChargesHandle) Add(ctx context.Context, job workflow.Job[Sale]) (string, error) {
+	m := ChargesMethods.Add.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h ChargesHandle) Retry(ctx context.Context, jobID string) error {
+	m := ChargesMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h ChargesHandle) Drop(ctx context.Context, jobID string) error {
+	m := ChargesMethods.Drop.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h ChargesHandle) Interrupt(ctx context.Context, jobID string) error {
+	m := ChargesMethods.Interrupt.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h ChargesHandle) Pause(ctx context.Context, paused bool) error {
+	m := ChargesMethods.Pause.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h ChargesHandle) SetLimit(ctx context.Context, in workflow.Override) error {
+	m := ChargesMethods.SetLimit.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h ChargesHandle) Stats(ctx context.Context) (workflow.Stats, error) {
+	return ChargesMethods.Stats.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStats yields the reply of Stats, and then a new reply after each change that alters it.
+func (h ChargesHandle) WatchStats(ctx context.Context) iter.Seq2[workflow.Stats, error] {
+	return ChargesMethods.Stats.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Take is described at [workflow.Queue].
+func (h ChargesHandle) Take(ctx context.Context, in workflow.Take) ([]workflow.Lease[Sale], error) {
+	m := ChargesMethods.Take.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Extend is described at [workflow.Queue].
+func (h ChargesHandle) Extend(ctx context.Context, token string) (time.Time, error) {
+	m := ChargesMethods.Extend.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, token)
+}
+
+// Finish is described at [workflow.Queue].
+func (h ChargesHandle) Finish(ctx context.Context, in workflow.Outcome[string]) error {
+	m := ChargesMethods.Finish.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Describe is described at [workflow.Queue].
+func (h ChargesHandle) Describe(ctx context.Context) (workflow.QueueInfo, error) {
+	return ChargesMethods.Describe.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchDescribe yields the reply of Describe, and then a new reply after each change that alters it.
+func (h ChargesHandle) WatchDescribe(ctx context.Context) iter.Seq2[workflow.QueueInfo, error] {
+	return ChargesMethods.Describe.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Dead is described at [workflow.Queue].
+func (h ChargesHandle) Dead(ctx context.Context, after string) ([]workflow.DeadJob[Sale], error) {
+	return ChargesMethods.Dead.Call(ctx, h.to, h.key, after)
+}
+
+// WatchDead yields the reply of Dead, and then a new reply after each change that alters it.
+func (h ChargesHandle) WatchDead(ctx context.Context, after string) iter.Seq2[[]workflow.DeadJob[Sale], error] {
+	return ChargesMethods.Dead.Watch(ctx, h.to, h.key, after)
+}
+
+// Pending is described at [workflow.Queue].
+func (h ChargesHandle) Pending(ctx context.Context, from string) ([]workflow.PendingJob, error) {
+	return ChargesMethods.Pending.Call(ctx, h.to, h.key, from)
+}
+
+// WatchPending yields the reply of Pending, and then a new reply after each change that alters it.
+func (h ChargesHandle) WatchPending(ctx context.Context, from string) iter.Seq2[[]workflow.PendingJob, error] {
+	return ChargesMethods.Pending.Watch(ctx, h.to, h.key, from)
+}
+
+// ChargesSender sends messages to one grain of Charges.
+type ChargesSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToCharges returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToCharges(t grains.AnyTurn, key string) ChargesSender { return ChargesSender{t, key} }
+
+// Add is described at [workflow.Queue].
+func (h ChargesSender) Add(job workflow.Job[Sale], options ...grains.SendOption) {
+	ChargesMethods.Add.Send(h.turn, h.key, job, options...)
+}
+
+// Retry is described at [workflow.Queue].
+func (h ChargesSender) Retry(jobID string, options ...grains.SendOption) {
+	ChargesMethods.Retry.Send(h.turn, h.key, jobID, options...)
+}
+
+// Drop is described at [workflow.Queue].
+func (h ChargesSender) Drop(jobID string, options ...grains.SendOption) {
+	ChargesMethods.Drop.Send(h.turn, h.key, jobID, options...)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h ChargesSender) Interrupt(jobID string, options ...grains.SendOption) {
+	ChargesMethods.Interrupt.Send(h.turn, h.key, jobID, options...)
+}
+
+// Pause is described at [workflow.Queue].
+func (h ChargesSender) Pause(paused bool, options ...grains.SendOption) {
+	ChargesMethods.Pause.Send(h.turn, h.key, paused, options...)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h ChargesSender) SetLimit(in workflow.Override, options ...grains.SendOption) {
+	ChargesMethods.SetLimit.Send(h.turn, h.key, in, options...)
+}
+
+// ChargesTxn adds calls of one grain of Charges to a transaction.
+type ChargesTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// ChargesIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func ChargesIn(txn *handles.Txn, key string) ChargesTxn { return ChargesTxn{txn, key} }
+
+// Add is described at [workflow.Queue].
+func (h ChargesTxn) Add(job workflow.Job[Sale]) grains.Reply[string] {
+	return ChargesMethods.Add.In(h.txn, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h ChargesTxn) Retry(jobID string) grains.Reply[struct{}] {
+	return ChargesMethods.Retry.In(h.txn, h.key, jobID)
+}
+
+// Drop is described at [workflow.Queue].
+func (h ChargesTxn) Drop(jobID string) grains.Reply[struct{}] {
+	return ChargesMethods.Drop.In(h.txn, h.key, jobID)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h ChargesTxn) Interrupt(jobID string) grains.Reply[struct{}] {
+	return ChargesMethods.Interrupt.In(h.txn, h.key, jobID)
+}
+
+// Pause is described at [workflow.Queue].
+func (h ChargesTxn) Pause(paused bool) grains.Reply[struct{}] {
+	return ChargesMethods.Pause.In(h.txn, h.key, paused)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h ChargesTxn) SetLimit(in workflow.Override) grains.Reply[struct{}] {
+	return ChargesMethods.SetLimit.In(h.txn, h.key, in)
+}
+
+// Stats is described at [workflow.Queue].
+func (h ChargesTxn) Stats() grains.Reply[workflow.Stats] {
+	return ChargesMethods.Stats.In(h.txn, h.key, struct{}{})
+}
+
+// ChargesCaller calls one grain of Charges from a workflow.
+type ChargesCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// ChargesFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func ChargesFrom(w *workflow.Run, key string) ChargesCaller { return ChargesCaller{w, key} }
+
+// Do is like Add, but the work belongs to the run, which waits for its result.
+func (h ChargesCaller) Do(job workflow.Job[Sale]) (string, error) {
+	return ChargesMethods.Do(h.turn, h.key, job)
+}
+
+// Add is described at [workflow.Queue].
+func (h ChargesCaller) Add(job workflow.Job[Sale]) (string, error) {
+	return workflow.Call(h.turn, ChargesMethods.Add, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h ChargesCaller) Retry(jobID string) error {
+	_, err := workflow.Call(h.turn, ChargesMethods.Retry, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h ChargesCaller) Drop(jobID string) error {
+	_, err := workflow.Call(h.turn, ChargesMethods.Drop, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h ChargesCaller) Interrupt(jobID string) error {
+	_, err := workflow.Call(h.turn, ChargesMethods.Interrupt, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h ChargesCaller) Pause(paused bool) error {
+	_, err := workflow.Call(h.turn, ChargesMethods.Pause, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h ChargesCaller) SetLimit(in workflow.Override) error {
+	_, err := workflow.Call(h.turn, ChargesMethods.SetLimit, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h ChargesCaller) Stats() (workflow.Stats, error) {
+	return workflow.Read(h.turn, ChargesMethods.Stats, h.key, struct{}{})
+}
+
 // BuyerKind is the kind's name.
 const BuyerKind grains.Name = "Buyer"
 
@@ -800,6 +1501,20 @@ func BuyerIn(txn *handles.Txn, key string) BuyerTxn { return BuyerTxn{txn, key} 
 // Buy starts a run, and returns its key.
 func (h BuyerTxn) Buy(p Payment) grains.Reply[string] {
 	return BuyerMethods.Buy.In(h.txn, h.key, p)
+}
+
+// BuyerCaller calls one grain of Buyer from a workflow.
+type BuyerCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// BuyerFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func BuyerFrom(w *workflow.Run, key string) BuyerCaller { return BuyerCaller{w, key} }
+
+// Buy starts a run, and returns its key.
+func (h BuyerCaller) Buy(p Payment) (string, error) {
+	return workflow.Call(h.turn, BuyerMethods.Buy, h.key, p)
 }
 
 // AuthorKind is the kind's name.
@@ -932,6 +1647,27 @@ func (h AuthorTxn) Publish(text string) grains.Reply[struct{}] {
 	return AuthorMethods.Publish.In(h.txn, h.key, text)
 }
 
+// AuthorCaller calls one grain of Author from a workflow.
+type AuthorCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// AuthorFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func AuthorFrom(w *workflow.Run, key string) AuthorCaller { return AuthorCaller{w, key} }
+
+// AddFollower makes the author's later posts appear in a user's timeline.
+func (h AuthorCaller) AddFollower(user string) error {
+	_, err := workflow.Call(h.turn, AuthorMethods.AddFollower, h.key, user)
+	return err
+}
+
+// Publish takes the same time for any number of followers.
+func (h AuthorCaller) Publish(text string) error {
+	_, err := workflow.Call(h.turn, AuthorMethods.Publish, h.key, text)
+	return err
+}
+
 // TimelineKind is the kind's name.
 const TimelineKind grains.Name = "Timeline"
 
@@ -1056,6 +1792,26 @@ func (h TimelineTxn) Latest() grains.Reply[[]string] {
 	return TimelineMethods.Latest.In(h.txn, h.key, struct{}{})
 }
 
+// TimelineCaller calls one grain of Timeline from a workflow.
+type TimelineCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// TimelineFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func TimelineFrom(w *workflow.Run, key string) TimelineCaller { return TimelineCaller{w, key} }
+
+// Deliver runs once for each post, and keeps the latest 100.
+func (h TimelineCaller) Deliver(post grains.Entry[string]) error {
+	_, err := workflow.Call(h.turn, TimelineMethods.Deliver, h.key, post)
+	return err
+}
+
+// Latest returns the posts that the timeline has kept.
+func (h TimelineCaller) Latest() ([]string, error) {
+	return workflow.Read(h.turn, TimelineMethods.Latest, h.key, struct{}{})
+}
+
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
 //quern:serves Account/Balance
@@ -1067,16 +1823,20 @@ func (h TimelineTxn) Latest() grains.Reply[[]string] {
 //quern:serves Author/AddFollower
 //quern:serves Author/Publish
 //quern:serves Buyer/Buy
+//quern:serves Charges/Add
 //quern:serves Login/Expire
 //quern:serves Login/Extend
 //quern:serves Login/Who
 //quern:serves Meter/History
 //quern:serves Meter/Record
 //quern:serves Meter/Sizes
+//quern:serves Purchase/Accept
+//quern:serves Purchase/Refund
+//quern:serves Purchase/Start
 //quern:serves Subscription/Collect
 //quern:serves Subscription/Renew
 //quern:serves Subscription/Subscribe
 //quern:serves Subscription/Unsubscribe
 //quern:serves Timeline/Deliver
 //quern:serves Timeline/Latest
-//quern:sum 3388d4407f8b7e8a
+//quern:sum 6fa32edc1e9a5598

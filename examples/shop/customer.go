@@ -140,7 +140,7 @@ func (*Customer) Erase(t *grains.TaskTurn) error {
 		if order.Status == paying {
 			return fmt.Errorf("the checkout %s has not ended", id)
 		}
-		if _, err := Checkout.Erase.Call(t, t.Afresh(), id, struct{}{}); err != nil {
+		if err := CheckoutAt(t.Afresh(), id).Erase(t); err != nil {
 			return err
 		}
 	}

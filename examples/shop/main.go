@@ -27,8 +27,7 @@ import (
 func main() { serve.Program{Kinds: kinds(demoCards{}), Start: start}.Main() }
 
 func kinds(cards Cards) []*grains.Kind {
-	checkouts := Checkout.Kind(checkout, workflow.OnStep(Charge, cards.Charge), workflow.OnStep(Refund, cards.Refund))
-	return []*grains.Kind{NewEventKind(), NewCustomerKind(), NewOrderKind(), checkouts}
+	return []*grains.Kind{NewEventKind(), NewCustomerKind(), NewOrderKind(), NewCheckoutKind(cards)}
 }
 
 func start(ctx context.Context, node *quern.Node) (http.Handler, error) {
@@ -108,7 +107,7 @@ func (s site) buy(_ http.ResponseWriter, r *http.Request, p Purchase) (string, e
 	EventIn(txn, gala).Sell(p)
 	CustomerIn(txn, customer).Pay(order)
 	OrderIn(txn, id).Place(order)
-	Checkout.Start.In(txn, id, Sale{customer, order})
+	CheckoutIn(txn, id).Start(Sale{customer, order})
 	return id, txn.Commit(r.Context())
 }
 
@@ -128,4 +127,4 @@ func (demoCards) Charge(a *workflow.Attempt, cents int64) (string, error) {
 	return a.ID(), nil
 }
 
-func (demoCards) Refund(*workflow.Attempt, string) (struct{}, error) { return struct{}{}, nil }
+func (demoCards) Refund(*workflow.Attempt, string) error { return nil }

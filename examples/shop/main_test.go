@@ -48,9 +48,9 @@ func (p *provider) Charge(a *workflow.Attempt, cents int64) (string, error) {
 	return a.ID(), nil
 }
 
-func (p *provider) Refund(_ *workflow.Attempt, receipt string) (struct{}, error) {
+func (p *provider) Refund(_ *workflow.Attempt, receipt string) error {
 	p.charges.Delete(receipt)
-	return struct{}{}, nil
+	return nil
 }
 
 // charged returns the sum of the charges that have not been refunded.
@@ -87,6 +87,6 @@ func (url remoteCards) Charge(a *workflow.Attempt, cents int64) (string, error) 
 	return a.ID(), nil
 }
 
-func (remoteCards) Refund(*workflow.Attempt, string) (struct{}, error) {
-	return struct{}{}, errors.New("no test with a process expects a refund")
+func (remoteCards) Refund(*workflow.Attempt, string) error {
+	return errors.New("no test with a process expects a refund")
 }

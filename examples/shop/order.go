@@ -77,32 +77,35 @@ type Sale struct {
 	Order    Order
 }
 
-var (
-	Checkout = workflow.New[Sale, struct{}]("Checkout")
-	Charge   = workflow.NewStep[int64, string]("Charge")
-	Refund   = workflow.NewStep[string, struct{}]("Refund")
-)
-
 // Cards is a payment provider. Its methods can run more than once, and pass a.ID() on as an idempotency key.
 type Cards interface {
 	Charge(a *workflow.Attempt, cents int64) (receipt string, err error)
-	Refund(a *workflow.Attempt, receipt string) (struct{}, error)
+	Refund(a *workflow.Attempt, receipt string) error
 }
 
-// checkout charges the card. If it fails or is canceled, it undoes the whole purchase.
-func checkout(w *workflow.Run, s Sale) (none struct{}, _ error) {
+// Checkout charges the card. If it fails or is canceled, it undoes the whole purchase.
+//
+//quern:workflow
+type Checkout struct{}
+
+func (Checkout) Run(w *workflow.Run, s Sale) error {
 	w.Undo("cancel", func(w *workflow.Run) error { return settle(w, s, canceled) })
 	if s.Order.Card > 0 {
-		receipt, err := Charge.Do(w, s.Order.Card)
+		receipt, err := CheckoutStep(w).Charge(s.Order.Card)
 		if err != nil {
-			return none, err
-		}
-		w.Undo("refund", func(w *workflow.Run) error {
-			_, err := Refund.Do(w, receipt)
 			return err
-		})
+		}
+		w.Undo("refund", func(w *workflow.Run) error { return CheckoutStep(w).Refund(receipt) })
 	}
-	return none, settle(w, s, paid)
+	return settle(w, s, paid)
+}
+
+func (Checkout) Charge(cards Cards, a *workflow.Attempt, cents int64) (string, error) {
+	return cards.Charge(a, cents)
+}
+
+func (Checkout) Refund(cards Cards, a *workflow.Attempt, receipt string) error {
+	return cards.Refund(a, receipt)
 }
 
 // settle ends the order in one transaction.

@@ -10,6 +10,7 @@ import (
 	grains "github.com/quern-io/quern/grains"
 	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
+	workflow "github.com/quern-io/quern/workflow"
 )
 
 // CustomerKind is the kind's name.
@@ -346,6 +347,66 @@ func (h CustomerTxn) Leave() grains.Reply[struct{}] {
 	return CustomerMethods.Leave.In(h.txn, h.key, struct{}{})
 }
 
+// CustomerCaller calls one grain of Customer from a workflow.
+type CustomerCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// CustomerFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func CustomerFrom(w *workflow.Run, key string) CustomerCaller { return CustomerCaller{w, key} }
+
+// LogIn checks the password, and returns the token of a new session. The first login opens the account.
+// The handler is slow, so that hashing does not delay other grains.
+func (h CustomerCaller) LogIn(in Login) (string, error) {
+	return workflow.Call(h.turn, CustomerMethods.LogIn, h.key, in)
+}
+
+// LogOut ends the customer's session.
+func (h CustomerCaller) LogOut() error {
+	_, err := workflow.Call(h.turn, CustomerMethods.LogOut, h.key, struct{}{})
+	return err
+}
+
+// HasSession reports whether a token is that of the current session.
+func (h CustomerCaller) HasSession(token string) (bool, error) {
+	return workflow.Read(h.turn, CustomerMethods.HasSession, h.key, token)
+}
+
+// Look returns the wallet and the orders.
+func (h CustomerCaller) Look() (Account, error) {
+	return workflow.Read(h.turn, CustomerMethods.Look, h.key, struct{}{})
+}
+
+// Appoint gives or takes the role of an organizer. It is for operators, and is not open to browsers.
+func (h CustomerCaller) Appoint(organizer bool) error {
+	_, err := workflow.Call(h.turn, CustomerMethods.Appoint, h.key, organizer)
+	return err
+}
+
+// IsOrganizer reports whether the caller is this customer, and an organizer.
+func (h CustomerCaller) IsOrganizer() (bool, error) {
+	return workflow.Read(h.turn, CustomerMethods.IsOrganizer, h.key, struct{}{})
+}
+
+// Pay takes the wallet's part of a new order. It refuses a customer who has left.
+func (h CustomerCaller) Pay(o Order) error {
+	_, err := workflow.Call(h.turn, CustomerMethods.Pay, h.key, o)
+	return err
+}
+
+// Settle records how an order has ended. If it was canceled, the wallet gets its part back.
+func (h CustomerCaller) Settle(ended Order) error {
+	_, err := workflow.Call(h.turn, CustomerMethods.Settle, h.key, ended)
+	return err
+}
+
+// Leave closes the account at once, and starts to erase the customer.
+func (h CustomerCaller) Leave() error {
+	_, err := workflow.Call(h.turn, CustomerMethods.Leave, h.key, struct{}{})
+	return err
+}
+
 // EventKind is the kind's name.
 const EventKind grains.Name = "Event"
 
@@ -623,6 +684,56 @@ func (h EventTxn) Forget(customer string) grains.Reply[struct{}] {
 	return EventMethods.Forget.In(h.txn, h.key, customer)
 }
 
+// EventCaller calls one grain of Event from a workflow.
+type EventCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// EventFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func EventFrom(w *workflow.Run, key string) EventCaller { return EventCaller{w, key} }
+
+// Open creates the event, unless it exists.
+func (h EventCaller) Open(in Event) error {
+	_, err := workflow.Call(h.turn, EventMethods.Open, h.key, in)
+	return err
+}
+
+// Hold reserves a seat for the caller, and sets a reminder that frees it again.
+func (h EventCaller) Hold(seat int) error {
+	_, err := workflow.Call(h.turn, EventMethods.Hold, h.key, seat)
+	return err
+}
+
+// Release frees a seat if the caller holds it.
+func (h EventCaller) Release(seat int) error {
+	_, err := workflow.Call(h.turn, EventMethods.Release, h.key, seat)
+	return err
+}
+
+// Sell sells seats that the caller holds. A refusal undoes the changes to the earlier seats.
+func (h EventCaller) Sell(p Purchase) error {
+	_, err := workflow.Call(h.turn, EventMethods.Sell, h.key, p)
+	return err
+}
+
+// Free puts seats on sale again, and cancels their reminders.
+func (h EventCaller) Free(seats []int) error {
+	_, err := workflow.Call(h.turn, EventMethods.Free, h.key, seats)
+	return err
+}
+
+// Look returns the seat map, which does not reveal who else has a seat.
+func (h EventCaller) Look() (SeatMap, error) {
+	return workflow.Read(h.turn, EventMethods.Look, h.key, struct{}{})
+}
+
+// Forget frees the seats that a customer holds. Sold seats name nobody.
+func (h EventCaller) Forget(customer string) error {
+	_, err := workflow.Call(h.turn, EventMethods.Forget, h.key, customer)
+	return err
+}
+
 // OrderKind is the kind's name.
 const OrderKind grains.Name = "Order"
 
@@ -763,8 +874,300 @@ func (h OrderTxn) Settle(status string) grains.Reply[struct{}] {
 	return OrderMethods.Settle.In(h.txn, h.key, status)
 }
 
+// OrderCaller calls one grain of Order from a workflow.
+type OrderCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// OrderFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func OrderFrom(w *workflow.Run, key string) OrderCaller { return OrderCaller{w, key} }
+
+// Place records a new order.
+func (h OrderCaller) Place(in Order) error {
+	_, err := workflow.Call(h.turn, OrderMethods.Place, h.key, in)
+	return err
+}
+
+// Settle records how the order has ended.
+func (h OrderCaller) Settle(status string) error {
+	_, err := workflow.Call(h.turn, OrderMethods.Settle, h.key, status)
+	return err
+}
+
+// CheckoutKind is the kind's name.
+const CheckoutKind grains.Name = "Checkout"
+
+// CheckoutMethods declares the workflow, and has the methods of its runs.
+var CheckoutMethods = workflow.New[Sale, struct{}](CheckoutKind)
+
+// CheckoutSteps are the steps of Checkout.
+var CheckoutSteps = struct {
+	Charge workflow.Step[int64, string]
+	Refund workflow.Step[string, struct{}]
+}{
+	workflow.NewStep[int64, string]("Charge"),
+	workflow.NewStep[string, struct{}]("Refund"),
+}
+
+// CheckoutSignals has the signals of Checkout. Its methods run on a copy of this value.
+var CheckoutSignals = Checkout{}
+
+// This conversion stops compiling if Checkout gains a signal.
+var _ = struct{}(CheckoutSignals)
+
+// NewCheckoutKind returns the kind, with Run as its function.
+func NewCheckoutKind(cards Cards, more ...workflow.Part) *grains.Kind {
+	parts := []workflow.Part{
+		workflow.OnStep(CheckoutSteps.Charge, func(t *workflow.Attempt, in int64) (string, error) {
+			state := CheckoutSignals
+			return state.Charge(cards, t, in)
+		}),
+		workflow.OnStep(CheckoutSteps.Refund, func(t *workflow.Attempt, in string) (struct{}, error) {
+			state := CheckoutSignals
+			return struct{}{}, state.Refund(cards, t, in)
+		}),
+	}
+	k := CheckoutMethods.Kind(func(t *workflow.Run, in Sale) (struct{}, error) {
+		state := CheckoutSignals
+		return struct{}{}, state.Run(t, in)
+	}, append(parts, more...)...)
+	k.Describe("Checkout charges the card. If it fails or is canceled, it undoes the whole purchase.")
+	return k.Invalid(generated.Check[Checkout]("Run", "Charge", "Refund"))
+}
+
+// CheckoutStepper runs the steps of Checkout.
+type CheckoutStepper struct{ turn *workflow.Run }
+
+// CheckoutStep returns a handle whose methods run a step, and wait for its result.
+func CheckoutStep(w *workflow.Run) CheckoutStepper { return CheckoutStepper{w} }
+
+func (h CheckoutStepper) Charge(cents int64) (string, error) {
+	return CheckoutSteps.Charge.Do(h.turn, cents)
+}
+
+func (h CheckoutStepper) Refund(receipt string) error {
+	_, err := CheckoutSteps.Refund.Do(h.turn, receipt)
+	return err
+}
+
+// CheckoutHandle calls one grain of Checkout.
+type CheckoutHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// CheckoutAt returns a handle for the grain with the given key.
+func CheckoutAt(to handles.Invoker, key string) CheckoutHandle {
+	return CheckoutHandle{to: to, key: key}
+}
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h CheckoutHandle) IdempotencyKey(id string) CheckoutHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h CheckoutHandle) Once(id string) CheckoutHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h CheckoutHandle) Guarded(g handles.Guard) CheckoutHandle { h.guard = &g; return h }
+
+// Start is described at [workflow.Workflow].
+func (h CheckoutHandle) Start(ctx context.Context, in Sale) (workflow.Phase, error) {
+	m := CheckoutMethods.Start.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h CheckoutHandle) Cancel(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := CheckoutMethods.Cancel.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h CheckoutHandle) Abort(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := CheckoutMethods.Abort.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h CheckoutHandle) Retry(ctx context.Context) (workflow.Phase, error) {
+	m := CheckoutMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h CheckoutHandle) Erase(ctx context.Context) error {
+	m := CheckoutMethods.Erase.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h CheckoutHandle) Status(ctx context.Context) (workflow.Status[struct{}], error) {
+	return CheckoutMethods.Status.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStatus yields the reply of Status, and then a new reply after each change that alters it.
+func (h CheckoutHandle) WatchStatus(ctx context.Context) iter.Seq2[workflow.Status[struct{}], error] {
+	return CheckoutMethods.Status.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// History is described at [workflow.Workflow].
+func (h CheckoutHandle) History(ctx context.Context, after string) ([]workflow.Record, error) {
+	return CheckoutMethods.History.Call(ctx, h.to, h.key, after)
+}
+
+// WatchHistory yields the reply of History, and then a new reply after each change that alters it.
+func (h CheckoutHandle) WatchHistory(ctx context.Context, after string) iter.Seq2[[]workflow.Record, error] {
+	return CheckoutMethods.History.Watch(ctx, h.to, h.key, after)
+}
+
+// Wait returns the result or the error of the run once it has ended.
+func (h CheckoutHandle) Wait(ctx context.Context) error {
+	_, err := CheckoutMethods.Wait(ctx, h.to, h.key)
+	return err
+}
+
+// CheckoutSender sends messages to one grain of Checkout.
+type CheckoutSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToCheckout returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToCheckout(t grains.AnyTurn, key string) CheckoutSender { return CheckoutSender{t, key} }
+
+// Start is described at [workflow.Workflow].
+func (h CheckoutSender) Start(in Sale, options ...grains.SendOption) {
+	CheckoutMethods.Start.Send(h.turn, h.key, in, options...)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h CheckoutSender) Cancel(reason string, options ...grains.SendOption) {
+	CheckoutMethods.Cancel.Send(h.turn, h.key, reason, options...)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h CheckoutSender) Abort(reason string, options ...grains.SendOption) {
+	CheckoutMethods.Abort.Send(h.turn, h.key, reason, options...)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h CheckoutSender) Retry(options ...grains.SendOption) {
+	CheckoutMethods.Retry.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Erase is described at [workflow.Workflow].
+func (h CheckoutSender) Erase(options ...grains.SendOption) {
+	CheckoutMethods.Erase.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// CheckoutTxn adds calls of one grain of Checkout to a transaction.
+type CheckoutTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// CheckoutIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func CheckoutIn(txn *handles.Txn, key string) CheckoutTxn { return CheckoutTxn{txn, key} }
+
+// Start is described at [workflow.Workflow].
+func (h CheckoutTxn) Start(in Sale) grains.Reply[workflow.Phase] {
+	return CheckoutMethods.Start.In(h.txn, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h CheckoutTxn) Cancel(reason string) grains.Reply[workflow.Phase] {
+	return CheckoutMethods.Cancel.In(h.txn, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h CheckoutTxn) Abort(reason string) grains.Reply[workflow.Phase] {
+	return CheckoutMethods.Abort.In(h.txn, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h CheckoutTxn) Retry() grains.Reply[workflow.Phase] {
+	return CheckoutMethods.Retry.In(h.txn, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h CheckoutTxn) Erase() grains.Reply[struct{}] {
+	return CheckoutMethods.Erase.In(h.txn, h.key, struct{}{})
+}
+
+// Status is described at [workflow.Workflow].
+func (h CheckoutTxn) Status() grains.Reply[workflow.Status[struct{}]] {
+	return CheckoutMethods.Status.In(h.txn, h.key, struct{}{})
+}
+
+// CheckoutCaller calls one grain of Checkout from a workflow.
+type CheckoutCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// CheckoutFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func CheckoutFrom(w *workflow.Run, key string) CheckoutCaller { return CheckoutCaller{w, key} }
+
+// Do is like Start, but the work belongs to the run, which waits for its result.
+func (h CheckoutCaller) Do(in Sale) error {
+	_, err := CheckoutMethods.Do(h.turn, h.key, in)
+	return err
+}
+
+// Start is described at [workflow.Workflow].
+func (h CheckoutCaller) Start(in Sale) (workflow.Phase, error) {
+	return workflow.Call(h.turn, CheckoutMethods.Start, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h CheckoutCaller) Cancel(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, CheckoutMethods.Cancel, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h CheckoutCaller) Abort(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, CheckoutMethods.Abort, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h CheckoutCaller) Retry() (workflow.Phase, error) {
+	return workflow.Call(h.turn, CheckoutMethods.Retry, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h CheckoutCaller) Erase() error {
+	_, err := workflow.Call(h.turn, CheckoutMethods.Erase, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h CheckoutCaller) Status() (workflow.Status[struct{}], error) {
+	return workflow.Read(h.turn, CheckoutMethods.Status, h.key, struct{}{})
+}
+
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
+//quern:serves Checkout/Charge
+//quern:serves Checkout/Refund
+//quern:serves Checkout/Start
 //quern:serves Customer/Appoint
 //quern:serves Customer/Disconnect
 //quern:serves Customer/Erase
@@ -785,4 +1188,4 @@ func (h OrderTxn) Settle(status string) grains.Reply[struct{}] {
 //quern:serves Event/Sell
 //quern:serves Order/Place
 //quern:serves Order/Settle
-//quern:sum 71923841503e7185
+//quern:sum 7f848ad5e2ee1cbc

@@ -264,7 +264,7 @@ func TestACanceledCheckoutRefundsTheCard(t *testing.T) {
 	alice := logIn(t, w, "alice@example.com")
 	id := alice.buy(50_00, 0, 1)
 	expectSummary(t, w, alice.key, "[sold sold free free] 0 paying")
-	_, err := Checkout.Cancel.Call(t.Context(), w, id, "an operator has given up")
+	_, err := CheckoutAt(w, id).Cancel(t.Context(), "an operator has given up")
 	must(t, err)
 	isUp.Store(true) // the charge has begun, so it runs to its end
 	w.Advance(time.Hour)
@@ -360,7 +360,7 @@ func TestLeavingErasesTheCustomer(t *testing.T) {
 				t.Errorf("%v still name the customer", found)
 			}
 			for _, id := range ids {
-				if _, err := Checkout.Wait(t.Context(), w, id); !errors.Is(err, workflow.NotFound) {
+				if err := CheckoutAt(w, id).Wait(t.Context()); !errors.Is(err, workflow.NotFound) {
 					t.Errorf("the run %s remains: %v", id, err)
 				}
 			}

@@ -55,6 +55,9 @@ func takes(method reflect.Method, turns []reflect.Type) bool {
 
 // embeds reports whether an embedded field has a method with the given name. Such a method is not a handler.
 func embeds(state reflect.Type, name string) bool {
+	if state.Kind() != reflect.Struct {
+		return false
+	}
 	for field := range state.Fields() {
 		_, onValue := field.Type.MethodByName(name)
 		_, onPointer := reflect.PointerTo(field.Type).MethodByName(name)

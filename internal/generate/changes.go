@@ -74,6 +74,11 @@ func (s *source) checkLost(previous []byte) {
 				break
 			}
 		}
+		if s.kinds[i].form == formWorkflow {
+			s.report(at, "%s is gone, so the runs that have used it would be blocked. If you have renamed it, put //quern:name %s above it. "+
+				"If it is gone on purpose, call w.Removed(%[2]q) in its place, delete %[3]s, and generate again", name, methodName, File)
+			continue
+		}
 		s.report(at, "%s is gone, so its callers and its waiting messages would fail. If you have renamed it, or moved it to an embedded struct, put //quern:name %s above it. %s", name, methodName, otherwise)
 	}
 }

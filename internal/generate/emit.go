@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"go/format"
+	"strconv"
 	"strings"
 )
 
@@ -25,11 +26,8 @@ func emit(s *source) ([]byte, error) {
 	for range 2 {
 		e.body.Reset()
 		for _, k := range s.kinds {
-			e.declarations(k)
-			e.constructor(k)
-			e.handle(k)
-			e.sender(k)
-			e.transaction(k)
+			e.kind(k)
+			e.allHandles(k)
 		}
 	}
 	e.line("// The generator reports a name that disappears from this list, and tests compare the sum with the sources.\n//")
@@ -59,22 +57,39 @@ func (e *emitter) comment(about string) {
 	}
 }
 
-// declarations prints the kind's name, and the variables that hold its methods, tasks and indexes.
-func (e *emitter) declarations(k *kind) {
+// kind prints a kind's name, the variables that hold its declarations, and its constructor.
+func (e *emitter) kind(k *kind) {
 	e.line("// %sKind is the kind's name.", k.goName)
 	e.line("const %sKind %s.Name = %q\n", k.goName, e.grains, k.name)
-	e.variable(k, "Methods", k.with(roleWrite, roleSlow, roleRead))
-	e.variable(k, "Tasks", k.with(roleTask))
-	e.variable(k, "Indexes", k.with(roleIndex))
+	switch k.form {
+	case formWorkflow:
+		e.workflowKind(k)
+	case formQueue:
+		e.queueKind(k)
+	case formGrain:
+		e.variable(k, "Methods", k.with(roleWrite, roleSlow, roleRead))
+		e.variable(k, "Tasks", k.with(roleTask))
+		e.variable(k, "Indexes", k.with(roleIndex))
+		e.constructor(k)
+	}
 }
 
-// declarers has the type and the function of package grains that declare a method with each role.
+// declarers has the type and the function that declare a method with each role.
 var declarers = map[role]struct{ typ, function string }{
 	roleWrite: {"WriteMethod", "Write"},
 	roleSlow:  {"WriteMethod", "Write"},
 	roleRead:  {"ReadMethod", "Read"},
 	roleTask:  {"Task", "NewTask"},
 	roleIndex: {"Index", "NewIndex"},
+	roleStep:  {"Step", "NewStep"},
+}
+
+// packageOf returns the name of the package that has the declaration and the turn of a method.
+func (e *emitter) packageOf(m *method) string {
+	if m.role == roleRun || m.role == roleStep || m.role == roleJob {
+		return e.workflow()
+	}
+	return e.grains
 }
 
 func (e *emitter) variable(k *kind, suffix string, methods []*method) {
@@ -85,11 +100,15 @@ func (e *emitter) variable(k *kind, suffix string, methods []*method) {
 	e.line("var %s%s = struct {", k.goName, suffix)
 	for _, m := range methods {
 		e.comment(m.about)
-		e.line("%s %s.%s[%s]", m.goName, e.grains, declarers[m.role].typ, e.typeArguments(k, m))
+		e.line("%s %s.%s[%s]", m.goName, e.packageOf(m), declarers[m.role].typ, e.typeArguments(k, m))
 	}
 	e.line("}{")
 	for _, m := range methods {
-		e.line("%s.%s[%s](%sKind, %q)%s,", e.grains, declarers[m.role].function, e.typeArguments(k, m), k.goName, m.name, e.modifiers(m))
+		arguments := strconv.Quote(m.name)
+		if m.role != roleStep {
+			arguments = k.goName + "Kind, " + arguments
+		}
+		e.line("%s.%s[%s](%s)%s,", e.packageOf(m), declarers[m.role].function, e.typeArguments(k, m), arguments, e.modifiers(m))
 	}
 	e.line("}\n")
 }
@@ -103,7 +122,7 @@ func (e *emitter) typeArguments(k *kind, m *method) string {
 
 // modifiers returns the calls that follow the declaration of a method.
 func (e *emitter) modifiers(m *method) string {
-	calls := ""
+	calls := e.options(m.marks)
 	if mark, ok := m.marks["refuses"]; ok {
 		var refusals []string
 		for _, argument := range mark.arguments {

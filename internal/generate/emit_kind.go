@@ -11,14 +11,8 @@ import (
 
 // constructor prints the function that binds a kind's methods.
 func (e *emitter) constructor(k *kind) {
-	name := prefixed("New", k.goName) + "Kind"
-	var parameters strings.Builder
-	for _, d := range k.dependencies {
-		fmt.Fprintf(&parameters, "%s %s, ", e.free(d.name), e.typ(d.typ))
-	}
-	e.line("// %s returns the kind, with the methods of %s as its handlers.", name, k.goName)
 	more, parts, result := e.local("more"), e.local("parts"), e.local("k")
-	e.line("func %s(%s%s ...%s.Part[%s]) *%[4]s.Kind {", name, &parameters, more, e.grains, k.goName)
+	e.beginConstructor(k, "the methods of "+k.goName+" as its handlers", fmt.Sprintf("%s ...%s.Part[%s]", more, e.grains, k.goName))
 	e.line("%s := []%s.Part[%s]{", parts, e.grains, k.goName)
 	for _, m := range k.methods {
 		if m.role != roleResult {
@@ -31,6 +25,24 @@ func (e *emitter) constructor(k *kind) {
 	for _, c := range k.collections {
 		e.line("%s.Keeps(%s)", result, c.variable)
 	}
+	e.endConstructor(k)
+	e.assertNoReceivers(k)
+}
+
+// beginConstructor prints the comment and the signature of a constructor.
+func (e *emitter) beginConstructor(k *kind, with, lastParameter string) {
+	name := prefixed("New", k.goName) + "Kind"
+	var parameters strings.Builder
+	for _, d := range k.dependencies {
+		fmt.Fprintf(&parameters, "%s %s, ", e.free(d.name), e.typ(d.typ))
+	}
+	e.line("// %s returns the kind, with %s.", name, with)
+	e.line("func %s(%s%s) *%s.Kind {", name, &parameters, lastParameter, e.grains)
+}
+
+// endConstructor prints the code that describes, checks and returns the kind.
+func (e *emitter) endConstructor(k *kind) {
+	result := e.local("k")
 	if k.about != "" {
 		e.line("%s.Describe(%q)", result, k.about)
 	}
@@ -40,14 +52,13 @@ func (e *emitter) constructor(k *kind) {
 		if m.turn != "" && m.reply != nil && !m.fails && !isPredeclared(m.reply.String()) {
 			e.line("%s.Invalid(%s.CheckReply[%s](%q))", result, generated, e.typ(m.reply), m.goName)
 		}
-		if token.IsExported(m.goName) && !m.promoted {
+		if token.IsExported(m.goName) && m.object != nil && !m.promoted {
 			exported = append(exported, strconv.Quote(m.goName))
 		}
 	}
 	e.line("return %s.Invalid(%s.Check[%s](%s))", result, generated, k.goName, strings.Join(exported, ", "))
 	e.line("}\n")
 	e.assertNoResults(k)
-	e.assertNoReceivers(k)
 }
 
 // binding returns the call of a function in package grains that makes a method a part of its kind.
@@ -83,10 +94,12 @@ func (e *emitter) binding(k *kind, m *method) string {
 
 // adapter returns a function that has the full signature for a method's role, and calls the method.
 func (e *emitter) adapter(k *kind, m *method) string {
-	parameters := fmt.Sprintf("t *%s.%s, in %s", e.grains, m.turn, e.typ(m.request.typ))
+	parameters := fmt.Sprintf("t *%s.%s, in %s", e.packageOf(m), m.turn, e.typ(m.request.typ))
 	results := fmt.Sprintf("(%s, error)", e.typ(m.reply))
 	switch m.role {
-	case roleTask:
+	case roleRun, roleStep:
+		return fmt.Sprintf("func(%s) %s {\nstate := %sSignals\n%s\n}", parameters, results, k.goName, e.callAndReturn(m, "state", true))
+	case roleTask, roleJob:
 		return fmt.Sprintf("func(%s) %s {\n%s\n}", parameters, results, e.callAndReturn(m, "new("+k.goName+")", true))
 	case roleResult, roleRefusal:
 		return fmt.Sprintf("func(state *%s, %s) error {\n%s\n}", k.goName, parameters, e.callAndReturn(m, "state", false))
@@ -146,7 +159,7 @@ func (e *emitter) indexFunction(k *kind, m *method) string {
 // assertNoResults makes the compiler notice a method that has gained a result, which its adapter would discard.
 func (e *emitter) assertNoResults(k *kind) {
 	for _, m := range k.methods {
-		if m.reply != nil || m.fails {
+		if m.object == nil || m.reply != nil || m.fails {
 			continue
 		}
 		parameters := []string{"*" + k.goName}
@@ -154,7 +167,7 @@ func (e *emitter) assertNoResults(k *kind) {
 			parameters = append(parameters, e.typ(d.typ))
 		}
 		if m.turn != "" {
-			parameters = append(parameters, "*"+e.grains+"."+m.turn)
+			parameters = append(parameters, "*"+e.packageOf(m)+"."+m.turn)
 		}
 		if m.request.typ != nil {
 			parameters = append(parameters, e.typ(m.request.typ))

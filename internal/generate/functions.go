@@ -11,7 +11,7 @@ import (
 
 // A function is an element of the method set of a kind's struct, which may or may not be for Quern.
 type function struct {
-	object   *types.Func
+	object   *types.Func   // nil for a signal, and for the job of workers
 	at       token.Pos     // of its name, or of the kind if it is from another package
 	decl     *ast.FuncDecl // nil if it is from another package or from an interface
 	promoted bool          // from an embedded field
@@ -95,7 +95,11 @@ func (f *function) doc() *ast.CommentGroup {
 
 // owner returns the import path and the name of the type that declares f.
 func (f *function) owner() (importPath, name string) {
-	return nameOf(f.object.Signature().Recv().Type())
+	receiver := f.object.Signature().Recv()
+	if receiver == nil {
+		return "", ""
+	}
+	return nameOf(receiver.Type())
 }
 
 // isFromKind reports whether the type that declares f is a kind itself.
@@ -134,22 +138,42 @@ func (s *source) declarationsOf(owner, name string) (all []*ast.FuncDecl) {
 func (s *source) warnOfUnbound() {
 	for _, k := range s.kinds {
 		for _, m := range k.methods {
-			s.used[m.object.Origin()] = true
+			if m.object != nil {
+				s.used[m.object.Origin()] = true
+			}
 		}
 	}
 	for _, k := range s.kinds {
+		s.warnOfStrayReceivers(k)
 		for _, f := range k.functions {
-			if why := s.whyUnbound(f); why != "" && !s.isUsed(f.object) {
+			if why := s.whyUnbound(k, f); why != "" && !s.isUsed(f.object) {
 				s.warn(f.at, "%s is not bound, because %s. If it is a helper for other packages, write var _ = (*%s).%[1]s", f.object.Name(), why, k.goName)
 			}
 		}
 	}
 }
 
+// warnOfStrayReceivers reports the functions that would be receivers if they were methods of the kind.
+func (s *source) warnOfStrayReceivers(k *kind) {
+	for _, object := range s.info.Defs {
+		f, ok := object.(*types.Func)
+		if !ok || f.Type() == nil || s.isUsed(f) {
+			continue
+		}
+		stray := &function{object: f, parameters: fields(f.Signature().Params(), nil, f.Pos())}
+		if s.needsReceiver(k, stray) {
+			s.warn(f.Pos(), "%s is not bound, because it is not a method of %s; declare it on *%[2]s, or on one embedded struct", f.Name(), k.goName)
+		}
+	}
+}
+
 // whyUnbound returns the reason and the remedy, or "" if f does not look like a handler.
-func (s *source) whyUnbound(f *function) string {
+func (s *source) whyUnbound(k *kind, f *function) string {
+	i := slices.IndexFunc(f.parameters, resemblesTurn)
 	takesTurn := slices.ContainsFunc(f.parameters, isTurn)
 	switch {
+	case k.form != formGrain && i >= 0:
+		return "a " + string(k.form) + " calls only exported methods that take a *workflow.Attempt"
 	case f.promoted && (!takesTurn || s.isFromKind(f)):
 		return ""
 	case f.promoted && slices.ContainsFunc(f.parameters, isOutcome):
@@ -160,13 +184,15 @@ func (s *source) whyUnbound(f *function) string {
 		return "it belongs to an embedded struct; put //quern:name " + f.object.Name() + " or //quern:internal above it"
 	case takesTurn:
 		return "it is not exported; export it, or put //quern:internal above it"
+	case i >= 0:
+		return "its " + f.parameters[i].typ.String() + " is not a turn; let it take a *grains.Turn, View, SlowTurn or TaskTurn"
+	default:
+		return ""
 	}
-	for _, p := range f.parameters {
-		_, name := nameOf(p.typ.resolved())
-		resemblesTurn := slices.Contains([]string{"Context", "Turn", "SlowTurn", "TaskTurn", "AnyTurn", "View"}, name)
-		if resemblesTurn || p.typ.nameIn(grainsPath) == "Reader" || p.typ.nameIn(workflowPath) == "Done" {
-			return "its " + p.typ.String() + " is not a turn; let it take a *grains.Turn, View, SlowTurn or TaskTurn"
-		}
-	}
-	return ""
+}
+
+func resemblesTurn(p field) bool {
+	_, name := nameOf(p.typ.resolved())
+	return slices.Contains([]string{"Context", "Turn", "SlowTurn", "TaskTurn", "AnyTurn", "View"}, name) ||
+		slices.Contains([]string{"Attempt", "Done"}, p.typ.nameIn(workflowPath)) || p.typ.nameIn(grainsPath) == "Reader"
 }

@@ -238,15 +238,21 @@ func TestAStaleFileIsNoticed(t *testing.T) {
 	}
 }
 
-// TestTheSumIsStable protects the users whose generated files were written by an earlier release.
-func TestTheSumIsStable(t *testing.T) {
-	out, err := os.ReadFile("../test/declared/" + File)
-	if want := "//quern:sum 9706159d6a0938da\n"; err != nil || !strings.HasSuffix(string(out), want) {
-		t.Errorf("the sum of package declared is no longer %q: %v", want, err)
+// TestTheFileOfAnEarlierRelease checks that it is not stale, and that its constructor keeps its order.
+func TestTheFileOfAnEarlierRelease(t *testing.T) {
+	dir := t.TempDir()
+	if err := os.CopyFS(dir, os.DirFS("../test/compat/testdata/releases/1a6863b3/declared")); err != nil {
+		t.Fatal(err)
 	}
-	if err := Stale("../test/declared"); err != nil {
+	t.Chdir(dir)
+	if err := Stale("."); err != nil {
 		t.Error(err)
 	}
+	code, _ := os.ReadFile("account.go")
+	save(t, "account.go", strings.ReplaceAll(string(code), "alarm", "siren"))
+	wantError(t, Write(t.Output()), "(cards, siren) in place of (alarm, cards)")
+	save(t, "account.go", string(code))
+	wantGenerated(t, "NewAccountKind(alarm func() error, cards Cards, ", "")
 }
 
 func TestPatterns(t *testing.T) {

@@ -19,7 +19,7 @@ type imports struct {
 }
 
 // locals are the names of the variables in generated functions.
-var locals = []string{"ctx", "err", "g", "h", "id", "in", "k", "key", "m", "more", "ok", "options", "parts", "state", "t", "to", "txn", "value", "values"}
+var locals = []string{"ctx", "err", "g", "h", "id", "in", "k", "key", "limits", "m", "more", "ok", "options", "parts", "state", "t", "to", "txn", "value", "values"}
 
 // use imports a package, and returns its name in the generated file.
 func (im *imports) use(importPath, wanted string) string {
@@ -79,8 +79,11 @@ func (im *imports) expression(m mark, argument string) string {
 		im.s.report(m.at, "%s is not a Go name; write %s", argument, markForms[m.word].usage)
 		return argument
 	}
-	if k := im.s.owners[names[0]]; k != nil && len(names) == 2 && k.find(names[1], "", roleWrite, roleSlow) == nil {
+	if k := im.s.owners[names[0]]; k != nil && k.form == formGrain && len(names) == 2 && k.find(names[1], "", roleWrite, roleSlow) == nil {
 		im.s.report(m.at, "%s has no write method %s; correct the name", k.goName, names[1])
+	}
+	if k := im.s.owners[names[0]]; k != nil && names[0] == k.goName+"Signals" && len(names) == 2 {
+		return argument + ".WriteMethod"
 	}
 	dotted := im.s.info.Scopes[im.s.fileAt(m.at).File].Lookup(names[0])
 	switch {

@@ -10,10 +10,24 @@ import (
 	"strings"
 )
 
-// A kind is a struct with the mark "kind".
+// A form is the word of the mark that declares a kind.
+type form string
+
+const (
+	formGrain    form = "kind"
+	formWorkflow form = "workflow"
+	formQueue    form = "queue"
+)
+
+var forms = []form{formGrain, formWorkflow, formQueue}
+
+// A kind is a type that has the mark of a form.
 type kind struct {
 	*typeDecl
 
+	form         form
+	marks        marks
+	fields       []field // of a workflow or a queue
 	state        types.Type
 	functions    []*function
 	goName       string
@@ -33,33 +47,58 @@ type collection struct {
 // readKinds sets s.kinds.
 func (s *source) readKinds() {
 	for _, t := range s.order {
-		marks, about := s.takeMarks(t.doc)
-		if !marks.has("kind") {
-			s.allowMarks(marks, "a type without //quern:kind")
-			continue
-		}
-		s.allowMarks(marks, "a kind", "kind", "name")
-		k := &kind{typeDecl: t, state: s.info.Defs[t.Name].Type(), goName: t.Name.Name, name: storedName(t.Name.Name, marks), about: about}
-		if _, ok := t.Type.(*ast.StructType); !ok || t.TypeParams != nil || t.Assign.IsValid() {
-			s.report(t.Pos(), "%s cannot be a kind; declare it as a struct without type parameters", k.goName)
-		}
-		s.checkConstraint(t.Pos(), k.goName+" is a kind")
-		s.kinds = append(s.kinds, k)
+		s.addKind(t)
 	}
 	for _, k := range s.kinds {
 		k.functions = s.functionsOf(k)
-		s.readMethods(k)
-		s.readCollections(k)
+		reported := len(s.problems)
+		switch k.form {
+		case formGrain:
+			s.readMethods(k)
+			s.readCollections(k)
+		case formWorkflow:
+			s.readWorkflow(k)
+		case formQueue:
+			s.readQueue(k)
+		}
+		if len(s.problems) == reported { // further errors would only follow from these
+			s.linkMethods(k)
+		}
 	}
 	s.reportUnreadMarks()
 	s.checkNames()
+	s.checkDiscardedOptions()
 	if len(s.problems) == 0 {
 		s.warnOfUnbound()
 	}
 }
 
+// addKind adds a type to s.kinds if it has the mark of a form.
+func (s *source) addKind(t *typeDecl) {
+	k := &kind{typeDecl: t, state: s.info.Defs[t.Name].Type(), goName: t.Name.Name}
+	k.marks, k.about = s.takeMarks(t.doc)
+	k.name = storedName(k.goName, k.marks)
+	i := slices.IndexFunc(forms, func(f form) bool { return k.marks.has(string(f)) })
+	if i < 0 {
+		s.allowMarks(k.marks, "a type without //quern:kind, workflow or queue")
+		return
+	}
+	k.form = forms[i]
+	allowed := []string{string(k.form), "name"}
+	if k.form == formWorkflow {
+		allowed = append(allowed, "with")
+	} else if k.hasWorkers() {
+		allowed = append(allowed, "retries")
+	}
+	s.allowMarks(k.marks, "the type of a "+string(k.form), allowed...)
+	if _, isStruct := t.Type.(*ast.StructType); (!isStruct && !k.hasWorkers()) || t.TypeParams != nil || t.Assign.IsValid() {
+		s.report(t.Pos(), "%s cannot be a %s; declare it as a struct without type parameters", k.goName, k.form)
+	}
+	s.checkConstraint(t.Pos(), k.goName+" is a "+string(k.form))
+	s.kinds = append(s.kinds, k)
+}
+
 func (s *source) readMethods(k *kind) {
-	reported := len(s.problems)
 	var promoted []*function
 	for _, f := range k.functions {
 		s.lookForTurn(f)
@@ -74,9 +113,10 @@ func (s *source) readMethods(k *kind) {
 			s.addMethod(k, s.readMethod(f))
 		}
 	}
-	if len(s.problems) > reported {
-		return // further errors would only follow from these
-	}
+}
+
+// linkMethods relates the methods to each other, and finds the dependencies.
+func (s *source) linkMethods(k *kind) {
 	for _, m := range k.methods {
 		s.addDependencies(k, m)
 		switch m.role {
@@ -89,8 +129,11 @@ func (s *source) readMethods(k *kind) {
 	}
 	for _, f := range k.functions {
 		s.checkNearMiss(k, f)
+		if k.form != formGrain && !f.promoted && f.object.Exported() && slices.ContainsFunc(f.parameters, isTurn) {
+			s.report(f.at, "%s takes a turn, but a %s has no handlers or tasks; let it take a *workflow.Attempt, or make it a function", f.object.Name(), k.form)
+		}
 	}
-	if len(k.with(roleWrite, roleSlow, roleRead)) == 0 {
+	if k.form == formGrain && len(k.with(roleWrite, roleSlow, roleRead)) == 0 {
 		s.report(k.Pos(), "%s has no handlers; add an exported method whose first parameter is a *grains.Turn or a *grains.View", k.goName)
 	}
 	slices.SortFunc(k.dependencies, func(a, b field) int { return cmp.Compare(a.name, b.name) })
@@ -117,7 +160,7 @@ func (s *source) addMethod(k *kind, m *method) {
 	}
 }
 
-// needsReceiver reports whether a promoted method receives results or refusals for which the kind has no receiver.
+// needsReceiver reports whether a function receives results or refusals for which the kind has no receiver.
 func (s *source) needsReceiver(k *kind, f *function) bool {
 	i := slices.IndexFunc(f.parameters, isOutcome)
 	name := f.object.Name()

@@ -22,6 +22,10 @@ var markForms = map[string]struct {
 	least, most int
 }{
 	"kind":     {"//quern:kind", 0, 0},
+	"workflow": {"//quern:workflow", 0, 0},
+	"queue":    {"//quern:queue", 0, 0},
+	"retries":  {"//quern:retries with some of attempts=5 timeout=30s first=1s longest=5m", 1, 4},
+	"with":     {"//quern:with OPTION(ARGUMENTS), whose arguments are names or literals", 1, 1},
 	"name":     {"//quern:name NAME", 1, 1},
 	"internal": {"//quern:internal", 0, 0},
 	"refuses":  {"//quern:refuses REFUSAL...", 1, 1000},
@@ -40,17 +44,32 @@ func parseMark(comment string) (m mark, ok bool) {
 		return m, false
 	}
 	m.word = strings.ToLower(found[2])
-	if _, known := markForms[m.word]; found[1] != "" && !known {
+	if _, known := markForms[m.word]; found[1] != "" && (!known || isSentence(m.word, found[3])) {
 		return m, false // a sentence, or the text of an error
 	}
 	arguments, _, _ := strings.Cut(found[3], "//")
 	m.arguments = strings.Fields(strings.ReplaceAll(arguments, ",", " "))
+	if m.word == "with" && len(m.arguments) > 0 {
+		m.arguments = []string{strings.TrimSpace(arguments)}
+	}
 	return m, true
+}
+
+// isSentence reports whether a mark's word begins prose, as in "Quern: queue limits apply".
+func isSentence(word, rest string) bool {
+	switch word {
+	case "workflow", "queue":
+		return strings.TrimSpace(rest) != ""
+	case "retries", "with":
+		return !strings.ContainsAny(rest, "=(")
+	default:
+		return false
+	}
 }
 
 func isKindMark(comment string) bool {
 	m, ok := parseMark(comment)
-	return ok && m.word == "kind"
+	return ok && slices.Contains(forms, form(m.word))
 }
 
 // kindMarks returns the positions of the marks that declare kinds.
@@ -88,8 +107,8 @@ func (s *source) checkLookalikes(c *ast.Comment, all marks) {
 		for _, pattern := range lookalikes {
 			for _, found := range pattern.FindAllStringSubmatch(strings.TrimSpace(line), -1) {
 				word := strings.ToLower(found[1])
-				if form, known := markForms[word]; known && !all.has(word) {
-					s.warn(c.Pos(), "this looks like a mark, but has no effect; write %s on a line of its own", form.usage)
+				if rule, known := markForms[word]; known && !all.has(word) {
+					s.warn(c.Pos(), "this looks like a mark, but has no effect; write %s on a line of its own", rule.usage)
 				}
 			}
 		}
@@ -123,14 +142,14 @@ func (s *source) takeMarks(doc *ast.CommentGroup) (marks, string) {
 		}
 		delete(s.unread, c)
 		m.at = c.Pos()
-		form, known := markForms[m.word]
+		rule, known := markForms[m.word]
 		earlier, repeated := all[m.word]
 		switch {
 		case !known:
-			s.report(m.at, "//quern:%s is not a mark; use kind, name, internal, refuses, refused, index or upgrade", m.word)
-		case len(m.arguments) < form.least || len(m.arguments) > form.most:
-			s.report(m.at, "this mark has the wrong number of arguments; write %s", form.usage)
-		case repeated && m.word != "refuses":
+			s.report(m.at, "//quern:%s is not a mark; use one of %s", m.word, strings.Join(slices.Sorted(maps.Keys(markForms)), ", "))
+		case len(m.arguments) < rule.least || len(m.arguments) > rule.most:
+			s.report(m.at, "this mark has the wrong number of arguments; write %s", rule.usage)
+		case repeated && m.word != "refuses" && m.word != "with":
 			s.report(m.at, "the declaration already has //quern:%s; remove one of the two", m.word)
 		default:
 			m.arguments = append(earlier.arguments, m.arguments...)
@@ -178,6 +197,6 @@ func (s *source) allowMarks(all marks, what string, words ...string) {
 
 func (s *source) reportUnreadMarks() {
 	for c := range s.unread {
-		s.report(c.Pos(), "this mark belongs to no kind; put it on a line of its own directly above a struct that has //quern:kind, or above a method of that struct")
+		s.report(c.Pos(), "this mark belongs to no kind; put it on a line of its own directly above a type that has //quern:kind, workflow or queue, or above its method or signal")
 	}
 }

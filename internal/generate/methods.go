@@ -20,6 +20,11 @@ const (
 	roleRefusal role = "a method that receives a refusal"
 	roleIndex   role = "an index"
 	roleUpgrade role = "an upgrade"
+
+	roleRun    role = "the function of a workflow"
+	roleStep   role = "a step"
+	roleSignal role = "a signal"
+	roleJob    role = "the function of a queue"
 )
 
 // turnRoles maps the types of package grains to the roles of the methods that take them.
@@ -40,7 +45,7 @@ type method struct {
 	marks  marks
 
 	dependencies []field
-	turn         string // the name of the turn's type in package grains
+	turn         string // the name of the turn's type in package grains or workflow
 	request      field  // zero if there is none
 	reply        *typ   // nil if there is none
 	fails        bool   // whether the last result is an error
@@ -51,11 +56,16 @@ type method struct {
 	refused        *method // the kind's own method whose refusals this one receives; may be nil
 }
 
-// readMethod returns nil for an ordinary method, which Quern does not call.
-func (s *source) readMethod(f *function) *method {
+func (s *source) newMethod(f *function) *method {
 	m := &method{function: f, goName: f.object.Name()}
 	m.marks, m.about = s.takeMarks(f.doc())
 	m.name = storedName(m.goName, m.marks)
+	return m
+}
+
+// readMethod returns nil for an ordinary method, which Quern does not call.
+func (s *source) readMethod(f *function) *method {
+	m := s.newMethod(f)
 	switch {
 	case m.marks.has("index"):
 		s.readIndex(m)
@@ -109,9 +119,9 @@ func (s *source) readHandler(m *method) {
 			s.allowMarks(m.marks, string(m.role), "internal", "refused")
 		}
 	case roleTask:
-		s.allowMarks(m.marks, string(m.role), "name", "internal")
+		s.allowMarks(m.marks, string(m.role), "name", "internal", "retries", "with")
 	default:
-		s.allowMarks(m.marks, string(m.role), "name", "internal", "refuses")
+		s.allowMarks(m.marks, string(m.role), "name", "internal", "refuses", "with")
 	}
 }
 
@@ -198,7 +208,7 @@ func (s *source) checkDependencies(m *method) {
 	for _, d := range m.dependencies {
 		switch {
 		case d.typ.nameIn("context") == "Context":
-			s.report(m.at, "%s takes a context before its turn; remove it, because a *grains.SlowTurn or a *grains.TaskTurn is a context", m.goName)
+			s.report(m.at, "%s takes a context before its turn; remove it, because a *grains.SlowTurn, a *grains.TaskTurn or a *workflow.Attempt is a context", m.goName)
 		case isPredeclared(d.typ.String()) && s.types[d.typ.String()] == nil:
 			s.report(m.at, "%s takes a parameter of type %s before its turn, where dependencies go; move a request after the turn, or declare a type for a dependency", m.goName, d.typ)
 		case d.name == "":

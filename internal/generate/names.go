@@ -33,7 +33,7 @@ func prefixed(prefix, name string) string {
 func isPredeclared(name string) bool { return types.Universe.Lookup(name) != nil }
 
 // declares returns the package-level names of a kind's generated code.
-func (k *kind) declares() []string {
+func (s *source) declares(k *kind) []string {
 	n := k.goName
 	names := []string{n + "Kind", n + "Methods", prefixed("New", n) + "Kind", n + "Handle", n + "At", n + "Sender", prefixed("SendTo", n), n + "Txn", n + "In"}
 	if len(k.with(roleTask)) > 0 {
@@ -41,6 +41,15 @@ func (k *kind) declares() []string {
 	}
 	if len(k.with(roleIndex)) > 0 {
 		names = append(names, n+"Indexes")
+	}
+	if k.form == formWorkflow {
+		names = append(names, n+"Signals")
+	}
+	if len(k.with(roleStep)) > 0 {
+		names = append(names, n+"Steps", n+"Step", n+"Stepper")
+	}
+	if s.hasWorkflows() {
+		names = append(names, n+"From", n+"Caller")
 	}
 	return names
 }
@@ -62,7 +71,7 @@ func (s *source) checkNames() {
 			s.report(k.Pos(), "%s and %s both have the name %s; change one of them", other.goName, k.goName, k.name)
 		}
 		stored[k.name] = k
-		for _, name := range k.declares() {
+		for _, name := range s.declares(k) {
 			if at, taken := s.declared[name]; taken && !s.isStandIn(at) {
 				s.report(at, "%s is also generated for the kind %s; rename or remove this declaration", name, k.goName)
 			} else if other := owners[name]; other != nil {
@@ -92,7 +101,18 @@ func (s *source) checkMethodNames(k *kind) {
 	for _, m := range k.with(roleRead) {
 		taken = append(taken, prefixed("Watch", m.goName))
 	}
-	for _, m := range k.with(roleWrite, roleSlow, roleRead) {
+	if k.form == formWorkflow {
+		taken = append(taken, "Wait", "Do", "WatchStatus", "WatchHistory")
+	}
+	for _, given := range builtIn[k.form] {
+		taken = append(taken, given.name)
+		for _, m := range k.with(roleSignal) {
+			if m.name == given.name {
+				s.report(m.at, "each workflow has a method %s, so this signal needs another name", m.name)
+			}
+		}
+	}
+	for _, m := range k.with(roleWrite, roleSlow, roleRead, roleSignal) {
 		if slices.Contains(taken, m.goName) {
 			s.report(m.at, "the handles of %s need the name %s; rename the method, and put //quern:name %s above it if callers use that name", k.goName, m.goName, m.name)
 		}
@@ -128,7 +148,7 @@ const (
 )
 
 // servedRoles are the roles of the methods that callers or stored data name.
-var servedRoles = []role{roleWrite, roleSlow, roleRead, roleTask}
+var servedRoles = []role{roleWrite, roleSlow, roleRead, roleTask, roleStep, roleSignal}
 
 // served returns the names on which callers and stored messages rely, such as Account/Deposit. Indexes
 // are not among them, because a new name is the way to change an index.
@@ -136,7 +156,13 @@ func served(kinds []*kind) []string {
 	var names []string
 	for _, k := range kinds {
 		for _, m := range k.with(servedRoles...) {
-			names = append(names, k.name+"/"+m.name)
+			names = append(names, k.name+"/"+m.storedAs())
+			if m.role == roleSignal && m.name != m.storedAs() {
+				names = append(names, k.name+"/"+m.name)
+			}
+		}
+		if k.form != formGrain { // one method stands for the kind
+			names = append(names, k.name+"/"+builtIn[k.form][0].name)
 		}
 	}
 	slices.Sort(names)
@@ -149,6 +175,9 @@ func sumLine(kinds []*kind) string {
 	var lines []string
 	for _, k := range kinds {
 		lines = append(lines, fmt.Sprintln(k.goName, k.name))
+		if k.form != formGrain {
+			lines = append(lines, fmt.Sprintln(k.goName, k.marks.words()))
+		}
 		for _, c := range k.collections {
 			lines = append(lines, fmt.Sprintln(k.goName, "keeps", c.variable))
 		}

@@ -33,7 +33,7 @@ type source struct {
 	order    []*typeDecl                 // as they appear in the files
 	values   []*ast.ValueSpec            // the package-level variables of the active files
 	decls    map[token.Pos]*ast.FuncDecl // the methods, by the position of their names
-	used     map[types.Object]bool       // the methods that the package's code uses
+	used     map[types.Object]bool       // the functions that the package uses; warnOfUnbound adds the bound ones
 	mayUse   map[string]bool             // the names of methods that are used on a value of an unknown type
 
 	kinds    []*kind
@@ -158,6 +158,11 @@ func (s *source) addType(decl *ast.GenDecl, spec *ast.TypeSpec) {
 
 // findUses finds the methods that the package's code uses, which tells a helper from a forgotten handler.
 func (s *source) findUses() {
+	for _, object := range s.info.Uses {
+		if f, ok := object.(*types.Func); ok {
+			s.used[f.Origin()] = true
+		}
+	}
 	fields := make(map[string]bool)
 	for name, object := range s.info.Defs {
 		if v, ok := object.(*types.Var); ok && v.IsField() {
@@ -173,7 +178,6 @@ func (s *source) findUses() {
 			name := selector.Sel.Name
 			switch object := s.info.Uses[selector.Sel].(type) {
 			case *types.Func:
-				s.used[object.Origin()] = true
 				if receiver := object.Signature().Recv(); receiver != nil && types.IsInterface(receiver.Type()) {
 					s.mayUse[name] = true
 				}

@@ -74,6 +74,7 @@ func (*Marked) ByAge() int`
 		{embeds: "Part", added: "//quern:kind\ntype Part struct{}\n//quern:internal\nfunc (*Part) A(*grains.Turn)", code: "//\n//quern:serves Account/Pay\n//quern:serves Part/A"},
 		{added: "func (*Account) A(context.Context, int) error", warning: "bank.go:13: warning: A is not bound, because its context.Context is not a turn"},
 		{added: "func (*Account) A(context.Context)\nvar _ = (*Account).A"},
+		{added: mailTask + "func mailDone(*Account, *grains.Turn, grains.Result[string, int])", warning: "not a method of Account"},
 		{added: "func (*Account) a(*grains.Turn)", warning: "export it"},
 		{added: "func (*Account) a(*grains.Turn)\nfunc f() { for a := range grains.All() { a.a(nil) } }"},
 		{added: "func (*Account) A(*grains.Turn, grains.Entry[int])", warning: "make up the entries"},

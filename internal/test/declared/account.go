@@ -124,6 +124,8 @@ func (*Account) Order(t *grains.Turn, cents int64) {
 }
 
 // Charge is one attempt to charge the card.
+//
+//quern:retries timeout=30s
 func (*Account) Charge(cards Cards, _ *grains.TaskTurn, cents int64) (string, error) {
 	return "receipt", cards(cents)
 }

@@ -4,14 +4,17 @@
 package declared
 
 import (
+	cmp "cmp"
 	context "context"
 	iter2 "iter"
 	url "net/url"
+	time "time"
 
 	url2 "github.com/quern-io/quern/failure"
 	grains "github.com/quern-io/quern/grains"
 	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
+	workflow "github.com/quern-io/quern/workflow"
 )
 
 // AccountKind is the kind's name.
@@ -73,7 +76,8 @@ var AccountTasks = struct {
 	// Warn is a task whose result no method receives.
 	Warn grains.Task[struct{}, struct{}]
 }{
-	grains.NewTask[int64, string](AccountKind, "Charge"),
+	grains.NewTask[int64, string](AccountKind, "Charge").
+		With(grains.Retries{Timeout: 30 * time.Second}),
 	grains.NewTask[struct{}, struct{}](AccountKind, "Warn"),
 }
 
@@ -432,6 +436,75 @@ func (h AccountTxn) Order(cents int64) grains.Reply[struct{}] {
 	return AccountMethods.Order.In(h.txn, h.key, cents)
 }
 
+// AccountCaller calls one grain of Account from a workflow.
+type AccountCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// AccountFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func AccountFrom(w *workflow.Run, key string) AccountCaller { return AccountCaller{w, key} }
+
+// Deposit adds money, and returns the balance.
+func (h AccountCaller) Deposit(cents int64) (int64, error) {
+	return workflow.Call(h.turn, AccountMethods.Deposit, h.key, cents)
+}
+
+// Transfer sends money to another account.
+func (h AccountCaller) Transfer(p Payment) error {
+	_, err := workflow.Call(h.turn, AccountMethods.Transfer, h.key, p)
+	return err
+}
+
+// Subscribe starts a daily fee.
+func (h AccountCaller) Subscribe() error {
+	_, err := workflow.Call(h.turn, AccountMethods.Subscribe, h.key, struct{}{})
+	return err
+}
+
+func (h AccountCaller) fee() error {
+	_, err := workflow.Call(h.turn, AccountMethods.fee, h.key, struct{}{})
+	return err
+}
+
+// Close makes the account refuse deposits.
+func (h AccountCaller) Close() error {
+	_, err := workflow.Call(h.turn, AccountMethods.Close, h.key, struct{}{})
+	return err
+}
+
+// Tag takes and returns types of another package.
+func (h AccountCaller) Tag(in url.Values) (url.Values, error) {
+	return workflow.Call(h.turn, AccountMethods.Tag, h.key, in)
+}
+
+// Balance returns the balance.
+func (h AccountCaller) Balance() (int64, error) {
+	return workflow.Read(h.turn, AccountMethods.Balance, h.key, struct{}{})
+}
+
+// PaidTo returns the sum of the payments to one account.
+func (h AccountCaller) PaidTo(in string) (int64, error) {
+	return workflow.Read(h.turn, AccountMethods.PaidTo, h.key, in)
+}
+
+// Look returns the state.
+func (h AccountCaller) Look() (Account, error) {
+	return workflow.Read(h.turn, AccountMethods.Look, h.key, struct{}{})
+}
+
+// TopUp charges the card while the caller waits.
+func (h AccountCaller) TopUp(cents int64) error {
+	_, err := workflow.Call(h.turn, AccountMethods.TopUp, h.key, cents)
+	return err
+}
+
+// Order charges the card in the background.
+func (h AccountCaller) Order(cents int64) error {
+	_, err := workflow.Call(h.turn, AccountMethods.Order, h.key, cents)
+	return err
+}
+
 // ledgerKind is the kind's name.
 const ledgerKind grains.Name = "books.Ledger"
 
@@ -575,6 +648,1199 @@ func (h ledgerTxn) Echo(in []url2.Refusal) grains.Reply[[]url2.Refusal] {
 	return ledgerMethods.Echo.In(h.txn, h.key, in)
 }
 
+// ledgerCaller calls one grain of ledger from a workflow.
+type ledgerCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// ledgerFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func ledgerFrom(w *workflow.Run, key string) ledgerCaller { return ledgerCaller{w, key} }
+
+// Count is exported, but only grains can use it.
+func (h ledgerCaller) Count(cents int64) error {
+	_, err := workflow.Call(h.turn, ledgerMethods.Count, h.key, cents)
+	return err
+}
+
+func (h ledgerCaller) Total() (int64, error) {
+	return workflow.Read(h.turn, ledgerMethods.Total, h.key, struct{}{})
+}
+
+func (h ledgerCaller) Echo(in []url2.Refusal) ([]url2.Refusal, error) {
+	return workflow.Read(h.turn, ledgerMethods.Echo, h.key, in)
+}
+
+// LoanKind is the kind's name.
+const LoanKind grains.Name = "Loan"
+
+// LoanMethods declares the workflow, and has the methods of its runs.
+var LoanMethods = workflow.New[int64, int64](LoanKind).
+	UpgradeRequest(fromEuros)
+
+// LoanSteps are the steps of Loan.
+var LoanSteps = struct {
+	// Screen has neither a request nor a reply.
+	Screen workflow.Step[struct{}, struct{}]
+}{
+	workflow.NewStep[struct{}, struct{}]("Check").
+		With(grains.Retries{Attempts: 2, First: 90 * time.Second}).
+		Interruptible(),
+}
+
+// LoanSignals has the signals of Loan. Its methods run on a copy of this value.
+var LoanSignals = Loan{
+	Approve: workflow.NewSignal[string](LoanKind, "Approve").
+		StoredAs("Sign"),
+	Collect: workflow.NewSignal[struct{}](LoanKind, "Collect"),
+}
+
+// This conversion stops compiling if Loan gains a signal.
+var _ = struct {
+	checks
+	Approve workflow.Signal[string]
+	Collect workflow.Signal[struct{}]
+}(LoanSignals)
+
+// NewLoanKind returns the kind, with Run as its function.
+func NewLoanKind(alarm func() error, more ...workflow.Part) *grains.Kind {
+	parts_ := []workflow.Part{
+		workflow.OnSignal(LoanSignals.Approve),
+		workflow.OnSignal(LoanSignals.Collect),
+		workflow.OnStep(LoanSteps.Screen, func(t *workflow.Attempt, in struct{}) (struct{}, error) {
+			state := LoanSignals
+			return struct{}{}, state.Screen(alarm, t)
+		}),
+	}
+	k := LoanMethods.Kind(func(t *workflow.Run, in int64) (int64, error) {
+		state := LoanSignals
+		return state.Run(t, in)
+	}, append(parts_, more...)...)
+	k.Describe("Loan pays money into the account that has the run's key, once a clerk has approved it.")
+	return k.Invalid(generated.Check[Loan]("Run"))
+}
+
+// LoanStepper runs the steps of Loan.
+type LoanStepper struct{ turn *workflow.Run }
+
+// LoanStep returns a handle whose methods run a step, and wait for its result.
+func LoanStep(w *workflow.Run) LoanStepper { return LoanStepper{w} }
+
+// Screen has neither a request nor a reply.
+func (h LoanStepper) Screen() error {
+	_, err := LoanSteps.Screen.Do(h.turn, struct{}{})
+	return err
+}
+
+// LoanHandle calls one grain of Loan.
+type LoanHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// LoanAt returns a handle for the grain with the given key.
+func LoanAt(to handles.Invoker, key string) LoanHandle { return LoanHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h LoanHandle) IdempotencyKey(id string) LoanHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h LoanHandle) Once(id string) LoanHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h LoanHandle) Guarded(g handles.Guard) LoanHandle { h.guard = &g; return h }
+
+// Start is described at [workflow.Workflow].
+func (h LoanHandle) Start(ctx context.Context, in int64) (workflow.Phase, error) {
+	m := LoanMethods.Start.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h LoanHandle) Cancel(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := LoanMethods.Cancel.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h LoanHandle) Abort(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := LoanMethods.Abort.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h LoanHandle) Retry(ctx context.Context) (workflow.Phase, error) {
+	m := LoanMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h LoanHandle) Erase(ctx context.Context) error {
+	m := LoanMethods.Erase.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h LoanHandle) Status(ctx context.Context) (workflow.Status[int64], error) {
+	return LoanMethods.Status.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStatus yields the reply of Status, and then a new reply after each change that alters it.
+func (h LoanHandle) WatchStatus(ctx context.Context) iter2.Seq2[workflow.Status[int64], error] {
+	return LoanMethods.Status.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// History is described at [workflow.Workflow].
+func (h LoanHandle) History(ctx context.Context, after string) ([]workflow.Record, error) {
+	return LoanMethods.History.Call(ctx, h.to, h.key, after)
+}
+
+// WatchHistory yields the reply of History, and then a new reply after each change that alters it.
+func (h LoanHandle) WatchHistory(ctx context.Context, after string) iter2.Seq2[[]workflow.Record, error] {
+	return LoanMethods.History.Watch(ctx, h.to, h.key, after)
+}
+
+// Approve names the clerk.
+func (h LoanHandle) Approve(ctx context.Context, in string) (bool, error) {
+	m := LoanSignals.Approve.WriteMethod.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+func (h LoanHandle) Collect(ctx context.Context) (bool, error) {
+	m := LoanSignals.Collect.WriteMethod.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Wait returns the result or the error of the run once it has ended.
+func (h LoanHandle) Wait(ctx context.Context) (int64, error) {
+	return LoanMethods.Wait(ctx, h.to, h.key)
+}
+
+// LoanSender sends messages to one grain of Loan.
+type LoanSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToLoan returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToLoan(t grains.AnyTurn, key string) LoanSender { return LoanSender{t, key} }
+
+// Start is described at [workflow.Workflow].
+func (h LoanSender) Start(in int64, options ...grains.SendOption) {
+	LoanMethods.Start.Send(h.turn, h.key, in, options...)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h LoanSender) Cancel(reason string, options ...grains.SendOption) {
+	LoanMethods.Cancel.Send(h.turn, h.key, reason, options...)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h LoanSender) Abort(reason string, options ...grains.SendOption) {
+	LoanMethods.Abort.Send(h.turn, h.key, reason, options...)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h LoanSender) Retry(options ...grains.SendOption) {
+	LoanMethods.Retry.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Erase is described at [workflow.Workflow].
+func (h LoanSender) Erase(options ...grains.SendOption) {
+	LoanMethods.Erase.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Approve names the clerk.
+func (h LoanSender) Approve(in string, options ...grains.SendOption) {
+	LoanSignals.Approve.WriteMethod.Send(h.turn, h.key, in, options...)
+}
+
+func (h LoanSender) Collect(options ...grains.SendOption) {
+	LoanSignals.Collect.WriteMethod.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// LoanTxn adds calls of one grain of Loan to a transaction.
+type LoanTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// LoanIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func LoanIn(txn *handles.Txn, key string) LoanTxn { return LoanTxn{txn, key} }
+
+// Start is described at [workflow.Workflow].
+func (h LoanTxn) Start(in int64) grains.Reply[workflow.Phase] {
+	return LoanMethods.Start.In(h.txn, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h LoanTxn) Cancel(reason string) grains.Reply[workflow.Phase] {
+	return LoanMethods.Cancel.In(h.txn, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h LoanTxn) Abort(reason string) grains.Reply[workflow.Phase] {
+	return LoanMethods.Abort.In(h.txn, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h LoanTxn) Retry() grains.Reply[workflow.Phase] {
+	return LoanMethods.Retry.In(h.txn, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h LoanTxn) Erase() grains.Reply[struct{}] {
+	return LoanMethods.Erase.In(h.txn, h.key, struct{}{})
+}
+
+// Status is described at [workflow.Workflow].
+func (h LoanTxn) Status() grains.Reply[workflow.Status[int64]] {
+	return LoanMethods.Status.In(h.txn, h.key, struct{}{})
+}
+
+// Approve names the clerk.
+func (h LoanTxn) Approve(in string) grains.Reply[bool] {
+	return LoanSignals.Approve.WriteMethod.In(h.txn, h.key, in)
+}
+
+func (h LoanTxn) Collect() grains.Reply[bool] {
+	return LoanSignals.Collect.WriteMethod.In(h.txn, h.key, struct{}{})
+}
+
+// LoanCaller calls one grain of Loan from a workflow.
+type LoanCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// LoanFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func LoanFrom(w *workflow.Run, key string) LoanCaller { return LoanCaller{w, key} }
+
+// Do is like Start, but the work belongs to the run, which waits for its result.
+func (h LoanCaller) Do(in int64) (int64, error) {
+	return LoanMethods.Do(h.turn, h.key, in)
+}
+
+// Start is described at [workflow.Workflow].
+func (h LoanCaller) Start(in int64) (workflow.Phase, error) {
+	return workflow.Call(h.turn, LoanMethods.Start, h.key, in)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h LoanCaller) Cancel(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, LoanMethods.Cancel, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h LoanCaller) Abort(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, LoanMethods.Abort, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h LoanCaller) Retry() (workflow.Phase, error) {
+	return workflow.Call(h.turn, LoanMethods.Retry, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h LoanCaller) Erase() error {
+	_, err := workflow.Call(h.turn, LoanMethods.Erase, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h LoanCaller) Status() (workflow.Status[int64], error) {
+	return workflow.Read(h.turn, LoanMethods.Status, h.key, struct{}{})
+}
+
+// Approve names the clerk.
+func (h LoanCaller) Approve(in string) (bool, error) {
+	return workflow.Call(h.turn, LoanSignals.Approve.WriteMethod, h.key, in)
+}
+
+func (h LoanCaller) Collect() (bool, error) {
+	return workflow.Call(h.turn, LoanSignals.Collect.WriteMethod, h.key, struct{}{})
+}
+
+// auditKind is the kind's name.
+const auditKind grains.Name = "Audit"
+
+// auditMethods declares the workflow, and has the methods of its runs.
+var auditMethods = workflow.New[struct{}, struct{}](auditKind)
+
+// auditSteps are the steps of audit.
+var auditSteps = struct {
+	// Screen has neither a request nor a reply.
+	Screen workflow.Step[struct{}, struct{}]
+}{
+	workflow.NewStep[struct{}, struct{}]("Check").
+		With(grains.Retries{Attempts: 2, First: 90 * time.Second}).
+		Interruptible(),
+}
+
+// auditSignals has the signals of audit. Its methods run on a copy of this value.
+var auditSignals = audit{}
+
+// This conversion stops compiling if audit gains a signal.
+var _ = struct{ checks }(auditSignals)
+
+// newAuditKind returns the kind, with Run as its function.
+func newAuditKind(alarm func() error, more ...workflow.Part) *grains.Kind {
+	parts_ := []workflow.Part{
+		workflow.OnStep(auditSteps.Screen, func(t *workflow.Attempt, in struct{}) (struct{}, error) {
+			state := auditSignals
+			return struct{}{}, state.Screen(alarm, t)
+		}),
+	}
+	k := auditMethods.Kind(func(t *workflow.Run, in struct{}) (struct{}, error) {
+		state := auditSignals
+		return struct{}{}, state.Run(t)
+	}, append(parts_, more...)...)
+	return k.Invalid(generated.Check[audit]("Run"))
+}
+
+// auditStepper runs the steps of audit.
+type auditStepper struct{ turn *workflow.Run }
+
+// auditStep returns a handle whose methods run a step, and wait for its result.
+func auditStep(w *workflow.Run) auditStepper { return auditStepper{w} }
+
+// Screen has neither a request nor a reply.
+func (h auditStepper) Screen() error {
+	_, err := auditSteps.Screen.Do(h.turn, struct{}{})
+	return err
+}
+
+// auditHandle calls one grain of audit.
+type auditHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// auditAt returns a handle for the grain with the given key.
+func auditAt(to handles.Invoker, key string) auditHandle { return auditHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h auditHandle) IdempotencyKey(id string) auditHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h auditHandle) Once(id string) auditHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h auditHandle) Guarded(g handles.Guard) auditHandle { h.guard = &g; return h }
+
+// Start is described at [workflow.Workflow].
+func (h auditHandle) Start(ctx context.Context) (workflow.Phase, error) {
+	m := auditMethods.Start.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h auditHandle) Cancel(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := auditMethods.Cancel.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h auditHandle) Abort(ctx context.Context, reason string) (workflow.Phase, error) {
+	m := auditMethods.Abort.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h auditHandle) Retry(ctx context.Context) (workflow.Phase, error) {
+	m := auditMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h auditHandle) Erase(ctx context.Context) error {
+	m := auditMethods.Erase.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h auditHandle) Status(ctx context.Context) (workflow.Status[struct{}], error) {
+	return auditMethods.Status.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStatus yields the reply of Status, and then a new reply after each change that alters it.
+func (h auditHandle) WatchStatus(ctx context.Context) iter2.Seq2[workflow.Status[struct{}], error] {
+	return auditMethods.Status.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// History is described at [workflow.Workflow].
+func (h auditHandle) History(ctx context.Context, after string) ([]workflow.Record, error) {
+	return auditMethods.History.Call(ctx, h.to, h.key, after)
+}
+
+// WatchHistory yields the reply of History, and then a new reply after each change that alters it.
+func (h auditHandle) WatchHistory(ctx context.Context, after string) iter2.Seq2[[]workflow.Record, error] {
+	return auditMethods.History.Watch(ctx, h.to, h.key, after)
+}
+
+// Wait returns the result or the error of the run once it has ended.
+func (h auditHandle) Wait(ctx context.Context) error {
+	_, err := auditMethods.Wait(ctx, h.to, h.key)
+	return err
+}
+
+// auditSender sends messages to one grain of audit.
+type auditSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// sendToAudit returns a handle whose methods send messages from the turn t to the grain with the given key.
+func sendToAudit(t grains.AnyTurn, key string) auditSender { return auditSender{t, key} }
+
+// Start is described at [workflow.Workflow].
+func (h auditSender) Start(options ...grains.SendOption) {
+	auditMethods.Start.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h auditSender) Cancel(reason string, options ...grains.SendOption) {
+	auditMethods.Cancel.Send(h.turn, h.key, reason, options...)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h auditSender) Abort(reason string, options ...grains.SendOption) {
+	auditMethods.Abort.Send(h.turn, h.key, reason, options...)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h auditSender) Retry(options ...grains.SendOption) {
+	auditMethods.Retry.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// Erase is described at [workflow.Workflow].
+func (h auditSender) Erase(options ...grains.SendOption) {
+	auditMethods.Erase.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// auditTxn adds calls of one grain of audit to a transaction.
+type auditTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// auditIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func auditIn(txn *handles.Txn, key string) auditTxn { return auditTxn{txn, key} }
+
+// Start is described at [workflow.Workflow].
+func (h auditTxn) Start() grains.Reply[workflow.Phase] {
+	return auditMethods.Start.In(h.txn, h.key, struct{}{})
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h auditTxn) Cancel(reason string) grains.Reply[workflow.Phase] {
+	return auditMethods.Cancel.In(h.txn, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h auditTxn) Abort(reason string) grains.Reply[workflow.Phase] {
+	return auditMethods.Abort.In(h.txn, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h auditTxn) Retry() grains.Reply[workflow.Phase] {
+	return auditMethods.Retry.In(h.txn, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h auditTxn) Erase() grains.Reply[struct{}] {
+	return auditMethods.Erase.In(h.txn, h.key, struct{}{})
+}
+
+// Status is described at [workflow.Workflow].
+func (h auditTxn) Status() grains.Reply[workflow.Status[struct{}]] {
+	return auditMethods.Status.In(h.txn, h.key, struct{}{})
+}
+
+// auditCaller calls one grain of audit from a workflow.
+type auditCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// auditFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func auditFrom(w *workflow.Run, key string) auditCaller { return auditCaller{w, key} }
+
+// Do is like Start, but the work belongs to the run, which waits for its result.
+func (h auditCaller) Do() error {
+	_, err := auditMethods.Do(h.turn, h.key, struct{}{})
+	return err
+}
+
+// Start is described at [workflow.Workflow].
+func (h auditCaller) Start() (workflow.Phase, error) {
+	return workflow.Call(h.turn, auditMethods.Start, h.key, struct{}{})
+}
+
+// Cancel is described at [workflow.Workflow].
+func (h auditCaller) Cancel(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, auditMethods.Cancel, h.key, reason)
+}
+
+// Abort is described at [workflow.Workflow].
+func (h auditCaller) Abort(reason string) (workflow.Phase, error) {
+	return workflow.Call(h.turn, auditMethods.Abort, h.key, reason)
+}
+
+// Retry is described at [workflow.Workflow].
+func (h auditCaller) Retry() (workflow.Phase, error) {
+	return workflow.Call(h.turn, auditMethods.Retry, h.key, struct{}{})
+}
+
+// Erase is described at [workflow.Workflow].
+func (h auditCaller) Erase() error {
+	_, err := workflow.Call(h.turn, auditMethods.Erase, h.key, struct{}{})
+	return err
+}
+
+// Status is described at [workflow.Workflow].
+func (h auditCaller) Status() (workflow.Status[struct{}], error) {
+	return workflow.Read(h.turn, auditMethods.Status, h.key, struct{}{})
+}
+
+// RatingsKind is the kind's name.
+const RatingsKind grains.Name = "Ratings"
+
+// RatingsMethods declares the queue, and has its methods.
+var RatingsMethods = workflow.NewQueue[string, int64](RatingsKind)
+
+// NewRatingsKind returns the kind, with workers to perform its jobs.
+func NewRatingsKind(limits workflow.Limits) *grains.Kind {
+	limits.Retries.Timeout = cmp.Or(limits.Retries.Timeout, 1*time.Hour)
+	limits.Retries.Attempts = cmp.Or(limits.Retries.Attempts, 3)
+	k := RatingsMethods.Kind(limits, nil)
+	k.Describe("Ratings is a queue for workers.")
+	return k.Invalid(generated.Check[Ratings]())
+}
+
+// RatingsHandle calls one grain of Ratings.
+type RatingsHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// RatingsAt returns a handle for the grain with the given key.
+func RatingsAt(to handles.Invoker, key string) RatingsHandle { return RatingsHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h RatingsHandle) IdempotencyKey(id string) RatingsHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h RatingsHandle) Once(id string) RatingsHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h RatingsHandle) Guarded(g handles.Guard) RatingsHandle { h.guard = &g; return h }
+
+// Add is described at [workflow.Queue].
+func (h RatingsHandle) Add(ctx context.Context, job workflow.Job[string]) (string, error) {
+	m := RatingsMethods.Add.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h RatingsHandle) Retry(ctx context.Context, jobID string) error {
+	m := RatingsMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h RatingsHandle) Drop(ctx context.Context, jobID string) error {
+	m := RatingsMethods.Drop.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h RatingsHandle) Interrupt(ctx context.Context, jobID string) error {
+	m := RatingsMethods.Interrupt.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h RatingsHandle) Pause(ctx context.Context, paused bool) error {
+	m := RatingsMethods.Pause.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h RatingsHandle) SetLimit(ctx context.Context, in workflow.Override) error {
+	m := RatingsMethods.SetLimit.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h RatingsHandle) Stats(ctx context.Context) (workflow.Stats, error) {
+	return RatingsMethods.Stats.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStats yields the reply of Stats, and then a new reply after each change that alters it.
+func (h RatingsHandle) WatchStats(ctx context.Context) iter2.Seq2[workflow.Stats, error] {
+	return RatingsMethods.Stats.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Take is described at [workflow.Queue].
+func (h RatingsHandle) Take(ctx context.Context, in workflow.Take) ([]workflow.Lease[string], error) {
+	m := RatingsMethods.Take.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Extend is described at [workflow.Queue].
+func (h RatingsHandle) Extend(ctx context.Context, token string) (time.Time, error) {
+	m := RatingsMethods.Extend.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, token)
+}
+
+// Finish is described at [workflow.Queue].
+func (h RatingsHandle) Finish(ctx context.Context, in workflow.Outcome[int64]) error {
+	m := RatingsMethods.Finish.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Describe is described at [workflow.Queue].
+func (h RatingsHandle) Describe(ctx context.Context) (workflow.QueueInfo, error) {
+	return RatingsMethods.Describe.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchDescribe yields the reply of Describe, and then a new reply after each change that alters it.
+func (h RatingsHandle) WatchDescribe(ctx context.Context) iter2.Seq2[workflow.QueueInfo, error] {
+	return RatingsMethods.Describe.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Dead is described at [workflow.Queue].
+func (h RatingsHandle) Dead(ctx context.Context, after string) ([]workflow.DeadJob[string], error) {
+	return RatingsMethods.Dead.Call(ctx, h.to, h.key, after)
+}
+
+// WatchDead yields the reply of Dead, and then a new reply after each change that alters it.
+func (h RatingsHandle) WatchDead(ctx context.Context, after string) iter2.Seq2[[]workflow.DeadJob[string], error] {
+	return RatingsMethods.Dead.Watch(ctx, h.to, h.key, after)
+}
+
+// Pending is described at [workflow.Queue].
+func (h RatingsHandle) Pending(ctx context.Context, from string) ([]workflow.PendingJob, error) {
+	return RatingsMethods.Pending.Call(ctx, h.to, h.key, from)
+}
+
+// WatchPending yields the reply of Pending, and then a new reply after each change that alters it.
+func (h RatingsHandle) WatchPending(ctx context.Context, from string) iter2.Seq2[[]workflow.PendingJob, error] {
+	return RatingsMethods.Pending.Watch(ctx, h.to, h.key, from)
+}
+
+// RatingsSender sends messages to one grain of Ratings.
+type RatingsSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToRatings returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToRatings(t grains.AnyTurn, key string) RatingsSender { return RatingsSender{t, key} }
+
+// Add is described at [workflow.Queue].
+func (h RatingsSender) Add(job workflow.Job[string], options ...grains.SendOption) {
+	RatingsMethods.Add.Send(h.turn, h.key, job, options...)
+}
+
+// Retry is described at [workflow.Queue].
+func (h RatingsSender) Retry(jobID string, options ...grains.SendOption) {
+	RatingsMethods.Retry.Send(h.turn, h.key, jobID, options...)
+}
+
+// Drop is described at [workflow.Queue].
+func (h RatingsSender) Drop(jobID string, options ...grains.SendOption) {
+	RatingsMethods.Drop.Send(h.turn, h.key, jobID, options...)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h RatingsSender) Interrupt(jobID string, options ...grains.SendOption) {
+	RatingsMethods.Interrupt.Send(h.turn, h.key, jobID, options...)
+}
+
+// Pause is described at [workflow.Queue].
+func (h RatingsSender) Pause(paused bool, options ...grains.SendOption) {
+	RatingsMethods.Pause.Send(h.turn, h.key, paused, options...)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h RatingsSender) SetLimit(in workflow.Override, options ...grains.SendOption) {
+	RatingsMethods.SetLimit.Send(h.turn, h.key, in, options...)
+}
+
+// RatingsTxn adds calls of one grain of Ratings to a transaction.
+type RatingsTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// RatingsIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func RatingsIn(txn *handles.Txn, key string) RatingsTxn { return RatingsTxn{txn, key} }
+
+// Add is described at [workflow.Queue].
+func (h RatingsTxn) Add(job workflow.Job[string]) grains.Reply[string] {
+	return RatingsMethods.Add.In(h.txn, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h RatingsTxn) Retry(jobID string) grains.Reply[struct{}] {
+	return RatingsMethods.Retry.In(h.txn, h.key, jobID)
+}
+
+// Drop is described at [workflow.Queue].
+func (h RatingsTxn) Drop(jobID string) grains.Reply[struct{}] {
+	return RatingsMethods.Drop.In(h.txn, h.key, jobID)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h RatingsTxn) Interrupt(jobID string) grains.Reply[struct{}] {
+	return RatingsMethods.Interrupt.In(h.txn, h.key, jobID)
+}
+
+// Pause is described at [workflow.Queue].
+func (h RatingsTxn) Pause(paused bool) grains.Reply[struct{}] {
+	return RatingsMethods.Pause.In(h.txn, h.key, paused)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h RatingsTxn) SetLimit(in workflow.Override) grains.Reply[struct{}] {
+	return RatingsMethods.SetLimit.In(h.txn, h.key, in)
+}
+
+// Stats is described at [workflow.Queue].
+func (h RatingsTxn) Stats() grains.Reply[workflow.Stats] {
+	return RatingsMethods.Stats.In(h.txn, h.key, struct{}{})
+}
+
+// RatingsCaller calls one grain of Ratings from a workflow.
+type RatingsCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// RatingsFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func RatingsFrom(w *workflow.Run, key string) RatingsCaller { return RatingsCaller{w, key} }
+
+// Do is like Add, but the work belongs to the run, which waits for its result.
+func (h RatingsCaller) Do(job workflow.Job[string]) (int64, error) {
+	return RatingsMethods.Do(h.turn, h.key, job)
+}
+
+// Add is described at [workflow.Queue].
+func (h RatingsCaller) Add(job workflow.Job[string]) (string, error) {
+	return workflow.Call(h.turn, RatingsMethods.Add, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h RatingsCaller) Retry(jobID string) error {
+	_, err := workflow.Call(h.turn, RatingsMethods.Retry, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h RatingsCaller) Drop(jobID string) error {
+	_, err := workflow.Call(h.turn, RatingsMethods.Drop, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h RatingsCaller) Interrupt(jobID string) error {
+	_, err := workflow.Call(h.turn, RatingsMethods.Interrupt, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h RatingsCaller) Pause(paused bool) error {
+	_, err := workflow.Call(h.turn, RatingsMethods.Pause, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h RatingsCaller) SetLimit(in workflow.Override) error {
+	_, err := workflow.Call(h.turn, RatingsMethods.SetLimit, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h RatingsCaller) Stats() (workflow.Stats, error) {
+	return workflow.Read(h.turn, RatingsMethods.Stats, h.key, struct{}{})
+}
+
+// FeesKind is the kind's name.
+const FeesKind grains.Name = "Fees"
+
+// FeesMethods declares the queue, and has its methods.
+var FeesMethods = workflow.NewQueue[int64, struct{}](FeesKind)
+
+// NewFeesKind returns the kind, with Charge to perform its jobs.
+func NewFeesKind(cards Cards, limits workflow.Limits) *grains.Kind {
+	limits.Retries.Attempts = cmp.Or(limits.Retries.Attempts, 1)
+	k := FeesMethods.Kind(limits, func(t *workflow.Attempt, in int64) (struct{}, error) {
+		return struct{}{}, new(Fees).Charge(cards, t, in)
+	})
+	k.Describe("Fees is a queue with a function.")
+	return k.Invalid(generated.Check[Fees]("Charge"))
+}
+
+// FeesHandle calls one grain of Fees.
+type FeesHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// FeesAt returns a handle for the grain with the given key.
+func FeesAt(to handles.Invoker, key string) FeesHandle { return FeesHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h FeesHandle) IdempotencyKey(id string) FeesHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h FeesHandle) Once(id string) FeesHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h FeesHandle) Guarded(g handles.Guard) FeesHandle { h.guard = &g; return h }
+
+// Add is described at [workflow.Queue].
+func (h FeesHandle) Add(ctx context.Context, job workflow.Job[int64]) (string, error) {
+	m := FeesMethods.Add.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h FeesHandle) Retry(ctx context.Context, jobID string) error {
+	m := FeesMethods.Retry.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h FeesHandle) Drop(ctx context.Context, jobID string) error {
+	m := FeesMethods.Drop.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h FeesHandle) Interrupt(ctx context.Context, jobID string) error {
+	m := FeesMethods.Interrupt.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h FeesHandle) Pause(ctx context.Context, paused bool) error {
+	m := FeesMethods.Pause.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h FeesHandle) SetLimit(ctx context.Context, in workflow.Override) error {
+	m := FeesMethods.SetLimit.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h FeesHandle) Stats(ctx context.Context) (workflow.Stats, error) {
+	return FeesMethods.Stats.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchStats yields the reply of Stats, and then a new reply after each change that alters it.
+func (h FeesHandle) WatchStats(ctx context.Context) iter2.Seq2[workflow.Stats, error] {
+	return FeesMethods.Stats.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Take is described at [workflow.Queue].
+func (h FeesHandle) Take(ctx context.Context, in workflow.Take) ([]workflow.Lease[int64], error) {
+	m := FeesMethods.Take.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, in)
+}
+
+// Extend is described at [workflow.Queue].
+func (h FeesHandle) Extend(ctx context.Context, token string) (time.Time, error) {
+	m := FeesMethods.Extend.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, token)
+}
+
+// Finish is described at [workflow.Queue].
+func (h FeesHandle) Finish(ctx context.Context, in workflow.Outcome[struct{}]) error {
+	m := FeesMethods.Finish.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, in)
+	return err
+}
+
+// Describe is described at [workflow.Queue].
+func (h FeesHandle) Describe(ctx context.Context) (workflow.QueueInfo, error) {
+	return FeesMethods.Describe.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchDescribe yields the reply of Describe, and then a new reply after each change that alters it.
+func (h FeesHandle) WatchDescribe(ctx context.Context) iter2.Seq2[workflow.QueueInfo, error] {
+	return FeesMethods.Describe.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// Dead is described at [workflow.Queue].
+func (h FeesHandle) Dead(ctx context.Context, after string) ([]workflow.DeadJob[int64], error) {
+	return FeesMethods.Dead.Call(ctx, h.to, h.key, after)
+}
+
+// WatchDead yields the reply of Dead, and then a new reply after each change that alters it.
+func (h FeesHandle) WatchDead(ctx context.Context, after string) iter2.Seq2[[]workflow.DeadJob[int64], error] {
+	return FeesMethods.Dead.Watch(ctx, h.to, h.key, after)
+}
+
+// Pending is described at [workflow.Queue].
+func (h FeesHandle) Pending(ctx context.Context, from string) ([]workflow.PendingJob, error) {
+	return FeesMethods.Pending.Call(ctx, h.to, h.key, from)
+}
+
+// WatchPending yields the reply of Pending, and then a new reply after each change that alters it.
+func (h FeesHandle) WatchPending(ctx context.Context, from string) iter2.Seq2[[]workflow.PendingJob, error] {
+	return FeesMethods.Pending.Watch(ctx, h.to, h.key, from)
+}
+
+// FeesSender sends messages to one grain of Fees.
+type FeesSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToFees returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToFees(t grains.AnyTurn, key string) FeesSender { return FeesSender{t, key} }
+
+// Add is described at [workflow.Queue].
+func (h FeesSender) Add(job workflow.Job[int64], options ...grains.SendOption) {
+	FeesMethods.Add.Send(h.turn, h.key, job, options...)
+}
+
+// Retry is described at [workflow.Queue].
+func (h FeesSender) Retry(jobID string, options ...grains.SendOption) {
+	FeesMethods.Retry.Send(h.turn, h.key, jobID, options...)
+}
+
+// Drop is described at [workflow.Queue].
+func (h FeesSender) Drop(jobID string, options ...grains.SendOption) {
+	FeesMethods.Drop.Send(h.turn, h.key, jobID, options...)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h FeesSender) Interrupt(jobID string, options ...grains.SendOption) {
+	FeesMethods.Interrupt.Send(h.turn, h.key, jobID, options...)
+}
+
+// Pause is described at [workflow.Queue].
+func (h FeesSender) Pause(paused bool, options ...grains.SendOption) {
+	FeesMethods.Pause.Send(h.turn, h.key, paused, options...)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h FeesSender) SetLimit(in workflow.Override, options ...grains.SendOption) {
+	FeesMethods.SetLimit.Send(h.turn, h.key, in, options...)
+}
+
+// FeesTxn adds calls of one grain of Fees to a transaction.
+type FeesTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// FeesIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func FeesIn(txn *handles.Txn, key string) FeesTxn { return FeesTxn{txn, key} }
+
+// Add is described at [workflow.Queue].
+func (h FeesTxn) Add(job workflow.Job[int64]) grains.Reply[string] {
+	return FeesMethods.Add.In(h.txn, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h FeesTxn) Retry(jobID string) grains.Reply[struct{}] {
+	return FeesMethods.Retry.In(h.txn, h.key, jobID)
+}
+
+// Drop is described at [workflow.Queue].
+func (h FeesTxn) Drop(jobID string) grains.Reply[struct{}] {
+	return FeesMethods.Drop.In(h.txn, h.key, jobID)
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h FeesTxn) Interrupt(jobID string) grains.Reply[struct{}] {
+	return FeesMethods.Interrupt.In(h.txn, h.key, jobID)
+}
+
+// Pause is described at [workflow.Queue].
+func (h FeesTxn) Pause(paused bool) grains.Reply[struct{}] {
+	return FeesMethods.Pause.In(h.txn, h.key, paused)
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h FeesTxn) SetLimit(in workflow.Override) grains.Reply[struct{}] {
+	return FeesMethods.SetLimit.In(h.txn, h.key, in)
+}
+
+// Stats is described at [workflow.Queue].
+func (h FeesTxn) Stats() grains.Reply[workflow.Stats] {
+	return FeesMethods.Stats.In(h.txn, h.key, struct{}{})
+}
+
+// FeesCaller calls one grain of Fees from a workflow.
+type FeesCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// FeesFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func FeesFrom(w *workflow.Run, key string) FeesCaller { return FeesCaller{w, key} }
+
+// Do is like Add, but the work belongs to the run, which waits for its result.
+func (h FeesCaller) Do(job workflow.Job[int64]) error {
+	_, err := FeesMethods.Do(h.turn, h.key, job)
+	return err
+}
+
+// Add is described at [workflow.Queue].
+func (h FeesCaller) Add(job workflow.Job[int64]) (string, error) {
+	return workflow.Call(h.turn, FeesMethods.Add, h.key, job)
+}
+
+// Retry is described at [workflow.Queue].
+func (h FeesCaller) Retry(jobID string) error {
+	_, err := workflow.Call(h.turn, FeesMethods.Retry, h.key, jobID)
+	return err
+}
+
+// Drop is described at [workflow.Queue].
+func (h FeesCaller) Drop(jobID string) error {
+	_, err := workflow.Call(h.turn, FeesMethods.Drop, h.key, jobID)
+	return err
+}
+
+// Interrupt is described at [workflow.Queue].
+func (h FeesCaller) Interrupt(jobID string) error {
+	_, err := workflow.Call(h.turn, FeesMethods.Interrupt, h.key, jobID)
+	return err
+}
+
+// Pause is described at [workflow.Queue].
+func (h FeesCaller) Pause(paused bool) error {
+	_, err := workflow.Call(h.turn, FeesMethods.Pause, h.key, paused)
+	return err
+}
+
+// SetLimit is described at [workflow.Queue].
+func (h FeesCaller) SetLimit(in workflow.Override) error {
+	_, err := workflow.Call(h.turn, FeesMethods.SetLimit, h.key, in)
+	return err
+}
+
+// Stats is described at [workflow.Queue].
+func (h FeesCaller) Stats() (workflow.Stats, error) {
+	return workflow.Read(h.turn, FeesMethods.Stats, h.key, struct{}{})
+}
+
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
 //quern:serves Account/Balance
@@ -590,7 +1856,16 @@ func (h ledgerTxn) Echo(in []url2.Refusal) grains.Reply[[]url2.Refusal] {
 //quern:serves Account/Tag
 //quern:serves Account/TopUp
 //quern:serves Account/Warn
+//quern:serves Audit/Check
+//quern:serves Audit/Start
+//quern:serves Fees/Add
+//quern:serves Loan/Approve
+//quern:serves Loan/Check
+//quern:serves Loan/Collect
+//quern:serves Loan/Sign
+//quern:serves Loan/Start
+//quern:serves Ratings/Add
 //quern:serves books.Ledger/Count
 //quern:serves books.Ledger/Echo
 //quern:serves books.Ledger/Total
-//quern:sum 9706159d6a0938da
+//quern:sum 9a45a4ec7689b959
