@@ -5,6 +5,7 @@ package moment
 import (
 	"errors"
 	"fmt"
+	"os"
 	"regexp"
 	"strconv"
 	"strings"
@@ -26,9 +27,40 @@ var (
 	// clockPattern matches a day, an hour, minutes, seconds, their fraction, am or pm, and a zone.
 	clockPattern = regexp.MustCompile(`^(?:(\d{4}-\d\d-\d\d)[ t]|(today|yesterday) )?(?:at )?` +
 		`(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d{1,9}))?)?(?: ?([ap]m))?(?: ?([a-z]+|[+-]\d\d(?::?\d\d)?))?$`)
+	// unixPattern matches a Unix time since 2001, in seconds with a fraction, or in a smaller unit.
+	unixPattern = regexp.MustCompile(`^@?(\d{10})(?:\.(\d{1,9})|((?:\d{3}){1,3}))?$`)
+	// utcPattern matches the values of TZ that mean UTC.
+	utcPattern     = regexp.MustCompile(`^:?((Etc/)?(UTC|GMT)|[A-Za-z]{3,}[+-]?00?|/etc/localtime)?$`)
 	dayPattern     = regexp.MustCompile(`^(\d{4}-\d\d-\d\d|today|yesterday)$`)
 	slashedPattern = regexp.MustCompile(`^\d\d?[/.-]\d\d?[/.-]\d\d`)
 )
+
+// spellings rewrite the times that programs print, so that clockPattern matches them.
+var spellings = []struct {
+	pattern *regexp.Regexp
+	with    string
+}{
+	{regexp.MustCompile(`^(\d{4}-\d\d-\d\d)t(\d\d)-(\d\d)-(\d\d)z(-[a-z2-7]{8})?$`), "$1 $2:$3:$4 z"}, // a backup's name
+	{regexp.MustCompile(`^(\d{4})(\d\d)(\d\d)t(\d\d)(\d\d)(\d\d)`), "$1-$2-$3 $4:$5:$6"},              // a segment's name
+	{regexp.MustCompile(`^(\d{4})/(\d\d)/(\d\d) `), "$1-$2-$3 "},                                      // Go's package log
+	{regexp.MustCompile(`( [+-]\d{4}) ([a-z]+|[+-]\d+)( m=\S+)?$`), "$1"},                             // Go's Time.String
+	{regexp.MustCompile(`^[a-z]{3} ([a-z]{3}) (\d\d?) (.+) (\d{4})( [+-]\d{4})?$`), "$2 $1 $4 $3$5"},  // date, git
+	{regexp.MustCompile(`^[a-z]{3} (\d\d? [a-z]{3}) (.+) (\d{4})$`), "$1 $3 $2"},                      // date in Britain
+	{regexp.MustCompile(`^(?:mon|tue|wed|thu|fri|sat|sun),? (\d\d? [a-z]{3} |\d{4}-)`), "$1"},         // date -R, HTTP, systemd
+}
+
+// respell applies the spellings, and replaces a date like "31 jan 2026".
+func respell(text string) string {
+	for _, s := range spellings {
+		text = s.pattern.ReplaceAllString(text, s.with)
+	}
+	if words := strings.SplitN(text, " ", 4); len(words) == 4 {
+		if day, err := time.Parse("2 Jan 2006", strings.Join(words[:3], " ")); err == nil {
+			return day.Format(time.DateOnly) + " " + words[3]
+		}
+	}
+	return text
+}
 
 var units = map[string]time.Duration{
 	"ms": time.Millisecond,
@@ -59,7 +91,12 @@ func parse(text string, now time.Time) (time.Time, error) {
 	if parts := agoPattern.FindStringSubmatch(text); parts != nil {
 		return ago(parts[1], now)
 	}
-	if parts := clockPattern.FindStringSubmatch(text); parts != nil {
+	if parts := unixPattern.FindStringSubmatch(text); parts != nil {
+		seconds, _ := strconv.ParseInt(parts[1], 10, 64) // the pattern admits only digits
+		nanoseconds, _ := strconv.ParseInt((parts[2] + parts[3] + "000000000")[:9], 10, 64)
+		return time.Unix(seconds, nanoseconds), nil
+	}
+	if parts := clockPattern.FindStringSubmatch(respell(text)); parts != nil {
 		return onClock(parts, now)
 	}
 	switch {
@@ -91,7 +128,7 @@ func ago(text string, now time.Time) (time.Time, error) {
 // onClock returns the time for a match of clockPattern.
 func onClock(parts []string, now time.Time) (time.Time, error) {
 	date, relative, fraction := parts[1], parts[2], parts[6]
-	zone, err := zoneOf(parts[8], now.Location())
+	zone, err := zoneOf(parts[8], now)
 	if err != nil {
 		return time.Time{}, err
 	}
@@ -129,14 +166,24 @@ func hourOf(digits, half string) (int, error) {
 	}
 }
 
-func zoneOf(name string, local *time.Location) (*time.Location, error) {
+// zoneOf returns the zone with a name. Of the abbreviations, it knows only those of the zone of now.
+func zoneOf(name string, now time.Time) (*time.Location, error) {
 	switch name {
 	case "":
-		return local, nil
+		// Go silently uses UTC if TZ has the form of POSIX, or names a zone whose file is missing.
+		if tz := os.Getenv("TZ"); now.Location().String() == "UTC" && !utcPattern.MatchString(tz) {
+			return nil, fmt.Errorf("the zone TZ=%s cannot be loaded: add UTC or an offset such as -05:00 to the time", tz)
+		}
+		return now.Location(), nil
 	case "z", "utc", "gmt":
 		return time.UTC, nil
 	}
 	if name[0] != '+' && name[0] != '-' {
+		for months := range 12 {
+			if local, offset := now.AddDate(0, -months, 0).Zone(); strings.EqualFold(local, name) {
+				return time.FixedZone(local, offset), nil
+			}
+		}
 		return nil, fmt.Errorf("the zone %s is unknown or ambiguous: write UTC or an offset such as +02:00", strings.ToUpper(name))
 	}
 	digits := strings.ReplaceAll(name[1:], ":", "") + "00"

@@ -45,12 +45,38 @@ func TestParse(t *testing.T) {
 	}
 }
 
+func TestOutputOfPrograms(t *testing.T) {
+	t.Parallel()
+
+	for _, text := range []string{
+		"1769868120", "@1769868120.0", "1769868120000", "2026-01-31T14-02-00Z", "2026-01-31T14-02-00Z-k3j5h2a7", "20260131T140200.000Z",
+		"Sat Jan 31 14:02:00 UTC 2026", "Sat Jan 31 03:02:00 PM CET 2026", "Sat 31 Jan 15:02:00 CET 2026", "Sat Jan 31 15:02:00 2026",
+		"Sat, 31 Jan 2026 09:02:00 -0500", "Sat, 31 Jan 2026 14:02:00 GMT", "Sat 2026-01-31 16:02:00 CEST", "2026/01/31 15:02:00",
+		"2026-01-31 19:32:00 +0530 IST m=+0.1", "Sat Jan 31 15:02:00 2026 +0100", "Sat Jan 31 19:47:00 +0545 2026",
+	} {
+		if got, err := Parse(text, berlin(t)); err != nil || got.UnixMilli() != 1769868120_000 {
+			t.Errorf("Parse(%q) = %v, %v", text, got.UTC(), err)
+		}
+	}
+}
+
+func TestZoneThatWasNotLoaded(t *testing.T) {
+	for tz, refused := range map[string]bool{"EST5": true, "Europe/Nowhere": true, "UTC+2": true, "UTC0": false, "": false, "Etc/UTC": false} {
+		t.Setenv("TZ", tz)
+		_, without := Parse("13:00", berlin(t).UTC())
+		_, with := Parse("13:00 +01:00", berlin(t).UTC())
+		if (without != nil) != refused || with != nil {
+			t.Errorf("TZ=%s: %v without a zone, and %v with one", tz, without, with)
+		}
+	}
+}
+
 func TestParseRefuses(t *testing.T) {
 	t.Parallel()
 
 	for text, want := range map[string]string{
 		"":                       "not a time",
-		"1769868120":             "not a time",
+		"20260131":               "not a time",
 		"10m":                    "not a time",
 		"15:01":                  "in the future",
 		"2026-10-31":             "a day is ambiguous",
