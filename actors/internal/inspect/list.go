@@ -95,7 +95,7 @@ func (ins *Inspector) CompareKeys(
 	if err := epochs.CheckExport(q, highest, now); err != nil {
 		return nil, err
 	}
-	ctx, err = ins.prepareScan(ctx)
+	ctx, err = ins.prepareToShow(ctx, q.GetKind(), "")
 	if err != nil {
 		return nil, err
 	}

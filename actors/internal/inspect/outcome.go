@@ -22,7 +22,7 @@ func (ins *Inspector) Outcome(ctx context.Context, kind, key, id string) (*quern
 	if err != nil {
 		return nil, err
 	}
-	reads, err := ins.prepareScan(ctx)
+	reads, err := ins.prepareToShow(ctx, kind, key)
 	if err != nil {
 		return nil, err
 	}
