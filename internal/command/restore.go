@@ -45,6 +45,7 @@ type restoredLog struct {
 	Purges     int64            `json:"purges_repeated"`
 	Incomplete bool             `json:"later_log_incomplete"`
 	Periods    []restoredPeriod `json:"restorable,omitempty"`
+	Warnings   []string         `json:"warnings,omitempty"`
 }
 
 type restoredPeriod struct {
@@ -54,6 +55,9 @@ type restoredPeriod struct {
 
 // resumeHint is printed after every restore.
 const resumeHint = "Grains are paused: run quern grain resume to deliver their messages and reminders."
+
+// purgeHint is printed after a restore without a log.
+const purgeHint = "Grains that were purged after the backup are back: purge them again."
 
 // Run restores a backup.
 func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
@@ -85,7 +89,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	}
 	line := newProgress(a.stderr)
 	defer line.clear()
-	o := quern.RestoreOptions{At: at, DryRun: k.DryRun, Progress: func(what string, done, total int64) { line.amount(what, done, total, "B") }}
+	o := quern.RestoreOptions{At: at, DryRun: k.DryRun, Progress: restoreProgress(a, line)}
 	if k.Skip {
 		o.Damaged = func(err error) {
 			line.clear()
@@ -112,6 +116,26 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	}
 	k.report(a, b)
 	return nil
+}
+
+// reportEvery is the interval between two lines of progress if there is no terminal.
+const reportEvery = 10 * time.Second
+
+// restoreProgress returns the function that shows the progress of a restore. A restore often runs as a job whose
+// log is all that an operator sees.
+func restoreProgress(a *app, line *progress) func(what string, done, total int64) {
+	reported := time.Now()
+	return func(what string, done, total int64) {
+		unit := "B"
+		if strings.HasSuffix(what, " log") {
+			unit = "segments"
+		}
+		line.amount(what, done, total, unit)
+		if line.bar == nil && time.Since(reported) >= reportEvery && done < total {
+			reported = time.Now()
+			fmt.Fprintln(a.stderr, amountText(what, done, total, unit, time.Since(line.since)))
+		}
+	}
 }
 
 // time returns the time in --at, or zero without that flag.
@@ -144,7 +168,7 @@ func printPeriods(a *app, h *quern.RestoreHistory) {
 func (k *restoreCommand) report(a *app, b quern.Backup) {
 	made := b.MadeAt.Local().Format(time.DateTime)
 	result := restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun}
-	at, commits := made, ""
+	at, commits := made, purgeHint+"\n"
 	if h := b.History; h != nil {
 		at = moment.Format(h.At)
 		commits = fmt.Sprintf("Commits replayed: %d. Commits left out: %d. Purges to be repeated: %d.\n", h.Replayed, h.LeftOut, h.Purges)
@@ -152,8 +176,12 @@ func (k *restoreCommand) report(a *app, b quern.Backup) {
 		for _, p := range h.Periods {
 			result.Periods = append(result.Periods, restoredPeriod(p))
 		}
+		result.Warnings = h.Warnings
+		for _, warning := range h.Warnings {
+			fmt.Fprintln(a.stderr, "quern:", oneLine(warning))
+		}
 		if h.Incomplete {
-			fmt.Fprintln(a.stderr, "quern: the later log has a gap or is damaged: more commits may be left out, and their purges are not repeated")
+			fmt.Fprintln(a.stderr, "quern: the later log has expired, has a gap or is damaged: more commits may be left out, and their purges are not repeated")
 		}
 	}
 	if b.Replica {
@@ -207,7 +235,7 @@ func (k *restoreCommand) prepare(ctx context.Context, a *app) error {
 	if err != nil {
 		return err
 	}
-	plain := fmt.Sprintf("The store is ready, and you can start its nodes. Records: %d.\n%s", n, resumeHint)
+	plain := fmt.Sprintf("The store is ready, and you can start its nodes. Records: %d.\n%s\n%s", n, purgeHint, resumeHint)
 	k.print(a, plain, restored{Records: n})
 	return nil
 }

@@ -36,7 +36,7 @@ type RestoreOptions struct {
 	// are restored. Records in the damaged parts are then missing or out of date.
 	Damaged func(error)
 	// Progress, if not nil, is called repeatedly, first while the backup is checked and then while
-	// the backup is restored.
+	// the backup is restored. It counts bytes, except that "check log" and "replay log" count segments.
 	Progress func(what string, done, total int64)
 	// At is the time to restore, which needs a continuous backup. By default a restore goes to the latest
 	// time, or to the time of the backup if it is given one specific backup.

@@ -20,6 +20,7 @@ import (
 	"net/http"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
@@ -40,6 +41,9 @@ type Bucket struct {
 	keys      *redactor
 	transport *http.Transport
 	doubtful  sync.Map // the full keys for which Archived has to ask the server
+	link      *link
+	// unsorted is set once the server has shown that it cannot begin a listing after a key.
+	unsorted atomic.Bool
 }
 
 // Open returns a client for a location. It checks that an access key is configured, but sends no
@@ -60,15 +64,23 @@ func Open(at Location, dial DialFunc) (*Bucket, error) {
 	case at.addressing == "virtual" && net.ParseIP(at.endpoint.Hostname()) == nil && !strings.Contains(at.Bucket, "."):
 		lookup = minio.BucketLookupDNS
 	}
+	b.link = &link{next: pathTransport{b, keys}}
 	b.client, err = minio.NewCore(at.endpoint.Host, &minio.Options{
 		Creds: keys, Secure: at.endpoint.Scheme == "https", Region: at.region, MaxRetries: tries,
-		Transport: pathTransport{b, keys}, BucketLookup: lookup,
+		Transport: b.link, BucketLookup: lookup,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", at, err)
 	}
 	b.client.SetS3EnableDualstack(false) // the library would replace the host that the user named
 	return b, nil
+}
+
+// At returns a client for another prefix of the same bucket, which shares the connections of b.
+func (b *Bucket) At(prefix string) *Bucket {
+	other := &Bucket{at: b.at, client: b.client, keys: b.keys, transport: b.transport, link: b.link}
+	other.at.Prefix = prefix
+	return other
 }
 
 // Close closes the bucket's idle connections.
@@ -93,24 +105,26 @@ func (b *Bucket) Put(ctx context.Context, key string, content io.ReaderAt, size 
 
 // Get returns the content of an object. If the object does not exist, the error is fs.ErrNotExist.
 func (b *Bucket) Get(ctx context.Context, key string) (io.ReadCloser, error) {
-	content, _, _, err := b.client.GetObject(ctx, b.at.Bucket, b.fullKey(key), minio.GetObjectOptions{})
-	return content, b.explain(ctx, "read", key, err)
+	d := &download{ctx: ctx, bucket: b, key: key}
+	if err := d.open(); err != nil {
+		return nil, err
+	}
+	return d, nil
 }
 
 // ReadAt fills p, which must not be empty, with the part of an object at an offset. If the object does not
 // exist, the error is fs.ErrNotExist.
 func (b *Bucket) ReadAt(ctx context.Context, key string, p []byte, offset int64) error {
-	var options minio.GetObjectOptions
-	if err := options.SetRange(offset, offset+int64(len(p))-1); err != nil {
+	d := &download{ctx: ctx, bucket: b, key: key, offset: offset, end: offset + int64(len(p))}
+	if err := d.open(); err != nil {
+		return err
+	}
+	defer d.Close()
+	_, err := io.ReadFull(d, p)
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) { // the object is too short
 		return b.explain(ctx, "read", key, err)
 	}
-	content, _, _, err := b.client.GetObject(ctx, b.at.Bucket, b.fullKey(key), options)
-	if err != nil {
-		return b.explain(ctx, "read", key, err)
-	}
-	defer content.Close()
-	_, err = io.ReadFull(content, p)
-	return b.explain(ctx, "read", key, err)
+	return err
 }
 
 // List returns the sizes of the objects whose keys begin with dir, which is empty or ends with a
@@ -118,33 +132,56 @@ func (b *Bucket) ReadAt(ctx context.Context, key string, p []byte, offset int64)
 // of an object in an archive class is -1.
 func (b *Bucket) List(ctx context.Context, dir string, recursive bool) (map[string]int64, error) {
 	sizes := make(map[string]int64)
-	for o := range b.client.ListObjectsIter(ctx, b.at.Bucket, minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: recursive, FetchOwner: new(false)}) {
-		if o.Err != nil {
-			return nil, b.explain(ctx, "list", dir, o.Err)
-		}
-		if !strings.HasSuffix(o.Key, "/") {
-			sizes[strings.TrimPrefix(o.Key, b.fullKey(""))] = b.listedSize(&o)
-		}
-	}
-	if err := ctx.Err(); err != nil { // the library ends such a listing early without an error
-		return nil, err
+	err := b.list(ctx, minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: recursive}, func(key string, o *minio.ObjectInfo) bool {
+		sizes[key] = b.listedSize(o)
+		return true
+	})
+	if err != nil {
+		return nil, b.explain(ctx, "list", dir, err)
 	}
 	return sizes, nil
 }
 
-// Walk calls yield for the keys that begin with dir and sort after the given text, in ascending order, until
-// yield returns false. It keeps one page of the listing in memory.
+// Walk calls yield for the keys that begin with dir and sort after the given text, until yield returns false.
+// The keys come in the server's order, and may be repeated. Walk keeps one page of the listing in memory.
 func (b *Bucket) Walk(ctx context.Context, dir, after string, yield func(key string) bool) error {
-	options := minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: true, FetchOwner: new(false)}
-	if after > dir {
+	options := minio.ListObjectsOptions{Prefix: b.fullKey(dir), Recursive: true}
+	if after > dir && !b.unsorted.Load() {
 		options.StartAfter = b.fullKey(after)
 	}
+	more := true
+	err := b.list(ctx, options, func(key string, _ *minio.ObjectInfo) bool {
+		more = key <= after || yield(key)
+		return more
+	})
+	if options.StartAfter != "" {
+		// A server with an order of its own refuses the start, or takes it as a place in that order.
+		if code := minio.ToErrorResponse(err).Code; code == minio.NotImplemented || code == "InvalidArgument" || code == "InvalidRequest" {
+			b.unsorted.Store(true)
+		}
+		if more && b.unsorted.Load() {
+			return b.Walk(ctx, dir, after, yield)
+		}
+	}
+	return b.explain(ctx, "list", dir, err)
+}
+
+// list calls yield for each object of a listing, and notes if they are unsorted. It returns the library's error.
+func (b *Bucket) list(ctx context.Context, options minio.ListObjectsOptions, yield func(key string, o *minio.ObjectInfo) bool) error {
+	options.FetchOwner = new(false)
+	previous := options.StartAfter
 	for o := range b.client.ListObjectsIter(ctx, b.at.Bucket, options) {
 		if o.Err != nil {
-			return b.explain(ctx, "list", dir, o.Err)
+			return o.Err
 		}
-		key := strings.TrimPrefix(o.Key, b.fullKey(""))
-		if key > after && !strings.HasSuffix(key, "/") && !yield(key) {
+		if strings.HasSuffix(o.Key, "/") {
+			continue
+		}
+		if o.Key < previous {
+			b.unsorted.Store(true)
+		}
+		previous = o.Key
+		if !yield(strings.TrimPrefix(o.Key, b.fullKey("")), &o) {
 			return nil
 		}
 	}

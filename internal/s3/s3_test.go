@@ -266,5 +266,6 @@ func TestStalledServer(t *testing.T) {
 			}
 			b.Close()
 		}
+		time.Sleep(time.Hour) // for the servers of the canceled copies
 	})
 }

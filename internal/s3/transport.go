@@ -27,8 +27,8 @@ func newTransport(dial DialFunc, caBundle string) (*http.Transport, error) {
 	t := &http.Transport{
 		Proxy: http.ProxyFromEnvironment, IdleConnTimeout: stallTimeout / 4, DisableCompression: true,
 		TLSClientConfig: &tls.Config{MinVersion: tls.VersionTLS12},
-		// The log is read and pruned with this many requests at a time.
-		MaxIdleConnsPerHost: 16,
+		// The log is read with this many requests at a time.
+		MaxIdleConnsPerHost: 32,
 	}
 	if dial == nil {
 		dial = func(ctx context.Context, addr string) (net.Conn, error) {
@@ -64,7 +64,7 @@ type pathTransport struct {
 
 func (t pathTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	b := t.bucket
-	if b.at.endpoint.Path == "" || !strings.HasPrefix(r.Header.Get("Authorization"), "AWS4-") {
+	if b.at.endpoint.Path == "" || !isSigned(r) {
 		return b.transport.RoundTrip(r)
 	}
 	key, err := t.keys.GetWithContext(&credentials.CredContext{Client: &http.Client{Transport: b.transport}, Context: r.Context()})
@@ -77,6 +77,8 @@ func (t pathTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	r.Header.Del("X-Amz-Security-Token")
 	return b.transport.RoundTrip(signer.SignV4(*r, key.AccessKeyID, key.SecretAccessKey, key.SessionToken, b.at.region))
 }
+
+func isSigned(r *http.Request) bool { return strings.HasPrefix(r.Header.Get("Authorization"), "AWS4-") }
 
 // impatientConn fails after stallTimeout without a read or a write. A write also extends the
 // deadline of a pending read, because the transport waits for the response during an upload.

@@ -153,10 +153,12 @@ func (s *Service) backUp(ctx context.Context, store backedUp, target Target, sch
 	o.TakeOver = !scheduled
 	logged := own && s.continuous != nil
 	switch {
-	case logged && o.TakeOver:
-		o.Chain = s.continuous.Claim(ctx)
 	case logged:
-		o.Chain = s.continuous.Chain(ctx)
+		o.Chain = s.continuous.Claim(ctx, o.TakeOver)
+	case s.continuous != nil: // the position tells a restore which purges are later
+		known, cancel := context.WithTimeout(ctx, time.Second) // the node's own target may hang
+		o.Chain, o.Elsewhere = s.continuous.Chain(known), true
+		cancel()
 	}
 	made, added, err := write(ctx, store, o, progress)
 	if err != nil {

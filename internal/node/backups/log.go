@@ -1,9 +1,11 @@
 package backups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -39,7 +41,12 @@ type Log struct {
 // OpenLog returns the log that begins with the newest backup before a time. The log begins later if no backup is
 // that old, or if there is a gap or a restore between that backup and the present. The caller must close the log
 // before ctx is done.
-func (s *Service) OpenLog(ctx context.Context, at time.Time) (_ *Log, err error) {
+func (s *Service) OpenLog(ctx context.Context, at time.Time) (*Log, error) {
+	return s.openLog(ctx, at, math.MaxUint64)
+}
+
+// openLog is like OpenLog, but passes over the backups beyond the position last.
+func (s *Service) openLog(ctx context.Context, at time.Time, last uint64) (_ *Log, err error) {
 	store, logged := s.cfg.Store.(storage.Logged)
 	_, onPostgres := s.cfg.Store.(storage.Cutter)
 	switch {
@@ -62,7 +69,7 @@ func (s *Service) OpenLog(ctx context.Context, at time.Time) (_ *Log, err error)
 	}()
 	var chain backup.Chain
 	if name := s.continuous.Chain(ctx); name != "" {
-		chain, err = backup.ChainAt(ctx, store.Info(), o, name, at)
+		chain, err = backup.ChainAt(ctx, store.Info(), o, name, at, last)
 	}
 	if err != nil {
 		return nil, s.unreadable(ctx, err)
@@ -105,6 +112,44 @@ func (l *Log) End(ctx context.Context) (uint64, error) {
 	return end.Number, nil
 }
 
+// Locate returns the last positions that the store had reached at the start and at the end of a period, but at
+// most end. A zero time until stands for that position. Locate fails if a time is ambiguous. It may make the log
+// begin with an earlier backup.
+func (l *Log) Locate(ctx context.Context, from, until time.Time, end uint64) (first, last uint64, _ error) {
+	if _, err := l.Skim(ctx, l.Start, end, func(segments.Segment) bool { return false }, nil); err != nil {
+		return 0, 0, err
+	}
+	chain, err := segments.List(ctx, l.place, segments.Point{Chain: l.Start.Chain})
+	if err != nil {
+		return 0, 0, l.service.unreadable(ctx, err)
+	}
+	base := segments.Stop{Point: l.Start, Time: l.Began}
+	start, err := chain.Locate(ctx, base, from)
+	err = cmp.Or(err, start.Doubt)
+	stop := segments.End()
+	if err == nil && !until.IsZero() { // a commit that is in doubt counts as later, so its grain is refused
+		stop, err = chain.Locate(ctx, base, until)
+	}
+	if errors.Is(err, segments.ErrAmbiguous) {
+		return 0, 0, failure.Wrap(err, failure.ConditionFailed, "%v", err)
+	}
+	if err != nil {
+		return 0, 0, l.service.unreadable(ctx, err)
+	}
+	if start.Position < l.Start.Position {
+		earlier, err := l.service.openLog(ctx, from, start.Position)
+		if err != nil {
+			return 0, 0, err
+		}
+		l.Close()
+		*l = *earlier
+	}
+	if start.Position < l.Start.Position || l.Start.Chain != base.Chain {
+		return 0, 0, failure.New(failure.ConditionFailed, "the history begins after %s, with the oldest backup", moment.Format(from))
+	}
+	return min(start.Position, end), min(stop.Position, end), nil
+}
+
 // Skim is like [segments.Skim], but waits until the position end has been shipped.
 func (l *Log) Skim(
 	ctx context.Context, from segments.Point, end uint64, wanted func(segments.Segment) bool, yield func(segments.Commit) error,
@@ -118,9 +163,13 @@ func (l *Log) Skim(
 			return stopped
 		})
 		broken, isBroken := errors.AsType[*segments.Break](err)
+		_, isForked := errors.AsType[*segments.Fork](err)
 		switch {
 		case stopped != nil:
 			return reached, stopped
+		case isForked:
+			l.service.continuous.Recheck()
+			return reached, damaged(err, nil, 0)
 		case isBroken:
 			l.service.continuous.Damaged(segments.Point{Chain: from.Chain, Position: broken.End}, broken)
 			return reached, damaged(broken, l.backups, broken.End)

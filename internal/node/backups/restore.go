@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/embedded/segments"
 	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/replicated"
 )
@@ -48,6 +49,8 @@ type History struct {
 	Incomplete bool
 	// Periods lists the times that can be restored, in order. Only a dry run sets it.
 	Periods []Period
+	// Warnings describe what an operator should check, such as a damaged backup that an earlier one has replaced.
+	Warnings []string
 }
 
 // Period is a range of times, including both ends.
@@ -78,8 +81,9 @@ type restorer struct {
 	data string
 	// inBucket is set if the files are verified while they are downloaded.
 	inBucket bool
-	plan     *backup.Plan // nil if the target has no log
-	history  *History     // nil if plan is
+	above    []backup.Bucket // the locations that contain the bucket's, starting with the nearest
+	plan     *backup.Plan    // nil if the target has no log
+	history  *History        // nil if plan is
 }
 
 // fromBucket restores the backup at an s3:// URL, or the newest backup below it.
@@ -97,7 +101,12 @@ func (r *restorer) fromBucket(ctx context.Context, from string) (Info, error) {
 		return Info{}, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	defer bucket.Close()
+	bucket.BePatient()
 	r.inBucket = true
+	for at.Prefix != "" {
+		at, _ = at.Split()
+		r.above = append(r.above, bucket.At(at.Prefix))
+	}
 	b, err := backup.FindIn(ctx, r.fsys, bucket, name)
 	return r.restore(ctx, b, err)
 }
@@ -116,22 +125,42 @@ func (r *restorer) restore(ctx context.Context, b *backup.Backup, damage error) 
 	if err != nil {
 		return info, err
 	}
-	err = damage
-	if err == nil && (r.DryRun || !r.inBucket) { // a restore links tables without reading them
-		err = b.Check(ctx, r.progress("check"))
+	if damage == nil {
+		damage = r.restoreFrom(ctx, b)
 	}
-	switch {
-	case err == nil && r.DryRun:
-		err = r.replay(ctx, nil)
-	case err == nil:
-		err = b.Restore(ctx, r.data, r.progress("restore"), r.prepare)
+	first := r.plan
+	for err := damage; r.plan != nil && errors.Is(err, backup.ErrDamaged); {
+		r.plan = r.plan.FallBack(ctx, err)
+		if r.plan == nil {
+			break
+		}
+		err = r.restoreFrom(ctx, r.plan.Base)
+		if !errors.Is(err, backup.ErrDamaged) && !errors.Is(err, segments.ErrUnreachable) {
+			info = describe(r.plan.Base, 0)
+			info.History = r.history
+			return info, err
+		}
 	}
-	return info, r.salvage(ctx, b, err)
+	r.plan = first
+	return info, r.salvage(ctx, b, damage)
+}
+
+// restoreFrom restores a backup and the log of r.plan, or verifies them in a dry run.
+func (r *restorer) restoreFrom(ctx context.Context, b *backup.Backup) error {
+	if r.DryRun || !r.inBucket { // a restore links tables without reading them
+		if err := b.Check(ctx, r.progress("check")); err != nil {
+			return err
+		}
+	}
+	if r.DryRun {
+		return r.replay(ctx, nil)
+	}
+	return b.Restore(ctx, r.data, r.progress("restore"), r.prepare)
 }
 
 // makePlan sets r.plan and r.history.
 func (r *restorer) makePlan(ctx context.Context, b *backup.Backup) (err error) {
-	r.plan, err = b.Plan(ctx, r.At)
+	r.plan, err = b.Plan(ctx, r.At, r.above)
 	if r.plan == nil {
 		return err
 	}
@@ -139,7 +168,7 @@ func (r *restorer) makePlan(ctx context.Context, b *backup.Backup) (err error) {
 	if !r.DryRun {
 		return err
 	}
-	periods, listErr := r.plan.Periods(ctx)
+	periods, listErr := r.plan.Periods(ctx, r.count("check log"))
 	for _, p := range periods {
 		r.history.Periods = append(r.history.Periods, Period(p))
 	}
@@ -151,13 +180,13 @@ func (r *restorer) replay(ctx context.Context, s storage.Store) error {
 	if r.plan == nil {
 		return nil
 	}
-	out, err := r.plan.Replay(ctx, s, purges)
+	out, err := r.plan.Replay(ctx, s, purges, r.count("replay log"))
 	if err != nil {
 		return err
 	}
 	*r.history = History{
 		At: out.At, Replayed: out.Replayed, LeftOut: out.LeftOut, Purges: out.Purges, Incomplete: out.Incomplete,
-		Periods: r.history.Periods,
+		Periods: r.history.Periods, Warnings: r.plan.Warnings,
 	}
 	return nil
 }
@@ -179,6 +208,8 @@ func (r *restorer) salvage(ctx context.Context, b *backup.Backup, err error) err
 	switch {
 	case !errors.Is(err, backup.ErrDamaged):
 		return err
+	case (r.DryRun || r.Damaged == nil) && r.plan != nil:
+		return fmt.Errorf("%w; restore the directory of all backups with --at and another time, or the undamaged parts with quern restore --skip-damaged", err)
 	case r.DryRun || r.Damaged == nil:
 		return fmt.Errorf("%w; use another backup, or restore the undamaged parts with quern restore --skip-damaged", err)
 	}
@@ -187,9 +218,13 @@ func (r *restorer) salvage(ctx context.Context, b *backup.Backup, err error) err
 }
 
 func (o RestoreOptions) progress(what string) func(backup.Progress) {
-	return func(p backup.Progress) {
+	return func(p backup.Progress) { o.count(what)(p.Bytes, p.Total) }
+}
+
+func (o RestoreOptions) count(what string) func(done, total int64) {
+	return func(done, total int64) {
 		if o.Progress != nil {
-			o.Progress(what, p.Bytes, p.Total)
+			o.Progress(what, done, total)
 		}
 	}
 }

@@ -161,6 +161,7 @@ func (s *Service) cycle(ctx context.Context, store backedUp) time.Duration {
 		age, turn = NewestAge(nodes), whoseTurn(nodes)
 	}
 	switch {
+	case s.hasOwnLog(ctx, age):
 	case every == 0 || age < every.Seconds():
 		s.state.update(func() { s.state.err, s.state.failures = nil, 0 })
 		if every == 0 {
@@ -179,6 +180,17 @@ func (s *Service) cycle(ctx context.Context, store backedUp) time.Duration {
 		return s.pause()
 	}
 	return MinEvery / 4
+}
+
+// hasOwnLog reports whether a backup is due in a target with a log that this node does not share with the writer
+// of the cluster's newest backup, which has the given age. Only this node's backups let that log expire.
+func (s *Service) hasOwnLog(ctx context.Context, newest float64) bool {
+	every := s.cfg.Every.Seconds()
+	lacksIt := func() bool { return backupAge(s.Status()) >= max(every, newest+every/2) }
+	if s.continuous == nil || newest >= every || !lacksIt() {
+		return false
+	}
+	return s.readTarget(ctx) == nil && lacksIt() // that backup may have finished since the last reading
 }
 
 // pause returns the time between two cycles while a backup is due. It doubles with each failure.

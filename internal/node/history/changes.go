@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/actors/stored"
 	"github.com/quern-io/quern/failure"
@@ -20,9 +21,10 @@ const maxGrains = 100_000
 type changes struct {
 	kind *stored.Kind
 	log  *backups.Log
-	// The period has the commits after the time to, up to the time until and the position end.
+	// The period has the commits after the time to, up to the time until. Their positions are above past and
+	// at most end.
 	to, until int64
-	end       uint64
+	past, end uint64
 	// If selects is set, each grain with the prefix is added when it changes in the period.
 	selects bool
 	prefix  string
@@ -30,8 +32,6 @@ type changes struct {
 
 	reached segments.Point
 	clock   clock
-	// first is the position of the first commit that the past lacks, or the highest number if none is known.
-	first uint64
 	// latest is the time of the period's last commit.
 	latest int64
 }
@@ -48,12 +48,21 @@ type changed struct {
 func (g *changed) written() bool { return g.digests != [2]uint64{} }
 
 // start reads the period, and whatever follows it in the log.
-func (c *changes) start(ctx context.Context) (err error) {
-	c.reached, c.first = c.log.Start, math.MaxUint64
-	if c.end, err = c.log.End(ctx); err != nil {
+func (c *changes) start(ctx context.Context) error {
+	present, err := c.log.End(ctx)
+	if err != nil {
 		return err
 	}
-	return c.readTo(ctx, c.end)
+	var until time.Time
+	if c.until != math.MaxInt64 {
+		until = time.UnixMilli(c.until)
+	}
+	c.past, c.end, err = c.log.Locate(ctx, time.UnixMilli(c.to), until, present)
+	if err != nil {
+		return err
+	}
+	c.reached = c.log.Start
+	return c.readTo(ctx, present)
 }
 
 // catchUp reads the commits that have been acknowledged since the last read.
@@ -66,23 +75,17 @@ func (c *changes) catchUp(ctx context.Context) error {
 }
 
 func (c *changes) readTo(ctx context.Context, end uint64) (err error) {
-	wanted := func(s segments.Segment) bool {
-		return s.Until.UnixMilli() > c.to || s.Last > c.end || c.first != math.MaxUint64
-	}
+	wanted := func(s segments.Segment) bool { return s.Last > c.past }
 	c.reached, err = c.log.Skim(ctx, c.reached, end, wanted, c.take)
 	return err
 }
 
-// pastEnd returns the last position of the past.
-func (c *changes) pastEnd() uint64 { return min(c.first-1, c.end) }
-
 func (c *changes) take(commit segments.Commit) error {
 	at := c.clock.at(commit)
-	if at <= c.to && commit.Position <= c.end {
+	if commit.Position <= c.past {
 		return nil
 	}
-	c.first = min(c.first, commit.Position)
-	later := at > c.until || commit.Position > c.end
+	later := commit.Position > c.end
 	if !later {
 		c.latest = at
 	}

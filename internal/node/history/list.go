@@ -98,13 +98,20 @@ type keptState struct {
 	initial bool
 }
 
-// wants reports whether a segment is needed. After the period, only purges matter.
-func (l *lister) wants(s segments.Segment) bool { return int64(l.clock) <= l.until || s.Marks > 0 }
+// wants reports whether a segment is needed. After the period, only purges matter, unless a clock
+// was set back.
+func (l *lister) wants(s segments.Segment) bool {
+	return int64(l.clock) <= l.until || s.Marks > 0 || s.Until.UnixMilli() < int64(l.clock)
+}
 
 func (l *lister) take(c segments.Commit) error {
 	at := l.clock.at(c)
 	if at > l.since {
 		l.begin()
+	} else if len(l.kept) > 0 && l.kept[0].initial { // a clock was set back, so the state at the start is unknown
+		l.bytes -= l.kept[0].grain.Size()
+		l.kept = l.kept[1:]
+		l.begun = len(l.kept) > 0
 	}
 	changed, purged := false, false
 	shard := l.kind.Shard(l.key)

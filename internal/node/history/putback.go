@@ -139,7 +139,7 @@ func (t *task) end(outcome quernv1.PutBackOutcome, why error) {
 
 // rebuild fills r.past.
 func (r *run) rebuild(ctx context.Context, keys []string) error {
-	log, end := r.changes.log, r.changes.pastEnd()
+	log, end := r.changes.log, r.changes.past
 	for _, key := range keys {
 		if r.changes.grains[key].purgedAt != 0 { // its data must not reach the disk again
 			continue

@@ -5,8 +5,7 @@
 // the present. It needs no index, and keeps nothing for the next call. The log must reach the present without
 // a gap, because a grain that was purged at any later time must not be seen.
 //
-// The time of a commit is the latest time of the commits up to it. So the grains at a time are those that a
-// restore to that time would have; see package segments.
+// PutBack turns its times into positions as a restore does, and refuses an ambiguous one; see package segments.
 //
 // # Putting back
 //
@@ -107,10 +106,14 @@ func checkPeriod(from, until int64) error {
 	}
 }
 
-// clock gives the commits of a log their times, in Unix milliseconds. The zero value precedes all commits.
+// clock gives the commits of a log their times, in Unix milliseconds. It hides the differences between shards,
+// but follows a clock that was set back. The zero value precedes all commits.
 type clock int64
 
 func (c *clock) at(commit segments.Commit) int64 {
-	*c = max(*c, clock(commit.Time.UnixMilli()))
+	at := clock(commit.Time.UnixMilli())
+	if at > *c || int64(*c-at) > segments.ClockSlack.Milliseconds() {
+		*c = at
+	}
 	return int64(*c)
 }

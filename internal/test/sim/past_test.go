@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -209,6 +210,14 @@ func (l *load) checkRestore(c targetCopy, at time.Time, listed bool) {
 	}
 	w.take(restoredTime)
 	from, to := b.History.At, at
+	for _, warning := range b.History.Warnings {
+		switch {
+		case strings.Contains(warning, "the time in its name"):
+			to = from
+		case strings.Contains(warning, "cloned"):
+			w.violate("%s takes replicas for clones: %s", name, warning)
+		}
+	}
 	if at.IsZero() {
 		to = time.Now()
 	}

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -28,9 +27,6 @@ const (
 	nextShipper   path = "log that another shipper continues"
 	rivalShippers path = "commits that two shippers have shipped"
 )
-
-// errArrived ends a replay.
-var errArrived = errors.New("the replay has reached its position")
 
 // checkReplay checks that the log leads from a backup to exactly the records of the next one.
 func (w *world) checkReplay(d dice, files vfs.FS) bool {
@@ -100,19 +96,15 @@ func replayInto(ctx context.Context, s storage.Store, place segments.Place, from
 	if err != nil {
 		return err
 	}
-	reached, err := segments.Follow(ctx, place, segments.Stop{Point: from}, time.Time{}, func(c segments.Commit) error {
-		if c.Position > to.Position {
-			return errArrived
-		}
-		return r.Add(ctx, c)
-	})
-	if errors.Is(err, errArrived) || !reached.Before(to) {
-		return r.Flush(ctx)
+	log, err := segments.List(ctx, place, from)
+	if err != nil {
+		return err
 	}
-	if err == nil {
-		return segments.ErrUnreachable
+	_, err = log.Follow(ctx, segments.Stop{Point: from}, segments.Goal{Position: to.Position}, func(c segments.Commit) error { return r.Add(ctx, c) })
+	if err != nil {
+		return err
 	}
-	return err
+	return r.Flush(ctx)
 }
 
 // countShippers counts how the shippers have taken turns, according to the keys of the segments.

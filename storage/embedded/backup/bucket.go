@@ -23,7 +23,7 @@ type Bucket interface {
 	segments.Place
 
 	// List returns the sizes of the objects whose keys begin with dir. Unless recursive is set, it
-	// omits the keys that have further slashes. List visits the keys in ascending order. The size is
+	// omits the keys that have further slashes. The size is
 	// negative if the listing shows that the object is in an archive, from which it cannot be read.
 	List(ctx context.Context, dir string, recursive bool) (map[string]int64, error)
 	// ReadAt fills p with the part of an object at an offset. It returns fs.ErrNotExist like Get.
@@ -155,19 +155,23 @@ func FindIn(ctx context.Context, fsys vfs.FS, b Bucket, name string) (*Backup, e
 	switch {
 	case name != "" && !slices.Contains(finished, name):
 		return nil, fmt.Errorf("%w at %s: it has been deleted, or its upload did not finish", ErrNone, urlOf(b, name))
-	case name != "":
 	case len(finished) > 0:
-		name = finished[len(finished)-1]
 	case len(c.names) > 0:
 		return nil, fmt.Errorf("%w in %s: no upload has finished; run quern backup again to resume", ErrNone, b)
 	default:
 		return nil, fmt.Errorf("%w in %s", ErrNone, b)
 	}
-	l, err := getList(ctx, b, name)
-	if l == nil {
-		return nil, err
+	open := func(name string) (*Backup, error) {
+		l, err := getList(ctx, b, name)
+		if l == nil {
+			return nil, err
+		}
+		found := newBackup(fsys, b, urlOf(b, name), l)
+		found.named = named
+		return found, err
 	}
-	found := newBackup(fsys, b, urlOf(b, name), l)
-	found.named = named
-	return found, err
+	if named {
+		return open(name)
+	}
+	return newest(finished, open)
 }

@@ -22,8 +22,9 @@ type Chain struct {
 // TakenAt returns a time by which all commits in the backup were made. The backup must have a point.
 func (b *Backup) TakenAt() time.Time { return b.list.TakenAt }
 
-// ChainAt returns the good backups that lead into a chain at a time, in the target that o names.
-func ChainAt(ctx context.Context, store storage.Info, o Options, chain string, at time.Time) (c Chain, _ error) {
+// ChainAt returns the good backups that lead into a chain at a time, in the target that o names. A backup
+// beyond the position last counts as later than that time.
+func ChainAt(ctx context.Context, store storage.Info, o Options, chain string, at time.Time, last uint64) (c Chain, _ error) {
 	o = o.withDefaults()
 	s, err := openShelf(ctx, o)
 	if err != nil {
@@ -49,7 +50,7 @@ func ChainAt(ctx context.Context, store storage.Info, o Options, chain string, a
 			continue
 		}
 		c = Chain{Backups: slices.Insert(c.Backups, 0, b)}
-		if !b.TakenAt().After(at) {
+		if !b.TakenAt().After(at) && b.list.Position <= last {
 			break
 		}
 	}

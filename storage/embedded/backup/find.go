@@ -28,6 +28,8 @@ type Backup struct {
 	list   *list
 	// named is set if the backup was asked for by its own name, and not as the newest one.
 	named bool
+	// unreadable says why a newer backup was passed over, if one was.
+	unreadable error
 	// archived is set by shelf.inspect if some of the files are in an archive.
 	archived bool
 }
@@ -69,16 +71,33 @@ func Find(fsys vfs.FS, dir string) (*Backup, error) {
 		return nil, err
 	}
 	if len(all) > 0 {
-		b, err := Find(fsys, fsys.PathJoin(dir, all[len(all)-1]))
-		if b != nil {
-			b.named = false
-		}
-		return b, err
+		return newest(all, func(name string) (*Backup, error) { return Find(fsys, fsys.PathJoin(dir, name)) })
 	}
 	if _, err := fsys.Stat(fsys.PathJoin(dir, unfinished)); err == nil {
 		return nil, fmt.Errorf("%w in %s: the only backup is incomplete; run quern backup again to resume it", ErrNone, dir)
 	}
 	return nil, fmt.Errorf("%w in %s", ErrNone, dir)
+}
+
+// newest opens the last of some backups. If nothing can be read of its manifest, it opens an earlier one instead,
+// provided that this has a log.
+func newest(names []string, open func(name string) (*Backup, error)) (*Backup, error) {
+	var unreadable error
+	for _, name := range slices.Backward(names) {
+		b, err := open(name)
+		switch {
+		case b == nil && (errors.Is(err, ErrDamaged) || errors.Is(err, ErrNone)):
+			unreadable = cmp.Or(unreadable, err)
+		case b == nil:
+			return nil, err
+		case unreadable != nil && b.list.Chain == "":
+			return nil, unreadable
+		default:
+			b.named, b.unreadable = false, unreadable
+			return b, err
+		}
+	}
+	return nil, unreadable
 }
 
 // names returns the names of the backups in dir, oldest first.

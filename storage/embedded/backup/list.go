@@ -59,6 +59,8 @@ type header struct {
 	Chain    string    `json:"log,omitempty"`
 	Position uint64    `json:"position,omitempty"`
 	TakenAt  time.Time `json:"taken_at,omitzero"`
+	// Elsewhere takes the place of Chain if the log is in another target.
+	Elsewhere string `json:"log_elsewhere,omitempty"`
 }
 
 // sameStore reports whether two backups were made by the same store, and not merely by stores

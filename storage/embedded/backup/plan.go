@@ -81,10 +81,15 @@ type Plan struct {
 	// Base is the backup with which the restore begins.
 	Base *Backup
 
-	place segments.Place
-	// at is the requested time, or zero for the end of the log. until is the same, or an earlier time
-	// after which the store did not change until at.
-	at, until time.Time
+	// Warnings describe what an operator should know about the result.
+	Warnings []string
+
+	log *segments.Log
+	// at is the requested time, or zero for the end of the log. goal is its place in the chain of Base.
+	at   time.Time
+	goal segments.Goal
+	// replaced is the backup that was Base before the first call of FallBack, or nil.
+	replaced *Backup
 	// follows is false if the restore ends with Base.
 	follows bool
 	// all holds the good backups of all stores with the ID of Base, oldest first.
@@ -97,52 +102,189 @@ type Plan struct {
 // was found by its own name, the plan begins with it, and a zero time stands for the time of b. Otherwise
 // the plan may begin with any backup of the same target.
 //
-// The plan is nil if the time is zero and the target has no log. Plan returns segments.ErrUnreachable, in
-// which case it also returns a plan for [Plan.Periods], or an error from reading the target.
-func (b *Backup) Plan(ctx context.Context, at time.Time) (*Plan, error) {
+// If the backup's own directory has no log, Plan looks for one in the directories above. For a backup in a bucket,
+// the caller passes those, starting with the nearest.
+//
+// The plan is nil if the time is zero and there is no log. Plan returns segments.ErrUnreachable or
+// segments.ErrAmbiguous, in which cases it also returns a plan for [Plan.Periods], or an error from reading the target.
+func (b *Backup) Plan(ctx context.Context, at time.Time, above []Bucket) (*Plan, error) {
 	target := Options{FS: b.fs, Bucket: b.bucket, Dir: b.fs.PathJoin(b.Dir, "..")}
-	p := &Plan{Base: b, place: target.place(), at: at, until: at}
-	if at.IsZero() && b.list.Chain == "" {
-		found, err := segments.Exist(ctx, p.place)
-		if !found && (err == nil || errors.Is(err, fs.ErrPermission)) { // a single backup can be in any directory
+	logged, err := segments.Exist(ctx, target.place())
+	if err != nil && !errors.Is(err, fs.ErrPermission) { // a single backup can be in any directory
+		return nil, err
+	}
+	p := &Plan{Base: b, at: at, goal: segments.End()}
+	if !logged && (b.named || b.list.Chain == "") {
+		outer, found := b.findLog(ctx, target, above)
+		switch {
+		case found && (b.named || at.IsZero()):
+			return p.complete(ctx, outer, false)
+		case at.IsZero() && b.list.Chain == "":
 			return nil, nil
 		}
 	}
+	return p.complete(ctx, target, !b.named)
+}
+
+// outerLevels is the number of directories above a backup's own in which a restore looks for the log.
+const outerLevels = 8
+
+// findLog returns the nearest target above the given one that has a log, and backups with the ID of b. It passes
+// over those that cannot be read, since they need not belong to Quern.
+func (b *Backup) findLog(ctx context.Context, target Options, above []Bucket) (_ Options, found bool) {
+	for level := 0; level < outerLevels && (b.bucket == nil || level < len(above)); level++ {
+		target.Dir = b.fs.PathJoin(target.Dir, "..")
+		if b.bucket != nil {
+			target.Bucket = above[level]
+		}
+		p := Plan{Base: b}
+		if logged, _ := segments.Exist(ctx, target.place()); logged && p.readShelf(ctx, target) == nil && len(p.witnesses) > 0 {
+			return target, true
+		}
+	}
+	return target, false
+}
+
+// complete makes the plan for the log in a target. If chooses is set, it may replace p.Base.
+func (p *Plan) complete(ctx context.Context, target Options, chooses bool) (_ *Plan, err error) {
 	if err := p.readShelf(ctx, target); err != nil {
 		return nil, err
 	}
-	if !b.named {
+	p.log, err = segments.List(ctx, target.place(), segments.Point{})
+	if err != nil {
+		return nil, err
+	}
+	if b := p.Base; b.unreadable != nil && p.at.IsZero() {
+		if p.log.Latest(b.list.source()).After(b.TakenAt()) { // that backup may be of a store that has replaced this one
+			return p, fmt.Errorf("%w; to restore the store that had the target before, pass --at", b.unreadable)
+		}
+		p.warn("%v; an earlier backup and its log are used instead, so check the restored time", b.unreadable)
+	}
+	if len(p.all) > 0 && p.at.Equal(p.all[0].MadeAt) && p.at.Before(p.all[0].stop().Time) { // its name omits the fraction
+		p.at = p.all[0].stop().Time
+		p.warn("the oldest backup was taken just after the time in its name, so the restore goes to %s", moment.Format(p.at))
+	}
+	if chooses {
 		if err := p.choose(ctx); err != nil {
 			return p, err
 		}
 	}
 	from := p.Base.stop()
-	p.follows = p.Base.list.Chain != "" && (!b.named || !at.IsZero())
+	p.follows = p.Base.list.Chain != "" && (chooses || !p.at.IsZero())
 	switch {
-	case !at.IsZero() && at.Before(from.Time):
-		return p, fmt.Errorf("%w: the first time that can be reached is %s, the time of %s", segments.ErrUnreachable, moment.Format(from.Time), p.Base.Dir)
+	case !p.at.IsZero() && p.at.Before(from.Time):
+		return p, p.tooEarly()
 	case p.follows:
 		return p, p.checkLog(ctx)
-	case at.After(from.Time):
+	case p.at.After(from.Time):
 		return p, segments.Unreachable(fmt.Errorf("%s was written without --backup-continuous", p.Base.Dir), from.Time)
 	default:
 		return p, nil
 	}
 }
 
-// checkLog checks that the keys of the log lead to p.at, before anything is downloaded.
-func (p *Plan) checkLog(ctx context.Context) error {
-	reached, err := segments.Follow(ctx, p.place, p.Base.stop(), p.at, nil)
+func (p *Plan) warn(format string, args ...any) {
+	p.Warnings = append(p.Warnings, fmt.Sprintf(format, args...))
+}
+
+func (p *Plan) tooEarly() error {
+	return fmt.Errorf("%w: the first time that can be reached is %s, the time of %s", segments.ErrUnreachable, moment.Format(p.Base.stop().Time), p.Base.Dir)
+}
+
+// checkLog sets p.goal, and checks that exactly one history leads there, before the backup is downloaded.
+func (p *Plan) checkLog(ctx context.Context) (err error) {
+	if !p.at.IsZero() {
+		p.goal, err = p.log.Locate(ctx, p.Base.stop(), p.at)
+		if err != nil {
+			return err
+		}
+	}
+	if p.goal.Doubt != nil {
+		p.warn("writes from just before the time may be missing: %v", p.goal.Doubt)
+	}
+	for p.Base.list.Position > p.goal.Position {
+		earlier := p.earlier()
+		if earlier == nil {
+			return p.tooEarly()
+		}
+		p.Base = earlier
+	}
+	reached, err := p.log.Follow(ctx, p.Base.stop(), p.goal, nil)
+	if err := p.checkWriters(ctx, reached); err != nil {
+		return err
+	}
 	// An idle store ships nothing, but a later backup can show that it was idle.
 	idle := func(b *Backup) bool {
 		later := b.stop()
-		return later.Chain == reached.Chain && later.Position <= reached.Position && !later.Time.Before(p.at)
+		return later.Chain == reached.Chain && later.Position <= reached.Position && !later.Time.Before(p.at) &&
+			time.Until(later.Time) <= segments.ClockSlack
 	}
 	if errors.Is(err, segments.ErrUnreachable) && !p.at.IsZero() && slices.ContainsFunc(p.all, idle) {
-		p.until = reached.Time
-		return nil
+		err = nil
+	}
+	p.goal.Position = reached.Position
+	return err
+}
+
+// checkWriters checks that no other copy of the store has a claim to the stop that the plan reaches.
+func (p *Plan) checkWriters(ctx context.Context, reached segments.Stop) error {
+	from := p.Base.stop()
+	err := p.log.CheckWriters(ctx, from.Chain, reached.Position)
+	if fork, ok := errors.AsType[*segments.Fork](err); ok {
+		if !p.at.IsZero() && reached.Position == from.Position { // the backup alone is of one history
+			return nil
+		}
+		return segments.Unreachable(fmt.Errorf("%w; to restore one copy, move away the other's backups, and the segments whose names end with its tag", fork),
+			slices.MaxFunc([]time.Time{fork.Common.Time, from.Time}, time.Time.Compare))
+	}
+	if err != nil || p.Base.named {
+		return err
+	}
+	if other := p.log.Latest(from.Source()); p.at.IsZero() && other.Sub(from.Time) > segments.ClockSlack {
+		p.warn("another copy of the store has written to the target until %s, and this restore lacks its writes and purges", moment.Format(other))
+	}
+	rivals, err := p.log.Rivals(ctx, from, p.at)
+	for _, rival := range rivals {
+		other := "log/" + rival.Chain + ", which has no backup"
+		for _, b := range p.all {
+			if b.list.Chain == rival.Chain && b.list.Position <= rival.Position && !b.TakenAt().After(rival.Time) {
+				other = b.Dir + " --at " + moment.Format(rival.Time)
+			}
+		}
+		if rival.Concurrent {
+			return fmt.Errorf("%w: the target has two histories of the store for the same time, as from a machine and its clone: restore either %s, or %s --at %s",
+				segments.ErrAmbiguous, other, p.Base.Dir, moment.Format(reached.Time))
+		}
+		p.warn("the store was rolled back or cloned, and this restore lacks the writes and purges of its other history: %s", other)
 	}
 	return err
+}
+
+// earlier returns the good backup that precedes p.Base in its chain. It returns nil if there is none, or if the
+// operator has named p.Base.
+func (p *Plan) earlier() *Backup {
+	for _, b := range slices.Backward(p.all) {
+		if !p.Base.named && !b.archived && b.Dir < p.Base.Dir && b.list.Chain == p.Base.list.Chain && b.list.Position <= p.Base.list.Position {
+			return b
+		}
+	}
+	return nil
+}
+
+// FallBack returns a plan with the same result that begins with an earlier backup, because p.Base has the given
+// damage. It returns nil if the log leads from no such backup to p.Base.
+func (p *Plan) FallBack(ctx context.Context, damage error) *Plan {
+	next := *p
+	next.Base = p.earlier()
+	if !p.follows || next.Base == nil {
+		return nil
+	}
+	next.replaced = cmp.Or(p.replaced, p.Base)
+	if _, err := p.log.Follow(ctx, next.Base.stop(), segments.Goal{Position: next.replaced.list.Position}, nil); err != nil {
+		return nil
+	}
+	next.warn("%v; an earlier backup and the log have replaced it without loss", damage)
+	return &next
 }
 
 func (p *Plan) readShelf(ctx context.Context, target Options) error {
@@ -186,7 +328,9 @@ func (p *Plan) choose(ctx context.Context) error {
 		if b.Point().Source() != plain.Source() {
 			continue
 		}
-		_, err := segments.Follow(ctx, p.place, b.stop(), plain.Time.Add(time.Millisecond), nil)
+		beyond := segments.End()
+		beyond.Time = plain.Time.Add(time.Millisecond)
+		_, err := p.log.Follow(ctx, b.stop(), beyond, nil)
 		if errors.Is(err, segments.ErrUnreachable) {
 			return nil
 		}
@@ -218,8 +362,9 @@ type Outcome struct {
 
 // Replay applies the log to a store that has been restored from p.Base, and has the store repeat the
 // later purges. If the store is nil, Replay only verifies the log. It returns segments.ErrUnreachable, or
-// an error of the target or the store.
-func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges) (out Outcome, err error) {
+// an error of the target or the store. The progress counts segments.
+func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges, progress func(done, total int64)) (out Outcome, err error) {
+	p.log.Progress = progress
 	var to *segments.Replayer
 	if store != nil {
 		to, err = segments.NewReplayer(ctx, store)
@@ -228,8 +373,11 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges) (
 		}
 	}
 	reached := p.Base.stop()
+	if l := p.Base.list; segments.IsChain(l.Elsewhere) {
+		reached.Point = segments.Point{Chain: l.Elsewhere, Position: l.Position}
+	}
 	if p.follows {
-		reached, err = segments.Follow(ctx, p.place, reached, p.until, func(c segments.Commit) error {
+		reached, err = p.log.Follow(ctx, reached, p.goal, func(c segments.Commit) error {
 			out.Replayed++
 			if to == nil {
 				return nil
@@ -240,6 +388,9 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges) (
 			return out, err
 		}
 	}
+	if p.replaced != nil && reached.Before(p.replaced.Point()) {
+		return out, segments.Unreachable(fmt.Errorf("the log does not lead to %s", p.replaced.Dir), reached.Time)
+	}
 	out.At = reached.Time
 	if !p.at.IsZero() {
 		out.At = p.at
@@ -249,7 +400,7 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges) (
 		return out, err
 	}
 	for _, from := range p.leftOut(reached) {
-		rest, err := segments.Survey(ctx, p.place, from, purges.Marks, func(shard uint32, mark []byte) error {
+		rest, err := p.log.Survey(ctx, from, purges.Marks, func(shard uint32, mark []byte) error {
 			out.Purges++
 			if to == nil {
 				return nil
@@ -276,7 +427,7 @@ func (p *Plan) leftOut(reached segments.Stop) []segments.Stop {
 		source := b.list.source()
 		known := slices.ContainsFunc(stops, func(s segments.Stop) bool { return s.Source() == source })
 		if !known && b.MadeAt.After(p.Base.MadeAt) {
-			stops = append(stops, segments.Stop{Point: segments.Start(source), Time: reached.Time})
+			stops = append(stops, segments.Stop{Point: segments.Start(source)})
 		}
 	}
 	return stops
@@ -286,10 +437,10 @@ func (p *Plan) leftOut(reached segments.Stop) []segments.Stop {
 // is true of any other store, which had no log between its restore and its first backup.
 func (p *Plan) goesBeyondLog(ctx context.Context, from segments.Stop) (bool, error) {
 	later := slices.DeleteFunc(slices.Clone(p.witnesses), func(b *Backup) bool { return !b.MadeAt.After(p.Base.MadeAt) })
-	if len(later) == 0 || p.Base.list.Chain == "" {
+	if len(later) == 0 || !segments.IsChain(from.Chain) {
 		return len(later) > 0, nil
 	}
-	end, err := segments.Follow(ctx, p.place, from, time.Time{}, nil)
+	end, err := p.log.Follow(ctx, from, segments.End(), nil)
 	if err != nil && !errors.Is(err, segments.ErrUnreachable) {
 		return false, err
 	}
@@ -307,7 +458,8 @@ type Period struct{ From, To time.Time }
 
 // Periods returns the times that can be restored from the target, in order. It reads the whole log, but
 // not the files of the backups.
-func (p *Plan) Periods(ctx context.Context) (periods []Period, err error) {
+func (p *Plan) Periods(ctx context.Context, progress func(done, total int64)) (periods []Period, err error) {
+	p.log.Progress = progress
 	var reached segments.Stop
 	for _, b := range p.all {
 		from := b.stop()
@@ -319,7 +471,7 @@ func (p *Plan) Periods(ctx context.Context) (periods []Period, err error) {
 			periods[len(periods)-1].To = reached.Time
 			continue
 		default:
-			reached, err = segments.Verify(ctx, p.place, from)
+			reached, err = p.log.Verify(ctx, from)
 			if err != nil {
 				return nil, err
 			}

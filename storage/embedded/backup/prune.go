@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded/segments"
@@ -51,7 +52,7 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 }
 
 // Prune deletes the store's backups that are older than its newest keep good backups, and returns
-// their number. It also deletes the part of the log that only those backups needed. It never deletes
+// their number. It also deletes the logs that no backup needs, of whichever store. It never deletes
 // the backups of another store, nor those of release 0.2.0, which do not say which copy of a store wrote
 // them. It deletes nothing if keep is not positive. Prune may be interrupted,
 // and may run while other processes write or prune.
@@ -72,24 +73,28 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 	}
 	own := o.headerOf(store)
 	var old []string
-	var oldest segments.Point // the earliest point of a backup that stays
-	logged := false           // an old backup has a point
+	needed := make(map[string]segments.Point) // for each source, the earliest point of a backup that stays
+	var oldest time.Time                      // of the store's own backups that stay
+	unreadable := false
 	for _, name := range slices.Backward(s.names()) {
 		b, good, err := s.inspect(ctx, name)
 		switch {
 		case err != nil:
 			return 0, err
-		case b == nil || b.list.Source != own.Source || !own.sameStore(&b.list.header):
+		case b == nil:
+			unreadable = true
 			continue
+		case b.list.Source != own.Source || !own.sameStore(&b.list.header):
 		case keep == 0:
 			old = append(old, name)
-			logged = logged || b.list.Chain != ""
 			continue
 		case good:
 			keep--
+			oldest = b.StartedAt
 		}
-		if b.Point().Source() == own.source() && (oldest.Chain == "" || b.Point().Before(oldest)) {
-			oldest = b.Point()
+		at := b.Point()
+		if first, ok := needed[at.Source()]; at.Chain != "" && (!ok || at.Before(first)) {
+			needed[at.Source()] = at
 		}
 	}
 	for _, name := range slices.Backward(old) {
@@ -99,13 +104,15 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 		deleted++
 	}
 	err = s.sweep(ctx)
-	switch {
-	case oldest.Chain != "":
-		err = errors.Join(err, segments.Prune(ctx, o.place(), oldest))
-	case logged && o.Chain == "": // the log has been turned off
-		err = errors.Join(err, segments.Remove(ctx, o.place(), own.source()))
+	if len(needed) == 0 {
+		if found, _ := segments.Exist(ctx, o.place()); !found { // the name "log" may belong to another program
+			return deleted, err
+		}
 	}
-	return deleted, err
+	if unreadable && o.Bucket != nil { // an archived manifest may need any log
+		oldest = time.Time{}
+	}
+	return deleted, errors.Join(err, segments.Prune(ctx, o.place(), needed, oldest))
 }
 
 func openShelf(ctx context.Context, o Options) (shelf, error) {

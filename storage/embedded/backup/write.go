@@ -47,8 +47,10 @@ type Options struct {
 	TakeOver bool
 	// Node is the name of the node that writes the backup.
 	Node string
-	// Chain, if not empty, names the chain of segments that the store's log continues.
-	Chain string
+	// Chain, if not empty, names the chain of segments that the store's log continues. Elsewhere is set
+	// if that chain is in another target.
+	Chain     string
+	Elsewhere bool
 	// Progress, if set, is called repeatedly while the backup runs.
 	Progress func(Progress)
 	// Gentle throttles the backup, so that most disk and CPU time remains for other work.
@@ -144,6 +146,9 @@ func (w *writer) withSnapshot(ctx context.Context, write func() error) (err erro
 	if w.Chain != "" {
 		w.header.Chain, w.header.Position = w.Chain, w.snapshot.Position
 		w.header.TakenAt = time.Now().UTC().Add(time.Millisecond - 1).Truncate(time.Millisecond)
+	}
+	if w.Elsewhere {
+		w.header.Chain, w.header.Elsewhere = "", w.Chain
 	}
 	if w.Extended != nil {
 		if extended, err := w.Extended(ctx, w.snapshot); err != nil {

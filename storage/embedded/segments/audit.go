@@ -2,6 +2,7 @@ package segments
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 )
@@ -12,6 +13,7 @@ import (
 //
 //   - After a hole, the chain goes on, but needs a backup that is beyond the hole.
 //   - Without the tip, the shipper starts over, as if its node had been restarted.
+//   - After a fork, it begins a new chain.
 //
 // The base is read after the listing, because a hole that pruning has left always precedes the newest backup.
 
@@ -43,33 +45,26 @@ func (s *Shipper) audit(ctx context.Context) error {
 	}
 	from.Position = min(from.Position, s.tip.Last)
 
-	reached, listed := from, 0
-	var stranded Segment // the first segment beyond a hole that no later one has covered
-	err := list(ctx, s.place, from, func(found Segment) bool {
-		if found.Chain != from.Chain {
-			return false
-		}
-		listed++
-		switch {
-		case found.After <= reached.Position:
-			reached = found.end()
-			stranded = Segment{}
-		case stranded.Chain == "":
-			stranded = found
-		}
-		return reached.Position < s.tip.Last && listed < auditSegments
-	})
+	found, err := s.auditFrom(ctx, from, auditSegments)
+	if err == nil && found.partial && (found.stranded.Chain != "" || found.reached == from) { // the listing may be unsorted
+		found, err = s.auditFrom(ctx, from, unlimited)
+	}
+	if _, forked := errors.AsType[*Fork](err); forked {
+		s.fork = err
+		return nil
+	}
 	if err != nil {
 		return err
 	}
+	reached, stranded := found.reached, found.stranded
 	s.audited = Point{}
 	switch {
 	case stranded.Chain != "":
 		s.whole = max(s.whole, stranded.After)
 		s.loss = fmt.Errorf("a segment is missing before %s/%s", s.place, stranded.key())
-	case listed == auditSegments:
+	case found.partial && reached.Position < s.tip.Last:
 		s.audited = reached
-	case listed == 0 || reached.Position < s.tip.Last:
+	case found.empty || reached.Position < s.tip.Last:
 		s.loss = fmt.Errorf("%s/%s is missing", s.place, s.tip.key())
 		s.forgotten = max(s.forgotten, s.tip.Chain)
 		s.tip = Segment{}
@@ -79,9 +74,37 @@ func (s *Shipper) audit(ctx context.Context) error {
 	return nil
 }
 
+// findings describe a listing of a chain.
+type findings struct {
+	reached Point
+	// stranded is the first segment beyond a hole that no later one has covered.
+	stranded       Segment
+	partial, empty bool
+}
+
+// auditFrom follows a limited number of segments from a point to the tip. It returns a *Fork or the place's error.
+func (s *Shipper) auditFrom(ctx context.Context, from Point, limit int) (findings, error) {
+	all, partial, err := list(ctx, s.place, root+from.Chain+"/", from.key(), limit)
+	found := findings{reached: from, partial: partial, empty: len(all) == 0}
+	for _, next := range all {
+		switch {
+		case found.reached.Position >= s.tip.Last:
+		case next.After <= found.reached.Position:
+			found.reached = next.end()
+			found.stranded = Segment{}
+		case found.stranded.Chain == "":
+			found.stranded = next
+		}
+	}
+	if err == nil && s.cfg.Store.Info().Exclusive { // the segments of replicas overlap too often to be read each time
+		err = (&Log{place: s.place, all: all}).CheckWriters(ctx, from.Chain, End().Position)
+	}
+	return found, err
+}
+
 // reportLoss reports a gap if something has been lost without which no backup leads to the tip.
 func (s *Shipper) reportLoss() {
-	if !s.trusted || s.lookErr != nil {
+	if !s.trusted || s.lookErr != nil || s.rival != "" {
 		return
 	}
 	s.mu.Lock()

@@ -5,14 +5,14 @@ import (
 	"time"
 )
 
-// TestAuditsCoverALongLog checks that each audit lists once, and that a later one finds what is beyond the first.
+// TestAuditsCoverALongLog checks that each audit lists once, and once for rivals, and that a later one finds what is beyond the first.
 func TestAuditsCoverALongLog(t *testing.T) {
 	inBubble(t, func(t *testing.T, w *world) {
 		n := w.start(true)
 		const busy = (auditSegments + 60) * time.Second
 		n.lists.Store(0)
 		w.work(busy)
-		if lists, most := n.lists.Load(), int64(busy/auditEvery); lists > most {
+		if lists, most := n.lists.Load(), 2*int64(busy/auditEvery); lists > most {
 			t.Errorf("%d listings, want at most %d", lists, most)
 		}
 		w.remove(w.segments()[auditSegments+10])
@@ -21,6 +21,17 @@ func TestAuditsCoverALongLog(t *testing.T) {
 		got, _, err := w.follow(w.backup(-1), time.Time{})
 		if backups, gaps := w.counts(); backups != 2 || gaps != 1 || err != nil || len(got) < len(keys) {
 			t.Errorf("%d backups, %d gaps, and then %d commits, %v", backups, gaps, len(got), err)
+		}
+	})
+}
+
+func TestUnsortedListingIsNoGap(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *world) {
+		w.start(true, func(n *node) { n.unsorted = true })
+		keys := w.work((auditSegments/2 + 60) * time.Second) // the place lists each key twice
+		w.expect(w.backup(-1), keys)
+		if _, gaps := w.counts(); gaps != 0 {
+			t.Errorf("%d gaps", gaps)
 		}
 	})
 }

@@ -13,7 +13,8 @@
 //
 // Invariant: all segments of a chain agree about each position. Segments may therefore overlap, any number
 // of replicas may ship at once, and an upload whose outcome is unknown may be repeated with more commits.
-// Nobody needs a lock or a conditional write.
+// Nobody needs a lock or a conditional write. A clone of a machine can break this invariant, so readers check
+// it; see rivals.go.
 //
 // Invariant: a chain begins with an empty segment, and pruning keeps the last segment before a backup. So
 // a chain that a backup names always has a segment, from which a shipper can continue.
@@ -27,7 +28,7 @@
 //	log/SOURCE/NUMBER-TAG/GROUP/LAST-AFTER-UNTIL-COMMITS-MARKS-WRITER
 //
 // SOURCE identifies a store, and tells it from the stores that are restored from it. NUMBER counts the
-// source's chains, and TAG is random. SOURCE/NUMBER-TAG is the name of the chain. The segment has the
+// source's chains, and TAG is arbitrary. SOURCE/NUMBER-TAG is the name of the chain. The segment has the
 // commits whose positions are above AFTER and at most LAST. GROUP is LAST without its 16 lowest bits,
 // which bounds the files of a directory. All these numbers are hexadecimal and have fixed widths, so
 // keys sort by chain and then by LAST, and a listing can begin at any point. For the other parts, see
@@ -57,11 +58,18 @@
 //
 // # Time
 //
-// The time of a commit is the latest time of its batches, or the time at which it was shipped if that is
-// earlier. The clocks of shards differ, so these times need not increase. Only a prefix of the log is
+// The time of a commit is the latest time of its batches, or the time at which the shipper first saw it if
+// that is earlier. The clocks of shards differ, so these times need not increase. Only a prefix of the log is
 // consistent, and the store at a time is therefore the prefix before the first commit with a later time.
+//
+// [Log.Locate] finds that position, and everything else follows positions. A time is ambiguous in these cases:
+//
+//   - The chain passes it more than once, or next to commits whose clock was wrong. The exact time of a
+//     segment still stands for the end of that segment, which lets an operator choose.
+//   - The batches of the first later commit are ahead of its date, which is then only an upper bound.
 //
 // # Bounds
 //
-// Writers and readers keep one segment in memory. A segment has 8 MiB of commits, plus one commit.
+// Writers and readers keep one segment in memory. A segment has 8 MiB of commits, plus one commit. A reader also
+// keeps 8 MiB of the next segments, and about 100 bytes for each key, because a listing need not be sorted.
 package segments

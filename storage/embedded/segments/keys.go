@@ -1,14 +1,19 @@
 package segments
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/base32"
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
+	"unique"
 
 	"github.com/cespare/xxhash/v2"
 )
@@ -47,6 +52,11 @@ func nextChain(source, previous string) string {
 	return fmt.Sprintf("%s/%08x-%s", source, number+1, newTag())
 }
 
+// firstChain returns the name of the first chain of a store with replicas, which may all begin it at once.
+func firstChain(source string) string {
+	return source + "/00000001-" + strings.ToLower(base32.StdEncoding.EncodeToString([]byte(source))[:8])
+}
+
 func newTag() string { return strings.ToLower(rand.Text()[:8]) }
 
 // Point is a position in a chain. The zero value is no point.
@@ -65,7 +75,11 @@ func (p Point) Source() string {
 }
 
 // Before reports whether p precedes another point of the same source.
-func (p Point) Before(other Point) bool { return p.key() < other.key() }
+func (p Point) Before(other Point) bool { return p.compare(other) < 0 }
+
+func (p Point) compare(other Point) int {
+	return cmp.Or(cmp.Compare(p.Chain, other.Chain), cmp.Compare(p.Position, other.Position))
+}
 
 // key returns a text that sorts after the keys of the segments that end before p, and before all others.
 func (p Point) key() string {
@@ -106,35 +120,40 @@ func parseKey(key string) (_ Segment, ok bool) {
 	until, errUntil := time.Parse(untilForm, parts[4])
 	commits, errCommits := strconv.Atoi(parts[5])
 	marks, errMarks := strconv.Atoi(parts[6])
-	s := Segment{
-		Chain: parts[1], After: after, Last: last, Until: time.UnixMilli(until.UnixMilli()),
-		Commits: commits, Marks: marks, Writer: parts[7],
+	s := Segment{ // it must not keep the whole key in memory
+		Chain: unique.Make(parts[1]).Value(), After: after, Last: last, Until: time.UnixMilli(until.UnixMilli()),
+		Commits: commits, Marks: marks, Writer: unique.Make(parts[7]).Value(),
 	}
 	return s, errors.Join(errLast, errAfter, errUntil, errCommits, errMarks) == nil && after <= last && s.key() == key
 }
 
-// list calls yield for the segments of a source that end at a point or after it, in the order of their
-// keys, until yield returns false. That includes the segments of later chains.
-func list(ctx context.Context, place Place, from Point, yield func(Segment) bool) error {
-	return listAfter(ctx, place, root+from.Source()+"/", from.key(), yield)
-}
+// unlimited is the limit for a whole listing.
+const unlimited = math.MaxInt
 
-func listAfter(ctx context.Context, place Place, dir, after string, yield func(Segment) bool) error {
+// list returns the segments in a directory whose keys follow a text, in the order of their keys. If it has
+// reached its limit, it reports that the result is partial. Any segments may then be missing, not only the last.
+func list(ctx context.Context, place Place, dir, after string, limit int) (all []Segment, partial bool, _ error) {
 	err := place.Walk(ctx, dir, after, func(key string) bool {
-		s, ok := parseKey(key)
-		return !ok || yield(s)
+		if s, ok := parseKey(key); ok {
+			all = append(all, s)
+		}
+		return len(all) < limit
 	})
 	if err != nil {
-		return fmt.Errorf("list the log: %w", err)
+		return nil, false, fmt.Errorf("list the log: %w", err)
 	}
-	return nil
+	partial = len(all) >= limit
+	slices.SortFunc(all, func(a, b Segment) int {
+		if order := a.end().compare(b.end()); order != 0 {
+			return order
+		}
+		return cmp.Compare(a.key(), b.key())
+	})
+	return slices.Compact(all), partial, nil
 }
 
 // Exist reports whether a place has any segment.
-func Exist(ctx context.Context, place Place) (found bool, err error) {
-	err = listAfter(ctx, place, root, "", func(Segment) bool {
-		found = true
-		return false
-	})
-	return found, err
+func Exist(ctx context.Context, place Place) (bool, error) {
+	some, _, err := list(ctx, place, root, "", 1)
+	return len(some) > 0, err
 }

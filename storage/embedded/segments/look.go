@@ -1,6 +1,7 @@
 package segments
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,7 +22,11 @@ import (
 //     a new chain. Everybody follows the newest chain.
 //
 // So the job goes to a node that has the setting, reaches the place and keeps up, whatever the reason why
-// another node does not. The shipper of an exclusive store has no rivals, and waits for nobody.
+// another node does not. The shipper of an exclusive store waits for nobody.
+//
+// If the shipper of an exclusive store finds a newer chain while it runs, a copy of the store has begun that one.
+// The shipper reports this and continues its own chain. It begins a new one only with its node's next backup,
+// because two copies that answered each other with backups would soon displace all earlier ones.
 
 const (
 	// lookEvery is the average interval between two looks.
@@ -64,8 +69,12 @@ type view struct {
 	loss error
 	// onlyWitness is set while this shipper knows of damage that the others cannot see in a listing.
 	onlyWitness bool
-	// claiming is set during the cycle that Claim has asked for.
-	claiming bool
+	// claiming is set during the cycle that Claim has asked for, and takingOver is then its argument.
+	claiming, takingOver bool
+	// rival is the newest chain of another copy of the store, and fork says that such a copy has continued this
+	// shipper's chain. Both last until the shipper begins a chain.
+	rival string
+	fork  error
 
 	nextLook, nextBase time.Time
 	baseRead           time.Time
@@ -80,7 +89,7 @@ func (s *Shipper) lookIsDue(now time.Time, end uint64) bool {
 	s.mu.recheck = false
 	s.mu.Unlock()
 	grows := end > s.tip.Last
-	if recheck || !anchored || (grows && now.Sub(s.baseRead) >= auditEvery) {
+	if recheck || (!anchored && s.rival == "") || (grows && now.Sub(s.baseRead) >= auditEvery) {
 		s.nextBase = now
 	}
 	if recheck {
@@ -99,6 +108,13 @@ func (s *Shipper) look(ctx context.Context, end uint64) error {
 	}
 	if err := s.survey(ctx); err != nil {
 		return err
+	}
+	if s.fork != nil || (s.rival != "" && s.claiming) {
+		fresh, err := s.cfg.Store.LogEnd(ctx)
+		if err != nil {
+			return err
+		}
+		return s.begin(ctx, fresh, cmp.Or(s.fork, errTwoWriters))
 	}
 	ships := exclusive || s.tip.Last < s.owed
 	if wasActive {
@@ -124,7 +140,10 @@ func (s *Shipper) look(ctx context.Context, end uint64) error {
 	}
 	s.trusted = false
 	s.stalls++
-	if exclusive || s.stalls >= gapLooks || (errors.Is(err, errNoChain) && (s.stalls > 1 || s.claiming)) {
+	if exclusive && wasActive && before.end().Before(s.tip.end()) && s.tip.Writer != s.writer {
+		err = errTwoWriters
+	}
+	if exclusive || s.stalls >= gapLooks || (errors.Is(err, errNoChain) && (s.stalls > 1 || s.takingOver)) {
 		return s.begin(ctx, fresh, err)
 	}
 	return nil
@@ -151,7 +170,7 @@ func (s *Shipper) survey(ctx context.Context) error {
 	}
 	s.outranked = false
 	if s.active && s.cfg.Store.Info().Exclusive {
-		return nil
+		return s.listNew(ctx, s.tip.key())
 	}
 	// The first listing begins at the base. It begins again at the start if the log ends before the base.
 	for _, after := range []string{max(s.listed, base.key()), s.listed} {
@@ -168,14 +187,14 @@ func (s *Shipper) readBase(ctx context.Context) (Point, error) {
 	base := s.mu.base
 	s.mu.Unlock()
 	if !time.Now().Before(s.nextBase) {
-		found, err := s.cfg.Base(ctx, s.claiming)
+		found, err := s.cfg.Base(ctx, s.takingOver)
 		if err != nil {
 			return Point{}, err
 		}
 		s.baseRead = time.Now()
 		s.nextBase = s.baseRead.Add(baseEvery)
 		s.baseChanged = found != base
-		if found.Before(base) {
+		if found.Chain < base.Chain { // within a chain, the backups of replicas may finish in any order
 			s.loss = fmt.Errorf("the newest backup in %s is missing or incomplete", s.place)
 		}
 		s.mu.Lock()
@@ -193,13 +212,19 @@ func (s *Shipper) readBase(ctx context.Context) (Point, error) {
 
 // listNew moves the tip through the segments whose keys follow a text.
 func (s *Shipper) listNew(ctx context.Context, after string) error {
-	return listAfter(ctx, s.place, root+s.source+"/", after, func(found Segment) bool {
+	all, _, err := list(ctx, s.place, root+s.source+"/", after, unlimited)
+	alone := s.active && s.cfg.Store.Info().Exclusive
+	for _, found := range all {
+		if alone && found.Chain != s.tip.Chain && found.Writer != s.writer {
+			s.rival = max(s.rival, found.Chain)
+			continue
+		}
 		s.listed = found.key()
 		if found.Chain == s.tip.Chain && found.Writer < s.writer {
 			s.outranked = true
 		}
 		if !s.tip.end().Before(found.end()) {
-			return true
+			continue
 		}
 		if found.Chain != s.tip.Chain {
 			s.trusted = false
@@ -208,8 +233,8 @@ func (s *Shipper) listNew(ctx context.Context, after string) error {
 			s.whole = found.After
 		}
 		s.tip, s.active = found, false
-		return true
-	})
+	}
+	return err
 }
 
 // join has the store confirm that its log continues from the tip.
@@ -240,9 +265,12 @@ func (s *Shipper) join(ctx context.Context) error {
 // begin starts a chain at the end of the store's log. The cause says why the previous chain has ended.
 func (s *Shipper) begin(ctx context.Context, end storage.Position, cause error) error {
 	s.mu.Lock()
-	previous := max(s.tip.Chain, s.mu.base.Chain, s.forgotten)
+	previous := max(s.tip.Chain, s.mu.base.Chain, s.forgotten, s.rival)
 	s.mu.Unlock()
 	chain := nextChain(s.source, previous)
+	if previous == "" && !s.cfg.Store.Info().Exclusive {
+		chain = firstChain(s.source)
+	}
 	s.kept = end.Number
 	s.builder.begin(Point{Chain: chain, Position: end.Number}, s.writer)
 	if err := s.put(ctx, end, time.Now()); err != nil {
@@ -253,7 +281,8 @@ func (s *Shipper) begin(ctx context.Context, end storage.Position, cause error) 
 	if previous != "" {
 		s.cfg.Gap(cause)
 	}
-	s.loss = nil
+	s.loss, s.fork = nil, nil
+	s.rival = ""
 	s.cfg.Logger.InfoContext(ctx, "continuous backup began", slog.String("path", s.place.String()+"/"+root+chain))
 	return nil
 }

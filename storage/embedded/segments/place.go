@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -24,8 +25,8 @@ type Place interface {
 	Put(ctx context.Context, key string, content io.ReaderAt, size int64) error
 	// Get returns fs.ErrNotExist if the object does not exist.
 	Get(ctx context.Context, key string) (io.ReadCloser, error)
-	// Walk calls yield for the keys that begin with dir and sort after the given text, in ascending
-	// order, until yield returns false. Its memory does not grow with the number of keys.
+	// Walk calls yield for the keys that begin with dir and sort after the given text, until yield
+	// returns false. The keys may come in any order, and more than once.
 	Walk(ctx context.Context, dir, after string, yield func(key string) bool) error
 	// Delete succeeds if the object does not exist.
 	Delete(ctx context.Context, key string) error
@@ -39,6 +40,9 @@ type Dir struct {
 
 // keyDepth is the number of slashes in the key of a segment.
 const keyDepth = 4
+
+// tempSuffix ends the name of a file that is being written.
+const tempSuffix = ".tmp"
 
 // ownDir matches the names of the directories below root. Others are none of this package's business.
 var ownDir = regexp.MustCompile(`^[0-9a-f]{8}([0-9a-f]{4}|[0-9a-f]{8}|-[a-z2-7]{8})$`)
@@ -57,7 +61,7 @@ func (d Dir) Put(_ context.Context, key string, content io.ReaderAt, size int64)
 			return err
 		}
 	}
-	temp := name + ".tmp"
+	temp := name + tempSuffix
 	f, err := d.FS.Create(temp, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -124,42 +128,44 @@ func (d Dir) Delete(_ context.Context, key string) error {
 // parallelDeletions is the number of objects that Prune deletes at a time.
 const parallelDeletions = 16
 
-// Prune deletes the segments of a source that end before a point, except the last of them.
-func Prune(ctx context.Context, place Place, before Point) error {
-	return prune(ctx, place, before.Source(), before.key(), true)
-}
-
-// Remove deletes all segments of a source.
-func Remove(ctx context.Context, place Place, source string) error {
-	return prune(ctx, place, source, root+source+"/\xff", false)
-}
-
-func prune(ctx context.Context, place Place, source, limit string, keepLast bool) error {
-	var keys []string
-	var failed error
-	last := 0 // the index in keys of the last segment; unfinished files may follow it
-	err := place.Walk(ctx, root+source+"/", "", func(key string) bool {
-		if key > limit {
-			return false
+// Prune deletes the segments that no backup needs. The map has the earliest point of a backup for each source
+// that has one. Of such a source, Prune deletes the segments that end before the point, except the last of them.
+// It deletes the whole log of any other source, unless that has a segment from after the time abandoned, and so
+// may still get its first backup.
+func Prune(ctx context.Context, place Place, needed map[string]Point, abandoned time.Time) error {
+	old := make(map[string][]string) // by source, including unfinished files
+	inUse := make(map[string]bool)
+	err := place.Walk(ctx, root, "", func(key string) bool {
+		s, ok := parseKey(strings.TrimSuffix(key, tempSuffix))
+		source := s.end().Source()
+		first, isNeeded := needed[source]
+		if ok && (!isNeeded || s.end().Before(first)) {
+			old[source] = append(old[source], key)
+			// A time in the future is wrong, and must not keep a log for years.
+			inUse[source] = inUse[source] || (s.Until.After(abandoned) && time.Until(s.Until) < time.Minute)
 		}
-		if _, ok := parseKey(key); ok {
-			last = len(keys)
-		}
-		keys = append(keys, key)
-		if last >= parallelDeletions {
-			failed = deleteAll(ctx, place, keys[:last])
-			keys, last = slices.Delete(keys, 0, last), 0
-		}
-		return failed == nil
+		return true
 	})
-	if keepLast {
-		keys = keys[:last]
-	}
-	if err == nil && failed == nil {
-		failed = deleteAll(ctx, place, keys)
-	}
-	if err := errors.Join(err, failed); err != nil {
+	if err != nil {
 		return fmt.Errorf("prune the log: %w", err)
+	}
+	for source, keys := range old {
+		slices.Sort(keys)
+		keys = slices.Compact(keys)
+		if _, isNeeded := needed[source]; isNeeded {
+			last := len(keys) - 1
+			for last > 0 && strings.HasSuffix(keys[last], tempSuffix) {
+				last--
+			}
+			keys = keys[:last]
+		} else if inUse[source] || abandoned.IsZero() {
+			continue
+		}
+		for some := range slices.Chunk(keys, parallelDeletions) {
+			if err := deleteAll(ctx, place, some); err != nil {
+				return fmt.Errorf("prune the log: %w", err)
+			}
+		}
 	}
 	return nil
 }

@@ -6,6 +6,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sort"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/internal/moment"
@@ -22,45 +25,72 @@ type Stop struct {
 	Time time.Time
 }
 
-// Follow calls yield for the commits that lead from a stop to the time at, in order, and returns the stop
-// that it has reached. A zero time stands for the end of the log. Follow returns ErrUnreachable, an error of
-// yield, or the place's error.
-//
-// If yield is nil, Follow fetches no segment. It then cannot notice damage, and the position that it
-// returns may be beyond the time.
-func Follow(ctx context.Context, place Place, from Stop, at time.Time, yield func(Commit) error) (Stop, error) {
-	f := follower{reader: reader{place: place}, reached: from, at: at, yield: yield}
-	seen := false
-	var failed error
-	err := list(ctx, place, from.Point, func(s Segment) bool {
-		if s.Chain != from.Chain {
-			f.broken = cmp.Or(f.broken, errors.New("the log has a gap, and the backup that closes it is later or unfinished"))
-			return false
+// Log is the result of one listing of a place. One goroutine may use it.
+type Log struct {
+	// Progress, if set, is called with the number of segments that Follow or Verify has read, and their total.
+	Progress func(done, total int64)
+
+	place Place
+	all   []Segment // in the order of their keys
+}
+
+// List returns the segments of a source that end at a point or after it, including those of later chains. If from
+// is no point, it returns the segments of all sources.
+func List(ctx context.Context, place Place, from Point) (*Log, error) {
+	dir, after := root, ""
+	if from.Chain != "" {
+		dir, after = root+from.Source()+"/", from.key()
+	}
+	all, _, err := list(ctx, place, dir, after, unlimited)
+	return &Log{place: place, all: all}, err
+}
+
+// from returns the segments of a source that end at a point or after it.
+func (l *Log) from(p Point) []Segment {
+	rest := l.all[sort.Search(len(l.all), func(i int) bool { return !l.all[i].end().Before(p) }):]
+	return rest[:sort.Search(len(rest), func(i int) bool { return !strings.HasPrefix(rest[i].Chain, p.Source()) })]
+}
+
+// chain returns the segments of a chain.
+func (l *Log) chain(name string) []Segment {
+	rest := l.from(Point{Chain: name})
+	return rest[:sort.Search(len(rest), func(i int) bool { return rest[i].Chain != name })]
+}
+
+// Latest returns the latest time of a segment of a source other than the given one, or zero.
+func (l *Log) Latest(except string) (latest time.Time) {
+	for _, s := range l.all {
+		if s.end().Source() != except {
+			latest = later(latest, s.Until)
 		}
-		seen = true
-		failed = f.take(ctx, s)
-		return failed == nil && !f.arrived
+	}
+	return latest
+}
+
+// Follow calls yield for the commits that lead from a stop to a goal, in order, and returns the stop that it has
+// reached. It returns ErrUnreachable, an error of yield, or the place's error. If yield is nil, Follow fetches no
+// segment, and so cannot notice damage.
+func (l *Log) Follow(ctx context.Context, from Stop, to Goal, yield func(Commit) error) (Stop, error) {
+	reached, err := l.walk(ctx, from, to.Position, func(Segment) bool { return yield != nil }, func(c Commit) error {
+		if c.Position > to.Position {
+			return nil
+		}
+		return yield(c)
 	})
-	if err == nil && !seen { // the log may end before the point
-		err = list(ctx, place, Point{Chain: from.Chain}, func(s Segment) bool {
-			seen = s.Chain == from.Chain
-			return false
-		})
+	_, broken := errors.AsType[*Break](err)
+	switch {
+	case err != nil && !broken:
+		return reached, err
+	case reached.Position >= to.Position, !to.Time.IsZero() && !reached.Time.Before(to.Time):
+		reached.Position = min(reached.Position, to.Position)
+		reached.Time = cmp.Or(to.Time, reached.Time)
+		return reached, nil
+	case len(l.chain(from.Chain)) == 0:
+		err = fmt.Errorf("%s/%s%s is missing", l.place, root, from.Chain)
+	case !broken && to == End():
+		return reached, nil
 	}
-	if err := cmp.Or(failed, err); err != nil {
-		return f.reached, err
-	}
-	if !at.IsZero() && (f.arrived || !f.reached.Time.Before(at)) {
-		f.reached.Time = at
-		return f.reached, nil
-	}
-	if !seen {
-		f.broken = fmt.Errorf("%s/%s%s is missing", place, root, from.Chain)
-	}
-	if f.broken == nil && at.IsZero() {
-		return f.reached, nil
-	}
-	return f.reached, Unreachable(cmp.Or(f.broken, errors.New("the log ends before it")), f.reached.Time)
+	return reached, Unreachable(cmp.Or(err, errors.New("the log ends before it")), reached.Time)
 }
 
 // Unreachable returns an ErrUnreachable with its cause, and with the last time that can be reached.
@@ -68,64 +98,99 @@ func Unreachable(cause error, last time.Time) error {
 	return fmt.Errorf("%w: %w; the last time that can be reached is %s", ErrUnreachable, cause, moment.Format(last))
 }
 
-// follower is the state of a call of Follow.
-type follower struct {
-	reader
-
-	at    time.Time
-	yield func(Commit) error
-
-	reached Stop
-	// arrived is set once the next commit is known to be later than at.
-	arrived bool
-	// broken says why the last segments were of no use. A later segment may still overlap them.
-	broken error
+// Verify reads the log after a stop, and returns the last stop to which it leads, or the place's error.
+func (l *Log) Verify(ctx context.Context, from Stop) (Stop, error) {
+	to := End()
+	err := l.CheckWriters(ctx, from.Chain, to.Position)
+	if fork, ok := errors.AsType[*Fork](err); ok {
+		to.Position = max(fork.Common.Position, from.Position)
+	} else if err != nil {
+		return from, err
+	}
+	reached, err := l.Follow(ctx, from, to, func(Commit) error { return nil })
+	if errors.Is(err, ErrUnreachable) {
+		return reached, nil
+	}
+	return reached, err
 }
 
-// take advances through a segment, if the segment has the next position.
-func (f *follower) take(ctx context.Context, s Segment) error {
-	if s.Last <= f.reached.Position {
-		return nil
+// Break is the error for a part of a chain that cannot be read.
+type Break struct {
+	Cause error
+	// End is the last position of that part.
+	End uint64
+}
+
+func (b *Break) Error() string { return b.Cause.Error() }
+
+// Skim calls yield for the commits after a point, in order, but fetches only the segments that wanted
+// selects. It may also ask wanted in advance. Skim ends with the segment that has the position end, or earlier
+// if that segment has not been shipped yet. It returns the point that it has reached, and a *Break, a *Fork, an
+// error of yield, or the place's error.
+func Skim(ctx context.Context, place Place, from Point, end uint64, wanted func(Segment) bool, yield func(Commit) error) (Point, error) {
+	if from.Position >= end {
+		return from, nil
 	}
-	if s.After > f.reached.Position {
-		f.broken = cmp.Or(f.broken, fmt.Errorf("a segment is missing before %s/%s", f.place, s.key()))
-		return nil
-	}
-	if f.yield == nil {
-		f.arrived = !f.at.IsZero() && s.Until.After(f.at)
-		f.pass(s)
-		return nil
-	}
-	err := f.load(ctx, s)
-	if unusable(err) {
-		f.broken = cmp.Or(f.broken, err)
-		return nil
-	}
+	l, err := List(ctx, place, from)
 	if err != nil {
-		return err
+		return from, err
 	}
-	for c := range f.all {
-		if c.Position <= f.reached.Position {
-			continue
-		}
-		if !f.at.IsZero() && c.Time.After(f.at) {
-			f.arrived = true
-			return nil
-		}
-		if err := f.yield(c); err != nil {
-			return err
-		}
-		f.reached.Position = c.Position
+	if err := l.CheckWriters(ctx, from.Chain, end); err != nil {
+		return from, err
 	}
-	f.pass(s)
-	return nil
+	reached, err := l.walk(ctx, Stop{Point: from}, end, wanted, yield)
+	return reached.Point, err
 }
 
-// pass moves to the end of a segment.
-func (f *follower) pass(s Segment) {
-	f.reached.Position = s.Last
-	f.reached.Time = later(f.reached.Time, s.Until)
-	f.broken = nil
+// walk is like Skim. It takes a segment only if that has the next position.
+func (l *Log) walk(ctx context.Context, reached Stop, end uint64, wanted func(Segment) bool, yield func(Commit) error) (Stop, error) {
+	rest := l.from(Point{reached.Chain, reached.Position + 1})
+	needed := sort.Search(len(rest), func(i int) bool { return rest[i].Chain != reached.Chain || (i > 0 && rest[i-1].Last >= end) })
+	ahead := &prefetcher{Place: l.place, coming: rest[:needed], wanted: wanted}
+	defer ahead.close()
+	r := reader{place: ahead}
+	var broken error // why the last segments were of no use; a later one may still overlap them
+	for i := 0; i < len(rest) && reached.Position < end; i++ {
+		s := rest[i]
+		switch {
+		case s.Chain != reached.Chain:
+			return reached, cmp.Or[error](broken, &Break{errors.New("the log has a gap, and the backup that closes it is later or unfinished"), end})
+		case s.Last <= reached.Position:
+			continue
+		case s.After > reached.Position:
+			if broken == nil {
+				broken = &Break{fmt.Errorf("a segment is missing before %s/%s", l.place, s.key()), s.After}
+			}
+			continue
+		case wanted(s):
+			err := r.load(ctx, s)
+			if unusable(err) {
+				broken = cmp.Or[error](broken, &Break{err, s.Last})
+				continue
+			}
+			if err != nil {
+				return reached, err
+			}
+			for c := range r.all {
+				if c.Position <= reached.Position {
+					continue
+				}
+				if err := yield(c); err != nil {
+					return reached, err
+				}
+				reached.Position = c.Position
+			}
+			if l.Progress != nil {
+				l.Progress(int64(min(i+1, needed)), int64(needed))
+			}
+		}
+		broken = nil
+		reached.Position = s.Last
+		if !l.misdated(s) {
+			reached.Time = later(reached.Time, s.Until)
+		}
+	}
+	return reached, broken
 }
 
 // Rest describes the part of a source's log that follows a stop.
@@ -139,17 +204,33 @@ type Rest struct {
 // whose key has the prefix marks, apart from deletions. That must be the prefix with which the log was
 // shipped. If the stop is the [Start] of a source, its time selects the commits. Survey returns an error of
 // found, or the place's error.
-func Survey(ctx context.Context, place Place, from Stop, marks []byte, found func(shard uint32, key []byte) error) (Rest, error) {
-	v := surveyor{reader: reader{place: place}, reached: from.Point, marks: marks, found: found}
-	if !IsChain(from.Chain) {
+func (l *Log) Survey(ctx context.Context, from Stop, marks []byte, found func(shard uint32, key []byte) error) (Rest, error) {
+	rest := widest(l.from(from.Point))
+	ahead := &prefetcher{Place: l.place, coming: rest, wanted: func(s Segment) bool { return s.Marks > 0 }}
+	defer ahead.close()
+	v := surveyor{reader: reader{place: ahead}, reached: from.Point, marks: marks, found: found}
+	if IsChain(from.Chain) {
+		v.rest.Incomplete = len(l.chain(from.Chain)) == 0
+	} else {
 		v.since = from.Time
 	}
-	var failed error
-	err := list(ctx, place, from.Point, func(s Segment) bool {
-		failed = v.take(ctx, s)
-		return failed == nil
-	})
-	return v.rest, cmp.Or(failed, err)
+	for _, s := range rest {
+		if err := v.take(ctx, s); err != nil {
+			return v.rest, err
+		}
+	}
+	return v.rest, nil
+}
+
+// widest returns sorted segments without those that begin inside a later one.
+func widest(all []Segment) (kept []Segment) {
+	for _, s := range slices.Backward(all) {
+		if n := len(kept); n == 0 || kept[n-1].Chain != s.Chain || s.After <= kept[n-1].After {
+			kept = append(kept, s)
+		}
+	}
+	slices.Reverse(kept)
+	return kept
 }
 
 // surveyor is the state of a call of Survey.

@@ -61,7 +61,7 @@ func TestFollowToEachTime(t *testing.T) {
 			if err != nil || !slices.Equal(got, keys[:before]) || !reached.Time.Equal(at) {
 				t.Fatalf("after %v: %v until %v, %v; want %v", at.Sub(began), got, reached.Time, err, keys[:before])
 			}
-			rest, err := Survey(t.Context(), w.dir, reached, testMarks, nil)
+			rest, err := w.list().Survey(t.Context(), reached, testMarks, nil)
 			if err != nil || rest != (Rest{Commits: int64(len(keys) - before)}) {
 				t.Fatalf("after %v: the rest is %+v, %v", at.Sub(began), rest, err)
 			}
@@ -128,7 +128,7 @@ func TestDamage(t *testing.T) {
 				if err != nil || !slices.Equal(got, keys) {
 					t.Fatalf("to the time in the error: %v, %v", got, err)
 				}
-				if rest, err := Survey(t.Context(), w.dir, reached, testMarks, nil); err != nil || !rest.Incomplete {
+				if rest, err := w.list().Survey(t.Context(), reached, testMarks, nil); err != nil || !rest.Incomplete {
 					t.Errorf("the rest is %+v, %v; want it to be incomplete", rest, err)
 				}
 			})
@@ -156,7 +156,7 @@ func TestSurveyFindsMarks(t *testing.T) {
 		}
 		for _, from := range []Stop{reached, {Start(testSource), at}} {
 			var marks []string
-			rest, err := Survey(t.Context(), w.dir, from, testMarks, func(shard uint32, key []byte) error {
+			rest, err := w.list().Survey(t.Context(), from, testMarks, func(shard uint32, key []byte) error {
 				marks = append(marks, fmt.Sprint(shard, " ", string(key)))
 				return nil
 			})
@@ -178,7 +178,7 @@ func TestPrune(t *testing.T) {
 		w.commit("only in the backup")
 		n.stop()
 		n.backUp()
-		if err := Prune(t.Context(), w.dir, w.backup(-1).Point); err != nil {
+		if err := Prune(t.Context(), unsorted{w.dir}, map[string]Point{testSource: w.backup(-1).Point}, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 		chains, _ := w.dir.FS.List(w.dir.at(root + testSource))
@@ -190,7 +190,11 @@ func TestPrune(t *testing.T) {
 		keys := w.work(time.Second)
 		w.expect(w.backup(2), keys)
 
-		if err := Remove(t.Context(), w.dir, testSource); err != nil {
+		if err := Prune(t.Context(), w.dir, nil, w.backup(2).Time); err != nil {
+			t.Fatal(err)
+		}
+		w.expect(w.backup(2), keys) // a log that is in use may still get a backup
+		if err := Prune(t.Context(), w.dir, nil, time.Now()); err != nil {
 			t.Fatal(err)
 		}
 		if _, _, err := w.follow(w.backup(2), time.Time{}); !errors.Is(err, ErrUnreachable) {

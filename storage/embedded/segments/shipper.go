@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sort"
 	"sync"
 	"time"
 
@@ -15,6 +16,9 @@ import (
 
 // shipEvery is the interval between two uploads while the store commits.
 const shipEvery = time.Second
+
+// maxSightings bounds Shipper.sightings. Later commits of an outage get no sighting.
+const maxSightings = 1 << 16
 
 // Config describes a store whose log is shipped. The functions are called by the goroutine of Shipper.Run.
 type Config struct {
@@ -40,8 +44,8 @@ type Shipper struct {
 	writer string
 	ready  chan struct{} // closed after the first cycle
 	done   chan struct{} // closed when Run returns
-	// claims carries the requests of Claim. Each is closed after a cycle.
-	claims chan chan struct{}
+	// claims carries the requests of Claim.
+	claims chan claim
 
 	// The goroutine of Run owns the fields from here to mu.
 	place   Place // nil until Config.Open has succeeded
@@ -58,6 +62,8 @@ type Shipper struct {
 	// becomes goal.Time once the tip has reached that goal.
 	covered time.Time
 	goal    Stop
+	// sightings say when the store's log was first seen to reach some positions beyond the tip, in order.
+	sightings []Stop
 
 	mu struct {
 		sync.Mutex
@@ -78,11 +84,17 @@ type Shipper struct {
 	}
 }
 
+// claim is a call of Shipper.Claim. Its channel is closed after a cycle.
+type claim struct {
+	takeOver bool
+	served   chan struct{}
+}
+
 // NewShipper returns a Shipper that does nothing until it runs.
 func NewShipper(cfg Config) *Shipper {
 	s := &Shipper{
 		cfg: cfg, writer: newTag(), builder: builder{marks: cfg.Marks},
-		ready: make(chan struct{}), done: make(chan struct{}), claims: make(chan chan struct{}),
+		ready: make(chan struct{}), done: make(chan struct{}), claims: make(chan claim),
 	}
 	s.mu.assumed = time.Now()
 	return s
@@ -95,21 +107,23 @@ func (s *Shipper) Run(ctx context.Context) {
 	defer tick.Stop()
 	more := s.cycle(ctx)
 	close(s.ready)
+	atOnce := make(chan time.Time)
+	close(atOnce)
 	for ctx.Err() == nil {
-		if !more {
-			select {
-			case <-tick.C:
-			case served := <-s.claims:
-				s.claiming = true
-				more = s.cycle(ctx)
-				s.claiming = false
-				close(served)
-				continue
-			case <-ctx.Done():
-				return
-			}
+		next := tick.C
+		if more {
+			next = atOnce
 		}
-		more = s.cycle(ctx)
+		select {
+		case <-next:
+			more = s.cycle(ctx)
+		case c := <-s.claims: // even during a backlog, which may last
+			s.claiming, s.takingOver = true, c.takeOver
+			more = s.cycle(ctx)
+			s.claiming, s.takingOver = false, false
+			close(c.served)
+		case <-ctx.Done():
+		}
 	}
 }
 
@@ -139,6 +153,9 @@ func (s *Shipper) Finish(ctx context.Context) error {
 func (s *Shipper) cycle(ctx context.Context) (more bool) {
 	now := time.Now()
 	end, endErr := s.cfg.Store.LogEnd(ctx)
+	if endErr == nil {
+		s.sight(end.Number)
+	}
 	if endErr == nil && s.lookIsDue(now, end.Number) {
 		s.lookErr = s.look(ctx, end.Number)
 	}
@@ -157,10 +174,34 @@ func (s *Shipper) cycle(ctx context.Context) (more bool) {
 	if s.trusted && endErr == nil {
 		s.cover(Stop{Point{s.tip.Chain, end.Number}, now})
 	}
+	if err == nil && s.rival != "" {
+		err = fmt.Errorf(`%w: stop the other writer of %s/%s%s, and then run "quern backup" here`, errTwoWriters, s.place, root, s.rival)
+	}
 	if ctx.Err() == nil {
 		s.publish(ctx, cmp.Or(err, endErr, s.lookErr))
 	}
 	return more
+}
+
+// sight notes that the store's log has reached a position by now.
+func (s *Shipper) sight(end uint64) {
+	for len(s.sightings) > 0 && s.sightings[0].Position <= s.tip.Last {
+		s.sightings = s.sightings[1:]
+	}
+	if n := len(s.sightings); n == 0 || (n < maxSightings && s.sightings[n-1].Position < end) {
+		s.sightings = append(s.sightings, Stop{Point{Position: end}, time.Now()})
+	}
+}
+
+// seen returns the earliest time by which a position is known to have been durable. It counts back from now on
+// the monotonic clock, because the time of day may have been corrected since.
+func (s *Shipper) seen(position uint64) time.Time {
+	now := time.Now()
+	i := sort.Search(len(s.sightings), func(i int) bool { return s.sightings[i].Position >= position })
+	if i == len(s.sightings) {
+		return now
+	}
+	return now.Add(s.sightings[i].Time.Sub(now))
 }
 
 // ship uploads the entries after the tip, as far as they fit into one segment. Unless it is zero, complete
@@ -171,7 +212,7 @@ func (s *Shipper) ship(ctx context.Context, complete time.Time) (more bool, err 
 	b.begin(s.tip.end(), s.writer)
 	var malformed error
 	end, err := s.cfg.Store.ReadLog(ctx, s.next, func(position uint64, batches []byte) bool {
-		malformed = b.add(position, batches, time.Now())
+		malformed = b.add(position, batches, s.seen(position))
 		return malformed == nil && !b.full()
 	})
 	if malformed != nil {
@@ -226,7 +267,7 @@ func (s *Shipper) publish(ctx context.Context, err error) {
 	if s.trusted {
 		s.mu.whole = Point{Chain: s.tip.Chain, Position: s.whole}
 	}
-	s.mu.responsible = s.active || s.onlyWitness
+	s.mu.responsible = (s.active || s.onlyWitness) && s.rival == ""
 	s.mu.err = err
 	if s.anchored() {
 		s.mu.restorable = later(s.mu.restorable, s.covered)
@@ -274,15 +315,21 @@ func (s *Shipper) Chain(ctx context.Context) string {
 	return s.mu.whole.Chain
 }
 
-// Claim is like Chain, for a backup that may take the place over. If the store has no chain there, Claim
-// begins one, so that the log has every commit after that backup.
-func (s *Shipper) Claim(ctx context.Context) string {
-	if chain := s.Chain(ctx); chain != "" {
+// Claim is like Chain, for a backup to the shipper's place. It begins a chain if another copy of the store has
+// written there, or if the store has none and the backup may take the place over. So the log has every commit
+// after that backup.
+func (s *Shipper) Claim(ctx context.Context, takeOver bool) string {
+	chain := s.Chain(ctx)
+	mayBegin := takeOver
+	if chain != "" {
+		mayBegin = s.cfg.Store.Info().Exclusive
+	}
+	if !mayBegin {
 		return chain
 	}
 	served := make(chan struct{})
 	select {
-	case s.claims <- served:
+	case s.claims <- claim{takeOver, served}:
 	case <-s.done:
 		return ""
 	case <-ctx.Done():

@@ -106,7 +106,7 @@ func TestUnclearUploadsOverlap(t *testing.T) {
 		n.unclear.Store(false)
 		keys = append(keys, w.work(2*time.Second)...)
 		w.expect(w.backup(0), keys)
-		rest, err := Survey(t.Context(), w.dir, w.backup(0), testMarks, nil)
+		rest, err := w.list().Survey(t.Context(), w.backup(0), testMarks, nil)
 		if err != nil || rest != (Rest{Commits: 10}) {
 			t.Errorf("the survey has found %+v, %v; want 10 commits", rest, err)
 		}
@@ -221,6 +221,23 @@ func TestNewReplicaLeavesTheChain(t *testing.T) {
 		w.expect(w.backup(-1), keys)
 		if backups, gaps := w.counts(); backups != 2 || gaps != 1 {
 			t.Errorf("%d backups and %d gaps, want 2 and 1", backups, gaps)
+		}
+	})
+}
+
+func TestReplicasBeginOneChain(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *world) {
+		for range 3 {
+			w.start(false, func(n *node) { n.uploading, n.unsorted = 3*time.Second, true })
+		}
+		w.work(time.Minute)
+		w.rest(time.Minute)
+		all := w.segments()
+		if _, gaps := w.counts(); gaps != 0 || all[0].Chain != all[len(all)-1].Chain {
+			t.Errorf("%d gaps, and the chains %s to %s", gaps, all[0].Chain, all[len(all)-1].Chain)
+		}
+		if err := w.list().CheckWriters(t.Context(), all[0].Chain, End().Position); err != nil {
+			t.Error(err)
 		}
 	})
 }

@@ -88,7 +88,14 @@ func (w *world) counts() (backups, gaps int) {
 
 // follow returns the keys that the log writes between a stop and a time.
 func (w *world) follow(from Stop, at time.Time) (keys []string, reached Stop, err error) {
-	reached, err = Follow(w.t.Context(), w.dir, from, at, func(c Commit) error {
+	log, goal := w.list(), End()
+	if !at.IsZero() {
+		goal, err = log.Locate(w.t.Context(), from, at)
+		if err != nil {
+			return nil, from, err
+		}
+	}
+	reached, err = log.Follow(w.t.Context(), from, goal, func(c Commit) error {
 		for b := range c.Batches {
 			keys = append(keys, string(b.Records[0].Key))
 		}
@@ -106,16 +113,29 @@ func (w *world) expect(from Stop, want []string) {
 	}
 }
 
-func (w *world) segments() (all []Segment) {
+func (w *world) list() *Log {
 	w.t.Helper()
-	err := list(w.t.Context(), w.dir, Start(testSource), func(s Segment) bool {
-		all = append(all, s)
-		return true
-	})
+	log, err := List(w.t.Context(), unsorted{w.dir}, Point{})
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	return all
+	return log
+}
+
+func (w *world) segments() []Segment { return w.list().all }
+
+// unsorted is a place that lists its keys backwards, and twice.
+type unsorted struct{ Place }
+
+func (u unsorted) Walk(ctx context.Context, dir, after string, yield func(string) bool) error {
+	var keys []string
+	err := u.Place.Walk(ctx, dir, after, func(key string) bool {
+		keys = append(keys, key, key)
+		return true
+	})
+	for i := len(keys) - 1; i >= 0 && yield(keys[i]); i-- {
+	}
+	return err
 }
 
 // node is a replica with its shipper, and its connection to the place.
@@ -125,6 +145,8 @@ type node struct {
 
 	w         *world
 	exclusive bool
+	unsorted  bool
+	uploading time.Duration // the time that an upload takes
 	shipper   *Shipper
 	stop      func()
 
@@ -222,6 +244,7 @@ func (n *node) Put(ctx context.Context, key string, content io.ReaderAt, size in
 		return err
 	}
 	n.puts.Add(1)
+	time.Sleep(n.uploading)
 	err := n.Dir.Put(ctx, key, content, size)
 	if n.unclear.Load() {
 		return errDown
@@ -234,6 +257,9 @@ func (n *node) Walk(ctx context.Context, dir, after string, yield func(string) b
 		return err
 	}
 	n.lists.Add(1)
+	if n.unsorted {
+		return unsorted{n.Dir}.Walk(ctx, dir, after, yield)
+	}
 	return n.Dir.Walk(ctx, dir, after, yield)
 }
 

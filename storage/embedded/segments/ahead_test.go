@@ -10,12 +10,50 @@ import (
 	"time"
 )
 
-// distant is a place in which each request for an object takes a second.
+const latency = 40 * time.Millisecond
+
+// distant is a place in which each request for an object takes that time, as does each page of a listing.
 type distant struct{ Place }
 
 func (d distant) Get(ctx context.Context, key string) (io.ReadCloser, error) {
-	time.Sleep(time.Second)
+	time.Sleep(latency)
 	return d.Place.Get(ctx, key)
+}
+
+func (d distant) Walk(ctx context.Context, dir, after string, yield func(string) bool) error {
+	keys := 0
+	return d.Place.Walk(ctx, dir, after, func(key string) bool {
+		if keys%1000 == 0 {
+			time.Sleep(latency)
+		}
+		keys++
+		return yield(key)
+	})
+}
+
+// TestHourOfSegments reads the log of a busy hour from a distant bucket.
+func TestHourOfSegments(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *world) {
+		const count = 3600
+		began := time.Now()
+		for i := range uint64(count) {
+			w.forge(i+1, began, began)
+		}
+		log, err := List(t.Context(), distant{w.dir}, Point{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		var commits, shown int64
+		log.Progress = func(done, total int64) { shown = 100 * done / total }
+		_, err = log.Follow(t.Context(), Stop{Point: Point{Chain: firstChain(testSource)}}, End(), func(Commit) error {
+			commits++
+			return nil
+		})
+		t.Log("took", time.Since(began))
+		if err != nil || commits != count || shown != 100 || time.Since(began) > 5*time.Second {
+			t.Errorf("%d commits and %d%% after %v, %v", commits, shown, time.Since(began), err)
+		}
+	})
 }
 
 func TestSkim(t *testing.T) {
@@ -35,7 +73,7 @@ func TestSkim(t *testing.T) {
 		}
 		every := func(Segment) bool { return true }
 		began := time.Now()
-		if got, err := skim(math.MaxUint64, every); !slices.Equal(got, want) || err != nil || time.Since(began) > 3*time.Second {
+		if got, err := skim(math.MaxUint64, every); !slices.Equal(got, want) || err != nil || time.Since(began) > 3*latency {
 			t.Errorf("got %d of %d commits, %v, after %v", len(got), len(want), err, time.Since(began))
 		}
 		if got, err := skim(all[20].Last-1, func(s Segment) bool { return s.Last >= all[20].Last }); !slices.Equal(got, want[38:40]) || err != nil {
