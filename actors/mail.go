@@ -273,7 +273,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 // canTake reports whether the turn that has delivered a message may also run its handler.
 func (ml *mail) canTake(g *grain, ib *inbox) bool {
 	s := ml.shard
-	return ib.read && g.flags&(loading|busy|held) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
+	return ib.read && g.flags&(loading|busy|held|doomed) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
 }
 
 // keep adds a message to an inbox.
