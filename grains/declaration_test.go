@@ -67,6 +67,7 @@ var (
 	sharedOptions = map[string]func(*specimen){
 		"WriteMethod.Describe":       func(s *specimen) { s.write.Describe("text") },
 		"WriteMethod.Refuses":        func(s *specimen) { s.write.Refuses(soldOut) },
+		"WriteMethod.NeedsRequest":   func(s *specimen) { s.write.NeedsRequest() },
 		"WriteMethod.Waits":          func(s *specimen) { s.write.Waits() },
 		"WriteMethod.Reaches":        func(s *specimen) { s.write.Reaches(func(int) string { return "" }) },
 		"WriteMethod.UpgradeRequest": func(s *specimen) { s.write.UpgradeRequest(grains.RetireValue[int](1)) },

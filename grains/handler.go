@@ -221,7 +221,7 @@ func (m *method) invalidRequest(err error) error {
 // integers that are written as 3.0 or 1e3, and durations such as "30s". It explains a request that is not
 // JSON at all.
 func (m *method) decodeAgain(q *command, as encoding, failed error) (in unsafe.Pointer, err error) {
-	if as != asJSON {
+	if as != asJSON || errors.Is(failed, errEmpty) {
 		return nil, m.invalidRequest(failed)
 	}
 	if !json.Valid(q.GetRequest()) {

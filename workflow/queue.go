@@ -2,6 +2,7 @@ package workflow
 
 import (
 	"encoding/json"
+	"reflect"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -50,14 +51,18 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 		Describe:  grains.Read[none, QueueInfo](kind, "Describe"),
 		Dead:      grains.Read[string, []DeadJob[Q]](kind, "Dead"),
 		Pending:   grains.Read[string, []PendingJob](kind, "Pending"),
-		Pause:     grains.Write[bool, none](kind, "Pause"),
-		SetLimit:  grains.Write[Override, none](kind, "SetLimit").Refuses(Invalid),
+		Pause:     grains.Write[bool, none](kind, "Pause").NeedsRequest(),
+		SetLimit:  grains.Write[Override, none](kind, "SetLimit").NeedsRequest().Refuses(Invalid),
 		name:      kind,
 	}
 }
 
 func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
-	return grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge, Taken)
+	add := grains.Write[Job[Q], string](kind, "Add").Refuses(Invalid, TooLarge, Taken)
+	if reflect.TypeFor[Q]().Size() == 0 {
+		return add
+	}
+	return add.NeedsRequest()
 }
 
 // Go adds a job on behalf of a run, and ignores j.ID, j.IfTaken, j.Reply and j.Tag. The operation's name is the queue's kind.

@@ -30,7 +30,7 @@ type Signal[V any] struct {
 
 // NewSignal declares a signal of the workflow with the given kind.
 func NewSignal[V any](kind grains.Name, name string) Signal[V] {
-	m := grains.Write[V, bool](kind, name).Refuses(NotFound, Ended, Full, TooLarge)
+	m := grains.Write[V, bool](kind, name).NeedsRequest().Refuses(NotFound, Ended, Full, TooLarge)
 	return Signal[V]{WriteMethod: m, kind: kind, name: name, declared: name}
 }
 

@@ -87,7 +87,7 @@ type Workflow[Q, A any] struct {
 // New declares a workflow. A program that only starts and watches runs needs nothing else.
 func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 	return Workflow[Q, A]{
-		Start:   grains.Write[Q, Phase](kind, "Start").Refuses(Exists, TooLarge),
+		Start:   grains.Write[Q, Phase](kind, "Start").NeedsRequest().Refuses(Exists, TooLarge),
 		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound),
 		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound),
 		Retry:   grains.Write[none, Phase](kind, "Retry").Refuses(NotFound, Ended),

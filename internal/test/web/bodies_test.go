@@ -10,6 +10,8 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/workflow"
 )
 
 func zipped(text string) string {
@@ -125,5 +127,32 @@ func TestRouteChoosesItsResponse(t *testing.T) {
 		if got, _, _ := strings.Cut(post(t, hook, "", "/", ""), ","); got != c.want {
 			t.Errorf("got %s, want %s", got, c.want)
 		}
+	}
+}
+
+func TestEmptyBodyStartsNoWork(t *testing.T) {
+	t.Parallel()
+	flow := workflow.New[click, int]("Flow")
+	approve, poke := workflow.NewSignal[bool]("Flow", "Approve"), workflow.NewSignal[none]("Flow", "Poke")
+	jobs := workflow.NewQueue[int, int]("Jobs")
+	run := func(*workflow.Run, click) (int, error) { return 0, nil }
+	kinds := []*grains.Kind{flow.Kind(run, workflow.OnSignal(approve), workflow.OnSignal(poke)), jobs.Kind(workflow.Limits{}, nil), boards()}
+	api := quern.Batches(grainstest.Strict(t, kinds...).Handler(kinds...))
+	for path, refused := range map[string]bool{
+		"/Flow/Start": true, "/Flow/Approve": true, "/Jobs/Add": true, "/Jobs/Pause": true, "/Jobs/SetLimit": true,
+		"/Flow/Poke": false, "/Flow/Cancel": false, "/Board/Add": false,
+	} {
+		for _, got := range []string{
+			post(t, api, "", path+"?key=a", ""),
+			post(t, api, "", path+"?key=a", "\r\n"),
+			post(t, api, "", path, `[{"key":"a"}]`, "Content-Type", batchType),
+		} {
+			if strings.Contains(got, "it is empty") != refused {
+				t.Errorf("%s: got %s", path, got)
+			}
+		}
+	}
+	if got := post(t, api, "", "/Flow/Start?key=a", "{}"); !strings.HasPrefix(got, "200") {
+		t.Errorf("the zero request: got %s", got)
 	}
 }
