@@ -34,10 +34,18 @@ type Done[A any] struct {
 }
 
 type (
-	none    = struct{}
-	rawJob  = Job[json.RawMessage]
-	rawDone = Done[json.RawMessage]
+	none   = struct{}
+	rawJob = Job[json.RawMessage]
 )
+
+// rawDone is a Done with an encoded reply.
+type rawDone struct {
+	ID      string
+	Tag     string          `json:",omitempty"`
+	Reply   json.RawMessage `json:",omitzero"`
+	Fault   *Fault          `json:",omitempty"`
+	Refused string          `json:",omitempty"` // only for a run: the grains.Result.Refused of its job
+}
 
 // These are the internal methods through which runs and queues give each other work. The performer answers
 // each job either with a refusal, or with a Done.
@@ -53,8 +61,9 @@ const (
 type assignment struct {
 	rawJob
 
-	Try       int  `json:",omitempty"`
-	FromQueue bool `json:",omitempty"` // the sender is a queue, not a parent run
+	Try       int    `json:",omitempty"`
+	FromQueue bool   `json:",omitempty"` // the sender is a queue, not a parent run
+	Repeats   string `json:",omitempty"` // see record
 }
 
 // resendDelay is the time after which a message is sent again to a grain whose inbox was full.

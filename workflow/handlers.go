@@ -93,6 +93,9 @@ func (r *turn) vacate() {
 
 // accept gives the key the phase Queued, if the calling queue's job could begin a run now.
 func (r *turn) accept(in inquiry) {
+	if r.isParent(in.ID) && r.Queued != nil { // the run was stopped before it began, and its job is being retried
+		r.vacate()
+	}
 	if r.isParent(in.ID) {
 		return
 	}
@@ -141,6 +144,9 @@ func (r *turn) done(d rawDone) error {
 	op, ok := r.awaited(d.Tag, d.ID)
 	from := r.t.Caller().Key
 	if ok && ((op.isDelegated() && from == op.Key) || (op.isTimer() && from == r.t.Key())) {
+		if d.Refused != "" {
+			op.Repeats += " " + d.Refused
+		}
 		r.finish(d.Tag, op, d.Reply, d.Fault)
 	}
 	return nil

@@ -72,7 +72,7 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	case op.isDelegated():
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		o.job.ID, o.job.Tag = r.idOf(op.path), op.path
-		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{rawJob: o.job, Try: op.Try}, grains.After(0), grains.OnBehalfOf(r.Requester))
+		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{rawJob: o.job, Try: op.Try, Repeats: op.Repeats}, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.surveyAfter(nextInquiry(0))
 	case o.timer.isSet:
 		op.Due = o.timer.due(r.t.Now())

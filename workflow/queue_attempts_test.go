@@ -172,6 +172,18 @@ func TestRetryRepeatsARefusedWrite(t *testing.T) {
 	}
 }
 
+func TestRetryOfARunRepeatsTheRefusedWriteOfItsJob(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.Kind(oneAttempt, hearOrGiveUp), managers())
+	r.deaf.Store(new(error(unwanted)))
+	queueTell(r, manager.Start, "m", "")
+	r.deaf.Store(nil)
+	queueTell(r, manager.Retry, "m", struct{}{})
+	if b := r.boss(); len(b.Heard) != 1 || b.Total != 1 {
+		t.Errorf("the boss is %+v", b)
+	}
+}
+
 func hearOrGiveUp(a *workflow.Attempt, request string) (string, error) {
 	_, _ = tally.Call(a, a, "main", 1)
 	_, err := hear.Call(a, a, "main", textDone{})

@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"hash/crc32"
+	"log/slog"
 	"regexp"
 	"strings"
 	"time"
@@ -54,12 +55,15 @@ func (q *queueTurn) newID() string {
 
 // addForRun handles Queue.Go. The job's ID is its key, because it must be the same after Workflow.Retry.
 func (q *queueTurn) addForRun(in assignment) error {
-	return q.add(&jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try}, in.rawJob)
+	if err := q.checkRequest(in.Request); err != nil { // the type check has not seen it if no queue existed
+		return fmt.Errorf("cannot read the request of the job: %w", err)
+	}
+	return q.add(&jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try}, in.rawJob, strings.Fields(in.Repeats)...)
 }
 
 // add adds a job, and completes its state.
-func (q *queueTurn) add(j *jobState, in rawJob) error {
-	body := jobBody{Request: in.Request, Requester: q.t.Requester()}
+func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
+	body := jobBody{Request: in.Request, Requester: q.t.Requester(), Repeats: repeats}
 	if in.Reply != "" {
 		body.To = senderOf(q.t, in.Reply, in.ID, in.Tag)
 	}
@@ -94,7 +98,9 @@ func (q *queueTurn) admit(j *jobState, body jobBody) {
 	}
 	j.Due = 0
 	q.enqueue(j, at)
-	if q.workflow != "" {
+	if q.workflow != "" && j.Try > 0 {
+		q.announce(j.ID)
+	} else if q.workflow != "" {
 		q.admitted = append(q.admitted, j.ID)
 	}
 }
@@ -174,7 +180,7 @@ func (q *queueTurn) dequeue(j *jobState) groupState {
 // remove takes a waiting job out of the queue without starting it.
 func (q *queueTurn) remove(j *jobState) {
 	q.review(j.Group, q.dequeue(j))
-	if q.workflow != "" && j.Attempt == 0 && j.Follows == "" {
+	if q.workflow != "" && j.Follows == "" {
 		q.cancelRun(q.workflow, j) // see announce
 	}
 }
@@ -198,6 +204,7 @@ func (q *queueTurn) start(j *jobState, token string) {
 	j.Attempt++
 	j.Token = token
 	j.Follows, j.Refused = "", ""
+	j.Held = nil
 	if q.limits.Ordered {
 		g.Current = j.ID
 	}
@@ -330,6 +337,12 @@ func (q *queueTurn) timeout(j *jobState) time.Duration {
 // end ends a job that neither waits nor runs. A failed job becomes dead, unless it has somebody to reply to,
 // or a follower.
 func (q *queueTurn) end(j *jobState, reply json.RawMessage, f *Fault) {
+	if j.Held != nil {
+		reply, f = j.Held.Reply, j.Held.Fault
+	}
+	if j.ForRun && q.awaitStrays(j, ending{Reply: reply, Fault: f}) {
+		return
+	}
 	if f == nil || j.Replies {
 		q.forget(j, reply, f)
 		return
@@ -344,11 +357,33 @@ func (q *queueTurn) end(j *jobState, reply json.RawMessage, f *Fault) {
 	q.dead.Put(q.t, j.ID, *j)
 }
 
+// awaitStrays reports whether a run's job must keep its result for now, because one of its attempts still runs, and
+// could have its effect after the run has undone it; see strays.go. The job then waits like a delayed one.
+func (q *queueTurn) awaitStrays(j *jobState, result ending) bool {
+	if !q.attempts.has(j.Key) {
+		return false
+	}
+	if j.Held == nil {
+		j.Held = &heldEnding{result, q.now}
+	}
+	waited := q.now - j.Held.At
+	if waited >= strayPatience.Milliseconds() {
+		q.t.Log().Error("a job ends although one of its attempts ignores its context, and still runs", slog.String("job", j.ID))
+		return false
+	}
+	q.enqueue(j, q.now+min(100+waited/4, strayPatience.Milliseconds()-waited))
+	return true
+}
+
 // forget removes the rest of a job, sends its Done, and lets the jobs go on that have waited for it.
 func (q *queueTurn) forget(j *jobState, reply json.RawMessage, f *Fault) {
 	if j.Replies {
 		body, _ := q.bodies.Get(q.t, j.ID)
-		q.post(messageTo(body.To, body.Requester, rawDone{ID: body.To.ID, Tag: body.To.Tag, Reply: reply, Fault: f}))
+		done := rawDone{ID: body.To.ID, Tag: body.To.Tag, Reply: reply, Fault: f}
+		if j.ForRun {
+			done.Refused = j.Refused
+		}
+		q.post(messageTo(body.To, body.Requester, done))
 	}
 	q.bodies.Delete(q.t, j.ID)
 	q.stopTimer(&j.Expiry)

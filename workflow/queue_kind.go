@@ -27,13 +27,15 @@ func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 	return q.bind(&queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap})
 }
 
-// queueKind is what the queues of a kind share. It does not change after Queue.bind.
+// queueKind is what the queues of a kind share. Only its attempts change after Queue.bind.
 type queueKind struct {
 	queueTables
 
-	name        grains.Name
-	limits      Limits
-	sameRequest func(stored, given json.RawMessage) bool
+	name         grains.Name
+	limits       Limits
+	sameRequest  func(stored, given json.RawMessage) bool
+	checkRequest func(json.RawMessage) error
+	attempts     attempts // of the jobs of runs, by the keys of the jobs
 	// At most one of these is set. Otherwise, workers take the jobs.
 	function attempter
 	workflow grains.Name
@@ -53,6 +55,8 @@ func (k *queueKind) hasWorkers() bool { return k.function == nil && k.workflow =
 // previous deployment can end.
 func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	k.name = q.name
+	k.checkRequest = grains.Codec[Q]{}.Check
+	k.attempts.rounds = make(map[string]*attemptCount)
 	k.sameRequest = sameRequest[Q]
 	k.queueTables = newQueueTables(q.name)
 	k.tick = grains.Write[none, none](q.name, "workflow_tick")

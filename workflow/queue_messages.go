@@ -32,14 +32,13 @@ func (q *queueTurn) startRun(j *jobState, body jobBody) {
 // queuedTag takes the place of a token in the messages about a run that has not begun.
 const queuedTag = "queued"
 
-// announce tells the runs of the turn's new jobs that they wait in the queue, unless they have been started.
-func (q *queueTurn) announce() {
-	for _, id := range q.admitted {
-		if j, ok := q.waiting.Get(q.t, id); ok {
-			body, _ := q.bodies.Get(q.t, id)
-			to := &address{Kind: q.workflow, Key: id, Method: inquireMethod}
-			q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: queuedTag, Queued: true, IfTaken: j.IfTaken}))
-		}
+// announce tells the run of a job that it waits in the queue, unless the job has been started. A retried job must be
+// announced before it starts, because its run may have been stopped while it waited.
+func (q *queueTurn) announce(id string) {
+	if j, ok := q.waiting.Get(q.t, id); ok {
+		body, _ := q.bodies.Get(q.t, id)
+		to := &address{Kind: q.workflow, Key: id, Method: inquireMethod}
+		q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: queuedTag, Queued: true, IfTaken: j.IfTaken}))
 	}
 }
 

@@ -41,11 +41,11 @@ func (q *queueTurn) retry(id string) error {
 	j.Failures, j.Skips = 0, 0
 	j.Fault, j.Refused = nil, ""
 	j.Withdrawn = false
-	if q.workflow != "" && !j.hasBegun() { // the run that has waited for the job has been stopped, and must not answer for it
-		j.Key = q.t.ID()
-	}
 	j.Seq = q.nextSeq()
 	q.enqueue(j, q.now)
+	if q.workflow != "" {
+		q.announce(id)
+	}
 	return nil
 }
 

@@ -93,6 +93,14 @@ type jobState struct {
 	Followed      bool          `json:",omitempty"` // the job may have a follower
 	Resumed       bool          `json:",omitempty"` // an attempt that Attempt does not count may have called the function
 	Refused       string        `json:",omitempty"` // the Result.Refused of the latest attempt
+	Held          *heldEnding   `json:",omitempty"` // see awaitStrays
+}
+
+// heldEnding is the result of a job that has ended at the given time.
+type heldEnding struct {
+	ending
+
+	At int64
 }
 
 // hasBegun reports whether the job may have had an effect.

@@ -73,12 +73,12 @@ func TestRunEndsAJobThatHasBegun(t *testing.T) {
 			defer running.Add(-1)
 			if request != "fails" {
 				<-a.Done()
-				time.Sleep(3 * time.Second)
+				time.Sleep(20 * time.Second) // long enough to be abandoned
 			}
 			return "", io.ErrUnexpectedEOF
 		})
 		n.deploy(queue, manager.Kind(func(w *workflow.Run, request string) (string, error) {
-			return chores.Do(w, "main", textJob{Request: request, Interruptible: true, Deadline: w.Now().Add(20 * time.Second)})
+			return chores.Do(w, "main", textJob{Request: request, Interruptible: true, Deadline: w.Now().Add(30 * time.Second)})
 		}))
 		for key, want := range map[string]error{"fails": workflow.Canceled, "hangs": workflow.Canceled, "expires": workflow.TimedOut} {
 			do(t, n, manager.Start, key, key)
@@ -91,4 +91,23 @@ func TestRunEndsAJobThatHasBegun(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestRetryOfAJobWhoseRunNeverBegan(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(doChore), managers())
+	queueDo(r, chores.Pause, true)
+	queueTell(r, manager.Start, "m", "")
+	dropped := queueRead(r, chores.Pending, "")[0].ID
+	queueDo(r, chores.Drop, dropped)
+	r.runIs(errand, dropped, workflow.Stopped, "")
+	queueDo(r, chores.Add, textJob{ID: "canceled", IfTaken: workflow.Refuse})
+	queueTell(r, errand.Cancel, "canceled", "")
+	r.deadOf(workflow.Canceled)
+
+	queueDo(r, chores.Pause, false)
+	queueDo(r, chores.Retry, "canceled")
+	queueTell(r, manager.Retry, "m", struct{}{})
+	r.runIs(errand, "canceled", workflow.Running, "")
+	r.runIs(errand, dropped, workflow.Running, "")
 }

@@ -118,6 +118,7 @@ func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 	}
 	if in.Kind != "" {
 		t.KeepFor(in.Kind, in.Key, callTask, key)
+		defer k.attempts.end(key, k.attempts.begin(key))
 	}
 	if in.Interruptible {
 		defer k.watchStop(t, id)()

@@ -45,7 +45,9 @@ func (k *queueKind) open(s *queueState, t *grains.Turn) *queueTurn {
 // settle ends a turn. It starts the jobs that may start, and sets the reminder.
 func (q *queueTurn) settle() {
 	q.perform()
-	q.announce()
+	for _, id := range q.admitted {
+		q.announce(id)
+	}
 	s := q.s
 	if s.Failing != "" && !q.waiting.Has(q.t, s.Failing) && !q.running.Has(q.t, s.Failing) {
 		s.Failing = ""
@@ -133,6 +135,8 @@ func (q *queueTurn) fire(timer queueTimer, at int64) {
 	case timerDelay:
 		if j, ok := jobIn(q.t, q.waiting, timer.Name); j.Follows != "" {
 			q.checkFollower(j)
+		} else if j.Held != nil {
+			q.stop(j)
 		} else if ok {
 			q.enqueue(j, at)
 		}

@@ -146,7 +146,7 @@ type record struct {
 	Result json.RawMessage `json:"result,omitempty"`
 	Fault  *Fault          `json:"fault,omitempty"`
 
-	// Repeats has the refused writes that have failed a step, separated by spaces; see grains.TaskTurn.Repeat.
+	// Repeats has the refused writes that have failed a step or a job, separated by spaces; see grains.TaskTurn.Repeat.
 	Repeats string `json:"repeats,omitempty"`
 
 	Upgrades int `json:"upgrades,omitempty"` // the version of the request that Hash describes, minus 1

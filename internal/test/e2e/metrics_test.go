@@ -125,7 +125,8 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	var page strings.Builder
 	poll.Within(t, time.Minute, "the indexes of workflows and queues are ready", func() bool {
 		lone.Metrics().WritePrometheus(&page)
-		return strings.Contains(page.String(), "quern_workflow_") && strings.Contains(page.String(), "quern_queue_")
+		return strings.Contains(page.String(), "quern_workflow_") && strings.Contains(page.String(), "quern_queue_oldest") &&
+			strings.Contains(page.String(), "quern_queue_with_dead") && strings.Contains(page.String(), "quern_queue_with_failing")
 	})
 	for _, m := range unlisted.FindAllStringSubmatch(page.String(), -1) {
 		found[m[1]] = true
