@@ -37,7 +37,7 @@ func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
 // table. Other handlers are not required to tolerate a second run. A call that may need a crash mark gets no trial.
 func (cs *collections) try(g *grain, c *call) {
 	s, t := cs.shard, &c.trials
-	if g.is(doubted) || c.info.IsResent() || (t.count > 0 && (t.count == maxTrials || t.missed == nil || !t.missed.Fetched())) {
+	if g.is(suspected) || c.info.IsResent() || (t.count > 0 && (t.count == maxTrials || t.missed == nil || !t.missed.Fetched())) {
 		return
 	}
 	if method := g.extra.slow.fetchesFor; method == "" || method != c.runningMethod() {

@@ -2,6 +2,7 @@ package actors
 
 import (
 	"maps"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/hangs"
@@ -11,9 +12,10 @@ import (
 
 // Containment describes what keeps calls from running on a node.
 type Containment struct {
-	Hangs          []Hang
-	CrashingCalls  []CrashingCall
-	CrashLoop      CrashLoop
+	Hangs   []Hang
+	Crashes Crashes
+	// Stall is the longest time for which the process has recently not run, or 0 if that was negligible.
+	Stall          time.Duration
 	Blocks         []Block
 	ReadOnlyShards int
 	UnknownBlocks  []uint32 // the shards whose record of blocks is damaged
@@ -24,11 +26,8 @@ type Containment struct {
 // Hang describes a handler that has hung.
 type Hang = hangs.Report
 
-// CrashingCall is a call that a shard refuses, because it has crashed nodes.
-type CrashingCall = crashes.Run
-
-// CrashLoop describes shards that keep losing their owners.
-type CrashLoop = crashes.Loop
+// Crashes describes the handlers that have ended processes, or may have.
+type Crashes = crashes.Status
 
 // Overload describes the calls that a node has shed.
 type Overload = overload.Report
@@ -41,7 +40,7 @@ func (r *Runtime) RaiseFailure() error { return r.epochRaiser.Failure() }
 
 // Containment reports on this node and on the shards that it serves.
 func (r *Runtime) Containment() Containment {
-	c := Containment{Hangs: r.hangs.Reports(), CrashingCalls: r.crashes.Convicted(), CrashLoop: r.crashes.Loop(), Overload: r.overload.Report()}
+	c := Containment{Hangs: r.hangs.Reports(), Crashes: r.crashes.Status(), Stall: r.hangs.Stall(), Overload: r.overload.Report()}
 	found := make(record.Blocks)
 	for _, s := range r.shards {
 		blocks := &s.published.Load().blocks

@@ -57,8 +57,8 @@ const (
 	listed
 	// held means that a transaction has reserved the grain, so even reads have to wait; see extra.hold.
 	held
-	// doubted means that the grain's handlers may need a mark before they run; see suspects.watch.
-	doubted
+	// suspected means that the grain's handlers may need a mark before they run; see suspects.watch.
+	suspected
 	// doomed means that a purge from before a restore must be repeated first; see dedup_repeat.go.
 	doomed
 )

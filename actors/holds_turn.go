@@ -137,7 +137,6 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 		return
 	}
 	if g.is(held | busy) {
-		s.suspects.expect(g, c, hc.steps)
 		switch {
 		case !in.GetAlone() || hs.isHolder(g, in.GetAttempt()):
 			hc.response.Status = quernv1.HoldStatus_HOLD_STATUS_CONFLICT
@@ -150,7 +149,7 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	if c.arrival.number != 0 && s.mail.runEarlierFirst(g, c) { // or a series of holds would starve the messages
 		return
 	}
-	if !s.suspects.admit(g, c, hc.steps) {
+	if !s.suspects.admitSteps(c, hc.steps) {
 		return
 	}
 	s.transactions.capture(g, c, k)

@@ -27,7 +27,11 @@ type passHost struct{ shardHost }
 
 func (h passHost) Visit(kindIndex int, key string, command *kind.Visit, reply *quernv1.GrainReply, done op.Completer) bool {
 	method := "a visit to a grain of " + h.owner.rt.kinds[kindIndex].kind.Name()
-	h.owner.queueOperation(kindIndex, &Operation{Key: key, Method: method, Command: command, Reply: reply}, done)
+	visit := Operation{Key: key, Method: method, Command: command, Reply: reply}
+	if h.crashes.LostAgain() {
+		visit.Info = visit.Info.AsResent()
+	}
+	h.owner.queueOperation(kindIndex, &visit, done)
 	return h.residents.lookup(kindIndex, key) != nil
 }
 

@@ -10,7 +10,7 @@ import "time"
 
 // beginActivation starts the features' background work when the shard begins to serve.
 func (s *shard) beginActivation() {
-	s.crashes.Start(s.clock.seen())
+	s.crashes.Start()
 	s.timers.Start()
 	s.outbox.Load()
 	s.troubles.Start()
@@ -93,8 +93,7 @@ func (s *shard) ownershipInDoubt() {
 // handoverBegins is the features' last chance to store something for the next owner. The handover
 // may still be canceled.
 func (s *shard) handoverBegins() {
-	s.tasks.expectInterruption()
-	s.crashes.Disarm()
+	s.crashes.Leave()
 }
 
 // nodeStopping ends the work that could delay a shutdown indefinitely. Turns continue.
@@ -104,7 +103,7 @@ func (s *shard) nodeStopping() {
 	s.tasks.stop()
 	s.holds.stop()
 	s.transactions.stop()
-	s.crashes.Disarm()
+	s.crashes.Leave()
 }
 
 // tick posts the periodic work that is due. It runs on the sweeper's goroutine.
@@ -138,6 +137,9 @@ func (s *shard) tick(now time.Time) {
 	}
 	if s.clock.reached(a.passes.RetryAt()) {
 		a.post(a.indexes.retry)
+	}
+	if s.clock.reached(a.crashes.SweepAt()) {
+		a.post(a.crashes.Sweep)
 	}
 	if a.holds.any() {
 		a.post(a.holds.sweep)

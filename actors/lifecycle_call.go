@@ -4,12 +4,12 @@ import "google.golang.org/protobuf/proto"
 
 // This file has the events of a call; see lifecycle.go.
 
-// turnInDoubt replaces shard.turn for a call whose handler may have crashed a node, or has run with a mark. A
+// markedTurn replaces shard.turn for a call whose handler may have crashed a node, or has run with a mark. A
 // stored result is always returned.
-func (s *shard) turnInDoubt(g *grain, c *call) {
+func (s *shard) markedTurn(g *grain, c *call) {
 	if c.finished {
 		s.crashes.Resume(&c.slow.mark)
-	} else if c.work == nil && (c.idempotencyKey == "" || !s.dedup.hasResult(g, c)) && !s.suspects.admit(g, c, nil) {
+	} else if c.work == nil && (c.idempotencyKey == "" || !s.dedup.hasResult(g, c)) && !s.suspects.admit(g, c, c.info.IsResent()) {
 		return
 	}
 	s.turn(g, c)

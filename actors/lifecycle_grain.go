@@ -155,6 +155,8 @@ func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
 		answer = s.waits.waitsOf(g)
 	case reply != nil && command.GetMethod() == kind.MethodHold:
 		answer = s.holds.describe(g)
+	case command.GetMethod() == kind.MethodLoss:
+		return false, s.suspects.receiveReport(c, command.GetRequest())
 	default:
 		return s.mail.query(g, c)
 	}

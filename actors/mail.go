@@ -179,7 +179,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		msg.bytes = msg.measure() + sent.Size
 		if sent.Due <= s.now() {
 			msg.chain = ml.pace.chain
-			msg.doubt = s.crashes.OfSent(sent, msg.chain)
+			msg.marked = s.crashes.MarksSent(sent, msg.chain)
 		}
 		switch {
 		case sent.Due == 0:

@@ -1,9 +1,10 @@
 package actors
 
 import (
-	"context"
+	"slices"
 	"sync"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/internal/kind"
@@ -29,6 +30,26 @@ func (h troubleHost) Seen() int64 { return h.owner.clock.seen() }
 
 func (h troubleHost) RewriteTimers(due map[kind.Address]int64) { h.mail.overdue = due }
 
+func (h troubleHost) Unpark(grain kind.Address) {
+	if index := h.owner.rt.catalog.Index(grain.Kind); index >= 0 {
+		h.owner.queue(index, grain.Key, unpark{}, nil)
+	}
+}
+
+// unpark is the work that releases the messages that release 0.5.0 has parked.
+type unpark struct{}
+
+func (unpark) needs() needs { return needsGrain | needsInbox | needsNoReply }
+
+func (unpark) turn(s *shard, g *grain, c *call) {
+	for _, msg := range slices.Collect(g.inbox().all) {
+		if crashes.ParkedWithoutEvidence(&msg.MessageRecord) {
+			s.mail.makeDue(g, msg, c.kindIndex)
+		}
+	}
+	c.complete(nil)
+}
+
 // stuck reports whether the message needs an operator's attention.
 func (msg *message) stuck() bool { return record.Stuck(&msg.MessageRecord) }
 
@@ -52,10 +73,6 @@ func (ml *mail) noteFailures(g *grain, ib *inbox) {
 // StuckInboxes locates the stuck messages of the shards that this node serves. It omits a shard if it
 // cannot name all of that shard's inboxes that have such a message.
 func (r *Runtime) StuckInboxes() []*quernv1.StuckInboxes { return r.troubles.StuckInboxes(r.Serving) }
-
-func (ml *mail) logOverdue(text string, g *grain, msg *message) {
-	ml.shard.rt.troubles.LogOverdue(context.Background(), text, g.storedAddress(), &msg.MessageRecord)
-}
 
 // notice identifies a line about a kind or a method that a node logs only once.
 type notice struct{ kind, method string }

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/agenda"
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -41,7 +40,7 @@ type message struct {
 	// mail_pace.go.
 	chain  uint32
 	rested bool
-	doubt  crashes.Doubt // what the message has inherited from the turn that sent it
+	marked bool // see crashes.Ledger.MarksSent
 	// refusedBefore is set if the previous tick of a periodic reminder was refused.
 	refusedBefore bool
 	// storedTicket is the key of the task's entry in the stored task queue, once the commit in flight
@@ -161,7 +160,7 @@ func (msg *message) copyTo(to *message) {
 	to.value = msg.value
 	to.bytes = msg.bytes
 	to.chain = msg.chain
-	to.doubt = msg.doubt
+	to.marked = msg.marked
 	to.Info = msg.GetInfo()
 	to.info = msg.info
 	to.StoreId = msg.GetStoreId()

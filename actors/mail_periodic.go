@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/callinfo"
@@ -131,7 +130,7 @@ func (ml *mail) endTick(g *grain, ib *inbox, msg *message, refused *failure.Erro
 	next.Repeat = &storev1.RepeatRecord{Schedule: msg.GetRepeat().GetSchedule()}
 	next.StoreId = nil // even if the reminder was imported, its next tick belongs to this store
 	next.DueAtMs, next.NextAtMs = due, due
-	next.doubt = crashes.Trusted
+	next.marked = false
 	next.chain, next.refusedBefore = 0, refused != nil
 	ml.keep(g, ib, next)
 }

@@ -61,6 +61,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		}
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)
+			s.crashes.Forget(g.storedAddress(), &msg.MessageRecord)
 			s.subscriptions.confirm(msg) // without its receipt, the publisher would wait forever
 			ml.notifyDrop(g, msg)
 		} else {
@@ -134,7 +135,11 @@ func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
 		ml.route(msg.forward(), ib)
 		return
 	}
-	crashes.Unpark(&msg.MessageRecord)
+	ml.makeDue(g, msg, index)
+}
+
+func (ml *mail) makeDue(g *grain, msg *message, index int) {
+	ml.shard.crashes.Unpark(g.storedAddress(), &msg.MessageRecord)
 	msg.NextAtMs = max(1, ml.shard.now())
 	ml.markChanged(g, msg)
 	ml.scheduleTurn(index, g)

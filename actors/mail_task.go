@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/slots"
 	"github.com/quern-io/quern/failure"
@@ -80,10 +81,10 @@ func (g *grain) taskCode(msg *message) kind.Task {
 	return nil
 }
 
-// refuseAttempt handles a task that is suspected of crashes, and may not run before its NextAtMs. A supervised
+// postponeTask handles a task that is suspected of crashes, and may not run before its NextAtMs. A supervised
 // task ends instead of being parked, because its grain would keep waiting for it.
-func (ml *mail) refuseAttempt(g *grain, msg *message) {
-	if code := g.taskCode(msg); msg.GetNextAtMs() == kind.MaxDue && code != nil && code.Supervised() {
+func (ml *mail) postponeTask(g *grain, msg *message, d crashes.Decision) {
+	if code := g.taskCode(msg); d.Convicted && code != nil && code.Supervised() {
 		ml.endTask(g, msg, nil, failure.New(failure.Limit, "its attempts keep crashing the node"))
 		return
 	}
@@ -107,11 +108,8 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
 		return nil
 	}
-	if state.GetCrashes() > 0 {
-		s.mail.logOverdue("retrying a task that was running when a node crashed", g, msg)
-	}
 	state.Attempt++
-	state.Running = true
+	state.Running = false // release 0.5.0 would count a handover as a crash
 	ml.markChanged(g, msg)
 	return code
 }
@@ -128,34 +126,6 @@ func (ml *mail) knowsVersions(code kind.Task, msg *message) bool {
 		msg.Failure = record.FailureText(err)
 	}
 	return err == nil
-}
-
-// countCrash counts a task's last attempt as lost, unless its end was recorded or this process has survived it.
-func (ml *mail) countCrash(g *grain, msg *message) {
-	state := msg.GetTask()
-	if ml.shard.survived.Take(state.GetTicket(), state.GetAttempt()) {
-		ml.excuseAttempt(g, msg)
-	}
-	if state.GetRunning() {
-		state.Running = false
-		state.Crashes++
-		ml.markChanged(g, msg)
-	}
-}
-
-// excuseAttempt keeps a task's running attempt from being counted as a crash if it never reports a
-// result.
-func (ml *mail) excuseAttempt(g *grain, msg *message) {
-	if msg.GetTask().GetRunning() {
-		msg.Task.Running = false
-		ml.forgetCrashes(g, msg)
-	}
-}
-
-// forgetCrashes ends a task's series of consecutive crashes.
-func (ml *mail) forgetCrashes(g *grain, msg *message) {
-	msg.Task.Crashes = 0
-	ml.markChanged(g, msg)
 }
 
 // endsTask reports whether an attempt's error is the result of its task; see [kind.Task].

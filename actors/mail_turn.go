@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -158,9 +157,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		ml.scheduleNext(g, ib, c)
 		return true
 	}
-	if !c.finished && (g.is(doubted) || msg.doubt != crashes.Trusted || s.crashes.MayDoubt(&msg.MessageRecord)) {
-		if verdict := s.suspects.admitMessage(g, ib, msg, c); verdict != crashes.Proceed {
-			return verdict == crashes.Refuse
+	if !c.finished && (s.crashes.Active() || msg.GetFailures() > 0) {
+		if d := s.suspects.admitMessage(g, ib, msg, c); d.Wait || d.Err != nil {
+			return !d.Wait
 		}
 	}
 	failures, next := msg.GetFailures(), msg.GetNextAtMs()
@@ -223,6 +222,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	}
 	return true
 }
+
+// current returns the message of the running turn, or nil.
+func (ml *mail) current() *message { return ml.handling }
 
 // endTurn clears the fields that describe the message of the running turn.
 func (ml *mail) endTurn() {

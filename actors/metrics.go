@@ -105,9 +105,9 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	}
 	set.NewGauge(metricPrefix+"refused_grains", func() float64 { refused, _ := r.troubles.Counts(); return float64(refused) })
 	set.NewGauge(metricPrefix+"failing_grains", func() float64 { _, failing := r.troubles.Counts(); return float64(failing) })
-	set.NewGauge(metricPrefix+"crashing_calls", func() float64 { return float64(len(r.crashes.Convicted())) })
-	set.NewGauge(metricPrefix+"cautious", func() float64 { return float64(r.crashes.Cautious()) })
-	set.NewGauge(metricPrefix+"crash_loops", func() float64 { return float64(r.crashes.Loop().Shards) })
+	set.NewGauge(metricPrefix+"crashing_calls", func() float64 { return float64(len(r.crashes.Status().Refused)) })
+	set.NewGauge(metricPrefix+"crash_suspects", func() float64 { return float64(len(r.crashes.Status().Suspects)) })
+	set.NewGauge(metricPrefix+"crash_loops", func() float64 { return float64(r.crashes.Status().Loops) })
 	set.NewGauge(metricPrefix+"backlogged_grains", func() float64 { return float64(r.mail.backlogs.Len()) })
 	set.NewGauge(metricPrefix+"held_grains", func() float64 { return float64(r.heldGrains()) })
 	set.NewGauge(metricPrefix+"oldest_hold_seconds", func() float64 { return r.OldestHold().Seconds })

@@ -129,7 +129,8 @@ func (s *shard) submit(c *call, done op.Completer) {
 // user-defined kind. It uses only the key, the method, the command and the reply of op.
 func (s *shard) queueOperation(kindIndex int, op *Operation, done op.Completer) {
 	c := s.rt.pools.calls.get()
-	c.plain = true
+	c.plain = !op.Info.IsResent()
+	c.info = op.Info
 	c.admitted = true
 	c.userCode = true
 	c.kindIndex = kindIndex

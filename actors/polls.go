@@ -85,7 +85,7 @@ func (*polledRead) needs() needs { return needsGrain | needsUnheld | needsWorker
 
 func (read *polledRead) turn(s *shard, g *grain, c *call) {
 	began := time.Now()
-	if s.suspects.admit(g, c, nil) {
+	if s.suspects.admit(g, c, s.crashes.LostAgain()) {
 		c.becomeOperation()
 		s.turn(g, c)
 		s.crashes.End()

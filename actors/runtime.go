@@ -113,6 +113,8 @@ type Config struct {
 	Paused bool
 	// CountsCrashes makes the shards find and stop the handlers that crash the process; see internal/crashes.
 	CountsCrashes bool
+	// CrashDir is a directory for the evidence of such crashes, which the runtime creates and removes. It may be empty.
+	CrashDir string
 	// Leased makes each shard serve only under a lease; see [Runtime.Serve]. A leased runtime
 	// rejects [Runtime.Activate].
 	Leased bool
@@ -343,6 +345,8 @@ func New(cfg Config) (*Runtime, error) {
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.crashes.Enabled = cfg.CountsCrashes && r.gated && r.kinds.hasUserCode()
 	r.crashes.Process = r.process
+	r.crashes.Dir = cfg.CrashDir
+	r.crashes.Log = r.log
 	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.leases = lease.Rules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
@@ -399,6 +403,9 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.ownershipEvents.OnFenced = r.cfg.OnFenced
 		r.ownershipEvents.Start()
 	}
+	if r.crashes.Enabled {
+		r.crashes.Open()
+	}
 	r.life.background.Go(func() { r.sweepAll(ctx) })
 	r.life.background.Go(func() { r.troubles.Run(ctx) })
 	// Backlogs of timers use half of the processors plus one. So even on two processors, one page can be
@@ -420,6 +427,16 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.life.pids = append(r.life.pids, pid)
 	}
 	return nil
+}
+
+// ReportCrashes begins to tell other owners what this node knows about crashes. It follows Start, once
+// Config.Invoker reaches the other nodes.
+func (r *Runtime) ReportCrashes() {
+	r.life.mu.Lock()
+	defer r.life.mu.Unlock()
+	if r.crashes.Enabled && !r.life.stopping.Load() {
+		r.life.background.Go(func() { r.crashes.Run(r.life.ctx, r.sendReport) })
+	}
 }
 
 // actorDispatcher implements pactor.Dispatcher.
@@ -476,7 +493,8 @@ func (r *Runtime) Epoch(shard uint32) (epoch uint64, serving bool) {
 // sweepAll runs the periodic work until ctx ends. It starts sweeps of due timers, and checks for
 // stuck handlers and expired deadlines.
 func (r *Runtime) sweepAll(ctx context.Context) {
-	ticker := time.NewTicker(cmp.Or(r.cfg.sweepEvery, sweepEvery))
+	period := cmp.Or(r.cfg.sweepEvery, sweepEvery)
+	ticker := time.NewTicker(period)
 	defer ticker.Stop()
 	var checked time.Time
 	for {
@@ -494,7 +512,9 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		}
 		r.refuseDeferred(now)
 		r.mail.dispatcher.watch()
+		r.hangs.Tick(now, period)
 		r.hangs.Sweep()
+		r.crashes.Tick()
 		r.workers.Trim()
 		r.limitEntryCache()
 		r.activity.Adapt(now.Sub(clockOrigin))
@@ -534,6 +554,7 @@ func (r *Runtime) Stop(ctx context.Context) error {
 		return nil
 	}
 	err := r.shutDownShards(ctx)
+	r.crashes.Close()
 	r.awaitAttempts(ctx)
 	r.life.cancel()
 	r.closeLocals(ctx)

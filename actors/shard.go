@@ -6,7 +6,6 @@ import (
 
 	pactor "github.com/asynkron/protoactor-go/actor"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/polls"
 	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/actors/internal/troubles"
@@ -59,7 +58,6 @@ type lasting struct {
 	screen   screen
 	settlers settlers
 	locals   localValues
-	survived crashes.Survived
 }
 
 // shardCounts holds the counters and gauges of a shard that the metrics read.
@@ -268,8 +266,8 @@ func (s *shard) dispatch(g *grain, c *call) {
 	if c.arrival.number != 0 && c.work == nil && !c.finished && s.mail.runEarlierFirst(g, c) {
 		return
 	}
-	if g.is(doubted) || c.finished || c.info.IsResent() {
-		s.turnInDoubt(g, c)
+	if g.is(suspected) || c.finished || c.info.IsResent() {
+		s.markedTurn(g, c)
 		return
 	}
 	s.turn(g, c)

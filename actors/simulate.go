@@ -106,7 +106,6 @@ func (r *Runtime) LosePower() {
 			s.waits.failSlow(errPowerLost)
 			s.transactions.endTries(func(c *call) { c.complete(errPowerLost) })
 			s.ownership.reload(errPowerLost)
-			s.survived.Lose()
 		})
 	}
 }

@@ -1,15 +1,31 @@
 package actors
 
 import (
+	"context"
+	"encoding/json"
+	"hash/fnv"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/actors/internal/crashes"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // suspects is the part that keeps handlers from crashing the process again and again. Package crashes
-// decides; this part describes the runs to it, and keeps the calls that wait for its marks.
+// decides; this part describes the runs to it, and keeps the calls that wait for it.
 type suspects struct {
 	part
 	waiting waitQueue
+	tracing bool // the next call of shard.runHandler comes from runTraced
 }
 
 // crashHost implements crashes.Shard.
@@ -29,88 +45,204 @@ func (sp *suspects) reset() { sp.shard.ownership.deferAll(&sp.waiting) }
 // await gives a call another turn when the ledger wakes its runs.
 func (sp *suspects) await(c *call) { sp.waiting.add(&sp.shard.waiting, c) }
 
-// watch updates the flag doubted of a grain, and returns it.
+// watch updates the flag suspected of a grain, and returns it.
 func (sp *suspects) watch(g *grain) bool {
-	g.clear(doubted)
+	g.clear(suspected)
 	if g.kind.detaches && sp.shard.crashes.Watches(g.storedAddress()) {
-		g.set(doubted)
+		g.set(suspected)
 	}
-	return g.is(doubted)
+	return g.is(suspected)
 }
 
 func (g *grain) storedAddress() kind.Address {
 	return kind.Address{Kind: g.kind.kind.Name(), Key: g.key}
 }
 
-// doubts reports whether the handlers of a call may need a mark before they run at g.
-func (sp *suspects) doubts(g *grain, c *call) bool {
-	return g.kind.detaches && (c.info.IsResent() || (g.is(doubted) && sp.watch(g)))
-}
-
-// admit reports whether a call may run its handler at g now, or its steps if there are any. If so, the caller
-// runs them and calls Ledger.End. Otherwise admit has queued or completed the call.
-func (sp *suspects) admit(g *grain, c *call, steps []Step) bool {
-	s := sp.shard
-	if !sp.doubts(g, c) {
+// admit reports whether a call may run its handler at g now. If so, the caller runs it and calls Ledger.End.
+// Otherwise admit has queued or completed the call.
+func (sp *suspects) admit(g *grain, c *call, resent bool) bool {
+	watched := g.is(suspected) && sp.watch(g)
+	if !g.kind.detaches || (!watched && !resent) || !sp.shard.crashes.Active() {
 		return true
 	}
-	verdict, err := s.crashes.BeginCall(sp.describe(g, c, steps))
-	if err != nil {
-		c.complete(err)
-	} else if verdict == crashes.Wait {
-		sp.waiting.add(&s.waiting, c)
-	}
-	return verdict == crashes.Proceed
+	run, mayCrash := sp.callRun(g, c.command)
+	return !mayCrash || sp.obey(c, sp.shard.crashes.AdmitCall(run, resent))
 }
 
-// describe returns the run of a call at g, or of its steps if there are any.
-func (sp *suspects) describe(g *grain, c *call, steps []Step) crashes.Call {
-	rt := sp.shard.rt
-	hash := func() (kind.Hash, error) {
-		if steps != nil {
-			return rt.kinds.hashSteps(steps)
-		}
-		return rt.hash(&Operation{Method: c.method, Command: c.command}, c.kindIndex, nil)
-	}
-	_, polled := c.work.(*polledRead)
-	return crashes.Call{
-		Grain: g.storedAddress(), Method: methodName(c.method, c.command), Command: c.command, Steps: steps,
-		Resent: c.info.IsResent(), Polled: polled, Hash: hash,
-	}
-}
-
-// admitMessage is like admit. If the result is Wait, it has arranged for another turn, and c must not be
-// completed unless it brings further messages. If the result is Refuse, the message has been parked.
-func (sp *suspects) admitMessage(g *grain, ib *inbox, msg *message, c *call) crashes.Verdict {
+// admitSteps is like admit for the steps of a transaction that run in one turn. They share one mark.
+func (sp *suspects) admitSteps(c *call, steps []Step) bool {
 	s := sp.shard
-	verdict := s.crashes.BeginMessage(g.storedAddress(), &msg.MessageRecord, msg.doubt, g.is(doubted) && sp.watch(g))
+	if !s.crashes.Active() {
+		return true
+	}
+	first := slices.IndexFunc(steps, isCall)
+	if first < 0 {
+		return true
+	}
+	run := crashes.Run{Kind: s.rt.kinds[steps[first].KindIndex].kind.Name(), Key: steps[first].Key}
+	if !c.info.IsResent() && !s.crashes.Watches(run.Grain()) {
+		return true
+	}
+	var names []string
+	for _, st := range steps {
+		if isCall(st) && len(names) < 4 {
+			names = append(names, methodName("", st.Command))
+		}
+	}
+	run.Method = "a transaction with " + strings.Join(names, ", ")
+	valid := identifyRun(&run, func() (kind.Hash, error) { return s.rt.kinds.hashSteps(steps) })
+	return !valid || sp.obey(c, s.crashes.AdmitCall(run, c.info.IsResent()))
+}
+
+func (sp *suspects) obey(c *call, d crashes.Decision) (proceed bool) {
+	if d.Err != nil {
+		c.complete(d.Err)
+	} else if d.Wait {
+		sp.await(c)
+	}
+	return d.Err == nil && !d.Wait
+}
+
+// admitMessage is like admit. If the message must wait, it has arranged for another turn, and c must not be
+// completed unless it brings further messages.
+func (sp *suspects) admitMessage(g *grain, ib *inbox, msg *message, c *call) crashes.Decision {
+	s := sp.shard
+	d := s.crashes.AdmitMessage(g.storedAddress(), &msg.MessageRecord, msg.marked)
 	switch {
-	case verdict == crashes.Refuse:
+	case d.Err != nil:
 		s.mail.markChanged(g, msg)
 		s.mail.scheduleNext(g, ib, c)
-	case verdict == crashes.Wait && c.takesMessage():
+	case d.Wait && c.takesMessage():
 		ib.deferTurn(c)
-		sp.waiting.add(&s.waiting, c)
-	case verdict == crashes.Wait:
+		sp.await(c)
+	case d.Wait:
 		s.mail.scheduleTurn(c.kindIndex, g)
 	}
-	return verdict
+	return d
 }
 
-// admitAttempt is like admit for a task. If the result is Refuse, the task must wait until its NextAtMs.
-func (sp *suspects) admitAttempt(g *grain, msg *message, c *call) crashes.Verdict {
+// methodOf returns the method that a command calls, or "".
+func methodOf(command proto.Message) string {
+	if q, ok := command.(interface{ GetMethod() string }); ok {
+		return q.GetMethod()
+	}
+	return ""
+}
+
+// callRun describes a command to a user-defined grain. It returns false if the command runs none of the program's
+// code, or must always work because it is a remedy.
+func (sp *suspects) callRun(g *grain, command proto.Message) (_ crashes.Run, mayCrash bool) {
+	run := crashes.Run{Kind: g.kind.kind.Name(), Key: g.key, Method: methodName("", command)}
+	if _, visit := command.(*kind.Visit); visit {
+		run.Method = "an upgrade or an index function of " + run.Kind
+		run.Identify(0, 0)
+		return run, true
+	}
+	switch method := methodOf(command); {
+	case method == handles.GrainState, method == handles.GrainFollow, method == handles.GrainDelete, method == kind.MethodEdit:
+		q, _ := command.(*quernv1.GrainCommand) // these methods run upgrades and unmarshalers
+		h := fnv.New64a()
+		_, _ = h.Write(append([]byte(method+"\x00"), q.GetRequest()...)) // never fails
+		run.Identify(h.Sum64(), 0)
+		return run, true
+	case method == "", method[0] == '$':
+		return run, false
+	}
+	rt := sp.shard.rt
+	valid := identifyRun(&run, func() (kind.Hash, error) { return rt.kinds[rt.catalog.Index(run.Kind)].hasher.Hash(command) })
+	return run, valid
+}
+
+// identifyRun sets the ID of a call. It leaves it to the turn to report an invalid request or a panic.
+func identifyRun(run *crashes.Run, hash func() (kind.Hash, error)) (valid bool) {
+	defer func() { _ = recover() }()
+	h, err := hash()
+	run.Identify(h.Released, h.Exact)
+	return err == nil
+}
+
+// trace returns the trace for the handler of a message, or of a command if msg is nil. It returns nil if the
+// handler needs none.
+func (sp *suspects) trace(g *grain, c *call, command proto.Message, msg *message) *crashes.Trace {
+	ledger := &sp.shard.crashes
+	if !g.kind.detaches || !ledger.Active() {
+		return nil
+	}
+	if msg != nil {
+		if !ledger.Traces(msg.GetMethod()) {
+			return nil
+		}
+		return ledger.NewTrace(crashes.MessageRun(g.storedAddress(), &msg.MessageRecord))
+	}
+	if c.runner != nil {
+		command = c.runner.method.messages.request.Message
+	}
+	if !ledger.Traces(methodOf(command)) {
+		return nil
+	}
+	if q, ok := command.(*quernv1.GrainCommand); ok && c.runner != nil {
+		command = &quernv1.GrainCommand{Kind: q.GetKind(), Method: q.GetMethod(), Encoding: q.GetEncoding(), Request: c.runner.bound.body}
+	}
+	if run, mayCrash := sp.callRun(g, command); mayCrash {
+		return ledger.NewTrace(run)
+	}
+	return nil
+}
+
+// beforeHandler returns the trace under which shard.runHandler must run, or the error of a convicted step.
+func (sp *suspects) beforeHandler(g *grain, c *call, command proto.Message) (*crashes.Trace, error) {
 	s := sp.shard
-	verdict := s.crashes.BeginAttempt(g.storedAddress(), &msg.MessageRecord)
-	if verdict == crashes.Wait {
-		sp.waiting.add(&s.waiting, c)
+	if sp.tracing {
+		sp.tracing = false
+		return nil, nil
 	}
-	return verdict
+	if s.transactions.runningStep() != nil && s.crashes.Watches(g.storedAddress()) {
+		run, _ := sp.callRun(g, command)
+		if err := s.crashes.Refusal(run); err != nil {
+			return nil, err
+		}
+	}
+	return sp.trace(g, c, command, s.mail.current()), nil
 }
 
-// expect asks early for the mark of some steps that must wait for other things first. A transaction would otherwise
-// keep its grains held while it waits for one mark after another.
-func (sp *suspects) expect(g *grain, c *call, steps []Step) {
-	if sp.doubts(g, c) {
-		sp.shard.crashes.Expect(sp.describe(g, c, steps))
+func (sp *suspects) runTraced(t *crashes.Trace, g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
+	sp.tracing = true
+	t.Do(func() { changed, err = sp.shard.runHandler(g, c, command, reply) })
+	return changed, err
+}
+
+// sendReport sends a report to the owner of its shard, as a call to any user-defined grain there. The call is a read,
+// so that it also works in read-only mode.
+func (r *Runtime) sendReport(ctx context.Context, report crashes.Report) error {
+	shards := uint32(len(r.shards))
+	if report.Shard >= shards { // the node has been given another store
+		return nil
 	}
+	first := slices.IndexFunc(r.kinds, func(k kindInfo) bool { return k.userCode })
+	q := &quernv1.GrainCommand{Kind: r.kinds[first].kind.Name(), Key: kind.MethodLoss, Method: kind.MethodLoss, Encoding: quernv1.Encoding_ENCODING_JSON}
+	for i := 0; keyspace.Shard(q.GetKey(), shards) != report.Shard; i++ {
+		q.Key = kind.MethodLoss + strconv.Itoa(i)
+	}
+	q.Request, _ = json.Marshal(report) // strings, numbers and flags cannot fail
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	as := &callinfo.Info{Kind: kind.Operator, Key: r.cfg.Node}
+	return r.cfg.Invoker.Invoke(ctx, &handles.Operation{Method: handles.GrainRead, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: as})
+}
+
+// receiveReport is the other end of Runtime.sendReport.
+func (sp *suspects) receiveReport(c *call, request []byte) error {
+	s := sp.shard
+	var report crashes.Report
+	caller, _ := c.info.Grain()
+	if caller != kind.Operator || json.Unmarshal(request, &report) != nil {
+		return failure.New(failure.UnknownMethod, "only a node may call %s", kind.MethodLoss)
+	}
+	err := s.crashes.Apply(report)
+	if index := s.rt.catalog.Index(report.Run.Kind); index >= 0 {
+		if g := s.residents.lookup(index, report.Run.Key); g != nil {
+			sp.watch(g)
+		}
+	}
+	return err
 }

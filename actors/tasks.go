@@ -25,9 +25,6 @@ const (
 	// taskRetry is the delay, in milliseconds, before a shard repeats a step of a task that failed
 	// because the grain could not be loaded or its commit was refused.
 	taskRetry = 1000
-	// crashesForgotten is the time, in milliseconds, for which an attempt must run before its task is
-	// no longer suspected of the earlier crashes.
-	crashesForgotten = int64(time.Hour / time.Millisecond)
 	// settlePatience is how long Settle waits for an attempt, in real time. An attempt that takes
 	// longer is probably waiting for the test, or for the simulated clock.
 	settlePatience = 2 * time.Second
@@ -150,9 +147,7 @@ func (ts *tasks) undo(step taskStep) {
 
 // reset cancels all attempts. The next activation finds their tasks in the queue.
 func (ts *tasks) reset() {
-	s := ts.shard
 	for _, a := range ts.attempts {
-		s.survived.Add(a.run.Ticket, a.run.Attempt, s.rt.cfg.TaskLimit)
 		ts.interrupt(a)
 	}
 }
@@ -231,21 +226,10 @@ func (ts *tasks) checkCallers(g *grain, c *call) error {
 	return nil
 }
 
-// expectInterruption records that the running attempts are about to be interrupted in an orderly
-// way, so that the next owner does not suspect their tasks of a crash. The attempts keep running.
-func (ts *tasks) expectInterruption() {
-	for _, a := range ts.attempts {
-		if a.stage != attemptLoading && a.stage != attemptFinished && !a.canceled && !a.grain.is(dropped) {
-			ts.shard.mail.excuseAttempt(a.grain, a.message)
-		}
-	}
-}
-
 // stop interrupts the attempts because the node is stopping. Results that have arrived are still
 // stored. Later results are dropped, because a task may return early without an error once its context
 // has ended.
 func (ts *tasks) stop() {
-	ts.expectInterruption()
 	for _, a := range ts.attempts {
 		if a.stage == attemptClaimed || a.stage == attemptRunning {
 			ts.interrupt(a)
@@ -289,22 +273,11 @@ func (ts *tasks) sweep() {
 	ts.next.Store(ts.queue.rescanAt)
 	for _, a := range ts.attempts {
 		if a.stage == attemptRunning {
-			ts.checkTrust(a, now)
 			ts.checkDeadline(a, now)
 		}
 		if a.stage == attemptReturned && !a.canceled {
 			ts.report(a)
 		}
-	}
-}
-
-func (ts *tasks) checkTrust(a *attempt, now int64) {
-	switch {
-	case a.trustedAt > now:
-		ts.sweepAt(a.trustedAt)
-	case a.trustedAt != 0 && !a.canceled && !a.grain.is(dropped):
-		a.trustedAt = 0
-		ts.shard.mail.forgetCrashes(a.grain, a.message)
 	}
 }
 

@@ -30,6 +30,13 @@ type attempt struct {
 	context    workers.ExpiringContext
 	line       *slots.Line // the line for which the slot was taken
 	hasSlot    atomic.Bool
+	trace      *crashes.Trace // usually nil
+	// result belongs to the attempt's goroutine.
+	result struct {
+		reply    []byte
+		err      error
+		returned bool
+	}
 
 	stage attemptStage
 	// canceled is set from the turn that cancels the task until that turn is durable.
@@ -45,11 +52,9 @@ type attempt struct {
 	deadline int64
 	since    time.Duration
 	launched time.Duration // when the attempt started, as an offset from clockOrigin
-	// trustedAt is when the earlier crashes of the task are forgotten, by the shard's clock, or 0.
-	trustedAt int64
-	mark      crashes.Extension // empty unless the task is a suspect
-	reply     []byte
-	err       error
+	mark     crashes.Mark
+	reply    []byte
+	err      error
 }
 
 type attemptStage uint8
@@ -124,17 +129,17 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 		s.holds.await(g, c)
 		return
 	case ts.mayStart():
-		s.mail.countCrash(g, msg)
-		switch s.suspects.admitAttempt(g, msg, c) {
-		case crashes.Wait:
+		switch d := s.crashes.AdmitTask(g.storedAddress(), &msg.MessageRecord); {
+		case d.Wait:
+			s.suspects.await(c)
 			return
-		case crashes.Refuse:
-			s.mail.refuseAttempt(g, msg)
+		case d.Err != nil:
+			s.mail.postponeTask(g, msg, d)
 			ts.forget(a)
-		case crashes.Proceed:
+		default:
 			a.mark = s.crashes.Extend()
-			s.crashes.End()
 			ts.claim(a, g, msg)
+			s.crashes.End()
 		}
 	}
 	c.complete(nil)
@@ -152,6 +157,7 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	a.grain = g
 	a.inbox = g.inbox()
 	a.message = msg
+	a.trace = s.suspects.trace(g, nil, nil, msg)
 	a.inbox.attempts++
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
 	run := &a.run
@@ -176,10 +182,6 @@ func (ts *tasks) launch(a *attempt) {
 	a.deadline = a.run.Began + a.timeout.Milliseconds()
 	a.launched, a.context.Until = a.since, a.since+a.timeout
 	ts.sweepAt(a.deadline)
-	if a.message.GetTask().GetCrashes() > 0 {
-		a.trustedAt = s.now() + crashesForgotten
-		ts.sweepAt(a.trustedAt)
-	}
 	s.counts.attempts.Add(1)
 	s.locals.begin(&a.run.Locals, a.grain)
 	s.meter.traceAttempt(a)
@@ -188,15 +190,8 @@ func (ts *tasks) launch(a *attempt) {
 
 // Work runs the task's function, and passes the result to the shard.
 func (a *attempt) Work() {
-	var (
-		reply    []byte
-		err      error
-		returned bool
-	)
 	defer func() {
-		if !returned {
-			err = a.panicked(recover())
-		}
+		reply, err, returned := a.result.reply, a.result.err, a.result.returned
 		e, failed := errors.AsType[*failure.Error](err)
 		failed = failed && !endsTask(e) && !asksForLater(e)
 		if failed && returned && a.overran() {
@@ -209,8 +204,21 @@ func (a *attempt) Work() {
 		a.activation.owner.rt.taskSlots.Leave()
 		a.activation.postAndHost(func() { a.activation.tasks.returned(a, reply, err) }, returned)
 	}()
-	reply, err = a.task.Run(&a.context, &a.run)
-	returned = true
+	if a.trace != nil {
+		a.trace.Do(a.runTask)
+	} else {
+		a.runTask()
+	}
+}
+
+func (a *attempt) runTask() {
+	defer func() {
+		if !a.result.returned {
+			a.result.err = a.panicked(recover())
+		}
+	}()
+	a.result.reply, a.result.err = a.task.Run(&a.context, &a.run)
+	a.result.returned = true
 }
 
 func (a *attempt) overran() bool {

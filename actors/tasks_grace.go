@@ -32,8 +32,16 @@ func (r *Runtime) HoldTasks(shard uint32) (ready bool) {
 }
 
 // EndTasksBy announces that the node is stopping, and sets the time until which [Runtime.HoldTasks]
-// waits for attempts.
-func (r *Runtime) EndTasksBy(deadline time.Time) { r.life.tasksEnd.Store(&deadline) }
+// waits for attempts. If the process is killed from now on, no handler is suspected.
+func (r *Runtime) EndTasksBy(deadline time.Time) {
+	r.life.tasksEnd.Store(&deadline)
+	if r.crashes.Enabled {
+		r.crashes.Leave()
+		for _, s := range r.shards {
+			s.box.post(s.handoverBegins)
+		}
+	}
+}
 
 // FinishTasks calls HoldTasks for all shards until the shards are ready to be given up, or until ctx is
 // done.

@@ -12,7 +12,7 @@ import (
 //
 //   - If a shard is busy, a goroutine queues for the shards one after another, and keeps each that it gets. A node
 //     has only one such goroutine at a time. Nothing else waits for a shard while it has one, so there is no deadlock.
-//   - If a grain or its mark is not ready, a work waits in the grain's shard, in the same queues as any call. When its
+//   - If a grain is not ready, a work waits in the grain's shard, in the same queues as any call. When its
 //     turn comes, it keeps that shard, so that nothing can take the grain first.
 //
 // Either way, the goroutine that has the shards gives the call its next turn itself. If a detour fails, the
@@ -55,7 +55,6 @@ type detour struct {
 	needed tables
 	place  *storev1.Attempt // in the grain's line
 	limit  int64            // the transaction's deadline
-	mark   uint64           // the ID of the grain's crash mark, or 0
 	lent   bool             // the grain's shard has been lent to the detour
 }
 
@@ -111,9 +110,6 @@ func (tx *transactions) awaitGrain(c *call, p *party) {
 	t, o := c.txn, p.shard
 	d := tx.beginDetour(t)
 	d.needed = tablesOf(c, p)
-	if p.mark != nil {
-		d.mark = p.mark.ID()
-	}
 	// It does not keep its age. It would be woken by the end of each hold, until it has used up its detours.
 	d.place = t.describe()
 	d.place.BeganMs = lines.Began(o.now(), false)
@@ -127,7 +123,7 @@ func (d *detour) turn(s *shard, _ *grain, c *call) {
 	switch {
 	case d.needed.missing(s, g):
 		g.extras().loadWaiters.add(&s.waiting, c)
-	case d.mark != 0 && s.crashes.Arming(d.mark):
+	case g.kind.detaches && s.crashes.AwaitsRecord():
 		s.suspects.await(c)
 	case s.gate.full() || s.gate.owes():
 		s.gate.stall(c)

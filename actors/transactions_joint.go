@@ -80,7 +80,7 @@ func (tx *transactions) borrow(c *call) bool {
 	case awaited != nil:
 		tx.awaitGrain(c, awaited)
 	default:
-		return !tx.awaitsMarks(c) && tx.join(c)
+		return tx.join(c)
 	}
 	return false
 }
@@ -124,7 +124,7 @@ func (tx *transactions) findBorrowed(c *call) (awaited *party, suitable bool) {
 			c.steps[step].Grain = g
 		}
 		switch {
-		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full():
+		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full() || (g.kind.detaches && o.crashes.AwaitsRecord()):
 			awaited = p
 		case g.is(busy):
 			return nil, false

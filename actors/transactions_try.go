@@ -8,7 +8,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/decisions"
 	"github.com/quern-io/quern/actors/internal/holdops"
 	"github.com/quern-io/quern/actors/internal/lines"
@@ -89,8 +88,6 @@ type party struct {
 	// borrowed is set if the deciding turn borrows the grain's shard. Invariant: no party prepares then.
 	borrowed bool
 	sends    bool // the steps on a borrowed grain need its inbox
-	// mark is the crash mark that a turn with borrowed shards needs for the grain, or nil.
-	mark *crashes.Mark
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
 	// queues is set if the grain has been found taken. Invariant: a try that sets it has no holds, or ends.

@@ -46,25 +46,31 @@ func (tx *transactions) turn(own *grain, c *call) {
 			if s.rt.holdsAll() { // in a test world, the same transaction must always take the same commits
 				parties = parties[:1]
 			}
-			if g := c.calledInHome(); g != nil {
-				s.suspects.expect(g, c, c.steps)
-			}
 			tx.prepare(c, parties)
 			return
 		}
 	}
 	t.lending(s, func() {
-		if t.borrows() {
-			if tx.borrow(c) {
-				tx.markedTurn(own, c)
-			}
+		if (t.borrows() || c.callsInHome()) && !s.suspects.admitSteps(c, c.steps) {
 			return
 		}
-		if g := c.calledInHome(); g == nil || s.suspects.admit(g, c, c.steps) {
-			tx.decidingTurn(own, c)
-			s.crashes.End()
+		if t.borrows() && !tx.borrow(c) {
+			s.crashes.Retry()
+			return
 		}
+		tx.decidingTurn(own, c)
+		s.crashes.End()
 	})
+}
+
+// callsInHome reports whether a transaction that borrows no shard calls a user-defined grain of its home.
+func (c *call) callsInHome() bool {
+	for i := range c.steps {
+		if st := &c.steps[i]; st.Call != nil && st.Grain != nil {
+			return true
+		}
+	}
+	return false
 }
 
 // begin gives a transaction its age, its deadline and its ID.

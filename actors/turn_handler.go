@@ -19,6 +19,13 @@ import (
 // precedes the call's own turn. In a batch, c stands for the whole slice, its runner has the command and
 // the reply, and admitCommand has described the caller.
 func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
+	if g.kind.detaches && s.crashes.Active() {
+		if trace, err := s.suspects.beforeHandler(g, c, command); err != nil {
+			return false, err
+		} else if trace != nil {
+			return s.suspects.runTraced(trace, g, c, command, reply)
+		}
+	}
 	if g.is(held) && !c.finished && !s.holds.servesRead(g, c) { // a finished call is a read from before the hold
 		return s.holds.answerForHeld(g, c)
 	}

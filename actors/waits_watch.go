@@ -54,7 +54,7 @@ func (r *slowCall) hung() bool {
 }
 
 func (r *slowCall) describeHang(h hangs.Handler, after time.Duration) hangs.Hang {
-	hang := hangs.Hang{Handler: h, Key: r.grain.key, Place: hangs.Slow, After: after, Func: ".(*slowCall).Run", Receiver: r}
+	hang := hangs.Hang{Handler: h, Key: r.grain.key, Place: hangs.Slow, After: after, Func: ".(*slowCall).runHandler", Receiver: r}
 	if r.rerun {
 		hang.Place = hangs.OffShard
 	}

@@ -35,7 +35,7 @@ func (wd *watchdog) check(now time.Time) {
 		wd.wary = wary
 		s.box.post(s.screen.update)
 	}
-	elapsed := now.Sub(clockOrigin)
+	elapsed := now.Sub(clockOrigin) - s.rt.hangs.Paused()
 	if run, after := wd.timer.Check(s.rt.hangs, s.turnArg.Outside, elapsed); run != nil {
 		wd.loseHandler(run, after)
 	} else if wd.timer.Stalls(s.turnArg.Outside, elapsed, jointPatience) {
@@ -50,7 +50,7 @@ func (wd *watchdog) returned(last uint64) { wd.timer.Returned(wd.shard.rt.hangs,
 
 // handlerWasLong logs a handler that blocked its shard for too long, once the handler has returned.
 func (wd *watchdog) handlerWasLong() {
-	took := wd.timer.Took(time.Since(clockOrigin))
+	took := wd.timer.Took(time.Since(clockOrigin) - wd.shard.rt.hangs.Paused())
 	method, key := wd.running()
 	wd.shard.rt.log.Warn(fmt.Sprintf("%s blocked its shard for %v; a handler that waits must take a *grains.SlowTurn", method, took.Round(100*time.Millisecond)), //nolint:sloglint // says what to do
 		slog.String("method", method), slog.String("key", key), slog.Duration("took", took))

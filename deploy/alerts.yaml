@@ -114,7 +114,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "p99 commit latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
-          description: The disk or PostgreSQL is slow. Every reply waits for its commit.
+          description: The store is slow, or the machine is short of CPU. Every reply waits for its commit.
 
       - alert: QuernMethodFails
         expr: >-
@@ -136,7 +136,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "p99 time in the handler of {{ $labels.kind }}/{{ $labels.method }} ({{ $labels.source }}) is {{ $value | humanizeDuration }}"
-          description: The other grains of a shard wait while a handler runs. Move long work to a slow handler or a task.
+          description: The other grains of a shard wait while a handler runs. Unless the machine is short of CPU, move long work to a slow handler or a task.
 
       - alert: QuernMemoryTight
         expr: rate(quern_shard_evicted_grains_total[5m]) > 1000
@@ -174,13 +174,23 @@ groups:
             "quern top" names the kind, the method and the key. Fix the handler, and then run
             "quern grain retry KIND KEY calls".
 
+      - alert: QuernCrashSuspect
+        expr: quern_shard_crash_suspects > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} suspects a handler of ending processes"
+          description: >-
+            "quern top" names the kind, the method and the key. If the logs show that the handler ends the process, run
+            "quern grain block KIND/METHOD" until you have fixed it.
+
       - alert: QuernCrashLoop
         expr: quern_shard_crash_loops > 0
         labels: {severity: page}
         annotations:
-          summary: "shards of {{ $labels.instance }} have lost their owners at least four times in a row"
+          summary: "shards of {{ $labels.instance }} have lost their owners at least four times within an hour"
           description: >-
-            "quern top" names the handlers that were running. If the logs show that one of them ends the process, run
+            "quern top" names the suspects. If the logs show that one of them ends the process, run
             "quern grain block KIND/METHOD" until you have fixed it.
 
       - alert: QuernTasksWait

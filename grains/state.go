@@ -280,7 +280,7 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 	case method == handles.GrainMessages && askedWork(q) != "":
 		return s.listWork(t, q, encodedAnswer(reply))
 	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits,
-		method == kind.MethodHold:
+		method == kind.MethodHold, method == kind.MethodLoss:
 		return false, kind.ErrMail
 	default:
 		return false, s.sharedState.unknownMethod(request)

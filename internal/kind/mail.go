@@ -149,6 +149,9 @@ type Returned struct {
 	Why      *failure.Error
 }
 
+// MethodLoss tells the shard of a grain what has become of an earlier owner. Its caller must have the kind Operator.
+const MethodLoss = "$loss"
+
 // MethodPurge purges a grain, and MethodEdit replaces its state. Their caller must have the kind Operator, which only a node can claim.
 const (
 	MethodPurge = "$purge"

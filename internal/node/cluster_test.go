@@ -40,7 +40,8 @@ type members struct {
 	clocks   [6]wrongClock // indexed by node number
 	shared   storage.Store // if set, the store of the nodes that start from now on
 	kinds    []*grains.Kind
-	adjust   func(*node.Config) // may be nil
+	adjust   func(*node.Config)   // may be nil
+	runtime  func(*actors.Config) // may be nil
 	provider trace.TracerProvider
 	now      func() time.Time // the clock for grains; nil selects the bubble's clock
 }
@@ -87,6 +88,7 @@ func (w *members) open(number int, features cluster.Features) (*process, error) 
 	p.Node, err = node.OpenIn(w.Context(), cfg, node.Environment{
 		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now, Store: w.shared,
 		Replica:   smallReplica,
+		Runtime:   w.runtime,
 		TimeOfDay: w.clocks[number].now,
 		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})

@@ -83,11 +83,11 @@ func (m *minefield) arm(key string) {
 	}
 }
 
-// wantBlamed checks that the node has crashed three times, and blames only the given code.
+// wantBlamed checks that the node has crashed twice, and blames only the given code.
 func (m *minefield) wantBlamed(name string) {
 	m.t.Helper()
 	found := problemsOf(m.t, m.n)
-	if m.crashes != 3 || strings.Count(found, "crashes the node") != 1 || !strings.Contains(found, name) {
+	if m.crashes != 2 || strings.Count(found, "crashes the node") != 1 || !strings.Contains(found, name) {
 		m.t.Fatalf("after %d crashes, the findings do not name only %s: %s", m.crashes, name, found)
 	}
 }
@@ -164,7 +164,7 @@ func TestWatchThatCrashesTheNodeIsRefused(t *testing.T) {
 			t.Fatal("the crash has not undone the write")
 		}
 
-		// The writer and the watcher return together, so their marks share a commit.
+		// The writer and the watcher return together.
 		ctx = callinfo.With(ctx, &callinfo.Info{Resent: true})
 		for m.restart(time.Second) {
 			if written != nil {
@@ -173,16 +173,16 @@ func TestWatchThatCrashesTheNodeIsRefused(t *testing.T) {
 			}
 			clients.Go(watch)
 			clients.Wait()
-			if written != nil {
-				t.Fatalf("after %d crashes, the write returned %v", m.crashes, written)
-			}
+		}
+		if written != nil {
+			t.Fatalf("after %d crashes, the write returned %v", m.crashes, written)
 		}
 		m.wantRefused(watched)
 		m.wantBlamed("Mine/Probe")
 	})
 }
 
-func TestWatchCostsNoCommitUnlessTheShardIsCautious(t *testing.T) {
+func TestWatchCostsNoCommit(t *testing.T) {
 	t.Parallel()
 	inMinefield(t, "resent", func(t *testing.T, m *minefield) {
 		m.wantCount(0)
@@ -295,41 +295,30 @@ func TestReactionThatCrashesTheNodeIsParked(t *testing.T) {
 	}
 }
 
-// TestWriteHasNoTrialInACautiousShard checks that a write does not run without a mark while it waits for
-// another write, which would be blamed for its crash.
-func TestWriteHasNoTrialInACautiousShard(t *testing.T) {
+func TestWatchOrMigrationThatExitsIsDelayed(t *testing.T) {
 	t.Parallel()
-	inMinefield(t, "table", func(t *testing.T, m *minefield) {
-		table := grains.NewTable[int, int]("Mine", "table")
-		proceed := make(chan struct{})
-		m.deploy(grains.New("Mine",
-			grains.OnWrite(armMine, func(_ *int, t *grains.Turn, _ bool) (int, error) {
-				for key := range 200 { // only a large table has trials
-					table.Put(t, key, 1)
-				}
-				return 0, nil
-			}),
-			grains.OnWrite(detonate, func(n *int, t *grains.Turn, live bool) (int, error) {
-				if !live && table.Has(t, 1) { // the entry has been fetched
-					<-proceed
-				}
-				return m.detonate(n, live)
-			})).Keeps(table))
+	inMinefield(t, "watch", func(t *testing.T, m *minefield) {
+		m.exits = true
+		m.deploy(m.probed())
+		_ = m.repeat(func() error { return m.watch(true) })
+		if found := problemsOf(t, m.n); !strings.Contains(found, "Mine/Probe on Mine/culprit is a suspect") {
+			t.Errorf("the findings are: %s", found)
+		}
+	})
+	inMinefield(t, "migration", func(t *testing.T, m *minefield) {
+		type mine struct{ Armed bool }
+		arm := grains.OnWrite(armMine, func(s *mine, _ *grains.Turn, _ bool) (int, error) {
+			s.Armed = true
+			return 0, nil
+		})
+		m.exits = true
+		m.deploy(grains.New("Mine", arm))
 		m.arm("culprit")
-		_ = m.blowUp(true)
-		m.restart(0)
-		var callers sync.WaitGroup
-		for _, live := range []bool{false, true} {
-			callers.Go(func() { _, _ = detonate.Call(t.Context(), m.n, "culprit", live) })
-			m.quiesce()
-		}
-		if m.crashed.Load() {
-			t.Error("the second write has run during the first")
-		}
-		close(proceed)
-		callers.Wait()
-		if !m.crashed.Load() {
-			t.Error("the second write has not run")
+		m.deploy(grains.New("Mine", arm, grains.Upgrade(1, func(old, _ *mine) error { return m.blowUp(old.Armed) })))
+		_, _ = m.n.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Mine"}) // the crash may come first
+		m.settle()
+		if found := problemsOf(t, m.n); !strings.Contains(found, "of Mine on Mine/culprit is a suspect") {
+			t.Errorf("the findings are: %s", found)
 		}
 	})
 }

@@ -5,6 +5,9 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime/debug"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -20,6 +23,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 var (
@@ -34,19 +38,36 @@ var (
 // minefield runs a node whose handlers can crash it. After such a crash, the store takes no commit until
 // the node has been replaced.
 type minefield struct {
-	t       *testing.T
-	n       *node.Node
-	store   *faultstore.Store
-	program *grains.Kind // replaces the usual handlers, unless it is nil
-	crashed atomic.Bool
-	defused atomic.Bool
-	crashes int
+	t            *testing.T
+	n            *node.Node
+	store        *faultstore.Store
+	program      *grains.Kind // replaces the usual handlers, unless it is nil
+	crashed      atomic.Bool
+	defused      atomic.Bool
+	crashes      int
+	exits        bool   // a crash leaves no crash output
+	dir, nextDir string // for the evidence of the current and the next process
+}
+
+// leaveEvidence copies the files that a process leaves if it ends now, either silently or with a panic of this goroutine.
+func leaveEvidence(t *testing.T, from, to string, panics bool) {
+	t.Helper()
+	traces, _ := os.ReadFile(filepath.Join(from, "traces")) // missing before the first loss
+	err := os.WriteFile(filepath.Join(to, "traces"), traces, 0o600)
+	if err == nil && panics {
+		err = os.WriteFile(filepath.Join(to, "output"), append([]byte("panic: boom\n\n"), debug.Stack()...), 0o600)
+	}
+	if err != nil {
+		t.Error(err)
+	}
 }
 
 func (m *minefield) detonate(n *int, live bool) (int, error) {
 	if live && !m.defused.Load() {
 		m.store.OnCommit(faultstore.Refuse)
-		m.crashed.Store(true)
+		if !m.crashed.Swap(true) {
+			leaveEvidence(m.t, m.dir, m.nextDir, !m.exits)
+		}
 		return 0, errors.New("the process has ended")
 	}
 	*n++
@@ -86,7 +107,8 @@ func (m *minefield) open() {
 			}),
 		grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }))
 	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{cmp.Or(m.program, mines)}, Logger: slog.New(slog.DiscardHandler)}
-	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes = true }}
+	m.dir, m.nextDir = m.nextDir, m.t.TempDir()
+	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes, c.CrashDir = true, m.dir }}
 	if m.program != nil {
 		m.store.OnCommit(m.commitSlowly)
 	}
@@ -115,8 +137,8 @@ func (m *minefield) restart(after time.Duration) bool {
 		return false
 	}
 	m.crashes++
-	if m.crashes > 3 {
-		m.t.Fatal("the node has crashed four times")
+	if m.crashes > 7 || (m.crashes > 2 && !m.exits) {
+		m.t.Fatalf("the node has crashed %d times", m.crashes)
 	}
 	_ = m.n.Close(m.t.Context()) // the store refuses its commits
 	m.crashed.Store(false)
@@ -208,7 +230,7 @@ func TestCallThatCrashesTheNodeIsRefused(t *testing.T) {
 		inMinefield(t, name, func(t *testing.T, m *minefield) {
 			m.offerJoints(strings.HasPrefix(name, "in a joint"))
 			err := m.call(try)
-			if !errors.Is(err, failure.HandlerFailed) || m.crashes != 3 || !strings.Contains(err.Error(), "has crashed nodes") {
+			if !errors.Is(err, failure.HandlerFailed) || m.crashes != 2 || !strings.Contains(err.Error(), "has crashed nodes") {
 				t.Fatalf("after %d crashes, the call returned %v", m.crashes, err)
 			}
 			time.Sleep(40 * time.Second)
@@ -280,38 +302,105 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 	}
 }
 
-// TestRepeatedCallIsFoundInABusyShard repeats a call as a script does, without saying so, and among many other calls
-// of the same method and grain.
-func TestRepeatedCallIsFoundInABusyShard(t *testing.T) {
+func TestHandlerThatExitsIsOnlyDelayed(t *testing.T) {
 	t.Parallel()
-	for name, try := range map[string]func(m *minefield, live bool){
-		"its handler": func(m *minefield, live bool) { _, _ = detonate.Call(m.t.Context(), m.n, "culprit", live) },
-		"its message": func(m *minefield, live bool) {
-			how := "nothing"
-			if live {
-				how = "message"
-			}
-			_, _ = layMine.Call(m.t.Context(), m.n, "culprit", how)
-		},
-	} {
-		inMinefield(t, name, func(t *testing.T, m *minefield) {
-			for again := true; again; {
-				for i := 0; i < 40 && !m.crashed.Load(); i++ {
-					try(m, false) // a stored message may crash the node
+	for _, how := range []string{"call", "transaction", "message", "reminder", "task"} {
+		inMinefield(t, how, func(t *testing.T, m *minefield) {
+			m.exits = true
+			m.offerJoints(true)
+			ctx, err := t.Context(), errors.New("not sent")
+			try := func() {
+				switch {
+				case err == nil:
+				case how == "call":
+					_, err = detonate.Call(ctx, m.n, "culprit", true)
+				case how == "transaction":
+					txn := handles.NewTxn(m.n, elsewhere)
+					detonate.In(txn, "culprit", true)
+					err = txn.Commit(ctx)
+				default:
+					_, err = layMine.Once("once").Call(ctx, m.n, "culprit", how)
 				}
-				if !m.restart(10 * time.Second) {
-					again = !strings.Contains(problemsOf(t, m.n), "crashes the node")
-					if again {
-						try(m, true)
-						m.restart(time.Second)
-					}
-				}
+				ctx = callinfo.With(t.Context(), &callinfo.Info{Resent: true})
+				m.restart(time.Second)
 			}
-			if m.crashes != 3 {
-				t.Errorf("the node has crashed %d times", m.crashes)
+			for m.crashes < 4 {
+				try()
+			}
+			for range 20 {
+				try()
+			}
+			if found := problemsOf(t, m.n); m.crashes != 4 || !strings.Contains(found, "on Mine/culprit is a suspect") {
+				t.Errorf("after %d crashes, the findings are: %s", m.crashes, found)
+			}
+			m.defused.Store(true)
+			for range 40 {
+				try()
+			}
+			m.wantCount(1)
+			if found := problemsOf(t, m.n); strings.Contains(found, "suspect") {
+				t.Errorf("after a success, the findings are: %s", found)
 			}
 		})
 	}
+}
+
+func TestMethodThatAScriptRepeatsIsNamed(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "exit", func(t *testing.T, m *minefield) {
+		m.exits = true
+		for range 2 {
+			m.wantCount(0)
+			_, _ = detonate.Call(t.Context(), m.n, "culprit", true)
+			m.restart(0)
+		}
+		if found := problemsOf(t, m.n); strings.Count(found, "suspect") != 1 || !strings.Contains(found, "Mine/Detonate on") {
+			t.Errorf("the findings are: %s", found)
+		}
+	})
+}
+
+func TestKillsCostCallsNoCommit(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "five", func(t *testing.T, m *minefield) {
+		m.exits = true
+		m.wantCount(0)
+		for range 5 {
+			_ = m.blowUp(true)
+			m.restart(0)
+			m.quiesce()
+			var commits atomic.Int32
+			m.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				commits.Add(1)
+				return c.Do()
+			})
+			cost := func(call func() (int, error)) int32 {
+				for range 100 {
+					if _, err := call(); err != nil {
+						t.Fatal(err)
+					}
+				}
+				m.quiesce()
+				return commits.Swap(0)
+			}
+			reads := cost(func() (int, error) { return readMine.Call(t.Context(), m.n, "culprit", 0) })
+			writes := cost(func() (int, error) { return detonate.Call(t.Context(), m.n, "culprit", false) })
+			if reads != 0 || writes != 100 {
+				t.Errorf("after %d kills, 100 reads cost %d commits, and 100 writes %d", m.crashes, reads, writes)
+			}
+		}
+	})
+}
+
+func TestOnlyANodeReportsALoss(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "caller", func(t *testing.T, m *minefield) {
+		command := &quernv1.GrainCommand{Kind: "Mine", Key: "k", Method: "$loss", Request: []byte("{}")}
+		err := m.n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "k", Request: command, Reply: new(quernv1.GrainReply)})
+		if !errors.Is(err, failure.UnknownMethod) {
+			t.Errorf("the call returned %v", err)
+		}
+	})
 }
 
 func TestOrderlyRestartCostsCallsNoCommit(t *testing.T) {

@@ -6,9 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"net/url"
+	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
@@ -202,6 +206,12 @@ func (n *Node) start(ctx context.Context) error {
 	if n.member != nil {
 		n.member.configure(&cfg)
 	}
+	if n.cfg.DataDir != "" && n.env.FS == vfs.Default {
+		cfg.CrashDir = filepath.Join(n.cfg.DataDir, "crashes")
+		if n.cfg.postgres() { // several nodes may share the directory
+			cfg.CrashDir = filepath.Join(cfg.CrashDir, "node-"+url.PathEscape(n.cfg.Node))
+		}
+	}
 	if n.env.Runtime != nil {
 		n.env.Runtime(&cfg)
 	}
@@ -223,7 +233,11 @@ func (n *Node) start(ctx context.Context) error {
 		}
 	}
 	if n.member != nil {
-		return n.member.start(ctx)
+		if err := n.member.start(ctx); err != nil {
+			return err
+		}
+		n.runtime.ReportCrashes()
+		return nil
 	}
 	if err := n.claim(ctx); err != nil {
 		return err

@@ -1,6 +1,7 @@
 package crashes
 
 import (
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -8,100 +9,56 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
+// All times in a ledger are milliseconds of the shard's clock.
 const (
-	// suspectAt is the number of lost runs from which a handler runs alone.
+	second = 1000
+	minute = 60 * second
+	hour   = 60 * minute
+
+	// suspectAt is the number of losses from which a run is delayed.
 	suspectAt = 2
-	// maxLost is the number of lost runs that convicts a handler which never ran alone.
-	maxLost = 10
-	// backlogFor is how long inherited messages are marked, from the first of them. The message that has
-	// caused a crash is near the front of the backlog, and marks limit a grain to one message per commit.
-	backlogFor = 10 * time.Second
-	// maxArming is the number of new marks in one commit. Further runs wait for the next commit.
-	maxArming = 1024
-	// maxYields is the number of commits for which a polled read waits, beyond the one that stores its mark.
-	maxYields = 3
+	// A call waits in the shard for a delay of up to longestWait. Otherwise it fails, and says when to retry.
+	longestWait = 4 * second
+	// keptFor is how long an entry is kept if its run does not come back after the delay.
+	keptFor = 10 * minute
+	// maxNewMarks limits the marks that one commit adds. Further runs wait for the next commit.
+	maxNewMarks = 1024
 )
 
-// Run describes a handler that is about to run.
-type Run struct {
-	// ID is the same for all tries of a call or a message; see [Identify].
-	ID     uint64 `json:"id,string"`
-	Kind   string `json:"kind"`
-	Key    string `json:"key"`
-	Method string `json:"method"`
-	// Message is false for a call.
-	Message bool  `json:"message,omitempty"`
-	Doubt   Doubt `json:"-"`
-	// Polled is set for a read on behalf of watchers or followers; see [Ledger.yields].
-	Polled bool `json:"-"`
-}
-
-// Doubt is what the shard knows against a run, apart from the ledger.
-type Doubt uint8
-
-const (
-	// Trusted means that the run needs no mark.
-	Trusted Doubt = iota
-	// Unproven means that the run needs a mark.
-	Unproven
-	// LostOnce means that the run may have been lost once.
-	LostOnce
-	// Suspected means that the run has been lost twice, or has been convicted and then released.
-	Suspected
-)
-
-func (r *Run) grain() kind.Address { return kind.Address{Kind: r.Kind, Key: r.Key} }
-
-// Verdict says what the shard must do with a Run.
-type Verdict uint8
-
-const (
-	// Proceed means that the handler runs now. The shard then calls [Ledger.End].
-	Proceed Verdict = iota
+// Decision says what the shard must do with a run. If neither Wait nor Err is set, the handler may run.
+type Decision struct {
 	// Wait means that the shard asks again after [Shard.Wake].
-	Wait
-	// Refuse means that the handler has crashed a node, and must not run.
-	Refuse
-)
+	Wait bool
+	// Err is HANDLER_FAILED for a convicted run, and OVERLOADED with the remaining delay for a suspect.
+	Err       *failure.Error
+	Convicted bool
+	Lost      int // the number of processes that were lost during the run
+}
 
-type state uint8
+type markState uint8
 
 const (
-	idle       state = iota // no run is expected
-	queued                  // a run waits for the slot
-	arming                  // the next commit stores the mark
-	committing              // the commit in flight stores the mark
-	armed                   // the mark is durable
-	returned                // the next commit removes the mark
-	convicted
+	unmarked   markState = iota
+	requested            // the next commit stores the mark
+	committing           // the commit in flight stores the mark
+	durable
+	returned // the mark is durable, and the next commit removes the entry
 )
 
-// entry is what a Ledger knows of one call or message. Equal calls share an entry.
+// entry is what a Ledger knows of one run. Equal calls share an entry.
 type entry struct {
-	run    Run
-	ledger *Ledger
-	lost   int // the number of earlier runs that may have been lost
-	state  state
-	since  time.Time // when the state was entered
-	alone  bool      // no other suspect runs while the entry is marked
-	// inherited is set if the entry comes from the record. Any other entry can be derived from its run again.
-	inherited bool
-	spared    bool // see storedEntry.witness
-	isAttempt bool // the run is an attempt of a task
-	yielded   int  // see Ledger.yields
-	// awaited counts the transactions that have asked for the mark and not run yet; see [Ledger.Arm]. It is an
-	// estimate, because they may give up.
-	awaited int
-	// running counts the handlers that have not returned, and slow those of them that run outside the shard.
-	running, slow int
+	storedEntry
+
+	ledger  *Ledger
+	state   markState
+	since   int64 // when the state was entered
+	running int   // the handlers that have not returned
 }
 
-func (e *entry) enter(s state) {
+func (e *entry) enter(s markState) {
 	e.state = s
-	e.since = time.Now()
+	e.since = e.ledger.shard.Now()
 }
-
-func (e *entry) marked() bool { return e.state >= arming && e.state <= armed }
 
 // Shard is what a Ledger needs of its shard.
 type Shard interface {
@@ -111,32 +68,23 @@ type Shard interface {
 	Wake()
 }
 
-// Ledger holds the marks, the suspects and the convictions of one activation. Its methods must be called
-// in a turn. A Ledger that has not been started lets everything run.
+// Ledger holds the losses, the marks, the suspects and the convictions of one activation. Its methods must be
+// called in a turn. A Ledger that has not been started lets everything run.
 type Ledger struct {
-	shard   Shard
-	node    *Node
-	loading bool
+	shard Shard
+	node  *Node
 
 	entries map[uint64]*entry
 	// Invariant: grains counts the entries of each grain.
 	grains  map[kind.Address]int
 	current *entry // the entry of the handler that runs in this turn, or nil
 
-	losses      losses
-	inUse       bool      // the shard has run handlers, so the record must name this process
-	awaitsName  bool      // no handler runs until it does
-	activated   int64     // when the shard began to serve, by its clock; 0 unless the ledger was started
-	backlogOpen bool      // inherited messages are marked
-	backlogEnds time.Time // zero until the first inherited message
-	// unmarkedUntil lets all but the suspects run without marks after the store has refused the record.
-	// unmarkedFor is the length of that pause, or 0 if the store has accepted the last record.
-	unmarkedUntil time.Time
-	unmarkedFor   time.Duration
+	losses      []loss // of the last hour, oldest first
+	tookOver    bool   // the last of them directly preceded this activation
+	backlogEnds int64  // see inBacklog
 
-	stored storedState
-	turns  turns
-	timer  *time.Timer // runs sweep; nil if no sweep is pending
+	record  recordState
+	sweepAt atomic.Int64
 }
 
 // Init prepares the ledger of a new activation.
@@ -145,168 +93,73 @@ func (l *Ledger) Init(s Shard, n *Node) {
 	l.node = n
 }
 
-// Start loads the record, because the shard begins to serve.
-func (l *Ledger) Start(now int64) {
-	if !l.node.Enabled {
-		return
-	}
-	l.activated = now
-	l.entries = make(map[uint64]*entry)
-	l.grains = make(map[kind.Address]int)
-	l.loading = true
-	l.backlogOpen = true
-	l.load()
-}
+// Active reports whether the ledger may want to hold up, refuse or trace a run.
+func (l *Ledger) Active() bool { return l.record.awaited || len(l.losses) > 0 || len(l.entries) > 0 }
 
-// Reset gives up the slot, because the activation ends.
-func (l *Ledger) Reset() {
-	if l.timer != nil {
-		l.timer.Stop()
-	}
-	l.leaveSlot()
-	l.node.loops.Delete(l)
-	l.node.cautions.Delete(l)
-	for _, e := range l.entries {
-		l.remove(e)
-	}
-}
+// Watches reports whether all calls of a grain must be admitted, and not only the resent ones.
+func (l *Ledger) Watches(grain kind.Address) bool { return l.record.awaited || l.grains[grain] > 0 }
 
-// Watches reports whether Begin must be called for all handlers of a grain. If not, Begin is needed only
-// for a run that may have been lost before. The result can change to true only through such a run.
-func (l *Ledger) Watches(grain kind.Address) bool {
-	return l.loading || l.awaitsName || l.cautious() || l.grains[grain] > 0
-}
-
-// mayMark reports whether a run that is no suspect waits for the record.
-func (l *Ledger) mayMark() bool { return !l.shard.Stopping() && !time.Now().Before(l.unmarkedUntil) }
-
-// inherits reports whether a message that was due before the activation counts as lost once.
-func (l *Ledger) inherits() bool {
-	if !l.backlogOpen {
-		return false
-	}
-	if l.backlogEnds.IsZero() {
-		l.backlogEnds = time.Now().Add(backlogFor)
-	}
-	l.backlogOpen = time.Now().Before(l.backlogEnds)
-	return true
-}
-
-// Begin decides whether a handler may run now. If the node is stopping, no Wake follows the result Wait.
-func (l *Ledger) Begin(r Run) Verdict {
+// admit decides about a run. The argument again says whether Quern is repeating the run, and lost is the number
+// of losses that its message has recorded.
+func (l *Ledger) admit(r Run, again bool, lost int) Decision {
 	l.current = nil
-	e, verdict := l.find(r)
+	if l.AwaitsRecord() {
+		return Decision{Wait: true}
+	}
+	e := l.entries[r.ID]
 	if e == nil {
-		return verdict
-	}
-	switch e.state {
-	case convicted:
-		if r.Message { // the shard parks the message, which is all the evidence that is needed from now on
-			l.remove(e)
-			l.change()
+		needsMark := lost > 0 || (again && len(l.losses) > 0)
+		if !needsMark || l.entries == nil || !l.mayWrite() {
+			return Decision{}
 		}
-		return Refuse
-	case armed, returned:
-		if r.Polled && l.yields(e) {
-			return Wait
+		if l.record.newMarks >= maxNewMarks {
+			return Decision{Wait: true}
 		}
-		l.stored.othersRan = l.stored.othersRan || !r.Polled
-		l.begin(e)
-		return Proceed
-	case idle:
-		if e.inherited && !e.spared && !r.Message && r.Doubt == Trusted { // it may have come unannounced before, too
-			e.lost = max(e.lost, suspectAt)
+		if l.tookOver {
+			lost = max(lost, 1)
 		}
-		return l.request(e)
-	default:
-		return Wait
+		e = l.add(storedEntry{Run: r, Lost: lost})
 	}
-}
-
-// find returns the entry of a run, which may be new. If it returns nil, the verdict does not depend on an entry.
-func (l *Ledger) find(r Run) (*entry, Verdict) {
-	if l.loading {
-		return nil, Wait
-	}
-	if l.awaitsName && l.mayMark() {
-		l.inUse = true
-		l.sign()
-		return nil, Wait
-	}
-	if e := l.entries[r.ID]; e != nil {
-		return e, Wait
-	}
-	doubt := l.doubtAbout(r)
-	if doubt == Trusted {
-		return nil, Proceed
-	}
-	if l.stored.arming >= maxArming {
-		return nil, Wait
-	}
-	return l.add(r, int(doubt-Unproven)), Wait
-}
-
-// begin starts a run whose mark is durable.
-func (l *Ledger) begin(e *entry) {
-	e.enter(armed)
-	e.yielded = 0
-	e.awaited = max(e.awaited-1, 0)
-	e.running++
-	l.current = e
-}
-
-// yields reports whether a polled read must wait for one more commit, although its mark is durable. Such a read
-// directly follows the write that has caused it. If it crashed before that write's commit, the writer would be
-// blamed too, and the read would prove harmless on the old state.
-func (l *Ledger) yields(e *entry) bool {
-	if !l.stored.othersRan || e.running > 0 || e.yielded == maxYields || !l.mayMark() {
-		return false
-	}
-	e.yielded++
-	e.enter(arming)
-	l.change()
-	return true
-}
-
-// doubtAbout returns the doubt about a run that has no entry.
-func (l *Ledger) doubtAbout(r Run) Doubt {
-	if l.entries == nil {
-		return Trusted
-	}
-	doubt := r.Doubt
-	if !r.Message && l.cautious() {
-		doubt = max(doubt, Unproven)
-	}
-	if doubt == Unproven && !l.node.hasReturned(r.Method).Load() {
-		return LostOnce
-	}
-	return doubt
-}
-
-// request asks for the mark of an idle entry.
-func (l *Ledger) request(e *entry) Verdict {
+	delay := e.RetryAt - l.shard.Now()
 	switch {
-	case e.lost < suspectAt && !l.mayMark():
-		l.remove(e)
-		return Proceed
-	case l.shard.Stopping():
-		return Wait
-	case e.lost < suspectAt:
-		e.enter(arming)
-		l.stored.arming++
+	case e.Convicted:
+		return Decision{Err: e.refusal(), Convicted: true, Lost: e.Lost}
+	case e.state >= durable, e.Lost < suspectAt && !l.mayWrite():
+		e.enter(durable)
+		e.running++
+		l.current = e
+		return Decision{}
+	case !l.mayWrite():
+		return e.postpone(max(delay, second))
+	case delay > longestWait, delay > 0 && r.Message:
+		return e.postpone(delay)
+	case delay > 0:
+		l.sweepBy(e.RetryAt)
+	case e.state == unmarked:
+		e.enter(requested)
+		l.record.newMarks++
 		l.change()
-	default:
-		l.enqueue(e)
 	}
-	l.schedule()
-	return Wait
+	return Decision{Wait: true}
 }
 
-// End follows the turn that Begin has allowed. It does nothing if that turn has no mark.
+func (e *entry) postpone(delay int64) Decision {
+	err := failure.New(failure.Overloaded, "%s on %q was running when %d processes were lost, %s", e.Method, e.Key, e.Lost, delayedText)
+	return Decision{Err: err.After(time.Duration(delay) * time.Millisecond), Lost: e.Lost}
+}
+
+// End follows the turn of a run that was admitted.
 func (l *Ledger) End() {
-	if e := l.current; e != nil {
+	mark := Mark{l.current}
+	l.current = nil
+	mark.End()
+}
+
+// Retry replaces End if the handler has not run after all, and will be admitted again.
+func (l *Ledger) Retry() {
+	if l.current != nil {
+		l.current.running--
 		l.current = nil
-		e.end()
 	}
 }
 
@@ -314,126 +167,123 @@ func (l *Ledger) End() {
 // the memory.
 func (l *Ledger) Abandon() { l.current = nil }
 
-// Extension keeps the mark of a handler that continues outside the shard. The zero value has no mark.
-type Extension struct {
-	entry *entry
-	ended bool
-}
+// Mark is the mark of a handler that continues outside the shard. The zero value is no mark.
+type Mark struct{ entry *entry }
 
-// Extend keeps the mark of the current turn, if there is one, until [Extension.End].
-func (l *Ledger) Extend() Extension {
-	e := l.current
-	if e != nil {
-		e.running++
-		e.slow++
+// Extend keeps the mark of the current turn, if there is one, until [Mark.End].
+func (l *Ledger) Extend() Mark {
+	if l.current != nil {
+		l.current.running++
 	}
-	return Extension{entry: e}
+	return Mark{l.current}
 }
 
 // Resume gives the mark to the current turn, which adopts the handler's changes. [Ledger.End] must follow.
-func (l *Ledger) Resume(x *Extension) {
-	if x.entry != nil && !x.ended {
-		l.current = x.entry
-		l.current.running++
-	}
+func (l *Ledger) Resume(m *Mark) {
+	l.current = m.entry
+	l.Extend()
 }
 
-// End may be called more than once.
-func (x *Extension) End() {
-	if x.entry != nil && !x.ended {
-		x.ended = true
-		x.entry.slow--
-		x.entry.end()
-	}
-}
+// Abandon is like [Ledger.Abandon].
+func (m *Mark) Abandon() { m.entry = nil }
 
-// Abandon is like [Ledger.Abandon]. A later End does nothing.
-func (x *Extension) Abandon() {
-	if x.entry != nil && !x.ended {
-		x.ended = true
-		x.entry.slow--
-	}
-}
-
-func (e *entry) end() {
-	e.running--
-	if e.running > 0 || e.state != armed {
+// End clears the run, because its handler has returned. It may be called more than once.
+func (m *Mark) End() {
+	e := m.entry
+	if e == nil {
 		return
 	}
-	e.ledger.node.hasReturned(e.run.Method).Store(true)
-	if e.awaited == 0 { // otherwise equal transactions would keep removing each other's marks
+	m.entry = nil
+	e.running--
+	if e.running == 0 && e.state == durable {
 		e.enter(returned)
-		e.alone = false
 		e.ledger.change()
 	}
 }
 
-// Disarm removes all marks and the name of this process from the record, because the shard is about to be
-// handed over or stopped. It wakes all runs. If the shard goes on serving, the name returns within a second.
-func (l *Ledger) Disarm() {
-	if l.stored.signed || (l.stored.inFlight && l.stored.willBeSigned) {
-		l.change()
-	}
-	for _, e := range l.entries {
-		if e.marked() || e.state == queued {
-			l.withdraw(e)
-		}
-	}
-	l.shard.Wake()
-}
-
-// withdraw takes back the mark of an entry, or its request for one.
-func (l *Ledger) withdraw(e *entry) {
-	if e.marked() {
-		l.change()
-	}
-	l.shelve(e)
-	l.shard.Wake()
-}
-
-// shelve makes an entry idle without clearing its run of suspicion.
-func (l *Ledger) shelve(e *entry) {
-	l.dequeue(e)
-	e.enter(idle)
-	e.alone = false
-	if !e.inherited {
-		l.remove(e)
-	}
-}
-
-// Release lets the convicted calls of a grain run again, as suspects. It fails if there are none.
+// Release lets the convicted and the delayed calls of a grain run again. It fails if there are none.
 func (l *Ledger) Release(grain kind.Address) error {
 	found := false
 	for _, e := range l.entries {
-		if e.state == convicted && !e.run.Message && e.run.grain() == grain {
-			l.node.convicted.Delete(e)
-			e.enter(idle)
-			e.lost = suspectAt
-			l.change()
+		if !e.Message && e.Grain() == grain && (e.Convicted || e.Lost >= suspectAt) {
+			e.release()
 			found = true
 		}
 	}
 	if !found {
-		return failure.New(failure.InvalidField, "no call of %s/%s is refused because of crashes", grain.Kind, grain.Key)
+		return failure.New(failure.InvalidField, "no call of %s/%s is refused or delayed because of crashes", grain.Kind, grain.Key)
 	}
 	return nil
 }
 
-func (l *Ledger) add(r Run, lost int) *entry {
-	e := &entry{run: r, ledger: l, lost: lost, since: time.Now()}
-	l.entries[r.ID] = e
-	l.grains[r.grain()]++
+// release keeps the entry, so that the next try gets a mark. A suspect also keeps its losses.
+func (e *entry) release() {
+	if e.Convicted {
+		e.Lost = 1
+	}
+	e.Convicted = false
+	e.Evidence = ""
+	e.RetryAt = e.ledger.shard.Now()
+	e.ledger.change()
+}
+
+func (l *Ledger) add(stored storedEntry) *entry {
+	e := &entry{storedEntry: stored, ledger: l, since: l.shard.Now()}
+	l.entries[e.ID] = e
+	l.grains[e.Grain()]++
 	return e
 }
 
 func (l *Ledger) remove(e *entry) {
-	l.dequeue(e)
-	l.node.convicted.Delete(e)
-	e.enter(idle)
-	delete(l.entries, e.run.ID)
-	grain := e.run.grain()
-	l.grains[grain]--
-	if l.grains[grain] == 0 {
-		delete(l.grains, grain)
+	e.enter(unmarked)
+	delete(l.entries, e.ID)
+	l.grains[e.Grain()]--
+	if l.grains[e.Grain()] == 0 {
+		delete(l.grains, e.Grain())
+	}
+}
+
+// SweepAt returns when [Ledger.Sweep] is due, or 0. Any goroutine may call it.
+func (l *Ledger) SweepAt() int64 { return l.sweepAt.Load() }
+
+func (l *Ledger) sweepBy(at int64) { l.sweepAt.Store(host.Earlier(l.sweepAt.Load(), at)) }
+
+// Sweep ends delays, forgets old losses and entries, and repeats a failed write of the record.
+func (l *Ledger) Sweep() {
+	now := l.shard.Now()
+	l.sweepAt.Store(0)
+	for len(l.losses) > 0 && now-l.losses[0].At >= hour {
+		l.losses = l.losses[1:]
+	}
+	if l.staying() && l.mayWrite() {
+		for _, e := range l.entries {
+			l.expire(e, now)
+		}
+		l.sign()
+		if l.record.dirty {
+			l.shard.ForceCommit()
+		}
+	}
+	if len(l.entries) > 0 || l.record.dirty || (l.record.used && !l.record.signed) {
+		l.sweepBy(now + second)
+	} else if len(l.losses) > 0 {
+		l.sweepBy(now + minute)
+	}
+	l.publish()
+	l.shard.Wake()
+}
+
+func (l *Ledger) expire(e *entry, now int64) {
+	switch age := now - max(e.since, e.RetryAt); {
+	case e.Convicted && !e.Message:
+	case e.state == durable && e.running == 0 && age >= second: // its caller has gone
+		e.enter(unmarked)
+		if e.Lost < suspectAt {
+			l.remove(e)
+		}
+		l.change()
+	case e.state == unmarked && age >= keptFor, age >= hour:
+		l.remove(e)
+		l.change()
 	}
 }

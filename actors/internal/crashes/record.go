@@ -5,74 +5,81 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"math/rand/v2"
 	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage"
 )
 
 const (
-	// retryAfter is the pause after the store has failed to read or to write the record. The pause without marks
-	// doubles up to longestUnmarked, because a full disk also refuses the deletions that share a commit with marks.
-	retryAfter      = time.Second
-	longestUnmarked = time.Minute
-	// maxInherited bounds the lost runs that pass from one activation to the next.
-	maxInherited = 4 * maxArming
+	// handoverWithin is how soon an activation must follow a handover, so that its handlers need not wait until
+	// the record names their process. A crash before that commit goes unnoticed, which this limit keeps from
+	// happening again and again.
+	handoverWithin = 3 * second
+	// maxLosses and maxInherited bound what passes from one activation to the next.
+	maxLosses    = 16
+	maxInherited = 4 * maxNewMarks
+	// loggedSuspects is the number of new suspects that an activation logs.
+	loggedSuspects = 10
 )
 
-// storedLedger is the JSON value of a shard's only record in record.TableCrashes. Earlier releases ignore it.
+// storedLedger is the JSON value of a shard's only record in record.TableCrashes. Release 0.5.0 reads and writes
+// the same record, without the fields Losses, LostWith, RetryAt and Evidence.
 type storedLedger struct {
-	// Process is the shard's owner. It is empty if the owner has released the shard, at the time ReleasedAt.
+	// Process is the shard's owner. It is empty if the owner has begun to leave, at the time ReleasedAt.
 	Process    string        `json:"process,omitempty"`
 	ReleasedAt int64         `json:"released_at,omitempty"`
-	Losses     losses        `json:"losses,omitzero"`
+	Losses     []loss        `json:"lost_owners,omitempty"`
 	Entries    []storedEntry `json:"entries,omitempty"`
+}
+
+type loss struct {
+	Process string `json:"process"`
+	At      int64  `json:"at"` // when the loss was noticed
 }
 
 type storedEntry struct {
 	Run
 
-	Lost      int  `json:"lost,omitempty"`
-	Marked    bool `json:"marked,omitempty"`
-	Alone     bool `json:"alone,omitempty"`
-	Convicted bool `json:"convicted,omitempty"`
-	Spared    bool `json:"spared,omitempty"`
+	Marked    bool   `json:"marked,omitempty"` // valid only in the record
+	Lost      int    `json:"lost,omitempty"`
+	LostWith  string `json:"lost_with,omitempty"` // the last process that Lost counts
+	RetryAt   int64  `json:"retry_at,omitempty"`
+	Convicted bool   `json:"convicted,omitempty"`
+	Evidence  string `json:"evidence,omitempty"` // see Report.Evidence
 }
 
-// witness applies the loss of a process to an entry. A loss without the entry's run shows that something else ends
-// processes, so the run is spared: only its next loss makes it a suspect. That happens once, or two guilty runs
-// could spare each other forever.
-func (one *storedEntry) witness() {
-	if one.Marked {
-		one.Lost++
-	} else if !one.Spared && one.Lost <= suspectAt {
-		one.Lost = min(one.Lost, suspectAt-1)
-		one.Spared = true
-	}
-}
+// recordState says how the record relates to the ledger.
+type recordState struct {
+	loading bool
+	awaited bool // no handler runs until the record has been loaded and names this process
+	used    bool // the shard has run handlers; otherwise it needs no record
 
-// storedState says how the record relates to the entries.
-type storedState struct {
 	dirty    bool // the next commit writes the record
 	inFlight bool // the commit in flight writes the record
-	// hasMarks is set if the durable record has marks of this activation, and willHaveMarks if the record in
-	// flight does.
-	hasMarks, willHaveMarks bool
-	// signed is set if the durable record names this process, and willBeSigned if the record in flight does.
-	signed, willBeSigned bool
-	freesSlot            bool // the record in flight ends the turn of the slot's holder
-	othersRan            bool // a marked run that is not polled has begun since the record was encoded
-	arming               int  // the marks that the next commit adds
+	newMarks int  // the marks that the next commit adds
+	// signed is set if the durable record names this process, and signing if the record in flight does.
+	signed, signing bool
+
+	failures    int // the consecutive commits that have not written the record
+	pausedUntil int64
 }
 
-// change makes the next commit write the record.
-func (l *Ledger) change() {
-	l.stored.dirty = true
-	l.shard.ForceCommit()
+// Start loads the record, because the shard begins to serve.
+func (l *Ledger) Start() {
+	if !l.node.Enabled {
+		return
+	}
+	l.entries = make(map[uint64]*entry)
+	l.grains = make(map[kind.Address]int)
+	l.record = recordState{loading: true, awaited: true}
+	l.load()
 }
 
 func (l *Ledger) load() {
@@ -87,7 +94,7 @@ func (l *Ledger) load() {
 			switch {
 			case err != nil:
 				l.shard.ReadFailed("cannot load the record of crashes; retrying", err)
-				l.timer = l.after(retryAfter, l.load)
+				time.AfterFunc(time.Second, func() { l.shard.Post(l.load) })
 			case damage != nil:
 				l.shard.Log().ErrorContext(ctx, "record of crashes ignored", slog.Any("shard", l.shard.ID()), slog.Any("err", damage), host.Damaged)
 				l.install(storedLedger{Process: "unknown"})
@@ -100,66 +107,157 @@ func (l *Ledger) load() {
 
 // install takes over from the previous owner.
 func (l *Ledger) install(found storedLedger) {
-	l.loading = false
-	l.timer = nil
-	l.succeed(found)
-	l.turns.notBefore = time.Now().Add(l.losses.pace(calmFor, longestCalm))
-	l.inherit(found)
-	l.reportLoop()
-	l.schedule()
+	now := l.shard.Now()
+	handedOver := found.ReleasedAt != 0 && now-found.ReleasedAt < handoverWithin
+	l.record.loading = false
+	l.record.used = found.Process != "" || found.ReleasedAt != 0
+	l.record.signed = found.Process == l.node.Process
+	l.record.awaited = !l.record.signed && !handedOver
+	l.tookOver = found.Process != "" && !l.record.signed
+	l.losses = found.Losses
+	if l.tookOver {
+		l.losses = append(l.losses[max(0, len(l.losses)+1-maxLosses):], loss{found.Process, now})
+	}
+	logged := 0
+	for _, one := range found.Entries {
+		if one.Convicted && one.Evidence == "" { // release 0.5.0 has guessed
+			one.Convicted = false
+			one.Lost = 1
+		}
+		lost := one.Marked && l.tookOver
+		if lost {
+			one.Lost++
+			one.LostWith = found.Process
+			one.RetryAt = now + delayAfter(one.Lost)
+		}
+		if lost && one.Lost >= suspectAt && logged < loggedSuspects {
+			logged++
+			one.log(l.shard.Log()).Warn("delaying a handler that was running when processes were lost", slog.Int("lost", one.Lost))
+		}
+		if lost || one.Convicted || (one.Lost >= suspectAt && len(l.entries) < maxInherited) {
+			l.add(one)
+		}
+	}
+	for _, r := range l.node.takeReports(l.shard.ID()) {
+		l.apply(r)
+	}
+	if !l.staying() {
+		l.Leave()
+	}
+	l.Sweep()
+}
+
+// delayAfter returns the delay of a run that has been lost so many times. It is random, so that the runs
+// that were lost together are tried apart.
+func delayAfter(lost int) int64 {
+	if lost < suspectAt {
+		return 0
+	}
+	least := min(int64(2*second)<<(2*min(lost-suspectAt, 8)), hour/2)
+	return least + rand.Int64N(least)
+}
+
+// Apply draws the conclusions from a report. It may be repeated.
+func (l *Ledger) Apply(r Report) error {
+	if l.record.loading {
+		return failure.New(failure.Overloaded, "the shard is loading its record of crashes")
+	}
+	if l.entries != nil {
+		l.apply(r)
+	}
+	return nil
+}
+
+func (l *Ledger) apply(r Report) {
+	for _, e := range l.entries {
+		if e.LostWith == r.Process {
+			e.Lost--
+			e.LostWith = ""
+			e.RetryAt = 0
+			l.change()
+		}
+	}
+	if r.Evidence == "" {
+		before := len(l.losses)
+		l.losses = slices.DeleteFunc(l.losses, func(one loss) bool { return one.Process == r.Process })
+		if len(l.losses) < before {
+			l.change()
+		}
+		return
+	}
+	if e := l.entries[r.Run.ID]; e != nil {
+		l.remove(e)
+	}
+	l.add(storedEntry{Run: r.Run, Convicted: true, Evidence: r.Evidence})
+	l.change()
+}
+
+// staying reports whether the shard is not being handed over, and the node has not been told to stop.
+func (l *Ledger) staying() bool {
+	return l.shard.Serving() && !l.shard.Stopping() && !l.node.leaving.Load()
+}
+
+// mayWrite reports whether runs may wait for a write of the record.
+func (l *Ledger) mayWrite() bool { return !l.shard.Stopping() && l.shard.Now() >= l.record.pausedUntil }
+
+// AwaitsRecord reports whether all runs must wait for [Shard.Wake], because a crash would go unnoticed.
+func (l *Ledger) AwaitsRecord() bool {
+	if l.record.loading {
+		return true
+	}
+	if !l.record.awaited || !l.mayWrite() || !l.staying() {
+		return false
+	}
+	l.record.used = true
+	l.sign()
+	return true
+}
+
+// sign makes the record name this process, unless it does, or need not.
+func (l *Ledger) sign() {
+	if l.record.used && !l.record.signed && !l.record.signing {
+		l.change()
+	}
+}
+
+// Leave removes the name of this process from the record, so that its end counts against no run. If the shard goes on
+// serving after a canceled handover, the name returns within a second.
+func (l *Ledger) Leave() {
+	if l.record.signed || l.record.signing {
+		l.record.pausedUntil = 0
+		l.change()
+	}
 	l.shard.Wake()
 }
 
-// inherit counts the marks of another process as lost runs. It takes those first, so that a record that is too
-// long loses its older entries.
-func (l *Ledger) inherit(found storedLedger) {
-	all := slices.Concat(
-		slices.DeleteFunc(slices.Clone(found.Entries), func(one storedEntry) bool { return !one.Marked }),
-		slices.DeleteFunc(found.Entries, func(one storedEntry) bool { return one.Marked }))
-	crashed := found.ReleasedAt == 0 && found.Process != l.node.Process
-	logged, forgotten := 0, 0
-	for _, one := range all {
-		lost := one.Marked && crashed
-		if crashed {
-			one.witness()
-		}
-		guilty := one.Convicted || (lost && (one.Alone || one.Lost >= maxLost))
-		if l.entries[one.ID] != nil || (one.Lost == 0 && !guilty) {
-			continue
-		}
-		if len(l.entries) >= maxInherited && !guilty {
-			forgotten++
-			continue
-		}
-		e := l.add(one.Run, one.Lost)
-		e.inherited = true
-		e.spared = one.Spared
-		if guilty {
-			l.convict(e)
-		} else if lost && logged < loggedRuns {
-			logged++
-			l.log(e).Info("a handler was running when the shard's last owner was lost")
-		}
+// Reset ends the activation. If the record still names this process, the next owner must learn that it has not crashed.
+func (l *Ledger) Reset() {
+	l.node.statuses.Delete(l)
+	if l.record.signed || l.record.signing {
+		l.node.addReport(Report{Shard: l.shard.ID(), Process: l.node.Process, due: time.Now().Add(survivedAfter)})
 	}
-	if forgotten > 0 {
-		l.shard.Log().Warn("too many handlers were running during crashes to keep track of all", slog.Any("shard", l.shard.ID()),
-			slog.Int("forgotten", forgotten), problem.Recent(Loop{}.Remedy()))
+}
+
+// change makes the next commit write the record.
+func (l *Ledger) change() {
+	l.record.dirty = true
+	l.sweepBy(l.shard.Now() + second)
+	if l.shard.Now() >= l.record.pausedUntil {
+		l.shard.ForceCommit()
 	}
 }
 
 // Encode adds the record to a commit, if it has changed.
 func (l *Ledger) Encode(f *commit.Buffer) {
-	if l.stored.dirty {
-		f.Records = append(f.Records, l.encode())
+	if !l.record.dirty || l.shard.Now() < l.record.pausedUntil {
+		return
 	}
-}
-
-func (l *Ledger) encode() storage.Record {
-	l.stored = storedState{inFlight: true, hasMarks: l.stored.hasMarks, signed: l.stored.signed}
-	l.stored.willBeSigned = l.staying()
-	l.stored.freesSlot = l.turns.holder != nil && !l.turns.holder.alone
+	l.record.dirty = false
+	l.record.inFlight = true
+	l.record.newMarks = 0
+	l.record.signing = l.staying()
 	out := storedLedger{Losses: l.losses}
-	if l.stored.willBeSigned {
+	if l.record.signing {
 		out.Process = l.node.Process
 	} else {
 		out.ReleasedAt = l.shard.Now()
@@ -169,64 +267,53 @@ func (l *Ledger) encode() storage.Record {
 			l.remove(e)
 			continue
 		}
-		if e.state == arming {
+		if e.state == requested {
 			e.enter(committing)
 		}
-		l.stored.willHaveMarks = l.stored.willHaveMarks || e.marked()
-		out.Entries = append(out.Entries, storedEntry{
-			Run: e.run, Lost: e.lost, Marked: e.marked(), Alone: e.alone, Convicted: e.state == convicted, Spared: e.spared,
-		})
+		e.Marked = e.state != unmarked
+		out.Entries = append(out.Entries, e.storedEntry)
 	}
 	slices.SortFunc(out.Entries, func(a, b storedEntry) int { return cmp.Compare(a.ID, b.ID) })
 	value, _ := json.Marshal(out) // strings, numbers and flags cannot fail
-	return storage.Record{Key: []byte{record.TableCrashes}, Value: value}
+	f.Records = append(f.Records, storage.Record{Key: []byte{record.TableCrashes}, Value: value})
+	l.publish()
 }
 
 // Committed lets the runs begin whose marks are now durable.
 func (l *Ledger) Committed() {
-	if !l.stored.inFlight {
+	if !l.record.inFlight {
 		return
 	}
-	l.stored.inFlight = false
-	l.stored.hasMarks = l.stored.willHaveMarks
-	l.stored.signed = l.stored.willBeSigned
-	l.awaitsName = l.awaitsName && !l.stored.signed
-	l.unmarkedFor = 0
-	for _, e := range l.entries {
-		if e.state == committing {
-			e.enter(armed)
-		}
-	}
-	if l.stored.freesSlot {
-		l.leaveSlot()
-		l.takeSlot()
-	}
-	l.schedule()
-	l.shard.Wake()
+	l.record.signed = l.record.signing
+	l.record.awaited = l.record.awaited && !l.record.signed
+	l.record.failures = 0
+	l.endCommit(durable)
 }
 
-// Rollback handles a commit that was not written. Reads must work on a full disk, so only the suspects go on
-// waiting for marks.
+// Rollback handles a commit that was not written. That can happen to any joint. If it happens again, the disk may be
+// full. The record then stays out of the commits for a while, so that reads and deletions work.
 func (l *Ledger) Rollback() {
-	if !l.stored.inFlight {
+	if !l.record.inFlight {
 		return
 	}
-	l.stored.inFlight = false
-	l.stored.dirty = l.stored.dirty || l.stored.hasMarks // a stale mark would count as a crash
-	if l.unmarkedFor == 0 && l.cautious() {
-		l.shard.Log().Warn("handlers run without crash marks until the store accepts writes", slog.Any("shard", l.shard.ID()))
+	l.record.dirty = true
+	l.record.failures++
+	if l.record.failures > 1 {
+		l.record.pausedUntil = l.shard.Now() + second<<min(l.record.failures-2, 6)
+	} else {
+		l.shard.Post(l.change)
 	}
-	l.unmarkedFor = min(max(2*l.unmarkedFor, retryAfter), longestUnmarked)
-	l.unmarkedUntil = time.Now().Add(l.unmarkedFor)
-	l.turns.notBefore = time.Now().Add(retryAfter)
+	l.endCommit(unmarked)
+}
+
+func (l *Ledger) endCommit(marks markState) {
+	l.record.inFlight = false
+	l.record.signing = false
 	for _, e := range l.entries {
 		if e.state == committing {
-			l.shelve(e)
+			e.enter(marks)
 		}
 	}
+	l.sweepBy(l.shard.Now() + second)
 	l.shard.Wake()
-	if e := l.turns.holder; e != nil && !e.alone {
-		l.leaveSlot()
-	}
-	l.schedule()
 }

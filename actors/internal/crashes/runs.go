@@ -1,139 +1,219 @@
 package crashes
 
 import (
+	"encoding/binary"
 	"hash/fnv"
+	"log/slog"
+	"strconv"
 	"strings"
-
-	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/shell"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file turns calls and messages into runs, and applies the verdicts to them.
+// This file says which calls, messages and tasks need marks, and applies the decisions to them.
 
-// Call describes a call of a user-defined kind, a read for its watchers or followers, the visit of a pass, or the
-// steps of a transaction that run in one turn.
-type Call struct {
-	Grain   kind.Address
-	Method  string
-	Command proto.Message
-	Steps   []kind.Step // nil unless the call is a transaction
-	Resent  bool
-	Polled  bool // see Run.Polled
-	// Hash returns the hash of the request to a declared method. It may panic, because it runs the user's code.
-	Hash func() (kind.Hash, error)
-}
-
-// BeginCall is like [Ledger.Begin]. If the error is not nil, the call must fail with it.
-func (l *Ledger) BeginCall(c Call) (Verdict, error) {
-	if l.entries == nil {
-		return Proceed, nil
-	}
-	run, mayCrash := c.run()
-	if !mayCrash {
-		return Proceed, nil
-	}
-	switch verdict := l.Begin(run); {
-	case verdict == Refuse:
-		return Refuse, failure.New(failure.HandlerFailed, "this call of %s on %q is refused because it has crashed nodes. %s", run.Method, run.Key, run.Remedy())
-	case verdict == Wait && l.shard.Stopping():
-		return Refuse, failure.New(failure.Stopping, "the node is stopping; nothing was done")
-	default:
-		return verdict, nil
-	}
-}
-
-// run describes the call. It returns false if the call runs none of the user's code.
-func (c *Call) run() (_ Run, mayCrash bool) {
-	hash, mayCrash := c.hash()
-	if !mayCrash {
-		return Run{}, false
-	}
-	run := Run{Kind: c.Grain.Kind, Key: c.Grain.Key, Method: c.name(), Polled: c.Polled}
-	if c.Resent {
-		run.Doubt = LostOnce
-	}
-	run.Identify(hash.Released, hash.Exact)
-	return run, true
-}
-
-// name returns what reports call the code that runs.
-func (c *Call) name() string {
-	if _, visit := c.Command.(*kind.Visit); visit {
-		return "an upgrade or an index function of " + c.Grain.Kind
-	}
-	if c.Steps != nil {
-		return "a transaction with " + stepNames(c.Steps)
-	}
-	return c.Method
-}
-
-// hash distinguishes the call from the others at its grain. It returns false if the call runs none of the
-// user's code. It leaves it to the turn to report an invalid request or a panic.
-func (c *Call) hash() (_ kind.Hash, mayCrash bool) {
-	switch q := c.Command.(type) {
-	case *kind.Visit: // a grain has one at a time
-		return kind.Hash{}, true
-	case *quernv1.GrainCommand:
-		if strings.HasPrefix(q.GetMethod(), "$") {
-			return hashBuiltIn(q)
-		}
-	}
-	defer func() { _ = recover() }()
-	hash, err := c.Hash()
-	return hash, err == nil
-}
-
-// hashBuiltIn is like Call.hash for a method that every kind has. Those that decode a state or an entry run the
-// user's upgrades and unmarshalers. The others must always work, because they are the remedies.
-func hashBuiltIn(q *quernv1.GrainCommand) (_ kind.Hash, mayCrash bool) {
-	switch q.GetMethod() {
-	case handles.GrainState, handles.GrainFollow, handles.GrainDelete, kind.MethodEdit:
-		h := fnv.New64a()
-		_, _ = h.Write(append([]byte(q.GetMethod()+"\x00"), q.GetRequest()...)) // never fails
-		return kind.Hash{Released: h.Sum64()}, true
-	default:
-		return kind.Hash{}, false
-	}
-}
-
-// stepNames lists the first few methods that a transaction calls.
-func stepNames(steps []kind.Step) string {
-	var names []string
-	for i := range steps {
-		if q, ok := steps[i].Command.(*quernv1.GrainCommand); ok && len(names) < 4 {
-			names = append(names, q.GetKind()+"/"+q.GetMethod())
-		}
-	}
-	return strings.Join(names, ", ")
-}
-
-// The stored error of a message begins with ParkedText while the message is parked, and is releasedText once
-// an operator has retried it.
 const (
+	// CallsID stands for the calls of a grain where operators give the ID of a message.
+	CallsID = "calls"
+
+	// The stored error of a parked message begins with ParkedText. It contains evidenceText, unless release 0.5.0 has
+	// parked the message, and becomes releasedText after a retry. The error of a suspect ends with delayedText.
 	ParkedText   = "CRASHES_NODE: "
+	evidenceText = " has ended a process with "
 	releasedText = "its handler has crashed nodes, and an operator has retried it"
+	delayedText  = "so its next try is delayed"
+
+	// A message holds back the later messages of its sender for orderedFor, about as long as one that keeps failing.
+	orderedFor = 5 * minute
+	// markedChain is the number of messages in a chain that get a mark because its first sender had one.
+	markedChain = 8
 )
 
-const (
-	// A parked message holds back the later messages of its sender for orderedFor milliseconds, about as long
-	// as a message that keeps failing.
-	orderedFor = 5 * 60_000
-	// doubtedChain is the number of messages in a chain that inherit the doubt about its first sender.
-	doubtedChain = 8
-)
+// Run describes a call, a message or a task.
+type Run struct {
+	// ID is the same for all tries; see [Run.Identify].
+	ID     uint64 `json:"id,string"`
+	Kind   string `json:"kind"`
+	Key    string `json:"key"`
+	Method string `json:"method"`
+	// Message is false for a call.
+	Message bool `json:"message,omitempty"`
+}
+
+// MessageRun describes a message or a task.
+func MessageRun(grain kind.Address, m *storev1.MessageRecord) Run {
+	handler := record.Handler(m)
+	if handler == fanout.MethodEntry { // the subscriber's method ends the name; see fanout.Name
+		handler = m.GetName()[strings.LastIndexByte(m.GetName(), '/')+1:]
+	}
+	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + handler, Message: true}
+	run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
+	return run
+}
+
+// Identify sets the ID of a run, given two numbers that distinguish it from the others at its grain. The IDs
+// are stored, so all releases must compute the same ones.
+func (r *Run) Identify(a, b uint64) {
+	text := strconv.AppendBool([]byte(r.Kind+"\x00"+r.Key+"\x00"), r.Message)
+	h := fnv.New64a()
+	_, _ = h.Write(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(text, a), b)) // never fails
+	r.ID = h.Sum64()
+}
+
+// Grain returns the address of the run's grain.
+func (r *Run) Grain() kind.Address { return kind.Address{Kind: r.Kind, Key: r.Key} }
+
+// Remedy tells an operator what to do about a convicted call.
+func (r *Run) Remedy() string {
+	return "Fix the handler, and then run: quern grain retry " + shell.Arguments(r.Kind, r.Key, CallsID)
+}
+
+func (r *Run) log(to *slog.Logger) *slog.Logger {
+	return to.With(slog.String("kind", r.Kind), slog.String("key", r.Key), slog.String("method", r.Method))
+}
+
+func (e *entry) refusal() *failure.Error {
+	if e.Message {
+		return failure.New(failure.HandlerFailed, "%s", ParkedText+e.Method+evidenceText+e.Evidence)
+	}
+	return failure.New(failure.HandlerFailed, "this call of %s on %q is refused because it has crashed nodes with %s. %s", e.Method, e.Key, e.Evidence, e.Remedy())
+}
+
+// AdmitCall decides about a call. If its handler may run, [Ledger.End] must follow.
+func (l *Ledger) AdmitCall(r Run, resent bool) Decision {
+	d := l.admit(r, resent, 0)
+	if d.Wait && l.shard.Stopping() {
+		return Decision{Err: failure.New(failure.Stopping, "the node is stopping; nothing was done")}
+	}
+	return d
+}
+
+// Refusal returns the error for a step of a transaction if an equal call or step has been convicted.
+func (l *Ledger) Refusal(r Run) error {
+	if e := l.entries[r.ID]; e != nil && e.Convicted {
+		return e.refusal()
+	}
+	return nil
+}
+
+// LostAgain reports whether the shard has just had a repeated loss. The reads of watchers and the visits of passes
+// then count as resent. They resume after every loss, although they were hardly ever running.
+func (l *Ledger) LostAgain() bool {
+	n := len(l.losses)
+	return n >= 2 && l.shard.Now()-l.losses[n-1].At < minute
+}
+
+// inBacklog reports whether a message that was due at the given time may have caused the last loss. Such a message
+// is near the front of the backlog, so the marks end after some seconds. They limit a grain to one message per commit.
+func (l *Ledger) inBacklog(due int64) bool {
+	n := len(l.losses)
+	if n == 0 || due > l.losses[n-1].At {
+		return false
+	}
+	if l.backlogEnds == 0 {
+		l.backlogEnds = l.shard.Now() + int64(n)*10*second
+	}
+	return l.shard.Now() < l.backlogEnds
+}
+
+// MarksSent reports whether a message that the current turn sends needs a mark. It could otherwise run before the turn
+// is durable, and its crash would count against the sender. The argument chain counts the messages that have led to it.
+func (l *Ledger) MarksSent(sent *kind.Message, chain uint32) bool {
+	return chain < markedChain && (l.current != nil || (sent.Ran.At != 0 && l.inBacklog(sent.Ran.At)))
+}
+
+// AdmitMessage is like [Ledger.AdmitCall]. The argument marked comes from [Ledger.MarksSent]. If the decision has an
+// error, the message has been changed, so that it waits.
+func (l *Ledger) AdmitMessage(grain kind.Address, m *storev1.MessageRecord, marked bool) Decision {
+	if ParkedWithoutEvidence(m) {
+		l.Unpark(grain, m)
+	}
+	if Parked(m) {
+		m.Failures = max(m.GetFailures(), record.OrderedFailures)
+		m.NextAtMs = kind.MaxDue
+		return Decision{Err: failure.New(failure.HandlerFailed, "%s", m.GetFailure()), Convicted: true}
+	}
+	due := m.GetSentAtMs()
+	if m.GetTask() == nil {
+		due = max(due, min(m.GetDueAtMs(), m.GetNextAtMs()))
+	}
+	again := marked || l.inBacklog(due)
+	if !again && lossesOf(m) == 0 && !l.Watches(grain) {
+		return Decision{}
+	}
+	d := l.admitStored(grain, m, again)
+	switch {
+	case d.Err == nil:
+	case d.Convicted:
+		m.Failures = max(m.GetFailures(), record.KeepsFailing)
+		m.NextAtMs = l.shard.Now() + orderedFor
+	case d.Err.RetryAfter.Milliseconds() > orderedFor:
+		m.Failures = max(m.GetFailures(), record.OrderedFailures)
+	default: // a message that has failed keeps its place, and is listed as stuck from the third time
+		m.Failures = max(m.GetFailures(), uint32(min(d.Lost, record.KeepsFailing)))
+	}
+	return d
+}
+
+// ScreensTask reports whether an attempt of a task needs [Ledger.AdmitTask].
+func (l *Ledger) ScreensTask(m *storev1.MessageRecord) bool {
+	return lossesOf(m) > 0 || (m.GetTask().GetAttempt() > 0 && l.Active())
+}
+
+// AdmitTask is like [Ledger.AdmitMessage] for an attempt of a task.
+func (l *Ledger) AdmitTask(grain kind.Address, m *storev1.MessageRecord) Decision {
+	if !l.Active() && lossesOf(m) == 0 {
+		return Decision{}
+	}
+	interrupted := m.GetTask().GetAttempt() > m.GetFailures()
+	d := l.admitStored(grain, m, interrupted)
+	if d.Convicted {
+		m.Failures += record.KeepsFailing // so that all releases list it as stuck; see Unpark
+		m.NextAtMs = kind.MaxDue
+	}
+	return d
+}
+
+func (l *Ledger) admitStored(grain kind.Address, m *storev1.MessageRecord, again bool) Decision {
+	run := MessageRun(grain, m)
+	d := l.admit(run, again, lossesOf(m))
+	if d.Convicted {
+		run.log(l.shard.Log()).Error("the handler of a message crashes the node; parking the message until quern grain retry")
+		m.Failure = d.Err.Message
+	} else if d.Err != nil {
+		m.Failure = record.FailureText(d.Err)
+		m.NextAtMs = l.shard.Now() + d.Err.RetryAfter.Milliseconds()
+	}
+	return d
+}
+
+// lossesOf returns the number of losses that a message itself has recorded.
+func lossesOf(m *storev1.MessageRecord) int {
+	lost := int(m.GetTask().GetCrashes())
+	if m.GetFailure() == releasedText || strings.HasSuffix(m.GetFailure(), delayedText) {
+		return max(lost, 1)
+	}
+	return lost
+}
 
 // Parked reports whether a message must not run until an operator retries it.
 func Parked(m *storev1.MessageRecord) bool { return strings.HasPrefix(m.GetFailure(), ParkedText) }
 
-// Unpark lets a message run again, as a suspect. It does nothing unless the message is parked.
-func Unpark(m *storev1.MessageRecord) {
+// ParkedWithoutEvidence reports whether release 0.5.0 has parked a message.
+func ParkedWithoutEvidence(m *storev1.MessageRecord) bool {
+	return Parked(m) && !strings.Contains(m.GetFailure(), evidenceText)
+}
+
+// Unpark lets a message run again if it is parked or delayed. The caller makes it due.
+func (l *Ledger) Unpark(grain kind.Address, m *storev1.MessageRecord) {
+	if e := l.entries[MessageRun(grain, m).ID]; e != nil {
+		e.release()
+	}
 	if !Parked(m) {
 		return
 	}
@@ -143,62 +223,10 @@ func Unpark(m *storev1.MessageRecord) {
 	}
 }
 
-// MayDoubt reports whether a message needs BeginMessage because of its age or its failures.
-func (l *Ledger) MayDoubt(m *storev1.MessageRecord) bool {
-	return m.GetFailures() > 0 || m.GetSentAtMs() <= l.activated
-}
-
-// BeginMessage is like [Ledger.Begin]. The doubt comes from [Ledger.OfSent], and watched from [Ledger.Watches].
-// If the result is Refuse, it has parked the message, in a form that all releases list as stuck.
-func (l *Ledger) BeginMessage(grain kind.Address, m *storev1.MessageRecord, doubt Doubt, watched bool) Verdict {
-	wasDue := m.GetTask() != nil || min(m.GetDueAtMs(), m.GetNextAtMs()) <= l.activated
-	switch {
-	case Parked(m):
-		m.Failures = max(m.GetFailures(), record.OrderedFailures)
-		m.NextAtMs = kind.MaxDue
-		return Refuse
-	case m.GetFailure() == releasedText:
-		doubt = Suspected
-	case m.GetSentAtMs() <= l.activated && wasDue && l.inherits():
-		doubt = LostOnce
-	}
-	if doubt == Trusted && !watched {
-		return Proceed
-	}
-	run := messageRun(grain, m, doubt)
-	verdict := l.Begin(run)
-	if verdict == Refuse {
-		m.Failure = ParkedText + run.Method + " is parked"
-		m.Failures = max(m.GetFailures(), record.KeepsFailing)
-		m.NextAtMs = l.shard.Now() + orderedFor
-	}
-	return verdict
-}
-
-func messageRun(grain kind.Address, m *storev1.MessageRecord, doubt Doubt) Run {
-	handler := record.Handler(m)
-	if handler == fanout.MethodEntry { // the subscriber's method ends the name; see fanout.Name
-		handler = m.GetName()[strings.LastIndexByte(m.GetName(), '/')+1:]
-	}
-	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + handler, Message: true, Doubt: doubt}
-	run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
-	return run
-}
-
-// OfSent returns the doubt about a message that the current turn sends, and that can run before the turn is
-// durable. If it ran without a mark, its crash would be blamed on the sender, or on nobody. The argument chain
-// is the number of messages that have led to it.
-func (l *Ledger) OfSent(sent *kind.Message, chain uint32) Doubt {
-	switch {
-	case chain >= doubtedChain:
-		return Trusted
-	case sent.Ran.At != 0 && sent.Ran.At <= l.activated && l.inherits(): // it was stored in a hold
-		return LostOnce
-	case l.current == nil:
-		return Trusted
-	case l.current.lost == 0:
-		return Unproven
-	default:
-		return LostOnce
+// Forget removes the entry of a message that an operator has dropped.
+func (l *Ledger) Forget(grain kind.Address, m *storev1.MessageRecord) {
+	if e := l.entries[MessageRun(grain, m).ID]; e != nil {
+		l.remove(e)
+		l.change()
 	}
 }

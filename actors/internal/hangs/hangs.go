@@ -19,6 +19,7 @@
 package hangs
 
 import (
+	"cmp"
 	"log/slog"
 	"maps"
 	"slices"
@@ -39,6 +40,9 @@ const (
 	maxQuarantine   = 5 * time.Minute
 	// waitingSlots is the number of slots of a handler that does not spin.
 	waitingSlots = 10_000
+	// A tick that is late by leastStall is reported for stallFor.
+	leastStall = 50 * time.Millisecond
+	stallFor   = 2 * time.Minute
 	// namedKeys is the number of keys in a Report.
 	namedKeys = 3
 )
@@ -74,12 +78,16 @@ type Node struct {
 	// contained is nil if no handler is contained. An empty method stands for a whole kind. The map is
 	// replaced under mu, and never changes.
 	contained atomic.Pointer[map[Handler]bool]
+	paused    atomic.Int64 // see Paused
 
 	mu        sync.Mutex // guards the fields below, and those of the histories and the runs
 	histories map[Handler]*history
 	watched   map[*Run]struct{} // the runs that have entered, and have neither ended nor been abandoned
 	examined  map[int]bool      // the IDs of the goroutines whose stacks were logged
 	total     uint64            // the runs that were ever abandoned
+	tickedAt  time.Time
+	stall     time.Duration // see Stall
+	stalledAt time.Time
 }
 
 // history is what a node knows about one handler.
@@ -201,6 +209,39 @@ func (n *Node) publish() {
 	n.contained.Store(&contained)
 }
 
+// Tick notes how late a ticker with the given period is. The process has not run meanwhile, because it was paused or
+// short of processors. That time counts against no handler.
+func (n *Node) Tick(now time.Time, period time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	late := now.Sub(cmp.Or(n.tickedAt, now)) - period
+	n.tickedAt = now
+	if late < leastStall {
+		return
+	}
+	if late >= n.stall || now.Sub(n.stalledAt) >= stallFor/2 {
+		n.stall = late
+		n.stalledAt = now
+	}
+	n.paused.Add(int64(late))
+	for r := range n.watched {
+		r.began = r.began.Add(late)
+	}
+}
+
+// Paused returns the total time that [Node.Tick] has found the process not to run.
+func (n *Node) Paused() time.Duration { return time.Duration(n.paused.Load()) }
+
+// Stall returns about the longest such time in the last two minutes, or 0.
+func (n *Node) Stall() time.Duration {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if time.Since(n.stalledAt) >= stallFor {
+		return 0
+	}
+	return n.stall
+}
+
 // Sweep abandons the runs off the shard that have passed their limits, and forgets old hangs. One
 // goroutine calls it several times a second.
 func (n *Node) Sweep() {
@@ -213,7 +254,7 @@ func (n *Node) sweep(now time.Time) (overdue []*Run) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for r := range n.watched {
-		if time.Since(r.began) >= r.hang.After {
+		if cmp.Or(n.tickedAt, time.Now()).Sub(r.began) >= r.hang.After {
 			overdue = append(overdue, r)
 		}
 	}

@@ -137,3 +137,29 @@ func TestConfinedCodeThatWasMerelySlowGetsItsTimeBack(t *testing.T) {
 		want("too slow", true, nil)
 	})
 }
+
+func TestPauseOfTheProcessIsNoHang(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, run := newNode("sleep"), new(hangs.Run)
+		tick := func(after time.Duration) {
+			time.Sleep(after)
+			n.Tick(time.Now(), time.Second)
+			n.Sweep()
+		}
+		tick(0)
+		if err := n.Enter(t.Context(), run, hangOn("ann")); err != nil {
+			t.Fatal(err)
+		}
+		tick(8 * time.Second)
+		if n.Abandoned(run) || n.Paused() != 7*time.Second || n.Stall() != 7*time.Second {
+			t.Errorf("after a pause of %v, the reports are %+v", n.Paused(), n.Reports())
+		}
+		for range 4 {
+			tick(time.Second)
+		}
+		if !n.Abandoned(run) {
+			t.Error("the run was not abandoned after 5 s without pauses")
+		}
+	})
+}

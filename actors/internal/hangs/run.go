@@ -253,7 +253,7 @@ func (n *Node) findStack(all []byte, h Hang) string {
 	frame := fmt.Appendf(nil, "%s(%p", h.Func, h.Receiver)
 	found := notFound
 	for one := range bytes.SplitSeq(all, []byte("\n\n")) {
-		if !bytes.Contains(one, frame) {
+		if !bytes.Contains(one, frame) || bytes.Contains(one, []byte("crashes.(*Trace).Do(")) { // the latter only waits for the handler
 			continue
 		}
 		found = string(one)

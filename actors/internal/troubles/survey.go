@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/workers"
@@ -81,8 +82,10 @@ func (t *Table) runSurvey(ctx context.Context, v *survey) (err error) {
 			overdue[grain] = host.Earlier(overdue[grain], due)
 		}
 		if paused && scheduled && record.FirstDue(msg) <= now {
-			const text = "overdue message is waiting because grains are paused; run quern grain resume to deliver it"
-			t.node.LogOverdue(ctx, text, grain, msg)
+			t.node.logOverdue(ctx, grain, msg)
+		}
+		if crashes.ParkedWithoutEvidence(msg) {
+			t.shard.Post(func() { t.shard.Unpark(grain) })
 		}
 		if record.FailedOrRefused(msg) {
 			sum := found[grain]

@@ -11,8 +11,7 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// A node that starts paused logs its overdue messages, and any node logs the tasks that were running during a
-// crash. Those lines name the handlers that may have crashed the process.
+// A node that starts paused logs its overdue messages, because their handlers may have crashed the process.
 
 // suspectsLogged is the number of overdue messages that are logged at level Info, per method and
 // per minute. Further overdue messages are logged at level Debug, because many messages are overdue
@@ -42,13 +41,13 @@ func (p *suspects) level(msg *storev1.MessageRecord) slog.Level {
 	return slog.LevelInfo
 }
 
-// LogOverdue logs an overdue message that waits at a grain. The text is a constant.
-func (n *Node) LogOverdue(ctx context.Context, text string, at kind.Address, msg *storev1.MessageRecord) {
+// logOverdue logs an overdue message that waits at a paused grain.
+func (n *Node) logOverdue(ctx context.Context, at kind.Address, msg *storev1.MessageRecord) {
 	level := n.suspects.level(msg)
 	if !n.cfg.Log.Enabled(ctx, level) {
 		return
 	}
-	n.cfg.Log.LogAttrs(ctx, level, text, //nolint:sloglint // the callers pass constants
+	n.cfg.Log.LogAttrs(ctx, level, "overdue message is waiting because grains are paused; run quern grain resume to deliver it",
 		slog.String("kind", at.Kind), slog.String("key", at.Key), slog.String("method", msg.GetMethod()),
 		slog.String("id", record.MessageID(msg)), slog.String("from", msg.GetFromKind()+"/"+msg.GetFromKey()))
 }

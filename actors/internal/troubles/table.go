@@ -55,6 +55,8 @@ type Shard interface {
 	Seen() int64
 	// RewriteTimers makes the next commit write the timers of inboxes again. It is called in a turn.
 	RewriteTimers(due map[kind.Address]int64)
+	// Unpark releases the messages of a grain that were parked without evidence of a crash. It is called in a turn.
+	Unpark(grain kind.Address)
 }
 
 // Table has an entry for each grain with failed or refused messages, in one activation of a shard. Its

@@ -34,7 +34,9 @@ func newFake(t *testing.T) *fake {
 	return f
 }
 
-func (f *fake) Seen() int64                              { return f.Now() }
+func (f *fake) Seen() int64       { return f.Now() }
+func (*fake) Unpark(kind.Address) {}
+
 func (f *fake) RewriteTimers(due map[kind.Address]int64) { f.timers = due }
 
 // store puts a message into the inbox of a grain.

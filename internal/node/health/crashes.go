@@ -2,27 +2,45 @@ package health
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 )
 
-// namedMethods is the most methods that the finding of a crash loop names.
-const namedMethods = 5
+// namedSuspects is the number of suspects that get a finding of their own.
+const namedSuspects = 5
 
-// findCrashes names the calls that have crashed nodes, and reports the crashes that no conviction has ended.
+// findCrashes names the calls that have crashed nodes, and the handlers that may have.
 func (f *Facts) findCrashes(found *findings) {
-	for _, c := range f.CrashingCalls {
+	const remedy = `Unless somebody has killed the nodes, the cause is at the end of their logs, or in the kernel's log. ` +
+		`If it is a handler, run "quern grain block KIND/METHOD" until you have fixed it.`
+	for _, c := range f.Crashes.Refused {
 		crashing := found.add(true, "QuernCallCrashes", c.Remedy(), "a call of %s on %s/%s crashes the node, and is refused", c.Method, c.Kind, c.Key)
 		crashing.Kind, crashing.Key = c.Kind, c.Key
 	}
-	loop := f.CrashLoop
-	if loop.Shards == 0 {
-		return
+	var others []string
+	for i, s := range f.Crashes.Suspects {
+		if i >= namedSuspects {
+			others = append(others, s.Method)
+			continue
+		}
+		when := fmt.Sprintf("%d processes were lost", s.Lost)
+		if s.Lost == 1 {
+			when = "the node's previous process ended"
+		}
+		if !s.RetryAt.IsZero() {
+			when += ", and waits until " + s.RetryAt.UTC().Format("15:04:05 UTC")
+		}
+		suspect := found.add(false, "QuernCrashSuspect", remedy, "%s on %s/%s is a suspect: it was running when %s", s.Method, s.Kind, s.Key, when)
+		suspect.Kind, suspect.Key = s.Kind, s.Key
 	}
-	what := fmt.Sprintf("nodes keep crashing: shards have lost their owners %d times in a row", loop.Losses)
-	if len(loop.Methods) > 0 {
-		what += "; handlers that were running then: " + firstOf(loop.Methods, namedMethods)
+	if n := len(others); n > 0 {
+		slices.Sort(others)
+		found.add(false, "QuernCrashSuspect", remedy, "further suspects: %d, in %s", n, firstOf(slices.Compact(others), namedSuspects))
 	}
-	found.add(true, "QuernCrashLoop", loop.Remedy()+" This report ends ten minutes after the last crash.", "%s", what)
+	if f.Crashes.Loops > 0 {
+		found.add(true, "QuernCrashLoop", remedy+" This report ends ten minutes after the last crash.",
+			"nodes keep crashing: shards have lost their owners %d times within an hour", f.Crashes.Losses)
+	}
 }
 
 // firstOf lists at most n names, and says how many it has left out.

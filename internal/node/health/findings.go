@@ -153,7 +153,7 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		runaway.Kind, runaway.Key = r.Kind, r.Key
 	}
 	pressure := slices.Concat(overloadFindings(f.Overload), backlogFindings(f.Backlogs), taskFindings(f.TaskBacklogs), clientFindings(f.ClientBytes, f.ClientLimit))
-	return slices.Concat(found, hangFindings(f.Hangs), blockFindings(f.Blocks), pressure, findingsOf(f.Activity))
+	return slices.Concat(found, hangFindings(f.Hangs), blockFindings(f.Blocks), pressure, f.activityFindings())
 }
 
 func (f *Facts) findAccess(found *findings) {
@@ -208,8 +208,17 @@ func ends(remaining time.Duration) string {
 	return fmt.Sprintf("expires in %.0f hours", remaining.Hours())
 }
 
-// findingsOf returns the problems that show in a node's activity over the last hour.
-func findingsOf(now *quernv1.NodeActivity) (found findings) {
+// slownessRemedy returns the usual remedy for something slow, unless the whole process has been held up.
+func (f *Facts) slownessRemedy(usual string) string {
+	if f.Stall > 0 {
+		return "The whole process has recently been held up, so its machine is short of CPU or was paused. Give it more CPU, or reduce the load."
+	}
+	return usual + " A machine that is short of CPU has the same effect."
+}
+
+// activityFindings returns the problems that show in a node's activity over the last hour.
+func (f *Facts) activityFindings() (found findings) {
+	now := f.Activity
 	points := now.GetPoints()
 	lately := points[max(0, len(points)-6):]
 	seconds := float64(max(1, len(lately))) * 10
@@ -228,7 +237,14 @@ func findingsOf(now *quernv1.NodeActivity) (found findings) {
 		}
 	}
 	if slow := actors.Quantile(commits, 0.99); slow > slowCommit {
-		found.add(false, "QuernCommitsSlow", "The disk or PostgreSQL is slow, and every reply has to wait for its commit.", "p99 commit latency is %.0f ms", 1000*slow)
+		cause := "The disk"
+		if f.Store.Postgres {
+			cause = "PostgreSQL or the network"
+		} else if f.View != nil {
+			cause = "A disk or the network"
+		}
+		remedy := f.slownessRemedy(cause + " may be slow, and every reply has to wait for its commit.")
+		found.add(false, "QuernCommitsSlow", remedy, "p99 commit latency is %.0f ms", 1000*slow)
 	}
 	if rate := float64(evicted) / seconds; rate > manyEvictions {
 		found.add(false, "QuernMemoryTight", "Evicted grains are reloaded on their next call. Raise --memory-budget or --resident-limit, or give the node more memory.",
@@ -245,7 +261,7 @@ func findingsOf(now *quernv1.NodeActivity) (found findings) {
 		found.add(true, "QuernDefect", "The stack trace is in the log. Fix the handler, or report a bug if the kind is built into Quern.",
 			"a handler or task panicked, most recently at %s; that call or attempt failed", time.UnixMilli(last).UTC().Format("15:04 UTC"))
 	}
-	return slices.Concat(found, methodFindings(now.GetMethods()), troubleFindings(now))
+	return slices.Concat(found, f.methodFindings(), troubleFindings(now))
 }
 
 func addCounts(sum, more []uint64) []uint64 {

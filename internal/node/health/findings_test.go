@@ -94,3 +94,20 @@ func TestAFailedStoreIsNotBlamedOnConsul(t *testing.T) {
 		}
 	}
 }
+
+func TestRemedyForSlownessFitsTheNode(t *testing.T) {
+	t.Parallel()
+	f := Facts{Activity: &quernv1.NodeActivity{
+		Points:  []*quernv1.ActivityPoint{{Commits: append(make([]uint64, 100), 1)}},
+		Methods: []*quernv1.MethodActivity{{Handler: &quernv1.Latency{Slowest: 1}}},
+	}}
+	if found := f.activityFindings(); len(found) != 2 || strings.Contains(found[0].GetRemedy(), "PostgreSQL") {
+		t.Errorf("on the embedded store, the findings are %v", found)
+	}
+	f.Stall = time.Second
+	for _, found := range f.activityFindings() {
+		if remedy := found.GetRemedy(); strings.Contains(remedy, "disk") || strings.Contains(remedy, "task") {
+			t.Errorf("a starved node advises: %s", remedy)
+		}
+	}
+}

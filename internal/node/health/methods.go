@@ -17,8 +17,8 @@ const (
 )
 
 // methodFindings returns the problems that show in the activity of a node's methods.
-func methodFindings(methods []*quernv1.MethodActivity) (found []*quernv1.Finding) {
-	for _, m := range methods {
+func (f *Facts) methodFindings() (found []*quernv1.Finding) {
+	for _, m := range f.Activity.GetMethods() {
 		name := fmt.Sprintf("%s/%s (%s)", m.GetKind(), m.GetMethod(), m.GetSource())
 		if m.GetFailedRate() > max(failingRate, failingShare*m.GetRate()) {
 			found = append(found, &quernv1.Finding{
@@ -29,7 +29,7 @@ func methodFindings(methods []*quernv1.MethodActivity) (found []*quernv1.Finding
 		if !m.GetSlow() && m.GetHandler().GetSlowest() > slowHandlerP99 {
 			found = append(found, &quernv1.Finding{
 				Alert: "QuernHandlerSlow", What: fmt.Sprintf("the p99 time in the handler of %s is over %.0f ms", name, 1000*slowHandlerP99),
-				Remedy: "The other grains of a shard wait while a handler runs. Move long work to a slow handler or a task.",
+				Remedy: f.slownessRemedy("The other grains of a shard wait while a handler runs. If it does long work, move that to a slow handler or a task."),
 			})
 		}
 	}

@@ -19,7 +19,7 @@ func TestTroublesAreSummed(t *testing.T) {
 		{Node: "well"},
 	}}
 	for _, node := range out.GetNodes() {
-		out.Findings = append(out.Findings, findingsOf(node)...)
+		out.Findings = append(out.Findings, (&Facts{Activity: node}).activityFindings()...)
 	}
 	sumTroubles(out)
 	f := out.GetFindings()

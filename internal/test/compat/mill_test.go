@@ -342,13 +342,18 @@ func checkFinished(t *testing.T, addr string) {
 const stoppedCall, parkedTask, parkedMessage, markedMessage = "ada", "ben", "cleo", "dora"
 
 // TestCrashMarks checks that the handlers that have crashed a release run only after a retry, and then once.
+// Release 0.5.0 has stopped them without evidence, so they need no retry.
 func TestCrashMarks(t *testing.T) {
 	eachRelease(t, millReleases(t), func(t *testing.T, r release) {
 		t.Helper()
 		once := []string{"survived"}
 		all := tallies{stoppedCall: once, parkedTask: once, parkedMessage: once, markedMessage: once}
 		cfg := quern.Config{DataDir: r.unpack(t, "crashes.tar.gz"), Kinds: mill.Kinds(false)}
-		withNode(t, cfg, retryCrashes, expectNotes(all))
+		resume := retryCrashes
+		if r == fifth {
+			resume = awaitCrashes
+		}
+		withNode(t, cfg, resume, expectNotes(all))
 	})
 }
 
@@ -369,15 +374,29 @@ func retryCrashes(t *testing.T, addr string) {
 			return err
 		})
 		invoke(t, c, handles.GrainWrite, "Tally", key, handles.GrainRetry, fmt.Sprintf("%q", id), nil)
-		eventually(t, func() error {
-			var pending []message
-			invoke(t, c, handles.GrainRead, "Tally", key, handles.GrainMessages, "", &pending)
-			if len(pending) > 0 {
-				return fmt.Errorf("the tally %s still has the messages %v", key, pending)
-			}
-			return nil
-		})
+		awaitEmptyInbox(t, c, key)
 	}
+}
+
+func awaitCrashes(t *testing.T, addr string) {
+	t.Helper()
+	c := dial(t, addr)
+	call(t, c, mill.Crash, stoppedCall, struct{}{})
+	for _, key := range []string{parkedTask, parkedMessage, markedMessage} {
+		awaitEmptyInbox(t, c, key)
+	}
+}
+
+func awaitEmptyInbox(t *testing.T, c *client.Client, key string) {
+	t.Helper()
+	eventually(t, func() error {
+		var pending []message
+		invoke(t, c, handles.GrainRead, "Tally", key, handles.GrainMessages, "", &pending)
+		if len(pending) > 0 {
+			return fmt.Errorf("the tally %s still has the messages %v", key, pending)
+		}
+		return nil
+	})
 }
 
 // findParked returns the ID of a tally's only message, or an error unless it is parked for crashing nodes.

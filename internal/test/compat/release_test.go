@@ -37,6 +37,8 @@ const (
 	third release = "30079193"
 	// fourth has no workflows, queues, joints, blocks, crash marks, continuous backups or generator of kinds.
 	fourth release = "87be9762"
+	// fifth stops handlers without evidence that they have crashed a node.
+	fifth release = "1a6863b3"
 )
 
 // early reports whether r is one of the first two releases.

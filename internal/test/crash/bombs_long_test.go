@@ -5,8 +5,6 @@ package crash
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -40,8 +38,7 @@ type minefield struct {
 	running map[int]*nodeproc.Process
 }
 
-// newMinefield starts one node on the embedded store, or several on PostgreSQL. Those get an empty data
-// directory at each start, like containers without a volume.
+// newMinefield starts one node on the embedded store, or several on PostgreSQL.
 func newMinefield(tb testing.TB, nodes int) *minefield {
 	tb.Helper()
 	m := &minefield{t: tb, defused: filepath.Join(tb.TempDir(), "defused"), running: make(map[int]*nodeproc.Process)}
@@ -57,8 +54,8 @@ func newMinefield(tb testing.TB, nodes int) *minefield {
 		listen := addr(tb)
 		m.addrs = append(m.addrs, listen)
 		supervisors.Go(func() {
-			for life := 0; tb.Context().Err() == nil; life++ {
-				data := filepath.Join(folder, fmt.Sprint(i, "-", life*(nodes-1)))
+			for tb.Context().Err() == nil {
+				data := filepath.Join(folder, strconv.Itoa(i))
 				m.supervise(i, data, append([]string{"--data", data, "--node", fmt.Sprint("n", i), "--listen", listen}, shared...))
 			}
 		})
@@ -75,7 +72,7 @@ func newMinefield(tb testing.TB, nodes int) *minefield {
 
 func (m *minefield) supervise(node int, data string, args []string) {
 	cmd := exec.CommandContext(m.t.Context(), os.Args[0], args...)
-	cmd.Env = append(os.Environ(), roleEnv+"="+bombRole, defusedEnv+"="+m.defused, "GOMAXPROCS=1", "GOTRACEBACK=none")
+	cmd.Env = append(os.Environ(), roleEnv+"="+bombRole, defusedEnv+"="+m.defused, "GOMAXPROCS=1")
 	p, err := nodeproc.Run(cmd, data)
 	if err != nil {
 		return // the test has ended
@@ -175,7 +172,7 @@ var bombs = []struct {
 	plant  func(ctx context.Context, c *client.Client) error
 }{
 	{"call", true, func(ctx context.Context, c *client.Client) error {
-		_, err := explode.Call(ctx, c, "culprit", "exit")
+		_, err := explode.Call(ctx, c, "culprit", "stack")
 		return err
 	}},
 	{"slow call", true, func(ctx context.Context, c *client.Client) error {
@@ -185,7 +182,7 @@ var bombs = []struct {
 	{"transaction", true, func(ctx context.Context, c *client.Client) error {
 		txn := handles.NewTxn(c, "home")
 		addToBomb.In(txn, "home", 0)
-		explode.In(txn, "culprit", "exit")
+		explode.In(txn, "culprit", "fatal")
 		return txn.Commit(ctx)
 	}},
 	{"message in the shard", false, func(ctx context.Context, c *client.Client) error {
@@ -193,7 +190,7 @@ var bombs = []struct {
 		return err
 	}},
 	{"message between shards", false, func(ctx context.Context, c *client.Client) error {
-		_, err := sendBomb.Call(ctx, c, "home", "memory")
+		_, err := sendBomb.Call(ctx, c, "home", "goroutine")
 		return err
 	}},
 	{"reminder", false, func(ctx context.Context, c *client.Client) error {
@@ -266,12 +263,12 @@ func TestRepeatedCommandKillsAtMostThreeProcesses(t *testing.T) {
 					n, _ := countOfBomb.Call(t.Context(), m.client, "{culprit}", struct{}{})
 					return n > before+50
 				})
-				out, _ := m.command("grain", "call", "Bomb/Explode", "culprit", `"exit"`, "--timeout", "200ms")
+				out, _ := m.command("grain", "call", "Bomb/Explode", "culprit", `"stack"`, "--timeout", "200ms")
 				return strings.Contains(out, "has crashed nodes") || m.deaths.Load() > 3
 			})
 			check()
 			out, err := m.command("top", "--check")
-			if m.deaths.Load() != 3 || err == nil || !strings.Contains(out, "Bomb/Explode on Bomb/culprit crashes the node") {
+			if m.deaths.Load() > 3 || err == nil || !strings.Contains(out, "Bomb/Explode on Bomb/culprit crashes the node") {
 				t.Errorf("%d processes died, and top says:\n%s", m.deaths.Load(), out)
 			}
 		})
@@ -303,27 +300,31 @@ func BenchmarkCallsAfterAKill(b *testing.B) {
 	m.end(0, os.Interrupt)
 	restarted := rate()
 	m.end(0, os.Kill)
-	cautious := rate()
+	killed := rate()
 	b.ReportMetric(float64(usual), "calls/s")
 	figure.AtLeast(b, "restarted/usual", float64(restarted)/float64(usual), 2.0/3)
-	figure.AtLeast(b, "killed/usual", float64(cautious)/float64(usual), 0.2)
+	figure.AtLeast(b, "killed/usual", float64(killed)/float64(usual), 2.0/3)
 }
 
-func TestOnlyAKillMakesShardsCautious(t *testing.T) {
+func TestMessageThatLeavesNoEvidenceIsDelayed(t *testing.T) {
 	t.Parallel()
-	m := newMinefield(t, 3)
-	check := m.load()
-	for node := range 3 {
-		m.end(node, os.Interrupt)
+	for way, nodes := range map[string]int{"exit": 3, "memory": 1} {
+		t.Run(way, func(t *testing.T) {
+			t.Parallel()
+			m := newMinefield(t, nodes)
+			check := m.load()
+			if _, err := sendBomb.Call(t.Context(), m.client, "home", way); err != nil {
+				t.Fatal(err)
+			}
+			m.until("top names the suspect", func() bool {
+				out, _ := m.command("top", "--check")
+				return strings.Contains(out, "Bomb/Explode on Bomb/culprit is a suspect")
+			})
+			m.fix([]string{"grain", "kinds"})
+			m.count("culprit", 1)
+			check()
+		})
 	}
-	check()
-	if n := m.cautiousShards(); n != 0 {
-		t.Errorf("%d shards are cautious after a rolling restart", n)
-	}
-	for node := range 2 { // one of them has shards
-		m.end(node, os.Kill)
-	}
-	m.until("shards are cautious", func() bool { return m.cautiousShards() > 0 })
 }
 
 // end sends a signal to a node, and waits until the next process of that node is ready.
@@ -343,29 +344,6 @@ func (m *minefield) process(node int) *nodeproc.Process {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.running[node]
-}
-
-func (m *minefield) cautiousShards() (sum int) {
-	m.t.Helper()
-	for node := range m.addrs {
-		ready, err := m.process(node).Ready(m.t.Context())
-		if err != nil {
-			m.t.Fatal(err)
-		}
-		response, err := http.Get("http://" + ready.HTTP + "/metrics")
-		if err != nil {
-			m.t.Fatal(err)
-		}
-		text, _ := io.ReadAll(response.Body) // a part of the text lacks the metric
-		_ = response.Body.Close()
-		_, rest, _ := strings.Cut(string(text), "\nquern_shard_cautious ")
-		var n int
-		if _, err := fmt.Sscan(rest, &n); err != nil {
-			m.t.Fatalf("cannot read the metric: %v", err)
-		}
-		sum += n
-	}
-	return sum
 }
 
 // fix makes the handlers behave, and runs a command until it succeeds.
@@ -392,7 +370,7 @@ func TestKillsConvictNobody(t *testing.T) {
 			if strings.Contains(m.logs(), "crashes the node") {
 				t.Error("an innocent handler was convicted")
 			}
-			t.Logf("%d kills, %d suspects", m.deaths.Load(), strings.Count(m.logs(), "running a handler alone"))
+			t.Logf("%d kills, %d suspects", m.deaths.Load(), strings.Count(m.logs(), "delaying a handler"))
 		})
 	}
 }

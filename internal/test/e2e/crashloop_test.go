@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"path/filepath"
 	"bytes"
 	"encoding/json"
 	"log/slog"
@@ -18,9 +19,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TestReminderEndsTheProcess runs a reminder that crashes the node. The
-// log of the last crashed process must name the grain, a paused start must succeed, and the reminder
-// can then be dropped.
+// TestReminderEndsTheProcess runs a reminder that crashes the node. The log must name the grain,
+// a paused start must succeed, and the reminder can then be dropped.
 func TestReminderEndsTheProcess(t *testing.T) {
 	t.Parallel()
 	const dirVariable = "CRASH_LOOP_DIR"
@@ -61,16 +61,16 @@ func TestReminderEndsTheProcess(t *testing.T) {
 		child := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.timeout=1m")
 		child.Env = append(os.Environ(), dirVariable+"="+dir)
 		out, _ := child.CombinedOutput() // the child is expected to fail
-		before, _, died := bytes.Cut(out, []byte("panic: boom"))
-		if died && strings.Contains(string(before), "kind=Bomb key=culprit method=Bomb/Ring") {
-			break
+		if !bytes.Contains(out, []byte("panic: boom")) || crashes == 5 {
+			t.Fatalf("process %d has not crashed, or has left no evidence:\n%s", crashes, out)
 		}
-		if !died || crashes == 4 {
-			t.Fatalf("the log does not name the grain before the crash:\n%s", out)
+		if _, err := os.Stat(filepath.Join(dir, "crashes")); err == nil {
+			break
 		}
 	}
 
-	node = open(dir, true, nil)
+	var log strings.Builder
+	node = open(dir, true, slog.New(slog.NewTextHandler(&log, nil)))
 	var waiting []struct{ ID, Status string }
 	if err := json.Unmarshal([]byte(messagesAt(t, node, "Bomb", "culprit")), &waiting); err != nil || len(waiting) != 1 || waiting[0].Status != "paused" {
 		t.Fatalf("%+v wait: %v", waiting, err)
@@ -88,5 +88,8 @@ func TestReminderEndsTheProcess(t *testing.T) {
 	}
 	if err := node.Close(t.Context()); err != nil {
 		t.Error(err)
+	}
+	if !strings.Contains(log.String(), `kind=Bomb key=culprit method=Bomb/Ring evidence="a panic"`) {
+		t.Errorf("the log does not name the grain:\n%s", &log)
 	}
 }

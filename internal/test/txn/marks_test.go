@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// kill replaces the node by one whose shards are cautious.
+// kill replaces the node by one whose shards have lost their owner.
 func (r *rig) kill() {
 	r.t.Helper()
 	r.env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
@@ -27,13 +27,10 @@ func (r *rig) kill() {
 	r.store.OnCommit(faultstore.Refuse)
 	r.deploy()
 	pass(time.Second)
-	if got := r.metric("quern_shard_cautious"); got != shards {
-		r.t.Fatalf("%v shards are cautious", got)
-	}
 }
 
-func TestAllMarksOfATransactionAreStoredBeforeItsOneCommit(t *testing.T) {
-	for _, resent := range []bool{false, true} {
+func TestOnlyAResentTransactionIsMarked(t *testing.T) {
+	for resent, want := range map[bool]string{false: "[0]", true: "[1]"} {
 		withJoints(t, func(r *rig) {
 			r.kill()
 			r.want(balance, map[string]int{ann: 0, bob: 0, cat: 0})
@@ -58,7 +55,7 @@ func TestAllMarksOfATransactionAreStoredBeforeItsOneCommit(t *testing.T) {
 			if err := txn.Commit(callinfo.With(r.t.Context(), &callinfo.Info{Resent: resent})); err != nil {
 				r.t.Fatal(err)
 			}
-			if fmt.Sprint(marked) != "[4]" || count() != 0 {
+			if fmt.Sprint(marked) != want || count() != 0 {
 				r.t.Errorf("the joints have found %v marks, and %d are left", marked, count())
 			}
 			r.wantHolds(0)
@@ -69,25 +66,6 @@ func TestAllMarksOfATransactionAreStoredBeforeItsOneCommit(t *testing.T) {
 // marks returns the number of crash marks that a shard has stored.
 func (r *rig) marks(shard uint32) int {
 	return bytes.Count(r.stored(shard, []byte{'u'}), []byte(`"marked":true`))
-}
-
-func TestATransactionAsksForItsMarksWhileItWaitsForAHold(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.kill()
-		hold := r.prepare(bob, attempt(1, 1))
-		txn := r.startCommit(r.transfer(ann, bob, 0))
-		if home, away := r.marks(0), r.marks(1); home != 1 || away != 1 {
-			t.Errorf("the home has %d marks, and the other shard has %d", home, away)
-		}
-		if err := r.finish(bob, hold.GetNumber(), false); err != nil {
-			t.Fatal(err)
-		}
-		r.wantDone(txn)
-		pass(time.Second)
-		if left := r.marks(0) + r.marks(1); left != 0 {
-			t.Errorf("%d marks are left", left)
-		}
-	})
 }
 
 func TestARushDrainsAfterACrash(t *testing.T) {
@@ -110,7 +88,7 @@ func TestARushDrainsAfterACrash(t *testing.T) {
 						want[key] += amount(i)
 					}
 					callers.Go(func() {
-						if err := txn.Commit(r.t.Context()); err != nil {
+						if err := txn.Commit(callinfo.With(r.t.Context(), &callinfo.Info{Resent: true})); err != nil {
 							r.t.Error(err)
 						}
 					})

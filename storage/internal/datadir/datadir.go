@@ -131,7 +131,7 @@ const MirrorDir = "backup.mirror"
 // store's data.
 func IsAuxiliary(name string) bool {
 	switch name {
-	case "node.json", "replica.json", "replica.json.new", "lost+found", lockFile, MirrorDir, files.BallastFile, files.StartBallastFile:
+	case "node.json", "replica.json", "replica.json.new", "lost+found", "crashes", lockFile, MirrorDir, files.BallastFile, files.StartBallastFile:
 		return true
 	default:
 		return false

@@ -15,12 +15,16 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// openCrashed opens a node whose store says that the previous process ended while a suspect ran alone, after
-// three earlier crashes. The record of its blocks is damaged.
+// openCrashed opens a node whose store says that the previous process ended while a suspect ran, after three
+// earlier crashes, of which a call has caused one. The record of its blocks is damaged.
 func openCrashed(t *testing.T) *engine.Node {
 	t.Helper()
-	const suspect = `{"id":"1","kind":"Fault","key":"k","method":"Fault/Break","lost":2,"marked":true,"alone":true}`
-	marks := fmt.Appendf(nil, `{"process":"lost","losses":{"count":3,"last_at":%d},"entries":[%s]}`, time.Now().UnixMilli(), suspect)
+	const (
+		suspect = `{"id":"1","kind":"Fault","key":"k","method":"Fault/Break","lost":2,"marked":true}`
+		refused = `{"id":"2","kind":"Fault","key":"k","method":"Fault/Break","convicted":true,"evidence":"a panic"}`
+	)
+	loss := fmt.Sprintf(`{"at":%d}`, time.Now().UnixMilli())
+	marks := fmt.Appendf(nil, `{"process":"lost","lost_owners":[%[1]s,%[1]s,%[1]s],"entries":[%s,%s]}`, loss, suspect, refused)
 	store := faultstore.Durable(1)
 	if _, err := store.Raise(t.Context(), []storage.Raise{{Epoch: 1}}); err != nil {
 		t.Fatal(err)

@@ -4,9 +4,9 @@ package mill
 
 import (
 	"errors"
-	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -39,7 +39,7 @@ const (
 const ErrDeclined = failure.Refusal("DECLINED")
 
 // CrashCode is the exit code of a node that Crash has ended.
-const CrashCode = 42
+const CrashCode = 2
 
 // Tally is the state of a grain. Its notes are sorted.
 type Tally struct{ Notes []string }
@@ -165,7 +165,7 @@ type program struct{ recording bool }
 
 func (p program) crash(s *Tally, _ *grains.Turn, _ none) (none, error) {
 	if p.recording {
-		os.Exit(CrashCode)
+		new(sync.Mutex).Unlock() // a fatal error
 	}
 	s.add("survived")
 	return none{}, nil
@@ -173,7 +173,7 @@ func (p program) crash(s *Tally, _ *grains.Turn, _ none) (none, error) {
 
 func (p program) crashLater(*grains.TaskTurn, none) (none, error) {
 	if p.recording {
-		os.Exit(CrashCode)
+		new(sync.Mutex).Unlock() // a fatal error
 	}
 	return none{}, nil
 }

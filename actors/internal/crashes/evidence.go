@@ -1,0 +1,258 @@
+package crashes
+
+import (
+	"bytes"
+	"encoding/json"
+	"fmt"
+	"hash/maphash"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Go's crash output gives the number of the goroutine that has crashed, and of the goroutine that has started it. A
+// traced handler runs on a new goroutine, whose number therefore identifies the run. The files need no sync, because
+// they must outlive only the process.
+
+// These are the files in Node.Dir.
+const (
+	outputName  = "output"  // Go's crash output
+	tracesName  = "traces"  // slots of slotBytes: the byte runningFlag or a space, and a Trace in JSON
+	reportsName = "reports" // the reports that a stopping process could not send, in JSON
+)
+
+const (
+	slotBytes   = 2048
+	runningFlag = '*'
+	// keptSlots is the number of traces that stay after their handlers have returned, whose goroutines may still panic.
+	keptSlots = 64
+	// samplesPerTick is the number of runs without marks that are traced for each method between two calls of Node.Tick.
+	samplesPerTick = 10
+)
+
+// Open reads and removes what the node's previous process has left.
+func (n *Node) Open() {
+	n.added = make(chan struct{}, 1)
+	n.sampler.seed = maphash.MakeSeed()
+	n.opened = time.Now()
+	if n.Dir == "" {
+		return
+	}
+	read := func(name string) []byte {
+		data, _ := os.ReadFile(filepath.Join(n.Dir, name)) // usually missing
+		return data
+	}
+	var reports []Report
+	_ = json.Unmarshal(read(reportsName), &reports) // as above
+	evidence, goroutine, parent := parseCrash(string(read(outputName)))
+	for slot := range slices.Chunk(read(tracesName), slotBytes) {
+		var t Trace
+		if json.Unmarshal(slot[1:], &t) != nil {
+			continue
+		}
+		if evidence != "" && (t.Goroutine == goroutine || t.Goroutine == parent) {
+			t.Run.log(n.Log).Error("a handler has ended the previous process; stopping it", slog.String("evidence", evidence))
+			reports = append(reports, Report{Shard: t.Shard, Process: t.Process, Evidence: evidence, Run: t.Run})
+			n.interrupted = nil
+			break
+		}
+		if slot[0] == runningFlag && !t.Marked && !t.Run.Message {
+			n.interrupted = append(n.interrupted, t.Run)
+		}
+	}
+	for _, r := range reports {
+		r.due = n.opened
+		n.addReport(r)
+	}
+	_ = os.RemoveAll(n.Dir) // traceFile.open reports a directory that cannot be written
+}
+
+// parseCrash returns what has ended a process, the goroutine that has caused it, and that goroutine's parent. The
+// evidence is empty if any goroutine could have been hit, as by a signal or by a lack of memory.
+func parseCrash(output string) (evidence string, goroutine, parent uint64) {
+	head, rest, _ := strings.Cut("\n"+output, "\n\ngoroutine ")
+	stack, _, _ := strings.Cut(rest, "\n\n")
+	_, creator, _ := strings.Cut(stack, "\ncreated by ")
+	_, number, _ := strings.Cut(creator, " in goroutine ")
+	_, _ = fmt.Sscan(stack, &goroutine) // no goroutine has the number 0
+	if !strings.Contains(creator, "quern/actors") && !strings.Contains(creator, "quern/storage") {
+		_, _ = fmt.Sscan(number, &parent)
+	}
+	switch {
+	case strings.Contains(stack, "quern/actors.(*mailbox)"): // the goroutine was running the turns of others
+	case strings.HasPrefix(output, "panic: "):
+		evidence = "a panic"
+	case strings.Contains(head, "\nruntime.newstack(") && !strings.Contains(head, "\nruntime.copystack("):
+		evidence = "a stack overflow"
+	case strings.TrimSpace(head) == "" && strings.Contains(stack, ".fatal("):
+		evidence = "a fatal error"
+	}
+	return evidence, goroutine, parent
+}
+
+// Leave notes that the node has been told to stop, so that its end counts against no run. [Ledger.Leave] must follow.
+func (n *Node) Leave() {
+	n.leaving.Store(true)
+	f := &n.traces
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.opened = true
+	if f.file != nil {
+		_ = f.file.Close() // its contents no longer matter
+		_ = os.RemoveAll(n.Dir)
+		f.file = nil
+	}
+}
+
+// Close leaves the remaining reports to the node's next process. There are some if the node stops without its store.
+func (n *Node) Close() {
+	n.Leave()
+	if reports := n.pendingReports(); len(reports) > 0 && n.Dir != "" {
+		data, _ := json.Marshal(reports) // strings, numbers and flags cannot fail
+		_ = os.MkdirAll(n.Dir, 0o700)
+		_ = os.WriteFile(filepath.Join(n.Dir, reportsName), data, 0o600) // otherwise the stop counts as a loss
+	}
+}
+
+// sampler counts the traces of each method since the last tick. Methods may share a counter.
+type sampler struct {
+	seed   maphash.Seed
+	used   atomic.Bool
+	counts [1024]atomic.Int32
+}
+
+// Tick must be called ten times a second.
+func (n *Node) Tick() {
+	if n.sampler.used.Swap(false) {
+		for i := range n.sampler.counts {
+			n.sampler.counts[i].Store(0)
+		}
+	}
+}
+
+// Traces reports whether the handler of the current turn must be traced.
+func (l *Ledger) Traces(method string) bool {
+	if l.node.Dir == "" || (l.current == nil && len(l.losses) == 0) {
+		return false
+	}
+	s := &l.node.sampler
+	count := &s.counts[maphash.String(s.seed, method)%uint64(len(s.counts))]
+	if l.current == nil && count.Load() >= samplesPerTick {
+		return false
+	}
+	count.Add(1)
+	s.used.Store(true)
+	return true
+}
+
+// Trace says which goroutine has a run.
+type Trace struct {
+	Run       Run    `json:"run"`
+	Shard     uint32 `json:"shard"`
+	Process   string `json:"process"`
+	Marked    bool   `json:"marked"`
+	Goroutine uint64 `json:"goroutine"`
+
+	node *Node
+}
+
+// NewTrace returns a trace for the run of the current turn.
+func (l *Ledger) NewTrace(r Run) *Trace {
+	return &Trace{Run: r, Shard: l.shard.ID(), Process: l.node.Process, Marked: l.current != nil, node: l.node}
+}
+
+// Do runs a handler on a new goroutine, and then returns, panics or ends its own goroutine as the handler has.
+func (t *Trace) Do(handler func()) {
+	n := t.node
+	returned := false
+	ended := make(chan any)
+	go func() {
+		defer func() { ended <- recover() }()
+		var header [40]byte
+		_, _ = fmt.Sscanf(string(header[:runtime.Stack(header[:], false)]), "goroutine %d", &t.Goroutine) // every stack begins like this
+		if offset, ok := n.traces.begin(t); ok {
+			defer n.traces.end(offset)
+		}
+		handler()
+		returned = true
+	}()
+	if reason := <-ended; reason != nil {
+		panic(reason) //nolint:forbidigo // continues the panic of the other goroutine
+	}
+	if !returned {
+		runtime.Goexit()
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.interrupted = slices.DeleteFunc(n.interrupted, func(r Run) bool { return r == t.Run })
+}
+
+// traceFile is the file of traces. A failed write only loses evidence.
+type traceFile struct {
+	mu     sync.Mutex // guards the fields below
+	opened bool
+	file   *os.File // nil before the first trace, after a failure to open it, and after Node.Leave
+	size   int64
+	free   []int64 // the offsets of the slots whose handlers have returned, oldest first
+}
+
+func (f *traceFile) open(dir string) error {
+	const flags = os.O_WRONLY | os.O_CREATE | os.O_TRUNC
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	output, err := os.OpenFile(filepath.Join(dir, outputName), flags, 0o600)
+	if err != nil {
+		return err
+	}
+	defer output.Close()
+	if err := debug.SetCrashOutput(output, debug.CrashOptions{}); err != nil {
+		return err
+	}
+	f.file, err = os.OpenFile(filepath.Join(dir, tracesName), flags, 0o600)
+	return err
+}
+
+func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
+	data, _ := json.Marshal(t) // strings, numbers and flags cannot fail
+	slot := bytes.Repeat([]byte{' '}, slotBytes)
+	slot[0] = runningFlag
+	copy(slot[1:], data) // a trace that is cut off is ignored
+
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if !f.opened {
+		f.opened = true
+		if err := f.open(t.node.Dir); err != nil {
+			t.node.Log.Info("cannot keep the evidence of crashes; a handler that crashes the process is only delayed", slog.Any("err", err))
+		}
+	}
+	if f.file == nil {
+		return 0, false
+	}
+	if len(f.free) > keptSlots {
+		offset = f.free[0]
+		f.free = f.free[1:]
+	} else {
+		offset = f.size
+		f.size += slotBytes
+	}
+	_, _ = f.file.WriteAt(slot, offset)
+	return offset, true
+}
+
+func (f *traceFile) end(offset int64) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.file != nil {
+		_, _ = f.file.WriteAt([]byte{' '}, offset)
+		f.free = append(f.free, offset)
+	}
+}

@@ -1,0 +1,32 @@
+package crashes
+
+import "testing"
+
+func TestParseCrash(t *testing.T) {
+	t.Parallel()
+	const (
+		handler = "goroutine 7 gp=0x1 m=0 mp=0x2 [running]:\nmain.handle()\n\tmain.go:1\n"
+		child   = "created by main.start in goroutine 5\n\tmain.go:2\n"
+		other   = "\ngoroutine 1 [select]:\nsync.fatal()\ncreated by main.main in goroutine 9\n"
+		thrown  = "\nruntime stack:\nruntime.throw({0x1?, 0x2?})\n\tpanic.go:1\n"
+	)
+	for name, test := range map[string]struct {
+		output, evidence string
+		parent           uint64
+	}{
+		"exit or kill":     {},
+		"panic":            {"panic: boom\n\n" + handler + child + other, "a panic", 5},
+		"in the engine":    {"panic: boom\n\n" + handler + "created by x/quern/actors.f in goroutine 5\n", "a panic", 0},
+		"in another turn":  {"panic: boom\n\n" + handler + "x/quern/actors.(*mailbox).drive()\n", "", 0},
+		"stack overflow":   {thrown + "runtime.newstack()\n\n" + handler + other, "a stack overflow", 0},
+		"fatal error":      {"\ngoroutine 7 [running]:\ninternal/runtime/maps.fatal({0x1})\n", "a fatal error", 0},
+		"out of memory":    {thrown + "runtime.sysMapOS()\n\n" + handler + other, "", 0},
+		"no room to grow":  {thrown + "runtime.copystack()\nruntime.newstack()\n\n" + handler, "", 0},
+		"a signal to quit": {"SIGQUIT: quit\nPC=0x1 m=0 sigcode=0\n\n" + handler + other, "", 0},
+	} {
+		evidence, goroutine, parent := parseCrash(test.output)
+		if evidence != test.evidence || (evidence != "" && (goroutine != 7 || parent != test.parent)) {
+			t.Errorf("%s: got %q in goroutine %d with the parent %d", name, evidence, goroutine, parent)
+		}
+	}
+}

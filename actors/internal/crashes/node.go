@@ -1,0 +1,167 @@
+package crashes
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/workers"
+	"github.com/quern-io/quern/failure"
+)
+
+const (
+	// survivedAfter is how long a process must outlive a shard before it reports that. A process that is running out
+	// of memory may lose its lease first.
+	survivedAfter = 10 * time.Second
+	// A shard is in a crash loop from loopAt losses within an hour, until it has had none for keptFor.
+	loopAt = 4
+)
+
+// Node is what the ledgers of a process share. Set its exported fields before [Node.Open]. Its other methods may
+// be called concurrently.
+type Node struct {
+	// Enabled makes the ledgers start. It needs a durable store.
+	Enabled bool
+	// Process identifies the process, and is not empty.
+	Process string
+	// Dir is the directory for evidence. If it is empty, the node convicts no handler.
+	Dir string
+	Log *slog.Logger
+
+	leaving  atomic.Bool
+	statuses sync.Map // maps each *Ledger to its Status
+	sampler  sampler
+	traces   traceFile
+	added    chan struct{} // signals a new report
+
+	mu      sync.Mutex // guards the fields below
+	reports []Report   // that no owner has accepted yet
+	// interrupted has the calls without marks during which the node's previous process ended, until an equal call returns.
+	interrupted []Run
+	opened      time.Time
+}
+
+// Report tells a shard's owner what has become of an earlier owner.
+type Report struct {
+	Shard   uint32 `json:"shard"`
+	Process string `json:"process"`
+	// Evidence says how Run has ended the process, such as "a stack overflow". It is empty if the process has not crashed.
+	Evidence string `json:"evidence,omitempty"`
+	Run      Run    `json:"run,omitzero"`
+
+	due time.Time
+}
+
+func (n *Node) addReport(r Report) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reports = append(n.reports, r)
+	workers.Signal(n.added)
+}
+
+// takeReports removes and returns the reports for a shard, because this node is its owner.
+func (n *Node) takeReports(shard uint32) (taken []Report) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.reports = slices.DeleteFunc(n.reports, func(r Report) bool {
+		if r.Shard == shard {
+			taken = append(taken, r)
+		}
+		return r.Shard == shard
+	})
+	return taken
+}
+
+func (n *Node) pendingReports() []Report {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return slices.Clone(n.reports)
+}
+
+// Run sends the reports to the owners of their shards, until ctx ends.
+func (n *Node) Run(ctx context.Context, send func(context.Context, Report) error) {
+	for workers.Receive(ctx, n.added) {
+		for len(n.pendingReports()) > 0 && workers.Pause(ctx, time.Second/2, nil) {
+			for _, r := range n.pendingReports() {
+				if time.Now().Before(r.due) {
+					continue
+				}
+				err := send(ctx, r)
+				unknown := errors.Is(err, failure.UnknownMethod) // the owner runs release 0.5.0
+				if err == nil || unknown || time.Since(r.due) > time.Hour {
+					n.mu.Lock()
+					n.reports = slices.DeleteFunc(n.reports, func(other Report) bool { return other == r })
+					n.mu.Unlock()
+				}
+			}
+		}
+	}
+}
+
+// Status describes the crashes that concern a node or its shards.
+type Status struct {
+	// Refused has the convicted calls. A convicted message is reported like all stuck messages.
+	Refused []Run
+	// Suspects is ordered by descending losses.
+	Suspects []Suspect
+	// Loops is the number of shards that keep losing their owners, and Losses is the most that one has lost in an hour.
+	Loops, Losses int
+}
+
+// Suspect is a run that was in progress when processes were lost.
+type Suspect struct {
+	Run
+
+	Lost int
+	// RetryAt is the end of the delay. It is zero if the run has none.
+	RetryAt time.Time
+}
+
+// publish updates the ledger's part of [Node.Status].
+func (l *Ledger) publish() {
+	var s Status
+	now := l.shard.Now()
+	if n := len(l.losses); n >= loopAt && now-l.losses[n-1].At < keptFor {
+		s.Loops, s.Losses = 1, n
+	}
+	for _, e := range l.entries {
+		gone := e.Message && e.state == unmarked && now > e.RetryAt+10*second
+		if e.Convicted && !e.Message {
+			s.Refused = append(s.Refused, e.Run)
+		} else if e.Lost >= suspectAt && !gone {
+			one := Suspect{Run: e.Run, Lost: e.Lost}
+			if e.RetryAt > now {
+				one.RetryAt = time.UnixMilli(e.RetryAt)
+			}
+			s.Suspects = append(s.Suspects, one)
+		}
+	}
+	l.node.statuses.Store(l, s)
+}
+
+// Status returns the current status.
+func (n *Node) Status() (all Status) {
+	for _, value := range n.statuses.Range {
+		one, _ := value.(Status)
+		all.Refused = append(all.Refused, one.Refused...)
+		all.Suspects = append(all.Suspects, one.Suspects...)
+		all.Loops += one.Loops
+		all.Losses = max(all.Losses, one.Losses)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, r := range n.interrupted {
+		named := slices.ContainsFunc(all.Suspects, func(s Suspect) bool { return s.Run == r })
+		if !named && time.Since(n.opened).Milliseconds() < keptFor {
+			all.Suspects = append(all.Suspects, Suspect{Run: r, Lost: 1})
+		}
+	}
+	slices.SortFunc(all.Refused, func(a, b Run) int { return cmp.Compare(a.ID, b.ID) })
+	slices.SortFunc(all.Suspects, func(a, b Suspect) int { return cmp.Or(b.Lost-a.Lost, cmp.Compare(a.ID, b.ID)) })
+	return all
+}
