@@ -81,14 +81,18 @@ func (g *grain) taskCode(msg *message) kind.Task {
 	return nil
 }
 
-// postponeTask handles a task that is suspected of crashes, and may not run before its NextAtMs. A supervised
-// task ends instead of being parked, because its grain would keep waiting for it.
+// postponeTask replaces the attempt of a task that is suspected or convicted of ending the process. A supervised
+// task ends instead, because its grain would keep waiting for it.
 func (ml *mail) postponeTask(g *grain, msg *message, d crashes.Decision) {
-	if code := g.taskCode(msg); d.Convicted && code != nil && code.Supervised() {
-		ml.endTask(g, msg, nil, failure.New(failure.Limit, "its attempts keep crashing the node"))
-		return
+	switch code := g.taskCode(msg); {
+	case code == nil || !code.Supervised():
+		ml.delayTask(g, msg, msg.GetNextAtMs())
+	case d.Convicted:
+		ml.endTask(g, msg, nil, failure.New(failure.Limit, "%s", d.Err.Message))
+	default: // as if the attempt had returned grains.Later
+		msg.Task.Excused = true
+		ml.endTask(g, msg, nil, d.Err)
 	}
-	ml.delayTask(g, msg, msg.GetNextAtMs())
 }
 
 // beginTaskAttempt counts an attempt of a queued task, and returns the task's code. If the task

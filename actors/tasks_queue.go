@@ -85,7 +85,7 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	switch {
 	case ts.grace.Active(): // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
-	case s.crashes.ScreensTask(&msg.MessageRecord): // a mark needs a call that can wait
+	case s.crashes.ScreensTask(g.storedAddress(), &msg.MessageRecord): // a mark needs a call that can wait
 		ts.queueTurn(a)
 	default:
 		ts.claim(a, g, msg)

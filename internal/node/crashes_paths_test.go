@@ -6,6 +6,7 @@ import (
 	"iter"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/workflow"
 )
 
 // These tests crash the node from code that no caller has called directly.
@@ -321,4 +323,38 @@ func TestWatchOrMigrationThatExitsIsDelayed(t *testing.T) {
 			t.Errorf("the findings are: %s", found)
 		}
 	})
+}
+
+func TestJobThatCrashesTheNodeFreesItsSlot(t *testing.T) {
+	t.Parallel()
+	for name, exits := range map[string]bool{"with evidence": false, "without": true} {
+		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			var done atomic.Int32
+			jobs := workflow.NewQueue[bool, int]("Jobs")
+			limits := workflow.Limits{Total: workflow.Limit{Running: 1}, Retries: workflow.Retries{Attempts: 1}}
+			m.exits = exits
+			m.deploy(jobs.Kind(limits, func(_ *workflow.Attempt, live bool) (int, error) {
+				time.Sleep(time.Second)
+				err := m.blowUp(live)
+				if err == nil {
+					done.Add(1)
+				}
+				return 0, err
+			}))
+			for _, live := range []bool{true, false} {
+				if _, err := jobs.Add.Call(t.Context(), m.n, "main", workflow.Job[bool]{Request: live}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			m.settle()
+			if found := problemsOf(t, m.n); done.Load() != 1 || strings.Contains(found, "Jobs/main is a suspect") != exits {
+				t.Errorf("after %d crashes, %d jobs are done, and the findings are: %s", m.crashes, done.Load(), found)
+			}
+			m.defused.Store(true)
+			m.restart(4 * time.Minute)
+			if retried := done.Load() == 2; retried != exits {
+				t.Errorf("after the fix, %d jobs are done", done.Load())
+			}
+		})
+	}
 }

@@ -7,6 +7,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/cespare/xxhash/v2"
+
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/fanout"
@@ -52,7 +54,11 @@ func MessageRun(grain kind.Address, m *storev1.MessageRecord) Run {
 		handler = m.GetName()[strings.LastIndexByte(m.GetName(), '/')+1:]
 	}
 	run := Run{Kind: grain.Kind, Key: grain.Key, Method: m.GetKind() + "/" + handler, Message: true}
-	run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
+	if m.GetName() != "" && m.GetTask().GetMaxAttempts() == 1 && !m.GetTask().GetEnded() {
+		run.Identify(0, xxhash.Sum64String(m.GetName())) // a queue starts such a task for each attempt of one job
+	} else {
+		run.Identify(uint64(m.GetOriginShard()), m.GetOriginNumber())
+	}
 	return run
 }
 
@@ -161,8 +167,8 @@ func (l *Ledger) AdmitMessage(grain kind.Address, m *storev1.MessageRecord, mark
 }
 
 // ScreensTask reports whether an attempt of a task needs [Ledger.AdmitTask].
-func (l *Ledger) ScreensTask(m *storev1.MessageRecord) bool {
-	return lossesOf(m) > 0 || (m.GetTask().GetAttempt() > 0 && l.Active())
+func (l *Ledger) ScreensTask(grain kind.Address, m *storev1.MessageRecord) bool {
+	return lossesOf(m) > 0 || (l.Active() && (m.GetTask().GetAttempt() > 0 || l.Watches(grain)))
 }
 
 // AdmitTask is like [Ledger.AdmitMessage] for an attempt of a task.
@@ -185,6 +191,7 @@ func (l *Ledger) admitStored(grain kind.Address, m *storev1.MessageRecord, again
 	if d.Convicted {
 		run.log(l.shard.Log()).Error("the handler of a message crashes the node; parking the message until quern grain retry")
 		m.Failure = d.Err.Message
+		l.Forget(grain, m)
 	} else if d.Err != nil {
 		m.Failure = record.FailureText(d.Err)
 		m.NextAtMs = l.shard.Now() + d.Err.RetryAfter.Milliseconds()
@@ -223,7 +230,7 @@ func (l *Ledger) Unpark(grain kind.Address, m *storev1.MessageRecord) {
 	}
 }
 
-// Forget removes the entry of a message that an operator has dropped.
+// Forget removes the entry of a message that has been parked or dropped.
 func (l *Ledger) Forget(grain kind.Address, m *storev1.MessageRecord) {
 	if e := l.entries[MessageRun(grain, m).ID]; e != nil {
 		l.remove(e)

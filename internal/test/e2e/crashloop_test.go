@@ -3,12 +3,12 @@
 package e2e
 
 import (
-	"path/filepath"
 	"bytes"
 	"encoding/json"
 	"log/slog"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
