@@ -83,7 +83,7 @@ func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, 
 // An attempt that is interrupted by a crash, a shutdown or a shard move does not count as failed, so
 // a task may run more than n times. Nor does one that returns [Later], or that fails because Quern
 // has turned away one of its calls, as it does in read-only mode. A task that keeps crashing its node
-// is parked until an operator retries it, regardless of n.
+// is delayed, or parked until an operator retries it, regardless of n.
 func Attempts(n int) SendOption { return SendOption{is: optionAttempts, number: n} }
 
 // Backoff sets the delay after a task's first failed attempt, and the longest delay. Both must be

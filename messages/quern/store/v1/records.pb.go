@@ -1176,10 +1176,10 @@ type TaskRecord struct {
 	Attempt uint32 `protobuf:"varint,3,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	// The task's number in its shard's task queue, or 0 if the task is not in the queue.
 	Ticket uint64 `protobuf:"varint,4,opt,name=ticket,proto3" json:"ticket,omitempty"`
-	// The latest attempt has started, and neither its result nor an orderly interruption has been
-	// recorded.
+	// Releases up to 0.5.0 set this field while an attempt runs, and count a crash if they
+	// find it set.
 	Running bool `protobuf:"varint,5,opt,name=running,proto3" json:"running,omitempty"`
-	// The number of consecutive attempts that were lost in a crash.
+	// The number of consecutive crashes that those releases have counted.
 	Crashes uint32 `protobuf:"varint,6,opt,name=crashes,proto3" json:"crashes,omitempty"`
 	// The task has ended, with either a reply or an error.
 	Ended bool     `protobuf:"varint,7,opt,name=ended,proto3" json:"ended,omitempty"`
