@@ -29,6 +29,9 @@ type Hang = hangs.Report
 // Crashes describes the handlers that have ended processes, or may have.
 type Crashes = crashes.Status
 
+// CrashFiles keeps the evidence of crashes for the node's next process.
+type CrashFiles = crashes.Files
+
 // Overload describes the calls that a node has shed.
 type Overload = overload.Report
 

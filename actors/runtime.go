@@ -113,8 +113,8 @@ type Config struct {
 	Paused bool
 	// CountsCrashes makes the shards find and stop the handlers that crash the process; see internal/crashes.
 	CountsCrashes bool
-	// CrashDir is a directory for the evidence of such crashes, which the runtime creates and removes. It may be empty.
-	CrashDir string
+	// CrashFiles keeps the evidence of such crashes. It may be nil.
+	CrashFiles CrashFiles
 	// Leased makes each shard serve only under a lease; see [Runtime.Serve]. A leased runtime
 	// rejects [Runtime.Activate].
 	Leased bool
@@ -345,7 +345,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.crashes.Enabled = cfg.CountsCrashes && r.gated && r.kinds.hasUserCode()
 	r.crashes.Process = r.process
-	r.crashes.Dir = cfg.CrashDir
+	r.crashes.Files = cfg.CrashFiles
 	r.crashes.Log = r.log
 	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -78,7 +79,7 @@ func (s *supervised) start(number int, dir string) {
 	l.link.KeepOpen()
 	s.shared = &database{Witness: faultstore.Witness{Store: l.link}}
 	s.kinds = []*grains.Kind{s.program(l)}
-	s.runtime = func(c *actors.Config) { c.CountsCrashes, c.CrashDir = true, l.dir }
+	s.runtime = func(c *actors.Config) { c.CountsCrashes, c.CrashFiles = true, node.CrashFilesIn(l.dir) }
 	var err error
 	l.process, err = s.open(number+1, cluster.NewFeatures(actors.Features()...))
 	if err != nil {

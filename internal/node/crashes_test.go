@@ -108,7 +108,7 @@ func (m *minefield) open() {
 		grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }))
 	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{cmp.Or(m.program, mines)}, Logger: slog.New(slog.DiscardHandler)}
 	m.dir, m.nextDir = m.nextDir, m.t.TempDir()
-	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes, c.CrashDir = true, m.dir }}
+	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes, c.CrashFiles = true, node.CrashFilesIn(m.dir) }}
 	if m.program != nil {
 		m.store.OnCommit(m.commitSlowly)
 	}

@@ -27,3 +27,11 @@ func OfMemory(r *actors.Runtime, s *memory.Store, hand func(context.Context, clu
 	c := copies{s, hand}
 	return epochs{r, s}, c, c.receive
 }
+
+// CrashFilesIn returns the files for evidence in a directory, or nil if dir is empty.
+func CrashFilesIn(dir string) actors.CrashFiles {
+	if dir == "" {
+		return nil
+	}
+	return &crashFiles{dir: dir}
+}

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/url"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -207,10 +205,7 @@ func (n *Node) start(ctx context.Context) error {
 		n.member.configure(&cfg)
 	}
 	if n.cfg.DataDir != "" && n.env.FS == vfs.Default {
-		cfg.CrashDir = filepath.Join(n.cfg.DataDir, "crashes")
-		if n.cfg.postgres() { // several nodes may share the directory
-			cfg.CrashDir = filepath.Join(cfg.CrashDir, "node-"+url.PathEscape(n.cfg.Node))
-		}
+		cfg.CrashFiles = newCrashFiles(&n.cfg)
 	}
 	if n.env.Runtime != nil {
 		n.env.Runtime(&cfg)

@@ -80,7 +80,10 @@ func (f nodeFile) remove(dir string) error {
 // mirrorDir is the subdirectory in which a node keeps its copy of a PostgreSQL store for backups.
 const mirrorDir = "backup.mirror"
 
-// claimDir creates the data directory for a node that stores only node.json and mirrorDir there.
+// crashDir is the subdirectory in which a node keeps the evidence of crashes.
+const crashDir = "crashes"
+
+// claimDir creates the data directory for a node that stores only node.json, mirrorDir and crashDir there.
 // claimDir rejects a directory that contains anything else. The returned function removes the
 // directories that were created, if they are still empty.
 func claimDir(dir string) (undo func(), err error) {
@@ -105,7 +108,7 @@ func claimDir(dir string) (undo func(), err error) {
 		return nil, fmt.Errorf("--data %s: cannot read the directory: %w", dir, err)
 	}
 	for _, e := range entries {
-		if name := e.Name(); name != nodeFileName && name != nodeFileTemp && name != mirrorDir {
+		if name := e.Name(); name != nodeFileName && name != nodeFileTemp && name != mirrorDir && name != crashDir {
 			return nil, fmt.Errorf("--data %s: contains %s, which a node with this type of store does not create; use an empty directory", dir, name)
 		}
 	}

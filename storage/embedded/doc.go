@@ -18,6 +18,7 @@
 //	snapshot.tmp/         a snapshot for a backup; its FORMAT is named FORMAT.snapshot
 //	restore.tmp/          an unfinished restore
 //	backup.mirror/        on a node whose store is PostgreSQL, a data directory of its own; see [Mirror]
+//	crashes/              the evidence of crashes, which belongs to the node
 //
 // FORMAT marks a directory as a data directory. Renaming that file into place is the last step of
 // creating the directory. Each journal file is written and synced before it is published under its

@@ -55,6 +55,17 @@ func (r *rig) commit() {
 	}
 }
 
+// files implements crashes.Files for files that are written at once.
+type files map[string][]byte
+
+func (f files) Take(name string) []byte   { return f[name] }
+func (files) SetCrashOutput(string) error { return nil }
+
+func (f files) WriteAt(name string, data []byte, _ int64) error {
+	f[name] = data
+	return nil
+}
+
 var pay = crashes.Run{ID: 1, Kind: "Account", Key: "ann", Method: "Account/Pay"}
 
 // resend begins a resent call, and returns for how long it was delayed.
@@ -108,10 +119,10 @@ func TestEndsThatCountAgainstNobody(t *testing.T) {
 			return start(r.t, r.Restart(), r.node)
 		},
 		"stopped without a store": func(r *rig) *rig {
-			r.node.Dir = r.t.TempDir()
+			r.node.Files = files{}
 			r.Reset()
 			r.node.Close()
-			next := &crashes.Node{Enabled: true, Process: rand.Text(), Dir: r.node.Dir}
+			next := &crashes.Node{Enabled: true, Process: rand.Text(), Files: r.node.Files}
 			next.Open()
 			return start(r.t, r.Restart(), next)
 		},

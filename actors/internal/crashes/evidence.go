@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"log/slog"
-	"os"
-	"path/filepath"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -21,7 +18,17 @@ import (
 // traced handler runs on a new goroutine, whose number therefore identifies the run. The files need no sync, because
 // they must outlive only the process.
 
-// These are the files in Node.Dir.
+// Files holds files that outlive the process. Its methods are not called concurrently.
+type Files interface {
+	// Take removes a file and returns its contents, or nil if that fails.
+	Take(name string) []byte
+	// WriteAt writes to a file, which it creates if necessary.
+	WriteAt(name string, data []byte, offset int64) error
+	// SetCrashOutput makes Go write its crash output to a new file.
+	SetCrashOutput(name string) error
+}
+
+// These are the names of the files.
 const (
 	outputName  = "output"  // Go's crash output
 	tracesName  = "traces"  // slots of slotBytes: the byte runningFlag or a space, and a Trace in JSON
@@ -42,17 +49,13 @@ func (n *Node) Open() {
 	n.added = make(chan struct{}, 1)
 	n.sampler.seed = maphash.MakeSeed()
 	n.opened = time.Now()
-	if n.Dir == "" {
+	if n.Files == nil {
 		return
 	}
-	read := func(name string) []byte {
-		data, _ := os.ReadFile(filepath.Join(n.Dir, name)) // usually missing
-		return data
-	}
 	var reports []Report
-	_ = json.Unmarshal(read(reportsName), &reports) // as above
-	evidence, goroutine, parent := parseCrash(string(read(outputName)))
-	for slot := range slices.Chunk(read(tracesName), slotBytes) {
+	_ = json.Unmarshal(n.Files.Take(reportsName), &reports) // usually missing
+	evidence, goroutine, parent := parseCrash(string(n.Files.Take(outputName)))
+	for slot := range slices.Chunk(n.Files.Take(tracesName), slotBytes) {
 		var t Trace
 		if json.Unmarshal(slot[1:], &t) != nil {
 			continue
@@ -71,7 +74,6 @@ func (n *Node) Open() {
 		r.due = n.opened
 		n.addReport(r)
 	}
-	_ = os.RemoveAll(n.Dir) // traceFile.open reports a directory that cannot be written
 }
 
 // parseCrash returns what has ended a process, the goroutine that has caused it, and that goroutine's parent. The
@@ -104,20 +106,19 @@ func (n *Node) Leave() {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.opened = true
-	if f.file != nil {
-		_ = f.file.Close() // its contents no longer matter
-		_ = os.RemoveAll(n.Dir)
-		f.file = nil
+	if f.files != nil {
+		f.files.Take(tracesName)
+		f.files.Take(outputName)
+		f.files = nil
 	}
 }
 
 // Close leaves the remaining reports to the node's next process. There are some if the node stops without its store.
 func (n *Node) Close() {
 	n.Leave()
-	if reports := n.pendingReports(); len(reports) > 0 && n.Dir != "" {
-		data, _ := json.Marshal(reports) // strings, numbers and flags cannot fail
-		_ = os.MkdirAll(n.Dir, 0o700)
-		_ = os.WriteFile(filepath.Join(n.Dir, reportsName), data, 0o600) // otherwise the stop counts as a loss
+	if reports := n.pendingReports(); len(reports) > 0 && n.Files != nil {
+		data, _ := json.Marshal(reports)          // strings, numbers and flags cannot fail
+		_ = n.Files.WriteAt(reportsName, data, 0) // otherwise the stop counts as a loss
 	}
 }
 
@@ -139,7 +140,7 @@ func (n *Node) Tick() {
 
 // Traces reports whether the handler of the current turn must be traced.
 func (l *Ledger) Traces(method string) bool {
-	if l.node.Dir == "" || (l.current == nil && len(l.losses) == 0) {
+	if l.node.Files == nil || (l.current == nil && len(l.losses) == 0) {
 		return false
 	}
 	s := &l.node.sampler
@@ -198,26 +199,9 @@ func (t *Trace) Do(handler func()) {
 type traceFile struct {
 	mu     sync.Mutex // guards the fields below
 	opened bool
-	file   *os.File // nil before the first trace, after a failure to open it, and after Node.Leave
+	files  Files // nil before the first trace, after a failure to open it, and after Node.Leave
 	size   int64
 	free   []int64 // the offsets of the slots whose handlers have returned, oldest first
-}
-
-func (f *traceFile) open(dir string) error {
-	const flags = os.O_WRONLY | os.O_CREATE | os.O_TRUNC
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
-	}
-	output, err := os.OpenFile(filepath.Join(dir, outputName), flags, 0o600)
-	if err != nil {
-		return err
-	}
-	defer output.Close()
-	if err := debug.SetCrashOutput(output, debug.CrashOptions{}); err != nil {
-		return err
-	}
-	f.file, err = os.OpenFile(filepath.Join(dir, tracesName), flags, 0o600)
-	return err
 }
 
 func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
@@ -230,11 +214,13 @@ func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
 	defer f.mu.Unlock()
 	if !f.opened {
 		f.opened = true
-		if err := f.open(t.node.Dir); err != nil {
+		f.files = t.node.Files
+		if err := f.files.SetCrashOutput(outputName); err != nil {
+			f.files = nil
 			t.node.Log.Info("cannot keep the evidence of crashes; a handler that crashes the process is only delayed", slog.Any("err", err))
 		}
 	}
-	if f.file == nil {
+	if f.files == nil {
 		return 0, false
 	}
 	if len(f.free) > keptSlots {
@@ -244,15 +230,15 @@ func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
 		offset = f.size
 		f.size += slotBytes
 	}
-	_, _ = f.file.WriteAt(slot, offset)
+	_ = f.files.WriteAt(tracesName, slot, offset)
 	return offset, true
 }
 
 func (f *traceFile) end(offset int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if f.file != nil {
-		_, _ = f.file.WriteAt([]byte{' '}, offset)
+	if f.files != nil {
+		_ = f.files.WriteAt(tracesName, []byte{' '}, offset)
 		f.free = append(f.free, offset)
 	}
 }

@@ -29,9 +29,9 @@ type Node struct {
 	Enabled bool
 	// Process identifies the process, and is not empty.
 	Process string
-	// Dir is the directory for evidence. If it is empty, the node convicts no handler.
-	Dir string
-	Log *slog.Logger
+	// Files keeps the evidence. If it is nil, the node convicts no handler.
+	Files Files
+	Log   *slog.Logger
 
 	leaving  atomic.Bool
 	statuses sync.Map // maps each *Ledger to its Status

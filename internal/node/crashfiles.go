@@ -1,0 +1,68 @@
+package node
+
+import (
+	"net/url"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+)
+
+// crashFiles implements actors.CrashFiles with a directory, which exists only while it has files.
+type crashFiles struct {
+	dir    string
+	prefix string // of the files' names
+	open   map[string]*os.File
+}
+
+func newCrashFiles(cfg *Config) *crashFiles {
+	c := &crashFiles{dir: filepath.Join(cfg.DataDir, "crashes")}
+	if cfg.postgres() { // several nodes may share the directory
+		c.prefix = url.PathEscape(cfg.Node) + "."
+	}
+	return c
+}
+
+func (c *crashFiles) Take(name string) []byte {
+	if f := c.open[name]; f != nil {
+		_ = f.Close() // the file is about to be removed
+		delete(c.open, name)
+	}
+	path := filepath.Join(c.dir, c.prefix+name)
+	data, err := os.ReadFile(path)
+	if err != nil || os.Remove(path) != nil { // evidence that stays would convict again after each start
+		return nil
+	}
+	_ = os.Remove(c.dir) // fails unless it is empty
+	return data
+}
+
+func (c *crashFiles) create(name string) (*os.File, error) {
+	if err := os.MkdirAll(c.dir, 0o750); err != nil {
+		return nil, err
+	}
+	return os.OpenFile(filepath.Join(c.dir, c.prefix+name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+}
+
+func (c *crashFiles) WriteAt(name string, data []byte, offset int64) error {
+	if c.open[name] == nil {
+		f, err := c.create(name)
+		if err != nil {
+			return err
+		}
+		if c.open == nil {
+			c.open = make(map[string]*os.File)
+		}
+		c.open[name] = f
+	}
+	_, err := c.open[name].WriteAt(data, offset)
+	return err
+}
+
+func (c *crashFiles) SetCrashOutput(name string) error {
+	f, err := c.create(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return debug.SetCrashOutput(f, debug.CrashOptions{})
+}
