@@ -100,6 +100,10 @@ func TestEraseReachesAllDescendants(t *testing.T) {
 			if depth == 0 {
 				return "", nil
 			}
+			if w.Round() < 2 {
+				_, _ = order.Do(w, fmt.Sprint(w.Key(), w.Round()), 0)
+				return "", order.Again(depth)
+			}
 			w.Undo("count", adding("undone", 1))
 			_, _ = order.Do(w.Scope("ended"), w.Key()+"e", 0)
 			_, _ = queue.Do(w, "main", workflow.Job[int]{})

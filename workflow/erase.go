@@ -2,6 +2,8 @@ package workflow
 
 import (
 	"time"
+
+	"github.com/quern-io/quern/grains"
 )
 
 // A purge cancels scheduled messages, so an erasure tells jobs and children with ordinary ones. Those count toward
@@ -68,8 +70,38 @@ func (r *turn) eraseSome(batch []row, more bool) {
 		r.wakeAfter(eraseDelay)
 		return
 	}
+	request, _ := r.records.Get(r.t, requestPath)
+	for _, c := range request.formerChildren() {
+		method[inquiry](c.Kind, inquireMethod).Send(r.t, c.Key, inquiry{ID: c.ID, Erase: true})
+	}
 	r.takeCached().discard()
 	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
 	r.Parent.send(r.t, nil, faultOfErasure())
 	r.t.Purge()
+}
+
+// formerChild is a child of an earlier round. A run remembers the latest eraseBatch of them.
+type formerChild struct {
+	Kind    grains.Name
+	Key, ID string
+}
+
+func (r *record) formerChildren() []formerChild {
+	former, _ := grains.Unmarshal[[]formerChild]([]byte(r.Former)) // formerAfter has encoded it
+	return former
+}
+
+// formerAfter returns record.Former for the round that follows an execution.
+func (r *turn) formerAfter(x *execution) string {
+	if len(x.offspring) == 0 {
+		return x.request.Former
+	}
+	former := x.request.formerChildren()
+	for _, op := range x.offspring {
+		if op.Key != "" {
+			former = append(former, formerChild{op.Kind, op.Key, r.idOf(op.path)})
+		}
+	}
+	encoded, _ := grains.Marshal(former[max(0, len(former)-eraseBatch):]) // records have held the same strings
+	return string(encoded)
 }

@@ -81,6 +81,7 @@ type execution struct {
 	removed   []row              // the work that Removed has found and that may only have been renamed
 	lingering []*operation       // canceled, but running to their end; may include operations that have ended
 	children  map[string][]child // the pending ones, by key
+	offspring []*operation       // all children
 	lost      []*operation
 	unsent    []*operation // may include operations that have ended
 	backlog   []*operation // like unsent, for steps and calls that have found no room

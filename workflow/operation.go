@@ -104,6 +104,9 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
 	op := &operation{record: r, path: path, interruptible: want.interruptible}
+	if op.Type == typeChild {
+		x.offspring = append(x.offspring, op)
+	}
 	if op.End != 0 {
 		return op
 	}

@@ -146,6 +146,8 @@ type record struct {
 	Result json.RawMessage `json:"result,omitempty"`
 	Fault  *Fault          `json:"fault,omitempty"`
 
+	// Former is a []formerChild, in the record of the request. It stays encoded, because each replay reads it.
+	Former string `json:"former,omitempty"`
 	// Repeats has the refused writes that have failed a step or a job, separated by spaces; see grains.TaskTurn.Repeat.
 	Repeats string `json:"repeats,omitempty"`
 

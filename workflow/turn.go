@@ -174,7 +174,7 @@ func (r *turn) advance(x *execution) {
 		r.wakeAfter(0)
 	case r.awaitStrays(x):
 	case x.hasEnded():
-		r.conclude(x.outcome)
+		r.conclude(x)
 	default:
 		r.Need, r.Lingering = x.need, x.lingerer()
 		r.Restart = false
@@ -263,13 +263,13 @@ func (r *turn) stop(path string, op *record, ofQueue string, options ...grains.S
 }
 
 // conclude acts on what the function has returned.
-func (r *turn) conclude(o outcome) {
-	switch {
+func (r *turn) conclude(x *execution) {
+	switch o := x.outcome; {
 	case r.Cancel != nil && (o.next != nil || (o.fault != nil && o.fault.Refusal == string(Canceled))):
 		r.end(Stopped, nil, r.Cancel)
 	case o.next != nil:
 		r.records.Clear(r.t)
-		r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.now(), Result: o.next})
+		r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.now(), Result: o.next, Former: r.formerAfter(x)})
 		r.Round++
 		r.Seq, r.Held = 0, nil
 		r.wakeAfter(0) // in another turn, so that rounds without operations cannot keep the shard busy

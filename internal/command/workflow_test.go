@@ -187,8 +187,8 @@ func TestShowSaysWhyARunWaits(t *testing.T) {
 	_, shown := o.run("grain show Order d")
 	task := regexp.MustCompile(`(?m)^(\S+) .*Charge \(task`).FindStringSubmatch(shown)[1]
 	o.want("grain drop Order d "+task, 0, ``, "drop")
-	o.want("workflow show Order d", 0, `Charge +- +pending, without a task`, "")
-	o.want("workflow retry Order d", 0, `still running`, "workflow-retry")
+	o.await("workflow show Order d", `(?s)the task of Charge was dropped.*Charge +- +pending, without a task`)
+	o.want("workflow retry Order d", 0, `running`, "workflow-retry")
 	o.await("workflow show Order d", `Charge +- +pending\n\nMESSAGE`)
 }
 
