@@ -178,8 +178,8 @@ func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskReques
 		}
 		round := q.ID[:roundLength]
 		defer e.attempts.end(round, e.attempts.begin(round))
-		if err := t.Err(); errors.Is(err, context.Canceled) { // the run may have looked for strays already
-			return ending{}, err
+		if e.attempts.isLate(t) {
+			return ending{}, t.Err()
 		}
 		if name == callTask {
 			if err := e.confirm(t, q); err != nil {

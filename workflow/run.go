@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -44,6 +45,8 @@ func (w *Run) Scope(key any) *Run {
 	switch v := reflect.ValueOf(key); { // a String method may change, so it must not count
 	case v.Kind() == reflect.String:
 		name = escape(v.String())
+	case v.CanInt() && v.NumMethod() == 0: // a shortcut for the next case
+		name = strconv.FormatInt(v.Int(), 10)
 	case v.CanInt() || v.CanUint():
 		name = fmt.Sprintf("%d", key)
 	default:

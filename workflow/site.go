@@ -60,7 +60,7 @@ func site() string {
 // checkGoroutine blocks the run, and ends the calling goroutine, if the program has started that itself. Nothing
 // would recover the panic that suspends it. It touches nothing else of x, because other goroutines may be using that.
 func (x *execution) checkGoroutine() {
-	var near [6]uintptr
+	var near [7]uintptr
 	runtime.Callers(3, near[:])
 	if slices.Contains(near[:], bodyReturn) {
 		return

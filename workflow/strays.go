@@ -2,7 +2,9 @@ package workflow
 
 import (
 	"context"
+	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -22,6 +24,8 @@ const (
 type attempts struct {
 	mu     sync.Mutex
 	rounds map[string]*attemptCount // has no zero counts
+	// waited is the Unix time at which wait was last called.
+	waited atomic.Int64
 }
 
 type attemptCount struct {
@@ -53,6 +57,12 @@ func (a *attempts) end(round string, c *attemptCount) {
 	}
 }
 
+// isLate reports whether an attempt that has just called begin must not run, because it is canceled and wait may
+// have missed it. It avoids looking at the context, which would have to set up its timer.
+func (a *attempts) isLate(ctx context.Context) bool {
+	return time.Since(time.Unix(a.waited.Load(), 0)) < strayPatience && errors.Is(ctx.Err(), context.Canceled)
+}
+
 // forget stops counting the attempts of a round that are running now, and reports whether there are any.
 func (a *attempts) forget(round string) bool {
 	a.mu.Lock()
@@ -70,6 +80,7 @@ func (a *attempts) has(round string) bool {
 
 // wait returns once no attempt of a round is running.
 func (a *attempts) wait(ctx context.Context, round string) error {
+	a.waited.Store(time.Now().Unix())
 	a.mu.Lock()
 	c := a.rounds[round]
 	if c != nil && c.ended == nil {

@@ -3,10 +3,12 @@ package workflow
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"iter"
 	"math"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 )
@@ -118,32 +120,39 @@ const startPatience = 5 * time.Second
 // Wait returns the result or the error of a run once it has ended. It survives restarts. The message that starts the
 // run may still be on its way, so Wait returns NotFound only if no run appears within 5 s, or before ctx is done.
 func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string) (out A, err error) {
-	missing := func() error { return NotFound.Refuse("%s/%s has no run", f.name, key) }
-	watching, stop := context.WithCancel(ctx)
-	defer stop()
-	patience := time.AfterFunc(math.MaxInt64, stop)
-	defer patience.Stop()
-	absent, found := false, false
-	for s, err := range f.Status.Watch(watching, to, key, none{}) {
-		switch {
-		case err != nil && absent && watching.Err() != nil:
-			return out, missing()
-		case err != nil:
-			return out, err
-		case s.Phase.Final():
-			return s.Result, s.Fault.Err()
-		case s.Phase == "" && found:
-			return out, missing()
-		case s.Phase == "":
-			absent = true
-			patience.Reset(startPatience)
-		case !found && !patience.Stop(): // the run has appeared just as the watch was stopped
-			return f.Wait(ctx, to, key)
-		default:
-			absent, found = false, true
+	found := false
+	s, err := f.await(ctx, to, key, func(p Phase) bool {
+		found = found || p != ""
+		return p == "" || p.Final()
+	})
+	if err == nil && !found {
+		patience, cancel := context.WithTimeout(ctx, startPatience)
+		defer cancel()
+		s, err = f.await(patience, to, key, func(p Phase) bool { return p != "" })
+		if errors.Is(err, failure.DeadlineExceeded) || (err != nil && patience.Err() != nil) {
+			err = nil
 		}
 	}
-	return out, ctx.Err()
+	switch {
+	case err != nil:
+		return out, err
+	case s.Phase == "":
+		return out, NotFound.Refuse("%s/%s has no run", f.name, key)
+	case !s.Phase.Final():
+		return f.Wait(ctx, to, key)
+	default:
+		return s.Result, s.Fault.Err()
+	}
+}
+
+// await returns the first status of a run whose phase is wanted.
+func (f Workflow[Q, A]) await(ctx context.Context, to handles.Invoker, key string, wanted func(Phase) bool) (Status[A], error) {
+	for s, err := range f.Status.Watch(ctx, to, key, none{}) {
+		if err != nil || wanted(s.Phase) {
+			return s, err
+		}
+	}
+	return Status[A]{}, ctx.Err()
 }
 
 // List yields the keys of the runs in a phase, in the order in which they entered it.
