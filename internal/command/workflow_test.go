@@ -171,7 +171,7 @@ func TestWorkflowCommands(t *testing.T) {
 func TestShowSaysWhyARunWaits(t *testing.T) {
 	o := openOperated(t)
 	o.start("p", "parent")
-	o.await("workflow show Order p", `Labels/main +pending: job \w+ is waiting, attempts: 0\n.*Order/child +pending: the child is blocked: .*defect\n`+
+	o.await("workflow show Order p", `Labels/main +pending: job \w+ is waiting, attempts: 0\n.*Order/child +pending: the child is blocked: .*defect \(at workflow_test.go:\d+\)\n`+
 		`.*Ghost/g +pending: .*UNKNOWN_KIND`)
 	leases, err := labels.Take.Call(t.Context(), o.node, "main", workflow.Take{})
 	if err != nil {
