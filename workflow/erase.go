@@ -17,7 +17,9 @@ const (
 // refusal follows any message that would begin the run after all.
 const flushID = "workflow_flush"
 
-func faultOfErasure() *Fault { return faultOf(Canceled.Refuse("the run was erased")) }
+const erasedMessage = "the run was erased"
+
+func faultOfErasure() *Fault { return faultOf(Canceled.Refuse(erasedMessage)) }
 
 // erase handles Workflow.Erase.
 func (r *turn) erase(none) error {

@@ -93,8 +93,11 @@ func (r *turn) vacate() {
 
 // accept gives the key the phase Queued, if the calling queue's job could begin a run now.
 func (r *turn) accept(in inquiry) {
-	if r.isParent(in.ID) && r.Queued != nil { // the run was stopped before it began, and its job is being retried
-		r.vacate()
+	withdrawn := r.Cancel != nil && r.Cancel.Message == r.withdrawal()
+	if r.isParent(in.ID) && r.Queued != nil && withdrawn && !r.Erasing {
+		// The queue has stopped the run before it began, and now retries its job. The unread signals stay.
+		*r.state = state{}
+		r.t.Cancel(wakeMethod)
 	}
 	if r.isParent(in.ID) {
 		return
@@ -135,8 +138,13 @@ func (r *turn) withdraw(id string) error {
 	if !r.isParent(id) && !r.isQueuedAs(id) {
 		return nil
 	}
-	_, err := r.cancel("canceled by " + r.t.Caller().Kind + "/" + r.t.Caller().Key)
+	_, err := r.cancel(r.withdrawal())
 	return err
+}
+
+// withdrawal returns the reason with which the calling grain cancels the run.
+func (r *turn) withdrawal() string {
+	return "canceled by " + r.t.Caller().Kind + "/" + r.t.Caller().Key
 }
 
 // done receives the result of a job or a child, or the end of a timer.

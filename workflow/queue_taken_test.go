@@ -99,6 +99,7 @@ func TestRetryOfAJobWhoseRunNeverBegan(t *testing.T) {
 	queueDo(r, chores.Pause, true)
 	queueTell(r, manager.Start, "m", "")
 	dropped := queueRead(r, chores.Pending, "")[0].ID
+	queueTell(r, errandEnds.WriteMethod, dropped, "well")
 	queueDo(r, chores.Drop, dropped)
 	r.runIs(errand, dropped, workflow.Stopped, "")
 	queueDo(r, chores.Add, textJob{ID: "canceled", IfTaken: workflow.Refuse})
@@ -108,6 +109,16 @@ func TestRetryOfAJobWhoseRunNeverBegan(t *testing.T) {
 	queueDo(r, chores.Pause, false)
 	queueDo(r, chores.Retry, "canceled")
 	queueTell(r, manager.Retry, "m", struct{}{})
-	r.runIs(errand, "canceled", workflow.Running, "")
-	r.runIs(errand, dropped, workflow.Running, "")
+	r.runIs(errand, "canceled", workflow.Stopped, "")
+	if s := status(t, r, errand, dropped); s.Phase != workflow.Succeeded {
+		t.Errorf("the run has not read its signal: %+v", s)
+	}
+}
+
+func TestRetryLeavesTheErasedRunOfAJobAlone(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(doChore), managers())
+	queueTell(r, manager.Start, "m", "")
+	queueTell(r, errand.Erase, history(t, r, manager, "m")[0].Job, none{})
+	wantRefusal(t, r, manager.Retry, "m", none{}, workflow.Ended)
 }

@@ -147,7 +147,9 @@ func (r *record) isRepeatable() bool {
 		return r.Fault.Refusal != "" || r.Fault.Reason == failure.ConditionFailed.String()
 	case r.Type == typeChild: // one that was stopped or erased must not come back
 		return r.Fault.Refusal != string(Canceled)
+	case r.Type == typeJob: // a dropped job may come back, and a stopped run answers for itself
+		return r.Fault.Refusal != string(Canceled) || r.Fault.Message != erasedMessage
 	default:
-		return r.Type == typeStep || r.Type == typeJob
+		return r.Type == typeStep
 	}
 }
