@@ -22,7 +22,8 @@ const (
 	ruleTrue   = "an operation has its own result, and fails only for a cause of its own"
 )
 
-// A judge checks the rules. It knows only what the program and its clients can see.
+// A judge checks the rules. It knows only what the program and its clients can see. That includes the evaluations that
+// a mistake in the program has blocked, although those do not count.
 type judge struct {
 	plan
 
@@ -36,13 +37,15 @@ type judge struct {
 	runs     map[string]*judgedRun
 	jobs     []*judgedOp // that clients have added, in order
 	removals bool        // the optional operations have been removed
+	mistaken bool        // a program with a mistake has been deployed
 }
 
 // A judgedOp is an operation of a run, or a client's job.
 type judgedOp struct {
 	*clause
 
-	request slip
+	request slip   // of the attempts
+	wishes  []slip // the requests that evaluations have made
 	run     string
 	round   int
 	began   time.Time // as Run.Now has it
@@ -134,14 +137,14 @@ func (j *judge) notFound(label string) {
 func (j *judge) asked(in slip, run string, round int, now time.Time) *judgedOp {
 	op := j.ops[in.Label]
 	if op == nil {
-		op = &judgedOp{clause: j.lines[in.Line], run: run, round: round, began: now}
+		op = &judgedOp{clause: j.lines[in.Line], request: in, run: run, round: round, began: now}
 		j.ops[in.Label] = op
 		if r := j.runs[run]; r != nil {
 			r.round, op.late = round, r.isStopped()
 		}
 	}
-	if op.begun == 0 {
-		op.request = in
+	if !slices.Contains(op.wishes, in) {
+		op.wishes = append(op.wishes, in)
 	}
 	return op
 }
@@ -150,6 +153,9 @@ func (j *judge) attemptBegins(in slip, id string) {
 	j.log("    %s begins", in.Label)
 	j.announce()
 	op := j.ops[in.Label]
+	if op.begun == 0 && slices.Contains(op.wishes, in) {
+		op.request = in
+	}
 	switch {
 	case in != op.request:
 		j.broken(ruleOnce, "the request is %v, but was %v", in, op.request)
@@ -223,6 +229,9 @@ func (j *judge) processEnds() {
 // got notes that a function has read the result of an operation.
 func (j *judge) got(in slip, result string, err error, now time.Time) {
 	op := j.ops[in.Label]
+	if j.mistaken && op.result != "" && op.err == nil && errors.Is(err, workflow.Canceled) {
+		return // a misnamed operation has missed its record
+	}
 	if result != op.result || (err == nil) != (op.err == nil) {
 		j.log("    %s (%s) returns %s, %v", in.Label, op.verb, result, err)
 	}
@@ -319,9 +328,10 @@ func (j *judge) checkRun(r *judgedRun, s workflow.Status[string], records []work
 		undone := undo != nil && undo.succeeded
 		failed := r.failed && op.round == r.round
 		switch {
+		case r.aborted:
 		case undone && !failed:
 			j.broken(ruleUndone, "%s was undone, but its function has not failed", op.request.Label)
-		case !undone && failed && !r.aborted && op.is("undone") && op.begun > 0 && !j.removals:
+		case !undone && failed && op.is("undone") && op.begun > 0 && !j.removals:
 			j.broken(ruleUndone, "%s was not undone", op.request.Label)
 		}
 	}
@@ -340,11 +350,13 @@ func (j *judge) mustBeGone(r *judgedRun) bool {
 // checkSignals checks that a run has read the first values of each signal, and reports the others.
 func (j *judge) checkSignals(r *judgedRun, ops []*judgedOp, records []workflow.Record) {
 	for name, unread := range r.signals {
+		last := ""
 		for _, op := range ops {
 			switch {
 			case op.verb != "wait" || op.object != name || op.result == "":
 			case op.err == nil && len(unread) > 0 && op.result == fmt.Sprint(unread[0].value):
-				unread = unread[1:]
+				last, unread = op.result, unread[1:]
+			case op.result == last && j.mistaken && j.removals: // a removed wait may have read it only while the run was blocked
 			case op.err == nil:
 				j.broken(ruleKept, "%s has read %s out of turn", op.request.Label, op.result)
 			case errors.Is(op.err, workflow.TimedOut) && len(unread) > 0 && unread[0].at.Before(op.began.Add(op.time)):

@@ -351,6 +351,7 @@ func (tr *trial) deploy(change string, killed bool) {
 		bad := next
 		bad.mistake = change
 		tr.mistakes = append(tr.mistakes, [2]time.Time{time.Now()})
+		tr.judge.with(func(j *judge) { j.mistaken = true })
 		err := tr.open(bad)
 		if err == nil {
 			return
