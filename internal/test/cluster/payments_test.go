@@ -4,6 +4,7 @@ package cluster
 
 import (
 	"flag"
+	"fmt"
 	"testing"
 	"time"
 )
@@ -60,6 +61,7 @@ func (b *bank) crash(node int) {
 // one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
 // Vaults exchange coins in transactions too, and an index and a follower of changes must agree with them.
+// The runs and jobs that one mix has begun must finish under the next.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
@@ -71,6 +73,7 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 	t.Parallel()
 	b := newBank(t, s, releasedBank)
 	v := b.startTellers()
+	begun := beginLoans(t, b.client, "first")
 	b.awaitPayments(1000)
 	for _, program := range []string{presentBank, releasedBank} {
 		for node := 1; node <= b.nodes; node++ {
@@ -92,9 +95,12 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 			t.Logf("n%d runs %s; acked=%d retries=%d", node, program, b.total(), b.retries.Load())
 			b.audit()
 			v.audit()
+			begun.finish()
+			begun = beginLoans(t, b.client, fmt.Sprint(program, "-", node))
 		}
 	}
 	b.stopPayers()
 	b.audit()
 	v.close()
+	begun.finish()
 }
