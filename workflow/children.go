@@ -112,8 +112,6 @@ func (f *family) await(ctx context.Context, t *grains.TaskTurn, c child) error {
 		if pending, err := f.parent.pending.Call(ctx, t, t.Key(), c.Path); !pending {
 			return err
 		}
-		pause, cancel := context.WithTimeout(ctx, delay)
-		<-pause.Done()
-		cancel()
+		pause(ctx, delay)
 	}
 }

@@ -13,9 +13,9 @@ const (
 	eraseDelay = 10 * time.Millisecond
 )
 
-// flushID is the ID of no job. A queued run is purged only after its queue has refused an inquiry for it. That
-// refusal follows any message that would begin the run after all.
-const flushID = "workflow_flush"
+// A queued run is purged only after its queue has refused an inquiry with flushTag, which no version does while the
+// job waits. That refusal follows any message that would begin the run after all.
+const flushTag = "$flush"
 
 const erasedMessage = "the run was erased"
 

@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,7 +20,7 @@ func (f Workflow[Q, A]) start(r *turn, in Q) (Phase, error) {
 	if err != nil {
 		return "", err
 	}
-	if r.replaces {
+	if r.replaces || r.isWithdrawn() {
 		r.vacate()
 	}
 	if r.Phase != "" && r.Parent == nil && r.Hash == hash && !r.Erasing {
@@ -74,6 +75,8 @@ func (r *turn) makeRoom(choice IfTaken, fromQueue bool) {
 	case r.phase() == Queued && r.isCaller(r.Queued):
 		r.Queued, r.Survey = nil, 0
 		r.t.Cancel(surveyMethod)
+	case r.isWithdrawn():
+		r.vacate()
 	case choice == Refuse:
 	case choice.supersedes(), r.replaces, fromQueue && r.isCaller(r.Parent):
 		r.vacate()
@@ -93,20 +96,22 @@ func (r *turn) vacate() {
 
 // accept gives the key the phase Queued, if the calling queue's job could begin a run now.
 func (r *turn) accept(in inquiry) {
-	withdrawn := r.Cancel != nil && r.Cancel.Message == r.withdrawal()
-	if r.isParent(in.ID) && r.Queued != nil && withdrawn && !r.Erasing {
+	if r.isParent(in.ID) && r.isWithdrawn() {
 		// The queue has stopped the run before it began, and now retries its job. The unread signals stay.
 		*r.state = state{}
 		r.t.Cancel(wakeMethod)
 	}
 	if r.isParent(in.ID) {
+		if r.mayRetry() {
+			r.Parent.Tag = queuedTag
+		}
 		return
 	}
 	r.makeRoom(in.IfTaken, true)
 	if r.phase() != "" {
 		return
 	}
-	r.Queued = senderOf(r.t, doneMethod, in.ID, in.Tag)
+	r.Queued = senderOf(r.t, doneMethod, in.ID, queuedTag)
 	r.Since, r.Requester = r.now(), r.t.Requester()
 	r.Signals = r.unread.Len(r.t) - maxSignals - 1 // if version 0.5.0 begins the run, it counts from 0 again
 	r.surveyAfter(idleSurvey)
@@ -135,21 +140,22 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 
 // withdraw cancels the run for its parent.
 func (r *turn) withdraw(id string) error {
-	if !r.isParent(id) && !r.isQueuedAs(id) {
+	if r.Phase.Final() || (!r.isParent(id) && !r.isQueuedAs(id)) {
 		return nil
 	}
-	_, err := r.cancel(r.withdrawal())
+	_, err := r.cancel(cmp.Or(r.Queued, r.Parent).withdrawal())
 	return err
 }
 
-// withdrawal returns the reason with which the calling grain cancels the run.
-func (r *turn) withdrawal() string {
-	return "canceled by " + r.t.Caller().Kind + "/" + r.t.Caller().Key
-}
+// withdrawal returns the reason with which a parent or a queue cancels its run.
+func (a *address) withdrawal() string { return "canceled by " + string(a.Kind) + "/" + a.Key }
 
 // done receives the result of a job or a child, or the end of a timer.
 func (r *turn) done(d rawDone) error {
 	op, ok := r.awaited(d.Tag, d.ID)
+	if ok && op.Type == typeSignal && r.catchUp(string(op.Kind)) { // the value has come before the timeout
+		return nil
+	}
 	from := r.t.Caller().Key
 	if ok && ((op.isDelegated() && from == op.Key) || (op.isTimer() && from == r.t.Key())) {
 		if d.Refused != "" {
@@ -166,7 +172,7 @@ func (r *turn) wake(none) error {
 		r.advance(r.takeCached())
 	case r.phase() == Queued:
 	case r.Erasing && r.Queued != nil:
-		method[inquiry](r.Queued.Kind, inquireMethod).Send(r.t, r.Queued.Key, inquiry{ID: flushID})
+		method[inquiry](r.Queued.Kind, inquireMethod).Send(r.t, r.Queued.Key, inquiry{ID: r.Queued.ID, Tag: flushTag})
 		r.wakeAfter(blockedDelay)
 	case r.Erasing:
 		r.eraseSome(r.nextToErase())
@@ -228,11 +234,11 @@ func (r *turn) notBegun(m grains.Refused[grains.EncodedCall]) error {
 	return nil
 }
 
-func (f Workflow[Q, A]) status(s *state, unread int) (Status[A], error) {
+func (f Workflow[Q, A]) status(s *state, key string, unread int) (Status[A], error) {
 	result, err := f.types.replies.Unmarshal(s.Result)
 	return Status[A]{
 		Phase: s.phase(), Since: timeOf(s.Since), Progress: s.Progress, Problem: s.Problem,
-		Cancel: s.Cancel, Result: result, Fault: s.Fault, Unread: unread, Lingering: s.Lingering,
+		Cancel: s.Cancel, Result: result, Fault: s.Fault, Unread: unread, Lingering: s.Lingering, Queue: s.queue(key),
 	}, err
 }
 

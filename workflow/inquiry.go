@@ -138,6 +138,9 @@ func (r *turn) inquire(in inquiry) error {
 	case r.isParent(in.ID):
 		r.Parent.Tag = in.Tag
 		r.sendResult() // the parent may have lost it
+		for name := range r.Waits {
+			r.catchUp(name)
+		}
 	case !r.mayRepeat(nil, in.ID):
 		return NotFound
 	}
@@ -149,7 +152,7 @@ func (r *turn) unknown(in inquiry) {
 	if in.Tag == "" && r.isParent(in.ID) && r.hasExpired() && !r.Erasing {
 		r.t.Delete()
 	}
-	if in.ID == flushID && r.Erasing {
+	if in.Tag == flushTag && r.Erasing {
 		r.Queued = nil
 		r.wakeAfter(0)
 	}
@@ -168,6 +171,14 @@ func (q *queueTurn) inquire(in inquiry) error {
 		if q.workflow != "" {
 			q.ask(q.workflow, in.ID, in)
 		}
+		return nil
+	}
+	if in.Tag == flushTag {
+		j, waits := jobIn(q.t, q.waiting, q.t.Caller().Key)
+		if !waits || j.Key != in.ID {
+			return NotFound
+		}
+		q.stop(j) // a node of 0.5.0 has ignored the run's Done
 		return nil
 	}
 	if q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {

@@ -104,7 +104,9 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		onWrite(e, f.Abort, (*turn).abort),
 		onWrite(e, f.Retry, (*turn).retry),
 		onCommand(e, f.Erase, (*turn).erase),
-		grains.OnRead(f.Status, func(s *state, t *grains.View, _ none) (Status[A], error) { return f.status(s, e.unread.Len(t)) }),
+		grains.OnRead(f.Status, func(s *state, t *grains.View, _ none) (Status[A], error) {
+			return f.status(s, t.Key(), e.unread.Len(t))
+		}),
 		grains.OnRead(f.History, e.history),
 		grains.OnRead(e.pages, e.page),
 		grains.OnRead(e.pending, e.isPending).Internal(),

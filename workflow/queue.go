@@ -115,7 +115,8 @@ type Outcome[A any] struct {
 	Token string
 	Reply A      `json:",omitzero"`
 	Fault *Fault `json:",omitempty"`
-	// Later gives the job back for that long, between 1 ms and 30 days, without using up an attempt.
+	// Later gives the job back for that long, between 1 ms and 30 days, without using up an attempt. It needs
+	// a Fault that says why, and has no Refusal.
 	Later time.Duration `json:",omitempty"`
 }
 

@@ -198,6 +198,12 @@ func (q *queueTurn) countAge(second int64, by int) {
 // newToken returns the name of a new attempt. Nobody can guess it, and a restore does not bring it back.
 func (j *jobState) newToken() string { return rand.Text() + " " + j.ID }
 
+// jobOfToken returns the ID of the job in a token.
+func jobOfToken(token string) string {
+	_, id, _ := strings.Cut(token, " ")
+	return id
+}
+
 // start begins an attempt of the job that next has returned. The caller puts the job among the running ones.
 func (q *queueTurn) start(j *jobState, token string) {
 	g := q.dequeue(j)
@@ -217,8 +223,7 @@ func (q *queueTurn) start(j *jobState, token string) {
 
 // attemptOf returns the job whose running attempt has the given token.
 func (q *queueTurn) attemptOf(token string) (*jobState, bool) {
-	_, id, _ := strings.Cut(token, " ")
-	j, ok := jobIn(q.t, q.running, id)
+	j, ok := jobIn(q.t, q.running, jobOfToken(token))
 	return j, ok && subtle.ConstantTimeCompare([]byte(j.Token), []byte(token)) == 1
 }
 
@@ -273,13 +278,18 @@ func (q *queueTurn) backOff(j *jobState, f *Fault, n int, delay time.Duration) {
 	for i := 1; i < n && backoff < r.Longest; i++ {
 		backoff *= 2
 	}
-	j.Fault = &Fault{Reason: f.Reason, Message: strings.ToValidUTF8(f.Message[:min(len(f.Message), jobNameBytes)], "")}
+	j.noteFault(f)
 	if n >= jobKeepsFailing {
 		q.s.Failing = j.ID
 	}
 	backoff = min(backoff, r.Longest)
 	jitter := float64(crc32.ChecksumIEEE(fmt.Append(nil, n, j.Key))) / (1 << 33) // less than a half
 	q.requeue(j, max(backoff-time.Duration(jitter*float64(backoff)), delay, time.Millisecond))
+}
+
+// noteFault keeps the beginning of the reason for which a job needs another attempt.
+func (j *jobState) noteFault(f *Fault) {
+	j.Fault = &Fault{Reason: f.Reason, Message: strings.ToValidUTF8(f.Message[:min(len(f.Message), jobNameBytes)], "")}
 }
 
 // requeue makes a released job wait for its next attempt, or ends it if it may have none.

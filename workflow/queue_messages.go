@@ -29,8 +29,13 @@ func (q *queueTurn) startRun(j *jobState, body jobBody) {
 	q.watchRun(j, 0)
 }
 
-// queuedTag takes the place of a token in the messages about a run that has not begun.
-const queuedTag = "queued"
+// These tags take the place of a token in the messages about a job that waits. No path can equal them.
+const (
+	// queuedTag marks the Done with which a run stops its job.
+	queuedTag = "$queued"
+	// announceTag must differ from it, because on a node of 0.5.0, a failed run answers an announcement with its result.
+	announceTag = "$announced"
+)
 
 // announce tells the run of a job that it waits in the queue, unless the job has been started. A retried job must be
 // announced before it starts, because its run may have been stopped while it waited.
@@ -38,7 +43,7 @@ func (q *queueTurn) announce(id string) {
 	if j, ok := q.waiting.Get(q.t, id); ok {
 		body, _ := q.bodies.Get(q.t, id)
 		to := &address{Kind: q.workflow, Key: id, Method: inquireMethod}
-		q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: queuedTag, Queued: true, IfTaken: j.IfTaken}))
+		q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: announceTag, Queued: true, IfTaken: j.IfTaken}))
 	}
 }
 

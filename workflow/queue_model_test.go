@@ -330,7 +330,7 @@ func (m *queueModel) useLease() {
 		queueDo(m.queueRig, chores.Interrupt, j.ID)
 		m.fail(j, m.Now())
 	case 4:
-		queueDo(m.queueRig, chores.Finish, textOutcome{Token: token, Later: time.Second})
+		queueDo(m.queueRig, chores.Finish, textOutcome{Token: token, Fault: &workflow.Fault{Message: "busy"}, Later: time.Second})
 		m.requeue(j, m.Now(), time.Second)
 	default:
 		m.finish(*j.lease)

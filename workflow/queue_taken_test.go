@@ -2,6 +2,7 @@ package workflow_test
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"sync/atomic"
 	"testing"
@@ -121,4 +122,54 @@ func TestRetryLeavesTheErasedRunOfAJobAlone(t *testing.T) {
 	queueTell(r, manager.Start, "m", "")
 	queueTell(r, errand.Erase, history(t, r, manager, "m")[0].Job, none{})
 	wantRefusal(t, r, manager.Retry, "m", none{}, workflow.Ended)
+}
+
+func TestDroppedJobFreesTheKeyOfItsRun(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+	queueDo(r, chores.Pause, true)
+	keys := []string{"started", "moved", "added"}
+	for _, key := range keys {
+		r.add(key)
+		queueDo(r, chores.Drop, key)
+	}
+	queueDo(r, chores.Pause, false)
+	queueTell(r, errand.Start, "started", "")
+	queueTell(r, chores.Add, "express", textJob{ID: "moved"})
+	queueDo(r, chores.Add, textJob{ID: "added", IfTaken: workflow.Refuse})
+	for _, key := range keys {
+		r.runIs(errand, key, workflow.Running, "")
+	}
+}
+
+func TestEndingARunWhoseJobIsRetried(t *testing.T) {
+	t.Parallel()
+	refuse := func(*workflow.Attempt, string) (string, error) { return "", unwanted }
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(refuse))
+	keys := []string{"canceled", "aborted", "erased", "kept"}
+	r.add(keys...)
+	queueDo(r, chores.Pause, true)
+	for _, key := range keys {
+		queueDo(r, chores.Retry, key)
+	}
+	queueTell(r, errand.Cancel, "canceled", "")
+	queueTell(r, errand.Abort, "aborted", "")
+	queueTell(r, errand.Erase, "erased", none{})
+	r.counts(1, 0, 3)
+	r.runIs(errand, "canceled", workflow.Stopped, "")
+}
+
+func TestWaitRightAfterAddSkipsThePreviousRun(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		n.deploy(chores.KindFor(workflow.Limits{}, errand), errand.Kind(func(_ *workflow.Run, day string) (string, error) { return day, nil }))
+		for day := range 50 {
+			want := fmt.Sprint(day)
+			do(t, n, chores.Add, "main", textJob{ID: "j", Request: want})
+			if got, err := errand.Wait(t.Context(), n, "j"); got != want {
+				t.Fatalf("got %q, %v; want %q", got, err, want)
+			}
+			n.Advance(time.Millisecond)
+		}
+	})
 }

@@ -129,11 +129,12 @@ func finishLease[A any](q *queueTurn, o Outcome[A]) error {
 		return err
 	}
 	switch {
-	case o.Later != 0 && o.Fault != nil:
-		return Invalid.Refuse("an outcome cannot have both Later and a Fault")
+	case o.Later != 0 && (o.Fault == nil || o.Fault.Refusal != ""): // version 0.5.0 would end the job
+		return Invalid.Refuse(`Later needs a Fault that says why and has no Refusal, such as {"Message": "busy"}`)
 	case o.Later != 0 && (o.Later < time.Millisecond || o.Later > longestLater):
 		return Invalid.Refuse(`invalid Later %v: must be between "1ms" and 30 days`, o.Later)
 	case o.Later != 0:
+		j.noteFault(faultOf(o.Fault.Err()))
 		q.postpone(j, o.Later)
 		return nil
 	case o.Fault != nil:

@@ -23,12 +23,12 @@ func (r *turn) cancel(reason string) (Phase, error) {
 	if r.phase() == "" {
 		return "", r.errNoRun()
 	}
-	if !r.Phase.Final() && r.Cancel == nil {
+	if r.isRequeued() || (!r.Phase.Final() && r.Cancel == nil) {
 		r.Cancel = &Fault{Refusal: string(Canceled), Message: clip(reason)}
-		if r.phase() == Queued {
-			r.halt(r.Cancel)
-		} else {
+		if r.isUnfinished() {
 			r.resume()
+		} else {
+			r.halt(r.Cancel)
 		}
 		logRepair(r.t, "workflow-cancel")
 	}
@@ -40,7 +40,7 @@ func (r *turn) abort(reason string) (Phase, error) {
 	if r.phase() == "" {
 		return "", r.errNoRun()
 	}
-	if !r.Phase.Final() {
+	if !r.Phase.Final() || r.isRequeued() {
 		r.halt(&Fault{Refusal: string(Canceled), Message: clip(reason)})
 		logRepair(r.t, "workflow-abort")
 	}

@@ -121,7 +121,7 @@ func (r *turn) signal(name string, value json.RawMessage) (waited bool, err erro
 		return false, TooLarge.Refuse("%s", errLimit("the signal", len(value)).Message)
 	}
 	r.Signals++
-	if path, waiting := r.Waits[name]; waiting {
+	if path, waiting := r.Waits[name]; waiting && !r.catchUp(name) {
 		if wait, ok := r.awaited(path, r.idOf(path)); ok {
 			r.t.Cancel(r.idOf(path))
 			wait.Arrival = r.Signals
@@ -135,6 +135,19 @@ func (r *turn) signal(name string, value json.RawMessage) (waited bool, err erro
 	}
 	r.unread.Put(r.t, signalKey{name, r.Signals}, value)
 	return false, nil
+}
+
+// catchUp reports whether the pending wait for a signal has overlooked a value, and then wakes the run. Version 0.5.0
+// overlooks the values that a run got while it was queued, and some that were given back.
+func (r *turn) catchUp(name string) bool {
+	if !r.isUnfinished() || r.unread.Len(r.t) == 0 {
+		return false
+	}
+	if key, _, ok := firstEntry(r.unread.From(r.t, signalKey{name, math.MinInt})); !ok || key.Name != name {
+		return false
+	}
+	r.wakeAfter(0)
+	return true
 }
 
 // holdsValue reports whether the operation has taken a value of a signal that the function has not read.

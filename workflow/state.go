@@ -36,7 +36,7 @@ type state struct {
 	// if steps or calls are waiting for others to end.
 	Need    int  `json:"need,omitempty"`
 	Backlog bool `json:"backlog,omitempty"`
-	// Waits maps the name of a signal to the path of its pending wait. Such a signal has no unread values.
+	// Waits maps the name of a signal to the path of its pending wait. Such a signal has no unread values; but see catchUp.
 	Waits   map[string]string `json:"waits,omitempty"`
 	Signals int               `json:"signals,omitempty"` // the number of the latest value
 	// Held has the paths of the waits that have taken a value which the function has not read.
@@ -89,6 +89,25 @@ func (s *state) phase() Phase {
 		return Queued
 	}
 	return s.Phase
+}
+
+// isWithdrawn reports whether the run's queue has stopped it before it began. Such a run does not hold its key.
+func (s *state) isWithdrawn() bool {
+	return s.Queued != nil && s.Cancel != nil && s.Cancel.Message == s.Queued.withdrawal() && !s.Erasing
+}
+
+// isRequeued reports whether the run has failed, and its job waits in the queue to retry it.
+func (s *state) isRequeued() bool {
+	return s.mayRetry() && s.Parent != nil && s.Parent.Tag == queuedTag
+}
+
+// queue returns Status.Queue for the run with the given key.
+func (s *state) queue(key string) string {
+	from := cmp.Or(s.Parent, s.Queued)
+	if from == nil || (from.Tag != queuedTag && jobOfToken(from.Tag) != key) {
+		return ""
+	}
+	return string(from.Kind) + "/" + from.Key
 }
 
 // mayRetry reports whether Retry may let the run continue although it has ended.

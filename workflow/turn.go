@@ -38,7 +38,12 @@ type turn struct {
 	retried bool // an operator has called Retry
 }
 
-func (e *engine) turn(s *state, t *grains.Turn) *turn { return &turn{engine: e, state: s, t: t} }
+func (e *engine) turn(s *state, t *grains.Turn) *turn {
+	if s.ID != "" {
+		s.Queued = nil // version 0.5.0 preserves the field when it begins the run
+	}
+	return &turn{engine: e, state: s, t: t}
+}
 
 func (r *turn) now() int64 { return r.t.Now().UnixMilli() }
 

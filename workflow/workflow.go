@@ -6,6 +6,7 @@ import (
 	"errors"
 	"iter"
 	"math"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -41,6 +42,7 @@ type Status[A any] struct {
 
 	Unread    int    `json:",omitempty"` // counts the values of signals that no wait has taken
 	Lingering string `json:",omitempty"` // names an operation that was canceled, but has begun and must end first
+	Queue     string `json:",omitempty"` // the queue whose job the run performs, as KIND/KEY
 }
 
 // Record describes one operation of a run. An operation outside all scopes and branches has its plain
@@ -119,12 +121,17 @@ const startPatience = 5 * time.Second
 
 // Wait returns the result or the error of a run once it has ended. It survives restarts. The message that starts the
 // run may still be on its way, so Wait returns NotFound only if no run appears within 5 s, or before ctx is done.
+// It gives the same time to a job that is about to replace or retry an ended run, if the caller may read its queue.
 func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string) (out A, err error) {
-	found := false
+	found, unfinished := false, false
 	s, err := f.await(ctx, to, key, func(p Phase) bool {
 		found = found || p != ""
+		unfinished = unfinished || !p.Final()
 		return p == "" || p.Final()
 	})
+	if err == nil && !unfinished && s.Queue != "" {
+		s, err = f.awaitQueue(ctx, to, key, s)
+	}
 	if err == nil && !found {
 		patience, cancel := context.WithTimeout(ctx, startPatience)
 		defer cancel()
@@ -143,6 +150,33 @@ func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string
 	default:
 		return s.Result, s.Fault.Err()
 	}
+}
+
+// awaitQueue returns the status that follows that of an ended run, if its queue has a job for the key. Otherwise, a
+// Wait right after Add could return the result of the previous job.
+func (f Workflow[Q, A]) awaitQueue(ctx context.Context, to handles.Invoker, key string, ended Status[A]) (Status[A], error) {
+	kind, queue, _ := strings.Cut(ended.Queue, "/")
+	pending := grains.Read[string, []PendingJob](grains.Name(kind), "Pending")
+	patience, cancel := context.WithTimeout(ctx, startPatience)
+	defer cancel()
+	for delay := time.Millisecond; ; delay *= 2 {
+		jobs, _ := pending.Call(patience, to, queue, key) // the caller may have no right to the queue
+		s, err := f.Status.Call(ctx, to, key, none{})
+		if err == nil && s.Phase == "" { // the run has just expired
+			return ended, nil
+		}
+		if err != nil || !s.Phase.Final() || len(jobs) == 0 || jobs[0].ID != key || patience.Err() != nil {
+			return s, err
+		}
+		pause(patience, delay)
+	}
+}
+
+// pause returns after d, or once ctx is done.
+func pause(ctx context.Context, d time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, d)
+	defer cancel()
+	<-ctx.Done()
 }
 
 // await returns the first status of a run whose phase is wanted.
