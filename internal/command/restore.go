@@ -184,6 +184,9 @@ func (k *restoreCommand) report(a *app, b quern.Backup) {
 			fmt.Fprintln(a.stderr, "quern: the later log has expired, has a gap or is damaged: more commits may be left out, and their purges are not repeated")
 		}
 	}
+	if k.JSON && !k.DryRun && b.History == nil && !b.Replica {
+		fmt.Fprintln(a.stderr, "quern:", purgeHint)
+	}
 	if b.Replica {
 		fmt.Fprintln(a.stderr, "quern: the last writes may be missing: this node may not have received them before the other nodes were lost")
 	}

@@ -73,6 +73,7 @@ func TestCloneBeginsAnotherLog(t *testing.T) {
 
 func TestCloneContinuesTheSameLog(t *testing.T) {
 	inArchive(t, func(a *archive) {
+		began := time.Now()
 		a.cloneData()
 		n := a.open("/data", continuously)
 		// The clone does not see what the original has shipped since its start.
@@ -86,10 +87,29 @@ func TestCloneContinuesTheSameLog(t *testing.T) {
 		if _, err := a.dryRun(time.Time{}); !errors.Is(err, segments.ErrUnreachable) || !strings.Contains(err.Error(), "contradicts") {
 			a.Errorf("with two histories: %v", err)
 		}
+		if b, err := a.dryRun(began); err != nil || !b.History.Incomplete {
+			a.Errorf("before the fork, which can hide purges: %+v, %v", b.History, err)
+		}
 		a.pass(30 * time.Second)
 		a.add(n)
 		a.wantFinding(n, "its clone")
 		a.wantCount("/backups", time.Time{}, 3, 0)
+	})
+}
+
+// TestGapIsNoClone loses a node before it has finished the backup that closes a gap.
+func TestGapIsNoClone(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		for _, adjust := range []func(*node.Config){continuously, func(*node.Config) {}, continuously} {
+			n := a.open("/data", adjust)
+			a.add(n)
+			a.must(n.Close(a.Context()))
+		}
+		newest, err := a.dryRun(time.Time{})
+		a.must(errors.Join(err, a.disk.RemoveAll(newest.Path)))
+		if _, err := a.dryRun(time.Time{}); !errors.Is(err, segments.ErrUnreachable) || !strings.Contains(err.Error(), "has a gap") {
+			a.Errorf("got %v, want a gap", err)
+		}
 	})
 }
 

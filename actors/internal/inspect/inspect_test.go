@@ -157,6 +157,31 @@ func TestNoAnswerWithoutTheRecords(t *testing.T) {
 	}
 }
 
+func TestNoAnswerBeforeAPurgeIsRepeated(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, true)
+		n.write("a", storage.Record{Key: record.RepeatMark(record.PurgeMark("Till", "a"))})
+		ins := inspector[cents](n)
+		ctx := t.Context()
+		for name, err := range map[string]error{
+			"list":    errorOf(ins.ListKeys(ctx, &scan.Query{Kind: "Till", Most: 1}, nil)),
+			"entries": errorOf(ins.ListEntries(ctx, "Till", "a", new(quernv1.EntryQuery))),
+			"export":  errorOf(ins.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: "Till", Limit: 1})),
+			"compare": errorOf(ins.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: "Till", Epoch: 1})),
+			"outcome": errorOf(ins.Outcome(ctx, "Till", "a", "once")),
+			"find":    errorOf(ins.FindGrains(ctx, &quernv1.KeyServiceFindRequest{Kind: "Till"})),
+			"total":   errorOf(ins.TotalGrains(ctx, &quernv1.KeyServiceTotalRequest{Kind: "Till"})),
+			"changes": errorOf(ins.ListChanges(ctx, &quernv1.KeyServiceChangesRequest{Kind: "Till"})),
+			"failed":  errorOf(ins.ListFailed(ctx, &quernv1.MessageServiceListRequest{Limit: 1})),
+		} {
+			if !errors.Is(err, failure.StoreUnavailable) {
+				t.Errorf("%s: got %v, want STORE_UNAVAILABLE", name, err)
+			}
+		}
+	})
+}
+
 func errorOf[T any](_ T, err error) error { return err }
 
 func TestQueryWaitsForRebuilds(t *testing.T) {

@@ -134,3 +134,27 @@ func TestArchivedObjects(t *testing.T) {
 		})
 	}
 }
+
+// TestUnreadableManifestKeepsAnotherLog prunes beside a replaced store, whose older backup cannot say what it needs.
+func TestUnreadableManifestKeepsAnotherLog(t *testing.T) {
+	t.Parallel()
+	s, b := newToy(t, vfs.NewMem(), "/a"), &bucket{objects: objects{}}
+	o := backup.Options{FS: s.fs, Source: "replaced", Bucket: b, TakeOver: true}
+	_, source := backup.Log(s.Info(), o)
+	o.Chain = source + "/00000002-aaaaaaaa"
+	if _, _, err := backup.Write(t.Context(), s, o); err != nil {
+		t.Fatal(err)
+	}
+	b.objects["1999-01-01T00-00-00Z-aaaaaaaa"+backup.ManifestSuffix] = []byte("unreadable")
+	segment := func(last int) string {
+		return fmt.Sprintf("log/%s/00000001-aaaaaaaa/%012x/%016x-%016x-19990101T000000.000Z-1-0-aaaaaaaa", source, 0, last, last-1)
+	}
+	for _, last := range []int{1, 2} {
+		b.objects[segment(last)] = []byte("commits")
+	}
+	o.Source = s.source
+	_, _ = backup.Prune(t.Context(), s.Info(), o, 1) // it reports the manifest
+	if b.objects[segment(1)] == nil {
+		t.Error("the log has been pruned")
+	}
+}

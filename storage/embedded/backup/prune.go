@@ -111,6 +111,7 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 	}
 	if unreadable && o.Bucket != nil { // an archived manifest may need any log
 		oldest = time.Time{}
+		maps.DeleteFunc(needed, func(source string, _ segments.Point) bool { return source != own.source() })
 	}
 	return deleted, errors.Join(err, segments.Prune(ctx, o.place(), needed, oldest))
 }

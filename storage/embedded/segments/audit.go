@@ -39,6 +39,10 @@ func (s *Shipper) audit(ctx context.Context) error {
 	if !anchored || !s.trusted || time.Now().Before(s.nextBase) {
 		return nil
 	}
+	if s.agreedFrom != base {
+		s.agreed = make(map[overlap]bool)
+		s.agreedFrom = base
+	}
 	from := base
 	if base.Before(s.audited) && s.audited.Chain == base.Chain {
 		from = s.audited
@@ -96,8 +100,8 @@ func (s *Shipper) auditFrom(ctx context.Context, from Point, limit int) (finding
 			found.stranded = next
 		}
 	}
-	if err == nil && s.cfg.Store.Info().Exclusive { // the segments of replicas overlap too often to be read each time
-		err = (&Log{place: s.place, all: all}).CheckWriters(ctx, from.Chain, End().Position)
+	if err == nil && (s.active || s.claiming) {
+		err = (&Log{place: s.place, all: all, agreed: s.agreed}).CheckWriters(ctx, from.Chain, End().Position)
 	}
 	return found, err
 }

@@ -14,7 +14,7 @@
 // Invariant: all segments of a chain agree about each position. Segments may therefore overlap, any number
 // of replicas may ship at once, and an upload whose outcome is unknown may be repeated with more commits.
 // Nobody needs a lock or a conditional write. A clone of a machine can break this invariant, so readers check
-// it; see rivals.go.
+// it; see rivals.go and confirm.go.
 //
 // Invariant: a chain begins with an empty segment, and pruning keeps the last segment before a backup. So
 // a chain that a backup names always has a segment, from which a shipper can continue.

@@ -17,8 +17,9 @@ import (
 const (
 	// ClockSlack is how far the times of a log may go back although no clock was set back.
 	ClockSlack = 2 * time.Second
-	// leadSlack is how far the time of a shard may be ahead of the shipper's clock, and still date a commit.
-	leadSlack = time.Second
+	// leadSlack is how far the time of a shard may be ahead of the shipper's clock, and still date a commit. A
+	// cluster tolerates that difference between its clocks.
+	leadSlack = 5 * time.Second
 	// namedMoments is the most times that an ErrAmbiguous offers.
 	namedMoments = 6
 )
@@ -105,7 +106,7 @@ func (c *crossing) find(ctx context.Context) error {
 func (c *crossing) findIn(r *reader) bool {
 	for commit := range r.all {
 		// A backup proves that its commits were made by its time, unless they clearly contradict it.
-		vouched := commit.Position <= c.backup.Position && (commit.Time.Sub(c.at) <= ClockSlack || commit.lead() > leadSlack)
+		vouched := commit.Position <= c.backup.Position && (commit.Time.Sub(c.at) <= ClockSlack || commit.lead() > shipEvery)
 		if commit.Time.After(c.at) && !vouched {
 			c.last = commit.Position - 1
 			c.after = commit.Time

@@ -105,3 +105,17 @@ func TestOutageKeepsTheDates(t *testing.T) {
 		}
 	})
 }
+
+// TestSlightlyDifferentClocks has a shipper whose clock is behind that of a shard by what a cluster tolerates.
+func TestSlightlyDifferentClocks(t *testing.T) {
+	inBubble(t, func(t *testing.T, w *world) {
+		base := Stop{Point{Chain: firstChain(testSource)}, time.Now()}
+		for i := range uint64(3) {
+			w.rest(time.Minute)
+			w.forge(i+1, time.Now().Add(4*time.Second), time.Now())
+		}
+		if keys, _, err := w.follow(base, base.Time.Add(90*time.Second)); len(keys) != 1 || err != nil {
+			t.Errorf("got %v, %v; want 1 commit", keys, err)
+		}
+	})
+}

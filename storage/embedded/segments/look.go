@@ -26,7 +26,8 @@ import (
 //
 // If the shipper of an exclusive store finds a newer chain while it runs, a copy of the store has begun that one.
 // The shipper reports this and continues its own chain. It begins a new one only with its node's next backup,
-// because two copies that answered each other with backups would soon displace all earlier ones.
+// because two copies that answered each other with backups would soon displace all earlier ones. A replica that
+// finds the chain of a running copy reports it too, and ships nothing until an operator asks for a backup.
 
 const (
 	// lookEvery is the average interval between two looks.
@@ -75,6 +76,13 @@ type view struct {
 	// shipper's chain. Both last until the shipper begins a chain.
 	rival string
 	fork  error
+	// joined is the last chain that was trusted, and foreign the last one that has proved to be another history.
+	// For the sample, see confirm.go.
+	joined, foreign string
+	sample          sample
+	// agreed has the overlaps that the audits have compared since the base was agreedFrom.
+	agreed     map[overlap]bool
+	agreedFrom Point
 
 	nextLook, nextBase time.Time
 	baseRead           time.Time
@@ -124,7 +132,7 @@ func (s *Shipper) look(ctx context.Context, end uint64) error {
 	if s.tip != before {
 		s.stalls = 0
 	}
-	if s.trusted && (s.active || !ships) {
+	if s.trusted && (s.active || !ships) && s.tip.Last <= end {
 		s.active = ships
 		return nil
 	}
@@ -133,13 +141,29 @@ func (s *Shipper) look(ctx context.Context, end uint64) error {
 	if err != nil {
 		return err
 	}
-	err = s.join(ctx)
+	switch {
+	case s.trusted && (s.active || !ships) && s.tip.Last <= fresh.Number:
+	case exclusive:
+		err = s.join(ctx)
+	default:
+		err = s.joinOthers(ctx, fresh)
+	}
 	if !isGap(err) {
 		s.active = err == nil && ships
 		return err
 	}
-	s.trusted = false
+	s.active, s.trusted = false, false
 	s.stalls++
+	// After a rollback, the other history is there from the start, and does not grow.
+	if errors.Is(err, errForeign) && (s.joined != "" || (before.Chain != "" && s.tip != before)) {
+		s.rival = s.tip.Chain
+	}
+	if !exclusive && s.rival != "" {
+		if s.claiming {
+			return s.begin(ctx, fresh, errTwoWriters)
+		}
+		return nil
+	}
 	if exclusive && wasActive && before.end().Before(s.tip.end()) && s.tip.Writer != s.writer {
 		err = errTwoWriters
 	}
@@ -228,6 +252,9 @@ func (s *Shipper) listNew(ctx context.Context, after string) error {
 		}
 		if found.Chain != s.tip.Chain {
 			s.trusted = false
+			s.sample = sample{}
+		} else if found.Commits > 0 || s.sample.Chain == "" {
+			s.sample = sample{found, s.tip}
 		}
 		if found.Chain != s.tip.Chain || found.After > s.tip.Last {
 			s.whole = found.After
@@ -244,6 +271,9 @@ func (s *Shipper) join(ctx context.Context) error {
 	}
 	r := reader{place: s.place}
 	if err := r.load(ctx, s.tip); err != nil {
+		return err
+	}
+	if err := s.confirm(ctx, r.end); err != nil {
 		return err
 	}
 	_, err := s.cfg.Store.ReadLog(ctx, r.end, func(_ uint64, batches []byte) bool {

@@ -129,7 +129,8 @@ func (d Dir) Delete(_ context.Context, key string) error {
 const parallelDeletions = 16
 
 // Prune deletes the segments that no backup needs. The map has the earliest point of a backup for each source
-// that has one. Of such a source, Prune deletes the segments that end before the point, except the last of them.
+// that has one. Of such a source, Prune deletes the segments that end before the point, except the last of them,
+// and those from after the time abandoned, whose purges a backup without a point needs.
 // It deletes the whole log of any other source, unless that has a segment from after the time abandoned, and so
 // may still get its first backup.
 func Prune(ctx context.Context, place Place, needed map[string]Point, abandoned time.Time) error {
@@ -139,10 +140,11 @@ func Prune(ctx context.Context, place Place, needed map[string]Point, abandoned 
 		s, ok := parseKey(strings.TrimSuffix(key, tempSuffix))
 		source := s.end().Source()
 		first, isNeeded := needed[source]
-		if ok && (!isNeeded || s.end().Before(first)) {
+		// A time in the future is wrong, and must not keep a log for years.
+		recent := !abandoned.IsZero() && s.Until.After(abandoned) && time.Until(s.Until) < time.Minute
+		inUse[source] = inUse[source] || recent
+		if ok && !recent && (!isNeeded || s.end().Before(first)) {
 			old[source] = append(old[source], key)
-			// A time in the future is wrong, and must not keep a log for years.
-			inUse[source] = inUse[source] || (s.Until.After(abandoned) && time.Until(s.Until) < time.Minute)
 		}
 		return true
 	})

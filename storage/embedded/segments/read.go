@@ -32,6 +32,8 @@ type Log struct {
 
 	place Place
 	all   []Segment // in the order of their keys
+	// agreed has the overlaps that CheckWriters need not read again.
+	agreed map[overlap]bool
 }
 
 // List returns the segments of a source that end at a point or after it, including those of later chains. If from
@@ -42,7 +44,7 @@ func List(ctx context.Context, place Place, from Point) (*Log, error) {
 		dir, after = root+from.Source()+"/", from.key()
 	}
 	all, _, err := list(ctx, place, dir, after, unlimited)
-	return &Log{place: place, all: all}, err
+	return &Log{place: place, all: all, agreed: make(map[overlap]bool)}, err
 }
 
 // from returns the segments of a source that end at a point or after it.
@@ -196,7 +198,7 @@ func (l *Log) walk(ctx context.Context, reached Stop, end uint64, wanted func(Se
 // Rest describes the part of a source's log that follows a stop.
 type Rest struct {
 	Commits int64
-	// Incomplete is set if that part begins after the stop, or has a gap, or a missing or damaged segment.
+	// Incomplete is set if that part begins after the stop, or has a gap, a fork, or a missing or damaged segment.
 	Incomplete bool
 }
 
@@ -210,7 +212,12 @@ func (l *Log) Survey(ctx context.Context, from Stop, marks []byte, found func(sh
 	defer ahead.close()
 	v := surveyor{reader: reader{place: ahead}, reached: from.Point, marks: marks, found: found}
 	if IsChain(from.Chain) {
-		v.rest.Incomplete = len(l.chain(from.Chain)) == 0
+		err := l.CheckWriters(ctx, from.Chain, End().Position)
+		_, forked := errors.AsType[*Fork](err)
+		if err != nil && !forked {
+			return Rest{}, err
+		}
+		v.rest.Incomplete = forked || len(l.chain(from.Chain)) == 0
 	} else {
 		v.since = from.Time
 	}

@@ -57,9 +57,19 @@ func (l *Log) CheckWriters(ctx context.Context, chain string, end uint64) error 
 	return nil
 }
 
+// overlap is the part that two segments share, up to a position.
+type overlap struct {
+	one, other Segment
+	last       uint64
+}
+
 // differ reports whether two segments disagree about a position up to end. A damaged segment proves nothing.
 func (l *Log) differ(ctx context.Context, one, other Segment, end uint64) (bool, error) {
 	after, last := max(one.After, other.After), min(one.Last, other.Last, end)
+	shared := overlap{one, other, last}
+	if l.agreed[shared] {
+		return false, nil
+	}
 	r := reader{place: l.place}
 	var sums [2]map[uint64]uint64
 	for i, s := range []Segment{one, other} {
@@ -70,14 +80,21 @@ func (l *Log) differ(ctx context.Context, one, other Segment, end uint64) (bool,
 		if err != nil {
 			return false, err
 		}
-		sums[i] = make(map[uint64]uint64)
-		for c := range r.all {
-			if c.Position > after && c.Position <= last {
-				sums[i][c.Position] = xxhash.Sum64(c.batches)
-			}
+		sums[i] = r.sums(after, last)
+	}
+	l.agreed[shared] = maps.Equal(sums[0], sums[1])
+	return !l.agreed[shared], nil
+}
+
+// sums returns the checksums of the loaded commits in a range, by position.
+func (r *reader) sums(after, last uint64) map[uint64]uint64 {
+	sums := make(map[uint64]uint64)
+	for c := range r.all {
+		if c.Position > after && c.Position <= last {
+			sums[c.Position] = xxhash.Sum64(c.batches)
 		}
 	}
-	return !maps.Equal(sums[0], sums[1]), nil
+	return sums
 }
 
 // Rival is a chain with commits that another chain of its source lacks.
@@ -98,6 +115,9 @@ func (l *Log) Rivals(ctx context.Context, backup Stop, at time.Time) (rivals []R
 			continue
 		}
 		checked = s.Chain
+		if l.succeeds(s.Chain, backup.Chain) {
+			continue
+		}
 		r := reader{place: l.place}
 		err := r.load(ctx, s)
 		if unusable(err) {
@@ -118,6 +138,12 @@ func (l *Log) Rivals(ctx context.Context, backup Stop, at time.Time) (rivals []R
 		}
 	}
 	return rivals, nil
+}
+
+// succeeds reports whether a chain begins after the end of another, as it does after a gap.
+func (l *Log) succeeds(chain, other string) bool {
+	first, earlier := l.chain(chain)[0], l.chain(other)
+	return chain > other && !slices.ContainsFunc(earlier, func(s Segment) bool { return s.Last > first.After })
 }
 
 // lacks reports whether a backup and its chain lack a commit of a segment of another chain.

@@ -169,6 +169,7 @@ func (s *Shipper) cycle(ctx context.Context) (more bool) {
 	}
 	if s.trusted {
 		s.kept = s.tip.Last
+		s.joined = s.tip.Chain
 	}
 	s.cfg.Store.KeepLog(s.kept) // in each cycle, because a replica may have been reopened
 	if s.trusted && endErr == nil {
@@ -241,6 +242,7 @@ func (s *Shipper) put(ctx context.Context, end storage.Position, complete time.T
 		return fmt.Errorf("store the log: %w", err)
 	}
 	s.tip, s.next = segment, end
+	s.sample = sample{}
 	return nil
 }
 
@@ -320,10 +322,7 @@ func (s *Shipper) Chain(ctx context.Context) string {
 // after that backup.
 func (s *Shipper) Claim(ctx context.Context, takeOver bool) string {
 	chain := s.Chain(ctx)
-	mayBegin := takeOver
-	if chain != "" {
-		mayBegin = s.cfg.Store.Info().Exclusive
-	}
+	mayBegin := takeOver || (chain != "" && s.cfg.Store.Info().Exclusive)
 	if !mayBegin {
 		return chain
 	}
