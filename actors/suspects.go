@@ -1,14 +1,15 @@
 package actors
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
-	"hash/fnv"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/cespare/xxhash/v2"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/crashes"
@@ -65,7 +66,7 @@ func (sp *suspects) admit(g *grain, c *call, resent bool) bool {
 	if !g.kind.detaches || (!watched && !resent) || !sp.shard.crashes.Active() {
 		return true
 	}
-	run, mayCrash := sp.callRun(g, c.command)
+	run, mayCrash := callRun(g, c.command)
 	return !mayCrash || sp.obey(c, sp.shard.crashes.AdmitCall(run, resent))
 }
 
@@ -90,7 +91,7 @@ func (sp *suspects) admitSteps(c *call, steps []Step) bool {
 		}
 	}
 	run.Method = "a transaction with " + strings.Join(names, ", ")
-	valid := identifyRun(&run, func() (kind.Hash, error) { return s.rt.kinds.hashSteps(steps) })
+	valid := identifyRun(&run, steps...)
 	return !valid || sp.obey(c, s.crashes.AdmitCall(run, c.info.IsResent()))
 }
 
@@ -131,7 +132,7 @@ func methodOf(command proto.Message) string {
 
 // callRun describes a command to a user-defined grain. It returns false if the command runs none of the program's
 // code, or must always work because it is a remedy.
-func (sp *suspects) callRun(g *grain, command proto.Message) (_ crashes.Run, mayCrash bool) {
+func callRun(g *grain, command proto.Message) (_ crashes.Run, mayCrash bool) {
 	run := crashes.Run{Kind: g.kind.kind.Name(), Key: g.key, Method: methodName("", command)}
 	if _, visit := command.(*kind.Visit); visit {
 		run.Method = "an upgrade or an index function of " + run.Kind
@@ -140,25 +141,39 @@ func (sp *suspects) callRun(g *grain, command proto.Message) (_ crashes.Run, may
 	}
 	switch method := methodOf(command); {
 	case method == handles.GrainState, method == handles.GrainFollow, method == handles.GrainDelete, method == kind.MethodEdit:
-		q, _ := command.(*quernv1.GrainCommand) // these methods run upgrades and unmarshalers
-		h := fnv.New64a()
-		_, _ = h.Write(append([]byte(method+"\x00"), q.GetRequest()...)) // never fails
-		run.Identify(h.Sum64(), 0)
-		return run, true
+		// These methods run upgrades and unmarshalers.
 	case method == "", method[0] == '$':
 		return run, false
 	}
-	rt := sp.shard.rt
-	valid := identifyRun(&run, func() (kind.Hash, error) { return rt.kinds[rt.catalog.Index(run.Kind)].hasher.Hash(command) })
+	valid := identifyRun(&run, Step{Command: command})
 	return run, valid
 }
 
-// identifyRun sets the ID of a call. It leaves it to the turn to report an invalid request or a panic.
-func identifyRun(run *crashes.Run, hash func() (kind.Hash, error)) (valid bool) {
+// identifyRun sets the ID of a call or a transaction. It hashes the encoded requests, because the program's
+// unmarshalers can crash too. It leaves it to the turn to report a marshaler that panics.
+func identifyRun(run *crashes.Run, steps ...Step) (valid bool) {
 	defer func() { _ = recover() }()
-	h, err := hash()
-	run.Identify(h.Released, h.Exact)
-	return err == nil
+	h := xxhash.New()
+	for _, st := range steps {
+		q, _ := st.Command.ProtoReflect().Interface().(*quernv1.GrainCommand)
+		_, _ = h.WriteString("\x00" + st.Key + "\x00" + q.GetMethod() + "\x00") // never fails
+		_, _ = h.Write(normalJSON(q.GetRequest()))
+	}
+	run.Identify(h.Sum64(), 0)
+	return true
+}
+
+// normalJSON sorts the members of a JSON text and removes its spaces. It returns other data unchanged, and also a long text,
+// which would hold up the shard.
+func normalJSON(data []byte) []byte {
+	var value any
+	d := json.NewDecoder(bytes.NewReader(data))
+	d.UseNumber()
+	if len(data) > 4096 || !json.Valid(data) || d.Decode(&value) != nil {
+		return data
+	}
+	normal, _ := json.Marshal(value) // a decoded value cannot fail
+	return normal
 }
 
 // trace returns the trace for the handler of a message, or of a command if msg is nil. It returns nil if the
@@ -183,7 +198,7 @@ func (sp *suspects) trace(g *grain, c *call, command proto.Message, msg *message
 	if q, ok := command.(*quernv1.GrainCommand); ok && c.runner != nil {
 		command = &quernv1.GrainCommand{Kind: q.GetKind(), Method: q.GetMethod(), Encoding: q.GetEncoding(), Request: c.runner.bound.body}
 	}
-	if run, mayCrash := sp.callRun(g, command); mayCrash {
+	if run, mayCrash := callRun(g, command); mayCrash {
 		return ledger.NewTrace(run)
 	}
 	return nil
@@ -197,7 +212,7 @@ func (sp *suspects) beforeHandler(g *grain, c *call, command proto.Message) (*cr
 		return nil, nil
 	}
 	if s.transactions.runningStep() != nil && s.crashes.Watches(g.storedAddress()) {
-		run, _ := sp.callRun(g, command)
+		run, _ := callRun(g, command)
 		if err := s.crashes.Refusal(run); err != nil {
 			return nil, err
 		}

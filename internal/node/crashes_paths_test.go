@@ -358,3 +358,28 @@ func TestJobThatCrashesTheNodeFreesItsSlot(t *testing.T) {
 		})
 	}
 }
+
+// parcel is a request whose unmarshaler crashes the node of parcelField.
+type parcel struct{ From, To int }
+
+var parcelField atomic.Pointer[minefield]
+
+func (*parcel) UnmarshalJSON(text []byte) error {
+	return parcelField.Load().blowUp(strings.Contains(string(text), "13"))
+}
+
+func TestUnmarshalerThatCrashesTheNodeIsRefused(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "request", func(t *testing.T, m *minefield) {
+		parcelField.Store(m)
+		unwrap := grains.Write[parcel, int]("Mine", "Unwrap")
+		m.deploy(grains.New("Mine", grains.OnWrite(unwrap, func(*int, *grains.Turn, parcel) (int, error) { return 0, nil })))
+		for _, text := range []string{`{"From":1,"To":13}`, `{"To": 13, "From": 1}`} {
+			m.wantRefused(m.call(func(ctx context.Context, n *node.Node) error {
+				command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: "Unwrap", Request: []byte(text), Encoding: quernv1.Encoding_ENCODING_JSON}
+				return n.Invoke(ctx, &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)})
+			}))
+		}
+		m.wantBlamed("Mine/Unwrap")
+	})
+}

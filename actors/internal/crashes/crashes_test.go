@@ -149,6 +149,23 @@ func TestEndsThatCountAgainstNobody(t *testing.T) {
 	}
 }
 
+func TestEvidenceAgainstOthersExcusesThreeTimes(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		r.resend()
+		r = r.crash()
+		for excuses := range 5 {
+			if delay := r.resend(); (delay > 0) != (excuses > 3) {
+				t.Fatalf("after %d crashes of others, the delay is %v", excuses, delay)
+			}
+			report := crashes.Report{Process: r.node.Process, Evidence: "a panic"}
+			r = r.crash()
+			if err := r.Apply(report); err != nil || len(r.node.Status().Refused) > 0 {
+				t.Fatal(err, r.node.Status())
+			}
+		}
+	})
+}
+
 func TestOnlyConvictionsWithEvidenceAreInherited(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		for fields, want := range map[string]bool{

@@ -54,19 +54,26 @@ func (n *Node) Open() {
 	}
 	var reports []Report
 	_ = json.Unmarshal(n.Files.Take(reportsName), &reports) // usually missing
-	evidence, goroutine, parent := parseCrash(string(n.Files.Take(outputName)))
+	var traces []Trace
 	for slot := range slices.Chunk(n.Files.Take(tracesName), slotBytes) {
-		var t Trace
-		if json.Unmarshal(slot[1:], &t) != nil {
-			continue
+		t := Trace{running: slot[0] == runningFlag}
+		if json.Unmarshal(slot[1:], &t) == nil {
+			traces = append(traces, t)
 		}
-		if evidence != "" && (t.Goroutine == goroutine || t.Goroutine == parent) {
-			t.Run.log(n.Log).Error("a handler has ended the previous process; stopping it", slog.String("evidence", evidence))
-			reports = append(reports, Report{Shard: t.Shard, Process: t.Process, Evidence: evidence, Run: t.Run})
-			n.interrupted = nil
-			break
-		}
-		if slot[0] == runningFlag && !t.Marked && !t.Run.Message {
+	}
+	culprit, evidence := findCulprit(traces, string(n.Files.Take(outputName)))
+	told := make(map[uint32]bool)
+	if culprit != nil {
+		culprit.Run.log(n.Log).Error("a handler has ended the previous process; stopping it", slog.String("evidence", evidence))
+		reports = append(reports, Report{Shard: culprit.Shard, Process: culprit.Process, Evidence: evidence, Run: culprit.Run})
+		told[culprit.Shard] = true
+	}
+	for _, t := range traces {
+		switch {
+		case culprit != nil && t.Marked && !told[t.Shard]:
+			reports = append(reports, Report{Shard: t.Shard, Process: t.Process, Evidence: evidence})
+			told[t.Shard] = true
+		case culprit == nil && t.running && !t.Marked && !t.Run.Message:
 			n.interrupted = append(n.interrupted, t.Run)
 		}
 	}
@@ -74,6 +81,22 @@ func (n *Node) Open() {
 		r.due = n.opened
 		n.addReport(r)
 	}
+}
+
+// findCulprit returns the trace that a crash output convicts, or nil.
+func findCulprit(traces []Trace, output string) (_ *Trace, evidence string) {
+	evidence, goroutine, parent := parseCrash(output)
+	i := slices.IndexFunc(traces, func(t Trace) bool { return t.Goroutine == goroutine || t.Goroutine == parent })
+	if evidence == "" || i < 0 {
+		return nil, ""
+	}
+	// A goroutine that outlives its call may work for later runs, as in a pool that starts on its first use. A message
+	// is convicted all the same, because nothing else would stop a periodic reminder whose handler returns.
+	t := &traces[i]
+	if !t.running && !t.Run.Message && slices.ContainsFunc(traces, func(other Trace) bool { return other.running && other.Number > t.Number }) {
+		return nil, ""
+	}
+	return t, evidence
 }
 
 // parseCrash returns what has ended a process, the goroutine that has caused it, and that goroutine's parent. The
@@ -160,8 +183,10 @@ type Trace struct {
 	Process   string `json:"process"`
 	Marked    bool   `json:"marked"`
 	Goroutine uint64 `json:"goroutine"`
+	Number    uint64 `json:"number"` // orders the traces of a process
 
-	node *Node
+	node    *Node
+	running bool // the process has ended before the handler; see Node.Open
 }
 
 // NewTrace returns a trace for the run of the current turn.
@@ -197,6 +222,8 @@ func (t *Trace) Do(handler func()) {
 
 // traceFile is the file of traces. A failed write only loses evidence.
 type traceFile struct {
+	begun atomic.Uint64
+
 	mu     sync.Mutex // guards the fields below
 	opened bool
 	files  Files // nil before the first trace, after a failure to open it, and after Node.Leave
@@ -205,6 +232,7 @@ type traceFile struct {
 }
 
 func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
+	t.Number = f.begun.Add(1)
 	data, _ := json.Marshal(t) // strings, numbers and flags cannot fail
 	slot := bytes.Repeat([]byte{' '}, slotBytes)
 	slot[0] = runningFlag

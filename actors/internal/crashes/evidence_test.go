@@ -1,6 +1,47 @@
 package crashes
 
-import "testing"
+import (
+	"fmt"
+	"log/slog"
+	"testing"
+)
+
+// remains holds the files of a process that has ended.
+type remains struct {
+	Files
+
+	contents map[string][]byte
+}
+
+func (r remains) Take(name string) []byte { return r.contents[name] }
+
+func TestReportsAfterAPanic(t *testing.T) {
+	t.Parallel()
+	const (
+		output  = "panic: boom\n\ngoroutine 7 [running]:\ncreated by main.start in goroutine 5\n"
+		call    = `{"number":2,"goroutine":5,"run":{"key":"call"}}`
+		tick    = `{"number":2,"goroutine":5,"run":{"key":"tick","message":true}}`
+		earlier = `*{"number":1,"goroutine":4,"shard":1,"marked":true}`
+		later   = `*{"number":3,"goroutine":6}`
+	)
+	for name, test := range map[string]struct{ starter, other, want string }{
+		"the call runs":               {"*" + call, later, "0:call "},
+		"another shard has a mark":    {" " + call, earlier, "0:call 1: "},
+		"the goroutine may be shared": {" " + call, later, ""},
+		"a reminder has returned":     {" " + tick, later, "0:tick "},
+	} {
+		traces := fmt.Appendf(nil, "%-*s%s", slotBytes, test.starter, test.other)
+		n := Node{Log: slog.New(slog.DiscardHandler), Files: remains{contents: map[string][]byte{outputName: []byte(output), tracesName: traces}}}
+		n.Open()
+		var got []byte
+		for _, r := range n.pendingReports() {
+			got = fmt.Appendf(got, "%d:%s ", r.Shard, r.Run.Key)
+		}
+		if string(got) != test.want {
+			t.Errorf("%s: the reports are %q, want %q", name, got, test.want)
+		}
+	}
+}
 
 func TestParseCrash(t *testing.T) {
 	t.Parallel()

@@ -52,7 +52,7 @@ type Report struct {
 	Process string `json:"process"`
 	// Evidence says how Run has ended the process, such as "a stack overflow". It is empty if the process has not crashed.
 	Evidence string `json:"evidence,omitempty"`
-	Run      Run    `json:"run,omitzero"`
+	Run      Run    `json:"run,omitzero"` // zero if it belongs to another shard
 
 	due time.Time
 }

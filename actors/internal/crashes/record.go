@@ -25,12 +25,15 @@ const (
 	// maxLosses and maxInherited bound what passes from one activation to the next.
 	maxLosses    = 16
 	maxInherited = 4 * maxNewMarks
+	// maxExcuses is how often the evidence against others takes back a loss of one run. The run may be the cause after
+	// all, by making a different fatal call in each try.
+	maxExcuses = 3
 	// loggedSuspects is the number of new suspects that an activation logs.
 	loggedSuspects = 10
 )
 
 // storedLedger is the JSON value of a shard's only record in record.TableCrashes. Release 0.5.0 reads and writes
-// the same record, without the fields Losses, LostWith, RetryAt and Evidence.
+// the same record, without the fields Losses, LostWith, Excuses, RetryAt and Evidence.
 type storedLedger struct {
 	// Process is the shard's owner. It is empty if the owner has begun to leave, at the time ReleasedAt.
 	Process    string        `json:"process,omitempty"`
@@ -50,6 +53,7 @@ type storedEntry struct {
 	Marked    bool   `json:"marked,omitempty"` // valid only in the record
 	Lost      int    `json:"lost,omitempty"`
 	LostWith  string `json:"lost_with,omitempty"` // the last process that Lost counts
+	Excuses   int    `json:"excuses,omitempty"`   // see maxExcuses
 	RetryAt   int64  `json:"retry_at,omitempty"`
 	Convicted bool   `json:"convicted,omitempty"`
 	Evidence  string `json:"evidence,omitempty"` // see Report.Evidence
@@ -170,12 +174,16 @@ func (l *Ledger) Apply(r Report) error {
 
 func (l *Ledger) apply(r Report) {
 	for _, e := range l.entries {
-		if e.LostWith == r.Process {
-			e.Lost--
-			e.LostWith = ""
-			e.RetryAt = 0
-			l.change()
+		if e.LostWith != r.Process || (r.Evidence != "" && e.Excuses >= maxExcuses) {
+			continue
 		}
+		if r.Evidence != "" {
+			e.Excuses++
+		}
+		e.Lost--
+		e.LostWith = ""
+		e.RetryAt = 0
+		l.change()
 	}
 	if r.Evidence == "" {
 		before := len(l.losses)
@@ -183,6 +191,9 @@ func (l *Ledger) apply(r Report) {
 		if len(l.losses) < before {
 			l.change()
 		}
+		return
+	}
+	if r.Run == (Run{}) {
 		return
 	}
 	if e := l.entries[r.Run.ID]; e != nil {

@@ -63,7 +63,7 @@ func MessageRun(grain kind.Address, m *storev1.MessageRecord) Run {
 }
 
 // Identify sets the ID of a run, given two numbers that distinguish it from the others at its grain. The IDs
-// are stored, so all releases must compute the same ones.
+// are stored, so a release that computes other ones forgets the suspects and the convictions.
 func (r *Run) Identify(a, b uint64) {
 	text := strconv.AppendBool([]byte(r.Kind+"\x00"+r.Key+"\x00"), r.Message)
 	h := fnv.New64a()
@@ -77,6 +77,14 @@ func (r *Run) Grain() kind.Address { return kind.Address{Kind: r.Kind, Key: r.Ke
 // Remedy tells an operator what to do about a convicted call.
 func (r *Run) Remedy() string {
 	return "Fix the handler, and then run: quern grain retry " + shell.Arguments(r.Kind, r.Key, CallsID)
+}
+
+// DelayRemedy tells an operator how to end the delay of a suspect.
+func (r *Run) DelayRemedy() string {
+	if r.Message {
+		return `Unless it is a job, "quern grain retry" ends the delay. For the message's ID, run: quern grain show ` + shell.Arguments(r.Kind, r.Key)
+	}
+	return "To end the delay, run: quern grain retry " + shell.Arguments(r.Kind, r.Key, CallsID)
 }
 
 func (r *Run) log(to *slog.Logger) *slog.Logger {

@@ -27,10 +27,12 @@ func (f *Facts) findCrashes(found *findings) {
 		if s.Lost == 1 {
 			when = "the node's previous process ended"
 		}
+		advice := remedy
 		if !s.RetryAt.IsZero() {
+			advice += " " + s.DelayRemedy()
 			when += ", and waits until " + s.RetryAt.UTC().Format("15:04:05 UTC")
 		}
-		suspect := found.add(false, "QuernCrashSuspect", remedy, "%s on %s/%s is a suspect: it was running when %s", s.Method, s.Kind, s.Key, when)
+		suspect := found.add(false, "QuernCrashSuspect", advice, "%s on %s/%s is a suspect: it was running when %s", s.Method, s.Kind, s.Key, when)
 		suspect.Kind, suspect.Key = s.Kind, s.Key
 	}
 	if n := len(others); n > 0 {
