@@ -82,6 +82,9 @@ type judgedSignal struct {
 	at    time.Time
 }
 
+// precedes allows for the clock of a run, which has whole milliseconds.
+func (s judgedSignal) precedes(t time.Time) bool { return t.Sub(s.at) > time.Millisecond }
+
 func (j *judge) with(f func(*judge)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -359,7 +362,7 @@ func (j *judge) checkSignals(r *judgedRun, ops []*judgedOp, records []workflow.R
 			case op.result == last && j.mistaken && j.removals: // a removed wait may have read it only while the run was blocked
 			case op.err == nil:
 				j.broken(ruleKept, "%s has read %s out of turn", op.request.Label, op.result)
-			case errors.Is(op.err, workflow.TimedOut) && len(unread) > 0 && unread[0].at.Before(op.began.Add(op.time)):
+			case errors.Is(op.err, workflow.TimedOut) && len(unread) > 0 && unread[0].precedes(op.began.Add(op.time)):
 				j.broken(ruleKept, "%s has timed out, although %s had arrived", op.request.Label, unread[0].value.Label)
 			}
 		}
