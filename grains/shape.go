@@ -8,6 +8,7 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/plan"
 	"github.com/quern-io/quern/internal/shape"
 )
 
@@ -66,6 +67,7 @@ func (m *machine) Shape() shape.Kind {
 	if m.name != m.stored {
 		k.Alias = string(m.name)
 	}
+	k.Builtin = plan.IsBuiltin(m.states.coder.goType)
 	var source []string
 	for _, p := range m.places() {
 		p.KeyFields = p.keys.shape()
@@ -116,6 +118,7 @@ func (p *storagePlace) addVersion(k *shape.Kind, version uint32, t *storedType) 
 	p.AddVersion(version, describe(false), describe(true))
 	if !t.coder.message {
 		k.AddGoNames(&p.Value, version, t.coder.plan.GoNames())
+		k.AddBuiltin(&p.Value, version, t.coder.plan.Builtin())
 	}
 }
 

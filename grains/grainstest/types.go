@@ -22,7 +22,8 @@ import (
 // commit, and assumes that all of them have data. Pass all kinds of the program.
 //
 // The test also fails if the file lacks the current types. To create the file or to add them, run the
-// test with QUERN_TYPES=record. To add types that fail the check, use QUERN_TYPES=accept.
+// test with QUERN_TYPES=record. To add types that fail the check, use QUERN_TYPES=accept. An upgrade of Quern
+// alone does not fail the test.
 func CheckTypes(tb testing.TB, file string, kinds ...*grains.Kind) {
 	tb.Helper()
 	if err := checkTypes(tb, file, kinds, os.Getenv("QUERN_TYPES")); err != nil {
@@ -56,15 +57,15 @@ func checkTypes(tb testing.TB, file string, kinds []*grains.Kind, mode string) e
 		stored := func(v *shape.Value) bool { return !k.Converts(v) }
 		moved := history.CheckMoved(k, stored)
 		switch {
-		case !history.Has(k) || moved != nil:
+		case !history.HasOwn(k) || moved != nil:
 			addressed := func(string) bool { return true }
 			conflicts := errors.Join(history.Check(k, stored), history.CheckRevived(k, stored), history.CheckAlias(k, addressed), moved)
 			k.Accepted = conflicts != nil
 			wrong = errors.Join(wrong, conflicts)
-		case !history.Predates(k) && history.HasGoNames(k):
+		case history.Has(k) && !history.Predates(k) && history.HasGoNames(k):
 			continue
 		case !writes:
-			tb.Logf("grainstest: %s lacks some details of %s, such as the Go names of its fields; to check them too, run the test with QUERN_TYPES=record", file, k.Name)
+			tb.Logf("grainstest: %s lacks some details of %s that this release of Quern records; to check them too, run the test with QUERN_TYPES=record", file, k.Name)
 			continue
 		}
 		k.Dropped = append(k.Dropped, absent...)

@@ -16,6 +16,23 @@ func (p *Plan) Shape(detailed bool) shape.Type { return p.describe(detailed).t }
 // GoNames returns the names of the fields that have other names in JSON, by their paths in the detailed type.
 func (p *Plan) GoNames() map[string]string { return p.describe(true).goNames }
 
+// Builtin returns the paths in the detailed type of the fields that Quern has declared.
+func (p *Plan) Builtin() []string { return p.describe(true).builtin }
+
+// IsBuiltin reports whether Quern has declared a type that programs store.
+func IsBuiltin(t reflect.Type) bool {
+	const module = "github.com/quern-io/quern/"
+	return t.PkgPath() == module+"workflow" || t.PkgPath() == module+"grains"
+}
+
+// declarer returns the struct that declares a field of t, which may be an embedded one.
+func declarer(t reflect.Type, name string) reflect.Type {
+	if f, _ := t.FieldByName(name); len(f.Index) > 1 {
+		return pointee(t.FieldByIndex(f.Index[:len(f.Index)-1]).Type)
+	}
+	return t
+}
+
 func (p *Plan) describe(detailed bool) *shaper {
 	s := &shaper{t: make(shape.Type), goNames: make(map[string]string), seen: make(map[reflect.Type]string), detailed: detailed}
 	s.inner.nodes = make(map[use]*node)
@@ -27,6 +44,7 @@ func (p *Plan) describe(detailed bool) *shaper {
 type shaper struct {
 	t        shape.Type
 	goNames  map[string]string
+	builtin  []string
 	seen     map[reflect.Type]string // the path of each first occurrence
 	detailed bool
 	inner    compiler // compiles the insides of marshalers
@@ -63,6 +81,9 @@ func (s *shaper) addParts(path string, n *node) {
 	}
 	for _, m := range n.members {
 		s.add(shape.Field(path, m.name), m.node)
+		if IsBuiltin(declarer(n.typ, m.goName)) {
+			s.builtin = append(s.builtin, shape.Field(path, m.name))
+		}
 		if m.goName != m.name {
 			s.goNames[shape.Field(path, m.name)] = m.goName
 		}

@@ -95,13 +95,18 @@ func subset(some, all []string) bool {
 
 // Has reports whether the history has a shape, and a return to it would not cross a Drops or a retirement.
 // It stands in for the knowledge of builds that a file of shapes lacks.
-func (h History) Has(k Kind) bool {
+func (h History) Has(k Kind) bool { return h.has(k, k.sameTypes) }
+
+// HasOwn is like Has, but ignores what later releases of Quern have added to their own types.
+func (h History) HasOwn(k Kind) bool { return h.Has(k) || h.has(k, k.sameOwnTypes) }
+
+func (h History) has(k Kind, matches func(old *Kind) bool) bool {
 	detailed := false
 	for _, old := range slices.Backward(h.of(k.Name)) {
 		switch {
 		case detailed && !old.Detailed: // its details are in a later shape, which differs
 			return false
-		case old.sameTypes(&k):
+		case matches(&old):
 			return !detailed || subset(k.Dropped, old.Dropped)
 		case len(k.retiredBeyond(&old)) > 0 || len(old.retiredBeyond(&k)) > 0:
 			return false

@@ -37,6 +37,10 @@ type Kind struct {
 	GoNames map[string]string `json:"goNames,omitzero"`
 	// Marked is set if the kind is declared by marks, so that errors advise those.
 	Marked bool `json:"-"`
+	// Builtin is set if Quern has declared the kind, as it does for a workflow. builtinFields holds the fields that
+	// Quern has declared in any kind; see [Kind.AddBuiltin].
+	Builtin       bool `json:"-"`
+	builtinFields []string
 	// Source identifies the declaration within its executable.
 	Source string `json:"-"`
 	// Converted lists the methods that take the entries of a feed with upgrades.
