@@ -25,7 +25,7 @@ type Range[K comparable] struct {
 	// Tag selects only the grains whose keys have this tag, so that only one shard is read.
 	Tag string
 	// After continues an earlier query after one of its matches. The query must have had the same direction,
-	// conditions and tag, and the match must not lie beyond the end of the range.
+	// conditions and tag, and the match must not lie beyond the end of the range. A bound on a time may move.
 	After Cursor
 	// KeysOnly leaves the State of each match nil, so that no state is decoded or sent.
 	KeysOnly bool

@@ -10,6 +10,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -54,7 +55,12 @@ type test struct {
 	first, end     int
 	low, high      []byte
 	equal, negated bool
+	// bound is true for <, <=, > and >=. mayBeNow is true if the constant is a time, in any usual form.
+	bound, mayBeNow bool
 }
+
+// timePattern matches a constant that begins with a date, or is large enough for a Unix time.
+var timePattern = regexp.MustCompile(`^"?(\d{4}-\d\d-\d\d|\d{10})`)
 
 var widths = map[string]int{kind.KeyInt: 8, kind.KeyUint: 8, kind.KeyBool: 1, kind.KeyTime: 12}
 
@@ -74,15 +80,27 @@ func New(index kind.Index, where []*quernv1.IndexCondition, tag string) (*Criter
 			return nil, err
 		}
 		c.tests = append(c.tests, t)
-		c.conditions = append(c.conditions, fmt.Sprintf("%d %d %x %x %t", t.first, t.end, t.low, t.high, t.negated))
+		if !t.bound {
+			c.conditions = append(c.conditions, t.identity())
+		}
+	}
+	c.plan()
+	for _, t := range c.tests {
+		if t.bound && !t.mayBeNow {
+			c.conditions = append(c.conditions, t.identity())
+		}
 	}
 	slices.Sort(c.conditions)
 	c.conditions = slices.Compact(c.conditions)
-	c.plan()
 	return c, nil
 }
 
-// Conditions identifies the conditions, whatever their order and their spelling. Cursors depend on the result, so its
+func (t *test) identity() string {
+	return fmt.Sprintf("%d %d %x %x %t", t.first, t.end, t.low, t.high, t.negated)
+}
+
+// Conditions identifies the conditions that must not change between pages, whatever their order and their spelling. It
+// omits the bounds that may follow the clock, and those that only narrow the range. Cursors depend on the result, so its
 // form must not change.
 func (c *Criteria) Conditions() []string { return c.conditions }
 
@@ -125,6 +143,8 @@ func (c *Criteria) newTest(condition *quernv1.IndexCondition) (t test, err error
 		above = prefixEnd(constant)
 	}
 	t.high = kind.KeyEnd
+	t.bound = strings.ContainsAny(condition.GetOperator(), "<>")
+	t.mayBeNow = c.types[t.end-1] == kind.KeyTime || timePattern.MatchString(condition.GetValue())
 	switch operator := cmp.Or(condition.GetOperator(), "="); operator {
 	case "=", "!=":
 		t.low, t.high = constant, above

@@ -56,3 +56,45 @@ func (c cursors) decode(cursor string) (position []byte, store uint32, err error
 		return b[8:], binary.BigEndian.Uint32(b), nil
 	}
 }
+
+// A stamp ties the position in a cursor to the conditions of its query. Release 0.5.0 takes a stamped position for a
+// plain one, so it sorts directly after the plain one in the query's direction:
+//
+//	forward:  the position,           00 00, the fingerprint, FF
+//	backward: the position minus one, FF FF, the fingerprint, FF
+//
+// A plain position ends with a grain's key, and UTF-8 has no byte FF. Only the same key with zero bytes
+// appended can lie between the two.
+type stamp struct {
+	conditions uint32
+	backward   bool
+}
+
+const stampBytes = 2 + 4 + 1
+
+// append appends a position with the stamp.
+func (s stamp) append(b, position []byte) []byte {
+	b = append(b, position...)
+	switch last := len(b) - 1; {
+	case !s.backward:
+		b = append(b, 0, 0)
+	case b[last] == 0:
+		return b
+	default:
+		b[last]--
+		b = append(b, 0xFF, 0xFF)
+	}
+	return append(binary.BigEndian.AppendUint32(b, s.conditions), 0xFF)
+}
+
+// remove makes a position plain, in place. It returns false if the position has another stamp.
+func (s stamp) remove(position []byte) (plain []byte, fits bool) {
+	end := len(position) - stampBytes
+	if end < 1 || position[len(position)-1] != 0xFF {
+		return position, true
+	}
+	if s.backward {
+		position[end-1]++
+	}
+	return position[:end], binary.BigEndian.Uint32(position[end+2:]) == s.conditions
+}

@@ -26,6 +26,7 @@ type query struct {
 	index   kind.Index
 	where   *criteria.Criteria
 	cursors cursors
+	stamp   stamp
 	shards  []uint32
 	// prefix is common to the keys of the entries. from and to bound the keys that are still to be read.
 	prefix, from, to []byte
@@ -93,8 +94,8 @@ func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_
 		q.prefix = record.AppendIndexPrefix(nil, k.Name(), q.index.Name)
 	}
 	q.cursors.store = fingerprint(string(s.Store[:]))
-	source := []string{k.Name(), q.index.Name, string(q.index.Type), in.GetTag(), strconv.FormatBool(in.GetBackward())}
-	q.cursors.query = fingerprint(append(source, q.where.Conditions()...)...)
+	q.cursors.query = fingerprint(k.Name(), q.index.Name, string(q.index.Type), in.GetTag(), strconv.FormatBool(in.GetBackward()))
+	q.stamp = stamp{conditions: fingerprint(q.where.Conditions()...), backward: in.GetBackward()}
 	if err := q.setBounds(); err != nil {
 		return nil, err
 	}
@@ -188,9 +189,13 @@ func (q *query) skipToCursor() error {
 		return nil
 	}
 	position, store, err := q.cursors.decode(q.GetAfter())
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	position, fits := q.stamp.remove(position)
+	switch {
+	case !fits:
+		return errOtherQuery
 	case store != q.cursors.store:
 		return failure.New(failure.InvalidCursor, "the cursor belongs to another store; pass an empty cursor to start at the beginning")
 	case q.endsBefore(slices.Concat(q.prefix, position)):
@@ -201,6 +206,15 @@ func (q *query) skipToCursor() error {
 		q.startAt(slices.Concat(q.prefix, position, []byte{0}))
 	}
 	return nil
+}
+
+// cursorAt returns the cursor that continues after a position.
+func (q *query) cursorAt(position []byte) string {
+	key := q.stamp.append(append(make([]byte, 0, 256), q.prefix...), position)
+	if q.endsBefore(key) { // release 0.5.0 would refuse it
+		return q.cursors.encode(position)
+	}
+	return q.cursors.encode(key[len(q.prefix):])
 }
 
 // endsBefore reports whether the query ends before it reaches a key.
@@ -290,7 +304,7 @@ func (q *query) response(hits []*hit, next []byte) (_ *quernv1.KeyServiceFindRes
 		}
 		g.Key = h.key
 		g.Value = string(value)
-		g.Cursor = q.cursors.encode(h.position)
+		g.Cursor = q.cursorAt(h.position)
 		g.StateVersion = q.kind.StateVersion()
 		if h.isJSON {
 			g.State = string(h.state)
@@ -300,7 +314,7 @@ func (q *query) response(hits []*hit, next []byte) (_ *quernv1.KeyServiceFindRes
 		out.Grains[i] = g
 	}
 	if next != nil {
-		out.Next = q.cursors.encode(next)
+		out.Next = q.cursorAt(next)
 	}
 	return out, nil
 }

@@ -157,12 +157,30 @@ func TestCursorBelongsToItsConditions(t *testing.T) {
 			t.Fatal(err)
 		}
 		at := grains.Range[row]{After: next}
-		for _, other := range []grains.Index[order, row]{byRow, oslo, oslo.Where("Cents", "=", 77), oslo.Where("Cents", "!=", 78)} {
+		for _, other := range []grains.Index[order, row]{byRow, oslo, oslo.Where("Cents", "=", 77), oslo.Where("Cents", "!=", 78), oslo.Where("Cents", "!=", 77).Where("Cents", ">", 0)} {
 			_, _, err := other.Page(ctx, r, at, 5)
 			wantError(t, err, failure.InvalidCursor, "conditions")
 		}
 		if page, _, err := byRow.Where("Cents", "!=", 77).Where("City", "=", "Oslo").Page(ctx, r, at, 5); len(page) != 2 || err != nil {
 			t.Errorf("the same conditions in another order: got %v, %v", page, err)
+		}
+	})
+}
+
+func TestBoundsMoveBetweenPages(t *testing.T) {
+	withRows(t, func(r *rig) {
+		for name, part := range map[string]func(int) grains.Index[order, row]{
+			"a time":      func(n int) grains.Index[order, row] { return byRow.Where("Placed", "<", dayOf(9+n)) },
+			"a Unix time": func(n int) grains.Index[order, row] { return byRow.Where("Cents", "<", dayOf(n).Unix()) },
+			"the range":   func(n int) grains.Index[order, row] { return byRow.Where("City", "<=", fmt.Sprint("Z", n)) },
+		} {
+			for _, backward := range []bool{false, true} {
+				_, next, err1 := part(1).Page(r.t.Context(), r, grains.Range[row]{Backward: backward}, 2)
+				rest, _, err2 := part(2).Page(r.t.Context(), r, grains.Range[row]{Backward: backward, After: next}, 9)
+				if err := errors.Join(err1, err2); err != nil || len(rest) != 4 {
+					r.t.Errorf("%s: got %d matches, %v", name, len(rest), err)
+				}
+			}
 		}
 	})
 }
