@@ -1,6 +1,9 @@
 package handles
 
 import (
+	"context"
+
+	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -13,6 +16,8 @@ import (
 // A key remembers the tokens of up to 16 locks. To make room for another lock, the key forgets a
 // lock that has not guarded any write for 7 days. If all 16 locks have guarded a write within that
 // time, the write fails with OVERLOADED.
+//
+// A call has one guard. If a handle or a transaction is guarded by two locks, its calls fail with INVALID_FIELD.
 type Guard struct {
 	// Lock is the lock's key.
 	Lock string
@@ -48,14 +53,35 @@ func (op *Operation) Guard() *Guard {
 	return &Guard{Lock: m.GetLock(), Token: m.GetToken()}
 }
 
+// checkGuards returns the invoker of a handle whose guard, which may be nil, is being replaced.
+func checkGuards(to Invoker, old *quernv1.Guard, g Guard) Invoker {
+	if old == nil || old.GetLock() == g.Lock {
+		return to
+	}
+	return twoGuards{old.GetLock(), g.Lock}
+}
+
+// twoGuards is the invoker of a handle that is guarded by two locks.
+type twoGuards [2]string
+
+// Invoke implements Invoker.
+func (locks twoGuards) Invoke(context.Context, *Operation) error {
+	return failure.New(failure.InvalidField, "the call is Guarded by both %q and %q, but a call has only one guard", locks[0], locks[1])
+}
+
+// Watch implements Watcher.
+func (locks twoGuards) Watch(ctx context.Context, _ *Watch) error { return locks.Invoke(ctx, nil) }
+
 // Guarded returns a handle whose writes carry the guard g.
 func (c Counter) Guarded(g Guard) Counter {
+	c.to = checkGuards(c.to, c.guard.message(), g)
 	c.guard = &g
 	return c
 }
 
 // Guarded returns a handle whose writes carry the guard g.
 func (m MapEntry) Guarded(g Guard) MapEntry {
+	m.to = checkGuards(m.to, m.guard.message(), g)
 	m.guard = &g
 	return m
 }
@@ -65,6 +91,7 @@ func (m MapEntry) Guarded(g Guard) MapEntry {
 // [Lease] also carry the guard, and the lease is lost with FENCED_TOKEN if the guard is rejected.
 // Releasing a lease needs no guard.
 func (l Lock) Guarded(g Guard) Lock {
+	l.to = checkGuards(l.to, l.guard.message(), g)
 	l.guard = &g
 	return l
 }

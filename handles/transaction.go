@@ -71,6 +71,7 @@ func (t *Txn) IdempotencyKey(id string) *Txn { return t.Once(id) }
 
 // Guarded attaches the guard g to all writes of the transaction.
 func (t *Txn) Guarded(g Guard) *Txn {
+	t.to = checkGuards(t.to, t.request.GetGuard(), g)
 	t.request.Guard = g.message()
 	return t
 }

@@ -80,7 +80,11 @@ func (h AnswerHandle) IdempotencyKey(id string) AnswerHandle { h.once = id; retu
 func (h AnswerHandle) Once(id string) AnswerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h AnswerHandle) Guarded(g handles.Guard) AnswerHandle { h.guard = &g; return h }
+func (h AnswerHandle) Guarded(g handles.Guard) AnswerHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Start is described at [workflow.Workflow].
 func (h AnswerHandle) Start(ctx context.Context, in Question) (workflow.Phase, error) {
@@ -368,7 +372,11 @@ func (h ConversationHandle) IdempotencyKey(id string) ConversationHandle { h.onc
 func (h ConversationHandle) Once(id string) ConversationHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h ConversationHandle) Guarded(g handles.Guard) ConversationHandle { h.guard = &g; return h }
+func (h ConversationHandle) Guarded(g handles.Guard) ConversationHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Ask records a question, and starts the run that answers it.
 func (h ConversationHandle) Ask(ctx context.Context, question string) error {

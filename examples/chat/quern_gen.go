@@ -87,7 +87,11 @@ func (h UserHandle) IdempotencyKey(id string) UserHandle { h.once = id; return h
 func (h UserHandle) Once(id string) UserHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h UserHandle) Guarded(g handles.Guard) UserHandle { h.guard = &g; return h }
+func (h UserHandle) Guarded(g handles.Guard) UserHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // LogIn checks a password and returns the token of a new session. The first login under a name sets
 // the password. The handler is slow, so that hashing does not delay other grains.
@@ -256,7 +260,11 @@ func (h RoomHandle) IdempotencyKey(id string) RoomHandle { h.once = id; return h
 func (h RoomHandle) Once(id string) RoomHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h RoomHandle) Guarded(g handles.Guard) RoomHandle { h.guard = &g; return h }
+func (h RoomHandle) Guarded(g handles.Guard) RoomHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Join makes the caller a member of the room. It does nothing if the caller is already a member.
 func (h RoomHandle) Join(ctx context.Context) error {

@@ -65,7 +65,11 @@ func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; re
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h AccountHandle) Guarded(g handles.Guard) AccountHandle { h.guard = &g; return h }
+func (h AccountHandle) Guarded(g handles.Guard) AccountHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h AccountHandle) Deposit(ctx context.Context, cents int64) (int64, error) {
 	m := AccountMethods.Deposit.IdempotencyKey(h.once)

@@ -48,7 +48,11 @@ func (h NoticesHandle) IdempotencyKey(id string) NoticesHandle { h.once = id; re
 func (h NoticesHandle) Once(id string) NoticesHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h NoticesHandle) Guarded(g handles.Guard) NoticesHandle { h.guard = &g; return h }
+func (h NoticesHandle) Guarded(g handles.Guard) NoticesHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Add is described at [workflow.Queue].
 func (h NoticesHandle) Add(ctx context.Context, job workflow.Job[Notice]) (string, error) {
@@ -290,7 +294,11 @@ func (h LabelsHandle) IdempotencyKey(id string) LabelsHandle { h.once = id; retu
 func (h LabelsHandle) Once(id string) LabelsHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h LabelsHandle) Guarded(g handles.Guard) LabelsHandle { h.guard = &g; return h }
+func (h LabelsHandle) Guarded(g handles.Guard) LabelsHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Add is described at [workflow.Queue].
 func (h LabelsHandle) Add(ctx context.Context, job workflow.Job[string]) (string, error) {
@@ -575,7 +583,11 @@ func (h ParcelHandle) IdempotencyKey(id string) ParcelHandle { h.once = id; retu
 func (h ParcelHandle) Once(id string) ParcelHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h ParcelHandle) Guarded(g handles.Guard) ParcelHandle { h.guard = &g; return h }
+func (h ParcelHandle) Guarded(g handles.Guard) ParcelHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h ParcelHandle) Ship(ctx context.Context, in Parcel) error {
 	m := ParcelMethods.Ship.IdempotencyKey(h.once)

@@ -113,7 +113,11 @@ func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; re
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h AccountHandle) Guarded(g handles.Guard) AccountHandle { h.guard = &g; return h }
+func (h AccountHandle) Guarded(g handles.Guard) AccountHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Withdraw returns the new balance.
 func (h AccountHandle) Withdraw(ctx context.Context, cents int64) (int64, error) {
@@ -350,7 +354,11 @@ func (h LoginHandle) IdempotencyKey(id string) LoginHandle { h.once = id; return
 func (h LoginHandle) Once(id string) LoginHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h LoginHandle) Guarded(g handles.Guard) LoginHandle { h.guard = &g; return h }
+func (h LoginHandle) Guarded(g handles.Guard) LoginHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Extend makes the login last for another day. The new reminder replaces the old one.
 func (h LoginHandle) Extend(ctx context.Context, user string) error {
@@ -526,7 +534,11 @@ func (h MeterHandle) IdempotencyKey(id string) MeterHandle { h.once = id; return
 func (h MeterHandle) Once(id string) MeterHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h MeterHandle) Guarded(g handles.Guard) MeterHandle { h.guard = &g; return h }
+func (h MeterHandle) Guarded(g handles.Guard) MeterHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Record also removes up to 100 of the readings that are older than a week.
 func (h MeterHandle) Record(ctx context.Context, r Reading) error {
@@ -715,7 +727,11 @@ func (h SubscriptionHandle) IdempotencyKey(id string) SubscriptionHandle { h.onc
 func (h SubscriptionHandle) Once(id string) SubscriptionHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h SubscriptionHandle) Guarded(g handles.Guard) SubscriptionHandle { h.guard = &g; return h }
+func (h SubscriptionHandle) Guarded(g handles.Guard) SubscriptionHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Subscribe starts the renewals.
 func (h SubscriptionHandle) Subscribe(ctx context.Context) error {
@@ -897,7 +913,11 @@ func (h PurchaseHandle) IdempotencyKey(id string) PurchaseHandle { h.once = id; 
 func (h PurchaseHandle) Once(id string) PurchaseHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h PurchaseHandle) Guarded(g handles.Guard) PurchaseHandle { h.guard = &g; return h }
+func (h PurchaseHandle) Guarded(g handles.Guard) PurchaseHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Start is described at [workflow.Workflow].
 func (h PurchaseHandle) Start(ctx context.Context, in Sale) (workflow.Phase, error) {
@@ -1140,7 +1160,11 @@ func (h ChargesHandle) IdempotencyKey(id string) ChargesHandle { h.once = id; re
 func (h ChargesHandle) Once(id string) ChargesHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h ChargesHandle) Guarded(g handles.Guard) ChargesHandle { h.guard = &g; return h }
+func (h ChargesHandle) Guarded(g handles.Guard) ChargesHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Add is described at [workflow.Queue].
 func (h ChargesHandle) Add(ctx context.Context, job workflow.Job[Sale]) (string, error) {
@@ -1464,7 +1488,11 @@ func (h BuyerHandle) IdempotencyKey(id string) BuyerHandle { h.once = id; return
 func (h BuyerHandle) Once(id string) BuyerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h BuyerHandle) Guarded(g handles.Guard) BuyerHandle { h.guard = &g; return h }
+func (h BuyerHandle) Guarded(g handles.Guard) BuyerHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Buy starts a run, and returns its key.
 func (h BuyerHandle) Buy(ctx context.Context, p Payment) (string, error) {
@@ -1587,7 +1615,11 @@ func (h AuthorHandle) IdempotencyKey(id string) AuthorHandle { h.once = id; retu
 func (h AuthorHandle) Once(id string) AuthorHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h AuthorHandle) Guarded(g handles.Guard) AuthorHandle { h.guard = &g; return h }
+func (h AuthorHandle) Guarded(g handles.Guard) AuthorHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // AddFollower makes the author's later posts appear in a user's timeline.
 func (h AuthorHandle) AddFollower(ctx context.Context, user string) error {
@@ -1737,7 +1769,11 @@ func (h TimelineHandle) IdempotencyKey(id string) TimelineHandle { h.once = id; 
 func (h TimelineHandle) Once(id string) TimelineHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h TimelineHandle) Guarded(g handles.Guard) TimelineHandle { h.guard = &g; return h }
+func (h TimelineHandle) Guarded(g handles.Guard) TimelineHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Deliver runs once for each post, and keeps the latest 100.
 func (h TimelineHandle) Deliver(ctx context.Context, post grains.Entry[string]) error {

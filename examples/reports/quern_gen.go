@@ -109,7 +109,11 @@ func (h OrderHandle) IdempotencyKey(id string) OrderHandle { h.once = id; return
 func (h OrderHandle) Once(id string) OrderHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h OrderHandle) Guarded(g handles.Guard) OrderHandle { h.guard = &g; return h }
+func (h OrderHandle) Guarded(g handles.Guard) OrderHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Put replaces the order.
 func (h OrderHandle) Put(ctx context.Context, in Order) error {

@@ -166,7 +166,11 @@ func (h CustomerHandle) IdempotencyKey(id string) CustomerHandle { h.once = id; 
 func (h CustomerHandle) Once(id string) CustomerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h CustomerHandle) Guarded(g handles.Guard) CustomerHandle { h.guard = &g; return h }
+func (h CustomerHandle) Guarded(g handles.Guard) CustomerHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // LogIn checks the password, and returns the token of a new session. The first login opens the account.
 // The handler is slow, so that hashing does not delay other grains.
@@ -529,7 +533,11 @@ func (h EventHandle) IdempotencyKey(id string) EventHandle { h.once = id; return
 func (h EventHandle) Once(id string) EventHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h EventHandle) Guarded(g handles.Guard) EventHandle { h.guard = &g; return h }
+func (h EventHandle) Guarded(g handles.Guard) EventHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Open creates the event, unless it exists.
 func (h EventHandle) Open(ctx context.Context, in Event) error {
@@ -814,7 +822,11 @@ func (h OrderHandle) IdempotencyKey(id string) OrderHandle { h.once = id; return
 func (h OrderHandle) Once(id string) OrderHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h OrderHandle) Guarded(g handles.Guard) OrderHandle { h.guard = &g; return h }
+func (h OrderHandle) Guarded(g handles.Guard) OrderHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Place records a new order.
 func (h OrderHandle) Place(ctx context.Context, in Order) error {
@@ -970,7 +982,11 @@ func (h CheckoutHandle) IdempotencyKey(id string) CheckoutHandle { h.once = id; 
 func (h CheckoutHandle) Once(id string) CheckoutHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h CheckoutHandle) Guarded(g handles.Guard) CheckoutHandle { h.guard = &g; return h }
+func (h CheckoutHandle) Guarded(g handles.Guard) CheckoutHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Start is described at [workflow.Workflow].
 func (h CheckoutHandle) Start(ctx context.Context, in Sale) (workflow.Phase, error) {

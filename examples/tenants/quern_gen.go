@@ -83,7 +83,11 @@ func (h InvoiceHandle) IdempotencyKey(id string) InvoiceHandle { h.once = id; re
 func (h InvoiceHandle) Once(id string) InvoiceHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h InvoiceHandle) Guarded(g handles.Guard) InvoiceHandle { h.guard = &g; return h }
+func (h InvoiceHandle) Guarded(g handles.Guard) InvoiceHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Issue takes the organization from the key, so that no request can put a row into another one's list.
 func (h InvoiceHandle) Issue(ctx context.Context, in Invoice) error {
@@ -218,7 +222,11 @@ func (h OrgHandle) IdempotencyKey(id string) OrgHandle { h.once = id; return h }
 func (h OrgHandle) Once(id string) OrgHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h OrgHandle) Guarded(g handles.Guard) OrgHandle { h.guard = &g; return h }
+func (h OrgHandle) Guarded(g handles.Guard) OrgHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h OrgHandle) RoleOf(ctx context.Context) (string, error) {
 	return OrgMethods.RoleOf.Call(ctx, h.to, h.key, struct{}{})

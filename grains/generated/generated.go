@@ -3,12 +3,15 @@
 package generated
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"reflect"
 	"slices"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 var (
@@ -42,6 +45,22 @@ func CheckReply[A any](method string) error {
 		return fmt.Errorf("%s returns an error as its reply, which would not undo its changes; give the result the type error", method)
 	}
 	return nil
+}
+
+// CheckGuards returns the invoker of a handle whose guard, which may be nil, is being replaced. If the
+// guards belong to two locks, its calls fail.
+func CheckGuards(to handles.Invoker, old *handles.Guard, g handles.Guard) handles.Invoker {
+	if old == nil || old.Lock == g.Lock {
+		return to
+	}
+	return twoGuards{old.Lock, g.Lock}
+}
+
+type twoGuards [2]string
+
+// Invoke implements handles.Invoker.
+func (locks twoGuards) Invoke(context.Context, *handles.Operation) error {
+	return failure.New(failure.InvalidField, "the call is Guarded by both %q and %q, but a call has only one guard", locks[0], locks[1])
 }
 
 func takes(method reflect.Method, turns []reflect.Type) bool {

@@ -22,6 +22,7 @@ const onPurpose = "If that is on purpose, delete " + File + ", and generate agai
 type bindings struct {
 	dependencies []parameter
 	public       map[string]bool // by the stored name of each method and task
+	reaches      map[string]int  // the number of options Reaches, by the stored name of each method
 	receivers    []string        // what they receive, such as "the results of Collect"
 	parts        []string        // the indexes and upgrades, such as "the index ByCity"
 	collections  []string        // the names of their variables
@@ -39,6 +40,7 @@ func (s *source) checkChanges(previous, next []byte) {
 	for _, side := range []string{"$1", "$2"} {
 		before := readBindings(mergeConflict.ReplaceAll(previous, []byte(side)))
 		for _, k := range s.kinds {
+			s.checkOpened(k, before[k.name])
 			if old := before[k.name]; old != nil {
 				s.checkBindings(k, old, now[k.name])
 				s.checkOrder(k, old.dependencies, now[k.name].dependencies)
@@ -83,10 +85,24 @@ func (s *source) checkLost(previous []byte) {
 	}
 }
 
+// checkOpened reports the new public methods that were probably meant to be internal. One that is public already
+// gets only a warning, because callers may depend on it. old may be nil.
+func (s *source) checkOpened(k *kind, old *bindings) {
+	for _, m := range k.methods {
+		wasPublic := old != nil && old.public[m.name]
+		if m.isPublic() && !wasPublic && suggestsInternal(m.doc()) {
+			s.report(m.at, "%s/%s would be public; write //quern:internal on a line of its own, or reword its comment", k.name, m.name)
+		}
+	}
+}
+
 func (s *source) checkBindings(k *kind, old, now *bindings) {
 	for _, m := range k.methods {
 		if wasPublic, existed := old.public[m.name]; existed && !wasPublic && m.isPublic() {
 			s.report(m.at, "%s/%s would become public; put //quern:internal above it. %s", k.name, m.name, onPurpose)
+		}
+		if m.isPublic() && now.reaches[m.name] < old.reaches[m.name] {
+			s.report(m.at, "rules would no longer check a key in the request of %s/%s; restore //quern:with Reaches(…). %s", k.name, m.name, onPurpose)
 		}
 	}
 	for _, what := range old.receivers {
@@ -140,6 +156,9 @@ func listNames(parameters []parameter) string {
 // storedNames maps the expressions of a generated file, such as AccountKind and AccountMethods.Transfer, to stored names.
 type storedNames map[string]string
 
+// codeOf, followed by an expression, maps to the code of its declaration.
+const codeOf = "code of "
+
 // readBindings returns the bindings in a generated file, by the stored names of their kinds. It skips damaged parts.
 func readBindings(content []byte) map[string]*bindings {
 	file, _ := parser.ParseFile(token.NewFileSet(), File, string(content), parser.SkipObjectResolution)
@@ -165,7 +184,7 @@ func readBindings(content []byte) map[string]*bindings {
 		if !ok || f.Recv != nil || constructors[f.Name.Name] == "" {
 			continue
 		}
-		b := &bindings{dependencies: dependenciesOf(f, paths), public: make(map[string]bool)}
+		b := &bindings{dependencies: dependenciesOf(f, paths), public: make(map[string]bool), reaches: make(map[string]int)}
 		for n := range ast.Preorder(f) {
 			if call, ok := n.(*ast.CallExpr); ok {
 				b.add(call, names, paths)
@@ -189,6 +208,7 @@ func (names storedNames) add(variable string, value ast.Expr) {
 		for i, f := range structure.Fields.List {
 			if call := firstCall(value.Elts[i]); call != nil && len(call.Args) > 0 && len(f.Names) == 1 {
 				names.add(variable+"."+f.Names[0].Name, call.Args[len(call.Args)-1])
+				names[codeOf+variable+"."+f.Names[0].Name] = types.ExprString(value.Elts[i])
 			}
 		}
 	}
@@ -239,6 +259,7 @@ func (b *bindings) add(outer *ast.CallExpr, names storedNames, paths map[string]
 	}
 	switch name := names[subject]; function {
 	case "OnWrite", "OnRead":
+		b.reaches[name] = strings.Count(names[codeOf+subject], ").Reaches(")
 		if _, seen := b.public[name]; !seen {
 			b.public[name] = call == outer
 		}

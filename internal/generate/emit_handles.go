@@ -125,8 +125,12 @@ func (h %[1]sHandle) IdempotencyKey(id string) %[1]sHandle { h.once = id; return
 func (h %[1]sHandle) Once(id string) %[1]sHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h %[1]sHandle) Guarded(g %[2]s.Guard) %[1]sHandle { h.guard = &g; return h }
-`, k.goName, e.handles)
+func (h %[1]sHandle) Guarded(g %[2]s.Guard) %[1]sHandle {
+	h.to = %[3]s.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+`, k.goName, e.handles, e.use(generatedPath, "generated"))
 	for _, m := range members {
 		e.call(k, m)
 		if m.role == roleRead {

@@ -98,21 +98,34 @@ var lookalikes = []*regexp.Regexp{
 	regexp.MustCompile(`(?i)quern:+(\w+)`),                                     // within other text
 	regexp.MustCompile(`(?i)^\W*(?:go:)?quern[\W_]*(\w+)(?:\W+\w+)?\W*$`),      // with another separator
 	regexp.MustCompile(`(?i)^\W*(?:go|grains?|workflow|\w*q\w*|\w*ern):(\w+)`), // with another prefix
+	regexp.MustCompile(`^//\s*quern[\W_]+(\w+)`),                               // the same, with any arguments
 	regexp.MustCompile(`(?i)^\W*(internal)[\s*/]*$`),
 }
 
 // checkLookalikes reports the lines of a doc comment that resemble a mark which the declaration does not have.
 func (s *source) checkLookalikes(c *ast.Comment, all marks) {
+	for _, word := range resembled(c) {
+		if rule, known := markForms[word]; known && !all.has(word) {
+			s.warn(c.Pos(), "this looks like a mark, but has no effect; write %s on a line of its own", rule.usage)
+		}
+	}
+}
+
+// suggestsInternal reports whether a line of a comment, which may be nil, resembles the mark "internal".
+func suggestsInternal(doc *ast.CommentGroup) bool {
+	return doc != nil && slices.ContainsFunc(doc.List, func(c *ast.Comment) bool { return slices.Contains(resembled(c), "internal") })
+}
+
+// resembled returns the words of the marks that a comment resembles.
+func resembled(c *ast.Comment) (words []string) {
 	for line := range strings.Lines(c.Text) {
 		for _, pattern := range lookalikes {
 			for _, found := range pattern.FindAllStringSubmatch(strings.TrimSpace(line), -1) {
-				word := strings.ToLower(found[1])
-				if rule, known := markForms[word]; known && !all.has(word) {
-					s.warn(c.Pos(), "this looks like a mark, but has no effect; write %s on a line of its own", rule.usage)
-				}
+				words = append(words, strings.Replace(strings.ToLower(found[1]), "private", "internal", 1))
 			}
 		}
 	}
+	return words
 }
 
 func (s *source) collectMarks(file *ast.File) {

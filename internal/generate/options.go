@@ -68,6 +68,9 @@ func (e *emitter) options(all marks) string {
 		if name == "" {
 			e.s.report(m.at, "%s is not a single call; write %s", text, markForms[m.word].usage)
 		}
+		if slices.Contains([]string{"Once", "IdempotencyKey", "Guarded"}, name) {
+			e.s.report(m.at, "%s belongs to a single call; call it on a handle", name)
+		}
 		var printed []string
 		for _, argument := range arguments {
 			if literal, ok := argument.(*ast.BasicLit); ok {

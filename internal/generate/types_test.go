@@ -78,14 +78,24 @@ func (*Marked) ByAge() int`
 		{added: "func (*Account) a(*grains.Turn)", warning: "export it"},
 		{added: "func (*Account) a(*grains.Turn)\nfunc f() { for a := range grains.All() { a.a(nil) } }"},
 		{added: "func (*Account) A(*grains.Turn, grains.Entry[int])", warning: "make up the entries"},
-		{added: "//quern internal\nfunc (*Account) A(*grains.Turn)", warning: "write //quern:internal"},
-		{added: "//qeurn:internal\nfunc (*Account) A(*grains.Turn)", warning: "write //quern:internal"},
-		{added: "// A adds. quern:internal\nfunc (*Account) A(*grains.Turn)", warning: "write //quern:internal"},
+		{added: "//quern with Reaches(to)\nfunc (*Account) A(*grains.Turn)", warning: "write //quern:with"},
 		{added: "// A is not\n// internal.\nfunc (*Account) A(*grains.Turn)"},
 	} {
 		_ = os.Remove(File)
 		save(t, "bank.go", strings.NewReplacer(`/grains"`, `/grains"; `+c.imports, "Cents int64", c.embeds).Replace(account)+c.added)
 		wantGenerated(t, c.code, c.warning)
+	}
+}
+
+func TestNearlyInternalOpensNothing(t *testing.T) {
+	const method = "\nfunc (*Account) A(*grains.Turn)"
+	for _, comment := range []string{"//quern internal", "//quern private", "//qeurn:internal", "// A adds. quern:internal", "// quern internal (only for Bank)"} {
+		t.Chdir(t.TempDir())
+		save(t, "bank.go", account+comment+method)
+		wantError(t, Write(t.Output()), "Account/A would be public")
+		generateFrom(t, account+method)
+		save(t, "bank.go", account+comment+method)
+		wantGenerated(t, "", "write //quern:internal")
 	}
 }
 
@@ -119,6 +129,9 @@ func (*Account) Fee(primary Writer, replica Reader, _ *grains.Turn)
 //quern:index
 func (*Account) By() int
 var Log = grains.NewFeed[int](AccountKind, "log")
+func target(string) string
+//quern:with Reaches(target)
+func (*Account) Move(*grains.Turn, string)
 `
 	t.Chdir(t.TempDir())
 	previous := generateFrom(t, before)
@@ -126,6 +139,8 @@ var Log = grains.NewFeed[int](AccountKind, "log")
 		{old: "(*Account) mailDone", changed: "mailDone", refusal: "no longer receive the results of Mail"},
 		{old: "(*Account) payRefused", changed: "payRefused", refusal: "no longer receive the refusals of Account/Pay"},
 		{old: "//quern:internal", refusal: "Account/Fee would become public"},
+		{old: "//quern:with Reaches(target)", refusal: "no longer check a key in the request of Account/Move"},
+		{old: "Reaches(target)", changed: `Once("a")`, refusal: "belongs to a single call"},
 		{old: "primary", changed: "writer", refusal: "(replica, writer) in place of (primary, replica)"},
 		{old: "primary Writer", changed: "writer Execer", refusal: "orders its dependencies"},
 		{old: "primary Writer, replica", changed: "replica Writer, primary", refusal: "orders its dependencies"},

@@ -128,6 +128,9 @@ func (s *source) addSignal(k *kind, v *types.Var, decl *ast.Field, value *typ) {
 		m.request.typ = value
 	}
 	s.allowMarks(m.marks, string(m.role), "name", "with")
+	if !m.marks.has("internal") && suggestsInternal(decl.Doc) {
+		s.report(m.at, "%s is a signal, which cannot be internal; reword its comment, and give it no route", m.goName)
+	}
 	k.methods = append(k.methods, m)
 }
 

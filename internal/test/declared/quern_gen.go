@@ -221,7 +221,11 @@ func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; re
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h AccountHandle) Guarded(g handles.Guard) AccountHandle { h.guard = &g; return h }
+func (h AccountHandle) Guarded(g handles.Guard) AccountHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Deposit adds money, and returns the balance.
 func (h AccountHandle) Deposit(ctx context.Context, cents int64) (int64, error) {
@@ -582,7 +586,11 @@ func (h ledgerHandle) IdempotencyKey(id string) ledgerHandle { h.once = id; retu
 func (h ledgerHandle) Once(id string) ledgerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h ledgerHandle) Guarded(g handles.Guard) ledgerHandle { h.guard = &g; return h }
+func (h ledgerHandle) Guarded(g handles.Guard) ledgerHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Count is exported, but only grains can use it.
 func (h ledgerHandle) Count(ctx context.Context, cents int64) error {
@@ -749,7 +757,11 @@ func (h LoanHandle) IdempotencyKey(id string) LoanHandle { h.once = id; return h
 func (h LoanHandle) Once(id string) LoanHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h LoanHandle) Guarded(g handles.Guard) LoanHandle { h.guard = &g; return h }
+func (h LoanHandle) Guarded(g handles.Guard) LoanHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Start is described at [workflow.Workflow].
 func (h LoanHandle) Start(ctx context.Context, in int64) (workflow.Phase, error) {
@@ -1050,7 +1062,11 @@ func (h auditHandle) IdempotencyKey(id string) auditHandle { h.once = id; return
 func (h auditHandle) Once(id string) auditHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h auditHandle) Guarded(g handles.Guard) auditHandle { h.guard = &g; return h }
+func (h auditHandle) Guarded(g handles.Guard) auditHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Start is described at [workflow.Workflow].
 func (h auditHandle) Start(ctx context.Context) (workflow.Phase, error) {
@@ -1275,7 +1291,11 @@ func (h RatingsHandle) IdempotencyKey(id string) RatingsHandle { h.once = id; re
 func (h RatingsHandle) Once(id string) RatingsHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h RatingsHandle) Guarded(g handles.Guard) RatingsHandle { h.guard = &g; return h }
+func (h RatingsHandle) Guarded(g handles.Guard) RatingsHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Add is described at [workflow.Queue].
 func (h RatingsHandle) Add(ctx context.Context, job workflow.Job[string]) (string, error) {
@@ -1574,7 +1594,11 @@ func (h FeesHandle) IdempotencyKey(id string) FeesHandle { h.once = id; return h
 func (h FeesHandle) Once(id string) FeesHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h FeesHandle) Guarded(g handles.Guard) FeesHandle { h.guard = &g; return h }
+func (h FeesHandle) Guarded(g handles.Guard) FeesHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Add is described at [workflow.Queue].
 func (h FeesHandle) Add(ctx context.Context, job workflow.Job[int64]) (string, error) {

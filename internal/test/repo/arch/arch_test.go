@@ -42,7 +42,7 @@ var layers = map[string][]string{
 	"examples": {"messages", "handles", "client", "grains", "workflow", "serve", "."},
 
 	// These packages may import more than their parent directories.
-	"grains/generated":       {"cmd"}, // only for go mod vendor; no build has that import
+	"grains/generated":       {"handles", "cmd"}, // cmd is only for go mod vendor; no build has that import
 	"grains/grainstest":      {"messages", "handles"},
 	"internal/node":          {"messages", "handles", "actors", "grains", "storage", "cluster", "server"},
 	"internal/node/backups":  {"actors", "cluster", "storage", "messages"},
