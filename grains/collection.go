@@ -5,6 +5,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/fanout"
@@ -65,6 +66,8 @@ type collection struct {
 	values   *valueForm
 	public   bool  // see Feed.Public
 	period   int64 // in milliseconds, or 0; see Feed.KeepFor
+	// built is true if a kind has been built with the period. A later node may then have another one.
+	built atomic.Bool
 }
 
 // newCollection returns a collection whose values have the type V. The key type is nil for a feed.
@@ -95,7 +98,7 @@ func (m *machine) addCollection(c kept, report func(site, format string, args ..
 		report(c.site, "a collection of %s is uninitialized; create collections with NewTable or NewFeed", m.name)
 		return
 	}
-	c.freeze()
+	c.built.Store(true)
 	if c.period != 0 && !c.expires {
 		m.keptBare = append(m.keptBare, c.collection)
 	}

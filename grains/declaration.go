@@ -8,19 +8,54 @@ import (
 )
 
 // A program cannot change what a running node does by calling a method of a declaration. The node takes a snapshot
-// of each Kind. It shares the methods, tasks and collections with the handlers, so it freezes those instead.
+// of each Kind. It shares the methods, tasks and collections with the handlers, so it freezes those until it closes.
 
 // declaring guards each Kind, and the options of each method and collection that is not frozen.
 var declaring sync.Mutex
 
-// A latch keeps the options of a declaration from changing once they are in use. After freeze, they can be read
+// A latch keeps the options of a declaration from changing while they are in use. Its users can read them
 // without a lock.
-type latch struct{ frozen atomic.Bool }
+type latch struct {
+	users atomic.Int32 // changes only under declaring
+	// routed is true if a web handler has taken the reaches of the method. It is guarded by declaring.
+	routed bool
+}
 
-func (l *latch) freeze() {
+func (l *latch) frozen() bool { return l.users.Load() > 0 }
+
+// Freeze implements kind.Declarer.
+func (m *machine) Freeze() {
+	for _, h := range m.handlers {
+		m.hold(&h.latch)
+	}
+	for _, r := range m.refusals {
+		m.hold(&r.latch)
+	}
+	for _, task := range m.tasks {
+		m.hold(&task.latch)
+	}
+	for _, c := range m.collections {
+		m.hold(&c.latch)
+	}
+}
+
+func (m *machine) hold(l *latch) {
 	declaring.Lock()
 	defer declaring.Unlock()
-	l.frozen.Store(true)
+	l.users.Add(1)
+	m.held = append(m.held, l)
+}
+
+// Thaw implements kind.Declarer.
+func (m *machine) Thaw() {
+	declaring.Lock()
+	defer declaring.Unlock()
+	for _, l := range m.held {
+		if l.users.Add(-1) == 0 {
+			l.routed = false
+		}
+	}
+	m.held = nil
 }
 
 // change calls set, unless isSet reports that the option would change nothing. The tests of a program can thus
@@ -30,7 +65,7 @@ func (l *latch) change(of fmt.Stringer, option string, isSet func() bool, set fu
 	defer declaring.Unlock()
 	switch {
 	case isSet():
-	case l.frozen.Load():
+	case l.frozen():
 		panicInUse(of, option)
 	default:
 		set()

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -58,6 +59,7 @@ func (s *specimen) serve(t *testing.T) (describe func() string) {
 		kind.Indexer
 		kind.Waiter
 	})
+	k.Freeze()
 	k.API().Methods[0].Reacher.TakeReaches()
 	return func() string { return fmt.Sprint(k.Name(), k.API(), k.Periods(), k.Versions(), k.Waiting(), *s) }
 }
@@ -178,6 +180,25 @@ func TestOptionsDoNotChangeARunningKind(t *testing.T) {
 			t.Errorf("%s cannot be repeated: %v", name, reason)
 		}
 	}
+}
+
+func TestEachTestChoosesItsOptions(t *testing.T) {
+	s := newSpecimen()
+	s.feed.KeepFor(time.Minute)
+	t.Run("first", func(t *testing.T) {
+		grainstest.Strict(t, s.kind).Web(grains.Ask(s.read, func(n int) bool { return n > 0 }).Allow(s.write))
+		t.Run("another world", func(t *testing.T) { grainstest.New(t, s.kind) })
+		defer func() {
+			if recover() == nil {
+				t.Error("the period has changed under a running world")
+			}
+		}()
+		s.feed.KeepFor(time.Second)
+	})
+	for _, option := range sharedOptions {
+		option(s)
+	}
+	grainstest.Strict(t, s.kind)
 }
 
 // The options are set after the handlers have been bound, as they may be in generated code.

@@ -45,11 +45,12 @@ func (f Feed[V]) KeepFor(period time.Duration) Feed[V] {
 		switch {
 		case period < minPeriod:
 			c.problems = append(c.problems, fmt.Sprintf("the period %v of KeepFor must be at least %v", period, minPeriod))
-		case c.period != 0:
+		case c.period != 0 && !c.built.Load():
 			c.problems = append(c.problems, fmt.Sprintf("KeepFor has given it two periods, %v and %v; declare one feed for each period",
 				time.Duration(c.period)*time.Millisecond, period))
 		default:
 			c.period = millis
+			c.built.Store(false)
 		}
 	})
 	f.expires = true

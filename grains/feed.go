@@ -21,7 +21,7 @@ import (
 // feed's iterators ever read from the disk.
 //
 // [Feed.KeepFor] and [Feed.Public] change the declaration for all copies of the feed. They panic if they
-// would change a feed that a node or a test world has used.
+// would change a feed that a node or a test world is using.
 type Feed[V any] struct {
 	_  [0]func(V) // prevents comparison, so that fields can be added later; see also erase.go
 	of *collection

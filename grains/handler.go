@@ -58,9 +58,8 @@ func newHandler(m *method, role string, handle any, missing bool) *handler {
 	return h
 }
 
-// adopt freezes the method for a kind that is being built, and reports the problems of the method and the function.
-func (h *handler) adopt(site string, report func(site, format string, args ...any)) {
-	h.freeze()
+// reportProblems reports the problems of the method and the function.
+func (h *handler) reportProblems(site string, report func(site, format string, args ...any)) {
 	for _, problem := range h.problems {
 		report(site, "%s: %s", h, problem)
 	}

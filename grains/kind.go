@@ -195,6 +195,8 @@ type machine struct {
 	repeating sync.Map
 	// keptBare has the feeds that have a period, although Keeps has not got the result of KeepFor.
 	keptBare []*collection
+	// held has the declarations that the kind has frozen. It is guarded by declaring.
+	held []*latch
 }
 
 func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, error) {
@@ -299,7 +301,7 @@ func (m *machine) addUpgrade(u stateUpgrade, site string, report func(site, form
 
 // checkHandler reports the problems with the declaration of a method or a task.
 func (m *machine) checkHandler(h *handler, site string, report func(site, format string, args ...any)) {
-	h.adopt(site, report)
+	h.reportProblems(site, report)
 	switch {
 	case h.kind != m.name && h.kind != m.stored:
 		report(site, "%s handles %s, which was declared at %s for another kind", m.name, h, h.site)

@@ -22,7 +22,7 @@ type Name string
 // messages. A program that only calls the method does not need the method's handler.
 //
 // Describe, Refuses, Waits, UpgradeRequest and UpgradeReply change the declaration for all copies of the
-// method. They panic if they would change a method that a node or a test world has used.
+// method. They panic if they would change a method that a node or a test world is using.
 type WriteMethod[Q, A any] struct {
 	_     [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
 	to    *method
@@ -104,9 +104,8 @@ type method struct {
 	description       string   // see WriteMethod.Describe
 	calls             pool
 
-	// These are guarded by declaring, even if the method is frozen.
+	// reaches is guarded by declaring, even if the method is frozen.
 	reaches []reach
-	routed  bool // a web handler has taken the reaches
 }
 
 func newMethod[Q, A any](kind Name, name string, write bool, site string) *method {

@@ -22,7 +22,7 @@ type Rule struct{ ask *kind.Ask }
 // For each call to a key, the rule calls m on the grain [Tenant](key), as the same user and with an empty
 // request. It lets the call through if admits returns true for the reply. An anonymous caller is turned away
 // without that read. So is a key that has no tenant, and a key of m's own kind that is more than a tenant's name.
-// A write is denied if the key's tag does not belong to its tenant, as in "globex/{acme}".
+// A write is denied if it would create a grain whose tag belongs to another tenant that exists, as in "globex/{acme}".
 // If m refuses, the caller is denied. If the read fails, panics or takes more than 3 s, the call fails without
 // running, and does not learn the cause.
 //
@@ -87,7 +87,7 @@ func (m *method) addReach(r reach) {
 	defer declaring.Unlock()
 	repeated := slices.ContainsFunc(m.reaches, func(other reach) bool { return other.site == r.site })
 	switch {
-	case m.routed && !repeated, r.key == nil && m.frozen.Load():
+	case m.routed && !repeated, r.key == nil && m.frozen():
 		panicInUse(m, "Reaches")
 	case r.key == nil:
 		m.problems = append(m.problems, "the function of Reaches is nil")

@@ -53,8 +53,8 @@ func (m *method) sendMessage(t AnyTurn, key string, in unsafe.Pointer, value *se
 // send fills in the remaining fields of a message or a task, and adds it to the effects of the
 // turn.
 func (m *method) send(t AnyTurn, message *kind.Message, in unsafe.Pointer, value *sent, options []SendOption) error {
-	if !m.frozen.Load() { // no kind of this program has bound the method
-		m.freeze()
+	if !m.frozen() { // no kind of this program has bound the method
+		t.ownKind().hold(&m.latch)
 	}
 	if len(options) > 1 {
 		m.checkNames(t, options)
@@ -236,7 +236,7 @@ func (r *refusal) call(s *state, t *Turn, q *command, back *kind.Returned, in un
 }
 
 func (m *machine) addRefusal(r *refusal, site string, report func(site, format string, args ...any)) {
-	r.adopt(site, report)
+	r.reportProblems(site, report)
 	if slices.ContainsFunc(m.refusals, func(o *refusal) bool { return o.String() == r.String() }) {
 		report(site, "%s has two OnRefusal handlers for %s", m.name, r)
 	}

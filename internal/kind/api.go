@@ -17,6 +17,9 @@ type Declarer interface {
 	// Reread returns an error if the kind cannot decode a stored value, or visibly loses a part of it. It runs
 	// the user's unmarshalers, but no upgrade. dropped lists what earlier programs have passed to Drops.
 	Reread(v Stored, dropped []string) error
+	// Freeze keeps the program from changing the options of the kind's declarations, until Thaw is called.
+	Freeze()
+	Thaw()
 }
 
 // Stored is a value in the store.

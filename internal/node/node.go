@@ -102,8 +102,10 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	if n.certs, err = cfg.openCertificates(); err != nil {
 		return nil, err
 	}
+	n.eachDeclarer(kind.Declarer.Freeze)
 	defer func() {
 		if failed != nil {
+			n.eachDeclarer(kind.Declarer.Thaw)
 			n.access.Close()
 			n.certs.Close()
 		}
@@ -267,12 +269,16 @@ func (n *Node) ServeStream(s wire.Stream) error { return n.server.ServeStream(s)
 
 // apis describes the user-defined kinds.
 func (n *Node) apis() (all []kind.API) {
+	n.eachDeclarer(func(d kind.Declarer) { all = append(all, d.API()) })
+	return all
+}
+
+func (n *Node) eachDeclarer(visit func(kind.Declarer)) {
 	for _, k := range n.kinds {
 		if d, ok := k.(kind.Declarer); ok {
-			all = append(all, d.API())
+			visit(d)
 		}
 	}
-	return all
 }
 
 // incomplete implements server.Config.Incomplete.
@@ -322,6 +328,7 @@ func (n *Node) Close(ctx context.Context) error {
 		n.census.Close()
 		n.finishWork(ctx)
 		n.err = n.stop(ctx)
+		n.eachDeclarer(kind.Declarer.Thaw)
 		n.access.Close()
 		n.certs.Close()
 	})
