@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/conceal"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -299,7 +298,7 @@ func (w *web) admit(ctx context.Context, call grains.Call, r route, checks reque
 			return cmp.Or[error](ctx.Err(), refused) // a stream must end for the reason that has canceled it
 		}
 		if r.writes || len(checks.reached) > 0 {
-			if err := checkWritten(tenant, append([]string{call.Key}, checks.reached...)); err != nil {
+			if err := w.checkWritten(ctx, r.asks, call, checks.reached); err != nil {
 				return err
 			}
 		}
@@ -312,20 +311,4 @@ func (w *web) admit(ctx context.Context, call grains.Call, r route, checks reque
 	default:
 		return errRule
 	}
-}
-
-// checkWritten returns an error unless the keys that a write names belong to a tenant. So must their tags, because a
-// grain with the tag of another tenant would appear in that tenant's queries.
-func checkWritten(tenant string, keys []string) error {
-	for _, key := range keys {
-		if grains.Tenant(key) != tenant {
-			return failure.New(failure.Denied, "the request names the key %.200q, which does not belong to %q; begin it with %q",
-				key, tenant, tenant+"/")
-		}
-		if tag := keyspace.Tag(key); grains.Tenant(tag) != tenant {
-			return failure.New(failure.Denied, "the key %.200q has the tag %.200q, which does not belong to %q; remove the braces, or begin the tag with %q",
-				key, tag, tenant, tenant+"/")
-		}
-	}
-	return nil
 }

@@ -174,10 +174,15 @@ func TestAWriteStaysInItsTenant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type keys struct{ A, B, C string }
 		bound := grains.Write[keys, none]("Purse", "Pay").Reaches(func(in keys) string { return in.A })
-		w := grainstest.Strict(t, orgs(nil), grains.New("Purse", grains.OnWrite(bound, func(*none, *grains.Turn, keys) (none, error) {
+		w := grainstest.Strict(t, orgs(nil), grains.New("Purse", grains.OnWrite(bound, func(calls *int, _ *grains.Turn, _ keys) (none, error) {
+			*calls++
 			return none{}, nil
 		})))
 		give(t, w, "acme", "ann", "admin")
+		give(t, w, "evil", "eve", "admin")
+		if _, err := bound.Call(t.Context(), w, "acme/old {evil}", keys{}); err != nil {
+			t.Fatal(err)
+		}
 		var api http.Handler
 		for range 2 { // as in two tests of a program
 			bound.Reaches(func(in keys) string { return in.B })
@@ -185,6 +190,7 @@ func TestAWriteStaysInItsTenant(t *testing.T) {
 		}
 		for key, status := range map[string]string{
 			"acme/1": "200", "{acme}:{evil}": "200", "acme/{acme}": "200", "acme/{acme/7}:1": "200", "acme/{}": "200",
+			"acme/{17}": "200", "acme/old {evil}": "200", "acme/{{a}}": "200",
 			"evil/1": "403", "acme/for {evil}": "403", "acme/{evil/7}": "403",
 		} {
 			if got := post(t, api, "ann", "/Purse/Pay?key="+url.QueryEscape(key), "{}"); !strings.HasPrefix(got, status) {

@@ -37,6 +37,8 @@ const checks = [
   [() => set({ Note: undefined, At: null, Mass: 1e30 }).then(() => sent[0].body), [], `{"At":null,"Mass":1e+30} 1`],
   ...[`{"ID":235191684988928001,"Text":"\\" 235191684988928001","N":[-9223372036854775808,18446744073709551615,0.1234567890123456,1]}`].map((body) =>
     [async () => (await set(await set(1)), sent[1].body), [text(body)], `${body} 2`]),
+  [async () => String(await set(1)), [text("123456789012345678901234")], "123456789012345678901234 1"],
+  [async () => typeof (await set(1)), [text("123456789012345680000")], "number 1"], // a float64 of Go
   [async () => typeof (await set(1)), [text("9007199254740991")], "number 1"],
 
   [() => set(1), [text("down", 521), text("down", 530)], "1 3"],

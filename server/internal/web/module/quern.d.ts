@@ -22,7 +22,7 @@ export interface Options {
   timeout?: number;
   /** If it is false, each call has its own request. By default, the calls of one method that are made in the same turn of the event loop share one, if the server allows that. */
   batch?: boolean;
-  /** Decodes replies and entries. The default is like JSON.parse, but returns a bigint for an integer from 2^53 to 2^64, unless it is whole millions. */
+  /** Decodes replies and entries. The default is like JSON.parse, but returns a bigint for an integer from 2^53 to 2^64, unless it is whole millions, and for a larger one whose digits would change. */
   parse?: (text: string) => unknown;
   /** Is told "live" while no watch or feed is more than 5 s behind the node. It is not "live" after an error has
    * ended the last of them, or one that has no onError. */

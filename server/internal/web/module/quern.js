@@ -388,7 +388,7 @@ const stringOrNumber = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g;
 // needsBigInt reports whether a token of JSON is an integer that could not be sent back as a number.
 function needsBigInt(token) {
   const n = Number(token);
-  return /^-?\d+$/.test(token) && isLarge(n) && (mayBeRounded(n) || String(n) !== token);
+  return /^-?\d+$/.test(token) && !Number.isSafeInteger(n) && (mayBeRounded(n) || String(n) !== token);
 }
 
 // parseExactly is like JSON.parse, but returns a BigInt for an integer that a number cannot hold.
