@@ -69,6 +69,14 @@ func (r *turn) isQueuedAs(id string) bool {
 	return r.phase() == Queued && r.Queued.ID == id && r.isCaller(r.Queued)
 }
 
+// expectsRun reports whether the key is free, or has an ended run that its queue or a Start can replace.
+func (r *turn) expectsRun() bool {
+	if r.Phase.Final() && !r.isRequeued() {
+		return r.replaces || r.queue(r.t.Key()) != ""
+	}
+	return r.phase() == ""
+}
+
 // makeRoom frees the key for a job of the caller, if the job's choice or the workflow allows that.
 func (r *turn) makeRoom(choice IfTaken, fromQueue bool) {
 	switch {

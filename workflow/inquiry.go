@@ -174,8 +174,8 @@ func (q *queueTurn) inquire(in inquiry) error {
 		return nil
 	}
 	if in.Tag == flushTag {
-		j, waits := jobIn(q.t, q.waiting, q.t.Caller().Key)
-		if !waits || j.Key != in.ID {
+		j, table := q.find(q.t, q.t.Caller().Key)
+		if (table != &q.waiting && !j.Pinging) || j.Key != in.ID {
 			return NotFound
 		}
 		q.stop(j) // a node of 0.5.0 has ignored the run's Done
@@ -201,6 +201,10 @@ func (q *queueTurn) ask(kind grains.Name, key string, in inquiry) {
 func (q *queueTurn) unknown(in inquiry) error {
 	if in.Tag == "" {
 		return q.abandon(in.ID)
+	}
+	if in.Tag == pingTag {
+		q.pingReturned(in.ID)
+		return nil
 	}
 	if j, ok := q.attemptOf(in.Tag); ok {
 		q.finish(j, nil, faultOf(NotFound.Refuse("the run %s/%s no longer exists", j.Run, j.ID)), 0)

@@ -100,8 +100,8 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 	}
 	e.parts = append(e.parts,
 		onWrite(e, f.Start, f.start),
-		onWrite(e, f.Cancel, (*turn).cancel),
-		onWrite(e, f.Abort, (*turn).abort),
+		onWrite(e, f.Cancel, onceStarted((*turn).cancel)),
+		onWrite(e, f.Abort, onceStarted((*turn).abort)),
 		onWrite(e, f.Retry, (*turn).retry),
 		onCommand(e, f.Erase, (*turn).erase),
 		grains.OnRead(f.Status, func(s *state, t *grains.View, _ none) (Status[A], error) {
@@ -169,6 +169,19 @@ func onWrite[Q, A any](e *engine, m grains.WriteMethod[Q, A], handle func(*turn,
 // onCommand is onWrite for a method without a reply.
 func onCommand[Q any](e *engine, m grains.WriteMethod[Q, none], handle func(*turn, Q) error) grains.Part[state] {
 	return onWrite(e, m, func(r *turn, in Q) (none, error) { return none{}, handle(r, in) })
+}
+
+// onceStarted makes the calls of a handler wait while the key is open to a new run, because they may have overtaken
+// the message that starts it. They do not wait in a test world, whose time stands still during a call.
+func onceStarted[Q, A any](handle func(*turn, Q) (A, error)) func(*turn, Q) (A, error) {
+	return func(r *turn, in Q) (out A, err error) {
+		if inWorld, _ := r.t.Testing(); !inWorld && r.expectsRun() {
+			if err := r.t.Wait("start", callPatience); err != nil {
+				return out, err
+			}
+		}
+		return handle(r, in)
+	}
 }
 
 // bindTask binds the task that performs a step, or all calls.

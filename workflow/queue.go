@@ -136,7 +136,7 @@ type PendingJob struct {
 	ID, Group string
 	Running   bool
 	Attempts  int    // including a running one
-	Fault     *Fault `json:",omitempty"` // of the latest attempt that has failed
+	Fault     *Fault `json:",omitempty"` // of the latest attempt that has failed, or of the failed job that it has replaced
 }
 
 // Stats counts the jobs of a queue.

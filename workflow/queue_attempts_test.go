@@ -227,3 +227,90 @@ func TestFailingAndDeadJobsAreFindings(t *testing.T) {
 		check("")
 	})
 }
+
+func TestBlockedWorkerUsesUpNoAttempt(t *testing.T) {
+	t.Parallel()
+	for method, left := range map[string]int{"Finish": 1, "Extend": 1, "Add": 0} {
+		inBubble(t, func(t *testing.T, n *realNode) {
+			n.deploy(forWorkers(oneAttempt))
+			do(t, n, chores.Add, "main", textJob{})
+			do(t, n, chores.Take, "main", workflow.Take{})
+			n.blockFor(10*time.Second, "Chores", method, func() {})
+			for _, want := range []int{left, 0} {
+				if leases := do(t, n, chores.Take, "main", workflow.Take{Wait: 10 * time.Second}); len(leases) != want {
+					t.Errorf("after a block of %s, the leases are %+v, want %d", method, leases, want)
+				}
+			}
+		})
+	}
+}
+
+func TestRatesHoldForRunsThatWereHeldBack(t *testing.T) {
+	t.Parallel()
+	rate := workflow.Limit{Starts: 2, Per: time.Second}
+	for held, limits := range map[time.Duration]workflow.Limits{time.Second: {Total: rate}, 70 * time.Second: {Group: rate}} {
+		inBubble(t, func(t *testing.T, n *realNode) {
+			var starts atomic.Int64
+			kinds := []*grains.Kind{chores.KindFor(limits, errand), managers(), errands(func(*workflow.Attempt, string) (string, error) {
+				starts.Add(1)
+				return "", nil
+			})}
+			n.deploy(kinds...)
+			fill := func() {
+				do(t, n, manager.Start, "canceled", "")
+				do(t, n, manager.Start, "aborted", "")
+				for i := range 13 {
+					do(t, n, chores.Add, "main", textJob{ID: fmt.Sprint(i)})
+				}
+				n.Advance(10 * time.Second)
+				do(t, n, manager.Cancel, "canceled", "")
+				do(t, n, manager.Abort, "aborted", "")
+				do(t, n, chores.Interrupt, "main", "0")
+			}
+			n.blockFor(0, "Errand", "workflow_begin", func() { n.blockFor(held, "Errand", "workflow_inquire", fill) })
+			n.deploy(kinds...)
+			n.wantTwoPerSecond(&starts, 12)
+			for key, err := range errand.List(t.Context(), n, workflow.Queued) {
+				t.Errorf("%s is still queued (%v)", key, err)
+			}
+		})
+	}
+}
+
+func TestRatesHoldForRunsAfterAPause(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		var starts atomic.Int64
+		limits := workflow.Limits{Total: workflow.Limit{Starts: 2, Per: time.Second}}
+		n.deploy(chores.KindFor(limits, errand), errands(func(*workflow.Attempt, string) (string, error) {
+			starts.Add(1)
+			return "", nil
+		}))
+		paused := n.PauseGrains(t.Context())
+		for range 12 {
+			do(t, n, chores.Add, "main", textJob{})
+			n.Advance(time.Second)
+		}
+		if err := errors.Join(paused, n.ResumeGrains(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		n.wantTwoPerSecond(&starts, 12)
+	})
+}
+
+// wantTwoPerSecond checks the rate at which runs begin, and their number.
+func (n *realNode) wantTwoPerSecond(starts *atomic.Int64, want int64) {
+	n.t.Helper()
+	var total int64
+	for second := range 40 { // a message that was blocked waits for up to 30 s
+		n.Advance(time.Second)
+		begun := starts.Swap(0)
+		if begun > 3 {
+			n.t.Fatalf("%d runs have begun in second %d", begun, second)
+		}
+		total += begun
+	}
+	if total != want {
+		n.t.Errorf("%d runs have begun, want %d", total, want)
+	}
+}

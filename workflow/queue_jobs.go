@@ -235,6 +235,7 @@ func (q *queueTurn) release(j *jobState) {
 	j.Token = ""
 	j.Load = 0
 	j.Run = ""
+	j.Pinging = false
 	g := q.group(j.Group)
 	g.Running--
 	q.review(j.Group, g)
@@ -289,7 +290,8 @@ func (q *queueTurn) backOff(j *jobState, f *Fault, n int, delay time.Duration) {
 
 // noteFault keeps the beginning of the reason for which a job needs another attempt.
 func (j *jobState) noteFault(f *Fault) {
-	j.Fault = &Fault{Reason: f.Reason, Message: strings.ToValidUTF8(f.Message[:min(len(f.Message), jobNameBytes)], "")}
+	shorten := func(text string) string { return strings.ToValidUTF8(text[:min(len(text), jobNameBytes)], "") }
+	j.Fault = &Fault{Reason: f.Reason, Refusal: shorten(f.Refusal), Message: shorten(f.Message)}
 }
 
 // requeue makes a released job wait for its next attempt, or ends it if it may have none.
@@ -360,6 +362,7 @@ func (q *queueTurn) end(j *jobState, reply json.RawMessage, f *Fault) {
 	j.Fault = f
 	if _, followed := q.followerOf(j); followed {
 		q.discardDead(j)
+		q.inheritFault(j)
 		return
 	}
 	q.stopTimer(&j.Expiry)

@@ -35,12 +35,14 @@ const (
 	queuedTag = "$queued"
 	// announceTag must differ from it, because on a node of 0.5.0, a failed run answers an announcement with its result.
 	announceTag = "$announced"
+	// pingTag marks the inquiry of pingRun, whose ID is the token.
+	pingTag = "$ping"
 )
 
 // announce tells the run of a job that it waits in the queue, unless the job has been started. A retried job must be
 // announced before it starts, because its run may have been stopped while it waited.
 func (q *queueTurn) announce(id string) {
-	if j, ok := q.waiting.Get(q.t, id); ok {
+	if j, table := q.find(q.t, id); table == &q.waiting || j.Pinging {
 		body, _ := q.bodies.Get(q.t, id)
 		to := &address{Kind: q.workflow, Key: id, Method: inquireMethod}
 		q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: announceTag, Queued: true, IfTaken: j.IfTaken}))
@@ -91,6 +93,9 @@ func (q *queueTurn) abandon(id string) error {
 	switch {
 	case j.Run != "":
 		return q.withdraw(id)
+	case j.Pinging:
+		q.release(j)
+		q.remove(j)
 	case table == &q.running:
 		q.t.Cancel(j.Key)
 		q.release(j)

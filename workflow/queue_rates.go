@@ -11,6 +11,9 @@ import (
 // A queue counts a start when it creates the task, but the node may hold tasks back, and then begin them all at once:
 // after a restart, a move or a block, or if its slots were full. So the attempts check the rates once more as they
 // begin. They all run on the queue's node, so memory is enough. An attempt that comes too early returns to the queue.
+//
+// The messages that begin runs can be held back too, and runs share no memory. So the queue first pings the run's key,
+// and checks the rates once more when it has the answer.
 
 // rateSlack is the least number of microseconds by which an attempt may be early, because the previous one was late.
 const rateSlack = paceBurst + 200_000
@@ -81,8 +84,12 @@ func (p pace) follow(gap, now pace) (next pace, fits bool) {
 	if gap == 0 {
 		return now, true
 	}
+	slack := max(rateSlack, gap/10)
+	if p > now+slack { // an import has set the time back
+		return now, true
+	}
 	next = max(p+gap, now)
-	return next, next-now <= max(rateSlack, gap/10)
+	return next, next-now <= slack
 }
 
 // sweep removes the attempts and the groups that have rested, whenever the number of attempts has doubled.
@@ -97,4 +104,45 @@ func (b *beginnings) sweep(now pace) {
 		return a.until < now
 	})
 	b.sweepAt = 2*len(b.attempts) + queueBatch
+}
+
+// pingRun sends an inquiry that the job's run refuses, in any version. The job has a lease meanwhile, so that it starts
+// again if the refusal is lost, or a node of 0.5.0 ignores it. The caller stores the job.
+func (q *queueTurn) pingRun(j *jobState) {
+	j.Attempt--
+	j.Pinging = true
+	q.ask(q.workflow, j.ID, inquiry{ID: j.Token, Tag: pingTag})
+	q.setTimer(&j.Timer, q.now+queueCheck, queueTimer{Of: timerLease, Name: j.ID})
+}
+
+// pingReturned begins the run of a job, if it may begin now.
+func (q *queueTurn) pingReturned(token string) {
+	j, ok := q.attemptOf(token)
+	if !ok || !j.Pinging {
+		return
+	}
+	g, now := q.group(j.Group), pace(q.now*1000)
+	total, fitsTotal := q.s.Begun.follow(pace(q.totalLimit().gap()), now)
+	group, fitsGroup := g.Begun.follow(pace(q.groupLimit(j.Group).gap()), now)
+	if !fitsTotal || !fitsGroup || q.s.Paused || q.workflow == "" || q.whyStopped(j) != nil {
+		q.recall(j)
+		return
+	}
+	q.s.Begun, g.Begun = total, group
+	q.groups.Put(q.t, j.Group, g)
+	q.stopTimer(&j.Timer)
+	j.Attempt++
+	j.Pinging = false
+	body, _ := q.bodies.Get(q.t, j.ID)
+	q.startRun(j, body)
+	q.running.Put(q.t, j.ID, *j)
+}
+
+// recall returns a job whose run has only been pinged to its place in the queue, or ends it if it has been stopped.
+func (q *queueTurn) recall(j *jobState) {
+	q.release(j)
+	q.enqueue(j, q.now)
+	if q.whyStopped(j) != nil {
+		q.stop(j)
+	}
 }

@@ -71,6 +71,9 @@ func (q *queueTurn) interrupt(id string) error {
 		return q.errNoJob("running", id)
 	}
 	q.t.Cancel(j.Key)
+	if j.Pinging { // its run is queued
+		j.Run = q.workflow
+	}
 	if j.Run != "" {
 		q.cancelRun(j.Run, j)
 	}

@@ -23,8 +23,12 @@ type queueState struct {
 	Wake   int64   `json:",omitempty"` // when the reminder is due, or 0; no timer is earlier
 	Rules  Limit   `json:",omitzero"`  // the groupRules of the program that has made the latest change
 	Sweep  *string `json:",omitempty"` // the first group that has not been reviewed under Rules
-	// Failing is the ID of the latest job that has failed several times, until that job ends.
+	// Failing is the ID of the latest job that has failed several times or has replaced a failed one, until that job ends.
 	Failing string `json:",omitempty"`
+
+	Begun    pace  `json:",omitempty"` // of the runs that have really begun; see queue_rates.go
+	Probed   int64 `json:",omitempty"` // when the latest probe ended; see awaitProbe
+	Hindered bool  `json:",omitempty"` // the result of that probe
 }
 
 type jobTable = grains.Table[string, jobState]
@@ -94,6 +98,8 @@ type jobState struct {
 	Resumed       bool          `json:",omitempty"` // an attempt that Attempt does not count may have called the function
 	Refused       string        `json:",omitempty"` // the Result.Refused of the latest attempt
 	Held          *heldEnding   `json:",omitempty"` // see awaitStrays
+	Pinging       bool          `json:",omitempty"` // the job counts as running, but has yet to begin its run; see pingRun
+	Heir          bool          `json:",omitempty"` // the job has replaced a failed one; see inheritFault
 }
 
 // heldEnding is the result of a job that has ended at the given time.
@@ -120,6 +126,7 @@ type groupState struct {
 	Rank    rank          `json:",omitzero"`  // of that job
 	Running int           `json:",omitempty"`
 	Pace    pace          `json:",omitempty"`
+	Begun   pace          `json:",omitempty"` // see queueState
 	Place   rank          `json:",omitzero"`  // set while the group is in the rotation
 	Timer   queueTimerKey `json:",omitzero"`  // set while only time has to pass for its next start, or for its removal
 	Current string        `json:",omitempty"` // with Limits.Ordered, the ID of the job that has begun and must end first

@@ -102,6 +102,22 @@ func (q *queueTurn) supersede(holder *jobState, table *jobTable, j *jobState, bo
 		j.Follows, j.ID = j.ID, holder.followerID()
 	}
 	q.admit(j, body)
+	if j.Follows == "" && (table == &q.dead || holder.Heir) {
+		q.inheritFault(holder)
+	}
+}
+
+// inheritFault reports the job that has just taken the ID of a failed one as failing, until it ends. The failed job
+// cannot stay among the dead ones, because a Retry would apply its request after the later one.
+func (q *queueTurn) inheritFault(failed *jobState) {
+	if failed.Fault == nil || failed.Fault.Refusal == string(Canceled) {
+		return
+	}
+	j, _ := jobIn(q.t, q.waiting, failed.ID)
+	j.Heir = true
+	j.noteFault(failed.Fault)
+	q.waiting.Put(q.t, j.ID, *j)
+	q.s.Failing = j.ID
 }
 
 // discardDead removes a failed job whose ID a later job takes.
@@ -130,6 +146,7 @@ func (q *queueTurn) checkFollower(j *jobState) {
 		holder.Followed = false
 		q.discardDead(holder)
 		q.promote(j)
+		q.inheritFault(holder)
 	case nil:
 		q.promote(j)
 	default:

@@ -1,9 +1,11 @@
 package workflow_test
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -172,4 +174,53 @@ func TestWaitRightAfterAddSkipsThePreviousRun(t *testing.T) {
 			n.Advance(time.Millisecond)
 		}
 	})
+}
+
+func TestCallsRightAfterAddReachTheRun(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		n.deploy(chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+		for _, name := range []string{"Ends", "Cancel", "Abort"} {
+			call := grains.Write[string, json.RawMessage]("Errand", name) // as a program of 0.5.0 declares it
+			for _, text := range []string{"to a free key", "to a used key"} {
+				replied := make(chan error, 1)
+				n.blockFor(100*time.Millisecond, "Errand", "workflow_begin", func() {
+					do(t, n, chores.Add, "main", textJob{ID: name, IfTaken: workflow.Replace})
+					go func() {
+						_, err := call.Call(t.Context(), n, name, text)
+						replied <- err
+					}()
+				})
+				err := <-replied
+				if s := status(t, n, errand, name); err != nil || !strings.Contains(fmt.Sprint(s.Result, s.Fault), text) {
+					t.Errorf("%s %s has got %v, and the run is %+v", name, text, err, s)
+				}
+			}
+			wantRefusal(t, n, call, "nobody", "", workflow.NotFound)
+		}
+		wantRefusal(t, n, errandEnds.WriteMethod, "Ends", "", workflow.Ended)
+	})
+}
+
+func TestFailureIsReportedUntilALaterJobSucceeds(t *testing.T) {
+	t.Parallel()
+	for _, follows := range []bool{true, false} {
+		r := newQueueRig(t, forWorkers(oneAttempt))
+		r.add("j")
+		token, later := r.take("j")[0].Token, textJob{ID: "j", Request: "later", IfTaken: workflow.Follow}
+		if follows {
+			queueDo(r, chores.Add, later)
+		}
+		queueDo(r, chores.Finish, textOutcome{Token: token, Fault: &workflow.Fault{Refusal: "NO_INK"}})
+		for range 2 {
+			queueDo(r, chores.Add, later)
+			if f := queueRead(r, chores.Pending, "")[0].Fault; !strings.Contains(fmt.Sprint(f), "NO_INK") || len(r.listed()) != 2 {
+				t.Errorf("the later job has the fault %v, and the queue is listed as %v", f, r.listed())
+			}
+		}
+		r.finish(r.take("later")...)
+		if all := r.listed(); len(all) != 1 {
+			t.Errorf("after a success, the queue is listed as %v", all)
+		}
+	}
 }

@@ -38,6 +38,9 @@ type jobTask struct {
 	Deadline      int64     `json:",omitempty"`
 	Repeats       []string  `json:",omitempty"`
 	Rates         *jobRates `json:",omitempty"` // nil unless the job's starts are limited
+
+	// Probe is set instead of all other fields; see awaitProbe. Version 0.5.0 skips the task, and ignores its result.
+	Probe bool `json:",omitempty"`
 }
 
 // jobEnding is the reply of a task.
@@ -67,9 +70,12 @@ func (q *queueTurn) perform() {
 	for j := q.next(); j != nil; j = q.next() {
 		body, _ := q.bodies.Get(q.t, j.ID)
 		q.start(j, j.newToken())
-		if q.function != nil {
+		switch {
+		case q.function != nil:
 			q.startTask(j, body)
-		} else {
+		case q.ratesOf(j) != nil:
+			q.pingRun(j)
+		default:
 			q.startRun(j, body)
 		}
 		q.running.Put(q.t, j.ID, *j)
@@ -101,6 +107,9 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 
 // attempt is the code of the task. The previous deployment may have started it.
 func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
+	if in.Probe {
+		return jobEnding{}, k.probe(t)
+	}
 	key, id, _ := strings.Cut(in.Work, " ")
 	if k.function == nil {
 		return skipped(t, errors.New("a deployment has taken the queue's function away")), nil
@@ -169,6 +178,11 @@ func (k *queueKind) request(_ *queueState, t *grains.View, id string) (json.RawM
 }
 
 func (q *queueTurn) taskEnded(r grains.Result[jobTask, jobEnding]) error {
+	if r.Request.Probe {
+		q.s.Probed, q.s.Hindered = q.now, r.Excused
+		q.wakeAt(q.now)
+		return nil
+	}
 	j, ok := q.attemptOf(r.Request.Token)
 	if !ok { // the queue has been put back
 		return nil

@@ -121,6 +121,9 @@ func (q *queueTurn) runTimers(none) error {
 			q.wakeAt(key.At)
 			break
 		}
+		if timer.Of == timerLease && q.awaitProbe(key.At) {
+			break
+		}
 		handled++
 		if q.timers.Has(q.t, key) { // an earlier timer may have ended its job
 			q.timers.Delete(q.t, key)
@@ -145,7 +148,9 @@ func (q *queueTurn) fire(timer queueTimer, at int64) {
 			q.stop(j)
 		}
 	case timerLease:
-		if j, ok := jobIn(q.t, q.running, timer.Name); ok {
+		if j, ok := jobIn(q.t, q.running, timer.Name); j.Pinging {
+			q.recall(j)
+		} else if ok {
 			q.expireLease(j, at)
 		}
 	case timerGroup:

@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"errors"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -95,11 +96,34 @@ func (q *queueTurn) lease(j *jobState) {
 // expireLease ends a lease that has expired at the given time. If the timer is overdue, the queue was read-only,
 // blocked or out of service then, so the worker could neither extend nor finish the lease.
 func (q *queueTurn) expireLease(j *jobState, at int64) {
-	if q.now-at > leaseOverdue {
+	if q.now-at > leaseOverdue || (q.s.Hindered && at <= q.s.Probed) {
 		q.excuse(j, leaseExpired, 0)
 	} else {
 		q.finish(j, nil, leaseExpired, 0)
 	}
+}
+
+// awaitProbe reports whether a lease that has expired at the given time must stay until a task has found out whether
+// its worker was blocked. A handler cannot see the blocks of other methods.
+func (q *queueTurn) awaitProbe(at int64) bool {
+	if q.limits.Retries.Attempts == 0 || at <= q.s.Probed || q.now-at > leaseOverdue {
+		return false
+	}
+	q.task.Start(q.t, jobTask{Probe: true}, grains.Named("probe"), grains.Attempts(1))
+	q.wakeAt(at + leaseOverdue + 1)
+	return true
+}
+
+// probe fails if a worker's calls would. Its own have no token, so they change nothing.
+func (k *queueKind) probe(t *grains.TaskTurn) error {
+	_, err := method[string](k.name, "Extend").Call(t, t, t.Key(), "")
+	if errors.Is(err, Lost) {
+		_, err = method[none](k.name, "Finish").Call(t, t, t.Key(), none{})
+	}
+	if errors.Is(err, Lost) {
+		return nil
+	}
+	return err
 }
 
 // leased returns the job whose lease has the given token.

@@ -30,7 +30,7 @@ type Signal[V any] struct {
 
 // NewSignal declares a signal of the workflow with the given kind.
 func NewSignal[V any](kind grains.Name, name string) Signal[V] {
-	m := grains.Write[V, bool](kind, name).NeedsRequest().Refuses(NotFound, Ended, Full, TooLarge)
+	m := grains.Write[V, bool](kind, name).NeedsRequest().Refuses(NotFound, Ended, Full, TooLarge).Waits()
 	return Signal[V]{WriteMethod: m, kind: kind, name: name, declared: name}
 }
 
@@ -94,13 +94,13 @@ type boundSignal struct {
 
 // OnSignal lets the workflow receive a signal.
 func OnSignal[V any](s Signal[V]) Part {
-	receive := func(r *turn, value V) (bool, error) {
+	receive := onceStarted(func(r *turn, value V) (bool, error) {
 		encoded, err := s.codec.Marshal(value)
 		if err != nil {
 			return false, err
 		}
 		return r.signal(s.name, encoded)
-	}
+	})
 	return Part{bind: func(e *engine) {
 		e.signals[s.name] = boundSignal{s.kind, s.codec}
 		e.parts = append(e.parts, onWrite(e, s.WriteMethod, receive), grains.StoresWith[state]("signal_"+s.name, s.codec))

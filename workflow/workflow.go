@@ -61,6 +61,8 @@ type Record struct {
 
 // Workflow declares a kind whose grains are runs. Q is the request and A the result. The fields are
 // ordinary methods, with the same names over HTTP. So they work with Call, Send, In, Allow and Watch.
+//
+// A call of Cancel, Abort or a signal waits for up to 2 s if a message may be about to start the run.
 type Workflow[Q, A any] struct {
 	// Start begins the run of a key. Repeating it with the same request has no effect while the run is
 	// kept, so it needs no idempotency key. Another request is refused with Exists. See also IfEnded.
@@ -92,8 +94,8 @@ type Workflow[Q, A any] struct {
 func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 	return Workflow[Q, A]{
 		Start:   grains.Write[Q, Phase](kind, "Start").NeedsRequest().Refuses(Exists, TooLarge),
-		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound),
-		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound),
+		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound).Waits(),
+		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound).Waits(),
 		Retry:   grains.Write[none, Phase](kind, "Retry").Refuses(NotFound, Ended),
 		Erase:   grains.Write[none, none](kind, "Erase"),
 		Status:  grains.Read[none, Status[A]](kind, "Status"),
@@ -116,8 +118,12 @@ func (f Workflow[Q, A]) UpgradeReply(upgrades ...grains.ValueUpgrade[A]) Workflo
 	return f
 }
 
-// startPatience is how long Wait gives the message that starts a run.
-const startPatience = 5 * time.Second
+// These are the times that Wait and a call give the message that starts a run. That of a call stays below the usual
+// timeouts, so that its caller still gets the refusal.
+const (
+	startPatience = 5 * time.Second
+	callPatience  = 2 * time.Second
+)
 
 // Wait returns the result or the error of a run once it has ended. It survives restarts. The message that starts the
 // run may still be on its way, so Wait returns NotFound only if no run appears within 5 s, or before ctx is done.
