@@ -248,8 +248,8 @@ func (x *execution) validateRemovals() string {
 // lingerer returns the path of a canceled operation that has yet to end, or "". It prefers the latest, which is
 // likely to end last.
 func (x *execution) lingerer() string {
-	for last := len(x.lingering) - 1; last >= 0; last-- {
-		if op := x.lingering[last]; op.End == 0 {
+	for last, op := range slices.Backward(x.lingering) {
+		if op.End == 0 {
 			return op.path
 		}
 		x.lingering = x.lingering[:last]

@@ -61,7 +61,7 @@ func (c *clause) shrink(fails func() bool) {
 }
 
 func dropNeedless[T any](list *[]T, fails func() bool) {
-	for i := len(*list) - 1; i >= 0; i-- {
+	for i := range slices.Backward(*list) {
 		whole := *list
 		*list = slices.Concat(whole[:i], whole[i+1:])
 		if !fails() {

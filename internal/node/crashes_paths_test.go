@@ -370,7 +370,7 @@ func (*parcel) UnmarshalJSON(text []byte) error {
 
 func TestUnmarshalerThatCrashesTheNodeIsRefused(t *testing.T) {
 	t.Parallel()
-	inMinefield(t, "request", func(t *testing.T, m *minefield) {
+	inMinefield(t, "request", func(_ *testing.T, m *minefield) {
 		parcelField.Store(m)
 		unwrap := grains.Write[parcel, int]("Mine", "Unwrap")
 		m.deploy(grains.New("Mine", grains.OnWrite(unwrap, func(*int, *grains.Turn, parcel) (int, error) { return 0, nil })))

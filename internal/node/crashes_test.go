@@ -321,7 +321,7 @@ func TestHandlerThatExitsIsOnlyDelayed(t *testing.T) {
 				default:
 					_, err = layMine.Once("once").Call(ctx, m.n, "culprit", how)
 				}
-				ctx = callinfo.With(t.Context(), &callinfo.Info{Resent: true})
+				ctx = callinfo.With(t.Context(), &callinfo.Info{Resent: true}) //nolint:fatcontext // it does not nest
 				m.restart(time.Second)
 			}
 			for m.crashes < 4 {

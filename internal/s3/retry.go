@@ -96,7 +96,7 @@ func (l *link) hedge(r *http.Request, body []byte) (*http.Response, error) {
 	results := make(chan result, 1+hedges)
 	var cancels []context.CancelFunc
 	start := func() {
-		ctx, cancel := context.WithCancel(r.Context())
+		ctx, cancel := context.WithCancel(r.Context()) //nolint:gosec // called below, or when the body is closed
 		index := len(cancels)
 		cancels = append(cancels, cancel)
 		go func() {

@@ -90,9 +90,9 @@ func (r *rig) resend() time.Duration {
 
 func TestDelayGrowsUntilASuccess(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
-		for _, least := range []time.Duration{0, 0, 2, 8, 32, 128, 512, 1800, 1800, 1800, 1800, 1800} {
-			if delay := r.resend(); delay < least*time.Second || delay > 2*least*time.Second {
-				t.Fatalf("the delay is %v, want %d s or up to twice that", delay, least)
+		for _, least := range []float64{0, 0, 2, 8, 32, 128, 512, 1800, 1800, 1800, 1800, 1800} {
+			if delay := r.resend(); delay.Seconds() < least || delay.Seconds() > 2*least {
+				t.Fatalf("the delay is %v, want %v s or up to twice that", delay, least)
 			}
 			r = r.crash()
 		}

@@ -23,7 +23,7 @@ const (
 	// CallsID stands for the calls of a grain where operators give the ID of a message.
 	CallsID = "calls"
 
-	// The stored error of a parked message begins with ParkedText. It contains evidenceText, unless release 0.5.0 has
+	// ParkedText begins the stored error of a parked message. That contains evidenceText, unless release 0.5.0 has
 	// parked the message, and becomes releasedText after a retry. The error of a suspect ends with delayedText.
 	ParkedText   = "CRASHES_NODE: "
 	evidenceText = " has ended a process with "

@@ -93,6 +93,7 @@ func isTaken(t *testing.T, node *quern.Node) bool {
 func TestWaitEndsAtEndStreams(t *testing.T) {
 	t.Parallel()
 	inEachWayToWait(t, func(t *testing.T, p protocol) {
+		t.Helper()
 		node, site := traySite(t)
 		call := serveStream(site, p.request(t, "ann"))
 		if err := node.EndStreams(t.Context(), "ann"); err != nil {
@@ -107,6 +108,7 @@ func TestWaitEndsAtEndStreams(t *testing.T) {
 func TestWaitEndsWithItsRights(t *testing.T) {
 	t.Parallel()
 	inEachWayToWait(t, func(t *testing.T, p protocol) {
+		t.Helper()
 		node, site := traySite(t)
 		call := serveStream(site, p.request(t, "ann"))
 		give(t, node, "acme", "ann", "")
@@ -120,6 +122,7 @@ func TestWaitEndsWithItsRights(t *testing.T) {
 func TestWaitEndsWithItsCaller(t *testing.T) {
 	t.Parallel()
 	inEachWayToWait(t, func(t *testing.T, p protocol) {
+		t.Helper()
 		node, site := traySite(t)
 		r := p.request(t, "ann")
 		ctx, hangUp := context.WithCancel(r.Context())
@@ -136,6 +139,7 @@ func TestWaitEndsWithItsCaller(t *testing.T) {
 func TestWaitOutlastsItsChecks(t *testing.T) {
 	t.Parallel()
 	inEachWayToWait(t, func(t *testing.T, p protocol) {
+		t.Helper()
 		node, site := traySite(t)
 		r := p.request(t, "ann")
 		r.Header.Set("Origin", "https://app.example")

@@ -24,7 +24,9 @@ func TestCopiesOfACluster(t *testing.T) {
 			w.work(30 * time.Second)
 			clone := newWorld(t)
 			w.mu.Lock()
-			clone.dir, clone.log, clone.backups = w.dir, slices.Clone(w.log), slices.Clone(w.backups)
+			clone.dir = w.dir
+			clone.log = slices.Clone(w.log)
+			clone.backups = slices.Clone(w.backups)
 			w.mu.Unlock()
 			for range r.IntN(3) {
 				w.commit("copy 0")
