@@ -109,7 +109,7 @@ programs: ## Compare random programs with the model for SIMTIME, or run SEED=…
 
 .PHONY: workflows
 workflows: ## Disturb random workflows for SIMTIME, or run SEED=… (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v -run=TestRandomWorkflows ./workflow -workflows.time=$(SIMTIME)
+	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./workflow -workflows.time=$(SIMTIME)
 
 .PHONY: services
 services: consul postgres pgbouncer grpcio grpcurl prometheus seaweedfs typescript

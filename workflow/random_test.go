@@ -1,6 +1,7 @@
 package workflow_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -23,7 +24,15 @@ import (
 	"github.com/quern-io/quern/workflow"
 )
 
-var searchTime = flag.Duration("workflows.time", 30*time.Second, "with the tag long, the time for which to run fresh seeds")
+var searchTime = flag.Duration("workflows.time", 0, "with the tag long, run only TestRandomWorkflows, and for so long")
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *searchTime != 0 {
+		_ = flag.Set("test.run", "^TestRandomWorkflows$")
+	}
+	m.Run()
+}
 
 // TestRandomWorkflows runs random workflows on a node in virtual time, disturbs them, and checks the rules in
 // random_rules_test.go. A seed determines the plan, but not the order of goroutines or the jitter of retries, so
@@ -39,7 +48,7 @@ func TestRandomWorkflows(t *testing.T) {
 			j = shrinkPlan(t, j)
 			t.Errorf("this rule is broken: %s\n\n%s\n%s", j.verdict, p.root.format(""), strings.Join(j.history, "\n"))
 		}
-		if tier.Long && time.Since(began) > *searchTime {
+		if tier.Long && time.Since(began) > cmp.Or(*searchTime, 30*time.Second) {
 			break
 		}
 	}
@@ -450,7 +459,7 @@ func (tr *trial) help(r *judgedRun, s workflow.Status[string]) {
 	for _, one := range history(tr.t, tr, saga, r.key) {
 		byMistake := slices.ContainsFunc(tr.mistakes, func(p [2]time.Time) bool { return !one.Began.Before(p[0]) && !one.Began.After(p[1]) })
 		switch {
-		case byMistake && (strings.Contains(s.Problem, one.Name) || strings.Contains(one.Name, "Bad")): // no edition fits all of its records
+		case strings.Contains(one.Name, "Bad"), byMistake && strings.Contains(s.Problem, one.Name): // no edition fits all of its records
 			tr.call(r, "abort", "")
 			return
 		case needsSignals && one.Type == "signal" && one.Ended.IsZero() && one.Due.IsZero():

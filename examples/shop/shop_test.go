@@ -16,7 +16,6 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
-	"github.com/quern-io/quern/workflow"
 )
 
 var (
@@ -360,8 +359,8 @@ func TestLeavingErasesTheCustomer(t *testing.T) {
 				t.Errorf("%v still name the customer", found)
 			}
 			for _, id := range ids {
-				if err := CheckoutAt(w, id).Wait(t.Context()); !errors.Is(err, workflow.NotFound) {
-					t.Errorf("the run %s remains: %v", id, err)
+				if s, err := CheckoutAt(w, id).Status(t.Context()); s.Phase != "" || err != nil {
+					t.Errorf("the run %s is %s, %v; want none", id, s.Phase, err)
 				}
 			}
 			again := logIn(t, w, "alice@example.com")
