@@ -15,7 +15,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/problem"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -216,7 +215,7 @@ func LogCommand(ctx context.Context, log *slog.Logger, command, user, result str
 		user = anonymous
 	}
 	head := []slog.Attr{slog.String("command", command), slog.String("user", user), slog.String("result", result)}
-	log.LogAttrs(problem.Always(ctx), slog.LevelInfo, "audit", slices.Concat(head, about)...)
+	log.LogAttrs(ctx, slog.LevelInfo, "audit", slices.Concat(head, about)...)
 }
 
 // These limits bound the size of a line. A caller without rights must not be able to fill the log.

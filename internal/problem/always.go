@@ -7,8 +7,9 @@ import (
 
 type alwaysKey struct{}
 
-// Always returns the context for a record that an operator needs after an incident, such as a line of the audit trail.
+// Always returns the context for a record that an operator needs after an incident, such as the line about a purge.
 // A logger from [List.Watch] writes such a record whatever its level, unless that logger does not even write errors.
+// The same holds for every record with the message "audit", which libraries on the public API log too.
 func Always(ctx context.Context) context.Context {
 	return context.WithValue(ctx, alwaysKey{}, true)
 }
@@ -17,10 +18,17 @@ func Always(ctx context.Context) context.Context {
 type alwaysHandler struct{ slog.Handler }
 
 func (h alwaysHandler) Enabled(ctx context.Context, level slog.Level) bool {
-	if level >= slog.LevelInfo && ctx.Value(alwaysKey{}) != nil {
-		level = max(level, slog.LevelError)
+	if level >= slog.LevelInfo {
+		level = max(level, slog.LevelError) // Handle decides
 	}
 	return h.Handler.Enabled(ctx, level)
+}
+
+func (h alwaysHandler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Message == "audit" || ctx.Value(alwaysKey{}) != nil || h.Handler.Enabled(ctx, r.Level) {
+		return h.Handler.Handle(ctx, r)
+	}
+	return nil
 }
 
 func (h alwaysHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
