@@ -174,6 +174,9 @@ func (e *engine) confirm(t *grains.TaskTurn, q taskRequest) error {
 
 // isReached reports whether the code reaches a pending operation with its recorded request.
 func (e *engine) isReached(s *state, t *grains.View, path string) (bool, error) {
+	if !s.isUnfinished() { // the function of an erased run would get a zero request
+		return false, nil
+	}
 	of := run{key: t.Key(), round: s.Round, canceled: s.Cancel != nil, program: t.Kinds(), sought: path}
 	x := e.newExecution(of, maps.Collect(e.records.All(t)))
 	x.evaluate(t.Now().UnixMilli(), s.Seq)

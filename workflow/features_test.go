@@ -253,3 +253,22 @@ func TestEraseWithManyChildren(t *testing.T) {
 		n.wantNoGrains("Order")
 	})
 }
+
+// After a restart, the task of a call asks its run whether the code still makes that call. An erasure can come first.
+func TestQuestionToAnErasedRunRunsNoCode(t *testing.T) {
+	t.Parallel()
+	ask := grains.Write[string, bool]("Asker", "Ask")
+	inBubble(t, func(t *testing.T, n *realNode) {
+		n.deploy(
+			grains.New("Asker", grains.OnWrite(ask, func(_ *int, turn *grains.SlowTurn, key string) (bool, error) {
+				return grains.Read[string, bool]("Order", "workflow_reaches").Call(turn, turn, key, "Pay")
+			})),
+			newBank().orders(func(_ *workflow.Run, cents int) (string, error) {
+				t.Errorf("the function has run with the request %d", cents)
+				return "", nil
+			}))
+		if do(t, n, ask, "a", "erased") {
+			t.Error("the run reaches the call")
+		}
+	})
+}
