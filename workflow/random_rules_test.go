@@ -115,6 +115,7 @@ func (j *judge) inherits(label string, has func(*judgedRun) bool) bool {
 	return false
 }
 
+func (r *judgedRun) isRetried() bool { return r.retried }
 func (r *judgedRun) isErased() bool  { return r.erased || r.calling == "erase" }
 func (r *judgedRun) isAborted() bool { return r.aborted || r.calling == "abort" || r.isErased() }
 func (r *judgedRun) isStopped() bool { return r.canceled || r.aborted || r.erased }
@@ -299,10 +300,12 @@ func (j *judge) checkLedger(ledger map[string][]slip) {
 	for label, op := range j.ops {
 		has := func(key string) bool { return slices.Contains(ledger[key], op.request) }
 		isCall := op.verb == "call" || op.verb == "transact"
+		// A Retry makes a refused call again, and an aborted function does not see the new result.
+		outdated := op.err != nil && j.inherits(op.run, (*judgedRun).isRetried) && j.inherits(op.run, (*judgedRun).isAborted)
 		switch {
 		case op.verb == "transact" && has("calls") != has("copies"):
 			j.broken(ruleOnce, "half of %s was applied", label)
-		case isCall && (op.result != "" || op.err != nil) && has("calls") != (op.err == nil):
+		case isCall && !outdated && (op.result != "" || op.err != nil) && has("calls") != (op.err == nil):
 			j.broken(ruleTrue, "%s has returned %v, but the ledger has %v", label, op.err, ledger["calls"])
 		case op.is("writing") && op.succeeded && !has("attempts"):
 			j.broken(ruleOnce, "the write of %s is missing", label)

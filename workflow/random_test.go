@@ -293,7 +293,7 @@ func (tr *trial) beginsAfresh(verb, label string) (afresh bool) {
 	tr.judge.with(func(j *judge) {
 		switch verb {
 		case "erase":
-			afresh = j.inherits(label, func(r *judgedRun) bool { return r.retried })
+			afresh = j.inherits(label, (*judgedRun).isRetried)
 		case "retry":
 			for _, r := range j.runs {
 				op := j.ops[r.label]
