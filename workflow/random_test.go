@@ -418,9 +418,15 @@ func (tr *trial) finish() {
 		tr.readDead("Drop") // a dead job holds up its group in an ordered queue
 		var busy []string
 		for _, r := range tr.runs() {
-			if s := tr.status(r.key); s.Phase != "" && !s.Phase.Final() {
+			var erased bool
+			tr.judge.with(func(j *judge) { erased = j.mustBeGone(r) })
+			switch s := tr.status(r.key); {
+			case s.Phase == "":
+			case !s.Phase.Final():
 				busy = append(busy, fmt.Sprintf("%s is %s %s", r.label, s.Phase, s.Problem))
 				tr.help(r, s)
+			case erased: // a message that has met a block is retried after a delay
+				busy = append(busy, r.label+" awaits its erasure")
 			}
 		}
 		for _, key := range []string{"y", "z"} { // of the clients' jobs
