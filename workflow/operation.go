@@ -233,8 +233,11 @@ func encode[V any](w *Run, name string, value V) json.RawMessage {
 // since the operation was recorded, that is the former name.
 func (w *Run) nameOf(kind grains.Name, suffix string) string {
 	x := w.branch.of
-	if stored := x.storedName(kind); stored != kind && x.unreached[w.path(string(stored)+suffix)].Kind == stored {
-		kind = stored
+	if stored := x.storedName(kind); stored != kind {
+		// A retry keeps the operation's name, but records the kind's present one.
+		if recorded := x.unreached[w.path(string(stored)+suffix)].Kind; recorded == stored || recorded == kind {
+			kind = stored
+		}
 	}
 	return string(kind) + suffix
 }

@@ -146,6 +146,23 @@ func TestRenamedKindsBlockNothing(t *testing.T) {
 	wantRun(t, w, workflow.Succeeded, "[done job] 2")
 }
 
+func TestRetryAfterItsKindWasRenamed(t *testing.T) {
+	t.Parallel()
+	program := func(name grains.Name, refusal error) []*grains.Kind {
+		put := grains.Write[int, string](name, "Put")
+		return []*grains.Kind{
+			order.Kind(func(w *workflow.Run, _ int) (string, error) { return workflow.Call(w, put, "p", 1) }),
+			grains.New(name, grains.OnWrite(put, func(*account, *grains.Turn, int) (string, error) { return "done", refusal })).StoredAs("Purse"),
+		}
+	}
+	w := grainstest.New(t, program("Purse", workflow.TooLarge)...)
+	do(t, w, order.Start, "o", 0)
+	wantRun(t, w, workflow.Failed, "")
+	deploy(t, w, program("Wallet", nil)...)
+	do(t, w, order.Retry, "o", none{})
+	wantRun(t, w, workflow.Succeeded, "done")
+}
+
 func TestDeploymentFreesARunFromWhatItRemoves(t *testing.T) {
 	t.Parallel()
 	for name, line := range map[string]func(*workflow.Run){
