@@ -52,8 +52,18 @@ func TestUnreadPollRepliesAreBounded(t *testing.T) {
 		reply := bytes.Repeat([]byte("x"), 256<<10)
 		for _, shared := range []bool{true, false} {
 			k.send(pollsOf(1, polls))
+			// All polls must be waiting first, because a stream with unread replies may stop reading requests.
+			var answers []func([]byte)
 			for range polls {
-				if answer := <-b.waiting; shared {
+				select {
+				case answer := <-b.waiting:
+					answers = append(answers, answer)
+				case <-time.After(testTimeout / 2):
+					t.Fatalf("%d of %d polls are waiting, and the stream has %v", len(answers), polls, k.receive())
+				}
+			}
+			for _, answer := range answers {
+				if shared {
 					answer(reply)
 				} else {
 					answer(bytes.Clone(reply))
