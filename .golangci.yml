@@ -102,6 +102,10 @@ linters:
       - path: _test\.go
         linters: [thelper]
         source: (inBubble|inDepot|inEachProtocol|inEachWay|inMill|inMinefield|inPress|withDevices)\(|^func test[A-Z]
+      # Released names that only the engine needs are deprecated for programs, but not for the engine.
+      - path-except: ^(examples|workflow)/
+        linters: [staticcheck]
+        text: 'SA1019: .* (only the engine needs it|the engine sends a separate operation)'
       # A loop may do all of its work in its header.
       - linters: [revive]
         text: empty-block
@@ -111,16 +115,16 @@ linters:
         linters: [errorlint]
         text: type (assertion|switch) on error
       # Randomness is for jitter and load, except in the packages that handle secrets.
-      - path-except: ^(internal/(access|certs|secret)|server)/
+      - path-except: ^(internal/(security|text/secret)|server)/
         linters: [gosec]
         text: G404
       # Integer conversions are checked only where people write the numbers. The wire codecs wrap
       # integers as protobuf does, and are fuzzed against it.
-      - path-except: ^internal/keyfile/
+      - path-except: ^internal/transfer/keyfile/
         linters: [gosec]
         text: G115
       # Values are copied, compared and encoded through the addresses that a plan has computed.
-      - path: ^(internal/plan|grains)/
+      - path: ^(internal/values/plan|grains)/
         linters: [gosec]
         text: G103
       # A batch reads the keys in its requests without copying them.
@@ -132,7 +136,7 @@ linters:
         linters: [gosec]
         text: G103
       # Prefetching takes addresses; see package prefetch.
-      - path: ^actors/(commands_prefetch|dedup|internal/index/index|internal/session/window)\.go
+      - path: ^actors/(commands_prefetch|dedup|internal/resident/table|internal/idempotency/session_window)\.go
         linters: [gosec]
         text: G103
       # The simulation logs its own steps only for the reader of a failure.

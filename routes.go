@@ -7,9 +7,9 @@ import (
 	"runtime"
 
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/server"
 )
 

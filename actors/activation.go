@@ -2,18 +2,20 @@ package actors
 
 import (
 	"context"
+	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/blocks"
-	"github.com/quern-io/quern/actors/internal/crashes"
-	"github.com/quern-io/quern/actors/internal/decisions"
-	"github.com/quern-io/quern/actors/internal/outbox"
+	"github.com/quern-io/quern/actors/internal/collection"
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/indexing"
+	"github.com/quern-io/quern/actors/internal/inspect"
+	"github.com/quern-io/quern/actors/internal/isolation/blocks"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/overload"
-	"github.com/quern-io/quern/actors/internal/passes"
-	"github.com/quern-io/quern/actors/internal/shapes"
-	"github.com/quern-io/quern/actors/internal/sweep"
 	"github.com/quern-io/quern/actors/internal/timers"
-	"github.com/quern-io/quern/actors/internal/troubles"
+	"github.com/quern-io/quern/actors/internal/txn"
+	"github.com/quern-io/quern/storage"
 )
 
 // activation holds all state that lives for one activation of a shard. An activation is one period
@@ -40,18 +42,18 @@ type activation struct {
 	dedup         dedup
 	guards        guards
 	transactions  transactions
-	decisions     decisions.Set
+	decisions     txn.Decisions
 	holds         holds
-	outbox        outbox.Outbox[*message]
+	outbox        messaging.Outbox[*message]
 	mail          mail
 	tasks         tasks
 	collections   collections
 	subscriptions subscriptions
-	shapes        shapes.Writer
+	shapes        inspect.ShapeWriter
 	indexes       indexes
-	passes        passes.Passes
-	troubles      troubles.Table
-	sweep         sweep.Sweep
+	passes        indexing.Passes
+	troubles      messaging.FailedMessages
+	sweep         collection.Sweep
 	suspects      suspects
 	crashes       crashes.Ledger
 	blocks        blocks.Set
@@ -81,7 +83,7 @@ func (s *shard) replaceActivation() {
 	a.transactions.init(s)
 	a.decisions.Init(decisionHost{shardHost{a}}, s.rt.gated)
 	a.holds.init(s)
-	a.outbox.Init(outboxHost{shardHost{a}}, outbox.Config{Durable: s.rt.gated, Batch: s.rt.cfg.Mail.Parcel})
+	a.outbox.Init(outboxHost{shardHost{a}}, messaging.OutboxConfig{Durable: s.rt.gated, Batch: s.rt.cfg.Mail.Parcel})
 	a.mail.init(s)
 	a.tasks.init(s)
 	a.collections.init(s, a)
@@ -140,3 +142,30 @@ func (r *Runtime) inBackground(timeout time.Duration, work func(context.Context)
 		work(ctx)
 	})
 }
+
+// shardHost shows an activation to the parts in other packages. A part that needs more than host.Shard
+// gets a type that embeds shardHost.
+type shardHost struct{ *activation }
+
+var _ host.Shard = shardHost{}
+
+func (h shardHost) ID() uint32              { return h.owner.id }
+func (h shardHost) Now() int64              { return h.owner.now() }
+func (h shardHost) Next() uint64            { return h.owner.numbers.next() }
+func (h shardHost) Epoch() uint64           { return h.owner.ownership.epoch() }
+func (h shardHost) Serving() bool           { return h.owner.ownership.is(serving) }
+func (h shardHost) Stopping() bool          { return h.owner.ownership.stopping() }
+func (h shardHost) ForceCommit()            { h.gate.force() }
+func (h shardHost) Post(event func())       { h.post(event) }
+func (h shardHost) Ended() bool             { return h.owner.published.Load() != h.activation }
+func (h shardHost) Log() *slog.Logger       { return h.owner.rt.log }
+func (h shardHost) Records() storage.Reader { return h.owner.rt.store }
+
+func (h shardHost) Go(work func(context.Context)) {
+	life := &h.owner.rt.life
+	life.background.Go(func() { work(life.ctx) })
+}
+
+func (h shardHost) Read(read func(context.Context) func()) { h.readStore(read) }
+
+func (h shardHost) ReadFailed(message string, err error) { h.owner.logFailedRead(message, err) }

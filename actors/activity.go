@@ -4,12 +4,11 @@ import (
 	"context"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/activity"
-	"github.com/quern-io/quern/actors/internal/stats"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file takes the samples of the node's load; see package activity.
+// This file takes the samples of the node's load; see package telemetry.
 
 // golden is 2^64 divided by the golden ratio. Its multiples are spread evenly (Knuth, The Art of Computer
 // Programming, 6.4), so the samples do not depend on any pattern in the calls.
@@ -17,7 +16,7 @@ const golden = 0x9e3779b97f4a7c15
 
 // measurements holds a runtime's measurements of its load.
 type measurements struct {
-	activity.Recorder
+	telemetry.Recorder
 
 	kinds []kindInfo
 }
@@ -35,14 +34,14 @@ type sample struct {
 
 // draw draws the call's pseudorandom number, and starts measuring the call if that number selects
 // the call as a sample. It must stay small enough to be inlined.
-func (s *sample) draw(a *activity.Recorder) {
+func (s *sample) draw(a *telemetry.Recorder) {
 	s.random += golden
 	if a.Sampler.Selects(s.random) {
 		s.begin(a)
 	}
 }
 
-func (s *sample) begin(a *activity.Recorder) {
+func (s *sample) begin(a *telemetry.Recorder) {
 	s.began = time.Since(clockOrigin)
 	s.represents = a.Sampler.Weight()
 }
@@ -57,7 +56,7 @@ func (a *measurements) measured(c *call) {
 	if c.work != nil || represents == 0 {
 		return
 	}
-	a.AddCall(now, &activity.Call{
+	a.AddCall(now, &telemetry.Call{
 		Represents: represents, Took: took, Kind: a.kinds[c.kindIndex].kind.Name(), Key: c.key,
 		Steps: c.steps, Wrote: c.wrote, Parked: c.parking.call != nil,
 	})
@@ -77,7 +76,7 @@ func (a *measurements) ran(g *grain, operations float64, write bool) {
 	a.AddKey(time.Since(clockOrigin), g.kind.kind.Name(), g.key, operations, write)
 }
 
-func (r *Runtime) totals() (sum activity.Totals) {
+func (r *Runtime) totals() (sum telemetry.Totals) {
 	for _, s := range r.shards {
 		c := &s.counts
 		sum.Overloaded += c.overloaded.Load()
@@ -90,7 +89,7 @@ func (r *Runtime) totals() (sum activity.Totals) {
 
 // Quantile returns the q-quantile, in seconds, of a latency histogram of a quernv1.ActivityPoint.
 // It returns 0 if the histogram is empty.
-func Quantile(counts []uint64, q float64) float64 { return stats.Quantile(counts, q) }
+func Quantile(counts []uint64, q float64) float64 { return telemetry.Quantile(counts, q) }
 
 // Activity returns the node's current activity. It leaves the node name and the findings in the
 // result unset. If a shard does not respond before ctx ends, the calls that wait in that shard are

@@ -13,7 +13,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/storage/memory"
 )
 
@@ -47,7 +46,7 @@ func batchAdder(queued bool) func(t *testing.T, r *rig) func(keys []string) erro
 			for i, key := range keys {
 				all[i] = commandAdd(key, 1)
 			}
-			return b.together(b.batch(plumbing.Session{}, all), all)
+			return b.together(b.batch(handles.Session{}, all), all)
 		}
 	}
 }

@@ -15,9 +15,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -101,7 +100,7 @@ func (f finishes) next(n int) (places []uint32) {
 
 // batch encodes commands as a batch. If there is a session, the writes are numbered consecutively
 // from in.Number.
-func (b *batcher) batch(in plumbing.Session, all []*command) *op.Commands {
+func (b *batcher) batch(in handles.Session, all []*command) *op.Commands {
 	c := &op.Commands{Done: make(finishes, len(all))}
 	for _, one := range all {
 		request, err := proto.Marshal(one.request)
@@ -163,7 +162,7 @@ func take(c *op.Commands, all []*command) {
 }
 
 // run runs a batch. Any command that the batch did not run is then run as a single operation.
-func (b *batcher) run(in plumbing.Session, all ...*command) error {
+func (b *batcher) run(in handles.Session, all ...*command) error {
 	for _, one := range all {
 		proto.Reset(one.reply)
 		one.err, one.left = nil, false
@@ -181,12 +180,12 @@ func (b *batcher) run(in plumbing.Session, all ...*command) error {
 }
 
 // single runs a command as a single operation.
-func (b *batcher) single(in plumbing.Session, one *command) error {
+func (b *batcher) single(in handles.Session, one *command) error {
 	proto.Reset(one.reply)
 	of := handles.Operation{Method: one.method, Request: one.request}
 	op := &actors.Operation{
 		Kind: of.Kind(), Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write,
-		Guard: plumbing.GuardOf(&of), Info: one.info, Command: one.request, Reply: one.reply,
+		Guard: of.Guard(), Info: one.info, Command: one.request, Reply: one.reply,
 	}
 	if one.method.Write && in.ID != "" {
 		op.Session, op.Memo = in, &b.session(in.ID).Memo
@@ -200,7 +199,7 @@ func (b *batcher) single(in plumbing.Session, one *command) error {
 }
 
 // singles runs commands as single operations, in order.
-func (b *batcher) singles(in plumbing.Session, all ...*command) {
+func (b *batcher) singles(in handles.Session, all ...*command) {
 	for _, one := range all {
 		one.err, one.left = b.single(in, one), true
 		if one.method.Write && in.ID != "" {

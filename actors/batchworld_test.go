@@ -13,7 +13,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -30,8 +29,8 @@ type batchWorld struct {
 	nodes   [2]*batcher
 	at      int // index of the node that owns the shard
 	epoch   uint64
-	session plumbing.Session // session.Number is the last number that was assigned
-	sent    []*command       // commands that are not settled yet
+	session handles.Session // session.Number is the last number that was assigned
+	sent    []*command      // commands that are not settled yet
 
 	sums     map[string]int64
 	entries  map[string]string
@@ -126,7 +125,7 @@ func (w *batchWorld) send(all []*command) (ran []*command) {
 	}
 	w.random.Shuffle(len(parts), func(i, j int) { parts[i], parts[j] = parts[j], parts[i] })
 	for _, part := range parts {
-		in := plumbing.Session{}
+		in := handles.Session{}
 		for _, c := range part {
 			if c.number != 0 {
 				in = w.session
@@ -314,7 +313,7 @@ func TestRecordOfBatches(t *testing.T) {
 	}
 	store := newFaultStore()
 	b := &batcher{rig: newRig(t, store, withMap)}
-	in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5), commandPut("{x}a", "v"), commandGet("{x}a")); err != nil {
 		t.Fatal(err)
 	}

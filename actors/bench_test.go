@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/bench/peers/statesv1"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -182,13 +182,13 @@ var measuredWrites = map[string]func(key string) *command{
 func batchesOf(tb testing.TB, r *rig, keys int, of func(key string) *command) func() {
 	tb.Helper()
 	const commands = 1024
-	to, sessions := &batcher{rig: r}, make(map[uint32]*plumbing.Session)
+	to, sessions := &batcher{rig: r}, make(map[uint32]*handles.Session)
 	var all []op.Command
 	for i := range commands {
 		one := of(strconv.Itoa(i % keys))
 		shard := to.shardOf(one.key)
 		if sessions[shard] == nil {
-			sessions[shard] = &plumbing.Session{ID: to.mustOpen(tb, one.key)}
+			sessions[shard] = &handles.Session{ID: to.mustOpen(tb, one.key)}
 		}
 		sessions[shard].Number++
 		if err := to.single(*sessions[shard], one); err != nil {

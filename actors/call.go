@@ -8,14 +8,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/meter"
 	"github.com/quern-io/quern/actors/internal/overload"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // The states of a call's reply slot. The goroutine that completes the call sets the state to
@@ -50,9 +49,9 @@ type call struct {
 
 	common
 	rare
-	timed   []meter.TimedRun // the timed runs of handlers that wait for this reply
-	parking parking          // the call's latest wait for a wake-up; see call.parked
-	pins    []*grain         // grains that are kept resident while the call waits
+	timed   []telemetry.TimedRun // the timed runs of handlers that wait for this reply
+	parking parking              // the call's latest wait for a wake-up; see call.parked
+	pins    []*grain             // grains that are kept resident while the call waits
 	// results are the entries of the idempotency keys that the call has looked up.
 	results []*dedupEntry
 	// slices holds the slices of batches that the call stands for. Until its turn, such a call has one
@@ -99,8 +98,8 @@ type rare struct {
 	activation *activation // the activation in which the event may run; nil means any
 
 	// These fields describe the operation.
-	session        plumbing.Session
-	memo           *plumbing.Memo // caches the lookup of the session; may be nil
+	session        handles.Session
+	memo           *handles.Memo // caches the lookup of the session; may be nil
 	idempotencyKey string
 	keptFor        string    // Operation.KeptFor
 	hash           kind.Hash // hash of the request, if there is an idempotency key
@@ -117,7 +116,7 @@ type rare struct {
 	identity    kind.Identity // identifies a message, or a slow call without a session or idempotency key
 	arrival     arrival       // when the call first found its grain busy or held
 	waitUntil   int64         // when the call stops waiting for a held grain, or 0; see moment
-	trials      trials        // see collections_trial.go
+	trials      trials        // see collections.go
 	commitSpan  tracing.Span  // set once the reply of a traced call waits at the gate
 }
 
@@ -232,4 +231,96 @@ func (c *call) wait(ctx context.Context) (epoch uint64, err error) {
 	epoch, err = c.epoch, c.err
 	c.recycle()
 	return epoch, err
+}
+
+// callList is a first-in, first-out list of calls.
+type callList struct {
+	first, last *call
+	n           int
+}
+
+func (l *callList) push(c *call) {
+	c.next = nil
+	c.prev = l.last
+	if l.last == nil {
+		l.first = c
+	} else {
+		l.last.next = c
+	}
+	l.last = c
+	l.n++
+}
+
+func (l *callList) pop() *call {
+	c := l.first
+	if c == nil {
+		return nil
+	}
+	l.first = c.next
+	if l.first == nil {
+		l.last = nil
+	}
+	l.n--
+	c.next = nil
+	c.prev = nil
+	return c
+}
+
+// remove takes out a call, which must be in the list.
+func (l *callList) remove(c *call) {
+	if c == l.first {
+		l.pop()
+		return
+	}
+	c.prev.next = c.next
+	if c == l.last {
+		l.last = c.prev
+	} else {
+		c.next.prev = c.prev
+	}
+	l.n--
+	c.next = nil
+	c.prev = nil
+}
+
+// append moves all calls of another list to the end of this one.
+func (l *callList) append(other *callList) {
+	if other.n == 0 {
+		return
+	}
+	if l.n == 0 {
+		l.first = other.first
+	} else {
+		l.last.next = other.first
+		other.first.prev = l.last
+	}
+	l.last = other.last
+	l.n += other.n
+	*other = callList{}
+}
+
+// prepend moves all calls of another list to the front of this one.
+func (l *callList) prepend(other *callList) {
+	other.append(l)
+	*l = other.take()
+}
+
+// extract removes and returns the calls that match. Both lists keep their order.
+func (l *callList) extract(match func(*call) bool) (matched callList) {
+	all := l.take()
+	for c := all.pop(); c != nil; c = all.pop() {
+		if match(c) {
+			matched.push(c)
+		} else {
+			l.push(c)
+		}
+	}
+	return matched
+}
+
+// take empties the list and returns its previous contents.
+func (l *callList) take() callList {
+	taken := *l
+	*l = callList{}
+	return taken
 }

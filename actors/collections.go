@@ -2,13 +2,18 @@ package actors
 
 import (
 	"context"
+	"errors"
+	"log/slog"
+	"time"
 
+	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/imports"
+	"github.com/quern-io/quern/actors/internal/keyimport"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // collections is the part of a shard that keeps the tables and feeds of grains; see package
@@ -16,10 +21,10 @@ import (
 // its grain.
 type collections struct {
 	part
-	entries *entries.Shard
+	entries *collection.Shard
 	// own is the Tx that is reused by all turns that run on the shard.
-	own     *entries.Tx
-	uploads imports.Uploads
+	own     *collection.Tx
+	uploads keyimport.Uploads
 }
 
 func (cs *collections) audit(a *audit) {
@@ -28,8 +33,8 @@ func (cs *collections) audit(a *audit) {
 
 // sharedEntries holds what the collections of all shards share.
 type sharedEntries struct {
-	cache entries.Cache
-	reads chan struct{} // see entries.Config.Reads
+	cache collection.Cache
+	reads chan struct{} // see collection.Config.Reads
 }
 
 // limitEntryCache divides the budget between the grains and the cached entries, according to their
@@ -42,7 +47,7 @@ func (r *Runtime) limitEntryCache() {
 func (cs *collections) init(s *shard, a *activation) {
 	rt := s.rt
 	cs.shard = s
-	cs.entries = entries.NewShard(entries.Config{
+	cs.entries = collection.NewShard(collection.Config{
 		Cache: &rt.entries.cache, Store: rt.store, ID: s.id, Reads: rt.entries.reads, ReadTimeout: readTimeout, Next: s.numbers.next,
 		MayStore:      func() error { return rt.cfg.UseFeature(FeatureCollections) },
 		MayStoreTimes: func() error { return rt.cfg.UseFeature(featureIndexes) },
@@ -61,7 +66,7 @@ func (cs *collections) start() {
 
 // collections returns the grain's collections, or nil if the grain has had no collections since it
 // was loaded.
-func (g *grain) collections() *entries.Grain {
+func (g *grain) collections() *collection.Grain {
 	if g.extra == nil {
 		return nil
 	}
@@ -69,7 +74,7 @@ func (g *grain) collections() *entries.Grain {
 }
 
 // of is like grain.collections, but never returns nil.
-func (cs *collections) of(g *grain) *entries.Grain {
+func (cs *collections) of(g *grain) *collection.Grain {
 	x := g.extras()
 	if x.collections == nil {
 		x.collections = cs.entries.NewGrain(g.kind.kind.Name(), g.key, nil)
@@ -108,7 +113,7 @@ func (r shardReader) readLateHeads(ctx context.Context, w *wanted) error {
 
 // begin returns the Tx for a new turn of a grain that has the flag keeps. If the turn applies the result of
 // a handler that ran off the shard, it takes over that handler's changes.
-func (cs *collections) begin(g *grain, c *call) *entries.Tx {
+func (cs *collections) begin(g *grain, c *call) *collection.Tx {
 	if c.finished {
 		return c.slow.entries
 	}
@@ -120,14 +125,14 @@ func (cs *collections) begin(g *grain, c *call) *entries.Tx {
 }
 
 // open returns the shard's Tx, without any changes, for a turn of g.
-func (cs *collections) open(g *grain) *entries.Tx {
+func (cs *collections) open(g *grain) *collection.Tx {
 	cs.own.Begin(g.collections(), g.kind.kind.Name(), g.key)
 	return cs.own
 }
 
 // fork returns the Tx for a handler that runs off the shard, or nil if the grain cannot have
 // collections.
-func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *entries.Tx {
+func (cs *collections) fork(ctx context.Context, g *grain, readOnly bool) *collection.Tx {
 	if !g.is(keeps) {
 		return nil
 	}
@@ -148,7 +153,7 @@ func (cs *collections) abandon() { cs.own = cs.entries.NewTx() }
 // apply applies the changes of a turn that has succeeded. Those changes cause the state to be
 // rewritten only if its kind.Mark is added or removed, so the cost of writing an entry does not
 // depend on the size of the state.
-func (cs *collections) apply(g *grain, tx *entries.Tx) {
+func (cs *collections) apply(g *grain, tx *collection.Tx) {
 	if !tx.Changed() {
 		return
 	}
@@ -200,4 +205,150 @@ func (cs *collections) reset() {
 	for g := range cs.shard.residents.all {
 		g.collections().Close()
 	}
+}
+
+// sweepHost implements collection.SweepShard.
+type sweepHost struct{ shardHost }
+
+func (h sweepHost) ReadGarbage(ctx context.Context, from []byte) (*collection.Garbage, error) {
+	return h.collections.entries.ReadGarbage(ctx, from)
+}
+
+func (h sweepHost) Delete(found *collection.Garbage) (changed, inUse bool) {
+	size, inUse := h.collections.entries.Sweep(found)
+	h.gate.charge(size)
+	return size > 0, inUse
+}
+
+// While a write runs again after a miss, the other writes to its grain wait. If each of them then
+// missed in its turn, a large table would complete only one write per read of the store. So a write
+// that has to wait first gets a trial: a turn that is always undone, and only shows which key the write
+// will miss. The running write fetches all of those keys before it ends.
+//
+// Trials affect only the cache. The calls keep their places, and a wrong guess costs only a miss.
+
+// maxTrials limits the trials of one call. Each trial finds one key.
+const maxTrials = 4
+
+// errTrialFailed ends a trial whose handler has panicked. The panic is not reported, because the handler
+// may depend on the writes that wait before it.
+var errTrialFailed = errors.New("actors: the handler failed in a trial")
+
+// trials records the trials of a call.
+type trials struct {
+	missed  *collection.Miss // the result of the latest trial
+	count   uint8
+	running bool
+}
+
+// missedKey reports whether the latest turn on the shard has missed a key that could be fetched.
+func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
+
+// try gives a trial to a call that is about to wait for its busy grain, if a trial may find a new key.
+// The call must have the same method as the running write, because only that method is known to use a
+// table. Other handlers are not required to tolerate a second run. A call that may need a crash mark gets no trial.
+func (cs *collections) try(g *grain, c *call) {
+	s, t := cs.shard, &c.trials
+	if g.is(suspected) || c.info.IsResent() || (t.count > 0 && (t.count == maxTrials || t.missed == nil || !t.missed.Fetched())) {
+		return
+	}
+	if method := g.extra.slow.fetchesFor; method == "" || method != c.runningMethod() {
+		return
+	}
+	if c.guard != nil || (c.idempotencyKey != "" && !s.dedup.isNew(g, c.idempotencyKey)) {
+		return // the call may get its result without its handler
+	}
+	before := g.size()
+	t.count++
+	t.running = true
+	if _, err := s.runHandler(g, c, c.command, c.reply); err == nil {
+		s.effects.undo(g)
+	}
+	t.running = false
+	s.effects.apply(s, g, false, before)
+	c.rewind(s.rt)
+	t.missed = cs.own.Missed()
+	if t.missed != nil {
+		t.missed.Want()
+	}
+}
+
+// fetch reads the keys that trials have found. It uses at most half of the call's remaining time, so that
+// the call does not miss its deadline for the sake of others.
+func (r *slowCall) fetch() {
+	ctx, cancel := context.WithTimeout(&r.Context, (r.Until-time.Since(clockOrigin))/2)
+	defer cancel()
+	r.entries.Fetch(ctx)
+}
+
+// The following code imports the collections of grains. Package keyimport keeps the entries that arrive in several requests.
+
+// uploadHost implements keyimport.Shard.
+type uploadHost struct{ shardHost }
+
+func (h uploadHost) Charge(bytes int) {
+	h.gate.charge(bytes)
+	h.owner.needsFlush = true
+}
+
+// admitImport returns a retryable error if an import cannot run yet.
+func (cs *collections) admitImport(c *call) error {
+	for i := range c.steps {
+		st := &c.steps[i]
+		if st.Err != nil || st.Imported.Collections == nil {
+			continue
+		}
+		to := kind.Address{Kind: cs.shard.rt.kinds[st.KindIndex].kind.Name(), Key: st.Key}
+		if err := cs.uploads.Admit(to, st.Imported); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stage stores the entries of one chunk of an upload. It is not called for the last chunk.
+func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
+	err := cs.uploads.Stage(g.storedAddress(), st.Imported, in)
+	if err == nil {
+		cs.shard.gate.markDirty(g) // so that the reply waits for the commit
+	}
+	return err
+}
+
+// replace runs the last chunk of an import. The function apply imports the state. If apply replaces
+// the state, the collections are replaced as well. The time of the export is 0 if it is unknown.
+func (cs *collections) replace(g *grain, st *Step, exportedAt int64, apply func() error) error {
+	if st.Imported.Collections == nil && g.collections() == nil {
+		return apply()
+	}
+	return cs.uploads.Finish(g.storedAddress(), st.Imported, func(imported *collection.Import) error {
+		return cs.replaceWith(imported, g, st, exportedAt, apply)
+	})
+}
+
+// replaceWith continues replace, once the entries of all earlier chunks are in imported.
+func (cs *collections) replaceWith(imported *collection.Import, g *grain, st *Step, exportedAt int64, apply func() error) error {
+	r := st.Imported
+	in, _ := st.Command.(*kind.Import)
+	var err error
+	if in.EntriesDiffer, err = imported.Finish(g.collections(), r, in.Entries); err != nil {
+		return failure.Wrap(err, failure.InvalidField, "%v", err)
+	}
+	in.HasEntries = g.collections().HasEntries()
+	if err := apply(); err != nil {
+		return err
+	}
+	if in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_ADDED || in.Outcome == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
+		if cs.of(g).HasUnsent() {
+			cs.shard.rt.log.Warn("an import has replaced a feed with unsent entries; its subscribers get only those in the file",
+				slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key))
+		}
+		if imported.HasFeed() {
+			cs.shard.gate.charge(cs.of(g).NoteLost(exportedAt, cs.shard.now()))
+		}
+		cs.shard.gate.charge(imported.Install(cs.of(g), r, in.Entries))
+		cs.shard.gate.markDirty(g)
+		cs.shard.grainChanged(g)
+	}
+	return nil
 }

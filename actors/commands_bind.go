@@ -11,8 +11,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

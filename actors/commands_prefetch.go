@@ -4,11 +4,10 @@ import (
 	"slices"
 	"unsafe"
 
-	"github.com/quern-io/quern/actors/internal/filter"
-	"github.com/quern-io/quern/actors/internal/session"
-	"github.com/quern-io/quern/internal/invariants"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/prefetch"
+	"github.com/quern-io/quern/actors/internal/idempotency"
+	"github.com/quern-io/quern/internal/observe/invariants"
+	"github.com/quern-io/quern/internal/sys/prefetch"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // prefetcher loads the sessions and grains of a batch while earlier commands run. Each of them is at
@@ -87,7 +86,7 @@ func (f *prefetcher) prefetchResults() {
 		}
 	}
 	prefetch.Follow(f.links, unsafe.Offsetof(dedupTable{}.filter))
-	prefetch.Follow(f.links, filter.LayersOffset)
+	prefetch.Follow(f.links, idempotency.LayersOffset)
 	prefetch.Lines(f.links...)
 }
 
@@ -110,11 +109,11 @@ func (f *prefetcher) advance(position int) {
 // its results.
 func prefetchSessions(ahead *[prefetchAhead + 1]prefetchHint) {
 	var head, tail, settled, next unsafe.Pointer
-	if ses := (*session.Session)(guessState(ahead[2*prefetchGap].guessClient())); ses != nil {
+	if ses := (*idempotency.Session)(guessState(ahead[2*prefetchGap].guessClient())); ses != nil {
 		head, tail = unsafe.Pointer(ses), unsafe.Pointer(&ses.Waits)
 	}
 	h := &ahead[prefetchGap]
-	if ses := (*session.Session)(guessState(h.guessClient())); ses != nil {
+	if ses := (*idempotency.Session)(guessState(h.guessClient())); ses != nil {
 		settled, next = ses.Default.Guess(h.number-1), ses.Default.Guess(h.number)
 	}
 	memo, client := ahead[4*prefetchGap].session, ahead[3*prefetchGap].guessClient()

@@ -1,12 +1,14 @@
 package actors
 
 import (
+	"strings"
 	"unsafe"
 
-	"github.com/quern-io/quern/actors/internal/index"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/actors/internal/resident"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // A pass resolves all commands in one loop before it enters a shard, so that the turns deal with no
@@ -20,7 +22,7 @@ import (
 type boundCall struct {
 	method  *boundMethod // nil if the command must run as a single operation
 	key     string       // may be invalid, but then no such grain is resident
-	keyHash uint64       // see index.Hash
+	keyHash uint64       // see resident.Hash
 	body    []byte       // the request that the method's kind.Bound takes
 	id      string       // the idempotency key, or ""
 	hash    kind.Hash    // the hash of the request, if there is an idempotency key
@@ -36,7 +38,7 @@ func (b *commandBatch) resolve(r *commandRunner) {
 		}
 		m := c.parse(p, cmd.Request)
 		if m != nil && (c.id == "" || (p.Write && cmd.Session == nil && c.identify(m, cmd.Request))) {
-			c.method, c.keyHash = m, index.Hash(c.key)
+			c.method, c.keyHash = m, resident.Hash(c.key)
 		}
 	}
 }
@@ -111,4 +113,59 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 	var err error
 	c.hash, err = m.of.rt.hash(&Operation{Method: m.of.Procedure, Command: m.messages.request.Message}, m.kind, nil)
 	return err == nil
+}
+
+// admitCommand decides whether a command may run in its batch. It admits only requests and grains
+// that are known to need no further rule of shard.turn; see commands_resolve.go and readyFlags.
+//
+// If the command may run, admitCommand describes it to s.turnArg. It returns the grain, and the
+// session or the idempotency key, if any, that keeps the result. Otherwise g is nil.
+func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g, client *grain, id string) {
+	b := r.slice.batch
+	if c.method == nil || b.replyBytes.Load() > batchReplies || s.rt.overload.Costly(c.method.kind) {
+		return nil, nil, ""
+	}
+	allowed := readyFlags
+	if !cmd.Method.Write {
+		allowed |= busy
+	}
+	g = s.residents.ofKind(c.method.kind).grains.Find(c.key, c.keyHash)
+	if g == nil || g.is(^allowed) {
+		return nil, nil, ""
+	}
+	if due := g.state.Due(); due != 0 && due <= s.now() { // the state must expire first
+		return nil, nil, ""
+	}
+	if g.is(keeps) && s.gate.full() { // each command can add megabytes to the commit
+		return nil, nil, ""
+	}
+	if !g.is(touched) { // avoid a needless write, which would invalidate the cache line on other processors
+		g.set(touched)
+	}
+	s.turnArg.ReadOnly, s.turnArg.Info = !cmd.Method.Write, cmd.Info
+
+	// The command must be known not to be a retry.
+	switch id = c.id; {
+	case id != "":
+		if s.dedup.acceptsCommand(g, id) && s.rt.mayStore(c.method.replyVersion) == nil {
+			id = strings.Clone(id) // it aliases the request
+			s.turnArg.Identity = kind.Identity{Of: id, Grain: true}
+			if g.kind.detaches {
+				s.turnArg.Info = cmd.Info.Observable()
+			}
+			return g, nil, id
+		}
+	case cmd.Session != nil:
+		client = s.sessions.findForCommand(cmd)
+		if client == nil {
+			r.leaveRest() // so that a later read does not overtake the first write of every session
+		} else if client.session().Default.Accepts(cmd.Number) {
+			s.turnArg.Identity = kind.Identity{Of: cmd.Session.ID, Number: cmd.Number << 1}
+			return g, client, ""
+		}
+	default:
+		s.turnArg.Identity = kind.Identity{}
+		return g, nil, ""
+	}
+	return nil, nil, ""
 }

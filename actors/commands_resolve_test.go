@@ -20,7 +20,6 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -135,7 +134,7 @@ func FuzzBoundCall(f *testing.F) {
 				continue
 			}
 			o := &handles.Operation{Method: p.Method, Request: want}
-			same := c.key == want.(interface{ GetKey() string }).GetKey() && plumbing.GuardOf(o) == nil && !plumbing.MayWait(o)
+			same := c.key == want.(interface{ GetKey() string }).GetKey() && o.Guard() == nil && !o.MayWait()
 			if q, ok := want.(interface{ GetIdempotencyKey() string }); ok {
 				same = same && c.id == q.GetIdempotencyKey()
 			}

@@ -16,8 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -39,7 +38,7 @@ func TestCommandThatFails(t *testing.T) {
 			"no such method": {&command{method: counterGarble, key: "{x}a", request: get, reply: &quernv1.LockServiceGetResponse{}}, failure.UnknownMethod},
 		} {
 			b := start(withRogue)
-			in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+			in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 			if err := b.run(in, commandRogue("{x}a", 5), commandAdd("{x}a", 5)); err != nil {
 				t.Fatal(err)
 			}
@@ -68,7 +67,7 @@ func TestCommandThatFails(t *testing.T) {
 func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	b := &batcher{rig: newRig(t, newFaultStore(), withRogue)}
-	in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandRogue("{x}a", 5), commandRogue("{x}b", 5)); err != nil {
 		t.Fatal(err)
 	}
@@ -104,7 +103,7 @@ func TestCommandsThatAreLeft(t *testing.T) {
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
 		b := start(withLock, withBlob)
-		full := plumbing.Session{ID: b.mustOpen(t, "{x}")}
+		full := handles.Session{ID: b.mustOpen(t, "{x}")}
 		for range 1 + actors.SessionBytes/(64<<10) {
 			full.Number++
 			if _, err := b.swap("{x}", strings.Repeat("x", 64<<10), full); err != nil {
@@ -113,15 +112,15 @@ func TestCommandsThatAreLeft(t *testing.T) {
 		}
 		full.Number++
 		closed := b.mustOpen(t, "{x}")
-		if err := errors.Join(b.run(plumbing.Session{ID: closed, Number: 1}, commandAdd("{x}a", 1)), b.shut("{x}", closed)); err != nil {
+		if err := errors.Join(b.run(handles.Session{ID: closed, Number: 1}, commandAdd("{x}a", 1)), b.shut("{x}", closed)); err != nil {
 			t.Fatal(err)
 		}
-		in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 5, Settled: 3}
+		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 5, Settled: 3}
 		if err := b.run(in, commandAdd("{x}a", 1)); err != nil {
 			t.Fatal(err)
 		}
-		next := plumbing.Session{ID: in.ID, Number: 6, Settled: 3}
-		at := func(number uint64) plumbing.Session { return plumbing.Session{ID: in.ID, Number: number, Settled: 3} }
+		next := handles.Session{ID: in.ID, Number: 6, Settled: 3}
+		at := func(number uint64) handles.Session { return handles.Session{ID: in.ID, Number: number, Settled: 3} }
 		add := func(change func(q *quernv1.CounterServiceAddRequest)) *command {
 			c := commandAdd("{x}a", 1)
 			q, _ := c.request.(*quernv1.CounterServiceAddRequest)
@@ -134,7 +133,7 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			return c
 		}
 		for name, row := range map[string]struct {
-			in  plumbing.Session
+			in  handles.Session
 			odd *command
 			all bool // the read that follows is left to the caller, too
 		}{
@@ -150,10 +149,10 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			"a settled number":      {at(3), commandAdd("{x}a", 1), false},
 			"beyond the window":     {at(4 + actors.SessionWindow), commandAdd("{x}a", 1), false},
 			"a session that's full": {full, commandAdd("{x}a", 1), false},
-			"a closed session":      {plumbing.Session{ID: closed, Number: 2}, commandAdd("{x}a", 1), true},
-			"no such session":       {plumbing.Session{ID: strings.Repeat("x", 16), Number: 1}, commandAdd("{x}a", 1), true},
+			"a closed session":      {handles.Session{ID: closed, Number: 2}, commandAdd("{x}a", 1), true},
+			"no such session":       {handles.Session{ID: strings.Repeat("x", 16), Number: 1}, commandAdd("{x}a", 1), true},
 		} {
-			known := plumbing.Session{ID: row.in.ID, Number: 5}
+			known := handles.Session{ID: row.in.ID, Number: 5}
 			if row.in.ID != in.ID {
 				known.Number = 1
 			}
@@ -168,7 +167,7 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			"too late":                       func(c *op.Commands) { c.Deadline = time.Unix(1, 0) },
 		} {
 			all := []*command{commandAdd("{x}a", 1)}
-			c := b.batch(plumbing.Session{}, all)
+			c := b.batch(handles.Session{}, all)
 			change(c)
 			if err := b.together(c, all); err != nil || !all[0].left {
 				t.Errorf("%s: %v, left %t", name, err, all[0].left)
@@ -185,11 +184,11 @@ func TestGoexitInACommand(t *testing.T) {
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
 		b := start(withRogue)
-		in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 		if err := b.run(in, commandRogue("{x}a", 5), commandAdd("{x}a", 5)); err != nil {
 			t.Fatal(err)
 		}
-		if err := b.run(plumbing.Session{}, commandAdd("{y}a", 5)); err != nil {
+		if err := b.run(handles.Session{}, commandAdd("{y}a", 5)); err != nil {
 			t.Fatal(err)
 		}
 		in.Number, in.Settled = 3, 2
@@ -231,7 +230,7 @@ func TestCommandsWaitForTheirCommit(t *testing.T) {
 	} {
 		store := newFaultStore()
 		b := &batcher{rig: newRig(t, store)}
-		in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 		if err := b.run(in, commandAdd("{x}a", 5)); err != nil {
 			t.Fatal(err)
 		}
@@ -275,12 +274,12 @@ func TestCommandsAndExpiry(t *testing.T) {
 		}
 		for round := range int64(30) { // the timer and the batch race, so try many times
 			all := []*command{commandAdd("{x}a", 1), commandAdd("{x}b", 1), expire}
-			if err := b.run(plumbing.Session{}, all...); err != nil || expire.err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1 + min(1, round), 2*round + 1}) {
+			if err := b.run(handles.Session{}, all...); err != nil || expire.err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1 + min(1, round), 2*round + 1}) {
 				t.Fatalf("round %d: %v, %v, %v", round, valuesOf(all[:2]), err, expire.err)
 			}
 			synctest.Wait() // the shard is idle again
 			time.Sleep(time.Second)
-			if err := b.run(plumbing.Session{}, all[:2]...); err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1, 2*round + 2}) {
+			if err := b.run(handles.Session{}, all[:2]...); err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1, 2*round + 2}) {
 				t.Fatalf("round %d, expired: %v, %v", round, valuesOf(all[:2]), err)
 			}
 		}
@@ -298,7 +297,7 @@ func TestCommandsAreWatched(t *testing.T) {
 		o := b.observe(t, "{x}a", 0)
 		<-o.events
 		for sum := int64(3); sum < 30; sum += 3 {
-			if err := b.run(plumbing.Session{}, commandAdd("{x}a", 1), commandAdd("{x}b", 1), commandAdd("{x}a", 2)); err != nil {
+			if err := b.run(handles.Session{}, commandAdd("{x}a", 1), commandAdd("{x}b", 1), commandAdd("{x}a", 2)); err != nil {
 				t.Fatal(err)
 			}
 			o.until(t, sum)
@@ -319,7 +318,7 @@ func TestCommandsOfManyClients(t *testing.T) {
 		for client := range clients {
 			all.Go(func() {
 				b := &batcher{rig: first.rig, queued: first.queued}
-				in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+				in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 				for round := range rounds {
 					var adds []*command
 					for i := range 10 {
@@ -371,14 +370,14 @@ func TestCommandsPastALease(t *testing.T) {
 	r := newLeased(t, store)
 	r.serve(t, "a", 1, time.Second)
 	b := &batcher{rig: r.rig}
-	if err := b.run(plumbing.Session{}, commandAdd("a", 1)); err != nil {
+	if err := b.run(handles.Session{}, commandAdd("a", 1)); err != nil {
 		t.Fatal(err)
 	}
 	drainSignals(store.began)
 	hold := make(chan struct{})
 	store.set(func(f *faultStore) { f.hold = hold })
 	all := []*command{commandAdd("a", 1), commandGet("a")}
-	ended := begin(func() (int64, error) { return 0, b.run(plumbing.Session{}, all...) })
+	ended := begin(func() (int64, error) { return 0, b.run(handles.Session{}, all...) })
 	<-store.began
 	r.clock.set(time.Second)
 	store.set(func(f *faultStore) { f.hold = nil })

@@ -4,8 +4,8 @@ import (
 	"maps"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
-	"github.com/quern-io/quern/actors/internal/hangs"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
 	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/actors/internal/record"
 )

@@ -2,19 +2,22 @@ package actors
 
 import (
 	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
 	"unsafe"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/filter"
-	"github.com/quern-io/quern/actors/internal/index"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/results"
+	"github.com/quern-io/quern/actors/internal/resident"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/prefetch"
+	"github.com/quern-io/quern/internal/sys/prefetch"
+	"github.com/quern-io/quern/internal/values/codec"
 )
 
 // dedup is the part that keeps the results of operations under their idempotency keys. Each result
@@ -47,18 +50,18 @@ type dedupTable struct {
 	part  *dedup
 	grain *grain
 	// entries holds the results that calls are using or that are not durable yet, by idempotency key.
-	entries index.Table[dedupEntry, *dedupEntry]
-	filter  *filter.Filter // nil until a scan has seen all records
-	scan    *resultScan    // nil if no scan is in progress
+	entries resident.Table[dedupEntry, *dedupEntry]
+	filter  *idempotency.Filter // nil until a scan has seen all records
+	scan    *resultScan         // nil if no scan is in progress
 	// total summarizes the grain's records. The summary is incomplete until a scan has seen all
 	// records.
-	total results.Tally
-	pace  results.Pace
+	total idempotency.Tally
+	pace  idempotency.Pace
 
 	// The next commit deletes the expired records, and then writes the changed ones.
 	expired []string
 	changed []*dedupEntry
-	timers  results.Timers
+	timers  idempotency.Timers
 	// markChanged is set if the next commit writes or deletes the mark of a purge; see dedup_purge.go.
 	purge       purgePhase
 	markChanged bool
@@ -78,7 +81,7 @@ type dedupEntry struct {
 	known, requested bool
 }
 
-// Key implements index.Item.
+// Key implements resident.Item.
 func (e *dedupEntry) Key() string { return e.id }
 
 // table returns a grain's table, and creates it if necessary.
@@ -355,4 +358,183 @@ func (d *dedup) keepNew(g *grain, id string, r *record.Result) error {
 	e.users++
 	defer e.release()
 	return d.keep(e, r)
+}
+
+// hash returns the hash of an operation's request.
+func (r *Runtime) hash(op *Operation, index int, steps []Step) (kind.Hash, error) {
+	if hasher := r.kinds[index].hasher; hasher != nil {
+		return hasher.Hash(op.Command)
+	}
+	if slices.ContainsFunc(steps, isCall) {
+		return r.kinds.hashSteps(steps)
+	}
+	return record.HashRequest(op.Method, op.Command)
+}
+
+// lookup is a request to read the record of one idempotency key. The shard reads these records
+// together with the states of grains, so all lookups that are requested during one load are combined
+// in the next. An entry without a key stands for the mark of a purge.
+type lookup struct {
+	entry  *dedupEntry
+	record []byte // set by the loader; nil if there is no record
+}
+
+// needsLookup reports whether a call must wait until the record of an idempotency key has been
+// read, and queues the read if necessary. The call uses the key's entry until the call completes,
+// so the key is looked up only once, however many turns the call takes.
+func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
+	t := d.table(g)
+	mayBePurging := d.continuePurge(t)
+	if t.purge == purgeMarked || t.purge == purging {
+		return true
+	}
+	e := t.entries.Get(id)
+	if e == nil {
+		e = t.newEntry(id, t.surelyNew(id))
+	}
+	if n := len(c.results); n == 0 || c.results[n-1] != e {
+		e.users++
+		c.results = append(c.results, e)
+	}
+	if !e.known && !e.requested {
+		e.requested = true
+		d.shard.residents.wantResult(lookup{entry: e})
+	}
+	return !e.known || mayBePurging
+}
+
+// key returns the key of the record. Any goroutine may call it.
+func (l *lookup) key() []byte {
+	g := l.entry.table.grain
+	if l.entry.id == "" {
+		return record.PurgeMark(g.kind.kind.Name(), g.key)
+	}
+	return append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
+}
+
+// lookedUp installs the records that were read, and resumes the calls that waited for them. If the
+// read has failed with err, lookedUp fails those calls instead.
+func (d *dedup) lookedUp(lookups []lookup, err error) {
+	if len(lookups) == 0 {
+		return
+	}
+	s := d.shard
+	d.limited = !d.unlimited && s.rt.cfg.LacksFeature(featureManyResults)
+	for _, l := range lookups {
+		if l.entry.id == "" {
+			d.markLookedUp(l.entry.table, l.record != nil, err)
+			continue
+		}
+		s.counts.lookups.Add(1)
+		l.entry.requested = false
+		if !l.entry.known { // a receipt is stored without a lookup
+			l.entry.record = l.record
+			l.entry.known = err == nil
+		}
+	}
+	for _, l := range lookups {
+		t := l.entry.table
+		switch g := t.grain; {
+		case g.is(dropped) || (g.extra.loadWaiters.len() == 0 && err != nil):
+		case err != nil:
+			s.residents.failLoad(g, err)
+		default:
+			s.residents.resumeLoaded(g)
+			if l.entry.id != "" {
+				d.advanceFilter(t)
+			}
+		}
+	}
+}
+
+// DedupLimits holds the settings for the results of operations with idempotency keys. Zero means
+// the default. Only tests change the fields other than Retention.
+type DedupLimits struct {
+	// Retention is how long retries of an operation get its stored result. The default is 24
+	// hours.
+	Retention time.Duration
+	// Page is the number of records that a scan over a grain's results reads at a time. The
+	// default is 1,024.
+	Page int
+	// FilterBytes limits the size of one grain's filter. The default is a sixteenth of
+	// Config.MemoryBudget, but at most 64 MiB.
+	FilterBytes int
+	// HeldBytes limits the size of the results that a shard must hold in memory until the read of
+	// a page has finished. The default is 32 MiB.
+	HeldBytes int
+	// Loadable is the number of results that a grain can have before it needs featureManyResults.
+	// The default is 10,000, which is the limit of earlier releases.
+	Loadable int
+}
+
+const (
+	defaultRetention   = 24 * time.Hour
+	defaultDedupPage   = 1024
+	defaultFilterBytes = 64 << 20
+	defaultHeldBytes   = 32 << 20
+)
+
+func (l DedupLimits) withDefaults(budget int64) (DedupLimits, error) {
+	if l.Retention < 0 || l.Page < 0 || l.FilterBytes < 0 || l.HeldBytes < 0 || l.Loadable < 0 {
+		return l, fmt.Errorf("actors: Config.Dedup must not have a negative field: %+v", l)
+	}
+	return DedupLimits{
+		Retention: cmp.Or(l.Retention, defaultRetention), Page: cmp.Or(l.Page, defaultDedupPage),
+		FilterBytes: cmp.Or(l.FilterBytes, int(min(budget/16, defaultFilterBytes))),
+		HeldBytes:   cmp.Or(l.HeldBytes, defaultHeldBytes),
+		Loadable:    cmp.Or(l.Loadable, loadableResults),
+	}, nil
+}
+
+// Earlier releases load all results of a grain together. They keep at most loadableResults
+// results, with a total size of 16 MiB, and make room by removing those older than
+// loadableMinAge. A grain that grows past these limits uses featureManyResults. If a member of the
+// cluster lacks that feature, the grain follows the rules of the earlier releases.
+const (
+	loadableResults = 10_000
+	loadableMinAge  = int64(10 * time.Minute / time.Millisecond)
+)
+
+// counts reports whether a grain's results must be counted at once, because the limits of earlier releases
+// apply. Otherwise the tally follows the scan's pace, which finds a grain at those limits within their margin.
+func (d *dedup) counts(t *dedupTable) bool {
+	return d.limited && t.filter == nil && (t.scan == nil || !t.scan.seen.Reaches(d.shard.rt.cfg.Dedup.Loadable))
+}
+
+// useFeature returns nil if grains may exceed the limits of earlier releases.
+func (d *dedup) useFeature() error {
+	if d.unlimited {
+		return nil
+	}
+	err := d.shard.rt.cfg.UseFeature(featureManyResults)
+	d.unlimited = err == nil
+	return err
+}
+
+// makeRoom returns nil if a grain may keep another result, and a retryable error otherwise. It
+// removes unexpired results only if a member lacks featureManyResults, not if the cluster is
+// merely still recording that feature.
+func (d *dedup) makeRoom(t *dedupTable) error {
+	limit := d.shard.rt.cfg.Dedup.Loadable
+	if !t.total.Reaches(limit) {
+		return nil
+	}
+	why := d.useFeature()
+	far := t.total.FarExceeds(limit)
+	if !errors.Is(why, failure.StateTooNew) {
+		if far {
+			return why
+		}
+		return nil
+	}
+	now, oldest := d.shard.now(), t.total.Oldest
+	if oldest <= now-loadableMinAge {
+		d.removeEarly(t, min(oldest+(now-oldest)/8, now-loadableMinAge))
+		if !far {
+			return nil
+		}
+	}
+	return failure.New(failure.Overloaded,
+		"too many idempotency keys for this grain in the last 10 minutes: limit %d keys or 16 MiB of results; the limit applies until all nodes are upgraded (%s)",
+		limit, asFailure(why).Message).After(refusedRetryAfter)
 }

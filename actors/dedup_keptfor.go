@@ -1,8 +1,8 @@
 package actors
 
 import (
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/results"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -30,7 +30,7 @@ func (d *dedup) adopt(e *dedupEntry, r *record.Result, message string) {
 }
 
 // renew keeps a due result as if it were new. The result's key must have no entry.
-func (d *dedup) renew(t *dedupTable, r *results.Result) {
+func (d *dedup) renew(t *dedupTable, r *idempotency.StoredResult) {
 	d.expire(t, r)
 	_ = d.keepNew(t.grain, r.ID, r.Kept) // cannot fail, because the result has been encoded before
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -88,9 +88,9 @@ func runResultModel(t *testing.T, seed uint64) {
 		c, batched := commandOnce(strconv.Itoa(i), id), random.IntN(2) == 0
 		for attempt := 0; attempt == 0 || c.err != nil && attempt < 5; attempt++ {
 			if batched {
-				_ = b.run(plumbing.Session{}, c)
+				_ = b.run(handles.Session{}, c)
 			} else {
-				b.singles(plumbing.Session{}, c)
+				b.singles(handles.Session{}, c)
 			}
 		}
 		if want := models[i].add(id); c.value() != want || c.err != nil {
@@ -158,7 +158,7 @@ func TestConcurrentRepeatsRunOnce(t *testing.T) {
 				if caller == 0 && id%50 == 49 && replies[id].Load() == 0 {
 					r.Crash(0)
 				}
-				_ = b.run(plumbing.Session{}, c, commandGet("other"+strconv.Itoa(id%3)))
+				_ = b.run(handles.Session{}, c, commandGet("other"+strconv.Itoa(id%3)))
 				if failure.OutcomeOf(c.err) == failure.Unknown && c.err != nil {
 					continue
 				}

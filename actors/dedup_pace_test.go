@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
 
@@ -34,7 +34,7 @@ func restartWith(t *testing.T, results int, change ...func(*actors.Config)) *res
 			r.sent++
 			all[i] = commandOnce("a", strconv.Itoa(r.sent))
 		}
-		if err := r.run(plumbing.Session{}, all...); err != nil {
+		if err := r.run(handles.Session{}, all...); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -2,13 +2,19 @@ package actors
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/results"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/actors/internal/txn"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // A purge erases the contents of a grain's results, which may be too many for one commit. The purging turn
@@ -60,7 +66,7 @@ func (d *dedup) beginPurge(t *dedupTable) {
 	t.purge = purging
 	if p := t.scan; p != nil {
 		p.cursor, p.reading = "", false
-		p.filter, p.seen = d.newFilter(t), results.Tally{}
+		p.filter, p.seen = d.newFilter(t), idempotency.Tally{}
 	}
 	d.requestPage(t)
 }
@@ -97,7 +103,7 @@ func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
 
 // erasePage erases the results in the range of a page. It returns false if the page must be read again,
 // because a lookup in progress could bring back an old result.
-func (d *dedup) erasePage(t *dedupTable, page *results.Page) bool {
+func (d *dedup) erasePage(t *dedupTable, page *idempotency.Page) bool {
 	var inMemory []*dedupEntry
 	for e := range t.entries.All {
 		if !e.known {
@@ -152,4 +158,120 @@ func (d *dedup) failPurging() {
 			t.grain.extra.loadWaiters.fail(errStopping)
 		}
 	}
+}
+
+// The home of a transaction stores its result, which has the replies of grains in any shard. Each of those
+// grains therefore keeps a receipt that names the result. A purge has the home erase the result before it
+// erases the receipt. Like any call with an idempotency key, a transaction waits for a purge in progress, so
+// every receipt that the purge finds is older than the purge.
+
+// mayBePurging reports whether a call has to wait in g's list of load waiters for the end of a purge.
+func (d *dedup) mayBePurging(g *grain) bool { return d.continuePurge(d.table(g)) }
+
+// keepReceipt adds a receipt to the next commit. The receipt outlasts the record of the result, which the home
+// stores later, and deletes only at its next scan after the expiry.
+func (d *dedup) keepReceipt(g *grain, receipt *record.Receipt, keptFor string) {
+	t := d.table(g)
+	_ = d.makeRoom(t) // the limit of earlier releases has a margin, and the home enforces it for the result
+	e := t.entries.Get(receipt.ID)
+	if e == nil {
+		e = t.newEntry(receipt.ID, true)
+	}
+	e.known = true
+	at := d.shard.now() + transactionLimit.Milliseconds() + d.retention()/idempotency.ScansPerRetention
+	d.store(e, receipt.Encode(at, keptFor), at)
+}
+
+// eraseResults erases the results that the receipts name, at their homes.
+func (r *Runtime) eraseResults(ctx context.Context, receipts []*record.Receipt) error {
+	ops := make([]*handles.Operation, len(receipts))
+	for i, receipt := range receipts {
+		ops[i] = txn.EraseResult(receipt)
+	}
+	r.sendHolds(ctx, ops)
+	for _, o := range ops {
+		if o.Err != nil {
+			return fmt.Errorf("a purge cannot erase the result of a transaction at its home %q, whose node must be up and upgraded: %w", o.Key, o.Err)
+		}
+	}
+	return nil
+}
+
+// eraseTurn erases the result that a receipt names. The reply waits until that is durable.
+func (d *dedup) eraseTurn(c *call, of *quernv1.HoldReceipt) {
+	s := d.shard
+	g := s.residents.find(c.kindIndex, c.key)
+	if d.needsLookup(g, c, of.GetIdempotencyKey()) || g.is(loading) {
+		g.extras().loadWaiters.add(&s.waiting, c)
+		return
+	}
+	e := g.dedup().entries.Get(of.GetIdempotencyKey())
+	result, _ := record.DecodeResult(e.record)
+	if e.record != nil && result.Hash.Released == of.GetRequestHash() { // otherwise the key has been used again
+		if erased := record.EraseResult(e.record); erased != nil {
+			d.store(e, erased, result.At)
+			c.wrote = true
+		}
+	} else {
+		s.transactions.noteLostReceipt()
+	}
+	s.gate.answer(g, 0, c, nil)
+}
+
+// A restore that goes back before a purge cannot repeat that purge itself, because it lacks the grain's
+// kind. It stores a timer that is always due instead; see record.RepeatDue. A grain that is loaded with such
+// a timer is doomed, and its calls wait as if it were still loading. The timer's turn purges the grain as an
+// operator would, and deletes the timer in the same commit.
+
+// repeatRetry is the delay in milliseconds after which a purge that could not run is tried again.
+const repeatRetry = 1000
+
+// repeatedPurge is the work of such a timer. It loads its grain itself, because any other work would wait.
+type repeatedPurge struct{}
+
+func (repeatedPurge) needs() needs { return needsWorker | needsNoReply }
+
+func (repeatedPurge) turn(s *shard, _ *grain, c *call) {
+	g := s.residents.findOrLoad(c.kindIndex, c.key, true)
+	if _, noInbox := g.lacks(false, true); noInbox || g.is(loading) {
+		s.residents.needsLoad(g, false, true)
+		g.extras().loadWaiters.add(&s.waiting, c)
+		return
+	}
+	if g.is(doomed) { // otherwise the timer was read before it was deleted
+		s.dedup.repeatPurge(g, c)
+	}
+	c.complete(nil)
+}
+
+// doom makes the calls of a grain that has just been loaded wait for its purge.
+func (d *dedup) doom(g *grain) {
+	g.set(doomed)
+	d.shard.queue(d.shard.rt.catalog.Index(g.kind.kind.Name()), g.key, repeatedPurge{}, nil)
+}
+
+func (d *dedup) repeatPurge(g *grain, c *call) {
+	s, name := d.shard, g.kind.kind.Name()
+	if g.is(held) {
+		s.timers.SweepAt(s.now() + repeatRetry)
+		return
+	}
+	c.info = &callinfo.Info{Kind: kind.Operator, Key: s.rt.cfg.Node}
+	c.command = &quernv1.GrainCommand{Kind: name, Key: g.key, Method: kind.MethodPurge}
+	c.reply = new(quernv1.GrainReply)
+	before := g.size()
+	changed, err := s.runHandler(g, c, c.command, c.reply)
+	s.effects.apply(s, g, changed, before)
+	if err != nil {
+		if !isTemporary(err) {
+			s.rt.log.Error("cannot repeat a purge after a restore", slog.String("kind", name), slog.String("key", g.key),
+				slog.Any("err", err), problem.Recent("Run the version of the program that has stored the grain."))
+		}
+		s.timers.SweepAt(s.now() + repeatRetry)
+		g.extras().loadWaiters.fail(err)
+		return
+	}
+	s.gate.deleteRecord(record.RepeatMark(record.PurgeMark(name, g.key)))
+	g.clear(doomed)
+	s.residents.resumeLoaded(g)
 }

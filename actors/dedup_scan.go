@@ -5,10 +5,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/filter"
+	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/results"
 )
 
 // resultScan is one scan of all kept results of a grain, in pages. It deletes the records that have
@@ -22,8 +22,8 @@ import (
 type resultScan struct {
 	// cursor is the idempotency key at which the next page starts.
 	cursor string
-	filter *filter.Filter
-	seen   results.Tally
+	filter *idempotency.Filter
+	seen   idempotency.Tally
 	// removeUntil, if not 0, makes the scan delete all results stored up to that time, even if
 	// they have not expired.
 	removeUntil int64
@@ -104,8 +104,8 @@ func (d *dedup) requestPage(t *dedupTable) {
 	}
 }
 
-func (d *dedup) newFilter(t *dedupTable) *filter.Filter {
-	return filter.New(t.total.Count, d.shard.rt.cfg.Dedup.FilterBytes)
+func (d *dedup) newFilter(t *dedupTable) *idempotency.Filter {
+	return idempotency.NewFilter(t.total.Count, d.shard.rt.cfg.Dedup.FilterBytes)
 }
 
 // keepForPage keeps an entry in memory until the current read finishes, because the page may
@@ -138,10 +138,10 @@ func (d *dedup) startPages() {
 		return
 	}
 	tables := slices.Clone(q.waiting[:min(len(q.waiting), pagesAtOnce)])
-	pages := make([]results.Page, len(tables))
+	pages := make([]idempotency.Page, len(tables))
 	for i, t := range tables {
 		t.scan.reading = true
-		pages[i] = results.Page{
+		pages[i] = idempotency.Page{
 			Kind: t.grain.kind.kind.Name(), Key: t.grain.key, From: t.scan.cursor,
 			Until: max(d.expiredUntil(), t.scan.removeUntil), Erases: t.purge == purging,
 		}
@@ -151,7 +151,7 @@ func (d *dedup) startPages() {
 	}
 	q.waiting = slices.Delete(q.waiting, 0, len(tables))
 	q.inProgress = true
-	reader := results.Reader{
+	reader := idempotency.Reader{
 		Store: s.rt.store, Shard: s.id, Records: s.rt.cfg.Dedup.Page,
 		Invoker: s.rt.cfg.Invoker, EraseAtHomes: s.rt.eraseResults,
 	}
@@ -168,7 +168,7 @@ func (d *dedup) startPages() {
 }
 
 // pageArrived continues a scan with the page that it has waited for.
-func (d *dedup) pageArrived(t *dedupTable, page *results.Page) {
+func (d *dedup) pageArrived(t *dedupTable, page *idempotency.Page) {
 	s := d.shard
 	p := t.scan
 	kept := p.kept
@@ -209,7 +209,7 @@ func (d *dedup) abandonScan(t *dedupTable) {
 
 // applyPage deletes the page's records that are due for deletion. It adds all other records in the
 // page's range of keys to the scan's filter and tally.
-func (d *dedup) applyPage(t *dedupTable, page *results.Page) {
+func (d *dedup) applyPage(t *dedupTable, page *idempotency.Page) {
 	p := t.scan
 	for _, r := range page.Records {
 		switch e := t.entries.Get(r.ID); {
@@ -247,7 +247,7 @@ func (d *dedup) applyPage(t *dedupTable, page *results.Page) {
 }
 
 // expire makes the next commit delete a record.
-func (d *dedup) expire(t *dedupTable, r *results.Result) {
+func (d *dedup) expire(t *dedupTable, r *idempotency.StoredResult) {
 	s := d.shard
 	if t.filter != nil { // otherwise the tally does not include the record
 		t.total.Remove(r.Bytes)
@@ -255,4 +255,42 @@ func (d *dedup) expire(t *dedupTable, r *results.Result) {
 	t.expired = append(t.expired, r.ID)
 	s.gate.markDirty(t.grain)
 	s.gate.charge(recordOverhead + len(t.grain.key) + len(r.ID))
+}
+
+// timerFired starts a scan for a due timer; see idempotency.Timers.
+func (d *dedup) timerFired(g *grain, due int64) {
+	t := d.table(g)
+	switch {
+	case due == record.PurgeDue:
+		d.continuePurge(t) // the timer may have been read before it was deleted
+	case t.timers.Fire(due):
+		d.requestPage(t)
+	default:
+		d.shard.gate.markDirty(g)
+	}
+}
+
+// replaceFired is called when a scan ends. It replaces the timers that have fired with a single
+// timer for the oldest remaining result.
+func (d *dedup) replaceFired(t *dedupTable) {
+	if !t.timers.Waiting() {
+		return
+	}
+	t.timers.Replace(d.shard.now())
+	if t.total.Oldest != 0 {
+		t.timers.Want(t.total.Oldest + d.retention())
+	}
+	d.shard.gate.markDirty(t.grain)
+}
+
+// encodeTimers adds a grain's changed timers to the commit.
+func (d *dedup) encodeTimers(f *commit.Buffer, t *dedupTable) {
+	s := d.shard
+	deleted, added := t.timers.Take(t.grain.key, s.now(), d.retention())
+	for _, due := range deleted {
+		s.timers.Delete(f, t.grain.address().timer(record.TableDedup, due))
+	}
+	if added != 0 {
+		s.timers.Put(f, t.grain.address().timer(record.TableDedup, added))
+	}
 }

@@ -23,7 +23,7 @@
 //	        all rules for operations. admitCommand knows only the common case, and rejects any
 //	        grain flag or request field that is not on its lists.
 //	run     shard.runHandler runs the handler, recovers from its panic, and undoes it if it fails. Handlers
-//	        run elsewhere only on private copies of states: for lists and exports (internal/scan), and for
+//	        run elsewhere only on private copies of states: for lists and exports (internal/query), and for
 //	        a transaction that runs again after a miss (transactions_offshard.go).
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
@@ -46,22 +46,22 @@
 //	gate*.go          the next commit and the one in flight; replies that wait for them
 //	residents*.go     grains in memory, their loads and their eviction
 //	processors.go     calls and messages of costly kinds that wait for a processor; see internal/overload
-//	mail*.go          messages between grains: inboxes (not mailbox.go); internal/outbox has the outbox
+//	mail*.go          messages between grains: inboxes (not mailbox.go); internal/messaging has the outbox
 //	tasks*.go         the attempts of tasks, and the queue of waiting tasks
 //	waits*.go         parked calls, which wait for a lock or for a change, and slow handlers
-//	transactions*.go  calls on several grains, and imports; internal/decisions has the outcomes
-//	holds*.go         grains that the transactions of other shards have reserved; internal/lines has their waiters
+//	transactions*.go  calls on several grains, and imports; internal/txn has the outcomes
+//	holds*.go         grains that the transactions of other shards have reserved; internal/txn has their waiters
 //	sessions*.go      the results of numbered operations
 //	dedup*.go         the results of operations with idempotency keys
-//	guard*.go         fencing tokens; internal/fencing has the rules
-//	collections*.go   tables and feeds; internal/sweep deletes their former entries
+//	guard*.go         fencing tokens; internal/record has the rules
+//	collections*.go   tables and feeds; internal/collection deletes their former entries
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
-//	internal/shapes   the shapes of the node's kinds, on their way into the store
-//	indexes*.go       the entries of indexes; internal/passes has their markers and builds them
-//	suspects*.go      runs that may crash the process; internal/crashes has their marks
+//	internal/inspect   the shapes of the node's kinds, on their way into the store
+//	indexes*.go       the entries of indexes; internal/indexing has their markers and builds them
+//	suspects*.go      runs that may crash the process; internal/isolation/crashes has their marks
 //	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
-//	screen*.go        whether and where a handler may run; internal/blocks and internal/hangs have the reasons
+//	screen*.go        whether and where a handler may run; internal/isolation/blocks and internal/isolation/hangs have the reasons
 //	watches*.go       watchers and their events
 //
 // The parts follow three rules, which the tests in internal/test/repo/arch check:
@@ -131,7 +131,7 @@
 //
 // State that refers to no call and no grain belongs in a package under internal, which sees its
 // activation as a host.Shard, and is tested on a fake one. Its type is a field of the same structs.
-// Package internal/decisions is a small example. Code that only reads the store belongs in
+// Package txn is a small example. Code that only reads the store belongs in
 // internal/inspect.
 //
 // A part whose state is stored needs four methods. For each of these methods, the lifecycle has a
@@ -193,10 +193,10 @@
 // The result of an operation with an idempotency key is a record beside the grain, which is written
 // in the same commit as the state and kept for Config.Dedup.Retention. A call looks up its
 // idempotency key in the store, unless the grain's filter proves that the key is new
-// (dedup_lookup.go). A scan of the grain's records builds that filter and deletes the expired
-// results (dedup_scan.go, internal/results). If the handler of a message made the call, the result
+// (dedup.go). A scan of the grain's records builds that filter and deletes the expired
+// results (dedup_scan.go, internal/idempotency). If the handler of a message made the call, the result
 // is kept for as long as that message waits (dedup_keptfor.go). The number of results is limited
-// only while a member of the cluster runs an earlier release (dedup_limit.go). After a purge, the
+// only while a member of the cluster runs an earlier release (dedup.go). After a purge, the
 // scan erases the contents of the results (dedup_purge.go).
 //
 // # Guards
@@ -259,14 +259,14 @@
 //
 // # Watches
 //
-// A watched key has a topic, which holds its latest event; see internal/topics. An event holds the
+// A watched key has a topic, which holds its latest event; see internal/live. An event holds the
 // state that a commit writes. The event is captured when the commit starts, and published when the
 // commit is durable. Topics outlive the eviction of their grains, and end with the activation.
 //
 // # Polls
 //
 // Watchers and followers of user-defined kinds send polls, which wait outside the shard; see
-// internal/polls. A turn only reports that it has changed a grain (shard.grainChanged). The polls then
+// internal/live. A turn only reports that it has changed a grain (shard.grainChanged). The polls then
 // cause ordinary reads, so their replies pass the output gate and the lease check like any others.
 //
 // # Transactions
@@ -276,7 +276,7 @@
 // (transactions_turn.go). That turn can borrow the node's other shards, whose next commits then form a joint
 // (transactions_joint.go). Any other grain stores its effects as a hold (holds.go), until that turn's
 // decision is durable. Decisions 0051 and 0055 in docs/adr have the protocols. If a state cannot be encoded, all
-// dirty states are rolled back. Receipts let a purge reach a transaction's result (dedup_receipts.go).
+// dirty states are rolled back. Receipts let a purge reach a transaction's result (dedup_purge.go).
 //
 // # Messages
 //
@@ -285,7 +285,7 @@
 // receiver sends, and the removal of the processed message go into one commit, so each message is
 // applied once.
 //
-// A message to another shard goes through the outbox; package internal/outbox describes the design.
+// A message to another shard goes through the outbox; package messaging describes the design.
 // The turn that delivers a message to its inbox also runs the message's handler, unless earlier
 // messages are waiting in the inbox.
 // On a single node whose store is not durable, messages pass between shards in memory; see
@@ -295,44 +295,44 @@
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need
 // not stay in memory. If many timers are due at the same time, the shards take turns running their
 // timers; see internal/timers. Messages are interleaved with calls and commits; see mail_pace.go.
-// An inbox keeps its reminders apart from the messages that must stay in order; see internal/agenda.
+// An inbox keeps its reminders apart from the messages that must stay in order; see internal/messaging.
 //
 // # Tasks and periodic reminders
 //
 // Tasks and periodic reminders are reminders of a grain to itself; see mail_task.go and
 // mail_periodic.go. A task that is due enters the shard's stored queue (tasks_queue.go), and waits
-// there for one of the node's slots (internal/slots). Each attempt runs on its own goroutine, once its
+// there for one of the node's slots (internal/taskpool). Each attempt runs on its own goroutine, once its
 // number is durable, and does not make its grain busy. When the activation ends, so do the attempts.
 // The next activation finds their tasks in the queue; see tasks.go. Before a move or a stop, running
 // attempts get time to finish; see tasks_grace.go.
 //
 // # Collections
 //
-// The tables and feeds of a grain are in internal/entries, whose documentation describes the
+// The tables and feeds of a grain are in internal/collection, whose documentation describes the
 // design. A handler changes collections in a private transaction, which effects.apply applies. The
 // head of each collection (record.Head) is loaded, evicted and rolled back with the grain, and the
 // entries are cached within Config.MemoryBudget. A handler that needs an entry that is not cached
 // runs again like a slow handler; see waits_slow.go. It also fetches the entries for the writes that
-// wait behind it; see collections_trial.go.
+// wait behind it; see collections.go.
 //
 // # Indexes and changes
 //
 // effects.list computes a grain's index entries after each handler that changes the state, so a failure
 // undoes the turn. The commit writes the difference from the entries that the state's envelope listed
-// before (internal/listing). A marker says which indexes are complete in the shard, and a pass
-// visits the stored grains to complete the others, or to migrate them; see internal/passes. Queries and
+// before (internal/indexing). A marker says which indexes are complete in the shard, and a pass
+// visits the stored grains to complete the others, or to migrate them; see internal/indexing. Queries and
 // followers read the records without running turns; see internal/inspect.
 //
 // # Local values
 //
-// The local values of a shard's grains are kept in a locals.Set; package internal/locals describes
+// The local values of a shard's grains are kept in a locals.Set; package internal/kind/locals describes
 // the design. Slow handlers and tasks use that set directly, under its own lock. The shard only
 // notifies the set when a grain has a turn, is deleted or is evicted, and when the activation ends;
 // see locals.go.
 //
 // # Subscriptions
 //
-// A grain uses separate turns to send the entries of its feeds to subscribers; internal/fanout
+// A grain uses separate turns to send the entries of its feeds to subscribers; internal/kind/fanout
 // describes the design. The runtime gives the grain those turns while the outbox has room
 // (subscriptions.go). In the subscribers' shards, the runtime unpacks the entries into inboxes and
 // sends back receipts (subscriptions_receive.go).
@@ -346,7 +346,7 @@
 // # Measurements
 //
 // A shard's meter counts each run of a user-defined handler, and times a sample of those runs; see
-// meter.go. It also starts the spans of traced handlers, tasks and commits; see meter_trace.go. The
+// meter.go. It also starts the spans of traced handlers, tasks and commits; see meter.go. The
 // meter is a field of the shard's core, because every such turn uses it.
 //
 // # Leases
@@ -390,6 +390,6 @@
 // table of timers in the store. In addition, each call applies any overdue expiry to its grain
 // before using the grain. Config.QueueLimit and Config.WaitLimit bound the queues of each shard.
 // Config.ResidentLimit and Config.MemoryBudget bound the grains in memory, which are evicted by the
-// clock algorithm; see internal/budget. A shard has at most 8,192 sessions, and does not evict a session
+// clock algorithm; see internal/resident. A shard has at most 8,192 sessions, and does not evict a session
 // that was used within the last 10 seconds.
 package actors

@@ -5,12 +5,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/entries"
-	"github.com/quern-io/quern/actors/internal/fencing"
+	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -39,7 +38,7 @@ type effects struct {
 	turn *Turn
 	// entries has the changes to tables and feeds. It is nil if the grain cannot have any.
 	// Invariant: it equals turn.Entries.
-	entries *entries.Tx
+	entries *collection.Tx
 	// woken has the names of the waiters that the handler has woken.
 	woken []string
 	// marks has all fencing tokens of the grain, or is nil if they are unchanged.
@@ -81,14 +80,14 @@ func (e *effects) guard(s *shard, g *grain, guard *handles.Guard) error {
 	if err := s.guards.check(current, guard); err != nil {
 		return err
 	}
-	if marks := fencing.With(current, guard, s.now()); marks != nil {
+	if marks := record.WithMark(current, guard, s.now()); marks != nil {
 		e.marks = marks
 	}
 	return nil
 }
 
 // useEntries makes the handler read and change its collections through tx, which may be nil.
-func (e *effects) useEntries(tx *entries.Tx) {
+func (e *effects) useEntries(tx *collection.Tx) {
 	e.entries = tx
 	e.turn.Entries = nil
 	if tx != nil {

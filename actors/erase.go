@@ -7,10 +7,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // EraseSessionResults erases the results that the sessions of this node's shards keep, unless their clients
@@ -47,7 +47,7 @@ func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) 
 }
 
 // eraseSessions gives each session a turn that erases its results, and waits until those turns are durable.
-func (s *shard) eraseSessions(ctx context.Context, sessions map[string]session.Numbers) error {
+func (s *shard) eraseSessions(ctx context.Context, sessions map[string]idempotency.Numbers) error {
 	const atOnce = 256 // leaves room in the shard's queue
 	for len(sessions) > 0 {
 		n := min(len(sessions), atOnce)

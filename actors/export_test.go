@@ -5,8 +5,8 @@ import (
 	"runtime"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -117,10 +117,10 @@ func DedupKey(kind, key, id string) []byte {
 }
 
 const (
-	SessionKindName = session.KindName
+	SessionKindName = idempotency.SessionKindName
 	SessionLimit    = sessionLimit
-	SessionWindow   = session.WindowSize
-	SessionBytes    = session.MaxBytes
+	SessionWindow   = idempotency.WindowSize
+	SessionBytes    = idempotency.MaxWindowBytes
 	CommitBytes     = commitBytes
 )
 

@@ -3,7 +3,9 @@ package actors
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"slices"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
@@ -454,4 +456,213 @@ func (gt *gate) notifyCommitWaiters() {
 		w.done <- struct{}{} // never blocks, because the channel has a slot for each shard
 		return true
 	})
+}
+
+// The following code decides when a shard's next commit starts, and responds to the committer.
+
+type commitRequest uint8
+
+const (
+	notRequested commitRequest = iota
+	requested                  // the committer will ask for the next commit
+	asked                      // the committer has asked for the next commit
+)
+
+// announce makes the committer ask for the next commit. Until then, turns may add further changes.
+// While a commit is in flight, the announcement is left to the batch that handles its verdict.
+func (gt *gate) announce() {
+	if s := gt.shard; gt.request == notRequested && !gt.inFlight {
+		gt.request = requested
+		s.rt.lanes.Of(s.id).Announce(gt)
+	}
+}
+
+// commitDue reports whether a commit must start now. If no commit is due, commitDue announces any
+// changes to the committer.
+func (gt *gate) commitDue() bool {
+	s := gt.shard
+	wasAsked := gt.request == asked
+	if wasAsked {
+		gt.request = notRequested
+	}
+	gt.urgent = gt.urgent || s.needsFlush
+	switch {
+	case gt.inFlight || s.transitions.raisingLive():
+	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.hasChanges():
+		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
+	case gt.full() || s.ownership.turnless() || gt.owes():
+		return true
+	case wasAsked && gt.member.Pass(gt):
+		gt.request = requested
+	case wasAsked:
+		return true
+	default:
+		gt.announce()
+	}
+	return false
+}
+
+// Collect implements commit.Source. The committer runs an idle shard itself, which is a shortcut for
+// activation.post that needs no call, no message to the actor and no endBatch.
+func (gt *gate) Collect(now time.Duration, k *commit.Committer, shared *commit.Buffer, shards int) commit.Response {
+	s := gt.shard
+	response := commit.Collected
+	visited := s.box.visit(func() {
+		if s.activation != gt.activation {
+			return
+		}
+		s.clock.beginAt(now)
+		if gt.postpone(shards) {
+			response = commit.Postponed
+		} else {
+			gt.contribute(k, shared)
+		}
+		s.checkInvariants()
+	})
+	if !visited {
+		gt.activation.post(gt.onAsked)
+		return commit.Busy
+	}
+	return response
+}
+
+// Deliver implements commit.Source. It takes the same shortcut as Collect.
+func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
+	s := gt.shard
+	visited := s.box.visit(func() {
+		if s.activation != gt.activation {
+			return
+		}
+		s.clock.beginAt(now)
+		s.onVerdict(verdict)
+		s.endBatch()
+		s.checkInvariants()
+	})
+	if !visited {
+		gt.activation.post(func() { s.onVerdict(verdict) })
+	}
+}
+
+// contribute responds to a committer that has come for the changes. A small commit goes into the
+// committer's buffer. Such a commit has delayed nothing, so endBatch can wait for its verdict.
+func (gt *gate) contribute(k *commit.Committer, shared *commit.Buffer) {
+	s := gt.shard
+	gt.request = asked
+	shares := gt.weight <= smallCommit && shared.HasRoom() && s.rt.lanes.Of(s.id) == k && !gt.joined()
+	if shares && s.ownership.is(serving) && gt.commitDue() {
+		s.commitTo(k, shared)
+		if gt.inFlight && !s.needsFlush {
+			return
+		}
+	}
+	s.endBatch()
+}
+
+// postpone reports whether the shard skips this commit to a store that is not durable. The argument is
+// the number of shards that have changes.
+func (gt *gate) postpone(shards int) bool {
+	s := gt.shard
+	if s.rt.gated || gt.urgent || gt.weight > smallCommit || s.hasChanges() {
+		return false
+	}
+	gt.intervals++
+	return commit.Postpones(gt.weight, int(gt.intervals), shards)
+}
+
+// ownBuffer returns the shard's own buffer, which is empty. No commit may be in flight.
+func (gt *gate) ownBuffer() *commit.Buffer { return &gt.buffer }
+
+// encode adds the deletions, and all dirty grains except sessions, to the commit.
+func (gt *gate) encode(f *commit.Buffer) error {
+	for _, key := range gt.deletions {
+		f.Records = append(f.Records, storage.Record{Key: key, Delete: true})
+	}
+	gt.deletions = nil
+	return gt.encodeDirty(f, false)
+}
+
+// encodeDirty adds either the dirty sessions or all other dirty grains to the commit. If a grain
+// cannot be encoded, only that grain is rolled back. If allOrNothing is set, encodeDirty fails
+// instead.
+func (gt *gate) encodeDirty(f *commit.Buffer, sessions bool) error {
+	s := gt.shard
+	for _, g := range gt.dirtyGrains {
+		if g.is(dropped) || (g.kind == s.residents.sessions()) != sessions {
+			continue
+		}
+		if err := s.encodeGrain(f, g); err != nil {
+			if gt.allOrNothing {
+				return err
+			}
+			gt.failEncode(g, err)
+			continue
+		}
+		if g.kind.sized || g.extra != nil {
+			s.residents.measure(g)
+		}
+		g.flags = g.flags&^dirty | committing
+		gt.committingGrains = append(gt.committingGrains, g)
+	}
+	return nil
+}
+
+// failEncode rolls back a grain whose state cannot be encoded, which is a bug in the grain's kind.
+// The results of the calls on that grain are removed from their sessions, so that the clients can
+// use those numbers again.
+func (gt *gate) failEncode(g *grain, err error) {
+	s := gt.shard
+	s.rt.log.Error("cannot encode state", slog.String("kind", g.kind.kind.Name()),
+		slog.Any("shard", s.id), slog.Any("err", err))
+	err = failure.Wrap(err, failure.HandlerFailed, "cannot encode the new state; the change was undone")
+	s.sessions.takeBack(g, &gt.dirtyCalls, err)
+	s.rollbackGrain(g, err)
+	s.needsFlush = true
+}
+
+// The next commits of several shards can form a joint, which the store writes all or none; package commit has the
+// rules. To each of those shards, its part is an ordinary commit. If that part is refused only for the sake of
+// another shard, the calls that have waited for it run again; see gate.undoAll.
+
+// join puts the next commits of this shard and some others into one joint. The caller must be the runner of all.
+func (gt *gate) join(others []*shard) commit.JoinResult {
+	candidates := append(make([]commit.Candidate, 0, 8), gt.candidate())
+	for _, o := range others {
+		candidates = append(candidates, o.gate.candidate())
+	}
+	result := commit.Join(candidates)
+	if result == commit.Joined {
+		gt.enterJoint()
+		for _, o := range others {
+			o.gate.enterJoint()
+		}
+	}
+	return result
+}
+
+func (gt *gate) candidate() commit.Candidate {
+	s := gt.shard
+	return commit.Candidate{Member: &gt.member, Lane: s.rt.lanes.Of(s.id), Behind: gt.inFlight, Bytes: gt.weight}
+}
+
+func (gt *gate) enterJoint() {
+	gt.force() // even an empty part proves the shard's epoch, and fails if its commit in flight does
+	gt.requireAll()
+	gt.announce()
+}
+
+// mayJoin reports whether the shard's next commit is likely to succeed. Otherwise it should not take others with it.
+func (gt *gate) mayJoin() bool { return !gt.rolledBack }
+
+// joined reports whether the next commit is in a joint.
+func (gt *gate) joined() bool { return gt.member.Joined() }
+
+// owes reports whether the next commit must start before the shard can join others.
+func (gt *gate) owes() bool { return gt.member.Owes() }
+
+// breakJoint keeps the other shards of the joint, if there is one, from waiting for this shard. Any goroutine may
+// call it. Unless replies wait for commits, nobody is kept waiting, and acknowledged writes would be lost.
+func (gt *gate) breakJoint() {
+	if gt.shard.rt.gated {
+		gt.member.Break()
+	}
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
@@ -71,7 +70,7 @@ func TestShardsOfOneCommitFailAlone(t *testing.T) {
 		keys, free := b.keysApart(len(shards)), make(chan struct{})
 		var answers []<-chan answer
 		for i, s := range shards {
-			answers = append(answers, begin(func() (int64, error) { return 0, b.single(plumbing.Session{}, commandRogue(keys[i], s.delta)) }))
+			answers = append(answers, begin(func() (int64, error) { return 0, b.single(handles.Session{}, commandRogue(keys[i], s.delta)) }))
 			synctest.Wait()
 			if s.busyAtStart {
 				go b.Block(uint32(i), free)
@@ -132,7 +131,7 @@ func TestCommitsToMemoryArePaced(t *testing.T) {
 				for i, key := range slices.Repeat(keys, row.puts) {
 					all = append(all, commandPut(key+strconv.Itoa(i/shards), value))
 				}
-				if err := b.run(plumbing.Session{}, all...); err != nil {
+				if err := b.run(handles.Session{}, all...); err != nil {
 					t.Fatal(err)
 				}
 			}

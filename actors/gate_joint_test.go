@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
@@ -25,7 +25,7 @@ func TestASessionOpensAfterItsJointHasFailed(t *testing.T) {
 	b := &batcher{rig: newRig(t, store)}
 	b.mustOpen(t, "{x}")
 	failJoint(store)
-	in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5)); err != nil {
 		t.Error(err)
 	}
@@ -36,7 +36,7 @@ func TestCommandsRunAgainAfterTheirJointHasFailed(t *testing.T) {
 	t.Parallel()
 	store := faultstore.Durable(4)
 	b := &batcher{rig: newRig(t, store)}
-	in := plumbing.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5), commandAdd("{x}b", 7)); err != nil {
 		t.Fatal(err)
 	}

@@ -1,9 +1,9 @@
 package actors
 
 import (
-	"github.com/quern-io/quern/actors/internal/entries"
-	"github.com/quern-io/quern/actors/internal/listing"
-	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/actors/internal/collection"
+	"github.com/quern-io/quern/actors/internal/idempotency"
+	"github.com/quern-io/quern/actors/internal/indexing"
 )
 
 // grain is a grain in memory: the state of one key, and the shard's bookkeeping for it. Only the
@@ -59,7 +59,7 @@ const (
 	held
 	// suspected means that the grain's handlers may need a mark before they run; see suspects.watch.
 	suspected
-	// doomed means that a purge from before a restore must be repeated first; see dedup_repeat.go.
+	// doomed means that a purge from before a restore must be repeated first; see dedup_purge.go.
 	doomed
 )
 
@@ -85,9 +85,9 @@ type extra struct {
 	// messages.
 	inbox *inbox
 	// collections holds the tables and feeds; see grain.collections.
-	collections *entries.Grain
+	collections *collection.Grain
 	// listing holds the index entries. The field is nil if the grain has had none since it was loaded.
-	listing *listing.Listing
+	listing *indexing.Entries
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters
@@ -132,7 +132,7 @@ func (g *grain) size() int {
 }
 
 // session returns the grain's state as a session, or nil if the grain is not a session.
-func (g *grain) session() *session.Session {
-	s, _ := g.state.(*session.Session)
+func (g *grain) session() *idempotency.Session {
+	s, _ := g.state.(*idempotency.Session)
 	return s
 }

@@ -5,7 +5,6 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/fencing"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -20,7 +19,7 @@ import (
 // operation that waits for a lock records its guard when the wait starts, and the guard is checked
 // again when the operation resumes. If the second check fails, the operation leaves the lock's
 // queue. A retry gets the first result, even if the guard's token has become stale in the meantime.
-// Package fencing has the rules for the tokens.
+// Package record has the rules for the tokens.
 
 // guards is the part that checks fencing tokens. The tokens themselves are in the guardTable
 // of each grain, and are committed and rolled back with that grain.
@@ -42,9 +41,9 @@ func (g *grain) guards() *guardTable {
 	return g.extra.guards
 }
 
-// check is fencing.Check, and also counts an overload.
+// check is record.CheckFencing, and also counts an overload.
 func (gs *guards) check(marks []record.Mark, guard *handles.Guard) error {
-	err := fencing.Check(marks, guard, gs.shard.now())
+	err := record.CheckFencing(marks, guard, gs.shard.now())
 	if errors.Is(err, failure.Overloaded) {
 		gs.shard.counts.overloaded.Add(1)
 	}
@@ -84,7 +83,7 @@ func (gs *guards) importMarks(g *grain, imported []*storev1.GuardMark) {
 	if len(imported) == 0 {
 		return
 	}
-	marks := fencing.Merge(g.guards().marks, imported, s.now())
+	marks := record.MergeMarks(g.guards().marks, imported, s.now())
 	if slices.Equal(marks, g.guards().marks) {
 		return
 	}

@@ -10,7 +10,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -87,7 +86,7 @@ func TestGuardOfARepeat(t *testing.T) {
 	numbered := func(number, token uint64) (int64, error) {
 		var reply quernv1.CounterServiceAddResponse
 		_, err := r.Runtime.Invoke(t.Context(), r.shardOf("k"), &actors.Operation{
-			Kind: "counter", Key: "k", Session: plumbing.Session{ID: id, Number: number},
+			Kind: "counter", Key: "k", Session: handles.Session{ID: id, Number: number},
 			Guard: &handles.Guard{Lock: "l", Token: token}, Command: plus(1), Reply: &reply,
 		})
 		return reply.GetValue(), err

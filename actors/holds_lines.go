@@ -3,14 +3,14 @@ package actors
 import (
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/lines"
+	"github.com/quern-io/quern/actors/internal/txn"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// The calls of transactions wait for grains in lines; package lines describes the design. A line advances
+// The calls of transactions wait for grains in lines; package txn describes the design. A line advances
 // through an offer, which is queued whenever its grain may have become free.
 
-func lineOf(g *grain) lines.ID { return lines.ID{Kind: g.kind.kind.Name(), Key: g.key} }
+func lineOf(g *grain) txn.ID { return txn.ID{Kind: g.kind.kind.Name(), Key: g.key} }
 
 // contend queues the call of a try for a held or busy grain, until the moment limit if that is not 0. It returns
 // false and leaves the call alone if the call has waited long enough. A patient call waits for as long as the
@@ -34,7 +34,7 @@ func (hs *holds) contend(g *grain, c *call, try *storev1.Attempt, limit int64, p
 }
 
 // join adds a call to a line, or fails the call.
-func (hs *holds) join(id lines.ID, c *call, try *storev1.Attempt) {
+func (hs *holds) join(id txn.ID, c *call, try *storev1.Attempt) {
 	switch s := hs.shard; {
 	case s.ownership.stopping(), s.rt.life.noWaits.Load():
 		c.complete(errStopping)
@@ -42,7 +42,7 @@ func (hs *holds) join(id lines.ID, c *call, try *storev1.Attempt) {
 		s.refuse(c, errParkFull)
 	default:
 		hs.inLine.add(&s.parked, c)
-		hs.lines.Join(id, c, lines.AgeOf(try, len(s.rt.shards)))
+		hs.lines.Join(id, c, txn.AgeOf(try, len(s.rt.shards)))
 	}
 }
 
@@ -77,7 +77,7 @@ func (hs *holds) slowEnded(g *grain) {
 }
 
 // offer queues an offer before the calls that were resumed earlier.
-func (hs *holds) offer(id lines.ID) {
+func (hs *holds) offer(id txn.ID) {
 	if hs.lines.Has(id) {
 		var q waitQueue
 		q.add(&hs.shard.parked, hs.shard.newWork(0, "", new(offer(id)), nil))
@@ -86,12 +86,12 @@ func (hs *holds) offer(id lines.ID) {
 }
 
 // offer is the work that gives the first call of a line a turn, and then runs again.
-type offer lines.ID
+type offer txn.ID
 
 func (*offer) needs() needs { return needsNoReply }
 
 func (o *offer) turn(s *shard, _ *grain, c *call) {
-	hs, id := &s.holds, lines.ID(*o)
+	hs, id := &s.holds, txn.ID(*o)
 	if !hs.mayAdvance(id) {
 		c.complete(nil)
 		return
@@ -109,7 +109,7 @@ func (o *offer) turn(s *shard, _ *grain, c *call) {
 }
 
 // mayAdvance reports whether a line exists, and its first call would not have to join it again.
-func (hs *holds) mayAdvance(id lines.ID) bool {
+func (hs *holds) mayAdvance(id txn.ID) bool {
 	if !hs.lines.Has(id) {
 		return false
 	}
@@ -135,11 +135,11 @@ func (hs *holds) sweepLines() {
 // anyLine reports whether a call waits in a line. Any goroutine may call it.
 func (hs *holds) anyLine() bool { return hs.lines.Any() }
 
-// admits, asked and answered serve the admission of a home; see lines.Set.
-func (hs *holds) admits(id lines.ID) bool { return hs.lines.Admits(id) }
-func (hs *holds) asked(id lines.ID)       { hs.lines.Asked(id) }
+// admits, asked and answered serve the admission of a home; see txn.LockQueues.
+func (hs *holds) admits(id txn.ID) bool { return hs.lines.Admits(id) }
+func (hs *holds) asked(id txn.ID)       { hs.lines.Asked(id) }
 
-func (hs *holds) answered(id lines.ID) {
+func (hs *holds) answered(id txn.ID) {
 	hs.lines.Answered(id)
 	hs.offer(id)
 }

@@ -12,7 +12,6 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -20,7 +19,7 @@ import (
 func (r *rig) importKey(t *testing.T, q *quernv1.TransferServiceImportRequest) *quernv1.TransferServiceImportResponse {
 	t.Helper()
 	a := new(quernv1.TransferServiceImportResponse)
-	if err := r.Invoke(t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: q.GetKey(), Request: q, Reply: a}); err != nil {
+	if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: a}); err != nil {
 		t.Fatal(err)
 	}
 	return a

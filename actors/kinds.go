@@ -6,7 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/session"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -74,7 +74,7 @@ func newKindTable(kinds []Kind) (t kindTable) {
 	for _, k := range kinds {
 		t = append(t, newKindInfo(k))
 	}
-	return append(t, kindInfo{kind: standIn{}}, kindInfo{kind: session.Kind{}})
+	return append(t, kindInfo{kind: standIn{}}, kindInfo{kind: idempotency.SessionKind{}})
 }
 
 func (t kindTable) standInIndex() int { return len(t) - 2 }
@@ -130,3 +130,41 @@ func (r *Runtime) replyVersion(kindIndex int, command proto.Message) uint32 {
 	}
 	return 1
 }
+
+// These are aliases of the contract between the runtime and its kinds, which package
+// internal/kind defines and documents.
+type (
+	// Kind is a type of grain.
+	Kind = kind.Kind
+	// State is the state of one grain.
+	State = kind.State
+	// Sizer is a State whose record can be larger than a few hundred bytes.
+	Sizer = kind.Sizer
+	// Undoer is a State that is too large to be copied before each turn.
+	Undoer = kind.Undoer
+	// Pinner is a State that can prevent its own eviction.
+	Pinner = kind.Pinner
+	// Canceler is a State that parks commands.
+	Canceler = kind.Canceler
+	// Checker is a State that can evaluate the conditions of a transaction.
+	Checker = kind.Checker
+	// Watchable is a State that clients can watch.
+	Watchable = kind.Watchable
+	// Composer is a Kind whose commands run on other grains of the same shard, atomically.
+	Composer = kind.Composer
+	// Gatherer is a Composer whose steps are independent.
+	Gatherer = kind.Gatherer
+	// Step is the part of a Composer's command that runs on one grain.
+	Step = kind.Step
+	// Stateless is the empty State of a Composer's grains.
+	Stateless = kind.Stateless
+	// Turn is passed to a handler.
+	Turn = kind.Turn
+	// Parked is returned by Apply if the command has no reply yet.
+	Parked = kind.Parked
+	// TestTurn describes a turn for testing a kind without a runtime.
+	TestTurn = kind.TestTurn
+)
+
+// TurnAt returns a turn at a fixed time, for testing a kind without a runtime.
+func TurnAt(key string, now int64) *Turn { return kind.TurnAt(key, now) }

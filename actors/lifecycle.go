@@ -1,6 +1,23 @@
 package actors
 
-import "time"
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"log/slog"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
 
 // The lifecycle connects the core parts to the features. A core part reports an event or asks a
 // question, and the function for that event or question calls each feature that it concerns. The
@@ -200,3 +217,587 @@ func (s *shard) endActivation(err error) {
 
 // detachedHandlerEnded runs on the goroutine of a handler from which the watchdog has taken the shard.
 func (s *shard) detachedHandlerEnded(last uint64) { s.watchdog.returned(last) }
+
+// The events of a call.
+
+// markedTurn replaces shard.turn for a call whose handler may have crashed a node, or has run with a mark. A
+// stored result is always returned.
+func (s *shard) markedTurn(g *grain, c *call) {
+	if c.finished {
+		s.crashes.Resume(&c.slow.mark)
+	} else if c.work == nil && (c.idempotencyKey == "" || !s.dedup.hasResult(g, c)) && !s.suspects.admit(g, c, c.info.IsResent()) {
+		return
+	}
+	s.turn(g, c)
+	s.crashes.End()
+}
+
+// admitUserCode returns an error if a turn of a user-defined kind must not begin, in a shard that is wary of hangs.
+func (s *shard) admitUserCode(g *grain, c *call) error { return s.screen.admit(g, c) }
+
+// intercept reports whether a feature has queued or failed a call that is about to run the user's handlers.
+func (s *shard) intercept(c *call) bool {
+	return (c.admitted || s.rt.overload.Active()) && processorHost{s.activation}.intercept(c)
+}
+
+// proceed lets the result of a turn take effect, once the state that the turn saw is durable and the
+// shard is known to have been its owner. The result is a reply, or a slow handler that may now start.
+func (c *call) proceed(result error) {
+	if handler, slow := result.(*slowCall); slow {
+		handler.start()
+		return
+	}
+	c.complete(result)
+}
+
+// complete delivers the call's result to its caller, which may reuse the call immediately.
+func (c *call) complete(err error) {
+	if !c.plain {
+		if len(c.slices) > 0 {
+			c.completeSlices(err)
+			return
+		}
+		if len(c.pins) > 0 {
+			c.unpin()
+		}
+		if c.txn != nil {
+			c.txn.abort()
+		}
+		if c.parked() {
+			c.leaveGroup()
+		}
+		if c.parking.woken {
+			c.passOn()
+		}
+		if c.slow != nil {
+			c.slow.shard.waits.leaveSlow(c.slow)
+		}
+		if c.commitSpan.Started() {
+			c.endCommitSpan(err)
+		}
+		if len(c.results) > 0 {
+			c.releaseResults()
+		}
+		if err != nil && (c.slow != nil || c.wroteOthers || c.identity.Of != "") {
+			err = c.outcome(err)
+		}
+	}
+	if c.began != 0 {
+		c.pool.activity.measured(c)
+	}
+	if err != nil {
+		c.pool.activity.Fail(err)
+		if c.work == nil && c.reply != nil {
+			// The operation may be submitted again, and handlers expect an empty reply.
+			proto.Reset(c.reply)
+		}
+	}
+	if done := c.done; done != nil {
+		epoch := c.epoch
+		c.recycle()
+		done.Completed(epoch, err)
+		return
+	}
+	c.err = err
+	switch c.state.Swap(slotAnswered) {
+	case slotBlocked:
+		c.wake <- struct{}{}
+	case slotAbandoned:
+		c.recycle()
+	default:
+	}
+}
+
+// repeatable reports whether a call has had all its effects in one turn, so that it can run again once that turn
+// has been rolled back. The slices of batches decide that for themselves; see commandSlice.fail.
+func (c *call) repeatable() bool {
+	independent := c.steps != nil && c.txn == nil // an import may have used up the chunks of earlier calls
+	asked := c.work == nil || c.needs&needsRepeat != 0
+	return asked && len(c.slices) == 0 && c.slow == nil && !independent
+}
+
+// rewind resets a call's reply so that the call can run again.
+func (c *call) rewind(r *Runtime) {
+	if c.reply != nil {
+		proto.Reset(c.reply)
+	}
+	if c.steps != nil {
+		c.steps, _ = r.compose(r.kinds[c.kindIndex].composer, c.key, c.command, c.reply) // cannot fail, since compose succeeded for this command before
+	}
+}
+
+// The events of a resident grain, and the questions about it.
+
+// grainChanged follows a turn that has changed a grain's state or collections. It may be omitted for
+// a grain that is already dirty, unless the grain is watched or its state is a Sizer.
+func (s *shard) grainChanged(g *grain) {
+	if g.kind.detaches && s.polls.InUse() {
+		s.polls.Changed(g.kind.kind.Name(), g.key)
+	}
+	if g.is(watched) {
+		s.watches.noteChanged(g)
+	}
+	if g.is(watched | awaited) { // parked calls may depend on the grain's timer, so its commit must not be postponed
+		s.needsFlush = true
+		s.waits.changed(g)
+	}
+}
+
+// grainCommitted follows the commit of a grain. The grain may be dirty again.
+func (s *shard) grainCommitted(g *grain) { s.mail.rest(g) }
+
+// grainDropped frees what the features hold for a grain that has left memory, for whatever reason.
+func (s *shard) grainDropped(g *grain) {
+	g.collections().Close()
+	s.locals.evict(g)
+	s.holds.dropped(g)
+	s.mail.forgetBacklog(g)
+}
+
+// grainHeld follows the turn in which a transaction has reserved a grain. From then on, no cached reply
+// may stand for its state.
+func (s *shard) grainHeld(g *grain) {
+	if g.kind.detaches && s.polls.InUse() {
+		s.polls.Changed(g.kind.kind.Name(), g.key)
+	}
+}
+
+// grainFreed resumes the work that was skipped while a grain was held.
+func (s *shard) grainFreed(g *grain, kindIndex int) {
+	if due := g.due(); due != 0 && due <= s.now() {
+		s.timers.SweepAt(due)
+	}
+	s.mail.resumeInbox(g, kindIndex)
+}
+
+// rollbackGrain evicts a grain whose changes are rolled back because of err. Calls that wait for the
+// grain's load start again.
+func (s *shard) rollbackGrain(g *grain, err error) {
+	s.residents.drop(g)
+	if g.extra != nil {
+		s.waits.dropSlow(g)
+	}
+	if g.inbox() != nil {
+		s.tasks.rescan()
+	}
+	if g.extra != nil {
+		g.extra.loadWaiters.resume()
+		s.waits.rollback(g, err)
+	}
+}
+
+// evictable reports whether the grain is durable and unused. Unused means that no call is waiting
+// for the grain. A session must also have been idle for sessionPinned. A grain that is costly to load
+// is evicted only to free memory.
+func (g *grain) evictable(now int64, forMemory bool) bool {
+	if g.is(loading | dirty | committing | busy | held) {
+		return false
+	}
+	if x := g.extra; x != nil && (x.awaited() || x.collections.InUse()) {
+		return false
+	}
+	if ib := g.inbox(); ib != nil && (ib.inUse() || (ib.costly() && !forMemory)) {
+		return false
+	}
+	if g.kind.pins {
+		if p, ok := g.state.(Pinner); ok && p.Pinned() {
+			return false
+		}
+	}
+	ses := g.session()
+	return ses == nil || !ses.IsOpen() || now-ses.Used >= sessionPinned
+}
+
+// awaited reports whether a call or a load refers to the grain.
+func (x *extra) awaited() bool {
+	return x.loadWaiters.len() > 0 || x.pins > 0 || x.loadGuards || x.loadInbox || len(x.waiters) > 0
+}
+
+// tidy frees g.extra if it is empty.
+func (g *grain) tidy() {
+	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
+		x.listing == nil && !x.awaited() && x.slow == nil && x.busyCalls.len() == 0 && x.hold == nil {
+		g.extra = nil
+	}
+}
+
+// weight returns how much the grain counts toward the resident limit.
+func (g *grain) weight() int {
+	if ses := g.session(); ses != nil {
+		return 1 + ses.Weight()
+	}
+	n := 1
+	if t := g.guards(); t != nil {
+		n += len(t.marks)
+	}
+	if ib := g.inbox(); ib != nil {
+		n += ib.weight()
+	}
+	return n
+}
+
+// bytes estimates the memory of a grain. It counts the state and the messages by their encoded size.
+func (g *grain) bytes() int {
+	n := grainBytes + len(g.key) + g.size()
+	if t := g.dedup(); t != nil {
+		n += t.bytes()
+	}
+	if ib := g.inbox(); ib != nil {
+		n += ib.memory()
+	}
+	if g.collections() != nil {
+		n += collectionsBytes
+	}
+	if g.is(listed) {
+		n += g.listing().Bytes()
+	}
+	return n
+}
+
+// due returns the time of the timer of the grain's state record, or 0.
+func (g *grain) due() int64 {
+	if g.is(listed) {
+		return host.Earlier(g.state.Due(), g.listing().Expires())
+	}
+	return g.state.Due()
+}
+
+// aboutGrain handles a query about the grain's messages, waiting calls or hold, which the kind has
+// passed on to the runtime.
+func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
+	command, _ := c.command.ProtoReflect().Interface().(*quernv1.GrainCommand)
+	reply, _ := c.reply.ProtoReflect().Interface().(*quernv1.GrainReply)
+	var answer any
+	switch {
+	case reply != nil && command.GetMethod() == kind.MethodWaits:
+		answer = s.waits.waitsOf(g)
+	case reply != nil && command.GetMethod() == kind.MethodHold:
+		answer = s.holds.describe(g)
+	case command.GetMethod() == kind.MethodLoss:
+		return false, s.suspects.receiveReport(c, command.GetRequest())
+	default:
+		return s.mail.query(g, c)
+	}
+	reply.Encoding = quernv1.Encoding_ENCODING_JSON
+	reply.Reply, err = json.Marshal(answer)
+	return false, err
+}
+
+// The events of a load.
+
+// wanted is a request to load a grain's state and, optionally, the grain's guards and inbox.
+type wanted struct {
+	surveyed      bool // the field messages is complete
+	grain         *grain
+	guards, inbox bool
+	mayBeDoomed   bool
+	// The loader sets the fields below.
+	envelope record.Envelope
+	state    []byte // the rest of the state's record; empty if there is none
+	marks    []byte // the guard record
+	heads    []byte // the record that describes the grain's collections
+	doom     []byte // not nil if the grain has the timer that repeats a purge
+	messages []*message
+	err      error
+}
+
+// lacks reports which of the given tables of the grain have not been loaded.
+func (g *grain) lacks(guards, inbox bool) (noGuards, noInbox bool) {
+	return guards && g.guards() == nil, inbox && (g.inbox() == nil || !g.inbox().read)
+}
+
+// loadBegins lets the features add to a load.
+func (s *shard) loadBegins(l *loadList) {
+	l.markers = s.passes.Wanted()
+	l.blocks = s.blocks.NextLoad()
+}
+
+// readLoad reads all records of a load. It does not run in a turn.
+func (r shardReader) readLoad(ctx context.Context, l *loadList) {
+	l.lookupErr = r.readGrains(ctx, l.wanted, l.lookups)
+	var err error
+	if l.markers != nil {
+		err = l.markers.Read(ctx)
+	}
+	if l.blocks != nil && err == nil {
+		err = l.blocks.Read(ctx)
+	}
+	if err != nil {
+		for i := range l.wanted { // no handler may run before the markers and the blocks are known
+			l.wanted[i].err = err
+		}
+	}
+}
+
+// readGrains reads the records of items and of lookups, with one read for all whose keys are known. It sets
+// the err field of each item that fails, and returns the error of the lookups.
+func (r shardReader) readGrains(ctx context.Context, items []wanted, lookups []lookup) error {
+	if len(items)+len(lookups) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	states := record.NewStateKeys(len(items))
+	for _, w := range items {
+		states.Add(w.grain.kind.kind.Name(), w.grain.key)
+	}
+	keys := states.Keys
+	var others []*[]byte // where to put the records whose keys follow the state keys
+	for i := range items {
+		w := &items[i]
+		if w.guards {
+			keys, others = append(keys, record.AppendGuardKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.marks)
+		}
+		if w.mayBeDoomed {
+			keys, others = append(keys, record.RepeatMark(record.PurgeMark(w.grain.kind.kind.Name(), w.grain.key))), append(others, &w.doom)
+		}
+		if w.grain.kind.keeps {
+			keys, others = append(keys, record.AppendHeadsKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.heads)
+		}
+	}
+	for i := range lookups {
+		keys = append(keys, lookups[i].key())
+		others = append(others, &lookups[i].record)
+	}
+	err := r.store.Read(ctx, r.shard, keys, func(i int, value []byte) {
+		if i < len(items) {
+			items[i].state = append([]byte{}, value...)
+		} else {
+			*others[i-len(items)] = append([]byte{}, value...)
+		}
+	})
+	if err != nil {
+		for i := range items {
+			items[i].err = host.Unreadable(err)
+		}
+		return host.Unreadable(err)
+	}
+	r.surveyInboxes(ctx, items)
+	for i := range items {
+		items[i].err = r.readRest(ctx, &items[i])
+	}
+	return nil
+}
+
+// readRest splits the record of a state, and reads the records that depend on it.
+func (r shardReader) readRest(ctx context.Context, w *wanted) (err error) {
+	if k := w.grain.kind; mayBeHeld(k.kind, k.detaches) {
+		if w.envelope, w.state, err = record.CutEnvelope(w.state); err != nil {
+			return undecodable(w.grain, err)
+		}
+	}
+	if err := r.readLateHeads(ctx, w); err != nil || !w.inbox {
+		return err
+	}
+	return r.readInbox(ctx, w)
+}
+
+// installGrain decodes the loaded records into the grain.
+func (s *shard) installGrain(w *wanted) error {
+	if w.err != nil {
+		return w.err
+	}
+	g := w.grain
+	if g.is(loading) {
+		if len(w.state) > 0 {
+			before := g.weight()
+			err := record.DecodeState(g.state, w.state)
+			s.residents.charge(g.weight() - before)
+			if err != nil {
+				return undecodable(g, err)
+			}
+		}
+		if err := s.collections.install(g, w.heads); err != nil {
+			return err
+		}
+		if err := s.holds.install(g, w.envelope.Hold); err != nil {
+			return err
+		}
+		s.indexes.install(g, w.envelope)
+		s.suspects.watch(g)
+		g.timer = g.due()
+		g.clear(loading)
+		if w.doom != nil {
+			s.dedup.doom(g)
+		}
+	}
+	if w.inbox {
+		s.mail.install(g, w.messages)
+	}
+	if w.guards {
+		return s.guards.install(g, w.marks)
+	}
+	return nil
+}
+
+// loadFailed is called before the calls that wait for a grain fail with err. A feature may take calls
+// out of that queue.
+func (s *shard) loadFailed(g *grain, waiting *waitQueue, err error) {
+	if g.is(loading) {
+		s.mail.storeUnloaded(g)
+	}
+	for c := range waiting.all {
+		if c.internal() && errors.Is(err, failure.StoreUnavailable) { // only a sweep of the timers retries such a call
+			s.timers.SweepAt(s.now() + time.Second.Milliseconds())
+		}
+	}
+	if errors.Is(err, failure.Internal) {
+		s.transactions.skipUnreadable(g, waiting, err)
+	}
+}
+
+// loadEnded is called once each grain of a load has been installed or has failed.
+func (s *shard) loadEnded(l *loadList) {
+	s.blocks.Install(l.blocks)
+	s.passes.Loaded(l.markers)
+	s.dedup.lookedUp(l.lookups, l.lookupErr)
+	s.subscriptions.loaded()
+}
+
+// The events of a commit.
+
+// hasChanges reports whether a feature needs a commit even if no grain is dirty.
+func (s *shard) hasChanges() bool {
+	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed() || s.blocks.Changed() ||
+		s.gate.joined()
+}
+
+// startCommit hands the changes of all parts to the committer, if a commit is due. It is
+// called between turns.
+func (s *shard) startCommit() {
+	switch {
+	case s.gate.commitDue():
+		s.commitTo(s.rt.lanes.Of(s.id), s.gate.ownBuffer())
+	case !s.rt.gated: // without a durable store, messages do not wait for commits
+		s.subscriptions.sendReceipts()
+	}
+}
+
+// commitTo starts a commit that is due, appends its records to f, and submits them to k.
+func (s *shard) commitTo(k *commit.Committer, f *commit.Buffer) {
+	s.gate.reserve() // so that the receipts announce no further commit
+	s.subscriptions.sendReceipts()
+	first := len(f.Records)
+	if err := s.encode(f); err != nil {
+		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
+		s.gate.commitEnded()
+		return
+	}
+	s.gate.submit(k, f.Records[first:])
+}
+
+// encode adds all changes since the last commit to f. It fails if a record cannot be encoded and
+// its change cannot be rolled back separately from the other changes. Such a failure indicates a
+// bug in a kind.
+func (s *shard) encode(f *commit.Buffer) error {
+	s.passes.Encode(f) // first, so that no reader sees a state that contradicts the markers
+	// Sessions are encoded after the states, because if a state cannot be encoded, the results that
+	// depend on that state must first be removed from the sessions.
+	if err := s.gate.encode(f); err != nil {
+		return err
+	}
+	if err := s.gate.encodeDirty(f, true); err != nil {
+		return err
+	}
+	s.collections.encode(f) // after the states, too, because the grains whose states failed to encode must be skipped
+	s.tasks.encode()        // after the states, for the same reason
+	s.shapes.Encode(f)
+	s.decisions.Encode(f)
+	s.crashes.Encode(f)
+	s.blocks.Encode(f)
+	return cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
+}
+
+// encodeGrain adds to f the records that the parts keep for one dirty grain.
+func (s *shard) encodeGrain(f *commit.Buffer, g *grain) error {
+	if !g.is(mailOnly) {
+		var envelope *record.Envelope
+		if g.is(listed) {
+			envelope = s.indexes.seal(g)
+		}
+		if err := s.residents.encode(f, g, envelope, g.collections().HasEntries()); err != nil {
+			return err
+		}
+		if envelope != nil {
+			s.indexes.encodeEntries(f, g)
+		}
+		s.moveTimer(f, g, record.TableState, &g.timer, g.due())
+	}
+	g.clear(mailOnly)
+	if t := g.dedup(); t != nil {
+		s.dedup.encode(f, g, t)
+	}
+	if t := g.guards(); t != nil {
+		s.guards.encode(f, g, t)
+	}
+	if ib := g.inbox(); ib != nil {
+		if err := s.mail.encodeInbox(f, g, ib); err != nil {
+			return err
+		}
+	}
+	if g.is(watched) {
+		s.watches.encode(g)
+	}
+	return nil
+}
+
+// onVerdict handles the store's verdict for the commit in flight.
+func (s *shard) onVerdict(verdict storage.Verdict) {
+	s.gate.commitEnded()
+	switch verdict.Status {
+	case storage.Done:
+		s.committed()
+	case storage.Refused:
+		s.rollback(refusal(verdict.Err))
+	case storage.Fenced:
+		s.counts.fenced.Add(1)
+		s.ownership.onFenced(verdict.Err, 0)
+	case storage.Unclear:
+		s.rt.log.Warn("commit outcome unknown; reloading the shard", slog.Any("shard", s.id), slog.Any("err", verdict.Err))
+		s.ownership.reload(failure.Wrap(verdict.Err, failure.OutcomeUnknown, "the outcome of the commit is unknown; the operation may have been applied"))
+	}
+}
+
+// committed notifies the parts that the commit is durable. The replies are sent last.
+func (s *shard) committed() {
+	s.timers.Committed()
+	s.gate.committed()
+	s.dedup.committed()
+	s.collections.committed()
+	s.troubles.Committed()
+	s.mail.committed()
+	s.tasks.committed()
+	s.shapes.Committed()
+	s.passes.Committed()
+	s.holds.committed()
+	s.decisions.Committed()
+	s.crashes.Committed()
+	s.blocks.Committed()
+	if resumed := s.outbox.Committed(); resumed {
+		s.timers.Again()
+	}
+	s.watches.committed()
+	s.gate.answerCommitted()
+}
+
+// rollback discards everything that is not durable: the commit that failed, and all changes since
+// that commit started. Writes that wait at the gate fail with err.
+func (s *shard) rollback(err error) {
+	s.gate.rollback(err)
+	s.dedup.rollback()
+	s.collections.rollback()
+	s.watches.rollback()
+	s.outbox.Rollback()
+	s.mail.rollback()
+	s.troubles.Rollback()
+	s.tasks.rollback()
+	s.shapes.Rollback()
+	s.passes.Rollback()
+	s.decisions.Rollback()
+	s.crashes.Rollback()
+	s.blocks.Rollback()
+	s.subscriptions.rollback()
+	s.timers.Rollback()
+	s.sessions.rollback()
+	s.gate.answerRolledBack(err)
+}

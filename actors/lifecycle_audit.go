@@ -3,7 +3,7 @@ package actors
 import (
 	"fmt"
 
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // audit is one check of the invariants that the parts state beside their fields. They hold between

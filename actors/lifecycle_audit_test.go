@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/entries"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/storage/memory"
@@ -124,8 +124,8 @@ func encodeMarker(s *shard) {
 // littered is a shard that always finds garbage, without a goroutine.
 type littered struct{ sweepHost }
 
-func (littered) Read(read func(context.Context) func()) { read(context.Background())() }
-func (littered) Delete(*entries.Garbage) (bool, bool)   { return true, false }
+func (littered) Read(read func(context.Context) func())  { read(context.Background())() }
+func (littered) Delete(*collection.Garbage) (bool, bool) { return true, false }
 
 // encodeGarbage makes the shard's sweep encode a page, although no commit starts.
 func encodeGarbage(s *shard) {

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/internal/locals"
+	"github.com/quern-io/quern/internal/kind/locals"
 )
 
 // localValues is the part that tells the shard's locals.Set what happens to the grains. The part

@@ -8,12 +8,12 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -46,7 +46,7 @@ type mail struct {
 	// loose holds the messages for inboxes that are not in memory. The next commit stores those
 	// messages.
 	loose []looseMessage
-	// overdue holds the timers of inboxes that the next commit writes again; see package troubles.
+	// overdue holds the timers of inboxes that the next commit writes again; see package messaging.
 	overdue map[kind.Address]int64
 	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
 	// durable yet. No load may start until they are, because the load would miss them.
@@ -79,7 +79,7 @@ type sharedMail struct {
 	delay        *metrics.PrometheusHistogram // nil without metrics
 	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
 	notices      notices
-	backlogs     troubles.Backlogs
+	backlogs     messaging.Backlogs
 	dispatcher   dispatcher
 }
 
@@ -339,5 +339,40 @@ func (ml *mail) scheduleTurn(index int, g *grain) {
 	if ib := g.extra.inbox; !ib.called && !ml.suspended() {
 		ib.called = true
 		ib.caller = ml.shard.queue(index, g.key, inboxTurn{}, nil)
+	}
+}
+
+// MailLimits holds the limits for messages between grains. A simulation lowers the limits, so that
+// full delivery batches, backlogs and late retries become common. A zero field selects the default.
+type MailLimits struct {
+	// Parcel is the maximum number of messages in a delivery batch to another shard. The default
+	// is 1,000.
+	Parcel int
+	// Backlog is the number of messages that may wait for a failing handler. Further messages are
+	// returned to their senders. The default is 1,000.
+	Backlog int
+	// FirstRetry is the delay after the first failure of a message's handler. The delay doubles
+	// with each further failure, up to five minutes, and jitter shortens the delay by up to half.
+	// The default is one second.
+	FirstRetry time.Duration
+	// Chain is the length at which a chain of messages is reported as a runaway. In a chain, each
+	// message is sent without a delay by the handler of the previous message. The default is
+	// 10,000.
+	Chain int
+	// Window is the number of a feed's entries that may be on their way to one subscriber. The default
+	// is 256.
+	Window int
+	// Lag is the number of entries by which a subscriber may fall behind before its subscription ends.
+	// The default is 1,000,000.
+	Lag int
+	// Entries is the number of messages of subscriptions that may wait in one inbox. Beyond that
+	// number, an entry whose handler keeps failing ends its subscription. The default is 100,000.
+	Entries int
+}
+
+func (l MailLimits) withDefaults() MailLimits {
+	return MailLimits{
+		cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000),
+		cmp.Or(l.Window, defaultWindow), cmp.Or(l.Lag, defaultLag), cmp.Or(l.Entries, defaultEntries),
 	}
 }

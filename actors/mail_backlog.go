@@ -1,8 +1,8 @@
 package actors
 
 import (
-	"github.com/quern-io/quern/actors/internal/slots"
-	"github.com/quern-io/quern/actors/internal/troubles"
+	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -38,7 +38,7 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	}
 	s, name := ml.shard, g.kind.kind.Name()
 	n, _ := ib.backlog()
-	now := troubles.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n}
+	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n}
 	now.Slows = ml.fullness(ib) >= slowingFullness
 	s.rt.mail.backlogs.Update(kind.Address{Kind: name, Key: g.key}, &ib.reported, now)
 }
@@ -46,7 +46,7 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 // forgetBacklog takes a grain out of the node's table. It must be called before its inbox leaves memory.
 func (ml *mail) forgetBacklog(g *grain) {
 	if ib := g.inbox(); ib != nil && ib.reported.Listed() {
-		ml.shard.rt.mail.backlogs.Update(kind.Address{Kind: g.kind.kind.Name(), Key: g.key}, &ib.reported, troubles.Backlog{})
+		ml.shard.rt.mail.backlogs.Update(kind.Address{Kind: g.kind.kind.Name(), Key: g.key}, &ib.reported, messaging.Backlog{})
 	}
 }
 
@@ -84,10 +84,10 @@ func (dp *dispatcher) askForBacklogs() {
 }
 
 // Backlog describes a grain at which many messages wait.
-type Backlog = troubles.Backlog
+type Backlog = messaging.Backlog
 
 // TaskBacklog describes a task whose attempts wait.
-type TaskBacklog = slots.Backlog
+type TaskBacklog = taskpool.Backlog
 
 // Backlogs returns up to limit grains in memory that have the largest backlogs, and all tasks whose attempts wait.
 func (r *Runtime) Backlogs(limit int) ([]Backlog, []TaskBacklog) {

@@ -4,26 +4,26 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file connects the mail to package troubles.
+// This file connects the mail to package messaging.
 
 // ListedTroubles is the maximum number of grains with failed or refused messages that an activity report lists.
-const ListedTroubles = troubles.Listed
+const ListedTroubles = messaging.MaxListed
 
-func (r *Runtime) newTroubles(shards int) *troubles.Node {
-	return troubles.NewNode(troubles.Config{
+func (r *Runtime) newTroubles(shards int) *messaging.Monitor {
+	return messaging.NewMonitor(messaging.MonitorConfig{
 		Shards: shards, Paused: r.mail.startsPaused.Load, Log: r.log,
 		HasInboxes: r.kinds.hasUserCode(),
 	})
 }
 
-// troubleHost implements troubles.Shard.
+// troubleHost implements messaging.MonitoredShard.
 type troubleHost struct{ shardHost }
 
 func (h troubleHost) Seen() int64 { return h.owner.clock.seen() }
@@ -59,7 +59,7 @@ func (msg *message) failedOrRefused() bool { return record.FailedOrRefused(&msg.
 // noteFailures summarizes the failures of an inbox that is being committed.
 func (ml *mail) noteFailures(g *grain, ib *inbox) {
 	s := ml.shard
-	var sum troubles.Summary
+	var sum messaging.Summary
 	for _, msg := range ib.messages {
 		sum.Add(&msg.MessageRecord, s.now())
 	}

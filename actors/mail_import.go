@@ -1,10 +1,10 @@
 package actors
 
 import (
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 

@@ -3,10 +3,10 @@ package actors
 import (
 	"slices"
 
-	"github.com/quern-io/quern/actors/internal/agenda"
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/troubles"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
 )
 
 // inbox holds the messages that wait at a grain.
@@ -16,7 +16,7 @@ type inbox struct {
 	caller *call // the latest call that was queued to process messages; supersedes earlier calls
 	// Each message is either in the agenda or in the field messages, which is ordered by number.
 	messages []*message
-	agenda   agenda.Agenda[*message]
+	agenda   messaging.Schedule[*message]
 	changed  []*message // the messages that the next commit writes or deletes
 	// overtaken counts the messages that have left since a message of the agenda last did.
 	overtaken int
@@ -32,7 +32,7 @@ type inbox struct {
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
 	attempts int
 
-	reported troubles.Reported // the inbox's entry in sharedMail.backlogs
+	reported messaging.Reported // the inbox's entry in sharedMail.backlogs
 
 	resting bool  // the inbox is listed in mail.resting
 	timer   int64 // the inbox's due time in the timer table; 0 if none is known
@@ -284,3 +284,122 @@ func (ib *inbox) each(visit func(*message) bool) {
 // timerPassed reports whether the inbox's timer has expired. If so, either a message is due or the
 // timer must be rescheduled.
 func (ib *inbox) timerPassed(now int64) bool { return ib.timer != 0 && ib.timer <= now }
+
+// The following code describes messages to package messaging.
+
+// Place implements messaging.Message.
+func (msg *message) Place() *messaging.Place { return &msg.place }
+
+// ReminderName implements messaging.Message. Only one message of an inbox has each name, unless an import or an
+// operator has added another.
+func (msg *message) ReminderName() string {
+	if !msg.reminder {
+		return ""
+	}
+	return msg.GetName()
+}
+
+// belongsInAgenda reports whether the message's position among other messages is irrelevant.
+func (msg *message) belongsInAgenda() bool {
+	return msg.reminder || (msg.kept() && msg.GetRefusal() != nil && !msg.ofFeed())
+}
+
+func (msg *message) inAgenda() bool { return msg.place.Taken() }
+
+func (msg *message) status() messaging.Status {
+	status := messaging.Status{Due: msg.GetNextAtMs(), Ticket: msg.GetTask().GetTicket()}
+	if msg.kept() || msg.queued() {
+		status.Due = messaging.NoTurn
+	}
+	status.Severity = messaging.Severity{Failed: msg.GetFailure() != "", Stuck: msg.stuck(), Kept: msg.kept(), Unserved: msg.awaitsKind()}
+	return status
+}
+
+// named returns the reminders and tasks that have a name.
+func (ib *inbox) named(name string) []*message { return ib.agenda.AppendNamed(nil, name) }
+
+// byUrgency returns the messages of the agenda, beginning with those that need an operator.
+func (ib *inbox) byUrgency() []*message { return ib.agenda.Sorted((*message).failedOrRefused) }
+
+// queuedTask returns the task with the given ticket, or nil.
+func (ib *inbox) queuedTask(ticket uint64) *message { return ib.agenda.WithTicket(ticket) }
+
+// The calls and messages that wait for a busy or held grain run in the order of their arrival. When the grain
+// becomes free, the waiting calls are resumed before anything else. Each first yields to the messages that were
+// already due when it arrived. The calls of transactions have another order; see holds_lines.go.
+
+// arrival is the moment at which a call first found its grain busy. The zero value means that the
+// call has never found its grain busy.
+type arrival struct {
+	number uint64 // messages that arrived later have higher numbers
+	at     int64  // by the shard's clock
+	// passed is the number of the last message to which the call has yielded.
+	passed uint64
+}
+
+// noteArrival is called when a call begins to wait for its grain.
+func (ml *mail) noteArrival(c *call) {
+	if s := ml.shard; c.arrival.number == 0 {
+		c.arrival = arrival{number: s.numbers.next(), at: s.now()}
+	}
+}
+
+// before returns the first message that was ready to run when a call arrived, or nil.
+func (ib *inbox) before(a arrival) (found *message) {
+	ib.each(func(msg *message) bool {
+		if msg.number < a.number && msg.GetNextAtMs() <= a.at {
+			found = msg
+		}
+		return found == nil && msg.number < a.number
+	})
+	first := ib.agenda.First()
+	if first != nil && first.number < a.number && first.GetNextAtMs() <= a.at && (found == nil || first.number < found.number) {
+		return first
+	}
+	return found
+}
+
+// runEarlierFirst reports whether a message arrived before the call c, which has waited for its
+// busy grain. If so, runEarlierFirst queues the message's turn, and queues c directly after that
+// turn.
+func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
+	ib := g.inbox()
+	if ib == nil || !ib.read {
+		return false
+	}
+	msg := ib.before(c.arrival)
+	if msg == nil || msg.number == c.arrival.passed { // no earlier message, or one that cannot run now, for example during a pause
+		return false
+	}
+	first := ml.shard.queueBefore(c, g.key, inboxTurn{})
+	first.arrival = c.arrival // so that it runs the message that precedes c
+	ib.called = true
+	ib.caller = first
+	c.arrival.passed = msg.number
+	c.client = nil
+	c.grain = g
+	g.extra.pins++
+	return true
+}
+
+// purge removes the messages in the inbox of a grain that the running turn has purged. It keeps the
+// messages that only steer subscriptions, because other grains wait for their effects. If ran is not 0, it
+// also keeps those with higher numbers, which have arrived since the handler began.
+func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
+	s := ml.shard
+	for _, msg := range slices.Collect(ib.all) {
+		if ran != 0 && msg.number > ran {
+			continue
+		}
+		if msg.ofFeed() && msg.GetMethod() != fanout.MethodEntry {
+			continue
+		}
+		if msg.endsSubscription() { // the subscriber holds back its later entries until it gets this reply
+			h := msg.header()
+			h.Request, h.Seq = nil, max(h.GetSeq(), g.collections().Last(h.GetFeed()))
+			s.gate.requireAll()
+			ml.route(s.subscriptions.newMessage(g.address(), keyID{msg.GetKind(), msg.GetKey()}, fanout.MethodCancel, fanout.Encode(h)), nil)
+		}
+		ml.remove(g, ib, msg)
+	}
+}

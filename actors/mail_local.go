@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"github.com/quern-io/quern/actors/internal/outbox"
+	"github.com/quern-io/quern/actors/internal/messaging"
 )
 
 // On a single node whose store is not durable, messages pass between shards in memory, without an
@@ -83,7 +83,7 @@ func (dp *dispatcher) delayReply(queue *localQueue, c *call) bool {
 
 // full reports whether so many messages are in transit that no more may be sent.
 func (local *localQueues) full() bool {
-	return local.n.Load() >= outbox.MaxMessages || local.bytes.Load() >= outbox.MaxBytes
+	return local.n.Load() >= messaging.MaxMessages || local.bytes.Load() >= messaging.MaxBytes
 }
 
 func (queue *localQueue) seal(*dispatcher) {
@@ -105,10 +105,10 @@ func (queue *localQueue) turn(s *shard, _ *grain, c *call) {
 	}
 }
 
-// arrive delivers up to localBatch messages, or outbox.BatchBytes. It runs in a turn of the receiving shard.
+// arrive delivers up to localBatch messages, or messaging.BatchBytes. It runs in a turn of the receiving shard.
 func (queue *localQueue) arrive(s *shard, c *call) {
 	for range min(localBatch, len(queue.sent)-queue.arrived) {
-		if queue.bytes >= outbox.BatchBytes {
+		if queue.bytes >= messaging.BatchBytes {
 			return
 		}
 		msg := queue.sent[queue.arrived]

@@ -6,13 +6,13 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/agenda"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -29,7 +29,7 @@ type message struct {
 	// change is one more than the message's index in inbox.changed, or 0 if the message has not changed
 	// since the last commit started.
 	change int
-	place  agenda.Place
+	place  messaging.Place
 	stored bool // the message has a record under its number, or the commit in flight writes that record
 	gone   bool
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.

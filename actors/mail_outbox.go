@@ -6,12 +6,13 @@ import (
 	"strconv"
 
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/outbox"
+	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Package internal/outbox keeps the messages to other shards. This file connects it to the inboxes of their
-// senders and to the dispatcher. The receiving side is in mail_receive.go.
+// Package messaging keeps the messages to other shards. This file connects it to the inboxes of their
+// senders and to the dispatcher. The receiving side is in mail_outbox.go.
 
 // Carrier takes delivery batches to shards on other nodes.
 type Carrier interface {
@@ -22,12 +23,12 @@ type Carrier interface {
 }
 
 // outgoing is an entry of a shard's outbox.
-type outgoing = outbox.Entry[*message]
+type outgoing = messaging.Entry[*message]
 
 // delivery is a delivery batch: copies of messages that are on their way to one shard.
 type delivery struct {
 	origin   uint32
-	queue    *outbox.Queue[*message] // takes the result; nil if the sender is on another node
+	queue    *messaging.Queue[*message] // takes the result; nil if the sender is on another node
 	messages []message
 }
 
@@ -40,7 +41,7 @@ func (d *delivery) bytes() (n int) {
 
 func originOf(shard uint32) string { return strconv.FormatUint(uint64(shard), 10) }
 
-// outboxHost implements outbox.Shard.
+// outboxHost implements messaging.OutboxShard.
 type outboxHost struct{ shardHost }
 
 func (outboxHost) Encode(b []byte, msg *message) ([]byte, error) { return msg.encode(b) }
@@ -50,7 +51,7 @@ func (outboxHost) Decode(b []byte) (*message, int, error) {
 	return msg, msg.bytes, err
 }
 
-func (h outboxHost) Send(queue *outbox.Queue[*message], batch []outgoing) {
+func (h outboxHost) Send(queue *messaging.Queue[*message], batch []outgoing) {
 	s := h.owner
 	d := &delivery{origin: s.id, queue: queue, messages: make([]message, len(batch))}
 	for i, e := range batch {
@@ -138,7 +139,7 @@ func (ml *mail) crowded() bool {
 	local := &s.rt.mail.dispatcher.local
 	n := int64(s.outbox.Len()) + local.n.Load()
 	bytes := int64(s.outbox.Bytes()) + local.bytes.Load()
-	return n >= outbox.MaxMessages/4 || bytes >= outbox.MaxBytes/4
+	return n >= messaging.MaxMessages/4 || bytes >= messaging.MaxBytes/4
 }
 
 // sendOutbox starts the delivery batches that are ready.
@@ -165,4 +166,79 @@ func (ml *mail) publishOutbox() {
 	}
 	publishCount(&s.counts.outgoing, s.outbox.Len())
 	publishCount(&s.counts.paused, paused)
+}
+
+// deliveryTurn is the work that accepts delivery batches from other shards.
+type deliveryTurn struct {
+	deliveries []*delivery
+	loads      uint8 // the number of loads of subscribers for which the turn has waited
+}
+
+func (*deliveryTurn) needs() needs { return needsWorker }
+
+func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
+	ml := &s.mail
+	if !ml.admitDelivery(c) || s.subscriptions.awaitSubscribers(c, t) {
+		return
+	}
+	ml.beginDelivery(c)
+	flags := grainFlags(0)
+	for _, d := range t.deliveries {
+		flags |= ml.receive(d, c)
+	}
+	ml.endDelivery(c, flags)
+}
+
+// admitDelivery reports whether the shard can accept messages from other shards now. If not, it has
+// queued or refused the call that brings them.
+func (ml *mail) admitDelivery(c *call) bool {
+	s := ml.shard
+	if ml.awaitOutbox(c) {
+		return false
+	}
+	if s.box.cycle < ml.pace.deliveriesFrom {
+		s.box.yield(c)
+		return false
+	}
+	if s.residents.overfull() {
+		s.refuse(c, errMemoryFull)
+		return false
+	}
+	return true
+}
+
+// beginDelivery prepares a call to run the handlers of the messages that it brings.
+func (ml *mail) beginDelivery(c *call) {
+	c.epoch = ml.shard.ownership.epoch()
+	c.wrote = true
+}
+
+// endDelivery answers that call, once the changes with the given flags are durable.
+func (ml *mail) endDelivery(c *call, flags grainFlags) {
+	c.identity = kind.Identity{} // clear the identity of the last message
+	ml.shard.gate.answer(nil, flags, c, nil)
+}
+
+// receive delivers the messages of a batch that the shard has not accepted before. It returns the flags of
+// the commits for which the acknowledgment must wait.
+func (ml *mail) receive(d *delivery, c *call) grainFlags {
+	from := ml.shard.outbox.From(d.origin)
+	for i := range d.messages {
+		msg := &d.messages[i]
+		if from.Accept(msg.number) { // before the delivery, because the handler may never return
+			ml.deliver(msg, c)
+		}
+	}
+	return flagsOf(from.Pending())
+}
+
+// flagsOf returns the flags that a grain would have if it had changes in the given commits.
+func flagsOf(pending messaging.Pending) (flags grainFlags) {
+	if pending&messaging.Dirty != 0 {
+		flags |= dirty
+	}
+	if pending&messaging.Committing != 0 {
+		flags |= committing
+	}
+	return flags
 }

@@ -5,7 +5,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/troubles"
+	"github.com/quern-io/quern/actors/internal/messaging"
 )
 
 // Messages are interleaved with calls and commits. A shard works in cycles, and each cycle handles
@@ -49,7 +49,7 @@ type mailPace struct {
 func (ml *mail) chain() uint32 { return ml.pace.chain }
 
 // Runaway is a grain whose messages keep causing further messages without a delay.
-type Runaway = troubles.Runaway
+type Runaway = messaging.Runaway
 
 // Runaways returns the runaways of the last minute, at most one for each shard.
 func (r *Runtime) Runaways() (found []Runaway) {

@@ -10,9 +10,9 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/schedule"
+	"github.com/quern-io/quern/internal/kind/schedule"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 

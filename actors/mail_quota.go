@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
 )
 
 // This file limits the messages that one grain has sent. A scheduled message was sent with a time,

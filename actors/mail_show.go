@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/inspect"
-	"github.com/quern-io/quern/actors/internal/outbox"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -116,7 +116,7 @@ func (ml *mail) dropOutgoing(g *grain, to uint32, e outgoing) error {
 	s := ml.shard
 	id := e.Message.id()
 	err := s.outbox.Drop(to, e.Number)
-	if errors.Is(err, outbox.ErrNotPaused) {
+	if errors.Is(err, messaging.ErrNotPaused) {
 		return failure.New(failure.ConditionFailed, "message %s is being delivered to another shard; run quern grain pause before dropping it", id)
 	}
 	if err != nil {

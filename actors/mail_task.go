@@ -2,13 +2,14 @@ package actors
 
 import (
 	"cmp"
+	"encoding/json"
 	"errors"
 	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -170,21 +171,21 @@ func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bo
 	if excused && state.GetMaxAttempts() != 0 {
 		state.MaxAttempts++
 	}
-	log := func(why slots.Trouble) *slog.Logger {
+	log := func(why taskpool.Trouble) *slog.Logger {
 		return s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why).With(slog.Any("err", e))
 	}
 	failures := slog.Any("failures", msg.GetFailures())
 	switch limit := state.GetMaxAttempts(); {
 	case g.taskCode(msg).Supervised():
-		log(slots.Failed).Warn("an attempt failed; its grain decides whether to retry")
+		log(taskpool.Failed).Warn("an attempt failed; its grain decides whether to retry")
 		state.Excused = excused
 		ml.endTask(g, msg, nil, e)
 	case limit != 0 && msg.GetFailures() >= limit:
-		log(slots.GaveUp).Warn("task failed; it has no attempts left", failures)
+		log(taskpool.GaveUp).Warn("task failed; it has no attempts left", failures)
 		ml.endTask(g, msg, nil, e)
 	default:
 		delay := ml.taskRetryDelay(msg, e)
-		log(slots.Failed).Warn("task failed; retrying", failures, slog.Duration("delay", time.Duration(delay)*time.Millisecond))
+		log(taskpool.Failed).Warn("task failed; retrying", failures, slog.Duration("delay", time.Duration(delay)*time.Millisecond))
 		msg.Failure = record.FailureText(e)
 		ml.delayTask(g, msg, s.now()+delay)
 		if msg.GetFailures()%failuresPerNotice == 0 {
@@ -221,4 +222,37 @@ func (msg *message) taskResult() *kind.TaskResult {
 		return nil
 	}
 	return record.TaskResult(&msg.MessageRecord, msg.identity())
+}
+
+// failuresPerNotice is the number of a task's failed attempts for which its grain gets one notice.
+const failuresPerNotice = 4
+
+// noticeMethod returns the method with which a grain takes notices, or "".
+func noticeMethod(g *grain) string {
+	if k, ok := g.kind.kind.(kind.Noticer); ok {
+		return k.NoticeMethod()
+	}
+	return ""
+}
+
+// notify adds a notice to a grain's inbox, if its kind takes notices. Unlike other messages, a notice is
+// never refused because the inbox is full.
+func (ml *mail) notify(g *grain, n kind.Notice) {
+	s, method := ml.shard, noticeMethod(g)
+	if method == "" {
+		return
+	}
+	request, _ := json.Marshal(n) // it has only a string and flags
+	msg := s.subscriptions.newMessage(g.address(), g.address(), method, request)
+	msg.NextAtMs = max(s.now(), 1)
+	ml.keep(g, g.ownInbox(), msg)
+	ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
+}
+
+// notifyDrop is called when an operator has dropped a message. Dropping a notice must not cause another.
+func (ml *mail) notifyDrop(g *grain, msg *message) {
+	isNotice := msg.GetMethod() == noticeMethod(g) && msg.GetDueAtMs() == 0
+	if msg.sentBy(g) && !isNotice {
+		ml.notify(g, kind.Notice{Name: msg.GetName(), Dropped: true})
+	}
 }

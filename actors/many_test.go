@@ -18,7 +18,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/many"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -46,23 +45,23 @@ func (a *some) failed() map[int]failure.Reason {
 	return all
 }
 
-func (r *rig) submitMany(in plumbing.Session, keys []string, request, reply proto.Message) end {
+func (r *rig) submitMany(in handles.Session, keys []string, request, reply proto.Message) end {
 	done := make(end, 1)
 	r.submitTo(in, keys, request, reply, done)
 	return done
 }
 
-func (r *rig) submitTo(in plumbing.Session, keys []string, request, reply proto.Message, done end) {
-	op := &actors.Operation{Kind: plumbing.KindMany, Key: keys[0], Method: "many", Session: in, Command: request, Reply: reply}
+func (r *rig) submitTo(in handles.Session, keys []string, request, reply proto.Message, done end) {
+	op := &actors.Operation{Kind: handles.KindMany, Key: keys[0], Method: "many", Session: in, Command: request, Reply: reply}
 	r.Submit(r.shardOf(keys[0]), op, time.Time{}, done)
 }
 
-func (r *rig) beginMany(in plumbing.Session, a *some) end {
+func (r *rig) beginMany(in handles.Session, a *some) end {
 	return r.submitMany(in, a.request.GetKeys(), &a.request, &a.reply)
 }
 
 // This method adds 1 to each key.
-func (r *rig) many(in plumbing.Session, keys ...string) ([]int64, error) {
+func (r *rig) many(in handles.Session, keys ...string) ([]int64, error) {
 	a := addsTo(keys...)
 	err := <-r.beginMany(in, a)
 	return a.reply.GetValues(), err
@@ -73,7 +72,7 @@ func (r *rig) many(in plumbing.Session, keys ...string) ([]int64, error) {
 func TestManyAreSingleAdds(t *testing.T) {
 	t.Parallel()
 	r, single := newRig(t, newFaultStore(), withMany), newRig(t, newMemory())
-	in := plumbing.Session{ID: r.mustOpen(t, "{x}")}
+	in := handles.Session{ID: r.mustOpen(t, "{x}")}
 	random := rand.New(rand.NewPCG(seeds.One(t), 2))
 	deltas := []int64{0, 1, -1, 1000, math.MaxInt64, math.MinInt64, math.MaxInt64 / 2}
 	for round := range 100 {
@@ -107,7 +106,7 @@ func TestManyAreSingleAdds(t *testing.T) {
 func TestManyAreRefusedWhole(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newMemory(), withMany)
-	in := plumbing.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
 	elsewhere := "elsewhere"
 	for i := 0; r.shardOf(elsewhere) == r.shardOf("{x}"); i++ {
 		elsewhere = "elsewhere" + strconv.Itoa(i)
@@ -115,13 +114,13 @@ func TestManyAreRefusedWhole(t *testing.T) {
 	for name, row := range map[string]struct {
 		bad    string
 		deltas []int64
-		in     plumbing.Session
+		in     handles.Session
 		want   failure.Reason
 	}{
 		"another shard":  {elsewhere, nil, in, failure.InvalidField},
 		"a delta is few": {"{x}a", []int64{1}, in, failure.InvalidField},
-		"number 0":       {"{x}a", nil, plumbing.Session{ID: in.ID}, failure.InvalidField},
-		"no session":     {"{x}a", nil, plumbing.Session{ID: "0123456789abcdef", Number: 1}, failure.SessionExpired},
+		"number 0":       {"{x}a", nil, handles.Session{ID: in.ID}, failure.InvalidField},
+		"no session":     {"{x}a", nil, handles.Session{ID: "0123456789abcdef", Number: 1}, failure.SessionExpired},
 	} {
 		a := addsTo("{x}new", row.bad, "{x}other")
 		a.request.Deltas = row.deltas
@@ -140,7 +139,7 @@ func TestManyCountOnce(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store, withMany)
-	in := plumbing.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
 	if _, err := r.counter("{x}full").Set(t.Context(), math.MaxInt64); err != nil {
 		t.Fatal(err)
 	}
@@ -206,7 +205,7 @@ func TestManyWithoutMemory(t *testing.T) {
 	var all sync.WaitGroup
 	for caller := range callers {
 		all.Go(func() {
-			in := plumbing.Session{ID: r.mustOpen(t, "{x}")}
+			in := handles.Session{ID: r.mustOpen(t, "{x}")}
 			names := make([]string, keys)
 			for i := range names {
 				names[i] = "{x}" + strconv.Itoa((i*7+caller*13)%(2*keys)) // the callers' keys overlap
@@ -259,7 +258,7 @@ func TestManyOfWhichSomeFail(t *testing.T) {
 		"goexit":          {deltaEnds, failure.OutcomeUnknown, []int64{1, 1, 1, 2}},
 	} {
 		r := newRig(t, newFaultStore(), func(c *actors.Config) { c.Kinds = []actors.Kind{renamed{rogue{}, "counter"}, many.Kind{}} })
-		in := plumbing.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
+		in := handles.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
 		run := func(delta int64) (*some, error) {
 			a, done := addsTo(keys...), make(end, 1)
 			a.request.Deltas = []int64{1, delta, 1, 1}
@@ -291,17 +290,17 @@ func TestManyOfABadStore(t *testing.T) {
 	}
 	for n := range int64(2) {
 		a := addsTo("{x}bad", "{x}good", "{x}worse", "{x}fine")
-		if err := <-r.beginMany(plumbing.Session{}, a); err != nil || !slices.Equal(a.reply.GetValues(), []int64{0, n + 1, 0, n + 1}) ||
+		if err := <-r.beginMany(handles.Session{}, a); err != nil || !slices.Equal(a.reply.GetValues(), []int64{0, n + 1, 0, n + 1}) ||
 			len(a.failed()) != 2 || a.failed()[0] != failure.Internal || a.failed()[2] != failure.Internal {
 			t.Errorf("got %v, %v", &a.reply, err)
 		}
 	}
 	store.set(func(f *faultStore) { f.read = func(uint32) error { return errBroken } })
-	if _, err := r.many(plumbing.Session{}, "{x}good", "{x}new"); reasonOf(err) != failure.StoreUnavailable {
+	if _, err := r.many(handles.Session{}, "{x}good", "{x}new"); reasonOf(err) != failure.StoreUnavailable {
 		t.Errorf("got %v", err)
 	}
 	store.set(func(f *faultStore) { f.read = nil })
-	if values, err := r.many(plumbing.Session{}, "{x}good", "{x}new"); err != nil || !slices.Equal(values, []int64{3, 1}) {
+	if values, err := r.many(handles.Session{}, "{x}good", "{x}new"); err != nil || !slices.Equal(values, []int64{3, 1}) {
 		t.Errorf("got %v, %v", values, err)
 	}
 }
@@ -319,7 +318,7 @@ func TestManyUnderAGuard(t *testing.T) {
 	}{{5, []int{1}}, {7, []int{1}}, {6, []int{0, 1, 2}}, {8, nil}} {
 		a := addsTo("{x}a", "{x}b", "{x}a")
 		a.request.Guard = &quernv1.Guard{Lock: "l", Token: step.token}
-		if err := <-r.beginMany(plumbing.Session{}, a); err != nil {
+		if err := <-r.beginMany(handles.Session{}, a); err != nil {
 			t.Fatal(err)
 		}
 		for i := range 3 {
@@ -335,7 +334,7 @@ func TestManyUnderAGuard(t *testing.T) {
 func TestManyPuts(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withMany, withMap)
-	in := plumbing.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
+	in := handles.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
 	put := func() *quernv1.StreamPuts {
 		q := &quernv1.StreamColumn{Keys: []string{"{x}a", "{x}large", "{x}a"}, Values: [][]byte{[]byte("one"), make([]byte, grains.MaxValueBytes+1), []byte("two")}}
 		a := new(quernv1.StreamPuts)

@@ -4,22 +4,24 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // turnMeter measures and traces the runs of user-defined handlers in one shard. It counts every run in
 // the shard's own counters, and reads the clock only for the runs that the sampler of their series
-// selects; see package meter. The meter outlives activations, because its counters must never
+// selects; see package telemetry. The meter outlives activations, because its counters must never
 // decrease.
 //
 // A turn calls begin before Apply, and end afterwards. In between, the kind calls
 // Starting if it runs a declared handler.
 type turnMeter struct {
 	shard  *shard
-	counts meter.Counts
+	counts telemetry.Counts
 	random uint64 // the number that was drawn last; see [golden]
 	// call is the call of the current turn, and first is the index of the first series of its kind.
 	call    *call
@@ -30,7 +32,7 @@ type turnMeter struct {
 
 // handlerRun is one run of a handler.
 type handlerRun struct {
-	series *meter.Series // nil if the turn runs no declared handler
+	series *telemetry.Series // nil if the turn runs no declared handler
 	// weight is the number of runs that this run represents, or 0 if it is not timed.
 	weight float64
 	began  time.Duration // since clockOrigin; valid only if the run is timed
@@ -60,12 +62,12 @@ func (m *turnMeter) resume(r *slowCall) {
 }
 
 // seriesOf returns a series of a handler of the current turn's kind.
-func (m *turnMeter) seriesOf(handler int) *meter.Series {
-	return m.shard.rt.methods.Series(m.first, handler, meter.SlotCall)
+func (m *turnMeter) seriesOf(handler int) *telemetry.Series {
+	return m.shard.rt.methods.Series(m.first, handler, telemetry.SlotCall)
 }
 
 // runningSeries returns the series of the current run, or nil if there is none.
-func (m *turnMeter) runningSeries() *meter.Series {
+func (m *turnMeter) runningSeries() *telemetry.Series {
 	if !m.running {
 		return nil
 	}
@@ -83,10 +85,10 @@ func (m *turnMeter) Starting(handler int) error {
 		}
 		return nil
 	}
-	s, slot := m.shard, meter.SlotCall
+	s, slot := m.shard, telemetry.SlotCall
 	if t := &s.turnArg; t.Message && t.Returned == nil && t.Result == nil {
-		if slot = meter.SlotMessage; t.Due != 0 {
-			slot = meter.SlotReminder
+		if slot = telemetry.SlotMessage; t.Due != 0 {
+			slot = telemetry.SlotReminder
 		}
 	}
 	of := s.rt.methods.Series(m.first, handler, slot)
@@ -105,7 +107,7 @@ func (m *turnMeter) Starting(handler int) error {
 
 func (m *turnMeter) startClock() {
 	m.run.weight, m.run.began = m.run.series.Sampler.Weight(), time.Since(clockOrigin)
-	if m.run.series.Source == meter.SourceCall {
+	if m.run.series.Source == telemetry.SourceCall {
 		m.call.timeFrom(m.run.began)
 	}
 }
@@ -119,7 +121,7 @@ func (m *turnMeter) end(err error) {
 
 func (m *turnMeter) endRun(err error) {
 	m.running = false
-	run, result := &m.run, meter.OutcomeOK
+	run, result := &m.run, telemetry.OutcomeOK
 	if err != nil {
 		if continues(err) {
 			m.suspend()
@@ -135,8 +137,8 @@ func (m *turnMeter) endRun(err error) {
 	took := time.Since(clockOrigin) - run.began
 	run.series.Ran(took, run.weight)
 	m.shard.rt.overload.Ran(run.series.KindIndex, took, run.weight, run.series.Slow || m.call.finished)
-	if run.series.Source == meter.SourceCall {
-		m.call.awaitReply(meter.TimedRun{Series: run.series, Weight: run.weight})
+	if run.series.Source == telemetry.SourceCall {
+		m.call.awaitReply(telemetry.TimedRun{Series: run.series, Weight: run.weight})
 	}
 }
 
@@ -168,11 +170,11 @@ func continues(err error) bool {
 func outcomeOf(err error) int {
 	switch e, _ := err.(*failure.Error); {
 	case err == nil:
-		return meter.OutcomeOK
+		return telemetry.OutcomeOK
 	case e != nil && (e.Reason == failure.Refused || e.Reason == failure.InvalidField):
-		return meter.OutcomeRefused
+		return telemetry.OutcomeRefused
 	default:
-		return meter.OutcomeFailed
+		return telemetry.OutcomeFailed
 	}
 }
 
@@ -207,4 +209,135 @@ func (m *turnMeter) attemptEnded(a *attempt) {
 	}
 	m.counts.AddRun(of, outcomeOf(err))
 	of.Ran(time.Since(clockOrigin)-a.launched, 1)
+}
+
+// The following code measures the time from the arrival of a call to its reply, for the runs that are timed.
+
+// awaitReply records the reply time of a run when its call or its command is answered.
+func (c *call) awaitReply(t telemetry.TimedRun) {
+	if len(c.slices) == 0 {
+		c.timed = append(c.timed, t)
+		return
+	}
+	p := c.slices[0]
+	p.batch.timed.AddRun(p.from, t)
+}
+
+// timeFrom makes the call's reply time count from the given time, unless the call has an earlier
+// start. The call does not become a sample of the node's activity.
+func (c *call) timeFrom(now time.Duration) {
+	if c.began == 0 && len(c.slices) == 0 { // a batch has its own start
+		c.began, c.represents = now, 0
+	}
+}
+
+// noteWait starts the reply time of a call that has to wait for its grain. Reading the clock costs
+// little compared with such a wait.
+func (c *call) noteWait() {
+	if c.userCode && c.began == 0 && c.work == nil {
+		c.timeFrom(time.Since(clockOrigin))
+	}
+}
+
+// replied records the reply time of the call's timed runs.
+func (c *call) replied(took time.Duration) {
+	for _, t := range c.timed {
+		t.Series.Replied(took, t.Weight)
+	}
+	c.timed = c.timed[:0]
+}
+
+// The following code starts the spans of handlers, tasks and commits. Only work whose Info carries a trace
+// gets a span.
+
+// traces reports whether work with the given Info may get a span.
+func (r *Runtime) traces(info *callinfo.Info) bool {
+	return tracing.Carried(info) && r.cfg.Tracer != nil
+}
+
+// startSpan starts the span of a run, and returns the Info that the run passes on. The argument attempt
+// is 0 unless the run is an attempt of a task.
+func (s *shard) startSpan(of *telemetry.Series, info *callinfo.Info, attempt uint32) (tracing.Span, *callinfo.Info) {
+	return s.rt.cfg.Tracer.Handle(info, tracing.Run{
+		Name: of.SpanName, Source: of.Source, Shard: s.id, Attempt: attempt,
+		Queued: of.Source != telemetry.SourceCall, Reminder: of.Source == telemetry.SourceReminder,
+	})
+}
+
+// traceTurn starts the span of the current run. The span of a slow handler starts with the handler
+// instead.
+func (m *turnMeter) traceTurn() {
+	t, of := &m.shard.turnArg, m.run.series
+	if !of.Slow && (of.Source != telemetry.SourceCall || tracing.Wanted(t.Info)) {
+		m.run.span, t.Info = m.shard.startSpan(of, t.Info, 0)
+	}
+}
+
+// traceSlow starts the span of a slow handler, and puts the span into the handler's context.
+func (m *turnMeter) traceSlow(r *slowCall) {
+	if run := &r.measured; run.series != nil && m.shard.rt.traces(r.inner.Info) {
+		run.span, r.inner.Info = m.shard.startSpan(run.series, r.inner.Info, 0)
+		r.Span = run.span
+	}
+}
+
+// errDiscarded ends the span of a slow handler whose result no turn adopts.
+var errDiscarded = failure.New(failure.Canceled, "the handler's result was discarded")
+
+// leaveSlow ends the span of a slow handler, unless a turn has ended it.
+func (*turnMeter) leaveSlow(r *slowCall) { r.measured.endSpan(errDiscarded) }
+
+func (run *handlerRun) endSpan(err error) {
+	if run.span.Started() {
+		run.span.End(err)
+		run.span = tracing.Span{}
+	}
+}
+
+// errAbandoned ends the span of an attempt that ignores the end of its context.
+var errAbandoned = failure.New(failure.DeadlineExceeded, "the attempt was abandoned")
+
+// traceAttempt starts the span of an attempt, and puts the span into the attempt's context. The span
+// ends when the task's function returns, or when the attempt is abandoned.
+func (m *turnMeter) traceAttempt(a *attempt) {
+	if s := m.shard; s.rt.traces(a.run.Info) {
+		if of := s.rt.methods.Attempts(a.kindIndex, a.name); of != nil {
+			a.context.Span, a.run.Info = s.startSpan(of, a.run.Info, a.run.Attempt)
+		}
+	}
+}
+
+// traceCommit starts the span of a call whose reply waits at the gate. call.complete ends the span.
+func (m *turnMeter) traceCommit(c *call, result error) {
+	if tracing.Unsampled(c.info) {
+		return
+	}
+	if _, slow := result.(*slowCall); !slow && c.work == nil && !c.commitSpan.Started() {
+		c.plain, c.commitSpan = false, m.shard.rt.cfg.Tracer.Commit(c.info)
+	}
+}
+
+// traceCommand is traceCommit for a command that has run in a slice, which has seen the given flags.
+// The span ends when the slice is answered.
+func (m *turnMeter) traceCommand(p *commandSlice, cmd *op.Command, flags grainFlags) {
+	rt, result := m.shard.rt, cmd.Err
+	if !rt.gated || flags&(dirty|committing) == 0 || tracing.Unsampled(cmd.Info) {
+		return
+	}
+	span := rt.cfg.Tracer.Commit(cmd.Info)
+	p.batch.timed.AddSpan(p.from, func() {
+		if cmd.Err == nil || cmd.Err == result {
+			span.End(nil)
+		} else {
+			span.End(cmd.Err)
+		}
+	})
+}
+
+// endCommitSpan ends the span of the call's commit. The call's own result is no error of the commit.
+func (c *call) endCommitSpan(err error) {
+	if err == c.err { //nolint:errorlint // the gate passes the result on unchanged
+		err = nil
+	}
+	c.commitSpan.End(err)
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
-	"github.com/quern-io/quern/internal/histogram"
+	"github.com/quern-io/quern/internal/observe/histogram"
 )
 
 // commitHistograms describes the calls that commit to the store. The fields are nil without metrics.

@@ -10,14 +10,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -41,9 +40,9 @@ type Operation struct {
 	Info *callinfo.Info
 	// Session numbers the operation within a session at the shard. A retry with the same number
 	// gets the first result. Session cannot be combined with IdempotencyKey.
-	Session plumbing.Session
+	Session handles.Session
 	// Memo caches the shard's lookup of the session. Memo may be nil.
-	Memo *plumbing.Memo
+	Memo *handles.Memo
 	// Guard is the lock under which the operation writes, or nil. The operation fails with
 	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
 	Guard *handles.Guard
@@ -57,7 +56,7 @@ type Operation struct {
 }
 
 // Session identifies an operation within a client's session at a shard.
-type Session = plumbing.Session
+type Session = handles.Session
 
 // Completer receives the result of a submitted operation.
 type Completer = op.Completer
@@ -285,12 +284,12 @@ func checkGuard(g *handles.Guard) error {
 	}
 }
 
-func checkSession(s *plumbing.Session, once string) error {
+func checkSession(s *handles.Session, once string) error {
 	switch {
 	case once != "":
 		return failure.New(failure.InvalidField, "the operation has both a session and an idempotency key; set only one")
-	case len(s.ID) != session.IDBytes:
-		return failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(s.ID), session.IDBytes)
+	case len(s.ID) != idempotency.SessionIDBytes:
+		return failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(s.ID), idempotency.SessionIDBytes)
 	case s.Number == 0:
 		return failure.New(failure.InvalidField, "invalid operation number in the session: 0; numbers start at 1")
 	default:

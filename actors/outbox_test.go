@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/assemble"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -64,7 +63,7 @@ func (b *inbox) got(*grains.View, struct{}) ([]int, error) { return b.Got, nil }
 // plus any parts that are given.
 func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) {
 	t.Helper()
-	kinds, err := assemble.Kinds([]*grains.Kind{
+	kinds, err := grains.Engines([]*grains.Kind{
 		grains.New("Inbox", append(more,
 			grains.OnWrite(sendNumbers, (*inbox).send),
 			grains.OnWrite(takeOld, (*inbox).take),
@@ -205,7 +204,7 @@ func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 		}
 		old.Revoke(old.shardOf("{s}ann"), 1)
 
-		kinds, err := assemble.Kinds([]*grains.Kind{grains.New("Box",
+		kinds, err := grains.Engines([]*grains.Kind{grains.New("Box",
 			grains.OnWrite(take, (*inbox).take), grains.OnRead(gotNow, (*inbox).got)).StoredAs("Inbox")})
 		if err != nil {
 			t.Fatal(err)
@@ -364,7 +363,7 @@ func TestRenamedKindTakesEachMessageOnce(t *testing.T) {
 			pass(time.Second)
 		}
 		old.Revoke(old.shardOf("{s}ann"), 1)
-		kinds, err := assemble.Kinds([]*grains.Kind{grains.New("Box", grains.OnWrite(take, (*inbox).take), grains.OnRead(got, (*inbox).got)).StoredAs("Inbox")})
+		kinds, err := grains.Engines([]*grains.Kind{grains.New("Box", grains.OnWrite(take, (*inbox).take), grains.OnRead(got, (*inbox).got)).StoredAs("Inbox")})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -7,7 +7,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
-	"github.com/quern-io/quern/actors/internal/lease"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/storage"
 )
@@ -47,15 +46,15 @@ type ownership struct {
 	// Invariant: the phase is frozen if and only if transitions.frozen is set.
 	phase phase
 	// Invariant: an active shard of a leased runtime has a term.
-	term         *lease.Term // the current lease term; nil if the runtime is not leased
+	term         *epochs.LeaseTerm // the current lease term; nil if the runtime is not leased
 	durableEpoch atomic.Uint64
 	part
 	shutDownDone chan struct{} // closed when shutDown has finished; nil until shutDown is called
 
-	owned   atomic.Bool                // the shard is serving, or is raising its epoch in order to serve again
-	ready   atomic.Bool                // the phase is serving
-	granted atomic.Pointer[lease.Term] // the latest term that the lease owner granted
-	refusal *failure.Error             // the error for calls while idle or draining; nil means NOT_OWNER
+	owned   atomic.Bool                      // the shard is serving, or is raising its epoch in order to serve again
+	ready   atomic.Bool                      // the phase is serving
+	granted atomic.Pointer[epochs.LeaseTerm] // the latest term that the lease owner granted
+	refusal *failure.Error                   // the error for calls while idle or draining; nil means NOT_OWNER
 	// Invariant: empty while the shard is serving, unless an import waits for an epoch.
 	deferred  waitQueue     // calls that wait until the shard serves again
 	claimDone chan struct{} // closed when a claim has succeeded or failed
@@ -84,12 +83,12 @@ func (tr *transitions) drainOverdue(now time.Time) bool {
 	return tr.frozen != nil && now.Sub(tr.frozen.began) >= slowShare
 }
 
-func (o *ownership) is(p phase) bool        { return o.phase == p }
-func (o *ownership) active() bool           { return o.phase.active() }
-func (o *ownership) turnless() bool         { return o.phase.turnless() }
-func (o *ownership) leased() bool           { return o.term != nil }
-func (o *ownership) leaseTerm() *lease.Term { return o.term }
-func (o *ownership) stopping() bool         { return o.shutDownDone != nil }
+func (o *ownership) is(p phase) bool              { return o.phase == p }
+func (o *ownership) active() bool                 { return o.phase.active() }
+func (o *ownership) turnless() bool               { return o.phase.turnless() }
+func (o *ownership) leased() bool                 { return o.term != nil }
+func (o *ownership) leaseTerm() *epochs.LeaseTerm { return o.term }
+func (o *ownership) stopping() bool               { return o.shutDownDone != nil }
 
 // enter changes the phase, and tells other goroutines. The number of owned shards determines each
 // shard's share of the budget.
@@ -107,10 +106,10 @@ func (o *ownership) enter(p phase) {
 
 // Any goroutine may call the following methods.
 
-func (o *ownership) epoch() uint64            { return o.durableEpoch.Load() }
-func (o *ownership) isOwned() bool            { return o.owned.Load() }
-func (o *ownership) isReady() bool            { return o.ready.Load() }
-func (o *ownership) grantedTerm() *lease.Term { return o.granted.Load() }
+func (o *ownership) epoch() uint64                  { return o.durableEpoch.Load() }
+func (o *ownership) isOwned() bool                  { return o.owned.Load() }
+func (o *ownership) isReady() bool                  { return o.ready.Load() }
+func (o *ownership) grantedTerm() *epochs.LeaseTerm { return o.granted.Load() }
 
 // admit reports whether the phase allows a call to have its turn now. If not, admit has either
 // completed or deferred the call.
@@ -358,4 +357,32 @@ func (o *ownership) failDeferredWaits() {
 	s := o.shard
 	waits := o.deferred.extract(func(c *call) bool { return s.rt.kinds[c.kindIndex].parks && c.ticket != nil })
 	waits.fail(errStopping)
+}
+
+// refuseDeferred returns STORE_UNAVAILABLE to the calls that wait for an epoch, if the store is not responding.
+func (r *Runtime) refuseDeferred(now time.Time) {
+	err := r.epochRaiser.Overdue(now)
+	if err == nil {
+		return
+	}
+	for _, s := range r.shards {
+		s.box.post(func() {
+			if s.ownership.phase == raising {
+				s.ownership.deferred.fail(err)
+			}
+		})
+	}
+}
+
+// RaiseEpochs ends the current activation of every serving shard. It is meant for a node that was
+// unable to prove its ownership for a while. Operations in progress get OUTCOME_UNKNOWN. Later
+// operations wait for at most 5 s, and then get STORE_UNAVAILABLE. Each shard raises its epoch with
+// a compare-and-set, and reloads its states. If another node has raised a shard's epoch in the
+// meantime, this node loses the shard. RaiseEpochs does not wait for the shards to raise their
+// epochs or reload.
+func (r *Runtime) RaiseEpochs(why error) {
+	err := failure.Wrap(why, failure.OutcomeUnknown, "the store was temporarily unreachable; the operation may have been applied")
+	for _, s := range r.shards {
+		s.box.post(func() { s.ownership.reload(err) })
+	}
 }

@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/lease"
+	"github.com/quern-io/quern/actors/internal/epochs"
 )
 
 // slowShare is how long a drain waits for slow handlers. Handlers that are still running after
@@ -16,7 +16,7 @@ const slowShare = 200 * time.Millisecond
 // turns that have run are committed, and their replies are sent. All waiting calls stay in place,
 // so that the shard can resume.
 type freeze struct {
-	term  *lease.Term
+	term  *epochs.LeaseTerm
 	began time.Time
 	// done receives nil when no work remains, or an error if the shard cannot be frozen. The
 	// channel's capacity is 1.

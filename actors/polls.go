@@ -4,16 +4,16 @@ import (
 	"context"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/polls"
+	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file connects the runtime to package polls, which serves watchers and followers.
+// This file connects the runtime to package live, which serves watchers and followers.
 
 const defaultFollowerLimit = 250_000
 
@@ -26,7 +26,7 @@ var errPollCanceled = failure.New(failure.Canceled, "the poll was canceled")
 // Both messages belong to the poll until then. The argument info may be nil. The returned function
 // cancels the poll.
 func (r *Runtime) SubmitPoll(shard uint32, info *callinfo.Info, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) (cancel func(final bool)) {
-	var p *polls.Poll
+	var p *live.Poll
 	if kind, err := r.polledKind(in); err != nil {
 		done.Completed(0, err)
 	} else {
@@ -62,7 +62,7 @@ func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error
 }
 
 // submitPolled starts a read on behalf of polls.
-func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
+func (r *Runtime) submitPolled(shard uint32, read *live.Read) {
 	in := &read.Command
 	c, err := r.newCall(&Operation{
 		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
@@ -79,7 +79,7 @@ func (r *Runtime) submitPolled(shard uint32, read *polls.Read) {
 
 // polledRead is the work that runs the first turn of a read on behalf of polls, and reports how long
 // the turn took. From then on, the call is an ordinary operation, unless it waits for a crash mark.
-type polledRead polls.Read
+type polledRead live.Read
 
 func (*polledRead) needs() needs { return needsGrain | needsUnheld | needsWorker }
 
@@ -90,5 +90,5 @@ func (read *polledRead) turn(s *shard, g *grain, c *call) {
 		s.turn(g, c)
 		s.crashes.End()
 	}
-	(*polls.Read)(read).Ran(time.Since(began))
+	(*live.Read)(read).Ran(time.Since(began))
 }

@@ -6,7 +6,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/overload"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // queuedCall is a call that waits for a processor, and keeps its grains resident. It implements overload.Queued.
@@ -34,7 +34,7 @@ func (h processorHost) Grant(q *queuedCall) time.Duration {
 	return h.cost((*call)(q))
 }
 
-// Overtakes keeps a message behind the calls that have waited for the same grain; see mail_arrival.go.
+// Overtakes keeps a message behind the calls that have waited for the same grain; see mail_inbox.go.
 func (h processorHost) Overtakes(message *queuedCall) bool {
 	g := h.residents.lookup(message.kindIndex, message.key)
 	if !(*call)(message).takesMessage() || g == nil || g.extra == nil || g.extra.pins == 0 {

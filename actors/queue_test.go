@@ -7,7 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -61,12 +61,12 @@ func TestMemoOfAnEarlierLife(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	id, memo := r.mustOpen(t, "a"), new(plumbing.Memo)
+	id, memo := r.mustOpen(t, "a"), new(handles.Memo)
 	add := func(number uint64) (int64, error) {
 		var reply quernv1.CounterServiceAddResponse
 		done := make(end, 1)
 		r.Submit(r.shardOf("a"), &actors.Operation{
-			Kind: "counter", Key: "a", Method: "Add", Session: plumbing.Session{ID: id, Number: number}, Memo: memo,
+			Kind: "counter", Key: "a", Method: "Add", Session: handles.Session{ID: id, Number: number}, Memo: memo,
 			Command: plus(1), Reply: &reply,
 		}, time.Time{}, done)
 		err := <-done

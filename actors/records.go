@@ -6,11 +6,10 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/hangs"
+	"github.com/quern-io/quern/actors/internal/epochs"
 	"github.com/quern-io/quern/actors/internal/inspect"
-	"github.com/quern-io/quern/actors/internal/lease"
-	"github.com/quern-io/quern/actors/internal/owners"
-	"github.com/quern-io/quern/actors/internal/scan"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -38,14 +37,14 @@ type inspectedNode struct{ *Runtime }
 func (n inspectedNode) Stopping() bool { return n.life.stopping.Load() }
 
 // KeyQuery asks for one page of the keys of a kind.
-type KeyQuery = scan.Query
+type KeyQuery = query.Query
 
 // Progress sums up how far the indexes and the migration of a kind are complete.
-type Progress = scan.Progress
+type Progress = query.Progress
 
 // HasCollections reports whether any grain in a store has a table or a feed.
 func HasCollections(ctx context.Context, store storage.Store) (bool, error) {
-	return scan.HasCollections(ctx, store, store.Info().Shards)
+	return query.HasCollections(ctx, store, store.Info().Shards)
 }
 
 // HighestEpoch returns the highest epoch of this node's shards.
@@ -60,8 +59,8 @@ func (r *Runtime) HighestEpoch() (highest uint64) {
 func (r *Runtime) scattered() bool { return !r.gated && r.cfg.ReadAtOwner != nil }
 
 // atOwners returns the reader of scattered records.
-func (r *Runtime) atOwners() owners.Reader {
-	return owners.Reader{
+func (r *Runtime) atOwners() query.OwnerReader {
+	return query.OwnerReader{
 		Send: func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 			if r.Serving(in.GetShard()) {
 				return r.ReadOwned(ctx, in)
@@ -95,7 +94,7 @@ func (r *Runtime) ReadOwned(ctx context.Context, in *quernv1.PeerServiceReadRequ
 		return nil, moving
 	}
 	serves := func(shard uint32) bool { return r.checkShard(shard) == nil && terms[r.shards[shard]] != nil }
-	out, err := owners.Answer(ctx, r.store, in, serves)
+	out, err := query.Answer(ctx, r.store, in, serves)
 	now := r.cfg.Clock()
 	for s, term := range terms {
 		if s.servedTerm(now) != term {
@@ -106,8 +105,8 @@ func (r *Runtime) ReadOwned(ctx context.Context, in *quernv1.PeerServiceReadRequ
 }
 
 // servedTerms returns the lease terms of those shards of a request that this node serves.
-func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*lease.Term {
-	terms, now := make(map[*shard]*lease.Term), r.cfg.Clock()
+func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*epochs.LeaseTerm {
+	terms, now := make(map[*shard]*epochs.LeaseTerm), r.cfg.Clock()
 	for _, read := range append([]*quernv1.PeerServiceReadRequest{in}, in.GetOthers()...) {
 		if r.checkShard(read.GetShard()) != nil {
 			continue
@@ -121,7 +120,7 @@ func (r *Runtime) servedTerms(in *quernv1.PeerServiceReadRequest) map[*shard]*le
 }
 
 // servedTerm returns the lease term under which the shard is serving at the given reading of the clock, or nil.
-func (s *shard) servedTerm(now time.Duration) *lease.Term {
+func (s *shard) servedTerm(now time.Duration) *epochs.LeaseTerm {
 	term := s.ownership.grantedTerm()
 	if term == nil || !s.ownership.isReady() || !term.Lasts(now) {
 		return nil

@@ -1,14 +1,22 @@
 package actors
 
 import (
+	"context"
+	"errors"
+	"log/slog"
+	"math/bits"
 	"strings"
 
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/index"
+	"github.com/quern-io/quern/actors/internal/idempotency"
+	"github.com/quern-io/quern/actors/internal/indexing"
+	"github.com/quern-io/quern/actors/internal/isolation/blocks"
+	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
-	"github.com/quern-io/quern/actors/internal/topics"
+	"github.com/quern-io/quern/actors/internal/resident"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/storage"
 )
 
 // residents is the part that loads grains and keeps them in memory. It evicts with the clock
@@ -52,27 +60,27 @@ func (r *residents) audit(a *audit) (complete bool) {
 }
 
 // grainIndex finds grains by key.
-type grainIndex = index.Table[grain, *grain]
+type grainIndex = resident.Table[grain, *grain]
 
-// Key implements index.Item.
+// Key implements resident.Item.
 func (g *grain) Key() string { return g.key }
 
 // kindGrains holds a shard's grains of one kind.
 type kindGrains struct {
 	grains   grainIndex
-	undo     State        // a copy of the state from before the turn
-	sized    bool         // the states are Sizers
-	undoes   bool         // the states are Undoers, and the field undo is their undo log
-	pins     bool         // the states are Pinners
-	detaches bool         // the states are Detachers
-	sends    bool         // the grains send messages, so their inboxes are loaded with them
-	keeps    bool         // the kind declares collections, whose heads are loaded with the grains
-	tasks    bool         // the kind has tasks
-	behind   bool         // the warning about states from a newer version has been logged
-	topics   topics.Table // topics outlive the eviction of their grains
+	undo     State           // a copy of the state from before the turn
+	sized    bool            // the states are Sizers
+	undoes   bool            // the states are Undoers, and the field undo is their undo log
+	pins     bool            // the states are Pinners
+	detaches bool            // the states are Detachers
+	sends    bool            // the grains send messages, so their inboxes are loaded with them
+	keeps    bool            // the kind declares collections, whose heads are loaded with the grains
+	tasks    bool            // the kind has tasks
+	behind   bool            // the warning about states from a newer version has been logged
+	topics   live.TopicTable // topics outlive the eviction of their grains
 	kind     Kind
 
-	// These fields locate the kind's measurements; see package meter. With them, the struct fills one
+	// These fields locate the kind's measurements; see package telemetry. With them, the struct fills one
 	// cache line.
 	firstSeries, firstSize int32
 }
@@ -241,7 +249,7 @@ func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 	// only just cleared its touched flag.
 	r.hand++
 	if ses := g.session(); ses != nil {
-		*ses = session.Session{} // free the results, because a handles.Memo may still refer to the grain
+		*ses = idempotency.Session{} // free the results, because a handles.Memo may still refer to the grain
 	}
 	return 1
 }
@@ -281,4 +289,253 @@ func (r *residents) encode(f *commit.Buffer, g *grain, envelope *record.Envelope
 	f.Arena = encoded
 	f.Add(start, middle, middle == len(f.Arena))
 	return nil
+}
+
+// loadQueue batches the reads of a shard. Only one read is in progress at a time, and all grains
+// that are requested in the meantime go into the next read.
+type loadQueue struct {
+	next       *loadList // nil if nothing has been requested
+	inProgress bool
+}
+
+// loadList holds the grains and the kept results that one load reads.
+type loadList struct {
+	wanted    []wanted
+	lookups   []lookup
+	lookupErr error          // set by the loader
+	markers   *indexing.Load // usually nil
+	blocks    *blocks.Load   // usually nil
+}
+
+// want queues the read of a grain.
+func (r *residents) want(g *grain, guards, mail bool) {
+	if guards {
+		g.extras().loadGuards = true
+	}
+	if mail {
+		g.extras().loadInbox = true
+	}
+	l := r.nextLoad()
+	l.wanted = append(l.wanted, wanted{grain: g, guards: guards, inbox: mail, mayBeDoomed: g.kind.detaches && r.shard.rt.Repeats.Possible()})
+}
+
+// wantResult queues the read of a kept result.
+func (r *residents) wantResult(result lookup) {
+	l := r.nextLoad()
+	l.lookups = append(l.lookups, result)
+}
+
+// nextLoad returns the list for the next load.
+func (r *residents) nextLoad() *loadList {
+	if r.load.next == nil {
+		if r.load.next, _ = r.shard.rt.pools.loads.Get().(*loadList); r.load.next == nil {
+			r.load.next = new(loadList)
+		}
+	}
+	return r.load.next
+}
+
+// needsLoad reports whether the grain, or one of the given tables, must be loaded before a turn
+// can run. It queues the read if necessary.
+func (r *residents) needsLoad(g *grain, guards, mail bool) bool {
+	guards, mail = g.lacks(guards, mail)
+	if !guards && !mail {
+		return g.is(loading) || g.flags&(doomed|held) == doomed // a hold must end before the purge
+	}
+	x := g.extras()
+	guards, mail = guards && !x.loadGuards, mail && !x.loadInbox
+	if guards || mail {
+		r.want(g, guards, mail)
+	}
+	return true
+}
+
+// startLoad passes the wanted grains to the loader, unless a load is in progress or would miss
+// messages.
+func (r *residents) startLoad() {
+	if r.load.inProgress || r.load.next == nil || r.shard.mail.delaysLoads() {
+		return
+	}
+	s, l := r.shard, r.load.next
+	r.load = loadQueue{inProgress: true}
+	s.loadBegins(l)
+	s.activation.readStore(func(ctx context.Context) func() {
+		s.reader().readLoad(ctx, l)
+		return func() {
+			r.loaded(l.wanted)
+			s.loadEnded(l)
+			clear(l.wanted)
+			clear(l.lookups)
+			l.wanted, l.lookups = l.wanted[:0], l.lookups[:0]
+			s.rt.pools.loads.Put(l)
+		}
+	})
+}
+
+// undecodable returns the error for a grain whose record cannot be decoded. Retrying does not help
+// until the record is repaired. If the kind returned a failure of its own, that failure is passed
+// on with the grain's name added.
+func undecodable(g *grain, err error) error {
+	if e, ok := err.(*failure.Error); ok {
+		return failure.New(e.Reason, "%s/%s %s", g.kind.kind.Name(), g.key, e.Message).After(e.RetryAfter)
+	}
+	return failure.Wrap(err, failure.Internal, "cannot decode a record of this grain; nothing was done")
+}
+
+// shardReader reads the records of one shard. Its methods block, and so must not run in a turn.
+type shardReader struct {
+	store storage.Store
+	shard uint32
+	log   *slog.Logger
+}
+
+// reader returns the reader of the shard's records. Any goroutine may call it.
+func (s *shard) reader() shardReader {
+	return shardReader{store: s.rt.store, shard: s.id, log: s.rt.log}
+}
+
+// scanRecords is Store.Scan with readTimeout.
+func (r shardReader) scanRecords(ctx context.Context, from, to []byte, yield func(key, value []byte) bool) error {
+	ctx, cancel := context.WithTimeout(ctx, readTimeout)
+	defer cancel()
+	return r.store.Scan(ctx, r.shard, from, to, yield)
+}
+
+// loaded installs the records that were read, and resumes the calls that waited for those records.
+func (r *residents) loaded(items []wanted) {
+	r.load.inProgress = false
+	for i := range items {
+		w := &items[i]
+		if w.grain.is(dropped) {
+			continue
+		}
+		if err := r.shard.installGrain(w); err != nil {
+			r.failLoad(w.grain, err)
+			continue
+		}
+		r.measure(w.grain)
+		r.resumeLoaded(w.grain)
+	}
+}
+
+// resumeLoaded resumes the calls that waited for the grain to be loaded.
+func (r *residents) resumeLoaded(g *grain) {
+	x := g.extra
+	if x == nil {
+		return
+	}
+	x.loadWaiters.pin(g)
+	x.loadWaiters.resume()
+	g.tidy()
+}
+
+// failLoad fails the calls that waited for a grain that could not be loaded. The next call tries to
+// load the grain again.
+func (r *residents) failLoad(g *grain, err error) {
+	s := r.shard
+	attrs := []any{slog.String("kind", g.kind.kind.Name()), slog.Any("shard", s.id), slog.Any("err", err), slog.Any("cause", errors.Unwrap(err))}
+	switch {
+	case reported(err):
+	case !errors.Is(err, failure.StateTooNew):
+		s.rt.log.Error("cannot load grain", attrs...)
+	case !g.kind.behind: // log only once, because callers retry until the node is upgraded
+		g.kind.behind = true
+		s.rt.log.Warn("grains were stored by a newer version of their kind; this node cannot serve them until it is upgraded", attrs...)
+	}
+	var waiting waitQueue
+	if g.extra != nil {
+		g.extra.loadGuards, g.extra.loadInbox = false, false
+		g.extra.loadWaiters.handOver(&s.waiting, &waiting)
+	}
+	if g.is(loading) {
+		r.drop(g)
+	}
+	s.loadFailed(g, &waiting, err)
+	waiting.fail(err)
+}
+
+// residentBytes estimates the memory of a shard's resident grains. A grain is measured when it is
+// loaded and when it is committed, so measuring adds no cost to a turn. The limit on a commit
+// bounds a grain's growth between two measurements.
+type residentBytes struct {
+	total     int64
+	published int64 // the part of total that has been added to the node's budget
+	// lapped is the sweeper's tick at which the clock hand last started a new lap in order to free
+	// memory.
+	lapped uint64
+}
+
+const (
+	// grainBytes is the memory that a grain occupies, not counting its key and its state; see
+	// memory_test.go.
+	grainBytes = 150
+	// collectionsBytes is the memory of the heads of a few collections. The cache counts the
+	// collections' entries.
+	collectionsBytes = 600
+)
+
+// measure accounts for a change in the memory of a grain.
+func (r *residents) measure(g *grain) {
+	if g.is(dropped) {
+		return
+	}
+	was := g.charged
+	g.charged = shorten(g.bytes())
+	r.bytes.total += g.charged.bytes() - was.bytes()
+}
+
+// shortSize is a number of bytes in a floating-point form that fits into the padding of a grain.
+// It is exact below 2 KiB, and is at most 0.1 % too low above that.
+type shortSize uint16
+
+const shortSizeDigits = 11 // the remaining bits hold the exponent
+
+func shorten(bytes int) shortSize {
+	exponent := max(bits.Len(uint(bytes))-shortSizeDigits, 0)
+	return shortSize(exponent<<shortSizeDigits | bytes>>exponent)
+}
+
+func (s shortSize) bytes() int64 { return int64(s&(1<<shortSizeDigits-1)) << (s >> shortSizeDigits) }
+
+// publishBytes reports the shard's total to the node's budget, if that total has changed by at
+// least granule bytes.
+func (r *residents) publishBytes(granule int64) {
+	s, b := r.shard, &r.bytes
+	if change := b.total - b.published; change != 0 && max(change, -change) >= granule {
+		s.rt.budget.Use(change)
+		b.published = b.total
+	}
+	publishCount(&s.counts.bytes, b.total)
+}
+
+// trimBytes evicts grains if the node is short of memory and the shard has more than its share.
+//
+// A single large grain can exceed that share. Unless the budget is exhausted, the clock hand starts
+// only one lap per tick of the sweeper. Without this limit, a large grain in constant use would be
+// evicted and loaded again continually.
+func (r *residents) trimBytes() (evicted int) {
+	s, b := r.shard, &r.bytes
+	r.publishBytes(s.rt.budget.Granule())
+	excess, urgent := s.rt.budget.Excess(b.total)
+	if excess <= 0 {
+		return 0
+	}
+	target, tick := b.total-excess, s.rt.sweeper.ticks.Load()
+	for n := min(64+2*int(excess/grainBytes), 2*len(r.ring)); n > 0 && b.total > target && len(r.ring) > 0; n-- {
+		if r.hand >= len(r.ring) {
+			if b.lapped == tick && !urgent {
+				break
+			}
+			b.lapped = tick
+		}
+		evicted += r.visit(s.now(), true)
+	}
+	r.publishBytes(0)
+	return evicted
+}
+
+// overBudget reports whether the shard should evict grains. Any goroutine may call it.
+func (s *shard) overBudget() bool {
+	excess, _ := s.rt.budget.Excess(s.counts.bytes.Load())
+	return excess > 0 || s.counts.resident.Load() > int64(s.rt.budget.GrainsPerShard())
 }

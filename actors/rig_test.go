@@ -10,7 +10,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
@@ -30,7 +29,7 @@ func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 	shard := keyspace.Shard(op.Key, r.shards)
 	epoch, err := r.Runtime.Invoke(ctx, shard, &actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure,
-		IdempotencyKey: op.IdempotencyKey, Session: op.Session, Guard: plumbing.GuardOf(op), Command: op.Request, Reply: op.Reply,
+		IdempotencyKey: op.IdempotencyKey, Session: op.Session, Guard: op.Guard(), Command: op.Request, Reply: op.Reply,
 	})
 	op.Origin = handles.Origin{Shard: shard, Epoch: epoch}
 	return err

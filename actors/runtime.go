@@ -19,30 +19,28 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/budget"
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/commit"
-	"github.com/quern-io/quern/actors/internal/crashes"
 	"github.com/quern-io/quern/actors/internal/epochs"
-	"github.com/quern-io/quern/actors/internal/hangs"
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/imports"
+	"github.com/quern-io/quern/actors/internal/idempotency"
+	"github.com/quern-io/quern/actors/internal/indexing"
 	"github.com/quern-io/quern/actors/internal/inspect"
-	"github.com/quern-io/quern/actors/internal/lease"
-	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
+	"github.com/quern-io/quern/actors/internal/keyimport"
+	"github.com/quern-io/quern/actors/internal/live"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/overload"
-	"github.com/quern-io/quern/actors/internal/passes"
-	"github.com/quern-io/quern/actors/internal/polls"
-	"github.com/quern-io/quern/actors/internal/session"
-	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/resident"
+	"github.com/quern-io/quern/actors/internal/taskpool"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/actors/internal/timers"
-	"github.com/quern-io/quern/actors/internal/topics"
-	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/clock"
-	"github.com/quern-io/quern/internal/locals"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/kind/locals"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/sys/clock"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -111,7 +109,7 @@ type Config struct {
 	// Paused pauses the grains of each shard that this runtime activates, before any message is
 	// delivered. The grains stay paused until [Runtime.ResumeGrains] is called.
 	Paused bool
-	// CountsCrashes makes the shards find and stop the handlers that crash the process; see internal/crashes.
+	// CountsCrashes makes the shards find and stop the handlers that crash the process; see internal/isolation/crashes.
 	CountsCrashes bool
 	// CrashFiles keeps the evidence of such crashes. It may be nil.
 	CrashFiles CrashFiles
@@ -251,21 +249,21 @@ type Runtime struct {
 	joins         bool   // transactions may join the commits of shards; see transactions_joint.go
 	jointIsFormat bool   // see storage.Info
 	openWatches   bool   // watch events do not wait for their commit
-	leases        lease.Rules
+	leases        epochs.LeaseRules
 	life          life
 
 	// The shards share these resources.
 	pools      pools
-	budget     budget.Budget
+	budget     resident.Budget
 	entries    sharedEntries
 	parked     nodeWaitCount // see Config.ParkLimit
 	overload   overload.Node
-	taskSlots  slots.Pool
-	passes     *passes.Node
-	troubles   *troubles.Node
+	taskSlots  taskpool.Pool
+	passes     *indexing.Node
+	troubles   *messaging.Monitor
 	crashes    crashes.Node
 	hangs      *hangs.Node
-	unrecorded inspect.Unrecorded // see package shapes
+	unrecorded inspect.Unrecorded // see package inspect
 
 	// These services work for the shards, on other goroutines.
 	lanes           commit.Lanes
@@ -278,13 +276,13 @@ type Runtime struct {
 	sweeper       sweeper
 	workers       workers.Pool
 	borrower      chan struct{} // has a value while a goroutine waits for shards; see detour.gather
-	watchNotifier topics.Notifier
-	polls         *polls.Hub
+	watchNotifier live.Notifier
+	polls         *live.Hub
 	mail          sharedMail
 
 	activity    measurements
 	commits     commitHistograms
-	methods     meter.Methods
+	methods     telemetry.Methods
 	localCounts locals.Counts
 }
 
@@ -326,7 +324,7 @@ func New(cfg Config) (*Runtime, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Kinds = append(slices.Clone(cfg.Kinds), imports.Kind{})
+	cfg.Kinds = append(slices.Clone(cfg.Kinds), keyimport.Kind{})
 	info := cfg.Store.Info()
 	r := &Runtime{
 		cfg: cfg, store: cfg.Store, log: cfg.Logger, gated: info.Durable, openWatches: !info.Durable,
@@ -340,7 +338,7 @@ func New(cfg Config) (*Runtime, error) {
 		return nil, err
 	}
 	r.kinds = newKindTable(cfg.Kinds)
-	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, session.Kind{}}), time.Since(clockOrigin))
+	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, idempotency.SessionKind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.crashes.Enabled = cfg.CountsCrashes && r.gated && r.kinds.hasUserCode()
@@ -349,7 +347,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.crashes.Log = r.log
 	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
-	r.leases = lease.Rules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
+	r.leases = epochs.LeaseRules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
 	r.limitEntryCache()
 	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
 	r.pools.calls.activity = &r.activity
@@ -363,13 +361,13 @@ func New(cfg Config) (*Runtime, error) {
 	r.loader.Init(loaderWorkers)
 	name := func(i int) string { return r.catalog.CurrentName(r.kinds[i].kind.Name()) }
 	r.overload.Init(overload.Config{Kinds: len(r.kinds), Name: name, Go: r.workers.Schedule, Unpaced: cfg.Now != nil, Log: r.log})
-	r.taskSlots = slots.Pool{Limit: cfg.TaskLimit, Go: r.overload.StartTasks, Unpaced: cfg.Now != nil}
+	r.taskSlots = taskpool.Pool{Limit: cfg.TaskLimit, Go: r.overload.StartTasks, Unpaced: cfg.Now != nil}
 	for _, k := range r.kinds {
 		r.taskSlots.DeclareKind(r.catalog.CurrentName(k.kind.Name()), taskNames(k.kind))
 	}
 	r.mail.startsPaused.Store(cfg.Paused)
 	r.sweeper.backlog = timers.NewBacklog(shards)
-	r.polls = polls.New(polls.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
+	r.polls = live.New(live.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
 	}

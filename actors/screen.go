@@ -3,15 +3,15 @@ package actors
 import (
 	"cmp"
 
-	"github.com/quern-io/quern/actors/internal/blocks"
-	"github.com/quern-io/quern/actors/internal/hangs"
-	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/isolation/blocks"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/internal/kind"
 )
 
 // screen is the part that decides whether and where a declared handler may run. It applies the blocks of
-// operators (internal/blocks), and the node's measures against handlers that have hung (internal/hangs).
+// operators (internal/isolation/blocks), and the node's measures against handlers that have hung (internal/isolation/hangs).
 // While there are any, the screen stands between the kinds and the meter. Otherwise no turn passes it.
 //
 // The methods that every kind has, such as those that show and drop messages, are not declared handlers, so
@@ -73,7 +73,7 @@ func (sc *screen) confine(h hangs.Handler, key string) error {
 	return err
 }
 
-func handlerOf(of *meter.Series) hangs.Handler {
+func handlerOf(of *telemetry.Series) hangs.Handler {
 	return hangs.Handler{Kind: of.Kind, Method: of.Method}
 }
 

@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // Lifetimes of a session, in milliseconds.
@@ -86,8 +86,8 @@ func (r *Runtime) CloseSession(shard uint32, id string, done func(epoch uint64, 
 		done(0, err)
 		return
 	}
-	if len(id) != session.IDBytes {
-		done(0, failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(id), session.IDBytes))
+	if len(id) != idempotency.SessionIDBytes {
+		done(0, failure.New(failure.InvalidField, "invalid session ID: %d bytes, want the %d bytes that the shard returned", len(id), idempotency.SessionIDBytes))
 		return
 	}
 	r.shards[shard].submitWork(r.kinds.sessionIndex(), id, closing(done), closing(done))
@@ -138,7 +138,7 @@ func (o *opening) turn(s *shard, _ *grain, c *call) {
 		s.refuse(c, errSessionsFull)
 		return
 	}
-	var id [session.IDBytes]byte
+	var id [idempotency.SessionIDBytes]byte
 	_, _ = rand.Read(id[:]) // never fails
 	g := s.residents.newGrain(s.residents.sessions(), string(id[:]))
 	ses := g.session()
@@ -163,7 +163,7 @@ func (closing) turn(s *shard, g *grain, c *call) {
 
 // erasing is the work that erases the contents of a session's results, up to the given numbers. The
 // session stays open.
-type erasing struct{ upTo session.Numbers }
+type erasing struct{ upTo idempotency.Numbers }
 
 func (erasing) needs() needs { return needsGrain | needsRepeat }
 
@@ -181,7 +181,7 @@ func (e erasing) turn(s *shard, g *grain, c *call) {
 func (ss *sessions) endSession(g *grain) {
 	s := ss.shard
 	ses, before := g.session(), g.weight()
-	*ses = session.Session{}
+	*ses = idempotency.Session{}
 	s.residents.charge(g.weight() - before)
 	s.gate.markDirty(g)
 	if ss.counted {
@@ -212,7 +212,7 @@ func (ss *sessions) startCount() {
 
 // readSessions returns the IDs of a shard's stored sessions.
 func (r shardReader) readSessions(ctx context.Context) (ids []string, err error) {
-	prefix := record.AppendStateKey(nil, session.KindName, "")
+	prefix := record.AppendStateKey(nil, idempotency.SessionKindName, "")
 	err = r.scanRecords(ctx, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
 		ids = append(ids, string(key[len(prefix):]))
 		return true
@@ -286,10 +286,10 @@ func (ss *sessions) admit(c *call) bool {
 		c.numbered = true
 		c.wrote = true
 		s.gate.answer(g, 0, c, c.replay(kept))
-	case n-window.Settled() > session.WindowSize:
+	case n-window.Settled() > idempotency.WindowSize:
 		s.waits.abandonWait(c)
 		s.refuse(c, errWindow)
-	case window.Bytes() >= session.MaxBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle that number to free room
+	case window.Bytes() >= idempotency.MaxWindowBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle that number to free room
 		s.waits.abandonWait(c)
 		s.refuse(c, errSessionFull)
 	case c.givenUp() && !c.parked() && !c.finished:
@@ -363,7 +363,7 @@ func (ss *sessions) keepResult(g *grain, c *call, changed bool, err error) (bool
 }
 
 // replay copies a kept reply into the call, or returns the kept refusal.
-func (c *call) replay(r *session.Result) error {
+func (c *call) replay(r *idempotency.Result) error {
 	reply, refusal := r.Value()
 	if refusal != nil {
 		return refusal
@@ -376,7 +376,7 @@ func (c *call) replay(r *session.Result) error {
 
 // keep stores a result in a window of the session g, which must accept the number. The result is
 // the refusal, or the encoded reply if the refusal is nil.
-func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply []byte, refusal *failure.Error) {
+func (ss *sessions) keep(g *grain, window *idempotency.Window, number uint64, reply []byte, refusal *failure.Error) {
 	s := ss.shard
 	weight, bytes := window.Weight(), window.Bytes()
 	if refusal != nil {
@@ -390,7 +390,7 @@ func (ss *sessions) keep(g *grain, window *session.Window, number uint64, reply 
 }
 
 // kept returns the result that is kept for the call's number, or nil if there is none.
-func (c *call) kept() *session.Result {
+func (c *call) kept() *idempotency.Result {
 	return c.client.session().Window(&c.session).Find(c.session.Number)
 }
 
@@ -430,3 +430,68 @@ func (ss *sessions) giveUpNumber(c *call, err *failure.Error) {
 	}
 	c.complete(err)
 }
+
+// If a state cannot be encoded, only its grain is rolled back. This file removes the results that depend
+// on that state from their sessions, which are still committed.
+
+// takeBack fails the calls in q that depend on g, whose changes are discarded, and removes their
+// results from their sessions.
+func (ss *sessions) takeBack(g *grain, q *waitQueue, err error) {
+	changed := make(map[resultKey]bool)
+	for c := range q.all {
+		switch {
+		case len(c.slices) > 0:
+			ss.takeBackCommands(g, c, err, changed)
+		case c.grain == g && c.numbered:
+			ss.forget(c.client, c.client.session().Window(&c.session), c.session.Number)
+			changed[c.resultKey()] = true
+		}
+	}
+	failed := q.extract(func(c *call) bool {
+		if c.numbered && c.grain == c.client && changed[c.resultKey()] { // a retry whose kept result may have been removed
+			kept := c.kept()
+			if kept == nil {
+				return true
+			}
+			c.err = c.replay(kept)
+		}
+		return c.grain == g
+	})
+	failed.fail(err)
+}
+
+// takeBackCommands fails the commands that used a grain whose change is rolled back. It removes
+// those commands' results from their sessions, and adds the keys of the results to the given map.
+func (ss *sessions) takeBackCommands(g *grain, c *call, err error, changed map[resultKey]bool) {
+	for _, p := range c.slices {
+		b := p.batch
+		for _, place := range p.places() {
+			if b.changes[place].grain != g {
+				continue
+			}
+			cmd, client := &b.list[place], b.changes[place].client
+			kept := cmd.Err == nil || !isNoAnswer(cmd.Err)
+			b.fail(cmd, err)
+			if kept && client != nil && client.session().IsOpen() {
+				ss.forget(client, &client.session().Default, cmd.Number)
+				changed[resultKey{client, false, cmd.Number}] = true
+			}
+		}
+	}
+}
+
+// forget removes the result of an undone turn from a window of the session g.
+func (ss *sessions) forget(g *grain, window *idempotency.Window, number uint64) {
+	weight := g.weight()
+	window.Forget(number)
+	ss.shard.residents.charge(g.weight() - weight)
+}
+
+// resultKey identifies a kept result by its session, window and number.
+type resultKey struct {
+	client *grain
+	waits  bool
+	number uint64
+}
+
+func (c *call) resultKey() resultKey { return resultKey{c.client, c.session.Waits, c.session.Number} }

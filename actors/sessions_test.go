@@ -16,7 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -54,7 +54,7 @@ func (r *rig) shut(key, id string) (err error) {
 }
 
 // numbered adds to a counter, as a numbered operation in a session.
-func (r *rig) numbered(key string, in plumbing.Session, request *quernv1.CounterServiceAddRequest) (int64, error) {
+func (r *rig) numbered(key string, in handles.Session, request *quernv1.CounterServiceAddRequest) (int64, error) {
 	var reply quernv1.CounterServiceAddResponse
 	_, err := r.Runtime.Invoke(context.Background(), r.shardOf(key), &actors.Operation{
 		Kind: "counter", Key: key, Method: "Add", Session: in, Command: request, Reply: &reply,
@@ -112,7 +112,7 @@ func TestNumbersOfASession(t *testing.T) {
 			if crash {
 				r.Crash(r.shardOf("a"))
 			}
-			got, err := r.numbered("a", plumbing.Session{ID: id, Number: step.number, Settled: step.settled}, step.add)
+			got, err := r.numbered("a", handles.Session{ID: id, Number: step.number, Settled: step.settled}, step.add)
 			if got != step.want || !errors.Is(err, step.reason) {
 				t.Errorf("crash %v, step %d, %s: got %d, %v; want %d, %v", crash, i, step.what, got, err, step.want, step.reason)
 			}
@@ -134,11 +134,11 @@ func TestBadSessionsAreRefused(t *testing.T) {
 		op     actors.Operation
 		reason failure.Reason
 	}{
-		"no such session": {actors.Operation{Session: plumbing.Session{ID: strings.Repeat("x", 16), Number: 1}}, failure.SessionExpired},
-		"short id":        {actors.Operation{Session: plumbing.Session{ID: id[:15], Number: 1}}, failure.InvalidField},
-		"long id":         {actors.Operation{Session: plumbing.Session{ID: id + "x", Number: 1}}, failure.InvalidField},
-		"number 0":        {actors.Operation{Session: plumbing.Session{ID: id}}, failure.InvalidField},
-		"both ways":       {actors.Operation{Session: plumbing.Session{ID: id, Number: 1}, IdempotencyKey: "x"}, failure.InvalidField},
+		"no such session": {actors.Operation{Session: handles.Session{ID: strings.Repeat("x", 16), Number: 1}}, failure.SessionExpired},
+		"short id":        {actors.Operation{Session: handles.Session{ID: id[:15], Number: 1}}, failure.InvalidField},
+		"long id":         {actors.Operation{Session: handles.Session{ID: id + "x", Number: 1}}, failure.InvalidField},
+		"number 0":        {actors.Operation{Session: handles.Session{ID: id}}, failure.InvalidField},
+		"both ways":       {actors.Operation{Session: handles.Session{ID: id, Number: 1}, IdempotencyKey: "x"}, failure.InvalidField},
 		"its own kind":    {actors.Operation{Kind: actors.SessionKindName, Key: "a"}, failure.UnknownKind},
 	} {
 		if row.op.Kind == "" {
@@ -169,7 +169,7 @@ func TestClosedSession(t *testing.T) {
 	r := newRig(t, newFaultStore())
 	before := r.records(t, "a")
 	id := r.mustOpen(t, "a")
-	in := plumbing.Session{ID: id, Number: 1}
+	in := handles.Session{ID: id, Number: 1}
 	if got, err := r.numbered("a", in, plus(1)); got != 1 || err != nil {
 		t.Fatal(got, err)
 	}
@@ -208,10 +208,10 @@ func TestSessionOverRestarts(t *testing.T) {
 			id = r.mustOpen(t, "{a}")
 		}
 		for range 2 {
-			if got, err := r.numbered("{a}", plumbing.Session{ID: id, Number: 1}, plus(5)); got != 5 || err != nil {
+			if got, err := r.numbered("{a}", handles.Session{ID: id, Number: 1}, plus(5)); got != 5 || err != nil {
 				t.Errorf("life %d: %d, %v; want 5", life, got, err)
 			}
-			_, err := r.numbered(long, plumbing.Session{ID: id, Number: 2}, limit)
+			_, err := r.numbered(long, handles.Session{ID: id, Number: 2}, limit)
 			if e, ok := errors.AsType[*failure.Error](err); !ok || e.Reason != failure.Limit || e.Message != "0 +10 would be outside the range -9223372036854775808 to 3" {
 				t.Errorf("life %d: %v", life, err)
 			}
@@ -231,7 +231,7 @@ func TestRepeatJoinsTheRunningOne(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	in := plumbing.Session{ID: r.mustOpen(t, "a"), Number: 1}
+	in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
 	drainSignals(store.began)
 	hold := make(chan struct{})
 	store.set(func(f *faultStore) { f.hold = hold })
@@ -268,7 +268,7 @@ func TestRepeatAfterACommitThatFailed(t *testing.T) {
 	} {
 		store := newFaultStore()
 		r := newRig(t, store)
-		in := plumbing.Session{ID: r.mustOpen(t, "a"), Number: 1}
+		in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
 		drainSignals(store.began)
 		hold := make(chan struct{})
 		store.set(func(f *faultStore) {
@@ -316,7 +316,7 @@ func TestSessionsExpire(t *testing.T) {
 		number := uint64(0)
 		use := func(id string) error {
 			number++
-			_, err := r.numbered("a", plumbing.Session{ID: id, Number: number}, plus(1))
+			_, err := r.numbered("a", handles.Session{ID: id, Number: number}, plus(1))
 			return err
 		}
 		for range 60 {
@@ -333,7 +333,7 @@ func TestSessionsExpire(t *testing.T) {
 		}
 		time.Sleep(58 * time.Minute)
 		r.Crash(r.shardOf("a"))
-		if _, err := r.numbered("a", plumbing.Session{ID: used, Number: 1}, plus(1)); err != nil {
+		if _, err := r.numbered("a", handles.Session{ID: used, Number: 1}, plus(1)); err != nil {
 			t.Errorf("within an hour of its last use: %v", err)
 		}
 		time.Sleep(time.Hour + 6*time.Minute)
@@ -447,7 +447,7 @@ func TestSessionsWithoutMemory(t *testing.T) {
 		all.Go(func() {
 			id := r.mustOpen(t, "{same}")
 			for n := range uint64(numbers) {
-				in := plumbing.Session{ID: id, Number: n + 1, Settled: n}
+				in := handles.Session{ID: id, Number: n + 1, Settled: n}
 				key := "{same}" + strconv.Itoa(client) + ":" + strconv.Itoa(int(n%20))
 				for range 2 {
 					got, err := r.numbered(key, in, plus(1))
@@ -468,7 +468,7 @@ func TestSessionIsEvicted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, newFaultStore(), func(c *actors.Config) { c.ResidentLimit = 64 * 4 })
-		in := plumbing.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
+		in := handles.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
 		if got, err := r.numbered("{x}", in, plus(3)); got != 3 || err != nil {
 			t.Fatal(got, err)
 		}
@@ -497,7 +497,7 @@ func TestSessionOfAnUnreadableStore(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	in := plumbing.Session{ID: r.mustOpen(t, "a"), Number: 1}
+	in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
 	r.Crash(r.shardOf("a"))
 	store.set(func(f *faultStore) { f.read = func(uint32) error { return errBroken } })
 	if _, err := r.numbered("a", in, plus(1)); !errors.Is(err, failure.StoreUnavailable) {

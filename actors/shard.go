@@ -6,9 +6,9 @@ import (
 
 	pactor "github.com/asynkron/protoactor-go/actor"
 
-	"github.com/quern-io/quern/actors/internal/polls"
+	"github.com/quern-io/quern/actors/internal/live"
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/timers"
-	"github.com/quern-io/quern/actors/internal/troubles"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -44,7 +44,7 @@ type shard struct {
 	parked waitCount
 
 	published atomic.Pointer[activation]
-	polls     *polls.Table // has its own mutex
+	polls     *live.Table // has its own mutex
 	lasting
 }
 
@@ -53,7 +53,7 @@ type shard struct {
 type lasting struct {
 	numbers  numbers
 	backlog  timers.Place
-	runaways troubles.Runaways // they are reported for a minute after they were last seen
+	runaways messaging.Runaways // they are reported for a minute after they were last seen
 	watchdog watchdog
 	screen   screen
 	settlers settlers

@@ -11,7 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -100,7 +100,7 @@ func BenchmarkSubmit(b *testing.B) {
 			var done counted
 			var replies [keys]quernv1.CounterServiceAddResponse
 			ops := make([]actors.Operation, keys)
-			sessions := make([]plumbing.Session, r.shards)
+			sessions := make([]handles.Session, r.shards)
 			for i := range ops {
 				key := "counter:" + strconv.Itoa(i)
 				ops[i] = actors.Operation{Kind: "counter", Key: key, Method: "Add", Command: plus(1), Reply: &replies[i]}
@@ -116,7 +116,7 @@ func BenchmarkSubmit(b *testing.B) {
 				in.Settled = in.Number - min(in.Number, 64)
 				op.Session = *in
 				if !withSession {
-					op.Session = plumbing.Session{}
+					op.Session = handles.Session{}
 				}
 				r.Submit(shard, op, time.Time{}, &done)
 			}

@@ -4,8 +4,8 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
 )
 
 // Grains send the entries of their feeds to subscribers in turns of their own, and everything that

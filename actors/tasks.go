@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -47,7 +47,7 @@ type tasks struct {
 	next    atomic.Int64
 	awaited atomic.Bool
 	// Runtime.HoldTasks sets the grace period, and reads the count, which is the length of the map attempts.
-	grace slots.Grace
+	grace taskpool.Grace
 	count atomic.Int32
 }
 
@@ -319,6 +319,6 @@ func (s *shard) taskLog(kindIndex int, key, task string) *slog.Logger {
 }
 
 // taskFailureLog is like taskLog for one line that an outage could cause for every attempt.
-func (s *shard) taskFailureLog(kindIndex int, key, task string, why slots.Trouble) *slog.Logger {
+func (s *shard) taskFailureLog(kindIndex int, key, task string, why taskpool.Trouble) *slog.Logger {
 	return s.rt.taskSlots.Find(kindIndex, task).LimitLog(why, s.taskLog(kindIndex, key, task))
 }

@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/crashes"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -28,7 +28,7 @@ type attempt struct {
 	timeout    time.Duration
 	run        kind.TaskRun
 	context    workers.ExpiringContext
-	line       *slots.Line // the line for which the slot was taken
+	line       *taskpool.Line // the line for which the slot was taken
 	hasSlot    atomic.Bool
 	trace      *crashes.Trace // usually nil
 	// result belongs to the attempt's goroutine.
@@ -77,7 +77,7 @@ var (
 )
 
 // newAttempt registers an attempt, which takes over a slot from the caller.
-func (ts *tasks) newAttempt(line *slots.Line, kindIndex int, key string, ticket uint64) *attempt {
+func (ts *tasks) newAttempt(line *taskpool.Line, kindIndex int, key string, ticket uint64) *attempt {
 	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex, line: line}
 	a.run.Key, a.run.Ticket = key, ticket
 	a.context.TellsCause = true
@@ -236,7 +236,7 @@ func (a *attempt) panicked(reason any) error {
 	}
 	s := a.activation.owner
 	s.counts.panics.Add(1)
-	s.taskFailureLog(a.kindIndex, a.run.Key, a.name, slots.Panicked).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
+	s.taskFailureLog(a.kindIndex, a.run.Key, a.name, taskpool.Panicked).Error("task panicked", slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
 	return failure.New(failure.HandlerFailed, "attempt %d of the task %s panicked: %s; the node's log has the stack%s",
 		a.run.Attempt, a.name, record.ShortReason(fmt.Sprint(reason)), a.run.Remark)
 }
@@ -275,7 +275,7 @@ func (a *attempt) abandon() {
 	a.context.Span.End(errAbandoned) // the function may never return, and a second End has no effect
 	if !s.rt.life.stopping.Load() {
 		s.counts.abandoned.Add(1)
-		log := s.taskFailureLog(a.kindIndex, a.run.Key, a.name, slots.Abandoned)
+		log := s.taskFailureLog(a.kindIndex, a.run.Key, a.name, taskpool.Abandoned)
 		log.Error("task is still running 5s after its context ended; its result will be dropped", slog.Any("attempt", a.run.Attempt))
 	}
 }

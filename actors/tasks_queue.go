@@ -7,7 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/slots"
+	"github.com/quern-io/quern/actors/internal/taskpool"
 )
 
 // Each shard stores a queue with one entry for each task that is waiting for a slot or running. An
@@ -55,7 +55,7 @@ func (q *taskQueue) scanning() bool {
 }
 
 // lane returns the lane of a line, or nil if that lane is not in use.
-func (q *taskQueue) lane(line *slots.Line) *taskLane {
+func (q *taskQueue) lane(line *taskpool.Line) *taskLane {
 	for _, l := range q.lanes {
 		if l.line == line {
 			return l
@@ -156,7 +156,7 @@ func (ts *tasks) advance() {
 // distribute passes the entries after the cursor to their lanes.
 func (ts *tasks) distribute(page []record.QueuedTask) {
 	q := &ts.queue
-	q.more = q.more || len(page) == slots.PageSize
+	q.more = q.more || len(page) == taskpool.PageSize
 	for _, entry := range page {
 		q.cursor = entry.Ticket
 		line := ts.lineOf(entry)
@@ -174,7 +174,7 @@ func (ts *tasks) distribute(page []record.QueuedTask) {
 
 // lineOf returns the line in which an entry waits. It returns nil if the task already has an attempt, or
 // belongs to a kind that this node does not serve.
-func (ts *tasks) lineOf(entry record.QueuedTask) *slots.Line {
+func (ts *tasks) lineOf(entry record.QueuedTask) *taskpool.Line {
 	rt := ts.shard.rt
 	kindIndex := rt.catalog.Index(entry.Kind)
 	if kindIndex < 0 || ts.attempts[entry.Ticket] != nil {
@@ -190,7 +190,7 @@ func (ts *tasks) readPage(after uint64, reading *bool, take func([]record.Queued
 	q.reads++
 	scan := q.scan
 	s.activation.readStore(func(ctx context.Context) func() {
-		page, strays, err := slots.ReadPage(ctx, s.reader().scanRecords, s.rt.log.With(slog.Any("shard", s.id)), after)
+		page, strays, err := taskpool.ReadPage(ctx, s.reader().scanRecords, s.rt.log.With(slog.Any("shard", s.id)), after)
 		return func() {
 			*reading = false
 			q.reads--
@@ -250,4 +250,65 @@ func (ts *tasks) rescanIfDue(now int64) {
 		q.more = true
 		q.rescanAt, q.rescanned = 0, now
 	}
+}
+
+// taskLane has the entries of a shard's queue that wait in the same line for slots.
+type taskLane struct {
+	taskpool.Lane
+
+	activation *activation
+	line       *taskpool.Line
+	reading    bool // the skipped entries are being read
+	waiting    bool // the lane has asked for a slot and has not received it yet
+}
+
+func (l *taskLane) unused() bool { return !l.HasEntries() && !l.reading && !l.waiting }
+
+// advance starts the lane's tasks for as long as it gets slots, and reads the entries that it has skipped.
+func (l *taskLane) advance() {
+	ts := &l.activation.tasks
+	for !l.waiting && l.skipToWaiting() {
+		l.waiting = !ts.shard.rt.taskSlots.Take(l.line, l)
+		if !l.waiting {
+			l.startNext()
+		}
+	}
+	if after, last := l.Lacks(); after < last && !l.reading {
+		own := func(entry record.QueuedTask) bool { return ts.lineOf(entry) == l.line }
+		ts.readPage(after, &l.reading, func(page []record.QueuedTask) { l.CatchUp(page, last, own) })
+	}
+}
+
+// GrantSlot delivers the slot that the lane has asked for. activation.post would lose the slot if the
+// activation had ended.
+func (l *taskLane) GrantSlot() {
+	s := l.activation.owner
+	s.box.post(func() {
+		s.rt.taskSlots.Arrived()
+		l.waiting = false
+		if s.activation == l.activation && s.tasks.mayStart() && l.skipToWaiting() {
+			l.startNext()
+		} else {
+			s.rt.taskSlots.Release(l.line, false)
+		}
+	})
+}
+
+// skipToWaiting drops the first entries if their tasks already have an attempt. It reports whether an
+// entry remains.
+func (l *taskLane) skipToWaiting() bool {
+	for ; len(l.Page) > 0; l.Page = l.Page[1:] {
+		if l.activation.tasks.attempts[l.Page[0].Ticket] == nil {
+			return true
+		}
+	}
+	l.Page = nil
+	return false
+}
+
+// startNext gives a slot to the first entry.
+func (l *taskLane) startNext() {
+	ts, first := &l.activation.tasks, l.Page[0]
+	l.Page = l.Page[1:]
+	ts.queueTurn(ts.newAttempt(l.line, ts.shard.rt.catalog.Index(first.Kind), first.Key, first.Ticket))
 }

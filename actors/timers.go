@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 )
 
 // Package internal/timers finds the grains that are due. This file gives them their turns.
@@ -56,7 +56,7 @@ func (h timerHost) Fire(t *record.TimerKey) {
 	}
 	// The timers of a kind that this node does not serve stay in the table.
 	index := s.rt.catalog.Index(t.Kind)
-	if t.Kind == session.KindName {
+	if t.Kind == idempotency.SessionKindName {
 		index = s.rt.kinds.sessionIndex()
 	}
 	if index >= 0 {

@@ -1,14 +1,28 @@
 package actors
 
 import (
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/imports"
+	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/keyimport"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // A Composer is a kind whose commands consist of operations on other grains, each of which a Step describes.
@@ -44,7 +58,7 @@ type transactions struct {
 	loadWaiters waitQueue
 	// stateChunks has the chunks received so far of each state that is imported in several
 	// chunks.
-	stateChunks imports.Chunks
+	stateChunks keyimport.Chunks
 }
 
 func (tx *transactions) audit(a *audit) {
@@ -157,7 +171,7 @@ func (tx *transactions) admit(c *call) {
 		if own != nil && st.Call != nil { // the grain may get a receipt
 			looksUp = s.dedup.mayBePurging(g)
 		}
-		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, imports.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in)) || looksUp {
+		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, keyimport.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in)) || looksUp {
 			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}
 	}
@@ -288,4 +302,241 @@ func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 		}
 	}
 	independent.resume()
+}
+
+// The following code gives the calls in a transaction what a single call gets from its kind outside a turn.
+
+func isCall(st Step) bool { return st.Call != nil }
+
+// refuseSteps returns an error if a client names an internal method. A stored result is returned without a
+// turn, in which the kind would refuse the caller. It also refuses the mistakes in a call's JSON text.
+func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
+	for i := range steps {
+		st := &steps[i]
+		if st.Call == nil || by.FromGrain() || t[st.KindIndex].restricter == nil {
+			continue
+		}
+		restricter := t[st.KindIndex].restricter
+		if err := restricter.RefuseClient(st.Command); err != nil {
+			return blame(steps, i, err)
+		}
+		command, _ := st.Command.(*quernv1.GrainCommand)
+		if command.GetEncoding() != quernv1.Encoding_ENCODING_JSON || command.GetStrict() {
+			continue
+		}
+		if err := restricter.RefuseJSON(command); err != nil {
+			return blame(steps, i, err)
+		}
+	}
+	return nil
+}
+
+// hashSteps returns the hash of a transaction that has calls. It does not depend on how their requests are
+// encoded.
+func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
+	released, exact := make([]byte, 0, 256), make([]byte, 0, 256)
+	for i := range steps {
+		st := &steps[i]
+		one, err := t.hashStep(st)
+		if err != nil {
+			return kind.Hash{}, blame(steps, i, err)
+		}
+		released = binary.BigEndian.AppendUint64(released, one.Released)
+		released = append(binary.AppendUvarint(released, uint64(len(st.Key))), st.Key...)
+		exact = binary.BigEndian.AppendUint64(exact, one.Exact)
+	}
+	first, second := sha256.Sum256(released), sha256.Sum256(append(exact, released...))
+	return kind.Hash{Released: binary.BigEndian.Uint64(first[:]), Exact: binary.BigEndian.Uint64(second[:])}, nil
+}
+
+func (t kindTable) hashStep(st *Step) (kind.Hash, error) {
+	if hasher := t[st.KindIndex].hasher; hasher != nil && st.Call != nil {
+		return hasher.Hash(st.Command)
+	}
+	return record.HashRequest(string(proto.MessageName(st.Command)), st.Command)
+}
+
+// replayCalls converts the results of the calls in a stored reply to the versions and encodings of a retry.
+func (r *Runtime) replayCalls(c *call) error {
+	reply, _ := c.reply.(*quernv1.TransactionServiceCommitResponse)
+	conditions := len(c.steps) - len(reply.GetResults())
+	for i, result := range reply.GetResults() {
+		stored := result.GetCall()
+		if stored == nil {
+			continue
+		}
+		if conditions < 0 || c.steps[conditions+i].Call == nil {
+			return failure.New(failure.Internal, "the stored result does not match the transaction")
+		}
+		st := &c.steps[conditions+i]
+		one := &quernv1.GrainReply{Reply: stored.GetReply()}
+		if stored.GetJson() != "" {
+			one.Reply, one.Encoding = []byte(stored.GetJson()), quernv1.Encoding_ENCODING_JSON
+		}
+		if err := r.kinds[st.KindIndex].replayer.Replay(st.Command, one, max(1, stored.GetVersion())); err != nil {
+			return err
+		}
+		st.Call, st.Reply = stored, one
+		st.SetResult(r.replyVersion(st.KindIndex, st.Command))
+	}
+	return nil
+}
+
+// Package txn keeps the outcomes of a shard's transactions. This file connects it to calls.
+
+// decisionHost implements txn.Shard.
+type decisionHost struct{ shardHost }
+
+func (h decisionHost) Loaded(err error) {
+	if err != nil {
+		h.transactions.loadWaiters.fail(host.Unreadable(err))
+		return
+	}
+	h.transactions.loadWaiters.resume()
+}
+
+func (h decisionHost) Finish(holds []*storev1.DecidedHold, done func(results []error)) {
+	ops := txn.Finish(true, holds...)
+	h.inBackground(readTimeout, func(ctx context.Context) func() {
+		h.owner.rt.sendHolds(ctx, ops)
+		results := make([]error, len(ops))
+		for i, o := range ops {
+			results[i] = o.Err
+		}
+		return func() { done(results) }
+	})
+}
+
+// start reads the decisions that earlier activations have left. Their holds may have messages to send, so
+// this does not wait for a call.
+func (tx *transactions) start() {
+	if s := tx.shard; s.rt.catalog.Index(handles.KindTransaction) >= 0 {
+		s.decisions.Load()
+	}
+}
+
+// awaitDecisions reports whether a call has to wait until the decisions have been read.
+func (tx *transactions) awaitDecisions(c *call) bool {
+	s := tx.shard
+	if s.decisions.Loaded() {
+		return false
+	}
+	tx.loadWaiters.add(&s.waiting, c)
+	tx.start()
+	return true
+}
+
+// decide ends a transaction's try with a decision, which joins the next commit.
+func (tx *transactions) decide(t *transaction) {
+	s := tx.shard
+	d := &storev1.Decision{Attempt: t.try}
+	d.Holds = t.endTry()
+	s.gate.charge(s.decisions.Decide(d))
+}
+
+// outcomeTurn answers a question about a hold. While its try is running, there is no outcome yet.
+func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quernv1.HoldResponse) {
+	s := tx.shard
+	if s.ownership.epoch() < asked.GetAttempt()>>epochs.Shift { // a former owner, which has not noticed that yet
+		c.complete(errNotOwner)
+		return
+	}
+	if tx.awaitDecisions(c) {
+		return
+	}
+	if tx.tries[asked.GetAttempt()] == nil {
+		out.Status = s.decisions.Outcome(asked)
+	}
+	s.ownership.reply(c, nil)
+}
+
+// busy reports whether a try is running.
+func (tx *transactions) busy() bool { return len(tx.tries) > 0 }
+
+// reset passes the calls to the next activation, in which they start new tries.
+func (tx *transactions) reset() {
+	o := &tx.shard.ownership
+	tx.running = nil
+	tx.endTries(o.deferCall)
+	o.deferAll(&tx.loadWaiters)
+}
+
+// The following code keeps the stored result of a transaction within the reach of purges; see dedup_purge.go.
+
+// receipt returns the name of the result that a transaction stores, or nil if it has no idempotency key.
+func (c *call) receipt() *quernv1.HoldReceipt {
+	if c.idempotencyKey == "" {
+		return nil
+	}
+	return &quernv1.HoldReceipt{IdempotencyKey: c.idempotencyKey, RequestHash: c.hash.Released, KeptFor: c.keptFor}
+}
+
+// hasData reports whether a step that has run adds anything about its grain to the stored result, which has
+// the reply and a hash of the request.
+func hasData(st Step) bool {
+	command, _ := st.Command.(*quernv1.GrainCommand)
+	isData := func(s string) bool { return s != "" && s != "{}" && s != "null" }
+	return isData(view(command.GetRequest())) || isData(view(st.Call.GetReply())) || isData(st.Call.GetJson())
+}
+
+// keepReceipts gives receipts to the grains of the deciding turn. It must precede the adoption of a purge.
+func (tx *transactions) keepReceipts(c *call, refused bool) {
+	s := tx.shard
+	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Released)
+	for _, p := range c.txn.parties {
+		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
+			continue
+		}
+		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
+			p.shard.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), &receipt, c.keptFor)
+			s.gate.requireAll()
+		}
+	}
+}
+
+// noteLostReceipt records that a purge has asked for a result that this shard does not have, or not yet.
+func (tx *transactions) noteLostReceipt() { tx.lostReceipts++ }
+
+// mayLackReceipt reports whether a purge may have used up a receipt of a refused transaction. Unlike a hold, a
+// refusal does not keep its grain from being purged before the home has stored the result. No later purge would
+// find that result, so the transaction must ask its grains again.
+func (tx *transactions) mayLackReceipt(t *transaction) bool {
+	return t.refusal != nil && (t.home != tx || t.lostReceipts != tx.lostReceipts)
+}
+
+// awaitPurges delays a retry until the purges of its grains have reached the stored result. A purge is
+// acknowledged before that, and so is a transaction whose hold will purge.
+func (tx *transactions) awaitPurges(c *call) {
+	s, t := tx.shard, c.txn
+	var ops []*handles.Operation
+	for _, p := range t.parties {
+		if s.rt.kinds[p.kindIndex].userCode {
+			ops = append(ops, txn.AwaitPurge(p.id.Kind, p.id.Key))
+		}
+	}
+	t.abort()
+	tx.beginTry(t)
+	try := t.leave()
+	s.activation.inBackground(time.Duration(t.deadline)-time.Since(clockOrigin), func(ctx context.Context) func() {
+		s.rt.sendHolds(ctx, ops)
+		return func() {
+			if t.try == try {
+				tx.purgesEnded(c, ops)
+			}
+		}
+	})
+}
+
+// purgesEnded continues a retry with the replies of its grains.
+func (tx *transactions) purgesEnded(c *call, ops []*handles.Operation) {
+	c.txn.abort()
+	for _, o := range ops {
+		// A release that does not know the request does not follow receipts either.
+		if o.Err != nil && !errors.Is(o.Err, failure.InvalidField) {
+			c.complete(failure.New(failure.Overloaded, "the transaction has run before, but its result is withheld while %s may be being purged: %v", o.Key, o.Err).After(time.Second))
+			return
+		}
+	}
+	c.txn.purgesAwaited = true
+	tx.shard.box.ready.push(c)
 }

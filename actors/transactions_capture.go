@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 

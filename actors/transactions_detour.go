@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/lines"
+	"github.com/quern-io/quern/actors/internal/txn"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -112,7 +112,7 @@ func (tx *transactions) awaitGrain(c *call, p *party) {
 	d.needed = tablesOf(c, p)
 	// It does not keep its age. It would be woken by the end of each hold, until it has used up its detours.
 	d.place = t.describe()
-	d.place.BeganMs = lines.Began(o.now(), false)
+	d.place.BeganMs = txn.Began(o.now(), false)
 	d.turn(o, nil, o.newWork(p.kindIndex, p.id.Key, d, d))
 }
 
@@ -128,8 +128,8 @@ func (d *detour) turn(s *shard, _ *grain, c *call) {
 	case s.gate.full() || s.gate.owes():
 		s.gate.stall(c)
 	case g.is(held):
-		limit := min(d.limit, int64(time.Since(clockOrigin)+lines.MinPatience))
-		if s.holds.age(g) >= lines.MinPatience || !s.holds.contend(g, c, d.place, limit, true) {
+		limit := min(d.limit, int64(time.Since(clockOrigin)+txn.MinPatience))
+		if s.holds.age(g) >= txn.MinPatience || !s.holds.contend(g, c, d.place, limit, true) {
 			c.complete(nil)
 		}
 	case c.arrival.number == 0 || !s.mail.runEarlierFirst(g, c):

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
-	"github.com/quern-io/quern/actors/internal/imports"
+	"github.com/quern-io/quern/actors/internal/keyimport"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -54,7 +54,7 @@ func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	if err := s.dedup.checkImport(g, st.Imported.GetAnswers()); err != nil {
 		return err
 	}
-	if err := imports.CheckMessages(&s.rt.catalog, g.storedAddress(), st.Imported.GetMessages()); err != nil {
+	if err := keyimport.CheckMessages(&s.rt.catalog, g.storedAddress(), st.Imported.GetMessages()); err != nil {
 		return err
 	}
 	if err := tx.stateChunks.Join(g.storedAddress(), g.kind.kind, in); err != nil {

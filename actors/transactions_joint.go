@@ -10,7 +10,7 @@ import (
 
 // A transaction needs no holds if this node serves all its shards. Its deciding turn then borrows the other shards,
 // which means that its goroutine is their runner too. It treats their grains like those of the home, and joins the
-// next commits of all those shards (gate_joint.go). The caller waits for one commit, and no grain waits at all.
+// next commits of all those shards (gate.go). The caller waits for one commit, and no grain waits at all.
 //
 // A turn never waits. If a shard is busy or a grain is not ready, the turn gives back all shards, and the transaction
 // takes a detour (transactions_detour.go). Whatever could make one shard harm the others makes it use holds.

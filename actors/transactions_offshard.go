@@ -3,7 +3,7 @@ package actors
 import (
 	"context"
 
-	"github.com/quern-io/quern/actors/internal/entries"
+	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -44,7 +44,7 @@ func (o *offShard) State() State { return o.copy.state }
 
 // Run implements kind.Slow.
 func (o *offShard) Run(_ context.Context, run *kind.SlowRun) {
-	fork, _ := run.Entries.(*entries.Tx)
+	fork, _ := run.Entries.(*collection.Tx)
 	o.effects.useEntries(fork)
 	for i := 0; i < len(o.steps); i++ { // a failure shortens the slice
 		st := o.steps[i]

@@ -8,13 +8,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/decisions"
-	"github.com/quern-io/quern/actors/internal/holdops"
-	"github.com/quern-io/quern/actors/internal/lines"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -28,7 +26,7 @@ import (
 // A try first asks for all holds at once, and waits for none of them. If a grain is taken, the try ends, and the
 // later tries queue for that grain: they get such grains one at a time, in the order of their keys, and then ask
 // for the others at once. A try thus waits only for a grain that follows all its holds, so tries cannot deadlock.
-// Each grain costs a transaction at most one try, however many others want it. Package lines says who is next.
+// Each grain costs a transaction at most one try, however many others want it. Package txn says who is next.
 
 const (
 	// transactionLimit is the time after which a transaction starts no further try.
@@ -82,7 +80,7 @@ type transaction struct {
 // party is one grain of a transaction.
 type party struct {
 	kindIndex int
-	id        lines.ID
+	id        txn.ID
 	shard     *shard
 	steps     []uint32
 	// borrowed is set if the deciding turn borrows the grain's shard. Invariant: no party prepares then.
@@ -114,7 +112,7 @@ func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step
 			o := r.shards[keyspace.Shard(st.Key, shards)]
 			away := o != t.homeShard || (r.holdsAll() && t.calls)
 			at = len(t.parties)
-			id := lines.ID{Kind: r.kinds[st.KindIndex].kind.Name(), Key: st.Key}
+			id := txn.ID{Kind: r.kinds[st.KindIndex].kind.Name(), Key: st.Key}
 			t.parties = append(t.parties, party{kindIndex: st.KindIndex, id: id, shard: o, prepares: away && r.mayPrepare(command, st.KindIndex)})
 		}
 		t.partyOf[i], t.parties[at].steps = uint8(at), append(t.parties[at].steps, uint32(i))
@@ -169,7 +167,7 @@ func (t *transaction) holdsAny() bool {
 }
 
 func (t *transaction) describe() *storev1.Attempt {
-	return &storev1.Attempt{Home: t.call.key, Number: t.try, BeganMs: lines.Began(t.began, t.holdsAny())}
+	return &storev1.Attempt{Home: t.call.key, Number: t.try, BeganMs: txn.Began(t.began, t.holdsAny())}
 }
 
 // blocked reports whether a grain of the home is held or busy. If so, the call waits or tries again.
@@ -187,7 +185,7 @@ func (tx *transactions) blocked(c *call) bool {
 	case t.nextInOrder() != nil && (t.holdsAny() || !foreign): // the grain may be free when that party replies
 		return false
 	case t.holdsAny() && g.is(held) && t.mayAwait(p):
-		if !s.holds.contend(g, c, t.describe(), min(t.deadline, int64(time.Since(clockOrigin)+lines.MinPatience)), false) {
+		if !s.holds.contend(g, c, t.describe(), min(t.deadline, int64(time.Since(clockOrigin)+txn.MinPatience)), false) {
 			tx.pauseTries(c, p)
 		}
 		return true
@@ -277,7 +275,7 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 	alone := len(parties) == 1 && !t.holdsAny()
 	ops := make([]*handles.Operation, len(parties))
 	for i, p := range parties {
-		part, err := holdops.Part(whole, p.steps)
+		part, err := txn.EncodeSteps(whole, p.steps)
 		if err != nil {
 			c.complete(failure.Wrap(err, failure.InvalidField, "cannot encode the transaction: %v", err))
 			return
@@ -286,7 +284,7 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 		if s.rt.kinds[p.kindIndex].userCode {
 			request.Receipt = c.receipt()
 		}
-		o, in := holdops.New(p.id.Kind, p.id.Key)
+		o, in := txn.NewRequest(p.id.Kind, p.id.Key)
 		o.Info = c.info
 		if t.pause > 0 { // an earlier try got no reply
 			o.Info = c.info.AsResent()
@@ -296,7 +294,7 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 	}
 	timeout := time.Duration(t.deadline) - time.Since(clockOrigin)
 	if !alone { // the other grains must not stay held while one of them is stuck or has no owner
-		timeout = min(timeout, max(lines.Patience(s.now()-t.began), lines.MinPatience+4*t.pause)+lines.MinPatience)
+		timeout = min(timeout, max(txn.Patience(s.now()-t.began), txn.MinPatience+4*t.pause)+txn.MinPatience)
 	}
 	for _, p := range parties {
 		s.holds.asked(p.id.AtHome())
@@ -305,7 +303,7 @@ func (tx *transactions) prepare(c *call, parties []*party) {
 	home.inBackground(timeout, func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, ops)
 		if home.Ended() { // each of these holds would keep its line waiting until it asks
-			s.rt.sendHolds(ctx, holdops.Finish(false, holdops.Granted(ops)...))
+			s.rt.sendHolds(ctx, txn.Finish(false, txn.Granted(ops)...))
 		}
 		return func() { tx.prepared(t, try, parties, ops) }
 	})
@@ -327,7 +325,7 @@ func (tx *transactions) refuseTry(t *transaction) error {
 	}
 }
 
-// sendHolds runs operations of package holdops, on the shards of any nodes.
+// sendHolds runs operations of package txn, on the shards of any nodes.
 func (r *Runtime) sendHolds(ctx context.Context, ops []*handles.Operation) {
 	if r.cfg.Invoker != nil {
 		handles.InvokeAll(ctx, r.cfg.Invoker, ops)
@@ -361,14 +359,14 @@ func (tx *transactions) prepared(t *transaction, try uint64, parties []*party, o
 		taken    bool
 	)
 	for i, p := range parties {
-		switch out, err := holdops.Reply(ops[i]), ops[i].Err; {
+		switch out, err := txn.Reply(ops[i]), ops[i].Err; {
 		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_HELD:
 			p.hold, p.results = out.GetNumber(), out.GetResults().GetResults()
 		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_REFUSED:
 			t.refuse(out.GetStep(), record.RefusalOf(out.GetRefusal()))
 		case err == nil:
 			p.queues, taken = true, true
-		case decisions.Hinders(err):
+		case txn.Hinders(err):
 			hindered = p
 		case failed == nil:
 			failed = blame(c.steps, int(p.steps[0]), err)
@@ -448,7 +446,7 @@ func (t *transaction) abort() {
 	if len(holds) == 0 || t.home.shard.rt.life.stopping.Load() {
 		return
 	}
-	ops := holdops.Finish(false, holds...)
+	ops := txn.Finish(false, holds...)
 	rt := t.home.shard.rt
 	rt.inBackground(readTimeout, func(ctx context.Context) { rt.sendHolds(ctx, ops) })
 }

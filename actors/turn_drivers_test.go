@@ -21,11 +21,9 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/assemble"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -71,7 +69,7 @@ func (s *till) sell(t *grains.Turn, in sale) (int, error) {
 
 func withTills(tb testing.TB) func(*actors.Config) {
 	tb.Helper()
-	kinds, err := assemble.Kinds([]*grains.Kind{grains.New("Till",
+	kinds, err := grains.Engines([]*grains.Kind{grains.New("Till",
 		grains.OnWrite(tillSell, (*till).sell),
 		grains.OnRead(tillSum, func(s *till, _ *grains.View, _ sale) (int, error) { return s.Sum, nil }),
 		grains.OnIndex(tillBySum, func(s *till) []int { return []int{s.Sum} }),
@@ -208,11 +206,11 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 		const keys = 4
 		stayed := false
 		for round := range uint64(150) {
-			var in plumbing.Session
+			var in handles.Session
 			var id string
 			switch random.IntN(3) {
 			case 0:
-				in = plumbing.Session{ID: session, Number: 1 + round*keys}
+				in = handles.Session{ID: session, Number: 1 + round*keys}
 			case 1:
 				id = strconv.Itoa(random.IntN(100))
 			}
@@ -352,7 +350,7 @@ func driveSteps(t *testing.T, seed uint64, home string) (lines []string) {
 				c = step
 			}
 			for range 1 + random.IntN(2) { // the second time is a retry
-				b.singles(plumbing.Session{}, c)
+				b.singles(handles.Session{}, c)
 				lines = append(lines, name+": "+c.outcome())
 			}
 			pass(time.Until(next))

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // The calls of user-defined kinds wait for any change of their grain, and each group of them is a line. A change

@@ -4,11 +4,11 @@ import (
 	"context"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/waitgraph"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file finds deadlocks among slow handlers; package waitgraph describes the design.
+// This file finds deadlocks among slow handlers; package hangs describes the design.
 
 const (
 	// searchSweeps is the number of sweeps before the first search, and between searches.
@@ -56,19 +56,19 @@ func (wt *waits) deadlock(g *grain, c *call) error {
 		for _, other := range callers[i:] {
 			keys = append(keys, other.GetKey())
 		}
-		return waitgraph.Error(by.GetKind(), keys)
+		return hangs.DeadlockError(by.GetKind(), keys)
 	}
 	return nil
 }
 
 // waitsOf returns a grain's part of the wait-for graph.
-func (wt *waits) waitsOf(g *grain) *waitgraph.Waits {
+func (wt *waits) waitsOf(g *grain) *hangs.Waits {
 	s := wt.shard
 	if !g.is(busy) || g.extra.slow.state.Load() != slowRuns {
-		return new(waitgraph.Waits)
+		return new(hangs.Waits)
 	}
 	r := g.extra.slow
-	w := &waitgraph.Waits{Handler: r.inner.Identity.ID(s.turnArg.Cluster(), g.kind.kind.Name(), g.key), Caller: r.call.caller()}
+	w := &hangs.Waits{Handler: r.inner.Identity.ID(s.turnArg.Cluster(), g.kind.kind.Name(), g.key), Caller: r.call.caller()}
 	for c := range g.extra.busyCalls.all {
 		if id := c.caller(); id != "" {
 			w.Queued = append(w.Queued, id)
@@ -76,7 +76,7 @@ func (wt *waits) waitsOf(g *grain) *waitgraph.Waits {
 	}
 	for _, to := range r.inner.OpenWrites() {
 		if index := s.rt.catalog.Index(to.Kind); index < 0 || s.rt.kinds[index].userCode { // built-in kinds are never busy
-			w.Calls = append(w.Calls, waitgraph.Name{Kind: to.Kind, Key: to.Key})
+			w.Calls = append(w.Calls, hangs.GrainName{Kind: to.Kind, Key: to.Key})
 		}
 	}
 	return w
@@ -95,13 +95,13 @@ func (wt *waits) searchDeadlock(r *slowCall) {
 		return
 	}
 	start := wt.waitsOf(g)
-	name := waitgraph.Name{Kind: g.kind.kind.Name(), Key: g.key}
+	name := hangs.GrainName{Kind: g.kind.kind.Name(), Key: g.key}
 	if len(start.Queued) == 0 || len(start.Calls) == 0 {
 		return
 	}
 	r.search.inProgress = true
 	s.activation.inBackground(searchTimeout, func(ctx context.Context) func() {
-		victims := waitgraph.Victims(ctx, s.rt.cfg.Invoker, name, start)
+		victims := hangs.DeadlockVictims(ctx, s.rt.cfg.Invoker, name, start)
 		return func() {
 			r.search.inProgress = false
 			if r.index >= 0 && r.state.Load() == slowRuns {

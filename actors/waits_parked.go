@@ -2,6 +2,7 @@ package actors
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"log/slog"
 	"runtime/debug"
@@ -11,9 +12,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/deadlines"
+	"github.com/quern-io/quern/actors/internal/telemetry"
+	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -25,7 +28,7 @@ type parkedCalls struct {
 	// byDeadline holds the calls whose deadlines the shard must enforce, because no goroutine is
 	// blocked waiting for those calls; see moment. byPatience holds the calls that wait for a change, by
 	// the time on the shard's clock at which they run in any case.
-	byDeadline, byPatience deadlines.Set[*call]
+	byDeadline, byPatience timers.Deadlines[*call]
 	// grains lists the grains at which calls are parked, and may include grains that no longer have
 	// a parked call. The field "listed" is the length of that list.
 	grains []*grain
@@ -50,7 +53,7 @@ type parking struct {
 	since              int64  // when the call was first parked, by the shard's clock
 	line               string // the name of the group
 	woken              bool   // the call has been woken since it was last parked
-	deadline, patience deadlines.Entry[*call]
+	deadline, patience timers.Deadline[*call]
 }
 
 // parked reports whether the call is between the turn that parked it and its next turn.
@@ -373,4 +376,84 @@ func (wt *waits) endOverdue() {
 	for c := range wt.parked.byPatience.Due(wt.shard.clock.seen()) {
 		wt.wake(c)
 	}
+}
+
+const (
+	// keptAwaited is the length that parkedCalls.grains may reach before the grains that have no
+	// parked call are removed from that list.
+	keptAwaited = 64
+	// comparedWaits limits how many waits at one grain are compared to find the longest wait.
+	comparedWaits = 1000
+)
+
+// note adds a grain to p.grains, because a call is parked at that grain.
+func (p *parkedCalls) note(g *grain) {
+	if g.is(awaited) {
+		return
+	}
+	if len(p.grains) >= keptAwaited && len(p.grains) == cap(p.grains) {
+		p.tidy()
+	}
+	g.set(awaited)
+	p.grains = append(p.grains, g)
+	p.listed.Store(int32(len(p.grains)))
+}
+
+// tidy removes from p.grains the grains at which no call is waiting.
+func (p *parkedCalls) tidy() {
+	p.grains = slices.DeleteFunc(p.grains, func(g *grain) bool {
+		over := g.extra == nil || len(g.extra.waiters) == 0
+		if over {
+			g.clear(awaited)
+		}
+		return over
+	})
+	p.listed.Store(int32(len(p.grains)))
+}
+
+// waitsNow returns the grains at which calls are currently waiting. It omits the shards that do
+// not reply before ctx is done.
+func (r *Runtime) waitsNow(ctx context.Context) (found []*quernv1.KeyWaits) {
+	asked := 0
+	answers := make(chan []*quernv1.KeyWaits, len(r.shards))
+	for _, s := range r.shards {
+		if s.published.Load().waits.parked.listed.Load() > 0 {
+			asked++
+			s.box.post(func() { answers <- s.waits.list() })
+		}
+	}
+	for range asked {
+		select {
+		case waits := <-answers:
+			found = append(found, waits...)
+		case <-ctx.Done():
+			return found
+		}
+	}
+	return found
+}
+
+func (wt *waits) list() []*quernv1.KeyWaits {
+	s := wt.shard
+	var waits []*quernv1.KeyWaits
+	for _, g := range wt.awaitedGrains() {
+		if g.kind.detaches { // its calls are idle, and do not compete for the grain
+			continue
+		}
+		first, remaining := s.now(), comparedWaits
+		for _, w := range g.extra.waiters {
+			if c := w.calls.first(); c != nil {
+				first = min(first, c.parking.since)
+			}
+			remaining--
+			if remaining == 0 {
+				break
+			}
+		}
+		waits = append(waits, &quernv1.KeyWaits{
+			Kind: g.kind.kind.Name(), Key: g.key, Waiting: uint32(len(g.extra.waiters)),
+			Longest: float64(s.now()-first) / 1000,
+		})
+	}
+	return telemetry.LongestWaits(waits)
 }

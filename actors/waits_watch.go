@@ -3,8 +3,8 @@ package actors
 import (
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/hangs"
-	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -22,11 +22,11 @@ func (r *slowCall) watch() {
 
 // Starting implements kind.Observer for the steps of a transaction.
 func (r *slowCall) Starting(handler int) error {
-	return r.enter(r.shard.rt.methods.Series(int(r.grain.kind.firstSeries), handler, meter.SlotCall))
+	return r.enter(r.shard.rt.methods.Series(int(r.grain.kind.firstSeries), handler, telemetry.SlotCall))
 }
 
 // enter returns nil once a handler of a watched rerun may start. It runs on the handler's goroutine.
-func (r *slowCall) enter(of *meter.Series) error {
+func (r *slowCall) enter(of *telemetry.Series) error {
 	r.leave()
 	if err := r.activation.refuseBlocked(handlerOf(of), r.grain.key); err != nil {
 		return err

@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -56,7 +55,7 @@ func (r *rig) observe(tb testing.TB, key string, idle time.Duration) *observer {
 			case o.events <- seenOf(e):
 				return nil
 			case <-ctx.Done():
-				return plumbing.WatchEnded(ctx)
+				return handles.WatchEnded(ctx)
 			}
 		})
 	})

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/hangs"
-	"github.com/quern-io/quern/actors/internal/meter"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
+	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
@@ -15,7 +15,7 @@ import (
 // A user's handler that does not return blocks its shard, and Go cannot stop a goroutine. The
 // sweeper therefore watches running handlers. A handler that runs for too long is detached: the shard
 // continues with the grain's state from before the turn, and whatever the handler still does has no
-// effect. Package internal/hangs has the limits, and keeps that handler from blocking a shard again.
+// effect. Package hangs has the limits, and keeps that handler from blocking a shard again.
 
 // watchdog is the part that watches the running handler from the sweeper's goroutine. The watchdog
 // outlives activations, because the sweeper keeps using it from one activation to the next.
@@ -84,7 +84,7 @@ func (c *call) runningMethod() string {
 
 // handlerOf names the program's code that runs for a call. The series is nil unless that code is a declared
 // handler.
-func (s *shard) handlerOf(of *meter.Series, g *grain, c *call) hangs.Handler {
+func (s *shard) handlerOf(of *telemetry.Series, g *grain, c *call) hangs.Handler {
 	if of != nil {
 		return handlerOf(of)
 	}

@@ -4,11 +4,10 @@ import (
 	"context"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/lease"
-	"github.com/quern-io/quern/actors/internal/topics"
+	"github.com/quern-io/quern/actors/internal/epochs"
+	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -20,20 +19,20 @@ const (
 
 var errEpochRaised = failure.New(failure.NotOwner, "the shard is raising its epoch; start the watch again")
 
-// watches is the part that turns the changes of watched grains into events, which package topics delivers.
+// watches is the part that turns the changes of watched grains into events, which package live delivers.
 type watches struct {
 	part
 	// noted lists the watched grains that changed in this batch. The list is only used if events do
 	// not wait for commits.
 	noted []*grain
 	// Invariant: no event waits for a commit unless one is in flight.
-	topicSet topics.Set
+	topicSet live.Topics
 }
 
 func (ws *watches) init(s *shard) {
 	cfg := &s.rt.cfg
 	ws.shard = s
-	ws.topicSet.Init(topics.Config{
+	ws.topicSet.Init(live.TopicsConfig{
 		Notifier: &s.rt.watchNotifier, PerKey: cfg.WatchersPerKey, PerShard: cfg.WatchersPerShard, Withholds: cfg.Leased,
 	})
 }
@@ -51,10 +50,10 @@ type watcher struct {
 	key     string
 	started chan error // buffered, with capacity 1
 	// The shard's turn sets these fields before it sends on the channel started.
-	topic *topics.Topic
+	topic *live.Topic
 	kind  *kindGrains
-	term  *lease.Term    // the lease term of the topic's activation
-	first *handles.Event // the state that the initial call saw
+	term  *epochs.LeaseTerm // the lease term of the topic's activation
+	first *handles.Event    // the state that the initial call saw
 	gone  bool
 }
 
@@ -77,9 +76,9 @@ func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idl
 			return w.refused(err)
 		}
 	case <-ctx.Done():
-		return plumbing.WatchEnded(ctx)
+		return handles.WatchEnded(ctx)
 	}
-	return w.topic.Follow(ctx, topics.Watch{First: w.first, Idle: idle, Prove: w.prove, Each: each})
+	return w.topic.Follow(ctx, live.Watch{First: w.first, Idle: idle, Prove: w.prove, Each: each})
 }
 
 // refused returns the error for a watch that failed to begin.
@@ -120,7 +119,7 @@ func (r *Runtime) beginWatch(shard uint32, kind, key string) (*watcher, error) {
 // durable.
 func (w *watcher) Completed(_ uint64, err error) { w.started <- err }
 
-// prove implements topics.Watch.Prove. Without a valid lease, it has the store check the shard's epoch. Losing
+// prove implements live.Watch.Prove. Without a valid lease, it has the store check the shard's epoch. Losing
 // the shard closes the given channel.
 func (w *watcher) prove(ctx context.Context, changed <-chan struct{}) (bool, error) {
 	s := w.shard

@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // work is a turn that the shard runs for itself, such as that of a timer or a message. It travels in a

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // Run generates load on cfg.Target and checks the results. It returns an error only if the load

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // engine sends operations to nodes over streams. A caller encodes its operations as a round, and

@@ -7,9 +7,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // Invoke implements handles.Invoker. In addition to the operation's own errors, it can return the

@@ -9,7 +9,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -45,7 +45,7 @@ func TestFollowingOnAnEarlierRelease(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	err = plumbing.FollowFeed(t.Context(), c, &quernv1.GrainServiceFollowRequest{Kind: "Room", Feed: "lines", Key: "k"}, 0, nil)
+	err = handles.FollowFeed(t.Context(), c, &quernv1.GrainServiceFollowRequest{Kind: "Room", Feed: "lines", Key: "k"}, 0, nil)
 	if !errors.Is(err, failure.StateTooNew) || c.Stats().Retries > 0 || !strings.Contains(err.Error(), "node n runs a release of Quern that cannot") {
 		t.Errorf("got %v, want an error that asks for an upgrade", err)
 	}

@@ -4,9 +4,8 @@ import (
 	"context"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -53,7 +52,7 @@ func (c *Client) many(ctx context.Context, info *callinfo.Info, bulk *handles.Op
 			err = reply.UnmarshalVT(r.commands[i].reply.of(r.replies))
 		}
 		if err != nil {
-			out.Failures = append(out.Failures, plumbing.AddFailure(i, err))
+			out.Failures = append(out.Failures, handles.AddFailure(i, err))
 			continue
 		}
 		out.Values[i] = reply.GetValue()

@@ -6,7 +6,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -9,11 +9,10 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -92,7 +91,7 @@ func (r *round) add(i int, op *handles.Operation) error {
 	c.request.to = uint32(len(r.requests))
 	c.method, c.numbered = op.Method, op.Method.Write && op.IdempotencyKey == ""
 	c.hash = uint16(keyspace.Shard(op.Key, keyspace.MaxShards))
-	if op.Method.Waits && plumbing.MayWait(op) {
+	if op.Method.Waits && op.MayWait() {
 		r.call(i).waits = true
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/credentials/insecure"
 
-	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/wire"
 )
 

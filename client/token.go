@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/text/textfile"
 	"github.com/quern-io/quern/internal/wire"
 )
 

@@ -7,8 +7,8 @@ import (
 
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // TestCallsWithInfosShareABatch mixes calls of different unsampled traces, with different metadata, and

@@ -14,13 +14,12 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 )
 
 // silentWatch is how long a watch waits for an event or a heartbeat before it opens a
 // new stream.
-const silentWatch = 5 * plumbing.WatchHeartbeat / 2
+const silentWatch = 5 * handles.WatchHeartbeat / 2
 
 var (
 	watchDesc      = grpc.StreamDesc{StreamName: "Watch", ServerStreams: true}
@@ -36,7 +35,7 @@ func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 	if c.conn == nil {
 		return errNoCalls
 	}
-	return plumbing.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
+	return handles.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
 }
 
 // watchKnown is like watchOnce, but handles token rotation. If the node rejects the watch's token
@@ -110,7 +109,7 @@ func (s *watchSlot) put(from handles.Origin, m handles.WatchMessage, err error) 
 	switch {
 	case err != nil:
 		s.err = err
-	case plumbing.EventAfter(e, s.event): // a heartbeat must not replace the pending event
+	case e.After(s.event):
 		s.event = e
 	}
 	s.mu.Unlock()
@@ -156,7 +155,7 @@ func (c *Client) openWatch(ctx context.Context, w *handles.Watch) (grpc.ClientSt
 // rejection becomes UNREACHABLE, because a watch changes nothing.
 func (c *Client) watchFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return plumbing.WatchEnded(ctx)
+		return handles.WatchEnded(ctx)
 	}
 	st := status.Convert(err)
 	if e, ok := wire.FromStatus(st); ok && e.Reason != failure.Canceled {

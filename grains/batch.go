@@ -3,7 +3,6 @@ package grains
 import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 )
 
 // Batch adds a call of the method to b, so that one caller can have many calls in flight. The
@@ -42,7 +41,7 @@ type batched[A any] struct {
 func addTo[Q, A any](b *handles.Batch, c *call, in Q) Answer[A] {
 	r := &batched[A]{call: c}
 	c.op.Err = c.prepare(place(c.request.of.request, in, c.request.in))
-	plumbing.AddToBatch(b, &c.op, r)
+	b.Add(&c.op, r)
 	return Answer[A]{r}
 }
 

@@ -14,9 +14,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -35,15 +34,15 @@ func command(key, method, request string) *quernv1.GrainCommand {
 
 // This method runs a single command with the given sequence number.
 func (b *batched) one(number uint64, c *quernv1.GrainCommand) (string, error) {
-	return b.numbered(plumbing.Session{ID: b.session.ID, Number: number}, c)
+	return b.numbered(handles.Session{ID: b.session.ID, Number: number}, c)
 }
 
 // waiting runs a single command that may block, with the given sequence number.
 func (b *batched) waiting(number uint64, c *quernv1.GrainCommand) (string, error) {
-	return b.numbered(plumbing.Session{ID: b.session.ID, Number: number, Waits: true}, c)
+	return b.numbered(handles.Session{ID: b.session.ID, Number: number, Waits: true}, c)
 }
 
-func (b *batched) numbered(as plumbing.Session, c *quernv1.GrainCommand) (string, error) {
+func (b *batched) numbered(as handles.Session, c *quernv1.GrainCommand) (string, error) {
 	var a quernv1.GrainReply
 	_, err := b.rt.Invoke(b.t.Context(), 0, &actors.Operation{
 		Kind: c.GetKind(), Key: c.GetKey(), Method: handles.GrainWrite.Procedure, Command: c, Reply: &a,

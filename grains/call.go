@@ -10,7 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

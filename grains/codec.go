@@ -10,8 +10,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -8,8 +8,8 @@ import (
 	"sync/atomic"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
 )
 
 // The limits of tables and feeds. A turn that exceeds a limit fails with LIMIT. The number of

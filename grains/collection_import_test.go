@@ -15,7 +15,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -37,7 +36,7 @@ func (k *keeper) importPart(upload string, part int, last bool) error {
 		c.Entries = append(c.Entries, &quernv1.KeyEntry{Key: `"` + title(part*partEntries+i) + `"`, Value: []byte(`"imported"`)})
 	}
 	var reply quernv1.TransferServiceImportResponse
-	err := k.Invoke(k.t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: "main", Reply: &reply, Request: &quernv1.TransferServiceImportRequest{
+	err := k.Invoke(k.t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "main", Reply: &reply, Request: &quernv1.TransferServiceImportRequest{
 		Key: "main", Kind: "Library", Overwrite: true,
 		Keys: []*quernv1.KeyRecord{{Key: "main", More: !last, UploadId: upload, Part: uint32(part), Collections: []*quernv1.KeyCollection{c}}},
 	}})

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -51,7 +51,7 @@ func TestNumberIsSettledWhileHandlerRuns(t *testing.T) {
 				synctest.Wait()
 				lend := k.command("Write", "other", func(t grains.AnyTurn) string { return fmt.Sprint(loans.Append(t, "")) })
 				for n := uint64(2); n < 20; n++ {
-					got, err := b.numbered(plumbing.Session{ID: b.session.ID, Number: n, Settled: n - 1}, lend)
+					got, err := b.numbered(handles.Session{ID: b.session.ID, Number: n, Settled: n - 1}, lend)
 					if want := fmt.Sprintf(`"%d"`, n-1); got != want || err != nil {
 						t.Fatalf("number %d got %s, %v; want %s", n, got, err, want)
 					}

@@ -18,7 +18,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -422,7 +421,7 @@ func TestBatchLeavesMissToCaller(t *testing.T) {
 	for range 2 {
 		var a quernv1.GrainReply
 		_, err := b.rt.Invoke(t.Context(), 0, &actors.Operation{
-			Kind: "Library", Key: "main", Command: missing, Reply: &a, Session: plumbing.Session{ID: b.session.ID, Number: 3}, Short: true,
+			Kind: "Library", Key: "main", Command: missing, Reply: &a, Session: handles.Session{ID: b.session.ID, Number: 3}, Short: true,
 		})
 		if string(a.GetReply()) != `"4"` || err != nil {
 			t.Errorf("got %s, %v; want entry 4", a.GetReply(), err)

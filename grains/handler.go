@@ -12,10 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/jsonvalue"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
+	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -301,7 +300,7 @@ func refused(m fmt.Stringer, err error) error {
 	hint := " (not a refusal: use failure.Refusal if the handler meant to decline the request)"
 	if inner, _ := errors.AsType[*failure.Error](err); inner != nil {
 		hint = ""
-		if plumbing.Restored(inner) {
+		if inner.Restored() {
 			hint = " (the wrapped refusal of another call counts as a failure; return it unwrapped to pass it on)"
 		}
 	}
@@ -322,7 +321,7 @@ func refusalIn(err error) *failure.Error {
 	}
 	e := ownRefusal(err)
 	if e != nil && e.Message == "" {
-		return plumbing.Restore(e.Refusal(), excerpt(err), e.Details())
+		return e.Refusal().Restore(excerpt(err), e.Details())
 	}
 	return e
 }
@@ -335,7 +334,7 @@ func ownRefusal(errs ...error) (found *failure.Error) {
 		case failure.Refusal:
 			found = e.Refuse("")
 		case *failure.Error:
-			if e != nil && e.Refusal() != "" && !plumbing.Restored(e) {
+			if e != nil && e.Refusal() != "" && !e.Restored() {
 				found = e
 			}
 		case interface{ Unwrap() error }:
@@ -375,7 +374,7 @@ func checkRefusal(m fmt.Stringer, e *failure.Error, tooLarge failure.Reason) err
 	if size > maxRefusalBytes {
 		return failure.New(tooLarge, "the refusal %s of %s is too large: %d bytes, limit %d", e.Refusal(), m, size, maxRefusalBytes)
 	}
-	received := plumbing.Restore(e.Refusal(), strings.ToValidUTF8(e.Message, string(utf8.RuneError)), e.Details())
+	received := e.Refusal().Restore(strings.ToValidUTF8(e.Message, string(utf8.RuneError)), e.Details())
 	if e.Cause == nil {
 		received.Cause = e // a caller in this process may test for the handler's own value
 	}

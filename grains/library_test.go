@@ -20,8 +20,8 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plan"
-	"github.com/quern-io/quern/internal/schema"
+	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/values/schema"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

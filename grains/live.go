@@ -12,7 +12,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -46,7 +45,7 @@ func (m *method) watch(ctx context.Context, to handles.Invoker, key string, in u
 		if wrong != nil {
 			return wrong
 		}
-		return plumbing.WatchRead(ctx, to, q, 0, func(u *plumbing.Update) error {
+		return handles.WatchRead(ctx, to, q, 0, func(u *handles.Update) error {
 			out, err := m.reply.decode(u.Reply, q.GetEncoding(), false)
 			if err != nil {
 				return failure.Wrap(err, failure.Internal, "the reply of %s cannot be decoded: %v", m, err)
@@ -131,7 +130,7 @@ func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.
 		if wrong != nil {
 			return wrong
 		}
-		return plumbing.FollowFeed(ctx, to, q, 0, func(u *plumbing.Update) error {
+		return handles.FollowFeed(ctx, to, q, 0, func(u *handles.Update) error {
 			version := cmp.Or(u.ValueVersion, c.values.version)
 			if err := c.checkFollowed(version); err != nil {
 				return err

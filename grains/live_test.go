@@ -18,7 +18,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -163,7 +162,7 @@ func TestRefusedWatchersAndFollowers(t *testing.T) {
 		k.watcher(k.task(func(*library, grains.Reader) string { panic("broken") })).wantEnd(t, failure.HandlerFailed, "")
 
 		both := &quernv1.GrainServiceFollowRequest{Kind: "Library", Feed: "notices", Key: "main", After: 3, FromNow: true}
-		wantFailure(t, plumbing.FollowFeed(ctx, k, both, 0, nil), failure.InvalidCursor, "both at the end of the feed and after entry 3")
+		wantFailure(t, handles.FollowFeed(ctx, k, both, 0, nil), failure.InvalidCursor, "both at the end of the feed and after entry 3")
 		_, err := k.raw("Library", handles.GrainFollow, "main", "", asIs, "\x09")
 		wantFailure(t, err, failure.InvalidCursor, "malformed")
 	})
@@ -387,7 +386,7 @@ func TestFollowConvertsValues(t *testing.T) {
 		in := &quernv1.GrainServiceFollowRequest{Kind: "Library", Feed: "notices", Key: "main", After: 2, Encoding: asJSON}
 		ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
 		defer cancel()
-		err = plumbing.FollowFeed(ctx, k, in, 10*time.Second, func(u *plumbing.Update) error {
+		err = handles.FollowFeed(ctx, k, in, 10*time.Second, func(u *handles.Update) error {
 			got = append(got, fmt.Sprint(u.Cursor, u.Heartbeat))
 			for _, e := range u.Entries {
 				got = append(got, string(e.Value))
@@ -409,7 +408,7 @@ func TestShortWaitsMakeProgress(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		in := &quernv1.GrainServiceWatchRequest{Kind: "Library", Key: "main", Method: "Read", Request: []byte(strconv.Itoa(task))}
-		err := plumbing.WatchRead(ctx, k, in, time.Millisecond, func(u *plumbing.Update) error { return errors.New(string(u.Reply)) })
+		err := handles.WatchRead(ctx, k, in, time.Millisecond, func(u *handles.Update) error { return errors.New(string(u.Reply)) })
 		if err.Error() != `"late"` {
 			t.Errorf("the watch ended with %v, want the first reply", err)
 		}

@@ -5,8 +5,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/feedpage"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/feedpage"
 )
 
 // This file implements handles.GrainFollow, the read that gives a follower its next entries.

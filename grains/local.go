@@ -6,7 +6,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/quern-io/quern/internal/locals"
+	"github.com/quern-io/quern/internal/kind/locals"
 )
 
 const defaultIdleFor = 2 * time.Minute

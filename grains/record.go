@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/reflect/protoregistry"
 
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/values/plan"
 )
 
 // The field numbers of quern.store.v1.GrainState.

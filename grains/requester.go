@@ -3,7 +3,7 @@ package grains
 import (
 	"maps"
 
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // Requester is what the messages and tasks of a turn inherit from it: the user, the metadata, and the W3C

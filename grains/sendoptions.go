@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/schedule"
+	"github.com/quern-io/quern/internal/kind/schedule"
 )
 
 // SendOption is an option for [WriteMethod.Send] or [Task.Start]. Create one with [After], [At],

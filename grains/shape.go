@@ -8,8 +8,8 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/values/shape"
 )
 
 // Drops declares that fields, collections, methods or other kinds were removed on purpose, and returns k.

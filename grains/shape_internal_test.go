@@ -14,8 +14,8 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/shape"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/values/shape"
 )
 
 // A sketch is a field of a generated type. Its Go name never changes, and so tells where data belongs.

@@ -12,9 +12,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/internal/values/plan"
 )
 
 // The limits of a kind's states and replies.

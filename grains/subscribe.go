@@ -2,7 +2,7 @@ package grains
 
 import (
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/fanout"
+	"github.com/quern-io/quern/internal/kind/fanout"
 )
 
 // Subscribe subscribes a grain to the feed; the argument subscriber is that grain's key. From now

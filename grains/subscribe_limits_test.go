@@ -13,7 +13,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -169,7 +168,7 @@ func TestImportedEntriesStayInOrder(t *testing.T) {
 			}
 			var reply quernv1.TransferServiceImportResponse
 			request := &quernv1.TransferServiceImportRequest{Key: key, Kind: kind, Keys: page.GetKeys()}
-			if err := to.Invoke(t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: key, Request: request, Reply: &reply}); err != nil || len(reply.GetFailures()) > 0 {
+			if err := to.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: key, Request: request, Reply: &reply}); err != nil || len(reply.GetFailures()) > 0 {
 				t.Fatal(err, reply.GetFailures())
 			}
 		}

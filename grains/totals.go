@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -93,7 +93,7 @@ func (q *query) total(ctx context.Context, to handles.Invoker, sum *string) (*qu
 	if err != nil {
 		return nil, err
 	}
-	totals, err := plumbing.TotalGrains(ctx, to, in)
+	totals, err := wire.TotalGrains(ctx, to, in)
 	if err != nil {
 		return nil, err
 	}
@@ -121,7 +121,7 @@ func (q *query) eachGroup(
 		in.By = append(in.By, position(i))
 		form = append(form, ix.values[i])
 	}
-	totals, err := plumbing.TotalGrains(ctx, to, in)
+	totals, err := wire.TotalGrains(ctx, to, in)
 	if err != nil {
 		return err
 	}

@@ -7,9 +7,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // View is passed to a read handler, along with the state and the request. The View is valid until

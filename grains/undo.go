@@ -7,7 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/values/plan"
 )
 
 // A turn that may change a state first takes a snapshot of that state. The snapshot is used to

@@ -10,7 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/values/plan"
 )
 
 // ValueUpgrade converts stored values to the type V. Create one with [UpgradeValue], and pass it to

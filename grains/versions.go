@@ -12,7 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plan"
+	"github.com/quern-io/quern/internal/values/plan"
 )
 
 // versions holds the current and the earlier types of a state, a collection's values, a request or a

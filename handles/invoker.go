@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // Invoker runs operations on grains. Nodes and clients implement it, and tests can provide a fake.

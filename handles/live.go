@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/internal/values/feedpage"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

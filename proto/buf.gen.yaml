@@ -10,7 +10,7 @@ plugins:
   - local: protoc-gen-connect-go
     out: ../messages
     opt: paths=source_relative,simple=true
-  # Codecs for the messages that make up most of a load; internal/codec uses them.
+  # Codecs for the messages that make up most of a load; internal/values/codec uses them.
   - local: protoc-gen-go-vtproto
     out: ../messages
     opt: paths=source_relative,features=marshal+unmarshal+unmarshal_unsafe+size

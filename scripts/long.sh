@@ -65,12 +65,12 @@ run() {
 		;;
 	race/first)
 		"${test[@]}" -race . ./handles ./workflow ./internal/node/... ./internal/test/{data,txn} \
-			./internal/{access,certs,fanout,linger,locals,tracing,transfer}
+			./internal/{security/access,security/certs,kind/fanout,kind/locals,sys/linger,observe/tracing,transfer}
 		;;
 	race/*) "${test[@]}" -race -tags=system -parallel=2 "./$name" ;;
 	newest)
 		GOTOOLCHAIN=$newest "${test[@]}" . ./client ./grains/... ./server/... ./workflow \
-			./internal/{codec,command,generate,jsonvalue,openapi,plan,schema,shape,wire}
+			./internal/{command,generate,values/...,wire} ./server/internal/openapi
 		;;
 	build/*) # The rigs of the tests need Linux.
 		go list ./... | grep -Ev '/(internal/test|bench/peers)(/|$)' | GOOS=${name%:*} GOARCH=${name#*:} CGO_ENABLED=0 xargs go build

@@ -20,8 +20,8 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/command"
-	"github.com/quern-io/quern/internal/machine"
-	"github.com/quern-io/quern/internal/serving"
+	"github.com/quern-io/quern/internal/command/serving"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // Main runs a node with the given kinds until SIGINT or SIGTERM, and then exits the process. The

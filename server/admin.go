@@ -7,8 +7,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/openapi"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/openapi"
 	"github.com/quern-io/quern/server/internal/stream"
 )
 

@@ -15,10 +15,9 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -125,7 +124,7 @@ func (f *fake) Watch(ctx context.Context, w *handles.Watch) error {
 		case err := <-f.ends:
 			return err
 		case <-ctx.Done():
-			return plumbing.WatchEnded(ctx)
+			return handles.WatchEnded(ctx)
 		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -61,7 +60,7 @@ func (c grpcCodec) Marshal(v any) (mem.BufferSlice, error) {
 	if !ok {
 		return c.GRPCCodec.Marshal(v)
 	}
-	b, err := plumbing.EncodedEvent(m.Event, "proto", proto.Marshal)
+	b, err := m.Event.Encoded("proto", proto.Marshal)
 	if err != nil {
 		return nil, err
 	}

@@ -11,11 +11,10 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/certs"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/security/certs"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
@@ -218,7 +217,7 @@ func (c Config) withDefaults() Config {
 	c.MaxStreams = limit(c.MaxStreams, defaultMaxStreams, math.MaxInt32)
 	c.MaxWatches = limit(c.MaxWatches, defaultMaxWatches, math.MaxInt32)
 	c.MaxWatchesPerConn = limit(c.MaxWatchesPerConn, defaultWatchesPerConn, math.MaxInt32)
-	c.Heartbeat = limit(c.Heartbeat, plumbing.WatchHeartbeat, 0)
+	c.Heartbeat = limit(c.Heartbeat, handles.WatchHeartbeat, 0)
 	c.MaxConns = limit(c.MaxConns, defaultMaxConns, math.MaxInt32)
 	const forever = time.Duration(math.MaxInt64)
 	c.KeepAlive = limit(c.KeepAlive, defaultKeepAlive, forever)

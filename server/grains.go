@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/conceal"
+	"github.com/quern-io/quern/internal/security/conceal"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )

@@ -25,8 +25,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server"

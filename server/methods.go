@@ -9,8 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/security/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -58,7 +57,7 @@ var services = []service{
 		operation[quernv1.LockServiceForceReleaseRequest, quernv1.LockServiceForceReleaseResponse](handles.LockForceRelease),
 		operation[quernv1.LockServiceGetRequest, quernv1.LockServiceGetResponse](handles.LockGet),
 		watching(handles.LockWatch.Method, serveEvents[quernv1.LockServiceWatchRequest](handles.LockWatch)),
-		watching(plumbing.LockHolding.Method, serveLockHold),
+		watching(handles.LockHolding.Method, serveLockHold),
 	}},
 	{&quernv1.TransactionService_ServiceDesc, []binding{
 		operation[quernv1.TransactionServiceCommitRequest, quernv1.TransactionServiceCommitResponse](handles.TransactionCommit),
@@ -86,9 +85,9 @@ var services = []service{
 		administered("cluster", quernv1.ClusterService_SetNodeState_FullMethodName, admin.SetNodeState),
 	}},
 	{&quernv1.TransferService_ServiceDesc, []binding{
-		administered(plumbing.KindTransfer, quernv1.TransferService_Export_FullMethodName, admin.ExportKeys),
-		administered(plumbing.KindTransfer, quernv1.TransferService_Compare_FullMethodName, admin.CompareKeys),
-		operation[quernv1.TransferServiceImportRequest, quernv1.TransferServiceImportResponse](plumbing.ImportKeys),
+		administered(handles.KindTransfer, quernv1.TransferService_Export_FullMethodName, admin.ExportKeys),
+		administered(handles.KindTransfer, quernv1.TransferService_Compare_FullMethodName, admin.CompareKeys),
+		operation[quernv1.TransferServiceImportRequest, quernv1.TransferServiceImportResponse](handles.ImportKeys),
 	}},
 	{&quernv1.MaintenanceService_ServiceDesc, []binding{
 		administered("maintenance", quernv1.MaintenanceService_PauseGrains_FullMethodName, admin.PauseGrains),

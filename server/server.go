@@ -12,8 +12,8 @@ import (
 
 	"google.golang.org/grpc"
 
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 	"github.com/quern-io/quern/server/internal/stream"

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server"
 )

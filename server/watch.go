@@ -9,7 +9,6 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -50,7 +49,7 @@ type watchFunc[Q any] = func(ctx context.Context, c *core, in *Q, to *watcher) e
 
 // watching returns the binding for a method that replies with a stream of events.
 func watching[Q any, PQ watchRequest[Q]](m *handles.Method, serve watchFunc[Q]) binding {
-	mayBeForwarded := m.Kind != handles.KindGrain && m != plumbing.LockHolding.Method
+	mayBeForwarded := m.Kind != handles.KindGrain && m != handles.LockHolding.Method
 	run := func(c *core) web.WatchFunc[Q] {
 		return func(ctx context.Context, e *admit.Endpoint, conn string, in *Q, send func(any) error) error {
 			if refused := c.verifyTarget(ctx); refused != nil {
@@ -128,20 +127,20 @@ var liveMethods = []binding{
 }
 
 func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
-	return plumbing.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *plumbing.Update) error {
+	return handles.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *handles.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(&quernv1.GrainServiceWatchResponse{Reply: u.Reply, Heartbeat: u.Heartbeat})
 	}))
 }
 
 func serveFollow(ctx context.Context, c *core, in *quernv1.GrainServiceFollowRequest, to *watcher) error {
-	return plumbing.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *plumbing.Update) error {
+	return handles.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *handles.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(followResponse(u))
 	}))
 }
 
-func followResponse(u *plumbing.Update) *quernv1.GrainServiceFollowResponse {
+func followResponse(u *handles.Update) *quernv1.GrainServiceFollowResponse {
 	out := &quernv1.GrainServiceFollowResponse{Cursor: u.Cursor, Entries: make([]*quernv1.FeedEntry, len(u.Entries))}
 	if !u.CursorTime.IsZero() {
 		out.CursorTime = timestamppb.New(u.CursorTime)

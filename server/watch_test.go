@@ -19,7 +19,6 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/messages/quern/v1/quernv1connect"
 	"github.com/quern-io/quern/server"
@@ -164,7 +163,7 @@ func TestWatchOnEveryTransport(t *testing.T) {
 					t.Fatalf("%v, %s", m, reason)
 				}
 			}
-			f.events <- plumbing.HeartbeatOf(counterEvent(sequence, 7))
+			f.events <- counterEvent(sequence, 7).Heartbeat()
 			if m, reason := next(); m.GetSequence() != sequence || m.GetEvent() != nil {
 				t.Errorf("heartbeat: %v, %s", m, reason)
 			}
@@ -308,7 +307,7 @@ func TestClientWatches(t *testing.T) {
 	for sequence := uint64(7); sequence <= 107; sequence++ {
 		f.tell(t, sequence, int64(sequence))
 	}
-	f.events <- plumbing.HeartbeatOf(counterEvent(107, 0)) // once this heartbeat is received, all earlier events have been sent
+	f.events <- counterEvent(107, 0).Heartbeat() // once this heartbeat is received, all earlier events have been sent
 	steps := 0
 	for last := int64(0); last < 107; steps++ {
 		g := <-events

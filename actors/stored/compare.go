@@ -9,12 +9,12 @@ import (
 	"math"
 	"slices"
 
-	"github.com/quern-io/quern/actors/internal/hangs"
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/jsonvalue"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -186,13 +186,13 @@ func (k *Kind) compareEntries(d *quernv1.CollectionDifference, past, present *cu
 		var errPast, errPresent error
 		if inPast {
 			if shows {
-				e.Key, e.Past, errPast = scan.ShowEntry(k.kind, &past.head, past.key, past.value)
+				e.Key, e.Past, errPast = query.ShowEntry(k.kind, &past.head, past.key, past.value)
 			}
 			past.advance()
 		}
 		if inPresent {
 			if shows {
-				e.Key, e.Present, errPresent = scan.ShowEntry(k.kind, &present.head, present.key, present.value)
+				e.Key, e.Present, errPresent = query.ShowEntry(k.kind, &present.head, present.key, present.value)
 			}
 			present.advance()
 		}

@@ -9,8 +9,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -205,8 +205,8 @@ func (p *Past) Export(ctx context.Context, key string, yield func(*quernv1.KeyRe
 	return p.of.scanner(p.scratch).ExportKey(ctx, p.of.kind, key, yield)
 }
 
-func (k *Kind) scanner(of storage.Reader) *scan.Scanner {
-	return &scan.Scanner{Records: of, Shards: int(k.shards), DecodeTimeout: decodeTimeout, Log: k.log}
+func (k *Kind) scanner(of storage.Reader) *query.Scanner {
+	return &query.Scanner{Records: of, Shards: int(k.shards), DecodeTimeout: decodeTimeout, Log: k.log}
 }
 
 // readRecord returns the value of one record, or nil if the record does not exist.

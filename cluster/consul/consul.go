@@ -16,9 +16,9 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/machine"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/sys/machine"
+	"github.com/quern-io/quern/internal/text/textfile"
 )
 
 const (

@@ -12,8 +12,8 @@ import (
 
 	"github.com/hashicorp/consul/api"
 
-	"github.com/quern-io/quern/internal/problem"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/text/textfile"
 )
 
 // The token file is read for every request, about six times per second, so a request that is sent

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 func TestMissingTokenFileStaysReported(t *testing.T) {

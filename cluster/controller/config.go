@@ -11,7 +11,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/sys/clock"
 )
 
 // MaxSkew is the maximum difference between a node's clock and the clock of the store or of the

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/sys/clock"
 )
 
 // Establish waits until the authority is available and returns the cluster record. If no record

@@ -3,7 +3,7 @@ package controller
 import (
 	"fmt"
 
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // checkInvariants ends the process if a shard violates an invariant that is stated beside core's fields.

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/lease"
 	"github.com/quern-io/quern/cluster/placement"
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // core is the state of the loop. No other goroutine accesses it.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/placement"
-	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/sys/clock"
 )
 
 const (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 // deniedCall is the message of a denial, and therefore the name of its problem.

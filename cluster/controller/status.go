@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 // TestUnmeasuredClock checks that a node gets no shards until it has compared its clock with the store's.

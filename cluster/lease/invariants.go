@@ -3,7 +3,7 @@ package lease
 import (
 	"fmt"
 
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // checkInvariants ends the process if a shard violates an invariant that is stated beside its fields.

@@ -4,7 +4,7 @@ import (
 	"math"
 	"time"
 
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // state is the machine's view of one shard.

@@ -3,7 +3,7 @@ package routing
 import (
 	"slices"
 
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // A batch is split by owner, and each other node gets its share as one batch. If a share cannot be

@@ -8,9 +8,9 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/machine"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

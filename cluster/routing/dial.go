@@ -10,8 +10,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/wire"
 )
 

@@ -7,7 +7,7 @@ import (
 	"net"
 	"testing"
 
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 func TestFallbackToPlaintextIsReported(t *testing.T) {

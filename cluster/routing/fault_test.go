@@ -17,7 +17,6 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -116,8 +115,8 @@ func TestOwnerIsLostWithWhatItHas(t *testing.T) {
 	}{
 		"a write":                        {func(*handles.Operation) {}, failure.OutcomeUnknown},
 		"a write with a key":             {func(op *handles.Operation) { op.IdempotencyKey = "id" }, nil},
-		"a numbered write":               {func(op *handles.Operation) { op.Session = plumbing.Session{ID: "0123456789abcdef", Number: 1} }, nil},
-		"a numbered write, session gone": {func(op *handles.Operation) { op.Session = plumbing.Session{ID: "fedcba9876543210", Number: 1} }, failure.OutcomeUnknown},
+		"a numbered write":               {func(op *handles.Operation) { op.Session = handles.Session{ID: "0123456789abcdef", Number: 1} }, nil},
+		"a numbered write, session gone": {func(op *handles.Operation) { op.Session = handles.Session{ID: "fedcba9876543210", Number: 1} }, failure.OutcomeUnknown},
 		"a read": {func(op *handles.Operation) {
 			op.Method = handles.CounterGet
 			op.Request = &quernv1.CounterServiceGetRequest{Key: op.Key}
@@ -284,7 +283,7 @@ func TestHopLimit(t *testing.T) {
 	until(t, func() bool { return a.At(1).Node == "b" })
 	for hops, want := range map[uint32]bool{1: true, routing.MaxHops - 1: true, routing.MaxHops: false} {
 		op := addOf(keyOf(1, 0))
-		op.Passage = &plumbing.Passage{Hops: hops}
+		op.Passage = &handles.Passage{Hops: hops}
 		ended := make(chan error, 1)
 		until(t, func() bool { return a.Forwarded() > 0 || a.connect(t) })
 		a.Submit(op, time.Time{}, completer(func(_ uint64, err error) { ended <- err }))
@@ -326,7 +325,7 @@ func TestMoreSessionsThanNumbers(t *testing.T) {
 		var all sync.WaitGroup
 		for i := from; i < min(from+1000, 2*sessions); i++ {
 			op := addOf(key)
-			op.Session = plumbing.Session{ID: id(i % sessions), Number: 1}
+			op.Session = handles.Session{ID: id(i % sessions), Number: 1}
 			all.Add(1)
 			a.Submit(op, time.Time{}, completer(func(_ uint64, err error) {
 				defer all.Done()

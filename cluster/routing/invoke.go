@@ -9,8 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -37,7 +36,7 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 	if err := ctx.Err(); err != nil {
 		return contextError(ctx)
 	}
-	if r.noWaits.Load() && plumbing.MayWait(op) {
+	if r.noWaits.Load() && op.MayWait() {
 		return r.stopping()
 	}
 	i := &invocation{op: *op, over: make(chan struct{})}

@@ -11,10 +11,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // jobKind distinguishes operations from requests to open or close a session.
@@ -353,7 +352,7 @@ func (r *Router) handleRefusal(j *job) {
 }
 
 // outsideWindow reports whether the job is exempt from the stream's window.
-func (j *job) outsideWindow() bool { return j.kind == jobOperation && plumbing.MayWait(j.op) }
+func (j *job) outsideWindow() bool { return j.kind == jobOperation && j.op.MayWait() }
 
 // size estimates the job's memory use in bytes.
 func (j *job) size() int {

@@ -5,10 +5,10 @@ import (
 	"math"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // This file forwards commands to their owner as a wide batch, and delivers the owner's replies.

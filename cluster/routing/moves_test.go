@@ -14,7 +14,6 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -89,7 +88,7 @@ func (n *node) numbered(op *handles.Operation, number uint64) *handles.Operation
 	if n.testCluster.sessions["s"] == nil {
 		n.testCluster.sessions["s"] = make(map[uint64]proto.Message)
 	}
-	op.Session = plumbing.Session{ID: "s", Number: number, Waits: plumbing.MayWait(op)}
+	op.Session = handles.Session{ID: "s", Number: number, Waits: op.MayWait()}
 	return op
 }
 

@@ -18,9 +18,8 @@ import (
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -440,7 +439,7 @@ func (l *local) runCommand(cmd *op.Command) bool {
 	add := new(quernv1.CounterServiceAddRequest)
 	op := &handles.Operation{Method: cmd.Method, Request: add, Reply: &quernv1.CounterServiceAddResponse{}}
 	if cmd.Session != nil {
-		op.Session = plumbing.Session{ID: cmd.Session.ID, Number: cmd.Number}
+		op.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number}
 	}
 	err := proto.Unmarshal(cmd.Request, add)
 	op.IdempotencyKey = add.GetIdempotencyKey()
@@ -485,7 +484,7 @@ func (l *local) SubmitWait(op *handles.Operation, _ time.Time, done op.Completer
 		return over
 	}
 	if op.Method == handles.LockAcquire {
-		if k := w.lock(op.Key); k.held && plumbing.MayWait(op) {
+		if k := w.lock(op.Key); k.held && op.MayWait() {
 			p := &parked{op: op, done: done, node: l.node}
 			k.queue = append(k.queue, p)
 			w.mu.Unlock()
@@ -687,7 +686,7 @@ func (l *local) Watch(ctx context.Context, w *handles.Watch) error {
 			}
 		case <-changed:
 		case <-ctx.Done():
-			return plumbing.WatchEnded(ctx)
+			return handles.WatchEnded(ctx)
 		}
 	}
 }

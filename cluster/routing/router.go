@@ -15,10 +15,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -360,7 +359,7 @@ func (r *Router) shardOf(op *handles.Operation) uint32 {
 // cancels the operation.
 func (r *Router) SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool)) {
 	shard := r.shardOf(op)
-	here, may := r.Serving(shard), plumbing.MayWait(op)
+	here, may := r.Serving(shard), op.MayWait()
 	switch {
 	case here && !may:
 		return r.local.SubmitWait(op, deadline, done)
@@ -428,7 +427,7 @@ func (r *Router) explain(shard uint32, err error) error {
 	if o.Node == "" || o.Node == r.self {
 		return err
 	}
-	return plumbing.Owned(e, failure.Owner{Shard: shard, Node: o.Node, Addr: o.Addr, Epoch: o.Epoch})
+	return e.Owned(failure.Owner{Shard: shard, Node: o.Node, Addr: o.Addr, Epoch: o.Epoch})
 }
 
 var (

@@ -12,13 +12,12 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 )
 
 // watchSilence is how long a watch waits for an event or a heartbeat from the owner.
-const watchSilence = 5 * plumbing.WatchHeartbeat / 2
+const watchSilence = 5 * handles.WatchHeartbeat / 2
 
 var watchDesc = grpc.StreamDesc{StreamName: "Watch", ServerStreams: true}
 
@@ -70,7 +69,7 @@ func (r *Router) forwardWatch(ctx context.Context, w *handles.Watch, shard uint3
 		return callback.error
 	}
 	if ctx.Err() != nil {
-		return plumbing.WatchEnded(ctx)
+		return handles.WatchEnded(ctx)
 	}
 	err = callFailure(to.owner.Addr, err)
 	if e, ok := errors.AsType[*failure.Error](err); ok {

@@ -4,8 +4,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // This file tells the owners which operations nobody waits for; see op.Leaver.

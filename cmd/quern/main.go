@@ -7,7 +7,7 @@ import (
 	"os"
 
 	"github.com/quern-io/quern/internal/command"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 func main() {

@@ -3,8 +3,8 @@ package counter
 import (
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -12,8 +12,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/duration"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/text/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 var (

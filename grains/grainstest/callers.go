@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // As returns a view of w whose calls have the given caller. Use it to call a method on behalf of a

@@ -11,7 +11,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/assemble"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -172,7 +171,7 @@ func (w *World) reportStuck() {
 
 // audit runs the checks of the deployed kinds; see [grains.Kind.Audit].
 func (w *World) audit(ctx context.Context) {
-	kinds, _ := assemble.Kinds(w.node.Load().config.Kinds) // the node has accepted them
+	kinds, _ := grains.Engines(w.node.Load().config.Kinds) // the node has accepted them
 	for _, k := range kinds {
 		e, _ := k.(engine)
 		if err := e.Audit(ctx, w); err != nil {

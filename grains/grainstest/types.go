@@ -11,10 +11,9 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/assemble"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/shape"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/text/textfile"
+	"github.com/quern-io/quern/internal/values/shape"
 )
 
 // CheckTypes fails the test if the kinds would misread or lose data that their earlier versions have
@@ -33,7 +32,7 @@ func CheckTypes(tb testing.TB, file string, kinds ...*grains.Kind) {
 
 func checkTypes(tb testing.TB, file string, kinds []*grains.Kind, mode string) error {
 	tb.Helper()
-	engines, err := assemble.Kinds(kinds)
+	engines, err := grains.Engines(kinds)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,6 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/assemble"
 	"github.com/quern-io/quern/internal/generate"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node"
@@ -122,7 +121,7 @@ func (w *World) configure(kinds []*grains.Kind) node.Config {
 	watched := make([]*grains.Kind, len(kinds))
 	for i, k := range kinds {
 		if k != nil {
-			watched[i] = assemble.Wrap(k, func(k kind.Kind) kind.Kind { return watch(tb, k, w.strict) })
+			watched[i] = grains.Wrap(k, func(k kind.Kind) kind.Kind { return watch(tb, k, w.strict) })
 		}
 	}
 	return node.Config{Node: "grainstest", Kinds: watched, Logger: slog.New(slog.NewTextHandler(tb.Output(), nil))}

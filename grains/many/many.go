@@ -15,7 +15,6 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -23,7 +22,7 @@ import (
 type Kind struct{}
 
 // Name implements kind.Kind.
-func (Kind) Name() string { return plumbing.KindMany }
+func (Kind) Name() string { return handles.KindMany }
 
 // New implements kind.Kind.
 func (Kind) New() kind.State { return kind.Stateless{} }
@@ -87,7 +86,7 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 			if one, _ := steps[i].Reply.(*quernv1.CounterServiceAddResponse); steps[i].Err == nil {
 				a.Values[i] = one.GetValue()
 			} else {
-				a.Failures = append(a.Failures, plumbing.AddFailure(i, steps[i].Err))
+				a.Failures = append(a.Failures, handles.AddFailure(i, steps[i].Err))
 			}
 		}
 	case *quernv1.StreamPuts:
@@ -97,7 +96,7 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 		for i := range steps {
 			one, _ := steps[i].Reply.(*quernv1.MapServicePutResponse)
 			if steps[i].Err != nil {
-				a.Failures = append(a.Failures, plumbing.AddFailure(i, steps[i].Err))
+				a.Failures = append(a.Failures, handles.AddFailure(i, steps[i].Err))
 				continue
 			}
 			a.Versions[i] = one.GetVersion()

@@ -5,8 +5,8 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

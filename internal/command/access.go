@@ -5,9 +5,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/text/textfile"
 )
 
 type accessCommands struct {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/security/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

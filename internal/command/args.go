@@ -7,7 +7,7 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 )
 
 // arrange reorders a command line into the order that the parser expects: commands, flags, "--",

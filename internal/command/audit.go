@@ -7,8 +7,8 @@ import (
 	"os/user"
 	"strconv"
 
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/secret"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/text/secret"
 )
 
 // audit writes the line of the audit trail for a command that has worked on a store without a node. The

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/security/certs"
 )
 
 type certCommands struct {

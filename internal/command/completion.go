@@ -6,7 +6,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern/bench"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 )
 
 type completionCommand struct {

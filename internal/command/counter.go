@@ -8,8 +8,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/duration"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

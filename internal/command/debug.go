@@ -12,7 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

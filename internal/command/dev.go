@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/quern-io/quern/internal/job"
+	"github.com/quern-io/quern/internal/command/job"
 )
 
 type devCommand struct {

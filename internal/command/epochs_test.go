@@ -9,9 +9,8 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/keyfile"
 	engine "github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -105,7 +104,7 @@ func TestImportRefusesEpochs(t *testing.T) {
 			}
 		}
 		q := &quernv1.TransferServiceImportRequest{Key: "l", Kind: handles.KindLock, Epoch: epoch}
-		err := n.Invoke(t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: "l", Request: q, Reply: new(quernv1.TransferServiceImportResponse)})
+		err := n.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "l", Request: q, Reply: new(quernv1.TransferServiceImportResponse)})
 		if err == nil || !strings.Contains(err.Error(), "ahead of this node's clock") {
 			t.Errorf("epoch %d without a comparison: %v", epoch, err)
 		}

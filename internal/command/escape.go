@@ -8,7 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"github.com/quern-io/quern/internal/shell"
+	"github.com/quern-io/quern/internal/text/shell"
 )
 
 // Keys, owners and values can contain arbitrary text from any user, including control characters

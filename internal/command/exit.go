@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/bench"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/secret"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/secret"
 )
 
 // Exit codes. Scripts depend on these values, so the values must not change.

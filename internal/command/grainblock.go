@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/shell"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/shell"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

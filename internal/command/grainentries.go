@@ -13,7 +13,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/paging"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"

@@ -12,9 +12,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -75,7 +74,7 @@ func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 	}
 	noteLiterals(a, where)
 	shown := 0
-	for g, err := range plumbing.FindGrains(ctx, timedCalls{c, k.Timeout}, in) {
+	for g, err := range handles.FindGrains(ctx, timedCalls{c, k.Timeout}, in) {
 		if err != nil {
 			return err
 		}
@@ -126,7 +125,7 @@ type grainChangesCommand struct {
 // Run prints one line of JSON for each change. A line with the cursor follows each page.
 func (k *grainChangesCommand) Run(ctx context.Context, a *app) error {
 	return k.untilStopped(ctx, a, func(ctx context.Context, begun func(), c connection) error {
-		for page, err := range plumbing.FollowChanges(ctx, c, &quernv1.KeyServiceChangesRequest{Kind: k.Kind, After: k.After}) {
+		for page, err := range handles.FollowChanges(ctx, c, &quernv1.KeyServiceChangesRequest{Kind: k.Kind, After: k.After}) {
 			if err != nil {
 				return err
 			}

@@ -8,8 +8,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/moment"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

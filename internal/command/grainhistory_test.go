@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern"
-	"github.com/quern-io/quern/internal/moment"
 	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/text/moment"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

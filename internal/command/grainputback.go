@@ -11,8 +11,8 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/shell"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/shell"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

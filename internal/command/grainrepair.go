@@ -15,9 +15,9 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/duration"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/duration"
+	"github.com/quern-io/quern/internal/text/textfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

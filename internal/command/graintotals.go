@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -77,7 +77,7 @@ func (k *grainFindCommand) printTotals(ctx context.Context, a *app, to handles.I
 		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: "<=", Value: find.GetTo()})
 	}
 	noteLiterals(a, in.GetWhere())
-	totals, err := plumbing.TotalGrains(ctx, to, in)
+	totals, err := wire.TotalGrains(ctx, to, in)
 	if err != nil {
 		return err
 	}

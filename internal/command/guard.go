@@ -7,7 +7,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

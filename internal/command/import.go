@@ -12,8 +12,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/keyfile"
 	"github.com/quern-io/quern/internal/transfer"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 )
 
 type importCommand struct {

@@ -18,23 +18,23 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/freeport"
 )
 
-// A wire is a proxy that forwards connections to a node until the test cuts the wire. The
+// A faultyLink is a proxy that forwards connections to a node until the test cuts the wire. The
 // connections then stay open, but no data passes.
-type wire struct {
+type faultyLink struct {
 	listener net.Listener
 	cut      chan struct{}
 	closed   chan struct{}
 	running  sync.WaitGroup
 }
 
-func newWire(t *testing.T, to string) *wire {
+func newFaultyLink(t *testing.T, to string) *faultyLink {
 	t.Helper()
 	var lc net.ListenConfig
 	l, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	w := &wire{listener: l, cut: make(chan struct{}), closed: make(chan struct{})}
+	w := &faultyLink{listener: l, cut: make(chan struct{}), closed: make(chan struct{})}
 	w.running.Go(func() {
 		for {
 			near, err := l.Accept()
@@ -52,7 +52,7 @@ func newWire(t *testing.T, to string) *wire {
 	return w
 }
 
-func (w *wire) serve(near net.Conn, to string) {
+func (w *faultyLink) serve(near net.Conn, to string) {
 	defer near.Close()
 	far, err := net.Dial("tcp", to)
 	if err != nil {
@@ -64,7 +64,7 @@ func (w *wire) serve(near net.Conn, to string) {
 	<-w.closed
 }
 
-func (w *wire) carry(from io.Reader, to io.Writer) {
+func (w *faultyLink) carry(from io.Reader, to io.Writer) {
 	buffer := make([]byte, 4096)
 	for {
 		n, err := from.Read(buffer)
@@ -100,7 +100,7 @@ func stamped(t *testing.T, file string) time.Time {
 // the time at which another owner acquires the lock. All times come from the same clock.
 func TestLockRunCutOff(t *testing.T) { // not parallel, because the lease is short
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
-	w := newWire(t, node.GRPC)
+	w := newFaultyLink(t, node.GRPC)
 	files := []string{filepath.Join(t.TempDir(), "program"), filepath.Join(t.TempDir(), "child")}
 	u := lockRun(t, w.listener.Addr().String(), "stamp", "--ttl 5s --grace 1s")
 	u.Args = append(u.Args, files...)

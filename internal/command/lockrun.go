@@ -15,9 +15,9 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/duration"
-	"github.com/quern-io/quern/internal/job"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/command/job"
+	"github.com/quern-io/quern/internal/text/duration"
 )
 
 // Exit codes that "lock run" uses in addition to the program's own exit codes. These codes follow

@@ -8,7 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/job"
+	"github.com/quern-io/quern/internal/command/job"
 )
 
 // watched is a program that runs under a lease.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/duration"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

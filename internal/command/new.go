@@ -15,10 +15,10 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/generate"
-	"github.com/quern-io/quern/internal/localpath"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
+	"github.com/quern-io/quern/internal/text/localpath"
 )
 
 // starter holds the files of a new project. The suffix .txt keeps Go's tools from treating them as a package.

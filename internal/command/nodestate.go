@@ -8,7 +8,7 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/internal/duration"
+	"github.com/quern-io/quern/internal/text/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

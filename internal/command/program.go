@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/serving"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/command/serving"
 )
 
 // RunProgram is like Run for a program with its own kinds, whose default command is serve. args includes the

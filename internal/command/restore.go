@@ -11,8 +11,8 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/moment"
 )
 
 type restoreCommand struct {

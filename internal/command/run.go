@@ -16,8 +16,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/serving"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/command/serving"
 	"github.com/quern-io/quern/internal/transfer"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )

@@ -5,7 +5,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/quern-io/quern/internal/job"
+	"github.com/quern-io/quern/internal/command/job"
 )
 
 // untilSignal returns a context that is canceled on SIGINT or SIGTERM, so that the command can

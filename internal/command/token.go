@@ -1,6 +1,6 @@
 package command
 
-import "github.com/quern-io/quern/internal/access"
+import "github.com/quern-io/quern/internal/security/access"
 
 type tokenCommands struct {
 	New tokenNewCommand `cmd:"" help:"Print a new token, and its hash for the access file."`

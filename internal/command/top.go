@@ -14,8 +14,8 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/duration"
+	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/text/duration"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern"
-	"github.com/quern-io/quern/internal/keyfile"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/keyfile"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 )
 
 type (

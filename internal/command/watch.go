@@ -13,7 +13,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cli"
+	"github.com/quern-io/quern/internal/command/cli"
 )
 
 // watchPosition is the epoch and sequence number of an event. With --json, each line includes both

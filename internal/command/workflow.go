@@ -18,9 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/assemble"
-	"github.com/quern-io/quern/internal/cli"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/command/cli"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -61,7 +59,7 @@ func (k *workflowListCommand) Run(ctx context.Context, a *app) error {
 		in.From, in.To = k.Phase+",0", fmt.Sprint(k.Phase, ",", int64(math.MaxInt64))
 	}
 	return k.withKind(ctx, a, workflows, k.Kind, func(c handles.Invoker, _ []string) error {
-		for g, err := range plumbing.FindGrains(ctx, c, in) {
+		for g, err := range handles.FindGrains(ctx, c, in) {
 			var run struct { // has the same names as the run's state
 				Key      string          `json:"key"`
 				Phase    string          `json:"phase"`
@@ -259,7 +257,7 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 	if len(a.serve.Kinds) == 0 {
 		return cli.Usagef("the check needs the code of your workflows; run it with your own program, which calls serve.Main")
 	}
-	if _, err := assemble.Kinds(a.serve.Kinds); err != nil {
+	if _, err := grains.Engines(a.serve.Kinds); err != nil {
 		return err
 	}
 	return k.withKind(ctx, a, workflows, "", func(c handles.Invoker, served []string) error {

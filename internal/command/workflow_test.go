@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/serving"
+	"github.com/quern-io/quern/internal/command/serving"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/workflow"
 )

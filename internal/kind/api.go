@@ -6,7 +6,7 @@ import (
 	"reflect"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/values/shape"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/quern-io/quern/internal/jsonvalue"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 )
 
 // The keys of entries are encoded so that comparing the bytes gives the same order as comparing

@@ -5,7 +5,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/internal/jsonvalue"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/jsonvalue"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -7,7 +7,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/duration"
+	"github.com/quern-io/quern/internal/text/duration"
 )
 
 // Run converts the reply to its concrete type, and passes the converted reply to the given

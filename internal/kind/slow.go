@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/locals"
+	"github.com/quern-io/quern/internal/kind/locals"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // SlowLimit is the time within which a [Slow] handler must finish.

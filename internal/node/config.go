@@ -17,10 +17,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/assemble"
-	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/internal/node/backups"
-	"github.com/quern-io/quern/internal/secret"
+	"github.com/quern-io/quern/internal/sys/machine"
+	"github.com/quern-io/quern/internal/text/secret"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage/embedded"
@@ -107,7 +106,7 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	if err := c.validate(); err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	kinds, err := assemble.Kinds(c.Kinds)
+	kinds, err := grains.Engines(c.Kinds)
 	if err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}

@@ -14,10 +14,9 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/workflow"
@@ -227,7 +226,7 @@ func TestUpgradeThatCrashesTheNodeIsRefused(t *testing.T) {
 		upgradeState(m)
 		in := &quernv1.GrainServiceWatchRequest{Kind: "Mine", Key: "culprit", Method: handles.GrainState}
 		m.wantRefused(m.repeat(func() error {
-			return plumbing.WatchRead(t.Context(), m.n, in, 0, func(*plumbing.Update) error { return errors.New("a reply") })
+			return handles.WatchRead(t.Context(), m.n, in, 0, func(*handles.Update) error { return errors.New("a reply") })
 		}))
 		m.wantBlamed("Mine/$state")
 	})

@@ -9,8 +9,8 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/internal/clock"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/clock"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"

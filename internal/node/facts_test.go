@@ -10,8 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/internal/access"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/security/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/postgres"

@@ -13,7 +13,7 @@ import (
 	"weak"
 
 	"github.com/quern-io/quern/internal/node/health"
-	"github.com/quern-io/quern/internal/secret"
+	"github.com/quern-io/quern/internal/text/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )

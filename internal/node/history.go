@@ -7,9 +7,9 @@ import (
 	"github.com/quern-io/quern/actors/stored"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/history"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )

@@ -9,8 +9,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/machine"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/sys/machine"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -9,10 +9,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -147,7 +146,7 @@ func (n *Node) Watch(ctx context.Context, w *handles.Watch) error {
 	if n.member != nil {
 		once = n.member.router.Watch
 	}
-	return plumbing.Rewatch(ctx, w, once, func(err error) bool { return errors.Is(err, failure.Stopping) && n.draining.Load() })
+	return handles.Rewatch(ctx, w, once, func(err error) bool { return errors.Is(err, failure.Stopping) && n.draining.Load() })
 }
 
 // watchHere watches a key on this node until the key's shard ends the watch.
@@ -174,7 +173,7 @@ func operation(op *handles.Operation) actors.Operation {
 	}
 	return actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
-		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Session: op.Session, Memo: op.Memo, Guard: plumbing.GuardOf(op),
+		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Session: op.Session, Memo: op.Memo, Guard: op.Guard(),
 		Command: op.Request, Reply: op.Reply, Short: op.Passage != nil && op.Method == handles.GrainWrite,
 	}
 }

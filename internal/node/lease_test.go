@@ -11,8 +11,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/clock"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/sys/clock"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )

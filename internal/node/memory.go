@@ -3,7 +3,7 @@ package node
 import (
 	"sync"
 
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/server"
 )
 

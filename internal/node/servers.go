@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/secret"
+	"github.com/quern-io/quern/internal/text/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/postgres"
 )

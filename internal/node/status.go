@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )

@@ -7,7 +7,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

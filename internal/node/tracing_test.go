@@ -21,8 +21,8 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // recorder is a span processor that keeps the spans that have ended.

@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 
-	"github.com/quern-io/quern/internal/machine"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // checkTypes fails if the node's kinds would misread or lose stored data, or if the store does not let it

@@ -12,8 +12,8 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/shape"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/values/shape"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )

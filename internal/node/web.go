@@ -14,8 +14,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/conceal"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/security/conceal"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )

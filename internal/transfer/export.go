@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/keyfile"
 	"github.com/quern-io/quern/internal/paging"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

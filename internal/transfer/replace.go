@@ -6,7 +6,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -53,7 +52,7 @@ func (r Replacement) send(ctx context.Context, chunk *quernv1.KeyRecord) error {
 		Key: chunk.GetKey(), Kind: r.Kind, Keys: []*quernv1.KeyRecord{chunk}, Overwrite: true, StatesOnly: true,
 	}
 	reply := new(quernv1.TransferServiceImportResponse)
-	if err := r.Target.Invoke(ctx, &handles.Operation{Method: plumbing.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply}); err != nil {
+	if err := r.Target.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply}); err != nil {
 		return err
 	}
 	if failures := reply.GetFailures(); len(failures) > 0 {

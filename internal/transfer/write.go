@@ -12,7 +12,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -107,7 +106,7 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
 		q.AllowFutureEpoch = i.FutureEpoch
 	}
-	return &handles.Operation{Method: plumbing.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
+	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 }
 
 // A key that fails with MOVING, as while the cluster enables a feature, or with OVERLOADED, as while its
@@ -204,7 +203,7 @@ func (i *Importer) writeChunks(ctx context.Context, kind string, line int, recor
 // pause pauses message delivery if the file contains a user-defined kind. A caller without the
 // right to pause can still import if delivery is already paused.
 func (i *Importer) pause(ctx context.Context) error {
-	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, plumbing.KindMany}
+	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, handles.KindMany}
 	if i.StatesOnly.Given || !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
 		return nil
 	}

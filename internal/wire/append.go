@@ -4,7 +4,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/internal/codec"
+	"github.com/quern-io/quern/internal/values/codec"
 )
 
 // appendTag appends a one-byte tag.

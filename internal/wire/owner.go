@@ -7,7 +7,6 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
 )
 
 // These keys describe a shard's owner in the metadata of an ErrorInfo.
@@ -47,7 +46,7 @@ func refusalOf(message string, m map[string]string) *failure.Error {
 	if len(details) == 0 {
 		details = nil
 	}
-	return plumbing.Restore(failure.Refusal(m[metadataCode]), message, details)
+	return failure.Refusal(m[metadataCode]).Restore(message, details)
 }
 
 // ownerOf returns the shard owner named in the metadata, or nil if there is none.

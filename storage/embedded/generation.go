@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 	"github.com/quern-io/quern/storage/internal/payload"

@@ -3,7 +3,7 @@ package embedded
 import (
 	"github.com/VictoriaMetrics/metrics"
 
-	"github.com/quern-io/quern/internal/histogram"
+	"github.com/quern-io/quern/internal/observe/histogram"
 )
 
 type storeMetrics struct {

@@ -14,8 +14,8 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/quern-io/quern/internal/clock"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/clock"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/keyspace"
 )
 

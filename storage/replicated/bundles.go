@@ -8,7 +8,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/quern-io/quern/internal/linger"
+	"github.com/quern-io/quern/internal/sys/linger"
 )
 
 const (

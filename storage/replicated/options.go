@@ -9,7 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/internal/sys/clock"
 )
 
 // Options configure a replica.

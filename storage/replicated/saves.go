@@ -3,7 +3,7 @@ package replicated
 import (
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/quern-io/quern/internal/invariants"
+	"github.com/quern-io/quern/internal/observe/invariants"
 )
 
 // This file turns raft's writes into saves, and merges the writes so that they share a sync.

@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/internal/linger"
+	"github.com/quern-io/quern/internal/sys/linger"
 	"github.com/quern-io/quern/storage"
 )
 

@@ -5,8 +5,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -82,7 +82,7 @@ func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
 	return err == nil && (growth < 0 || !adds)
 }
 
-var sessionPrefix = record.AppendKindPrefix(nil, record.TableState, session.KindName)
+var sessionPrefix = record.AppendKindPrefix(nil, record.TableState, idempotency.SessionKindName)
 
 // isBookkeeping reports whether a record is one of the small ones that a deletion may have to write. The end
 // of a purge counts as a deletion of data.

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 // ErrStopping is the error of work that the node refuses or abandons because it is stopping.

@@ -1,8 +1,3 @@
-// Package host declares what a part outside package actors may know of its shard.
-//
-// Such a part holds no calls and no grains. It belongs to one activation, which it sees as a [Shard], and
-// its methods run in the turns of that activation. A part that needs more declares an interface that
-// embeds Shard. Package hosttest has a fake shard for the tests of a part.
 package host
 
 import (

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/session"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -21,12 +21,12 @@ const deletionPoll = 100 * time.Millisecond
 // results to erase.
 func (ins *Inspector) SessionsWithResults(
 	ctx context.Context, selects func(shard uint32) bool,
-) (map[uint32]map[string]session.Numbers, error) {
+) (map[uint32]map[string]idempotency.Numbers, error) {
 	ctx, err := ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
 	}
-	found := make(map[uint32]map[string]session.Numbers)
+	found := make(map[uint32]map[string]idempotency.Numbers)
 	for shard := range ins.shards {
 		if !selects(shard) {
 			continue
@@ -39,14 +39,14 @@ func (ins *Inspector) SessionsWithResults(
 	return found, nil
 }
 
-func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[string]session.Numbers, error) {
+func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[string]idempotency.Numbers, error) {
 	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
 	defer cancel()
-	found := make(map[string]session.Numbers)
-	prefix := record.AppendStateKey(nil, session.KindName, "")
+	found := make(map[string]idempotency.Numbers)
+	prefix := record.AppendStateKey(nil, idempotency.SessionKindName, "")
 	var broken error
 	err := ins.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
-		var ses session.Session
+		var ses idempotency.Session
 		if err := ses.Decode(value); err != nil {
 			broken = failure.New(failure.Internal,
 				"a session in shard %d cannot be decoded, so its results cannot be erased: %v", shard, err)

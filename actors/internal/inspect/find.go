@@ -7,7 +7,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors/internal/scan"
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -108,7 +108,7 @@ func (ins *Inspector) ListChanges(
 }
 
 // Passes returns the durable progress of the passes over a kind's grains, in all shards of the store.
-func (ins *Inspector) Passes(ctx context.Context, name string) (*scan.Progress, error) {
+func (ins *Inspector) Passes(ctx context.Context, name string) (*query.Progress, error) {
 	k, err := ins.kinds.Indexer(name)
 	if err != nil {
 		return nil, err

@@ -8,8 +8,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/problem"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/values/shape"
 )
 
 // checkReadable returns an error unless the caller of a query can read the node's version of the states.

@@ -1,11 +1,3 @@
-// Package inspect answers the questions that need only the stored records, and no turn.
-//
-// It lists keys and stuck messages, runs queries, exports and compares keys, reports the outcomes of calls,
-// counts the versions of stored values, and checks a program's types against them. Package scan reads and
-// merges the pages of the shards. An [Inspector] validates each request, and first makes sure that the records
-// include every write that has been acknowledged.
-//
-// The runtime embeds the Inspector, so the Inspector's methods are also those of the runtime.
 package inspect
 
 import (
@@ -16,7 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/scan"
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -33,7 +25,7 @@ type Node interface {
 	AwaitRebuilds(ctx context.Context, k kind.Indexer) error
 	// HighestEpoch returns the highest epoch of the node's shards.
 	HighestEpoch() uint64
-	// LoadGrain and ResolveHold are the functions Load and Resolve of a [scan.Scanner].
+	// LoadGrain and ResolveHold are the functions Load and Resolve of a [query.Scanner].
 	LoadGrain(ctx context.Context, kind, key string)
 	ResolveHold(ctx context.Context, kind, key string, hold *storev1.Hold) (commits bool, refused error)
 }
@@ -65,7 +57,7 @@ type Inspector struct {
 	kinds      *catalog.Catalog
 	store      storage.Store
 	shards     uint32
-	scanner    *scan.Scanner
+	scanner    *query.Scanner
 	scattered  bool // the scanner reads from the shards' owners
 	unrecorded *Unrecorded
 	retention  time.Duration
@@ -83,7 +75,7 @@ func New(cfg Config) *Inspector {
 		unrecorded: cfg.Unrecorded, retention: cfg.Retention, log: cfg.Log,
 		firstVersions: make(map[string]*atomic.Uint32),
 	}
-	ins.scanner = &scan.Scanner{
+	ins.scanner = &query.Scanner{
 		Records: cfg.Store, Shards: int(info.Shards), Store: info.ClusterID,
 		Remote: shared || ins.scattered, Exclusive: info.Exclusive,
 		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold,

@@ -14,11 +14,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/assemble"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
@@ -95,7 +94,7 @@ func inspector[S any](n *fakeNode) *Inspector {
 	n.t.Helper()
 	touch := func(*S, *grains.Turn, int) (int, error) { return 0, nil }
 	till := grains.New("Till", grains.OnWrite(grains.Write[int, int]("Till", "Touch"), touch))
-	engines, err := assemble.Kinds([]*grains.Kind{till})
+	engines, err := grains.Engines([]*grains.Kind{till})
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -122,7 +121,7 @@ func TestListSeesAcknowledgedWrites(t *testing.T) {
 		n.writeState(key)
 	}
 	var got []string
-	query := &scan.Query{Kind: "Till", Most: 10}
+	query := &query.Query{Kind: "Till", Most: 10}
 	_, err := inspector[cents](n).ListKeys(t.Context(), query, func(key string, _ proto.Message) {
 		got = append(got, key)
 	})
@@ -142,7 +141,7 @@ func TestNoAnswerWithoutTheRecords(t *testing.T) {
 	for _, want := range []failure.Reason{failure.StoreUnavailable, failure.Stopping} {
 		n.stopping = want == failure.Stopping
 		for name, err := range map[string]error{
-			"list":     errorOf(ins.ListKeys(ctx, &scan.Query{Kind: "Till", Most: 1}, nil)),
+			"list":     errorOf(ins.ListKeys(ctx, &query.Query{Kind: "Till", Most: 1}, nil)),
 			"export":   errorOf(ins.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: "Till", Limit: 1})),
 			"outcome":  errorOf(ins.Outcome(ctx, "Till", "a", "once")),
 			"passes":   errorOf(ins.Passes(ctx, "Till")),
@@ -165,7 +164,7 @@ func TestNoAnswerBeforeAPurgeIsRepeated(t *testing.T) {
 		ins := inspector[cents](n)
 		ctx := t.Context()
 		for name, err := range map[string]error{
-			"list":    errorOf(ins.ListKeys(ctx, &scan.Query{Kind: "Till", Most: 1}, nil)),
+			"list":    errorOf(ins.ListKeys(ctx, &query.Query{Kind: "Till", Most: 1}, nil)),
 			"entries": errorOf(ins.ListEntries(ctx, "Till", "a", new(quernv1.EntryQuery))),
 			"export":  errorOf(ins.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: "Till", Limit: 1})),
 			"compare": errorOf(ins.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: "Till", Epoch: 1})),

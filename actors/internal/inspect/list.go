@@ -7,8 +7,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/epochs"
-	"github.com/quern-io/quern/actors/internal/scan"
-	"github.com/quern-io/quern/internal/clock"
+	"github.com/quern-io/quern/actors/internal/query"
+	"github.com/quern-io/quern/internal/sys/clock"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -16,7 +16,7 @@ import (
 // the next page, which is empty after the last page. value is the reply to q.Get, or nil if q.Get
 // is nil or the state cannot be read.
 func (ins *Inspector) ListKeys(
-	ctx context.Context, q *scan.Query, found func(key string, value proto.Message),
+	ctx context.Context, q *query.Query, found func(key string, value proto.Message),
 ) (next string, err error) {
 	k, err := ins.kinds.Find(q.Kind)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/problem"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/values/shape"
 	"github.com/quern-io/quern/storage"
 )
 

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/values/shape"
 	"github.com/quern-io/quern/storage"
 )
 

@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/values/shape"
 	"github.com/quern-io/quern/storage"
 )
 

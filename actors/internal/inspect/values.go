@@ -12,12 +12,12 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/scan"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/shape"
+	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/internal/values/shape"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -329,7 +329,7 @@ func (rd *valueReader) readTransaction(value []byte) {
 // happened, although their holds may not have ended.
 func (rd *valueReader) readDecisions(ctx context.Context, value []byte) error {
 	read := func(shard uint32, key []byte) ([]byte, error) { return rd.from.readRecord(ctx, shard, key) }
-	return rd.from.scanner.EachCommittedHold(value, read, func(h scan.CommittedHold) error {
+	return rd.from.scanner.EachCommittedHold(value, read, func(h query.CommittedHold) error {
 		rd.readEffects(h)
 		return nil
 	})
@@ -338,7 +338,7 @@ func (rd *valueReader) readDecisions(ctx context.Context, value []byte) error {
 // hasNoValue reports whether the requests of a method have one of the engine's types.
 func hasNoValue(method string) bool { return fanout.IsMethod(method) || method == kind.MethodExpire }
 
-func (rd *valueReader) readEffects(h scan.CommittedHold) {
+func (rd *valueReader) readEffects(h query.CommittedHold) {
 	for _, change := range h.Effects.GetCollections().GetChanges() {
 		for _, entry := range change.GetEntries() {
 			if rd.is(h.Kind) && !entry.GetDeleted() {

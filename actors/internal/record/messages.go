@@ -5,8 +5,8 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/fanout"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fanout"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 

@@ -8,7 +8,6 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/plumbing"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -32,7 +31,7 @@ func restoreRefusal(reason failure.Reason, message string, name failure.Refusal,
 	if reason != failure.Refused {
 		return &failure.Error{Reason: reason, Message: message}
 	}
-	return plumbing.Restore(name, message, details)
+	return name.Restore(message, details)
 }
 
 // RefusalBytes returns the number of bytes that a refusal counts as toward the limits on kept

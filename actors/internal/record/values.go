@@ -5,8 +5,8 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
-	"github.com/quern-io/quern/internal/codec"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/codec"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 

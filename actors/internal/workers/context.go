@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
 )
 
 // Origin is the moment from which the runtime measures its deadlines.

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/text/moment"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/embedded/segments"

@@ -14,10 +14,10 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/internal/clock"
-	"github.com/quern-io/quern/internal/localpath"
 	"github.com/quern-io/quern/internal/node/replica"
-	"github.com/quern-io/quern/internal/s3"
+	"github.com/quern-io/quern/internal/node/s3"
+	"github.com/quern-io/quern/internal/sys/clock"
+	"github.com/quern-io/quern/internal/text/localpath"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/localpath"
-	"github.com/quern-io/quern/internal/s3"
+	"github.com/quern-io/quern/internal/node/s3"
+	"github.com/quern-io/quern/internal/text/localpath"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
 

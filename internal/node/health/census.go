@@ -11,8 +11,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/shell"
+	"github.com/quern-io/quern/internal/text/shell"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -106,7 +105,7 @@ func (c *Census) begin(ctx context.Context) {
 func (c *Census) scan(ctx context.Context, t *tally, in *quernv1.KeyServiceFindRequest, limit int64, first any) (n int64) {
 	ctx, cancel := context.WithTimeout(ctx, activityTimeout/2)
 	defer cancel()
-	for g, err := range plumbing.FindGrains(ctx, c.Index, in) {
+	for g, err := range handles.FindGrains(ctx, c.Index, in) {
 		if n == 0 {
 			t.key, err = g.GetKey(), cmp.Or(err, json.Unmarshal([]byte(g.GetState()), first))
 		}

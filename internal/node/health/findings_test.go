@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster/controller"
-	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/security/certs"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )

@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/problem"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/transfer"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

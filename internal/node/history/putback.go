@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/actors/stored"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/text/moment"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"

@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -252,7 +251,7 @@ func TestListsAndExportsOmitEnvelopes(t *testing.T) {
 			t.Fatal(err)
 		}
 		in := &quernv1.TransferServiceImportRequest{Key: "kept", Kind: "Order", Keys: exported.GetKeys()}
-		if err := other.Invoke(t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: "kept", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
+		if err := other.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "kept", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
 			t.Fatal(err)
 		}
 		other.wantIn("Oslo", "kept")

@@ -19,7 +19,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/assemble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/keyspace"
@@ -399,7 +398,7 @@ func TestBadDeclarations(t *testing.T) {
 		"too many indexes: limit 8":              nine,
 		"value has the unsupported type float64": {grains.OnIndex(grains.NewIndex[order, float64]("Order", "x"), func(*order) []float64 { return nil })},
 	} {
-		if _, err := assemble.Kinds([]*grains.Kind{orders(parts...)}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := grains.Engines([]*grains.Kind{orders(parts...)}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

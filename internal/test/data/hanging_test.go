@@ -7,7 +7,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -79,7 +78,7 @@ func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 		}
 		in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: exported.GetKeys(), Overwrite: true}
 		out := new(quernv1.TransferServiceImportResponse)
-		err = r.Invoke(t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: "a", Request: in, Reply: out})
+		err = r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: out})
 		wantError(t, err, failure.OutcomeUnknown, "still running")
 		pass(time.Minute)
 		r.wantCity("a", "Oslo")

@@ -9,7 +9,6 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -46,7 +45,7 @@ func everyWrite(ctx context.Context, r *rig) map[string]func() error {
 		},
 		"an import": func() error {
 			in := &quernv1.TransferServiceImportRequest{Key: "i", Kind: "Order", Keys: []*quernv1.KeyRecord{{Key: "i"}}, StatesOnly: true}
-			return r.Invoke(ctx, &handles.Operation{Method: plumbing.ImportKeys, Key: "i", Request: in, Reply: new(quernv1.TransferServiceImportResponse)})
+			return r.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: "i", Request: in, Reply: new(quernv1.TransferServiceImportResponse)})
 		},
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -98,7 +97,7 @@ func TestOwnEpochsStartNoRepair(t *testing.T) {
 		}
 		ahead := uint64(time.Now().Add(time.Hour).Unix())
 		in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: exported.GetKeys(), Epoch: ahead}
-		if err := r.Invoke(t.Context(), &handles.Operation{Method: plumbing.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
+		if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.ResumeGrains(t.Context()); err != nil {

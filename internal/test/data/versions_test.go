@@ -10,8 +10,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -196,7 +196,7 @@ func TestUnstatedVersionLastsUntilTheNextUpgrade(t *testing.T) {
 		r.deploy(inCents)
 		_, err = first(grains.Changes[unstated](ctx, r, "Price", ""))
 		wantError(t, err, failure.InvalidField, "does not state which version")
-		found, err := first(plumbing.FindGrains(ctx, r, &quernv1.KeyServiceFindRequest{Kind: "Price"}))
+		found, err := first(handles.FindGrains(ctx, r, &quernv1.KeyServiceFindRequest{Kind: "Price"}))
 		if err != nil || found.GetStateVersion() != 2 {
 			t.Errorf("a script got %v, %v", found, err)
 		}

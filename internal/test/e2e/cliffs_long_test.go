@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 var cliffResults = flag.Int("cliffs.results", 2_000_000, "the stored results before the restart in BenchmarkCliffs")

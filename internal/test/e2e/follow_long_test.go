@@ -14,10 +14,9 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/feedpage"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/values/feedpage"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -52,7 +51,7 @@ func TestIdleFollowersAreSmall(t *testing.T) { // not parallel, because it measu
 		for id := first; id < first+perFrame; id++ {
 			request, _ := proto.Marshal(&quernv1.GrainServicePollRequest{
 				Kind: "Ticker", Key: "room-" + strconv.Itoa(id), Method: handles.GrainFollow,
-				Request: feedpage.Request{Feed: "ticks"}.Append(nil), Digest: plumbing.PollDigest(nil),
+				Request: feedpage.Request{Feed: "ticks"}.Append(nil), Digest: handles.PollDigest(nil),
 			})
 			m.Operations = append(m.Operations, &quernv1.StreamOperation{Id: uint64(id), Method: 1, Request: request})
 		}

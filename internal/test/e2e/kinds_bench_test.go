@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

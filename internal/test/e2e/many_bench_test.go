@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -57,21 +56,21 @@ type ended chan error
 func (e ended) Completed(_ uint64, err error) { e <- err }
 
 // addMany submits a bulk add as the server would.
-func addMany(engine *node.Node, in plumbing.Session, request *quernv1.CounterServiceAddManyRequest) (*quernv1.CounterServiceAddManyResponse, error) {
+func addMany(engine *node.Node, in handles.Session, request *quernv1.CounterServiceAddManyRequest) (*quernv1.CounterServiceAddManyResponse, error) {
 	reply := &quernv1.CounterServiceAddManyResponse{}
 	done := make(ended, 1)
 	engine.Submit(&handles.Operation{Method: handles.CounterAddMany, Request: request, Reply: reply, Session: in}, time.Time{}, done)
 	return reply, <-done
 }
 
-func openSession(t *testing.T, engine *node.Node, key string) plumbing.Session {
+func openSession(t *testing.T, engine *node.Node, key string) handles.Session {
 	t.Helper()
-	opened := make(chan plumbing.Session, 1)
+	opened := make(chan handles.Session, 1)
 	engine.OpenSession(keyspace.Shard(key, engine.Shards()), func(id string, _ uint64, err error) {
 		if err != nil {
 			t.Error(err)
 		}
-		opened <- plumbing.Session{ID: id, Number: 1}
+		opened <- handles.Session{ID: id, Number: 1}
 	})
 	return <-opened
 }
@@ -108,7 +107,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	}
 	check("invoke", values, failed, 0, 0, 10, 100, 30, 0)
 
-	reply, err := addMany(engine, plumbing.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas})
+	reply, err := addMany(engine, handles.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -119,7 +118,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	check("submit", reply.GetValues(), failed, 0, 0, 40, 200, 60, 0)
 
 	for _, once := range []string{"", "id"} {
-		reply, err = addMany(engine, plumbing.Session{}, &quernv1.CounterServiceAddManyRequest{IdempotencyKey: once})
+		reply, err = addMany(engine, handles.Session{}, &quernv1.CounterServiceAddManyRequest{IdempotencyKey: once})
 		if err != nil || len(reply.GetValues()) != 0 {
 			t.Errorf("no keys: %v, %v", reply, err)
 		}
@@ -128,7 +127,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 			if once != "" {
 				want = 3
 			}
-			reply, err = addMany(engine, plumbing.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: []string{"a", "b"}, IdempotencyKey: once})
+			reply, err = addMany(engine, handles.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: []string{"a", "b"}, IdempotencyKey: once})
 			if err != nil || reply.GetValues()[0] != want || reply.GetValues()[1] != want {
 				t.Errorf("id %q: %v, %v; want %d", once, reply, err, want)
 			}
@@ -162,16 +161,16 @@ func TestAddManyInASession(t *testing.T) {
 		}
 	}
 	for name, row := range map[string]struct {
-		in     plumbing.Session
+		in     handles.Session
 		keys   []string
 		once   string
 		reason failure.Reason
 	}{
-		"two shards":      {plumbing.Session{ID: in.ID, Number: 2}, []string{"{x}a", "{y}a"}, "", failure.InvalidField},
-		"another shard":   {plumbing.Session{ID: in.ID, Number: 2}, []string{"{y}a"}, "", failure.SessionExpired},
-		"no keys":         {plumbing.Session{ID: in.ID, Number: 2}, nil, "", failure.InvalidKey},
-		"settled":         {plumbing.Session{ID: in.ID, Number: 1, Settled: 1}, request.GetKeys(), "", failure.SessionExpired},
-		"idempotency key": {plumbing.Session{ID: in.ID, Number: 2}, []string{"{x}a"}, "id", failure.InvalidField},
+		"two shards":      {handles.Session{ID: in.ID, Number: 2}, []string{"{x}a", "{y}a"}, "", failure.InvalidField},
+		"another shard":   {handles.Session{ID: in.ID, Number: 2}, []string{"{y}a"}, "", failure.SessionExpired},
+		"no keys":         {handles.Session{ID: in.ID, Number: 2}, nil, "", failure.InvalidKey},
+		"settled":         {handles.Session{ID: in.ID, Number: 1, Settled: 1}, request.GetKeys(), "", failure.SessionExpired},
+		"idempotency key": {handles.Session{ID: in.ID, Number: 2}, []string{"{x}a"}, "id", failure.InvalidField},
 	} {
 		if name == "settled" {
 			continue // this case runs last, because settling sequence numbers would affect the other cases

@@ -10,7 +10,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // BenchmarkTasks compares empty tasks with plain writes, using the embedded store and 1,000

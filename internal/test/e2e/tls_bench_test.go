@@ -14,8 +14,8 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // BenchmarkTLS runs 50 callers with batches of 16 operations. The benchmark alternates between

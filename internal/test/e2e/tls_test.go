@@ -15,7 +15,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )

@@ -14,7 +14,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 )

@@ -14,9 +14,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/op"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -25,7 +24,7 @@ import (
 // plantedBugs are the bugs that the plans of a standalone node must notice.
 var plantedBugs = map[string]bug{
 	"a repeat gets a new number":           {backend: renumber},
-	"an operation loses its session":       {backend: spoilOperations(func(s *plumbing.Session) { *s = plumbing.Session{} })},
+	"an operation loses its session":       {backend: spoilOperations(func(s *handles.Session) { *s = handles.Session{} })},
 	"an operation settles too much":        {backend: spoilOperations(settleTooMuch)},
 	"a command loses its session":          {backend: spoilCommands(func(c *op.Command) { c.Session, c.Number = nil, 0 })},
 	"a command settles too much":           {backend: spoilCommands(func(c *op.Command) { c.Settled++ })},
@@ -108,11 +107,11 @@ func (b bug) fits(p plan) bool {
 type spoilingBackend struct {
 	batchBackend
 
-	operation func(*plumbing.Session)
+	operation func(*handles.Session)
 	command   func(*op.Command)
 }
 
-func spoilOperations(spoil func(*plumbing.Session)) func(batchBackend) batchBackend {
+func spoilOperations(spoil func(*handles.Session)) func(batchBackend) batchBackend {
 	return func(b batchBackend) batchBackend { return spoilingBackend{batchBackend: b, operation: spoil} }
 }
 
@@ -137,7 +136,7 @@ func (b spoilingBackend) SubmitCommands(c *op.Commands, places []uint32) {
 }
 
 // settleTooMuch sometimes settles a number before the client has.
-func settleTooMuch(s *plumbing.Session) {
+func settleTooMuch(s *handles.Session) {
 	if s.Number%4 == 2 {
 		s.Settled++
 	}
@@ -146,8 +145,8 @@ func settleTooMuch(s *plumbing.Session) {
 // renumber gives the repeat of an operation another number.
 func renumber(b batchBackend) batchBackend {
 	var sent sync.Map
-	return spoilingBackend{batchBackend: b, operation: func(s *plumbing.Session) {
-		if _, repeated := sent.LoadOrStore(plumbing.Session{ID: s.ID, Number: s.Number}, true); repeated {
+	return spoilingBackend{batchBackend: b, operation: func(s *handles.Session) {
+		if _, repeated := sent.LoadOrStore(handles.Session{ID: s.ID, Number: s.Number}, true); repeated {
 			s.Number += 400
 		}
 	}}

@@ -13,10 +13,9 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/keyfile"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/paging"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -161,7 +160,7 @@ func (e export) load(ctx context.Context, c *client.Client) error {
 	}
 	request := func(of, key string, records ...*quernv1.KeyRecord) *handles.Operation {
 		q := &quernv1.TransferServiceImportRequest{Key: key, Kind: of, Keys: records, Epoch: e.head.Epoch, AtMs: e.head.Time.UnixMilli()}
-		return &handles.Operation{Method: plumbing.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
+		return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 	}
 	var raises, writes []*handles.Operation
 	for _, key := range keyOfEachShard(c.Shards(), 0) {

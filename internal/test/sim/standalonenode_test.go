@@ -12,9 +12,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -136,10 +135,10 @@ type checkedBackend struct {
 // firstReplies has the first reply to each numbered write.
 type firstReplies struct {
 	mu      sync.Mutex
-	encoded map[plumbing.Session]string
+	encoded map[handles.Session]string
 }
 
-func (b checkedBackend) check(write plumbing.Session, reply []byte) {
+func (b checkedBackend) check(write handles.Session, reply []byte) {
 	if b.process.dead.Load() { // the write may not be on the next process's disk
 		return
 	}
@@ -176,7 +175,7 @@ func (b checkedBackend) SubmitCommands(c *op.Commands, places []uint32) {
 				w.take(inlineCommand)
 			}
 			if !cmd.Left && cmd.Session != nil && cmd.Err == nil {
-				b.check(plumbing.Session{ID: cmd.Session.ID, Number: cmd.Number}, cmd.Reply)
+				b.check(handles.Session{ID: cmd.Session.ID, Number: cmd.Number}, cmd.Reply)
 			}
 		}
 		c.Done.Finished(places)
@@ -192,7 +191,7 @@ func (f finisher) Finished(places []uint32) { f(places) }
 type checkedCompleter struct {
 	backend   checkedBackend
 	operation *handles.Operation
-	session   plumbing.Session
+	session   handles.Session
 	done      op.Completer
 }
 

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster/clustertest"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 )
@@ -75,7 +75,7 @@ func simulate(p plan, output io.Writer) report {
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.operator = operator{world: w, busy: newClaim()}
-	w.replies.encoded = make(map[plumbing.Session]string)
+	w.replies.encoded = make(map[handles.Session]string)
 	w.clocks = newClaim()
 	w.joints = make(chan startingJoint)
 	w.modems.world = w

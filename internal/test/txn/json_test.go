@@ -6,7 +6,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -24,7 +23,7 @@ func TestACallInJSONTakesNothingForZero(t *testing.T) {
 		t := r.t
 		commit := func(method, request string) error {
 			txn := handles.NewTxn(r, ann)
-			plumbing.AddToTxn(txn, &quernv1.TransactionCall{Kind: "Account", Key: key, Method: method, Json: request}, nil)
+			txn.Call(&quernv1.TransactionCall{Kind: "Account", Key: key, Method: method, Json: request}, nil)
 			return txn.Commit(t.Context())
 		}
 		if err := commit("Replace", `{"Balance":5,"Note":null,"Trace":"of a later client"}`); err != nil {

@@ -9,9 +9,9 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/storage"
 )
 

@@ -16,7 +16,6 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -347,7 +346,7 @@ func TestWhatCannotBePartOfATransaction(t *testing.T) {
 			return none{}, nil
 		})).Keeps(blobs)
 	call := func(q *quernv1.TransactionCall) func(*handles.Txn, string) {
-		return func(txn *handles.Txn, key string) { q.Key = key; plumbing.AddToTxn(txn, q, nil) }
+		return func(txn *handles.Txn, key string) { q.Key = key; txn.Call(q, nil) }
 	}
 	cases := []struct {
 		add    func(txn *handles.Txn, key string)

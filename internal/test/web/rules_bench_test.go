@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // BenchmarkRule compares the CPU time of a write over HTTP/1.1 whose rule reads a table of a resident grain

@@ -6,7 +6,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 

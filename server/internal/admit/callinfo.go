@@ -8,8 +8,8 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 

@@ -6,10 +6,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/feedpage"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/values/feedpage"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -73,7 +72,7 @@ type Keyed interface {
 
 // WatchTarget returns the target of a watch or a follow.
 func WatchTarget(m *handles.Method, in Keyed) Target {
-	to := Target{Kind: m.Kind, Key: in.GetKey(), Method: m.Name, ReadOnly: m != plumbing.LockHolding.Method, Watch: true}
+	to := Target{Kind: m.Kind, Key: in.GetKey(), Method: m.Name, ReadOnly: m != handles.LockHolding.Method, Watch: true}
 	switch in := in.(type) {
 	case *quernv1.GrainServiceFollowRequest:
 		to.Kind = in.GetKind()

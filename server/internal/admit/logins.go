@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // A program's middleware checks a login once per request, and the node cannot ask it again. So the node

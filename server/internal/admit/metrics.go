@@ -9,7 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/histogram"
+	"github.com/quern-io/quern/internal/observe/histogram"
 )
 
 // maxReasons is the maximum number of failure reasons that have their own counter.

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // renewalTimeout is how long a watch goes on while its interceptors have not admitted it again.

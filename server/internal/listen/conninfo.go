@@ -8,7 +8,7 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/peer"
 
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // Info describes a connection and the identity that its client has proven. It is immutable.

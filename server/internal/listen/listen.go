@@ -12,8 +12,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/quern-io/quern/internal/certs"
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // WriteChunk is the number of bytes written under one deadline, so that a slow but steady reader

@@ -7,9 +7,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 )

@@ -5,8 +5,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // deferredOps holds the commands that batches have left, which continue as single operations. The
@@ -143,7 +142,7 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 		return refused
 	case shard != cmd.Shard:
 		return failure.New(failure.InvalidField, "key belongs to shard %d, but its batch names shard %d", shard, cmd.Shard)
-	case plumbing.MayWait(&o.op):
+	case o.op.MayWait():
 		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
 	}
 	o.passage.Request = nil // the operation may outlive the batch
@@ -151,7 +150,7 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	to.Origin, to.Placed = handles.Origin{Shard: shard}, true
 	o.deadline = b.Deadline
 	if cmd.Session != nil {
-		o.setSession(cmd.Session, plumbing.Session{Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther})
+		o.setSession(cmd.Session, handles.Session{Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther})
 	}
 	return nil
 }

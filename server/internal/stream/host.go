@@ -6,7 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // The handlers of a batch usually take less time than it takes to wake a worker for them, and then the writer

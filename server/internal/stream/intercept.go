@@ -8,11 +8,10 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -169,7 +168,7 @@ func (i *interceptor) next(ctx context.Context) error {
 	i.busy = true
 	i.deadline, _ = ctx.Deadline()
 	backend := i.stream.service.backend
-	if plumbing.MayWait(&i.op) {
+	if i.op.MayWait() {
 		if cancel := backend.SubmitWait(&i.op, i.deadline, i); cancel != nil {
 			defer context.AfterFunc(ctx, func() { cancel(!errors.Is(context.Cause(ctx), errMayRetry)) })()
 		}

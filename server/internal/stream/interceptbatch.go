@@ -5,8 +5,8 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // allowedCalls forms batches from the operations of a stream that their interceptors have allowed.

@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // TestAllowedCallsShareABatch checks that a batch takes commands until it is full or closed, and that

@@ -8,9 +8,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
@@ -31,7 +30,7 @@ const (
 )
 
 // putMany is the method for a slice that consists of map puts.
-var putMany = &handles.Method{Kind: plumbing.KindMany, Name: "PutMany", Procedure: handles.MapPut.Procedure, Write: true, Many: true}
+var putMany = &handles.Method{Kind: handles.KindMany, Name: "PutMany", Procedure: handles.MapPut.Procedure, Write: true, Many: true}
 
 // column is a column in progress. The goroutine that completes the column's last slice sends
 // the reply.
@@ -49,7 +48,7 @@ type columnSlice struct {
 	submission
 
 	of      *column
-	passage plumbing.Passage
+	passage handles.Passage
 	reply   []byte
 	err     *failure.Error
 }
@@ -171,7 +170,7 @@ func (s *stream) columnOperation(in *quernv1.StreamColumn, slice, from, to int, 
 	if session == nil {
 		return errNoSession(shard)
 	}
-	p.setSession(&session.Session, plumbing.Session{Number: in.GetNumbers()[slice]})
+	p.setSession(&session.Session, handles.Session{Number: in.GetNumbers()[slice]})
 	if len(in.GetSettled()) > 0 {
 		op.Session.Settled = in.GetSettled()[slice]
 	}

@@ -12,12 +12,11 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
-	"github.com/quern-io/quern/internal/codec"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
-	"github.com/quern-io/quern/internal/tracing"
+	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
@@ -57,7 +56,7 @@ type use struct {
 	expected bool   // the reader has reserved room for the reply
 	waits    bool   // registered in the stream's waits
 	bytes    int
-	passage  plumbing.Passage
+	passage  handles.Passage
 	// revocable is set only for polls and for operations that wait for a lock, and only if there is
 	// an access file.
 	revocable *revocable
@@ -152,7 +151,7 @@ func (s *stream) start(in *wire.Operation, spec *Method) error {
 	}()
 	switch refused = o.prepare(in); {
 	case refused != nil:
-	case plumbing.MayWait(&o.op):
+	case o.op.MayWait():
 		return s.beginWait(o)
 	case o.reservesAtStart() && !s.expect(o):
 		refused = ErrCutOff
@@ -215,7 +214,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	if session == nil {
 		return errNoSession(shard)
 	}
-	o.setSession(&session.Session, plumbing.Session{Number: in.Number, Settled: in.Settled, Waits: plumbing.MayWait(&o.op), SettledOther: in.SettledOther})
+	o.setSession(&session.Session, handles.Session{Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther})
 	return nil
 }
 
@@ -354,7 +353,7 @@ func (o *operation) recycle() {
 	op.IdempotencyKey = ""
 	op.KeptFor = ""
 	o.session = nil
-	op.Session = plumbing.Session{}
+	op.Session = handles.Session{}
 	op.Memo = nil
 	op.Origin, op.Info = handles.Origin{}, nil
 	o.use = use{}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/wire"
 )
 

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 

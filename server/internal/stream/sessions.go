@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // sessionRef is a session for one shard, shared by the streams that use it. The streams of one

@@ -4,8 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // submission is a single operation, with all that is needed to start it.
@@ -17,7 +16,7 @@ type submission struct {
 }
 
 // setSession gives the operation its numbers in a session.
-func (sub *submission) setSession(session *op.Session, numbers plumbing.Session) {
+func (sub *submission) setSession(session *op.Session, numbers handles.Session) {
 	numbers.ID = session.ID
 	sub.session = session
 	sub.op.Session = numbers

@@ -6,7 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/op"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // streamWaits is the maximum number of waiting operations on a stream.

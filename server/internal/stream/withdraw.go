@@ -1,8 +1,8 @@
 package stream
 
 import (
-	"github.com/quern-io/quern/internal/op"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 )
 
 // This file tells the backend which operations nobody waits for; see op.Leaver.

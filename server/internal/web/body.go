@@ -11,9 +11,9 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/jsonvalue"
-	"github.com/quern-io/quern/internal/plan"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/text/textfile"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
+	"github.com/quern-io/quern/internal/values/plan"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 )

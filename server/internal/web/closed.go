@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/callinfo"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 

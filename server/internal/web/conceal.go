@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/conceal"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/security/conceal"
 )
 
 const (
@@ -45,11 +45,11 @@ func Conceal(ctx context.Context, log *slog.Logger, source string, e *failure.Er
 }
 
 // Concealing returns a function that passes updates to send as the client of ctx may see them; see package conceal.
-func Concealing(ctx context.Context, send func(*plumbing.Update) error) func(*plumbing.Update) error {
+func Concealing(ctx context.Context, send func(*handles.Update) error) func(*handles.Update) error {
 	if !conceal.Applies(ctx) {
 		return send
 	}
-	return func(u *plumbing.Update) error {
+	return func(u *handles.Update) error {
 		shown := *u
 		shown.Reply = conceal.For(ctx, u.Reply)
 		shown.Entries = slices.Clone(u.Entries)

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/quern-io/quern/internal/access"
+	"github.com/quern-io/quern/internal/security/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

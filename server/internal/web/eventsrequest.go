@@ -15,9 +15,9 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/feedpage"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
@@ -180,8 +180,8 @@ func (q *eventsRequest) grain() admit.Keyed {
 
 // eventSink sends the updates of a feed or of a watch to a client.
 type eventSink interface {
-	sendEntries(u *plumbing.Update) error
-	sendReply(u *plumbing.Update) error
+	sendEntries(u *handles.Update) error
+	sendReply(u *handles.Update) error
 	hasBegun() bool
 }
 
@@ -192,7 +192,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 		err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
 			ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
 			defer stop()
-			return admit.WhyEnded(ctx, plumbing.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendEntries))))
+			return admit.WhyEnded(ctx, handles.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendEntries))))
 		})
 		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.hasBegun() {
 			return err
@@ -201,7 +201,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 	err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
 		ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
 		defer stop()
-		return admit.WhyEnded(ctx, plumbing.WatchRead(ctx, rt.cfg.Invoker, q.watch, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendReply))))
+		return admit.WhyEnded(ctx, handles.WatchRead(ctx, rt.cfg.Invoker, q.watch, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendReply))))
 	})
 	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {
 		return failure.New(failure.UnknownMethod, "%s, and %s", noFeed.Message, noMethod.Message)
@@ -218,7 +218,7 @@ func unknownName(err error) *failure.Error {
 }
 
 // sendUpdate sends an update to a client.
-type sendUpdate = func(*plumbing.Update) error
+type sendUpdate = func(*handles.Update) error
 
 var errSilent = failure.New(failure.Unreachable, "the node that owns the grain is not responding")
 
@@ -232,7 +232,7 @@ func untilSilent(ctx context.Context, heartbeat time.Duration) (_ context.Contex
 	ctx, cancel := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(limit, func() { cancel(errSilent) })
 	alive = func(send sendUpdate) sendUpdate {
-		return func(u *plumbing.Update) error {
+		return func(u *handles.Update) error {
 			timer.Stop()
 			defer timer.Reset(limit)
 			return send(u)

@@ -9,8 +9,8 @@ import (
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/internal/plan"
-	"github.com/quern-io/quern/internal/textfile"
+	"github.com/quern-io/quern/internal/text/textfile"
+	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 

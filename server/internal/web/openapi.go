@@ -6,7 +6,7 @@ import (
 	"path"
 	"strings"
 
-	"github.com/quern-io/quern/internal/openapi"
+	"github.com/quern-io/quern/server/internal/openapi"
 )
 
 const openAPIPath = "/openapi.json"

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/quern-io/quern/internal/conceal"
+	"github.com/quern-io/quern/internal/security/conceal"
 )
 
 // ownResponse is the writer of a route's function. It holds back what the function writes, because a function that

@@ -17,8 +17,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/feedpage"
-	"github.com/quern-io/quern/internal/plumbing"
+	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -228,7 +227,7 @@ func (*viewStream) Fail(_ context.Context, e *failure.Error) error { return e }
 
 func (s *viewStream) hasBegun() bool { return s.sent }
 
-func (s *viewStream) sendEntries(u *plumbing.Update) error {
+func (s *viewStream) sendEntries(u *handles.Update) error {
 	events := make([]viewEvent, 0, len(u.Entries)+1)
 	for _, e := range u.Entries {
 		entry := append(append(appendEntryHead(nil, e.Seq, e.Time), e.Value...), '}')
@@ -248,7 +247,7 @@ func (s *viewStream) cursorAt(seq uint64, at time.Time) string {
 	return feedpage.FormatCursor(seq, at)
 }
 
-func (s *viewStream) sendReply(u *plumbing.Update) error {
+func (s *viewStream) sendReply(u *handles.Update) error {
 	event := viewEvent{View: s.index}
 	s.sent = true
 	if !u.Heartbeat {

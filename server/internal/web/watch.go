@@ -15,7 +15,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/plumbing"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
@@ -35,7 +34,7 @@ func Watch[Q any, PQ interface {
 	}, rt.options...)
 	rt.mux.Handle(m.Procedure, typed(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		timeout := rt.cfg.WriteTimeout
-		if m == plumbing.LockHolding.Method {
+		if m == handles.LockHolding.Method {
 			timeout = 0 // a holder that ignores its heartbeats may still be working
 		}
 		ctx, stream := rt.streamResponse(w, r, timeout)

@@ -12,7 +12,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/internal/s3"
+	"github.com/quern-io/quern/internal/node/s3"
 	"github.com/quern-io/quern/storage/embedded/backup"
 )
 

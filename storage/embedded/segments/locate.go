@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/text/moment"
 )
 
 // This file turns a time into a position; see "Time" in doc.go.

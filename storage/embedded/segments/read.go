@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/text/moment"
 )
 
 // ErrUnreachable means that the log does not lead to the requested time. The message names the last

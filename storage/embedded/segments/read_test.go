@@ -13,7 +13,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quern-io/quern/internal/moment"
+	"github.com/quern-io/quern/internal/text/moment"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"

@@ -15,7 +15,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage/internal/files"
 )

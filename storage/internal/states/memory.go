@@ -3,7 +3,7 @@ package states
 import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/internal/machine"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 

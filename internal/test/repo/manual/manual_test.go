@@ -66,17 +66,17 @@ func TestGroup(t *testing.T) {
 		groups[p.Dir] = p.Group()
 	}
 	for dir, want := range map[string]Group{
-		".":                   Public,
-		"grains":              Public,
-		"grains/grainstest":   Public,
-		"grains/lock":         Engine,
-		"server":              Engine,
-		"internal/textfile":   Engine,
-		"bench":               Programs,
-		"cmd/quern":           Programs,
-		"bench/peers":         TestSupport,
-		"internal/test/sim":   TestSupport,
-		"storage/storagetest": TestSupport,
+		".":                      Public,
+		"grains":                 Public,
+		"grains/grainstest":      Public,
+		"grains/lock":            Engine,
+		"server":                 Engine,
+		"internal/text/textfile": Engine,
+		"bench":                  Programs,
+		"cmd/quern":              Programs,
+		"bench/peers":            TestSupport,
+		"internal/test/sim":      TestSupport,
+		"storage/storagetest":    TestSupport,
 	} {
 		if got := groups[dir]; got != want {
 			t.Errorf("%s is in %q, want %q", dir, got, want)

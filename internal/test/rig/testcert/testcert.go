@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/internal/certs"
+	"github.com/quern-io/quern/internal/security/certs"
 )
 
 const valid = 24 * time.Hour

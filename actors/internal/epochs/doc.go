@@ -1,0 +1,21 @@
+// Package epochs raises and confirms the epochs of shards, and chooses them after a restore or an import.
+//
+// Fencing tokens and versions carry their shard's epoch in their upper 32 bits, so tokens and
+// versions increase as long as epochs do. A restored store cannot know which epochs the lost store
+// reached after the backup, or which epochs other restores have used. The lost store and its
+// restored copies share nothing but the clock, so every store obeys one rule:
+//
+//	No epoch in use is above the ceiling, which is the Unix time in seconds plus maxLead.
+//
+// When a node starts, it sets the epoch to the Unix time or to the last epoch plus one. The
+// ceiling rises faster than restarts can raise the epoch. An import rejects epochs above the
+// ceiling. A restore sets the epoch just above the ceiling, and the store stays closed until the
+// ceiling has caught up ([Revive]). The ceiling does not depend on any store's history, so no
+// sequence of imports and restores can push epochs further and further ahead of the clock.
+//
+// # Leases
+//
+// [LeaseTerm] decides whether a shard's lease still allows it to reply.
+//
+// All times are readings of the clock for leases, which keeps running while the machine is suspended.
+package epochs

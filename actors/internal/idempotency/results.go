@@ -1,0 +1,149 @@
+package idempotency
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// readBytes limits the size of the records in one read. A read may exceed the limit by one record.
+	readBytes = 4 << 20
+	// callsAtOnce is the maximum number of calls to other grains that a read has in progress.
+	callsAtOnce = 256
+)
+
+// Page is the request for one page of a grain's results, and its result.
+type Page struct {
+	Kind, Key string
+	From      string // the first idempotency key
+	Until     int64  // the results up to this time are due for deletion
+	Erases    bool   // the grain has been purged
+	Limit     int    // the most records, or 0 if only the limits of a read apply
+
+	// The reader sets the fields below.
+	Read    bool // false if the earlier pages had already reached the size limit of one read
+	Records []StoredResult
+	Next    string // the first idempotency key of the next page; empty if this is the last page
+	Err     error
+
+	// receipts holds the receipts among the records, if the page erases.
+	receipts []*record.Receipt
+}
+
+// Covers reports whether an idempotency key is in the page's range.
+func (p *Page) Covers(id string) bool { return id >= p.From && (id < p.Next || p.Next == "") }
+
+// StoredResult describes one record of a page.
+type StoredResult struct {
+	ID    string
+	At    int64 // 0 if the record cannot be decoded; such a record is not deleted
+	Bytes int
+	Due   bool // the record is to be deleted
+	// Kept is set if the result is due for deletion, but belongs to a message that may still be waiting.
+	Kept *record.Result
+	// Erased is the record after a purge, or nil if the record needs no change.
+	Erased []byte
+}
+
+// Reader reads the results in one shard.
+type Reader struct {
+	Store storage.Reader
+	Shard uint32
+	// Records limits the records of one read.
+	Records int
+	// Invoker reaches the grains of messages. If it is nil, no message is known to be gone.
+	Invoker handles.Invoker
+	// EraseAtHomes erases the results of the transactions that the receipts name.
+	EraseAtHomes func(context.Context, []*record.Receipt) error
+}
+
+// Read fills the pages, until they add up to the size of one full page. A page that erases fails unless the
+// results that its receipts name have been erased. Read must not run in a turn.
+func (r *Reader) Read(ctx context.Context, pages []Page) {
+	r.scan(ctx, pages)
+	r.inquire(ctx, pages)
+	for i := range pages {
+		p := &pages[i]
+		for receipts := range slices.Chunk(p.receipts, callsAtOnce) {
+			if p.Err == nil {
+				p.Err = r.EraseAtHomes(ctx, receipts)
+			}
+		}
+	}
+}
+
+func (r *Reader) scan(ctx context.Context, pages []Page) {
+	records := r.Records
+	bytes := readBytes
+	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
+		p := &pages[i]
+		prefix := record.AppendDedupPrefix(nil, p.Kind, p.Key)
+		from := append(slices.Clip(prefix), p.From...)
+		p.Read = true
+		p.Err = r.Store.Scan(ctx, r.Shard, from, record.PrefixEnd(prefix), func(key, value []byte) bool {
+			id := string(key[len(prefix):])
+			if records == 0 || bytes <= 0 || (p.Limit > 0 && len(p.Records) == p.Limit) {
+				p.Next = id
+				return false
+			}
+			records--
+			bytes -= len(value)
+			p.add(id, value)
+			return true
+		})
+	}
+}
+
+func (p *Page) add(id string, value []byte) {
+	at, kept := record.ResultAge(value)
+	one := StoredResult{ID: id, At: at, Bytes: len(value), Due: at != 0 && at <= p.Until}
+	if p.Erases {
+		one.Erased = record.EraseResult(value)
+		if receipt := record.DecodeReceipt(id, value); receipt != nil {
+			p.receipts = append(p.receipts, receipt)
+		}
+	}
+	if one.Due && kept {
+		if result, err := record.DecodeResult(value); err == nil {
+			one.Kept = &result
+		}
+	}
+	p.Records = append(p.Records, one)
+}
+
+// inquire asks whether the messages of the pages' due results are still waiting, and allows a result to be
+// deleted if its message is gone.
+func (r *Reader) inquire(ctx context.Context, pages []Page) {
+	var kept []*StoredResult
+	for _, p := range pages {
+		for i := range p.Records {
+			if p.Records[i].Kept != nil {
+				kept = append(kept, &p.Records[i])
+			}
+		}
+	}
+	type listed struct {
+		ID string `json:"id"`
+	}
+	for batch := range slices.Chunk(kept, callsAtOnce) {
+		questions := make([]host.GrainRead, len(batch))
+		ids := make([]string, len(batch))
+		for i, one := range batch {
+			kind, rest, _ := strings.Cut(one.Kept.KeptFor, "/")
+			id, key, _ := strings.Cut(rest, "/")
+			ids[i] = id
+			questions[i] = host.GrainRead{Kind: kind, Key: key, Method: handles.GrainMessages, Request: []byte(`"` + id + `"`)}
+		}
+		for i, list := range host.ReadGrains[[]listed](ctx, r.Invoker, questions) {
+			if list != nil && !slices.Contains(*list, listed{ids[i]}) { // older releases list all messages
+				batch[i].Kept = nil
+			}
+		}
+	}
+}

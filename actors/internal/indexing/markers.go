@@ -1,0 +1,176 @@
+package indexing
+
+import (
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// marker is the marker of one kind, and the state of its pass.
+type marker struct {
+	*storev1.Marker
+	*indexer
+
+	// unstored is set if the next commit must write the marker.
+	unstored bool
+	// committing is set if the commit in flight writes the marker.
+	// Invariant: it is false unless a commit is in flight.
+	committing bool
+	spans      spans
+	rebuild    rebuildState
+	// paging is set while a page of the pass is in progress.
+	paging bool
+	// resumeAt is the time on the shard's clock before which no page starts, and delay is the last pause.
+	resumeAt int64
+	delay    time.Duration
+}
+
+// tracks reports whether the marker lists the changes of its kind.
+func (m *marker) tracks() bool {
+	return slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool {
+		return index.GetName() == kind.Changes
+	})
+}
+
+type lineageState uint8
+
+const (
+	lineageMissing lineageState = iota
+	lineageCommitting
+	lineageStored
+)
+
+// advance makes the markers agree with the program, and continues their passes.
+func (p *Passes) advance() {
+	for _, m := range p.markers {
+		if len(kind.Marked(m.kind)) > 0 && !p.enabled {
+			p.enabled = p.node.cfg.MayStore()
+		}
+	}
+	var stuck *string
+	for _, m := range p.markers {
+		declared := kind.Marked(m.kind)
+		if len(declared) > 0 && !p.enabled { // writes continue without entries, which the pass adds later
+			declared = nil
+			p.retryAfter(featurePoll)
+		}
+		m.declare(withHeld(declared))
+		m.rebuildChanged()
+		p.updateEpoch(m)
+		p.commitDue = p.commitDue || m.unstored
+		p.continuePass(m)
+		if pass := m.GetPass(); pass.GetFailedKey() != "" {
+			stuck = new(fmt.Sprintf("%s/%s cannot be indexed or migrated: %s",
+				m.kind.Name(), pass.GetFailedKey(), pass.GetFailure()))
+		}
+	}
+	p.stuck.Store(stuck)
+}
+
+// declare replaces the marker's indexes, and starts the pass again if they differ.
+func (m *marker) declare(declared []kind.Index) {
+	if pass := m.GetPass(); pass.GetMigratesTo() != "" && pass.GetMigratesTo() != m.kind.Versions() {
+		m.restart(pass.GetReindexes(), "")
+	}
+	same := len(declared) == len(m.GetIndexes())
+	indexes := make([]*storev1.MarkedIndex, len(declared))
+	for i, d := range declared {
+		at := slices.IndexFunc(m.GetIndexes(), func(old *storev1.MarkedIndex) bool { return record.Marks(old, d) })
+		if at >= 0 {
+			indexes[i] = m.GetIndexes()[at]
+		} else {
+			indexes[i] = &storev1.MarkedIndex{Name: d.Name, ValueType: string(d.Type), Version: d.Version}
+			same = false
+		}
+	}
+	if same {
+		return
+	}
+	reindexes := m.GetPass().GetReindexes() || !addsOnlyHeld(m.GetIndexes(), indexes)
+	m.Indexes = indexes
+	m.restart(reindexes, m.GetPass().GetMigratesTo())
+}
+
+// restart makes the pass begin at the first grain. A page in progress is ignored.
+func (m *marker) restart(reindexes bool, migratesTo string) {
+	m.Pass = nil
+	unbuilt := slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool { return index.GetBuilt() == 0 })
+	if reindexes || migratesTo != "" || unbuilt {
+		m.Pass = &storev1.Pass{Reindexes: reindexes, MigratesTo: migratesTo}
+	}
+	m.unstored = true
+	m.resumeAt = 0
+	m.delay = 0
+}
+
+// Changed reports whether the markers need a commit.
+func (p *Passes) Changed() bool { return p.commitDue }
+
+// Encode adds the changed markers to a commit that is starting.
+func (p *Passes) Encode(f *commit.Buffer) {
+	p.commitDue = false
+	for _, m := range p.markers {
+		if !m.unstored {
+			continue
+		}
+		if p.lineage == lineageMissing && m.tracks() {
+			p.lineage = lineageCommitting
+			f.Records = append(f.Records, storage.Record{Key: []byte{record.TableLineage}, Value: []byte(rand.Text())})
+		}
+		m.unstored = false
+		m.committing = true
+		value, _ := proto.Marshal(m.Marker) // its strings are valid UTF-8
+		key := record.MarkerKey(m.kind.Name())
+		f.Records = append(f.Records, storage.Record{Key: key, Value: value, Delete: len(value) == 0})
+		m.encodeSpans(f)
+		if m.rebuild == rebuildDue {
+			m.rebuild = rebuildCommitting
+		}
+	}
+}
+
+// Committing reports whether the commit in flight has a marker.
+func (p *Passes) Committing() bool {
+	return slices.ContainsFunc(p.markers, func(m *marker) bool { return m.committing })
+}
+
+// Committed continues the passes whose progress is now durable.
+func (p *Passes) Committed() {
+	if p.lineage == lineageCommitting {
+		p.lineage = lineageStored
+	}
+	for _, m := range p.markers {
+		if m.committing {
+			m.committing = false
+			m.spans.committed()
+			if m.rebuild == rebuildCommitting {
+				m.rebuild = rebuildStored
+			}
+			p.continuePass(m)
+		}
+	}
+}
+
+// Rollback leaves the markers to the next commit. It asks for that commit only after a pause, or a store
+// that refuses commits would make the shard spin.
+func (p *Passes) Rollback() {
+	if p.lineage == lineageCommitting {
+		p.lineage = lineageMissing
+	}
+	for _, m := range p.markers {
+		if m.committing {
+			m.unstored = true
+			m.committing = false
+			p.retryAfter(firstRetry)
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package indexing
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// Config configures the passes of a node. Its functions may be called concurrently.
+type Config struct {
+	Kinds  *catalog.Catalog
+	Shards int
+	// MayStore reports whether the cluster can store index entries yet. It must not block.
+	MayStore func() bool
+	// Calls returns a number that keeps changing while the node serves calls.
+	Calls func() uint64
+	// ChangedIndexes returns the indexes of a kind whose functions disagree with a sample of the stored entries.
+	ChangedIndexes func(context.Context, kind.Indexer) ([]string, error)
+	Log            *slog.Logger
+}
+
+// Node holds the state that the passes of all shards share. Its methods may be called concurrently.
+type Node struct {
+	cfg      Config
+	indexers []*indexer
+	// shards holds the passes of each shard's current activation.
+	shards []atomic.Pointer[Passes]
+	// slots has one element for each page that is in progress. Further pages wait.
+	slots chan struct{}
+	// foundEpochs is nil in a cluster; see SetFoundEpochs.
+	foundEpochs []uint64
+}
+
+// indexer is a user-defined kind.
+type indexer struct {
+	kind      kind.Indexer
+	kindIndex int
+	sample    sample
+}
+
+// NewNode returns a Node. It does no I/O.
+func NewNode(cfg Config) *Node {
+	n := &Node{cfg: cfg, shards: make([]atomic.Pointer[Passes], cfg.Shards), slots: make(chan struct{}, nodePages)}
+	for i, k := range cfg.Kinds.All() {
+		if k, ok := k.Kind.(kind.Indexer); ok {
+			n.indexers = append(n.indexers, &indexer{kind: k, kindIndex: i, sample: sample{busy: make(chan struct{}, 1)}})
+		}
+	}
+	return n
+}
+
+// Stuck describes a grain at which a pass keeps failing. It returns "" if there is none.
+func (n *Node) Stuck() string {
+	for i := range n.shards {
+		if text := n.shards[i].Load().stuck.Load(); text != nil {
+			return *text
+		}
+	}
+	return ""
+}

@@ -1,0 +1,33 @@
+// Package hangs keeps track of a node's handlers that do not return, and limits the harm that they do.
+// The package is part of Quern's engine; programs do not import it.
+//
+// Go cannot stop a goroutine, so a run that hangs can only be abandoned. The first hang of an ordinary
+// handler blocks its shard. From then on, the node protects itself in three ways:
+//
+//   - The handler is contained: it runs off the shard for all keys, so that a hang delays only its own
+//     grain. Once two handlers of a kind are contained, so is the whole kind.
+//   - The grain is in quarantine: it refuses that handler for a time that doubles with each hang.
+//   - Each run off the shard takes one of the handler's slots, and an abandoned run keeps its slot until
+//     it returns. If abandoned runs have all slots, the handler is refused for all keys.
+//
+// Code that cannot leave the shard is confined instead; see confine.go.
+//
+// A run that waits costs only memory, but one that spins takes its share of the processors forever. A
+// handler that spins therefore has few slots, and does not start again on a grain on which it still runs.
+//
+// Nothing is stored, because a restart ends the abandoned runs, and may bring a corrected program.
+//
+// # Deadlocks
+//
+// [DeadlockVictims] finds the cycles of slow handlers that wait for each other.
+//
+// Slow handlers that call each other's grains can deadlock. If the cycle lies within one chain of
+// calls, the last call of the chain detects the cycle immediately, because each call carries the
+// list of its callers.
+//
+// Any other cycle includes two or more calls that are queued at busy grains. A shard looks for a
+// cycle when a call is queued at one of its grains and that grain's handler is itself waiting for a
+// write. The shard then reads the wait-for graph, starting at that grain. An edge counts only if
+// the grains at both ends report the wait. Every shard on the cycle finds the cycle, but only the
+// queued call whose caller has the greatest ID fails, so the other handlers continue.
+package hangs

@@ -1,0 +1,54 @@
+// Package live tells watchers and followers about changes.
+//
+// # Polls
+//
+// [Hub] holds the polls of a node's watchers and followers, and runs the reads that answer
+// them. It is part of Quern's engine; programs do not import it.
+//
+// A poll asks for the reply of a read, as soon as that reply differs from the one that the client
+// has. A waiting poll needs no goroutine. Every reply comes straight from an ordinary read, which
+// has passed the output gate and the lease check. The package keeps no replies and knows nothing of
+// feeds: a follower polls the read that returns the entries after its cursor.
+//
+// # Topics and queries
+//
+// The watchers of a grain share a topic. Its followers share a second topic, so they never wait for
+// the user's read methods. Each change of the grain gives its topics a new version. The polls of a
+// topic that have equal requests form a query, and share its reads.
+//
+// A poll is current if it has the topic's version, and stale otherwise. A query with stale polls is
+// due. A read takes all stale polls of its query, and notes the topic's version before it starts.
+// The reply goes to each poll that carries the digest of a different reply. Every other poll takes
+// the noted version and waits again, so it is still stale if the grain has changed during the read.
+//
+// Watchers with different callers or metadata also share a query at first, whose reads run on behalf
+// of one of them. If the handler looks at the caller or the metadata, the reply is discarded. For as
+// long as the topic lasts, the method then has a separate query for each caller.
+//
+// A topic outlives its last poll for a moment, so that no read is needed if a client polls again
+// with the version of its last reply.
+//
+// # Pacing
+//
+// The turn that changes a grain does a constant amount of work here. Reads queue in the shard like
+// other calls, but a topic has only one read in that queue at a time, and all of a shard's topics
+// together have only a few. Each topic also has a budget of time, from which it pays for its reads
+// and its replies. A topic that has used up its budget pauses. Its next read then covers all
+// changes that were made during the pause.
+//
+// # Concurrency
+//
+// Each shard has a [Table], whose mutex guards all of its topics, queries and polls. The mutex is
+// never held while a read is submitted or a poll is completed.
+//
+// # Topics
+//
+// [Topics] carries the events of watched keys from a shard to their watchers.
+//
+// A watched key has a [Topic], which holds only its latest event. Each watcher remembers the last event that it
+// has seen, and fetches the latest one. A slow watcher therefore costs nothing until it is ready again. The shard's
+// turn only stores an event. A [Notifier] wakes the watchers on another goroutine, so the cost for the turn does not
+// depend on their number.
+//
+// The [Topics] of an activation counts its watchers, and keeps the events that may not be published yet.
+package live

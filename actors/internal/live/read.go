@@ -1,0 +1,166 @@
+package live
+
+import (
+	"bytes"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/callinfo"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// Read is one evaluation of a query. The runtime runs Command as a read-only operation, calls Ran
+// if the operation gets a turn, and calls Completed with the result.
+type Read struct {
+	Command quernv1.GrainCommand
+	Reply   quernv1.GrainReply
+	// Info holds the caller and the metadata of one of the read's polls. It may be nil.
+	Info *callinfo.Info
+	// observed is set if the query is shared and the handler has read the caller or the metadata.
+	observed atomic.Bool
+
+	// The table's mutex protects the fields below.
+	table   *Table
+	query   *query
+	version uint64 // the topic's version before the read started
+	polls   link[Poll]
+	queued  bool // the read has not had its turn
+}
+
+// startReads starts the reads for which the shard has room. The caller must hold tb.mu, and
+// startReads unlocks it.
+func (tb *Table) startReads() {
+	started := make([]*Read, 0, shardQueued)
+	for tb.closed == nil && tb.load.below(shardQueued, shardReads) && !tb.ready.alone() {
+		t := tb.ready.first()
+		t.link.leave()
+		if !t.due.alone() {
+			started = append(started, tb.newRead(t.due.first()))
+		}
+	}
+	tb.mu.Unlock()
+	for _, r := range started {
+		tb.hub.reads.Add(1)
+		tb.hub.cfg.Submit(tb.shard, r)
+	}
+}
+
+// newRead returns a read for the stale polls of a query.
+func (tb *Table) newRead(q *query) *Read {
+	t := q.topic
+	r := &Read{table: tb, query: q, version: t.version, queued: true}
+	c := &r.Command
+	c.Kind = t.kind
+	c.Key = t.key
+	c.Method = q.method
+	c.Request = []byte(q.request)
+	c.Encoding = q.encoding
+	c.Strict = q.strict
+	q.refresh()
+	r.polls.init(nil)
+	r.polls.takeAll(&q.stale)
+	if p := r.polls.first(); p != nil {
+		r.Info = p.info
+		if q.shared {
+			r.Info = p.info.Observing(&r.observed)
+		}
+	}
+	q.link.leave()
+	q.read = r
+	t.load.add(1, 1)
+	tb.load.add(1, 1)
+	return r
+}
+
+// Ran reports that the read has had its turn, and how long the turn took. A read that waits for a crash
+// mark has several turns.
+func (r *Read) Ran(took time.Duration) {
+	tb, t := r.table, r.query.topic
+	tb.mu.Lock()
+	tb.charge(t, max(turnWeight*took, replyCost))
+	r.leaveQueue()
+	tb.schedule(t)
+	tb.startReads()
+}
+
+func (r *Read) leaveQueue() {
+	if r.queued {
+		r.queued = false
+		r.query.topic.load.add(-1, 0)
+		r.table.load.add(-1, 0)
+	}
+}
+
+// Completed implements op.Completer. It usually runs in the shard's turn, so it leaves the polls to
+// another goroutine.
+func (r *Read) Completed(epoch uint64, err error) {
+	tb := r.table
+	tb.mu.Lock()
+	defer tb.mu.Unlock()
+	if tb.closed == nil {
+		tb.hub.settling.Go(func() { r.settle(epoch, err) })
+	}
+}
+
+// settleBatch is the number of polls that settle handles before it releases the table's mutex. A
+// turn may be waiting for that mutex.
+const settleBatch = 128
+
+// settle passes the result of the read to its polls. If the result suits only one of the callers that
+// share the read, settle instead moves each poll to a query for its own caller.
+func (r *Read) settle(epoch uint64, err error) {
+	tb, q := r.table, r.query
+	reply := r.Reply.GetReply()
+	digest := handles.PollDigest(reply)
+	answered, total := make([]*Poll, 0, settleBatch), 0
+	personal := r.observed.Load()
+	for last := false; !last; answered = answered[:0] {
+		tb.mu.Lock()
+		if t := q.topic; personal && !slices.Contains(t.personal, q.method) {
+			t.personal = append(t.personal, q.method)
+		}
+		for n := 0; n < settleBatch && !r.polls.alone(); n++ {
+			p := r.polls.first()
+			if personal {
+				tb.join(p, q.queryKey)
+				continue
+			}
+			p.version = r.version
+			if err == nil && !p.expired && bytes.Equal(p.digest, digest) {
+				q.add(p)
+			} else {
+				p.remove()
+				answered = append(answered, p)
+			}
+		}
+		total += len(answered)
+		if last = r.polls.alone(); last && tb.closed == nil {
+			r.end(total)
+		}
+		tb.startReads()
+		for _, p := range answered {
+			if err == nil {
+				p.out.Version = r.version
+			}
+			if err == nil && !bytes.Equal(p.digest, digest) {
+				p.out.Reply, p.out.Digest = reply, digest
+				tb.hub.replies.Add(1)
+			}
+			p.complete(epoch, err)
+		}
+	}
+}
+
+// end makes room for further reads after the given number of polls has been answered.
+func (r *Read) end(answered int) {
+	tb, q := r.table, r.query
+	r.leaveQueue()
+	q.read = nil
+	q.topic.load.add(0, -1)
+	tb.load.add(0, -1)
+	tb.charge(q.topic, repliesCost(answered))
+	tb.place(q)
+	tb.schedule(q.topic)
+}

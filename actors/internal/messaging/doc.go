@@ -1,0 +1,39 @@
+// Package messaging has the queues of the messages between grains, and monitors the messages that fail or pile up.
+//
+// # Outbox
+//
+// [Outbox] keeps a shard's messages to other shards until those shards have stored them.
+//
+// A message is committed together with the turn that sends it, and leaves only once it is durable. Each
+// pair of shards has at most one batch in flight, which contains the durable messages with the lowest
+// numbers. A batch that fails is repeated after a growing delay. The receiver records the highest number
+// that it has accepted, in the same commit that adds the messages to their inboxes. From then on, the
+// receiver skips all messages up to that number; see [Origin]. A batch may therefore be repeated at any
+// later time, even by a later owner of the sending shard.
+//
+// The high bits of a number are the epoch, so a shard does not reuse a number even if its store has lost
+// data.
+//
+// The outbox is entirely in memory. An activation loads it in one scan, together with the accepted numbers
+// and the pause of the shard's grains. Messages may be added during the load, but none leaves before the
+// load has ended, or while the grains are paused.
+//
+// If the store is not durable, messages do not wait for their commit, and a rollback does not remove them.
+//
+// The package does not look into messages. Their type is the parameter M.
+//
+// # Scheduled messages
+//
+// [Schedule] orders and finds the messages of an inbox that never wait for each other.
+//
+// Those are the grain's own reminders, delayed messages and tasks, and the refused messages that are kept for an
+// operator. A grain can have very many of them, so no turn should walk its agenda. Most grains have only a few, so
+// the indexes are built by the first search of a large agenda.
+//
+// # Failed messages
+//
+// [FailedMessages] tracks which grains have a stored message that has failed or was refused.
+//
+// Each activation has a [FailedMessages] of such grains. A survey of the shard's inboxes fills the table, and each
+// commit keeps it up to date. The [Monitor] runs the surveys, and reports on the tables of all shards.
+package messaging

@@ -1,0 +1,327 @@
+package messaging
+
+import (
+	"iter"
+	"slices"
+	"sync/atomic"
+
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/storage"
+)
+
+// MaxMessages and MaxBytes limit the outbox of a shard; see [Outbox.Full].
+const (
+	MaxMessages = 100_000
+	MaxBytes    = 64 << 20
+)
+
+// OutboxShard is the activation to which an [Outbox] belongs. It must not keep a slice that it receives.
+type OutboxShard[M any] interface {
+	host.Shard
+	// Encode appends the stored form of a message to b.
+	Encode(b []byte, message M) ([]byte, error)
+	// Decode is the reverse of Encode. It also returns the size of the message. Any goroutine may call it.
+	Decode(b []byte) (message M, bytes int, err error)
+	// Loaded reports the end of a load, and the messages that it has added. A load that has failed is retried.
+	Loaded(added []Entry[M], err error)
+	// Send starts to deliver a batch. The shard must call q.Finish once, when the delivery has ended.
+	Send(q *Queue[M], batch []Entry[M])
+	// Released reports that messages have left the outbox, because they were delivered, dropped or rolled back.
+	Released(entries []Entry[M])
+}
+
+// OutboxConfig has the settings that all outboxes of a node share.
+type OutboxConfig struct {
+	// Durable is set if the store is durable, so that a message waits for its commit.
+	Durable bool
+	// Batch is the maximum number of messages in a batch.
+	Batch int
+}
+
+// Entry is a message in the outbox.
+type Entry[M any] struct {
+	Message M
+	// Number must be higher than the numbers of all earlier messages of the shard.
+	Number uint64
+	// Bytes is the approximate size of the message in memory.
+	Bytes int
+}
+
+// Queue contains the messages to one shard.
+type Queue[M any] struct {
+	outbox *Outbox[M]
+	to     uint32
+
+	// The entries before the index committed are in the store, and those from there to the index encoded
+	// are in the commit in flight. The rest wait for the next commit.
+	// Invariant: the numbers increase, and 0 <= committed <= encoded <= len(entries).
+	entries            []Entry[M]
+	committed, encoded int
+	// sending is the number of entries, from the first one, in the batch in flight, or 0.
+	// Invariant: only Finish removes those entries.
+	sending int
+
+	isChanged, isReady bool // the queue is in the outbox's list with that name
+
+	failures int   // in a row
+	retryAt  int64 // when a failed batch is repeated, as the time since origin, or 0
+	result   error // of the batch in flight; see Finish
+}
+
+// To returns the shard to which the messages go. Any goroutine may call it.
+func (q *Queue[M]) To() uint32 { return q.to }
+
+// Outbox is the outbox of one activation. Its methods must be called in a turn, unless they say otherwise.
+type Outbox[M any] struct {
+	// Invariant: these are the totals of the queues.
+	n, bytes int
+	// Invariant: a queue is listed if it has entries that wait for the next commit.
+	changed []*Queue[M]
+	// Invariant: empty unless a commit is in flight.
+	committing []*Queue[M]
+	ready      []*Queue[M] // the queues that may have messages to send
+	// settled has the keys of delivered messages, which the next commit deletes. settledCommitting has those
+	// that the commit in flight deletes.
+	settled, settledCommitting [][]byte
+	hurried                    bool // settled is a reason for a commit
+	// dropped lists the messages that the next commit deletes for an operator, and droppedCommitting lists
+	// those of the commit in flight. They stay in their queues until the deletion is durable.
+	// Invariant: the outbox is paused while either list has an element.
+	dropped, droppedCommitting []drop[M]
+
+	origins origins
+	pause   pause
+
+	shard           OutboxShard[M]
+	cfg             OutboxConfig
+	loaded, loading bool
+	queues          map[uint32]*Queue[M]
+	inFlight        int // the number of batches
+	results         results[M]
+	// retryAt is when a batch or the load is next retried, as the time since origin, or 0.
+	retryAt atomic.Int64
+}
+
+// Init attaches the outbox to its activation.
+func (o *Outbox[M]) Init(shard OutboxShard[M], cfg OutboxConfig) {
+	o.shard = shard
+	o.cfg = cfg
+	o.results.take = o.takeResults
+}
+
+// Audit returns the name of a field whose invariant does not hold, or "". The first argument reports
+// whether a commit is in flight. The queues are skipped if they are longer than limit. Audit does not
+// allocate.
+func (o *Outbox[M]) Audit(committing bool, limit int) string {
+	if len(o.committing) > 0 && !committing {
+		return "outbox.committing"
+	}
+	if len(o.dropped)+len(o.droppedCommitting) > 0 && !o.Paused() {
+		return "outbox.dropped"
+	}
+	if o.n+len(o.queues) > limit {
+		return ""
+	}
+	n, bytes := 0, 0
+	for _, q := range o.queues {
+		if !q.valid() {
+			return "outbox.queues"
+		}
+		for _, e := range q.entries {
+			n++
+			bytes += e.Bytes
+		}
+	}
+	if n != o.n || bytes != o.bytes {
+		return "outbox.n"
+	}
+	return ""
+}
+
+func (q *Queue[M]) valid() bool {
+	for i := 1; i < len(q.entries); i++ {
+		if q.entries[i-1].Number >= q.entries[i].Number {
+			return false
+		}
+	}
+	inRange := 0 <= q.committed && q.committed <= q.encoded && q.encoded <= len(q.entries)
+	return inRange && q.sending <= q.sendable() && (q.isChanged || q.encoded == len(q.entries))
+}
+
+// Len returns the number of messages.
+func (o *Outbox[M]) Len() int { return o.n }
+
+// Bytes returns the size of the messages.
+func (o *Outbox[M]) Bytes() int { return o.bytes }
+
+// Full reports whether the outbox has reached a limit, so that the shard must refuse turns that send.
+func (o *Outbox[M]) Full() bool { return o.n >= MaxMessages || o.bytes >= MaxBytes }
+
+// Busy reports whether the outbox is being loaded or has deliveries in progress.
+func (o *Outbox[M]) Busy() bool { return o.loading || o.inFlight > 0 || len(o.ready) > 0 }
+
+// All yields each entry with the shard to which it goes. The entries for one shard are in order.
+func (o *Outbox[M]) All() iter.Seq2[uint32, Entry[M]] {
+	return func(yield func(uint32, Entry[M]) bool) {
+		for _, q := range o.queues {
+			for _, e := range q.entries {
+				if !yield(q.to, e) {
+					return
+				}
+			}
+		}
+	}
+}
+
+func (o *Outbox[M]) queue(to uint32) *Queue[M] {
+	q := o.queues[to]
+	if q == nil {
+		if o.queues == nil {
+			o.queues = make(map[uint32]*Queue[M])
+		}
+		q = &Queue[M]{outbox: o, to: to}
+		o.queues[to] = q
+	}
+	return q
+}
+
+// Add adds a message for the given shard to the outbox and to the next commit.
+func (o *Outbox[M]) Add(to uint32, e Entry[M]) {
+	q := o.queue(to)
+	q.entries = append(q.entries, e)
+	o.n++
+	o.bytes += e.Bytes
+	if !q.isChanged {
+		q.isChanged = true
+		o.changed = append(o.changed, q)
+	}
+	if !o.cfg.Durable {
+		o.markReady(q)
+	}
+}
+
+// remove removes the entries from index i up to index j.
+func (o *Outbox[M]) remove(q *Queue[M], i, j int) {
+	for _, e := range q.entries[i:j] {
+		o.n--
+		o.bytes -= e.Bytes
+	}
+	o.shard.Released(q.entries[i:j])
+	q.entries = slices.Delete(q.entries, i, j)
+	q.committed -= min(q.committed, j) - min(q.committed, i)
+	q.encoded -= min(q.encoded, j) - min(q.encoded, i)
+}
+
+// Changed reports whether the outbox needs a commit. The deletion of delivered messages usually needs none,
+// because the receiver skips those messages if they are sent again.
+func (o *Outbox[M]) Changed() bool {
+	return len(o.changed) > 0 || len(o.origins.dirty) > 0 || o.pause.pending&Dirty != 0 || o.hurried
+}
+
+// HurryDeletions makes the deletion of the messages that have been delivered a reason for a commit. It returns
+// the commits that contain such deletions.
+func (o *Outbox[M]) HurryDeletions() (pending Pending) {
+	if len(o.settled) > 0 {
+		o.hurried = true
+		pending |= Dirty
+	}
+	if len(o.settledCommitting) > 0 {
+		pending |= Committing
+	}
+	return pending
+}
+
+// Encode adds the changes since the last commit to the commit that is starting. If it fails, the shard must
+// roll back.
+func (o *Outbox[M]) Encode(b *commit.Buffer) error {
+	for _, key := range o.settled {
+		b.Records = append(b.Records, storage.Record{Key: key, Delete: true})
+	}
+	o.settledCommitting = o.settled
+	o.settled = nil
+	o.hurried = false
+	for _, q := range o.changed {
+		q.isChanged = false
+		if q.encoded == len(q.entries) { // they have been delivered, and a commit without records gets no verdict
+			continue
+		}
+		if err := o.encodeQueue(b, q); err != nil {
+			return err
+		}
+		o.committing = append(o.committing, q)
+	}
+	o.changed = o.changed[:0]
+	for _, d := range o.dropped {
+		b.Records = append(b.Records, storage.Record{Key: record.AppendOutboxKey(nil, d.queue.to, d.number), Delete: true})
+	}
+	o.droppedCommitting, o.dropped = o.dropped, nil
+	o.origins.encode(b)
+	o.pause.encode(b)
+	return nil
+}
+
+func (o *Outbox[M]) encodeQueue(b *commit.Buffer, q *Queue[M]) error {
+	for _, e := range q.entries[q.encoded:] {
+		start := len(b.Arena)
+		b.Arena = record.AppendOutboxKey(b.Arena, q.to, e.Number)
+		middle := len(b.Arena)
+		arena, err := o.shard.Encode(b.Arena, e.Message)
+		if err != nil {
+			return err
+		}
+		b.Arena = arena
+		b.Add(start, middle, false)
+	}
+	q.encoded = len(q.entries)
+	return nil
+}
+
+// Committed is called when the commit in flight is durable. Its messages may now be sent. The result
+// reports whether the commit has resumed the grains.
+func (o *Outbox[M]) Committed() (resumed bool) {
+	for _, q := range o.committing {
+		q.committed = q.encoded
+		o.markReady(q)
+	}
+	o.committing = o.committing[:0]
+	for _, d := range o.droppedCommitting {
+		at := d.queue.index(d.number)
+		o.remove(d.queue, at, at+1)
+	}
+	o.droppedCommitting = nil
+	o.settledCommitting = nil
+	o.origins.committed()
+	return o.pause.committed()
+}
+
+// Rollback discards all changes that are not durable.
+func (o *Outbox[M]) Rollback() {
+	for _, q := range o.queues {
+		if o.cfg.Durable {
+			o.remove(q, q.committed, len(q.entries))
+		}
+		// Any messages that remain may already have left. No later commit encodes them, because one of them
+		// may be the cause of the rollback.
+		q.committed = len(q.entries)
+		q.encoded = len(q.entries)
+		q.isChanged = false
+	}
+	o.changed = o.changed[:0]
+	o.committing = o.committing[:0]
+	o.dropped = nil
+	o.droppedCommitting = nil
+	o.settled = append(o.settledCommitting, o.settled...)
+	o.settledCommitting = nil
+	o.hurried = false
+	o.origins.rollback()
+	o.pause.rollback()
+}
+
+// Reset is called when the activation ends. The outbox then counts as not loaded, so that it keeps
+// messages waiting while the other parts are reset.
+func (o *Outbox[M]) Reset() {
+	o.loaded = false
+	o.queues = nil
+}

@@ -1,0 +1,104 @@
+package messaging
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// loadDelay is the pause after a failed load.
+const loadDelay = time.Second
+
+// Loaded reports whether the stored outbox has been loaded.
+func (o *Outbox[M]) Loaded() bool { return o.loaded }
+
+// Load starts to load the outbox, unless it is loaded or being loaded.
+func (o *Outbox[M]) Load() {
+	if o.loading || o.loaded {
+		return
+	}
+	o.loading = true
+	o.shard.Read(func(ctx context.Context) func() {
+		found, err := read(ctx, o.shard)
+		return func() { o.install(found, err) }
+	})
+}
+
+// stored is an outbox as it was read from the store.
+type stored[M any] struct {
+	queues  map[uint32][]Entry[M]
+	highest map[uint32]uint64 // by origin
+	paused  int64
+}
+
+func read[M any](ctx context.Context, shard OutboxShard[M]) (stored[M], error) {
+	found := stored[M]{queues: make(map[uint32][]Entry[M]), highest: make(map[uint32]uint64)}
+	var broken error
+	// The three tables are adjacent, so a single scan reads all three.
+	err := host.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TablePause + 1}, func(key, value []byte) bool {
+		to, number, outgoing := record.ParseOutboxKey(key)
+		from, highest, accepted := record.ParseTaken(key, value)
+		switch {
+		case outgoing:
+			e := Entry[M]{Number: number}
+			e.Message, e.Bytes, broken = shard.Decode(value)
+			found.queues[to] = append(found.queues[to], e)
+		case accepted:
+			found.highest[from] = highest
+		case key[0] == record.TablePause && len(key) == 1 && len(value) == 8:
+			found.paused = int64(binary.BigEndian.Uint64(value))
+		default:
+			broken = record.ErrKey
+		}
+		return broken == nil
+	})
+	return found, cmp.Or(err, broken)
+}
+
+// install merges the stored outbox into memory.
+func (o *Outbox[M]) install(found stored[M], err error) {
+	o.loading = false
+	if err != nil {
+		o.retryAt.Store(int64(time.Since(origin) + loadDelay))
+		o.shard.Loaded(nil, err)
+		return
+	}
+	o.loaded = true
+	o.origins.install(found.highest)
+	o.pause = pause{since: found.paused, stored: found.paused}
+	var added []Entry[M]
+	for to, entries := range found.queues {
+		// The messages that were added during the load have higher numbers than those of earlier
+		// activations, and the scan may have seen some of them.
+		q := o.queue(to)
+		entries = slices.DeleteFunc(entries, func(e Entry[M]) bool { return q.index(e.Number) >= 0 })
+		added = append(added, entries...)
+		q.entries = slices.Concat(entries, q.entries)
+		q.committed += len(entries)
+		q.encoded += len(entries)
+	}
+	for _, e := range added {
+		o.n++
+		o.bytes += e.Bytes
+	}
+	for _, q := range o.queues {
+		o.markReady(q)
+	}
+	o.shard.Loaded(added, nil)
+}
+
+// index returns the index of the entry with the given number, or -1.
+func (q *Queue[M]) index(number uint64) int {
+	at, found := slices.BinarySearchFunc(q.entries, number, func(e Entry[M], number uint64) int {
+		return cmp.Compare(e.Number, number)
+	})
+	if !found {
+		return -1
+	}
+	return at
+}

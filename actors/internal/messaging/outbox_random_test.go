@@ -1,0 +1,166 @@
+package messaging_test
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+)
+
+// receivers is the number of shards to which a history sends.
+const receivers = 2
+
+// history is a sending shard, together with a twin that knows only which messages have been committed.
+type history struct {
+	*shard
+
+	random *rand.Rand
+	// The changes for the next commit, and those of the commit in flight.
+	dirty, committing []change
+	// want contains the messages whose commits were written, without the dropped ones.
+	want [receivers][]uint64
+	// got contains the messages that the receivers have accepted.
+	got [receivers][]uint64
+}
+
+// change adds a message, or drops it.
+type change struct {
+	to     uint32
+	number uint64
+	drops  bool
+}
+
+// TestEveryDurableMessageArrivesOnceAndInOrder runs random histories with refused and unclear commits,
+// slow loads, lost batches, lost acknowledgments, pauses and drops.
+func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
+	t.Parallel()
+	for seed := range seeds.Each(t, 300) {
+		synctest.Test(t, func(t *testing.T) {
+			h := &history{shard: newShard(t, durable), random: rand.New(rand.NewPCG(seed, 0))}
+			for range 200 {
+				h.act()
+				h.send()
+			}
+			h.drain()
+			for to := range receivers {
+				if !slices.Equal(h.got[to], h.want[to]) {
+					t.Errorf("shard %d has accepted\n%v\nwant\n%v", to, h.got[to], h.want[to])
+				}
+			}
+			if h.box.Len() != 0 || h.box.Busy() {
+				t.Errorf("%d messages are left, and Busy is %t", h.box.Len(), h.box.Busy())
+			}
+		})
+	}
+}
+
+func (h *history) act() {
+	switch action := h.random.IntN(16); {
+	case action < 3:
+		to := uint32(h.random.IntN(receivers))
+		h.dirty = append(h.dirty, change{to: to, number: h.add(to, strconv.Itoa(action))})
+	case action < 7 && h.inFlight == nil:
+		h.begin()
+	case action < 7:
+		h.end(h.random.IntN(6) > 0, h.random.IntN(6) > 0)
+	case action < 9 && len(h.batches) > 0:
+		arrives := h.random.IntN(4) > 0
+		h.deliver(h.random.IntN(len(h.batches)), arrives, arrives && h.random.IntN(3) > 0)
+	case action < 12 && h.box.Loaded():
+		h.box.SetPaused(h.random.IntN(2) == 0)
+	case action < 15:
+		h.drop()
+	default:
+		h.Advance(time.Second)
+	}
+}
+
+func (h *history) begin() {
+	h.startCommit()
+	h.committing = h.dirty
+	h.dirty = nil
+}
+
+// end ends the commit in flight. If its outcome is not known, the activation ends too.
+func (h *history) end(written, known bool) {
+	if written {
+		for _, c := range h.committing {
+			h.apply(c)
+		}
+	}
+	h.committing = nil
+	if written && known {
+		h.endCommit()
+		return
+	}
+	h.dirty = nil
+	if known {
+		h.rollback()
+		return
+	}
+	if written {
+		h.Commit(h.inFlight.Records...)
+	}
+	h.shard = h.restart()
+}
+
+func (h *history) apply(c change) {
+	want := &h.want[c.to]
+	if !c.drops {
+		*want = append(*want, c.number)
+	} else if !slices.Contains(h.got[c.to], c.number) { // it may have arrived with a batch that was not acknowledged
+		*want = slices.DeleteFunc(*want, func(number uint64) bool { return number == c.number })
+	}
+}
+
+func (h *history) drop() {
+	to := uint32(h.random.IntN(receivers))
+	var numbers []uint64
+	for shard, e := range h.box.All() {
+		if shard == to {
+			numbers = append(numbers, e.Number)
+		}
+	}
+	if len(numbers) == 0 {
+		return
+	}
+	number := numbers[h.random.IntN(len(numbers))]
+	if h.box.Drop(to, number) == nil {
+		h.dirty = append(h.dirty, change{to: to, number: number, drops: true})
+	}
+}
+
+// deliver ends a batch in flight. The receiver skips the numbers that are not above its highest one.
+func (h *history) deliver(i int, arrives, acknowledged bool) {
+	b := h.batches[i]
+	got := &h.got[b.queue.To()]
+	for _, e := range b.entries {
+		if arrives && (len(*got) == 0 || e.Number > slices.Max(*got)) {
+			*got = append(*got, e.Number)
+		}
+	}
+	if acknowledged {
+		h.finish(i, nil)
+	} else {
+		h.finish(i, faultstore.ErrInjected)
+	}
+}
+
+// drain resumes the grains, and delivers all messages without further faults.
+func (h *history) drain() {
+	if h.inFlight != nil {
+		h.end(true, true)
+	}
+	h.Advance(time.Minute)
+	h.box.SetPaused(false)
+	h.begin()
+	h.end(true, true)
+	for h.send() != "" {
+		h.deliver(0, true, true)
+	}
+}

@@ -1,0 +1,156 @@
+package messaging_test
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/host/hosttest"
+	"github.com/quern-io/quern/actors/internal/messaging"
+)
+
+// shard is a fake shard whose messages are strings.
+type shard struct {
+	*hosttest.Shard
+
+	t        *testing.T
+	cfg      messaging.OutboxConfig
+	box      messaging.Outbox[string]
+	inFlight *commit.Buffer // the commit in flight, or nil
+	batches  []batch        // the batches in flight, oldest first
+	released []string
+	loads    []error
+}
+
+type batch struct {
+	queue   *messaging.Queue[string]
+	entries []messaging.Entry[string]
+}
+
+var durable = messaging.OutboxConfig{Durable: true, Batch: 3}
+
+// newShard returns a shard whose outbox is loaded.
+func newShard(t *testing.T, cfg messaging.OutboxConfig) *shard {
+	t.Helper()
+	s := activate(t, hosttest.New(t), cfg)
+	s.Run()
+	return s
+}
+
+// activate starts the load, which ends with the next call of Run.
+func activate(t *testing.T, on *hosttest.Shard, cfg messaging.OutboxConfig) *shard {
+	t.Helper()
+	s := &shard{Shard: on, t: t, cfg: cfg}
+	s.box.Init(s, cfg)
+	s.box.Load()
+	return s
+}
+
+func (s *shard) restart() *shard {
+	s.box.Reset()
+	return activate(s.t, s.Restart(), s.cfg)
+}
+
+// A message with one of these texts cannot be encoded or decoded, respectively.
+const unencodable, undecodable = "unencodable", "undecodable"
+
+func (*shard) Encode(b []byte, message string) ([]byte, error) {
+	if message == unencodable {
+		return nil, errors.New(message)
+	}
+	return append(b, message...), nil
+}
+
+func (*shard) Decode(b []byte) (string, int, error) {
+	if string(b) == undecodable {
+		return "", 0, errors.New(undecodable)
+	}
+	return string(b), len(b), nil
+}
+
+func (s *shard) Loaded(_ []messaging.Entry[string], err error) { s.loads = append(s.loads, err) }
+
+func (s *shard) Send(q *messaging.Queue[string], entries []messaging.Entry[string]) {
+	if slices.ContainsFunc(s.batches, func(b batch) bool { return b.queue.To() == q.To() }) {
+		s.t.Errorf("a second batch to shard %d is in flight", q.To())
+	}
+	s.batches = append(s.batches, batch{q, slices.Clone(entries)})
+}
+
+func (s *shard) Released(entries []messaging.Entry[string]) {
+	for _, e := range entries {
+		s.released = append(s.released, e.Message)
+	}
+}
+
+// add adds messages, and returns the number of the last one.
+func (s *shard) add(to uint32, messages ...string) (number uint64) {
+	for _, message := range messages {
+		number = s.Next()
+		s.box.Add(to, messaging.Entry[string]{Message: message, Number: number, Bytes: len(message)})
+	}
+	return number
+}
+
+func (s *shard) startCommit() {
+	s.inFlight = new(commit.Buffer)
+	if err := s.box.Encode(s.inFlight); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+func (s *shard) endCommit() (resumed bool) {
+	s.Commit(s.inFlight.Records...)
+	s.inFlight = nil
+	return s.box.Committed()
+}
+
+func (s *shard) commit() {
+	s.startCommit()
+	s.endCommit()
+}
+
+func (s *shard) rollback() {
+	s.inFlight = nil
+	s.box.Rollback()
+}
+
+// send does the work of the sweeper and of the end of a batch of turns. It describes the batches in flight.
+func (s *shard) send() string {
+	if s.box.RetryDue(time.Now()) {
+		s.box.Retry()
+	}
+	if s.box.Ready() {
+		s.box.Send()
+	}
+	if field := s.box.Audit(s.inFlight != nil, 1000); field != "" {
+		s.t.Fatalf("the invariant of %s does not hold", field)
+	}
+	var all []string
+	for _, b := range s.batches {
+		text := ""
+		for _, e := range b.entries {
+			text += e.Message[:1]
+		}
+		all = append(all, text)
+	}
+	return strings.Join(all, " ")
+}
+
+// expect checks the first letters of the messages in the batches that are in flight after a call of send.
+func (s *shard) expect(when, want string) {
+	s.t.Helper()
+	if got := s.send(); got != want {
+		s.t.Fatalf("%s: the batches in flight are %q, want %q", when, got, want)
+	}
+}
+
+// finish ends the batch with the given index.
+func (s *shard) finish(i int, err error) {
+	s.batches[i].queue.Finish(err)
+	s.batches = slices.Delete(s.batches, i, i+1)
+	s.Run()
+}

@@ -1,0 +1,160 @@
+package messaging
+
+import (
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// BatchBytes limits the size of a batch, unless its first message is larger.
+const BatchBytes = 1 << 20
+
+// The delay after a failed batch doubles from firstDelay to lastDelay.
+const (
+	firstDelay = 50 * time.Millisecond
+	lastDelay  = 30 * time.Second
+)
+
+// origin is the reference point for the times of retries. They follow the monotonic clock, even if the
+// shard's clock is simulated. Such times are negative in a testing/synctest bubble.
+var origin = time.Now()
+
+func (o *Outbox[M]) markReady(q *Queue[M]) {
+	if !q.isReady {
+		q.isReady = true
+		o.ready = append(o.ready, q)
+	}
+}
+
+// Waits reports whether messages must wait, because the outbox is not loaded or the grains are paused.
+func (o *Outbox[M]) Waits() bool { return !o.loaded || o.Paused() }
+
+// Ready reports whether Send has work to do.
+func (o *Outbox[M]) Ready() bool { return len(o.ready) > 0 && !o.Waits() }
+
+// Send starts a batch for each queue that has messages to send. Ready must be true.
+func (o *Outbox[M]) Send() {
+	for _, q := range o.ready {
+		q.isReady = false
+		if q.sending > 0 || q.retryAt != 0 {
+			continue
+		}
+		q.sending = q.nextBatch()
+		if q.sending > 0 {
+			o.inFlight++
+			o.shard.Send(q, q.entries[:q.sending])
+		}
+	}
+	o.ready = o.ready[:0]
+}
+
+// sendable returns the number of entries, from the first one, that may leave.
+func (q *Queue[M]) sendable() int {
+	if q.outbox.cfg.Durable {
+		return q.committed
+	}
+	return len(q.entries)
+}
+
+// nextBatch returns the number of entries in the next batch.
+func (q *Queue[M]) nextBatch() int {
+	limit := min(q.sendable(), q.outbox.cfg.Batch)
+	bytes := 0
+	for n, e := range q.entries[:limit] {
+		bytes += e.Bytes
+		if bytes > BatchBytes && n > 0 {
+			return n
+		}
+	}
+	return limit
+}
+
+// results collects the queues whose batches have ended, so that one event handles many of them.
+type results[M any] struct {
+	take func() // the event that is posted for the first result
+
+	mu     sync.Mutex
+	queues []*Queue[M] // each queue at most once
+}
+
+// Finish reports the end of the queue's batch. A nil error means that the messages are durable in the
+// receiving shard. Any goroutine may call Finish.
+func (q *Queue[M]) Finish(err error) {
+	r := &q.outbox.results
+	r.mu.Lock()
+	q.result = err
+	r.queues = append(r.queues, q)
+	first := len(r.queues) == 1
+	r.mu.Unlock()
+	if first {
+		q.outbox.shard.Post(r.take)
+	}
+}
+
+func (o *Outbox[M]) takeResults() {
+	r := &o.results
+	r.mu.Lock()
+	queues := r.queues
+	r.queues = nil
+	r.mu.Unlock()
+	for _, q := range queues {
+		sent := q.sending
+		q.sending = 0
+		o.inFlight--
+		if q.result == nil {
+			o.delivered(q, sent)
+		} else {
+			o.failed(q, q.result)
+		}
+	}
+}
+
+// delivered removes the first n messages of a queue.
+func (o *Outbox[M]) delivered(q *Queue[M], n int) {
+	q.failures = 0
+	for _, e := range q.entries[:min(n, q.encoded)] { // the others have no record
+		o.settled = append(o.settled, record.AppendOutboxKey(nil, q.to, e.Number))
+	}
+	o.remove(q, 0, n)
+	o.markReady(q)
+}
+
+// failed schedules the retry of a queue's batch.
+func (o *Outbox[M]) failed(q *Queue[M], err error) {
+	delay := min(firstDelay<<min(q.failures, 20), lastDelay)
+	q.failures++
+	q.retryAt = int64(time.Since(origin) + delay)
+	o.retryAt.Store(host.Earlier(o.retryAt.Load(), q.retryAt))
+	if delay == lastDelay {
+		o.shard.Log().Warn("cannot deliver messages to another shard; retrying",
+			slog.Any("shard", o.shard.ID()), slog.Any("to", q.to), slog.Int("messages", len(q.entries)), slog.Any("err", err))
+	}
+}
+
+// RetryDue reports whether Retry has work to do at the given time. Any goroutine may call it.
+func (o *Outbox[M]) RetryDue(now time.Time) bool {
+	at := o.retryAt.Load()
+	return at != 0 && at <= int64(now.Sub(origin))
+}
+
+// Retry makes the failed batches whose delay has passed ready again, and repeats a failed load.
+func (o *Outbox[M]) Retry() {
+	o.Load()
+	now := int64(time.Since(origin))
+	next := int64(0)
+	for _, q := range o.queues {
+		if q.retryAt == 0 {
+			continue
+		}
+		if q.retryAt > now {
+			next = host.Earlier(next, q.retryAt)
+			continue
+		}
+		q.retryAt = 0
+		o.markReady(q)
+	}
+	o.retryAt.Store(next)
+}

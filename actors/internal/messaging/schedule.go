@@ -1,0 +1,182 @@
+package messaging
+
+import (
+	"cmp"
+	"math"
+	"slices"
+)
+
+// Message is what an agenda holds. Its name and its origin must not change while it is in an agenda.
+type Message interface {
+	comparable
+	// Place returns memory that belongs to the agenda.
+	Place() *Place
+	// ReminderName returns the name by which the message is canceled, or "".
+	ReminderName() string
+	// GetOriginNumber returns the number in the message's ID.
+	GetOriginNumber() uint64
+}
+
+// Place is the part of a message that belongs to its agenda. It is zero while the message is in none.
+type Place struct {
+	slot     int    // one more than the message's index in Agenda.slots
+	since    int64  // when the message joined the agenda
+	ticket   uint64 // the message's key in Agenda.byTicket
+	severity Severity
+}
+
+// Taken reports whether the message is in an agenda.
+func (p *Place) Taken() bool { return p.slot != 0 }
+
+// NoTurn is the due time of a message that is not waiting for a time.
+const NoTurn = math.MaxInt64
+
+// Status is all that can change about a message.
+type Status struct {
+	// Due is when the message needs its next turn, or NoTurn.
+	Due int64
+	// Ticket is the place of a task in its shard's queue, or 0.
+	Ticket   uint64
+	Severity Severity
+}
+
+// Severity identifies the messages that have the same effect on the summary of an inbox's troubles. It is zero for
+// a message that has no effect.
+type Severity struct{ Failed, Stuck, Kept, Unserved bool }
+
+// Schedule is a set of messages. The zero value is empty. Only the shard's turn may use an agenda.
+type Schedule[M Message] struct {
+	slots    heap[M]
+	troubled map[Severity]map[M]struct{}
+
+	byName             index[string, M]
+	byOrigin, byTicket index[uint64, M]
+}
+
+// Len returns the number of messages.
+func (a *Schedule[M]) Len() int { return len(a.slots) }
+
+// All yields the messages in no particular order. The agenda must not change meanwhile.
+func (a *Schedule[M]) All(yield func(M) bool) {
+	for _, slot := range a.slots {
+		if !yield(slot.msg) {
+			return
+		}
+	}
+}
+
+// Add adds a message that has been waiting since the given time. A due time before that does not put it ahead of the
+// messages that were already due. The number orders the messages that are due at the same time.
+func (a *Schedule[M]) Add(msg M, number uint64, since int64, status Status) {
+	*msg.Place() = Place{since: since}
+	a.slots.push(slot[M]{max(status.Due, since), number, msg})
+	a.byName.add(msg.ReminderName(), msg)
+	a.byOrigin.add(msg.GetOriginNumber(), msg)
+	a.Update(msg, status)
+}
+
+// Remove removes a message of the agenda.
+func (a *Schedule[M]) Remove(msg M) {
+	place := msg.Place()
+	a.slots.remove(place.slot - 1)
+	a.byName.remove(msg.ReminderName(), msg)
+	a.byOrigin.remove(msg.GetOriginNumber(), msg)
+	a.byTicket.remove(place.ticket, msg)
+	a.classify(msg, place, Severity{})
+	*place = Place{}
+	if len(a.slots) == 0 && cap(a.slots) > unindexed {
+		*a = Schedule[M]{} // maps and slices do not shrink
+	}
+}
+
+// Update changes the status of a message of the agenda.
+func (a *Schedule[M]) Update(msg M, status Status) {
+	place := msg.Place()
+	if i, rank := place.slot-1, max(status.Due, place.since); a.slots[i].rank != rank {
+		a.slots[i].rank = rank
+		a.slots.fix(i)
+	}
+	if status.Ticket != place.ticket {
+		a.byTicket.remove(place.ticket, msg)
+		a.byTicket.add(status.Ticket, msg)
+		place.ticket = status.Ticket
+	}
+	a.classify(msg, place, status.Severity)
+}
+
+// classify moves a message to a group of a.troubled.
+func (a *Schedule[M]) classify(msg M, place *Place, to Severity) {
+	if to == place.severity {
+		return
+	}
+	delete(a.troubled[place.severity], msg)
+	place.severity = to
+	if to == (Severity{}) {
+		return
+	}
+	if a.troubled == nil {
+		a.troubled = make(map[Severity]map[M]struct{})
+	}
+	if a.troubled[to] == nil {
+		a.troubled[to] = make(map[M]struct{})
+	}
+	a.troubled[to][msg] = struct{}{}
+}
+
+// First returns the next message that needs a turn, or the zero value.
+func (a *Schedule[M]) First() (first M) {
+	if len(a.slots) > 0 && a.slots[0].rank != NoTurn {
+		first = a.slots[0].msg
+	}
+	return first
+}
+
+// AppendNamed appends the messages that have a name.
+func (a *Schedule[M]) AppendNamed(to []M, name string) []M {
+	return a.byName.find(to, a.slots, M.ReminderName, name)
+}
+
+// WithOrigin returns the messages that have an origin.
+func (a *Schedule[M]) WithOrigin(origin uint64) []M {
+	return a.byOrigin.find(nil, a.slots, M.GetOriginNumber, origin)
+}
+
+// WithTicket returns the task that has a ticket, or the zero value.
+func (a *Schedule[M]) WithTicket(ticket uint64) (task M) {
+	found := a.byTicket.find(make([]M, 0, 1), a.slots, func(msg M) uint64 { return msg.Place().ticket }, ticket)
+	if len(found) > 0 {
+		task = found[0]
+	}
+	return task
+}
+
+// Troubled yields one message of each severity that is not zero.
+func (a *Schedule[M]) Troubled(yield func(M) bool) {
+	for _, group := range a.troubled {
+		for msg := range group {
+			if !yield(msg) {
+				return
+			}
+			break
+		}
+	}
+}
+
+// Sorted returns all messages: first the urgent ones, then those that wait for no time, and then the others in the
+// order of their turns.
+func (a *Schedule[M]) Sorted(urgent func(M) bool) []M {
+	slots := slices.Clone(a.slots)
+	for i := range slots {
+		if slot := &slots[i]; urgent(slot.msg) {
+			slot.rank = -1
+		} else if slot.rank == NoTurn {
+			slot.rank = 0
+		}
+	}
+	slices.SortFunc(slots, func(a, b slot[M]) int { return cmp.Or(cmp.Compare(a.rank, b.rank), cmp.Compare(a.number, b.number)) })
+	sorted := make([]M, len(slots))
+	for i, slot := range slots {
+		sorted[i] = slot.msg
+	}
+	return sorted
+}

@@ -1,0 +1,303 @@
+package query
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/text/duration"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+const (
+	// cursorLife is how long a follower may stay behind.
+	cursorLife = 7 * 24 * time.Hour
+	// DeletionsKept is how long a deleted grain keeps its entry among the changes. The margin over
+	// cursorLife allows for differences between clocks.
+	DeletionsKept = cursorLife + 24*time.Hour
+)
+
+// place is the position of a follower.
+type place struct {
+	// since is a time before which the follower has seen every deletion that concerns it, in Unix
+	// milliseconds.
+	since int64
+	// numbers holds, for each shard, the number up to which the follower has seen all changes.
+	numbers []uint64
+}
+
+// encode writes each number as the difference from the one before, because most shards share an epoch.
+// A shard without changes takes one byte.
+func (p *place) encode() []byte {
+	b, last := binary.AppendVarint(nil, p.since), uint64(0)
+	for _, n := range p.numbers {
+		if n == 0 {
+			b = append(b, 0)
+			continue
+		}
+		step := int64(n - last)
+		if step >= 0 {
+			step++
+		}
+		b, last = binary.AppendVarint(b, step), n
+	}
+	return b
+}
+
+func decodePlace(b []byte) (p place, ok bool) {
+	var width int
+	if p.since, width = binary.Varint(b); width <= 0 {
+		return place{}, false
+	}
+	last := uint64(0)
+	for b = b[width:]; len(b) > 0; b = b[width:] {
+		var step int64
+		if step, width = binary.Varint(b); width <= 0 {
+			return place{}, false
+		}
+		if step == 0 {
+			p.numbers = append(p.numbers, 0)
+			continue
+		}
+		if step > 0 {
+			step--
+		}
+		last += uint64(step)
+		p.numbers = append(p.numbers, last)
+	}
+	return p, true
+}
+
+// shardChanges is what one shard contributes to a page of changes.
+type shardChanges struct {
+	// lineage changes if the shard loses commits; see storage.LineageKey. It is empty until an owner
+	// that tracks changes has stored it.
+	lineage string
+	// held lists the grains that a transaction may have changed already; see kind.Held.
+	held []hit
+	// head is the shard's highest number before the entries were read, or 0 if it is below the follower's.
+	head uint64
+	hits []hit
+	// span is the first span that does not end below the follower's number, or nil.
+	span *record.Span
+	// delivered counts the hits that the page has.
+	delivered int
+}
+
+var errOtherStore = failure.New(failure.CursorAhead,
+	"the cursor belongs to another store, or the store has been restored or has lost commits since; discard the copy of the grains, and start again with an empty cursor")
+
+// Changes returns a page of the changes of a kind. The limit of the request must be positive.
+//
+// The entries of a shard are not read from a snapshot: a grain can move to a higher number while the scan
+// is between the two. So the scan goes beyond the shard's highest number, or a busy grain would never be
+// delivered. But the cursor does not pass that number, because the scan may have missed later entries.
+func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeyServiceChangesRequest) (*quernv1.KeyServiceChangesResponse, error) {
+	index := kind.Index{Name: kind.Changes}
+	if !slices.Contains(k.Indexes(), index) {
+		return nil, failure.New(failure.UnknownMethod, "%s does not track its changes; add TrackChanges to its declaration", in.GetKind())
+	}
+	c, now := cursors{query: fingerprint(k.Name(), kind.Changes)}, s.Time()
+	at, store, err := s.placeOf(c, in.GetAfter(), now)
+	if err != nil {
+		return nil, err
+	}
+	limit, marked := recordsPerShard(int(in.GetLimit()), s.Shards), make(markers, s.Shards)
+	shards, settled, err := s.findSettled(ctx, k.Name(), at, int(in.GetLimit()), marked)
+	if err != nil {
+		return nil, err
+	}
+	if in.GetAfter() != "" && store != s.storeAt(at, shards) {
+		return nil, errOtherStore
+	}
+	if now.Sub(time.UnixMilli(at.since)) > cursorLife {
+		return nil, failure.New(failure.CursorTrimmed, "the follower has not caught up for more than %s, so deletions may be missing; "+
+			"discard the copy of the grains, and start again with an empty cursor", duration.Format(cursorLife))
+	}
+	if at.lost(shards) {
+		return nil, errLostChanges
+	}
+	stuck, unbuilt := marked.check(k.Name(), index, s.allShards())
+	if stuck {
+		return nil, unbuilt
+	}
+	hits, err := s.readHits(ctx, k.Name(), interleave(shards, int(in.GetLimit())), nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	complete := at.advance(shards, hits, limit)
+	if complete {
+		at.since = now.UnixMilli()
+	}
+	c.store = s.storeAt(at, shards)
+	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && settled && unbuilt == nil}
+	out.Changes, err = s.describeChanges(ctx, k, hits, in.GetBinary())
+	return out, err
+}
+
+// storeAt returns a fingerprint of the store, and of the lineages of the shards from which a follower has seen
+// changes.
+func (s *Scanner) storeAt(at place, shards []shardChanges) uint32 {
+	parts := append(make([]string, 0, 1+len(shards)), string(s.Store[:]))
+	for i, number := range at.numbers {
+		if number != 0 {
+			parts = append(parts, shards[i].lineage)
+		}
+	}
+	return fingerprint(parts...)
+}
+
+// placeOf decodes a cursor, and also returns the fingerprint of its store.
+func (s *Scanner) placeOf(c cursors, cursor string, now time.Time) (at place, store uint32, err error) {
+	if cursor == "" {
+		return place{since: now.UnixMilli(), numbers: make([]uint64, s.Shards)}, 0, nil
+	}
+	position, store, err := c.decode(cursor)
+	if err != nil {
+		return at, 0, err
+	}
+	at, ok := decodePlace(position)
+	switch {
+	case !ok:
+		return at, 0, errMalformedCursor
+	case len(at.numbers) != s.Shards:
+		return at, 0, errOtherStore
+	default:
+		return at, store, nil
+	}
+}
+
+// findChanges reads from each shard its marker, its lineage, its held grains, its highest number, up to limit
+// entries that follow the place, and the span of the place, in that order.
+func (s *Scanner) findChanges(ctx context.Context, name string, at place, limit int, marked markers) ([]shardChanges, error) {
+	prefix, markerKey := record.AppendIndexPrefix(nil, name, kind.Changes), record.MarkerKey(name)
+	end, lineageKey := record.PrefixEnd(prefix), []byte{record.TableLineage}
+	held := record.AppendIndexPrefix(nil, name, kind.Held)
+	heldEnd, spansEnd := record.PrefixEnd(held), record.PrefixEnd(markerKey)
+	// The probes of each shard, in order.
+	const (
+		ofMarker = iota
+		ofLineage
+		ofHeld
+		ofHead
+		ofEntries
+		ofSpan
+		perShard
+	)
+	probes := make([]storage.Probe, 0, perShard*s.Shards)
+	for shard, number := range at.numbers {
+		seen := binary.BigEndian.AppendUint64(slices.Clip(prefix), number)
+		next := binary.BigEndian.AppendUint64(slices.Clip(prefix), number+1)
+		probes = append(probes,
+			storage.Probe{Shard: uint32(shard), From: markerKey},
+			storage.Probe{Shard: uint32(shard), From: lineageKey},
+			storage.Probe{Shard: uint32(shard), From: held, To: heldEnd, Limit: maxHeld},
+			storage.Probe{Shard: uint32(shard), From: seen, To: end, Limit: 1, Backward: true},
+			storage.Probe{Shard: uint32(shard), From: next, To: end, Limit: limit},
+			storage.Probe{Shard: uint32(shard), From: record.SpanKey(name, number), To: spansEnd, Limit: 1, Values: true})
+	}
+	shards, memo := make([]shardChanges, s.Shards), s.memoOf(name)
+	err := s.survey(ctx, probes, func(i int, key, value []byte) {
+		p := &probes[i]
+		switch of, probe := &shards[p.Shard], i%perShard; {
+		case probe == ofMarker:
+			marked[p.Shard] = memo.marker(p.Shard, value)
+		case probe == ofLineage:
+			of.lineage = string(value)
+		case probe == ofHeld && len(key) > len(held)+8:
+			position := bytes.Clone(key[len(held):])
+			of.held = append(of.held, hit{shard: p.Shard, position: position, key: string(position[8:])})
+		case probe == ofSpan:
+			of.span = new(record.ParseSpan(value))
+		case of.lineage == "": // a loss of the entry could go unnoticed
+		case len(key) <= len(prefix)+8: // malformed
+		case probe == ofHead:
+			of.head = binary.BigEndian.Uint64(key[len(prefix):])
+		default:
+			position := bytes.Clone(key[len(prefix):])
+			of.hits = append(of.hits, hit{shard: p.Shard, position: position, key: string(position[8:])})
+		}
+	})
+	return shards, err
+}
+
+// interleave returns up to limit hits, one from each shard in turn. The order of the shards is random, so that
+// small pages starve none of them.
+func interleave(shards []shardChanges, limit int) (hits []*hit) {
+	active := make([]*shardChanges, 0, len(shards))
+	for i := range shards {
+		if len(shards[i].hits) > 0 {
+			active = append(active, &shards[i])
+		}
+	}
+	rand.Shuffle(len(active), func(i, j int) { active[i], active[j] = active[j], active[i] })
+	for rank := 0; len(active) > 0 && len(hits) < limit; rank++ {
+		for _, of := range active {
+			hits = append(hits, &of.hits[rank])
+		}
+		active = slices.DeleteFunc(active, func(of *shardChanges) bool { return len(of.hits) == rank+1 })
+	}
+	return hits[:min(len(hits), limit)]
+}
+
+// advance moves a place past the hits of a page, and reports whether the page has completed every shard.
+func (p *place) advance(shards []shardChanges, hits []*hit, limit int) (complete bool) {
+	for _, h := range hits {
+		shards[h.shard].delivered++
+	}
+	complete = true
+	for i := range shards {
+		of := &shards[i]
+		reached := of.head
+		complete = complete && of.lineage != ""
+		if of.delivered < len(of.hits) || len(of.hits) == limit {
+			complete = false
+			reached = 0
+			if of.delivered > 0 {
+				reached = min(of.head, binary.BigEndian.Uint64(of.hits[of.delivered-1].position))
+			}
+		}
+		if of.delivered > 0 {
+			reached = max(reached, 1) // makes the cursor depend on the shard's lineage
+		}
+		p.numbers[i] = max(p.numbers[i], reached)
+	}
+	return complete
+}
+
+// describeChanges returns the latest state of each grain that the hits name.
+func (s *Scanner) describeChanges(ctx context.Context, k kind.Indexer, hits []*hit, binaryStates bool) ([]*quernv1.ChangedGrain, error) {
+	// A scan meets a grain twice if the grain changes meanwhile. Each read of its state is later than the
+	// scan, so any one of them will do.
+	seen := make(map[string]bool, len(hits))
+	hits = slices.DeleteFunc(hits, func(h *hit) bool {
+		again := seen[h.key]
+		seen[h.key] = true
+		return again
+	})
+	changes, out := make([]quernv1.ChangedGrain, len(hits)), make([]*quernv1.ChangedGrain, len(hits))
+	for i, h := range hits {
+		out[i] = &changes[i]
+		out[i].Key, out[i].Deleted = h.key, len(h.state) == 0
+		out[i].Version = max(h.envelope.Change, binary.BigEndian.Uint64(h.position))
+	}
+	if err := s.present(ctx, k, hits, binaryStates); err != nil {
+		return nil, err
+	}
+	for i, h := range hits {
+		out[i].StateVersion = k.StateVersion()
+		if h.isJSON {
+			out[i].State = string(h.state)
+		} else {
+			out[i].BinaryState = h.state
+		}
+	}
+	return out, nil
+}

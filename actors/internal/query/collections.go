@@ -1,0 +1,174 @@
+package query
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/base64"
+	"encoding/json"
+	"slices"
+	"unicode/utf8"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// readHeads returns the heads of a grain's collections.
+func (s *Scanner) readHeads(ctx context.Context, shard uint32, name, key string) ([]record.Head, error) {
+	stored, err := s.readRecord(ctx, shard, record.AppendHeadsKey(nil, name, key))
+	if err != nil {
+		return nil, err
+	}
+	heads, err := record.DecodeHeads(stored)
+	if err != nil {
+		return nil, undecodable(name, key, err)
+	}
+	return heads, nil
+}
+
+// HasCollections reports whether any grain in a store has a collection.
+func HasCollections(ctx context.Context, store storage.Reader, shards uint32) (found bool, err error) {
+	for shard := uint32(0); shard < shards && !found && err == nil; shard++ {
+		err = store.Scan(ctx, shard, []byte{record.TableHeads}, []byte{record.TableHeads + 1}, func(_, _ []byte) bool {
+			found = true
+			return false
+		})
+	}
+	return found, err
+}
+
+// Describe adds a description of its collections to each of the keys, which must be of the kind k.
+// The description includes no entries, and is omitted if the collections cannot be decoded.
+func (s *Scanner) Describe(ctx context.Context, k Kind, keys []*quernv1.ListedKey) error {
+	byShard := make([][]*quernv1.ListedKey, s.Shards)
+	for _, one := range keys {
+		shard := keyspace.Shard(one.GetKey(), uint32(s.Shards))
+		byShard[shard] = append(byShard[shard], one)
+	}
+	return s.eachShard(func(shard uint32) error { return s.describeShard(ctx, shard, k.Name(), byShard[shard]) })
+}
+
+// describeShard is like Describe for the keys of one shard.
+func (s *Scanner) describeShard(ctx context.Context, shard uint32, name string, keys []*quernv1.ListedKey) error {
+	if len(keys) == 0 {
+		return nil
+	}
+	records := make([][]byte, len(keys))
+	for i, one := range keys {
+		records[i] = record.AppendHeadsKey(nil, name, one.GetKey())
+	}
+	// A deleted grain keeps the sequence numbers of its feeds, so a grain without entries is
+	// described only if it has a state.
+	var states [][]byte
+	var empty []int
+	heads := make([][]record.Head, len(keys))
+	describe := func(i int) {
+		for _, h := range heads[i] {
+			keys[i].Collections = append(keys[i].Collections, &quernv1.ListedCollection{Name: h.Name, KeyType: string(h.KeyType), Len: h.Len, Last: h.Last})
+		}
+	}
+	err := s.Records.Read(ctx, shard, records, func(i int, value []byte) {
+		if heads[i], _ = record.DecodeHeads(value); record.HasEntries(heads[i]) {
+			describe(i)
+		} else {
+			empty, states = append(empty, i), append(states, record.AppendStateKey(nil, name, keys[i].GetKey()))
+		}
+	})
+	if err != nil || states == nil {
+		return err
+	}
+	return s.Records.Read(ctx, shard, states, func(n int, state []byte) {
+		if len(record.WithoutEnvelope(state)) > 0 {
+			describe(empty[n])
+		}
+	})
+}
+
+// entryPageBytes limits the size of a page of entries. A page may exceed the limit by one entry.
+const entryPageBytes = 1 << 20
+
+// Entries returns a page of one collection of a grain of the kind k. It fails with INVALID_FIELD if
+// the collection is neither declared nor stored, or if q.After is not a valid key for the
+// collection.
+func (s *Scanner) Entries(ctx context.Context, k Kind, key string, q *quernv1.EntryQuery) (*quernv1.EntryPage, error) {
+	shard := keyspace.Shard(key, uint32(s.Shards))
+	state, err := s.readRecord(ctx, shard, record.AppendStateKey(nil, k.Name(), key))
+	if err == nil {
+		_, _, err = s.readUnheld(ctx, shard, k.Name(), key, state)
+	}
+	if err != nil {
+		return nil, err
+	}
+	h, err := s.findHead(ctx, k, shard, key, q.GetCollection())
+	if err != nil {
+		return nil, err
+	}
+	keys, prefix := h.Entries(k.Name(), key)
+	if q.GetAfter() != "" {
+		after, err := h.KeyType.FromJSON([]byte(q.GetAfter()))
+		if err != nil {
+			return nil, failure.New(failure.InvalidField, "cannot start listing after the key %.100s in collection %s: %v", q.GetAfter(), h.Name, err)
+		}
+		if after = slices.Concat(prefix, after); q.GetBackward() {
+			keys.To = slices.MinFunc([][]byte{keys.To, after}, bytes.Compare)
+		} else {
+			keys.From = slices.MaxFunc([][]byte{keys.From, append(after, 0)}, bytes.Compare)
+		}
+	}
+	if bytes.Compare(keys.From, keys.To) >= 0 {
+		return new(quernv1.EntryPage), nil
+	}
+	scan := s.Records.Scan
+	if q.GetBackward() {
+		scan = s.Records.ScanBackward
+	}
+	page, size := new(quernv1.EntryPage), 0
+	var failed error
+	err = scan(ctx, shard, keys.From, keys.To, func(key, value []byte) bool {
+		if n := len(page.GetEntries()); n > 0 && (n >= int(q.GetLimit()) || size >= entryPageBytes) {
+			page.Next = page.GetEntries()[n-1].GetKey()
+			return false
+		}
+		var e *quernv1.KeyEntry
+		if e, failed = exportEntry(&k, h, key[len(prefix):], value); failed == nil {
+			page.Entries = append(page.Entries, &quernv1.ListedEntry{Key: e.GetKey(), Value: shownValue(e), AtMs: e.GetAtMs()})
+			size += len(e.GetKey()) + len(e.GetValue())
+		}
+		return failed == nil
+	})
+	return page, cmp.Or(err, failed)
+}
+
+// findHead returns the head of a collection. If the collection is declared but not stored,
+// findHead returns an empty head.
+func (s *Scanner) findHead(ctx context.Context, k Kind, shard uint32, key, name string) (*record.Head, error) {
+	heads, err := s.readHeads(ctx, shard, k.Name(), key)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	if keeper := k.Keeper(); keeper != nil {
+		for _, c := range keeper.Collections() {
+			if heads = append(heads, record.Head{Collection: c}); !fanout.IsCollection(c.Name) {
+				names = append(names, c.Name)
+			}
+		}
+	}
+	at := slices.IndexFunc(heads, func(h record.Head) bool { return h.Name == name })
+	if at < 0 {
+		return nil, failure.New(failure.InvalidField, "%s has no collection %.100q; its collections are %q", k.Name(), name, names)
+	}
+	return &heads[at], nil
+}
+
+// shownValue returns the value of an entry as JSON.
+func shownValue(e *quernv1.KeyEntry) string {
+	if e.GetType() == 0 && json.Valid(e.GetValue()) && utf8.Valid(e.GetValue()) {
+		return string(e.GetValue())
+	}
+	return `{"base64":"` + base64.StdEncoding.EncodeToString(e.GetValue()) + `"}`
+}

@@ -1,0 +1,284 @@
+package query
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// maxConditions limits the conditions of one query.
+const maxConditions = 64
+
+// ErrEntry means that an entry does not have the type of its index.
+var ErrEntry = errors.New("an entry of the index is malformed")
+
+// Criteria selects entries by their positions. A position is an entry's key after the prefix of its index: the
+// value, followed by the grain's key. In the index without a name, it is only the grain's key.
+//
+// A Criteria must not be used concurrently.
+type Criteria struct {
+	index kind.Index
+	types []string
+	// widths has the size of each field, or 0 for a string.
+	widths []int
+	tag    string
+	// from and to are the range of positions, and tests are the conditions that the range does not imply.
+	from, to []byte
+	tests    []test
+	// conditions is the result of Conditions.
+	conditions []string
+
+	// position is the last argument of Match. Its field i is position[starts[i]:starts[i+1]].
+	position []byte
+	starts   []int
+}
+
+// test is a condition on the fields from first to end-1. It holds if low <= their encoding < high, unless it
+// is negated.
+type test struct {
+	first, end     int
+	low, high      []byte
+	equal, negated bool
+	// bound is true for <, <=, > and >=. mayBeNow is true if the constant is a time, in any usual form.
+	bound, mayBeNow bool
+}
+
+// timePattern matches a constant that begins with a date, or is large enough for a Unix time.
+var timePattern = regexp.MustCompile(`^"?(\d{4}-\d\d-\d\d|\d{10})`)
+
+var widths = map[string]int{kind.KeyInt: 8, kind.KeyUint: 8, kind.KeyBool: 1, kind.KeyTime: 12}
+
+// NewCriteria returns the criteria for some conditions, and for a tag that may be empty. It fails with INVALID_FIELD.
+func NewCriteria(index kind.Index, where []*quernv1.IndexCondition, tag string) (*Criteria, error) {
+	if len(where) > maxConditions {
+		return nil, failure.New(failure.InvalidField, "too many conditions: %d, limit %d", len(where), maxConditions)
+	}
+	c := &Criteria{index: index, types: strings.Split(string(index.Type), ","), tag: tag}
+	c.starts = make([]int, len(c.types)+1)
+	for _, t := range c.types {
+		c.widths = append(c.widths, widths[t])
+	}
+	for _, condition := range where {
+		t, err := c.newTest(condition)
+		if err != nil {
+			return nil, err
+		}
+		c.tests = append(c.tests, t)
+		if !t.bound {
+			c.conditions = append(c.conditions, t.identity())
+		}
+	}
+	c.plan()
+	for _, t := range c.tests {
+		if t.bound && !t.mayBeNow {
+			c.conditions = append(c.conditions, t.identity())
+		}
+	}
+	slices.Sort(c.conditions)
+	c.conditions = slices.Compact(c.conditions)
+	return c, nil
+}
+
+func (t *test) identity() string {
+	return fmt.Sprintf("%d %d %x %x %t", t.first, t.end, t.low, t.high, t.negated)
+}
+
+// Conditions identifies the conditions that must not change between pages, whatever their order and their spelling. It
+// omits the bounds that may follow the clock, and those that only narrow the range. Cursors depend on the result, so its
+// form must not change.
+func (c *Criteria) Conditions() []string { return c.conditions }
+
+// Lookup returns the index and the type of a field, given its name or its position. It fails with INVALID_FIELD.
+func (c *Criteria) Lookup(field string) (i int, fieldType string, err error) {
+	i = slices.Index(c.index.FieldNames(), field)
+	if position, err := strconv.Atoi(field); err == nil {
+		i = position - 1
+	}
+	if i < 0 || i >= len(c.types) {
+		has := cmp.Or(strings.Join(c.index.FieldNames(), ", "), "only the field 1")
+		return 0, "", failure.New(failure.InvalidField, "the values have no field %.100q; they have %s", field, has)
+	}
+	return i, c.types[i], nil
+}
+
+// Name returns the name of a field for a message.
+func (c *Criteria) Name(i int) string {
+	if names := c.index.FieldNames(); i < len(names) {
+		return names[i]
+	}
+	return "field " + strconv.Itoa(i+1)
+}
+
+func (c *Criteria) newTest(condition *quernv1.IndexCondition) (t test, err error) {
+	types := c.types
+	if condition.GetField() != "" {
+		if t.first, _, err = c.Lookup(condition.GetField()); err != nil {
+			return t, err
+		}
+		types = types[t.first : t.first+1]
+	}
+	constant, fields, err := encode(types, condition.GetValue(), c.index.Name != "")
+	if err != nil {
+		return t, failure.Wrap(err, failure.InvalidField, "invalid condition on %s: %v", c.Name(t.first), err)
+	}
+	t.end = t.first + fields
+	above := append(slices.Clip(constant), 0) // nothing follows a grain's key
+	if c.index.Name != "" {
+		above = prefixEnd(constant)
+	}
+	t.high = kind.KeyEnd
+	t.bound = strings.ContainsAny(condition.GetOperator(), "<>")
+	t.mayBeNow = c.types[t.end-1] == kind.KeyTime || timePattern.MatchString(condition.GetValue())
+	switch operator := cmp.Or(condition.GetOperator(), "="); operator {
+	case "=", "!=":
+		t.low, t.high = constant, above
+		t.equal, t.negated = operator == "=", operator == "!="
+	case "<":
+		t.high = constant
+	case "<=":
+		t.high = above
+	case ">":
+		t.low = above
+	case ">=":
+		t.low = constant
+	case "^=":
+		if c.types[t.end-1] != kind.KeyString {
+			return t, failure.New(failure.InvalidField, "the operator ^= needs a string, but %s has the type %s",
+				c.Name(t.end-1), c.types[t.end-1])
+		}
+		if c.index.Name != "" {
+			constant = constant[:len(constant)-len(terminator)]
+		}
+		t.low, t.high = constant, prefixEnd(constant)
+	default:
+		return t, failure.New(failure.InvalidField, "unknown operator %.20q; use =, !=, <, <=, >, >= or ^=", operator)
+	}
+	return t, nil
+}
+
+// terminator ends each string of a value.
+var terminator = kind.AppendKeyString(nil, "", false)
+
+// prefixEnd returns a bound that separates the positions with a prefix from the higher ones.
+func prefixEnd(prefix []byte) []byte {
+	if end := record.PrefixEnd(prefix); end != nil {
+		return end
+	}
+	return kind.KeyEnd
+}
+
+// plan sets the range, and removes the tests that it implies.
+func (c *Criteria) plan() {
+	var fixed []byte // the leading fields, on which all matches agree
+	next := 0        // the field after them
+	for {
+		at := slices.IndexFunc(c.tests, func(t test) bool { return t.equal && t.first == next && t.end < len(c.types) })
+		if at < 0 {
+			break
+		}
+		fixed = append(fixed, c.tests[at].low...)
+		next = c.tests[at].end
+		c.tests = slices.Delete(c.tests, at, at+1)
+	}
+	c.from, c.to = fixed, prefixEnd(fixed)
+	var others []test
+	for _, t := range c.tests {
+		if t.first != next || t.negated {
+			others = append(others, t)
+			continue
+		}
+		if from := slices.Concat(fixed, t.low); bytes.Compare(from, c.from) > 0 {
+			c.from = from
+		}
+		if to := slices.Concat(fixed, t.high); bytes.Compare(to, c.to) < 0 && !bytes.Equal(t.high, kind.KeyEnd) {
+			c.to = to
+		}
+	}
+	c.tests = others
+}
+
+// Range returns the keys that can match, given the prefix of the index: from <= key < to.
+func (c *Criteria) Range(prefix []byte) (from, to []byte) {
+	if bytes.Equal(c.to, kind.KeyEnd) {
+		return slices.Concat(prefix, c.from), record.PrefixEnd(prefix)
+	}
+	return slices.Concat(prefix, c.from), slices.Concat(prefix, c.to)
+}
+
+// InRange reports whether a position lies in the range.
+func (c *Criteria) InRange(position []byte) bool {
+	return bytes.Compare(c.from, position) <= 0 && bytes.Compare(position, c.to) < 0
+}
+
+// Match reports whether a position in the range meets all conditions. It fails with [ErrEntry].
+func (c *Criteria) Match(position []byte) (bool, error) {
+	if !c.split(position) {
+		return false, ErrEntry
+	}
+	for i := range c.tests {
+		t := &c.tests[i]
+		fields := position[c.starts[t.first]:c.starts[t.end]]
+		inside := bytes.Compare(t.low, fields) <= 0 && bytes.Compare(fields, t.high) < 0
+		if inside == t.negated {
+			return false, nil
+		}
+	}
+	return c.tag == "" || keyspace.Tag(string(c.Key())) == c.tag, nil
+}
+
+// split finds the fields of a position, and reports whether it has them all.
+func (c *Criteria) split(position []byte) bool {
+	c.position = position
+	if c.index.Name == "" {
+		c.starts[1] = len(position)
+		return true
+	}
+	at := 0
+	for i, width := range c.widths {
+		if width == 0 {
+			width = stringWidth(position[at:])
+		}
+		at += width
+		if at > len(position) {
+			return false
+		}
+		c.starts[i+1] = at
+	}
+	return true
+}
+
+// stringWidth returns the size of the string at the start of b, or more than len(b) if the string does not end.
+func stringWidth(b []byte) int {
+	for at := 0; ; at += 2 { // skips an escaped zero
+		zero := bytes.IndexByte(b[min(at, len(b)):], 0)
+		if zero < 0 {
+			return len(b) + 1
+		}
+		at += zero
+		if at+1 < len(b) && b[at+1] == terminator[1] {
+			return at + len(terminator)
+		}
+	}
+}
+
+// Field returns the encoding of a field of the last position that was passed to Match.
+func (c *Criteria) Field(i int) []byte { return c.position[c.starts[i]:c.starts[i+1]] }
+
+// Key returns the grain's key in the last position that was passed to Match.
+func (c *Criteria) Key() []byte {
+	if c.index.Name == "" {
+		return c.position
+	}
+	return c.position[c.starts[len(c.types)]:]
+}

@@ -1,0 +1,100 @@
+package query
+
+import (
+	"encoding/base64"
+	"encoding/binary"
+	"hash/crc32"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/quern-io/quern/failure"
+)
+
+// A cursor is a fingerprint of its store, a fingerprint of its query, a position, and a checksum, in the
+// URL-safe form of base64. Followers store their cursors, so the encoding must not change.
+
+// cursors encodes and decodes the cursors of one query.
+type cursors struct{ store, query uint32 }
+
+const cursorOverhead = 3 * 4
+
+func fingerprint(parts ...string) uint32 {
+	b := make([]byte, 0, 32*len(parts))
+	for _, part := range parts {
+		b = append(binary.AppendUvarint(b, uint64(len(part))), part...)
+	}
+	return uint32(xxhash.Sum64(b))
+}
+
+func (c cursors) encode(position []byte) string {
+	b := make([]byte, 0, 3*(cursorOverhead+len(position))) // also has room for the text
+	b = binary.BigEndian.AppendUint32(b, c.store)
+	b = binary.BigEndian.AppendUint32(b, c.query)
+	b = append(b, position...)
+	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
+	return string(base64.RawURLEncoding.AppendEncode(b[len(b):], b))
+}
+
+var (
+	errMalformedCursor = failure.New(failure.InvalidCursor, "the cursor is malformed; pass a cursor exactly as it was returned, or an empty one to start at the beginning")
+	errOtherQuery      = failure.New(failure.InvalidCursor, "the cursor belongs to another kind, index, direction, tag or set of conditions; pass an empty cursor to start at the beginning")
+)
+
+// decode returns the position in a cursor, and the fingerprint of its store.
+func (c cursors) decode(cursor string) (position []byte, store uint32, err error) {
+	b, err := base64.RawURLEncoding.DecodeString(cursor)
+	if err != nil || len(b) < cursorOverhead {
+		return nil, 0, errMalformedCursor
+	}
+	b, sum := b[:len(b)-4], b[len(b)-4:]
+	switch {
+	case binary.BigEndian.Uint32(sum) != crc32.ChecksumIEEE(b):
+		return nil, 0, errMalformedCursor
+	case binary.BigEndian.Uint32(b[4:]) != c.query:
+		return nil, 0, errOtherQuery
+	default:
+		return b[8:], binary.BigEndian.Uint32(b), nil
+	}
+}
+
+// A stamp ties the position in a cursor to the conditions of its query. Release 0.5.0 takes a stamped position for a
+// plain one, so it sorts directly after the plain one in the query's direction:
+//
+//	forward:  the position,           00 00, the fingerprint, FF
+//	backward: the position minus one, FF FF, the fingerprint, FF
+//
+// A plain position ends with a grain's key, and UTF-8 has no byte FF. Only the same key with zero bytes
+// appended can lie between the two.
+type stamp struct {
+	conditions uint32
+	backward   bool
+}
+
+const stampBytes = 2 + 4 + 1
+
+// append appends a position with the stamp.
+func (s stamp) append(b, position []byte) []byte {
+	b = append(b, position...)
+	switch last := len(b) - 1; {
+	case !s.backward:
+		b = append(b, 0, 0)
+	case b[last] == 0:
+		return b
+	default:
+		b[last]--
+		b = append(b, 0xFF, 0xFF)
+	}
+	return append(binary.BigEndian.AppendUint32(b, s.conditions), 0xFF)
+}
+
+// remove makes a position plain, in place. It returns false if the position has another stamp.
+func (s stamp) remove(position []byte) (plain []byte, fits bool) {
+	end := len(position) - stampBytes
+	if end < 1 || position[len(position)-1] != 0xFF {
+		return position, true
+	}
+	if s.backward {
+		position[end-1]++
+	}
+	return position[:end], binary.BigEndian.Uint32(position[end+2:]) == s.conditions
+}

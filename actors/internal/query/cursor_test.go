@@ -1,0 +1,26 @@
+package query
+
+import (
+	"strings"
+	"testing"
+)
+
+// Release 0.5.0 compares a stamped position with the stored ones, and returns plain positions.
+func TestStampKeepsTheOrder(t *testing.T) {
+	positions := []string{"a", "a\x00b", "a\x01", "a/1", "a\U0010FFFF", "b", "c\x00", "a longer key", "é"}
+	for s, ahead := range map[stamp]int{{conditions: 7}: 1, {conditions: 7, backward: true}: -1} {
+		for _, plain := range positions {
+			stamped := string(s.append(nil, []byte(plain)))
+			for _, other := range positions {
+				if (strings.Compare(other, stamped) == ahead) != (strings.Compare(other, plain) == ahead) {
+					t.Errorf("%+v moves %q past %q", s, plain, other)
+				}
+			}
+			for _, position := range []string{plain, stamped} {
+				if got, fits := s.remove([]byte(position)); string(got) != plain || !fits {
+					t.Errorf("%+v reads %q as %q, %t", s, position, got, fits)
+				}
+			}
+		}
+	}
+}

@@ -1,0 +1,77 @@
+// Package query answers lists, index queries, totals and exports from the stored records, without turns.
+//
+// # Scans
+//
+// [Scanner] lists, finds, exports and compares keys by reading the records of all shards. It is
+// part of Quern's engine; programs do not import it.
+//
+// A scan runs no turns and loads no grains, so it works on any node, regardless of which nodes own
+// the shards. A scan sees only what has been committed; the caller must flush first if the store
+// can lag behind acknowledged writes.
+//
+// # Pages
+//
+// Keys are spread over the shards by a hash. To build a page, a [Scanner] reads from every shard a
+// few records that follow the previous page, and merges those records in key order. The page ends
+// as soon as the merge has used up the records that were read from a shard that has further
+// records. Beyond that point, the page could miss keys of that shard.
+//
+// # Queries
+//
+// A page of an index is merged in the same way. A query reads each shard's marker before its entries, and
+// again with the states, so it fails instead of missing a grain while the index is built or removed. It
+// drops an entry that the state's envelope does not list any more.
+//
+// A total checks the markers in the same way, including that of the index kind.Held, which earlier releases do not
+// maintain. It reads the states of only those grains that transactions hold; see package query.
+//
+// # Consistency of an export
+//
+// An export also finds keys that have kept results, fencing tokens, messages or the sequence number
+// of a feed, but no state. The store has no snapshots, so the export reads a key's results, its
+// messages and the heads of its collections twice, before and after reading the state. The export
+// tries again if the two reads disagree. The export gives up after a few tries, and then marks
+// the key as changed.
+//
+// A large key takes several pages, whose cursor carries the heads that belong to the exported state.
+// The entries of a feed never change, so appends do not disturb an export. The key is marked as
+// changed if an entry of a feed has been swept, or if a table's head changes before the table has
+// been read.
+//
+// If a key's kept results are numerous or keep changing, they are read only after the state. The
+// results then include the result of every write that the state reflects, so no retry is applied
+// twice, but they may also include the results of later writes.
+//
+// A message in transit is exported with its recipient. The export takes the message from the outbox
+// of the sender's shard, unless the recipient's shard has already accepted the message. The highest
+// accepted message number is also read both before and after the state. Each message that was in
+// transit when the export began therefore appears exactly once, either as a waiting message or
+// through its effect on the state. A message that is sent or becomes due between two pages can
+// appear on both pages or on neither. Pausing the grains does not prevent that, because calls still
+// send messages. The messages of a transaction that has committed count as in transit, so the first page
+// waits for the holds that contain them.
+//
+// # Conditions
+//
+// [Criteria] decides which entries of an index meet the conditions of a query. It does no I/O.
+//
+// The encoding of a value keeps the order of each field, so a condition is an interval of bytes. The conditions that
+// fix the leading fields, and those on the field after them, become one range of keys. The others are tested on each
+// entry in that range.
+//
+// # Totals
+//
+// [Tally] counts the entries of an index, and adds up one of their fields.
+//
+// Each grain must count exactly once, although its entries move while they are read. So a tally takes the keys that a
+// shard had at one moment (storage.KeyScanner). At that moment, a grain that a transaction holds has the entries of
+// both outcomes. Such a grain also has an entry in the index kind.Held, by which the tally leaves it out. The caller
+// adds it once the outcome is known.
+//
+// # Stores that are not shared
+//
+// [OwnerReader] reads the records of each shard from the node that owns it.
+//
+// With a durable store, every node can read all records. In a cluster that keeps its states in memory, only
+// a shard's owner has the shard's records, so lists, exports and comparisons fetch them from there.
+package query

@@ -1,0 +1,319 @@
+package query
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// query is one request for a page of an index. A query without an index reads the states themselves, as an
+// index whose values are the keys.
+type query struct {
+	*quernv1.KeyServiceFindRequest
+
+	kind    kind.Indexer
+	index   kind.Index
+	where   *Criteria
+	cursors cursors
+	stamp   stamp
+	shards  []uint32
+	// prefix is common to the keys of the entries. from and to bound the keys that are still to be read.
+	prefix, from, to []byte
+}
+
+// Find returns a page of the grains that match a request, whose limit must be positive. If the error is
+// INDEX_NOT_READY, the second result reports whether the index is being built.
+func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_ *quernv1.KeyServiceFindResponse, building bool, _ error) {
+	q, err := s.newQuery(k, in)
+	if err != nil {
+		return nil, false, err
+	}
+	out, building, err := s.find(ctx, q)
+	if err != nil { // an outdated marker may be the cause
+		s.memoOf(k.Name()).forgetMarkers()
+	}
+	return out, building, err
+}
+
+func (s *Scanner) find(ctx context.Context, q *query) (_ *quernv1.KeyServiceFindResponse, building bool, err error) {
+	k := q.kind
+	var complete completeness
+	if q.index.Name != "" {
+		if complete, building, err = s.requireComplete(ctx, k.Name(), q.shards, q.index); err != nil {
+			return nil, building, err
+		}
+	}
+	hits, next, err := s.findHits(ctx, q)
+	if err != nil {
+		return nil, false, err
+	}
+	after := make(markers, s.Shards)
+	read, err := s.readHits(ctx, k.Name(), hits[:min(len(hits), int(q.GetLimit()))], complete.shards, after)
+	if err != nil {
+		return nil, false, err
+	}
+	if len(read) < len(hits) {
+		next = read[len(read)-1].position
+	}
+	if err := complete.confirm(after); err != nil {
+		return nil, true, err
+	}
+	read = slices.DeleteFunc(read, q.outdated)
+	if q.GetKeysOnly() {
+		for _, h := range read {
+			h.state = nil
+		}
+	} else if err := s.present(ctx, k, read, q.GetBinary()); err != nil {
+		return nil, false, err
+	}
+	out, err := q.response(read, next)
+	return out, false, err
+}
+
+func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_ *query, err error) {
+	q := &query{KeyServiceFindRequest: in, kind: k}
+	if q.index, q.shards, err = s.sourceOf(k, in); err != nil {
+		return nil, err
+	}
+	if q.where, err = NewCriteria(q.index, in.GetWhere(), in.GetTag()); err != nil {
+		return nil, err
+	}
+	q.prefix = record.AppendStateKey(nil, k.Name(), "")
+	if q.index.Name != "" {
+		q.prefix = record.AppendIndexPrefix(nil, k.Name(), q.index.Name)
+	}
+	q.cursors.store = fingerprint(string(s.Store[:]))
+	q.cursors.query = fingerprint(k.Name(), q.index.Name, string(q.index.Type), in.GetTag(), strconv.FormatBool(in.GetBackward()))
+	q.stamp = stamp{conditions: fingerprint(q.where.Conditions()...), backward: in.GetBackward()}
+	if err := q.setBounds(); err != nil {
+		return nil, err
+	}
+	return q, q.skipToCursor()
+}
+
+// indexRequest is a request of KeyService.Find or KeyService.Total.
+type indexRequest interface {
+	GetKind() string
+	GetIndex() string
+	GetValueType() string
+	GetTag() string
+}
+
+// sourceOf returns the index and the shards that a request reads.
+func (s *Scanner) sourceOf(k kind.Indexer, in indexRequest) (index kind.Index, shards []uint32, _ error) {
+	index.Type = kind.KeyString
+	if name := in.GetIndex(); name != "" {
+		at := slices.IndexFunc(k.Indexes(), func(index kind.Index) bool { return index.Name == name })
+		if at < 0 || name == kind.Changes {
+			return index, nil, failure.New(failure.UnknownMethod, "%s has no index %.200s; it has %s", in.GetKind(), name, indexNames(k))
+		}
+		index = k.Indexes()[at]
+	}
+	if want := in.GetValueType(); want != "" && want != string(index.Type) {
+		return index, nil, failure.New(failure.InvalidField, "the index %s of %s has values of the type (%s), not (%.200s)",
+			index.Name, in.GetKind(), index.Type, want)
+	}
+	tag := in.GetTag()
+	if tag == "" {
+		return index, s.allShards(), nil
+	}
+	if keyspace.Check(tag) != nil || keyspace.Tag(tag) != tag {
+		return index, nil, failure.New(failure.InvalidField, "%.200q is not a tag; the tag of the key {user42}:cart is user42", tag)
+	}
+	return index, []uint32{keyspace.Shard(tag, uint32(s.Shards))}, nil
+}
+
+func (s *Scanner) allShards() []uint32 {
+	shards := make([]uint32, s.Shards)
+	for i := range shards {
+		shards[i] = uint32(i)
+	}
+	return shards
+}
+
+// indexNames lists the indexes of a kind for a message.
+func indexNames(k kind.Indexer) string {
+	var names []string
+	for _, index := range k.Indexes() {
+		if index.Name != kind.Changes {
+			names = append(names, index.Name)
+		}
+	}
+	return cmp.Or(strings.Join(names, ", "), "no indexes")
+}
+
+// setBounds converts the conditions, the lowest value and the highest value to a range of keys.
+func (q *query) setBounds() error {
+	q.from, q.to = q.where.Range(q.prefix)
+	if q.GetFrom() != "" {
+		value, err := Bound(q.index, q.GetFrom())
+		if err != nil {
+			return failure.Wrap(err, failure.InvalidField, "invalid value or lower bound: %v", err)
+		}
+		q.startAt(slices.Concat(q.prefix, value))
+	}
+	if q.GetTo() != "" {
+		value, err := Bound(q.index, q.GetTo())
+		if err != nil {
+			return failure.Wrap(err, failure.InvalidField, "invalid upper bound: %v", err)
+		}
+		if q.index.Name == "" {
+			q.endAt(slices.Concat(q.prefix, value, []byte{0}))
+		} else {
+			q.endAt(record.PrefixEnd(slices.Concat(q.prefix, value)))
+		}
+	}
+	return nil
+}
+
+// startAt and endAt narrow the range. Nothing may widen it, because a program relies on its conditions to confine a
+// cursor that comes from a user.
+func (q *query) startAt(key []byte) { q.from = slices.MaxFunc([][]byte{q.from, key}, bytes.Compare) }
+
+func (q *query) endAt(key []byte) { q.to = slices.MinFunc([][]byte{q.to, key}, bytes.Compare) }
+
+// skipToCursor narrows the range to the keys that follow the cursor.
+func (q *query) skipToCursor() error {
+	if q.GetAfter() == "" {
+		return nil
+	}
+	position, store, err := q.cursors.decode(q.GetAfter())
+	if err != nil {
+		return err
+	}
+	position, fits := q.stamp.remove(position)
+	switch {
+	case !fits:
+		return errOtherQuery
+	case store != q.cursors.store:
+		return failure.New(failure.InvalidCursor, "the cursor belongs to another store; pass an empty cursor to start at the beginning")
+	case q.endsBefore(slices.Concat(q.prefix, position)):
+		return failure.New(failure.InvalidCursor, "the cursor lies beyond the range, so it belongs to a query for other values; pass an empty cursor to start at the beginning")
+	case q.GetBackward():
+		q.endAt(slices.Concat(q.prefix, position))
+	default:
+		q.startAt(slices.Concat(q.prefix, position, []byte{0}))
+	}
+	return nil
+}
+
+// cursorAt returns the cursor that continues after a position.
+func (q *query) cursorAt(position []byte) string {
+	key := q.stamp.append(append(make([]byte, 0, 256), q.prefix...), position)
+	if q.endsBefore(key) { // release 0.5.0 would refuse it
+		return q.cursors.encode(position)
+	}
+	return q.cursors.encode(key[len(q.prefix):])
+}
+
+// endsBefore reports whether the query ends before it reaches a key.
+func (q *query) endsBefore(key []byte) bool {
+	if q.GetBackward() {
+		return bytes.Compare(key, q.from) < 0
+	}
+	return bytes.Compare(key, q.to) >= 0
+}
+
+// findHits reads each shard's next entries. It returns those that meet the conditions in order, up to the position
+// end, beyond which a shard may have more. end is nil if no shard has any more.
+func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, end []byte, err error) {
+	limit := recordsPerShard(int(q.GetLimit()), len(q.shards))
+	probes := make([]storage.Probe, len(q.shards))
+	for i, shard := range q.shards {
+		probes[i] = storage.Probe{Shard: shard, From: q.from, To: q.to, Limit: limit, Backward: q.GetBackward()}
+	}
+	found, positions := make([][]hit, len(probes)), make([][]byte, len(probes))
+	err = s.survey(ctx, probes, func(i int, key, _ []byte) {
+		if len(found[i]) == 1 { // most shards have no entry or one, or else many
+			found[i], positions[i] = slices.Grow(found[i], limit-1), make([]byte, 0, limit*min(len(key), 64))
+		}
+		start := len(positions[i])
+		positions[i] = append(positions[i], key[len(q.prefix):]...)
+		found[i] = append(found[i], hit{shard: probes[i].Shard, position: slices.Clip(positions[i][start:])})
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	order := bytes.Compare
+	if q.GetBackward() {
+		order = func(a, b []byte) int { return bytes.Compare(b, a) }
+	}
+	for _, some := range found {
+		if len(some) == limit && (end == nil || order(some[limit-1].position, end) < 0) {
+			end = some[limit-1].position
+		}
+	}
+	for _, some := range found {
+		for i := 0; i < len(some) && (end == nil || order(some[i].position, end) <= 0); i++ {
+			h := &some[i]
+			matches, err := q.where.Match(h.position)
+			if err != nil {
+				return nil, nil, err
+			}
+			if matches {
+				h.key = string(q.where.Key())
+				hits = append(hits, h)
+			}
+		}
+	}
+	slices.SortFunc(hits, func(a, b *hit) int { return order(a.position, b.position) })
+	return hits, end, nil
+}
+
+// valueJSON appends the JSON of the value in a position to text.
+func (q *query) valueJSON(text, position []byte) ([]byte, error) {
+	if q.index.Name == "" {
+		return q.index.Type.ToJSON(position)
+	}
+	value, _, ok := q.index.Type.CutValue(text, position)
+	if !ok {
+		return nil, ErrEntry
+	}
+	return value, nil
+}
+
+// outdated reports whether a grain has lost the value since its entry was read.
+func (q *query) outdated(h *hit) bool {
+	if q.index.Name == "" {
+		return len(h.state) == 0
+	}
+	entry := kind.AppendIndexName(make([]byte, 0, 64), q.index.Name)
+	return !h.envelope.Entries.Has(append(entry, h.position[:len(h.position)-len(h.key)]...))
+}
+
+// response returns a page. next is the position after which the query continues, or nil.
+func (q *query) response(hits []*hit, next []byte) (_ *quernv1.KeyServiceFindResponse, err error) {
+	out := &quernv1.KeyServiceFindResponse{Grains: make([]*quernv1.FoundGrain, len(hits))}
+	grains := make([]quernv1.FoundGrain, len(hits)) // one allocation for all
+	var value []byte
+	for i, h := range hits {
+		g := &grains[i]
+		if value, err = q.valueJSON(value[:0], h.position); err != nil {
+			return nil, err
+		}
+		g.Key = h.key
+		g.Value = string(value)
+		g.Cursor = q.cursorAt(h.position)
+		g.StateVersion = q.kind.StateVersion()
+		if h.isJSON {
+			g.State = string(h.state)
+		} else {
+			g.BinaryState = h.state
+		}
+		out.Grains[i] = g
+	}
+	if next != nil {
+		out.Next = q.cursorAt(next)
+	}
+	return out, nil
+}

@@ -1,0 +1,65 @@
+package query
+
+import (
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+)
+
+// memo holds what the queries of one kind learn for later queries.
+type memo struct {
+	// firstHits is the number of states that a query should read first.
+	firstHits atomic.Int64
+	// rebuilds is set if this process builds a complete index again, so that no query may rely on markers.
+	rebuilds atomic.Bool
+	// markers has the last marker of each shard, because decoding them would dominate a small query.
+	markers []atomic.Pointer[decodedMarker]
+}
+
+type decodedMarker struct {
+	record string
+	marker storev1.Marker // never modified
+}
+
+func (s *Scanner) memoOf(name string) *memo {
+	found, ok := s.memos.Load(name)
+	if !ok {
+		fresh := &memo{markers: make([]atomic.Pointer[decodedMarker], s.Shards)}
+		fresh.firstHits.Store(firstHits)
+		found, _ = s.memos.LoadOrStore(name, fresh)
+	}
+	m, _ := found.(*memo)
+	return m
+}
+
+// lastMarkers returns the markers that earlier reads have found.
+func (m *memo) lastMarkers() markers {
+	all := make(markers, len(m.markers))
+	for shard := range all {
+		if last := m.markers[shard].Load(); last != nil {
+			all[shard] = &last.marker
+		}
+	}
+	return all
+}
+
+func (m *memo) forgetMarkers() {
+	for shard := range m.markers {
+		m.markers[shard].Store(nil)
+	}
+}
+
+// marker decodes the record of a shard's marker. It returns nil if the record is malformed.
+func (m *memo) marker(shard uint32, record []byte) *storev1.Marker {
+	last := m.markers[shard].Load()
+	if last == nil || last.record != string(record) {
+		last = &decodedMarker{record: string(record)}
+		if proto.Unmarshal(record, &last.marker) != nil {
+			return nil
+		}
+		m.markers[shard].Store(last)
+	}
+	return &last.marker
+}

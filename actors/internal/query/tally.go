@@ -1,0 +1,257 @@
+package query
+
+import (
+	"bytes"
+	"context"
+	"maps"
+	"math/bits"
+	"slices"
+	"strconv"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
+)
+
+// These limits bound the memory of a tally, and the size of its result.
+const (
+	maxGroups     = 100_000
+	maxGroupBytes = 4 << 20 // of the encoded values
+)
+
+// holdNumberBytes is the size of a value in the index kind.Held.
+const holdNumberBytes = 8
+
+// Tally is a total in progress. It must not be used concurrently.
+type Tally struct {
+	// request has the kind's stored name, and needs no names of fields.
+	request  *quernv1.KeyServiceTotalRequest
+	criteria *Criteria
+	summed   int // the index of a field, or -1
+	unsigned bool
+	by       []int
+	byType   kind.KeyType
+
+	groups     map[string]*group
+	groupBytes int
+	// last is the group of the previous entry, which is often that of the next one.
+	last  *group
+	value []byte // a buffer
+	// held has the keys of the grains that have been left out.
+	held map[string]bool
+	// examined counts the entries that have been scanned or merged.
+	examined int64
+}
+
+// group is the total of the entries that agree in the fields to group by. Its sum has 128 bits, so that only the
+// final result can overflow.
+type group struct {
+	value string
+	count int64
+	high  int64
+	low   uint64
+}
+
+func (g *group) add(count, high int64, low uint64) {
+	var carry uint64
+	g.low, carry = bits.Add64(g.low, low, 0)
+	g.high += high + int64(carry)
+	g.count += count
+}
+
+// NewTally returns an empty tally of an index, whose kind is stored under the given name. It fails with INVALID_FIELD.
+func NewTally(name string, index kind.Index, in *quernv1.KeyServiceTotalRequest) (*Tally, error) {
+	c, err := NewCriteria(index, in.GetWhere(), in.GetTag())
+	if err != nil {
+		return nil, err
+	}
+	t := &Tally{criteria: c, summed: -1, groups: make(map[string]*group), held: make(map[string]bool)}
+	t.request = proto.CloneOf(in)
+	t.request.Kind = name
+	t.request.ValueType = string(index.Type)
+	for _, condition := range t.request.GetWhere() {
+		if i, _, err := c.Lookup(condition.GetField()); err == nil { // otherwise, it names no field
+			condition.Field = strconv.Itoa(i + 1)
+		}
+	}
+	if in.GetSum() != "" {
+		if err := t.setSum(in.GetSum()); err != nil {
+			return nil, err
+		}
+	}
+	var types []string
+	for n, field := range in.GetBy() {
+		i, fieldType, err := c.Lookup(field)
+		if err != nil {
+			return nil, err
+		}
+		if slices.Contains(t.by, i) {
+			return nil, failure.New(failure.InvalidField, "cannot group by %s twice", c.Name(i))
+		}
+		t.by = append(t.by, i)
+		types = append(types, fieldType)
+		t.request.By[n] = strconv.Itoa(i + 1)
+	}
+	t.byType = kind.KeyType(strings.Join(types, ","))
+	if len(t.by) == 0 {
+		t.last = new(group)
+		t.groups[""] = t.last
+	}
+	return t, nil
+}
+
+func (t *Tally) setSum(field string) error {
+	i, fieldType, err := t.criteria.Lookup(field)
+	if err != nil {
+		return err
+	}
+	if fieldType != kind.KeyInt && fieldType != kind.KeyUint {
+		return failure.New(failure.InvalidField, "a sum needs an integer, but %s has the type %s", t.criteria.Name(i), fieldType)
+	}
+	t.summed = i
+	t.unsigned = fieldType == kind.KeyUint
+	t.request.Sum = strconv.Itoa(i + 1)
+	return nil
+}
+
+// Scan adds the entries of some shards, except for those of held grains; see [Tally.TakeHeld].
+func (t *Tally) Scan(ctx context.Context, store storage.Reader, shards []uint32) error {
+	holds := record.AppendIndexPrefix(nil, t.request.GetKind(), kind.Held)
+	prefix := record.AppendIndexPrefix(nil, t.request.GetKind(), t.request.GetIndex())
+	from, to := t.criteria.Range(prefix)
+	ranges := []storage.KeyRange{{From: holds, To: record.PrefixEnd(holds)}, {From: from, To: to}}
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var failed error
+	err := storage.ScanKeys(ctx, store, shards, ranges, func(inRange int, key []byte) {
+		if inRange == 0 {
+			t.held[string(key[min(len(key), len(holds)+holdNumberBytes):])] = true
+		} else if failed == nil {
+			failed = t.add(key[len(prefix):])
+		}
+		if failed != nil {
+			stop()
+		}
+	})
+	if failed != nil {
+		return failed
+	}
+	return err
+}
+
+// Examined returns the number of entries that the tally has read so far. Of a merged part, only the matches count.
+func (t *Tally) Examined() int64 { return t.examined }
+
+// add adds the entry at a position in the range.
+func (t *Tally) add(position []byte) error {
+	t.examined++
+	matches, err := t.criteria.Match(position)
+	if !matches || (len(t.held) > 0 && t.held[string(t.criteria.Key())]) {
+		return err
+	}
+	if len(t.by) > 0 {
+		t.value = t.value[:0]
+		for _, i := range t.by {
+			t.value = append(t.value, t.criteria.Field(i)...)
+		}
+		if err := t.turnTo(t.value); err != nil {
+			return err
+		}
+	}
+	switch {
+	case t.summed < 0:
+		t.last.count++
+	case t.unsigned:
+		n, _, _ := kind.CutKeyUint(t.criteria.Field(t.summed))
+		t.last.add(1, 0, n)
+	default:
+		n, _, _ := kind.CutKeyInt(t.criteria.Field(t.summed))
+		t.last.add(1, n>>63, uint64(n))
+	}
+	return nil
+}
+
+// turnTo makes t.last the group with the given value. It fails with LIMIT.
+func (t *Tally) turnTo(value []byte) error {
+	if t.last != nil && t.last.value == string(value) {
+		return nil
+	}
+	t.last = t.groups[string(value)]
+	if t.last != nil {
+		return nil
+	}
+	t.groupBytes += len(value)
+	if len(t.groups) == maxGroups || t.groupBytes > maxGroupBytes {
+		return failure.New(failure.Limit, "too many groups: limit %d, or %d bytes of their values; select a part of the index",
+			maxGroups, maxGroupBytes)
+	}
+	t.last = &group{value: string(value)}
+	t.groups[t.last.value] = t.last
+	return nil
+}
+
+// TakeHeld returns the keys of the grains that have been left out since its last call. Each must be passed to
+// [Tally.AddGrain].
+func (t *Tally) TakeHeld() []string {
+	keys := slices.Sorted(maps.Keys(t.held))
+	clear(t.held)
+	return keys
+}
+
+// AddGrain adds a grain, given its entries in all indexes.
+func (t *Tally) AddGrain(key string, entries kind.IndexEntries) error {
+	name := kind.AppendIndexName(nil, t.request.GetIndex())
+	for entry := range entries.All() {
+		value, ours := bytes.CutPrefix(entry, name)
+		position := slices.Concat(value, []byte(key))
+		if !ours || !t.criteria.InRange(position) {
+			continue
+		}
+		if err := t.add(position); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Totals returns the result. It fails with OVERFLOW.
+func (t *Tally) Totals() ([]*quernv1.IndexTotal, error) {
+	totals := make([]*quernv1.IndexTotal, 0, len(t.groups))
+	for _, value := range slices.Sorted(maps.Keys(t.groups)) {
+		g := t.groups[value]
+		text, err := t.valueJSON(value)
+		if err != nil {
+			return nil, err
+		}
+		if g.high != int64(g.low)>>63 {
+			of := ""
+			if len(t.by) > 0 {
+				of = " in the group " + text
+			}
+			return nil, failure.New(failure.Overflow, "the sum of %s%s does not fit into a signed integer of 64 bits",
+				t.criteria.Name(t.summed), of)
+		}
+		totals = append(totals, &quernv1.IndexTotal{Value: text, Count: g.count, Sum: int64(g.low)})
+	}
+	return totals, nil
+}
+
+// valueJSON returns the value of a group as an array.
+func (t *Tally) valueJSON(value string) (string, error) {
+	if len(t.by) == 0 {
+		return "[]", nil
+	}
+	text, _, ok := t.byType.CutValue(nil, []byte(value))
+	if !ok {
+		return "", ErrEntry
+	}
+	if len(t.by) == 1 {
+		return "[" + string(text) + "]", nil
+	}
+	return string(text), nil
+}

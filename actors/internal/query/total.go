@@ -1,0 +1,97 @@
+package query
+
+import (
+	"context"
+	"slices"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// totalParts is the number of parts in which a total reads the shards of a store. Other reads can pass between the
+// parts, and a store keeps its snapshots only for one part.
+const totalParts = 16
+
+// tallier is a storage.Reader that adds up the entries where they are stored.
+type tallier interface {
+	Tally(ctx context.Context, t *Tally, shards []uint32) error
+}
+
+// Total counts or adds up the entries that match a request. It uses one processor. The second result is as in Find.
+func (s *Scanner) Total(
+	ctx context.Context, k kind.Indexer, in *quernv1.KeyServiceTotalRequest,
+) (_ *quernv1.KeyServiceTotalResponse, building bool, _ error) {
+	if in.GetIndex() == "" {
+		return nil, false, failure.New(failure.InvalidField, "a total needs an index; %s has %s", in.GetKind(), indexNames(k))
+	}
+	index, shards, err := s.sourceOf(k, in)
+	if err != nil {
+		return nil, false, err
+	}
+	t, err := NewTally(k.Name(), index, in)
+	if err != nil {
+		return nil, false, err
+	}
+	building, err = s.total(ctx, k.Name(), index, shards, t)
+	if err != nil { // an outdated marker may be the cause
+		s.memoOf(k.Name()).forgetMarkers()
+		return nil, building, err
+	}
+	if checker, ok := k.(kind.SumChecker); ok && in.GetSum() != "" {
+		if err := checker.CheckSum(s.Log, index.Name); err != nil {
+			return nil, false, err
+		}
+	}
+	totals, err := t.Totals()
+	if err != nil {
+		return nil, false, err
+	}
+	return &quernv1.KeyServiceTotalResponse{Totals: totals}, false, nil
+}
+
+func (s *Scanner) total(
+	ctx context.Context, name string, index kind.Index, shards []uint32, t *Tally,
+) (building bool, err error) {
+	complete, building, err := s.requireComplete(ctx, name, shards, index, kind.Index{Name: kind.Held})
+	if err != nil {
+		return building, err
+	}
+	for part := range slices.Chunk(shards, max(1, s.Shards/totalParts)) {
+		if err := s.tallyPart(ctx, t, part); err != nil {
+			return false, err
+		}
+		if err := s.addHeld(ctx, name, t); err != nil {
+			return false, err
+		}
+	}
+	after, err := s.readMarkers(ctx, name, complete.shards)
+	if err != nil {
+		return false, err
+	}
+	err = complete.confirm(after)
+	return err != nil, err
+}
+
+// addHeld adds the grains that a tally has left out, with the entries that they have once their holds have ended.
+func (s *Scanner) addHeld(ctx context.Context, name string, t *Tally) error {
+	var hits []*hit
+	for _, key := range t.TakeHeld() {
+		hits = append(hits, &hit{shard: keyspace.Shard(key, uint32(s.Shards)), key: key})
+	}
+	for len(hits) > 0 {
+		read, err := s.readHits(ctx, name, hits, nil, nil)
+		if err != nil {
+			return err
+		}
+		for _, h := range read {
+			if err := t.AddGrain(h.key, h.envelope.Entries); err != nil {
+				return err
+			}
+			*h = hit{} // releases the state
+		}
+		hits = hits[len(read):]
+	}
+	return nil
+}

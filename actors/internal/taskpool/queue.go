@@ -1,0 +1,101 @@
+package taskpool
+
+import (
+	"context"
+	"log/slog"
+
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+)
+
+// PageSize is the number of entries of its queue that a shard reads at a time.
+const PageSize = 128
+
+// Scan visits the records of a shard in a range of keys, until yield returns false.
+type Scan func(ctx context.Context, from, to []byte, yield func(key, value []byte) bool) error
+
+// ReadPage returns a page of the entries after a ticket, with their labels. It also returns the
+// tickets of the labels among them whose entries an earlier release has deleted.
+func ReadPage(ctx context.Context, scan Scan, log *slog.Logger, after uint64) (page []record.QueuedTask, strays []uint64, err error) {
+	err = scan(ctx, record.AppendTaskQueueKey(nil, after+1), []byte{record.TableTaskQueue + 1}, func(key, value []byte) bool {
+		if entry, ok := record.ParseQueuedTask(key, value); ok {
+			page = append(page, entry)
+		} else {
+			log.ErrorContext(ctx, "task queue record ignored", slog.Any("err", record.ErrKey), host.Damaged)
+		}
+		return len(page) < PageSize
+	})
+	if err != nil || len(page) == 0 {
+		return nil, nil, err
+	}
+	from, to := record.AppendTaskLabelKey(nil, after+1), record.AppendTaskLabelKey(nil, page[len(page)-1].Ticket+1)
+	next := 0
+	err = scan(ctx, from, to, func(key, value []byte) bool {
+		ticket, label, ok := record.ParseTaskLabel(key, value)
+		if !ok {
+			return true // the task still runs without its label
+		}
+		for page[next].Ticket < ticket {
+			next++
+		}
+		if page[next].Ticket == ticket {
+			page[next].Label = label
+		} else {
+			strays = append(strays, ticket)
+		}
+		return true
+	})
+	return page, strays, err
+}
+
+// Lane has the entries of a shard's queue that wait in the same line. It keeps the first ones in memory,
+// and only the range of the others. Only the shard's turn may use it.
+type Lane struct {
+	// Page has fewer than two pages of entries, ordered by ticket. The shard removes those that it starts.
+	Page []record.QueuedTask
+	// If cursor is below lastSkipped, the lane has further entries in the store, whose tickets are above
+	// cursor and at most lastSkipped.
+	cursor, lastSkipped uint64
+}
+
+func (l *Lane) behind() bool { return l.cursor < l.lastSkipped }
+
+// HasEntries reports whether the lane has entries, in memory or in the store.
+func (l *Lane) HasEntries() bool { return len(l.Page) > 0 || l.behind() }
+
+// Add takes an entry whose ticket is higher than those of all earlier entries.
+func (l *Lane) Add(entry record.QueuedTask) {
+	switch {
+	case l.behind():
+		l.lastSkipped = entry.Ticket
+	case len(l.Page) >= PageSize:
+		l.cursor, l.lastSkipped = entry.Ticket-1, entry.Ticket
+	default:
+		l.Page = append(l.Page, entry)
+	}
+}
+
+// ForgetSkipped drops the entries that are not in memory.
+func (l *Lane) ForgetSkipped() { l.lastSkipped = 0 }
+
+// Lacks returns the range of tickets that the lane should read now. The range is empty unless after is below last.
+func (l *Lane) Lacks() (after, last uint64) {
+	if len(l.Page) > PageSize/2 {
+		return 0, 0
+	}
+	return l.cursor, l.lastSkipped
+}
+
+// CatchUp takes the lane's own entries from the first page of a range that Lacks has returned. The read may
+// have missed the entries that were skipped since then, so the caller passes the end of that range.
+func (l *Lane) CatchUp(page []record.QueuedTask, last uint64, own func(record.QueuedTask) bool) {
+	for _, entry := range page {
+		if entry.Ticket <= last && own(entry) {
+			l.Page = append(l.Page, entry)
+		}
+	}
+	if len(page) == PageSize {
+		last = min(last, page[PageSize-1].Ticket)
+	}
+	l.cursor = last
+}

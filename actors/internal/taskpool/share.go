@@ -1,0 +1,223 @@
+package taskpool
+
+import (
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/host"
+)
+
+const (
+	// shareFactor is how many slots a task may have for each one that it leaves free.
+	shareFactor = 7
+	// retryRate is the number of credits that a task earns per second, and the most that it can save.
+	retryRate = 100
+	// refillEvery is how often the retries that wait receive new credits.
+	refillEvery = 100 * time.Millisecond
+	// backlogGap is how long a line must be empty for its backlog to count as ended. A shard leaves the
+	// line whenever it receives a slot, and joins it again if it has further tasks.
+	backlogGap = time.Second
+)
+
+// Task is the share of one declared task. Pool.mu guards its unexported fields.
+type Task struct {
+	// Kind and Name identify the task. Both are empty for the attempts whose task is unknown.
+	Kind, Name string
+
+	logs  [troubles]host.LogQuota // each has its own mutex
+	lines [2]Line                 // for first attempts and for retries
+	used  int
+	// spent is the number of credits that were missing at the time earned.
+	spent  float64
+	earned time.Time
+}
+
+// Line is where shards wait for the first attempts of a task, or for its retries.
+type Line struct {
+	task    *Task
+	paced   bool      // the attempts need credits
+	waiting []waiter  // oldest first; at most one for each activation of a shard
+	since   time.Time // when the current or the latest backlog began
+	served  time.Time // when a waiter last left
+}
+
+type waiter struct {
+	Waiter
+
+	arrival uint64 // see Pool.arrived
+}
+
+// Declare adds a task to the pool.
+func (p *Pool) Declare(kind, name string) *Task {
+	t := &Task{Kind: kind, Name: name}
+	t.lines[0] = Line{task: t}
+	t.lines[1] = Line{task: t, paced: !p.Unpaced}
+	p.tasks = append(p.tasks, t)
+	if name != "" {
+		p.declared++
+		p.idle++
+	}
+	return t
+}
+
+// Line returns the line for the task's first attempts, or for its retries.
+func (t *Task) Line(retries bool) *Line {
+	if retries {
+		return &t.lines[1]
+	}
+	return &t.lines[0]
+}
+
+// Take takes a slot, and reports whether the line may have one now. If it may not and w is not nil,
+// w is granted a slot later, on another goroutine. It must then call Arrived.
+func (p *Pool) Take(l *Line, w Waiter) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(l.waiting) == 0 && p.open(l) {
+		p.occupy(l)
+		return true
+	}
+	if w == nil {
+		return false
+	}
+	if len(l.waiting) == 0 && time.Since(l.served) > backlogGap {
+		l.since = time.Now()
+	}
+	p.arrived++
+	p.waiters++
+	l.waiting = append(l.waiting, waiter{w, p.arrived})
+	p.grant()
+	return false
+}
+
+// Release frees a slot that was taken for the line. The last argument is true if the attempt has failed.
+func (p *Pool) Release(l *Line, failed bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	t := l.task
+	p.used--
+	t.used--
+	if t.used == 0 && t.Name != "" {
+		p.idle++
+	}
+	if l.paced && !failed {
+		t.spent = max(0, t.spent-1)
+	}
+	p.grant()
+}
+
+// open reports whether the line may take a slot. The caller must hold p.mu.
+func (p *Pool) open(l *Line) bool { return p.hasRoom(l.task) && (!l.paced || l.task.hasCredit()) }
+
+func (p *Pool) hasRoom(t *Task) bool {
+	free := p.Limit - p.used
+	if t.used == 0 || p.declared <= 1 {
+		return free > 0
+	}
+	setAside := min(p.idle, p.Limit/2) // a program may declare more tasks than it has slots
+	return t.used/shareFactor < free-setAside
+}
+
+func (t *Task) hasCredit() bool {
+	now := time.Now()
+	t.spent = max(0, t.spent-retryRate*now.Sub(t.earned).Seconds())
+	t.earned = now
+	return t.spent <= retryRate-1
+}
+
+// occupy gives a slot to a line that is open. The caller must hold p.mu.
+func (p *Pool) occupy(l *Line) {
+	t := l.task
+	if t.used == 0 && t.Name != "" {
+		p.idle--
+	}
+	p.used++
+	t.used++
+	if l.paced {
+		t.spent++
+	}
+}
+
+// grant passes slots to waiters for as long as their lines are open. The caller must hold p.mu.
+func (p *Pool) grant() {
+	for p.waiters > 0 {
+		l := p.neediest()
+		if l == nil {
+			return
+		}
+		to := l.waiting[0].Waiter
+		l.waiting[0] = waiter{}
+		l.waiting = l.waiting[1:]
+		l.served = time.Now()
+		p.waiters--
+		p.handed++
+		p.occupy(l)
+		// The caller may be in a turn, and must not run the turns of another shard.
+		p.Go(to.GrantSlot)
+	}
+}
+
+// neediest returns the open line that gets the next slot, or nil. If a line lacks only a credit,
+// neediest arranges for a later grant. The caller must hold p.mu.
+func (p *Pool) neediest() (best *Line) {
+	for _, t := range p.tasks {
+		for i := range t.lines {
+			l := &t.lines[i]
+			if len(l.waiting) == 0 || !p.hasRoom(t) {
+				continue
+			}
+			if l.paced && !t.hasCredit() {
+				p.awaitCredits()
+			} else if best == nil || l.precedes(best) {
+				best = l
+			}
+		}
+	}
+	return best
+}
+
+func (l *Line) precedes(other *Line) bool {
+	if l.task.used != other.task.used {
+		return l.task.used < other.task.used
+	}
+	return l.waiting[0].arrival < other.waiting[0].arrival
+}
+
+func (p *Pool) awaitCredits() {
+	if p.refill != nil {
+		return
+	}
+	p.refill = time.AfterFunc(refillEvery, func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.refill = nil
+		p.grant()
+	})
+}
+
+// Backlog describes a task whose attempts wait.
+type Backlog struct {
+	Kind, Task string
+	// For is how long attempts have been waiting without a break. It is 0 if none waits.
+	For time.Duration
+	// Running is the number of slots that the task has.
+	Running int
+	// Paced is set if only retries wait, and if they wait for credits instead of slots.
+	Paced bool
+}
+
+// Backlog returns the state of a task's lines.
+func (p *Pool) Backlog(t *Task) Backlog {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	b := Backlog{Kind: t.Kind, Task: t.Name, Running: t.used}
+	for i := range t.lines {
+		if l := &t.lines[i]; len(l.waiting) > 0 {
+			b.For = max(b.For, time.Since(l.since))
+			b.Paced = p.hasRoom(t)
+		}
+	}
+	return b
+}
+
+// Tasks returns the tasks in the order of their declarations. The caller must not change the slice.
+func (p *Pool) Tasks() []*Task { return p.tasks }

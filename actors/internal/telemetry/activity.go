@@ -1,0 +1,186 @@
+package telemetry
+
+import (
+	"cmp"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+const (
+	samplesPerSecond = 1000
+	// maxCountedSteps is the maximum number of a transaction's steps whose keys are counted.
+	maxCountedSteps = 64
+)
+
+// Recorder holds a runtime's measurements of its load. The zero value is ready to use, and the methods may be
+// called concurrently. An argument named now is a reading of one monotonic clock.
+type Recorder struct {
+	// Sampler selects the calls. Callers use only its methods Selects and Weight; mu serializes the others.
+	Sampler Sampler
+	// failed counts, by reason, the calls that failed through no fault of their callers. Calls
+	// that a shard rejects as OVERLOADED are counted in Totals instead.
+	failed  [64]atomic.Uint64
+	samples atomic.Uint64
+
+	mu      sync.Mutex // protects the fields below
+	ticked  time.Duration
+	hot     TopKeys // ranked by operations
+	written TopKeys // ranked by writes
+	waits   TopKeys // ranked by the time that calls waited for a wake-up
+	now     period
+	history history
+}
+
+// period holds the measurements for the current point of the history.
+type period struct {
+	operations    float64
+	took, commits Histogram
+}
+
+// Call is the sample of a call that has completed.
+type Call struct {
+	// Represents is the number of calls for which the sample stands.
+	Represents float64
+	Took       time.Duration
+	Kind, Key  string
+	// Steps holds the steps of a transaction, whose keys count instead of the call's.
+	Steps []kind.Step
+	Wrote bool
+	// Parked is set if the call has waited for a wake-up. Its time then counts as a wait, not as latency.
+	Parked bool
+}
+
+// Samples returns the number of samples so far, from which background work can tell whether calls are served.
+func (a *Recorder) Samples() uint64 { return a.samples.Load() }
+
+// AddCall records the sample of a call.
+func (a *Recorder) AddCall(now time.Duration, c *Call) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.note(c.Represents, max(1, len(c.Steps)), c.Took, !c.Parked)
+	if c.Parked {
+		a.waits.Add(c.Kind, c.Key, c.Represents*c.Took.Seconds(), now)
+	}
+	if len(c.Steps) == 0 {
+		a.count(now, c.Kind, c.Key, c.Represents, c.Wrote)
+	}
+	for i := range min(len(c.Steps), maxCountedSteps) {
+		step := &c.Steps[i]
+		a.count(now, step.Kind, step.Key, c.Represents, c.Wrote && step.Reply != nil)
+	}
+}
+
+// AddBatch records the sample of a batch, but counts no key.
+func (a *Recorder) AddBatch(represents float64, commands int, took time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.note(represents, commands, took, true)
+}
+
+// AddKey adds operations to the counts of a key.
+func (a *Recorder) AddKey(now time.Duration, kind, key string, operations float64, write bool) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.count(now, kind, key, operations, write)
+}
+
+// note counts a sample with the given number of operations. The duration counts only if the sample is timed.
+// a.mu must be locked.
+func (a *Recorder) note(represents float64, operations int, took time.Duration, timed bool) {
+	a.samples.Add(1)
+	a.Sampler.Took(represents)
+	a.now.operations += represents * float64(operations)
+	if timed {
+		a.now.took.Add(took, represents*float64(operations))
+	}
+}
+
+// count is like AddKey, but a.mu must be locked.
+func (a *Recorder) count(now time.Duration, kind, key string, operations float64, write bool) {
+	a.hot.Add(kind, key, operations, now)
+	if write {
+		a.written.Add(kind, key, operations, now)
+	}
+}
+
+// Fail counts a failed operation, unless the failure was the caller's fault.
+func (a *Recorder) Fail(err error) {
+	e, ok := err.(*failure.Error)
+	if !ok {
+		return
+	}
+	switch e.Reason {
+	case failure.Internal, failure.HandlerFailed, failure.OutcomeUnknown, failure.StoreUnavailable:
+		a.failed[e.Reason].Add(1)
+	case failure.Overloaded:
+		if e.Unwrap() != nil { // the store refused the write
+			a.failed[e.Reason].Add(1)
+		}
+	default:
+	}
+}
+
+// AddCommit records the duration of a commit.
+func (a *Recorder) AddCommit(took time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.now.commits.Add(took, 1)
+}
+
+// Adapt adapts the sampling rate to the number of calls since it was last called.
+func (a *Recorder) Adapt(now time.Duration) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.Sampler.Adapt(now-a.ticked, samplesPerSecond)
+	a.ticked = now
+}
+
+// Report adds the rates, the busiest keys, the latencies and the history to a report. out.Waits must list the
+// keys at which calls are waiting now. The points are shared and must not be modified.
+func (a *Recorder) Report(now time.Duration, out *quernv1.NodeActivity) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	out.Operations = a.hot.Rate(now)
+	for _, k := range a.hot.Top(now) {
+		out.Hot = append(out.Hot, &quernv1.KeyActivity{Kind: k.Kind, Key: k.Key, Operations: k.Rate})
+	}
+	for _, k := range a.written.Top(now) {
+		out.Written = append(out.Written, &quernv1.KeyActivity{Kind: k.Kind, Key: k.Key, Operations: k.Rate})
+	}
+	for _, k := range a.waits.Top(now) {
+		at := slices.IndexFunc(out.GetWaits(), func(w *quernv1.KeyWaits) bool {
+			return w.GetKind() == k.Kind && w.GetKey() == k.Key
+		})
+		if at < 0 {
+			out.Waits = append(out.Waits, &quernv1.KeyWaits{Kind: k.Kind, Key: k.Key, Average: k.Rate})
+		} else {
+			out.Waits[at].Average = k.Rate
+		}
+	}
+	out.Waits = LongestWaits(out.GetWaits())
+	out.Points = slices.Clone(a.history.points)
+	lately := a.now.took
+	if n := len(a.history.points); n > 0 {
+		lately.Merge(a.history.points[n-1].GetTook())
+	}
+	out.Median = Quantile(lately.Counts(), 0.5)
+	out.Slowest = Quantile(lately.Counts(), 0.99)
+}
+
+// LongestWaits sorts waits, longest first, and returns at most the first telemetry.MaxTop waits.
+func LongestWaits(waits []*quernv1.KeyWaits) []*quernv1.KeyWaits {
+	slices.SortFunc(waits, func(a, b *quernv1.KeyWaits) int {
+		return cmp.Or(
+			cmp.Compare(b.GetLongest(), a.GetLongest()),
+			cmp.Compare(b.GetAverage(), a.GetAverage()),
+			cmp.Compare(a.GetKey(), b.GetKey()),
+		)
+	})
+	return waits[:min(len(waits), MaxTop)]
+}

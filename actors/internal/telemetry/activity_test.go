@@ -1,0 +1,51 @@
+package telemetry
+
+import (
+	"maps"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+func TestParkedCallIsAWaitAndNoLatency(t *testing.T) {
+	t.Parallel()
+	var a Recorder
+	a.AddCall(time.Second, &Call{Represents: 1, Took: time.Millisecond, Kind: "lock", Key: "free"})
+	for _, key := range []string{"busy", "past"} {
+		a.AddCall(time.Second, &Call{Represents: 1, Took: time.Minute, Kind: "lock", Key: key, Parked: true})
+	}
+	out := &quernv1.NodeActivity{Waits: []*quernv1.KeyWaits{{Kind: "lock", Key: "busy", Waiting: 3, Longest: 2}}}
+	a.Report(time.Second, out)
+	if out.GetSlowest() == 0 || out.GetSlowest() > 0.01 {
+		t.Errorf("the slowest call took %v s, want about 1 ms", out.GetSlowest())
+	}
+	waits := out.GetWaits()
+	if len(waits) != 2 || waits[0].GetWaiting() != 3 || waits[0].GetAverage() == 0 || waits[1].GetKey() != "past" {
+		t.Errorf("got the waits %v", waits)
+	}
+}
+
+func TestHistoryKeepsTheChangesOfTheLastHour(t *testing.T) {
+	t.Parallel()
+	var a Recorder
+	var sum Totals
+	start := time.Unix(1_800_000_000, 0)
+	for i := range keptPoints + 5 {
+		sum.Evicted += 2
+		a.Fail(failure.New(failure.Internal, "a bug"))
+		a.Fail(failure.New(failure.InvalidField, "the caller's fault"))
+		a.EndPoint(start.Add(time.Duration(i)*pointEvery), func() Totals { return sum })
+	}
+	out := new(quernv1.NodeActivity)
+	a.Report(0, out)
+	if len(out.GetPoints()) != keptPoints {
+		t.Fatalf("got %d points, want %d", len(out.GetPoints()), keptPoints)
+	}
+	for _, point := range out.GetPoints() {
+		if point.GetEvicted() != 2 || !maps.Equal(point.GetFailed(), map[string]uint64{failure.Internal.String(): 1}) {
+			t.Fatalf("got the point %v", point)
+		}
+	}
+}

@@ -1,0 +1,88 @@
+package cli
+
+import (
+	"fmt"
+	"io"
+	"reflect"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/alecthomas/kong"
+
+	"github.com/quern-io/quern/internal/text/duration"
+	"github.com/quern-io/quern/internal/text/secret"
+)
+
+// Argument returns the next command-line value byte for byte. The parser's own mappers pass text
+// through JSON, which alters invalid UTF-8.
+func Argument(ctx *kong.DecodeContext) (string, error) {
+	t, err := ctx.Scan.PopValue("string")
+	if err != nil {
+		return "", err
+	}
+	return fmt.Sprint(t.Value), nil
+}
+
+// SetText is a kong mapper that stores the next command-line value in a string.
+func SetText(ctx *kong.DecodeContext, target reflect.Value) error {
+	text, err := Argument(ctx)
+	if err != nil {
+		return err
+	}
+	reflect.Indirect(target).SetString(text)
+	return nil
+}
+
+// SetName is like SetText, but for keys, owners and IDs, which the protocol requires to be UTF-8.
+// The struct fields for such values have the tag type:"name". SetName accepts an empty key, which
+// the node rejects later.
+func SetName(ctx *kong.DecodeContext, target reflect.Value) error {
+	if err := SetText(ctx, target); err != nil {
+		return err
+	}
+	return CheckName(reflect.Indirect(target).String())
+}
+
+// setDuration is a kong mapper that parses the next command-line value as a duration, which may
+// include days.
+func setDuration(ctx *kong.DecodeContext, target reflect.Value) error {
+	text, err := Argument(ctx)
+	if err != nil {
+		return err
+	}
+	d, err := duration.Parse(text)
+	reflect.Indirect(target).SetInt(int64(d))
+	return err
+}
+
+// CheckName returns an error if text is not UTF-8, and so cannot be sent as a name.
+func CheckName(text string) error {
+	if !utf8.ValidString(text) {
+		return fmt.Errorf("%q is not UTF-8", text)
+	}
+	return nil
+}
+
+// HelpOf returns the help text of a flag. HelpOf appends the default value, which kong does not
+// show for a flag with a placeholder.
+func HelpOf(v *kong.Value) string {
+	if v.Flag != nil && v.Flag.PlaceHolder != "" && v.HasDefault {
+		shown := *v
+		shown.Help = fmt.Sprintf("%s (default %s).", strings.TrimSuffix(v.Help, "."), v.Default)
+		v = &shown
+	}
+	return kong.DefaultHelpValueFormatter(v)
+}
+
+// Options returns the parser options that all programs share.
+func Options(stdout, stderr io.Writer) []kong.Option {
+	return []kong.Option{
+		kong.Writers(stdout, secret.Writer(stderr)),
+		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
+		kong.ValueFormatter(HelpOf),
+		kong.KindMapper(reflect.String, kong.MapperFunc(SetText)),
+		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(setDuration)),
+		kong.NamedMapper("name", kong.MapperFunc(SetName)),
+	}
+}

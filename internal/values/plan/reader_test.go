@@ -1,0 +1,134 @@
+package plan_test
+
+import (
+	"encoding/json"
+	"reflect"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/internal/values/plan"
+)
+
+// readBack encodes a value, checks the text, and decodes it with an unknown member, which the fast path declines.
+func readBack[T any](t *testing.T, value T, want string) {
+	t.Helper()
+	p := plan.Of(reflect.TypeFor[T]())
+	text, err := p.AppendJSON(nil, reflect.ValueOf(&value).UnsafePointer())
+	if string(text) != want || err != nil {
+		t.Fatalf("%+v is written as %s, %v; want %s", value, text, err, want)
+	}
+	var back T
+	_, err = p.DecodeStored([]byte(`{"Gone":1,`+want[1:]), reflect.ValueOf(&back).UnsafePointer())
+	if !reflect.DeepEqual(back, value) || err != nil {
+		t.Errorf("%s is read as %+v, %v; want %+v", want, back, err, value)
+	}
+}
+
+func wantWarnings[T any](t *testing.T, parts ...string) {
+	t.Helper()
+	all := plan.Of(reflect.TypeFor[T]()).Losses()
+	if len(all) != len(parts) {
+		t.Fatalf("got the warnings %q, want %q", all, parts)
+	}
+	for i, part := range parts {
+		if !strings.Contains(all[i], part) {
+			t.Errorf("got the warning %q, want %q", all[i], part)
+		}
+	}
+}
+
+//nolint:staticcheck // the tags are those that Go 1.26 does not know
+func TestTagsMeanTheSameInEveryGoRelease(t *testing.T) {
+	t.Parallel()
+	type state struct {
+		Inner Left           `json:",embed"`
+		Rest  map[string]int `json:",embed"`
+		Data  []byte         `json:",format:hex"`
+		Euros int            `json:"€"`
+		Owner string         `json:"owner's"`
+	}
+	readBack(t, state{Left{ID: 1}, map[string]int{"a": 2}, []byte("abc"), 3, "ann"},
+		`{"Inner":{"ID":1,"L":0},"Rest":{"a":2},"Data":"YWJj","Euros":3,"Owner":"ann"}`)
+	wantWarnings[state](t, "Inner", "Rest", "format:hex", "€", "owner's")
+	wantWarnings[struct {
+		Raw    json.RawMessage
+		Number json.Number
+		Date   dated `json:"-"`
+	}](t)
+}
+
+func TestQuotedTypesWithMethods(t *testing.T) {
+	t.Parallel()
+	type state struct {
+		Grade  grade       `json:",string"`
+		Shout  shout       `json:",string"`
+		Number json.Number `json:",string"`
+	}
+	readBack(t, state{7, "HI", "1.5"}, `{"Grade":"g7","Shout":"\"HI\"","Number":"1.5"}`)
+}
+
+// blob keeps the bytes that it is given.
+type blob []byte
+
+func (b blob) MarshalJSON() ([]byte, error) { return b, nil }
+
+func (b *blob) UnmarshalJSON(text []byte) error {
+	*b = text
+	return nil
+}
+
+func TestAnUnmarshalerMayKeepItsArgument(t *testing.T) {
+	t.Parallel()
+	for _, text := range []string{`{"Data":123}`, `{"data":123}`} {
+		var value struct{ Data blob }
+		buffer := []byte(text)
+		_, err := plan.Of(reflect.TypeOf(value)).DecodeJSON(buffer, reflect.ValueOf(&value).UnsafePointer(), false)
+		clear(buffer)
+		if string(value.Data) != "123" || err != nil {
+			t.Errorf("%s is read as %q, %v", text, value.Data, err)
+		}
+	}
+}
+
+func TestAMarshalerMustNotLoseInvalidText(t *testing.T) {
+	t.Parallel()
+	p := plan.Of(reflect.TypeFor[set]())
+	for member, valid := range map[string]bool{"a\xff": false, "a\ufffd": true} {
+		value := reflect.ValueOf(&set{member: true}).UnsafePointer()
+		_, checked := p.Check(value)
+		_, encoded := p.AppendJSON(nil, value)
+		if (checked == nil) != valid || (encoded == nil) != valid {
+			t.Errorf("%q: the check says %v, and the encoder says %v", member, checked, encoded)
+		}
+	}
+}
+
+func TestASizeFitsIn32Bits(t *testing.T) {
+	t.Parallel()
+	value := slices.Repeat([]string{strings.Repeat("x", 1<<20)}, 300)
+	if size, err := plan.Of(reflect.TypeFor[[]string]()).Check(reflect.ValueOf(&value).UnsafePointer()); err == nil {
+		t.Errorf("the size is %d", size)
+	}
+}
+
+// TestUnmarshalersOfUnnamedTypes covers the methods that Go 1.26 uses only to encode, and Go 1.27 also to decode.
+func TestUnmarshalersOfUnnamedTypes(t *testing.T) {
+	t.Parallel()
+	type gradePointer *grade
+	type state struct {
+		At    struct{ time.Time }
+		Grade gradePointer
+		Line  struct { // it has no marshaler, so its promoted unmarshaler would lose a field
+			price
+
+			Pieces int
+		}
+	}
+	var value state
+	value.At.Time = time.Unix(0, 0).UTC()
+	value.Grade = new(grade(2))
+	value.Line.Pieces = 3
+	readBack(t, value, `{"At":"1970-01-01T00:00:00Z","Grade":"g2","Line":{"Cents":0,"Pieces":3}}`)
+}

@@ -1,0 +1,96 @@
+package op
+
+import (
+	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// CheckMany validates a bulk add and returns its request and reply messages.
+func CheckMany(op *handles.Operation) (*quernv1.CounterServiceAddManyRequest, *quernv1.CounterServiceAddManyResponse, error) {
+	in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest)
+	out, okay := op.Reply.(*quernv1.CounterServiceAddManyResponse)
+	if !ok || !okay {
+		return nil, nil, failure.New(failure.UnknownMethod, "%T and %T are not the request and reply types of a bulk add", op.Request, op.Reply)
+	}
+	keys, deltas := in.GetKeys(), in.GetDeltas()
+	switch {
+	case len(keys) > handles.MaxManyKeys:
+		return nil, nil, failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(keys), handles.MaxManyKeys)
+	case len(deltas) != 0 && len(deltas) != len(keys):
+		return nil, nil, failure.New(failure.InvalidField, "got %d deltas for %d keys; pass one delta per key, or none", len(deltas), len(keys))
+	case in.GetIdempotencyKey() == "":
+		return in, out, nil
+	}
+	seen := make(map[string]struct{}, len(keys))
+	for _, key := range keys {
+		if _, twice := seen[key]; twice {
+			return nil, nil, failure.New(failure.InvalidField, "duplicate key %q in a request with an idempotency key", key)
+		}
+		seen[key] = struct{}{}
+	}
+	return in, out, nil
+}
+
+// SubmitEach runs a bulk add that has no session. It splits the bulk add into one add per key, and
+// passes each add to the given function.
+func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time, Completer), deadline time.Time, done Completer) {
+	in, out, err := CheckMany(op)
+	if err != nil || len(in.GetKeys()) == 0 {
+		done.Completed(0, err)
+		return
+	}
+	all := &eachAdd{op: op, adds: make([]oneAdd, len(in.GetKeys())), out: out, done: done}
+	all.remaining.Store(int32(len(all.adds)))
+	for i, key := range in.GetKeys() {
+		a := &all.adds[i]
+		a.all = all
+		a.request = quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: in.GetIdempotencyKey(), Guard: in.GetGuard()}
+		if len(in.GetDeltas()) > 0 {
+			a.request.Delta = &in.GetDeltas()[i]
+		}
+		a.op = handles.Operation{Method: handles.CounterAdd, Key: key, IdempotencyKey: in.GetIdempotencyKey(), KeptFor: op.KeptFor, Info: op.Info, Request: &a.request, Reply: &a.reply}
+		submit(&a.op, deadline, a)
+	}
+}
+
+// eachAdd is a bulk add in progress.
+type eachAdd struct {
+	op        *handles.Operation
+	adds      []oneAdd
+	out       *quernv1.CounterServiceAddManyResponse
+	done      Completer
+	remaining atomic.Int32 // number of adds that have not completed
+}
+
+type oneAdd struct {
+	all     *eachAdd
+	op      handles.Operation
+	request quernv1.CounterServiceAddRequest
+	reply   quernv1.CounterServiceAddResponse
+}
+
+// Completed implements Completer.
+func (a *oneAdd) Completed(epoch uint64, err error) {
+	a.op.Origin.Epoch, a.op.Err = epoch, err
+	all := a.all
+	if all.remaining.Add(-1) != 0 {
+		return
+	}
+	all.out.Values = make([]int64, len(all.adds))
+	all.op.Origin = all.adds[0].op.Origin
+	for i := range all.adds {
+		if all.adds[i].op.Origin != all.op.Origin { // the keys span several shards
+			all.op.Origin = handles.Origin{Node: all.op.Origin.Node}
+		}
+		if err := all.adds[i].op.Err; err != nil {
+			all.out.Failures = append(all.out.Failures, handles.AddFailure(i, err))
+			continue
+		}
+		all.out.Values[i] = all.adds[i].reply.GetValue()
+	}
+	all.done.Completed(all.op.Origin.Epoch, nil)
+}
