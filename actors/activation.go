@@ -30,33 +30,33 @@ type activation struct {
 	// Every turn reads these copies of what the screen knows; see screen.update.
 	readOnly, wary bool
 
-	residents     residents
-	gate          gate
-	processors    overload.Shard[*queuedCall]
-	waits         waits
-	replies       replies
-	transitions   transitions
-	watches       watches
-	timers        timers.Table
-	sessions      sessions
-	dedup         dedup
-	guards        guards
-	transactions  transactions
-	decisions     txn.Decisions
-	holds         holds
-	outbox        messaging.Outbox[*message]
-	mail          mail
-	tasks         tasks
-	collections   collections
-	subscriptions subscriptions
-	shapes        inspect.ShapeWriter
-	indexes       indexes
-	passes        indexing.Passes
-	troubles      messaging.FailedMessages
-	sweep         collection.Sweep
-	suspects      suspects
-	crashes       crashes.Ledger
-	blocks        blocks.Set
+	residents      residents
+	gate           gate
+	processors     overload.Shard[*queuedCall]
+	waits          waits
+	replies        replies
+	transitions    transitions
+	watches        watches
+	timers         timers.Table
+	sessions       sessions
+	dedup          dedup
+	guards         guards
+	transactions   transactions
+	decisions      txn.Decisions
+	holds          holds
+	outbox         messaging.Outbox[*message]
+	mail           mail
+	tasks          tasks
+	collections    collections
+	subscriptions  subscriptions
+	shapes         inspect.ShapeWriter
+	indexes        indexes
+	passes         indexing.Passes
+	failedMessages messaging.FailedMessages
+	sweep          collection.Sweep
+	suspects       suspects
+	crashes        crashes.Ledger
+	blocks         blocks.Set
 
 	owner       *shard
 	errReadOnly error // not nil if readOnly is set
@@ -90,7 +90,7 @@ func (s *shard) replaceActivation() {
 	a.subscriptions.init(s)
 	a.shapes.Init(&s.rt.unrecorded)
 	a.indexes.init(s)
-	a.troubles.Init(troubleHost{shardHost{a}}, s.rt.troubles)
+	a.failedMessages.Init(failedMessagesHost{shardHost{a}}, s.rt.messageMonitor)
 	a.suspects.init(s)
 	a.crashes.Init(crashHost{shardHost{a}}, &s.rt.crashes)
 	a.sweep.Init(sweepHost{shardHost{a}})

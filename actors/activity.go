@@ -101,7 +101,7 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 		out.Messages += uint64(max(0, s.counts.outgoing.Load()))
 	}
 	out.Methods = r.methods.Activity(time.Since(clockOrigin))
-	r.troubles.Report(ctx, out)
+	r.messageMonitor.Report(ctx, out)
 	out.Waits = r.waitsNow(ctx)
 	r.activity.Report(time.Since(clockOrigin), out)
 	return out

@@ -116,7 +116,7 @@ type rare struct {
 	identity    kind.Identity // identifies a message, or a slow call without a session or idempotency key
 	arrival     arrival       // when the call first found its grain busy or held
 	waitUntil   int64         // when the call stops waiting for a held grain, or 0; see moment
-	trials      trials        // see collections.go
+	dryRuns     dryRuns       // see collections.go
 	commitSpan  tracing.Span  // set once the reply of a traced call waits at the gate
 }
 

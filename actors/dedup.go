@@ -55,13 +55,13 @@ type dedupTable struct {
 	scan    *resultScan         // nil if no scan is in progress
 	// total summarizes the grain's records. The summary is incomplete until a scan has seen all
 	// records.
-	total idempotency.Tally
-	pace  idempotency.Pace
+	total idempotency.ResultTally
+	pace  idempotency.ScanPace
 
 	// The next commit deletes the expired records, and then writes the changed ones.
 	expired []string
 	changed []*dedupEntry
-	timers  idempotency.Timers
+	timers  idempotency.ResultTimers
 	// markChanged is set if the next commit writes or deletes the mark of a purge; see dedup_purge.go.
 	purge       purgePhase
 	markChanged bool

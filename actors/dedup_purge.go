@@ -66,7 +66,7 @@ func (d *dedup) beginPurge(t *dedupTable) {
 	t.purge = purging
 	if p := t.scan; p != nil {
 		p.cursor, p.reading = "", false
-		p.filter, p.seen = d.newFilter(t), idempotency.Tally{}
+		p.filter, p.seen = d.newFilter(t), idempotency.ResultTally{}
 	}
 	d.requestPage(t)
 }
@@ -103,7 +103,7 @@ func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
 
 // erasePage erases the results in the range of a page. It returns false if the page must be read again,
 // because a lookup in progress could bring back an old result.
-func (d *dedup) erasePage(t *dedupTable, page *idempotency.Page) bool {
+func (d *dedup) erasePage(t *dedupTable, page *idempotency.ResultPage) bool {
 	var inMemory []*dedupEntry
 	for e := range t.entries.All {
 		if !e.known {
@@ -186,7 +186,7 @@ func (d *dedup) keepReceipt(g *grain, receipt *record.Receipt, keptFor string) {
 func (r *Runtime) eraseResults(ctx context.Context, receipts []*record.Receipt) error {
 	ops := make([]*handles.Operation, len(receipts))
 	for i, receipt := range receipts {
-		ops[i] = txn.EraseResult(receipt)
+		ops[i] = txn.EraseRequest(receipt)
 	}
 	r.sendHolds(ctx, ops)
 	for _, o := range ops {
@@ -238,15 +238,15 @@ func (repeatedPurge) turn(s *shard, _ *grain, c *call) {
 		g.extras().loadWaiters.add(&s.waiting, c)
 		return
 	}
-	if g.is(doomed) { // otherwise the timer was read before it was deleted
+	if g.is(purgePending) { // otherwise the timer was read before it was deleted
 		s.dedup.repeatPurge(g, c)
 	}
 	c.complete(nil)
 }
 
-// doom makes the calls of a grain that has just been loaded wait for its purge.
-func (d *dedup) doom(g *grain) {
-	g.set(doomed)
+// setPurgePending makes the calls of a grain that has just been loaded wait for its purge.
+func (d *dedup) setPurgePending(g *grain) {
+	g.set(purgePending)
 	d.shard.queue(d.shard.rt.catalog.Index(g.kind.kind.Name()), g.key, repeatedPurge{}, nil)
 }
 
@@ -272,6 +272,6 @@ func (d *dedup) repeatPurge(g *grain, c *call) {
 		return
 	}
 	s.gate.deleteRecord(record.RepeatMark(record.PurgeMark(name, g.key)))
-	g.clear(doomed)
+	g.clear(purgePending)
 	s.residents.resumeLoaded(g)
 }

@@ -23,7 +23,7 @@ type resultScan struct {
 	// cursor is the idempotency key at which the next page starts.
 	cursor string
 	filter *idempotency.Filter
-	seen   idempotency.Tally
+	seen   idempotency.ResultTally
 	// removeUntil, if not 0, makes the scan delete all results stored up to that time, even if
 	// they have not expired.
 	removeUntil int64
@@ -138,10 +138,10 @@ func (d *dedup) startPages() {
 		return
 	}
 	tables := slices.Clone(q.waiting[:min(len(q.waiting), pagesAtOnce)])
-	pages := make([]idempotency.Page, len(tables))
+	pages := make([]idempotency.ResultPage, len(tables))
 	for i, t := range tables {
 		t.scan.reading = true
-		pages[i] = idempotency.Page{
+		pages[i] = idempotency.ResultPage{
 			Kind: t.grain.kind.kind.Name(), Key: t.grain.key, From: t.scan.cursor,
 			Until: max(d.expiredUntil(), t.scan.removeUntil), Erases: t.purge == purging,
 		}
@@ -151,7 +151,7 @@ func (d *dedup) startPages() {
 	}
 	q.waiting = slices.Delete(q.waiting, 0, len(tables))
 	q.inProgress = true
-	reader := idempotency.Reader{
+	reader := idempotency.ResultReader{
 		Store: s.rt.store, Shard: s.id, Records: s.rt.cfg.Dedup.Page,
 		Invoker: s.rt.cfg.Invoker, EraseAtHomes: s.rt.eraseResults,
 	}
@@ -168,7 +168,7 @@ func (d *dedup) startPages() {
 }
 
 // pageArrived continues a scan with the page that it has waited for.
-func (d *dedup) pageArrived(t *dedupTable, page *idempotency.Page) {
+func (d *dedup) pageArrived(t *dedupTable, page *idempotency.ResultPage) {
 	s := d.shard
 	p := t.scan
 	kept := p.kept
@@ -209,7 +209,7 @@ func (d *dedup) abandonScan(t *dedupTable) {
 
 // applyPage deletes the page's records that are due for deletion. It adds all other records in the
 // page's range of keys to the scan's filter and tally.
-func (d *dedup) applyPage(t *dedupTable, page *idempotency.Page) {
+func (d *dedup) applyPage(t *dedupTable, page *idempotency.ResultPage) {
 	p := t.scan
 	for _, r := range page.Records {
 		switch e := t.entries.Get(r.ID); {
@@ -257,7 +257,7 @@ func (d *dedup) expire(t *dedupTable, r *idempotency.StoredResult) {
 	s.gate.charge(recordOverhead + len(t.grain.key) + len(r.ID))
 }
 
-// timerFired starts a scan for a due timer; see idempotency.Timers.
+// timerFired starts a scan for a due timer; see idempotency.ResultTimers.
 func (d *dedup) timerFired(g *grain, due int64) {
 	t := d.table(g)
 	switch {

@@ -42,12 +42,12 @@ type effects struct {
 	// woken has the names of the waiters that the handler has woken.
 	woken []string
 	// marks has all fencing tokens of the grain, or is nil if they are unchanged.
-	marks   []record.Mark
-	listing pendingListing
+	marks        []record.Mark
+	indexEntries pendingIndexEntries
 }
 
-// pendingListing has the index entries of the state that a handler has produced.
-type pendingListing struct {
+// pendingIndexEntries has the index entries of the state that a handler has produced.
+type pendingIndexEntries struct {
 	computed bool // otherwise the other fields mean nothing
 	changed  bool // otherwise the turn is a visit that has left the state as it was
 	found    kind.Listing
@@ -59,7 +59,7 @@ func (e *effects) audit(a *audit) { a.require("shard.effects", e.empty()) }
 func (e *effects) empty() bool {
 	return e.turn.Finished == nil &&
 		e.marks == nil &&
-		!e.listing.computed &&
+		!e.indexEntries.computed &&
 		e.entries == nil &&
 		len(e.turn.Sent) == 0 &&
 		len(e.woken) == 0
@@ -130,16 +130,16 @@ func (e *effects) list(g *grain, command proto.Message, changed bool) error {
 	if !ok || (!changed && !visit) {
 		return nil
 	}
-	found, err := state.List(e.turn, e.listing.found.Entries[:0])
+	found, err := state.List(e.turn, e.indexEntries.found.Entries[:0])
 	if err != nil {
 		return err
 	}
-	e.listing = pendingListing{computed: true, changed: changed, found: found}
+	e.indexEntries = pendingIndexEntries{computed: true, changed: changed, found: found}
 	return nil
 }
 
-// discardListing drops the index entries that list has computed.
-func (e *effects) discardListing() { e.listing.computed = false }
+// discardIndexEntries drops the index entries that list has computed.
+func (e *effects) discardIndexEntries() { e.indexEntries.computed = false }
 
 // backdate notes that the handler ran earlier than its effects are applied.
 func (e *effects) backdate(ran kind.Moment) {
@@ -162,7 +162,7 @@ func (e *effects) undo(g *grain) {
 func (e *effects) discard() {
 	e.freeUndoData()
 	e.marks = nil
-	e.listing.computed = false
+	e.indexEntries.computed = false
 	if e.entries != nil {
 		e.entries.Discard()
 		e.useEntries(nil)
@@ -176,7 +176,7 @@ func (e *effects) discard() {
 func (e *effects) abandon() {
 	e.turn.Finished = nil
 	e.useEntries(nil)
-	e.listing = pendingListing{}
+	e.indexEntries = pendingIndexEntries{}
 	e.discard()
 }
 
@@ -213,9 +213,9 @@ func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *l
 	if changed {
 		s.gate.markChanged(g, before)
 	}
-	if e.listing.computed {
-		e.listing.computed = false
-		s.indexes.update(g, &e.listing.found, e.listing.changed)
+	if e.indexEntries.computed {
+		e.indexEntries.computed = false
+		s.indexes.update(g, &e.indexEntries.found, e.indexEntries.changed)
 	}
 	if tx := e.entries; tx != nil {
 		e.useEntries(nil)
@@ -243,8 +243,8 @@ func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects
 	if e.marks != nil {
 		into.Guards = record.AppendMarks(nil, e.marks)
 	}
-	if e.listing.computed {
-		found := &e.listing.found
+	if e.indexEntries.computed {
+		found := &e.indexEntries.found
 		into.Listing = &storev1.Listing{Entries: bytes.Clone(found.Entries), Empty: found.Empty, Tracked: found.Tracked}
 	}
 	if e.entries != nil {
@@ -277,8 +277,8 @@ func (e *effects) decode(s *shard, g *grain, from *storev1.Effects, state State)
 	if l := from.GetListing(); l != nil {
 		g.set(listed)
 		found := kind.Listing{Empty: l.GetEmpty(), Tracked: l.GetTracked()}
-		found.Entries = append(e.listing.found.Entries[:0], l.GetEntries()...)
-		e.listing = pendingListing{computed: true, changed: true, found: found}
+		found.Entries = append(e.indexEntries.found.Entries[:0], l.GetEntries()...)
+		e.indexEntries = pendingIndexEntries{computed: true, changed: true, found: found}
 	}
 	if changes := from.GetCollections(); changes != nil {
 		g.set(keeps)

@@ -47,7 +47,7 @@ func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) 
 }
 
 // eraseSessions gives each session a turn that erases its results, and waits until those turns are durable.
-func (s *shard) eraseSessions(ctx context.Context, sessions map[string]idempotency.Numbers) error {
+func (s *shard) eraseSessions(ctx context.Context, sessions map[string]idempotency.SessionNumbers) error {
 	const atOnce = 256 // leaves room in the shard's queue
 	for len(sessions) > 0 {
 		n := min(len(sessions), atOnce)

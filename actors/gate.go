@@ -244,7 +244,7 @@ func (gt *gate) stalls() bool { return gt.inFlight && gt.full() && !gt.shard.own
 
 // unstall resumes the stalled calls if the next commit has room again, and may join others.
 func (gt *gate) unstall() {
-	if gt.stalled.len() > 0 && !gt.full() && !gt.owes() {
+	if gt.stalled.len() > 0 && !gt.full() && !gt.inClosedJoint() {
 		gt.stalled.resume()
 	}
 }
@@ -490,9 +490,9 @@ func (gt *gate) commitDue() bool {
 	case gt.inFlight || s.transitions.raisingLive():
 	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.hasChanges():
 		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
-	case gt.full() || s.ownership.turnless() || gt.owes():
+	case gt.full() || s.ownership.turnless() || gt.inClosedJoint():
 		return true
-	case wasAsked && gt.member.Pass(gt):
+	case wasAsked && gt.member.Defer(gt):
 		gt.request = requested
 	case wasAsked:
 		return true
@@ -656,8 +656,8 @@ func (gt *gate) mayJoin() bool { return !gt.rolledBack }
 // joined reports whether the next commit is in a joint.
 func (gt *gate) joined() bool { return gt.member.Joined() }
 
-// owes reports whether the next commit must start before the shard can join others.
-func (gt *gate) owes() bool { return gt.member.Owes() }
+// inClosedJoint reports whether the next commit must start before the shard can join others.
+func (gt *gate) inClosedJoint() bool { return gt.member.InClosedJoint() }
 
 // breakJoint keeps the other shards of the joint, if there is one, from waiting for this shard. Any goroutine may
 // call it. Unless replies wait for commits, nobody is kept waiting, and acknowledged writes would be lost.

@@ -59,8 +59,8 @@ const (
 	held
 	// suspected means that the grain's handlers may need a mark before they run; see suspects.watch.
 	suspected
-	// doomed means that a purge from before a restore must be repeated first; see dedup_purge.go.
-	doomed
+	// purgePending means that a purge from before a restore must be repeated first; see dedup_purge.go.
+	purgePending
 )
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through
@@ -86,8 +86,8 @@ type extra struct {
 	inbox *inbox
 	// collections holds the tables and feeds; see grain.collections.
 	collections *collection.Grain
-	// listing holds the index entries. The field is nil if the grain has had none since it was loaded.
-	listing *indexing.Entries
+	// indexEntries holds the index entries. The field is nil if the grain has had none since it was loaded.
+	indexEntries *indexing.Entries
 	// waiters holds the calls that wait for a wake-up, grouped by the name under which they wait.
 	// spare is an empty group that is kept for reuse.
 	waiters map[string]*waiters

@@ -36,14 +36,14 @@ type holds struct {
 	oldest atomic.Pointer[kind.Hold]
 	// outcomes says, by their numbers, whether the holds that have lately ended commit.
 	outcomes map[uint64]bool
-	// Invariant: inLine has the calls that are in lines; see holds_lines.go.
-	lines  txn.LockQueues[*call]
-	inLine waitQueue
+	// Invariant: queued has the calls that are in lock queues; see holds_lockqueue.go.
+	lockQueues txn.LockQueues[*call]
+	queued     waitQueue
 }
 
 func (hs *holds) audit(a *audit) {
-	a.parked += hs.inLine.len()
-	a.require("holds.lines", hs.lines.Any() == (hs.inLine.len() > 0))
+	a.parked += hs.queued.len()
+	a.require("holds.lockQueues", hs.lockQueues.Any() == (hs.queued.len() > 0))
 	for i, g := range hs.grains[:min(len(hs.grains), auditLimit)] {
 		a.require("holds.grains", g.is(held) && !g.is(dropped) && g.extra.hold.index == i)
 	}
@@ -66,8 +66,8 @@ type hold struct {
 const (
 	// askAfter is the age at which a hold asks for its outcome, and the interval of later questions.
 	askAfter = 200 * time.Millisecond
-	// callPatience is how long a call waits for a held grain. It exceeds the time in which a lost node is replaced.
-	callPatience = 10 * time.Second
+	// holdWaitTimeout is how long a call waits for a held grain. It exceeds the time in which a lost node is replaced.
+	holdWaitTimeout = 10 * time.Second
 )
 
 // mayBeHeld reports whether the records of a kind may have an envelope, and therefore a hold. A lock may
@@ -115,7 +115,7 @@ func (hs *holds) release(g *grain) {
 	}
 	g.extra.hold = nil
 	g.clear(held)
-	hs.handOn(g, &h.calls)
+	hs.resumeWaiters(g, &h.calls)
 }
 
 // dropped is called when a grain leaves memory. Only a rollback drops a held grain.
@@ -125,8 +125,8 @@ func (hs *holds) dropped(g *grain) {
 	}
 }
 
-// tryOf returns the try that holds a grain.
-func (*holds) tryOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
+// attemptOf returns the attempt that holds a grain.
+func (*holds) attemptOf(g *grain) *storev1.Attempt { return g.extra.hold.GetAttempt() }
 
 // age returns how long a grain has had its hold.
 func (hs *holds) age(g *grain) time.Duration {
@@ -182,7 +182,7 @@ func (hs *holds) answerForHeld(g *grain, c *call) (changed bool, err error) {
 // await queues a call until its grain is neither held nor busy, or fails the call.
 func (hs *holds) await(g *grain, c *call) {
 	switch s := hs.shard; {
-	case !c.waitsOn(0):
+	case !c.beginWait(0):
 		hs.giveUp(g, c)
 	case !g.is(held):
 		s.waits.awaitSlow(g, c)
@@ -205,11 +205,11 @@ func (hs *holds) giveUp(g *grain, c *call) {
 	hs.shard.refuse(c, failure.New(failure.Overloaded, "%s/%s %s; nothing was done", g.kind.kind.Name(), g.key, why).After(time.Second))
 }
 
-// waitsOn prepares a call for a wait. It returns false if the call has already waited for callPatience, or
+// beginWait prepares a call for a wait. It returns false if the call has already waited for holdWaitTimeout, or
 // if the moment limit is not 0 and has passed.
-func (c *call) waitsOn(limit int64) bool {
+func (c *call) beginWait(limit int64) bool {
 	now := int64(time.Since(clockOrigin))
-	c.waitUntil = host.Earlier(host.Earlier(c.waitUntil, limit), now+int64(callPatience))
+	c.waitUntil = host.Earlier(host.Earlier(c.waitUntil, limit), now+int64(holdWaitTimeout))
 	if c.waitUntil <= now {
 		return false
 	}
@@ -245,7 +245,7 @@ func (hs *holds) describe(g *grain) *kind.Hold {
 	if g == nil || !g.is(held) {
 		return nil
 	}
-	s, home := hs.shard, hs.tryOf(g).GetHome()
+	s, home := hs.shard, hs.attemptOf(g).GetHome()
 	return &kind.Hold{
 		Kind: s.rt.catalog.CurrentName(g.kind.kind.Name()), Key: g.key,
 		Home: home, Shard: keyspace.Shard(home, uint32(len(s.rt.shards))),
@@ -288,13 +288,13 @@ func (hs *holds) ask(g *grain) {
 
 // LoadGrain makes the owner of a grain load it, so that its hold asks for its outcome.
 func (n inspectedNode) LoadGrain(ctx context.Context, kind, key string) {
-	n.sendHolds(ctx, txn.Finish(false, &storev1.DecidedHold{Kind: kind, Key: key}))
+	n.sendHolds(ctx, txn.FinishRequests(false, &storev1.DecidedHold{Kind: kind, Key: key}))
 }
 
 // stop fails the waiting calls, because the node is stopping.
 func (hs *holds) stop() {
-	hs.lines.Clear()
-	hs.inLine.fail(errStopping)
+	hs.lockQueues.Clear()
+	hs.queued.fail(errStopping)
 	for _, g := range hs.grains {
 		g.extra.hold.calls.fail(errStopping)
 	}
@@ -302,8 +302,8 @@ func (hs *holds) stop() {
 
 // reset passes the waiting calls to the next activation.
 func (hs *holds) reset() {
-	hs.lines.Clear()
-	hs.shard.ownership.deferAll(&hs.inLine)
+	hs.lockQueues.Clear()
+	hs.shard.ownership.deferAll(&hs.queued)
 	for _, g := range hs.grains {
 		hs.shard.ownership.deferAll(&g.extra.hold.calls)
 	}
@@ -311,7 +311,7 @@ func (hs *holds) reset() {
 
 // If the store refuses the commit that ends a hold, as on a full disk, the grain is loaded with the hold
 // again. But the outcome is final, and both the hold and the decision are durable. The shard therefore
-// remembers the outcome, and serves reads as if the hold had ended. Writes wait for the next try to end it.
+// remembers the outcome, and serves reads as if the hold had ended. Writes wait for the next attempt to end it.
 
 // noteOutcome remembers the outcome of a hold that is ending, until a commit succeeds.
 func (hs *holds) noteOutcome(number uint64, commit bool) {
@@ -327,14 +327,14 @@ func (hs *holds) committed() { clear(hs.outcomes) }
 // recallOutcome gives a hold that has just been loaded its outcome, if that is known.
 func (hs *holds) recallOutcome(h *hold) {
 	h.commits, h.decided = hs.outcomes[h.GetNumber()]
-	if h.decided { // each try unloads the grain, which interrupts the reads that wait for entries
+	if h.decided { // each attempt unloads the grain, which interrupts the reads that wait for entries
 		h.askAt = int64(time.Since(clockOrigin) + txn.RetryDelay)
 	}
 }
 
 // servesRead reports whether a call reads a held grain whose outcome is known, and which is not about to be purged.
 func (*holds) servesRead(g *grain, c *call) bool {
-	return g.extra.hold.decided && c.readOnly && !g.is(doomed)
+	return g.extra.hold.decided && c.readOnly && !g.is(purgePending)
 }
 
 // admitRead reports whether a call is a read that need not wait for the hold of its grain. If so, the
@@ -364,14 +364,14 @@ func (*holds) decidedChanges(g *grain) *storev1.CollectionChanges {
 // refuses to end the hold, ResolveHold returns the outcome and that error.
 func (n inspectedNode) ResolveHold(ctx context.Context, kind, key string, h *storev1.Hold) (commits bool, refused error) {
 	name := &storev1.DecidedHold{Kind: kind, Key: key, Number: h.GetNumber()}
-	question := txn.AskOutcome(h.GetAttempt(), name)
+	question := txn.OutcomeRequest(h.GetAttempt(), name)
 	n.sendHolds(ctx, []*handles.Operation{question})
 	status := txn.Reply(question).GetStatus()
 	if status == quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {
 		return false, nil
 	}
 	commits = status == quernv1.HoldStatus_HOLD_STATUS_COMMIT
-	finish := txn.Finish(commits, name)[0]
+	finish := txn.FinishRequests(commits, name)[0]
 	n.sendHolds(ctx, []*handles.Operation{finish})
 	// Any other error leaves open whether the hold has already ended, in which case the answer means nothing.
 	if finish.Err == nil || !strings.HasPrefix(asFailure(finish.Err).Message, storeRefused) {

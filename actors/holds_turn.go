@@ -162,9 +162,9 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	s.crashes.End()
 }
 
-// isHolder reports whether a try holds a grain. A Prepare that has arrived twice must not wait for itself.
-func (hs *holds) isHolder(g *grain, try *storev1.Attempt) bool {
-	return g.is(held) && hs.tryOf(g).GetNumber() == try.GetNumber() && hs.tryOf(g).GetHome() == try.GetHome()
+// isHolder reports whether an attempt holds a grain. A Prepare that has arrived twice must not wait for itself.
+func (hs *holds) isHolder(g *grain, attempt *storev1.Attempt) bool {
+	return g.is(held) && hs.attemptOf(g).GetNumber() == attempt.GetNumber() && hs.attemptOf(g).GetHome() == attempt.GetHome()
 }
 
 // compose returns a new capture for the steps of a Prepare, and reports whether any step has a guard.
@@ -174,10 +174,10 @@ func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err er
 	if h.steps, err = rt.compose(rt.kinds[rt.catalog.Index(handles.KindTransaction)].composer, c.key, c.command, h.results); err != nil {
 		return nil, false, err
 	}
-	k = &capture{id: in.GetId(), places: in.GetSteps(), steps: make([]*Step, len(h.steps))}
+	k = &capture{id: in.GetId(), stepIndexes: in.GetSteps(), steps: make([]*Step, len(h.steps))}
 	for i := range h.steps {
 		st := &h.steps[i]
-		if st.KindIndex != c.kindIndex || st.Key != c.key || len(k.places) != len(h.steps) {
+		if st.KindIndex != c.kindIndex || st.Key != c.key || len(k.stepIndexes) != len(h.steps) {
 			return nil, false, failure.New(failure.InvalidField, "the steps do not belong to %s", c.key)
 		}
 		k.steps[i], guarded = st, guarded || st.Guard != nil
@@ -219,13 +219,13 @@ func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 		out.Number = h.GetNumber()
 		out.Results = hc.results
 		s.grainHeld(g)
-	case isNoAnswer(err) || k.unkept:
+	case isNoAnswer(err) || k.transient:
 		s.gate.answer(g, 0, c, err)
 		return
 	default:
 		out.Status = quernv1.HoldStatus_HOLD_STATUS_REFUSED
 		out.Refusal = storedRefusal(refusal)
-		out.Step = k.places[k.failed]
+		out.Step = k.stepIndexes[k.failed]
 	}
 	if in := hc.request.GetPrepare(); in.GetReceipt() != nil && (err != nil || slices.ContainsFunc(hc.steps, hasData)) {
 		of := in.GetReceipt()

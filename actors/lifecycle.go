@@ -30,7 +30,7 @@ func (s *shard) beginActivation() {
 	s.crashes.Start()
 	s.timers.Start()
 	s.outbox.Load()
-	s.troubles.Start()
+	s.failedMessages.Start()
 	s.tasks.start()
 	s.collections.start()
 	if s.shapes.Take() {
@@ -129,8 +129,8 @@ func (s *shard) tick(now time.Time) {
 	if s.clock.reached(a.timers.Next()) {
 		a.post(a.timers.Sweep)
 	}
-	if a.mail.restingDue() {
-		a.post(a.mail.forgetResting)
+	if a.mail.idleDue() {
+		a.post(a.mail.evictIdle)
 	}
 	if s.overBudget() {
 		a.post(a.residents.trim)
@@ -161,8 +161,8 @@ func (s *shard) tick(now time.Time) {
 	if a.holds.any() {
 		a.post(a.holds.sweep)
 	}
-	if a.holds.anyLine() {
-		a.post(a.holds.sweepLines)
+	if a.holds.anyQueued() {
+		a.post(a.holds.sweepLockQueues)
 	}
 	if s.clock.reached(a.decisions.RetryAt()) {
 		a.post(a.decisions.Retry)
@@ -201,7 +201,7 @@ func (s *shard) endActivation(err error) {
 	s.sessions.reset()
 	s.outbox.Reset() // before waits.reset, so that interrupting a slow handler does not start a message's turn
 	s.mail.reset()
-	s.troubles.Reset()
+	s.failedMessages.Reset()
 	s.subscriptions.reset()
 	s.shapes.Rollback()
 	s.passes.Reset()
@@ -267,7 +267,7 @@ func (c *call) complete(err error) {
 			c.leaveGroup()
 		}
 		if c.parking.woken {
-			c.passOn()
+			c.wakeNext()
 		}
 		if c.slow != nil {
 			c.slow.shard.waits.leaveSlow(c.slow)
@@ -344,7 +344,7 @@ func (s *shard) grainChanged(g *grain) {
 }
 
 // grainCommitted follows the commit of a grain. The grain may be dirty again.
-func (s *shard) grainCommitted(g *grain) { s.mail.rest(g) }
+func (s *shard) grainCommitted(g *grain) { s.mail.noteIdle(g) }
 
 // grainDropped frees what the features hold for a grain that has left memory, for whatever reason.
 func (s *shard) grainDropped(g *grain) {
@@ -416,7 +416,7 @@ func (x *extra) awaited() bool {
 // tidy frees g.extra if it is empty.
 func (g *grain) tidy() {
 	if x := g.extra; x != nil && x.dedup == nil && x.guards == nil && x.inbox == nil && x.collections == nil &&
-		x.listing == nil && !x.awaited() && x.slow == nil && x.busyCalls.len() == 0 && x.hold == nil {
+		x.indexEntries == nil && !x.awaited() && x.slow == nil && x.busyCalls.len() == 0 && x.hold == nil {
 		g.extra = nil
 	}
 }
@@ -449,7 +449,7 @@ func (g *grain) bytes() int {
 		n += collectionsBytes
 	}
 	if g.is(listed) {
-		n += g.listing().Bytes()
+		n += g.indexEntries().Bytes()
 	}
 	return n
 }
@@ -457,7 +457,7 @@ func (g *grain) bytes() int {
 // due returns the time of the timer of the grain's state record, or 0.
 func (g *grain) due() int64 {
 	if g.is(listed) {
-		return host.Earlier(g.state.Due(), g.listing().Expires())
+		return host.Earlier(g.state.Due(), g.indexEntries().Expires())
 	}
 	return g.state.Due()
 }
@@ -487,18 +487,18 @@ func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
 
 // wanted is a request to load a grain's state and, optionally, the grain's guards and inbox.
 type wanted struct {
-	surveyed      bool // the field messages is complete
-	grain         *grain
-	guards, inbox bool
-	mayBeDoomed   bool
+	surveyed            bool // the field messages is complete
+	grain               *grain
+	guards, inbox       bool
+	mayHavePendingPurge bool
 	// The loader sets the fields below.
-	envelope record.Envelope
-	state    []byte // the rest of the state's record; empty if there is none
-	marks    []byte // the guard record
-	heads    []byte // the record that describes the grain's collections
-	doom     []byte // not nil if the grain has the timer that repeats a purge
-	messages []*message
-	err      error
+	envelope   record.Envelope
+	state      []byte // the rest of the state's record; empty if there is none
+	marks      []byte // the guard record
+	heads      []byte // the record that describes the grain's collections
+	purgeTimer []byte // not nil if the grain has the timer that repeats a purge
+	messages   []*message
+	err        error
 }
 
 // lacks reports which of the given tables of the grain have not been loaded.
@@ -548,8 +548,8 @@ func (r shardReader) readGrains(ctx context.Context, items []wanted, lookups []l
 		if w.guards {
 			keys, others = append(keys, record.AppendGuardKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.marks)
 		}
-		if w.mayBeDoomed {
-			keys, others = append(keys, record.RepeatMark(record.PurgeMark(w.grain.kind.kind.Name(), w.grain.key))), append(others, &w.doom)
+		if w.mayHavePendingPurge {
+			keys, others = append(keys, record.RepeatMark(record.PurgeMark(w.grain.kind.kind.Name(), w.grain.key))), append(others, &w.purgeTimer)
 		}
 		if w.grain.kind.keeps {
 			keys, others = append(keys, record.AppendHeadsKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.heads)
@@ -617,8 +617,8 @@ func (s *shard) installGrain(w *wanted) error {
 		s.suspects.watch(g)
 		g.timer = g.due()
 		g.clear(loading)
-		if w.doom != nil {
-			s.dedup.doom(g)
+		if w.purgeTimer != nil {
+			s.dedup.setPurgePending(g)
 		}
 	}
 	if w.inbox {
@@ -669,14 +669,14 @@ func (s *shard) startCommit() {
 	case s.gate.commitDue():
 		s.commitTo(s.rt.lanes.Of(s.id), s.gate.ownBuffer())
 	case !s.rt.gated: // without a durable store, messages do not wait for commits
-		s.subscriptions.sendReceipts()
+		s.subscriptions.sendAcks()
 	}
 }
 
 // commitTo starts a commit that is due, appends its records to f, and submits them to k.
 func (s *shard) commitTo(k *commit.Committer, f *commit.Buffer) {
-	s.gate.reserve() // so that the receipts announce no further commit
-	s.subscriptions.sendReceipts()
+	s.gate.reserve() // so that the acknowledgments announce no further commit
+	s.subscriptions.sendAcks()
 	first := len(f.Records)
 	if err := s.encode(f); err != nil {
 		s.rollback(failure.Wrap(err, failure.HandlerFailed, "the change was undone because another grain's state in the same commit cannot be encoded"))
@@ -764,7 +764,7 @@ func (s *shard) committed() {
 	s.gate.committed()
 	s.dedup.committed()
 	s.collections.committed()
-	s.troubles.Committed()
+	s.failedMessages.Committed()
 	s.mail.committed()
 	s.tasks.committed()
 	s.shapes.Committed()
@@ -789,7 +789,7 @@ func (s *shard) rollback(err error) {
 	s.watches.rollback()
 	s.outbox.Rollback()
 	s.mail.rollback()
-	s.troubles.Rollback()
+	s.failedMessages.Rollback()
 	s.tasks.rollback()
 	s.shapes.Rollback()
 	s.passes.Rollback()

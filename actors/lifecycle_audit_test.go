@@ -91,7 +91,7 @@ func TestAuditNotices(t *testing.T) {
 			s.outbox.Add(1, outgoing{Number: 2})
 			s.outbox.Add(1, outgoing{Number: 1})
 		},
-		"tasks.committing":  func() { s.tasks.committing = []taskStep{{}} },
+		"tasks.committing":  func() { s.tasks.committing = []taskTransition{{}} },
 		"tasks.count":       func() { s.tasks.count.Add(1) },
 		"shard.effects":     func() { s.effects.wake("waiter") },
 		"marker.committing": func() { encodeMarker(s) },

@@ -58,11 +58,11 @@ type mail struct {
 	orphans       int  // the loaded messages of the outbox that are not linked to their senders' inboxes
 	// moves is nil until moveInbox is called, and after a rollback.
 	moves *aliasMoves
-	// resting lists the idle inboxes that may be dropped from memory, oldest first. restingNext is
+	// idle lists the idle inboxes that may be dropped from memory, oldest first. idleNext is
 	// when the first of those inboxes is checked, by the shard's clock, or 0 if the list is empty.
-	// The sweeper reads restingNext.
-	resting     []restingInbox
-	restingNext atomic.Int64
+	// The sweeper reads idleNext.
+	idle     []idleInbox
+	idleNext atomic.Int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
 	manyReminders bool
 }
@@ -257,7 +257,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 		ml.markUnserved(g, msg)
 		return
 	}
-	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && (ml.fullness(ib) >= 1 || ib.clogged(g, s.rt.cfg.Mail.Backlog)) {
+	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && (ml.fullness(ib) >= 1 || ib.backedUpByFailure(g, s.rt.cfg.Mail.Backlog)) {
 		ml.sendBack(msg, failure.New(failure.Overloaded, "%d messages are waiting at %s/%s, which is not processing them", len(ib.messages), name, key))
 		return
 	}
@@ -273,7 +273,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 // canTake reports whether the turn that has delivered a message may also run its handler.
 func (ml *mail) canTake(g *grain, ib *inbox) bool {
 	s := ml.shard
-	return ib.read && g.flags&(loading|busy|held|doomed) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
+	return ib.read && g.flags&(loading|busy|held|purgePending) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
 }
 
 // keep adds a message to an inbox.

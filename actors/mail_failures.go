@@ -16,21 +16,21 @@ import (
 // ListedTroubles is the maximum number of grains with failed or refused messages that an activity report lists.
 const ListedTroubles = messaging.MaxListed
 
-func (r *Runtime) newTroubles(shards int) *messaging.Monitor {
+func (r *Runtime) newMessageMonitor(shards int) *messaging.Monitor {
 	return messaging.NewMonitor(messaging.MonitorConfig{
 		Shards: shards, Paused: r.mail.startsPaused.Load, Log: r.log,
 		HasInboxes: r.kinds.hasUserCode(),
 	})
 }
 
-// troubleHost implements messaging.MonitoredShard.
-type troubleHost struct{ shardHost }
+// failedMessagesHost implements messaging.MonitoredShard.
+type failedMessagesHost struct{ shardHost }
 
-func (h troubleHost) Seen() int64 { return h.owner.clock.seen() }
+func (h failedMessagesHost) Seen() int64 { return h.owner.clock.seen() }
 
-func (h troubleHost) RewriteTimers(due map[kind.Address]int64) { h.mail.overdue = due }
+func (h failedMessagesHost) RewriteTimers(due map[kind.Address]int64) { h.mail.overdue = due }
 
-func (h troubleHost) Unpark(grain kind.Address) {
+func (h failedMessagesHost) Unpark(grain kind.Address) {
 	if index := h.owner.rt.catalog.Index(grain.Kind); index >= 0 {
 		h.owner.queue(index, grain.Key, unpark{}, nil)
 	}
@@ -59,20 +59,22 @@ func (msg *message) failedOrRefused() bool { return record.FailedOrRefused(&msg.
 // noteFailures summarizes the failures of an inbox that is being committed.
 func (ml *mail) noteFailures(g *grain, ib *inbox) {
 	s := ml.shard
-	var sum messaging.Summary
+	var sum messaging.FailureSummary
 	for _, msg := range ib.messages {
 		sum.Add(&msg.MessageRecord, s.now())
 	}
-	for msg := range ib.agenda.Troubled { // one message of each severity is enough
+	for msg := range ib.schedule.Failures { // one message of each severity is enough
 		sum.Add(&msg.MessageRecord, s.now())
 	}
 	at := g.address()
-	s.troubles.Note(kind.Address{Kind: at.kind, Key: at.key}, sum)
+	s.failedMessages.Note(kind.Address{Kind: at.kind, Key: at.key}, sum)
 }
 
 // StuckInboxes locates the stuck messages of the shards that this node serves. It omits a shard if it
 // cannot name all of that shard's inboxes that have such a message.
-func (r *Runtime) StuckInboxes() []*quernv1.StuckInboxes { return r.troubles.StuckInboxes(r.Serving) }
+func (r *Runtime) StuckInboxes() []*quernv1.StuckInboxes {
+	return r.messageMonitor.StuckInboxes(r.Serving)
+}
 
 // notice identifies a line about a kind or a method that a node logs only once.
 type notice struct{ kind, method string }

@@ -14,11 +14,11 @@ type inbox struct {
 	read   bool  // the stored messages have been loaded
 	called bool  // a call that processes messages is queued
 	caller *call // the latest call that was queued to process messages; supersedes earlier calls
-	// Each message is either in the agenda or in the field messages, which is ordered by number.
+	// Each message is either in the schedule or in the field messages, which is ordered by number.
 	messages []*message
-	agenda   messaging.Schedule[*message]
+	schedule messaging.Schedule[*message]
 	changed  []*message // the messages that the next commit writes or deletes
-	// overtaken counts the messages that have left since a message of the agenda last did.
+	// overtaken counts the messages that have left since a message of the schedule last did.
 	overtaken int
 	// bytes is the size of the messages, and replyBytes is the part of that size that is in the replies
 	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
@@ -32,10 +32,10 @@ type inbox struct {
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
 	attempts int
 
-	reported messaging.Reported // the inbox's entry in sharedMail.backlogs
+	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
 
-	resting bool  // the inbox is listed in mail.resting
-	timer   int64 // the inbox's due time in the timer table; 0 if none is known
+	idle  bool  // the inbox is listed in mail.idle
+	timer int64 // the inbox's due time in the timer table; 0 if none is known
 	// timerUnsure is set if only a sweep has reported the timer. A commit may have deleted the
 	// timer since the sweep read it.
 	timerUnsure bool
@@ -82,7 +82,7 @@ func (ib *inbox) remeasure(g *grain, msg *message) {
 	ib.count(g, msg, 1)
 }
 
-func (ib *inbox) size() int { return len(ib.messages) + ib.agenda.Len() }
+func (ib *inbox) size() int { return len(ib.messages) + ib.schedule.Len() }
 
 // all yields every message.
 func (ib *inbox) all(yield func(*message) bool) {
@@ -91,15 +91,15 @@ func (ib *inbox) all(yield func(*message) bool) {
 			return
 		}
 	}
-	ib.agenda.All(yield)
+	ib.schedule.All(yield)
 }
 
 // add adds a message that has been waiting since the given time.
 func (ib *inbox) add(g *grain, msg *message, since int64) {
 	msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil && msg.sentBy(g)
 	ib.count(g, msg, 1)
-	if msg.belongsInAgenda() {
-		ib.agenda.Add(msg, msg.number, since, msg.status())
+	if msg.belongsInSchedule() {
+		ib.schedule.Add(msg, msg.number, since, msg.status())
 	} else {
 		ib.messages = append(ib.messages, msg)
 	}
@@ -107,8 +107,8 @@ func (ib *inbox) add(g *grain, msg *message, since int64) {
 
 func (ib *inbox) remove(g *grain, msg *message) {
 	ib.count(g, msg, -1)
-	if msg.inAgenda() {
-		ib.agenda.Remove(msg)
+	if msg.inSchedule() {
+		ib.schedule.Remove(msg)
 		ib.overtaken = 0
 	} else {
 		ib.dequeue(msg)
@@ -129,11 +129,11 @@ func (ib *inbox) dequeue(msg *message) {
 
 // update moves a message that has changed to its new place.
 func (ib *inbox) update(msg *message) {
-	if msg.inAgenda() {
-		ib.agenda.Update(msg, msg.status())
-	} else if msg.belongsInAgenda() {
+	if msg.inSchedule() {
+		ib.schedule.Update(msg, msg.status())
+	} else if msg.belongsInSchedule() {
 		ib.dequeue(msg)
-		ib.agenda.Add(msg, msg.number, 0, msg.status())
+		ib.schedule.Add(msg, msg.number, 0, msg.status())
 	}
 }
 
@@ -153,7 +153,7 @@ func (ib *inbox) forgetChange(msg *message) {
 func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*message {
 	switch {
 	case by.Name != "":
-		to = ib.agenda.AppendNamed(to, by.Name)
+		to = ib.schedule.AppendNamed(to, by.Name)
 		if !by.Cancel || ib.own.n == 0 {
 			break
 		}
@@ -163,7 +163,7 @@ func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*m
 			}
 		}
 	case by.Cancel:
-		for msg := range ib.agenda.All {
+		for msg := range ib.schedule.All {
 			if msg.reminder {
 				to = append(to, msg)
 			}
@@ -172,7 +172,7 @@ func (ib *inbox) appendCancelled(to []*message, g *grain, by *kind.Message) []*m
 	return to
 }
 
-// Only weighedMessages of an inbox's messages, and as many of its agenda, count toward the resident limit.
+// Only weighedMessages of an inbox's messages, and as many of its schedule, count toward the resident limit.
 // If all of them counted, a backlog at one grain would make its shard refuse to load any other. Each
 // message, and the inbox itself, counts as messageOverhead bytes of the memory budget, beside the encoded sizes.
 const (
@@ -182,7 +182,7 @@ const (
 
 // weight returns how much the inbox counts toward the resident limit.
 func (ib *inbox) weight() int {
-	return min(len(ib.messages), weighedMessages) + min(ib.agenda.Len(), weighedMessages)
+	return min(len(ib.messages), weighedMessages) + min(ib.schedule.Len(), weighedMessages)
 }
 
 // memory returns how much the inbox counts toward the memory budget.
@@ -195,13 +195,13 @@ func (ib *inbox) backlog() (n, bytes int) {
 
 // costly reports whether the inbox takes so long to load that only a lack of memory justifies
 // dropping it.
-func (ib *inbox) costly() bool { return ib.read && ib.agenda.Len() > mailLimit }
+func (ib *inbox) costly() bool { return ib.read && ib.schedule.Len() > mailLimit }
 
-// clogged reports whether the inbox has a large backlog behind a message whose handler fails. A backlog
+// backedUpByFailure reports whether the inbox has a large backlog behind a message whose handler fails. A backlog
 // alone does not clog the inbox: if the handler succeeds or is still running, new messages simply wait.
-func (ib *inbox) clogged(g *grain, backlog int) bool {
+func (ib *inbox) backedUpByFailure(g *grain, backlog int) bool {
 	n, bytes := ib.backlog()
-	n += ib.agenda.Len() - ib.scheduled.n // tasks and refused messages are part of a backlog
+	n += ib.schedule.Len() - ib.scheduled.n // tasks and refused messages are part of a backlog
 	if (n < backlog && bytes < mailBytes) || g.is(busy|held) {
 		return false
 	}
@@ -222,7 +222,7 @@ func (ib *inbox) next(now int64) (found *message) {
 		}
 		return msg.GetFailures() > 0
 	})
-	switch first := ib.agenda.First(); {
+	switch first := ib.schedule.First(); {
 	case first == nil || first.GetNextAtMs() > now:
 		return found
 	case found == nil:
@@ -245,7 +245,7 @@ func (msg *message) overtakes(earlier *message) bool {
 // due returns when the inbox next needs a turn, or 0 if the inbox needs no turn. If several messages
 // are due now, the result is the time of any of them.
 func (ib *inbox) due(now int64) (first int64) {
-	if msg := ib.agenda.First(); msg != nil {
+	if msg := ib.schedule.First(); msg != nil {
 		first = msg.GetNextAtMs()
 	}
 	ib.each(func(msg *message) bool {
@@ -257,7 +257,7 @@ func (ib *inbox) due(now int64) (first int64) {
 
 // each calls the given function for every message that can run as soon as it is due. It
 // stops if the function returns false. A message is skipped if an earlier message with the same
-// sender and receiver has failed and must go first. The agenda is not visited. The
+// sender and receiver has failed and must go first. The schedule is not visited. The
 // entries of a feed always stay in order.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
@@ -287,10 +287,10 @@ func (ib *inbox) timerPassed(now int64) bool { return ib.timer != 0 && ib.timer 
 
 // The following code describes messages to package messaging.
 
-// Place implements messaging.Message.
-func (msg *message) Place() *messaging.Place { return &msg.place }
+// Position implements messaging.Scheduled.
+func (msg *message) Position() *messaging.Position { return &msg.position }
 
-// ReminderName implements messaging.Message. Only one message of an inbox has each name, unless an import or an
+// ReminderName implements messaging.Scheduled. Only one message of an inbox has each name, unless an import or an
 // operator has added another.
 func (msg *message) ReminderName() string {
 	if !msg.reminder {
@@ -299,15 +299,15 @@ func (msg *message) ReminderName() string {
 	return msg.GetName()
 }
 
-// belongsInAgenda reports whether the message's position among other messages is irrelevant.
-func (msg *message) belongsInAgenda() bool {
+// belongsInSchedule reports whether the message's position among other messages is irrelevant.
+func (msg *message) belongsInSchedule() bool {
 	return msg.reminder || (msg.kept() && msg.GetRefusal() != nil && !msg.ofFeed())
 }
 
-func (msg *message) inAgenda() bool { return msg.place.Taken() }
+func (msg *message) inSchedule() bool { return msg.position.InSchedule() }
 
-func (msg *message) status() messaging.Status {
-	status := messaging.Status{Due: msg.GetNextAtMs(), Ticket: msg.GetTask().GetTicket()}
+func (msg *message) status() messaging.ScheduleStatus {
+	status := messaging.ScheduleStatus{Due: msg.GetNextAtMs(), Ticket: msg.GetTask().GetTicket()}
 	if msg.kept() || msg.queued() {
 		status.Due = messaging.NoTurn
 	}
@@ -316,17 +316,17 @@ func (msg *message) status() messaging.Status {
 }
 
 // named returns the reminders and tasks that have a name.
-func (ib *inbox) named(name string) []*message { return ib.agenda.AppendNamed(nil, name) }
+func (ib *inbox) named(name string) []*message { return ib.schedule.AppendNamed(nil, name) }
 
-// byUrgency returns the messages of the agenda, beginning with those that need an operator.
-func (ib *inbox) byUrgency() []*message { return ib.agenda.Sorted((*message).failedOrRefused) }
+// byUrgency returns the messages of the schedule, beginning with those that need an operator.
+func (ib *inbox) byUrgency() []*message { return ib.schedule.Sorted((*message).failedOrRefused) }
 
 // queuedTask returns the task with the given ticket, or nil.
-func (ib *inbox) queuedTask(ticket uint64) *message { return ib.agenda.WithTicket(ticket) }
+func (ib *inbox) queuedTask(ticket uint64) *message { return ib.schedule.WithTicket(ticket) }
 
 // The calls and messages that wait for a busy or held grain run in the order of their arrival. When the grain
 // becomes free, the waiting calls are resumed before anything else. Each first yields to the messages that were
-// already due when it arrived. The calls of transactions have another order; see holds_lines.go.
+// already due when it arrived. The calls of transactions have another order; see holds_lockqueue.go.
 
 // arrival is the moment at which a call first found its grain busy. The zero value means that the
 // call has never found its grain busy.
@@ -352,7 +352,7 @@ func (ib *inbox) before(a arrival) (found *message) {
 		}
 		return found == nil && msg.number < a.number
 	})
-	first := ib.agenda.First()
+	first := ib.schedule.First()
 	if first != nil && first.number < a.number && first.GetNextAtMs() <= a.at && (found == nil || first.number < found.number) {
 		return first
 	}

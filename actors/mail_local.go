@@ -83,7 +83,7 @@ func (dp *dispatcher) delayReply(queue *localQueue, c *call) bool {
 
 // full reports whether so many messages are in transit that no more may be sent.
 func (local *localQueues) full() bool {
-	return local.n.Load() >= messaging.MaxMessages || local.bytes.Load() >= messaging.MaxBytes
+	return local.n.Load() >= messaging.MaxOutboxMessages || local.bytes.Load() >= messaging.MaxOutboxBytes
 }
 
 func (queue *localQueue) seal(*dispatcher) {

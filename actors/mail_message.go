@@ -28,10 +28,10 @@ type message struct {
 	number uint64 // orders the messages of an inbox or of a delivery batch
 	// change is one more than the message's index in inbox.changed, or 0 if the message has not changed
 	// since the last commit started.
-	change int
-	place  messaging.Place
-	stored bool // the message has a record under its number, or the commit in flight writes that record
-	gone   bool
+	change   int
+	position messaging.Position
+	stored   bool // the message has a record under its number, or the commit in flight writes that record
+	gone     bool
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.
 	// The flag is not set for a refused message that has returned to its sender's inbox.
 	reminder bool
@@ -73,7 +73,7 @@ func (p *messagePool) put(msg *message) {
 // recipient returns the target grain, or the sender if the message was refused.
 func (msg *message) recipient() (kind, key string) { return record.Recipient(&msg.MessageRecord) }
 
-// identity returns the identity that all tries to process the message share.
+// identity returns the identity that all attempts to process the message share.
 func (msg *message) identity() kind.Identity {
 	return kind.Identity{Of: originOf(msg.GetOriginShard()) + msg.tick(), Number: msg.GetOriginNumber(), Store: string(msg.GetStoreId())}
 }
@@ -103,20 +103,20 @@ func (msg *message) from() kind.Address {
 	}
 }
 
-// kept reports whether the message is waiting for an operator, with no further try scheduled.
+// kept reports whether the message is waiting for an operator, with no further attempt scheduled.
 func (msg *message) kept() bool { return record.Kept(&msg.MessageRecord) }
 
 // firstDue returns the earliest time at which the message could have been processed.
 func (msg *message) firstDue() int64 { return record.FirstDue(&msg.MessageRecord) }
 
-// awaitsMethod reports whether the last try found no handler. A handler can be missing during a
+// awaitsMethod reports whether the last attempt found no handler. A handler can be missing during a
 // rolling upgrade, on a node that runs the older program. Such a message is treated as waiting
 // rather than failing.
 func (msg *message) awaitsMethod() bool {
 	return strings.HasPrefix(msg.GetFailure(), failure.UnknownMethod.String()+":")
 }
 
-// retryDelay returns the milliseconds between the message's last failure and its next try. The
+// retryDelay returns the milliseconds between the message's last failure and its next attempt. The
 // nominal delay doubles with each failure. Jitter shortens the delay by up to half, so that
 // messages that failed together, as in a deadlock, do not collide again. The jitter is a hash of
 // the message's identity, which keeps tests repeatable.

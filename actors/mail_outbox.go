@@ -23,12 +23,12 @@ type Carrier interface {
 }
 
 // outgoing is an entry of a shard's outbox.
-type outgoing = messaging.Entry[*message]
+type outgoing = messaging.OutboxEntry[*message]
 
 // delivery is a delivery batch: copies of messages that are on their way to one shard.
 type delivery struct {
 	origin   uint32
-	queue    *messaging.Queue[*message] // takes the result; nil if the sender is on another node
+	queue    *messaging.OutboxQueue[*message] // takes the result; nil if the sender is on another node
 	messages []message
 }
 
@@ -51,7 +51,7 @@ func (outboxHost) Decode(b []byte) (*message, int, error) {
 	return msg, msg.bytes, err
 }
 
-func (h outboxHost) Send(queue *messaging.Queue[*message], batch []outgoing) {
+func (h outboxHost) Send(queue *messaging.OutboxQueue[*message], batch []outgoing) {
 	s := h.owner
 	d := &delivery{origin: s.id, queue: queue, messages: make([]message, len(batch))}
 	for i, e := range batch {
@@ -139,7 +139,7 @@ func (ml *mail) crowded() bool {
 	local := &s.rt.mail.dispatcher.local
 	n := int64(s.outbox.Len()) + local.n.Load()
 	bytes := int64(s.outbox.Bytes()) + local.bytes.Load()
-	return n >= messaging.MaxMessages/4 || bytes >= messaging.MaxBytes/4
+	return n >= messaging.MaxOutboxMessages/4 || bytes >= messaging.MaxOutboxBytes/4
 }
 
 // sendOutbox starts the delivery batches that are ready.

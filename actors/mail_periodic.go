@@ -117,7 +117,7 @@ func (ml *mail) endTick(g *grain, ib *inbox, msg *message, refused *failure.Erro
 	if refused != nil {
 		s.counts.refused.Add(1)
 		if !msg.refusedBefore {
-			s.rt.troubles.Log("tick refused", g.kind.kind.Name(), msg.handler()).Warn("tick was refused; the periodic reminder continues with its next tick",
+			s.rt.messageMonitor.Log("tick refused", g.kind.kind.Name(), msg.handler()).Warn("tick was refused; the periodic reminder continues with its next tick",
 				slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.handler()), slog.Any("err", refused))
 		}
 	}

@@ -62,7 +62,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)
 			s.crashes.Forget(g.storedAddress(), &msg.MessageRecord)
-			s.subscriptions.confirm(msg) // without its receipt, the publisher would wait forever
+			s.subscriptions.confirm(msg) // without its acknowledgment, the publisher would wait forever
 			ml.notifyDrop(g, msg)
 		} else {
 			ml.retry(g, ib, msg, c.kindIndex)
@@ -91,7 +91,7 @@ func (ib *inbox) find(id string) *message {
 	if err != nil {
 		return nil
 	}
-	for _, messages := range [][]*message{ib.agenda.WithOrigin(origin), ib.messages} {
+	for _, messages := range [][]*message{ib.schedule.WithOrigin(origin), ib.messages} {
 		for _, msg := range messages {
 			if msg.GetOriginNumber() == origin && (msg.id() == id || msg.id()+msg.tick() == id) {
 				return msg
@@ -148,18 +148,18 @@ func (ml *mail) makeDue(g *grain, msg *message, index int) {
 // id returns the ID under which operators see the message.
 func (msg *message) id() string { return record.MessageID(&msg.MessageRecord) }
 
-// A list of a grain's messages ends after listedAgenda messages or listedBytes of the agenda.
+// A list of a grain's messages ends after maxListedMessages messages or listedBytes of the schedule.
 const (
-	listedAgenda = 2000
-	listedBytes  = 2 << 20
+	maxListedMessages = 2000
+	listedBytes       = 2 << 20
 )
 
-// listed returns the messages to list, ordered by number. From a large agenda, it selects the failed and
+// listed returns the messages to list, ordered by number. From a large schedule, it selects the failed and
 // refused messages first, then the queued tasks, and then the messages that are due soonest.
 func (ib *inbox) listed() []*message {
 	sorted := ib.byUrgency()
 	list, size := slices.Clone(ib.messages), 0
-	for _, msg := range sorted[:min(len(sorted), listedAgenda)] {
+	for _, msg := range sorted[:min(len(sorted), maxListedMessages)] {
 		list = append(list, msg)
 		size += msg.volume().bytes
 		if size >= listedBytes {

@@ -22,58 +22,58 @@ import (
 // inboxIdleTime is how long an idle inbox stays in memory after its last change, in milliseconds.
 const inboxIdleTime = int64(10 * time.Second / time.Millisecond)
 
-// restingInbox is an inbox that may have nothing to do for a long time. It does not keep an evicted grain in memory.
-type restingInbox struct {
+// idleInbox is an inbox that may have nothing to do for a long time. It does not keep an evicted grain in memory.
+type idleInbox struct {
 	kind  *kindGrains
 	key   string
 	since int64
 }
 
 // grain returns nil if the grain has been evicted.
-func (r restingInbox) grain() *grain { return r.kind.grains.Get(r.key) }
+func (r idleInbox) grain() *grain { return r.kind.grains.Get(r.key) }
 
-// rest is called when a grain has been committed. If the grain's inbox has messages, rest adds the
-// inbox to the list that forgetResting checks later.
-func (ml *mail) rest(g *grain) {
-	if ib := g.inbox(); ib != nil && ib.size() > 0 && !ib.resting {
-		ib.resting = true
-		ml.resting = append(ml.resting, restingInbox{g.kind, g.key, ml.shard.now()})
-		ml.publishResting()
+// noteIdle is called when a grain has been committed. If the grain's inbox has messages, noteIdle adds the
+// inbox to the list that evictIdle checks later.
+func (ml *mail) noteIdle(g *grain) {
+	if ib := g.inbox(); ib != nil && ib.size() > 0 && !ib.idle {
+		ib.idle = true
+		ml.idle = append(ml.idle, idleInbox{g.kind, g.key, ml.shard.now()})
+		ml.publishIdle()
 	}
 }
 
-// publishResting tells the sweeper when to check the resting inboxes.
-func (ml *mail) publishResting() {
+// publishIdle tells the sweeper when to check the idle inboxes.
+func (ml *mail) publishIdle() {
 	next := int64(0)
-	if len(ml.resting) > 0 {
-		next = ml.resting[0].since + inboxIdleTime
+	if len(ml.idle) > 0 {
+		next = ml.idle[0].since + inboxIdleTime
 	}
-	publishCount(&ml.restingNext, next)
+	publishCount(&ml.idleNext, next)
 }
 
-// restingDue reports whether forgetResting has work to do. Any goroutine may call it.
-func (ml *mail) restingDue() bool {
-	next := ml.restingNext.Load()
+// idleDue reports whether evictIdle has work to do. Any goroutine may call it.
+func (ml *mail) idleDue() bool {
+	next := ml.idleNext.Load()
 	return next != 0 && next <= ml.shard.clock.seen()
 }
 
-// forgetResting drops from memory the inboxes that have been idle for a while, for example because
+// evictIdle drops from memory the inboxes that have been idle for a while, for example because
 // they hold only reminders for tomorrow. The inboxes are loaded again when they are needed.
-func (ml *mail) forgetResting() {
+func (ml *mail) evictIdle() {
 	s := ml.shard
 	now, n := s.now(), 0
-	for ; n < len(ml.resting) && ml.resting[n].since+inboxIdleTime <= now; n++ {
-		g := ml.resting[n].grain()
-		if g == nil || g.inbox() == nil || !g.inbox().resting {
+	for ; n < len(ml.idle) && ml.idle[n].since+inboxIdleTime <= now; n++ {
+		g := ml.idle[n].grain()
+		if g == nil || g.inbox() == nil || !g.inbox().idle {
 			continue
 		}
 		ib := g.inbox()
-		ib.resting = false
+		ib.idle = false
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
 		}
 		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && !s.readOnly && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
-			ml.rest(g)
+			ml.noteIdle(g)
 			continue
 		}
 		s.residents.charge(-ib.weight())
@@ -82,11 +82,11 @@ func (ml *mail) forgetResting() {
 		g.tidy()
 		s.residents.measure(g)
 	}
-	ml.resting = slices.Delete(ml.resting, 0, n)
-	if len(ml.resting) == 0 {
-		ml.resting = nil
+	ml.idle = slices.Delete(ml.idle, 0, n)
+	if len(ml.idle) == 0 {
+		ml.idle = nil
 	}
-	ml.publishResting()
+	ml.publishIdle()
 }
 
 // looseMessage is a message for an inbox that is not in memory.
@@ -141,7 +141,7 @@ func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 		if msg.GetTask() != nil {
 			s.tasks.encodeEntry(f, g, msg)
 		}
-		if msg.value != nil && msg.inAgenda() { // the size of the request was only an estimate
+		if msg.value != nil && msg.inSchedule() { // the size of the request was only an estimate
 			ib.remeasure(g, msg)
 		}
 	}
@@ -336,7 +336,7 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 				return
 			}
 			s.gate.deleteRecord(record.AppendTimerKey(nil, t.Due, t.Class, t.Kind, t.Key))
-			s.troubles.Note(kind.Address{Kind: t.Kind, Key: t.Key}, messaging.Summary{})
+			s.failedMessages.Note(kind.Address{Kind: t.Kind, Key: t.Key}, messaging.FailureSummary{})
 			for _, msg := range messages {
 				if key := record.AppendMailKey(nil, t.Kind, t.Key, msg.number); !moves.taken[string(key)] {
 					moves.taken[string(key)] = true

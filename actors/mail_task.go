@@ -171,7 +171,7 @@ func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bo
 	if excused && state.GetMaxAttempts() != 0 {
 		state.MaxAttempts++
 	}
-	log := func(why taskpool.Trouble) *slog.Logger {
+	log := func(why taskpool.LogTopic) *slog.Logger {
 		return s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why).With(slog.Any("err", e))
 	}
 	failures := slog.Any("failures", msg.GetFailures())

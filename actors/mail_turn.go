@@ -52,7 +52,7 @@ func (ml *mail) timerFired(t *record.TimerKey) {
 	switch {
 	case ml.suspended():
 	case index == rt.kinds.standInIndex():
-		if !ml.shard.troubles.Unserved(kind.Address{Kind: t.Kind, Key: t.Key}) { // every sweep finds this timer
+		if !ml.shard.failedMessages.Unserved(kind.Address{Kind: t.Kind, Key: t.Key}) { // every sweep finds this timer
 			s.queue(index, key, (*inboxTimer)(t), nil)
 		}
 	case t.Kind != rt.kinds[index].kind.Name():
@@ -357,7 +357,7 @@ func (ml *mail) refusalKept(g *grain, msg *message) {
 	s := ml.shard
 	s.counts.kept.Add(1)
 	why := record.RefusalOf(msg.GetRefusal())
-	log := s.rt.troubles.Log("kept", msg.GetKind(), msg.GetMethod())
+	log := s.rt.messageMonitor.Log("kept", msg.GetKind(), msg.GetMethod())
 	log.Warn(fmt.Sprintf("%s's %s to %s was refused (%s) and needs attention; see quern grain show", //nolint:sloglint // says what to look for
 		g.key, msg.GetMethod(), msg.GetKey(), cmp.Or(string(why.Refusal()), why.Reason.String())),
 		slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetKind()+"/"+msg.GetMethod()), slog.String("to", msg.GetKey()), slog.Any("err", why))
@@ -372,7 +372,7 @@ func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	if n != 1 && n != orderedFailures {
 		return
 	}
-	log := s.rt.troubles.Log("failed", g.kind.kind.Name(), msg.GetMethod())
+	log := s.rt.messageMonitor.Log("failed", g.kind.kind.Name(), msg.GetMethod())
 	log = log.With(slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.String("from", msg.GetFromKey()))
 	if msg.awaitsMethod() {
 		log.Warn("message is waiting for a method that this node does not have")

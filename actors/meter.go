@@ -76,7 +76,7 @@ func (m *turnMeter) runningSeries() *telemetry.Series {
 
 // Starting implements kind.Observer. It never fails.
 func (m *turnMeter) Starting(handler int) error {
-	if m.call.trials.running {
+	if m.call.dryRuns.running {
 		return nil
 	}
 	if m.running { // the turn adopts the result of a slow handler
@@ -197,7 +197,7 @@ func (m *turnMeter) failSlow(r *slowCall, err error) {
 
 // attemptEnded counts an attempt of a task, unless the attempt was interrupted. Attempts are always
 // timed, because each of them costs several commits.
-func (m *turnMeter) attemptEnded(a *attempt) {
+func (m *turnMeter) attemptEnded(a *taskAttempt) {
 	rt := m.shard.rt
 	of := rt.methods.Attempts(a.kindIndex, a.name)
 	if of == nil || a.err == kind.ErrInterrupted || (a.err != nil && rt.stopsTasks()) { //nolint:errorlint // tasks return it bare
@@ -299,7 +299,7 @@ var errAbandoned = failure.New(failure.DeadlineExceeded, "the attempt was abando
 
 // traceAttempt starts the span of an attempt, and puts the span into the attempt's context. The span
 // ends when the task's function returns, or when the attempt is abandoned.
-func (m *turnMeter) traceAttempt(a *attempt) {
+func (m *turnMeter) traceAttempt(a *taskAttempt) {
 	if s := m.shard; s.rt.traces(a.run.Info) {
 		if of := s.rt.methods.Attempts(a.kindIndex, a.name); of != nil {
 			a.context.Span, a.run.Info = s.startSpan(of, a.run.Info, a.run.Attempt)

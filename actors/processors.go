@@ -73,7 +73,7 @@ func (h processorHost) cost(c *call) (cost time.Duration) {
 		return 0
 	}
 	if c.txn != nil {
-		for _, p := range c.txn.parties {
+		for _, p := range c.txn.participants {
 			if p.hold != 0 && node.Costly(p.kindIndex) { // the transaction has been paced, and must end
 				return 0
 			}

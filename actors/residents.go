@@ -316,7 +316,7 @@ func (r *residents) want(g *grain, guards, mail bool) {
 		g.extras().loadInbox = true
 	}
 	l := r.nextLoad()
-	l.wanted = append(l.wanted, wanted{grain: g, guards: guards, inbox: mail, mayBeDoomed: g.kind.detaches && r.shard.rt.Repeats.Possible()})
+	l.wanted = append(l.wanted, wanted{grain: g, guards: guards, inbox: mail, mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible()})
 }
 
 // wantResult queues the read of a kept result.
@@ -340,7 +340,7 @@ func (r *residents) nextLoad() *loadList {
 func (r *residents) needsLoad(g *grain, guards, mail bool) bool {
 	guards, mail = g.lacks(guards, mail)
 	if !guards && !mail {
-		return g.is(loading) || g.flags&(doomed|held) == doomed // a hold must end before the purge
+		return g.is(loading) || g.flags&(purgePending|held) == purgePending // a hold must end before the purge
 	}
 	x := g.extras()
 	guards, mail = guards && !x.loadGuards, mail && !x.loadInbox

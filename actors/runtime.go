@@ -253,17 +253,17 @@ type Runtime struct {
 	life          life
 
 	// The shards share these resources.
-	pools      pools
-	budget     resident.Budget
-	entries    sharedEntries
-	parked     nodeWaitCount // see Config.ParkLimit
-	overload   overload.Node
-	taskSlots  taskpool.Pool
-	passes     *indexing.Node
-	troubles   *messaging.Monitor
-	crashes    crashes.Node
-	hangs      *hangs.Node
-	unrecorded inspect.Unrecorded // see package inspect
+	pools          pools
+	budget         resident.Budget
+	entries        sharedEntries
+	parked         nodeWaitCount // see Config.ParkLimit
+	overload       overload.Node
+	taskSlots      taskpool.Pool
+	passes         *indexing.Node
+	messageMonitor *messaging.Monitor
+	crashes        crashes.Node
+	hangs          *hangs.Node
+	unrecorded     inspect.Unrecorded // see package inspect
 
 	// These services work for the shards, on other goroutines.
 	lanes           commit.Lanes
@@ -355,7 +355,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
 	r.inspector = r.newInspector()
 	r.passes = r.newPasses(shards)
-	r.troubles = r.newTroubles(shards)
+	r.messageMonitor = r.newMessageMonitor(shards)
 	r.hangs = hangs.New(hangs.Config{Log: r.log, Processors: runtime.GOMAXPROCS(0), Now: cfg.Now})
 	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
 	r.loader.Init(loaderWorkers)
@@ -405,7 +405,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 		r.crashes.Open()
 	}
 	r.life.background.Go(func() { r.sweepAll(ctx) })
-	r.life.background.Go(func() { r.troubles.Run(ctx) })
+	r.life.background.Go(func() { r.messageMonitor.Run(ctx) })
 	// Backlogs of timers use half of the processors plus one. So even on two processors, one page can be
 	// read while the turns of another page run.
 	for range runtime.GOMAXPROCS(0)/2 + 1 {

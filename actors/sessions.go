@@ -163,7 +163,7 @@ func (closing) turn(s *shard, g *grain, c *call) {
 
 // erasing is the work that erases the contents of a session's results, up to the given numbers. The
 // session stays open.
-type erasing struct{ upTo idempotency.Numbers }
+type erasing struct{ upTo idempotency.SessionNumbers }
 
 func (erasing) needs() needs { return needsGrain | needsRepeat }
 

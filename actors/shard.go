@@ -69,7 +69,7 @@ type shardCounts struct {
 	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
 	subscribed, subscriptionsEnded, entriesDelivered       atomic.Uint64 // subscriptions to feeds
 	attempts, attemptsFailed, abandoned, tasksEnded, ticks atomic.Uint64 // tasks and periodic reminders
-	transactions, decided, retried                         atomic.Uint64 // committed, committed with holds, and further tries
+	transactions, decided, retried                         atomic.Uint64 // committed, committed with holds, and further attempts
 	outgoing                                               atomic.Int64  // messages in the outbox
 	paused                                                 atomic.Int64  // 1 if the grains are paused
 	watchers                                               atomic.Int64

@@ -12,7 +12,7 @@ import (
 
 // Settle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
 // no commit, timer or call is in progress; calls that wait for a wake-up do not count, and
-// neither does an attempt of a task once it has run for settlePatience. The first result is the
+// neither does an attempt of a task once it has run for settleTimeout. The first result is the
 // time until the next timer is due, or 0 if there is no timer.
 //
 // A test that simulates time (Config.Now) advances its clock by that duration and calls Settle
@@ -104,7 +104,7 @@ func (r *Runtime) LosePower() {
 		s.box.post(func() {
 			s.waits.failParked(errPowerLost)
 			s.waits.failSlow(errPowerLost)
-			s.transactions.endTries(func(c *call) { c.complete(errPowerLost) })
+			s.transactions.endAttempts(func(c *call) { c.complete(errPowerLost) })
 			s.ownership.reload(errPowerLost)
 		})
 	}

@@ -36,14 +36,14 @@ type subscriptions struct {
 	polling bool // a check of the local queues is scheduled
 	// loading holds the deliveries that wait for their subscribers to be loaded.
 	loading waitQueue
-	// receipts holds the confirmations that the next commit sends, by publisher.
-	receipts map[keyID][]*receipt
+	// acks holds the confirmations that the next commit sends, by publisher.
+	acks map[keyID][]*ack
 }
 
 func (sb *subscriptions) audit(a *audit) { a.waiting += sb.loading.len() }
 
-// rollback discards the receipts, because their checkpoints have returned to their inboxes.
-func (sb *subscriptions) rollback() { sb.receipts = nil }
+// rollback discards the acknowledgments, because their checkpoints have returned to their inboxes.
+func (sb *subscriptions) rollback() { sb.acks = nil }
 
 // reset passes the waiting deliveries to the next activation.
 func (sb *subscriptions) reset() { sb.shard.ownership.deferAll(&sb.loading) }

@@ -22,15 +22,15 @@ const (
 	// subscriberLoads is the number of loads for which a delivery waits: the one in progress, and the
 	// one that has the delivery's subscribers.
 	subscriberLoads = 2
-	// receiptsPerMessage limits the number of subscriptions that one turn of a publisher updates.
-	receiptsPerMessage = 256
+	// acksPerMessage limits the number of subscriptions that one turn of a publisher updates.
+	acksPerMessage = 256
 	// A failing subscriber asks for no more entries once its inbox has more than stuckWindows windows of
 	// them, or more than stuckBytes.
 	stuckWindows = 4
 	stuckBytes   = 4 << 20
 )
 
-type receipt = storev1.FeedReceipt
+type ack = storev1.FeedReceipt
 
 // isEnvelope reports whether the message has to be unpacked when it arrives.
 func (msg *message) isEnvelope() bool { return record.IsEnvelope(&msg.MessageRecord) }
@@ -154,7 +154,7 @@ func (sb *subscriptions) unpack(envelope *message, by *call) {
 				ib := grains[i].ownInbox()
 				s.mail.keep(grains[i], ib, msg)
 				if n == 0 && sb.stuck(ib) && msg.isEntry() {
-					sb.addReceipt(msg).Seq = fanout.Pause
+					sb.addAck(msg).Seq = fanout.Pause
 				}
 			case owned:
 				s.mail.deliver(msg, nil)
@@ -255,35 +255,35 @@ func (sb *subscriptions) intercept(g *grain, ib *inbox, msg *message) bool {
 // malformed.
 func (msg *message) header() *storev1.FeedMessage { return record.FeedHeader(&msg.MessageRecord) }
 
-// confirm makes the next commit send a receipt for a message that has left its inbox, if the
+// confirm makes the next commit send an acknowledgment for a message that has left its inbox, if the
 // message is a checkpoint.
 func (sb *subscriptions) confirm(msg *message) {
 	if msg.GetMethod() == fanout.MethodCheckpoint {
-		sb.addReceipt(msg)
+		sb.addAck(msg)
 	}
 }
 
-// addReceipt makes the next commit send a receipt for a message, and returns the receipt.
-func (sb *subscriptions) addReceipt(msg *message) *receipt {
-	if sb.receipts == nil {
-		sb.receipts = make(map[keyID][]*receipt)
+// addAck makes the next commit send an acknowledgment for a message, and returns the acknowledgment.
+func (sb *subscriptions) addAck(msg *message) *ack {
+	if sb.acks == nil {
+		sb.acks = make(map[keyID][]*ack)
 	}
 	h, publisher := msg.header(), keyID{msg.GetFromKind(), msg.GetFromKey()}
-	r := &receipt{Feed: h.GetFeed(), Kind: msg.GetKind(), Key: msg.GetKey(), Method: h.GetMethod(), Seq: h.GetSeq()}
-	sb.receipts[publisher] = append(sb.receipts[publisher], r)
-	sb.shard.gate.requireAll() // the receipt must be committed together with the removal of its checkpoint
+	r := &ack{Feed: h.GetFeed(), Kind: msg.GetKind(), Key: msg.GetKey(), Method: h.GetMethod(), Seq: h.GetSeq()}
+	sb.acks[publisher] = append(sb.acks[publisher], r)
+	sb.shard.gate.requireAll() // the acknowledgment must be committed together with the removal of its checkpoint
 	return r
 }
 
-// sendReceipts sends the collected receipts to their publishers. It must be called before a commit
+// sendAcks sends the collected acknowledgments to their publishers. It must be called before a commit
 // is encoded.
-func (sb *subscriptions) sendReceipts() {
-	if sb.receipts == nil {
+func (sb *subscriptions) sendAcks() {
+	if sb.acks == nil {
 		return
 	}
 	s := sb.shard
-	for publisher, all := range sb.receipts {
-		for some := range slices.Chunk(all, receiptsPerMessage) {
+	for publisher, all := range sb.acks {
+		for some := range slices.Chunk(all, acksPerMessage) {
 			request, err := proto.Marshal(&storev1.FeedReceipts{Receipts: some})
 			if err != nil {
 				s.rt.log.Error("cannot encode the receipts of subscribers", slog.Any("shard", s.id), slog.Any("err", err))
@@ -292,7 +292,7 @@ func (sb *subscriptions) sendReceipts() {
 			s.mail.route(sb.newMessage(keyID{some[0].GetKind(), some[0].GetKey()}, publisher, fanout.MethodReceipts, request), nil)
 		}
 	}
-	sb.receipts = nil
+	sb.acks = nil
 }
 
 // refused returns a refused entry to its publisher, and turns the entry's message into a marker.

@@ -16,18 +16,18 @@ import (
 //	loading ──► claimed ──► running ──► returned ◄──► reporting ──► finished
 //
 // The turn that starts a task skips the first stage if a slot is free, so a task that succeeds at
-// once costs two commits. Three steps take effect only when their commit is durable. A claim stores
+// once costs two commits. Three transitions take effect only when their commit is durable. A claim stores
 // the attempt's number before the attempt runs, so no number is used twice. A cancellation ends the
 // attempt's context only when no rollback can undo it. A result stays in memory until it is stored,
 // so a refused commit does not make the task run again.
 
 const (
-	// taskRetry is the delay, in milliseconds, before a shard repeats a step of a task that failed
+	// taskRetry is the delay, in milliseconds, before a shard repeats a transition of a task that failed
 	// because the grain could not be loaded or its commit was refused.
 	taskRetry = 1000
-	// settlePatience is how long Settle waits for an attempt, in real time. An attempt that takes
+	// settleTimeout is how long Settle waits for an attempt, in real time. An attempt that takes
 	// longer is probably waiting for the test, or for the simulated clock.
-	settlePatience = 2 * time.Second
+	settleTimeout = 2 * time.Second
 )
 
 // tasks is the part that runs the attempts of tasks.
@@ -35,11 +35,11 @@ type tasks struct {
 	part
 	// attempts holds the current attempts by the tickets of their tasks. An attempt that is missing
 	// here can neither write to its grain nor report a result.
-	attempts map[uint64]*attempt
-	// changed holds the steps since the last commit started, and committing holds the steps in the
+	attempts map[uint64]*taskAttempt
+	// changed holds the transitions since the last commit started, and committing holds the transitions in the
 	// commit in flight.
 	// Invariant: committing is empty unless a commit is in flight.
-	changed, committing []taskStep
+	changed, committing []taskTransition
 	queue               taskQueue
 	// next is a lower bound of the time at which tasks.sweep has work to do, by the shard's clock,
 	// or 0 if it has none. awaited is set while Settle waits for an attempt. The sweeper reads both
@@ -56,9 +56,9 @@ func (ts *tasks) audit(a *audit) {
 	a.require("tasks.count", int(ts.count.Load()) == len(ts.attempts))
 }
 
-// taskStep is a change to an attempt that takes effect when the change to its grain is durable.
-type taskStep struct {
-	attempt *attempt
+// taskTransition is a change to an attempt that takes effect when the change to its grain is durable.
+type taskTransition struct {
+	attempt *taskAttempt
 	grain   *grain
 	what    stepKind
 }
@@ -75,23 +75,23 @@ const (
 // waiting and the tasks that were running when the last activation ended.
 func (ts *tasks) start() { ts.queue.more = ts.shard.rt.kinds.hasTasks() }
 
-// note adds a step to the next commit.
-func (ts *tasks) note(step taskStep) {
-	ts.changed = append(ts.changed, step)
+// note adds a transition to the next commit.
+func (ts *tasks) note(transition taskTransition) {
+	ts.changed = append(ts.changed, transition)
 	ts.shard.needsFlush = true
 }
 
-// encode assigns the steps since the last commit to the commit that is starting. The records belong
+// encode assigns the transitions since the last commit to the commit that is starting. The records belong
 // to the inboxes, which have been encoded already.
 func (ts *tasks) encode() {
-	if !ts.shard.rt.gated { // tasks.advance applies the steps
+	if !ts.shard.rt.gated { // tasks.advance applies the transitions
 		return
 	}
-	for _, step := range ts.changed {
-		if step.grain.is(dropped) { // the grain's state could not be encoded
-			ts.undo(step)
+	for _, transition := range ts.changed {
+		if transition.grain.is(dropped) { // the grain's state could not be encoded
+			ts.undo(transition)
 		} else {
-			ts.committing = append(ts.committing, step)
+			ts.committing = append(ts.committing, transition)
 		}
 	}
 	clear(ts.changed)
@@ -105,35 +105,35 @@ func (ts *tasks) committed() {
 	ts.apply(&ts.committing)
 }
 
-// apply carries out a list of steps, and empties the list. Claims go last, because an attempt may
+// apply carries out a list of transitions, and empties the list. Claims go last, because an attempt may
 // have been canceled in the same commit.
-func (ts *tasks) apply(steps *[]taskStep) {
-	for _, step := range *steps {
-		if step.what != stepClaim {
-			ts.forget(step.attempt)
+func (ts *tasks) apply(transitions *[]taskTransition) {
+	for _, transition := range *transitions {
+		if transition.what != stepClaim {
+			ts.forget(transition.attempt)
 		}
 	}
-	for _, step := range *steps {
-		if step.what == stepClaim && ts.current(step.attempt) {
-			ts.launch(step.attempt)
+	for _, transition := range *transitions {
+		if transition.what == stepClaim && ts.current(transition.attempt) {
+			ts.launch(transition.attempt)
 		}
 	}
-	clear(*steps)
-	*steps = (*steps)[:0]
+	clear(*transitions)
+	*transitions = (*transitions)[:0]
 }
 
-// rollback undoes all steps that are not durable.
+// rollback undoes all transitions that are not durable.
 func (ts *tasks) rollback() {
-	for _, steps := range [][]taskStep{ts.committing, ts.changed} {
-		for _, step := range steps {
-			ts.undo(step)
+	for _, transitions := range [][]taskTransition{ts.committing, ts.changed} {
+		for _, transition := range transitions {
+			ts.undo(transition)
 		}
 	}
 	ts.committing, ts.changed = nil, nil
 }
 
-func (ts *tasks) undo(step taskStep) {
-	switch a := step.attempt; step.what {
+func (ts *tasks) undo(transition taskTransition) {
+	switch a := transition.attempt; transition.what {
 	case stepClaim:
 		ts.forget(a)
 	case stepCancel:
@@ -153,7 +153,7 @@ func (ts *tasks) reset() {
 }
 
 // interrupt drops an attempt whose task will run again.
-func (ts *tasks) interrupt(a *attempt) {
+func (ts *tasks) interrupt(a *taskAttempt) {
 	cause := errTaskMoving
 	if rt := ts.shard.rt; rt.stopsTasks() || rt.life.tasksEnd.Load() != nil {
 		cause = errTaskStopping
@@ -163,10 +163,10 @@ func (ts *tasks) interrupt(a *attempt) {
 }
 
 // current reports whether the shard still knows an attempt.
-func (ts *tasks) current(a *attempt) bool { return ts.attempts[a.run.Ticket] == a }
+func (ts *tasks) current(a *taskAttempt) bool { return ts.attempts[a.run.Ticket] == a }
 
 // forget drops an attempt, and cancels its context if it is still running.
-func (ts *tasks) forget(a *attempt) {
+func (ts *tasks) forget(a *taskAttempt) {
 	if !ts.current(a) {
 		return
 	}
@@ -197,7 +197,7 @@ func (ts *tasks) cancel(g *grain, msg *message) {
 	default:
 		a.canceled = true
 		a.run.Locals.SetCanceled(true)
-		ts.note(taskStep{a, g, stepCancel})
+		ts.note(taskTransition{a, g, stepCancel})
 	}
 }
 
@@ -266,7 +266,7 @@ func (ts *tasks) due() bool {
 }
 
 // sweep ends the contexts of the attempts that have timed out, abandons the attempts that ignore
-// their timeout, and repeats the steps that have failed.
+// their timeout, and repeats the transitions that have failed.
 func (ts *tasks) sweep() {
 	now := ts.shard.now()
 	ts.rescanIfDue(now)
@@ -281,7 +281,7 @@ func (ts *tasks) sweep() {
 	}
 }
 
-func (ts *tasks) checkDeadline(a *attempt, now int64) {
+func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
 	remaining := a.context.Until - time.Since(clockOrigin)
 	if now >= a.deadline && remaining > clockTolerance && ts.shard.clock.simulated == nil {
 		a.deadline = now + remaining.Milliseconds() // the shard's clock has jumped forward
@@ -305,7 +305,7 @@ func (ts *tasks) busy() bool {
 	}
 	now := time.Since(clockOrigin)
 	for _, a := range ts.attempts {
-		if a.stage == attemptRunning && now-a.since < settlePatience {
+		if a.stage == attemptRunning && now-a.since < settleTimeout {
 			ts.awaited.Store(true)
 			return true
 		}
@@ -318,7 +318,7 @@ func (s *shard) taskLog(kindIndex int, key, task string) *slog.Logger {
 	return s.rt.log.With(slog.String("kind", s.rt.kinds[kindIndex].kind.Name()), slog.String("key", key), slog.String("task", task))
 }
 
-// taskFailureLog is like taskLog for one line that an outage could cause for every attempt.
-func (s *shard) taskFailureLog(kindIndex int, key, task string, why taskpool.Trouble) *slog.Logger {
+// taskFailureLog is like taskLog for one log line that an outage could cause for every attempt.
+func (s *shard) taskFailureLog(kindIndex int, key, task string, why taskpool.LogTopic) *slog.Logger {
 	return s.rt.taskSlots.Find(kindIndex, task).LimitLog(why, s.taskLog(kindIndex, key, task))
 }

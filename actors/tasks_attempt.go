@@ -17,10 +17,10 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// attempt is one run of a task, from the moment when it gets a slot until its result is durable.
+// taskAttempt is one run of a task, from the moment when it gets a slot until its result is durable.
 // Only the shard's turn may change the fields that are not atomic. The attempt's goroutine uses the
 // fields above the field stage, which do not change once it has started.
-type attempt struct {
+type taskAttempt struct {
 	activation *activation
 	kindIndex  int
 	name       string // the task's name in its kind
@@ -28,7 +28,7 @@ type attempt struct {
 	timeout    time.Duration
 	run        kind.TaskRun
 	context    workers.ExpiringContext
-	line       *taskpool.Line // the line for which the slot was taken
+	slotQueue  *taskpool.SlotQueue // the slot queue for which the slot was taken
 	hasSlot    atomic.Bool
 	trace      *crashes.Trace // usually nil
 	// result belongs to the attempt's goroutine.
@@ -77,13 +77,13 @@ var (
 )
 
 // newAttempt registers an attempt, which takes over a slot from the caller.
-func (ts *tasks) newAttempt(line *taskpool.Line, kindIndex int, key string, ticket uint64) *attempt {
-	a := &attempt{activation: ts.shard.activation, kindIndex: kindIndex, line: line}
+func (ts *tasks) newAttempt(slotQueue *taskpool.SlotQueue, kindIndex int, key string, ticket uint64) *taskAttempt {
+	a := &taskAttempt{activation: ts.shard.activation, kindIndex: kindIndex, slotQueue: slotQueue}
 	a.run.Key, a.run.Ticket = key, ticket
 	a.context.TellsCause = true
 	a.hasSlot.Store(true)
 	if ts.attempts == nil {
-		ts.attempts = make(map[uint64]*attempt)
+		ts.attempts = make(map[uint64]*taskAttempt)
 	}
 	ts.attempts[ticket] = a
 	ts.count.Add(1)
@@ -91,11 +91,11 @@ func (ts *tasks) newAttempt(line *taskpool.Line, kindIndex int, key string, tick
 }
 
 // queueTurn gives the attempt a turn at its grain.
-func (ts *tasks) queueTurn(a *attempt) { ts.shard.queue(a.kindIndex, a.run.Key, a, a) }
+func (ts *tasks) queueTurn(a *taskAttempt) { ts.shard.queue(a.kindIndex, a.run.Key, a, a) }
 
 // Completed implements op.Completer. If the attempt's call has ended without a turn, for example
 // because the grain could not be loaded, Completed arranges for another call.
-func (a *attempt) Completed(uint64, error) {
+func (a *taskAttempt) Completed(uint64, error) {
 	switch ts := &a.activation.tasks; {
 	case !ts.current(a):
 	case a.stage == attemptLoading:
@@ -107,10 +107,10 @@ func (a *attempt) Completed(uint64, error) {
 	}
 }
 
-func (*attempt) needs() needs { return needsGrain | needsInbox | needsNoReply }
+func (*taskAttempt) needs() needs { return needsGrain | needsInbox | needsNoReply }
 
 // turn either claims the attempt or stores its result.
-func (a *attempt) turn(s *shard, g *grain, c *call) {
+func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 	ts := &s.tasks
 	ib := g.inbox()
 	switch msg := ib.queuedTask(a.run.Ticket); {
@@ -122,7 +122,7 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 		ts.forget(a)
 	case a.stage == attemptReporting:
 		a.stage = attemptFinished
-		ts.note(taskStep{a, g, stepFinish})
+		ts.note(taskTransition{a, g, stepFinish})
 		s.meter.attemptEnded(a)
 		s.mail.endTaskAttempt(g, msg, &a.run, a.reply, a.err)
 	case s.holds.cancels(g): // the transaction may already have been acknowledged
@@ -146,7 +146,7 @@ func (a *attempt) turn(s *shard, g *grain, c *call) {
 }
 
 // claim gives an attempt its number. The attempt starts when that number is durable.
-func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
+func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	s := ts.shard
 	a.task = s.mail.beginTaskAttempt(g, msg)
 	if a.task == nil {
@@ -170,11 +170,11 @@ func (ts *tasks) claim(a *attempt, g *grain, msg *message) {
 	run.Cluster = record.HomeStore(msg.GetTask())
 	run.Log = s.rt.log
 	run.Invoker = s.rt.cfg.Invoker
-	ts.note(taskStep{a, g, stepClaim})
+	ts.note(taskTransition{a, g, stepClaim})
 }
 
 // launch starts the goroutine of an attempt whose claim is durable.
-func (ts *tasks) launch(a *attempt) {
+func (ts *tasks) launch(a *taskAttempt) {
 	s := ts.shard
 	a.stage = attemptRunning
 	a.since = time.Since(clockOrigin)
@@ -189,7 +189,7 @@ func (ts *tasks) launch(a *attempt) {
 }
 
 // Work runs the task's function, and passes the result to the shard.
-func (a *attempt) Work() {
+func (a *taskAttempt) Work() {
 	defer func() {
 		reply, err, returned := a.result.reply, a.result.err, a.result.returned
 		e, failed := errors.AsType[*failure.Error](err)
@@ -211,7 +211,7 @@ func (a *attempt) Work() {
 	}
 }
 
-func (a *attempt) runTask() {
+func (a *taskAttempt) runTask() {
 	defer func() {
 		if !a.result.returned {
 			a.result.err = a.panicked(recover())
@@ -221,16 +221,16 @@ func (a *attempt) runTask() {
 	a.result.returned = true
 }
 
-func (a *attempt) overran() bool {
+func (a *taskAttempt) overran() bool {
 	return a.context.Expired() || time.Since(clockOrigin) >= a.context.Until
 }
 
-func (a *attempt) timedOut(detail string) *failure.Error {
+func (a *taskAttempt) timedOut(detail string) *failure.Error {
 	return failure.New(failure.DeadlineExceeded, "attempt %d of the task %s did not finish within %v: %s", a.run.Attempt, a.name, a.timeout, detail)
 }
 
 // panicked logs an attempt that panicked or ended its goroutine, and returns the attempt's error.
-func (a *attempt) panicked(reason any) error {
+func (a *taskAttempt) panicked(reason any) error {
 	if reason == nil {
 		reason = "runtime.Goexit"
 	}
@@ -243,31 +243,31 @@ func (a *attempt) panicked(reason any) error {
 
 // returned takes the result of an attempt. It drops the result of an attempt that was canceled or
 // abandoned.
-func (ts *tasks) returned(a *attempt, reply []byte, err error) {
+func (ts *tasks) returned(a *taskAttempt, reply []byte, err error) {
 	if ts.current(a) && a.stage == attemptRunning {
 		a.reply, a.err = reply, err
 		ts.report(a)
 	}
 }
 
-func (ts *tasks) report(a *attempt) {
+func (ts *tasks) report(a *taskAttempt) {
 	a.stage = attemptReporting
 	ts.queueTurn(a)
 }
 
 // releaseSlot gives up the attempt's slot, and reports whether the attempt still had it. Any
 // goroutine may call it.
-func (a *attempt) releaseSlot(failed bool) bool {
+func (a *taskAttempt) releaseSlot(failed bool) bool {
 	had := a.hasSlot.Swap(false)
 	if had {
-		a.activation.owner.rt.taskSlots.Release(a.line, failed)
+		a.activation.owner.rt.taskSlots.Release(a.slotQueue, failed)
 	}
 	return had
 }
 
 // abandon takes the slot from an attempt whose context has ended, unless the task's function has
 // returned. Any goroutine may call it.
-func (a *attempt) abandon() {
+func (a *taskAttempt) abandon() {
 	s := a.activation.owner
 	if !a.releaseSlot(true) {
 		return

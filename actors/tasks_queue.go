@@ -16,26 +16,26 @@ import (
 // therefore needs no memory. A task that is not due yet, such as one that is waiting to be retried,
 // is not in the queue. It has a timer, like any reminder.
 //
-// The shard reads to the end of the queue even if no slot is free, and sorts the entries into lanes by
-// their labels, so that no task waits behind tasks of another name. A lane that is full only remembers
+// The shard reads to the end of the queue even if no slot is free, and sorts the entries into subqueues by
+// their labels, so that no task waits behind tasks of another name. A subqueue that is full only remembers
 // the range of the entries that it has skipped, and reads that range again when it has room.
 
 const (
 	// These times are in milliseconds; see tasks.rescan and tasks.rescanIfDue.
-	lastRescanDelay = 16_000
-	scanPatience    = 300_000
+	lastRescanDelay  = 16_000
+	queueScanTimeout = 300_000
 )
 
 // taskQueue is the part of the stored queue that a shard has in memory.
 type taskQueue struct {
-	lanes []*taskLane // only those that are in use
+	subqueues []*taskSubqueue // only those that are in use
 	// cursor is the highest ticket that has been read. The field "more" is set if the store may
 	// have waiting tasks beyond the cursor. The field "added" is set if the commit in flight adds a
 	// waiting task.
 	cursor      uint64
 	more, added bool
 	reading     bool // the entries after the cursor are being read
-	reads       int  // the reads in progress, including those of the lanes
+	reads       int  // the reads in progress, including those of the subqueues
 	scan        int  // counts the rescans; a read that began before the latest one is obsolete
 	// rescanAt is when the shard reads the queue again from the start, by the shard's clock, or 0.
 	// rescanned is when the shard last did so, or 0, and rescanDelay is the latest delay.
@@ -44,20 +44,20 @@ type taskQueue struct {
 
 func (q *taskQueue) committed() { q.more, q.added = q.more || q.added, false }
 
-// awaitsSlot reports whether a lane has asked for a slot and has not received it yet.
+// awaitsSlot reports whether a subqueue has asked for a slot and has not received it yet.
 func (q *taskQueue) awaitsSlot() bool {
-	return slices.ContainsFunc(q.lanes, func(l *taskLane) bool { return l.waiting })
+	return slices.ContainsFunc(q.subqueues, func(l *taskSubqueue) bool { return l.waiting })
 }
 
 // scanning reports whether the shard knows of entries that it has not tried to start yet.
 func (q *taskQueue) scanning() bool {
-	return q.more || q.reading || slices.ContainsFunc(q.lanes, (*taskLane).HasEntries)
+	return q.more || q.reading || slices.ContainsFunc(q.subqueues, (*taskSubqueue).HasEntries)
 }
 
-// lane returns the lane of a line, or nil if that lane is not in use.
-func (q *taskQueue) lane(line *taskpool.Line) *taskLane {
-	for _, l := range q.lanes {
-		if l.line == line {
+// subqueue returns the subqueue of a slot queue, or nil if that subqueue is not in use.
+func (q *taskQueue) subqueue(slotQueue *taskpool.SlotQueue) *taskSubqueue {
+	for _, l := range q.subqueues {
+		if l.slotQueue == slotQueue {
 			return l
 		}
 	}
@@ -70,18 +70,18 @@ func (msg *message) label() record.TaskLabel {
 }
 
 // enqueue is called when a task has received a ticket. It claims an attempt at once if the task may have
-// a slot and no earlier task of its lane is known to be waiting.
+// a slot and no earlier task of its subqueue is known to be waiting.
 func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
 	kindIndex := s.rt.catalog.Index(g.kind.kind.Name())
-	line := s.rt.taskSlots.Find(kindIndex, msg.handler()).Line(msg.label().Retry)
-	if l := ts.queue.lane(line); l != nil && l.HasEntries() {
+	slotQueue := s.rt.taskSlots.Find(kindIndex, msg.handler()).SlotQueue(msg.label().Retry)
+	if l := ts.queue.subqueue(slotQueue); l != nil && l.HasEntries() {
 		return
 	}
-	if !ts.mayStart() || !s.rt.taskSlots.Take(line, nil) {
+	if !ts.mayStart() || !s.rt.taskSlots.Take(slotQueue, nil) {
 		return
 	}
-	a := ts.newAttempt(line, kindIndex, g.key, msg.GetTask().GetTicket())
+	a := ts.newAttempt(slotQueue, kindIndex, g.key, msg.GetTask().GetTicket())
 	switch {
 	case ts.grace.Active(): // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
@@ -120,7 +120,7 @@ func (ts *tasks) encodeEntry(f *commit.Buffer, g *grain, msg *message) {
 func (ts *tasks) encodeLabel(f *commit.Buffer, g *grain, msg *message, ticket uint64) {
 	rt, label := ts.shard.rt, msg.label()
 	if !label.Retry && !rt.taskSlots.HasSeveral(rt.catalog.Index(g.kind.kind.Name())) {
-		return // the entry finds its line without a label
+		return // the entry finds its slot queue without a label
 	}
 	if start := len(f.Arena); msg.storedTicket != 0 {
 		f.Arena = record.AppendTaskLabelKey(f.Arena, msg.storedTicket)
@@ -140,47 +140,47 @@ func (ts *tasks) advance() {
 	if len(ts.changed) > 0 && !s.rt.gated { // like replies, attempts do not wait for a store that is not durable
 		ts.apply(&ts.changed)
 	}
-	if (!q.more && len(q.lanes) == 0) || !ts.mayStart() {
+	if (!q.more && len(q.subqueues) == 0) || !ts.mayStart() {
 		return
 	}
-	for _, l := range q.lanes {
+	for _, l := range q.subqueues {
 		l.advance()
 	}
-	q.lanes = slices.DeleteFunc(q.lanes, (*taskLane).unused)
+	q.subqueues = slices.DeleteFunc(q.subqueues, (*taskSubqueue).unused)
 	if q.more && !q.reading {
 		q.more = false
 		ts.readPage(q.cursor, &q.reading, ts.distribute)
 	}
 }
 
-// distribute passes the entries after the cursor to their lanes.
+// distribute passes the entries after the cursor to their subqueues.
 func (ts *tasks) distribute(page []record.QueuedTask) {
 	q := &ts.queue
 	q.more = q.more || len(page) == taskpool.PageSize
 	for _, entry := range page {
 		q.cursor = entry.Ticket
-		line := ts.lineOf(entry)
-		if line == nil {
+		slotQueue := ts.slotQueueOf(entry)
+		if slotQueue == nil {
 			continue
 		}
-		l := q.lane(line)
+		l := q.subqueue(slotQueue)
 		if l == nil {
-			l = &taskLane{activation: ts.shard.activation, line: line}
-			q.lanes = append(q.lanes, l)
+			l = &taskSubqueue{activation: ts.shard.activation, slotQueue: slotQueue}
+			q.subqueues = append(q.subqueues, l)
 		}
 		l.Add(entry)
 	}
 }
 
-// lineOf returns the line in which an entry waits. It returns nil if the task already has an attempt, or
+// slotQueueOf returns the slot queue in which an entry waits. It returns nil if the task already has an attempt, or
 // belongs to a kind that this node does not serve.
-func (ts *tasks) lineOf(entry record.QueuedTask) *taskpool.Line {
+func (ts *tasks) slotQueueOf(entry record.QueuedTask) *taskpool.SlotQueue {
 	rt := ts.shard.rt
 	kindIndex := rt.catalog.Index(entry.Kind)
 	if kindIndex < 0 || ts.attempts[entry.Ticket] != nil {
 		return nil
 	}
-	return rt.taskSlots.Find(kindIndex, entry.Label.Task).Line(entry.Label.Retry)
+	return rt.taskSlots.Find(kindIndex, entry.Label.Task).SlotQueue(entry.Label.Retry)
 }
 
 // readPage starts to read the entries after a ticket, and sets *reading until that read has ended.
@@ -210,9 +210,9 @@ func (ts *tasks) readPage(after uint64, reading *bool, take func([]record.Queued
 	})
 }
 
-// forgetSkipped keeps the lanes from reading the store until the next rescan.
+// forgetSkipped keeps the subqueues from reading the store until the next rescan.
 func (q *taskQueue) forgetSkipped() {
-	for _, l := range q.lanes {
+	for _, l := range q.subqueues {
 		l.ForgetSkipped()
 	}
 }
@@ -234,14 +234,14 @@ func (ts *tasks) rescan() {
 }
 
 // rescanIfDue starts a rescan that is due. It first lets the current scan of the queue continue for
-// up to scanPatience, because otherwise the cursor might never get past the tasks that cannot start.
+// up to queueScanTimeout, because otherwise the cursor might never get past the tasks that cannot start.
 func (ts *tasks) rescanIfDue(now int64) {
 	switch q := &ts.queue; {
 	case q.rescanAt == 0 || q.rescanAt > now:
-	case q.scanning() && now-q.rescanned < scanPatience:
+	case q.scanning() && now-q.rescanned < queueScanTimeout:
 		q.rescanAt = now + taskRetry
 	default:
-		for _, l := range q.lanes {
+		for _, l := range q.subqueues {
 			l.Page = nil
 		}
 		q.forgetSkipped()
@@ -252,36 +252,36 @@ func (ts *tasks) rescanIfDue(now int64) {
 	}
 }
 
-// taskLane has the entries of a shard's queue that wait in the same line for slots.
-type taskLane struct {
-	taskpool.Lane
+// taskSubqueue has the entries of a shard's queue that wait in the same slot queue.
+type taskSubqueue struct {
+	taskpool.Subqueue
 
 	activation *activation
-	line       *taskpool.Line
+	slotQueue  *taskpool.SlotQueue
 	reading    bool // the skipped entries are being read
-	waiting    bool // the lane has asked for a slot and has not received it yet
+	waiting    bool // the subqueue has asked for a slot and has not received it yet
 }
 
-func (l *taskLane) unused() bool { return !l.HasEntries() && !l.reading && !l.waiting }
+func (l *taskSubqueue) unused() bool { return !l.HasEntries() && !l.reading && !l.waiting }
 
-// advance starts the lane's tasks for as long as it gets slots, and reads the entries that it has skipped.
-func (l *taskLane) advance() {
+// advance starts the subqueue's tasks for as long as it gets slots, and reads the entries that it has skipped.
+func (l *taskSubqueue) advance() {
 	ts := &l.activation.tasks
 	for !l.waiting && l.skipToWaiting() {
-		l.waiting = !ts.shard.rt.taskSlots.Take(l.line, l)
+		l.waiting = !ts.shard.rt.taskSlots.Take(l.slotQueue, l)
 		if !l.waiting {
 			l.startNext()
 		}
 	}
 	if after, last := l.Lacks(); after < last && !l.reading {
-		own := func(entry record.QueuedTask) bool { return ts.lineOf(entry) == l.line }
+		own := func(entry record.QueuedTask) bool { return ts.slotQueueOf(entry) == l.slotQueue }
 		ts.readPage(after, &l.reading, func(page []record.QueuedTask) { l.CatchUp(page, last, own) })
 	}
 }
 
-// GrantSlot delivers the slot that the lane has asked for. activation.post would lose the slot if the
+// GrantSlot delivers the slot that the subqueue has asked for. activation.post would lose the slot if the
 // activation had ended.
-func (l *taskLane) GrantSlot() {
+func (l *taskSubqueue) GrantSlot() {
 	s := l.activation.owner
 	s.box.post(func() {
 		s.rt.taskSlots.Arrived()
@@ -289,14 +289,14 @@ func (l *taskLane) GrantSlot() {
 		if s.activation == l.activation && s.tasks.mayStart() && l.skipToWaiting() {
 			l.startNext()
 		} else {
-			s.rt.taskSlots.Release(l.line, false)
+			s.rt.taskSlots.Release(l.slotQueue, false)
 		}
 	})
 }
 
 // skipToWaiting drops the first entries if their tasks already have an attempt. It reports whether an
 // entry remains.
-func (l *taskLane) skipToWaiting() bool {
+func (l *taskSubqueue) skipToWaiting() bool {
 	for ; len(l.Page) > 0; l.Page = l.Page[1:] {
 		if l.activation.tasks.attempts[l.Page[0].Ticket] == nil {
 			return true
@@ -307,8 +307,8 @@ func (l *taskLane) skipToWaiting() bool {
 }
 
 // startNext gives a slot to the first entry.
-func (l *taskLane) startNext() {
+func (l *taskSubqueue) startNext() {
 	ts, first := &l.activation.tasks, l.Page[0]
 	l.Page = l.Page[1:]
-	ts.queueTurn(ts.newAttempt(l.line, ts.shard.rt.catalog.Index(first.Kind), first.Key, first.Ticket))
+	ts.queueTurn(ts.newAttempt(l.slotQueue, ts.shard.rt.catalog.Index(first.Kind), first.Key, first.Ticket))
 }

@@ -49,8 +49,8 @@ type transactions struct {
 	// alone is the grain of the independent operation whose handler is running.
 	// Invariant: alone is nil between turns.
 	alone *grain
-	// tries has the running tries, by their numbers.
-	tries map[uint64]*transaction
+	// attempts has the running attempts, by their numbers.
+	attempts map[uint64]*transaction
 	// lostReceipts counts the receipts that purges have followed to this shard without finding a result.
 	lostReceipts uint64
 	// loadWaiters contains the calls that need the stored decisions.
@@ -396,7 +396,7 @@ func (h decisionHost) Loaded(err error) {
 }
 
 func (h decisionHost) Finish(holds []*storev1.DecidedHold, done func(results []error)) {
-	ops := txn.Finish(true, holds...)
+	ops := txn.FinishRequests(true, holds...)
 	h.inBackground(readTimeout, func(ctx context.Context) func() {
 		h.owner.rt.sendHolds(ctx, ops)
 		results := make([]error, len(ops))
@@ -426,15 +426,15 @@ func (tx *transactions) awaitDecisions(c *call) bool {
 	return true
 }
 
-// decide ends a transaction's try with a decision, which joins the next commit.
+// decide ends a transaction's attempt with a decision, which joins the next commit.
 func (tx *transactions) decide(t *transaction) {
 	s := tx.shard
-	d := &storev1.Decision{Attempt: t.try}
-	d.Holds = t.endTry()
+	d := &storev1.Decision{Attempt: t.attempt}
+	d.Holds = t.endAttempt()
 	s.gate.charge(s.decisions.Decide(d))
 }
 
-// outcomeTurn answers a question about a hold. While its try is running, there is no outcome yet.
+// outcomeTurn answers a question about a hold. While its attempt is running, there is no outcome yet.
 func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quernv1.HoldResponse) {
 	s := tx.shard
 	if s.ownership.epoch() < asked.GetAttempt()>>epochs.Shift { // a former owner, which has not noticed that yet
@@ -444,20 +444,20 @@ func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quern
 	if tx.awaitDecisions(c) {
 		return
 	}
-	if tx.tries[asked.GetAttempt()] == nil {
+	if tx.attempts[asked.GetAttempt()] == nil {
 		out.Status = s.decisions.Outcome(asked)
 	}
 	s.ownership.reply(c, nil)
 }
 
-// busy reports whether a try is running.
-func (tx *transactions) busy() bool { return len(tx.tries) > 0 }
+// busy reports whether an attempt is running.
+func (tx *transactions) busy() bool { return len(tx.attempts) > 0 }
 
-// reset passes the calls to the next activation, in which they start new tries.
+// reset passes the calls to the next activation, in which they start new attempts.
 func (tx *transactions) reset() {
 	o := &tx.shard.ownership
 	tx.running = nil
-	tx.endTries(o.deferCall)
+	tx.endAttempts(o.deferCall)
 	o.deferAll(&tx.loadWaiters)
 }
 
@@ -483,7 +483,7 @@ func hasData(st Step) bool {
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
 	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Released)
-	for _, p := range c.txn.parties {
+	for _, p := range c.txn.participants {
 		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
 			continue
 		}
@@ -509,18 +509,18 @@ func (tx *transactions) mayLackReceipt(t *transaction) bool {
 func (tx *transactions) awaitPurges(c *call) {
 	s, t := tx.shard, c.txn
 	var ops []*handles.Operation
-	for _, p := range t.parties {
+	for _, p := range t.participants {
 		if s.rt.kinds[p.kindIndex].userCode {
-			ops = append(ops, txn.AwaitPurge(p.id.Kind, p.id.Key))
+			ops = append(ops, txn.AwaitPurgeRequest(p.id.Kind, p.id.Key))
 		}
 	}
 	t.abort()
-	tx.beginTry(t)
-	try := t.leave()
+	tx.beginAttempt(t)
+	attempt := t.suspend()
 	s.activation.inBackground(time.Duration(t.deadline)-time.Since(clockOrigin), func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, ops)
 		return func() {
-			if t.try == try {
+			if t.attempt == attempt {
 				tx.purgesEnded(c, ops)
 			}
 		}

@@ -29,8 +29,8 @@ type capture struct {
 	steps     []*Step
 	firstStep [1]*Step // saves steps an allocation
 	// id and places identify the steps: the transaction's ID, and the index of each among all steps.
-	id     string
-	places []uint32
+	id          string
+	stepIndexes []uint32
 
 	copy    *grain // shares everything but its state with the real grain
 	changed bool   // a step has changed the state of the copy
@@ -40,14 +40,14 @@ type capture struct {
 	// If err is set, failed is the index in steps of the step that has failed.
 	failed int
 	err    error
-	// unkept is set if err must not be stored for retries, because a later attempt of a task may succeed.
-	unkept bool
+	// transient is set if err must not be stored for retries, because a later attempt of a task may succeed.
+	transient bool
 }
 
 // introduce describes a step to its turn.
 func (k *capture) introduce(t *Turn, i int) {
 	t.ReadOnly = k.steps[i].ReadOnly
-	t.Identity = kind.Identity{Of: k.id, Number: uint64(k.places[i])}
+	t.Identity = kind.Identity{Of: k.id, Number: uint64(k.stepIndexes[i])}
 }
 
 // fail records the error of a step. The later steps do not run.
@@ -108,7 +108,7 @@ func (tx *transactions) admitSteps(g *grain, c *call, k *capture, e *effects) {
 	err := s.expire(g, c)
 	if err == nil {
 		err = s.tasks.checkCallers(g, c)
-		k.unkept = err != nil
+		k.transient = err != nil
 	}
 	if err != nil {
 		k.fail(0, err)

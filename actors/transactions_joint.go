@@ -13,18 +13,18 @@ import (
 // next commits of all those shards (gate.go). The caller waits for one commit, and no grain waits at all.
 //
 // A turn never waits. If a shard is busy or a grain is not ready, the turn gives back all shards, and the transaction
-// takes a detour (transactions_detour.go). Whatever could make one shard harm the others makes it use holds.
+// takes a wait (transactions_borrow.go). Whatever could make one shard harm the others makes it use holds.
 
 // longHandler is the mean time of a kind's handlers from which they should not keep several shards waiting.
 const longHandler = time.Millisecond
 
 // mayBorrow reports whether a new transaction should try to do without holds. Any goroutine may call it.
 func (t *transaction) mayBorrow(r *Runtime) bool {
-	away := slices.ContainsFunc(t.parties, func(p party) bool { return p.prepares })
-	apart := func(p party) bool {
+	outside := slices.ContainsFunc(t.participants, func(p participant) bool { return p.prepares })
+	apart := func(p participant) bool {
 		return !p.shard.ownership.isReady() || r.lanes.Of(p.shard.id) != r.lanes.Of(t.homeShard.id)
 	}
-	if !away || !r.joins || slices.ContainsFunc(t.parties, apart) || r.cfg.UseFeature(featureTransactions) != nil {
+	if !outside || !r.joins || slices.ContainsFunc(t.participants, apart) || r.cfg.UseFeature(featureTransactions) != nil {
 		return false
 	}
 	return !r.jointIsFormat || r.cfg.UseFeature(featureJoints) == nil
@@ -32,13 +32,13 @@ func (t *transaction) mayBorrow(r *Runtime) bool {
 
 // borrows reports whether the deciding turn needs other shards than the home.
 func (t *transaction) borrows() bool {
-	return slices.ContainsFunc(t.parties, func(p party) bool { return p.borrowed })
+	return slices.ContainsFunc(t.participants, func(p participant) bool { return p.borrowed })
 }
 
 // useHolds makes the grains outside the home take part through holds from now on.
 func (t *transaction) useHolds() {
-	for i := range t.parties {
-		if p := &t.parties[i]; p.borrowed {
+	for i := range t.participants {
+		if p := &t.participants[i]; p.borrowed {
 			p.borrowed = false
 			p.prepares = true
 		}
@@ -55,23 +55,23 @@ func (tx *transactions) retryWithHolds(c *call) {
 }
 
 // borrow enters the other shards of a transaction, finds their grains, and joins the next commits. It reports whether
-// the deciding turn can follow. If not, it has arranged for another turn. It must run within transaction.lending.
+// the deciding turn can follow. If not, it has arranged for another turn. It must run within transaction.withBorrowed.
 func (tx *transactions) borrow(c *call) bool {
 	s, t := tx.shard, c.txn
-	if c.reruns > 0 || t.detours > maxDetours+len(t.parties) { // holds find out which shard has failed, and cannot starve
+	if c.reruns > 0 || t.borrowWaits > maxBorrowWaits+len(t.participants) { // holds find out which shard has failed, and cannot starve
 		tx.retryWithHolds(c)
 		return false
 	}
-	for i := range t.parties {
-		o := t.parties[i].shard
-		if o == s || slices.Contains(t.lenders, o) {
+	for i := range t.participants {
+		o := t.participants[i].shard
+		if o == s || slices.Contains(t.borrowedShards, o) {
 			continue
 		}
 		if !o.box.enter() {
 			tx.awaitShards(c, o)
 			return false
 		}
-		t.addLender(o)
+		t.addBorrowed(o)
 	}
 	awaited, suitable := tx.findBorrowed(c)
 	switch {
@@ -85,33 +85,33 @@ func (tx *transactions) borrow(c *call) bool {
 	return false
 }
 
-// addLender notes that the goroutine that runs the home has become the runner of another shard.
-func (t *transaction) addLender(o *shard) {
-	if t.lenders == nil {
-		t.lenders = t.lenderSlots[:0]
+// addBorrowed notes that the goroutine that runs the home has become the runner of another shard.
+func (t *transaction) addBorrowed(o *shard) {
+	if t.borrowedShards == nil {
+		t.borrowedShards = t.borrowedBuffer[:0]
 	}
-	t.lenders = append(t.lenders, o)
+	t.borrowedShards = append(t.borrowedShards, o)
 	o.clock.begin()
 	o.current = t.call
 }
 
-// findBorrowed finds the grains in the borrowed shards, and starts all their loads. It returns a party that is not
+// findBorrowed finds the grains in the borrowed shards, and starts all their loads. It returns a participant that is not
 // ready, or nil. The second result is false if the transaction should use holds.
-func (tx *transactions) findBorrowed(c *call) (awaited *party, suitable bool) {
+func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bool) {
 	s, t := tx.shard, c.txn
 	if !tx.mayJoin() {
 		return nil, false
 	}
-	for _, o := range t.lenders {
-		if o.transactions.mayJoin() && o.gate.owes() {
+	for _, o := range t.borrowedShards {
+		if o.transactions.mayJoin() && o.gate.inClosedJoint() {
 			o.startCommit()
 		}
 		if !o.transactions.mayJoin() {
 			return nil, false
 		}
 	}
-	for i := range t.parties {
-		p := &t.parties[i]
+	for i := range t.participants {
+		p := &t.participants[i]
 		o := p.shard
 		if s.rt.overload.Cost(p.kindIndex) >= longHandler || o.residents.memoryFull(p.kindIndex, p.id.Key) {
 			return nil, false
@@ -143,26 +143,26 @@ func (tx *transactions) mayJoin() bool {
 // join is the last stage of borrow. It precedes the handlers, so that they never run in vain.
 func (tx *transactions) join(c *call) bool {
 	s, t := tx.shard, c.txn
-	result := s.gate.join(t.lenders)
-	owing := -1
-	if result == commit.Owing {
-		owing = slices.IndexFunc(t.parties, func(p party) bool { return p.borrowed && p.shard.gate.owes() })
+	result := s.gate.join(t.borrowedShards)
+	closed := -1
+	if result == commit.Closed {
+		closed = slices.IndexFunc(t.participants, func(p participant) bool { return p.borrowed && p.shard.gate.inClosedJoint() })
 	}
 	switch {
-	case result == commit.Apart:
+	case result == commit.DifferentLanes:
 		tx.retryWithHolds(c)
-	case owing >= 0:
-		tx.awaitGrain(c, &t.parties[owing])
-	case result == commit.Owing:
-		t.detours++
+	case closed >= 0:
+		tx.awaitGrain(c, &t.participants[closed])
+	case result == commit.Closed:
+		t.borrowWaits++
 		c.client = nil
 		s.gate.stall(c)
 	}
 	return result == commit.Joined
 }
 
-// lending runs a function in the home, and then gives back the shards that have been borrowed by then.
-func (t *transaction) lending(home *shard, turn func()) {
+// withBorrowed runs a function in the home, and then gives back the shards that have been borrowed by then.
+func (t *transaction) withBorrowed(home *shard, turn func()) {
 	finished := false
 	defer func() {
 		if !finished {
@@ -170,22 +170,22 @@ func (t *transaction) lending(home *shard, turn func()) {
 		}
 	}()
 	turn()
-	for _, o := range t.lenders {
+	for _, o := range t.borrowedShards {
 		o.current = nil
 	}
-	for len(t.lenders) > 0 {
-		o := t.lenders[0]
-		t.lenders = t.lenders[1:]
+	for len(t.borrowedShards) > 0 {
+		o := t.borrowedShards[0]
+		t.borrowedShards = t.borrowedShards[1:]
 		o.giveBack()
 	}
-	t.lenders = nil
+	t.borrowedShards = nil
 	finished = true
 }
 
 // unwind is like mailbox.unwind for the borrowed shards. A panic restarts all of them, and continues in the home.
 func (t *transaction) unwind(home *shard, reason any) {
 	if _, lost := reason.(kind.Lost); !lost { // otherwise the watchdog has taken all shards
-		for _, o := range t.lenders {
+		for _, o := range t.borrowedShards {
 			if o.current == nil { // the call has been dealt with, so the home must not fail it
 				home.current = nil
 			}
@@ -193,7 +193,7 @@ func (t *transaction) unwind(home *shard, reason any) {
 			o.needsFlush = true
 			o.box.recover(reason)
 		}
-		t.lenders = nil
+		t.borrowedShards = nil
 	}
 	if reason != nil {
 		panic(reason) //nolint:forbidigo // for the home's own runner
@@ -203,11 +203,11 @@ func (t *transaction) unwind(home *shard, reason any) {
 // takeOver hands the other shards of a turn to new runners, once the watchdog has failed the call because of a
 // handler in the shard stuck.
 func (t *transaction) takeOver(stuck *shard) {
-	if len(t.lenders) == 0 {
+	if len(t.borrowedShards) == 0 {
 		return
 	}
-	all := append(slices.Clone(t.lenders), t.homeShard)
-	t.lenders = nil
+	all := append(slices.Clone(t.borrowedShards), t.homeShard)
+	t.borrowedShards = nil
 	for _, o := range all {
 		if o != stuck {
 			o.current = nil

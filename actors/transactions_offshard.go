@@ -61,15 +61,15 @@ func (tx *transactions) finishOffShard(g *grain, c *call) *capture {
 	s := tx.shard
 	o, _ := c.slow.handler.(*offShard)
 	if c.slow.broken != nil {
-		return &capture{places: o.places, err: s.waits.slowFailed(g, c)}
+		return &capture{stepIndexes: o.stepIndexes, err: s.waits.slowFailed(g, c)}
 	}
 	if o.err == nil && len(o.turn.Sent) > 0 {
 		if err := s.mail.refuseSend(g, &o.turn); err != nil {
-			return &capture{places: o.places, err: err}
+			return &capture{stepIndexes: o.stepIndexes, err: err}
 		}
 	}
 	if !s.indexes.maintains(g) {
-		o.effects.discardListing()
+		o.effects.discardIndexEntries()
 	}
 	tx.endCapture(g, o.capture, &o.effects)
 	return o.capture

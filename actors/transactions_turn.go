@@ -42,15 +42,15 @@ func (tx *transactions) turn(own *grain, c *call) {
 		if tx.blocked(c) {
 			return
 		}
-		if parties := t.unasked(); len(parties) > 0 {
+		if participants := t.nextToPrepare(); len(participants) > 0 {
 			if s.rt.holdsAll() { // in a test world, the same transaction must always take the same commits
-				parties = parties[:1]
+				participants = participants[:1]
 			}
-			tx.prepare(c, parties)
+			tx.prepare(c, participants)
 			return
 		}
 	}
-	t.lending(s, func() {
+	t.withBorrowed(s, func() {
 		if (t.borrows() || c.callsInHome()) && !s.suspects.admitSteps(c, c.steps) {
 			return
 		}
@@ -87,19 +87,19 @@ func (tx *transactions) begin(c *call) {
 	}
 }
 
-// decidingTurn commits or refuses a transaction. All parties that prepare have holds, unless one has refused.
+// decidingTurn commits or refuses a transaction. All participants that prepare have holds, unless one has refused.
 func (tx *transactions) decidingTurn(own *grain, c *call) {
 	s, t := tx.shard, c.txn
-	captures := make([]capture, len(t.parties))
-	first := capture{err: t.refusal, places: []uint32{t.refusedStep}} // the earliest step that has failed
-	for i := range t.parties {
-		p, k := &t.parties[i], &captures[i]
+	captures := make([]capture, len(t.participants))
+	first := capture{err: t.refusal, stepIndexes: []uint32{t.refusedStep}} // the earliest step that has failed
+	for i := range t.participants {
+		p, k := &t.participants[i], &captures[i]
 		g := grainOf(&c.steps[p.steps[0]])
 		if p.prepares || (first.err != nil && (p.steps[0] > first.failedStep() || g.is(held|busy))) {
 			continue
 		}
 		k.id = t.id
-		k.places = p.steps
+		k.stepIndexes = p.steps
 		k.steps = k.firstStep[:0]
 		for _, step := range p.steps {
 			k.steps = append(k.steps, &c.steps[step])
@@ -117,7 +117,7 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 			tx.retryWithHolds(c)
 			return
 		default:
-			first.err, first.places[0], first.unkept = k.err, k.failedStep(), k.unkept
+			first.err, first.stepIndexes[0], first.transient = k.err, k.failedStep(), k.transient
 		}
 	}
 	var err error
@@ -134,7 +134,7 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 		err = checkSizes(size, c.reply)
 	}
 	s.counts.turns.Add(uint64(len(c.steps)))
-	if !first.unkept {
+	if !first.transient {
 		_, err = s.keepResult(own, c, false, err)
 		if own != nil && t.calls && !isNoAnswer(err) {
 			tx.keepReceipts(c, err != nil)
@@ -152,8 +152,8 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	s.gate.answer(own, flags|tx.stepFlags(c), c, err)
 }
 
-// awaitInbox gives a call another turn once the inbox of a party's grain has been read.
-func (tx *transactions) awaitInbox(c *call, p *party, g *grain) {
+// awaitInbox gives a call another turn once the inbox of a participant's grain has been read.
+func (tx *transactions) awaitInbox(c *call, p *participant, g *grain) {
 	if !p.borrowed {
 		tx.shard.mail.awaitInbox(g, c)
 		return
@@ -164,13 +164,13 @@ func (tx *transactions) awaitInbox(c *call, p *party, g *grain) {
 }
 
 // failedStep returns the index, among all steps of the transaction, of the step that has failed.
-func (k *capture) failedStep() uint32 { return k.places[k.failed] }
+func (k *capture) failedStep() uint32 { return k.stepIndexes[k.failed] }
 
 // gatherResults puts the results of the holds into the call's reply.
 func (t *transaction) gatherResults(c *call) {
 	reply, _ := c.reply.(*quernv1.TransactionServiceCommitResponse)
 	conditions := len(c.steps) - len(reply.GetResults())
-	for _, p := range t.parties {
+	for _, p := range t.participants {
 		operations := p.steps[len(p.steps)-len(p.results):]
 		for i, result := range p.results {
 			reply.Results[int(operations[i])-conditions] = result
@@ -183,13 +183,13 @@ func (t *transaction) gatherResults(c *call) {
 func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn
 	for i := range captures { // before any adoption, so that a purge spares the messages of its transaction
-		if p := &t.parties[i]; !p.prepares {
+		if p := &t.participants[i]; !p.prepares {
 			captures[i].moment = kind.Moment{Number: p.shard.numbers.latest()}
 		}
 	}
 	for i := range captures {
-		if k, o := &captures[i], t.parties[i].shard; k.writes() {
-			o.effects.adopt(o, grainOf(&c.steps[k.places[0]]), &k.stored, k.changedState(), k.moment)
+		if k, o := &captures[i], t.participants[i].shard; k.writes() {
+			o.effects.adopt(o, grainOf(&c.steps[k.stepIndexes[0]]), &k.stored, k.changedState(), k.moment)
 			c.wrote = true
 		}
 	}

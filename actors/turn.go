@@ -269,8 +269,8 @@ func (s *shard) introduce(c *call) {
 // call.
 func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 	s.effects.undo(g)
-	if c.trials.running { // after a Goexit, shard.interrupted completes the call
-		return errTrialFailed
+	if c.dryRuns.running { // after a Goexit, shard.interrupted completes the call
+		return errDryRunFailed
 	}
 	if reason == nil {
 		s.mail.endTurn() // otherwise the next call would pass for a message from the same sender

@@ -43,4 +43,4 @@ func (wt *waits) overdue(now int64) bool {
 }
 
 // nextDue returns the time at which the patience of a call ends, by the shard's clock, or 0.
-func (wt *waits) nextDue() int64 { return wt.parked.byPatience.Next() }
+func (wt *waits) nextDue() int64 { return wt.parked.byTimeout.Next() }

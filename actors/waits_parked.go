@@ -26,9 +26,9 @@ type parkedCalls struct {
 	n   int
 	seq uint64 // the sequence number of the call that was parked last
 	// byDeadline holds the calls whose deadlines the shard must enforce, because no goroutine is
-	// blocked waiting for those calls; see moment. byPatience holds the calls that wait for a change, by
+	// blocked waiting for those calls; see moment. byTimeout holds the calls that wait for a change, by
 	// the time on the shard's clock at which they run in any case.
-	byDeadline, byPatience timers.Deadlines[*call]
+	byDeadline, byTimeout timers.Deadlines[*call]
 	// grains lists the grains at which calls are parked, and may include grains that no longer have
 	// a parked call. The field "listed" is the length of that list.
 	grains []*grain
@@ -45,15 +45,15 @@ type waiters struct {
 
 // parking is a parked call's entry in its group. The entry is stored inside the call.
 type parking struct {
-	call               *call
-	grain              *grain
-	group              *waiters // nil unless the call is parked
-	activation         *activation
-	seq                uint64
-	since              int64  // when the call was first parked, by the shard's clock
-	line               string // the name of the group
-	woken              bool   // the call has been woken since it was last parked
-	deadline, patience timers.Deadline[*call]
+	call              *call
+	grain             *grain
+	group             *waiters // nil unless the call is parked
+	activation        *activation
+	seq               uint64
+	since             int64  // when the call was first parked, by the shard's clock
+	groupName         string // the name of the group
+	woken             bool   // the call has been woken since it was last parked
+	deadline, timeout timers.Deadline[*call]
 }
 
 // parked reports whether the call is between the turn that parked it and its next turn.
@@ -139,7 +139,7 @@ func (wt *waits) park(g *grain, c *call, name string) {
 	w := g.extras().group(name)
 	wt.parked.seq++
 	p := &c.parking
-	*p = parking{call: c, grain: g, group: w, activation: s.activation, seq: wt.parked.seq, since: cmp.Or(p.since, s.now()), line: name}
+	*p = parking{call: c, grain: g, group: w, activation: s.activation, seq: wt.parked.seq, since: cmp.Or(p.since, s.now()), groupName: name}
 	wt.parked.note(g)
 	if c.client != nil {
 		c.client.extras().pins++ // keep the session resident
@@ -185,7 +185,7 @@ func (wt *waits) unpark(c *call) {
 		g.tidy()
 	}
 	wt.parked.byDeadline.Remove(&p.deadline)
-	wt.parked.byPatience.Remove(&p.patience)
+	wt.parked.byTimeout.Remove(&p.timeout)
 }
 
 // leaveGroup removes an unparked call from its group's count, and reports whether the call was the
@@ -373,7 +373,7 @@ func (wt *waits) endOverdue() {
 	for c := range wt.parked.byDeadline.Due(int64(time.Since(clockOrigin))) {
 		wt.endParked(c, errWaitTimeout)
 	}
-	for c := range wt.parked.byPatience.Due(wt.shard.clock.seen()) {
+	for c := range wt.parked.byTimeout.Due(wt.shard.clock.seen()) {
 		wt.wake(c)
 	}
 }

@@ -28,8 +28,8 @@ func (t *stateType) statedVersion() (version int, ok bool) {
 	return v.QuernVersion(), true
 }
 
-// history holds the state types that one declaration of a kind has. It never changes.
-type history struct {
+// stateVersions holds the state types that one declaration of a kind has. It never changes.
+type stateVersions struct {
 	current reflect.Type
 	version uint32
 	// indexVersion is the earliest version whose states have the same values in the indexes.
@@ -37,8 +37,8 @@ type history struct {
 	upgrades     []*stateUpgrade
 }
 
-func historyOf(current reflect.Type, parts []part) *history {
-	h := &history{current: current, version: 1}
+func stateVersionsOf(current reflect.Type, parts []part) *stateVersions {
+	h := &stateVersions{current: current, version: 1}
 	for _, p := range parts {
 		if p.upgrade != nil && p.upgrade.from > 0 { // build reports the others
 			h.version = max(h.version, uint32(p.upgrade.from)+1)
@@ -62,32 +62,32 @@ func historyOf(current reflect.Type, parts []part) *history {
 	return h
 }
 
-// histories holds the latest declaration of each kind, state type and version in this program. A query has
+// declaredVersions holds the latest declaration of each kind, state type and version in this program. A query has
 // only the name of its kind and the type of its states, so it looks for their version here. A type has several
 // versions only in a program that declares several versions of a kind, such as a test.
-var histories struct {
+var declaredVersions struct {
 	sync.Mutex
 
-	of map[Name][]*history
+	of map[Name][]*stateVersions
 }
 
-func (h *history) declare(name Name) {
-	histories.Lock()
-	defer histories.Unlock()
-	if histories.of == nil {
-		histories.of = make(map[Name][]*history)
+func (h *stateVersions) declare(name Name) {
+	declaredVersions.Lock()
+	defer declaredVersions.Unlock()
+	if declaredVersions.of == nil {
+		declaredVersions.of = make(map[Name][]*stateVersions)
 	}
-	others := slices.DeleteFunc(slices.Clone(histories.of[name]), func(other *history) bool {
+	others := slices.DeleteFunc(slices.Clone(declaredVersions.of[name]), func(other *stateVersions) bool {
 		return other.current == h.current && other.version == h.version
 	})
-	histories.of[name] = append(others, h)
+	declaredVersions.of[name] = append(others, h)
 }
 
-// historiesOf returns the declarations of a kind. The caller must not modify the slice.
-func historiesOf(name Name) []*history {
-	histories.Lock()
-	defer histories.Unlock()
-	return histories.of[name]
+// declaredVersionsOf returns the declarations of a kind. The caller must not modify the slice.
+func declaredVersionsOf(name Name) []*stateVersions {
+	declaredVersions.Lock()
+	defer declaredVersions.Unlock()
+	return declaredVersions.of[name]
 }
 
 // stateReader decodes the states that a query returns.
@@ -106,9 +106,9 @@ func newStateReader(of Name, state stateType) (*stateReader, error) {
 		return nil, failure.New(failure.InvalidField, "the state of %s: %s", of, form.problems[0])
 	}
 	r := &stateReader{of: of, states: newVersions(form.newCoder(), stateTerms)}
-	var latest *history
+	var latest *stateVersions
 	var asOld []uint32
-	for _, h := range historiesOf(of) {
+	for _, h := range declaredVersionsOf(of) {
 		if h.current == state.goType {
 			r.own = append(r.own, h.version)
 			if latest == nil || h.version > latest.version {
@@ -136,7 +136,7 @@ func newStateReader(of Name, state stateType) (*stateReader, error) {
 }
 
 // addUpgrades adds the valid upgrades of a declaration.
-func (r *stateReader) addUpgrades(h *history) {
+func (r *stateReader) addUpgrades(h *stateVersions) {
 	r.indexVersion = h.indexVersion
 	for _, u := range h.upgrades {
 		old := newStateForm(u.of)

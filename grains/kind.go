@@ -29,7 +29,7 @@ type Kind struct {
 	dropped       []string
 	tracked       bool
 	publicQueries bool
-	history       *history
+	stateVersions *stateVersions
 	audits        *[]audit // shared with the snapshots
 	invalid       []error
 	build         func(k *Kind, program []*Kind) (kind.Kind, error)
@@ -72,9 +72,9 @@ func New[S any](name Name, parts ...Part[S]) *Kind {
 }
 
 func newKind(name Name, site string, state stateType, parts []part) *Kind {
-	k := &Kind{name: name, stored: name, site: site, audits: new([]audit), history: historyOf(state.goType, parts)}
+	k := &Kind{name: name, stored: name, site: site, audits: new([]audit), stateVersions: stateVersionsOf(state.goType, parts)}
 	k.build = func(k *Kind, program []*Kind) (kind.Kind, error) { return build(k, program, state, parts) }
-	k.history.declare(name)
+	k.stateVersions.declare(name)
 	return k
 }
 
@@ -82,7 +82,7 @@ func newKind(name Name, site string, state stateType, parts []part) *Kind {
 // kind's grains are stored. The grains stay under that name, and callers can use either name.
 // If the kind was renamed twice, pass only its first name. StoredAs returns k.
 func (k *Kind) StoredAs(old Name) *Kind {
-	k.history.declare(old)
+	k.stateVersions.declare(old)
 	return k.change(func() {
 		if k.stored != k.name && k.stored != old {
 			k.invalid = append(k.invalid, fmt.Errorf("it has both StoredAs(%q) and StoredAs(%q); keep only the name under which its grains are stored", k.stored, old))
@@ -266,7 +266,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		return nil, err
 	}
 	m.shared.machine, m.pages = m, m.pageHandler()
-	m.declared = m.describeIndexes(k.history.indexVersion)
+	m.declared = m.describeIndexes(k.stateVersions.indexVersion)
 	m.periods = m.describePeriods()
 	return m, nil
 }

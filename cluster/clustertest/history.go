@@ -27,7 +27,7 @@ const (
 // and indexes, so two servers that behave alike produce the same history.
 func History(tb testing.TB, server Server, seed uint64, calls int) []string {
 	tb.Helper()
-	h := &history{
+	h := &randomRun{
 		TB: tb, server: server, draw: rand.New(rand.NewPCG(seed, 0)),
 		sessions: map[cluster.Session]string{"": "-"}, owners: map[cluster.Incarnation]string{{}: "-"},
 	}
@@ -48,7 +48,7 @@ func History(tb testing.TB, server Server, seed uint64, calls int) []string {
 	return h.log
 }
 
-type history struct {
+type randomRun struct {
 	testing.TB
 
 	ctx      context.Context
@@ -72,7 +72,7 @@ type historian struct {
 	joined  int
 }
 
-func (h *history) join(n *historian) {
+func (h *randomRun) join(n *historian) {
 	h.Helper()
 	session, err := n.Join(h.ctx, n.self, historyDelay)
 	if err != nil {
@@ -84,7 +84,7 @@ func (h *history) join(n *historian) {
 }
 
 // act makes one call and describes its result. A node that has lost its session joins again.
-func (h *history) act() string {
+func (h *randomRun) act() string {
 	n := h.nodes[h.draw.IntN(len(h.nodes))]
 	said := h.call(n, h.sessions[n.session])
 	if strings.HasSuffix(said, sessionLost) {
@@ -95,7 +95,7 @@ func (h *history) act() string {
 
 const sessionLost = " (session lost)"
 
-func (h *history) call(n *historian, what string) string {
+func (h *randomRun) call(n *historian, what string) string {
 	switch d := h.draw.IntN(100); {
 	case d < 15:
 		return what + " creates" + h.words(n.Create(h.ctx, h.writes(n)))
@@ -129,7 +129,7 @@ func (h *history) call(n *historian, what string) string {
 }
 
 // shards returns a random, non-empty set of shards.
-func (h *history) shards() []uint32 {
+func (h *randomRun) shards() []uint32 {
 	var shards []uint32
 	for _, s := range h.draw.Perm(historyShards)[:1+h.draw.IntN(historyShards)] {
 		shards = append(shards, uint32(s))
@@ -138,7 +138,7 @@ func (h *history) shards() []uint32 {
 }
 
 // sighting usually returns the current table, and sometimes an older one.
-func (h *history) sighting() cluster.Table {
+func (h *randomRun) sighting() cluster.Table {
 	back := 0
 	if h.draw.IntN(3) == 0 {
 		back = h.draw.IntN(min(len(h.tables), 5))
@@ -147,7 +147,7 @@ func (h *history) sighting() cluster.Table {
 }
 
 // writes returns random lock writes. Some of the writes store the value that the lock already has.
-func (h *history) writes(n *historian) []cluster.LockWrite {
+func (h *randomRun) writes(n *historian) []cluster.LockWrite {
 	table, same := h.sighting(), h.draw.IntN(4) == 0
 	var locks []cluster.LockWrite
 	for _, shard := range h.shards() {
@@ -162,7 +162,7 @@ func (h *history) writes(n *historian) []cluster.LockWrite {
 	return locks
 }
 
-func (h *history) words(results []cluster.Result, err error) string {
+func (h *randomRun) words(results []cluster.Result, err error) string {
 	var b strings.Builder
 	for _, r := range results {
 		fmt.Fprintf(&b, " %d:%v", r.Shard, r.Verdict)
@@ -170,7 +170,7 @@ func (h *history) words(results []cluster.Result, err error) string {
 	return b.String() + h.class(err)
 }
 
-func (h *history) class(err error) string {
+func (h *randomRun) class(err error) string {
 	switch {
 	case err == nil:
 		return ""
@@ -186,7 +186,7 @@ func (h *history) class(err error) string {
 
 // readTable reads the table, and describes its contents and whether each index has increased,
 // decreased or stayed the same.
-func (h *history) readTable() string {
+func (h *randomRun) readTable() string {
 	table, err := h.nodes[0].Table(h.ctx, cluster.Watch{})
 	if err != nil {
 		h.Fatalf("table: %v", err)

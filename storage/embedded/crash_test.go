@@ -38,16 +38,16 @@ func (s shardState) equal(o shardState) bool {
 	return s.epoch == o.epoch && s.time == o.time && maps.Equal(s.records, o.records)
 }
 
-// A history records the acknowledged and the pending operations.
-type history struct {
+// An ackLog records the acknowledged and the pending operations.
+type ackLog struct {
 	mu sync.Mutex
 	// The first array holds the state that the acknowledged operations produce. The second also
 	// includes the pending operation, or an operation whose verdict was Unclear.
 	acked, perhaps [crashShards]shardState
 }
 
-func newHistory() *history {
-	h := &history{}
+func newHistory() *ackLog {
+	h := &ackLog{}
 	for i := range h.acked {
 		h.acked[i].records = map[string]string{}
 		h.perhaps[i].records = map[string]string{}
@@ -56,8 +56,8 @@ func newHistory() *history {
 }
 
 // copy returns a copy of the history. h.mu must be held.
-func (h *history) copy() *history {
-	c := &history{}
+func (h *ackLog) copy() *ackLog {
+	c := &ackLog{}
 	for i := range h.acked {
 		c.acked[i], c.perhaps[i] = h.acked[i].clone(), h.perhaps[i].clone()
 	}
@@ -66,7 +66,7 @@ func (h *history) copy() *history {
 
 // A driver performs random operations on a store and records their history.
 type driver struct {
-	*history
+	*ackLog
 	rng   *rand.Rand
 	store *embedded.Store
 	clock int64
@@ -192,7 +192,7 @@ func (d *driver) settle(ctx context.Context) error {
 
 // check compares a shard with the history. The epoch and the records may each match either the
 // acknowledged or the pending state.
-func (h *history) check(shard int, got shardState) error {
+func (h *ackLog) check(shard int, got shardState) error {
 	acked, perhaps := h.acked[shard], h.perhaps[shard]
 	if got.epoch != acked.epoch && got.epoch != perhaps.epoch {
 		return fmt.Errorf("shard %d has epoch %d, acknowledged %d, perhaps %d", shard, got.epoch, acked.epoch, perhaps.epoch)
@@ -245,12 +245,12 @@ func stateOf(ctx context.Context, s *embedded.Store, shard uint32) (shardState, 
 type cutter struct {
 	disk *vfs.MemFS
 	rng  *rand.Rand
-	hist *history
+	hist *ackLog
 
 	mu    sync.Mutex
 	left  int
 	after *vfs.MemFS
-	known *history
+	known *ackLog
 }
 
 func (c *cutter) before(string, string) error {
@@ -274,7 +274,7 @@ func (c *cutter) cut() {
 }
 
 // finish cuts the power now unless the power has already been cut.
-func (c *cutter) finish() (*vfs.MemFS, *history) {
+func (c *cutter) finish() (*vfs.MemFS, *ackLog) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.after == nil {
@@ -321,7 +321,7 @@ func crashRound(ctx context.Context, o embedded.Options, c *cutter, rng *rand.Ra
 		return fmt.Errorf("open: %w", err)
 	}
 	defer func() { err = errors.Join(err, s.Close(context.WithoutCancel(ctx))) }()
-	d := &driver{history: c.hist, rng: rand.New(rand.NewPCG(rng.Uint64(), 1)), store: s, fat: 900, clock: maxTime(c.hist)}
+	d := &driver{ackLog: c.hist, rng: rand.New(rand.NewPCG(rng.Uint64(), 1)), store: s, fat: 900, clock: maxTime(c.hist)}
 	if err := d.settle(ctx); err != nil {
 		return err
 	}
@@ -333,12 +333,12 @@ func crashRound(ctx context.Context, o embedded.Options, c *cutter, rng *rand.Ra
 	return nil
 }
 
-func maxTime(h *history) int64 {
+func maxTime(h *ackLog) int64 {
 	return slices.MaxFunc(h.perhaps[:], func(a, b shardState) int { return int(a.time - b.time) }).time
 }
 
 // verify opens a copy of the disk and compares the copy with the history.
-func verify(ctx context.Context, disk *vfs.MemFS, hist *history, hooks embedded.Hooks) (err error) {
+func verify(ctx context.Context, disk *vfs.MemFS, hist *ackLog, hooks embedded.Hooks) (err error) {
 	o := crashOptions.WithHooks(hooks)
 	o.FS = disk.CrashClone(vfs.CrashCloneCfg{})
 	s, err := embedded.Open(ctx, o)

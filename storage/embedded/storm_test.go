@@ -121,7 +121,7 @@ func faultStorm(t *testing.T, seed uint64) {
 		}
 		return []error{errDisk, syscall.ENOSPC, faultfs.ErrLost, faultfs.ErrShort}[faults.IntN(4)]
 	})
-	d := &driver{history: newHistory(), rng: rng, store: s, fat: 700}
+	d := &driver{ackLog: newHistory(), rng: rng, store: s, fat: 700}
 	stopReading := readBeside(t, s)
 	defer stopReading()
 	for range 150 {
@@ -136,7 +136,7 @@ func faultStorm(t *testing.T, seed uint64) {
 	if err := d.settle(t.Context()); err != nil {
 		t.Fatalf("settle: %v", err)
 	}
-	if err := verify(t.Context(), disk.CrashClone(vfs.CrashCloneCfg{}), d.history, embedded.Hooks{}); err != nil {
+	if err := verify(t.Context(), disk.CrashClone(vfs.CrashCloneCfg{}), d.ackLog, embedded.Hooks{}); err != nil {
 		t.Fatal(err)
 	}
 	stopReading()

@@ -19,8 +19,8 @@ const admittedKey = "quern admitted"
 // errUnconfirmed is the error of calls while the verdict is pending. They are retried.
 var errUnconfirmed = fmt.Errorf("%w: an asynchronous standby was promoted, and not every node has confirmed its commits yet", ErrUnavailable)
 
-// history is what this process knows about the commits that a server must have.
-type history struct {
+// commitHistory is what this process knows about the commits that a server must have.
+type commitHistory struct {
 	verdict atomic.Pointer[verdict] // never nil; replaced only inside admitting, and only if it changes
 	own     atomic.Pointer[ownBeat] // nil before this process's first beat
 	read    atomic.Int64            // the server's beat when it last passed Store.admit

@@ -29,7 +29,7 @@ type Store struct {
 	source      Source
 	identified  atomic.Bool // set once info and source are known, so that new connections can be checked against them
 	claims      []claim     // indexed by shard
-	history     history
+	history     commitHistory
 	times       times
 	barrier     barrier
 	bare        atomic.Bool // the role may not use the tables of addedTables

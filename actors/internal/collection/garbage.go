@@ -8,16 +8,16 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
-// One step of the sweep deletes at most sweepRecords records, and reads about sweepBytes.
+// One batch of the sweep deletes at most sweepRecords records, and reads about sweepBytes.
 const (
 	sweepRecords = 1024
 	sweepBytes   = 4 << 20
 )
 
-// Garbage holds the records for one step of the sweep.
+// Garbage holds the records for one batch of the sweep.
 type Garbage struct {
 	ranges []garbageRange
-	// Next is the key in the table of garbage at which the next step continues.
+	// Next is the key in the table of garbage at which the next batch continues.
 	Next []byte
 	// More reports whether there may be more garbage at Next.
 	More bool
@@ -25,7 +25,7 @@ type Garbage struct {
 	Malformed int
 }
 
-// garbageRange is a stored range of garbage, with the keys of the entries that this step deletes
+// garbageRange is a stored range of garbage, with the keys of the entries that this batch deletes
 // from it.
 type garbageRange struct {
 	key     []byte
@@ -36,7 +36,7 @@ type garbageRange struct {
 	rest record.Range
 }
 
-// ReadGarbage reads the next step of the sweep. Reading starts at the given key in the table of
+// ReadGarbage reads the next batch of the sweep. Reading starts at the given key in the table of
 // garbage, or at the start of that table if the key is nil. Any goroutine may call ReadGarbage.
 func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.ReadTimeout)
@@ -72,7 +72,7 @@ func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) 
 
 // Sweep adds the deletion of garbage to the next commit, and returns the number of bytes by which
 // that commit grows. The same commit shortens or deletes the record of each range, so the sweep
-// can resume after a crash. The result held is true if the step ended early, at a range that a
+// can resume after a crash. The result held is true if the batch ended early, at a range that a
 // fork may still read.
 func (s *Shard) Sweep(found *Garbage) (size int, held bool) {
 	for _, r := range found.ranges {

@@ -38,8 +38,8 @@ const (
 	aheadBytes = 512
 )
 
-// missHistory decides how much the next miss of a run reads.
-type missHistory struct {
+// readAhead decides how much the next miss of a run reads.
+type readAhead struct {
 	// ahead is the number of entries that the next scan reads. Each scan doubles the number
 	// and each eviction halves it. A collection that fits into the cache is thus eventually cached
 	// completely, and a larger collection wastes few reads.
@@ -53,22 +53,22 @@ type missHistory struct {
 // loaded reports whether pageAt released the mutex in order to read the store.
 func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 	below := to == downward
-	if v.finger != nil && v.finger.covers(key, below) {
-		return v.finger, false, nil
+	if v.lastPage != nil && v.lastPage.covers(key, below) {
+		return v.lastPage, false, nil
 	}
-	v.finger = v.run.find(key, below)
+	v.lastPage = v.run.find(key, below)
 	switch {
-	case v.finger != nil:
-		v.finger.touched = true
-		return v.finger, false, nil
+	case v.lastPage != nil:
+		v.lastPage.touched = true
+		return v.lastPage, false, nil
 	case v.tx.fork == nil:
 		if to == around && v.large() {
 			v.tx.missed = &Miss{run: v.run, key: bytes.Clone(key)}
 		}
 		return nil, false, kind.ErrMiss
 	}
-	v.finger, err = v.load(key, to)
-	return v.finger, true, err
+	v.lastPage, err = v.load(key, to)
+	return v.lastPage, true, err
 }
 
 // large reports whether the view is a table whose lookups may read single keys.

@@ -17,7 +17,7 @@ type run struct {
 	pages  *btreemap.BTreeMap[[]byte, *page] // by page.lo; their ranges do not overlap
 	// forgotten is the highest page.commit among the evicted pages; see install.
 	forgotten uint64
-	misses    missHistory
+	misses    readAhead
 }
 
 // pageNodes holds the unused nodes of all runs, because a list for each run would be larger than a
@@ -29,7 +29,7 @@ func (g *Grain) newRun(generation uint64) *run {
 		grain:  g,
 		prefix: record.AppendEntryPrefix(nil, g.kind, g.key, generation),
 		pages:  btreemap.NewWithFreeList(treeDegree, bytes.Compare, pageNodes),
-		misses: missHistory{ahead: firstAhead},
+		misses: readAhead{ahead: firstAhead},
 	}
 }
 

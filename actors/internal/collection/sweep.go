@@ -45,10 +45,10 @@ type Sweep struct {
 type phase uint8
 
 const (
-	idle        phase = iota
-	reading           // the next page is being read
-	loggedSweep       // the page waits for the next commit
-	committing        // the page is in the commit in flight
+	idle           phase = iota
+	reading              // the next page is being read
+	awaitingCommit       // the page waits for the next commit
+	committing           // the page is in the commit in flight
 )
 
 // Init prepares the sweep of a new activation.
@@ -111,7 +111,7 @@ func (sw *Sweep) arrived(found *Garbage, err error) {
 	}
 	changed, inUse := s.Delete(found)
 	if changed {
-		sw.phase = loggedSweep
+		sw.phase = awaitingCommit
 	}
 	sw.cursor = found.Next
 	sw.due = sw.due || found.More
@@ -123,7 +123,7 @@ func (sw *Sweep) arrived(found *Garbage, err error) {
 // Encoded is called when a commit starts. garbage says whether the commit stores new garbage.
 func (sw *Sweep) Encoded(garbage bool) {
 	sw.incoming = garbage
-	if sw.phase == loggedSweep {
+	if sw.phase == awaitingCommit {
 		sw.phase = committing
 	}
 }

@@ -21,13 +21,13 @@ type view struct {
 	// cleared is set if all entries of the run have been removed in one step.
 	cleared bool
 	changed bool
-	// finger is the page that was used last. That page remains usable even if it leaves the cache.
-	finger *page
+	// lastPage is the page that was used last. That page remains usable even if it leaves the cache.
+	lastPage *page
 	// ahead is the number of entries to read the next time that a seek misses.
 	ahead int
-	// vacant lets seeks skip the entries that the overlay has deleted. It is nil until a seek has
+	// empty lets seeks skip the entries that the overlay has deleted. It is nil until a seek has
 	// passed such an entry.
-	vacant *vacancies
+	empty *emptyRanges
 	// scratch holds encoded sequence numbers; see seqKey.
 	scratch [3][8]byte
 }
@@ -53,8 +53,8 @@ func (v *view) reset(base record.Head, r *run) {
 	v.head = base
 	v.run = r
 	v.cleared, v.changed = false, false
-	v.finger, v.ahead = nil, 0
-	v.vacant = nil
+	v.lastPage, v.ahead = nil, 0
+	v.empty = nil
 	if v.overlay != nil {
 		v.overlay.Clear(true)
 	}
@@ -163,7 +163,7 @@ func (v *view) write(key []byte, c change) error {
 		v.head.Len--
 	case !o.exists:
 		v.head.Len++
-		v.vacant.occupy(key)
+		v.empty.occupy(key)
 	}
 	return nil
 }
@@ -292,17 +292,17 @@ func (v *view) Seek(from []byte, to kind.Direction) (key, record []byte, ok bool
 			from, to = visible, kind.AtOrAbove
 		}
 	}
-	start, direction, skipped := v.vacant.skip(from, to)
+	start, direction, skipped := v.empty.skip(from, to)
 	work := v.tx.work
 	found, err := v.seek(start, direction)
 	if err != nil {
 		return nil, nil, false, err
 	}
 	if v.tx.work > work { // the seek has passed deleted entries
-		if v.vacant == nil {
-			v.vacant = new(vacancies)
+		if v.empty == nil {
+			v.empty = new(emptyRanges)
 		}
-		v.vacant.note(from, to, found, skipped)
+		v.empty.note(from, to, found, skipped)
 	}
 	v.tx.work += len(found.value) / workBytes
 	return found.key, found.value, found.exists && bytes.Compare(found.key, visible) >= 0, nil

@@ -34,8 +34,8 @@ type joint struct {
 	// them over, but only until the first such verdict, which sets overdue.
 	behind  int
 	overdue bool
-	// passed has the sources that were passed over. Invariant: empty if the joint is closed or overdue.
-	passed []Source
+	// deferred has the sources that were passed over. Invariant: empty if the joint is closed or overdue.
+	deferred []Source
 }
 
 // jointBytes is the size at which a joint is closed, so that it stays well within what a store can write at once.
@@ -70,10 +70,10 @@ const (
 	// Joined means that the sources are in one joint. Each must submit its next commit through its Member,
 	// even without records, or else call [Member.Leave].
 	Joined JoinResult = iota
-	// Owing means that nothing has changed, because a source owes its commit to a closed joint.
-	Owing
-	// Apart means that nothing has changed, because the sources are in different lanes.
-	Apart
+	// Closed means that nothing has changed, because a source owes its commit to a closed joint.
+	Closed
+	// DifferentLanes means that nothing has changed, because the sources are in different lanes.
+	DifferentLanes
 )
 
 // Join puts the next commits of some sources into one joint. The caller must act for all of them.
@@ -81,7 +81,7 @@ func Join(candidates []Candidate) JoinResult {
 	k := candidates[0].Lane
 	for _, c := range candidates {
 		if c.Lane != k || (c.Joined() && c.committer.Load() != k) {
-			return Apart
+			return DifferentLanes
 		}
 	}
 	k.mu.Lock()
@@ -92,7 +92,7 @@ func Join(candidates []Candidate) JoinResult {
 			continue
 		}
 		if c.joint.closed {
-			return Owing
+			return Closed
 		}
 		if j == nil || len(c.joint.members) > len(j.members) {
 			j = c.joint
@@ -114,7 +114,7 @@ func Join(candidates []Candidate) JoinResult {
 		k.close(j)
 	}
 	if j.overdue {
-		k.recall(j)
+		k.announceDeferred(j)
 	}
 	return Joined
 }
@@ -135,23 +135,23 @@ func (j *joint) absorb(other *joint) {
 		m.joint = j
 	}
 	j.members = append(j.members, other.members...)
-	j.passed = append(j.passed, other.passed...)
+	j.deferred = append(j.deferred, other.deferred...)
 	j.bytes += other.bytes
 	j.behind += other.behind
 	j.overdue = j.overdue || other.overdue
 }
 
-// recall announces the sources that were passed over. k.mu must be held.
-func (k *Committer) recall(j *joint) {
-	k.announced = append(k.announced, j.passed...)
-	j.passed = nil
+// announceDeferred announces the sources that were passed over. k.mu must be held.
+func (k *Committer) announceDeferred(j *joint) {
+	k.announced = append(k.announced, j.deferred...)
+	j.deferred = nil
 }
 
 // Joined reports whether the source's next commit is in a joint.
 func (m *Member) Joined() bool { return m.committer.Load() != nil }
 
-// Owes reports whether the source is in a closed joint. It should then submit its commit as soon as it can.
-func (m *Member) Owes() bool { return m.Joined() && m.closed() }
+// InClosedJoint reports whether the source is in a closed joint. It should then submit its commit as soon as it can.
+func (m *Member) InClosedJoint() bool { return m.Joined() && m.closed() }
 
 func (m *Member) closed() bool {
 	k := m.committer.Load()
@@ -160,9 +160,9 @@ func (m *Member) closed() bool {
 	return m.joint.closed
 }
 
-// Pass reports whether a source that has been asked for its commit should keep it for now. If so, the source counts
+// Defer reports whether a source that has been asked for its commit should keep it for now. If so, the source counts
 // as announced, and will be asked again.
-func (m *Member) Pass(source Source) bool {
+func (m *Member) Defer(source Source) bool {
 	if !m.Joined() {
 		return false
 	}
@@ -173,7 +173,7 @@ func (m *Member) Pass(source Source) bool {
 	if j.closed || j.overdue || j.behind == 0 {
 		return false
 	}
-	j.passed = append(j.passed, source)
+	j.deferred = append(j.deferred, source)
 	return true
 }
 
@@ -188,9 +188,9 @@ func (m *Member) CaughtUp() {
 	j := m.joint
 	m.behind = false
 	j.behind--
-	if len(j.passed) > 0 {
+	if len(j.deferred) > 0 {
 		j.overdue = true
-		k.recall(j)
+		k.announceDeferred(j)
 	}
 }
 
@@ -256,7 +256,7 @@ func (m *Member) depart() *joint {
 // close lets no further source join j. k.mu must be held.
 func (k *Committer) close(j *joint) {
 	j.closed = true
-	k.recall(j)
+	k.announceDeferred(j)
 }
 
 // breakJoint refuses the commits of j, both now and later. k.mu must be held.

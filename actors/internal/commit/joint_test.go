@@ -93,7 +93,7 @@ func TestAJointWaitsForABusyMemberAlone(t *testing.T) {
 		join(0, s[0], s[1])
 		synctest.Wait()
 		result, _ := join(0, s[0], s[1])
-		want(t, result, commit.Owing)
+		want(t, result, commit.Closed)
 		join(0, s[2], s[3])
 		want(t, groups(), "[[2+3]]")
 		s[1].setBusy(false)
@@ -125,7 +125,7 @@ func TestALargeJointIsClosed(t *testing.T) {
 		join(1<<20, s[0], s[1])
 		join(1<<20, s[0], s[2], s[3])
 		result, _ := join(0, s[0], s[4])
-		want(t, result, commit.Owing)
+		want(t, result, commit.Closed)
 		want(t, groups(), "[[7] [0+1+2+3]]")
 	})
 }

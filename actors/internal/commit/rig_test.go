@@ -121,7 +121,7 @@ func (s *shard) Collect(_ time.Duration, k *commit.Committer, shared *commit.Buf
 		s.postpones--
 		return commit.Postponed
 	}
-	if !s.member.Pass(s) {
+	if !s.member.Defer(s) {
 		s.submit(k, shared)
 	}
 	return commit.Collected

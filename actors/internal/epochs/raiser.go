@@ -13,11 +13,11 @@ import (
 )
 
 const (
-	// The pause between tries doubles from firstPause to lastPause.
+	// The pause between attempts doubles from firstPause to lastPause.
 	firstPause = 10 * time.Millisecond
 	lastPause  = time.Second
-	// patience is the longest time that calls wait for their shard's epoch.
-	patience = 5 * time.Second
+	// raiseTimeout is the longest time that calls wait for their shard's epoch.
+	raiseTimeout = 5 * time.Second
 )
 
 // Request is the request of one shard for a new epoch. If From is zero, the request is repeated with higher
@@ -41,8 +41,8 @@ type Raiser struct {
 	mu    sync.Mutex
 	queue []Request // at most one for each activation
 	since time.Time // when the oldest request was queued; zero if there is none
-	err   error     // the error of the last try
-	// failing is when the first of the tries that have failed in a row ended.
+	err   error     // the error of the last attempt
+	// failing is when the first of the attempts that have failed in a row ended.
 	failing time.Time
 }
 
@@ -115,7 +115,7 @@ func (r *Raiser) raise(ctx context.Context, requests []Request) (again []Request
 	return again, err
 }
 
-// tried records the result of a try.
+// tried records the result of an attempt.
 func (r *Raiser) tried(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -132,11 +132,11 @@ func (r *Raiser) tried(err error) {
 	}
 }
 
-// Failure returns an error if all tries have failed for 5 seconds.
+// Failure returns an error if all attempts have failed for 5 seconds.
 func (r *Raiser) Failure() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.err == nil || time.Since(r.failing) < patience {
+	if r.err == nil || time.Since(r.failing) < raiseTimeout {
 		return nil
 	}
 	return fmt.Errorf("the node cannot raise epochs in the store: %w", r.err)
@@ -147,7 +147,7 @@ func (r *Raiser) Failure() error {
 func (r *Raiser) Overdue(now time.Time) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.since.IsZero() || now.Sub(r.since) < patience {
+	if r.since.IsZero() || now.Sub(r.since) < raiseTimeout {
 		return nil
 	}
 	r.since = now

@@ -62,7 +62,7 @@ func TestRaiserOutlastsAnOutage(t *testing.T) {
 		if err := r.Overdue(time.Now()); err != nil {
 			t.Errorf("overdue at once: %v", err)
 		}
-		time.Sleep(patience)
+		time.Sleep(raiseTimeout)
 		if err := r.Overdue(time.Now()); !errors.Is(err, failure.StoreUnavailable) {
 			t.Errorf("got %v, want STORE_UNAVAILABLE", err)
 		}
@@ -70,7 +70,7 @@ func TestRaiserOutlastsAnOutage(t *testing.T) {
 			store.OnRaise(nil)
 			return []storage.Raised{{Unknown: true, Err: faultstore.ErrInjected}}, nil
 		})
-		time.Sleep(patience)
+		time.Sleep(raiseTimeout)
 		synctest.Wait()
 		want := []report{{epoch: 8, unknown: true}, {epoch: 8, ok: true}}
 		if err := r.Overdue(time.Now()); err != nil || !slices.Equal(*reports, want) {

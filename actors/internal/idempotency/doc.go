@@ -18,11 +18,11 @@
 //
 // # Idempotency keys
 //
-// [Reader] reads the stored results of a grain's idempotency keys, a page at a time.
+// [ResultReader] reads the stored results of a grain's idempotency keys, a page at a time.
 //
 // A page says which results are due for deletion, and what a purge leaves of the others. A result that belongs
 // to a message is due only once that message is known to be gone. The reader changes nothing in its own shard.
-// A grain's [Timers] and its [Pace] say when its pages are read.
+// A grain's [ResultTimers] and its [ScanPace] say when its pages are read.
 //
 // # Filter
 //

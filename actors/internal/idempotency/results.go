@@ -18,8 +18,8 @@ const (
 	callsAtOnce = 256
 )
 
-// Page is the request for one page of a grain's results, and its result.
-type Page struct {
+// ResultPage is the request for one page of a grain's results, and its result.
+type ResultPage struct {
 	Kind, Key string
 	From      string // the first idempotency key
 	Until     int64  // the results up to this time are due for deletion
@@ -37,7 +37,7 @@ type Page struct {
 }
 
 // Covers reports whether an idempotency key is in the page's range.
-func (p *Page) Covers(id string) bool { return id >= p.From && (id < p.Next || p.Next == "") }
+func (p *ResultPage) Covers(id string) bool { return id >= p.From && (id < p.Next || p.Next == "") }
 
 // StoredResult describes one record of a page.
 type StoredResult struct {
@@ -51,8 +51,8 @@ type StoredResult struct {
 	Erased []byte
 }
 
-// Reader reads the results in one shard.
-type Reader struct {
+// ResultReader reads the results in one shard.
+type ResultReader struct {
 	Store storage.Reader
 	Shard uint32
 	// Records limits the records of one read.
@@ -65,7 +65,7 @@ type Reader struct {
 
 // Read fills the pages, until they add up to the size of one full page. A page that erases fails unless the
 // results that its receipts name have been erased. Read must not run in a turn.
-func (r *Reader) Read(ctx context.Context, pages []Page) {
+func (r *ResultReader) Read(ctx context.Context, pages []ResultPage) {
 	r.scan(ctx, pages)
 	r.inquire(ctx, pages)
 	for i := range pages {
@@ -78,7 +78,7 @@ func (r *Reader) Read(ctx context.Context, pages []Page) {
 	}
 }
 
-func (r *Reader) scan(ctx context.Context, pages []Page) {
+func (r *ResultReader) scan(ctx context.Context, pages []ResultPage) {
 	records := r.Records
 	bytes := readBytes
 	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
@@ -100,7 +100,7 @@ func (r *Reader) scan(ctx context.Context, pages []Page) {
 	}
 }
 
-func (p *Page) add(id string, value []byte) {
+func (p *ResultPage) add(id string, value []byte) {
 	at, kept := record.ResultAge(value)
 	one := StoredResult{ID: id, At: at, Bytes: len(value), Due: at != 0 && at <= p.Until}
 	if p.Erases {
@@ -119,7 +119,7 @@ func (p *Page) add(id string, value []byte) {
 
 // inquire asks whether the messages of the pages' due results are still waiting, and allows a result to be
 // deleted if its message is gone.
-func (r *Reader) inquire(ctx context.Context, pages []Page) {
+func (r *ResultReader) inquire(ctx context.Context, pages []ResultPage) {
 	var kept []*StoredResult
 	for _, p := range pages {
 		for i := range p.Records {

@@ -8,7 +8,7 @@ import (
 func TestPagesDoubleAsLookupsPayForThem(t *testing.T) {
 	t.Parallel()
 	var (
-		p              Pace
+		p              ScanPace
 		lookups, pages []int
 	)
 	for lookup := 1; lookup <= 230; lookup++ {

@@ -29,7 +29,7 @@ func (all inboxes) Invoke(_ context.Context, op *handles.Operation) error {
 }
 
 // newReader returns a reader of the given results of the grain K/g.
-func newReader(t *testing.T, stored map[string]record.Result) *Reader {
+func newReader(t *testing.T, stored map[string]record.Result) *ResultReader {
 	t.Helper()
 	s := hosttest.New(t)
 	for id, result := range stored {
@@ -39,7 +39,7 @@ func newReader(t *testing.T, stored map[string]record.Result) *Reader {
 		}
 		s.Commit(storage.Record{Key: append(record.AppendDedupPrefix(nil, "K", "g"), id...), Value: value})
 	}
-	return &Reader{Store: s.Store, Records: 10}
+	return &ResultReader{Store: s.Store, Records: 10}
 }
 
 func TestResultOutlastsItsMessage(t *testing.T) {
@@ -53,7 +53,7 @@ func TestResultOutlastsItsMessage(t *testing.T) {
 			"unknown": {At: 10, KeptFor: kind.MessageName("K", "silent", "0-3")},
 		})
 		r.Invoker = inboxes{"a/b": `[{"id": "0-2"}]`}
-		pages := []Page{{Kind: "K", Key: "g", Until: 10}}
+		pages := []ResultPage{{Kind: "K", Key: "g", Until: 10}}
 		r.Read(t.Context(), pages)
 		var deleted []string
 		for _, one := range pages[0].Records {
@@ -72,7 +72,7 @@ func TestPagesShareTheLimitOfARead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newReader(t, map[string]record.Result{"a": {At: 5}, "b": {At: 5}, "c": {At: 5}, "d": {At: 5}})
 		r.Records = 2
-		pages := []Page{{Kind: "K", Key: "g", From: "b"}, {Kind: "K", Key: "other"}}
+		pages := []ResultPage{{Kind: "K", Key: "g", From: "b"}, {Kind: "K", Key: "other"}}
 		r.Read(t.Context(), pages)
 		for id, want := range map[string]bool{"a": false, "b": true, "c": true, "d": false} {
 			if pages[0].Covers(id) != want {
@@ -95,7 +95,7 @@ func TestPurgeFailsWhileAHomeKeepsItsResult(t *testing.T) {
 		}
 		r := newReader(t, map[string]record.Result{receipt.ID: stored})
 		r.EraseAtHomes = func(context.Context, []*record.Receipt) error { return faultstore.ErrInjected }
-		pages := []Page{{Kind: "K", Key: "g"}, {Kind: "K", Key: "g", Erases: true}}
+		pages := []ResultPage{{Kind: "K", Key: "g"}, {Kind: "K", Key: "g", Erases: true}}
 		r.Read(t.Context(), pages)
 		if pages[0].Err != nil || !errors.Is(pages[1].Err, faultstore.ErrInjected) {
 			t.Errorf("got %v without a purge, and %v with one", pages[0].Err, pages[1].Err)

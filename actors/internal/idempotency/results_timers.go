@@ -12,14 +12,14 @@ import (
 // ScansPerRetention is the number of times in each retention period at which a grain's timer may fire.
 const ScansPerRetention = 8
 
-// Timers is what a resident grain knows about the timers of its results. Times are in Unix milliseconds.
+// ResultTimers is what a resident grain knows about the timers of its results. Times are in Unix milliseconds.
 //
 // A grain with stored results has a timer, which starts a scan once the oldest result has expired. A scan
 // reads all of the grain's results, so the timer may fire only at fixed times. A record is therefore read
 // about [ScansPerRetention] times, and after it expires, it is deleted at about the next fixed time. The
 // fixed times also prevent duplicate timers: a reloaded grain does not know which timers are stored, but it
 // computes the same time as before.
-type Timers struct {
+type ResultTimers struct {
 	// stored is the due time of the grain's current timer in the store, or 0 if no such timer is known.
 	stored int64
 	// wanted is the earliest expiry for which the next commit must ensure a timer, or 0 if it needs no timer.
@@ -34,11 +34,11 @@ type Timers struct {
 }
 
 // Want makes the next commit ensure a timer for a result that expires at the given time.
-func (ts *Timers) Want(expiry int64) { ts.wanted = host.Earlier(ts.wanted, expiry) }
+func (ts *ResultTimers) Want(expiry int64) { ts.wanted = host.Earlier(ts.wanted, expiry) }
 
 // Fire notes a due timer, and reports whether it needs a scan. Otherwise a scan has already done its work,
 // and the next commit deletes it.
-func (ts *Timers) Fire(due int64) (scans bool) {
+func (ts *ResultTimers) Fire(due int64) (scans bool) {
 	if due <= ts.replacedAt {
 		ts.replaced = append(ts.replaced, due)
 		return false
@@ -50,13 +50,13 @@ func (ts *Timers) Fire(due int64) (scans bool) {
 }
 
 // Waiting reports whether a timer waits for a scan.
-func (ts *Timers) Waiting() bool { return len(ts.fired) > 0 }
+func (ts *ResultTimers) Waiting() bool { return len(ts.fired) > 0 }
 
 // Abandon forgets the waiting timers, which stay in the store, and so fire again.
-func (ts *Timers) Abandon() { ts.fired = nil }
+func (ts *ResultTimers) Abandon() { ts.fired = nil }
 
 // Replace makes the next commit delete the waiting timers, because their scan has ended.
-func (ts *Timers) Replace(now int64) {
+func (ts *ResultTimers) Replace(now int64) {
 	ts.replaced = append(ts.replaced, ts.fired...)
 	ts.replacedAt = now
 	ts.stored = 0
@@ -65,7 +65,7 @@ func (ts *Timers) Replace(now int64) {
 
 // Take returns the timers that a commit must delete, and the one that it must add, or 0. Any later timer
 // stays in the store until it fires.
-func (ts *Timers) Take(key string, now, retention int64) (deleted []int64, added int64) {
+func (ts *ResultTimers) Take(key string, now, retention int64) (deleted []int64, added int64) {
 	if ts.wanted != 0 && (ts.stored == 0 || ts.wanted < ts.stored) {
 		if due := scanTime(key, max(min(ts.wanted, kind.MaxDue), now+1), retention); due != ts.stored {
 			ts.stored = due

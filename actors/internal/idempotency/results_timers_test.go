@@ -8,7 +8,7 @@ import (
 func TestTimersFireAtFixedTimes(t *testing.T) {
 	t.Parallel()
 	const retention, interval = 8000, 1000
-	var ts, reloaded Timers
+	var ts, reloaded ResultTimers
 	ts.Want(retention)
 	_, first := ts.Take("a", 0, retention)
 	if first < retention || first >= retention+interval {

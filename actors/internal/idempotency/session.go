@@ -48,15 +48,15 @@ func (s *Session) Window(in *handles.Session) *Window {
 	return &s.Default
 }
 
-// Numbers holds a number of each of a session's two windows.
-type Numbers struct{ Default, Waits uint64 }
+// SessionNumbers holds a number of each of a session's two windows.
+type SessionNumbers struct{ Default, Waits uint64 }
 
 // Highest returns the numbers above which the session has no results.
-func (s *Session) Highest() Numbers { return Numbers{s.Default.top, s.Waits.top} }
+func (s *Session) Highest() SessionNumbers { return SessionNumbers{s.Default.top, s.Waits.top} }
 
 // Erase replaces the results up to the given numbers with record.ErrPurged, and reports whether that has
 // changed any.
-func (s *Session) Erase(upTo Numbers) bool {
+func (s *Session) Erase(upTo SessionNumbers) bool {
 	changed := s.Default.erase(upTo.Default)
 	return s.Waits.erase(upTo.Waits) || changed
 }

@@ -21,9 +21,9 @@ const (
 	pageKeys  = 512
 	pageBytes = 4 << 20
 	// nodePages is the number of pages that a node runs at a time. A page gives up its slot after
-	// slotPatience, because it may be waiting for a slow handler.
-	nodePages    = 2
-	slotPatience = time.Second
+	// slotTimeout, because it may be waiting for a slow handler.
+	nodePages   = 2
+	slotTimeout = time.Second
 	// While the node serves calls, a slot rests slotRest times as long as its last page took.
 	slotRest = 4
 	// lastRetry is the longest pause before a visit that has failed is repeated.
@@ -88,7 +88,7 @@ func (pg *page) run(ctx context.Context) {
 	calls := node.cfg.Calls()
 	pg.err = pg.read(ctx)
 	s.Post(pg.start)
-	timer := time.NewTimer(slotPatience)
+	timer := time.NewTimer(slotTimeout)
 	defer timer.Stop()
 	select {
 	case <-pg.ended:

@@ -21,12 +21,12 @@ const deletionPoll = 100 * time.Millisecond
 // results to erase.
 func (ins *Inspector) SessionsWithResults(
 	ctx context.Context, selects func(shard uint32) bool,
-) (map[uint32]map[string]idempotency.Numbers, error) {
+) (map[uint32]map[string]idempotency.SessionNumbers, error) {
 	ctx, err := ins.prepareScan(ctx)
 	if err != nil {
 		return nil, err
 	}
-	found := make(map[uint32]map[string]idempotency.Numbers)
+	found := make(map[uint32]map[string]idempotency.SessionNumbers)
 	for shard := range ins.shards {
 		if !selects(shard) {
 			continue
@@ -39,10 +39,10 @@ func (ins *Inspector) SessionsWithResults(
 	return found, nil
 }
 
-func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[string]idempotency.Numbers, error) {
+func (ins *Inspector) readSessions(ctx context.Context, shard uint32) (map[string]idempotency.SessionNumbers, error) {
 	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
 	defer cancel()
-	found := make(map[string]idempotency.Numbers)
+	found := make(map[string]idempotency.SessionNumbers)
 	prefix := record.AppendStateKey(nil, idempotency.SessionKindName, "")
 	var broken error
 	err := ins.store.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {

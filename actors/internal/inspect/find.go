@@ -20,11 +20,11 @@ const (
 	maxFound       = 10_000
 )
 
-// A query waits up to buildPatience for an index that is being built, so that neither a start nor a rollout
+// A query waits up to buildTimeout for an index that is being built, so that neither a start nor a rollout
 // fails the queries of a small kind.
 const (
-	buildPatience = 2 * time.Second
-	buildPoll     = 10 * time.Millisecond
+	buildTimeout = 2 * time.Second
+	buildPoll    = 10 * time.Millisecond
 )
 
 // FindGrains implements KeyService.Find.
@@ -70,8 +70,8 @@ func (ins *Inspector) query(
 			return scanError(ctx, err)
 		}
 	}
-	end := time.Now().Add(buildPatience)
-	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*buildPatience { // the caller should learn the cause
+	end := time.Now().Add(buildTimeout)
+	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*buildTimeout { // the caller should learn the cause
 		end = time.Now().Add(time.Until(deadline) / 2)
 	}
 	for pause := buildPoll; ; pause *= 2 {

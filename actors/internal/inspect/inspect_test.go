@@ -277,7 +277,7 @@ func TestTypeCheckWithoutAShard(t *testing.T) {
 			t.Error("an incomplete check has left records")
 		}
 
-		time.AfterFunc(typesPatience/2, func() { n.store.OnScan(nil) })
+		time.AfterFunc(typesTimeout/2, func() { n.store.OnScan(nil) })
 		_, err := inspector[cents](n).CheckTypes(t.Context(), "second", false)
 		if err != nil || n.unrecorded.Take() == nil {
 			t.Errorf("the check has not waited for the store: %v", err)

@@ -14,8 +14,8 @@ import (
 // A restore leaves a mark for each purge that it has undone; see record.RepeatDue. Until the grain's shard has
 // repeated the purge, the store has data that nobody may see.
 
-// repeatsPatience is how long a read waits for those purges.
-const repeatsPatience = 5 * time.Second
+// repeatsTimeout is how long a read waits for those purges.
+const repeatsTimeout = 5 * time.Second
 
 // Repeats says whether the store may have such marks. No mark is added while a node has the store open.
 type Repeats struct{ over atomic.Bool }
@@ -62,7 +62,7 @@ func (ins *Inspector) prepareToShow(ctx context.Context, name, prefix string) (c
 		if err != nil || mark == nil {
 			return reads, scanError(ctx, err)
 		}
-		if time.Since(began) > repeatsPatience {
+		if time.Since(began) > repeatsTimeout {
 			t, _ := record.ParseTimerKey(mark)
 			return nil, failure.New(failure.StoreUnavailable,
 				"the purge of %s/%s has not been repeated since the restore; start a node with the program that has the kind", t.Kind, t.Key).After(time.Second)

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// A check that cannot read the store is repeated every typesRetry, until typesPatience has passed.
-	typesRetry    = time.Second
-	typesPatience = 30 * time.Second
+	// A check that cannot read the store is repeated every typesRetry, until typesTimeout has passed.
+	typesRetry   = time.Second
+	typesTimeout = 30 * time.Second
 	// maxShapeBytes limits the record of a shape, so that the record cannot get commits refused.
 	maxShapeBytes = 1 << 20
 )
@@ -69,7 +69,7 @@ func (ins *Inspector) CheckTypes(ctx context.Context, executable string, accept 
 			ins.log.WarnContext(ctx, "the types were not checked again, because a part of the store cannot be read", slog.Any("err", c.failed),
 				problem.Lasting("This build has passed the check before. To repeat the check, restart the node once the store is reachable."))
 			return nil, nil
-		case time.Since(began) >= typesPatience || ctx.Err() != nil:
+		case time.Since(began) >= typesTimeout || ctx.Err() != nil:
 			return nil, c.failed
 		case try == 0:
 			ins.log.WarnContext(ctx, "waiting for the store, to check the types", slog.Any("err", c.failed))

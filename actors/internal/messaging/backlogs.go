@@ -38,27 +38,27 @@ const (
 	backlogPrecision = 100
 )
 
-// Reported is an inbox's note of its entry in the table, so that most changes need no lock.
-type Reported struct {
+// ReportedBacklog is an inbox's note of its entry in the table, so that most changes need no lock.
+type ReportedBacklog struct {
 	messages int32 // 0 if the inbox has no entry
 	slows    bool
 }
 
 // Listed reports whether the inbox has an entry.
-func (r *Reported) Listed() bool { return r.messages != 0 }
+func (r *ReportedBacklog) Listed() bool { return r.messages != 0 }
 
 // Update adds, changes or removes the entry of a grain, given its current backlog.
-func (b *Backlogs) Update(at kind.Address, was *Reported, now Backlog) {
+func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog) {
 	if now.Messages == 0 || (now.Messages < reportedMessages && !now.Slows) {
 		if was.Listed() {
-			*was = Reported{}
+			*was = ReportedBacklog{}
 			b.change(func() { delete(b.grains, at) })
 		}
 		return
 	}
 	change := now.Messages - int(was.messages)
 	if now.Slows != was.slows || max(change, -change) >= backlogPrecision {
-		*was = Reported{int32(now.Messages), now.Slows}
+		*was = ReportedBacklog{int32(now.Messages), now.Slows}
 		b.change(func() { b.grains[at] = now })
 	}
 }

@@ -15,10 +15,10 @@ import (
 const (
 	// askEvery is the time without news after which a shard is asked about its backlogs.
 	askEvery = time.Second
-	// believeFor is the time without news after which a shard's backlogs are forgotten.
-	believeFor = 5 * time.Second
-	// toldBacklogs limits the backlogs in one response.
-	toldBacklogs = 1000
+	// remoteBacklogTTL is the time without news after which a shard's backlogs are forgotten.
+	remoteBacklogTTL = 5 * time.Second
+	// maxResponseBacklogs limits the backlogs in one response.
+	maxResponseBacklogs = 1000
 )
 
 // Slowing returns the backlogs that slow their senders, in the shards for which the function returns true.
@@ -29,7 +29,7 @@ func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBackl
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for at, one := range b.grains {
-		if one.Slows && len(all) < toldBacklogs && in(one.Shard) {
+		if one.Slows && len(all) < maxResponseBacklogs && in(one.Shard) {
 			all = append(all, &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Messages: uint32(one.Messages)})
 		}
 	}
@@ -53,8 +53,8 @@ type remoteShard struct {
 // Len returns the number of shards that have such grains, without locking the table.
 func (r *RemoteBacklogs) Len() int { return int(r.n.Load()) }
 
-// Hear replaces a shard's backlogs with those in a response. It ignores the backlogs of other shards.
-func (r *RemoteBacklogs) Hear(shard uint32, told []*quernv1.PeerBacklog) {
+// Update replaces a shard's backlogs with those in a response. It ignores the backlogs of other shards.
+func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 	if len(told) == 0 && r.Len() == 0 {
 		return
 	}
@@ -95,7 +95,7 @@ func (r *RemoteBacklogs) Due() (shards []uint32) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for shard, s := range r.shards {
-		if time.Since(s.heard) >= believeFor {
+		if time.Since(s.heard) >= remoteBacklogTTL {
 			delete(r.shards, shard)
 		} else if time.Since(s.asked) >= askEvery {
 			s.asked = time.Now()

@@ -27,8 +27,8 @@
 // [Schedule] orders and finds the messages of an inbox that never wait for each other.
 //
 // Those are the grain's own reminders, delayed messages and tasks, and the refused messages that are kept for an
-// operator. A grain can have very many of them, so no turn should walk its agenda. Most grains have only a few, so
-// the indexes are built by the first search of a large agenda.
+// operator. A grain can have very many of them, so no turn should walk its schedule. Most grains have only a few, so
+// the indexes are built by the first search of a large schedule.
 //
 // # Failed messages
 //

@@ -10,9 +10,9 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// Summary summarizes the failed and refused messages of one inbox. The zero value means that the inbox has
+// FailureSummary summarizes the failed and refused messages of one inbox. The zero value means that the inbox has
 // no such messages.
-type Summary struct {
+type FailureSummary struct {
 	why              string
 	at               int64
 	refused, failing bool
@@ -21,7 +21,7 @@ type Summary struct {
 
 // Add includes a message, with the time of its failure. The reason of a refusal takes precedence over the
 // reason of a failure.
-func (s *Summary) Add(msg *storev1.MessageRecord, at int64) {
+func (s *FailureSummary) Add(msg *storev1.MessageRecord, at int64) {
 	if !record.FailedOrRefused(msg) {
 		return
 	}
@@ -38,7 +38,7 @@ func (s *Summary) Add(msg *storev1.MessageRecord, at int64) {
 
 // entry is the summary of a grain's inbox.
 type entry struct {
-	Summary
+	FailureSummary
 
 	grain kind.Address
 }
@@ -64,7 +64,7 @@ type FailedMessages struct {
 	node    *Monitor
 
 	mu     sync.Mutex // protects the fields below
-	grains map[kind.Address]Summary
+	grains map[kind.Address]FailureSummary
 	// Invariant: refused and failing count the summaries in grains that have these flags.
 	refused, failing int
 	survey           *survey // nil if none is pending
@@ -104,7 +104,7 @@ func (t *FailedMessages) reset(next *survey) {
 }
 
 // Note sets the summary that an inbox has once the next commit to end is durable.
-func (t *FailedMessages) Note(grain kind.Address, s Summary) {
+func (t *FailedMessages) Note(grain kind.Address, s FailureSummary) {
 	t.changes = append(t.changes, entry{s, grain})
 }
 
@@ -122,7 +122,7 @@ func (t *FailedMessages) applyChanges() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, c := range t.changes {
-		t.set(c.grain, c.Summary)
+		t.set(c.grain, c.FailureSummary)
 		if t.survey != nil {
 			t.survey.outdated[c.grain] = true
 		}
@@ -138,7 +138,7 @@ func (t *FailedMessages) Unserved(grain kind.Address) bool {
 }
 
 // surveyed adds the results of a survey, except for grains that a commit has changed in the meantime.
-func (t *FailedMessages) surveyed(v *survey, found map[kind.Address]Summary) {
+func (t *FailedMessages) surveyed(v *survey, found map[kind.Address]FailureSummary) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.survey != v {
@@ -177,20 +177,20 @@ func (t *FailedMessages) stuckGrains(limit int) (stuck []kind.Address, known boo
 }
 
 // set replaces the entry of a grain. t.mu must be locked.
-func (t *FailedMessages) set(grain kind.Address, to Summary) {
+func (t *FailedMessages) set(grain kind.Address, to FailureSummary) {
 	t.count(t.grains[grain], -1)
 	t.count(to, 1)
 	switch {
-	case to == Summary{}:
+	case to == FailureSummary{}:
 		delete(t.grains, grain)
 	case t.grains == nil:
-		t.grains = map[kind.Address]Summary{grain: to}
+		t.grains = map[kind.Address]FailureSummary{grain: to}
 	default:
 		t.grains[grain] = to
 	}
 }
 
-func (t *FailedMessages) count(s Summary, n int) {
+func (t *FailedMessages) count(s FailureSummary, n int) {
 	if s.refused {
 		t.refused += n
 	}

@@ -37,11 +37,11 @@ type MonitorConfig struct {
 
 // Monitor holds the tables of all shards. Its methods may be called concurrently.
 type Monitor struct {
-	cfg      MonitorConfig
-	tables   []atomic.Pointer[FailedMessages] // of each shard's current activation
-	pending  chan struct{}                    // signals that a survey is pending
-	suspects suspects
-	logs     host.LogQuotas
+	cfg        MonitorConfig
+	tables     []atomic.Pointer[FailedMessages] // of each shard's current activation
+	pending    chan struct{}                    // signals that a survey is pending
+	overdueLog overdueLog
+	logs       host.LogQuotas
 }
 
 // Log returns the logger for one line about an event that an outage could cause for every message to a method.

@@ -11,10 +11,10 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// MaxMessages and MaxBytes limit the outbox of a shard; see [Outbox.Full].
+// MaxOutboxMessages and MaxOutboxBytes limit the outbox of a shard; see [Outbox.Full].
 const (
-	MaxMessages = 100_000
-	MaxBytes    = 64 << 20
+	MaxOutboxMessages = 100_000
+	MaxOutboxBytes    = 64 << 20
 )
 
 // OutboxShard is the activation to which an [Outbox] belongs. It must not keep a slice that it receives.
@@ -25,11 +25,11 @@ type OutboxShard[M any] interface {
 	// Decode is the reverse of Encode. It also returns the size of the message. Any goroutine may call it.
 	Decode(b []byte) (message M, bytes int, err error)
 	// Loaded reports the end of a load, and the messages that it has added. A load that has failed is retried.
-	Loaded(added []Entry[M], err error)
+	Loaded(added []OutboxEntry[M], err error)
 	// Send starts to deliver a batch. The shard must call q.Finish once, when the delivery has ended.
-	Send(q *Queue[M], batch []Entry[M])
+	Send(q *OutboxQueue[M], batch []OutboxEntry[M])
 	// Released reports that messages have left the outbox, because they were delivered, dropped or rolled back.
-	Released(entries []Entry[M])
+	Released(entries []OutboxEntry[M])
 }
 
 // OutboxConfig has the settings that all outboxes of a node share.
@@ -40,8 +40,8 @@ type OutboxConfig struct {
 	Batch int
 }
 
-// Entry is a message in the outbox.
-type Entry[M any] struct {
+// OutboxEntry is a message in the outbox.
+type OutboxEntry[M any] struct {
 	Message M
 	// Number must be higher than the numbers of all earlier messages of the shard.
 	Number uint64
@@ -49,15 +49,15 @@ type Entry[M any] struct {
 	Bytes int
 }
 
-// Queue contains the messages to one shard.
-type Queue[M any] struct {
+// OutboxQueue contains the messages to one shard.
+type OutboxQueue[M any] struct {
 	outbox *Outbox[M]
 	to     uint32
 
 	// The entries before the index committed are in the store, and those from there to the index encoded
 	// are in the commit in flight. The rest wait for the next commit.
 	// Invariant: the numbers increase, and 0 <= committed <= encoded <= len(entries).
-	entries            []Entry[M]
+	entries            []OutboxEntry[M]
 	committed, encoded int
 	// sending is the number of entries, from the first one, in the batch in flight, or 0.
 	// Invariant: only Finish removes those entries.
@@ -71,17 +71,17 @@ type Queue[M any] struct {
 }
 
 // To returns the shard to which the messages go. Any goroutine may call it.
-func (q *Queue[M]) To() uint32 { return q.to }
+func (q *OutboxQueue[M]) To() uint32 { return q.to }
 
 // Outbox is the outbox of one activation. Its methods must be called in a turn, unless they say otherwise.
 type Outbox[M any] struct {
 	// Invariant: these are the totals of the queues.
 	n, bytes int
 	// Invariant: a queue is listed if it has entries that wait for the next commit.
-	changed []*Queue[M]
+	changed []*OutboxQueue[M]
 	// Invariant: empty unless a commit is in flight.
-	committing []*Queue[M]
-	ready      []*Queue[M] // the queues that may have messages to send
+	committing []*OutboxQueue[M]
+	ready      []*OutboxQueue[M] // the queues that may have messages to send
 	// settled has the keys of delivered messages, which the next commit deletes. settledCommitting has those
 	// that the commit in flight deletes.
 	settled, settledCommitting [][]byte
@@ -97,7 +97,7 @@ type Outbox[M any] struct {
 	shard           OutboxShard[M]
 	cfg             OutboxConfig
 	loaded, loading bool
-	queues          map[uint32]*Queue[M]
+	queues          map[uint32]*OutboxQueue[M]
 	inFlight        int // the number of batches
 	results         results[M]
 	// retryAt is when a batch or the load is next retried, as the time since origin, or 0.
@@ -140,7 +140,7 @@ func (o *Outbox[M]) Audit(committing bool, limit int) string {
 	return ""
 }
 
-func (q *Queue[M]) valid() bool {
+func (q *OutboxQueue[M]) valid() bool {
 	for i := 1; i < len(q.entries); i++ {
 		if q.entries[i-1].Number >= q.entries[i].Number {
 			return false
@@ -157,14 +157,14 @@ func (o *Outbox[M]) Len() int { return o.n }
 func (o *Outbox[M]) Bytes() int { return o.bytes }
 
 // Full reports whether the outbox has reached a limit, so that the shard must refuse turns that send.
-func (o *Outbox[M]) Full() bool { return o.n >= MaxMessages || o.bytes >= MaxBytes }
+func (o *Outbox[M]) Full() bool { return o.n >= MaxOutboxMessages || o.bytes >= MaxOutboxBytes }
 
 // Busy reports whether the outbox is being loaded or has deliveries in progress.
 func (o *Outbox[M]) Busy() bool { return o.loading || o.inFlight > 0 || len(o.ready) > 0 }
 
 // All yields each entry with the shard to which it goes. The entries for one shard are in order.
-func (o *Outbox[M]) All() iter.Seq2[uint32, Entry[M]] {
-	return func(yield func(uint32, Entry[M]) bool) {
+func (o *Outbox[M]) All() iter.Seq2[uint32, OutboxEntry[M]] {
+	return func(yield func(uint32, OutboxEntry[M]) bool) {
 		for _, q := range o.queues {
 			for _, e := range q.entries {
 				if !yield(q.to, e) {
@@ -175,20 +175,20 @@ func (o *Outbox[M]) All() iter.Seq2[uint32, Entry[M]] {
 	}
 }
 
-func (o *Outbox[M]) queue(to uint32) *Queue[M] {
+func (o *Outbox[M]) queue(to uint32) *OutboxQueue[M] {
 	q := o.queues[to]
 	if q == nil {
 		if o.queues == nil {
-			o.queues = make(map[uint32]*Queue[M])
+			o.queues = make(map[uint32]*OutboxQueue[M])
 		}
-		q = &Queue[M]{outbox: o, to: to}
+		q = &OutboxQueue[M]{outbox: o, to: to}
 		o.queues[to] = q
 	}
 	return q
 }
 
 // Add adds a message for the given shard to the outbox and to the next commit.
-func (o *Outbox[M]) Add(to uint32, e Entry[M]) {
+func (o *Outbox[M]) Add(to uint32, e OutboxEntry[M]) {
 	q := o.queue(to)
 	q.entries = append(q.entries, e)
 	o.n++
@@ -203,7 +203,7 @@ func (o *Outbox[M]) Add(to uint32, e Entry[M]) {
 }
 
 // remove removes the entries from index i up to index j.
-func (o *Outbox[M]) remove(q *Queue[M], i, j int) {
+func (o *Outbox[M]) remove(q *OutboxQueue[M], i, j int) {
 	for _, e := range q.entries[i:j] {
 		o.n--
 		o.bytes -= e.Bytes
@@ -262,7 +262,7 @@ func (o *Outbox[M]) Encode(b *commit.Buffer) error {
 	return nil
 }
 
-func (o *Outbox[M]) encodeQueue(b *commit.Buffer, q *Queue[M]) error {
+func (o *Outbox[M]) encodeQueue(b *commit.Buffer, q *OutboxQueue[M]) error {
 	for _, e := range q.entries[q.encoded:] {
 		start := len(b.Arena)
 		b.Arena = record.AppendOutboxKey(b.Arena, q.to, e.Number)

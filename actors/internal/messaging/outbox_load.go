@@ -31,13 +31,13 @@ func (o *Outbox[M]) Load() {
 
 // stored is an outbox as it was read from the store.
 type stored[M any] struct {
-	queues  map[uint32][]Entry[M]
+	queues  map[uint32][]OutboxEntry[M]
 	highest map[uint32]uint64 // by origin
 	paused  int64
 }
 
 func read[M any](ctx context.Context, shard OutboxShard[M]) (stored[M], error) {
-	found := stored[M]{queues: make(map[uint32][]Entry[M]), highest: make(map[uint32]uint64)}
+	found := stored[M]{queues: make(map[uint32][]OutboxEntry[M]), highest: make(map[uint32]uint64)}
 	var broken error
 	// The three tables are adjacent, so a single scan reads all three.
 	err := host.Scan(ctx, shard, []byte{record.TableOutbox}, []byte{record.TablePause + 1}, func(key, value []byte) bool {
@@ -45,7 +45,7 @@ func read[M any](ctx context.Context, shard OutboxShard[M]) (stored[M], error) {
 		from, highest, accepted := record.ParseTaken(key, value)
 		switch {
 		case outgoing:
-			e := Entry[M]{Number: number}
+			e := OutboxEntry[M]{Number: number}
 			e.Message, e.Bytes, broken = shard.Decode(value)
 			found.queues[to] = append(found.queues[to], e)
 		case accepted:
@@ -71,12 +71,12 @@ func (o *Outbox[M]) install(found stored[M], err error) {
 	o.loaded = true
 	o.origins.install(found.highest)
 	o.pause = pause{since: found.paused, stored: found.paused}
-	var added []Entry[M]
+	var added []OutboxEntry[M]
 	for to, entries := range found.queues {
 		// The messages that were added during the load have higher numbers than those of earlier
 		// activations, and the scan may have seen some of them.
 		q := o.queue(to)
-		entries = slices.DeleteFunc(entries, func(e Entry[M]) bool { return q.index(e.Number) >= 0 })
+		entries = slices.DeleteFunc(entries, func(e OutboxEntry[M]) bool { return q.index(e.Number) >= 0 })
 		added = append(added, entries...)
 		q.entries = slices.Concat(entries, q.entries)
 		q.committed += len(entries)
@@ -93,8 +93,8 @@ func (o *Outbox[M]) install(found stored[M], err error) {
 }
 
 // index returns the index of the entry with the given number, or -1.
-func (q *Queue[M]) index(number uint64) int {
-	at, found := slices.BinarySearchFunc(q.entries, number, func(e Entry[M], number uint64) int {
+func (q *OutboxQueue[M]) index(number uint64) int {
+	at, found := slices.BinarySearchFunc(q.entries, number, func(e OutboxEntry[M], number uint64) int {
 		return cmp.Compare(e.Number, number)
 	})
 	if !found {

@@ -91,7 +91,7 @@ var (
 
 // drop names a message that an operator has dropped.
 type drop[M any] struct {
-	queue  *Queue[M]
+	queue  *OutboxQueue[M]
 	number uint64
 }
 

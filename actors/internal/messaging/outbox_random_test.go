@@ -15,8 +15,8 @@ import (
 // receivers is the number of shards to which a history sends.
 const receivers = 2
 
-// history is a sending shard, together with a twin that knows only which messages have been committed.
-type history struct {
+// model is a sending shard, together with a twin that knows only which messages have been committed.
+type model struct {
 	*shard
 
 	random *rand.Rand
@@ -41,7 +41,7 @@ func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 300) {
 		synctest.Test(t, func(t *testing.T) {
-			h := &history{shard: newShard(t, durable), random: rand.New(rand.NewPCG(seed, 0))}
+			h := &model{shard: newShard(t, durable), random: rand.New(rand.NewPCG(seed, 0))}
 			for range 200 {
 				h.act()
 				h.send()
@@ -59,7 +59,7 @@ func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 	}
 }
 
-func (h *history) act() {
+func (h *model) act() {
 	switch action := h.random.IntN(16); {
 	case action < 3:
 		to := uint32(h.random.IntN(receivers))
@@ -80,14 +80,14 @@ func (h *history) act() {
 	}
 }
 
-func (h *history) begin() {
+func (h *model) begin() {
 	h.startCommit()
 	h.committing = h.dirty
 	h.dirty = nil
 }
 
 // end ends the commit in flight. If its outcome is not known, the activation ends too.
-func (h *history) end(written, known bool) {
+func (h *model) end(written, known bool) {
 	if written {
 		for _, c := range h.committing {
 			h.apply(c)
@@ -109,7 +109,7 @@ func (h *history) end(written, known bool) {
 	h.shard = h.restart()
 }
 
-func (h *history) apply(c change) {
+func (h *model) apply(c change) {
 	want := &h.want[c.to]
 	if !c.drops {
 		*want = append(*want, c.number)
@@ -118,7 +118,7 @@ func (h *history) apply(c change) {
 	}
 }
 
-func (h *history) drop() {
+func (h *model) drop() {
 	to := uint32(h.random.IntN(receivers))
 	var numbers []uint64
 	for shard, e := range h.box.All() {
@@ -136,7 +136,7 @@ func (h *history) drop() {
 }
 
 // deliver ends a batch in flight. The receiver skips the numbers that are not above its highest one.
-func (h *history) deliver(i int, arrives, acknowledged bool) {
+func (h *model) deliver(i int, arrives, acknowledged bool) {
 	b := h.batches[i]
 	got := &h.got[b.queue.To()]
 	for _, e := range b.entries {
@@ -152,7 +152,7 @@ func (h *history) deliver(i int, arrives, acknowledged bool) {
 }
 
 // drain resumes the grains, and delivers all messages without further faults.
-func (h *history) drain() {
+func (h *model) drain() {
 	if h.inFlight != nil {
 		h.end(true, true)
 	}

@@ -26,8 +26,8 @@ type shard struct {
 }
 
 type batch struct {
-	queue   *messaging.Queue[string]
-	entries []messaging.Entry[string]
+	queue   *messaging.OutboxQueue[string]
+	entries []messaging.OutboxEntry[string]
 }
 
 var durable = messaging.OutboxConfig{Durable: true, Batch: 3}
@@ -71,16 +71,16 @@ func (*shard) Decode(b []byte) (string, int, error) {
 	return string(b), len(b), nil
 }
 
-func (s *shard) Loaded(_ []messaging.Entry[string], err error) { s.loads = append(s.loads, err) }
+func (s *shard) Loaded(_ []messaging.OutboxEntry[string], err error) { s.loads = append(s.loads, err) }
 
-func (s *shard) Send(q *messaging.Queue[string], entries []messaging.Entry[string]) {
+func (s *shard) Send(q *messaging.OutboxQueue[string], entries []messaging.OutboxEntry[string]) {
 	if slices.ContainsFunc(s.batches, func(b batch) bool { return b.queue.To() == q.To() }) {
 		s.t.Errorf("a second batch to shard %d is in flight", q.To())
 	}
 	s.batches = append(s.batches, batch{q, slices.Clone(entries)})
 }
 
-func (s *shard) Released(entries []messaging.Entry[string]) {
+func (s *shard) Released(entries []messaging.OutboxEntry[string]) {
 	for _, e := range entries {
 		s.released = append(s.released, e.Message)
 	}
@@ -90,7 +90,7 @@ func (s *shard) Released(entries []messaging.Entry[string]) {
 func (s *shard) add(to uint32, messages ...string) (number uint64) {
 	for _, message := range messages {
 		number = s.Next()
-		s.box.Add(to, messaging.Entry[string]{Message: message, Number: number, Bytes: len(message)})
+		s.box.Add(to, messaging.OutboxEntry[string]{Message: message, Number: number, Bytes: len(message)})
 	}
 	return number
 }

@@ -22,7 +22,7 @@ const (
 // shard's clock is simulated. Such times are negative in a testing/synctest bubble.
 var origin = time.Now()
 
-func (o *Outbox[M]) markReady(q *Queue[M]) {
+func (o *Outbox[M]) markReady(q *OutboxQueue[M]) {
 	if !q.isReady {
 		q.isReady = true
 		o.ready = append(o.ready, q)
@@ -52,7 +52,7 @@ func (o *Outbox[M]) Send() {
 }
 
 // sendable returns the number of entries, from the first one, that may leave.
-func (q *Queue[M]) sendable() int {
+func (q *OutboxQueue[M]) sendable() int {
 	if q.outbox.cfg.Durable {
 		return q.committed
 	}
@@ -60,7 +60,7 @@ func (q *Queue[M]) sendable() int {
 }
 
 // nextBatch returns the number of entries in the next batch.
-func (q *Queue[M]) nextBatch() int {
+func (q *OutboxQueue[M]) nextBatch() int {
 	limit := min(q.sendable(), q.outbox.cfg.Batch)
 	bytes := 0
 	for n, e := range q.entries[:limit] {
@@ -77,12 +77,12 @@ type results[M any] struct {
 	take func() // the event that is posted for the first result
 
 	mu     sync.Mutex
-	queues []*Queue[M] // each queue at most once
+	queues []*OutboxQueue[M] // each queue at most once
 }
 
 // Finish reports the end of the queue's batch. A nil error means that the messages are durable in the
 // receiving shard. Any goroutine may call Finish.
-func (q *Queue[M]) Finish(err error) {
+func (q *OutboxQueue[M]) Finish(err error) {
 	r := &q.outbox.results
 	r.mu.Lock()
 	q.result = err
@@ -113,7 +113,7 @@ func (o *Outbox[M]) takeResults() {
 }
 
 // delivered removes the first n messages of a queue.
-func (o *Outbox[M]) delivered(q *Queue[M], n int) {
+func (o *Outbox[M]) delivered(q *OutboxQueue[M], n int) {
 	q.failures = 0
 	for _, e := range q.entries[:min(n, q.encoded)] { // the others have no record
 		o.settled = append(o.settled, record.AppendOutboxKey(nil, q.to, e.Number))
@@ -123,7 +123,7 @@ func (o *Outbox[M]) delivered(q *Queue[M], n int) {
 }
 
 // failed schedules the retry of a queue's batch.
-func (o *Outbox[M]) failed(q *Queue[M], err error) {
+func (o *Outbox[M]) failed(q *OutboxQueue[M], err error) {
 	delay := min(firstDelay<<min(q.failures, 20), lastDelay)
 	q.failures++
 	q.retryAt = int64(time.Since(origin) + delay)

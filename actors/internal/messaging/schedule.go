@@ -6,33 +6,33 @@ import (
 	"slices"
 )
 
-// Message is what an agenda holds. Its name and its origin must not change while it is in an agenda.
-type Message interface {
+// Scheduled is what a schedule holds. Its name and its origin must not change while it is in a schedule.
+type Scheduled interface {
 	comparable
-	// Place returns memory that belongs to the agenda.
-	Place() *Place
+	// Position returns memory that belongs to the schedule.
+	Position() *Position
 	// ReminderName returns the name by which the message is canceled, or "".
 	ReminderName() string
 	// GetOriginNumber returns the number in the message's ID.
 	GetOriginNumber() uint64
 }
 
-// Place is the part of a message that belongs to its agenda. It is zero while the message is in none.
-type Place struct {
-	slot     int    // one more than the message's index in Agenda.slots
-	since    int64  // when the message joined the agenda
-	ticket   uint64 // the message's key in Agenda.byTicket
+// Position is the part of a message that belongs to its schedule. It is zero while the message is in none.
+type Position struct {
+	slot     int    // one more than the message's index in Schedule.slots
+	since    int64  // when the message joined the schedule
+	ticket   uint64 // the message's key in Schedule.byTicket
 	severity Severity
 }
 
-// Taken reports whether the message is in an agenda.
-func (p *Place) Taken() bool { return p.slot != 0 }
+// InSchedule reports whether the message is in a schedule.
+func (p *Position) InSchedule() bool { return p.slot != 0 }
 
 // NoTurn is the due time of a message that is not waiting for a time.
 const NoTurn = math.MaxInt64
 
-// Status is all that can change about a message.
-type Status struct {
+// ScheduleStatus is all that can change about a message.
+type ScheduleStatus struct {
 	// Due is when the message needs its next turn, or NoTurn.
 	Due int64
 	// Ticket is the place of a task in its shard's queue, or 0.
@@ -40,14 +40,14 @@ type Status struct {
 	Severity Severity
 }
 
-// Severity identifies the messages that have the same effect on the summary of an inbox's troubles. It is zero for
+// Severity identifies the messages that have the same effect on the summary of an inbox's failed messages. It is zero for
 // a message that has no effect.
 type Severity struct{ Failed, Stuck, Kept, Unserved bool }
 
-// Schedule is a set of messages. The zero value is empty. Only the shard's turn may use an agenda.
-type Schedule[M Message] struct {
-	slots    heap[M]
-	troubled map[Severity]map[M]struct{}
+// Schedule is a set of messages. The zero value is empty. Only the shard's turn may use a schedule.
+type Schedule[M Scheduled] struct {
+	slots      heap[M]
+	bySeverity map[Severity]map[M]struct{}
 
 	byName             index[string, M]
 	byOrigin, byTicket index[uint64, M]
@@ -56,7 +56,7 @@ type Schedule[M Message] struct {
 // Len returns the number of messages.
 func (a *Schedule[M]) Len() int { return len(a.slots) }
 
-// All yields the messages in no particular order. The agenda must not change meanwhile.
+// All yields the messages in no particular order. The schedule must not change meanwhile.
 func (a *Schedule[M]) All(yield func(M) bool) {
 	for _, slot := range a.slots {
 		if !yield(slot.msg) {
@@ -67,31 +67,31 @@ func (a *Schedule[M]) All(yield func(M) bool) {
 
 // Add adds a message that has been waiting since the given time. A due time before that does not put it ahead of the
 // messages that were already due. The number orders the messages that are due at the same time.
-func (a *Schedule[M]) Add(msg M, number uint64, since int64, status Status) {
-	*msg.Place() = Place{since: since}
+func (a *Schedule[M]) Add(msg M, number uint64, since int64, status ScheduleStatus) {
+	*msg.Position() = Position{since: since}
 	a.slots.push(slot[M]{max(status.Due, since), number, msg})
 	a.byName.add(msg.ReminderName(), msg)
 	a.byOrigin.add(msg.GetOriginNumber(), msg)
 	a.Update(msg, status)
 }
 
-// Remove removes a message of the agenda.
+// Remove removes a message of the schedule.
 func (a *Schedule[M]) Remove(msg M) {
-	place := msg.Place()
+	place := msg.Position()
 	a.slots.remove(place.slot - 1)
 	a.byName.remove(msg.ReminderName(), msg)
 	a.byOrigin.remove(msg.GetOriginNumber(), msg)
 	a.byTicket.remove(place.ticket, msg)
 	a.classify(msg, place, Severity{})
-	*place = Place{}
+	*place = Position{}
 	if len(a.slots) == 0 && cap(a.slots) > unindexed {
 		*a = Schedule[M]{} // maps and slices do not shrink
 	}
 }
 
-// Update changes the status of a message of the agenda.
-func (a *Schedule[M]) Update(msg M, status Status) {
-	place := msg.Place()
+// Update changes the status of a message of the schedule.
+func (a *Schedule[M]) Update(msg M, status ScheduleStatus) {
+	place := msg.Position()
 	if i, rank := place.slot-1, max(status.Due, place.since); a.slots[i].rank != rank {
 		a.slots[i].rank = rank
 		a.slots.fix(i)
@@ -104,23 +104,23 @@ func (a *Schedule[M]) Update(msg M, status Status) {
 	a.classify(msg, place, status.Severity)
 }
 
-// classify moves a message to a group of a.troubled.
-func (a *Schedule[M]) classify(msg M, place *Place, to Severity) {
+// classify moves a message to a group of a.bySeverity.
+func (a *Schedule[M]) classify(msg M, place *Position, to Severity) {
 	if to == place.severity {
 		return
 	}
-	delete(a.troubled[place.severity], msg)
+	delete(a.bySeverity[place.severity], msg)
 	place.severity = to
 	if to == (Severity{}) {
 		return
 	}
-	if a.troubled == nil {
-		a.troubled = make(map[Severity]map[M]struct{})
+	if a.bySeverity == nil {
+		a.bySeverity = make(map[Severity]map[M]struct{})
 	}
-	if a.troubled[to] == nil {
-		a.troubled[to] = make(map[M]struct{})
+	if a.bySeverity[to] == nil {
+		a.bySeverity[to] = make(map[M]struct{})
 	}
-	a.troubled[to][msg] = struct{}{}
+	a.bySeverity[to][msg] = struct{}{}
 }
 
 // First returns the next message that needs a turn, or the zero value.
@@ -143,16 +143,16 @@ func (a *Schedule[M]) WithOrigin(origin uint64) []M {
 
 // WithTicket returns the task that has a ticket, or the zero value.
 func (a *Schedule[M]) WithTicket(ticket uint64) (task M) {
-	found := a.byTicket.find(make([]M, 0, 1), a.slots, func(msg M) uint64 { return msg.Place().ticket }, ticket)
+	found := a.byTicket.find(make([]M, 0, 1), a.slots, func(msg M) uint64 { return msg.Position().ticket }, ticket)
 	if len(found) > 0 {
 		task = found[0]
 	}
 	return task
 }
 
-// Troubled yields one message of each severity that is not zero.
-func (a *Schedule[M]) Troubled(yield func(M) bool) {
-	for _, group := range a.troubled {
+// Failures yields one message of each severity that is not zero.
+func (a *Schedule[M]) Failures(yield func(M) bool) {
+	for _, group := range a.bySeverity {
 		for msg := range group {
 			if !yield(msg) {
 				return

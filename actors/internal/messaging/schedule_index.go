@@ -3,7 +3,7 @@ package messaging
 import "slices"
 
 // slot holds a message, and copies of the values by which it is ordered.
-type slot[M Message] struct {
+type slot[M Scheduled] struct {
 	rank   int64
 	number uint64
 	msg    M
@@ -13,8 +13,8 @@ func (s *slot[M]) before(other *slot[M]) bool {
 	return s.rank < other.rank || (s.rank == other.rank && s.number < other.number)
 }
 
-// heap is a binary heap, which keeps the index of each message in its Place.
-type heap[M Message] []slot[M]
+// heap is a binary heap, which keeps the index of each message in its Position.
+type heap[M Scheduled] []slot[M]
 
 func (h *heap[M]) push(s slot[M]) {
 	*h = append(*h, s)
@@ -54,15 +54,15 @@ func (h *heap[M]) fix(i int) {
 
 func (h *heap[M]) set(i int, s slot[M]) {
 	(*h)[i] = s
-	s.msg.Place().slot = i + 1
+	s.msg.Position().slot = i + 1
 }
 
-// unindexed is the size up to which an agenda is searched without an index.
+// unindexed is the size up to which a schedule is searched without an index.
 const unindexed = 8
 
-// index finds the messages of an agenda by a key. The zero key is not indexed. The maps are nil until the first
-// search of a large agenda, so that other grains do not pay for them.
-type index[K comparable, M Message] struct {
+// index finds the messages of a schedule by a key. The zero key is not indexed. The maps are nil until the first
+// search of a large schedule, so that other grains do not pay for them.
+type index[K comparable, M Scheduled] struct {
 	one  map[K]M
 	more map[K][]M // the messages whose key was already in the other map
 }

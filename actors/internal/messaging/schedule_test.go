@@ -12,17 +12,17 @@ import (
 )
 
 type message struct {
-	messaging.Status
+	messaging.ScheduleStatus
 
-	place          messaging.Place
+	place          messaging.Position
 	name           string
 	number, origin uint64
 	since          int64
 }
 
-func (m *message) Place() *messaging.Place { return &m.place }
-func (m *message) ReminderName() string    { return m.name }
-func (m *message) GetOriginNumber() uint64 { return m.origin }
+func (m *message) Position() *messaging.Position { return &m.place }
+func (m *message) ReminderName() string          { return m.name }
+func (m *message) GetOriginNumber() uint64       { return m.origin }
 
 func byNumber(a, b *message) int { return cmp.Compare(a.number, b.number) }
 
@@ -30,7 +30,7 @@ func byTurn(a, b *message) int {
 	return cmp.Or(cmp.Compare(max(a.Due, a.since), max(b.Due, b.since)), byNumber(a, b))
 }
 
-// TestAgainstAList lets an agenda grow beyond the size at which it has indexes, and become empty again.
+// TestAgainstAList lets a schedule grow beyond the size at which it has indexes, and become empty again.
 func TestAgainstAList(t *testing.T) {
 	t.Parallel()
 	random := rand.New(rand.NewPCG(seeds.One(t), 0))
@@ -39,18 +39,18 @@ func TestAgainstAList(t *testing.T) {
 		list []*message // ordered by number
 	)
 	for n := range uint64(4000) {
-		status := messaging.Status{Due: random.Int64N(50), Severity: messaging.Severity{Failed: random.IntN(9) == 0, Kept: random.IntN(9) == 0}}
+		status := messaging.ScheduleStatus{Due: random.Int64N(50), Severity: messaging.Severity{Failed: random.IntN(9) == 0, Kept: random.IntN(9) == 0}}
 		if random.IntN(4) == 0 {
 			status.Due, status.Ticket = messaging.NoTurn, n
 		}
 		grows, at := n/200%2 == 0, random.IntN(max(1, len(list)))
 		switch dice := random.IntN(4); {
 		case len(list) == 0 || (dice < 2 && grows):
-			m := &message{Status: status, name: fmt.Sprint(random.IntN(20)), number: n, origin: random.Uint64N(20), since: random.Int64N(20)}
-			a.Add(m, m.number, m.since, m.Status)
+			m := &message{ScheduleStatus: status, name: fmt.Sprint(random.IntN(20)), number: n, origin: random.Uint64N(20), since: random.Int64N(20)}
+			a.Add(m, m.number, m.since, m.ScheduleStatus)
 			list = append(list, m)
 		case dice == 2:
-			list[at].Status = status
+			list[at].ScheduleStatus = status
 			a.Update(list[at], status)
 		default:
 			a.Remove(list[at])
@@ -72,7 +72,7 @@ func compare(t *testing.T, a *messaging.Schedule[*message], list []*message, lik
 			t.Fatalf("%s: got %d messages, want %d", what, len(got), len(want))
 		}
 	}
-	check("all", slices.Collect(a.All), func(m *message) bool { return m.place.Taken() })
+	check("all", slices.Collect(a.All), func(m *message) bool { return m.place.InSchedule() })
 	check("by name", a.AppendNamed(nil, like.name), func(m *message) bool { return m.name == like.name })
 	check("by origin", a.WithOrigin(like.origin), func(m *message) bool { return m.origin == like.origin })
 	if like.Ticket != 0 && a.WithTicket(like.Ticket) != like {
@@ -85,7 +85,7 @@ func compare(t *testing.T, a *messaging.Schedule[*message], list []*message, lik
 	if a.First() != first {
 		t.Fatalf("the first message is %+v, want %+v", a.First(), first)
 	}
-	shown := slices.ContainsFunc(slices.Collect(a.Troubled), func(m *message) bool { return m.Severity == like.Severity })
+	shown := slices.ContainsFunc(slices.Collect(a.Failures), func(m *message) bool { return m.Severity == like.Severity })
 	if shown != (like.Severity != messaging.Severity{}) {
 		t.Fatalf("the severity %+v is among the troubled: %t", like.Severity, shown)
 	}
@@ -95,7 +95,7 @@ func TestSorted(t *testing.T) {
 	t.Parallel()
 	var a messaging.Schedule[*message]
 	for name, due := range map[string]int64{"late": 9, "soon": 2, "queued": messaging.NoTurn, "failed": 20} {
-		a.Add(&message{name: name}, 0, 0, messaging.Status{Due: due})
+		a.Add(&message{name: name}, 0, 0, messaging.ScheduleStatus{Due: due})
 	}
 	var got []string
 	for _, m := range a.Sorted(func(m *message) bool { return m.name == "failed" }) {

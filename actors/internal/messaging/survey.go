@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"log/slog"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -73,7 +74,7 @@ func (n *Monitor) runPending(ctx context.Context) (finished bool) {
 func (t *FailedMessages) runSurvey(ctx context.Context, v *survey) (err error) {
 	paused := t.node.cfg.Paused()
 	now := t.shard.Seen()
-	found := make(map[kind.Address]Summary)
+	found := make(map[kind.Address]FailureSummary)
 	overdue := make(map[kind.Address]int64)
 	visit := func(grain kind.Address, msg *storev1.MessageRecord) {
 		scheduled := !record.Kept(msg)
@@ -136,4 +137,45 @@ func (t *FailedMessages) readPage(ctx context.Context, from []byte, visit func(k
 		return true
 	})
 	return next, err
+}
+
+// A node that starts paused logs its overdue messages, because their handlers may have crashed the process.
+
+// overdueLogged is the number of overdue messages that are logged at level Info, per method and
+// per minute. Further overdue messages are logged at level Debug, because many messages are overdue
+// after an outage.
+const overdueLogged = 20
+
+// overdueLog counts the overdue messages that were logged. Its methods may be called concurrently.
+type overdueLog struct {
+	mu     sync.Mutex
+	since  time.Time
+	logged map[[2]string]int // by kind and method
+}
+
+// level counts an overdue message, and returns the level at which to log it.
+func (p *overdueLog) level(msg *storev1.MessageRecord) slog.Level {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if now := time.Now(); now.Sub(p.since) >= time.Minute {
+		p.since = now
+		p.logged = make(map[[2]string]int)
+	}
+	method := [2]string{msg.GetKind(), msg.GetMethod()}
+	p.logged[method]++
+	if p.logged[method] > overdueLogged {
+		return slog.LevelDebug
+	}
+	return slog.LevelInfo
+}
+
+// logOverdue logs an overdue message that waits at a paused grain.
+func (n *Monitor) logOverdue(ctx context.Context, at kind.Address, msg *storev1.MessageRecord) {
+	level := n.overdueLog.level(msg)
+	if !n.cfg.Log.Enabled(ctx, level) {
+		return
+	}
+	n.cfg.Log.LogAttrs(ctx, level, "overdue message is waiting because grains are paused; run quern grain resume to deliver it",
+		slog.String("kind", at.Kind), slog.String("key", at.Key), slog.String("method", msg.GetMethod()),
+		slog.String("id", record.MessageID(msg)), slog.String("from", msg.GetFromKind()+"/"+msg.GetFromKey()))
 }

@@ -18,8 +18,8 @@ import (
 const (
 	// maxHeld limits the held grains that are read from one shard.
 	maxHeld = 1000
-	// heldPatience is how long a request waits for holds, before it returns the other changes.
-	heldPatience = 500 * time.Millisecond
+	// heldTimeout is how long a request waits for holds, before it returns the other changes.
+	heldTimeout = 500 * time.Millisecond
 )
 
 var errLostChanges = failure.New(failure.CursorAhead,
@@ -55,12 +55,12 @@ func (s *Scanner) findSettled(ctx context.Context, name string, at place, pageSi
 	return shards, settled, err
 }
 
-// awaitHeld reports whether some entries of kind.Held are deleted within heldPatience. The commit that
+// awaitHeld reports whether some entries of kind.Held are deleted within heldTimeout. The commit that
 // deletes such an entry adds the entry of the change first.
 func (s *Scanner) awaitHeld(ctx context.Context, name string, held []hit) (bool, error) {
 	prefix, began := record.AppendIndexPrefix(nil, name, kind.Held), time.Now()
 	for pause := time.Millisecond; len(held) > 0; pause = min(2*pause, lastPoll) {
-		if time.Since(began) > heldPatience {
+		if time.Since(began) > heldTimeout {
 			s.loadHeld(ctx, name, held)
 			return false, nil
 		}

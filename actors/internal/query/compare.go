@@ -20,7 +20,7 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, q *quernv1.TransferServic
 		shard := keyspace.Shard(key.GetKey(), uint32(s.Shards))
 		byShard[shard] = append(byShard[shard], i)
 	}
-	failures, trials := make([]error, len(keys)), make([]kind.Import, len(keys))
+	failures, dryRuns := make([]error, len(keys)), make([]kind.Import, len(keys))
 	err := s.eachShard(func(shard uint32) error {
 		indexes := byShard[shard]
 		if len(indexes) == 0 {
@@ -42,26 +42,26 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, q *quernv1.TransferServic
 		ev := s.newEvaluator(k)
 		ev.next = next
 		for n, i := range indexes {
-			// A trial overwrites, so that the new state is validated even if the key already has a state.
-			trials[i] = kind.Import{KeyRecord: keys[i], Overwrite: true, Trial: true}
-			trials[i].Versioned = q.GetStatesOnly()
-			trials[i].Heads = stored[len(indexes)+n]
+			// A dry run overwrites, so that the new state is validated even if the key already has a state.
+			dryRuns[i] = kind.Import{KeyRecord: keys[i], Overwrite: true, Trial: true}
+			dryRuns[i].Versioned = q.GetStatesOnly()
+			dryRuns[i].Heads = stored[len(indexes)+n]
 			var err error
-			if failures[i], err = s.try(ctx, shard, ev, &trials[i], record.WithoutEnvelope(stored[n]), stored[len(indexes)+n]); err != nil {
+			if failures[i], err = s.dryRunImport(ctx, shard, ev, &dryRuns[i], record.WithoutEnvelope(stored[n]), stored[len(indexes)+n]); err != nil {
 				return err
 			}
 		}
-		return s.findNewKeys(ctx, shard, k, trials, indexes)
+		return s.findNewKeys(ctx, shard, k, dryRuns, indexes)
 	})
 	if err != nil {
 		return nil, err
 	}
-	return comparison(trials, failures), nil
+	return comparison(dryRuns, failures), nil
 }
 
-// try runs a trial import on a key's stored state and heads. It returns the reason why the import
+// dryRunImport runs a dry run on a key's stored state and heads. It returns the reason why the import
 // would fail, or the error of a read.
-func (s *Scanner) try(ctx context.Context, shard uint32, ev *evaluator, in *kind.Import, state, heads []byte) (rejected, err error) {
+func (s *Scanner) dryRunImport(ctx context.Context, shard uint32, ev *evaluator, in *kind.Import, state, heads []byte) (rejected, err error) {
 	if heads != nil || in.Collections != nil {
 		if rejected, err = s.compareEntries(ctx, shard, ev.kind, in, heads); rejected != nil || err != nil {
 			return rejected, err
@@ -77,15 +77,15 @@ func (s *Scanner) try(ctx context.Context, shard uint32, ev *evaluator, in *kind
 	return ev.tryImport(in, state), nil
 }
 
-// findNewKeys corrects the outcomes of the trials with the given indexes. A key without a state has the
+// findNewKeys corrects the outcomes of the dry runs with the given indexes. A key without a state has the
 // same state as a key that does not exist. It is new if the store has none of its other records.
-func (s *Scanner) findNewKeys(ctx context.Context, shard uint32, k Kind, trials []kind.Import, indexes []int) error {
+func (s *Scanner) findNewKeys(ctx context.Context, shard uint32, k Kind, dryRuns []kind.Import, indexes []int) error {
 	var (
 		keys   [][]byte
 		owners []*kind.Import // of the keys
 	)
 	for _, i := range indexes {
-		in := &trials[i]
+		in := &dryRuns[i]
 		others := len(in.GetAnswers()) + len(in.GetGuards()) + len(in.GetMessages())
 		if in.Outcome != quernv1.KeyOutcome_KEY_OUTCOME_SAME || !kind.IsStateless(in.KeyRecord) || others == 0 {
 			continue
@@ -115,22 +115,22 @@ func (s *Scanner) findNewKeys(ctx context.Context, shard uint32, k Kind, trials 
 	return s.Records.Read(ctx, shard, keys, func(n int, _ []byte) { owners[n].Outcome = quernv1.KeyOutcome_KEY_OUTCOME_SAME })
 }
 
-// comparison builds the response from the results of the trial imports.
-func comparison(trials []kind.Import, failures []error) *quernv1.TransferServiceCompareResponse {
-	out := &quernv1.TransferServiceCompareResponse{Outcomes: make([]quernv1.KeyOutcome, len(trials))}
+// comparison builds the response from the results of the dry runs.
+func comparison(dryRuns []kind.Import, failures []error) *quernv1.TransferServiceCompareResponse {
+	out := &quernv1.TransferServiceCompareResponse{Outcomes: make([]quernv1.KeyOutcome, len(dryRuns))}
 	for i, err := range failures {
-		if trials[i].Versioned {
-			out.Versions = append(out.Versions, trials[i].Version)
+		if dryRuns[i].Versioned {
+			out.Versions = append(out.Versions, dryRuns[i].Version)
 		}
 		if err != nil {
 			out.Failures = append(out.Failures, handles.AddFailure(i, err))
 			continue
 		}
-		out.Outcomes[i] = trials[i].Outcome
+		out.Outcomes[i] = dryRuns[i].Outcome
 		if out.Outcomes[i] == quernv1.KeyOutcome_KEY_OUTCOME_REPLACED {
 			out.Outcomes[i] = quernv1.KeyOutcome_KEY_OUTCOME_KEPT
 		}
-		if unknown := trials[i].Unknown; unknown != nil {
+		if unknown := dryRuns[i].Unknown; unknown != nil {
 			unknown.Index = uint32(i)
 			out.UnknownFields = append(out.UnknownFields, unknown)
 		}

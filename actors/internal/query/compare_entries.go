@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// compareEntries compares the collections in a trial import with the stored ones, and sets
+// compareEntries compares the collections in a dry run with the stored ones, and sets
 // in.HasEntries and in.EntriesDiffer. If more parts of the key follow, only the entries of this
 // part are compared. The first result is the reason why the import would fail, and the second is
 // an error from reading the store.

@@ -43,9 +43,9 @@ type Scanner struct {
 	DecodeTimeout time.Duration
 	Log           *slog.Logger
 
-	pages sync.Pool // holds *page
-	memos sync.Map  // holds a *memo for the name of each kind
-	lanes lanes
+	pages        sync.Pool // holds *page
+	memos        sync.Map  // holds a *memo for the name of each kind
+	totalLimiter totalLimiter
 }
 
 // remoteReaders is the number of shards that are read concurrently over the network.

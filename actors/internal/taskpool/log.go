@@ -2,18 +2,18 @@ package taskpool
 
 import "log/slog"
 
-// Trouble is a way in which an attempt can go wrong. Each has its own quota in the log, so that a frequent
+// LogTopic is a way in which an attempt can go wrong. Each has its own quota in the log, so that a frequent
 // one does not hide a rare one.
-type Trouble int
+type LogTopic int
 
-// These are the troubles.
+// These are the topics.
 const (
-	Failed Trouble = iota
+	Failed LogTopic = iota
 	GaveUp
 	Panicked
 	Abandoned
-	troubles // the number of values
+	logTopics // the number of values
 )
 
 // LimitLog returns the logger for one line that an outage could cause for every attempt of the task.
-func (t *Task) LimitLog(why Trouble, log *slog.Logger) *slog.Logger { return t.logs[why].Limit(log) }
+func (t *Task) LimitLog(why LogTopic, log *slog.Logger) *slog.Logger { return t.logs[why].Limit(log) }

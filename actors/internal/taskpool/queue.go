@@ -48,23 +48,23 @@ func ReadPage(ctx context.Context, scan Scan, log *slog.Logger, after uint64) (p
 	return page, strays, err
 }
 
-// Lane has the entries of a shard's queue that wait in the same line. It keeps the first ones in memory,
+// Subqueue has the entries of a shard's queue that wait in the same slot queue. It keeps the first ones in memory,
 // and only the range of the others. Only the shard's turn may use it.
-type Lane struct {
+type Subqueue struct {
 	// Page has fewer than two pages of entries, ordered by ticket. The shard removes those that it starts.
 	Page []record.QueuedTask
-	// If cursor is below lastSkipped, the lane has further entries in the store, whose tickets are above
+	// If cursor is below lastSkipped, the subqueue has further entries in the store, whose tickets are above
 	// cursor and at most lastSkipped.
 	cursor, lastSkipped uint64
 }
 
-func (l *Lane) behind() bool { return l.cursor < l.lastSkipped }
+func (l *Subqueue) behind() bool { return l.cursor < l.lastSkipped }
 
-// HasEntries reports whether the lane has entries, in memory or in the store.
-func (l *Lane) HasEntries() bool { return len(l.Page) > 0 || l.behind() }
+// HasEntries reports whether the subqueue has entries, in memory or in the store.
+func (l *Subqueue) HasEntries() bool { return len(l.Page) > 0 || l.behind() }
 
 // Add takes an entry whose ticket is higher than those of all earlier entries.
-func (l *Lane) Add(entry record.QueuedTask) {
+func (l *Subqueue) Add(entry record.QueuedTask) {
 	switch {
 	case l.behind():
 		l.lastSkipped = entry.Ticket
@@ -76,19 +76,19 @@ func (l *Lane) Add(entry record.QueuedTask) {
 }
 
 // ForgetSkipped drops the entries that are not in memory.
-func (l *Lane) ForgetSkipped() { l.lastSkipped = 0 }
+func (l *Subqueue) ForgetSkipped() { l.lastSkipped = 0 }
 
-// Lacks returns the range of tickets that the lane should read now. The range is empty unless after is below last.
-func (l *Lane) Lacks() (after, last uint64) {
+// Lacks returns the range of tickets that the subqueue should read now. The range is empty unless after is below last.
+func (l *Subqueue) Lacks() (after, last uint64) {
 	if len(l.Page) > PageSize/2 {
 		return 0, 0
 	}
 	return l.cursor, l.lastSkipped
 }
 
-// CatchUp takes the lane's own entries from the first page of a range that Lacks has returned. The read may
+// CatchUp takes the subqueue's own entries from the first page of a range that Lacks has returned. The read may
 // have missed the entries that were skipped since then, so the caller passes the end of that range.
-func (l *Lane) CatchUp(page []record.QueuedTask, last uint64, own func(record.QueuedTask) bool) {
+func (l *Subqueue) CatchUp(page []record.QueuedTask, last uint64, own func(record.QueuedTask) bool) {
 	for _, entry := range page {
 		if entry.Ticket <= last && own(entry) {
 			l.Page = append(l.Page, entry)

@@ -13,8 +13,8 @@ const (
 	retryRate = 100
 	// refillEvery is how often the retries that wait receive new credits.
 	refillEvery = 100 * time.Millisecond
-	// backlogGap is how long a line must be empty for its backlog to count as ended. A shard leaves the
-	// line whenever it receives a slot, and joins it again if it has further tasks.
+	// backlogGap is how long a slot queue must be empty for its backlog to count as ended. A shard leaves the
+	// slot queue whenever it receives a slot, and joins it again if it has further tasks.
 	backlogGap = time.Second
 )
 
@@ -23,16 +23,16 @@ type Task struct {
 	// Kind and Name identify the task. Both are empty for the attempts whose task is unknown.
 	Kind, Name string
 
-	logs  [troubles]host.LogQuota // each has its own mutex
-	lines [2]Line                 // for first attempts and for retries
-	used  int
+	logs       [logTopics]host.LogQuota // each has its own mutex
+	slotQueues [2]SlotQueue             // for first attempts and for retries
+	used       int
 	// spent is the number of credits that were missing at the time earned.
 	spent  float64
 	earned time.Time
 }
 
-// Line is where shards wait for the first attempts of a task, or for its retries.
-type Line struct {
+// SlotQueue is where shards wait for the first attempts of a task, or for its retries.
+type SlotQueue struct {
 	task    *Task
 	paced   bool      // the attempts need credits
 	waiting []waiter  // oldest first; at most one for each activation of a shard
@@ -49,8 +49,8 @@ type waiter struct {
 // Declare adds a task to the pool.
 func (p *Pool) Declare(kind, name string) *Task {
 	t := &Task{Kind: kind, Name: name}
-	t.lines[0] = Line{task: t}
-	t.lines[1] = Line{task: t, paced: !p.Unpaced}
+	t.slotQueues[0] = SlotQueue{task: t}
+	t.slotQueues[1] = SlotQueue{task: t, paced: !p.Unpaced}
 	p.tasks = append(p.tasks, t)
 	if name != "" {
 		p.declared++
@@ -59,17 +59,17 @@ func (p *Pool) Declare(kind, name string) *Task {
 	return t
 }
 
-// Line returns the line for the task's first attempts, or for its retries.
-func (t *Task) Line(retries bool) *Line {
+// SlotQueue returns the slot queue for the task's first attempts, or for its retries.
+func (t *Task) SlotQueue(retries bool) *SlotQueue {
 	if retries {
-		return &t.lines[1]
+		return &t.slotQueues[1]
 	}
-	return &t.lines[0]
+	return &t.slotQueues[0]
 }
 
-// Take takes a slot, and reports whether the line may have one now. If it may not and w is not nil,
+// Take takes a slot, and reports whether the slot queue may have one now. If it may not and w is not nil,
 // w is granted a slot later, on another goroutine. It must then call Arrived.
-func (p *Pool) Take(l *Line, w Waiter) bool {
+func (p *Pool) Take(l *SlotQueue, w Waiter) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(l.waiting) == 0 && p.open(l) {
@@ -89,8 +89,8 @@ func (p *Pool) Take(l *Line, w Waiter) bool {
 	return false
 }
 
-// Release frees a slot that was taken for the line. The last argument is true if the attempt has failed.
-func (p *Pool) Release(l *Line, failed bool) {
+// Release frees a slot that was taken for the slot queue. The last argument is true if the attempt has failed.
+func (p *Pool) Release(l *SlotQueue, failed bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	t := l.task
@@ -105,8 +105,8 @@ func (p *Pool) Release(l *Line, failed bool) {
 	p.grant()
 }
 
-// open reports whether the line may take a slot. The caller must hold p.mu.
-func (p *Pool) open(l *Line) bool { return p.hasRoom(l.task) && (!l.paced || l.task.hasCredit()) }
+// open reports whether the slot queue may take a slot. The caller must hold p.mu.
+func (p *Pool) open(l *SlotQueue) bool { return p.hasRoom(l.task) && (!l.paced || l.task.hasCredit()) }
 
 func (p *Pool) hasRoom(t *Task) bool {
 	free := p.Limit - p.used
@@ -124,8 +124,8 @@ func (t *Task) hasCredit() bool {
 	return t.spent <= retryRate-1
 }
 
-// occupy gives a slot to a line that is open. The caller must hold p.mu.
-func (p *Pool) occupy(l *Line) {
+// occupy gives a slot to a slot queue that is open. The caller must hold p.mu.
+func (p *Pool) occupy(l *SlotQueue) {
 	t := l.task
 	if t.used == 0 && t.Name != "" {
 		p.idle--
@@ -137,7 +137,7 @@ func (p *Pool) occupy(l *Line) {
 	}
 }
 
-// grant passes slots to waiters for as long as their lines are open. The caller must hold p.mu.
+// grant passes slots to waiters for as long as their slot queues are open. The caller must hold p.mu.
 func (p *Pool) grant() {
 	for p.waiters > 0 {
 		l := p.neediest()
@@ -156,12 +156,12 @@ func (p *Pool) grant() {
 	}
 }
 
-// neediest returns the open line that gets the next slot, or nil. If a line lacks only a credit,
+// neediest returns the open slot queue that gets the next slot, or nil. If a slot queue lacks only a credit,
 // neediest arranges for a later grant. The caller must hold p.mu.
-func (p *Pool) neediest() (best *Line) {
+func (p *Pool) neediest() (best *SlotQueue) {
 	for _, t := range p.tasks {
-		for i := range t.lines {
-			l := &t.lines[i]
+		for i := range t.slotQueues {
+			l := &t.slotQueues[i]
 			if len(l.waiting) == 0 || !p.hasRoom(t) {
 				continue
 			}
@@ -175,7 +175,7 @@ func (p *Pool) neediest() (best *Line) {
 	return best
 }
 
-func (l *Line) precedes(other *Line) bool {
+func (l *SlotQueue) precedes(other *SlotQueue) bool {
 	if l.task.used != other.task.used {
 		return l.task.used < other.task.used
 	}
@@ -205,13 +205,13 @@ type Backlog struct {
 	Paced bool
 }
 
-// Backlog returns the state of a task's lines.
+// Backlog returns the state of a task's slot queues.
 func (p *Pool) Backlog(t *Task) Backlog {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	b := Backlog{Kind: t.Kind, Task: t.Name, Running: t.used}
-	for i := range t.lines {
-		if l := &t.lines[i]; len(l.waiting) > 0 {
+	for i := range t.slotQueues {
+		if l := &t.slotQueues[i]; len(l.waiting) > 0 {
 			b.For = max(b.For, time.Since(l.since))
 			b.Paced = p.hasRoom(t)
 		}

@@ -7,8 +7,8 @@ import (
 	"github.com/quern-io/quern/actors/internal/taskpool"
 )
 
-// fill takes slots for as long as the line gets any, and returns their number.
-func fill(p *taskpool.Pool, l *taskpool.Line) (n int) {
+// fill takes slots for as long as the slot queue gets any, and returns their number.
+func fill(p *taskpool.Pool, l *taskpool.SlotQueue) (n int) {
 	for p.Take(l, nil) {
 		n++
 	}
@@ -23,7 +23,7 @@ func TestTasksThatHangLeaveASlotForEachOtherTask(t *testing.T) {
 			p.Declare("Kind", fmt.Sprint("Task", i))
 		}
 		for i, task := range p.Tasks() {
-			n := fill(p, task.Line(false))
+			n := fill(p, task.SlotQueue(false))
 			if n == 0 || (tasks == 1 && n != 4096) || (tasks > 1 && n > 3584) {
 				t.Errorf("task %d of %d got %d of 4096 slots", i+1, tasks, n)
 			}
@@ -34,7 +34,7 @@ func TestTasksThatHangLeaveASlotForEachOtherTask(t *testing.T) {
 // greedy is a shard that always has another task.
 type greedy struct {
 	pool *taskpool.Pool
-	line *taskpool.Line
+	line *taskpool.SlotQueue
 }
 
 func (g greedy) GrantSlot() {
@@ -50,11 +50,11 @@ func TestBusyTasksConvergeOnEqualShares(t *testing.T) {
 	p := &taskpool.Pool{Limit: 300, Go: func(f func()) { pending = append(pending, f) }}
 	first, second := p.Declare("Kind", "First"), p.Declare("Kind", "Second")
 	for _, task := range p.Tasks() {
-		fill(p, task.Line(false))
-		p.Take(task.Line(false), greedy{p, task.Line(false)})
+		fill(p, task.SlotQueue(false))
+		p.Take(task.SlotQueue(false), greedy{p, task.SlotQueue(false)})
 	}
 	for range 200 {
-		p.Release(first.Line(false), false)
+		p.Release(first.SlotQueue(false), false)
 		for ; len(pending) > 0; pending = pending[1:] {
 			pending[0]()
 		}

@@ -48,8 +48,8 @@ type Pool struct {
 	mu      sync.Mutex
 	used    int         // Invariant: the sum of Task.used.
 	idle    int         // the number of declared tasks that have no slot
-	waiters int         // Invariant: the total length of the lines. No line that has a waiter is open.
-	arrived uint64      // counts the waiters that have joined a line
+	waiters int         // Invariant: the total length of the slot queues. No slot queue that has a waiter is open.
+	arrived uint64      // counts the waiters that have joined a slot queue
 	handed  int         // slots that are on their way to a shard
 	refill  *time.Timer // not nil while a retry waits for a credit
 	// functions counts the task functions that have not returned, including abandoned ones. If the

@@ -28,13 +28,13 @@ type Recorder struct {
 	failed  [64]atomic.Uint64
 	samples atomic.Uint64
 
-	mu      sync.Mutex // protects the fields below
-	ticked  time.Duration
-	hot     TopKeys // ranked by operations
-	written TopKeys // ranked by writes
-	waits   TopKeys // ranked by the time that calls waited for a wake-up
-	now     period
-	history history
+	mu           sync.Mutex // protects the fields below
+	ticked       time.Duration
+	hot          TopKeys // ranked by operations
+	written      TopKeys // ranked by writes
+	waits        TopKeys // ranked by the time that calls waited for a wake-up
+	now          period
+	recentPoints recentPoints
 }
 
 // period holds the measurements for the current point of the history.
@@ -164,10 +164,10 @@ func (a *Recorder) Report(now time.Duration, out *quernv1.NodeActivity) {
 		}
 	}
 	out.Waits = LongestWaits(out.GetWaits())
-	out.Points = slices.Clone(a.history.points)
+	out.Points = slices.Clone(a.recentPoints.points)
 	lately := a.now.took
-	if n := len(a.history.points); n > 0 {
-		lately.Merge(a.history.points[n-1].GetTook())
+	if n := len(a.recentPoints.points); n > 0 {
+		lately.Merge(a.recentPoints.points[n-1].GetTook())
 	}
 	out.Median = Quantile(lately.Counts(), 0.5)
 	out.Slowest = Quantile(lately.Counts(), 0.99)

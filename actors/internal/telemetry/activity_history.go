@@ -21,8 +21,8 @@ const (
 // Totals holds counters that are summed over all shards since the node started.
 type Totals struct{ Overloaded, Defects, Kept, Evicted uint64 }
 
-// history holds the most recent points, oldest first. Points are immutable.
-type history struct {
+// recentPoints holds the most recent points, oldest first. Points are immutable.
+type recentPoints struct {
 	points []*quernv1.ActivityPoint
 	last   Totals // the totals at the end of the last point
 	failed [64]uint64
@@ -33,7 +33,7 @@ type history struct {
 func (a *Recorder) EndPoint(at time.Time, totals func() Totals) {
 	every := pointEvery.Milliseconds()
 	began := at.UnixMilli() / every * every
-	h := &a.history
+	h := &a.recentPoints
 	if began == h.began { // needs no lock, because only this goroutine writes h.began
 		return
 	}

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// maxBytes is the size of the open decisions at which a shard starts no try.
-	maxBytes = 1 << 20
+	// maxDecisionBytes is the size of the open decisions at which a shard starts no attempt.
+	maxDecisionBytes = 1 << 20
 	// RetryDelay is the pause after a failure. It is also how long a forgotten decision stays in the store
 	// if nothing else is committed.
 	RetryDelay = time.Second
@@ -126,7 +126,7 @@ func (s *Decisions) install(stored *storev1.Decisions, err error) {
 func (s *Decisions) Loaded() bool { return s.loaded }
 
 // Full reports whether so many decisions are open that no further transaction may start.
-func (s *Decisions) Full() bool { return s.bytes >= maxBytes }
+func (s *Decisions) Full() bool { return s.bytes >= maxDecisionBytes }
 
 // Busy reports whether decisions are being read or finished.
 func (s *Decisions) Busy() bool { return s.loading || s.finishers > 0 }
@@ -143,8 +143,8 @@ func (s *Decisions) Decide(d *storev1.Decision) (bytes int) {
 	return len(added.encoded)
 }
 
-// Outcome returns the outcome of the holds that a question names, whose try must have ended. A
-// try can decide only in the activation that began it, so a hold that is not listed never commits. The
+// Outcome returns the outcome of the holds that a question names, whose attempt must have ended. A
+// attempt can decide only in the activation that began it, so a hold that is not listed never commits. The
 // status is unspecified while the decision is not durable.
 func (s *Decisions) Outcome(asked *storev1.Decision) quernv1.HoldStatus {
 	isAsked := func(h *storev1.DecidedHold) bool {

@@ -1,42 +1,47 @@
 package txn
 
 import (
+	"cmp"
 	"container/heap"
 	"maps"
 	"math"
 	"slices"
 	"sync/atomic"
+	"time"
+
+	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// maxAsks is the number of open requests for one grain at which a home admits no further try. More than one is
+// maxOpenRequests is the number of open requests for one grain at which a home admits no further attempt. More than one is
 // needed because a refusal leaves the grain free, but its reply waits for a commit.
-const maxAsks = 8
+const maxOpenRequests = 8
 
-// An ID names a line.
-type ID struct {
+// A QueueID names a lock queue.
+type QueueID struct {
 	Kind, Key string
-	// Admission is set for the line of a home, and unset for the line in the grain's own shard.
-	Admission bool
+	// Throttle is set for the lock queue of a home, and unset for the lock queue in the grain's own shard.
+	Throttle bool
 }
 
-// AtHome returns the line in which a home's transactions wait before they ask for the grain.
-func (id ID) AtHome() ID { return ID{Kind: id.Kind, Key: id.Key, Admission: true} }
+// ThrottleQueue returns the lock queue in which a home's transactions wait before they ask for the grain.
+func (id QueueID) ThrottleQueue() QueueID { return QueueID{Kind: id.Kind, Key: id.Key, Throttle: true} }
 
-// Before is the order in which a try must wait for grains. All nodes agree on it.
-func (id ID) Before(other ID) bool {
+// Before is the order in which an attempt must wait for grains. All nodes agree on it.
+func (id QueueID) Before(other QueueID) bool {
 	return id.Key < other.Key || (id.Key == other.Key && id.Kind < other.Kind)
 }
 
-// A LockQueues has the lines of one shard, whose items are of type T. The zero value is empty. Its methods must be
+// A LockQueues has the lock queues of one shard, whose items are of type T. The zero value is empty. Its methods must be
 // called in a turn, unless they say otherwise. The caller bounds the number of items.
 type LockQueues[T any] struct {
-	// Invariant: no line is empty, and n is the number of lines.
-	lines map[ID]*line[T]
-	n     atomic.Int32
+	// Invariant: no lock queue is empty, and n is the number of lock queues.
+	queues map[QueueID]*lockQueue[T]
+	n      atomic.Int32
 	// joined counts the calls of Join.
 	joined uint64
-	// asks counts the open requests for grains. Invariant: each count is positive.
-	asks map[ID]int
+	// requests counts the open requests for grains. Invariant: each count is positive.
+	requests map[QueueID]int
 }
 
 type entry[T any] struct {
@@ -45,51 +50,51 @@ type entry[T any] struct {
 	joined uint64
 }
 
-// line is a heap.
-type line[T any] struct {
+// lockQueue is a heap.
+type lockQueue[T any] struct {
 	entries []entry[T]
 	// youngest is when the youngest transaction that has joined began. The grain is owed to the transactions
-	// that began until owedUntil.
-	youngest, owedUntil int64
+	// that began until priorityUntil.
+	youngest, priorityUntil int64
 }
 
-func (l *line[T]) Len() int      { return len(l.entries) }
-func (l *line[T]) Swap(i, j int) { l.entries[i], l.entries[j] = l.entries[j], l.entries[i] }
+func (l *lockQueue[T]) Len() int      { return len(l.entries) }
+func (l *lockQueue[T]) Swap(i, j int) { l.entries[i], l.entries[j] = l.entries[j], l.entries[i] }
 
-func (l *line[T]) Less(i, j int) bool {
+func (l *lockQueue[T]) Less(i, j int) bool {
 	a, b := &l.entries[i], &l.entries[j]
 	return a.age.Older(b.age) || (a.age == b.age && a.joined < b.joined)
 }
 
-func (l *line[T]) Push(x any) {
+func (l *lockQueue[T]) Push(x any) {
 	e, _ := x.(entry[T])
 	l.entries = append(l.entries, e)
 }
 
-func (l *line[T]) Pop() any {
+func (l *lockQueue[T]) Pop() any {
 	last := len(l.entries) - 1
 	l.entries = slices.Delete(l.entries, last, last+1)
 	return nil // the caller has read the entry
 }
 
-// Any reports whether there is a line. Any goroutine may call it.
+// Any reports whether there is a lock queue. Any goroutine may call it.
 func (s *LockQueues[T]) Any() bool { return s.n.Load() > 0 }
 
-// Has reports whether an item waits in a line.
-func (s *LockQueues[T]) Has(id ID) bool { return s.lines[id] != nil }
+// Has reports whether an item waits in a lock queue.
+func (s *LockQueues[T]) Has(id QueueID) bool { return s.queues[id] != nil }
 
-// IDs returns the names of all lines.
-func (s *LockQueues[T]) IDs() []ID { return slices.Collect(maps.Keys(s.lines)) }
+// IDs returns the names of all lock queues.
+func (s *LockQueues[T]) IDs() []QueueID { return slices.Collect(maps.Keys(s.queues)) }
 
-// Join adds an item to a line.
-func (s *LockQueues[T]) Join(id ID, item T, age Age) {
-	l := s.lines[id]
+// Join adds an item to a lock queue.
+func (s *LockQueues[T]) Join(id QueueID, item T, age Age) {
+	l := s.queues[id]
 	if l == nil {
-		if s.lines == nil {
-			s.lines = make(map[ID]*line[T])
+		if s.queues == nil {
+			s.queues = make(map[QueueID]*lockQueue[T])
 		}
-		l = &line[T]{owedUntil: math.MinInt64}
-		s.lines[id] = l
+		l = &lockQueue[T]{priorityUntil: math.MinInt64}
+		s.queues[id] = l
 		s.n.Add(1)
 	}
 	s.joined++
@@ -97,18 +102,18 @@ func (s *LockQueues[T]) Join(id ID, item T, age Age) {
 	heap.Push(l, entry[T]{item: item, age: age, joined: s.joined})
 }
 
-// Pop removes and returns the first item of a line, which must exist.
-func (s *LockQueues[T]) Pop(id ID) T {
-	l := s.lines[id]
+// Pop removes and returns the first item of a lock queue, which must exist.
+func (s *LockQueues[T]) Pop(id QueueID) T {
+	l := s.queues[id]
 	first := l.entries[0].item
 	heap.Pop(l)
-	s.tidy(id, l)
+	s.deleteIfEmpty(id, l)
 	return first
 }
 
-// Remove removes and returns the items of a line that match.
-func (s *LockQueues[T]) Remove(id ID, match func(T) bool) (items []T) {
-	l := s.lines[id]
+// Remove removes and returns the items of a lock queue that match.
+func (s *LockQueues[T]) Remove(id QueueID, match func(T) bool) (items []T) {
+	l := s.queues[id]
 	if l == nil {
 		return nil
 	}
@@ -121,53 +126,96 @@ func (s *LockQueues[T]) Remove(id ID, match func(T) bool) (items []T) {
 	})
 	if len(items) > 0 {
 		heap.Init(l)
-		s.tidy(id, l)
+		s.deleteIfEmpty(id, l)
 	}
 	return items
 }
 
-func (s *LockQueues[T]) tidy(id ID, l *line[T]) {
+func (s *LockQueues[T]) deleteIfEmpty(id QueueID, l *lockQueue[T]) {
 	if len(l.entries) == 0 {
-		delete(s.lines, id)
+		delete(s.queues, id)
 		s.n.Add(-1)
 	}
 }
 
-// Clear removes all lines. The open requests remain.
+// Clear removes all lock queues. The open requests remain.
 func (s *LockQueues[T]) Clear() {
-	s.lines = nil
+	s.queues = nil
 	s.n.Store(0)
 }
 
-// Owe notes that a slow handler has made a line wait.
-func (s *LockQueues[T]) Owe(id ID) {
-	if l := s.lines[id]; l != nil {
-		l.owedUntil = l.youngest
+// Prioritize notes that a slow handler has made a lock queue wait.
+func (s *LockQueues[T]) Prioritize(id QueueID) {
+	if l := s.queues[id]; l != nil {
+		l.priorityUntil = l.youngest
 	}
 }
 
-// Owed reports whether the first item of a line precedes the other writes to its grain.
-func (s *LockQueues[T]) Owed(id ID) bool {
-	l := s.lines[id]
-	return l != nil && l.entries[0].age.began <= l.owedUntil
+// HasPriority reports whether the first item of a lock queue precedes the other writes to its grain.
+func (s *LockQueues[T]) HasPriority(id QueueID) bool {
+	l := s.queues[id]
+	return l != nil && l.entries[0].age.began <= l.priorityUntil
 }
 
-// Admits reports whether a home may begin a try that asks for a grain.
-func (s *LockQueues[T]) Admits(id ID) bool { return s.asks[id] < maxAsks }
+// MayRequest reports whether a home may begin an attempt that asks for a grain.
+func (s *LockQueues[T]) MayRequest(id QueueID) bool { return s.requests[id] < maxOpenRequests }
 
-// Asked notes a request for a grain.
-func (s *LockQueues[T]) Asked(id ID) {
-	if s.asks == nil {
-		s.asks = make(map[ID]int)
+// RequestSent notes a request for a grain.
+func (s *LockQueues[T]) RequestSent(id QueueID) {
+	if s.requests == nil {
+		s.requests = make(map[QueueID]int)
 	}
-	s.asks[id]++
+	s.requests[id]++
 }
 
-// Answered notes that a request for a grain has ended.
-func (s *LockQueues[T]) Answered(id ID) {
-	if s.asks[id] > 1 {
-		s.asks[id]--
+// RequestEnded notes that a request for a grain has ended.
+func (s *LockQueues[T]) RequestEnded(id QueueID) {
+	if s.requests[id] > 1 {
+		s.requests[id]--
 	} else {
-		delete(s.asks, id)
+		delete(s.requests, id)
 	}
+}
+
+// An Age orders the attempts in a lock queue. All shards agree on the order.
+type Age struct {
+	began  int64
+	shard  uint32
+	number uint64
+}
+
+// AgeOf returns the age of an attempt in a store with the given number of shards.
+func AgeOf(attempt *storev1.Attempt, shards int) Age {
+	return Age{attempt.GetBeganMs(), keyspace.Shard(attempt.GetHome(), uint32(shards)), attempt.GetNumber()}
+}
+
+// Older reports whether a is older than b.
+func (a Age) Older(b Age) bool {
+	return cmp.Or(cmp.Compare(a.began, b.began), cmp.Compare(a.shard, b.shard), cmp.Compare(a.number, b.number)) < 0
+}
+
+// headStart is how much older a transaction counts while it has holds.
+const headStart = 5 * time.Second
+
+// EffectiveStart returns the beginning that an attempt reports for its transaction, which began at the given time in Unix
+// milliseconds. An attempt that has holds goes first, because it keeps other grains from being used. Its head start is
+// limited, so that a stream of such attempts starves no other.
+func EffectiveStart(at int64, holds bool) int64 {
+	if holds {
+		return at - headStart.Milliseconds()
+	}
+	return at
+}
+
+// The bounds of [LockTimeout]. Other calls wait twice as long for a held grain, so they outlast such an attempt.
+const (
+	MinLockTimeout = time.Second
+	maxLockTimeout = 5 * time.Second
+)
+
+// LockTimeout returns how long an attempt that has holds may wait for a grain, given its transaction's age in
+// milliseconds. The timeout is short at first, because it ends the cycles that pass through slow handlers. It
+// grows with the age, so that a later attempt outlasts a handler that is merely slow.
+func LockTimeout(age int64) time.Duration {
+	return min(max(time.Duration(age)*time.Millisecond, MinLockTimeout), maxLockTimeout)
 }

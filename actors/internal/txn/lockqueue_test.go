@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-var bob = ID{Kind: "Account", Key: "bob"}
+var bob = QueueID{Kind: "Account", Key: "bob"}
 
 func popAll(s *LockQueues[string]) (items []string) {
 	for s.Has(bob) {
@@ -20,9 +20,9 @@ func TestHoldersComeFirstAndThenTheOldest(t *testing.T) {
 	fill := func() *LockQueues[string] {
 		s := new(LockQueues[string])
 		s.Join(bob, "young", Age{began: 9000})
-		s.Join(bob, "holder", Age{began: Began(9500, true)})
+		s.Join(bob, "holder", Age{began: EffectiveStart(9500, true)})
 		s.Join(bob, "twin", Age{began: 9000})
-		s.Join(bob, "old", Age{began: Began(8000, false)})
+		s.Join(bob, "old", Age{began: EffectiveStart(8000, false)})
 		s.Join(bob, "starving", Age{began: 1000})
 		return s
 	}
@@ -42,14 +42,14 @@ func TestAGrainIsOwedOnlyToThoseWhoHaveWaited(t *testing.T) {
 	t.Parallel()
 	var s LockQueues[string]
 	s.Join(bob, "waited", Age{began: 5})
-	if s.Owed(bob) {
+	if s.HasPriority(bob) {
 		t.Error("the grain is owed before any slow handler")
 	}
-	s.Owe(bob)
+	s.Prioritize(bob)
 	s.Join(bob, "late", Age{began: 6})
 	s.Join(bob, "retried", Age{began: 4})
 	for _, want := range []bool{true, true, false} {
-		if got, item := s.Owed(bob), s.Pop(bob); got != want {
+		if got, item := s.HasPriority(bob), s.Pop(bob); got != want {
 			t.Errorf("owed to %q: %t", item, got)
 		}
 	}
@@ -58,27 +58,27 @@ func TestAGrainIsOwedOnlyToThoseWhoHaveWaited(t *testing.T) {
 func TestAdmissionFollowsTheOpenRequests(t *testing.T) {
 	t.Parallel()
 	var s LockQueues[string]
-	for range maxAsks {
-		if !s.Admits(bob) {
+	for range maxOpenRequests {
+		if !s.MayRequest(bob) {
 			t.Fatal("a try is not admitted below the limit")
 		}
-		s.Asked(bob)
+		s.RequestSent(bob)
 	}
-	if s.Admits(bob) || !s.Admits(ID{Kind: "Account", Key: "cat"}) {
+	if s.MayRequest(bob) || !s.MayRequest(QueueID{Kind: "Account", Key: "cat"}) {
 		t.Error("the limit does not apply to exactly one grain")
 	}
-	for range maxAsks {
-		s.Answered(bob)
+	for range maxOpenRequests {
+		s.RequestEnded(bob)
 	}
-	if len(s.asks) != 0 {
-		t.Errorf("the counts %v are left", s.asks)
+	if len(s.requests) != 0 {
+		t.Errorf("the counts %v are left", s.requests)
 	}
 }
 
-func TestPatienceGrowsWithAge(t *testing.T) {
+func TestLockTimeoutGrowsWithAge(t *testing.T) {
 	t.Parallel()
 	for age, want := range map[int64]time.Duration{-9000: time.Second, 0: time.Second, 3000: 3 * time.Second, 60_000: 5 * time.Second} {
-		if got := Patience(age); got != want {
+		if got := LockTimeout(age); got != want {
 			t.Errorf("after %d ms, the patience is %v, want %v", age, got, want)
 		}
 	}

@@ -1,7 +1,10 @@
 package txn
 
 import (
+	"errors"
+
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/op"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -49,8 +52,8 @@ func EncodeSteps(whole *quernv1.TransactionServiceCommitRequest, steps []uint32)
 	return part.MarshalVT()
 }
 
-// Finish returns the operations that end some holds.
-func Finish(commit bool, holds ...*storev1.DecidedHold) []*handles.Operation {
+// FinishRequests returns the operations that end some holds.
+func FinishRequests(commit bool, holds ...*storev1.DecidedHold) []*handles.Operation {
 	ops := make([]*handles.Operation, len(holds))
 	for i, h := range holds {
 		o, in := NewRequest(h.GetKind(), h.GetKey())
@@ -60,8 +63,8 @@ func Finish(commit bool, holds ...*storev1.DecidedHold) []*handles.Operation {
 	return ops
 }
 
-// Granted returns the holds that some operations have obtained.
-func Granted(ops []*handles.Operation) (holds []*storev1.DecidedHold) {
+// GrantedHolds returns the holds that some operations have obtained.
+func GrantedHolds(ops []*handles.Operation) (holds []*storev1.DecidedHold) {
 	for _, o := range ops {
 		if out := Reply(o); out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_HELD {
 			in, _ := o.Request.(*quernv1.HoldRequest)
@@ -71,23 +74,34 @@ func Granted(ops []*handles.Operation) (holds []*storev1.DecidedHold) {
 	return holds
 }
 
-// AskOutcome returns the operation that asks the home of a try for the outcome of one hold.
-func AskOutcome(try *storev1.Attempt, hold *storev1.DecidedHold) *handles.Operation {
-	o, in := NewRequest("", try.GetHome())
-	in.Step = &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: try.GetNumber(), Holds: []*storev1.DecidedHold{hold}}}
+// OutcomeRequest returns the operation that asks the home of an attempt for the outcome of one hold.
+func OutcomeRequest(attempt *storev1.Attempt, hold *storev1.DecidedHold) *handles.Operation {
+	o, in := NewRequest("", attempt.GetHome())
+	in.Step = &quernv1.HoldRequest_Outcome{Outcome: &storev1.Decision{Attempt: attempt.GetNumber(), Holds: []*storev1.DecidedHold{hold}}}
 	return o
 }
 
-// AwaitPurge returns the operation that ends once a grain is not being purged.
-func AwaitPurge(kind, key string) *handles.Operation {
+// AwaitPurgeRequest returns the operation that ends once a grain is not being purged.
+func AwaitPurgeRequest(kind, key string) *handles.Operation {
 	o, in := NewRequest(kind, key)
 	in.Step = &quernv1.HoldRequest_AwaitPurge{AwaitPurge: true}
 	return o
 }
 
-// EraseResult returns the operation that erases the result that a receipt names.
-func EraseResult(receipt *record.Receipt) *handles.Operation {
+// EraseRequest returns the operation that erases the result that a receipt names.
+func EraseRequest(receipt *record.Receipt) *handles.Operation {
 	o, in := NewRequest("", receipt.Home)
 	in.Step = &quernv1.HoldRequest_Erase{Erase: &quernv1.HoldReceipt{IdempotencyKey: receipt.IdempotencyKey, RequestHash: receipt.Hash}}
 	return o
+}
+
+// IsUnreachable reports whether an error only says that a participant could not be reached in time. Such an error is
+// not the transaction's: the caller would look for another home, or take the outcome for unknown.
+func IsUnreachable(err error) bool {
+	for _, reason := range []failure.Reason{failure.NotOwner, failure.Moving, failure.Stopping, failure.Unreachable} {
+		if errors.Is(err, reason) {
+			return true
+		}
+	}
+	return failure.OutcomeOf(err) == failure.Unknown && !errors.Is(err, failure.Internal)
 }

@@ -17,7 +17,7 @@ func TestOnlyGrantedHoldsAreFinished(t *testing.T) {
 		o.Err = err
 		return o
 	}
-	ops := Finish(false, Granted([]*handles.Operation{
+	ops := FinishRequests(false, GrantedHolds([]*handles.Operation{
 		answered("ann", quernv1.HoldStatus_HOLD_STATUS_CONFLICT, nil),
 		answered("bob", quernv1.HoldStatus_HOLD_STATUS_HELD, nil),
 		answered("cat", quernv1.HoldStatus_HOLD_STATUS_HELD, failure.New(failure.OutcomeUnknown, "no reply")),

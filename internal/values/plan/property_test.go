@@ -92,9 +92,9 @@ func newSnapshot(of reflect.Type) *plan.Snapshot {
 	return new(plan.Of(of).Snapshot(reflect.New(of).UnsafePointer()))
 }
 
-// A history holds two values. The first goes through turns. The second, its twin, receives only
+// twins holds two values. The first goes through turns. The second, its twin, receives only
 // the changes that are not undone.
-type history struct {
+type twins struct {
 	plan        *plan.Plan
 	snapshot    *plan.Snapshot
 	value, twin reflect.Value
@@ -102,7 +102,7 @@ type history struct {
 }
 
 // turn runs a turn as package grains does, and returns how the turn ended.
-func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
+func (h *twins) turn(seed uint64, refused bool) (outcome string, err error) {
 	at := h.value.UnsafePointer()
 	if err := h.snapshot.Save(at); err != nil {
 		return "", err
@@ -144,13 +144,13 @@ func (h *history) turn(seed uint64, refused bool) (outcome string, err error) {
 
 // equalsTwin compares a value with the twin. The comparison allows for the fact that an undo
 // replaces an empty slice with nil in a field that JSON omits.
-func (h *history) equalsTwin(v reflect.Value) bool {
+func (h *twins) equalsTwin(v reflect.Value) bool {
 	return reflect.DeepEqual(v.Interface(), h.twin.Interface()) || h.plan.Losses() != nil && contents(v) == contents(h.twin)
 }
 
 // undo checks both ways to undo a turn: Clone, which is used if a handler never returns, and
 // Restore.
-func (h *history) undo() error {
+func (h *twins) undo() error {
 	clone := reflect.New(h.value.Type().Elem())
 	if err := h.snapshot.Clone(clone.UnsafePointer()); err != nil {
 		return err
@@ -179,7 +179,7 @@ func TestTurnsOfGeneratedTypes(t *testing.T) {
 		if r.IntN(8) == 0 {
 			of = reflect.SliceOf(randomType(r, 2))
 		}
-		h := history{plan: plan.Of(of), snapshot: newSnapshot(of), value: reflect.New(of), twin: reflect.New(of)}
+		h := twins{plan: plan.Of(of), snapshot: newSnapshot(of), value: reflect.New(of), twin: reflect.New(of)}
 		for range 10 {
 			outcome, err := h.turn(r.Uint64(), r.IntN(3) == 0)
 			if err != nil {

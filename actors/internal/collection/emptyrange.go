@@ -6,23 +6,23 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// vacancies holds, for each direction, a range of keys in which a seek has found only deleted
+// emptyRanges holds, for each direction, a range of keys in which a seek has found only deleted
 // entries. Later seeks jump over that range. Without the jump, a turn that repeatedly removes the
 // first or the last entry of a table would take quadratic time.
-type vacancies struct{ up, down vacancy }
+type emptyRanges struct{ up, down emptyRange }
 
-// vacancy is a range of keys [lo, hi) in which a view has no entries. The bytes of lo and hi
+// emptyRange is a range of keys [lo, hi) in which a view has no entries. The bytes of lo and hi
 // are never overwritten.
-type vacancy struct{ lo, hi []byte }
+type emptyRange struct{ lo, hi []byte }
 
-func (r *vacancy) contains(key []byte) bool {
+func (r *emptyRange) contains(key []byte) bool {
 	return bytes.Compare(r.lo, key) <= 0 && bytes.Compare(key, r.hi) < 0
 }
 
-// skip moves the start of a seek to the far end of the vacancy that contains it, which does not
+// skip moves the start of a seek to the far end of the empty range that contains it, which does not
 // change the seek's result. It returns the new arguments for the seek, and reports whether there
-// was such a vacancy. vs may be nil.
-func (vs *vacancies) skip(from []byte, to kind.Direction) (start []byte, direction kind.Direction, skipped bool) {
+// was such an empty range. vs may be nil.
+func (vs *emptyRanges) skip(from []byte, to kind.Direction) (start []byte, direction kind.Direction, skipped bool) {
 	switch {
 	case vs == nil:
 	case to != kind.Below && vs.up.contains(from):
@@ -33,10 +33,10 @@ func (vs *vacancies) skip(from []byte, to kind.Direction) (start []byte, directi
 	return from, to, false
 }
 
-// note records the range between the start of a seek and its result as a vacancy. The argument
-// extends is true if the seek started within the existing vacancy for its direction, which then
+// note records the range between the start of a seek and its result as an empty range. The argument
+// extends is true if the seek started within the existing empty range for its direction, which then
 // grows.
-func (vs *vacancies) note(from []byte, to kind.Direction, found entry, extends bool) {
+func (vs *emptyRanges) note(from []byte, to kind.Direction, found entry, extends bool) {
 	if to == kind.Below {
 		if !extends {
 			vs.down.hi = bytes.Clone(from)
@@ -60,8 +60,8 @@ func (vs *vacancies) note(from []byte, to kind.Direction, found entry, extends b
 	}
 }
 
-// occupy shortens the vacancies that contain the key of a new entry. vs may be nil.
-func (vs *vacancies) occupy(key []byte) {
+// occupy shortens the empty ranges that contain the key of a new entry. vs may be nil.
+func (vs *emptyRanges) occupy(key []byte) {
 	if vs == nil {
 		return
 	}

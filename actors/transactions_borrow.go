@@ -8,29 +8,29 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// A transaction that cannot borrow its shards at once takes a detour, during which its call is in no list:
+// A transaction that cannot borrow its shards at once takes a wait, during which its call is in no list:
 //
 //   - If a shard is busy, a goroutine queues for the shards one after another, and keeps each that it gets. A node
 //     has only one such goroutine at a time. Nothing else waits for a shard while it has one, so there is no deadlock.
 //   - If a grain is not ready, a work waits in the grain's shard, in the same queues as any call. When its
 //     turn comes, it keeps that shard, so that nothing can take the grain first.
 //
-// Either way, the goroutine that has the shards gives the call its next turn itself. If a detour fails, the
+// Either way, the goroutine that has the shards gives the call its next turn itself. If a wait fails, the
 // transaction uses holds, which also report the cause.
 
 const (
-	// maxDetours is the number of detours, beyond one for each grain, after which a transaction uses holds.
-	maxDetours = 16
-	// loanPatience limits the wait for the busy shards of one transaction, because others wait behind it. The
+	// maxBorrowWaits is the number of waits, beyond one for each grain, after which a transaction uses holds.
+	maxBorrowWaits = 16
+	// borrowTimeout limits the wait for the busy shards of one transaction, because others wait behind it. The
 	// second limit applies while some handlers are known to take long.
-	loanPatience       = 200 * time.Millisecond
-	costlyLoanPatience = 5 * time.Millisecond
+	borrowTimeout       = 200 * time.Millisecond
+	costlyBorrowTimeout = 5 * time.Millisecond
 )
 
 // tables says what must be loaded with a borrowed grain.
 type tables struct{ guards, inbox, receipts bool }
 
-func tablesOf(c *call, p *party) tables {
+func tablesOf(c *call, p *participant) tables {
 	needed := tables{inbox: p.sends}
 	for _, step := range p.steps {
 		st := &c.steps[step]
@@ -46,49 +46,49 @@ func (needed tables) missing(s *shard, g *grain) bool {
 	return (needed.receipts && s.dedup.mayBePurging(g)) || loads
 }
 
-// detour is one detour. It may touch its transaction's mutable fields only while it runs the home.
-type detour struct {
-	txn *transaction
-	try uint64
+// borrowWait is one wait. It may touch its transaction's mutable fields only while it runs the home.
+type borrowWait struct {
+	txn     *transaction
+	attempt uint64
 
 	// These fields describe the wait for a grain.
-	needed tables
-	place  *storev1.Attempt // in the grain's line
-	limit  int64            // the transaction's deadline
-	lent   bool             // the grain's shard has been lent to the detour
+	needed   tables
+	queueAs  *storev1.Attempt // in the grain's lock queue
+	limit    int64            // the transaction's deadline
+	borrowed bool             // the grain's shard has been lent to the wait
 }
 
-func (tx *transactions) beginDetour(t *transaction) *detour {
-	t.detours++
-	tx.beginTry(t)
-	return &detour{txn: t, try: t.leave(), limit: t.deadline}
+func (tx *transactions) beginBorrowWait(t *transaction) *borrowWait {
+	t.borrowWaits++
+	tx.beginAttempt(t)
+	return &borrowWait{txn: t, attempt: t.suspend(), limit: t.deadline}
 }
 
 // awaitShards gives a call its next turn once all its shards have been borrowed, beginning with a busy one.
 func (tx *transactions) awaitShards(c *call, busy *shard) {
-	d := tx.beginDetour(c.txn)
-	busy.rt.workers.Schedule(func() { d.gather(busy) })
+	w := tx.beginBorrowWait(c.txn)
+	busy.rt.workers.Schedule(func() { w.borrowAll(busy) })
 }
 
-// gather waits for all shards of the transaction, and then continues it.
-func (d *detour) gather(first *shard) {
-	rt, t := first.rt, d.txn
+// borrowAll waits for all shards of the transaction, and then continues it.
+func (w *borrowWait) borrowAll(first *shard) {
+	rt, t := first.rt, w.txn
 	wanted := []*shard{first}
 	if first != t.homeShard {
 		wanted = append(wanted, t.homeShard)
 	}
-	for i := range t.parties {
-		if o := t.parties[i].shard; !slices.Contains(wanted, o) {
+	for i := range t.participants {
+		if o := t.participants[i].shard; !slices.Contains(wanted, o) {
 			wanted = append(wanted, o)
 		}
 	}
-	patience := loanPatience
+	timeout := borrowTimeout
 	if rt.overload.Active() {
-		patience = costlyLoanPatience
+		timeout = costlyBorrowTimeout
 	}
 
 	rt.borrower <- struct{}{}
-	until := time.Now().Add(patience)
+	until := time.Now().Add(timeout)
 	got := 0
 	for got < len(wanted) && wanted[got].box.borrow(until, rt.life.ctx.Done()) {
 		got++
@@ -96,46 +96,46 @@ func (d *detour) gather(first *shard) {
 	<-rt.borrower
 
 	if got == len(wanted) {
-		d.resume(wanted)
+		w.resume(wanted)
 		return
 	}
 	for _, o := range wanted[:got] {
 		o.giveBack()
 	}
-	d.fail()
+	w.fail()
 }
 
-// awaitGrain gives a call its next turn once the grain of a party is ready. That grain's shard must be borrowed.
-func (tx *transactions) awaitGrain(c *call, p *party) {
+// awaitGrain gives a call its next turn once the grain of a participant is ready. That grain's shard must be borrowed.
+func (tx *transactions) awaitGrain(c *call, p *participant) {
 	t, o := c.txn, p.shard
-	d := tx.beginDetour(t)
-	d.needed = tablesOf(c, p)
-	// It does not keep its age. It would be woken by the end of each hold, until it has used up its detours.
-	d.place = t.describe()
-	d.place.BeganMs = txn.Began(o.now(), false)
-	d.turn(o, nil, o.newWork(p.kindIndex, p.id.Key, d, d))
+	w := tx.beginBorrowWait(t)
+	w.needed = tablesOf(c, p)
+	// It does not keep its age. It would be woken by the end of each hold, until it has used up its waits.
+	w.queueAs = t.describe()
+	w.queueAs.BeganMs = txn.EffectiveStart(o.now(), false)
+	w.turn(o, nil, o.newWork(p.kindIndex, p.id.Key, w, w))
 }
 
-func (*detour) needs() needs { return 0 }
+func (*borrowWait) needs() needs { return 0 }
 
-func (d *detour) turn(s *shard, _ *grain, c *call) {
+func (w *borrowWait) turn(s *shard, _ *grain, c *call) {
 	g := s.residents.find(c.kindIndex, c.key)
 	switch {
-	case d.needed.missing(s, g):
+	case w.needed.missing(s, g):
 		g.extras().loadWaiters.add(&s.waiting, c)
 	case g.kind.detaches && s.crashes.AwaitsRecord():
 		s.suspects.await(c)
-	case s.gate.full() || s.gate.owes():
+	case s.gate.full() || s.gate.inClosedJoint():
 		s.gate.stall(c)
 	case g.is(held):
-		limit := min(d.limit, int64(time.Since(clockOrigin)+txn.MinPatience))
-		if s.holds.age(g) >= txn.MinPatience || !s.holds.contend(g, c, d.place, limit, true) {
+		limit := min(w.limit, int64(time.Since(clockOrigin)+txn.MinLockTimeout))
+		if s.holds.age(g) >= txn.MinLockTimeout || !s.holds.contend(g, c, w.queueAs, limit, true) {
 			c.complete(nil)
 		}
 	case c.arrival.number == 0 || !s.mail.runEarlierFirst(g, c):
-		d.lent = true
+		w.borrowed = true
 		s.box.lend(func() bool {
-			s.rt.workers.Schedule(func() { d.arrive(s) })
+			s.rt.workers.Schedule(func() { w.grainReady(s) })
 			return true
 		})
 		c.complete(nil)
@@ -143,27 +143,27 @@ func (d *detour) turn(s *shard, _ *grain, c *call) {
 }
 
 // Completed implements Completer. The wait has failed unless it has ended with a loan.
-func (d *detour) Completed(uint64, error) {
-	if !d.lent {
-		d.fail()
+func (w *borrowWait) Completed(uint64, error) {
+	if !w.borrowed {
+		w.fail()
 	}
 }
 
-// arrive continues the transaction on a goroutine that runs the shard of the awaited grain.
-func (d *detour) arrive(o *shard) {
-	home := d.txn.homeShard
+// grainReady continues the transaction on a goroutine that runs the shard of the awaited grain.
+func (w *borrowWait) grainReady(o *shard) {
+	home := w.txn.homeShard
 	if home.box.enter() {
-		d.resume([]*shard{o, home})
+		w.resume([]*shard{o, home})
 		return
 	}
 	o.giveBack()
-	d.gather(home)
+	w.borrowAll(home)
 }
 
 // resume gives the call its turn, on a goroutine that runs the given shards. They include the home.
-func (d *detour) resume(shards []*shard) {
-	t, home := d.txn, d.txn.homeShard
-	if t.try != d.try { // the call has failed, or belongs to another activation
+func (w *borrowWait) resume(shards []*shard) {
+	t, home := w.txn, w.txn.homeShard
+	if t.attempt != w.attempt { // the call has failed, or belongs to another activation
 		for _, o := range shards {
 			o.giveBack()
 		}
@@ -172,23 +172,23 @@ func (d *detour) resume(shards []*shard) {
 	t.abort()
 	for _, o := range shards {
 		if o != home {
-			t.addLender(o)
+			t.addBorrowed(o)
 		}
 	}
 	finished := false
 	defer home.box.unwind(&finished)
 	home.clock.begin()
 	t.call.granted = true // it has had a processor, and would lose its shards while it waits for another
-	t.lending(home, func() { home.handle(t.call) })
+	t.withBorrowed(home, func() { home.handle(t.call) })
 	finished = true
 	home.giveBack()
 }
 
 // fail gives the call its turn, in which it uses holds. Any goroutine may call it.
-func (d *detour) fail() {
-	t, home := d.txn, d.txn.homeShard
+func (w *borrowWait) fail() {
+	t, home := w.txn, w.txn.homeShard
 	home.box.post(func() {
-		if t.try == d.try {
+		if t.attempt == w.attempt {
 			t.abort()
 			home.transactions.retryWithHolds(t.call)
 		}

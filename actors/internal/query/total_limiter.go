@@ -1,0 +1,45 @@
+package query
+
+import (
+	"context"
+	"runtime"
+	"sync"
+)
+
+// shortTotal is the number of entries after which a total counts as long.
+const shortTotal = 1024
+
+// totalLimiter limits the parts of totals that are read at once. A part never blocks, so many of them would keep all other
+// goroutines waiting for a processor. Every total begins in the short queue, and a small one stays there, so it does
+// not wait for whole long ones. Each queue is first in, first out; the callers bound the number that wait.
+type totalLimiter struct {
+	once        sync.Once
+	short, long chan struct{}
+}
+
+// tallyPart adds the entries of some shards to a total, once its queue has room.
+func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32) error {
+	owners, scattered := s.Records.(tallier)
+	s.totalLimiter.once.Do(func() {
+		width := max(1, runtime.GOMAXPROCS(0)/2)
+		if scattered { // a part mostly waits for another node
+			width = remoteReaders
+		}
+		s.totalLimiter.short = make(chan struct{}, width)
+		s.totalLimiter.long = make(chan struct{}, width)
+	})
+	semaphore := s.totalLimiter.short
+	if t.Examined() >= shortTotal {
+		semaphore = s.totalLimiter.long
+	}
+	select {
+	case semaphore <- struct{}{}:
+		defer func() { <-semaphore }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if scattered {
+		return owners.Tally(ctx, t, shards)
+	}
+	return t.Scan(ctx, s.Records, shards)
+}

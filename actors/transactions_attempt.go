@@ -1,0 +1,466 @@
+package actors
+
+import (
+	"context"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/actors/internal/txn"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/op"
+	"github.com/quern-io/quern/keyspace"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// The home of a transaction is the shard of its key. The grains of other shards take part through holds
+// (holds.go), which the home collects in an attempt before its deciding turn. An attempt lives in one
+// activation. If it ends without a decision, its holds are aborted. The stored and wire formats call an attempt an
+// Attempt.
+//
+// An attempt first asks for all holds at once, and waits for none of them. If a grain is taken, the attempt ends, and the
+// later attempts queue for that grain: they get such grains one at a time, in the order of their keys, and then ask
+// for the others at once. An attempt thus waits only for a grain that follows all its holds, so attempts cannot deadlock.
+// Each grain costs a transaction at most one attempt, however many others want it. Package txn says who is next.
+
+const (
+	// transactionLimit is the time after which a transaction starts no further attempt.
+	transactionLimit = 30 * time.Second
+	// An attempt that has ended for another reason than a conflict is followed by a random pause of up to
+	// firstBackoff, which doubles up to maxBackoff.
+	firstBackoff = 50 * time.Millisecond
+	maxBackoff   = time.Second
+	// maxConflictScore is how often a transaction finds a grain of its home taken, before it queues for holds on
+	// all its grains. A hold costs two commits, but nobody can take it away. A slow handler counts as
+	// majorConflict, and so does an attempt that is lost to another home. A slow handler that has begun while the
+	// transaction was away is enough by itself. See transactions.blocked.
+	maxConflictScore = 8
+	majorConflict    = 5
+)
+
+// transaction is the state of a call whose steps take effect together.
+type transaction struct {
+	participants  []participant
+	participantOf []uint8 // the index in participants of each step
+	calls         bool    // some step calls a user-defined kind
+	// homeShard never changes, and neither do the shards of the participants.
+	homeShard *shard
+
+	// The fields below are set by the first turn.
+	id       string // identifies the calls
+	call     *call
+	home     *transactions // of the activation in which the last attempt began
+	began    int64         // the transaction's age, by the shard's clock
+	deadline int64         // see moment
+	// attempt is the number of the running attempt, or 0. away is set while the call is in no list,
+	// because the attempt waits for replies or pauses.
+	attempt       uint64
+	suspended     bool
+	conflictScore int
+	backoff       time.Duration
+	// refusal is the error of the step with the index refusedStep, if a participant has refused.
+	refusal     error
+	refusedStep uint32
+	// lostReceipts is the home's count of that name when the last attempt began.
+	lostReceipts uint64
+	// purgesAwaited is set once a retry may get the stored result.
+	purgesAwaited bool
+
+	// borrowedShards are the shards that the running turn has borrowed; see transactions_joint.go.
+	borrowedShards []*shard
+	borrowedBuffer [2]*shard
+	borrowWaits    int
+}
+
+// participant is one grain of a transaction.
+type participant struct {
+	kindIndex int
+	id        txn.QueueID
+	shard     *shard
+	steps     []uint32
+	// borrowed is set if the deciding turn borrows the grain's shard. Invariant: no participant prepares then.
+	borrowed bool
+	sends    bool // the steps on a borrowed grain need its inbox
+	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
+	prepares bool
+	// contended is set if the grain has been found taken. Invariant: an attempt that sets it has no holds, or ends.
+	contended bool
+	// hold is the number of the running attempt's hold, or 0, and results are those of its operations.
+	hold    uint64
+	results []*quernv1.TransactionResult
+}
+
+// holdsAll reports whether transactions hold even the grains of their home. A test world, which has one shard and a
+// simulated clock, could not otherwise reach the stages of the protocol.
+func (r *Runtime) holdsAll() bool { return r.cfg.Now != nil && len(r.shards) == 1 }
+
+// newTransaction groups steps by their grains. key is the transaction's own.
+func (r *Runtime) newTransaction(key string, command proto.Message, steps []Step) *transaction {
+	t := &transaction{participantOf: make([]uint8, len(steps)), calls: slices.ContainsFunc(steps, isCall)}
+	t.participants = make([]participant, 0, len(steps))
+	shards := uint32(len(r.shards))
+	t.homeShard = r.shards[keyspace.Shard(key, shards)]
+	for i := range steps {
+		st := &steps[i]
+		at := slices.IndexFunc(t.participants, func(p participant) bool { return p.kindIndex == st.KindIndex && p.id.Key == st.Key })
+		if at < 0 {
+			o := r.shards[keyspace.Shard(st.Key, shards)]
+			outside := o != t.homeShard || (r.holdsAll() && t.calls)
+			at = len(t.participants)
+			id := txn.QueueID{Kind: r.kinds[st.KindIndex].kind.Name(), Key: st.Key}
+			t.participants = append(t.participants, participant{kindIndex: st.KindIndex, id: id, shard: o, prepares: outside && r.mayPrepare(command, st.KindIndex)})
+		}
+		t.participantOf[i], t.participants[at].steps = uint8(at), append(t.participants[at].steps, uint32(i))
+	}
+	if t.mayBorrow(r) {
+		for i := range t.participants {
+			p := &t.participants[i]
+			p.borrowed = p.prepares
+			p.prepares = false
+		}
+	}
+	return t
+}
+
+// elsewhere reports whether the grain of a step is held or borrowed, so that the home need not load it. t may be nil.
+func (t *transaction) elsewhere(step int) bool {
+	return t != nil && t.participants[t.participantOf[step]].elsewhere()
+}
+
+func (p *participant) elsewhere() bool { return p.prepares || p.borrowed }
+
+// nextToPrepare returns the participants whose holds the attempt should ask for next.
+func (t *transaction) nextToPrepare() (participants []*participant) {
+	if p := t.nextInOrder(); p != nil {
+		return []*participant{p}
+	}
+	for i := range t.participants {
+		if p := &t.participants[i]; p.prepares && p.hold == 0 {
+			participants = append(participants, p)
+		}
+	}
+	return participants
+}
+
+// nextInOrder returns the first participant that queues and has no hold, or nil.
+func (t *transaction) nextInOrder() (next *participant) {
+	for i := range t.participants {
+		if p := &t.participants[i]; p.contended && p.hold == 0 && (next == nil || p.id.Before(next.id)) {
+			next = p
+		}
+	}
+	return next
+}
+
+// mayAwait reports whether a participant follows all holds of the attempt.
+func (t *transaction) mayAwait(next *participant) bool {
+	return !slices.ContainsFunc(t.participants, func(p participant) bool { return p.hold != 0 && !p.id.Before(next.id) })
+}
+
+func (t *transaction) holdsAny() bool {
+	return slices.ContainsFunc(t.participants, func(p participant) bool { return p.hold != 0 })
+}
+
+func (t *transaction) describe() *storev1.Attempt {
+	return &storev1.Attempt{Home: t.call.key, Number: t.attempt, BeganMs: txn.EffectiveStart(t.began, t.holdsAny())}
+}
+
+// blocked reports whether a grain of the home is held or busy. If so, the call waits or starts again.
+func (tx *transactions) blocked(c *call) bool {
+	s, t := tx.shard, c.txn
+	at := slices.IndexFunc(t.participants, func(p participant) bool { return !p.elsewhere() && grainOf(&c.steps[p.steps[0]]).is(held|busy) })
+	if at < 0 {
+		return false
+	}
+	p := &t.participants[at]
+	g := grainOf(&c.steps[p.steps[0]])
+	// The home's own holds count little, or a few of them would make all transactions on a hot grain hold it.
+	foreign := g.is(held) && keyspace.Shard(s.holds.attemptOf(g).GetHome(), uint32(len(s.rt.shards))) != s.id
+	switch slow := s.waits.runsSlowHandler(g); {
+	case t.nextInOrder() != nil && (t.holdsAny() || !foreign): // the grain may be free when that participant replies
+		return false
+	case t.holdsAny() && g.is(held) && t.mayAwait(p):
+		if !s.holds.contend(g, c, t.describe(), min(t.deadline, int64(time.Since(clockOrigin)+txn.MinLockTimeout)), false) {
+			tx.backOff(c, p)
+		}
+		return true
+	case slow && (t.holdsAny() || t.borrowWaits > 0), foreign && slices.ContainsFunc(t.participants, func(p participant) bool { return p.contended }):
+		t.conflictScore = maxConflictScore + 1
+	case slow, foreign && t.holdsAny():
+		t.conflictScore += majorConflict
+	default:
+		t.conflictScore++
+	}
+	t.abort()
+	if t.conflictScore > maxConflictScore && len(t.participants) > 1 && s.rt.mayPrepare(c.command, p.kindIndex) {
+		t.useHolds()
+		for i := range t.participants {
+			p := &t.participants[i]
+			p.prepares = s.rt.mayPrepare(c.command, p.kindIndex)
+			p.contended = p.prepares
+		}
+		s.box.ready.push(c)
+	} else if !s.holds.contend(g, c, t.describe(), t.deadline, true) {
+		s.holds.giveUp(g, c)
+	}
+	return true
+}
+
+// throttled reports whether a transaction has to wait before it asks for its first holds. The transaction
+// of a handler does not, because the handler's own grain is waiting too, or may even be the participant.
+func (tx *transactions) throttled(c *call, participants []*participant) bool {
+	s, t := tx.shard, c.txn
+	at := slices.IndexFunc(participants, func(p *participant) bool { return !s.holds.mayRequest(p.id.ThrottleQueue()) })
+	if at < 0 || t.holdsAny() || len(c.callers()) > 0 {
+		return false
+	}
+	t.abort()
+	participants[at].contended = true
+	c.client = nil
+	c.waitUntil = t.deadline
+	s.holds.enqueue(participants[at].id.ThrottleQueue(), c, t.describe())
+	return true
+}
+
+// mayPrepare reports whether a grain of a kind can take part in a command through a hold.
+func (r *Runtime) mayPrepare(command proto.Message, kindIndex int) bool {
+	_, ok := command.(*quernv1.TransactionServiceCommitRequest)
+	return ok && mayBeHeld(r.kinds[kindIndex].kind, r.kinds[kindIndex].userCode)
+}
+
+// beginAttempt gives a transaction that has no attempt a new one.
+func (tx *transactions) beginAttempt(t *transaction) {
+	if t.attempt != 0 {
+		return
+	}
+	if tx.attempts == nil {
+		tx.attempts = make(map[uint64]*transaction)
+	}
+	t.home = tx
+	t.lostReceipts = tx.lostReceipts
+	t.attempt = tx.shard.numbers.next()
+	tx.attempts[t.attempt] = t
+}
+
+// suspend notes that the call is in no list until an event of the running attempt, and returns that attempt.
+func (t *transaction) suspend() (attempt uint64) {
+	c := t.call
+	t.suspended = true
+	c.admitted = true
+	c.waitUntil = 0
+	c.client = nil
+	return t.attempt
+}
+
+// prepare asks some participants for holds. The call gets its next turn when they have all replied.
+func (tx *transactions) prepare(c *call, participants []*participant) {
+	s, t := tx.shard, c.txn
+	if tx.awaitDecisions(c) {
+		return
+	}
+	if err := tx.refuseAttempt(t); err != nil {
+		c.complete(err)
+		return
+	}
+	if tx.throttled(c, participants) {
+		return
+	}
+	tx.beginAttempt(t)
+	whole, _ := c.command.(*quernv1.TransactionServiceCommitRequest)
+	alone := len(participants) == 1 && !t.holdsAny()
+	ops := make([]*handles.Operation, len(participants))
+	for i, p := range participants {
+		part, err := txn.EncodeSteps(whole, p.steps)
+		if err != nil {
+			c.complete(failure.Wrap(err, failure.InvalidField, "cannot encode the transaction: %v", err))
+			return
+		}
+		request := &quernv1.HoldPrepare{Attempt: t.describe(), Transaction: part, Id: t.id, Steps: p.steps, Alone: alone || p.contended}
+		if s.rt.kinds[p.kindIndex].userCode {
+			request.Receipt = c.receipt()
+		}
+		o, in := txn.NewRequest(p.id.Kind, p.id.Key)
+		o.Info = c.info
+		if t.backoff > 0 { // an earlier attempt got no reply
+			o.Info = c.info.AsResent()
+		}
+		in.Step = &quernv1.HoldRequest_Prepare{Prepare: request}
+		ops[i] = o
+	}
+	timeout := time.Duration(t.deadline) - time.Since(clockOrigin)
+	if !alone { // the other grains must not stay held while one of them is stuck or has no owner
+		timeout = min(timeout, max(txn.LockTimeout(s.now()-t.began), txn.MinLockTimeout+4*t.backoff)+txn.MinLockTimeout)
+	}
+	for _, p := range participants {
+		s.holds.requestSent(p.id.ThrottleQueue())
+	}
+	attempt, home := t.suspend(), shardHost{s.activation}
+	home.inBackground(timeout, func(ctx context.Context) func() {
+		s.rt.sendHolds(ctx, ops)
+		if home.Ended() { // each of these holds would keep its lock queue waiting until it asks
+			s.rt.sendHolds(ctx, txn.FinishRequests(false, txn.GrantedHolds(ops)...))
+		}
+		return func() { tx.prepared(t, attempt, participants, ops) }
+	})
+}
+
+// refuseAttempt returns an error if the transaction may not ask for holds.
+func (tx *transactions) refuseAttempt(t *transaction) error {
+	s := tx.shard
+	switch {
+	case s.ownership.stopping(), s.rt.life.noWaits.Load():
+		return errStopping
+	case int64(time.Since(clockOrigin)) >= t.deadline:
+		return failure.New(failure.Overloaded, "the transaction could not get its grains in time; nothing was done").After(time.Second)
+	case t.attempt == 0 && s.decisions.Full():
+		s.counts.overloaded.Add(1)
+		return failure.New(failure.Overloaded, "too many transactions of this shard are waiting for other shards to finish them").After(time.Second)
+	default:
+		return s.rt.cfg.UseFeature(featureTransactions)
+	}
+}
+
+// sendHolds runs operations of package txn, on the shards of any nodes.
+func (r *Runtime) sendHolds(ctx context.Context, ops []*handles.Operation) {
+	if r.cfg.Invoker != nil {
+		handles.InvokeAll(ctx, r.cfg.Invoker, ops)
+		return
+	}
+	all := op.NewWaiter(len(ops))
+	for i, o := range ops {
+		in := &Operation{Kind: o.Kind(), Key: o.Key, Info: o.Info, Command: o.Request, Reply: o.Reply}
+		r.Submit(keyspace.Shard(o.Key, uint32(len(r.shards))), in, time.Time{}, all.For(i))
+	}
+	all.Wait(ctx)
+	for i, o := range ops {
+		_, o.Err = all.Answer(i)
+	}
+}
+
+// prepared handles the replies of some participants.
+func (tx *transactions) prepared(t *transaction, attempt uint64, participants []*participant, ops []*handles.Operation) {
+	s := tx.shard
+	for _, p := range participants {
+		s.holds.requestEnded(p.id.ThrottleQueue())
+	}
+	if t.attempt != attempt { // the call has failed; its holds ask for their outcome
+		return
+	}
+	c := t.call
+	t.suspended = false
+	var (
+		failed      error
+		unreachable *participant
+		taken       bool
+	)
+	for i, p := range participants {
+		switch out, err := txn.Reply(ops[i]), ops[i].Err; {
+		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_HELD:
+			p.hold, p.results = out.GetNumber(), out.GetResults().GetResults()
+		case out.GetStatus() == quernv1.HoldStatus_HOLD_STATUS_REFUSED:
+			t.refuse(out.GetStep(), record.RefusalOf(out.GetRefusal()))
+		case err == nil:
+			p.contended, taken = true, true
+		case txn.IsUnreachable(err):
+			unreachable = p
+		case failed == nil:
+			failed = blame(c.steps, int(p.steps[0]), err)
+		}
+	}
+	switch {
+	case t.refusal != nil:
+		t.abort()
+		s.box.ready.push(c)
+	case failed != nil:
+		c.complete(failed)
+	case unreachable != nil:
+		tx.backOff(c, unreachable)
+	default:
+		if taken {
+			s.counts.retried.Add(1)
+			t.abort()
+		}
+		s.box.ready.push(c)
+	}
+}
+
+// refuse notes the error of a step, unless an earlier step has failed.
+func (t *transaction) refuse(step uint32, err error) {
+	if t.refusal == nil || step < t.refusedStep {
+		t.refusal, t.refusedStep = err, step
+	}
+}
+
+// backOff ends the attempt, and gives the call another turn after a pause. The pause lets a slow
+// handler get a grain that the attempt held while it waited for that handler. The next attempt holds nothing until it has
+// the awaited grain.
+func (tx *transactions) backOff(c *call, awaited *participant) {
+	s, t := tx.shard, c.txn
+	t.abort()
+	s.counts.retried.Add(1)
+	for i := range t.participants {
+		p := &t.participants[i]
+		p.contended = p == awaited && p.prepares
+	}
+	t.backoff = min(max(2*t.backoff, firstBackoff), maxBackoff)
+	if int64(time.Since(clockOrigin)+t.backoff) >= t.deadline {
+		c.complete(failure.New(failure.Overloaded, "the transaction could not get %s/%s in time; nothing was done", awaited.id.Kind, awaited.id.Key).After(time.Second))
+		return
+	}
+	tx.beginAttempt(t)
+	attempt := t.suspend()
+	s.activation.postAfter(t.backoff/2+rand.N(t.backoff/2), func() {
+		if t.attempt == attempt {
+			t.suspended = false
+			s.box.ready.push(c)
+		}
+	})
+}
+
+// endAttempt ends the running attempt, and returns its holds.
+func (t *transaction) endAttempt() (holds []*storev1.DecidedHold) {
+	if t.attempt == 0 {
+		return nil
+	}
+	for i := range t.participants {
+		if p := &t.participants[i]; p.hold != 0 {
+			holds = append(holds, &storev1.DecidedHold{Kind: p.id.Kind, Key: p.id.Key, Number: p.hold})
+			p.hold, p.results = 0, nil
+		}
+	}
+	delete(t.home.attempts, t.attempt)
+	t.attempt = 0
+	t.suspended = false
+	return holds
+}
+
+// abort ends the running attempt, if there is one, without a decision. It does not wait for the holds to
+// end, because a hold that is not told asks.
+func (t *transaction) abort() {
+	holds := t.endAttempt()
+	if len(holds) == 0 || t.home.shard.rt.life.stopping.Load() {
+		return
+	}
+	ops := txn.FinishRequests(false, holds...)
+	rt := t.home.shard.rt
+	rt.inBackground(readTimeout, func(ctx context.Context) { rt.sendHolds(ctx, ops) })
+}
+
+// endAttempts aborts all attempts, and passes the calls that are in no list to a function.
+func (tx *transactions) endAttempts(handle func(*call)) {
+	for _, t := range tx.attempts {
+		wasSuspended := t.suspended
+		t.abort()
+		if wasSuspended {
+			handle(t.call)
+		}
+	}
+}
+
+// stop fails the calls that wait for other shards, because the node is stopping.
+func (tx *transactions) stop() { tx.endAttempts(func(c *call) { c.complete(errStopping) }) }
