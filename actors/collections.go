@@ -244,7 +244,7 @@ type dryRuns struct {
 // missedKey reports whether the latest turn on the shard has missed a key that could be fetched.
 func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
 
-// dryRun gives a dry run to a call that is about to wait for its busy grain, if a dry run may find a new key.
+// dryRun runs and undoes a call that is about to wait for its busy grain, if that may find a new key.
 // The call must have the same method as the running write, because only that method is known to use a
 // table. Other handlers are not required to tolerate a second run. A call that may need a crash mark gets no dry run.
 func (cs *collections) dryRun(g *grain, c *call) {
@@ -281,7 +281,8 @@ func (r *slowCall) fetch() {
 	r.entries.Fetch(ctx)
 }
 
-// The following code imports the collections of grains. Package keyimport keeps the entries that arrive in several requests.
+// An import replaces all collections of a grain. Package keyimport keeps the entries that arrive in several
+// requests.
 
 // uploadHost implements keyimport.Shard.
 type uploadHost struct{ shardHost }

@@ -60,7 +60,7 @@ func (d *dedup) marksCommitted() {
 
 // beginPurge makes the scan start at the first result.
 func (d *dedup) beginPurge(t *dedupTable) {
-	// An operator needs this line to repeat the purge after a restore, even if a handler has purged.
+	// An operator needs this log record to repeat the purge after a restore, even if a handler has purged.
 	d.shard.rt.log.InfoContext(problem.Always(context.Background()), "purged a grain",
 		slog.String("kind", t.grain.kind.kind.Name()), slog.String("key", t.grain.key))
 	t.purge = purging
@@ -220,7 +220,7 @@ func (d *dedup) eraseTurn(c *call, of *quernv1.HoldReceipt) {
 
 // A restore that goes back before a purge cannot repeat that purge itself, because it lacks the grain's
 // kind. It stores a timer that is always due instead; see record.RepeatDue. A grain that is loaded with such
-// a timer is doomed, and its calls wait as if it were still loading. The timer's turn purges the grain as an
+// a timer gets the flag purgePending, and its calls wait as if it were still loading. The timer's turn purges the grain as an
 // operator would, and deletes the timer in the same commit.
 
 // repeatRetry is the delay in milliseconds after which a purge that could not run is tried again.

@@ -3,6 +3,8 @@ package actors_test
 import (
 	"context"
 	"errors"
+	"strconv"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -208,6 +210,44 @@ func TestOnceIDUsedAgainAfterItRanOut(t *testing.T) {
 		r.Crash(r.shardOf("a"))
 		if got, err := once(); got != 2 || err != nil {
 			t.Errorf("its repeat: %d, %v; want 2", got, err)
+		}
+		r.stopInBubble(t)
+	})
+}
+
+// TestManyKeptAnswersRunOut checks that many idempotency results that expire together are deleted
+// in commits of a bounded size.
+func TestManyKeptAnswersRunOut(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		var largest atomic.Int64
+		store.verdict = func(b storage.Batch) storage.Status {
+			bytes := 0
+			for _, rec := range b.Records {
+				bytes += len(rec.Key) + len(rec.Value)
+			}
+			largest.Store(max(largest.Load(), int64(bytes)))
+			return storage.Done
+		}
+		r := newRig(t, store, actors.SweepSeldom)
+		id := string(make([]byte, 120))
+		for k := range 4 {
+			for i := range 2000 {
+				key := "{same}" + strconv.Itoa(k)
+				if _, err := r.counter(key).Once(id+strconv.Itoa(i)).Add(t.Context(), 1); err != nil {
+					t.Fatal(err)
+				}
+			}
+		}
+		largest.Store(0)
+		time.Sleep(28 * time.Hour) // a record may outlast its result by up to an eighth of the retention period
+		r.Barrier(r.shardOf("{same}"))
+		if n := r.records(t, "{same}"); n != 4 {
+			t.Errorf("%d records are left, want the 4 states", n)
+		}
+		if n := largest.Load(); n > 1<<20 {
+			t.Errorf("a commit of %d bytes", n)
 		}
 		r.stopInBubble(t)
 	})

@@ -57,7 +57,7 @@
 //	collections*.go   tables and feeds; internal/collection deletes their former entries
 //	locals*.go        local values, such as connections
 //	subscriptions*.go the entries of feeds on their way to subscribed grains
-//	internal/inspect   the shapes of the node's kinds, on their way into the store
+//	internal/inspect  the shapes of the node's kinds, on their way into the store
 //	indexes*.go       the entries of indexes; internal/indexing has their markers and builds them
 //	suspects*.go      runs that may crash the process; internal/isolation/crashes has their marks
 //	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
@@ -195,8 +195,8 @@
 // idempotency key in the store, unless the grain's filter proves that the key is new
 // (dedup.go). A scan of the grain's records builds that filter and deletes the expired
 // results (dedup_scan.go, internal/idempotency). If the handler of a message made the call, the result
-// is kept for as long as that message waits (dedup_keptfor.go). The number of results is limited
-// only while a member of the cluster runs an earlier release (dedup.go). After a purge, the
+// is kept for as long as that message waits (dedup_scan.go). The number of results is limited
+// only while a member of the cluster runs an earlier release. After a purge, the
 // scan erases the contents of the results (dedup_purge.go).
 //
 // # Guards
@@ -321,7 +321,7 @@
 // undoes the turn. The commit writes the difference from the entries that the state's envelope listed
 // before (internal/indexing). A marker says which indexes are complete in the shard, and a pass
 // visits the stored grains to complete the others, or to migrate them; see internal/indexing. Queries and
-// followers read the records without running turns; see internal/inspect.
+// followers read the records without running turns; see internal/query.
 //
 // # Local values
 //
@@ -335,7 +335,7 @@
 // A grain uses separate turns to send the entries of its feeds to subscribers; internal/kind/fanout
 // describes the design. The runtime gives the grain those turns while the outbox has room
 // (subscriptions.go). In the subscribers' shards, the runtime unpacks the entries into inboxes and
-// sends back receipts (subscriptions_receive.go).
+// sends back acknowledgments (subscriptions_receive.go).
 //
 // # Handlers that hang
 //
@@ -346,7 +346,7 @@
 // # Measurements
 //
 // A shard's meter counts each run of a user-defined handler, and times a sample of those runs; see
-// meter.go. It also starts the spans of traced handlers, tasks and commits; see meter.go. The
+// meter.go. It also starts the spans of traced handlers, tasks and commits. The
 // meter is a field of the shard's core, because every such turn uses it.
 //
 // # Leases

@@ -43,7 +43,7 @@ type gate struct {
 	dirtyGrains []*grain
 	// deletions are the keys of stale records, which the next commit removes.
 	deletions [][]byte
-	// stalled holds the calls that have had no turn yet because the next commit is full, or is owed to a joint.
+	// stalled holds the calls that have had no turn yet because the next commit is full, or is in a closed joint.
 	stalled waitQueue
 	// Invariant: empty unless the next commit has changes.
 	dirtyCalls waitQueue
@@ -458,7 +458,7 @@ func (gt *gate) notifyCommitWaiters() {
 	})
 }
 
-// The following code decides when a shard's next commit starts, and responds to the committer.
+// A shard announces its changes to the committer, which then asks for the shard's next commit; see package commit.
 
 type commitRequest uint8
 

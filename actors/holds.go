@@ -23,9 +23,14 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// holds is the part that keeps grains for the transactions of other shards. A hold is a captured turn whose
-// effects are stored in the envelope of the old state. Until the hold ends, no handler runs on the grain,
-// not even a read, because the transaction may already have been acknowledged.
+// holds is the part that locks grains for transactions, as the participant's side of two-phase commit. The
+// coordinator is the transaction's home, which is the shard of its key; see transactions_attempt.go.
+//
+// A hold is the prepared state of one grain. The transaction's steps have run on a copy of the state, and their
+// effects are stored in the header of the old state's record (record.Envelope). The hold ends when the home reports
+// the outcome: a commit applies the effects, and an abort discards them. If no report arrives, the shard asks the
+// home. Until the hold ends, no handler runs on the grain, not even a read, because the transaction may already
+// have been acknowledged.
 type holds struct {
 	part
 	// Invariant: a resident grain is listed, at the index of its hold, if and only if it has the flag held.
@@ -34,9 +39,11 @@ type holds struct {
 	// read these fields.
 	n      atomic.Int32
 	oldest atomic.Pointer[kind.Hold]
-	// outcomes says, by their numbers, whether the holds that have lately ended commit.
+	// outcomes maps the number of each hold that has ended since the last successful commit to whether its transaction
+	// has committed; see noteOutcome.
 	outcomes map[uint64]bool
-	// Invariant: queued has the calls that are in lock queues; see holds_lockqueue.go.
+	// lockQueues orders the calls of the transactions that wait for grains; see holds_lockqueue.go. Invariant: queued
+	// has the same calls, so that they count toward the limit on parked calls.
 	lockQueues txn.LockQueues[*call]
 	queued     waitQueue
 }
@@ -55,7 +62,7 @@ type hold struct {
 
 	state State // the state after a commit, or nil if it does not change
 	index int
-	// askAt is when to ask the home about the outcome; see moment.
+	// askAt is when to ask the home about the outcome, as the time since clockOrigin.
 	askAt  int64
 	asking bool
 	calls  waitQueue // the calls that wait for the hold to end, other than those of transactions
@@ -64,7 +71,7 @@ type hold struct {
 }
 
 const (
-	// askAfter is the age at which a hold asks for its outcome, and the interval of later questions.
+	// askAfter is the age of a hold at which the shard first asks for its outcome, and the interval of later requests.
 	askAfter = 200 * time.Millisecond
 	// holdWaitTimeout is how long a call waits for a held grain. It exceeds the time in which a lost node is replaced.
 	holdWaitTimeout = 10 * time.Second
@@ -76,7 +83,7 @@ func mayBeHeld(k Kind, userCode bool) bool {
 	return userCode || k.Name() == handles.KindCounter || k.Name() == handles.KindMap
 }
 
-// install gives a grain that has just been loaded its stored hold, which asks for its outcome at once.
+// install restores the stored hold of a grain that has just been loaded. The next sweep asks for its outcome.
 func (hs *holds) install(g *grain, stored []byte) error {
 	if stored == nil {
 		return nil
@@ -206,7 +213,7 @@ func (hs *holds) giveUp(g *grain, c *call) {
 }
 
 // beginWait prepares a call for a wait. It returns false if the call has already waited for holdWaitTimeout, or
-// if the moment limit is not 0 and has passed.
+// if limit has passed. The limit is a time since clockOrigin, or 0 for none.
 func (c *call) beginWait(limit int64) bool {
 	now := int64(time.Since(clockOrigin))
 	c.waitUntil = host.Earlier(host.Earlier(c.waitUntil, limit), now+int64(holdWaitTimeout))
@@ -253,7 +260,8 @@ func (hs *holds) describe(g *grain) *kind.Hold {
 	}
 }
 
-// sweep asks about the old holds, and gives a turn to the calls that should stop waiting.
+// sweep runs periodically. It asks for the outcomes of old holds, and resumes the waiting calls that have timed out
+// or were canceled, so that they fail.
 func (hs *holds) sweep() {
 	s, now := hs.shard, int64(time.Since(clockOrigin))
 	var oldest *grain
@@ -286,7 +294,7 @@ func (hs *holds) ask(g *grain) {
 	})
 }
 
-// LoadGrain makes the owner of a grain load it, so that its hold asks for its outcome.
+// LoadGrain makes the owner of a grain load it, and so ask for the outcome of its hold.
 func (n inspectedNode) LoadGrain(ctx context.Context, kind, key string) {
 	n.sendHolds(ctx, txn.FinishRequests(false, &storev1.DecidedHold{Kind: kind, Key: key}))
 }
@@ -321,7 +329,7 @@ func (hs *holds) noteOutcome(number uint64, commit bool) {
 	hs.outcomes[number] = commit
 }
 
-// committed forgets the outcomes. If the end of a hold is rolled back after all, the hold asks again.
+// committed forgets the outcomes. If the end of a hold is rolled back after all, the shard asks again.
 func (hs *holds) committed() { clear(hs.outcomes) }
 
 // recallOutcome gives a hold that has just been loaded its outcome, if that is known.

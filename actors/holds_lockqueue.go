@@ -7,14 +7,16 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// The calls of transactions wait for grains in lock queues; package txn describes the design. A lock queue advances
-// through an offer, which is queued whenever its grain may have become free.
+// A transaction that needs a held or busy grain waits in that grain's lock queue, in which the oldest transaction
+// comes first; package txn describes the design. Whenever the grain may have become free, the shard queues an
+// advanceTurn, which resumes the waiting transactions one at a time until one of them takes the grain.
 
 func lockQueueOf(g *grain) txn.QueueID { return txn.QueueID{Kind: g.kind.kind.Name(), Key: g.key} }
 
-// contend queues the call of an attempt for a held or busy grain, until the moment limit if that is not 0. It returns
-// false and leaves the call alone if the call has waited long enough. A patient call waits for as long as the
-// grain changes hands.
+// contend adds a transaction's call to the lock queue of a held or busy grain, or fails the call. It returns false,
+// and does neither, if the wait has timed out. That happens after holdWaitTimeout, or at limit, which is a time
+// since clockOrigin or 0. If extend is set, holdWaitTimeout starts again unless the current hold itself is that
+// old, so a call does not time out in a queue that is moving.
 func (hs *holds) contend(g *grain, c *call, attempt *storev1.Attempt, limit int64, extend bool) bool {
 	s := hs.shard
 	if extend && (!g.is(held) || hs.age(g) < holdWaitTimeout) {
@@ -46,7 +48,7 @@ func (hs *holds) enqueue(id txn.QueueID, c *call, attempt *storev1.Attempt) {
 	}
 }
 
-// dequeue returns a queue of the calls that have left their lock queue.
+// dequeue moves calls that have been removed from their lock queue out of hs.queued, and returns them.
 func (hs *holds) dequeue(calls ...*call) (q waitQueue) {
 	for _, c := range calls {
 		hs.queued.remove(c)
@@ -55,9 +57,11 @@ func (hs *holds) dequeue(calls ...*call) (q waitQueue) {
 	return q
 }
 
-// resumeWaiters resumes the calls that have waited for a hold of g, and the first attempt of its lock queue. Even if the grain is
-// owed to that attempt, some calls go first: reads, the calls of handlers, for which other grains may be waiting,
-// and the writes that have waited for maxWriteDelay.
+// resumeWaiters resumes the ordinary calls that have waited for the hold of g to end, and advances its lock queue.
+//
+// The ordinary calls usually run first. If the lock queue has priority (see slowEnded), writes run after it
+// instead. Two kinds of writes are exempt: those that a handler has made, because that handler's grain is waiting
+// too, and those that have already waited for maxWriteDelay.
 func (hs *holds) resumeWaiters(g *grain, calls *waitQueue) {
 	const maxWriteDelay = time.Second
 	hasPriority := hs.lockQueues.HasPriority(lockQueueOf(g))
@@ -65,18 +69,20 @@ func (hs *holds) resumeWaiters(g *grain, calls *waitQueue) {
 		return hasPriority && !c.readOnly && len(c.callers()) == 0 &&
 			time.Duration(c.waitUntil)-time.Since(clockOrigin) > holdWaitTimeout-maxWriteDelay
 	})
+	// Each of these lines adds to the front of the shard's ready calls, so they take effect in reverse order.
 	later.resumeFirst()
 	hs.advance(lockQueueOf(g))
 	calls.resumeFirst()
 }
 
-// slowEnded lets the lock queue of a grain go before the calls that were resumed at the end of its slow handler.
+// slowEnded gives a grain's lock queue priority over other writes, because a slow handler of the grain has ended.
+// Otherwise a series of slow handlers would starve the transactions.
 func (hs *holds) slowEnded(g *grain) {
 	hs.lockQueues.Prioritize(lockQueueOf(g))
 	hs.advance(lockQueueOf(g))
 }
 
-// advance queues an offer before the calls that were resumed earlier.
+// advance queues an advanceTurn for a lock queue, if it has calls, ahead of the calls that were resumed earlier.
 func (hs *holds) advance(id txn.QueueID) {
 	if hs.lockQueues.Has(id) {
 		var q waitQueue
@@ -85,7 +91,8 @@ func (hs *holds) advance(id txn.QueueID) {
 	}
 }
 
-// advanceTurn is the work that gives the first call of a lock queue a turn, and then runs again.
+// advanceTurn is the work that resumes the first call of a lock queue. It queues itself again behind that call, and
+// ends once the grain is taken or the lock queue is empty.
 type advanceTurn txn.QueueID
 
 func (*advanceTurn) needs() needs { return needsNoReply }
@@ -99,7 +106,7 @@ func (o *advanceTurn) turn(s *shard, _ *grain, c *call) {
 	hasPriority := hs.lockQueues.HasPriority(id)
 	q := hs.dequeue(hs.lockQueues.Pop(id))
 	next := q.first()
-	next.granted = true // it has had a processor, and the rest of the lock queue would overtake it in that queue
+	next.granted = true // if it waited for a processor again, the rest of the lock queue would overtake it
 	next.arrival = arrival{}
 	if !hasPriority { // it yields to the messages that are waiting now
 		s.mail.noteArrival(next)
@@ -120,7 +127,8 @@ func (hs *holds) mayAdvance(id txn.QueueID) bool {
 	return g == nil || !g.is(held|busy)
 }
 
-// sweepLockQueues ends the waits that should not go on. It also replaces the offers that the shard has dropped.
+// sweepLockQueues runs periodically. It fails the calls whose callers have gone, and resumes those that have timed
+// out. It also advances each queue, in case the shard has dropped its advanceTurn.
 func (hs *holds) sweepLockQueues() {
 	now := int64(time.Since(clockOrigin))
 	for _, id := range hs.lockQueues.IDs() {
@@ -135,7 +143,8 @@ func (hs *holds) sweepLockQueues() {
 // anyQueued reports whether a call waits in a lock queue. Any goroutine may call it.
 func (hs *holds) anyQueued() bool { return hs.lockQueues.Any() }
 
-// mayRequest, asked and answered serve the admission of a home; see txn.LockQueues.
+// mayRequest, requestSent and requestEnded limit the open requests that this shard, as a home, has for one grain.
+// See "Throttling" in package txn.
 func (hs *holds) mayRequest(id txn.QueueID) bool { return hs.lockQueues.MayRequest(id) }
 func (hs *holds) requestSent(id txn.QueueID)     { hs.lockQueues.RequestSent(id) }
 

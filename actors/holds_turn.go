@@ -16,7 +16,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file runs the requests that the shards of a transaction send each other.
+// This file serves the requests that the shards of a transaction send each other:
+//
+//   - Prepare runs a participant's steps, and holds its grain.
+//   - Finish commits or aborts a hold.
+//   - Outcome asks the home whether a hold has committed.
+//   - Erase and AwaitPurge extend the purge of a grain to the stored results of its transactions; see
+//     dedup_purge.go.
 
 // holdCall is the work of a HoldRequest. The call's command for a Prepare is the grain's part of the
 // transaction.
@@ -114,7 +120,7 @@ func (hs *holds) awaitResults(g *grain, c *call, guards bool) bool {
 	return true
 }
 
-// prepare captures a grain's part of a transaction, and holds the grain. The reply waits until the hold is
+// prepare runs a participant's steps on a copy of its state, and holds the grain. The reply waits until the hold is
 // durable. Even a grain that is only read is held, or it could change before the decision.
 func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	s, in := hs.shard, hc.request.GetPrepare()
@@ -185,7 +191,8 @@ func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err er
 	return k, guarded, nil
 }
 
-// captured turns a capture into a hold, or into a refusal.
+// captured answers a Prepare whose steps have run. It stores a hold if they have succeeded, and reports their error
+// otherwise.
 func (hs *holds) captured(g *grain, c *call, k *capture, hc *holdCall) {
 	s, out := hs.shard, hc.response
 	if k.err == errInboxUnread { //nolint:errorlint // refuseSend returns it bare

@@ -85,7 +85,7 @@ func (ix *indexes) expire(g *grain) {
 	}
 }
 
-// seal returns the envelope for the commit that is starting, or nil if the grain has no listing.
+// seal returns the envelope for the commit that is starting, or nil if the grain has no indexing.Entries.
 func (ix *indexes) seal(g *grain) *record.Envelope {
 	return g.indexEntries().Seal(ix.shard.numbers.nextChange)
 }
@@ -93,14 +93,14 @@ func (ix *indexes) seal(g *grain) *record.Envelope {
 // encodeEntries follows the record of a grain's state.
 func (*indexes) encodeEntries(f *commit.Buffer, g *grain) {
 	empty := g.indexEntries().Encode(f, g.storedAddress())
-	if empty && !declaresIndexes(g) { // the grain's turns need no longer look at its listing
+	if empty && !declaresIndexes(g) { // the grain's turns need no longer look at its index entries
 		g.extra.indexEntries = nil
 		g.clear(listed)
 		g.tidy()
 	}
 }
 
-// The following code connects the runtime to package indexing.
+// A pass visits the stored grains of a kind, to build an index or to migrate values; see package indexing.
 
 func (r *Runtime) newPasses(shards int) *indexing.Node {
 	return indexing.NewNode(indexing.Config{

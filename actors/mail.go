@@ -123,7 +123,7 @@ func (ml *mail) awaitInbox(g *grain, c *call) {
 	s.needsFlush = true
 }
 
-// inherited returns the user, the metadata and the trace context for the messages of a turn.
+// inheritedInfo returns the user, the metadata and the trace context for the messages of a turn.
 // If the copies in all those messages would exceed mailBytes, the messages get only the user. The turn
 // must not fail instead, because a client's metadata could then make a message fail forever.
 func inheritedInfo(t *Turn) *callinfo.Info {

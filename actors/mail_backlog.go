@@ -79,7 +79,7 @@ func (ml *mail) refuseBacklogged(sent []kind.Message) error {
 // askForBacklogs sends an empty delivery to each shard of another node that has not reported its backlogs lately.
 func (dp *dispatcher) askForBacklogs() {
 	for _, shard := range dp.backlogs.Due() {
-		dp.remote.Go(func() { _ = dp.carry(shard, &delivery{origin: shard}) }) // without news, the backlogs are forgotten
+		dp.remote.Go(func() { _ = dp.carry(shard, &delivery{origin: shard}) }) // if it keeps failing, the shard's entries expire
 	}
 }
 

@@ -11,7 +11,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file connects the mail to package messaging.
+// Operators need to find the messages that keep failing or were refused. Each commit of an inbox therefore reports
+// them to the shard's messaging.FailedMessages.
 
 // ListedTroubles is the maximum number of grains with failed or refused messages that an activity report lists.
 const ListedTroubles = messaging.MaxListed
@@ -76,7 +77,7 @@ func (r *Runtime) StuckInboxes() []*quernv1.StuckInboxes {
 	return r.messageMonitor.StuckInboxes(r.Serving)
 }
 
-// notice identifies a line about a kind or a method that a node logs only once.
+// notice identifies a warning about a kind or a method that a node logs only once.
 type notice struct{ kind, method string }
 
 // notices remembers the notices that were logged. Its methods may be called concurrently.

@@ -46,7 +46,7 @@ func (ml *mail) importMessages(g *grain, messages []*storev1.MessageRecord, by *
 	}
 }
 
-// anonymize keeps handlers from believing the user and the sender of an imported message. The record
+// anonymize keeps handlers from trusting the user and the sender of an imported message. The record
 // still names the sender, to whom a refused message returns.
 func (msg *message) anonymize() {
 	info := msg.callInfo().Copy()

@@ -18,7 +18,7 @@ type inbox struct {
 	messages []*message
 	schedule messaging.Schedule[*message]
 	changed  []*message // the messages that the next commit writes or deletes
-	// overtaken counts the messages that have left since a message of the schedule last did.
+	// overtaken counts the ordered messages that have been removed since a message of the schedule last was.
 	overtaken int
 	// bytes is the size of the messages, and replyBytes is the part of that size that is in the replies
 	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
@@ -285,7 +285,8 @@ func (ib *inbox) each(visit func(*message) bool) {
 // timer must be rescheduled.
 func (ib *inbox) timerPassed(now int64) bool { return ib.timer != 0 && ib.timer <= now }
 
-// The following code describes messages to package messaging.
+// The schedule of an inbox has the messages that never wait for each other, such as reminders and tasks, in the
+// order of their due times; see messaging.Schedule.
 
 // Position implements messaging.Scheduled.
 func (msg *message) Position() *messaging.Position { return &msg.position }
@@ -383,7 +384,7 @@ func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 }
 
 // purge removes the messages in the inbox of a grain that the running turn has purged. It keeps the
-// messages that only steer subscriptions, because other grains wait for their effects. If ran is not 0, it
+// messages that only control subscriptions, because other grains wait for their effects. If ran is not 0, it
 // also keeps those with higher numbers, which have arrived since the handler began.
 func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
 	s := ml.shard

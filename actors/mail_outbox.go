@@ -11,8 +11,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Package messaging keeps the messages to other shards. This file connects it to the inboxes of their
-// senders and to the dispatcher. The receiving side is in mail_outbox.go.
+// A shard's outbox (messaging.Outbox) keeps its messages to other shards. This file connects the outbox to the
+// inboxes of the senders and to the dispatcher, and accepts the delivery batches in the receiving shard.
 
 // Carrier takes delivery batches to shards on other nodes.
 type Carrier interface {

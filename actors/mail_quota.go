@@ -19,7 +19,7 @@ const (
 	mailLimit = 1000
 	mailBytes = 1 << 20
 	// scheduledLimit and scheduledBytes limit the scheduled messages, which are loaded together, and
-	// exported in one line.
+	// exported in one line of the file.
 	scheduledLimit = 150_000
 	scheduledBytes = 32 << 20
 	// deletionBytes limits the size of the keys that one commit removes if the grain is deleted. Stores

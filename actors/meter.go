@@ -211,7 +211,7 @@ func (m *turnMeter) attemptEnded(a *taskAttempt) {
 	of.Ran(time.Since(clockOrigin)-a.launched, 1)
 }
 
-// The following code measures the time from the arrival of a call to its reply, for the runs that are timed.
+// A run that is timed also gets a reply time, which lasts from the arrival of its call to the reply.
 
 // awaitReply records the reply time of a run when its call or its command is answered.
 func (c *call) awaitReply(t telemetry.TimedRun) {
@@ -247,8 +247,7 @@ func (c *call) replied(took time.Duration) {
 	c.timed = c.timed[:0]
 }
 
-// The following code starts the spans of handlers, tasks and commits. Only work whose Info carries a trace
-// gets a span.
+// Handlers, tasks and commits get tracing spans, but only if their Info carries a trace.
 
 // traces reports whether work with the given Info may get a span.
 func (r *Runtime) traces(info *callinfo.Info) bool {

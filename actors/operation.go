@@ -34,7 +34,7 @@ type Operation struct {
 	// idempotency key nor a session is applied again when it is retried.
 	IdempotencyKey string
 	// KeptFor names a message. The result is kept for as long as that message waits; see
-	// dedup_keptfor.go.
+	// dedup_scan.go.
 	KeptFor string
 	// Info holds the caller and the metadata. It may be nil.
 	Info *callinfo.Info

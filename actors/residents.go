@@ -467,7 +467,7 @@ type residentBytes struct {
 
 const (
 	// grainBytes is the memory that a grain occupies, not counting its key and its state; see
-	// memory_test.go.
+	// residents_long_test.go.
 	grainBytes = 150
 	// collectionsBytes is the memory of the heads of a few collections. The cache counts the
 	// collections' entries.

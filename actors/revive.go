@@ -19,10 +19,6 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 	return epochs.Revive(ctx, store, now)
 }
 
-// EpochBeyond returns an epoch that no other copy of a store can have reached by now, given that the store
-// had an epoch at a time.
-func EpochBeyond(epoch uint64, at, now time.Time) uint64 { return epochs.Beyond(epoch, at, now) }
-
 // PurgeMarks returns the prefix of the keys that purges write. Each purge writes one such key.
 func PurgeMarks() []byte { return record.PurgeMarks() }
 

@@ -25,10 +25,14 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A Composer is a kind whose commands consist of operations on other grains, each of which a Step describes.
-// This file admits such a call, once the grains of its shard are resident. It also runs the operations of a
-// Gatherer, which are independent. Those of any other Composer are the steps of a transaction; see
-// transactions_turn.go.
+// A Composer is a kind whose commands consist of operations on other grains, each of which is a Step. This file
+// splits such a command into steps, and loads their grains. If the Composer is a Gatherer, the steps are
+// independent, and this file also runs them. Otherwise they form a transaction:
+//
+//   - transactions_turn.go decides it, in one turn of its home, which is the shard of its key.
+//   - transactions_capture.go runs its steps on copies of the states.
+//   - transactions_joint.go and transactions_borrow.go include other shards of this node in that turn.
+//   - transactions_attempt.go and holds.go reach all other grains, by two-phase commit.
 
 // grainOf returns the grain that transactions.admit last found for a step, or nil if no grain was
 // found.
@@ -304,7 +308,8 @@ func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 	independent.resume()
 }
 
-// The following code gives the calls in a transaction what a single call gets from its kind outside a turn.
+// A step that calls a user-defined kind needs the same access check, request hash and conversion of a stored reply
+// as a single call. These happen outside the step's turn.
 
 func isCall(st Step) bool { return st.Call != nil }
 
@@ -382,7 +387,7 @@ func (r *Runtime) replayCalls(c *call) error {
 	return nil
 }
 
-// Package txn keeps the outcomes of a shard's transactions. This file connects it to calls.
+// A decision is the home's durable record that a transaction with holds has committed; see txn.Decisions.
 
 // decisionHost implements txn.Shard.
 type decisionHost struct{ shardHost }
@@ -434,7 +439,8 @@ func (tx *transactions) decide(t *transaction) {
 	s.gate.charge(s.decisions.Decide(d))
 }
 
-// outcomeTurn answers a question about a hold. While its attempt is running, there is no outcome yet.
+// outcomeTurn tells a participant whether its hold has committed. While the attempt is running, there is no outcome
+// yet.
 func (tx *transactions) outcomeTurn(c *call, asked *storev1.Decision, out *quernv1.HoldResponse) {
 	s := tx.shard
 	if s.ownership.epoch() < asked.GetAttempt()>>epochs.Shift { // a former owner, which has not noticed that yet
@@ -461,7 +467,8 @@ func (tx *transactions) reset() {
 	o.deferAll(&tx.loadWaiters)
 }
 
-// The following code keeps the stored result of a transaction within the reach of purges; see dedup_purge.go.
+// The home stores a transaction's result for retries, and that result has data of the participants. Each of them
+// keeps a receipt, which points to the result, so that a purge of the participant can erase it; see dedup_purge.go.
 
 // receipt returns the name of the result that a transaction stores, or nil if it has no idempotency key.
 func (c *call) receipt() *quernv1.HoldReceipt {
@@ -479,7 +486,7 @@ func hasData(st Step) bool {
 	return isData(view(command.GetRequest())) || isData(view(st.Call.GetReply())) || isData(st.Call.GetJson())
 }
 
-// keepReceipts gives receipts to the grains of the deciding turn. It must precede the adoption of a purge.
+// keepReceipts stores receipts at the participants that have no holds. It must run before their effects are applied, which may include a purge.
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
 	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Released)

@@ -18,15 +18,17 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// The home of a transaction is the shard of its key. The grains of other shards take part through holds
-// (holds.go), which the home collects in an attempt before its deciding turn. An attempt lives in one
-// activation. If it ends without a decision, its holds are aborted. The stored and wire formats call an attempt an
-// Attempt.
+// This file is the coordinator's side of two-phase commit. The coordinator is the transaction's home, which is the
+// shard of its key. In an attempt, the home asks the participants in other shards for holds (holds.go), which lock
+// their grains. Once it has them all, it runs the deciding turn. An attempt lasts no longer than the home's
+// activation. If it ends without a decision, its holds are aborted.
 //
-// An attempt first asks for all holds at once, and waits for none of them. If a grain is taken, the attempt ends, and the
-// later attempts queue for that grain: they get such grains one at a time, in the order of their keys, and then ask
-// for the others at once. An attempt thus waits only for a grain that follows all its holds, so attempts cannot deadlock.
-// Each grain costs a transaction at most one attempt, however many others want it. Package txn says who is next.
+// The first attempt asks for all holds at once, and queues for none of them. If a grain is held or busy, the
+// attempt aborts, and marks that participant as contended. Later attempts lock the contended grains one at a time,
+// in the order of their keys, and then ask for the others at once. An attempt thus waits only for a grain that
+// sorts after all grains that it holds, so attempts cannot deadlock. Each grain costs a transaction at most one
+// attempt, however many other transactions want it. Package txn decides which of the waiting attempts gets a grain
+// next.
 
 const (
 	// transactionLimit is the time after which a transaction starts no further attempt.
@@ -35,10 +37,13 @@ const (
 	// firstBackoff, which doubles up to maxBackoff.
 	firstBackoff = 50 * time.Millisecond
 	maxBackoff   = time.Second
-	// maxConflictScore is how often a transaction finds a grain of its home taken, before it queues for holds on
-	// all its grains. A hold costs two commits, but nobody can take it away. A slow handler counts as
-	// majorConflict, and so does an attempt that is lost to another home. A slow handler that has begun while the
-	// transaction was away is enough by itself. See transactions.blocked.
+	// The grains of the home normally get no holds, because a hold costs two commits. But other calls can then take
+	// them while the transaction waits for other shards. Each such conflict raises the transaction's score, and above
+	// maxConflictScore it locks all its grains with holds.
+	//
+	// A conflict usually counts 1. It counts majorConflict if the grain runs a slow handler, or if a hold of another
+	// home makes the attempt give up its own holds. A slow handler that has begun while the transaction was suspended
+	// exceeds the limit at once. See transactions.blocked.
 	maxConflictScore = 8
 	majorConflict    = 5
 )
@@ -55,10 +60,10 @@ type transaction struct {
 	id       string // identifies the calls
 	call     *call
 	home     *transactions // of the activation in which the last attempt began
-	began    int64         // the transaction's age, by the shard's clock
-	deadline int64         // see moment
-	// attempt is the number of the running attempt, or 0. away is set while the call is in no list,
-	// because the attempt waits for replies or pauses.
+	began    int64         // when the first turn ran, by the shard's clock
+	deadline int64         // as the time since clockOrigin
+	// attempt is the number of the running attempt, or 0. suspended is set while the call is in none of the shard's
+	// queues, because the attempt waits for replies, for shards or for the end of its backoff.
 	attempt       uint64
 	suspended     bool
 	conflictScore int
@@ -66,7 +71,7 @@ type transaction struct {
 	// refusal is the error of the step with the index refusedStep, if a participant has refused.
 	refusal     error
 	refusedStep uint32
-	// lostReceipts is the home's count of that name when the last attempt began.
+	// lostReceipts is the value of home.lostReceipts when the last attempt began.
 	lostReceipts uint64
 	// purgesAwaited is set once a retry may get the stored result.
 	purgesAwaited bool
@@ -88,7 +93,7 @@ type participant struct {
 	sends    bool // the steps on a borrowed grain need its inbox
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
-	// contended is set if the grain has been found taken. Invariant: an attempt that sets it has no holds, or ends.
+	// contended is set if the grain has been found held or busy, so that attempts queue for it. Invariant: an attempt that sets it has no holds, or ends.
 	contended bool
 	// hold is the number of the running attempt's hold, or 0, and results are those of its operations.
 	hold    uint64
@@ -147,7 +152,7 @@ func (t *transaction) nextToPrepare() (participants []*participant) {
 	return participants
 }
 
-// nextInOrder returns the first participant that queues and has no hold, or nil.
+// nextInOrder returns the contended participant that must be locked next, or nil if all of them have holds.
 func (t *transaction) nextInOrder() (next *participant) {
 	for i := range t.participants {
 		if p := &t.participants[i]; p.contended && p.hold == 0 && (next == nil || p.id.Before(next.id)) {
@@ -157,7 +162,8 @@ func (t *transaction) nextInOrder() (next *participant) {
 	return next
 }
 
-// mayAwait reports whether a participant follows all holds of the attempt.
+// mayAwait reports whether a participant sorts after all grains that the attempt holds, so that waiting for it
+// cannot cause a deadlock.
 func (t *transaction) mayAwait(next *participant) bool {
 	return !slices.ContainsFunc(t.participants, func(p participant) bool { return p.hold != 0 && !p.id.Before(next.id) })
 }
@@ -166,6 +172,7 @@ func (t *transaction) holdsAny() bool {
 	return slices.ContainsFunc(t.participants, func(p participant) bool { return p.hold != 0 })
 }
 
+// describe returns the running attempt in the form that requests and holds carry.
 func (t *transaction) describe() *storev1.Attempt {
 	return &storev1.Attempt{Home: t.call.key, Number: t.attempt, BeganMs: txn.EffectiveStart(t.began, t.holdsAny())}
 }
@@ -179,7 +186,8 @@ func (tx *transactions) blocked(c *call) bool {
 	}
 	p := &t.participants[at]
 	g := grainOf(&c.steps[p.steps[0]])
-	// The home's own holds count little, or a few of them would make all transactions on a hot grain hold it.
+	// A conflict with another transaction of this home scores low. Otherwise a few holds on a hot grain would make all
+	// its transactions use holds.
 	foreign := g.is(held) && keyspace.Shard(s.holds.attemptOf(g).GetHome(), uint32(len(s.rt.shards))) != s.id
 	switch slow := s.waits.runsSlowHandler(g); {
 	case t.nextInOrder() != nil && (t.holdsAny() || !foreign): // the grain may be free when that participant replies
@@ -211,8 +219,9 @@ func (tx *transactions) blocked(c *call) bool {
 	return true
 }
 
-// throttled reports whether a transaction has to wait before it asks for its first holds. The transaction
-// of a handler does not, because the handler's own grain is waiting too, or may even be the participant.
+// throttled reports whether the home has too many open requests for one of the grains, and queues the call if so.
+// An attempt that has holds is never throttled. Neither is the transaction of a handler, because the handler's own
+// grain is waiting too, or may even be the participant.
 func (tx *transactions) throttled(c *call, participants []*participant) bool {
 	s, t := tx.shard, c.txn
 	at := slices.IndexFunc(participants, func(p *participant) bool { return !s.holds.mayRequest(p.id.ThrottleQueue()) })
@@ -247,7 +256,8 @@ func (tx *transactions) beginAttempt(t *transaction) {
 	tx.attempts[t.attempt] = t
 }
 
-// suspend notes that the call is in no list until an event of the running attempt, and returns that attempt.
+// suspend notes that the call is in none of the shard's queues, so that only the running attempt can resume it. It
+// returns the number of that attempt.
 func (t *transaction) suspend() (attempt uint64) {
 	c := t.call
 	t.suspended = true
@@ -302,7 +312,7 @@ func (tx *transactions) prepare(c *call, participants []*participant) {
 	attempt, home := t.suspend(), shardHost{s.activation}
 	home.inBackground(timeout, func(ctx context.Context) func() {
 		s.rt.sendHolds(ctx, ops)
-		if home.Ended() { // each of these holds would keep its lock queue waiting until it asks
+		if home.Ended() { // otherwise these grains would stay locked until their shards ask for the outcome
 			s.rt.sendHolds(ctx, txn.FinishRequests(false, txn.GrantedHolds(ops)...))
 		}
 		return func() { tx.prepared(t, attempt, participants, ops) }
@@ -348,7 +358,7 @@ func (tx *transactions) prepared(t *transaction, attempt uint64, participants []
 	for _, p := range participants {
 		s.holds.requestEnded(p.id.ThrottleQueue())
 	}
-	if t.attempt != attempt { // the call has failed; its holds ask for their outcome
+	if t.attempt != attempt { // the call has failed; the participants will ask for the outcome
 		return
 	}
 	c := t.call
@@ -440,7 +450,7 @@ func (t *transaction) endAttempt() (holds []*storev1.DecidedHold) {
 }
 
 // abort ends the running attempt, if there is one, without a decision. It does not wait for the holds to
-// end, because a hold that is not told asks.
+// end, because a participant that misses the request asks for the outcome.
 func (t *transaction) abort() {
 	holds := t.endAttempt()
 	if len(holds) == 0 || t.home.shard.rt.life.stopping.Load() {
@@ -451,7 +461,7 @@ func (t *transaction) abort() {
 	rt.inBackground(readTimeout, func(ctx context.Context) { rt.sendHolds(ctx, ops) })
 }
 
-// endAttempts aborts all attempts, and passes the calls that are in no list to a function.
+// endAttempts aborts all attempts, and passes the suspended calls to a function.
 func (tx *transactions) endAttempts(handle func(*call)) {
 	for _, t := range tx.attempts {
 		wasSuspended := t.suspended

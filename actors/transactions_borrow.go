@@ -8,7 +8,8 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// A transaction that cannot borrow its shards at once takes a wait, during which its call is in no list:
+// A deciding turn borrows the shards of its participants (see transactions_joint.go), but a turn must not block. If
+// it cannot have a shard or a grain at once, the transaction is suspended, and a borrowWait waits on its behalf:
 //
 //   - If a shard is busy, a goroutine queues for the shards one after another, and keeps each that it gets. A node
 //     has only one such goroutine at a time. Nothing else waits for a shard while it has one, so there is no deadlock.
@@ -46,16 +47,17 @@ func (needed tables) missing(s *shard, g *grain) bool {
 	return (needed.receipts && s.dedup.mayBePurging(g)) || loads
 }
 
-// borrowWait is one wait. It may touch its transaction's mutable fields only while it runs the home.
+// borrowWait is one wait of a suspended transaction for busy shards or for a grain. It may touch the transaction's
+// mutable fields only while its goroutine runs the home.
 type borrowWait struct {
 	txn     *transaction
 	attempt uint64
 
 	// These fields describe the wait for a grain.
 	needed   tables
-	queueAs  *storev1.Attempt // in the grain's lock queue
+	queueAs  *storev1.Attempt // decides the position in the grain's lock queue
 	limit    int64            // the transaction's deadline
-	borrowed bool             // the grain's shard has been lent to the wait
+	borrowed bool             // the wait has ended by borrowing the grain's shard
 }
 
 func (tx *transactions) beginBorrowWait(t *transaction) *borrowWait {
@@ -110,7 +112,8 @@ func (tx *transactions) awaitGrain(c *call, p *participant) {
 	t, o := c.txn, p.shard
 	w := tx.beginBorrowWait(t)
 	w.needed = tablesOf(c, p)
-	// It does not keep its age. It would be woken by the end of each hold, until it has used up its waits.
+	// The transaction queues as if it had just begun. With its real age, it would be first in the lock queue, and the
+	// end of each hold would wake it until it reached maxBorrowWaits.
 	w.queueAs = t.describe()
 	w.queueAs.BeganMs = txn.EffectiveStart(o.now(), false)
 	w.turn(o, nil, o.newWork(p.kindIndex, p.id.Key, w, w))
@@ -142,7 +145,7 @@ func (w *borrowWait) turn(s *shard, _ *grain, c *call) {
 	}
 }
 
-// Completed implements Completer. The wait has failed unless it has ended with a loan.
+// Completed implements Completer. The wait has failed unless it has borrowed the grain's shard.
 func (w *borrowWait) Completed(uint64, error) {
 	if !w.borrowed {
 		w.fail()
@@ -178,13 +181,13 @@ func (w *borrowWait) resume(shards []*shard) {
 	finished := false
 	defer home.box.unwind(&finished)
 	home.clock.begin()
-	t.call.granted = true // it has had a processor, and would lose its shards while it waits for another
+	t.call.granted = true // if it waited for a processor again, it would lose the borrowed shards
 	t.withBorrowed(home, func() { home.handle(t.call) })
 	finished = true
 	home.giveBack()
 }
 
-// fail gives the call its turn, in which it uses holds. Any goroutine may call it.
+// fail makes the transaction fall back to holds. Any goroutine may call it.
 func (w *borrowWait) fail() {
 	t, home := w.txn, w.txn.homeShard
 	home.box.post(func() {

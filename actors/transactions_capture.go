@@ -12,9 +12,10 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// The steps of a transaction on one grain are captured: they run on a copy of the state, and their other
-// effects are encoded. Adopting the copy and those effects runs none of the program's code, so it cannot
-// fail. A hold also encodes the copy, so that it can be adopted after a restart with another program.
+// A capture runs the steps of a transaction on one grain without changing that grain: the handlers get a copy of
+// the state, and their other effects are encoded. If the transaction commits, the grain adopts the capture, which
+// means that the copy becomes its state and the effects are applied. Adopting runs none of the program's code, so
+// it cannot fail. A hold also encodes the copy, so that it can be adopted after a restart with another program.
 
 const (
 	// maxEffectBytes limits the effects of one hold, and those of a deciding turn together.
@@ -28,7 +29,7 @@ const (
 type capture struct {
 	steps     []*Step
 	firstStep [1]*Step // saves steps an allocation
-	// id and places identify the steps: the transaction's ID, and the index of each among all steps.
+	// id and stepIndexes identify the steps: the transaction's ID, and the index of each among all steps.
 	id          string
 	stepIndexes []uint32
 
@@ -44,7 +45,7 @@ type capture struct {
 	transient bool
 }
 
-// introduce describes a step to its turn.
+// introduce gives a Turn the identity of the ith step, and says whether that step only reads.
 func (k *capture) introduce(t *Turn, i int) {
 	t.ReadOnly = k.steps[i].ReadOnly
 	t.Identity = kind.Identity{Of: k.id, Number: uint64(k.stepIndexes[i])}
@@ -207,7 +208,7 @@ func (tx *transactions) runningStep() *Step {
 	return tx.running.steps[tx.step]
 }
 
-// introduce describes the running step to its turn, if there is one.
+// introduce calls capture.introduce for the running step, if there is one.
 func (tx *transactions) introduce(t *Turn) {
 	if tx.running != nil {
 		tx.running.introduce(t, tx.step)

@@ -8,14 +8,18 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A transaction needs no holds if this node serves all its shards. Its deciding turn then borrows the other shards,
-// which means that its goroutine is their runner too. It treats their grains like those of the home, and joins the
-// next commits of all those shards (gate.go). The caller waits for one commit, and no grain waits at all.
+// A transaction needs no two-phase commit if this node serves all its shards. Its deciding turn then borrows the
+// other shards: the goroutine that runs the home also becomes the only one that may run them. The turn treats their
+// grains like those of the home, and ties the next commits of all those shards into a joint, which the store writes
+// all or none (see package commit). The caller waits for one commit, and no grain stays locked after the turn.
 //
-// A turn never waits. If a shard is busy or a grain is not ready, the turn gives back all shards, and the transaction
-// takes a wait (transactions_borrow.go). Whatever could make one shard harm the others makes it use holds.
+// A turn never blocks. If a shard is busy or a grain is not ready, the turn gives back all shards, and the
+// transaction waits outside it (transactions_borrow.go). The transaction falls back to holds if one shard could
+// delay the others or fail their commits, for example because its handlers take long or its last commit was
+// refused.
 
-// longHandler is the mean time of a kind's handlers from which they should not keep several shards waiting.
+// longHandler is the mean duration of a kind's handlers from which its transactions use holds, because a handler in
+// a deciding turn blocks all borrowed shards.
 const longHandler = time.Millisecond
 
 // mayBorrow reports whether a new transaction should try to do without holds. Any goroutine may call it.

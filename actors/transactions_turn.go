@@ -9,11 +9,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A transaction is decided in one turn of its home. That turn captures the steps on all grains that have no
-// hold, and adopts them only if all have succeeded. Those grains are in the home, or in the shards that the turn has
-// borrowed and joined. A commit starts between turns and takes all dirty states, so the store gets either all or none
-// of those changes, with the stored result and the decision. The reply is sent once every state that the steps have
-// read or changed is durable.
+// A transaction is decided in one turn of its home, the deciding turn. That turn runs the steps of all participants
+// that have no hold on copies of their states (transactions_capture.go), and applies the effects only if all steps
+// have succeeded. Those participants are in the home, or in borrowed shards (transactions_joint.go).
+//
+// A commit starts between turns and takes all dirty states, so the store gets either all or none of those changes,
+// together with the stored result and the decision to commit the holds. The reply is sent once every state that the
+// steps have read or changed is durable.
 
 // turn lets a transaction advance. own is the grain that stores the result under the call's idempotency key,
 // or nil. Each turn looks for a stored result again, because a retry may have overtaken the call.
@@ -73,7 +75,7 @@ func (c *call) callsInHome() bool {
 	return false
 }
 
-// begin gives a transaction its age, its deadline and its ID.
+// begin gives a transaction its start time, its deadline and its ID.
 func (tx *transactions) begin(c *call) {
 	s, t := tx.shard, c.txn
 	t.call, t.began = c, s.now()
@@ -178,7 +180,7 @@ func (t *transaction) gatherResults(c *call) {
 	}
 }
 
-// commit adopts the captures, and decides the holds. It returns the flag dirty if the
+// commit applies the captures to their grains, and records the decision to commit the holds. It returns the flag dirty if the
 // reply must wait for a decision.
 func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn

@@ -30,17 +30,17 @@ func (wt *waits) awaitedGrains() []*grain {
 	return wt.parked.grains
 }
 
-// runsSlowHandler reports whether a grain is busy for another reason than a miss.
+// runsSlowHandler reports whether a grain is busy with a slow handler, as opposed to a kind.Rerun.
 func (*waits) runsSlowHandler(g *grain) bool { return g.is(busy) && !g.extra.slow.rerun }
 
 // anySlow reports whether a slow handler is running. Any goroutine may call it.
 func (wt *waits) anySlow() bool { return wt.slow.n.Load() > 0 }
 
-// overdue reports whether a parked call's deadline has passed, or its patience has ended. The argument is
+// overdue reports whether a parked call's deadline has passed, or its wait for a change has timed out. The argument is
 // the current time, measured since clockOrigin. Any goroutine may call overdue.
 func (wt *waits) overdue(now int64) bool {
 	return wt.parked.byDeadline.Passed(now) || wt.shard.clock.reached(wt.nextDue())
 }
 
-// nextDue returns the time at which the patience of a call ends, by the shard's clock, or 0.
+// nextDue returns the time at which the next wait for a change times out, by the shard's clock, or 0.
 func (wt *waits) nextDue() int64 { return wt.parked.byTimeout.Next() }

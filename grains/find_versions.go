@@ -96,7 +96,7 @@ type stateReader struct {
 	states versions // has the upgrades that the program has declared for the type
 	// own lists the versions of the type. It is empty if the program does not say.
 	own []uint32
-	// indexVersion is as in history.
+	// indexVersion is as in stateVersions.
 	indexVersion uint32
 }
 

@@ -1,4 +1,6 @@
 // Package catalog finds the kinds of a node by their names and aliases.
+//
+// It is tested through the runtime, by the tests of renamed and unknown kinds in packages actors and grains.
 package catalog
 
 import (

@@ -32,9 +32,10 @@
 //
 // # The sweep
 //
-// Clearing a collection only ends its generation, and trimming a feed only shortens its length.
-// The same commit stores the range of keys that has become garbage. The sweep deletes such a range
-// in the background, but first waits for all forks that began before the range became garbage.
+// The stored keys of a collection's entries include a number, its generation. Clearing a collection only ends its generation, and trimming a feed only shortens its length. The same commit
+// stores the range of keys that has become garbage. A [Sweep] deletes such a range in the background, one bounded
+// batch per commit, but first waits for all forks that began before the range became garbage. The ranges are
+// stored, so each activation continues where the previous one stopped.
 //
 // A feed with subscribers keeps the trimmed entries whose sequence numbers are at least
 // record.Head.Needed. Only kind.Feed.Read returns such an entry. The entry becomes garbage when
@@ -45,11 +46,4 @@
 // A [Shard] may be used only from its shard's turn. The mutex of a Grain guards its heads, its
 // pages and the overlays of its forks. That mutex is never held during I/O or while the user's
 // code runs, and is acquired before the mutex of the Cache.
-//
-// # Sweep
-//
-// [Sweep] deletes the entries of cleared, trimmed and deleted collections.
-//
-// The sweep deletes one bounded page of entries per commit. The ranges to delete are listed in the store, so
-// each activation continues where the previous activation stopped.
 package collection

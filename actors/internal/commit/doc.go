@@ -14,13 +14,15 @@
 //	wait     With a shared store, it may linger for the callers that it has just answered. With a store
 //	         that is not durable, it pauses until the next interval.
 //
+// A lane is the set of shards on one server of the store. Each lane has its own committer; see [Lanes].
+//
 // With many shards, most writes are alone in their shard, so a shard must cost little more than its
 // records. An idle source therefore encodes its commit during Collect, into the committer's [Buffer].
 // The committer never waits for a busy source, which submits its commit later, from its own buffer.
 //
 // # Joints
 //
-// [Join] ties the next commits of several sources together. Each of them submits its commit through its
+// A joint is the next commits of several sources, which the store must write all or none. [Join] forms one. Each of them submits its commit through its
 // [Member], and the committer keeps those commits until it has all of them. No other commit waits meanwhile.
 // The file joint.go describes the states of a joint.
 //

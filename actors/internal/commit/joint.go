@@ -13,7 +13,7 @@ import (
 //	  └────────┴──────► broken: each of its commits is refused with storage.ErrJoint
 //
 // The first commit that is submitted closes the joint, because that source's later changes belong to another
-// commit. The other members then owe their commits, and can join nothing until they have submitted them. A member
+// commit. The other members must then submit their commits before they can join again. A member
 // that discards its changes breaks the joint, and so does one that keeps the others waiting for too long.
 //
 // A closed joint may wait for a member whose previous commit has no verdict yet. That commit was submitted before
@@ -29,12 +29,12 @@ type joint struct {
 	// commits has those that have been submitted. Invariant: empty unless the joint is closed and not broken.
 	commits []Commit
 
-	// behind counts the members whose previous commit has no verdict yet. If the joint were closed now, they
-	// could take part in no transaction until that verdict. The other members therefore let the committer pass
-	// them over, but only until the first such verdict, which sets overdue.
+	// behind counts the members whose previous commit has no verdict yet. If the joint were closed now, they could
+	// take part in no transaction until that verdict. The other members therefore defer their commits, but only until
+	// the first such verdict, which sets overdue.
 	behind  int
 	overdue bool
-	// deferred has the sources that were passed over. Invariant: empty if the joint is closed or overdue.
+	// deferred has the sources that have deferred their commits. Invariant: empty if the joint is closed or overdue.
 	deferred []Source
 }
 
@@ -70,7 +70,7 @@ const (
 	// Joined means that the sources are in one joint. Each must submit its next commit through its Member,
 	// even without records, or else call [Member.Leave].
 	Joined JoinResult = iota
-	// Closed means that nothing has changed, because a source owes its commit to a closed joint.
+	// Closed means that nothing has changed, because a source has yet to submit its commit to a closed joint.
 	Closed
 	// DifferentLanes means that nothing has changed, because the sources are in different lanes.
 	DifferentLanes
@@ -141,7 +141,7 @@ func (j *joint) absorb(other *joint) {
 	j.overdue = j.overdue || other.overdue
 }
 
-// announceDeferred announces the sources that were passed over. k.mu must be held.
+// announceDeferred announces the sources that have deferred their commits. k.mu must be held.
 func (k *Committer) announceDeferred(j *joint) {
 	k.announced = append(k.announced, j.deferred...)
 	j.deferred = nil

@@ -1,4 +1,11 @@
-// Package epochs raises and confirms the epochs of shards, and chooses them after a restore or an import.
+// Package epochs has the two mechanisms that keep a shard's former owner from serving it.
+//
+// An epoch numbers a period of ownership, and the store rejects the commits of earlier epochs. A [Raiser] raises
+// the epochs of shards, and a [Confirmer] asks the store whether they are still current. A lease lets the owner
+// reply without asking, until the time in its [LeaseTerm]. The clock for leases keeps running while the machine is
+// suspended.
+//
+// # Epochs after a restore or an import
 //
 // Fencing tokens and versions carry their shard's epoch in their upper 32 bits, so tokens and
 // versions increase as long as epochs do. A restored store cannot know which epochs the lost store
@@ -12,10 +19,4 @@
 // ceiling. A restore sets the epoch just above the ceiling, and the store stays closed until the
 // ceiling has caught up ([Revive]). The ceiling does not depend on any store's history, so no
 // sequence of imports and restores can push epochs further and further ahead of the clock.
-//
-// # Leases
-//
-// [LeaseTerm] decides whether a shard's lease still allows it to reply.
-//
-// All times are readings of the clock for leases, which keeps running while the machine is suspended.
 package epochs

@@ -3,11 +3,7 @@
 //
 // # Sessions
 //
-// [Session] holds the results that a shard keeps for one client, so that a retried
-// operation gets its first result instead of running twice. It is part of Quern's engine;
-// programs do not import it.
-//
-// A client numbers its operations, and the shard keeps the result of each number in a [Window]. A
+// A client numbers its operations within a [Session], and the shard keeps the result of each number in a [Window]. A
 // number is settled once the client has received its result and will not retry it. The client
 // reports its settled numbers with later operations, and the shard then drops the result. These
 // results are the completion records of RIFL (Lee, Park, Kejriwal, Matsushita and Ousterhout,
@@ -18,14 +14,11 @@
 //
 // # Idempotency keys
 //
-// [ResultReader] reads the stored results of a grain's idempotency keys, a page at a time.
+// The result of a call with an idempotency key is a record beside its grain, which package actors writes and looks
+// up (dedup.go). The grain's [Filter] proves that most new keys are new, which saves that lookup.
 //
-// A page says which results are due for deletion, and what a purge leaves of the others. A result that belongs
-// to a message is due only once that message is known to be gone. The reader changes nothing in its own shard.
-// A grain's [ResultTimers] and its [ScanPace] say when its pages are read.
-//
-// # Filter
-//
-// [Filter] proves that most new idempotency keys are new, without a read of the store.
-// The package is part of Quern's engine; programs do not import it.
+// A scan of the grain's results builds the filter, deletes the expired results, and erases the others after a
+// purge. [ResultReader] reads them a page at a time, and changes nothing in its own shard: each [ResultPage] says
+// what to delete or erase. A result that belongs to a message is deleted only once that message is known to be
+// gone. [ResultTimers] and [ScanPace] decide when the pages are read.
 package idempotency

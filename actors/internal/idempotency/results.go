@@ -147,3 +147,74 @@ func (r *ResultReader) inquire(ctx context.Context, pages []ResultPage) {
 		}
 	}
 }
+
+const (
+	// recordsPerLookup is about how many records a scan reads in the time of one lookup.
+	recordsPerLookup = 16
+	// firstPage is the size of the first page, for which three lookups pay. A grain that gets fewer calls
+	// before it is evicted would never use a filter.
+	firstPage = 3 * recordsPerLookup
+)
+
+// A ScanPace limits a scan that only builds a filter. Each lookup that the filter would have saved pays for
+// some records, so the scan at most doubles the cost of the lookups, however many results a grain has.
+// The zero value belongs to a grain that has had no lookup.
+type ScanPace struct {
+	credit int // the records that have been paid for, but not read
+	read   int // the records that have been read
+}
+
+// LookedUp notes a lookup.
+func (p *ScanPace) LookedUp() { p.credit += recordsPerLookup }
+
+// Due reports whether the next page has been paid for. Starting a page has a cost of its own, so the pages
+// double until they have the given size.
+func (p *ScanPace) Due(fullPage int) bool { return p.credit >= min(max(firstPage, p.read), fullPage) }
+
+// Limit returns the number of records that the next page may have, which is positive.
+func (p *ScanPace) Limit() int { return max(1, p.credit) }
+
+// Read notes the records of a page.
+func (p *ScanPace) Read(records int) {
+	p.credit = max(0, p.credit-records)
+	p.read += records
+}
+
+// loadableBytes is the total size of the results that a grain of an earlier release keeps at most.
+const loadableBytes = 16 << 20
+
+// A ResultTally holds the number, total size and age of a set of stored results.
+type ResultTally struct {
+	Count, Bytes int
+	Oldest       int64 // the time of the oldest result, or 0 if there is no result
+}
+
+// Add counts a result that was stored at the given time.
+func (n *ResultTally) Add(at int64, bytes int) {
+	n.Count++
+	n.Bytes += bytes
+	n.Oldest = host.Earlier(n.Oldest, at)
+}
+
+// Remove takes out a result. The field Oldest remains a lower bound.
+func (n *ResultTally) Remove(bytes int) {
+	n.Count = max(0, n.Count-1)
+	n.Bytes = max(0, n.Bytes-bytes)
+}
+
+// Include raises the tally to another tally of the same results. Both may be incomplete.
+func (n *ResultTally) Include(other ResultTally) {
+	n.Count = max(n.Count, other.Count)
+	n.Bytes = max(n.Bytes, other.Bytes)
+	n.Oldest = host.Earlier(n.Oldest, other.Oldest)
+}
+
+// Reaches reports whether the results have reached the limits of earlier releases, which keep the given
+// number of results.
+func (n *ResultTally) Reaches(limit int) bool { return n.Count >= limit || n.Bytes >= loadableBytes }
+
+// FarExceeds reports whether the results exceed those limits by more than an eighth. This margin lets
+// calls continue while the cluster records the feature that lifts the limits, or while a scan makes room.
+func (n *ResultTally) FarExceeds(limit int) bool {
+	return n.Count > limit+limit/8 || n.Bytes > loadableBytes+loadableBytes/8
+}

@@ -1,8 +1,6 @@
-// Package indexing writes the indexes of kinds. Package query reads them.
-//
-// # Passes
-//
-// [Passes] builds indexes and migrates values, by visiting the stored grains of a shard.
+// Package indexing writes the indexes of kinds, which package query reads. Each write of a grain updates that
+// grain's index entries ([Entries]). For the grains that were stored before an index was declared, a pass visits
+// all stored grains of the kind in a shard ([Passes]). Passes also migrate values to new versions.
 //
 // # Markers
 //
@@ -29,6 +27,6 @@
 //
 // [Entries] keeps the index entries of a resident grain equal to those of its state.
 //
-// The envelope of a stored state lists the grain's entries. A turn only says which envelope the grain should have.
+// The header of a stored state, its envelope, lists the grain's entries. A turn only says which envelope the grain should have.
 // The next commit then writes the difference from the stored one, however many turns have run meanwhile.
 package indexing

@@ -14,7 +14,7 @@ import (
 )
 
 // Entries holds the index entries of a grain, and is discarded with that grain. The zero value has no entries. So
-// does a nil Listing, on which the methods that change nothing may be called. Only the shard's turn may use it.
+// does a nil *Entries, on which the methods that change nothing may be called. Only the shard's turn may use it.
 //
 // Invariant: the two envelopes are equal unless the grain is dirty. Their entries are never modified.
 type Entries struct {
@@ -27,7 +27,7 @@ type Entries struct {
 // the order in which the changes become visible, on which the cursors of followers rely.
 const nextChange = math.MaxUint64
 
-// NewEntries returns the listing of a grain that has just been loaded. It does not retain the envelope's memory.
+// NewEntries returns the entries of a grain that has just been loaded. It does not retain the envelope's memory.
 func NewEntries(stored record.Envelope) *Entries {
 	stored = stored.Clone()
 	return &Entries{stored: stored, wanted: stored}
@@ -40,9 +40,9 @@ func (l *Entries) current() record.Envelope {
 	return l.wanted
 }
 
-// Bytes estimates the memory of the listing.
+// Bytes estimates the memory of l.
 func (l *Entries) Bytes() int {
-	const fixed = 250 // the listing and the grain's extra
+	const fixed = 250 // the struct and the grain's extra
 	if l == nil {
 		return 0
 	}
@@ -60,7 +60,7 @@ func (l *Entries) Expires() int64 {
 // StoredChange returns the number of the latest change whose commit has started. l must not be nil.
 func (l *Entries) StoredChange() uint64 { return l.stored.Change }
 
-// WithHold returns the envelope for a grain that has a hold, with the entries that the hold promises. The arguments
+// WithHold returns the envelope for a grain that has a hold, with the entries that the grain has if the hold commits. The arguments
 // are the hold and its encoded form, or nil if the hold has ended.
 func (l *Entries) WithHold(hold *storev1.Hold, encoded []byte) record.Envelope {
 	e, found := l.current(), hold.GetEffects().GetListing()

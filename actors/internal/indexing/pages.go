@@ -24,7 +24,7 @@ const (
 	// slotTimeout, because it may be waiting for a slow handler.
 	nodePages   = 2
 	slotTimeout = time.Second
-	// While the node serves calls, a slot rests slotRest times as long as its last page took.
+	// While the node serves calls, a slot stays unused for slotRest times as long as its last page took.
 	slotRest = 4
 	// lastRetry is the longest pause before a visit that has failed is repeated.
 	lastRetry = time.Minute

@@ -13,10 +13,11 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// Nothing tells a node that its store is an earlier copy, such as the snapshot of a disk. But a follower of
-// the lost copy has a number that this copy has never committed. Each activation therefore closes the span
-// of its predecessor at the highest change that the store has, and opens its own; see record.Span. The
-// spans are stored with the marker, and so no later than the activation's first change.
+// A span is the range of change numbers that one activation has committed; see record.Span. Spans reveal that a
+// store has been replaced with an earlier copy, such as the snapshot of a disk: a follower of the lost store then
+// presents a number that is in no span. Each activation closes the span of its predecessor at the highest change
+// that the store has, and opens its own. The spans are stored with the marker, and so no later than the
+// activation's first change.
 
 // spans holds the spans of one kind.
 type spans struct {

@@ -7,10 +7,10 @@
 //
 // The runtime embeds the Inspector, so the Inspector's methods are also those of the runtime.
 //
-// # Shapes
+// The type check also finds the shapes (descriptions of a kind's types) that the store lacks, and leaves them in
+// [Unrecorded]. A node can write only to its own shards, so a [ShapeWriter] adds them to the node's first commit,
+// in whichever shard that is.
 //
-// [ShapeWriter] stores the shapes of a node's kinds, if the store lacks them.
-//
-// The type check leaves those records in the node's [inspect.Unrecorded]. A node can write only to its own shards,
-// so the records join its first commit, in whichever shard that is.
+// Most tests of this package need a runtime that writes the records. They are in internal/test/data, internal/node
+// and grains.
 package inspect

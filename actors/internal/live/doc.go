@@ -1,16 +1,16 @@
-// Package live tells watchers and followers about changes.
+// Package live tells watchers and followers about changes, in one of two ways. The clients of user-defined kinds
+// send polls, which a [Hub] answers by running reads. Built-in kinds publish events instead, through [Topics].
+//
+// The tests of polls need a runtime, and are in grains/live_test.go and internal/node/follow_test.go.
 //
 // # Polls
-//
-// [Hub] holds the polls of a node's watchers and followers, and runs the reads that answer
-// them. It is part of Quern's engine; programs do not import it.
 //
 // A poll asks for the reply of a read, as soon as that reply differs from the one that the client
 // has. A waiting poll needs no goroutine. Every reply comes straight from an ordinary read, which
 // has passed the output gate and the lease check. The package keeps no replies and knows nothing of
 // feeds: a follower polls the read that returns the entries after its cursor.
 //
-// # Topics and queries
+// # Sharing reads among polls
 //
 // The watchers of a grain share a topic. Its followers share a second topic, so they never wait for
 // the user's read methods. Each change of the grain gives its topics a new version. The polls of a
@@ -41,14 +41,12 @@
 // Each shard has a [Table], whose mutex guards all of its topics, queries and polls. The mutex is
 // never held while a read is submitted or a poll is completed.
 //
-// # Topics
-//
-// [Topics] carries the events of watched keys from a shard to their watchers.
+// # Events of built-in kinds
 //
 // A watched key has a [Topic], which holds only its latest event. Each watcher remembers the last event that it
 // has seen, and fetches the latest one. A slow watcher therefore costs nothing until it is ready again. The shard's
 // turn only stores an event. A [Notifier] wakes the watchers on another goroutine, so the cost for the turn does not
 // depend on their number.
 //
-// The [Topics] of an activation counts its watchers, and keeps the events that may not be published yet.
+// The [Topics] of each activation counts its watchers, and keeps the events that may not be published yet.
 package live

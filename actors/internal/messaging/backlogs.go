@@ -6,8 +6,10 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/quern-io/quern/internal/kind"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Backlog describes a grain at which many messages wait.
@@ -95,4 +97,101 @@ func (b *Backlogs) Largest(limit int) []Backlog {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
 	})
 	return all[:min(len(all), limit)]
+}
+
+// A node learns of the backlogs on other nodes from the responses to its deliveries. It then refuses the calls
+// that would cause further deliveries, so it has to ask whether a backlog has gone.
+
+const (
+	// askEvery is the time since its last response after which a shard is asked about its backlogs.
+	askEvery = time.Second
+	// remoteBacklogTTL is the time since its last response after which a shard's backlogs are forgotten.
+	remoteBacklogTTL = 5 * time.Second
+	// maxResponseBacklogs limits the backlogs in one response.
+	maxResponseBacklogs = 1000
+)
+
+// Slowing returns the backlogs that slow their senders, in the shards for which the function returns true.
+func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBacklog) {
+	if b.Len() == 0 {
+		return nil
+	}
+	b.mu.RLock()
+	defer b.mu.RUnlock()
+	for at, one := range b.grains {
+		if one.Slows && len(all) < maxResponseBacklogs && in(one.Shard) {
+			all = append(all, &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Messages: uint32(one.Messages)})
+		}
+	}
+	return all
+}
+
+// RemoteBacklogs is a node's table of the grains on other nodes that slow their senders. The zero value is an
+// empty table. Its methods may be called concurrently.
+type RemoteBacklogs struct {
+	n atomic.Int32 // the size of the table, which is usually 0
+
+	mu     sync.RWMutex
+	shards map[uint32]*remoteShard
+}
+
+type remoteShard struct {
+	messages     map[kind.Address]int // by the stored name of the kind
+	heard, asked time.Time
+}
+
+// Len returns the number of shards that have such grains, without locking the table.
+func (r *RemoteBacklogs) Len() int { return int(r.n.Load()) }
+
+// Update replaces a shard's backlogs with those in a response. It ignores the backlogs of other shards.
+func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
+	if len(told) == 0 && r.Len() == 0 {
+		return
+	}
+	now := time.Now()
+	news := &remoteShard{messages: make(map[kind.Address]int), heard: now, asked: now}
+	for _, one := range told {
+		if one.GetShard() == shard {
+			news.messages[kind.Address{Kind: one.GetKind(), Key: one.GetKey()}] = int(one.GetMessages())
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.shards == nil {
+		r.shards = make(map[uint32]*remoteShard)
+	}
+	r.shards[shard] = news
+	if len(news.messages) == 0 {
+		delete(r.shards, shard)
+	}
+	r.n.Store(int32(len(r.shards)))
+}
+
+// Messages returns the size of a grain's backlog, or 0 if the grain is not in the table.
+func (r *RemoteBacklogs) Messages(shard uint32, at kind.Address) int {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	if s := r.shards[shard]; s != nil {
+		return s.messages[at]
+	}
+	return 0
+}
+
+// Due returns the shards that the caller must ask now, and forgets those that have stopped responding.
+func (r *RemoteBacklogs) Due() (shards []uint32) {
+	if r.Len() == 0 {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for shard, s := range r.shards {
+		if time.Since(s.heard) >= remoteBacklogTTL {
+			delete(r.shards, shard)
+		} else if time.Since(s.asked) >= askEvery {
+			s.asked = time.Now()
+			shards = append(shards, shard)
+		}
+	}
+	r.n.Store(int32(len(r.shards)))
+	return shards
 }

@@ -1,5 +1,8 @@
 // Package messaging has the queues of the messages between grains, and monitors the messages that fail or pile up.
 //
+// A message to another shard waits in the [Outbox] of its sender's shard, and then in the inbox of its receiver.
+// Package actors has the inboxes (mail*.go), each of which keeps its reminders and tasks in a [Schedule].
+//
 // # Outbox
 //
 // [Outbox] keeps a shard's messages to other shards until those shards have stored them.
@@ -20,7 +23,7 @@
 //
 // If the store is not durable, messages do not wait for their commit, and a rollback does not remove them.
 //
-// The package does not look into messages. Their type is the parameter M.
+// The outbox does not look into messages. Their type is the parameter M.
 //
 // # Scheduled messages
 //
@@ -32,8 +35,12 @@
 //
 // # Failed messages
 //
-// [FailedMessages] tracks which grains have a stored message that has failed or was refused.
+// Each activation has a table, [FailedMessages], of the grains with a stored message that has failed or was
+// refused. A survey, which is one scan of the shard's inboxes, fills the table, and each commit keeps it up to
+// date. The [Monitor] runs the surveys, and reports on the tables of all shards.
 //
-// Each activation has a [FailedMessages] of such grains. A survey of the shard's inboxes fills the table, and each
-// commit keeps it up to date. The [Monitor] runs the surveys, and reports on the tables of all shards.
+// # Backlogs and runaways
+//
+// [Backlogs] and [RemoteBacklogs] list the inboxes that are filling up, on this node and on others, so that their
+// senders can be slowed. [Runaways] records the grains whose messages keep causing further messages.
 package messaging

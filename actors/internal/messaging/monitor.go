@@ -97,7 +97,7 @@ func (n *Monitor) Report(ctx context.Context, out *quernv1.NodeActivity) {
 	}
 }
 
-// mostRecent sorts the entries, latest first, and returns at most Listed of them.
+// mostRecent sorts the entries, latest first, and returns at most MaxListed of them.
 func mostRecent(entries []entry) []entry {
 	slices.SortFunc(entries, func(x, y entry) int {
 		return cmp.Or(cmp.Compare(y.at, x.at), cmp.Compare(x.grain.Key, y.grain.Key), cmp.Compare(x.grain.Kind, y.grain.Kind))

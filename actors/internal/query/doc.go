@@ -1,11 +1,6 @@
 // Package query answers lists, index queries, totals and exports from the stored records, without turns.
 //
-// # Scans
-//
-// [Scanner] lists, finds, exports and compares keys by reading the records of all shards. It is
-// part of Quern's engine; programs do not import it.
-//
-// A scan runs no turns and loads no grains, so it works on any node, regardless of which nodes own
+// A [Scanner] reads the records of all shards. It loads no grains, so it works on any node, regardless of which nodes own
 // the shards. A scan sees only what has been committed; the caller must flush first if the store
 // can lag behind acknowledged writes.
 //
@@ -18,12 +13,9 @@
 //
 // # Queries
 //
-// A page of an index is merged in the same way. A query reads each shard's marker before its entries, and
+// A page of an index is merged in the same way. A shard's marker says which of its indexes are complete. A query reads it before its entries, and
 // again with the states, so it fails instead of missing a grain while the index is built or removed. It
 // drops an entry that the state's envelope does not list any more.
-//
-// A total checks the markers in the same way, including that of the index kind.Held, which earlier releases do not
-// maintain. It reads the states of only those grains that transactions hold; see package query.
 //
 // # Consistency of an export
 //
@@ -61,7 +53,9 @@
 //
 // # Totals
 //
-// [Tally] counts the entries of an index, and adds up one of their fields.
+// A total counts the entries of an index, and adds up one of their fields, in a [Tally]. It checks the markers as a
+// query does, including that of the index kind.Held, which earlier releases do not maintain. It reads the states of
+// only those grains that transactions hold.
 //
 // Each grain must count exactly once, although its entries move while they are read. So a tally takes the keys that a
 // shard had at one moment (storage.KeyScanner). At that moment, a grain that a transaction holds has the entries of
@@ -70,8 +64,11 @@
 //
 // # Stores that are not shared
 //
-// [OwnerReader] reads the records of each shard from the node that owns it.
+// With a durable store, every node can read all records. In a cluster that keeps its states in memory, only a
+// shard's owner has the shard's records, so an [OwnerReader] fetches them from there.
 //
-// With a durable store, every node can read all records. In a cluster that keeps its states in memory, only
-// a shard's owner has the shard's records, so lists, exports and comparisons fetch them from there.
+// # Tests
+//
+// Queries, changes and exports are mostly tested with a runtime that writes the records, in internal/test/data. The
+// test of OwnerReader is in actors/records_test.go.
 package query

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"errors"
+	"slices"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -180,4 +181,30 @@ func ParseGarbage(key, value []byte) (number uint64, r Range, ok bool) {
 		return 0, Range{}, false
 	}
 	return binary.BigEndian.Uint64(key[1:]), r, true
+}
+
+// HasEntries reports whether any of a grain's collections has an entry.
+func HasEntries(heads []Head) bool {
+	return slices.ContainsFunc(heads, func(h Head) bool { return h.HasStored() })
+}
+
+// SameCounts reports whether an import would leave the lengths and sequence numbers of a grain's
+// collections as they are. The imported lengths include the entries that are kept for subscribers.
+// An import does not lower the sequence number of an empty feed.
+func SameCounts(stored, imported []Head) bool {
+	for _, h := range stored {
+		if h.HasStored() && !slices.ContainsFunc(imported, func(in Head) bool { return in.Collection == h.Collection }) {
+			return false
+		}
+	}
+	for _, in := range imported {
+		var h Head
+		if at := slices.IndexFunc(stored, func(h Head) bool { return h.Collection == in.Collection }); at >= 0 {
+			h = stored[at].Stored()
+		}
+		if h.Len != in.Len || h.Last < in.Last || (h.Last > in.Last && in.Len > 0) {
+			return false
+		}
+	}
+	return true
 }

@@ -46,11 +46,4 @@
 //
 // Keys and values are a stored format that released versions read, so their encodings must not
 // change.
-//
-// # Fencing tokens
-//
-// The file fencing.go has the rules by which a grain remembers the highest fencing token of each lock.
-//
-// The functions never modify a slice of marks, so a turn can be undone by keeping the old slice. Times are in
-// Unix milliseconds.
 package record

@@ -1,19 +1,10 @@
 // Package resident finds the grains that a shard has in memory, and limits their number and size.
 //
-// # Table
-//
-// [Table] finds items by their keys, in a hash table that can be prefetched.
-// The package is part of Quern's engine; programs do not import it.
-//
-// Unlike a Go map, the table reaches an item's slot through one pointer, takes a hash that was
+// A [Table] is a hash table that can be prefetched. Unlike a Go map, it reaches an item's slot through one pointer, takes a hash that was
 // computed earlier, and lets other goroutines look ahead. It uses linear probing without tombstones
 // (Knuth, The Art of Computer Programming, section 6.4, algorithms L and R).
 //
-// # Budget
-//
-// [Budget] divides a node's limits on grains and bytes among the shards that it serves.
-//
-// Each shard may have an even share of the grains. The limit on bytes is more flexible, because one
+// A [Budget] divides the node's limits among the shards that it serves. Each shard may have an even share of the grains. The limit on bytes is more flexible, because one
 // grain can be large: a shard may exceed its share for as long as the node has bytes to spare.
 //
 // Grains and cached entries share one budget. Either group may use the bytes that the other group

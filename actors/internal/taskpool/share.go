@@ -1,6 +1,7 @@
 package taskpool
 
 import (
+	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -140,7 +141,7 @@ func (p *Pool) occupy(l *SlotQueue) {
 // grant passes slots to waiters for as long as their slot queues are open. The caller must hold p.mu.
 func (p *Pool) grant() {
 	for p.waiters > 0 {
-		l := p.neediest()
+		l := p.nextToServe()
 		if l == nil {
 			return
 		}
@@ -156,9 +157,9 @@ func (p *Pool) grant() {
 	}
 }
 
-// neediest returns the open slot queue that gets the next slot, or nil. If a slot queue lacks only a credit,
+// nextToServe returns the open slot queue that gets the next slot, or nil. If a slot queue lacks only a credit,
 // neediest arranges for a later grant. The caller must hold p.mu.
-func (p *Pool) neediest() (best *SlotQueue) {
+func (p *Pool) nextToServe() (best *SlotQueue) {
 	for _, t := range p.tasks {
 		for i := range t.slotQueues {
 			l := &t.slotQueues[i]
@@ -221,3 +222,19 @@ func (p *Pool) Backlog(t *Task) Backlog {
 
 // Tasks returns the tasks in the order of their declarations. The caller must not change the slice.
 func (p *Pool) Tasks() []*Task { return p.tasks }
+
+// LogTopic is a way in which an attempt can go wrong. Each has its own quota in the log, so that a frequent
+// one does not hide a rare one.
+type LogTopic int
+
+// These are the topics.
+const (
+	Failed LogTopic = iota
+	GaveUp
+	Panicked
+	Abandoned
+	logTopics // the number of values
+)
+
+// LimitLog returns the logger for one line that an outage could cause for every attempt of the task.
+func (t *Task) LimitLog(why LogTopic, log *slog.Logger) *slog.Logger { return t.logs[why].Limit(log) }

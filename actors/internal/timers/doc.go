@@ -8,7 +8,5 @@
 // A sweep reads its first page at once. Further pages are the shard's backlog, which waits for its turn
 // among the other shards; see [Backlog].
 //
-// # Deadlines
-//
-// [Deadlines] orders the values that wait until a time.
+// The timeouts of waiting calls are not stored. [Deadlines] orders those in memory.
 package timers

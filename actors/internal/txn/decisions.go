@@ -73,7 +73,7 @@ const (
 	stageFinished
 )
 
-// Init attaches the set to its activation. The argument durable describes the store.
+// Init attaches s to its activation. The argument durable describes the store.
 func (s *Decisions) Init(shard Shard, durable bool) {
 	s.shard = shard
 	s.gated = durable
@@ -131,7 +131,7 @@ func (s *Decisions) Full() bool { return s.bytes >= maxDecisionBytes }
 // Busy reports whether decisions are being read or finished.
 func (s *Decisions) Busy() bool { return s.loading || s.finishers > 0 }
 
-// Decide adds a decision to the next commit, and returns its size in bytes. The set keeps d.
+// Decide adds a decision to the next commit, and returns its size in bytes. It retains d.
 func (s *Decisions) Decide(d *storev1.Decision) (bytes int) {
 	added := s.add(d, stageNew)
 	s.changed = true
@@ -143,7 +143,7 @@ func (s *Decisions) Decide(d *storev1.Decision) (bytes int) {
 	return len(added.encoded)
 }
 
-// Outcome returns the outcome of the holds that a question names, whose attempt must have ended. A
+// Outcome returns the outcome of the holds that a participant asks about, whose attempt must have ended. A
 // attempt can decide only in the activation that began it, so a hold that is not listed never commits. The
 // status is unspecified while the decision is not durable.
 func (s *Decisions) Outcome(asked *storev1.Decision) quernv1.HoldStatus {
@@ -217,7 +217,7 @@ func (s *Decisions) Committed() {
 	}
 }
 
-// Rollback discards the decisions that are not durable. Their holds ask for the outcome.
+// Rollback discards the decisions that are not durable. Their participants will ask for the outcome.
 func (s *Decisions) Rollback() {
 	s.drop(func(d *decision) bool { return d.stage < stageDurable })
 	s.commitDue = false

@@ -1,5 +1,9 @@
-// Package txn has the bookkeeping of transactions that span shards: their decisions, their requests, and the
-// queues in which they wait for grains.
+// Package txn has the bookkeeping of two-phase commit between shards.
+//
+// The coordinator of a transaction is its home, which is the shard of its key. In an attempt, the home asks each
+// participating grain for a hold, which locks the grain and stores its prepared changes. The home then records a
+// decision, and tells the participants to finish their holds. Package actors runs that protocol. This package
+// builds its requests ([NewRequest]), stores the decisions, and orders the attempts that wait for the same grain.
 //
 // # Decisions
 //
@@ -16,10 +20,6 @@
 // All open decisions of a shard are stored in one record. A forgotten decision may stay in that record for
 // a while, which only makes the next activation finish it again.
 //
-// # Requests
-//
-// The file requests.go builds the operations that the shards of a transaction send each other, and reads their replies.
-//
 // # Lock queues
 //
 // [LockQueues] orders the transactions that wait for grains.
@@ -28,15 +28,17 @@
 // attempt gets a turn, and the next one only if the first has left the grain free. So the work for one hold does not
 // depend on the length of the lock queue. The oldest transaction comes first, but one that has holds gets a head start.
 //
-// # Admission
+// # Throttling
 //
-// A grain serves one hold at a time, so a home gains nothing by asking for many. Further requests would only
-// fill the connections between nodes, where they could keep out the request that ends the current hold. While a
-// home has some open requests for a grain, its other transactions wait in a lock queue at the home.
+// A grain serves one hold at a time, so a home gains nothing by asking for many. Further requests would only fill
+// the connections between nodes, where they could keep out the request that ends the current hold. Once a home has
+// eight open requests for a grain, its further transactions wait at the home, in a throttle queue
+// ([QueueID.ThrottleQueue]).
 //
-// # Other calls
+// # Priority
 //
-// Calls and messages usually get a free grain before its lock queue does, because they leave it free. A slow handler
-// does not. When one ends, the grain is therefore owed to the transactions that have waited for it, and other
-// writes wait for a while, so that those can have their turns. Neither side can starve the other.
+// Ordinary calls and messages usually get a free grain before its lock queue does, because the grain is free again
+// after their turns. A slow handler keeps the grain busy, however. When one ends, the transactions that have waited
+// for it therefore get priority over other writes, each of which is delayed for a limited time. Neither side can
+// starve the other.
 package txn

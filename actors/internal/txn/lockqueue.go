@@ -13,14 +13,14 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// maxOpenRequests is the number of open requests for one grain at which a home admits no further attempt. More than one is
+// maxOpenRequests is the number of open requests for one grain at which a home throttles further attempts. More than one is
 // needed because a refusal leaves the grain free, but its reply waits for a commit.
 const maxOpenRequests = 8
 
 // A QueueID names a lock queue.
 type QueueID struct {
 	Kind, Key string
-	// Throttle is set for the lock queue of a home, and unset for the lock queue in the grain's own shard.
+	// Throttle is set for a throttle queue, which is at a home, and unset for the queue in the grain's own shard.
 	Throttle bool
 }
 
@@ -32,7 +32,7 @@ func (id QueueID) Before(other QueueID) bool {
 	return id.Key < other.Key || (id.Key == other.Key && id.Kind < other.Kind)
 }
 
-// A LockQueues has the lock queues of one shard, whose items are of type T. The zero value is empty. Its methods must be
+// LockQueues has the lock queues of one shard, whose items are of type T. The zero value is empty. Its methods must be
 // called in a turn, unless they say otherwise. The caller bounds the number of items.
 type LockQueues[T any] struct {
 	// Invariant: no lock queue is empty, and n is the number of lock queues.
@@ -50,11 +50,11 @@ type entry[T any] struct {
 	joined uint64
 }
 
-// lockQueue is a heap.
+// lockQueue is a heap with the oldest transaction on top.
 type lockQueue[T any] struct {
 	entries []entry[T]
-	// youngest is when the youngest transaction that has joined began. The grain is owed to the transactions
-	// that began until priorityUntil.
+	// youngest is the latest start time of any transaction that has joined. The transactions that started no later
+	// than priorityUntil have priority over other writes.
 	youngest, priorityUntil int64
 }
 
@@ -144,7 +144,7 @@ func (s *LockQueues[T]) Clear() {
 	s.n.Store(0)
 }
 
-// Prioritize notes that a slow handler has made a lock queue wait.
+// Prioritize gives the transactions that are now in a lock queue, and any older ones, priority over other writes.
 func (s *LockQueues[T]) Prioritize(id QueueID) {
 	if l := s.queues[id]; l != nil {
 		l.priorityUntil = l.youngest
@@ -197,7 +197,7 @@ func (a Age) Older(b Age) bool {
 // headStart is how much older a transaction counts while it has holds.
 const headStart = 5 * time.Second
 
-// EffectiveStart returns the beginning that an attempt reports for its transaction, which began at the given time in Unix
+// EffectiveStart returns the start time that an attempt reports for its transaction, which began at the given time in Unix
 // milliseconds. An attempt that has holds goes first, because it keeps other grains from being used. Its head start is
 // limited, so that a stream of such attempts starves no other.
 func EffectiveStart(at int64, holds bool) int64 {
@@ -214,7 +214,7 @@ const (
 )
 
 // LockTimeout returns how long an attempt that has holds may wait for a grain, given its transaction's age in
-// milliseconds. The timeout is short at first, because it ends the cycles that pass through slow handlers. It
+// milliseconds. The timeout is short at first, because it breaks the deadlocks that involve slow handlers. It
 // grows with the age, so that a later attempt outlasts a handler that is merely slow.
 func LockTimeout(age int64) time.Duration {
 	return min(max(time.Duration(age)*time.Millisecond, MinLockTimeout), maxLockTimeout)

@@ -95,8 +95,9 @@ func EraseRequest(receipt *record.Receipt) *handles.Operation {
 	return o
 }
 
-// IsUnreachable reports whether an error only says that a participant could not be reached in time. Such an error is
-// not the transaction's: the caller would look for another home, or take the outcome for unknown.
+// IsUnreachable reports whether an error only says that a participant could not be reached in time. The home must
+// not return such an error, because its caller would conclude that the home has moved, or that the transaction's
+// outcome is unknown.
 func IsUnreachable(err error) bool {
 	for _, reason := range []failure.Reason{failure.NotOwner, failure.Moving, failure.Stopping, failure.Unreachable} {
 		if errors.Is(err, reason) {

@@ -1,6 +1,7 @@
 package actors_test
 
 import (
+	"context"
 	"errors"
 	"runtime"
 	"strconv"
@@ -425,4 +426,75 @@ func TestCrowdedShardRefusesTransactions(t *testing.T) {
 	if err := x.Commit(t.Context()); !errors.Is(err, failure.Overloaded) {
 		t.Errorf("a transaction on a new key: %v", err)
 	}
+}
+
+// TestGoexitBetweenParkedCalls checks that the calls queued behind a handler that calls
+// runtime.Goexit still complete. It also checks that loads keep working, even after more
+// goroutines have exited in this way than the loader has workers.
+func TestGoexitBetweenParkedCalls(t *testing.T) {
+	t.Parallel()
+	store := newFaultStore()
+	r := newRig(t, store, withProbe(probe{}))
+	for round := range 20 {
+		key := "cold:" + strconv.Itoa(round)
+		hold := make(chan struct{})
+		store.set(func(f *faultStore) {
+			f.read = func(uint32) error {
+				<-hold
+				return nil
+			}
+		})
+		var got []<-chan answer
+		for i, command := range []string{"add", "goexit", "add"} {
+			got = append(got, begin(func() (int64, error) {
+				n, err := r.probe(context.Background(), key, command, "")
+				return int64(n), err
+			}))
+			await(r, key, i+1)
+			awaitIdle(r, key)
+		}
+		store.set(func(f *faultStore) { f.read = nil })
+		close(hold)
+		for i, want := range []answer{{1, nil}, {}, {2, nil}} {
+			a := <-got[i]
+			if i == 1 {
+				if !errors.Is(a.err, failure.HandlerFailed) {
+					t.Errorf("goexit: %+v", a)
+				}
+			} else if a != want {
+				t.Errorf("call %d: %+v, want %+v", i, a, want)
+			}
+		}
+	}
+}
+
+// badTime is a kind that panics when its timer fires.
+type badTime struct{}
+
+func (badTime) Name() string      { return "badtime" }
+func (badTime) New() actors.State { return &badTimeState{} }
+
+type badTimeState struct{ due int64 }
+
+func (s *badTimeState) Apply(turn *actors.Turn, command, _ proto.Message) (bool, error) {
+	if command == nil {
+		panic("the due turn panics")
+	}
+	s.due = turn.Now() + 1000
+	return true, nil
+}
+
+func (s *badTimeState) Assign(from actors.State) {
+	if other, ok := from.(*badTimeState); ok {
+		*s = *other
+	}
+}
+func (s *badTimeState) Due() int64 { return s.due }
+func (s *badTimeState) Append(b []byte) ([]byte, error) {
+	return append(b, strconv.FormatInt(s.due, 10)...), nil
+}
+
+func (s *badTimeState) Decode(b []byte) (err error) {
+	s.due, err = strconv.ParseInt(string(b), 10, 64)
+	return err
 }

@@ -1,12 +1,16 @@
 package actors_test
 
 import (
+	"context"
+	"errors"
 	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/storage"
@@ -138,4 +142,80 @@ func TestResidentLimitFollowsTheLeases(t *testing.T) {
 			r.Revoke((r.shardOf("{x}")+served-1)%shards, 1)
 		}
 	})
+}
+
+// TestResidentLimitUnderLoad runs many callers that use only new keys. The number of resident
+// grains must not exceed the limit by more than the number of calls in flight.
+func TestResidentLimitUnderLoad(t *testing.T) {
+	t.Parallel()
+	const limit, callers, each = 64 * 10, 512, 16
+	store := newFaultStore()
+	r := newRig(t, store, func(c *actors.Config) { c.ResidentLimit = limit })
+	var wg sync.WaitGroup
+	for caller := range callers {
+		wg.Go(func() {
+			for i := range each {
+				if _, err := r.counter("new:"+strconv.Itoa(caller*each+i)).Add(context.Background(), 1); err != nil {
+					t.Error(err)
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
+	for shard := range r.shards { // lets each shard evict once more
+		r.Barrier(shard)
+		r.Barrier(shard)
+	}
+	if n := r.Resident(); n > 2*limit {
+		t.Errorf("%d grains are resident, the limit is %d", n, limit)
+	}
+}
+
+// TestBadRecordFailsItsGrainAlone checks that a corrupt record fails only its own grain, even if
+// that grain is loaded together with other grains.
+func TestBadRecordFailsItsGrainAlone(t *testing.T) {
+	t.Parallel()
+	store := newFaultStore()
+	first := newRig(t, store)
+	if _, err := first.counter("{x}good").Add(t.Context(), 7); err != nil {
+		t.Fatal(err)
+	}
+	epoch := first.epoch("{x}good")
+	if err := first.Stop(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	verdicts := store.Commit(t.Context(), []storage.Batch{{Shard: first.shardOf("{x}"), Epoch: epoch, Records: []storage.Record{
+		{Key: actors.StateKey("counter", "{x}bad"), Value: []byte{0xff}},
+		{Key: actors.DedupKey("counter", "{x}worse", "id"), Value: []byte{0xff}},
+	}}})
+	if verdicts[0].Status != storage.Done {
+		t.Fatal(verdicts)
+	}
+	r := newRig(t, store)
+	hold := make(chan struct{})
+	var held sync.Once
+	store.set(func(f *faultStore) {
+		f.read = func(uint32) error {
+			held.Do(func() { <-hold })
+			return nil
+		}
+	})
+	blocker := begin(get(r, "{x}blocker")) // holds up the loader, so that the other grains load together
+	await(r, "{x}", 1)
+	bad := begin(get(r, "{x}bad"))
+	worse := begin(func() (int64, error) { return r.counter("{x}worse").Once("id").Add(context.Background(), 1) })
+	good := begin(get(r, "{x}good"))
+	await(r, "{x}", 4)
+	close(hold)
+	<-blocker
+	for name, c := range map[string]<-chan answer{"bad": bad, "worse": worse} {
+		var e *failure.Error
+		if got := <-c; !errors.As(got.err, &e) || e.Reason != failure.Internal || e.Retryable() {
+			t.Errorf("%s: %+v", name, got)
+		}
+	}
+	if got := <-good; got != (answer{7, nil}) {
+		t.Errorf("good: %+v", got)
+	}
 }

@@ -1,14 +1,20 @@
 package actors_test
 
 import (
+	"errors"
 	"fmt"
 	"runtime"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
@@ -113,5 +119,78 @@ func TestBacklogThatCannotBeRead(t *testing.T) {
 		if left := r.TimersAt(r.shardOf("{l}")); left > 0 {
 			t.Errorf("%d timers are left", left)
 		}
+	})
+}
+
+// TestTimersThatWereCutDuringASweep checks that timers that are committed while a sweep is reading
+// the table are still found.
+func TestTimersThatWereCutDuringASweep(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		scanned, goOn := make(chan struct{}), make(chan struct{})
+		var once sync.Once
+		store.scan = func(shard uint32) {
+			if shard == 0 {
+				once.Do(func() {
+					close(scanned)
+					<-goOn
+				})
+			}
+		}
+		r := newRig(t, store)
+		<-scanned // the first sweep has read the table and found nothing
+		var keys []string
+		for i := 0; len(keys) < 20; i++ {
+			if key := "timed:" + strconv.Itoa(i); r.shardOf(key) == 0 {
+				keys = append(keys, key)
+			}
+		}
+		for _, key := range keys {
+			if _, err := r.counter(key).Add(t.Context(), 1); err != nil {
+				t.Fatal(err)
+			}
+			if _, err := r.counter(key).Expire(t.Context(), 5*time.Second); err != nil {
+				t.Fatal(err)
+			}
+		}
+		close(goOn)
+		time.Sleep(7 * time.Second)
+		r.Barrier(0)
+		if n := r.records(t, keys[0]); n != 0 {
+			t.Errorf("%d records of expired counters are left", n)
+		}
+		r.stopInBubble(t)
+	})
+}
+
+// TestPanickingDueTurn checks that a panic in the turn that expires a state fails only the calls
+// on that grain.
+func TestPanickingDueTurn(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		r := newRig(t, store, func(c *actors.Config) { c.Kinds = append(c.Kinds, badTime{}) })
+		call := func() error {
+			_, err := r.Runtime.Invoke(t.Context(), r.shardOf("a"), &actors.Operation{
+				Kind: "badtime", Key: "a", Method: "m", Command: wrapperspb.String(""), Reply: wrapperspb.String(""),
+			})
+			return err
+		}
+		if err := call(); err != nil {
+			t.Fatal(err)
+		}
+		epoch := r.epoch("a")
+		time.Sleep(10 * time.Second)
+		if err := call(); !errors.Is(err, failure.HandlerFailed) {
+			t.Errorf("got %v", err)
+		}
+		if got, err := r.counter("a").Add(t.Context(), 1); got != 1 || err != nil {
+			t.Errorf("another grain of the shard: %d, %v", got, err)
+		}
+		if r.epoch("a") != epoch {
+			t.Error("the shard was restarted")
+		}
+		r.stopInBubble(t)
 	})
 }

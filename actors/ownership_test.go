@@ -3,10 +3,12 @@ package actors_test
 import (
 	"context"
 	"errors"
+	"runtime"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
@@ -80,4 +82,55 @@ func TestStoreThatRaisesNothing(t *testing.T) {
 			t.Errorf("when it is back: %d, %v", got, err)
 		}
 	})
+}
+
+// TestStopWhileRaising checks that Stop does not wait for a store that fails to raise an epoch.
+func TestStopWhileRaising(t *testing.T) {
+	t.Parallel()
+	store := newFaultStore()
+	store.OnRaise(failRaise)
+	rt, err := actors.New(actors.Config{Store: store})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := rt.Start(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	claimed := make(chan error, 1)
+	go func() { claimed <- rt.Activate(ctx, []actors.Claim{{Shard: 1, Epoch: 1}}) }()
+	for rt.Serving(1) || !rt.Raising(1) {
+		runtime.Gosched()
+	}
+	cancel()
+	if err := <-claimed; !errors.Is(err, context.Canceled) {
+		t.Errorf("activate: %v", err)
+	}
+	if err := rt.Stop(context.Background()); err != nil {
+		t.Error(err)
+	}
+}
+
+// TestRaisingAgainIsNotServing checks that an owned shard does not count as serving while it
+// raises its epoch again.
+func TestRaisingAgainIsNotServing(t *testing.T) {
+	t.Parallel()
+	store := newFaultStore()
+	r := newRig(t, store)
+	shard := r.shardOf("a")
+	if _, err := r.counter("a").Add(t.Context(), 1); err != nil || !r.Serving(shard) {
+		t.Fatal(err, r.Serving(shard))
+	}
+	store.OnRaise(failRaise)
+	r.Crash(shard)
+	for !r.Raising(shard) {
+		runtime.Gosched()
+	}
+	if _, owned := r.Epoch(shard); !owned || r.Serving(shard) {
+		t.Errorf("owned %v, serving %v", owned, r.Serving(shard))
+	}
+	store.OnRaise(nil)
+	if _, err := r.counter("a").Add(t.Context(), 1); err != nil || !r.Serving(shard) {
+		t.Errorf("afterwards: %v, serving %v", err, r.Serving(shard))
+	}
 }
