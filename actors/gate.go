@@ -620,8 +620,8 @@ func (gt *gate) failEncode(g *grain, err error) {
 }
 
 // The next commits of several shards can form a joint, which the store writes all or none; package commit has the
-// rules. To each of those shards, its part is an ordinary commit. If that part is refused only for the sake of
-// another shard, the calls that have waited for it run again; see gate.undoAll.
+// rules. To each of those shards, its part is an ordinary commit. If that part is refused only because of another
+// shard, the calls that have waited for it run again; see gate.undoAll.
 
 // join puts the next commits of this shard and some others into one joint. The caller must be the runner of all.
 func (gt *gate) join(others []*shard) commit.JoinResult {
@@ -650,7 +650,8 @@ func (gt *gate) enterJoint() {
 	gt.announce()
 }
 
-// mayJoin reports whether the shard's next commit is likely to succeed. Otherwise it should not take others with it.
+// mayJoin reports whether the shard's next commit is likely to succeed. Otherwise it should join no other shards,
+// whose commits would fail with it.
 func (gt *gate) mayJoin() bool { return !gt.rolledBack }
 
 // joined reports whether the next commit is in a joint.

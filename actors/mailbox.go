@@ -52,9 +52,10 @@ type mailbox struct {
 	dead     func(*call)
 	// interrupted fails the call whose turn ended its goroutine.
 	interrupted func()
-	// heir and shunnedUntil serve loans. Any goroutine may use the latter.
-	heir         func() bool
-	shunnedUntil atomic.Int64
+	// borrower takes the shard after the current batch; see lend. Until noBorrowUntil, borrow does not wait for the
+	// shard. Any goroutine may use noBorrowUntil.
+	borrower      func() bool
+	noBorrowUntil atomic.Int64
 
 	busy call
 }
@@ -189,8 +190,8 @@ func (m *mailbox) drive(quota int, own *call) {
 			}
 			continue
 		}
-		if m.heir != nil {
-			if m.handOn() {
+		if m.borrower != nil {
+			if m.handToBorrower() {
 				break
 			}
 			continue
@@ -360,32 +361,32 @@ func (m *mailbox) UserMessageCount() int {
 
 // A runner can lend its shard to another goroutine, which then is the runner until it calls shard.giveBack.
 
-// lend ends the batch after the current call. Instead of running the next batch, the runner then calls heir, which
+// lend ends the batch after the current call. Instead of running the next batch, the runner then calls borrower, which
 // reports whether it has taken the shard. Only a turn may call lend.
-func (m *mailbox) lend(heir func() bool) {
-	m.heir = heir
+func (m *mailbox) lend(borrower func() bool) {
+	m.borrower = borrower
 	m.quota = 0
 }
 
-// handOn offers the shard to the heir, and reports whether the caller's run has ended.
-func (m *mailbox) handOn() bool {
+// handToBorrower offers the shard to the borrower, and reports whether the caller's run has ended.
+func (m *mailbox) handToBorrower() bool {
 	if m.systemCount.Load() > 0 { // the shard may have to restart first
 		return false
 	}
-	heir := m.heir
-	m.heir = nil
-	return heir()
+	borrower := m.borrower
+	m.borrower = nil
+	return borrower()
 }
 
-// shunFor is how long nobody waits for a shard that has not been lent in time.
-const shunFor = time.Second
+// borrowBackoff is how long borrow does not wait for a shard after such a wait has timed out.
+const borrowBackoff = time.Second
 
 // borrow is like enter, but waits behind the calls of a busy shard, until the given time or until quit is closed.
 func (m *mailbox) borrow(until time.Time, quit <-chan struct{}) bool {
 	if m.enter() {
 		return true
 	}
-	if shunned := m.shunnedUntil.Load(); shunned != 0 && int64(time.Since(clockOrigin)) < shunned {
+	if retryAt := m.noBorrowUntil.Load(); retryAt != 0 && int64(time.Since(clockOrigin)) < retryAt {
 		return false
 	}
 	var settled atomic.Bool // the shard has been lent, or the wait has ended
@@ -406,7 +407,7 @@ func (m *mailbox) borrow(until time.Time, quit <-chan struct{}) bool {
 	if !settled.CompareAndSwap(false, true) {
 		return true
 	}
-	m.shunnedUntil.Store(int64(time.Since(clockOrigin) + shunFor))
+	m.noBorrowUntil.Store(int64(time.Since(clockOrigin) + borrowBackoff))
 	return false
 }
 

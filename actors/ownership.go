@@ -80,7 +80,7 @@ func (tr *transitions) importWaits() bool { return tr.nextEpoch > 0 }
 
 // drainOverdue reports whether a drain has waited long enough for slow handlers.
 func (tr *transitions) drainOverdue(now time.Time) bool {
-	return tr.frozen != nil && now.Sub(tr.frozen.began) >= slowShare
+	return tr.frozen != nil && now.Sub(tr.frozen.began) >= drainSlowTimeout
 }
 
 func (o *ownership) is(p phase) bool              { return o.phase == p }

@@ -8,9 +8,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/epochs"
 )
 
-// slowShare is how long a drain waits for slow handlers. Handlers that are still running after
+// drainSlowTimeout is how long a drain waits for slow handlers. Handlers that are still running after
 // that time are interrupted, and their calls start again, here or on the next owner.
-const slowShare = 200 * time.Millisecond
+const drainSlowTimeout = 200 * time.Millisecond
 
 // freeze is the state of a shard that runs no turns because it is about to be handed over. The
 // turns that have run are committed, and their replies are sent. All waiting calls stay in place,

@@ -36,7 +36,7 @@ type subscriptions struct {
 	polling bool // a check of the local queues is scheduled
 	// loading holds the deliveries that wait for their subscribers to be loaded.
 	loading waitQueue
-	// acks holds the confirmations that the next commit sends, by publisher.
+	// acks holds the acknowledgments that the next commit sends, by publisher.
 	acks map[keyID][]*ack
 }
 

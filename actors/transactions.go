@@ -486,7 +486,8 @@ func hasData(st Step) bool {
 	return isData(view(command.GetRequest())) || isData(view(st.Call.GetReply())) || isData(st.Call.GetJson())
 }
 
-// keepReceipts stores receipts at the participants that have no holds. It must run before their effects are applied, which may include a purge.
+// keepReceipts stores receipts at the participants that have no holds. It must run before their effects are
+// applied, which may include a purge.
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
 	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Released)

@@ -93,7 +93,8 @@ type participant struct {
 	sends    bool // the steps on a borrowed grain need its inbox
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
-	// contended is set if the grain has been found held or busy, so that attempts queue for it. Invariant: an attempt that sets it has no holds, or ends.
+	// contended is set if the grain has been found held or busy, so that attempts queue for it. Invariant: an attempt
+	// that sets it has no holds, or ends.
 	contended bool
 	// hold is the number of the running attempt's hold, or 0, and results are those of its operations.
 	hold    uint64

@@ -12,12 +12,12 @@ import (
 // it cannot have a shard or a grain at once, the transaction is suspended, and a borrowWait waits on its behalf:
 //
 //   - If a shard is busy, a goroutine queues for the shards one after another, and keeps each that it gets. A node
-//     has only one such goroutine at a time. Nothing else waits for a shard while it has one, so there is no deadlock.
+//     has only one such goroutine at a time. No other goroutine waits for a shard while it runs one, so there is no deadlock.
 //   - If a grain is not ready, a work waits in the grain's shard, in the same queues as any call. When its
 //     turn comes, it keeps that shard, so that nothing can take the grain first.
 //
 // Either way, the goroutine that has the shards gives the call its next turn itself. If a wait fails, the
-// transaction uses holds, which also report the cause.
+// transaction uses holds, which also report the error.
 
 const (
 	// maxBorrowWaits is the number of waits, beyond one for each grain, after which a transaction uses holds.

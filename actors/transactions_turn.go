@@ -180,8 +180,8 @@ func (t *transaction) gatherResults(c *call) {
 	}
 }
 
-// commit applies the captures to their grains, and records the decision to commit the holds. It returns the flag dirty if the
-// reply must wait for a decision.
+// commit applies the captures to their grains, and records the decision to commit the holds. It returns the flag
+// dirty if the reply must wait for a decision.
 func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 	s, t := tx.shard, c.txn
 	for i := range captures { // before any adoption, so that a purge spares the messages of its transaction

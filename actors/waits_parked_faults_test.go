@@ -467,34 +467,3 @@ func TestGoexitBetweenParkedCalls(t *testing.T) {
 		}
 	}
 }
-
-// badTime is a kind that panics when its timer fires.
-type badTime struct{}
-
-func (badTime) Name() string      { return "badtime" }
-func (badTime) New() actors.State { return &badTimeState{} }
-
-type badTimeState struct{ due int64 }
-
-func (s *badTimeState) Apply(turn *actors.Turn, command, _ proto.Message) (bool, error) {
-	if command == nil {
-		panic("the due turn panics")
-	}
-	s.due = turn.Now() + 1000
-	return true, nil
-}
-
-func (s *badTimeState) Assign(from actors.State) {
-	if other, ok := from.(*badTimeState); ok {
-		*s = *other
-	}
-}
-func (s *badTimeState) Due() int64 { return s.due }
-func (s *badTimeState) Append(b []byte) ([]byte, error) {
-	return append(b, strconv.FormatInt(s.due, 10)...), nil
-}
-
-func (s *badTimeState) Decode(b []byte) (err error) {
-	s.due, err = strconv.ParseInt(string(b), 10, 64)
-	return err
-}

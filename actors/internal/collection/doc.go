@@ -32,10 +32,11 @@
 //
 // # The sweep
 //
-// The stored keys of a collection's entries include a number, its generation. Clearing a collection only ends its generation, and trimming a feed only shortens its length. The same commit
-// stores the range of keys that has become garbage. A [Sweep] deletes such a range in the background, one bounded
-// batch per commit, but first waits for all forks that began before the range became garbage. The ranges are
-// stored, so each activation continues where the previous one stopped.
+// The stored keys of a collection's entries include a number, its generation. Clearing a collection only ends its
+// generation, and trimming a feed only shortens its length. The same commit stores the range of keys that has
+// become garbage. A [Sweep] deletes such a range in the background, one bounded batch per commit, but first waits
+// for all forks that began before the range became garbage. The ranges are stored, so each activation continues
+// where the previous one stopped.
 //
 // A feed with subscribers keeps the trimmed entries whose sequence numbers are at least
 // record.Head.Needed. Only kind.Feed.Read returns such an entry. The entry becomes garbage when

@@ -22,9 +22,9 @@
 //
 // # Joints
 //
-// A joint is the next commits of several sources, which the store must write all or none. [Join] forms one. Each of them submits its commit through its
-// [Member], and the committer keeps those commits until it has all of them. No other commit waits meanwhile.
-// The file joint.go describes the states of a joint.
+// A joint is the next commits of several sources, which the store must write all or none. [Join] forms one. Each of
+// them submits its commit through its [Member], and the committer keeps those commits until it has all of them. No
+// other commit waits meanwhile. The file joint.go describes the states of a joint.
 //
 // # Invariants
 //

@@ -159,7 +159,7 @@ func (t *Tally) add(position []byte) error {
 		for _, i := range t.by {
 			t.value = append(t.value, t.criteria.Field(i)...)
 		}
-		if err := t.turnTo(t.value); err != nil {
+		if err := t.selectGroup(t.value); err != nil {
 			return err
 		}
 	}
@@ -176,8 +176,8 @@ func (t *Tally) add(position []byte) error {
 	return nil
 }
 
-// turnTo makes t.last the group with the given value. It fails with LIMIT.
-func (t *Tally) turnTo(value []byte) error {
+// selectGroup makes t.last the group with the given value. It fails with LIMIT.
+func (t *Tally) selectGroup(value []byte) error {
 	if t.last != nil && t.last.value == string(value) {
 		return nil
 	}
@@ -285,7 +285,7 @@ func (t *Tally) Merge(part *quernv1.PartialTotal) error {
 		t.held[key] = true
 	}
 	for _, g := range part.GetGroups() {
-		if err := t.turnTo(g.GetValue()); err != nil {
+		if err := t.selectGroup(g.GetValue()); err != nil {
 			return err
 		}
 		t.last.add(g.GetCount(), g.GetSumHigh(), g.GetSumLow())
