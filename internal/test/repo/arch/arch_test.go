@@ -88,7 +88,7 @@ var confined = []struct {
 	{"storage/replicated", []string{"internal/node"}, "other code must use the storage.Store interface"},
 	{"grains/grainstest", nil, "it is only for tests"},
 	{"internal/node", []string{".", "grains/grainstest"}, "package quern is its public API"},
-	{"internal/command", []string{"cmd", "serve"}, "it links the benchmarks and the manual"},
+	{"internal/command", []string{"cmd", "serve", "internal/test/repo/manual"}, "it links the benchmarks and the manual"},
 	{"internal/command/serving", []string{"internal/command", "serve"}, "package serve is its public API"},
 	{"internal/wire/op", []string{"actors", "client", "cluster", "server", "internal/node"}, "programs need only package handles"},
 	{"github.com/hashicorp/consul/api", []string{"cluster/consul", "bench/peers"}, "other code must use the cluster.Authority interface"},

@@ -15,7 +15,6 @@ var tables = map[string]func(*source) (string, error){
 	"lock-exit-codes": exitTable("lockExitCodes"),
 	"methods":         methodTable,
 	"metrics":         metricTable,
-	"packages":        packageTable,
 	"promised":        promisedList,
 	"settings":        settingTable,
 }

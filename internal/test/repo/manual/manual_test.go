@@ -35,7 +35,6 @@ func TestTables(t *testing.T) {
 	for name, rows := range map[string][]string{
 		"settings":        {"| `--node NAME` | `QUERN_NODE` | the host name | "},
 		"decisions":       {"| [0001](adr/0001-turns-on-callers.md) | Turns run on the callers' goroutines |"},
-		"packages":        {"| `internal/test/repo/manual` | generates the manual's tables from the code |", "| `examples/bank/bankv1` | is generated |"},
 		"methods":         {"| `MapService` | `Put`, `Get`, "},
 		"exit-codes":      {"| 2 | usage error |"},
 		"lock-exit-codes": {"| 125 (123) | the lock was lost, and CMD was terminated |"},

@@ -7,15 +7,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 )
 
-// A Group is a section of the package table. The Group's value is the section's heading.
+// A Group says who uses a package.
 type Group string
 
-// The groups of the package table.
+// The groups.
 const (
 	Public      Group = "Packages that programs import"
 	Programs    Group = "Commands and examples"
@@ -49,11 +48,10 @@ func promisedList(s *source) (string, error) {
 // A Package is a package of the module.
 type Package struct {
 	Dir      string // relative to the module's root, with slashes
-	Synopsis string // the first sentence of the package comment
 	Promised bool   // its API is stable
 }
 
-// Group returns the section of the package table that lists p. A package belongs to the engine
+// Group returns the group of p. A package belongs to the engine
 // unless it is assigned to another group.
 func (p Package) Group() Group {
 	under := func(dirs ...string) bool {
@@ -86,7 +84,7 @@ func Packages(root string) ([]Package, error) {
 		if path != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "messages" || name == "tools") {
 			return filepath.SkipDir
 		}
-		found, err := build.ImportDir(path, 0)
+		_, err = build.ImportDir(path, 0)
 		if none := (*build.NoGoError)(nil); errors.As(err, &none) {
 			return nil
 		} else if err != nil {
@@ -97,40 +95,8 @@ func Packages(root string) ([]Package, error) {
 			return err
 		}
 		dir = filepath.ToSlash(dir)
-		all = append(all, Package{dir, found.Doc, slices.Contains(promised, dir)})
+		all = append(all, Package{dir, slices.Contains(promised, dir)})
 		return nil
 	})
 	return all, err
-}
-
-// This pattern matches a synopsis and captures the text after the package's name, up to the first
-// colon or the final period.
-var predicate = regexp.MustCompile(`^(?:Package|Command) \S+ (.*?)(?:\.|:.*)$`)
-
-// This replacer removes the brackets of doc links.
-var links = strings.NewReplacer("[", "", "]", "")
-
-// packageTable returns one table for each group. The table lists the group's packages with their
-// synopses.
-func packageTable(s *source) (string, error) {
-	packages, err := Packages(s.root)
-	if err != nil {
-		return "", err
-	}
-	var sections []string
-	for _, group := range []Group{Public, Programs, Engine, TestSupport} {
-		rows := [][]string{{"package", ""}}
-		for _, p := range packages {
-			if p.Group() != group {
-				continue
-			}
-			does := "is generated"
-			if m := predicate.FindStringSubmatch(links.Replace(p.Synopsis)); m != nil {
-				does = m[1]
-			}
-			rows = append(rows, []string{code(p.Dir), does})
-		}
-		sections = append(sections, "### "+string(group)+"\n\n"+table(rows...))
-	}
-	return strings.Join(sections, "\n"), nil
 }
