@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/idempotency"
-	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -26,7 +26,7 @@ func (r *Runtime) EraseSessionResults(ctx context.Context, grace time.Duration) 
 	for _, sessions := range found {
 		waits = waits || len(sessions) > 0
 	}
-	if waits && !workers.Pause(ctx, grace, r.life.ctx.Done()) {
+	if waits && !wake.AfterOrSignal(grace, r.life.ctx.Done(), ctx.Done()) {
 		return nil, ctx.Err()
 	}
 	if waits && r.life.ctx.Err() != nil {

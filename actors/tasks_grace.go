@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/workers"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Before a shard moves or its node stops, the shard's running attempts get time to finish, so that
@@ -51,7 +51,7 @@ func (r *Runtime) FinishTasks(ctx context.Context) {
 		for _, s := range r.shards {
 			ready = r.HoldTasks(s.id) && ready
 		}
-		if ready || !workers.Pause(ctx, finishPoll, nil) {
+		if ready || !wake.After(finishPoll, ctx.Done()) {
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // These timeouts limit how long the calls for one key are retried. Before the load, the timeout is
@@ -204,11 +205,7 @@ func retry(ctx context.Context, timeout time.Duration, f func(context.Context) e
 		case errors.As(err, &refused) && refused.Outcome() == failure.NotDone && !refused.Retryable():
 			return err
 		}
-		t := time.NewTimer(backoff)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if !wake.After(backoff, ctx.Done()) {
 			return err
 		}
 		backoff = min(2*backoff, lastBackoff)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -139,7 +140,7 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 	// attempt to open it.
 	stop := context.AfterFunc(ctx, cancel)
 	first := open(0).dial(life)
-	for pause := minBackoff; c.again(first.err) && sleep(life, pause); pause = min(2*pause, maxBackoff) {
+	for pause := minBackoff; c.again(first.err) && wake.After(pause, life.Done()); pause = min(2*pause, maxBackoff) {
 		d := open(0).dial(life)
 		if d.err != nil && life.Err() != nil {
 			break // the previous try's error is more informative
@@ -179,18 +180,6 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 // The method again reports whether to retry opening the first stream after err.
 func (c *Client) again(err error) bool {
 	return err != nil && !c.options.FailFast && !errors.Is(err, errHello) && !errors.Is(err, failure.Unauthenticated) && status.Code(err) != codes.Unimplemented
-}
-
-// sleep waits for the given duration. It returns false if ctx is done first.
-func sleep(ctx context.Context, pause time.Duration) bool {
-	timer := time.NewTimer(pause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
 }
 
 // parseTarget splits a target into its addresses.

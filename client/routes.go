@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -111,11 +112,11 @@ func (c *Client) followRoutes(ctx context.Context) {
 			return
 		}
 		for pause := minRoutesPause; !c.fetchRoutes(ctx); pause = min(2*pause, maxRoutesPause) {
-			if !sleep(ctx, pause) {
+			if !wake.After(pause, ctx.Done()) {
 				return
 			}
 		}
-		if !sleep(ctx, minRoutesPause) {
+		if !wake.After(minRoutesPause, ctx.Done()) {
 			return
 		}
 	}

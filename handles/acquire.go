@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Timing of retries.
@@ -134,19 +135,7 @@ func (w *waiting) pause(ctx context.Context, err error) bool {
 	if w.o.remainingWait(ctx, w.began) <= d {
 		return false
 	}
-	return sleep(ctx, d)
-}
-
-// sleep waits for d. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return wake.After(d, ctx.Done())
 }
 
 // releaseAbandoned releases the lock in case the owner holds it, or removes the owner from the
@@ -157,7 +146,7 @@ func (l Lock) releaseAbandoned(ctx context.Context, o LockOptions) {
 	defer cancel()
 	for {
 		err := l.unguarded().ReleaseOwner(ctx, o.Owner)
-		if err == nil || !shouldRetry(err) || !sleep(ctx, jitter(4*minPause)) {
+		if err == nil || !shouldRetry(err) || !wake.After(jitter(4*minPause), ctx.Done()) {
 			return
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/paging"
+	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -129,15 +130,11 @@ func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChange
 			if changed && !caughtUp {
 				continue
 			}
-			timer := time.NewTimer(pause)
-			select {
-			case <-timer.C:
-				pause = min(2*pause, lastPause)
-			case <-ctx.Done():
-				timer.Stop()
+			if !wake.After(pause, ctx.Done()) {
 				yield(nil, followerEnded(ctx, retried))
 				return
 			}
+			pause = min(2*pause, lastPause)
 		}
 	}
 }

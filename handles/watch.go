@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // WatchHeartbeat is the interval at which a node sends heartbeats to a remote watcher while
@@ -206,7 +207,7 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxWatchPause))
 	}
-	return sleep(ctx, pause/2+rand.N(pause))
+	return wake.After(pause/2+rand.N(pause), ctx.Done())
 }
 
 // WatchEnded returns the error for a watch whose context is done. If the context's cause is a

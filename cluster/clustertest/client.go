@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // timeout bounds calls whose context has no deadline.
@@ -147,8 +148,8 @@ type sendOptions struct {
 
 // send executes a request as soon as no injected fault blocks it.
 func (c *Client) send(ctx context.Context, a sendOptions, carryOut func()) error {
-	if err := sleep(ctx, c.consul.Latency); err != nil {
-		return err
+	if !wake.After(c.consul.Latency, ctx.Done()) {
+		return ctx.Err()
 	}
 	for {
 		stall, cut := c.switches()
@@ -222,36 +223,15 @@ func (c *Client) watch(ctx context.Context, what string, w cluster.Watch, index 
 		if due.After(now) && due.Before(until) {
 			until = due
 		}
-		if err := waitUntil(ctx, changes, until.Sub(now)); err != nil {
-			return 0, false, fault(what, err)
+		if !wake.AfterOrSignal(until.Sub(now), changes, ctx.Done()) {
+			return 0, false, fault(what, ctx.Err())
 		}
 	}
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	if d == 0 {
-		return ctx.Err()
-	}
-	return waitUntil(ctx, nil, d)
 }
 
 func wait(ctx context.Context, signal <-chan struct{}) error {
 	select {
 	case <-signal:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
-// waitUntil waits up to d for a signal.
-func waitUntil(ctx context.Context, signal <-chan struct{}, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-signal:
-		return nil
-	case <-timer.C:
 		return nil
 	case <-ctx.Done():
 		return ctx.Err()

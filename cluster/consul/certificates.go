@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // idleWait is how long a request waits for an existing connection to become idle if the TLS
@@ -37,7 +38,7 @@ func secure(transport *http.Transport, files api.TLSConfig) (*certs.Source, erro
 		host, _, _ := net.SplitHostPort(addr) // the transport passes a valid address
 		secured, err := certs.Handshake(ctx, conn, config, host)
 		if err != nil {
-			_ = sleep(ctx, idleWait)
+			wake.After(idleWait, ctx.Done())
 			return nil, err
 		}
 		return secured, nil

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // An agent syncs a new check to the servers asynchronously, so Join retries with a backoff
@@ -163,8 +164,8 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 		if !contains(err, msgCheckMissing) && !contains(err, msgCheckCritical) {
 			return "", classify("open a session", needsSessions, err)
 		}
-		if ended := sleep(ctx, wait); ended != nil {
-			return "", classify("open a session", needsSessions, fmt.Errorf("%w: %w", ended, err))
+		if !wake.After(wait, ctx.Done()) {
+			return "", classify("open a session", needsSessions, fmt.Errorf("%w: %w", ctx.Err(), err))
 		}
 		// Marking the check as passing makes the agent sync the check to the servers, and keeps
 		// the check from expiring between tries.
@@ -204,16 +205,4 @@ func (a *Authority) Leave(ctx context.Context, s cluster.Session) error {
 		}
 	}
 	return errors.Join(errs...)
-}
-
-// sleep waits for d. If ctx is done first, it returns the context's error.
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // noteLeader tracks whether the authority has a leader. A blocking read may hang on a server that
@@ -18,19 +19,11 @@ func (ctl *Controller) noteLeader(call string, err error) {
 	switch {
 	case errors.Is(err, cluster.ErrUnreachable), errors.Is(err, context.DeadlineExceeded):
 		if !ctl.unanswered.Swap(true) {
-			signal(ctl.rereadMembersNow) // this read succeeds as soon as there is a leader again
+			wake.Signal(ctl.rereadMembersNow) // this read succeeds as soon as there is a leader again
 		}
 	case err == nil && ctl.unanswered.Swap(false):
-		signal(ctl.rereadTableNow)
-		signal(ctl.rereadMembersNow)
-	}
-}
-
-// signal sends on a channel of capacity one, unless the channel is already full.
-func signal(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		wake.Signal(ctl.rereadTableNow)
+		wake.Signal(ctl.rereadMembersNow)
 	}
 }
 

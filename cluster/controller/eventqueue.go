@@ -1,6 +1,10 @@
 package controller
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/quern-io/quern/internal/sys/wake"
+)
 
 // maxOffers limits the queued events that peers can cause. Further offers are dropped, in which
 // case this node waits for the lock-delay before it acquires the shards.
@@ -23,7 +27,7 @@ func (m *eventQueue) post(event func(*core)) {
 	m.mu.Lock()
 	m.events = append(m.events, event)
 	m.mu.Unlock()
-	signal(m.ready)
+	wake.Signal(m.ready)
 }
 
 // offer posts an event unless the queue is full.

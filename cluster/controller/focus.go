@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // A focus tells the watch on the table what the loop is waiting for. It is immutable.
@@ -30,7 +31,7 @@ func (f *focus) within(shards []uint32) bool {
 }
 
 // rereadTable makes the watch look at the table immediately, without an index.
-func (c *core) rereadTable() { signal(c.ctl.rereadTableNow) }
+func (c *core) rereadTable() { wake.Signal(c.ctl.rereadTableNow) }
 
 // setFocus updates the focus, and interrupts the watch if the loop now needs more from it. While
 // the lease machine is waiting for a free lock, the machine needs two reads per lock-delay.
@@ -54,7 +55,7 @@ func (c *core) setFocus() {
 	}
 	if c.tableApplied {
 		c.tableApplied = false
-		signal(c.ctl.focusUpdated)
+		wake.Signal(c.ctl.focusUpdated)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // All nodes react to the same events, and one authority answers them all. This file decides how
@@ -38,25 +39,7 @@ func (p *backoff) wait(ctx context.Context, j *jitter) bool { return p.waitOr(ct
 // waitOr is like wait, but returns early if the given channel is signaled. The channel may be nil.
 func (p *backoff) waitOr(ctx context.Context, j *jitter, now <-chan struct{}) bool {
 	p.next = min(max(2*p.next, minBackoff), maxBackoff)
-	return sleep(ctx, j.between(p.next/2, p.next), now)
-}
-
-// sleep waits for d, or until the given channel is signaled. The channel may be nil. sleep returns
-// false if ctx has ended.
-func sleep(ctx context.Context, d time.Duration, now <-chan struct{}) bool {
-	if d <= 0 {
-		return ctx.Err() == nil
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-now:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	return wake.AfterOrSignal(j.between(p.next/2, p.next), now, ctx.Done())
 }
 
 // jitter is the source of all random pauses. It is safe for concurrent use.
@@ -141,7 +124,7 @@ func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) boo
 		return p.wait(ctx, ctl.jitter)
 	}
 	p.overloaded = min(max(2*p.overloaded, ctl.stretch(maxBackoff)), maxJoinPause)
-	return sleep(ctx, ctl.jitter.between(0, p.overloaded), nil)
+	return wake.After(ctl.jitter.between(0, p.overloaded), ctx.Done())
 }
 
 // keepAliveTimeout returns the timeout of the next KeepAlive, given the timeout of the last one and

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // keepSession renews the member's health check and session until ctx is done, and rejoins if the
@@ -36,7 +37,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 			ctl.leaveShards(ctx, lost)
 		}
 		// If the authority was overloaded, all nodes have lost their sessions at the same moment.
-		if !ctl.awaitStore(ctx) || !sleep(ctx, ctl.readPause(), nil) {
+		if !ctl.awaitStore(ctx) || !wake.After(ctl.readPause(), ctx.Done()) {
 			return
 		}
 		var again joinBackoff
@@ -151,7 +152,7 @@ func (c *core) sessionBegan(s cluster.Session, announced cluster.State) {
 	c.dirty = true
 	c.placement.resetMissing(c)
 	c.rereadTable() // an authority that can open sessions can serve reads too
-	signal(c.ctl.rereadMembersNow)
+	wake.Signal(c.ctl.rereadMembersNow)
 	if c.recordErr == nil {
 		c.do(c.m.SessionBegan(c.now(), string(s)))
 	}

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Start waits for the authority, joins the cluster, and returns once this node is a member. The
@@ -122,7 +123,7 @@ func (ctl *Controller) joinAlone(ctx context.Context, first cluster.State) (clus
 		if retries == maxJoinRetries || ctx.Err() != nil {
 			return "", errors.Join(others.takenError(other), err, ctx.Err())
 		}
-		sleep(ctx, ctl.jitter.between(0, ctl.cfg.CheckTTL/2), nil)
+		wake.After(ctl.jitter.between(0, ctl.cfg.CheckTTL/2), ctx.Done())
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 const (
@@ -205,7 +206,7 @@ func (ctl *Controller) skewedAtStart(ctx context.Context) (skewed bool) {
 func (ctl *Controller) watchSkew(ctx context.Context) {
 	const unmeasured = "clock not measured"
 	failures := 0
-	for next := skewRetry; sleep(ctx, next, nil); {
+	for next := skewRetry; wake.After(next, ctx.Done()); {
 		next = skewEvery
 		skew, err := ctl.measureSkew(ctx)
 		if err != nil || skew.Abs() > MaxSkew {

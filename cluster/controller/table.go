@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // wholeEvery, stretched for the size of the cluster, is the shortest interval at which unexplained
@@ -97,7 +98,7 @@ func (w *tableWatch) deliver(ctx context.Context, needsFocus bool) {
 	takeSignal(ctl.focusUpdated)
 	ctl.events.post(func(c *core) { c.readTable(r) })
 	if needsFocus {
-		sleep(ctx, callTimeout, ctl.focusUpdated)
+		wake.AfterOrSignal(callTimeout, ctl.focusUpdated, ctx.Done())
 		w.blocks = !takeSignal(ctl.rereadTableNow)
 	}
 }
@@ -146,7 +147,7 @@ func (w *tableWatch) nextExcerpt(ctx context.Context) (cut bool, err error) {
 		return cut, err
 	}
 	if index > w.last.Index && !ctl.focus.Load().urgent && w.blocks && !cut {
-		sleep(ctx, ctl.readPause(), ctl.rereadTableNow)
+		wake.AfterOrSignal(ctl.readPause(), ctl.rereadTableNow, ctx.Done())
 	}
 	switch f := ctl.focus.Load(); {
 	case w.fell || index < w.last.Index:

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/lease"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // maxWait is how long a read waits for a change if the node is not waiting for a free lock.
@@ -169,7 +170,7 @@ func (ctl *Controller) watchMembers(ctx context.Context) {
 			index, again = m.Index, backoff{}
 			ctl.events.post(func(c *core) { c.readMembers(m) })
 			if !ctl.leads.Load() {
-				sleep(ctx, ctl.readPause(), nil)
+				wake.After(ctl.readPause(), ctx.Done())
 			}
 		case cut && ctx.Err() == nil:
 			index = 0

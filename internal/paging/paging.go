@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // retryTimeout is how long a page is retried while it is temporarily unavailable.
@@ -65,13 +66,9 @@ func fetch[P any](ctx context.Context, read func(context.Context, string) (P, st
 		if !ok || (!e.Retryable() && e.Outcome() != failure.Unknown) || time.Since(began) > retryTimeout {
 			return &result[P]{page, "", err}
 		}
-		again := time.NewTimer(max(pause, e.RetryAfter))
-		select {
-		case <-again.C:
-			pause = min(2*pause, time.Second)
-		case <-ctx.Done():
-			again.Stop()
+		if !wake.After(max(pause, e.RetryAfter), ctx.Done()) {
 			return &result[P]{page, "", err}
 		}
+		pause = min(2*pause, time.Second)
 	}
 }

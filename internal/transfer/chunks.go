@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -33,21 +34,9 @@ func sendChunks(ctx context.Context, chunks []*quernv1.KeyRecord, patience time.
 		if time.Now().After(deadline) {
 			return err
 		}
-		if stopped := pauseBeforeRetry(ctx); stopped != nil {
-			return errors.Join(err, stopped)
+		if !wake.After(movingPause, ctx.Done()) {
+			return errors.Join(err, ctx.Err())
 		}
 	}
 	return nil
-}
-
-// pauseBeforeRetry waits for movingPause, or returns the context's error.
-func pauseBeforeRetry(ctx context.Context) error {
-	pause := time.NewTimer(movingPause)
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

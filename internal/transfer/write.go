@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -124,8 +125,8 @@ func (i *Importer) writeBatches(ctx context.Context, all []*importBatch) error {
 			return err
 		}
 		all = again
-		if err := pauseBeforeRetry(ctx); err != nil {
-			return err
+		if !wake.After(movingPause, ctx.Done()) {
+			return ctx.Err()
 		}
 	}
 }

@@ -10,11 +10,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 	"github.com/quern-io/quern/storage/internal/payload"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // The store's log is its journal, and the number of an entry is the sequence number of its frame. With

@@ -4,8 +4,8 @@ import (
 	"errors"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/states"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // supervise recovers the store whenever it breaks, and trims the kept log, until Close.

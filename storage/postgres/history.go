@@ -9,7 +9,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/quern-io/quern/storage/internal/wake"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // admittedKey is the key in a connection's custom data that holds the verdict with which the connection

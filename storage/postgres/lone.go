@@ -12,7 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/quern-io/quern/storage/internal/wake"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Timing of a single node's lock. The node regularly proves that it still holds the lock. A proof
@@ -223,13 +223,7 @@ func (k *lockKeeper) run(ctx context.Context) {
 
 // due waits until the next proof is due. The method returns false if ctx ends first.
 func (k *lockKeeper) due(ctx context.Context) bool {
-	timer := time.NewTimer(proofEvery)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-k.recheck:
-	case <-ctx.Done():
-	}
+	wake.AfterOrSignal(proofEvery, k.recheck, ctx.Done())
 	return ctx.Err() == nil
 }
 

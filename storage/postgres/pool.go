@@ -9,7 +9,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/quern-io/quern/storage/internal/wake"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 const (

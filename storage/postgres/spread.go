@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Spread is a [storage.Store] on one or more PostgreSQL servers, for the members of a cluster. While

@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Store is a [storage.Store] on a PostgreSQL server. All methods may be called concurrently.

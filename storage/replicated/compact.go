@@ -6,9 +6,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/internal/states"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Compact implements storage.Compacter, for this replica's directory. It drops the log, so a replica that

@@ -10,7 +10,7 @@ import (
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
-	"github.com/quern-io/quern/storage/internal/wake"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Timing of snapshot transfers.

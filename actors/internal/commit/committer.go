@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/sys/linger"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -84,21 +85,13 @@ func (k *Committer) Submit(c Commit) {
 }
 
 func (k *Committer) unlockAndWake() {
-	wake := k.wakeAt != 0 && k.length() >= k.wakeAt
-	if wake {
+	notify := k.wakeAt != 0 && k.length() >= k.wakeAt
+	if notify {
 		k.wakeAt = 0
 	}
 	k.mu.Unlock()
-	if wake {
-		signal(k.wake)
-	}
-}
-
-// signal sends on a buffered channel, unless the channel is full.
-func signal(to chan<- struct{}) {
-	select {
-	case to <- struct{}{}:
-	default:
+	if notify {
+		wake.Signal(k.wake)
 	}
 }
 

@@ -4,6 +4,8 @@ import (
 	"context"
 	"runtime"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // This file has the four ways in which a committer waits before a commit.
@@ -111,4 +113,4 @@ func (k *Committer) pace(ctx context.Context) bool {
 
 // Hurry ends the pause between two commits to a store that is not durable. If the committer is not
 // pausing, it skips its next pause.
-func (k *Committer) Hurry() { signal(k.hurry) }
+func (k *Committer) Hurry() { wake.Signal(k.hurry) }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -59,7 +60,7 @@ func (r *Raiser) Enqueue(requests ...Request) {
 		r.since = time.Now()
 	}
 	r.mu.Unlock()
-	workers.Signal(r.wake)
+	wake.Signal(r.wake)
 }
 
 // Run serves the requests until ctx ends.
@@ -77,7 +78,7 @@ func (r *Raiser) Run(ctx context.Context) {
 		} else {
 			r.log.WarnContext(ctx, "cannot raise epochs in the store, so shards are not served; retrying",
 				slog.Int("shards", len(again)), slog.Any("err", err))
-			if !workers.Pause(ctx, wait, nil) {
+			if !wake.After(wait, ctx.Done()) {
 				return
 			}
 			wait = min(2*wait, lastPause)

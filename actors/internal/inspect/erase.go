@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // This file has the reads of the stages after which no live record holds the data of a purged grain.
@@ -91,8 +92,8 @@ func (ins *Inspector) awaitDeletion(ctx context.Context, shard uint32, prefix []
 		if err != nil || !found {
 			return err
 		}
-		if err := sleep(ctx, deletionPoll); err != nil {
-			return err
+		if !wake.After(deletionPoll, ctx.Done()) {
+			return ctx.Err()
 		}
 	}
 }

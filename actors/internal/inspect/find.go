@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -83,8 +84,8 @@ func (ins *Inspector) query(
 		if !building || time.Now().After(end) {
 			return scanError(ctx, err)
 		}
-		if err := sleep(ctx, min(pause, max(time.Until(end), buildPoll))); err != nil {
-			return err
+		if !wake.After(min(pause, max(time.Until(end), buildPoll)), ctx.Done()) {
+			return ctx.Err()
 		}
 	}
 }

@@ -121,15 +121,3 @@ func scanError(ctx context.Context, err error) error {
 	}
 	return host.Unreadable(err)
 }
-
-// sleep waits for d, or returns the error of ctx.
-func sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -67,8 +68,8 @@ func (ins *Inspector) prepareToShow(ctx context.Context, name, prefix string) (c
 			return nil, failure.New(failure.StoreUnavailable,
 				"the purge of %s/%s has not been repeated since the restore; start a node with the program that has the kind", t.Kind, t.Key).After(time.Second)
 		}
-		if err := sleep(ctx, deletionPoll); err != nil {
-			return nil, err
+		if !wake.After(deletionPoll, ctx.Done()) {
+			return nil, ctx.Err()
 		}
 	}
 }

@@ -5,8 +5,8 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/wake"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -82,7 +82,7 @@ func (t *FailedMessages) Init(s MonitoredShard, n *Monitor) {
 func (t *FailedMessages) Start() {
 	if t.node.cfg.HasInboxes {
 		t.reset(&survey{done: make(chan struct{}), outdated: make(map[kind.Address]bool)})
-		workers.Signal(t.node.pending)
+		wake.Signal(t.node.pending)
 	}
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/wake"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -46,7 +47,7 @@ type survey struct {
 func (n *Monitor) Run(ctx context.Context) {
 	for workers.Receive(ctx, n.pending) {
 		for !n.runPending(ctx) {
-			if !workers.Pause(ctx, surveyRetry, nil) {
+			if !wake.After(surveyRetry, ctx.Done()) {
 				return
 			}
 		}

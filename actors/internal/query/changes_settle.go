@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -64,11 +65,7 @@ func (s *Scanner) awaitHeld(ctx context.Context, name string, held []hit) (bool,
 			s.loadHeld(ctx, name, held)
 			return false, nil
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !wake.After(pause, ctx.Done()) {
 			return false, ctx.Err()
 		}
 		probes := make([]storage.Probe, len(held))

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -139,11 +140,7 @@ func (s *Scanner) awaitHolds(ctx context.Context, name string, held []*heldKey) 
 	}
 	began := time.Now()
 	for pause := time.Millisecond; len(held) > 0; pause = min(2*pause, lastPoll) {
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if !wake.After(pause, ctx.Done()) {
 			return ctx.Err()
 		}
 		if pause == lastPoll { // nobody asks about a hold whose grain is not in memory

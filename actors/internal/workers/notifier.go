@@ -1,6 +1,10 @@
 package workers
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/quern-io/quern/internal/sys/wake"
+)
 
 // Notifier calls a function on a dedicated goroutine after each signal. All signals that arrive
 // during a call are coalesced into one more call.
@@ -27,7 +31,7 @@ func (n *Notifier) Start(deliver func()) {
 }
 
 // Signal asks for a call of the function. Any goroutine may call Signal.
-func (n *Notifier) Signal() { Signal(n.wake) }
+func (n *Notifier) Signal() { wake.Signal(n.wake) }
 
 // End calls the function one last time and waits for that call to return. Signal must
 // not be called afterwards.

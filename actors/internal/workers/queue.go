@@ -3,6 +3,8 @@ package workers
 import (
 	"context"
 	"sync"
+
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Queue runs functions in order of arrival, on a fixed number of goroutines. It has no bound, so its users must
@@ -33,7 +35,7 @@ func (q *Queue) Add(f func(context.Context)) {
 	q.mu.Lock()
 	q.waiting = append(q.waiting, f)
 	q.mu.Unlock()
-	Signal(q.wake)
+	wake.Signal(q.wake)
 }
 
 // Drain runs functions on the caller's goroutine, until none is waiting.

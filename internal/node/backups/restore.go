@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/node/replica"
 	"github.com/quern-io/quern/internal/node/s3"
 	"github.com/quern-io/quern/internal/sys/clock"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/text/localpath"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/storage"
@@ -258,14 +259,10 @@ func revive(ctx context.Context, s storage.Store) error {
 	if err := actors.Revive(ctx, s, clock.TimeOfDay(time.Now())); err != nil {
 		return err
 	}
-	delay := time.NewTimer(actors.ReviveDelay)
-	defer delay.Stop()
-	select {
-	case <-delay.C:
-		return nil
-	case <-ctx.Done():
+	if !wake.After(actors.ReviveDelay, ctx.Done()) {
 		return ctx.Err()
 	}
+	return nil
 }
 
 // RestoredPostgres prepares a schema that PostgreSQL's own tools have restored; see

@@ -12,6 +12,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/text/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -91,12 +92,8 @@ func profileCPU(ctx context.Context, to *bytes.Buffer, d time.Duration) error {
 		return err
 	}
 	defer pprof.StopCPUProfile()
-	enough := time.NewTimer(d)
-	defer enough.Stop()
-	select {
-	case <-enough.C:
-		return nil
-	case <-ctx.Done():
+	if !wake.After(d, ctx.Done()) {
 		return ctx.Err()
 	}
+	return nil
 }

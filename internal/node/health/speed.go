@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -77,16 +78,11 @@ func (s *Speedometer) Slow() error {
 
 // Run probes until ctx ends.
 func (s *Speedometer) Run(ctx context.Context) {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
 	for n := int64(0); ; n++ {
 		// Equal pauses could keep in step with the periods in which a throttled process runs.
 		pause := time.Duration(1500+n*379%1000) * time.Millisecond
 		due := time.Now().Add(pause)
-		timer.Reset(pause)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
+		if !wake.After(pause, ctx.Done()) {
 			return
 		}
 		roundTrip, peers := s.probe(ctx, due)

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -100,19 +101,7 @@ func (r *Replica) revive(ctx context.Context, old *replicated.Store) {
 		return
 	}
 	r.logWaiting(ctx, err.Error())
-	pause(ctx)
-}
-
-// pause sleeps for the duration retryDelay. pause returns false if ctx ends first.
-func pause(ctx context.Context) bool {
-	timer := time.NewTimer(retryDelay)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-ctx.Done():
-		return false
-	}
+	wake.After(retryDelay, ctx.Done())
 }
 
 // note makes s this node's replica, and tells Replica.follow to publish the change. ready is true if

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // A data directory is one member of the store, and two processes must never act as the same
@@ -52,7 +53,7 @@ func (r *Replica) awaitEnd(ctx context.Context, owner string) error {
 		case time.Since(seen) > cluster.DefaultCheckTTL:
 			return r.errCopy(owner)
 		}
-		if !pause(ctx) {
+		if !wake.After(retryDelay, ctx.Done()) {
 			return fmt.Errorf("quern: waiting for node %s, which last used %s, to stop: %w", owner, r.cfg.Dir, errors.Join(context.Cause(ctx), err))
 		}
 	}

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // The client library repeats a request that fails, for about two seconds. This file covers a request that gets
@@ -76,14 +78,10 @@ func isTemporary(status int) bool {
 
 // backOff waits for a random time that grows with the number of failures, up to 3.2 s.
 func backOff(ctx context.Context, failures int) error {
-	pause := time.NewTimer(rand.N(100 * time.Millisecond << min(failures, 5)))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-		return nil
-	case <-ctx.Done():
+	if !wake.After(rand.N(100*time.Millisecond<<min(failures, 5)), ctx.Done()) {
 		return ctx.Err()
 	}
+	return nil
 }
 
 // hedge returns the first result of any copy of a request, and cancels the other copies.

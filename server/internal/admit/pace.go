@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Clients whose requests are denied, for example because of a wrong token, are slowed down. All
@@ -38,10 +40,5 @@ func (c *Control) Denied(n int) time.Duration {
 
 // slowDown delays the response to a denied call.
 func (c *Control) slowDown(ctx context.Context) {
-	pause := time.NewTimer(c.Denied(callRefusals))
-	defer pause.Stop()
-	select {
-	case <-pause.C:
-	case <-ctx.Done():
-	}
+	wake.After(c.Denied(callRefusals), ctx.Done())
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
@@ -193,11 +194,7 @@ func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, c
 		if s.shared.send(viewEvent{View: s.index, Failure: &report}) != nil || !report.Retry {
 			return
 		}
-		pause := time.NewTimer(max(why.RetryAfter, reconnectDelay/2) + rand.N(reconnectDelay)) //nolint:gosec // jitter need not be secure
-		select {
-		case <-pause.C:
-		case <-ctx.Done():
-			pause.Stop()
+		if !wake.After(max(why.RetryAfter, reconnectDelay/2)+rand.N(reconnectDelay), ctx.Done()) { //nolint:gosec // jitter need not be secure
 			return
 		}
 	}

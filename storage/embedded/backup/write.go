@@ -10,9 +10,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // ErrOther means that the directory or the bucket holds backups of another store.

@@ -10,7 +10,7 @@ import (
 	"github.com/cockroachdb/errors/oserror"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/storage/internal/wake"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Fence can revoke write access to the disk from one generation of a store, that is, from one

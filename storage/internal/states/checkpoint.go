@@ -8,9 +8,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // checkpointRetry is the delay before a failed checkpoint is retried.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -187,11 +188,6 @@ func (d *DB) Tidy(ctx context.Context, manifests []string) error {
 }
 
 func pause(ctx context.Context) error {
-	timer := time.NewTimer(compactPoll)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-ctx.Done():
-	}
+	wake.After(compactPoll, ctx.Done())
 	return ctx.Err()
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // Options configure a DB.

@@ -14,9 +14,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 const (

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
-	"github.com/quern-io/quern/storage/internal/wake"
 )
 
 // snapshotRequest asks the checkpointer for a snapshot.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 const (
@@ -61,7 +62,7 @@ func (n *Node) addReport(r Report) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.reports = append(n.reports, r)
-	workers.Signal(n.added)
+	wake.Signal(n.added)
 }
 
 // takeReports removes and returns the reports for a shard, because this node is its owner.
@@ -86,7 +87,7 @@ func (n *Node) pendingReports() []Report {
 // Run sends the reports to the owners of their shards, until ctx ends.
 func (n *Node) Run(ctx context.Context, send func(context.Context, Report) error) {
 	for workers.Receive(ctx, n.added) {
-		for len(n.pendingReports()) > 0 && workers.Pause(ctx, time.Second/2, nil) {
+		for len(n.pendingReports()) > 0 && wake.After(time.Second/2, ctx.Done()) {
 			for _, r := range n.pendingReports() {
 				if time.Now().Before(r.due) {
 					continue
