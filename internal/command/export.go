@@ -7,11 +7,11 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"time"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/internal/transfer"
 )
 
@@ -55,16 +55,17 @@ func (k *exportCommand) Run(ctx context.Context, a *app) error {
 		_, err = k.write(ctx, a, c, a.stdout)
 		return err
 	}
-	to, err := os.CreateTemp(filepath.Dir(k.File), filepath.Base(k.File)+".*.part")
+	var n int
+	var failed error
+	err = atomicfile.Local{Path: k.File, Perm: 0o600}.Write(func(to *os.File) error {
+		n, failed = k.writeFile(ctx, a, c, to)
+		return failed
+	})
+	if failed != nil {
+		return failed
+	}
 	if err != nil {
 		return fmt.Errorf("writing the export: %w", err)
-	}
-	n, err := k.writeFile(ctx, a, c, to)
-	if err = errors.Join(err, to.Close()); err == nil {
-		err = os.Rename(to.Name(), k.File)
-	}
-	if err != nil {
-		return errors.Join(err, os.Remove(to.Name()))
 	}
 	what := "keys"
 	if n == 1 {
@@ -76,12 +77,11 @@ func (k *exportCommand) Run(ctx context.Context, a *app) error {
 
 func (k *exportCommand) writeFile(ctx context.Context, a *app, c connection, to *os.File) (n int, err error) {
 	if !strings.HasSuffix(k.File, ".gz") {
-		n, err = k.write(ctx, a, c, to)
-		return n, errors.Join(err, to.Sync())
+		return k.write(ctx, a, c, to)
 	}
 	packed, _ := gzip.NewWriterLevel(to, gzip.BestSpeed) // the level is valid
 	n, err = k.write(ctx, a, c, packed)
-	return n, errors.Join(err, packed.Close(), to.Sync())
+	return n, errors.Join(err, packed.Close())
 }
 
 // write writes the whole export and returns the number of keys.

@@ -20,6 +20,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 )
 
 // File is the name of the generated file in each package.
@@ -197,13 +199,5 @@ func write(path string, content []byte) error {
 	if content == nil {
 		return os.Remove(path)
 	}
-	partial := fmt.Sprintf("%s.%d.tmp", path, os.Getpid())
-	err := os.WriteFile(partial, content, 0o644) //nolint:gosec // source code, for which the umask decides
-	if err == nil {
-		err = os.Rename(partial, path)
-	}
-	if err != nil {
-		_ = os.Remove(partial) // the first error is the one to report
-	}
-	return err
+	return atomicfile.Local{Path: path, Perm: 0o644}.WriteBytes(content)
 }

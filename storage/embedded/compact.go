@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/states"
@@ -78,5 +79,5 @@ func DropMirror(fs vfs.FS, dataDir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fs.RemoveAll(dir), files.SyncDir(fs, dataDir), lock.Close())
+	return errors.Join(fs.RemoveAll(dir), atomicfile.SyncDir(fs, dataDir), lock.Close())
 }

@@ -7,8 +7,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/datadir"
-	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 )
 
@@ -56,7 +56,7 @@ func firstJournal(in *journal.Directory, next uint64) error {
 	if err := j.Publish(); err != nil {
 		return errors.Join(err, j.Close())
 	}
-	return errors.Join(j.Close(), files.SyncDir(in.FS, in.FS.PathDir(in.Dir)))
+	return errors.Join(j.Close(), atomicfile.SyncDir(in.FS, in.FS.PathDir(in.Dir)))
 }
 
 // load reads the format file.

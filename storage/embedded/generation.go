@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/observe/invariants"
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
 	"github.com/quern-io/quern/storage/internal/payload"
@@ -51,7 +52,7 @@ func newGeneration(s *Store) *generation {
 	if s.o.hooks.dropBeforeFlush {
 		o.Begun = func(f *states.Frozen) {
 			g.directory.Drop(f.Log)
-			_ = files.SyncDir(fs, g.directory.Dir)
+			_ = atomicfile.SyncDir(fs, g.directory.Dir)
 		}
 	}
 	g.DB = states.New(o)

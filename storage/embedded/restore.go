@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/datadir"
-	"github.com/quern-io/quern/storage/internal/files"
 )
 
 // RestoreDir is the subdirectory of the target directory in which a restore assembles the data.
@@ -65,7 +65,7 @@ func Restore(ctx context.Context, o Options, fill func(dir string) error, prepar
 		if err := o.FS.Rename(o.FS.PathJoin(dir, name), o.FS.PathJoin(o.Dir, name)); err != nil {
 			return fmt.Errorf("embedded: restore: %w", err)
 		}
-		if err := files.SyncDir(o.FS, o.Dir); err != nil { // the format file must become durable last
+		if err := atomicfile.SyncDir(o.FS, o.Dir); err != nil { // the format file must become durable last
 			return err
 		}
 	}

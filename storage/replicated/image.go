@@ -12,6 +12,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
 	"github.com/quern-io/quern/storage/internal/states"
@@ -249,7 +250,7 @@ func (d *dirDisk) Install(image received) error {
 // install replaces the log and the state database with the image in arrivedDir. d.applying must be
 // held.
 func (d *dirDisk) install(after entryID) error {
-	if err := files.SyncDir(d.o.fs, d.o.dir); err != nil {
+	if err := atomicfile.SyncDir(d.o.fs, d.o.dir); err != nil {
 		return err
 	}
 	d.db.End(errReplaced)
@@ -286,7 +287,7 @@ func (d *dirDisk) moveArrived() error {
 	if err := fs.Rename(d.o.path(arrivedDir), d.o.path(statesDir)); err != nil {
 		return err
 	}
-	return files.SyncDir(fs, d.o.dir)
+	return atomicfile.SyncDir(fs, d.o.dir)
 }
 
 // finishInstall completes an Install that a crash interrupted.

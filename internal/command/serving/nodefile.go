@@ -10,6 +10,8 @@ import (
 	"os"
 	"path/filepath"
 	"syscall"
+
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 )
 
 // A running node keeps the file nodeFileName in its data directory. The file contains the node's
@@ -33,12 +35,9 @@ func (f nodeFile) write(dir string) error {
 	if err != nil {
 		return fmt.Errorf("writing %s: %w", nodeFileName, err)
 	}
-	temp := filepath.Join(dir, nodeFileTemp)
-	if err := os.WriteFile(temp, append(text, '\n'), 0o644); err != nil { //nolint:gosec // other users may read it
+	file := atomicfile.Local{Path: filepath.Join(dir, nodeFileName), Temp: filepath.Join(dir, nodeFileTemp), Perm: 0o644}
+	if err := file.WriteBytes(append(text, '\n')); err != nil {
 		return fmt.Errorf("writing %s: %w", nodeFileName, err)
-	}
-	if err := os.Rename(temp, filepath.Join(dir, nodeFileName)); err != nil {
-		return errors.Join(fmt.Errorf("writing %s: %w", nodeFileName, err), os.Remove(temp))
 	}
 	return nil
 }

@@ -10,8 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
-
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -94,20 +93,5 @@ func (s *Service) writeBehind(since time.Time) error {
 	if since.IsZero() {
 		return fsys.RemoveAll(path)
 	}
-	f, err := fsys.Create(path+".new", vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	_, err = io.WriteString(f, since.UTC().Format(time.RFC3339Nano)+"\n")
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := fsys.Rename(path+".new", path); err != nil {
-		return err
-	}
-	dir, err := fsys.OpenDir(s.cfg.DataDir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.Write(fsys, path, path+".new", strings.NewReader(since.UTC().Format(time.RFC3339Nano)+"\n"))
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -15,6 +16,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -98,34 +100,9 @@ func (f *replicaFile) write(fsys vfs.FS, dir string) error {
 	if err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	temp := fsys.PathJoin(dir, tempName)
-	if err := writeSynced(fsys, temp, append(text, '\n')); err != nil {
+	content := bytes.NewReader(append(text, '\n'))
+	if err := atomicfile.Write(fsys, fsys.PathJoin(dir, fileName), fsys.PathJoin(dir, tempName), content); err != nil {
 		return fmt.Errorf("quern: %w", err)
-	}
-	if err := fsys.Rename(temp, fsys.PathJoin(dir, fileName)); err != nil {
-		return fmt.Errorf("quern: %w", err)
-	}
-	return syncDir(fsys, dir)
-}
-
-func writeSynced(fsys vfs.FS, path string, text []byte) error {
-	f, err := fsys.Create(path, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	if _, err = f.Write(text); err == nil {
-		err = f.Sync()
-	}
-	return errors.Join(err, f.Close())
-}
-
-func syncDir(fsys vfs.FS, dir string) error {
-	f, err := fsys.OpenDir(dir)
-	if err != nil {
-		return fmt.Errorf("quern: %w", err)
-	}
-	if err := errors.Join(f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("quern: %s: %w", dir, err)
 	}
 	return nil
 }

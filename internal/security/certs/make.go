@@ -16,6 +16,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/internal/text/textfile"
 )
 
@@ -151,20 +152,10 @@ func (p *Pair) Write(dir, name string, replace bool) error {
 
 // writeFile writes a PEM file atomically.
 func writeFile(path, kind string, der []byte, mode fs.FileMode, replace bool) error {
-	temp, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*") // readable only by its owner
-	if err != nil {
-		return err
-	}
-	defer os.Remove(temp.Name()) //nolint:errcheck // the file has been moved or linked into place, or is useless
-	err = pem.Encode(temp, &pem.Block{Type: kind, Bytes: der})
-	err = errors.Join(err, temp.Chmod(mode), temp.Sync(), temp.Close())
-	switch {
-	case err != nil:
-	case replace:
-		err = os.Rename(temp.Name(), path)
-	default:
-		err = os.Link(temp.Name(), path) // unlike Rename, Link fails if the file exists
-	}
+	file := atomicfile.Local{Path: path, Perm: 0o600, Exclusive: !replace}
+	err := file.Write(func(f *os.File) error {
+		return errors.Join(pem.Encode(f, &pem.Block{Type: kind, Bytes: der}), f.Chmod(mode))
+	})
 	if errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("%s: %w", path, ErrExists)
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/internal/files"
 )
@@ -167,7 +168,7 @@ func (w *dirWriter) write(ctx context.Context) error {
 		return fmt.Errorf("backup: %w", err)
 	}
 	w.dir = name
-	return syncDir(w.FS, w.Dir)
+	return atomicfile.SyncDir(w.FS, w.Dir)
 }
 
 // keep starts the manifest with the files that can be reused, and returns the remaining files.

@@ -9,6 +9,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 )
 
 // chunk is the number of bytes read or written at a time.
@@ -109,20 +111,9 @@ func clearSubdirs(fsys vfs.FS, dir string, kept map[string]bool) error {
 // durable.
 func syncSubdirs(fsys vfs.FS, dir string) error {
 	for _, subdir := range subdirs {
-		if err := syncDir(fsys, fsys.PathJoin(dir, subdir)); err != nil {
+		if err := atomicfile.SyncDir(fsys, fsys.PathJoin(dir, subdir)); err != nil {
 			return err
 		}
 	}
-	return syncDir(fsys, dir)
-}
-
-func syncDir(fsys vfs.FS, dir string) error {
-	d, err := fsys.OpenDir(dir)
-	if err != nil {
-		return fmt.Errorf("backup: %w", err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
-		return fmt.Errorf("backup: sync %s: %w", dir, err)
-	}
-	return nil
+	return atomicfile.SyncDir(fsys, dir)
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded/segments"
 )
@@ -163,7 +164,7 @@ func (s *dirShelf) remove(ctx context.Context, name string) error {
 	if err := s.FS.Rename(s.FS.PathJoin(s.Dir, name), s.FS.PathJoin(s.Dir, pruned)); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	return syncDir(s.FS, s.Dir)
+	return atomicfile.SyncDir(s.FS, s.Dir)
 }
 
 func (s *dirShelf) sweep(context.Context) error {

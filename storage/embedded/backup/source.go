@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -28,11 +29,8 @@ func SourceOf(fsys vfs.FS, data string) (string, error) {
 		return "", fmt.Errorf("backup: %w", err)
 	}
 	source := rand.Text()
-	if err = files.WriteSynced(fsys, path+".new", []byte(source+"\n")); err == nil {
-		err = fsys.Rename(path+".new", path)
-	}
-	if err != nil {
+	if err := atomicfile.Write(fsys, path, path+".new", strings.NewReader(source+"\n")); err != nil {
 		return "", fmt.Errorf("backup: %w", err)
 	}
-	return source, syncDir(fsys, data)
+	return source, nil
 }

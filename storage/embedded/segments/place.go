@@ -2,7 +2,6 @@ package segments
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"path"
@@ -14,6 +13,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -61,24 +61,7 @@ func (d Dir) Put(_ context.Context, key string, content io.ReaderAt, size int64)
 			return err
 		}
 	}
-	temp := name + tempSuffix
-	f, err := d.FS.Create(temp, vfs.WriteCategoryUnspecified)
-	if err != nil {
-		return err
-	}
-	_, err = io.Copy(f, io.NewSectionReader(content, 0, size))
-	if err == nil {
-		err = f.Sync()
-	}
-	err = errors.Join(err, f.Close())
-	if err == nil {
-		err = d.FS.Rename(temp, name)
-	}
-	if err != nil {
-		_ = d.FS.Remove(temp) // or else Prune does
-		return err
-	}
-	return files.SyncDir(d.FS, dir)
+	return atomicfile.Write(d.FS, name, name+tempSuffix, io.NewSectionReader(content, 0, size))
 }
 
 // Get implements Place.

@@ -15,6 +15,7 @@ import (
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage/internal/files"
@@ -236,17 +237,17 @@ func begin(fs vfs.FS, dir string, f *Format) error {
 	if err := files.WriteSynced(fs, fs.PathJoin(dir, tempFile), content); err != nil {
 		return err
 	}
-	return files.SyncDir(fs, dir)
+	return atomicfile.SyncDir(fs, dir)
 }
 
 func finish(fs vfs.FS, dir string) error {
-	if err := files.SyncDir(fs, dir); err != nil {
+	if err := atomicfile.SyncDir(fs, dir); err != nil {
 		return err
 	}
 	if err := fs.Rename(fs.PathJoin(dir, tempFile), fs.PathJoin(dir, FormatFile)); err != nil {
 		return err
 	}
-	return files.SyncDir(fs, dir)
+	return atomicfile.SyncDir(fs, dir)
 }
 
 // Replace hands a data directory over to another store or another replica. Replace calls the given
@@ -259,7 +260,7 @@ func Replace(fs vfs.FS, dir string, f *Format, fill func(in string) error) error
 	if err := errors.Join(fs.RemoveAll(in), fs.MkdirAll(in, 0o750)); err != nil {
 		return err
 	}
-	if err := errors.Join(fill(in), files.SyncDir(fs, in)); err != nil {
+	if err := errors.Join(fill(in), atomicfile.SyncDir(fs, in)); err != nil {
 		return errors.Join(err, fs.RemoveAll(in))
 	}
 	if err := begin(fs, dir, f); err != nil {
@@ -301,7 +302,7 @@ func Load(fs vfs.FS, dir, store string) (*Format, error) {
 			err = moveUp(fs, in, dir)
 		}
 		if err == nil {
-			err = errors.Join(fs.RemoveAll(in), files.SyncDir(fs, dir))
+			err = errors.Join(fs.RemoveAll(in), atomicfile.SyncDir(fs, dir))
 		}
 		if err != nil {
 			return nil, err
@@ -329,5 +330,5 @@ func moveUp(fs vfs.FS, in, dir string) error {
 			return err
 		}
 	}
-	return files.SyncDir(fs, dir)
+	return atomicfile.SyncDir(fs, dir)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -35,18 +36,6 @@ func IsFull(err error) bool {
 	return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) || errors.Is(err, ErrFull)
 }
 
-// SyncDir makes the names in dir durable.
-func SyncDir(fs vfs.FS, dir string) error {
-	d, err := fs.OpenDir(dir)
-	if err != nil {
-		return fmt.Errorf("open directory %s: %w", dir, err)
-	}
-	if err := d.Sync(); err != nil {
-		return errors.Join(fmt.Errorf("sync directory %s: %w", dir, err), d.Close())
-	}
-	return d.Close()
-}
-
 // MakeDir creates dir if it is missing, and makes its whole path durable. If the path were not
 // durable, a power failure could lose a new directory together with the synced files in that
 // directory. MakeDir skips parents that this process may not read or that cannot be synced.
@@ -55,7 +44,7 @@ func MakeDir(fsys vfs.FS, dir string) error {
 		return err
 	}
 	for dir = fsys.PathJoin(dir); dir != fsys.PathDir(dir); dir = fsys.PathDir(dir) {
-		err := SyncDir(fsys, fsys.PathDir(dir))
+		err := atomicfile.SyncDir(fsys, fsys.PathDir(dir))
 		if err != nil && !errors.Is(err, fs.ErrPermission) && !errors.Is(err, syscall.EINVAL) && !errors.Is(err, syscall.EROFS) {
 			return err
 		}
@@ -78,7 +67,7 @@ func SyncAll(fs vfs.FS, dir string) error {
 			return fmt.Errorf("sync %s in %s: %w", name, dir, err)
 		}
 	}
-	return SyncDir(fs, dir)
+	return atomicfile.SyncDir(fs, dir)
 }
 
 // RemoveIfThere removes a file if it exists.

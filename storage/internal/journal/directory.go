@@ -11,6 +11,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -205,7 +206,7 @@ func (f *Directory) drop(number uint64) {
 	state := uint32(spareNone)
 	if f.FS.Rename(path, f.path(spareName)) != nil {
 		_ = f.FS.Remove(path)
-	} else if files.SyncDir(f.FS, f.Dir) == nil {
+	} else if atomicfile.SyncDir(f.FS, f.Dir) == nil {
 		state = spareReady
 	}
 	f.spare.Store(state)
@@ -230,5 +231,5 @@ func (f *Directory) Erase(number uint64) error {
 		<-again.C // another goroutine is renaming the file
 	}
 	defer f.spare.Store(spareNone)
-	return errors.Join(files.RemoveIfThere(f.FS, f.path(spareName)), files.SyncDir(f.FS, f.Dir))
+	return errors.Join(files.RemoveIfThere(f.FS, f.path(spareName)), atomicfile.SyncDir(f.FS, f.Dir))
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 )
@@ -179,7 +180,7 @@ func (d *DB) Tidy(ctx context.Context, manifests []string) error {
 			return !strings.HasSuffix(name, ".sst") || live[name] || (!first && !slices.Contains(doubtful, name))
 		})
 		if len(doubtful) == 0 {
-			return files.SyncDir(d.fs.FS, d.o.Dir)
+			return atomicfile.SyncDir(d.fs.FS, d.o.Dir)
 		}
 		if err := errors.Join(pause(ctx), d.Failure()); err != nil {
 			return fmt.Errorf("the obsolete table %s still exists: %w", doubtful[0], err)

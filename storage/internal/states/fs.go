@@ -8,6 +8,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
@@ -101,7 +102,7 @@ func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 		}
 	}
 	if strings.HasPrefix(base, "marker.") && f.vital(name) {
-		if err := files.SyncDir(f.FS, f.PathDir(name)); err != nil {
+		if err := atomicfile.SyncDir(f.FS, f.PathDir(name)); err != nil {
 			f.failed(err)
 		}
 	}

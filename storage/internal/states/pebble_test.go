@@ -11,8 +11,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
-	"github.com/quern-io/quern/storage/internal/files"
 )
 
 // TestOpenKeepsTables loses the pages of a MANIFEST in a failed sync. When the database is next
@@ -21,7 +21,7 @@ import (
 func TestOpenKeepsTables(t *testing.T) {
 	t.Parallel()
 	mem := vfs.NewCrashableMem()
-	if err := errors.Join(mem.MkdirAll("/states", 0o755), files.SyncDir(mem, "/")); err != nil {
+	if err := errors.Join(mem.MkdirAll("/states", 0o755), atomicfile.SyncDir(mem, "/")); err != nil {
 		t.Fatal(err)
 	}
 	var lose atomic.Bool
@@ -61,7 +61,7 @@ func TestOpenKeepsTables(t *testing.T) {
 	shut(d)
 	lose.Store(false)
 	shut(open(fs))
-	if err := files.SyncDir(mem, "/states"); err != nil { // opening the database again would also sync the directory
+	if err := atomicfile.SyncDir(mem, "/states"); err != nil { // opening the database again would also sync the directory
 		t.Fatal(err)
 	}
 
