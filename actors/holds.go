@@ -10,9 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -88,11 +87,12 @@ func (hs *holds) install(g *grain, stored []byte) error {
 	if stored == nil {
 		return nil
 	}
-	h := &hold{Hold: new(storev1.Hold), askAt: int64(time.Since(clockOrigin))}
-	err := proto.Unmarshal(stored, h.Hold)
-	if err == nil {
-		h.state, err = decodeState(g, h.GetEffects()) // a later version of the kind may have written it
+	decoded, err := record.DecodeHold(stored)
+	if err != nil {
+		return undecodable(g, err)
 	}
+	h := &hold{Hold: decoded, askAt: int64(time.Since(clockOrigin))}
+	h.state, err = decodeState(g, h.GetEffects()) // a later version of the kind may have written it
 	if err != nil {
 		return undecodable(g, err)
 	}
@@ -371,7 +371,7 @@ func (*holds) decidedChanges(g *grain) *storev1.CollectionChanges {
 // ResolveHold asks the home of a hold for its outcome, and finishes the hold if there is one. If the store
 // refuses to end the hold, ResolveHold returns the outcome and that error.
 func (n inspectedNode) ResolveHold(ctx context.Context, kind, key string, h *storev1.Hold) (commits bool, refused error) {
-	name := &storev1.DecidedHold{Kind: kind, Key: key, Number: h.GetNumber()}
+	name := record.HoldName(kind, key, h)
 	question := txn.OutcomeRequest(h.GetAttempt(), name)
 	n.sendHolds(ctx, []*handles.Operation{question})
 	status := txn.Reply(question).GetStatus()

@@ -7,12 +7,9 @@ import (
 	"math"
 	"slices"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -121,24 +118,23 @@ func (p *Past) settle(ctx context.Context, key string) error {
 	if err != nil || !record.HasHold(value) {
 		return err
 	}
-	envelope, state, _ := record.CutEnvelope(value)
-	var hold storev1.Hold
-	if err := proto.Unmarshal(envelope.Hold, &hold); err != nil {
+	hold, err := record.HoldOf(value)
+	if err != nil {
 		return undecodable(name, key, err)
 	}
-	committed, err := p.committed(ctx, key, &hold)
+	committed, err := p.committed(ctx, key, hold)
 	if err != nil {
 		return err
 	}
+	var effects *storev1.Effects
 	if committed {
-		if hold.GetEffects().GetChanged() {
-			state = hold.GetEffects().GetState()
-		}
-		if err := p.changeCollections(ctx, key, hold.GetEffects().GetCollections().GetChanges()); err != nil {
+		effects = hold.GetEffects()
+		if err := p.changeCollections(ctx, key, effects.GetCollections().GetChanges()); err != nil {
 			return err
 		}
 	}
-	return p.scratch.Put(ctx, shard, storage.Record{Key: stateKey, Value: state, Delete: len(state) == 0})
+	value = record.EndHold(value, effects)
+	return p.scratch.Put(ctx, shard, storage.Record{Key: stateKey, Value: value, Delete: len(value) == 0})
 }
 
 // committed reports whether a decision names the hold of a grain.
@@ -150,14 +146,12 @@ func (p *Past) committed(ctx context.Context, key string, hold *storev1.Hold) (_
 			return false, err
 		}
 	}
-	var all storev1.Decisions
-	if err := proto.Unmarshal(encoded, &all); err != nil {
+	decisions, err := record.DecodeDecisions(encoded)
+	if err != nil {
 		return false, undecodable(name, key, err)
 	}
-	names := func(h *storev1.DecidedHold) bool {
-		return h.GetNumber() == hold.GetNumber() && h.GetKind() == name && h.GetKey() == key
-	}
-	return slices.ContainsFunc(all.GetDecisions(), func(d *storev1.Decision) bool { return slices.ContainsFunc(d.GetHolds(), names) }), nil
+	attempt, held := hold.GetAttempt().GetNumber(), record.HoldName(name, key, hold)
+	return slices.ContainsFunc(decisions, func(d *storev1.Decision) bool { return record.Commits(d, attempt, held) }), nil
 }
 
 // changeCollections stores the changes of a hold.
@@ -178,10 +172,8 @@ func (p *Past) changeCollections(ctx context.Context, key string, changes []*sto
 			at = len(heads)
 			heads = append(heads, record.Head{})
 		}
-		h := record.Head{
-			Collection: kind.Collection{Name: c.GetName(), KeyType: kind.KeyType(c.GetKeyType())},
-			Generation: heads[at].Generation, Len: c.GetLen(), Last: c.GetLast(), Needed: c.GetNeeded(),
-		}
+		h := record.Head{Generation: heads[at].Generation}
+		h.Apply(c)
 		if h.Generation == 0 || c.GetCleared() {
 			h.Generation = math.MaxUint64 - uint64(at) // no shard reaches this number
 		}

@@ -54,10 +54,7 @@ func (tx *Tx) Restore(all *storev1.CollectionChanges) {
 	tx.publishing = kind.Publishing{Due: slices.Clone(all.GetDue()), Started: all.GetStarted(), Ended: all.GetEnded(), Why: all.GetWhy()}
 	for _, c := range all.GetChanges() {
 		v := tx.view(c.GetName())
-		v.head.KeyType = kind.KeyType(c.GetKeyType())
-		v.head.Len = c.GetLen()
-		v.head.Last = c.GetLast()
-		v.head.Needed = c.GetNeeded()
+		v.head.Apply(c)
 		v.cleared, v.changed = c.GetCleared(), true
 		for _, e := range c.GetEntries() {
 			v.override(e.GetKey(), override{change: change{e.GetValue(), !e.GetDeleted()}, was: change{exists: e.GetDeleted()}})

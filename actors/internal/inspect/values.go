@@ -232,11 +232,7 @@ func (rd *valueReader) yieldEntry(collection, grain string, key, value []byte) {
 
 // readState yields a grain's state, and the state in its hold unless that has the same version.
 func (rd *valueReader) readState(grain string, value []byte) {
-	e, _, _ := record.CutEnvelope(value)
-	var hold storev1.Hold
-	if proto.Unmarshal(e.Hold, &hold) != nil {
-		hold.Reset()
-	}
+	hold, _ := record.HoldOf(value) // no program can misread a hold that its shard cannot load
 	var first uint32
 	for _, state := range [][]byte{record.WithoutEnvelope(value), hold.GetEffects().GetState()} {
 		state, _ = kind.CutMark(state)

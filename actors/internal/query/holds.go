@@ -2,17 +2,13 @@ package query
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"slices"
 	"sync"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -62,16 +58,10 @@ func (s *Scanner) readUnheld(ctx context.Context, shard uint32, name, key string
 	if err := s.awaitHolds(ctx, name, held); err != nil {
 		return nil, false, err
 	}
-	if !changesOnlyTheState(h.effects) {
+	if !record.ChangesOnlyState(h.effects) {
 		return nil, false, failure.Wrap(h.refused, failure.Overloaded, "%s/%s has changes of a transaction that cannot be stored yet: %v", name, key, h.refused).After(time.Second)
 	}
 	return h.record, h.refused == nil, nil
-}
-
-// changesOnlyTheState reports whether the record of a grain's state can show all of some effects, which may be nil.
-func changesOnlyTheState(e *storev1.Effects) bool {
-	shown := &storev1.Effects{Changed: e.GetChanged(), State: e.GetState(), Listing: e.GetListing()}
-	return shown.SizeVT() == e.SizeVT()
 }
 
 // CommittedHold is a hold whose transaction has committed.
@@ -85,23 +75,22 @@ type CommittedHold struct {
 // EachCommittedHold passes to visit the holds that a record of decisions names, unless they have ended. The
 // function read returns a record, or nil.
 func (s *Scanner) EachCommittedHold(decisions []byte, read func(shard uint32, key []byte) ([]byte, error), visit func(CommittedHold) error) error {
-	var all storev1.Decisions
-	if err := proto.Unmarshal(decisions, &all); err != nil {
+	all, err := record.DecodeDecisions(decisions)
+	if err != nil {
 		return err
 	}
-	for _, decision := range all.GetDecisions() {
+	for _, decision := range all {
 		for _, of := range decision.GetHolds() {
 			shard := keyspace.Shard(of.GetKey(), uint32(s.Shards))
 			stored, err := read(shard, record.AppendStateKey(nil, of.GetKind(), of.GetKey()))
 			if err != nil {
 				return err
 			}
-			e, _, err := record.CutEnvelope(stored)
-			var hold storev1.Hold
-			if err := cmp.Or(err, proto.Unmarshal(e.Hold, &hold)); err != nil {
+			hold, err := record.HoldOf(stored)
+			if err != nil {
 				return err
 			}
-			if hold.GetNumber() != of.GetNumber() {
+			if hold == nil || !record.Commits(decision, hold.GetAttempt().GetNumber(), record.HoldName(of.GetKind(), of.GetKey(), hold)) {
 				continue
 			}
 			err = visit(CommittedHold{Shard: shard, Kind: of.GetKind(), Key: of.GetKey(), Effects: hold.GetEffects(), record: stored})
@@ -170,8 +159,8 @@ func (s *Scanner) resolve(ctx context.Context, name string, held []*heldKey, unt
 	defer cancel()
 	var all sync.WaitGroup
 	for _, h := range held {
-		hold := new(storev1.Hold)
-		if proto.Unmarshal(h.hold, hold) != nil {
+		hold, err := record.DecodeHold(h.hold)
+		if err != nil {
 			continue
 		}
 		all.Go(func() {
@@ -187,7 +176,7 @@ func (s *Scanner) resolve(ctx context.Context, name string, held []*heldKey, unt
 
 // update takes the grain's current record, and reports whether the scan can continue.
 func (h *heldKey) update(value []byte) bool {
-	e, state, _ := record.CutEnvelope(value)
+	e, _, _ := record.CutEnvelope(value)
 	if !bytes.Equal(e.Hold, h.hold) {
 		*h = heldKey{shard: h.shard, key: h.key, record: value}
 		return true
@@ -195,19 +184,7 @@ func (h *heldKey) update(value []byte) bool {
 	if h.refused == nil {
 		return false
 	}
-	e.Hold = nil
-	e.Promised = nil
-	if l := h.effects.GetListing(); l != nil {
-		e.Entries = l.GetEntries()
-	}
-	h.record = e.Append(nil)
-	if h.effects.GetChanged() {
-		if _, marked := kind.CutMark(state); marked {
-			h.record = append(h.record, kind.Mark...)
-		}
-		state = h.effects.GetState()
-	}
-	h.record = append(h.record, state...)
+	h.record = record.EndHold(value, h.effects)
 	return true
 }
 

@@ -158,12 +158,6 @@ func WithoutEnvelope(record []byte) []byte {
 	return record
 }
 
-// HasHold reports whether a record of TableState has a hold.
-func HasHold(record []byte) bool {
-	e, _, _ := CutEnvelope(record)
-	return e.Hold != nil
-}
-
 // Marks reports whether an element of a marker describes an index.
 func Marks(marked *storev1.MarkedIndex, index kind.Index) bool {
 	return marked.GetName() == index.Name && marked.GetValueType() == string(index.Type) && marked.GetVersion() == index.Version

@@ -6,8 +6,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
@@ -91,14 +89,14 @@ func (s *Decisions) Load() {
 	})
 }
 
-func read(ctx context.Context, shard host.Shard) (*storev1.Decisions, error) {
+func read(ctx context.Context, shard host.Shard) ([]*storev1.Decision, error) {
 	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
 	defer cancel()
-	stored := new(storev1.Decisions)
+	var stored []*storev1.Decision
 	var malformed error
 	keys := [][]byte{{record.TableDecisions}}
 	err := shard.Records().Read(ctx, shard.ID(), keys, func(_ int, value []byte) {
-		malformed = proto.Unmarshal(value, stored)
+		stored, malformed = record.DecodeDecisions(value)
 	})
 	if err != nil {
 		return nil, err
@@ -106,7 +104,7 @@ func read(ctx context.Context, shard host.Shard) (*storev1.Decisions, error) {
 	return stored, malformed
 }
 
-func (s *Decisions) install(stored *storev1.Decisions, err error) {
+func (s *Decisions) install(stored []*storev1.Decision, err error) {
 	s.loading = false
 	if err != nil {
 		s.shard.ReadFailed("cannot read the decisions of transactions; retrying", err)
@@ -115,7 +113,7 @@ func (s *Decisions) install(stored *storev1.Decisions, err error) {
 		return
 	}
 	s.loaded = true
-	for _, d := range stored.GetDecisions() {
+	for _, d := range stored {
 		s.add(d, stageDurable)
 	}
 	s.shard.Loaded(nil)
@@ -147,12 +145,11 @@ func (s *Decisions) Decide(d *storev1.Decision) (bytes int) {
 // attempt can decide only in the activation that began it, so a hold that is not listed never commits. The
 // status is unspecified while the decision is not durable.
 func (s *Decisions) Outcome(asked *storev1.Decision) quernv1.HoldStatus {
-	isAsked := func(h *storev1.DecidedHold) bool {
-		return slices.ContainsFunc(asked.GetHolds(), func(other *storev1.DecidedHold) bool { return proto.Equal(h, other) })
-	}
-	at := slices.IndexFunc(s.open, func(d *decision) bool { return d.GetAttempt() == asked.GetAttempt() })
+	at := slices.IndexFunc(s.open, func(d *decision) bool {
+		return slices.ContainsFunc(asked.GetHolds(), func(h *storev1.DecidedHold) bool { return record.Commits(d.Decision, asked.GetAttempt(), h) })
+	})
 	switch {
-	case at < 0 || !slices.ContainsFunc(s.open[at].GetHolds(), isAsked):
+	case at < 0:
 		return quernv1.HoldStatus_HOLD_STATUS_ABORT
 	case s.open[at].stage >= stageDurable:
 		return quernv1.HoldStatus_HOLD_STATUS_COMMIT
