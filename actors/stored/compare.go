@@ -63,7 +63,7 @@ func (p *Past) Compare(ctx context.Context, store storage.Reader, key string) (c
 		return c, err
 	case present.held:
 		return c, ErrHeld
-	case present.doomed:
+	case present.purgePending:
 		return c, failure.New(failure.Purged, "the grain was purged before the store was restored")
 	}
 	if d.Present, err = k.upgraded(ctx, key, present); err != nil {

@@ -128,8 +128,8 @@ type Grain struct {
 	state, heads []byte
 	// held is set if the record of the state had a hold when it was read.
 	held bool
-	// doomed is set while a purge that a restore has left out has yet to be repeated.
-	doomed bool
+	// purgePending is set while a purge that a restore has left out has yet to be repeated.
+	purgePending bool
 }
 
 // Read reads a grain. It returns the reader's error.
@@ -147,7 +147,7 @@ func (k *Kind) Read(ctx context.Context, from storage.Reader, key string) (Grain
 		case 1:
 			g.heads = bytes.Clone(value)
 		default:
-			g.doomed = true
+			g.purgePending = true
 		}
 	})
 	return g, err
@@ -162,7 +162,7 @@ func (k *Kind) Apply(g *Grain, role Role, r *storage.Record) (changed bool) {
 	case Heads:
 		field = &g.heads
 	case Purge:
-		g.doomed = false
+		g.purgePending = false
 		return true
 	default:
 		return false
@@ -178,5 +178,5 @@ func (k *Kind) Apply(g *Grain, role Role, r *storage.Record) (changed bool) {
 // Size returns the number of bytes that g keeps in memory.
 func (g Grain) Size() int { return len(g.state) + len(g.heads) }
 
-// Doomed reports whether g was purged in the store from which this one was restored. Nobody may see such a grain.
-func (g Grain) Doomed() bool { return g.doomed }
+// PurgePending reports whether g was purged in the store from which this one was restored. Nobody may see such a grain.
+func (g Grain) PurgePending() bool { return g.purgePending }

@@ -144,7 +144,7 @@ func (l *lister) begin() {
 
 // keep adds a state, and drops the earliest ones for which there is no room.
 func (l *lister) keep(state keptState) {
-	if state.grain.Doomed() {
+	if state.grain.PurgePending() {
 		return
 	}
 	l.kept = append(l.kept, state)
