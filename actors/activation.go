@@ -27,9 +27,6 @@ import (
 // Work that runs outside the turn, such as a read, a commit or a timer, keeps a pointer to its
 // activation and delivers its result through [activation.post].
 type activation struct {
-	// Every turn reads these copies of what the screen knows; see screen.update.
-	readOnly, wary bool
-
 	residents      residents
 	gate           gate
 	processors     overload.Shard[*queuedCall]
@@ -59,7 +56,7 @@ type activation struct {
 	blocks         blocks.Set
 
 	owner       *shard
-	errReadOnly error // not nil if readOnly is set
+	errReadOnly error // nil unless the shard is read-only; see admission.update
 }
 
 // part is embedded in the parts that use their shard.
@@ -95,7 +92,7 @@ func (s *shard) replaceActivation() {
 	a.crashes.Init(crashHost{shardHost{a}}, &s.rt.crashes)
 	a.sweep.Init(sweepHost{shardHost{a}})
 	a.passes.Init(passHost{shardHost{a}}, s.rt.passes)
-	a.blocks.Init(shardHost{a}, s.screen.update)
+	a.blocks.Init(shardHost{a}, s.admission.update)
 	s.activation = a
 	s.published.Store(a)
 }

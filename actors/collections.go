@@ -246,10 +246,10 @@ func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
 
 // dryRun runs and undoes a call that is about to wait for its busy grain, if that may find a new key.
 // The call must have the same method as the running write, because only that method is known to use a
-// table. Other handlers are not required to tolerate a second run. A call that may need a crash mark gets no dry run.
+// table. Other handlers are not required to tolerate a second run.
 func (cs *collections) dryRun(g *grain, c *call) {
 	s, t := cs.shard, &c.dryRuns
-	if g.is(suspected) || c.info.IsResent() || (t.count > 0 && (t.count == maxDryRuns || t.missed == nil || !t.missed.Fetched())) {
+	if t.count > 0 && (t.count == maxDryRuns || t.missed == nil || !t.missed.Fetched()) {
 		return
 	}
 	if method := g.extra.slow.fetchesFor; method == "" || method != c.runningMethod() {
@@ -257,6 +257,9 @@ func (cs *collections) dryRun(g *grain, c *call) {
 	}
 	if c.guard != nil || (c.idempotencyKey != "" && !s.dedup.isNew(g, c.idempotencyKey)) {
 		return // the call may get its result without its handler
+	}
+	if !s.admission.decide(&admissionRequest{at: atDryRun, grain: g, resent: c.info.IsResent()}).admitted() {
+		return
 	}
 	before := g.size()
 	t.count++

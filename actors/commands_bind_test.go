@@ -89,7 +89,7 @@ func TestHandlersMayKeepRequests(t *testing.T) {
 }
 
 // TestBlockedHandlerInABatch checks that a handler delays the other shards of its batch by 5 ms,
-// whether or not the timer is still armed from an earlier pass.
+// whether or not the timer is still armed from an earlier dispatch.
 func TestBlockedHandlerInABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

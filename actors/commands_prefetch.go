@@ -13,7 +13,7 @@ import (
 // prefetcher loads the sessions and grains of a batch while earlier commands run. Each of them is at
 // the end of a chain of pointers, so every step follows one link for each of several commands.
 //
-// A prefetcher belongs to the goroutine of a pass. It reads memory that belongs to the shards, under
+// A prefetcher belongs to the goroutine of a dispatch. It reads memory that belongs to the shards, under
 // the rules of package prefetch, so nothing that it finds may affect a turn.
 type prefetcher struct {
 	sessions, grains bool // the chains that are followed
@@ -41,7 +41,7 @@ const (
 	cachedSessions, cachedGrains = 4 << 10, 16 << 10
 )
 
-// begin prepares for a batch that has been resolved, and whose commands still belong to the pass.
+// begin prepares for a batch that has been resolved, and whose commands still belong to the dispatch.
 // It takes the first command's shard and kind to be typical. A build with invariants always prefetches,
 // so that small tests cover it.
 func (f *prefetcher) begin(b *commandBatch) {

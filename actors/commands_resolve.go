@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
-// A pass resolves all commands in one loop before it enters a shard, so that the turns deal with no
+// A dispatch resolves all commands in one loop before it enters a shard, so that the turns deal with no
 // names, and their code fits in the processor's instruction cache.
 //
 // A request runs in its batch only if its fields are in order and batches know all of them. Any other
@@ -122,7 +122,7 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 // session or the idempotency key, if any, that keeps the result. Otherwise g is nil.
 func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g, client *grain, id string) {
 	b := r.slice.batch
-	if c.method == nil || b.replyBytes.Load() > batchReplies || s.rt.overload.Costly(c.method.kind) {
+	if c.method == nil || b.replyBytes.Load() > batchReplies {
 		return nil, nil, ""
 	}
 	allowed := readyFlags
@@ -131,6 +131,9 @@ func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g
 	}
 	g = s.residents.ofKind(c.method.kind).grains.Find(c.key, c.keyHash)
 	if g == nil || g.is(^allowed) {
+		return nil, nil, ""
+	}
+	if s.checksApply(g) && !s.admission.admitFastPath(g, c.method.kind, cmd.Info.IsResent()) {
 		return nil, nil, ""
 	}
 	if due := g.state.Due(); due != 0 && due <= s.now() { // the state must expire first

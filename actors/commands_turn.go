@@ -86,7 +86,7 @@ func (s *shard) handleCommands(c *call) {
 
 // free reports whether the shard can run the commands of a slice now.
 func (s *shard) free() bool {
-	return s.ownership.is(serving) && !s.gate.full() && s.waiting.len() < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired() && !s.readOnly
+	return s.ownership.is(serving) && !s.gate.full() && s.waiting.len() < s.rt.cfg.WaitLimit && !s.ownership.leaseExpired()
 }
 
 // turn runs the commands of a slice that do not have to wait. It returns the combined flags of all

@@ -19,9 +19,9 @@
 // Four drivers run turns: shard.turn for a single call, commandRunner.command for a command of a
 // batch, mail.take for a message, and transactions.go for the steps of a call. They use these stages:
 //
-//	admit   The driver decides whether the handler may run now. shard.dispatch and shard.turn know
-//	        all rules for operations. admitCommand knows only the common case, and rejects any
-//	        grain flag or request field that is not on its lists.
+//	admit   The driver waits until the grain is ready, and asks admission.decide whether the handler may
+//	        run. shard.dispatch and shard.turn know all rules for operations. admitCommand knows only the
+//	        common case, and rejects any grain flag or request field that is not on its lists.
 //	run     shard.runHandler runs the handler, recovers from its panic, and undoes it if it fails. Handlers
 //	        run elsewhere only on private copies of states: for lists and exports (internal/query), and for
 //	        a transaction that runs again after a miss (transactions_offshard.go).
@@ -31,6 +31,23 @@
 //	        and decodes them when it commits.
 //
 // The file effects.go has the only list of what a handler can change, and says how to add to that list.
+//
+// # Admission
+//
+// One function, admission.decide, tells every driver to run a handler, to wait, or to refuse it. It applies five
+// admission checks, in this order (admission_checks.go):
+//
+//	read-only    Writes are refused.
+//	overload     The handlers of costly kinds wait for a processor, and late calls are shed (internal/overload).
+//	crash marks  A run that may have crashed a node is recorded first, delayed or refused (internal/isolation/crashes).
+//	blocks       The handlers that an operator has blocked are refused (internal/isolation/blocks).
+//	hangs        A handler that has hung runs off the shard, or is refused (internal/isolation/hangs).
+//
+// A refused call fails, while a refused message stays in its inbox (mail_admission.go). Hangs are detected by the
+// watchdog, which takes the shard away from a handler that does not return (watchdog.go, waits_hangs.go).
+//
+// Usually no check is in effect, so the hot paths only test shard.checksActive. No driver reads the state of a
+// check, which the tests in internal/test/repo/arch enforce.
 //
 // # Activations and parts
 //
@@ -61,7 +78,7 @@
 //	indexes*.go       the entries of indexes; internal/indexing has their markers and builds them
 //	suspects*.go      runs that may crash the process; internal/isolation/crashes has their marks
 //	timers*.go        the turns of due timers; internal/timers has the table and its sweeps
-//	screen*.go        whether and where a handler may run; internal/isolation/blocks and internal/isolation/hangs have the reasons
+//	admission*.go     whether and where a handler may run
 //	watches*.go       watchers and their events
 //
 // The parts follow three rules, which the tests in internal/test/repo/arch check:
@@ -93,7 +110,7 @@
 //	            grainFreed
 //	commit      startCommit, encode, onVerdict, committed,     hasChanges
 //	            rollback
-//	call        intercept, turnInDoubt, admitUserCode, proceed, rewind, complete
+//	call        proceed, rewind, complete
 //
 // A part states its invariants beside its fields, and checks them in a method named audit. If
 // invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation
@@ -242,7 +259,7 @@
 //
 // A batch holds commands for grains of any shards, each with its own result, which is kept under a
 // number or an idempotency key. The runtime divides the batch into one slice per shard (commands.go),
-// and one goroutine takes the slices through their shards (commands_pass.go).
+// and one goroutine takes the slices through their shards (commands_dispatch.go).
 // That goroutine first resolves each command to a key and a bound method (commands_resolve.go), which
 // runs from the bytes of a request to the bytes of a reply (commands_bind.go). All commands of a slice
 // that can run immediately do so in one turn (commands_turn.go). The caller submits each remaining
@@ -336,12 +353,6 @@
 // describes the design. The runtime gives the grain those turns while the outbox has room
 // (subscriptions.go). In the subscribers' shards, the runtime unpacks the entries into inboxes and
 // sends back acknowledgments (subscriptions_receive.go).
-//
-// # Handlers that hang
-//
-// The watchdog takes the shard away from a handler that does not return (watchdog.go). The screen then sends that
-// handler off the shard, like one that has missed an entry, or refuses it (screen.go, waits_watch.go). The screen
-// also refuses what operators have blocked. A refused message waits; see mail_withheld.go.
 //
 // # Measurements
 //

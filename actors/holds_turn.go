@@ -138,10 +138,6 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	if (in.GetReceipt() != nil && hs.awaitResults(g, c, guarded)) || hs.awaitLoad(g, c, guarded, false) {
 		return
 	}
-	if s.readOnly { // a home that has loaded no grain yet may not know
-		c.complete(s.errReadOnly)
-		return
-	}
 	if g.is(held | busy) {
 		switch {
 		case !in.GetAlone() || hs.isHolder(g, in.GetAttempt()):
@@ -155,7 +151,7 @@ func (hs *holds) prepare(g *grain, c *call, hc *holdCall) {
 	if c.arrival.number != 0 && s.mail.runEarlierFirst(g, c) { // or a series of holds would starve the messages
 		return
 	}
-	if !s.suspects.admitSteps(c, hc.steps) {
+	if !s.admission.admitCall(&admissionRequest{at: atSteps, call: c, steps: hc.steps}) {
 		return
 	}
 	s.transactions.capture(g, c, k)

@@ -39,7 +39,7 @@ func (s *shard) beginActivation() {
 	}
 	s.indexes.start()
 	s.transactions.start()
-	s.screen.start()
+	s.admission.start()
 }
 
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The
@@ -219,26 +219,6 @@ func (s *shard) endActivation(err error) {
 func (s *shard) detachedHandlerEnded(last uint64) { s.watchdog.returned(last) }
 
 // The events of a call.
-
-// markedTurn replaces shard.turn for a call whose handler may have crashed a node, or has run with a mark. A
-// stored result is always returned.
-func (s *shard) markedTurn(g *grain, c *call) {
-	if c.finished {
-		s.crashes.Resume(&c.slow.mark)
-	} else if c.work == nil && (c.idempotencyKey == "" || !s.dedup.hasResult(g, c)) && !s.suspects.admit(g, c, c.info.IsResent()) {
-		return
-	}
-	s.turn(g, c)
-	s.crashes.End()
-}
-
-// admitUserCode returns an error if a turn of a user-defined kind must not begin, in a shard that is wary of hangs.
-func (s *shard) admitUserCode(g *grain, c *call) error { return s.screen.admit(g, c) }
-
-// intercept reports whether a feature has queued or failed a call that is about to run the user's handlers.
-func (s *shard) intercept(c *call) bool {
-	return (c.admitted || s.rt.overload.Active()) && processorHost{s.activation}.intercept(c)
-}
 
 // proceed lets the result of a turn take effect, once the state that the turn saw is durable and the
 // shard is known to have been its owner. The result is a reply, or a slow handler that may now start.

@@ -50,6 +50,7 @@ func (s *shard) audit() string {
 	s.transactions.audit(a)
 	s.holds.audit(a)
 	s.suspects.audit(a)
+	s.admission.audit(a)
 	a.note(s.outbox.Audit(s.gate.busy(), auditLimit))
 	s.mail.audit(a)
 	s.tasks.audit(a)

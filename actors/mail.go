@@ -262,7 +262,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 		return
 	}
 	ml.keep(g, ib, msg)
-	if by == nil || ib.size() > 1 || ib.called || !ml.canTake(g, ib) || s.rt.overload.Costly(index) {
+	if by == nil || ib.size() > 1 || ib.called || !ml.canTake(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index, false)) {
 		ml.scheduleTurn(index, g)
 		return
 	}

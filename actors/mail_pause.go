@@ -55,5 +55,5 @@ func (ml *mail) suspended() bool {
 		ml.skippedTimer = true
 		return true
 	}
-	return s.outbox.Paused() || s.readOnly || s.timers.BackingOff()
+	return s.outbox.Paused() || (s.checksActive() && !s.admission.admitInboxes()) || s.timers.BackingOff()
 }

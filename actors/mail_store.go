@@ -72,7 +72,7 @@ func (ml *mail) evictIdle() {
 		if ib.costly() || g.standsIn() { // the inbox leaves memory together with its grain
 			continue
 		}
-		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && !s.readOnly && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
+		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && s.admission.admitInboxes() && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
 			ml.noteIdle(g)
 			continue
 		}

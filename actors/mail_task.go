@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"time"
 
-	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/failure"
@@ -82,17 +81,21 @@ func (g *grain) taskCode(msg *message) kind.Task {
 	return nil
 }
 
-// postponeTask replaces the attempt of a task that is suspected or convicted of ending the process. A supervised
-// task ends instead, because its grain would keep waiting for it.
-func (ml *mail) postponeTask(g *grain, msg *message, d crashes.Decision) {
+// postponeTask replaces an attempt that admission has refused. If the reason is a crash, a supervised task ends
+// instead, because its grain would keep waiting for it.
+func (ml *mail) postponeTask(g *grain, msg *message, result admissionResult) {
+	why := asFailure(result.refusal)
 	switch code := g.taskCode(msg); {
+	case isNotAdmitted(why): // the task is blocked
+		msg.Failure = record.FailureText(why)
+		ml.delayTask(g, msg, ml.shard.now()+blockedTaskRetry)
 	case code == nil || !code.Supervised():
 		ml.delayTask(g, msg, msg.GetNextAtMs())
-	case d.Convicted:
-		ml.endTask(g, msg, nil, failure.New(failure.Limit, "%s", d.Err.Message))
+	case result.permanent:
+		ml.endTask(g, msg, nil, failure.New(failure.Limit, "%s", why.Message))
 	default: // as if the attempt had returned grains.Later
 		msg.Task.Excused = true
-		ml.endTask(g, msg, nil, d.Err)
+		ml.endTask(g, msg, nil, why)
 	}
 }
 
@@ -109,7 +112,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 		}
 		msg.Failure = record.FailureText(failure.New(failure.UnknownMethod, "%s has no task %s", g.kind.kind.Name(), msg.handler()))
 	}
-	if code == nil || ml.taskIsBlocked(g, msg) || !ml.knowsVersions(code, msg) || g.inbox().replyBytes > waitingReplyBytes {
+	if code == nil || !ml.knowsVersions(code, msg) || g.inbox().replyBytes > waitingReplyBytes {
 		ml.delayTask(g, msg, s.now()+blockedTaskRetry)
 		return nil
 	}

@@ -157,9 +157,9 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		ml.scheduleNext(g, ib, c)
 		return true
 	}
-	if !c.finished && (s.crashes.Active() || msg.GetFailures() > 0) {
-		if d := s.suspects.admitMessage(g, ib, msg, c); d.Wait || d.Err != nil {
-			return !d.Wait
+	if !c.finished && (s.checksActive() || msg.GetFailures() > 0) {
+		if result := ml.admitMessage(g, ib, msg, c); !result.admitted() {
+			return !result.wait
 		}
 	}
 	failures, next := msg.GetFailures(), msg.GetNextAtMs()
@@ -279,8 +279,8 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		refused = e
 	}
 	switch {
-	case isWithheld(err):
-		ml.withhold(g, msg, asFailure(err))
+	case isNotAdmitted(err):
+		ml.retryNotAdmitted(g, msg, asFailure(err))
 	case refused != nil && msg.isEntry():
 		ml.countDelivered(msg)
 		s.subscriptions.refused(g, msg, refused)

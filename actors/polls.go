@@ -85,9 +85,10 @@ func (*polledRead) needs() needs { return needsGrain | needsUnheld | needsWorker
 
 func (read *polledRead) turn(s *shard, g *grain, c *call) {
 	began := time.Now()
-	if s.suspects.admit(g, c, s.crashes.LostAgain()) {
+	result := s.admission.decide(&admissionRequest{at: atOperation, grain: g, call: c, resent: s.crashes.LostAgain()})
+	if !result.wait {
 		c.becomeOperation()
-		s.turn(g, c)
+		s.turn(g, c, result.refusal)
 		s.crashes.End()
 	}
 	(*live.Read)(read).Ran(time.Since(began))

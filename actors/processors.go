@@ -43,27 +43,6 @@ func (h processorHost) Overtakes(message *queuedCall) bool {
 	return h.processors.Calls().Contains(func(q *queuedCall) bool { return q.grain == g && q.arrival.number != 0 })
 }
 
-// intercept reports whether it has queued or failed a call whose turn has come.
-func (h processorHost) intercept(c *call) bool {
-	s, q, class := h.owner, (*queuedCall)(c), classOf(c)
-	switch {
-	case c.granted:
-		c.granted = false
-		return false
-	case c.arrival.number != 0 && c.work == nil && !c.finished && op.Gone(c.done): // it has waited for its grain
-		q.Shed()
-	case !s.rt.overload.Active() || h.cost(c) == 0:
-		return false
-	case class == overload.Calls && c.place == 0 && h.processors.Calls().Len() >= s.rt.cfg.QueueLimit:
-		c.release()
-		s.refuse(c, errShardFull)
-	default:
-		op.Queued(c.done)
-		h.processors.Add(class, q)
-	}
-	return true
-}
-
 // cost returns the estimated time of a call's handlers, or 0 if the call need not wait for a processor. The
 // built-in methods, which include the commands of operators, never do.
 func (h processorHost) cost(c *call) (cost time.Duration) {
@@ -74,7 +53,7 @@ func (h processorHost) cost(c *call) (cost time.Duration) {
 	}
 	if c.txn != nil {
 		for _, p := range c.txn.participants {
-			if p.hold != 0 && node.Costly(p.kindIndex) { // the transaction has been paced, and must end
+			if p.hold != 0 && node.Costly(p.kindIndex) { // it has already waited for a processor, and now holds grains
 				return 0
 			}
 			cost = max(cost, node.Cost(p.kindIndex))

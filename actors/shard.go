@@ -32,6 +32,8 @@ type shard struct {
 	waiting waitCount
 	// needsFlush is set if turns have left work for endBatch, such as a load. A dirty grain is no such work.
 	needsFlush bool
+	// restricted is set while the shard has blocks, is read-only, or knows of hangs or crashes; see checksActive.
+	restricted bool
 	id         uint32
 	effects    effects
 	ownership  ownership
@@ -51,13 +53,13 @@ type shard struct {
 // lasting holds the state that must survive the end of an activation, apart from [ownership]. The
 // comment on the type of each field explains why that state must survive.
 type lasting struct {
-	numbers  numbers
-	backlog  timers.Place
-	runaways messaging.Runaways // they are reported for a minute after they were last seen
-	watchdog watchdog
-	screen   screen
-	settlers settlers
-	locals   localValues
+	numbers   numbers
+	backlog   timers.Place
+	runaways  messaging.Runaways // they are reported for a minute after they were last seen
+	watchdog  watchdog
+	admission admission
+	settlers  settlers
+	locals    localValues
 }
 
 // shardCounts holds the counters and gauges of a shard that the metrics read.
@@ -107,7 +109,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.numbers.init(s)
 	s.backlog.Init(rt.sweeper.backlog, s.box.post)
 	s.watchdog.init(s)
-	s.screen.init(s)
+	s.admission.init(s)
 	s.settlers.init(s)
 	s.locals.init(s)
 	s.replaceActivation()
@@ -165,7 +167,7 @@ func (s *shard) handle(c *call) {
 	s.current = c
 	if c.plain {
 		if g := s.fastPath(c); g != nil {
-			s.turn(g, c)
+			s.turn(g, c, nil)
 			s.current = nil
 			return
 		}
@@ -176,7 +178,8 @@ func (s *shard) handle(c *call) {
 		s.current = nil
 		return
 	}
-	if c.userCode && s.intercept(c) {
+	// A call that has waited always asks, because its caller may have gone, or it may have been granted a processor.
+	if c.userCode && (c.admitted || s.checksActive()) && !s.admission.admitArrival(c) {
 		s.current = nil
 		return
 	}
@@ -212,11 +215,14 @@ func (s *shard) handle(c *call) {
 // path lets the call skip the checks in shard.handle, which would reach the same result.
 func (s *shard) fastPath(c *call) *grain {
 	if s.ownership.leased() || c.grain != nil || s.deadlinePassed(c) || c.abandoned() ||
-		!s.ownership.is(serving) || s.gate.full() || s.waiting.len() >= s.rt.cfg.WaitLimit || s.rt.overload.Costly(c.kindIndex) {
+		!s.ownership.is(serving) || s.gate.full() || s.waiting.len() >= s.rt.cfg.WaitLimit {
 		return nil
 	}
 	g := s.residents.lookup(c.kindIndex, c.key)
 	if g == nil || g.is(^readyFlags) {
+		return nil
+	}
+	if s.checksApply(g) && !s.admission.admitFastPath(g, c.kindIndex, false) { // a resent call is not plain
 		return nil
 	}
 	g.set(touched)
@@ -266,11 +272,11 @@ func (s *shard) dispatch(g *grain, c *call) {
 	if c.arrival.number != 0 && c.work == nil && !c.finished && s.mail.runEarlierFirst(g, c) {
 		return
 	}
-	if g.is(suspected) || c.finished || c.info.IsResent() {
-		s.markedTurn(g, c)
+	if s.checksApply(g) || g.is(suspected) || c.finished {
+		s.checkedTurn(g, c)
 		return
 	}
-	s.turn(g, c)
+	s.turn(g, c, nil)
 }
 
 // interrupted fails the call whose turn ended the runner's goroutine.

@@ -32,7 +32,10 @@ type suspects struct {
 // crashHost implements crashes.Shard.
 type crashHost struct{ shardHost }
 
-func (h crashHost) Wake() { h.suspects.waiting.resume() }
+func (h crashHost) Wake() {
+	h.owner.admission.updateFlag()
+	h.suspects.waiting.resume()
+}
 
 func (h crashHost) ForceCommit() {
 	h.gate.force()
@@ -59,30 +62,23 @@ func (g *grain) storedAddress() kind.Address {
 	return kind.Address{Kind: g.kind.kind.Name(), Key: g.key}
 }
 
-// admit reports whether a call may run its handler at g now. If so, the caller runs it and calls Ledger.End.
-// Otherwise admit has queued or completed the call.
-func (sp *suspects) admit(g *grain, c *call, resent bool) bool {
-	watched := g.is(suspected) && sp.watch(g)
-	if !g.kind.detaches || (!watched && !resent) || !sp.shard.crashes.Active() {
-		return true
-	}
-	run, mayCrash := callRun(g, c.command)
-	return !mayCrash || sp.obey(c, sp.shard.crashes.AdmitCall(run, resent))
-}
-
-// admitSteps is like admit for the steps of a transaction that run in one turn. They share one mark.
-func (sp *suspects) admitSteps(c *call, steps []Step) bool {
+// stepsRun describes the steps of a transaction or an import that run in one turn. It returns false if they
+// cannot need a mark.
+func (sp *suspects) stepsRun(steps []Step, resent bool) (run crashes.Run, mayCrash bool) {
 	s := sp.shard
-	if !s.crashes.Active() {
-		return true
-	}
-	first := slices.IndexFunc(steps, isCall)
+	first := slices.IndexFunc(steps, func(st Step) bool {
+		return isCall(st) || (st.Imported != nil && st.Err == nil && s.rt.kinds[st.KindIndex].userCode)
+	})
 	if first < 0 {
-		return true
+		return run, false
 	}
-	run := crashes.Run{Kind: s.rt.kinds[steps[first].KindIndex].kind.Name(), Key: steps[first].Key}
-	if !c.info.IsResent() && !s.crashes.Watches(run.Grain()) {
-		return true
+	run = crashes.Run{Kind: s.rt.kinds[steps[first].KindIndex].kind.Name(), Key: steps[first].Key}
+	if !resent && !s.crashes.Watches(run.Grain()) {
+		return run, false
+	}
+	if imported := steps[first].Imported; imported != nil {
+		identifyImport(&run, imported, len(steps))
+		return run, true
 	}
 	var names []string
 	for _, st := range steps {
@@ -92,34 +88,15 @@ func (sp *suspects) admitSteps(c *call, steps []Step) bool {
 	}
 	run.Method = "a transaction with " + strings.Join(names, ", ")
 	valid := identifyRun(&run, steps...)
-	return !valid || sp.obey(c, s.crashes.AdmitCall(run, c.info.IsResent()))
+	return run, valid
 }
 
-func (sp *suspects) obey(c *call, d crashes.Decision) (proceed bool) {
-	if d.Err != nil {
-		c.complete(d.Err)
-	} else if d.Wait {
-		sp.await(c)
-	}
-	return d.Err == nil && !d.Wait
-}
-
-// admitMessage is like admit. If the message must wait, it has arranged for another turn, and c must not be
-// completed unless it brings further messages.
-func (sp *suspects) admitMessage(g *grain, ib *inbox, msg *message, c *call) crashes.Decision {
-	s := sp.shard
-	d := s.crashes.AdmitMessage(g.storedAddress(), &msg.MessageRecord, msg.marked)
-	switch {
-	case d.Err != nil:
-		s.mail.markChanged(g, msg)
-		s.mail.scheduleNext(g, ib, c)
-	case d.Wait && c.takesMessage():
-		ib.deferTurn(c)
-		sp.await(c)
-	case d.Wait:
-		s.mail.scheduleTurn(c.kindIndex, g)
-	}
-	return d
+// identifyImport sets the method and the ID of an import of some keys, given the first of them. The ID depends on
+// that key's data, so that an operator can still import a corrected state.
+func identifyImport(run *crashes.Run, first *quernv1.KeyRecord, keys int) {
+	data, _ := proto.MarshalOptions{Deterministic: true}.Marshal(first) // a failure only makes the ID less specific
+	run.Method = "an import of " + run.Kind
+	run.Identify(xxhash.Sum64(data), uint64(keys))
 }
 
 // methodOf returns the method that a command calls, or "".
@@ -137,6 +114,10 @@ func callRun(g *grain, command proto.Message) (_ crashes.Run, mayCrash bool) {
 	if _, visit := command.(*kind.Visit); visit {
 		run.Method = "an upgrade or an index function of " + run.Kind
 		run.Identify(0, 0)
+		return run, true
+	}
+	if in, imports := command.(*kind.Import); imports {
+		identifyImport(&run, in.KeyRecord, 1)
 		return run, true
 	}
 	switch method := methodOf(command); {
@@ -204,20 +185,11 @@ func (sp *suspects) trace(g *grain, c *call, command proto.Message, msg *message
 	return nil
 }
 
-// beforeHandler returns the trace under which shard.runHandler must run, or the error of a convicted step.
-func (sp *suspects) beforeHandler(g *grain, c *call, command proto.Message) (*crashes.Trace, error) {
-	s := sp.shard
-	if sp.tracing {
-		sp.tracing = false
-		return nil, nil
-	}
-	if s.transactions.runningStep() != nil && s.crashes.Watches(g.storedAddress()) {
-		run, _ := callRun(g, command)
-		if err := s.crashes.Refusal(run); err != nil {
-			return nil, err
-		}
-	}
-	return sp.trace(g, c, command, s.mail.current()), nil
+// entersTrace reports whether runTraced has made the current call of shard.runHandler, which is then already admitted.
+func (sp *suspects) entersTrace() bool {
+	tracing := sp.tracing
+	sp.tracing = false
+	return tracing
 }
 
 func (sp *suspects) runTraced(t *crashes.Trace, g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
@@ -254,6 +226,7 @@ func (sp *suspects) receiveReport(c *call, request []byte) error {
 		return failure.New(failure.UnknownMethod, "only a node may call %s", kind.MethodLoss)
 	}
 	err := s.crashes.Apply(report)
+	s.admission.updateFlag()
 	if index := s.rt.catalog.Index(report.Run.Kind); index >= 0 {
 		if g := s.residents.lookup(index, report.Run.Key); g != nil {
 			sp.watch(g)

@@ -129,18 +129,17 @@ func (a *taskAttempt) turn(s *shard, g *grain, c *call) {
 		s.holds.await(g, c)
 		return
 	case ts.mayStart():
-		switch d := s.crashes.AdmitTask(g.storedAddress(), &msg.MessageRecord); {
-		case d.Wait:
-			s.suspects.await(c)
+		switch result := s.admission.decide(&admissionRequest{at: atTask, grain: g, message: msg, call: c}); {
+		case result.wait:
 			return
-		case d.Err != nil:
-			s.mail.postponeTask(g, msg, d)
+		case result.refusal != nil:
+			s.mail.postponeTask(g, msg, result)
 			ts.forget(a)
 		default:
 			a.mark = s.crashes.Extend()
 			ts.claim(a, g, msg)
-			s.crashes.End()
 		}
+		s.crashes.End()
 	}
 	c.complete(nil)
 }

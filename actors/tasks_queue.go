@@ -85,8 +85,8 @@ func (ts *tasks) enqueue(g *grain, msg *message) {
 	switch {
 	case ts.grace.Active(): // HoldTasks may have just counted the attempts without this one
 		ts.forget(a)
-	case s.crashes.ScreensTask(g.storedAddress(), &msg.MessageRecord): // a mark needs a call that can wait
-		ts.queueTurn(a)
+	case !s.admission.decide(&admissionRequest{at: atTask, grain: g, message: msg}).admitted():
+		ts.queueTurn(a) // that turn asks again, with a call that can wait
 	default:
 		ts.claim(a, g, msg)
 	}

@@ -214,8 +214,7 @@ func (tx *transactions) waitPinned(c *call, on *grain) {
 // eachTurn runs the turn of a call whose operations succeed or fail independently.
 func (tx *transactions) eachTurn(c *call, of Gatherer) {
 	s := tx.shard
-	if s.readOnly {
-		c.complete(s.errReadOnly)
+	if !s.admission.admitCall(&admissionRequest{at: atSteps, call: c, steps: c.steps}) {
 		return
 	}
 	c.epoch, c.wrote = s.ownership.epoch(), true
@@ -228,6 +227,7 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 			st.Err = tx.runAlone(c, st)
 		}
 	}
+	s.crashes.End()
 	s.counts.turns.Add(uint64(len(c.steps)))
 	of.Gather(c.steps, c.reply)
 	var err error

@@ -126,8 +126,7 @@ func (w *borrowWait) turn(s *shard, _ *grain, c *call) {
 	switch {
 	case w.needed.missing(s, g):
 		g.extras().loadWaiters.add(&s.waiting, c)
-	case g.kind.detaches && s.crashes.AwaitsRecord():
-		s.suspects.await(c)
+	case s.admission.decide(&admissionRequest{at: atJointGrain, kindIndex: c.kindIndex, call: c}).wait: // c is queued
 	case s.gate.full() || s.gate.inClosedJoint():
 		s.gate.stall(c)
 	case g.is(held):

@@ -2,7 +2,6 @@ package actors
 
 import (
 	"slices"
-	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/internal/kind"
@@ -17,10 +16,6 @@ import (
 // transaction waits outside it (transactions_borrow.go). The transaction falls back to holds if one shard could
 // delay the others or fail their commits, for example because its handlers take long or its last commit was
 // refused.
-
-// longHandler is the mean duration of a kind's handlers from which its transactions use holds, because a handler in
-// a deciding turn blocks all borrowed shards.
-const longHandler = time.Millisecond
 
 // mayBorrow reports whether a new transaction should try to do without holds. Any goroutine may call it.
 func (t *transaction) mayBorrow(r *Runtime) bool {
@@ -102,7 +97,7 @@ func (t *transaction) addBorrowed(o *shard) {
 // findBorrowed finds the grains in the borrowed shards, and starts all their loads. It returns a participant that is not
 // ready, or nil. The second result is false if the transaction should use holds.
 func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bool) {
-	s, t := tx.shard, c.txn
+	t := c.txn
 	if !tx.mayJoin() {
 		return nil, false
 	}
@@ -117,7 +112,11 @@ func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bo
 	for i := range t.participants {
 		p := &t.participants[i]
 		o := p.shard
-		if s.rt.overload.Cost(p.kindIndex) >= longHandler || o.residents.memoryFull(p.kindIndex, p.id.Key) {
+		var result admissionResult
+		if o.checksActive() {
+			result = o.admission.decide(&admissionRequest{at: atJointGrain, kindIndex: p.kindIndex})
+		}
+		if result.refusal != nil || o.residents.memoryFull(p.kindIndex, p.id.Key) {
 			return nil, false
 		}
 		if !p.borrowed {
@@ -128,7 +127,7 @@ func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bo
 			c.steps[step].Grain = g
 		}
 		switch {
-		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full() || (g.kind.detaches && o.crashes.AwaitsRecord()):
+		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full() || result.wait:
 			awaited = p
 		case g.is(busy):
 			return nil, false
@@ -141,7 +140,8 @@ func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bo
 func (tx *transactions) mayJoin() bool {
 	s := tx.shard
 	serves := s.ownership.is(serving) && !s.ownership.stopping() && !s.ownership.leaseExpired()
-	return serves && !s.readOnly && !s.wary && !s.processors.Busy() && s.gate.mayJoin()
+	admitted := !s.checksActive() || s.admission.decide(&admissionRequest{at: atJoint}).admitted()
+	return serves && admitted && s.gate.mayJoin()
 }
 
 // join is the last stage of borrow. It precedes the handlers, so that they never run in vain.

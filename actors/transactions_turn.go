@@ -33,8 +33,7 @@ func (tx *transactions) turn(own *grain, c *call) {
 		t.abort()
 		return
 	}
-	if s.readOnly {
-		c.complete(s.errReadOnly)
+	if s.checksActive() && !s.admission.admitCall(&admissionRequest{at: atTransaction, call: c}) {
 		return
 	}
 	if own != nil && tx.mayLackReceipt(t) {
@@ -53,7 +52,8 @@ func (tx *transactions) turn(own *grain, c *call) {
 		}
 	}
 	t.withBorrowed(s, func() {
-		if (t.borrows() || c.callsInHome()) && !s.suspects.admitSteps(c, c.steps) {
+		asks := s.checksActive() && (t.borrows() || c.callsInHome())
+		if asks && !s.admission.admitCall(&admissionRequest{at: atSteps, call: c, steps: c.steps}) {
 			return
 		}
 		if t.borrows() && !tx.borrow(c) {

@@ -1,41 +1,56 @@
 package actors
 
 import (
-	"cmp"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// turn runs one call on a loaded grain. The package comment describes the stages.
-func (s *shard) turn(g *grain, c *call) {
+// checkedTurn is like turn, but first asks for the admission of an operation. A work asks in its own turn.
+func (s *shard) checkedTurn(g *grain, c *call) {
+	var result admissionResult
+	if c.work == nil {
+		result = s.admission.decide(&admissionRequest{at: atOperation, grain: g, call: c, resent: c.info.IsResent()})
+	}
+	if result.wait {
+		return
+	}
+	if c.finished {
+		s.crashes.Resume(&c.slow.mark)
+	}
+	s.turn(g, c, result.refusal)
+	s.crashes.End()
+}
+
+// turn runs one call on a loaded grain. The package comment describes the stages. If admission has refused the
+// call, that refusal replaces the handler's result, but a retry still gets its stored result.
+func (s *shard) turn(g *grain, c *call, refusal error) {
 	c.epoch = s.ownership.epoch()
 	err := s.expire(g, c)
 	if err != nil {
 		c.complete(err)
 		return
 	}
+	err = refusal
 	var resumed, last, changed bool
 	if !c.plain {
 		var ended bool
 		if c.parked() {
 			resumed, last, ended = s.waits.resumeWaiter(g, c)
 		}
-		if ended || !s.admitOperation(g, c) {
+		if ended || !s.needsHandler(g, c) {
 			return
 		}
-		if c.guard != nil {
+		if c.guard != nil && err == nil {
 			err = s.effects.guard(s, g, c.guard) // a stale token is a result, like a handler's refusal
 		}
-	}
-	if s.readOnly {
-		err = cmp.Or(s.refuseWrite(g, c), err)
 	}
 	before := g.size()
 	if err == nil {
@@ -69,23 +84,9 @@ func (s *shard) turn(g *grain, c *call) {
 	s.gate.answer(g, flags, c, err)
 }
 
-// refuseWrite returns the error for an operation in a read-only shard, or nil if the operation may run.
-// The commands and the HTTP routes send even a method that only reads as a write.
-func (s *shard) refuseWrite(g *grain, c *call) error {
-	if _, visit := c.command.(*kind.Visit); visit || c.readOnly {
-		return nil
-	}
-	k, declares := g.kind.kind.(kind.Reader)
-	q, names := c.command.(interface{ GetMethod() string })
-	if declares && names && k.Reads(q.GetMethod()) {
-		return nil
-	}
-	return s.errReadOnly
-}
-
-// admitOperation reports whether c is an operation that has no result yet and may run. It deals
+// needsHandler reports whether c is an operation that has no result yet and may run. It deals
 // with all other calls itself.
-func (s *shard) admitOperation(g *grain, c *call) bool {
+func (s *shard) needsHandler(g *grain, c *call) bool {
 	switch {
 	case c.work != nil:
 		c.work.turn(s, g, c)
@@ -176,19 +177,16 @@ func (s *shard) undoTurn(g *grain, c *call) {
 // precedes the call's own turn. In a batch, c stands for the whole slice, its runner has the command and
 // the reply, and admitCommand has described the caller.
 func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
-	if g.kind.detaches && s.crashes.Active() {
-		if trace, err := s.suspects.beforeHandler(g, c, command); err != nil {
-			return false, err
-		} else if trace != nil {
-			return s.suspects.runTraced(trace, g, c, command, reply)
-		}
-	}
 	if g.is(held) && !c.finished && !s.holds.servesRead(g, c) { // a finished call is a read from before the hold
 		return s.holds.answerForHeld(g, c)
 	}
-	if s.wary && g.kind.detaches {
-		if err := s.admitUserCode(g, c); err != nil {
+	if g.kind.detaches && s.checksActive() {
+		trace, err := s.admitUserCode(g, c, command)
+		if err != nil {
 			return false, err
+		}
+		if trace != nil {
+			return s.suspects.runTraced(trace, g, c, command, reply)
 		}
 	}
 	s.effects.begin(g)
@@ -249,6 +247,19 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 		changed = false
 	}
 	return changed, err
+}
+
+// admitUserCode returns an error if runHandler must not call a user-defined kind. Otherwise it returns the trace
+// under which the kind must run, or nil.
+func (s *shard) admitUserCode(g *grain, c *call, command proto.Message) (*crashes.Trace, error) {
+	if s.suspects.entersTrace() {
+		return nil, nil
+	}
+	result := s.admission.decide(&admissionRequest{at: atUserCode, grain: g, call: c, command: command})
+	if result.refusal != nil {
+		return nil, result.refusal
+	}
+	return s.suspects.trace(g, c, command, s.mail.current()), nil
 }
 
 // introduce passes the call's identity to the turn. If the call has a slow handler that has

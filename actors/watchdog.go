@@ -21,28 +21,29 @@ import (
 // outlives activations, because the sweeper keeps using it from one activation to the next.
 type watchdog struct {
 	part
-	timer hangs.Watchdog
-	wary  bool // the last result of hangs.Node.Wary of which the shard was told
+	timer        hangs.Watchdog
+	anyContained bool // the result of hangs.Node.AnyContained at the last check
 }
 
-// jointPatience is how long a handler may delay the commits of the shards that are joined with its own.
-const jointPatience = 500 * time.Millisecond
+// maxJointDelay is how long a handler may delay the commits of the shards that are joined with its own.
+const maxJointDelay = 500 * time.Millisecond
 
 // check detaches a handler that runs for too long. The sweeper calls this method.
 func (wd *watchdog) check(now time.Time) {
 	s := wd.shard
-	if wary := s.rt.hangs.Wary(); wary != wd.wary {
-		wd.wary = wary
-		s.box.post(s.screen.update)
+	if anyContained := s.rt.hangs.AnyContained(); anyContained != wd.anyContained {
+		wd.anyContained = anyContained
+		s.box.post(s.admission.update)
 	}
 	elapsed := now.Sub(clockOrigin) - s.rt.hangs.Paused()
 	if run, after := wd.timer.Check(s.rt.hangs, s.turnArg.Outside, elapsed); run != nil {
-		wd.loseHandler(run, after)
-	} else if wd.timer.Stalls(s.turnArg.Outside, elapsed, jointPatience) {
+		wd.abandonHandler(run, after)
+	} else if wd.timer.Stalls(s.turnArg.Outside, elapsed, maxJointDelay) {
 		s.published.Load().gate.breakJoint()
 	}
 }
 
+// confine says whether the next user code gets the short time limit; see hangs.Node.Confine.
 func (wd *watchdog) confine(confined bool) { wd.timer.SetConfined(confined) }
 
 // returned is called when a detached handler ends; see hangs.Watchdog.Returned.
@@ -82,6 +83,11 @@ func (c *call) runningMethod() string {
 	return methodName(c.method, c.command)
 }
 
+// handlerOf names the declared handler that a series measures.
+func handlerOf(of *telemetry.Series) hangs.Handler {
+	return hangs.Handler{Kind: of.Kind, Method: of.Method}
+}
+
 // handlerOf names the program's code that runs for a call. The series is nil unless that code is a declared
 // handler.
 func (s *shard) handlerOf(of *telemetry.Series, g *grain, c *call) hangs.Handler {
@@ -93,8 +99,8 @@ func (s *shard) handlerOf(of *telemetry.Series, g *grain, c *call) hangs.Handler
 	return h
 }
 
-// loseHandler detaches the running handler and hands the shard to another goroutine.
-func (wd *watchdog) loseHandler(run *hangs.Run, after time.Duration) {
+// abandonHandler detaches the running handler and hands the shard to another goroutine.
+func (wd *watchdog) abandonHandler(run *hangs.Run, after time.Duration) {
 	s := wd.shard
 	defer s.box.takeOver()
 	method, key := wd.running()
@@ -124,7 +130,7 @@ func (wd *watchdog) loseHandler(run *hangs.Run, after time.Duration) {
 		s.rt.hangs.Abandon(run, hangs.Hang{Handler: h, Key: key, After: after, Func: ".(*shard).runHandler", Receiver: s})
 		wd.detach(g)
 	}
-	s.screen.update()
+	s.admission.update()
 	why := failure.New(failure.OutcomeUnknown, "%s is still running after %v; %s continues without it", method, after, key)
 	s.meter.end(why)
 	s.mail.abandonTurn(g, c)

@@ -21,7 +21,7 @@ import (
 
 const (
 	// decodeTimeout is how long a program's code may take to decode one state.
-	decodeTimeout = hangs.LostAfter
+	decodeTimeout = hangs.AbandonAfter
 	// shownEntries is the number of entries that a CollectionDifference lists.
 	shownEntries = 10
 )

@@ -42,9 +42,9 @@ type Observer interface {
 // return a [Rerun] instead.
 var ErrContained = errors.New("kind: the handler must run off the shard")
 
-// ErrWithheld is the cause of the error with which the runtime refuses to run a handler, because that
+// ErrNotAdmitted is the cause of the error with which the runtime refuses to run a handler, because that
 // handler is blocked or has hung. The request is not at fault.
-var ErrWithheld = errors.New("kind: the handler may not run now")
+var ErrNotAdmitted = errors.New("kind: the handler may not run now")
 
 // Starting tells the runtime which handler the turn is about to run; see [Measured]. The runtime may
 // then change the turn's fields, so the kind must call Starting before it copies those fields.

@@ -81,8 +81,8 @@ func newServer() *server {
 	return s
 }
 
-func (s *server) add(patience time.Duration, tells bool) *caller {
-	c := &caller{now: &s.now, since: s.now, leaves: s.now + patience}
+func (s *server) add(timeout time.Duration, tells bool) *caller {
+	c := &caller{now: &s.now, since: s.now, leaves: s.now + timeout}
 	var deadline time.Duration
 	if tells {
 		deadline = c.leaves
@@ -117,16 +117,16 @@ func (s *server) run(lasts time.Duration, arrive func()) float64 {
 func TestOverloadKeepsTheCapacity(t *testing.T) {
 	t.Parallel()
 	for _, factor := range []float64{1.05, 3, 10} {
-		for _, patience := range []time.Duration{300 * time.Millisecond, time.Second} {
+		for _, timeout := range []time.Duration{300 * time.Millisecond, time.Second} {
 			for _, tells := range []bool{true, false} {
 				s, due := newServer(), 0.0
 				share := s.run(40*time.Second, func() {
 					for due += factor; due >= 1; due-- {
-						s.add(patience, tells)
+						s.add(timeout, tells)
 					}
 				})
 				if share < 0.9 {
-					t.Errorf("at %v times the capacity, with a patience of %v that is known (%t), the share is %.2f", factor, patience, tells, share)
+					t.Errorf("at %v times the capacity, with a timeout of %v that is known (%t), the share is %.2f", factor, timeout, tells, share)
 				}
 				s.run(20*time.Second, func() {})
 				if queued := s.node.queued.Load(); queued != 0 || s.node.Report() != nil {
@@ -137,7 +137,7 @@ func TestOverloadKeepsTheCapacity(t *testing.T) {
 	}
 }
 
-func TestImpatientCallersCauseNoRefusalsForOthers(t *testing.T) {
+func TestShortTimeoutsCauseNoRefusalsForOthers(t *testing.T) {
 	t.Parallel()
 	for name, others := range map[string]func(s *server, cycle int){
 		"a canceled batch": func(s *server, cycle int) {

@@ -17,14 +17,14 @@ const (
 	// A call counts as lost if it runs with less than an eighth of its time and less than maxNearMiss left,
 	// because its reply is likely to be late.
 	maxNearMiss = 100 * time.Millisecond
-	// minPatience is the least time that callers without deadlines are assumed to wait.
-	minPatience = 200 * time.Millisecond
-	// patienceTicks is how long an estimate of that time lasts. Shedding keeps callers from leaving, so the
+	// minTimeout is the least time that callers without deadlines are assumed to wait.
+	minTimeout = 200 * time.Millisecond
+	// estimateTicks is how long an estimate of that time lasts. Shedding keeps callers from leaving, so the
 	// node must stop now and then to see whether they still do.
-	patienceTicks = 100
-	// See leavers.atEdge.
+	estimateTicks = 100
+	// See timeoutEstimator.nearTimeout.
 	steadyWaits = 25 * time.Millisecond
-	edgeTicks   = 10
+	gaveUpTicks = 10
 )
 
 // A wait describes a queued call. Its times are offsets from one origin.
@@ -56,51 +56,51 @@ func (l *losses) tick(queued bool) {
 
 func (l *losses) overloaded() bool { return l.score >= overloadedScore }
 
-// leavers learns how long the callers without deadlines wait.
-type leavers struct {
+// timeoutEstimator estimates the time after which callers without deadlines give up.
+type timeoutEstimator struct {
 	// These fields describe the current tick.
 	left         int           // the callers who have gone
 	longest      time.Duration // the longest of their waits
 	served       time.Duration // the longest wait of a call that has run
 	servedBefore time.Duration // the same for the previous tick
-	// edge is the value of longest in the last tick in which a caller left, which was edgeAge ticks ago.
-	edge    time.Duration
-	edgeAge int
-	// patience is the estimate, or 0 without an estimate. It lasts for ticksLeft more ticks.
-	patience  time.Duration
+	// gaveUpAfter is the value of longest in the last tick in which a caller left, which was gaveUpAge ticks ago.
+	gaveUpAfter time.Duration
+	gaveUpAge   int
+	// timeout is the estimate, or 0 without an estimate. It lasts for ticksLeft more ticks.
+	timeout   time.Duration
 	ticksLeft int
 }
 
-// atEdge reports whether calls steadily run after about the time at which others have left. Their replies
+// nearTimeout reports whether calls steadily run after about the time at which others have left. Their replies
 // are then late, although few callers leave while their calls are queued. In a burst, the waits are not steady.
-func (l *leavers) atEdge() bool {
-	steady := (l.served - l.servedBefore).Abs() < steadyWaits
-	return l.edge > 0 && l.edgeAge < edgeTicks && steady && (l.served-l.edge).Abs() < l.edge/4
+func (e *timeoutEstimator) nearTimeout() bool {
+	steady := (e.served - e.servedBefore).Abs() < steadyWaits
+	return e.gaveUpAfter > 0 && e.gaveUpAge < gaveUpTicks && steady && (e.served-e.gaveUpAfter).Abs() < e.gaveUpAfter/4
 }
 
-// tick ends a tick of l and of the losses of the same callers.
-func (l *leavers) tick(of *losses, queued bool) {
-	l.edgeAge++
-	if l.left > 0 {
-		l.edge, l.edgeAge = l.longest, 0
+// tick ends a tick of e and of the losses of the same callers.
+func (e *timeoutEstimator) tick(of *losses, queued bool) {
+	e.gaveUpAge++
+	if e.left > 0 {
+		e.gaveUpAfter, e.gaveUpAge = e.longest, 0
 	}
-	if l.atEdge() {
+	if e.nearTimeout() {
 		of.ran = 0
 	}
-	manyLeft := lossy(l.left, of.ran)
+	manyLeft := lossy(e.left, of.ran)
 	of.tick(queued)
 	switch {
 	case manyLeft && of.overloaded():
-		l.patience = max(l.longest, minPatience)
-		l.ticksLeft = patienceTicks
-	case queued && l.ticksLeft > 0:
-		l.ticksLeft--
+		e.timeout = max(e.longest, minTimeout)
+		e.ticksLeft = estimateTicks
+	case queued && e.ticksLeft > 0:
+		e.ticksLeft--
 	default:
-		l.patience = 0
+		e.timeout = 0
 	}
-	l.servedBefore = l.served
-	l.left = 0
-	l.longest, l.served = 0, 0
+	e.servedBefore = e.served
+	e.left = 0
+	e.longest, e.served = 0, 0
 }
 
 // policy decides which calls are shed. Calls with and without deadlines are judged apart, so that callers
@@ -108,7 +108,7 @@ func (l *leavers) tick(of *losses, queued bool) {
 type policy struct {
 	mu             sync.Mutex // guards all fields
 	timed, untimed losses
-	leavers        leavers
+	estimator      timeoutEstimator
 	refused        bool // a call was refused on arrival in the current tick
 }
 
@@ -116,8 +116,8 @@ type policy struct {
 func (p *policy) sheds(now time.Duration, w wait, gone bool) bool {
 	waited := now - w.since
 	if gone && w.deadline == 0 {
-		p.leavers.left++
-		p.leavers.longest = max(p.leavers.longest, waited)
+		p.estimator.left++
+		p.estimator.longest = max(p.estimator.longest, waited)
 	}
 	lost := gone || (w.deadline != 0 && now >= w.deadline) || p.cannotAfford(w, waited)
 	if lost {
@@ -141,7 +141,7 @@ func (p *policy) cannotAfford(w wait, waited time.Duration) bool {
 	if w.deadline != 0 {
 		return p.timed.overloaded() && tooLate(waited, w.deadline-w.since)
 	}
-	return p.leavers.patience > 0 && tooLate(waited, p.leavers.patience)
+	return p.estimator.timeout > 0 && tooLate(waited, p.estimator.timeout)
 }
 
 func (p *policy) lossesOf(w wait) *losses {
@@ -158,7 +158,7 @@ func (p *policy) run(now time.Duration, w wait) {
 	switch {
 	case w.deadline == 0:
 		p.untimed.ran++
-		p.leavers.served = max(p.leavers.served, now-w.since)
+		p.estimator.served = max(p.estimator.served, now-w.since)
 	case w.deadline-now < min((w.deadline-w.since)/8, maxNearMiss):
 		p.timed.lost++
 	default:
@@ -173,6 +173,6 @@ func (p *policy) tick(queued bool) (overloaded bool) {
 	queued = queued || p.refused // a queue that refusals keep short is no sign of relief
 	p.refused = false
 	p.timed.tick(queued)
-	p.leavers.tick(&p.untimed, queued)
+	p.estimator.tick(&p.untimed, queued)
 	return p.timed.overloaded() || p.untimed.overloaded()
 }

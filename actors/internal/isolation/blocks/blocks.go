@@ -65,7 +65,7 @@ var (
 	errReadOnly = failure.New(failure.ReadOnly,
 		kind.ReadOnlyText+`; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
 	errWriteUnknown = failure.New(failure.ReadOnly, damageText).After(time.Second)
-	errRunUnknown   = failure.Wrap(kind.ErrWithheld, failure.Denied, damageText)
+	errRunUnknown   = failure.Wrap(kind.ErrNotAdmitted, failure.Denied, damageText)
 )
 
 // WriteRefusal returns READ_ONLY if the shard must refuse all writes, and nil otherwise.
@@ -180,7 +180,7 @@ func (s *Set) Rollback() {
 	}
 }
 
-// Refusal returns DENIED with the cause kind.ErrWithheld if a handler is blocked on a grain, and nil
+// Refusal returns DENIED with the cause kind.ErrNotAdmitted if a handler is blocked on a grain, and nil
 // otherwise. The argument names all three, and name is the current name of the kind.
 func Refusal(all record.Blocks, name string, run record.Block) error {
 	if _, unknown := all[record.Unknown]; unknown {
@@ -188,7 +188,7 @@ func Refusal(all record.Blocks, name string, run record.Block) error {
 	}
 	for _, b := range [...]record.Block{{Kind: run.Kind, Key: run.Key}, {Kind: run.Kind, Method: run.Method}, run} {
 		if _, blocked := all[b]; blocked {
-			return failure.Wrap(kind.ErrWithheld, failure.Denied, "%s: %s/%s may not run on %s; see quern grain blocks", kind.BlockedText, name, run.Method, run.Key)
+			return failure.Wrap(kind.ErrNotAdmitted, failure.Denied, "%s: %s/%s may not run on %s; see quern grain blocks", kind.BlockedText, name, run.Method, run.Key)
 		}
 	}
 	return nil

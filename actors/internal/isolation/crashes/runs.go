@@ -174,8 +174,8 @@ func (l *Ledger) AdmitMessage(grain kind.Address, m *storev1.MessageRecord, mark
 	return d
 }
 
-// ScreensTask reports whether an attempt of a task needs [Ledger.AdmitTask].
-func (l *Ledger) ScreensTask(grain kind.Address, m *storev1.MessageRecord) bool {
+// MayMarkTask reports whether an attempt of a task needs [Ledger.AdmitTask].
+func (l *Ledger) MayMarkTask(grain kind.Address, m *storev1.MessageRecord) bool {
 	return lossesOf(m) > 0 || (l.Active() && (m.GetTask().GetAttempt() > 0 || l.Watches(grain)))
 }
 

@@ -21,13 +21,13 @@ const (
 	confinedPause = time.Second
 )
 
-// Unattended reports whether the name stands for code that is no declared handler, and that runs without an
-// operator's request for that one grain. The argument says whether it runs for a message.
-func (h Handler) Unattended(message bool) bool {
+// Background reports whether h is user code that the runtime runs by itself, such as an upgrade in a migration. That
+// excludes declared handlers, and an operator's commands for one grain. The argument says whether h runs for a message.
+func (h Handler) Background(message bool) bool {
 	return !h.Declared() && (message || h.Method == handles.GrainFollow || !strings.HasPrefix(h.Method, "$"))
 }
 
-// Confine is like [Node.Screen] for code that must run on the shard. The first result is the argument for
+// Confine is like [Node.Admit] for code that must run on the shard. The first result is the argument for
 // [Watchdog.SetConfined], and is valid even if there is an error.
 func (n *Node) Confine(h Handler, key string) (confined bool, err error) {
 	contained := n.contained.Load()
@@ -36,23 +36,23 @@ func (n *Node) Confine(h Handler, key string) (confined bool, err error) {
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	of := n.histories[h]
+	of := n.handlers[h]
 	if of == nil {
 		return false, nil
 	}
 	of.confined = true
 	q, now := of.grains[key], n.cfg.Now()
 	switch {
-	case q != nil && (q.lost > 0 || now.Before(q.until)):
+	case q != nil && (q.abandoned > 0 || now.Before(q.until)):
 		reason := failure.Overloaded
 		if !h.Declared() { // a pass must go on with the other grains, and an import must not wait
 			reason = failure.HandlerFailed
 		}
-		return true, failure.Wrap(kind.ErrWithheld, reason, "an upgrade, an unmarshaler or an index function did not return for %s/%s", h.Kind, key)
+		return true, failure.Wrap(kind.ErrNotAdmitted, reason, "an upgrade, an unmarshaler or an index function did not return for %s/%s", h.Kind, key)
 	case n.exhausted(of):
 		return true, n.refusal(of, key)
 	case now.Sub(of.last) < confinedPause:
-		return true, failure.Wrap(kind.ErrWithheld, failure.Overloaded, "%s has just hung on another grain; try again", h).After(confinedPause)
+		return true, failure.Wrap(kind.ErrNotAdmitted, failure.Overloaded, "%s has just hung on another grain; try again", h).After(confinedPause)
 	default:
 		return q == nil || !q.returnedInTime, nil
 	}

@@ -62,9 +62,9 @@ type Node struct {
 	contained atomic.Pointer[map[Handler]bool]
 	paused    atomic.Int64 // see Paused
 
-	mu        sync.Mutex // guards the fields below, and those of the histories and the runs
-	histories map[Handler]*history
-	watched   map[*Run]struct{} // the runs that have entered, and have neither ended nor been abandoned
+	mu        sync.Mutex // guards the fields below, and those of the handler states and the runs
+	handlers  map[Handler]*handlerState
+	timed     map[*Run]struct{} // the runs that have entered, and have neither ended nor been abandoned
 	examined  map[int]bool      // the IDs of the goroutines whose stacks were logged
 	total     uint64            // the runs that were ever abandoned
 	tickedAt  time.Time
@@ -72,20 +72,20 @@ type Node struct {
 	stalledAt time.Time
 }
 
-// history is what a node knows about one handler.
-type history struct {
+// handlerState holds the runs and the hangs of one handler.
+type handlerState struct {
 	Handler
 
-	running int // the runs that have a slot
-	lost    int // those of them that were abandoned
-	waiting int // the runs that wait for a slot
+	running   int // the runs that have a slot
+	abandoned int // those of them that were abandoned
+	waiting   int // the runs that wait for a slot
 	// wake tells one waiting run to look at the slots again. That run passes the signal on.
 	wake chan struct{}
 
 	hangs     int       // the runs that were abandoned
 	last      time.Time // when the last of them was
 	keys      []string  // the keys of the last ones, the latest first
-	spins     bool      // the last stack that was examined was not waiting; false if lost is 0
+	spins     bool      // the last stack that was examined was not waiting; false if abandoned is 0
 	contained bool
 	confined  bool // the handler has code that must run on the shard
 	grains    map[string]*quarantine
@@ -95,9 +95,9 @@ type history struct {
 type quarantine struct {
 	returnedInTime bool // the last abandoned run would have met the usual limit
 
-	length time.Duration
-	until  time.Time
-	lost   int // the abandoned runs that have not returned
+	length    time.Duration
+	until     time.Time
+	abandoned int // the abandoned runs that have not returned
 }
 
 // New returns a Node without hangs.
@@ -108,22 +108,22 @@ func New(cfg Config) *Node {
 	if cfg.Stacks == nil {
 		cfg.Stacks = allStacks
 	}
-	return &Node{cfg: cfg, histories: make(map[Handler]*history), watched: make(map[*Run]struct{}), examined: make(map[int]bool)}
+	return &Node{cfg: cfg, handlers: make(map[Handler]*handlerState), timed: make(map[*Run]struct{}), examined: make(map[int]bool)}
 }
 
-// Wary reports whether any handler is contained. If none is, [Node.Screen] lets all handlers pass.
-func (n *Node) Wary() bool { return n.contained.Load() != nil }
+// AnyContained reports whether any handler is contained. If none is, [Node.Admit] lets all handlers pass.
+func (n *Node) AnyContained() bool { return n.contained.Load() != nil }
 
-// Screen returns nil if a handler may run on the shard, and kind.ErrContained if it must run off the
-// shard. If the handler must not run now, Screen returns OVERLOADED with the cause kind.ErrWithheld.
-func (n *Node) Screen(h Handler, key string) error {
+// Admit returns nil if a handler may run on the shard, and kind.ErrContained if it must run off the
+// shard. If the handler must not run now, Admit returns OVERLOADED with the cause kind.ErrNotAdmitted.
+func (n *Node) Admit(h Handler, key string) error {
 	contained := n.contained.Load()
 	if contained == nil || (!(*contained)[h] && !(*contained)[Handler{Kind: h.Kind}]) {
 		return nil
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if of := n.histories[h]; of != nil {
+	if of := n.handlers[h]; of != nil {
 		if err := n.refusal(of, key); err != nil {
 			return err
 		}
@@ -132,18 +132,18 @@ func (n *Node) Screen(h Handler, key string) error {
 }
 
 // refusal returns an error if a handler must not start on a grain. n.mu must be held.
-func (n *Node) refusal(of *history, key string) error {
+func (n *Node) refusal(of *handlerState, key string) error {
 	refuse := func(wait time.Duration, format string, args ...any) error {
-		return failure.Wrap(kind.ErrWithheld, failure.Overloaded, format, args...).After(wait)
+		return failure.Wrap(kind.ErrNotAdmitted, failure.Overloaded, format, args...).After(wait)
 	}
 	if n.exhausted(of) {
-		return refuse(firstQuarantine, "%d runs of %s did not return; this node rejects the method until it restarts", of.lost, of.Handler)
+		return refuse(firstQuarantine, "%d runs of %s did not return; this node rejects the method until it restarts", of.abandoned, of.Handler)
 	}
 	q := of.grains[key]
 	if q == nil {
 		return nil
 	}
-	if of.spins && q.lost > 0 {
+	if of.spins && q.abandoned > 0 {
 		return refuse(q.length, "%s of %s did not return; the grain rejects the method while that run keeps computing", of.Handler, key)
 	}
 	if wait := q.until.Sub(n.cfg.Now()); wait > 0 {
@@ -152,7 +152,7 @@ func (n *Node) refusal(of *history, key string) error {
 	return nil
 }
 
-func (n *Node) slots(of *history) int {
+func (n *Node) slots(of *handlerState) int {
 	if of.spins {
 		return spinningSlots(n.cfg.Processors)
 	}
@@ -160,14 +160,14 @@ func (n *Node) slots(of *history) int {
 }
 
 // exhausted reports whether abandoned runs have all slots of a contained handler.
-func (n *Node) exhausted(of *history) bool { return of.contained && of.lost >= n.slots(of) }
+func (n *Node) exhausted(of *handlerState) bool { return of.contained && of.abandoned >= n.slots(of) }
 
-// historyOf returns the history of a handler, which may be new. n.mu must be held.
-func (n *Node) historyOf(h Handler) *history {
-	of := n.histories[h]
+// stateOf returns the state of a handler, which may be new. n.mu must be held.
+func (n *Node) stateOf(h Handler) *handlerState {
+	of := n.handlers[h]
 	if of == nil {
-		of = &history{Handler: h, wake: make(chan struct{}, 1), grains: make(map[string]*quarantine)}
-		n.histories[h] = of
+		of = &handlerState{Handler: h, wake: make(chan struct{}, 1), grains: make(map[string]*quarantine)}
+		n.handlers[h] = of
 	}
 	return of
 }
@@ -176,7 +176,7 @@ func (n *Node) historyOf(h Handler) *history {
 func (n *Node) publish() {
 	contained := make(map[Handler]bool)
 	kinds := make(map[string]bool)
-	for h, of := range n.histories {
+	for h, of := range n.handlers {
 		if !of.contained {
 			continue
 		}
@@ -191,8 +191,8 @@ func (n *Node) publish() {
 	n.contained.Store(&contained)
 }
 
-// Tick notes how late a ticker with the given period is. The process has not run meanwhile, because it was paused or
-// short of processors. That time counts against no handler.
+// Tick measures how late a ticker with the given period has fired. During that delay, the process was paused or
+// short of processors, so the delay does not count toward any handler's time limit.
 func (n *Node) Tick(now time.Time, period time.Duration) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -206,7 +206,7 @@ func (n *Node) Tick(now time.Time, period time.Duration) {
 		n.stalledAt = now
 	}
 	n.paused.Add(int64(late))
-	for r := range n.watched {
+	for r := range n.timed {
 		r.began = r.began.Add(late)
 	}
 }
@@ -214,7 +214,7 @@ func (n *Node) Tick(now time.Time, period time.Duration) {
 // Paused returns the total time that [Node.Tick] has found the process not to run.
 func (n *Node) Paused() time.Duration { return time.Duration(n.paused.Load()) }
 
-// Stall returns about the longest such time in the last two minutes, or 0.
+// Stall returns approximately the longest delay that [Node.Tick] has measured in the last two minutes, or 0.
 func (n *Node) Stall() time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -235,13 +235,13 @@ func (n *Node) Sweep() {
 func (n *Node) sweep(now time.Time) (overdue []*Run) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for r := range n.watched {
+	for r := range n.timed {
 		if cmp.Or(n.tickedAt, time.Now()).Sub(r.began) >= r.hang.After {
 			overdue = append(overdue, r)
 		}
 	}
-	for h, of := range n.histories {
-		if now.Sub(of.last) < containedFor || of.spins || n.exhausted(of) || (of.confined && of.lost > 0) {
+	for h, of := range n.handlers {
+		if now.Sub(of.last) < containedFor || of.spins || n.exhausted(of) || (of.confined && of.abandoned > 0) {
 			continue
 		}
 		if of.contained {
@@ -250,7 +250,7 @@ func (n *Node) sweep(now time.Time) (overdue []*Run) {
 			n.publish()
 		}
 		if of.running == 0 && of.waiting == 0 {
-			delete(n.histories, h)
+			delete(n.handlers, h)
 		}
 	}
 	return overdue
@@ -273,15 +273,15 @@ type Report struct {
 func (n *Node) Reports() (all []Report) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, h := range slices.SortedFunc(maps.Keys(n.histories), compareHandlers) {
-		of := n.histories[h]
+	for _, h := range slices.SortedFunc(maps.Keys(n.handlers), compareHandlers) {
+		of := n.handlers[h]
 		recent := n.cfg.Now().Sub(of.last) < containedFor
-		if !recent && of.lost == 0 {
+		if !recent && of.abandoned == 0 {
 			continue
 		}
 		all = append(all, Report{
 			Handler: h, Keys: slices.Clone(of.keys), Hangs: of.hangs, Last: of.last, Recent: recent,
-			Running: of.lost, Spins: of.spins, Refused: n.exhausted(of),
+			Running: of.abandoned, Spins: of.spins, Refused: n.exhausted(of),
 		})
 	}
 	return all
@@ -295,8 +295,8 @@ func compareHandlers(a, b Handler) int {
 func (n *Node) Counts() (total uint64, running int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for _, of := range n.histories {
-		running += of.lost
+	for _, of := range n.handlers {
+		running += of.abandoned
 	}
 	return n.total, running
 }

@@ -28,7 +28,7 @@ func hangOn(key string) hangs.Hang {
 
 func wantRefusal(t *testing.T, err error, text string) {
 	t.Helper()
-	if !errors.Is(err, failure.Overloaded) || !errors.Is(err, kind.ErrWithheld) || !strings.Contains(err.Error(), text) {
+	if !errors.Is(err, failure.Overloaded) || !errors.Is(err, kind.ErrNotAdmitted) || !strings.Contains(err.Error(), text) {
 		t.Errorf("got %v, want a refusal with %q", err, text)
 	}
 }
@@ -39,20 +39,20 @@ func TestQuarantineDoublesAndContainmentEnds(t *testing.T) {
 		n := newNode("chan receive")
 		for _, length := range []time.Duration{5 * time.Second, 10 * time.Second, 20 * time.Second} {
 			n.Abandon(new(hangs.Run), hangOn("k"))
-			wantRefusal(t, n.Screen(pay, "k"), "rejects calls for "+length.String())
+			wantRefusal(t, n.Admit(pay, "k"), "rejects calls for "+length.String())
 			time.Sleep(length)
-			if err := n.Screen(pay, "k"); !errors.Is(err, kind.ErrContained) {
+			if err := n.Admit(pay, "k"); !errors.Is(err, kind.ErrContained) {
 				t.Errorf("after the quarantine: %v", err)
 			}
 		}
-		if err := n.Screen(hangs.Handler{Kind: "Account", Method: "Show"}, "k"); err != nil {
+		if err := n.Admit(hangs.Handler{Kind: "Account", Method: "Show"}, "k"); err != nil {
 			t.Errorf("another method: %v", err)
 		}
 		time.Sleep(10 * time.Minute)
 		n.Sweep()
 		reports := n.Reports()
-		if n.Wary() || len(reports) != 1 || reports[0].Recent || reports[0].Running != 3 {
-			t.Errorf("ten minutes later, the node is wary: %t, and reports %+v", n.Wary(), reports)
+		if n.AnyContained() || len(reports) != 1 || reports[0].Recent || reports[0].Running != 3 {
+			t.Errorf("ten minutes later, the node contains a handler: %t, and reports %+v", n.AnyContained(), reports)
 		}
 	})
 }
@@ -66,7 +66,7 @@ func TestSpinningRunsAreLimited(t *testing.T) {
 		n.Abandon(first, hangOn("first"))
 		time.Sleep(time.Hour)
 		n.Sweep()
-		wantRefusal(t, n.Screen(pay, "first"), "keeps computing")
+		wantRefusal(t, n.Admit(pay, "first"), "keeps computing")
 
 		results := make(chan error, 100)
 		for i := range cap(results) {

@@ -40,21 +40,21 @@ type Hang struct {
 
 // Run is one run of a handler. The zero value is a run that has not entered and was not abandoned.
 type Run struct {
-	of        *history    // set while the run has a slot
-	grain     *quarantine // set if the run has caused a quarantine
-	hang      Hang        // set by Enter
+	of        *handlerState // set while the run has a slot
+	grain     *quarantine   // set if the run has caused a quarantine
+	hang      Hang          // set by Enter
 	began     time.Time
 	abandoned bool
 	ended     bool
 }
 
 // Enter gives a slot to a run off the shard, and abandons the run if it has not ended after h.After. It
-// waits while other runs that may still return have the free slots. It fails like [Node.Screen] if the
+// waits while other runs that may still return have the free slots. It fails like [Node.Admit] if the
 // handler must not start, or if ctx ends first.
 func (n *Node) Enter(ctx context.Context, r *Run, h Hang) error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	of := n.historyOf(h.Handler)
+	of := n.stateOf(h.Handler)
 	defer of.signal()
 	for {
 		if err := n.refusal(of, h.Key); err != nil {
@@ -64,7 +64,7 @@ func (n *Node) Enter(ctx context.Context, r *Run, h Hang) error {
 			break
 		}
 		if ctx.Err() != nil {
-			return failure.Wrap(kind.ErrWithheld, failure.Overloaded, "too many runs of %s have not returned yet", h.Handler).After(time.Second)
+			return failure.Wrap(kind.ErrNotAdmitted, failure.Overloaded, "too many runs of %s have not returned yet", h.Handler).After(time.Second)
 		}
 		of.waiting++
 		n.mu.Unlock()
@@ -79,12 +79,12 @@ func (n *Node) Enter(ctx context.Context, r *Run, h Hang) error {
 	r.of = of
 	r.hang = h
 	r.began = time.Now()
-	n.watched[r] = struct{}{}
+	n.timed[r] = struct{}{}
 	return nil
 }
 
 // signal wakes a run that waits for a slot, if there is one.
-func (of *history) signal() {
+func (of *handlerState) signal() {
 	if of.waiting == 0 {
 		return
 	}
@@ -104,15 +104,15 @@ func (n *Node) End(r *Run) {
 		return
 	}
 	r.of = nil
-	delete(n.watched, r)
+	delete(n.timed, r)
 	of.running--
 	if r.abandoned {
-		of.lost--
-		of.spins = of.spins && of.lost > 0
+		of.abandoned--
+		of.spins = of.spins && of.abandoned > 0
 	}
 	if r.grain != nil {
-		r.grain.lost--
-		r.grain.returnedInTime = time.Since(r.began) < lostAgainAfter
+		r.grain.abandoned--
+		r.grain.returnedInTime = time.Since(r.began) < abandonAgainAfter
 	}
 	of.signal()
 }
@@ -127,11 +127,11 @@ func (n *Node) Abandoned(r *Run) bool {
 // Expire abandons a run that has entered, unless it has ended or has been abandoned before.
 func (n *Node) Expire(r *Run) {
 	n.mu.Lock()
-	_, watched := n.watched[r]
+	_, timed := n.timed[r]
 	h := r.hang
 	h.After = min(h.After, time.Since(r.began).Round(time.Second))
 	n.mu.Unlock()
-	if watched {
+	if timed {
 		n.Abandon(r, h)
 	}
 }
@@ -163,19 +163,19 @@ func (h Hang) describe() string {
 	}
 }
 
-// record returns the handler's history and its number of hangs, or nil if the run was already abandoned.
-func (n *Node) record(r *Run, h Hang) (of *history, hangs int) {
+// record returns the handler's state and its number of hangs, or nil if the run was already abandoned.
+func (n *Node) record(r *Run, h Hang) (of *handlerState, hangs int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if r.abandoned {
 		return nil, 0
 	}
 	r.abandoned = true
-	delete(n.watched, r)
+	delete(n.timed, r)
 	n.total++
 	of = r.of
 	if of == nil {
-		of = n.historyOf(h.Handler)
+		of = n.stateOf(h.Handler)
 	}
 	of.hangs++
 	of.last = n.cfg.Now()
@@ -187,7 +187,7 @@ func (n *Node) record(r *Run, h Hang) (of *history, hangs int) {
 			r.began = time.Now().Add(-h.After)
 			of.running++
 		}
-		of.lost++
+		of.abandoned++
 	}
 	if h.Place != Slow {
 		n.contain(of, r, h)
@@ -197,14 +197,14 @@ func (n *Node) record(r *Run, h Hang) (of *history, hangs int) {
 }
 
 // contain contains a handler, and starts the quarantine of a grain. n.mu must be held.
-func (n *Node) contain(of *history, r *Run, h Hang) {
+func (n *Node) contain(of *handlerState, r *Run, h Hang) {
 	if !of.contained {
 		of.contained = true
 		n.publish()
 	}
 	if len(of.grains) >= 2*waitingSlots { // the runs return in the end, so that the slots do not limit the map
 		for other, q := range of.grains {
-			if q.lost == 0 {
+			if q.abandoned == 0 {
 				delete(of.grains, other)
 			}
 		}
@@ -216,15 +216,15 @@ func (n *Node) contain(of *history, r *Run, h Hang) {
 	}
 	q.length = min(2*q.length, maxQuarantine)
 	q.until = of.last.Add(q.length)
-	q.returnedInTime = r.ended && h.After < lostAgainAfter
+	q.returnedInTime = r.ended && h.After < abandonAgainAfter
 	if !r.ended {
 		r.grain = q
-		q.lost++
+		q.abandoned++
 	}
 }
 
 // classify notes whether a handler spins, given the stack of an abandoned run.
-func (n *Node) classify(of *history, r *Run, stack string) {
+func (n *Node) classify(of *handlerState, r *Run, stack string) {
 	header, _, _ := strings.Cut(stack, "\n")
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -12,11 +12,11 @@ import (
 const (
 	// longAfter is the time after which a handler is logged for blocking its shard.
 	longAfter = time.Second
-	// LostAfter is the time after which the run of an ordinary handler is abandoned.
-	LostAfter = 5 * time.Second
-	// lostAgainAfter replaces LostAfter on a shard while any handler of the node is contained. Two hangs contain a
+	// AbandonAfter is the time after which the run of an ordinary handler is abandoned.
+	AbandonAfter = 5 * time.Second
+	// abandonAgainAfter replaces AbandonAfter on a shard while any handler of the node is contained. Two hangs contain a
 	// whole kind, so a kind blocks a shard for at most the sum of the two durations.
-	lostAgainAfter = 3 * time.Second
+	abandonAgainAfter = 3 * time.Second
 )
 
 // Watchdog times the calls that one shard makes into the program's code. All times are offsets from one
@@ -27,11 +27,11 @@ type Watchdog struct {
 
 	confined atomic.Bool // see SetConfined
 
-	mu   sync.Mutex
-	lost []*lostRun // the calls that were taken and have not returned, in ascending order; guarded by mu
+	mu        sync.Mutex
+	abandoned []*abandonedRun // the calls that were taken and have not returned, in ascending order; guarded by mu
 }
 
-type lostRun struct {
+type abandonedRun struct {
 	Run
 	call uint64
 }
@@ -52,12 +52,12 @@ func (w *Watchdog) Check(n *Node, calls *kind.Outside, now time.Duration) (_ *Ru
 		return nil, 0
 	}
 	switch {
-	case !n.Wary():
-		limit = LostAfter
+	case !n.AnyContained():
+		limit = AbandonAfter
 	case w.confined.Load():
 		limit = confinedLimit
 	default:
-		limit = lostAgainAfter
+		limit = abandonAgainAfter
 	}
 	if w.Took(now) >= min(longAfter, limit) {
 		calls.Note(running)
@@ -67,8 +67,8 @@ func (w *Watchdog) Check(n *Node, calls *kind.Outside, now time.Duration) (_ *Ru
 	if w.Took(now) < limit || !calls.Take(running) {
 		return nil, 0
 	}
-	run := &lostRun{call: running}
-	w.lost = append(w.lost, run)
+	run := &abandonedRun{call: running}
+	w.abandoned = append(w.abandoned, run)
 	return &run.Run, limit
 }
 
@@ -86,8 +86,8 @@ func (w *Watchdog) Took(now time.Duration) time.Duration { return now - time.Dur
 func (w *Watchdog) Returned(n *Node, last uint64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if at := slices.IndexFunc(w.lost, func(run *lostRun) bool { return run.call > last }); at >= 0 {
-		n.End(&w.lost[at].Run)
-		w.lost = slices.Delete(w.lost, at, at+1)
+	if at := slices.IndexFunc(w.abandoned, func(run *abandonedRun) bool { return run.call > last }); at >= 0 {
+		n.End(&w.abandoned[at].Run)
+		w.abandoned = slices.Delete(w.abandoned, at, at+1)
 	}
 }

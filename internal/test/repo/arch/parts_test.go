@@ -38,6 +38,7 @@ func TestParts(t *testing.T) {
 	checkDirection(t, p)
 	checkCalls(t, p)
 	checkWaitQueues(t, p)
+	checkAdmission(t, p)
 }
 
 // checkApply checks that only effects.run passes a command to a state. The type State is not loaded, so the

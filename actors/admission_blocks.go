@@ -11,9 +11,14 @@ import (
 // Block names the handlers that an operator blocks.
 type Block = record.Block
 
+// ReadOnly is the block that makes a shard refuse writes. Once [Runtime.ChangeBlock] has added it, all
+// earlier writes are durable too.
+var ReadOnly = record.ReadOnly
+
 // start begins to read the blocks, which are reported even if no grain is called.
-func (sc *screen) start() {
-	s := sc.shard
+func (ad *admission) start() {
+	s := ad.shard
+	ad.updateFlag()
 	s.residents.nextLoad()
 	s.needsFlush = true
 }
@@ -38,7 +43,7 @@ func (blockTurn) needs() needs { return 0 }
 
 func (t blockTurn) turn(s *shard, _ *grain, c *call) {
 	if !s.blocks.Loaded() {
-		s.screen.start()
+		s.admission.start()
 		c.complete(failure.New(failure.Moving, "the shard has not read its blocks yet"))
 		return
 	}

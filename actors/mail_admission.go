@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/isolation/blocks"
-	"github.com/quern-io/quern/actors/internal/isolation/hangs"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -13,42 +12,52 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// This file deals with the messages whose handlers hang, or may not run; see screen.go.
+// This file deals with the messages whose handlers hang, or may not run; see admission.go.
 
-// lastWithheldRetry is the longest delay between the tries of a message that is blocked.
-const lastWithheldRetry = 30 * time.Second
+// admitMessage asks for the admission of a message. If the message must wait, admitMessage arranges for another
+// turn, and c must not be completed unless it delivers further messages.
+func (ml *mail) admitMessage(g *grain, ib *inbox, msg *message, c *call) admissionResult {
+	request := admissionRequest{at: atMessage, grain: g, message: msg}
+	if c.takesMessage() {
+		request.call = c
+	}
+	result := ml.shard.admission.decide(&request)
+	switch {
+	case result.refusal != nil:
+		ml.markChanged(g, msg)
+		ml.scheduleNext(g, ib, c)
+	case result.wait && request.call != nil:
+		ib.deferTurn(c)
+	case result.wait:
+		ml.scheduleTurn(c.kindIndex, g)
+	}
+	return result
+}
 
-// isWithheld reports whether err means that the screen has refused a handler.
-func isWithheld(err error) bool {
+// maxBlockedRetry is the longest delay between the tries of a message that is blocked.
+const maxBlockedRetry = 30 * time.Second
+
+// isNotAdmitted reports whether err means that a handler was refused because it is blocked or has hung.
+func isNotAdmitted(err error) bool {
 	e, ok := err.(*failure.Error)
-	return ok && e.Cause == kind.ErrWithheld //nolint:errorlint // a handler's own error may wrap that of another grain
+	return ok && e.Cause == kind.ErrNotAdmitted //nolint:errorlint // a handler's own error may wrap that of another grain
 }
 
 // isBlocked reports whether the last try of the message has met an operator's block.
 func (msg *message) isBlocked() bool { return blocks.Caused(msg.GetFailure()) }
 
-// withhold schedules the next try of a message whose handler was not allowed to run. Such tries count as
+// retryNotAdmitted schedules the next try of a message whose handler was not allowed to run. Such tries count as
 // failures only until the message is listed as stuck, so they never let later messages overtake it. The delay
 // grows with the message's age instead, because each try costs a write.
-func (ml *mail) withhold(g *grain, msg *message, why *failure.Error) {
+func (ml *mail) retryNotAdmitted(g *grain, msg *message, why *failure.Error) {
 	now := ml.shard.now()
 	if msg.GetFailures() > record.KeepsFailing {
 		msg.Failures--
 	}
-	delay := min(max((now-msg.firstDue())/4, time.Second.Milliseconds()), lastWithheldRetry.Milliseconds())
+	delay := min(max((now-msg.firstDue())/4, time.Second.Milliseconds()), maxBlockedRetry.Milliseconds())
 	msg.NextAtMs = now + max(delay, why.RetryAfter.Milliseconds()+1)
 	msg.Failure = record.FailureText(why)
 	ml.markChanged(g, msg)
-}
-
-// taskIsBlocked reports whether an operator has blocked a task, and notes that in its message.
-func (ml *mail) taskIsBlocked(g *grain, msg *message) bool {
-	s := ml.shard
-	err := s.activation.refuseBlocked(hangs.Handler{Kind: g.kind.kind.Name(), Method: msg.handler()}, g.key)
-	if err != nil {
-		msg.Failure = record.FailureText(err)
-	}
-	return err != nil
 }
 
 // abandonTurn ends the turn of a handler that the shard has detached from g. If the handler had a message,

@@ -8,22 +8,22 @@ import (
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
-// commandPass takes the slices of a batch to their shards. One goroutine enters each shard in turn
-// and runs the slice there, so it holds only one shard at a time. If a shard is busy, the pass tries
+// batchDispatch takes the slices of a batch to their shards. One goroutine enters each shard in turn
+// and runs the slice there, so it holds only one shard at a time. If a shard is busy, the dispatch tries
 // that shard once more at the end, and then puts the slice into the shard's mailbox.
 //
-// The submitting goroutine runs the pass, unless the batch has commands for user-defined kinds.
-// Their handlers may never return, so a worker or an op.Host runs such a pass. If it has not finished
+// The submitting goroutine runs the dispatch, unless the batch has commands for user-defined kinds.
+// Their handlers may never return, so a worker or an op.Host runs such a dispatch. If it has not finished
 // after scatterAfter, a timer scatters the remaining slices to the mailboxes of their shards, and
 // reports the slices that have run.
-type commandPass struct {
+type batchDispatch struct {
 	batch *commandBatch
 	ahead prefetcher
 	timed bool // the timer is used, so mu must be held for the fields below it
 
 	mu sync.Mutex
 	// due is the time since clockOrigin at which the timer must scatter the slices, or 0 if no timed
-	// pass is running. A pass that ends leaves the timer armed for later passes over the recycled
+	// dispatch is running. A dispatch that ends leaves the timer armed for later dispatches of the recycled
 	// batch, because setting a timer may wake a thread.
 	due   time.Duration
 	armed bool
@@ -40,23 +40,23 @@ type commandPass struct {
 // scatterAfter is how long a slow handler can delay the other shards' slices of its batch.
 const scatterAfter = 5 * time.Millisecond
 
-// begin starts the pass over a batch that has been divided.
-func (ps *commandPass) begin(b *commandBatch, userCode bool, host op.Host) {
-	ps.batch, ps.timed = b, userCode && len(b.slices) > 1
-	ps.todo, ps.next = ps.todo[:0], 0
-	ps.ran, ps.reported = ps.ran[:0], 0
+// begin starts the dispatch of a batch that has been divided.
+func (d *batchDispatch) begin(b *commandBatch, userCode bool, host op.Host) {
+	d.batch, d.timed = b, userCode && len(b.slices) > 1
+	d.todo, d.next = d.todo[:0], 0
+	d.ran, d.reported = d.ran[:0], 0
 	for i := range b.slices {
-		ps.todo = append(ps.todo, &b.slices[i])
+		d.todo = append(d.todo, &b.slices[i])
 	}
 	if !userCode {
-		ps.Run()
-	} else if host == nil || !host.Take(ps) {
-		ps.Start()
+		d.Run()
+	} else if host == nil || !host.Take(d) {
+		d.Start()
 	}
 }
 
 // Start implements op.Job.
-func (ps *commandPass) Start() { ps.batch.rt.workers.Run(ps) }
+func (d *batchDispatch) Start() { d.batch.rt.workers.Run(d) }
 
 // quickCommand is the time up to which a command is so cheap that it should stay on its host's processor.
 // Workers would keep moving the shards between the caches.
@@ -64,16 +64,16 @@ const quickCommand = 2 * time.Microsecond
 
 // Allowance implements op.Job. If replies wait for commits, workers are cheaper for a large batch, because
 // the commits then grow larger.
-func (ps *commandPass) Allowance() time.Duration {
-	if ps.batch.rt.gated {
+func (d *batchDispatch) Allowance() time.Duration {
+	if d.batch.rt.gated {
 		return 0
 	}
-	return time.Duration(len(ps.batch.places)) * quickCommand
+	return time.Duration(len(d.batch.places)) * quickCommand
 }
 
 // Run implements job and op.Job.
-func (ps *commandPass) Run() {
-	b := ps.batch
+func (d *batchDispatch) Run() {
+	b := d.batch
 	var (
 		entered   *shard
 		ran, busy *commandSlice // the outcome of the latest slice, which take has not recorded yet
@@ -85,24 +85,24 @@ func (ps *commandPass) Run() {
 				entered.box.recover(reason)
 			}
 		}
-		ps.scatter(ran)
+		d.scatter(ran)
 		b.release(1)
 	}()
 	r := b.rt.takeRunner()
 	b.resolve(r)
-	ps.ahead.begin(b)
+	d.ahead.begin(b)
 	now := time.Since(clockOrigin)
-	if ps.timed {
-		ps.startTimer(now)
+	if d.timed {
+		d.startTimer(now)
 	}
 	late := b.deadline != 0 && b.deadline <= int64(now)
 	for {
-		p := ps.take(ran, busy)
+		p := d.take(ran, busy)
 		if ran, busy = nil, nil; p == nil {
 			break
 		}
-		if ps.ahead.active() {
-			ps.ahead.advance(int(p.to))
+		if d.ahead.active() {
+			d.ahead.advance(int(p.to))
 		}
 		switch s := p.shard; {
 		case late:
@@ -128,8 +128,8 @@ func (ps *commandPass) Run() {
 	b.slices[0].shard.putRunner(r)
 }
 
-// runSlice runs a slice in a shard that the pass has entered, and reports whether the slice waits at the
-// gate. The argument now is the time since clockOrigin at which the pass began.
+// runSlice runs a slice in a shard that the dispatch has entered, and reports whether the slice waits at the
+// gate. The argument now is the time since clockOrigin at which the dispatch began.
 func (s *shard) runSlice(r *commandRunner, p *commandSlice, now time.Duration) (waits bool) {
 	s.clock.beginAt(now)
 	if !s.free() {
@@ -146,70 +146,70 @@ func (s *shard) runSlice(r *commandRunner, p *commandSlice, now time.Duration) (
 	return waits
 }
 
-func (ps *commandPass) startTimer(now time.Duration) {
-	ps.mu.Lock()
-	defer ps.mu.Unlock()
-	if ps.timer == nil {
-		ps.timer = time.AfterFunc(scatterAfter, ps.timerFired)
-	} else if !ps.armed {
-		ps.timer.Reset(scatterAfter)
+func (d *batchDispatch) startTimer(now time.Duration) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.timer == nil {
+		d.timer = time.AfterFunc(scatterAfter, d.timerFired)
+	} else if !d.armed {
+		d.timer.Reset(scatterAfter)
 	}
-	ps.due, ps.armed = now+scatterAfter, true
+	d.due, d.armed = now+scatterAfter, true
 }
 
-// timerFired scatters the slices if a pass is running and is due.
-func (ps *commandPass) timerFired() {
-	ps.mu.Lock()
-	switch left := ps.due - time.Since(clockOrigin); {
-	case ps.due == 0:
-		ps.armed = false
+// timerFired scatters the slices if a dispatch is running and is due.
+func (d *batchDispatch) timerFired() {
+	d.mu.Lock()
+	switch left := d.due - time.Since(clockOrigin); {
+	case d.due == 0:
+		d.armed = false
 	case left > 0:
-		ps.timer.Reset(left)
+		d.timer.Reset(left)
 	default:
-		ps.armed = false
-		ps.batch.open.Add(1) // the pass is still counted, because it has not reset ps.due
-		ps.mu.Unlock()
-		ps.scatter(nil)
-		ps.batch.release(1)
+		d.armed = false
+		d.batch.open.Add(1) // the dispatch is still counted, because it has not reset d.due
+		d.mu.Unlock()
+		d.scatter(nil)
+		d.batch.release(1)
 		return
 	}
-	ps.mu.Unlock()
+	d.mu.Unlock()
 }
 
 // take records a slice that has run, or a slice whose shard was busy. Both may be nil. It returns the
 // next slice, or nil if no slice remains.
-func (ps *commandPass) take(ran, busy *commandSlice) (p *commandSlice) {
-	if ps.timed {
-		ps.mu.Lock()
+func (d *batchDispatch) take(ran, busy *commandSlice) (p *commandSlice) {
+	if d.timed {
+		d.mu.Lock()
 	}
 	if ran != nil {
-		ps.ran = append(ps.ran, ran)
+		d.ran = append(d.ran, ran)
 	}
 	if busy != nil {
-		ps.todo = append(ps.todo, busy)
+		d.todo = append(d.todo, busy)
 	}
-	if ps.next < len(ps.todo) {
-		p = ps.todo[ps.next]
-		ps.next++
+	if d.next < len(d.todo) {
+		p = d.todo[d.next]
+		d.next++
 	}
-	if ps.timed {
-		ps.mu.Unlock()
+	if d.timed {
+		d.mu.Unlock()
 	}
 	return p
 }
 
 // scatter puts the slices that have not been taken into the mailboxes of their shards, and reports the
 // slices that have run. The argument is a further slice that has run, or nil.
-func (ps *commandPass) scatter(last *commandSlice) {
-	ps.mu.Lock()
+func (d *batchDispatch) scatter(last *commandSlice) {
+	d.mu.Lock()
 	if last != nil {
-		ps.ran = append(ps.ran, last)
+		d.ran = append(d.ran, last)
 	}
-	todo, ran := ps.todo[ps.next:], ps.ran[ps.reported:]
-	ps.next, ps.reported = len(ps.todo), len(ps.ran)
-	ps.due = 0
-	ps.mu.Unlock()
-	ps.report(ran)
+	todo, ran := d.todo[d.next:], d.ran[d.reported:]
+	d.next, d.reported = len(d.todo), len(d.ran)
+	d.due = 0
+	d.mu.Unlock()
+	d.report(ran)
 	for _, p := range todo {
 		p.enqueue()
 	}
@@ -217,8 +217,8 @@ func (ps *commandPass) scatter(last *commandSlice) {
 
 // report finishes slices that have had their turns, if their leases are still valid. It reads the
 // clock once for all of them, because each reading takes a system call.
-func (ps *commandPass) report(ran []*commandSlice) {
-	b := ps.batch
+func (d *batchDispatch) report(ran []*commandSlice) {
+	b := d.batch
 	var (
 		from, to uint32 // adjacent slices are reported together
 		now      time.Duration

@@ -8,46 +8,49 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A rerun that begins while the shard's screen is active is watched: each of its handlers passes the screen's
-// rules, and is abandoned like a handler on the shard. The field slowCall.run is the run of the latest handler.
+// This file deals with the handlers that hang outside the shard, where the watchdog does not see them. If a rerun
+// begins while any handler is blocked or contained, each of its handlers asks for admission and gets a time limit.
+// The field slowCall.run is the run of the latest handler.
 
-// watch makes a rerun watched.
-func (r *slowCall) watch() {
+// requireAdmission makes the handlers of a rerun ask for admission before they start.
+func (r *slowCall) requireAdmission() {
 	if steps, ok := r.handler.(*offShard); ok {
 		steps.turn.Observer = r
 	} else {
-		r.watched = r.measured.series
+		r.toAdmit = r.measured.series
 	}
 }
 
 // Starting implements kind.Observer for the steps of a transaction.
 func (r *slowCall) Starting(handler int) error {
-	return r.enter(r.shard.rt.methods.Series(int(r.grain.kind.firstSeries), handler, telemetry.SlotCall))
+	return r.admit(r.shard.rt.methods.Series(int(r.grain.kind.firstSeries), handler, telemetry.SlotCall))
 }
 
-// enter returns nil once a handler of a watched rerun may start. It runs on the handler's goroutine.
-func (r *slowCall) enter(of *telemetry.Series) error {
-	r.leave()
-	if err := r.activation.refuseBlocked(handlerOf(of), r.grain.key); err != nil {
-		return err
-	}
-	limit := hangs.LostAfter
+// admit returns nil once a handler of a rerun may start. It runs on the handler's goroutine.
+func (r *slowCall) admit(of *telemetry.Series) error {
+	r.endRun()
+	return r.shard.admission.decide(&admissionRequest{at: atOffShard, handler: of, key: r.grain.key, rerun: r}).refusal
+}
+
+// newRun sets r.run for the next handler of a rerun, and returns the arguments for hangs.Node.Enter.
+func (r *slowCall) newRun(h hangs.Handler) (*hangs.Run, hangs.Hang) {
+	limit := hangs.AbandonAfter
 	if r.entries != nil { // the handler may be reading the store
 		limit = kind.SlowLimit + slowGrace
 	}
 	run := new(hangs.Run)
 	r.run.Store(run)
-	return r.shard.rt.hangs.Enter(&r.Context, run, r.describeHang(handlerOf(of), limit))
+	return run, r.describeHang(h, limit)
 }
 
-// leave notes that the latest handler has returned. It runs on the handler's goroutine.
-func (r *slowCall) leave() {
+// endRun notes that the latest handler has returned. It runs on the handler's goroutine.
+func (r *slowCall) endRun() {
 	if run := r.run.Load(); run != nil {
 		r.shard.rt.hangs.End(run)
 	}
 }
 
-// hung reports whether the latest handler of a watched rerun has passed its limit.
+// hung reports whether the latest handler of a rerun has exceeded its time limit.
 func (r *slowCall) hung() bool {
 	run := r.run.Load()
 	return run != nil && r.shard.rt.hangs.Abandoned(run)
