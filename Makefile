@@ -245,8 +245,8 @@ generate: buf plugins ## Generate Go code from the protobuf files and from the s
 	cd internal/test/sim/racksv1 && $(WITH_PLUGINS) buf generate
 
 .PHONY: docs
-docs: ## Update the generated tables in the manual
-	@$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/docscheck -count=1 -write
+docs: ## Update the generated tables in the manual, and the alerts
+	@$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/docscheck ./internal/observe/problem -count=1 -write
 
 .PHONY: profile
 profile: redis ## Record the profile with which make build optimizes quern

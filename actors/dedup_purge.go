@@ -265,7 +265,7 @@ func (d *dedup) repeatPurge(g *grain, c *call) {
 	if err != nil {
 		if !isTemporary(err) {
 			s.rt.log.Error("cannot repeat a purge after a restore", slog.String("kind", name), slog.String("key", g.key),
-				slog.Any("err", err), problem.Recent("Run the version of the program that has stored the grain."))
+				slog.Any("err", err), problem.PurgeNotRepeated.Recent())
 		}
 		s.timers.SweepAt(s.now() + repeatRetry)
 		g.extras().loadWaiters.fail(err)

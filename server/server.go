@@ -143,7 +143,7 @@ func (s *Server) Start(ctx context.Context) error {
 }
 
 // restart marks the failure of a listener, which then accepts no further connections.
-var restart = problem.Lasting("Restart the node.")
+var restart = problem.ListenerFailed.Lasting()
 
 // serveGRPC starts serving gRPC on lis. s.mu must be held.
 func (s *Server) serveGRPC(ctx context.Context, lis *listen.Listener) {

@@ -175,7 +175,7 @@ func (t *tokens) warn(message string, err error) {
 	}
 	t.mu.Unlock()
 	if !said {
-		remedy := problem.Recent("Put a valid token in the file before the previous token expires or the node restarts.")
+		remedy := problem.TokenFileInvalid.Recent()
 		t.log.Warn(message, slog.String("file", t.path), slog.Any("err", err), remedy) //nolint:sloglint // all callers pass constants
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // MaxSkew is the maximum difference between a node's clock and the clock of the store or of the
 // node's peers. A node that exceeds this limit accepts no shards.
-const MaxSkew = 5 * time.Second
+const MaxSkew = clock.MaxSkew
 
 // Errors returned by Start, Offered and Leave, in addition to those of package cluster.
 var (

@@ -36,7 +36,7 @@ func (r *refusals) note(log *slog.Logger, call string, err error) {
 		}
 		r.calls[call] = time.Now()
 		log.Error(deniedCall, slog.String("call", call), slog.Any("err", err),
-			problem.Recent("Give the node's Consul token the permission that the error names."))
+			problem.ConsulDenied.Recent())
 	case err == nil && denied:
 		delete(r.calls, call)
 		if len(r.calls) == 0 {

@@ -222,7 +222,7 @@ func (ctl *Controller) watchSkew(ctx context.Context) {
 		failures++
 		if failures == skewFailures && ctx.Err() == nil {
 			ctl.cfg.Logger.WarnContext(ctx, "cannot measure this node's clock skew", slog.Any("err", err),
-				problem.Until(unmeasured, "Check that the node can reach the store, or a majority of the replicas. A node accepts no shards before its first measurement."))
+				problem.ClockUnmeasured.Until(unmeasured))
 		}
 	}
 }

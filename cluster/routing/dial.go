@@ -80,7 +80,7 @@ func (d *nodeDialer) connectPlain(ctx context.Context, addr string, reason error
 	if _, known := d.plain.LoadOrStore(addr, nil); !known {
 		d.log.WarnContext(ctx, "TLS connection to another node failed; falling back to plaintext",
 			slog.String("addr", addr), slog.Any("err", reason),
-			problem.Until(plaintextTo(addr), "Give that node a valid certificate, and then restart the nodes without --allow-plaintext."))
+			problem.PlaintextFallback.Until(plaintextTo(addr)))
 	}
 	conn, err := d.dial(ctx, addr)
 	if err != nil {

@@ -11,7 +11,9 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/node/replica"
+	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -83,16 +85,15 @@ func (w *waitingRoom) Ready() error {
 
 func (w *waitingRoom) Activity(context.Context, *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error) {
 	name := w.Name()
+	waiting := health.NewFinding(problem.StoreNotCreated, "the node is waiting for the store to be created: "+*w.why.Load())
+	waiting.Nodes = []string{name}
 	return &quernv1.MaintenanceServiceActivityResponse{
 		Status: &quernv1.ClusterServiceStatusResponse{
 			Cluster: w.node.cfg.Cluster, Store: StoreReplicated, Durable: true,
 			Nodes: []*quernv1.ClusterNode{{Node: name, State: string(cluster.Joining)}},
 		},
-		Nodes: []*quernv1.NodeActivity{{Node: name}},
-		Findings: []*quernv1.Finding{{
-			Nodes: []string{name}, Urgent: true, What: "the node is waiting for the store to be created: " + *w.why.Load(),
-			Remedy: "Start three nodes with the same cluster name, and check that each can reach Consul.",
-		}},
+		Nodes:    []*quernv1.NodeActivity{{Node: name}},
+		Findings: []*quernv1.Finding{waiting},
 	}, nil
 }
 

@@ -15,7 +15,7 @@ func (n *Node) checkTypes(ctx context.Context) error {
 	executable := machine.ExecutableID()
 	if executable == "" && len(n.kinds) > 0 {
 		n.cfg.Logger.WarnContext(ctx, "cannot read the executable, so a new build with the same types is checked only like a restart",
-			problem.Lasting("Let the node's user read the executable."))
+			problem.ExecutableUnreadable.Lasting())
 	}
 	conflicts, err := n.runtime.CheckTypes(ctx, executable, n.cfg.AcceptTypes)
 	switch {
@@ -23,12 +23,12 @@ func (n *Node) checkTypes(ctx context.Context) error {
 		return fmt.Errorf("quern: cannot check the program's types: %w\ntry again once the store is reachable, or start without the check with --accept-types (Config.AcceptTypes)", err)
 	case err != nil:
 		n.cfg.Logger.WarnContext(ctx, "starting without checking the types", slog.Any("err", err),
-			problem.Lasting("Restart the node without --accept-types once the store is reachable."))
+			problem.TypesUnchecked.Lasting())
 	case conflicts != nil && !n.cfg.AcceptTypes:
 		return fmt.Errorf("%w: the program's types would misread or lose stored data: %w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, conflicts)
 	case conflicts != nil:
 		n.cfg.Logger.WarnContext(ctx, "accepting types that may misread or lose stored data", slog.Any("err", conflicts),
-			problem.Lasting("Remove --accept-types before the next deployment, or its changes will be accepted too."))
+			problem.TypesAccepted.Lasting())
 	}
 	return nil
 }

@@ -17,5 +17,4 @@ func Unreadable(err error) error {
 
 // Damaged marks the log of a record that the runtime goes on without. No caller gets an error for the
 // message, task or timer that is lost with the record.
-var Damaged = problem.Until("damaged record",
-	"The store has a record that this release cannot read. If a later release wrote it, upgrade the node. Otherwise restore a backup, and report a bug.")
+var Damaged = problem.RecordDamaged.Until("damaged record")

@@ -78,9 +78,7 @@ func (n *Node) compare(ctx context.Context, k *indexer) ([]string, error) {
 	}
 	n.cfg.Log.WarnContext(ctx, "the function of an index has changed, but its name has not; building the index again",
 		slog.String("kind", k.kind.Name()), slog.String("index", strings.Join(changed, ", ")),
-		problem.Lasting("Queries can miss grains while some nodes have the old function. "+
-			"Finish the rollout, and then restart this node, which builds the index again after each move until then. "+
-			"To avoid this, give a changed index a new name."))
+		problem.IndexChanged.Lasting())
 	for i := range n.shards {
 		p := n.shards[i].Load()
 		p.shard.Post(p.advance) // a later activation sees the result when it has read its markers

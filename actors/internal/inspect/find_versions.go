@@ -47,8 +47,7 @@ func (ins *Inspector) checkUnstated(ctx context.Context, k kind.Indexer, name st
 		if known.Swap(first) == 0 && version <= first {
 			ins.log.WarnContext(ctx, "a program queries a kind that has upgrades, and does not state which version it reads",
 				slog.String("kind", name),
-				problem.Recent("Build the program with this release of Quern. "+
-					"Declare the kind in it, or give its state type the method QuernVersion."))
+				problem.QueryVersionUnknown.Recent())
 		}
 	}
 	if version <= known.Load() {

@@ -67,7 +67,7 @@ func (ins *Inspector) CheckTypes(ctx context.Context, executable string, accept 
 			return errors.Join(c.conflicts...), nil
 		case c.known && len(c.conflicts) == 0:
 			ins.log.WarnContext(ctx, "the types were not checked again, because a part of the store cannot be read", slog.Any("err", c.failed),
-				problem.Lasting("This build has passed the check before. To repeat the check, restart the node once the store is reachable."))
+				problem.TypesNotRechecked.Lasting())
 			return nil, nil
 		case time.Since(began) >= typesTimeout || ctx.Err() != nil:
 			return nil, c.failed
@@ -201,7 +201,7 @@ func (c *typeCheck) fail(name string, err error) {
 func (c *typeCheck) report(ctx context.Context) {
 	for _, warning := range c.warnings {
 		c.from.log.WarnContext(ctx, "the program does not match the stored data", slog.Any("err", warning),
-			problem.Lasting(`Correct the program, or repair the data. "Change your types" in the manual has the rules.`))
+			problem.DataMismatch.Lasting())
 	}
 }
 
@@ -217,7 +217,7 @@ func (c *typeCheck) record(ctx context.Context) {
 		if err != nil || len(value) > maxShapeBytes {
 			c.from.log.WarnContext(ctx, "a kind's types are too large to be recorded, so later changes are not checked against them",
 				slog.String("kind", k.Name), slog.Int("bytes", len(value)), slog.Int("limit", maxShapeBytes),
-				problem.Lasting("Store smaller types, or check each change with grainstest.CheckTypes."))
+				problem.TypesTooLarge.Lasting())
 			continue
 		}
 		records = append(records, storage.Record{Key: record.ShapeKey(at, k.Name), Value: value})

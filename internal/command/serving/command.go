@@ -103,7 +103,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	for _, name := range unknownVariables(command, os.Environ()) {
 		about := []any{slog.String("name", name)}
 		if !serviceLink.MatchString(name) {
-			about = append(about, problem.Lasting(`Correct or remove the variable, and restart the node. "quern help configuration" lists the settings.`))
+			about = append(about, problem.UnknownVariable.Lasting())
 		}
 		log.WarnContext(ctx, "unknown environment variable ignored", about...)
 	}

@@ -71,7 +71,7 @@ func (s *Service) newContinuous() *continuous {
 		Gap: func(cause error) {
 			gaps.Inc()
 			s.cfg.Logger.Warn("the continuous backup has a gap", slog.Any("err", cause),
-				problem.Recent(`The node closes the gap with a new backup. "quern restore --dry-run" shows which times can be restored.`))
+				problem.BackupGap.Recent())
 		},
 	})
 	return c

@@ -2,6 +2,8 @@
 //
 // Each node finds its own problems with [Facts.Findings]. A [Monitor] combines the reports of all nodes
 // for the console and for "quern top". [Diagnose] collects the files for a bug report.
+//
+// This package only detects conditions. Their thresholds, remedies and alerts are in package problem.
 package health
 
 import (
@@ -16,6 +18,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -161,12 +164,10 @@ func (s *Survey) nodes() (nodes []*quernv1.NodeActivity) {
 		}
 		node := cmp.Or(r.Activity, new(quernv1.NodeActivity))
 		if r.Err != nil {
-			node.Findings = append(node.Findings, &quernv1.Finding{
-				Urgent: true, What: fmt.Sprintf("the node is not responding to %s: %v", s.Asker, r.Err),
-				Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
-			})
+			what := fmt.Sprintf("the node is not responding to %s: %v", s.Asker, r.Err)
+			node.Findings = append(node.Findings, NewFinding(problem.PeerUnreachable, what))
 		} else if r.Activity == nil && of.GetState() != wire.StateUnreachable {
-			node.Findings = append(node.Findings, &quernv1.Finding{What: "the node does not report its problems", Remedy: "Upgrade the node."})
+			node.Findings = append(node.Findings, NewFinding(problem.NodeTooOld, "the node does not report its problems"))
 		}
 		node.Node = name
 		node.Http = s.Consoles[name]
@@ -203,7 +204,7 @@ func (s *Survey) explainAbsent(found []*quernv1.Finding) []*quernv1.Finding {
 			continue
 		}
 		found = slices.DeleteFunc(found, func(f *quernv1.Finding) bool {
-			return f.GetAlert() == nodeDown && slices.Contains(f.GetNodes(), r.Node)
+			return f.GetAlert() == problem.NodeDown.Alert.Name && slices.Contains(f.GetNodes(), r.Node)
 		})
 		for _, f := range own {
 			f.Nodes = []string{r.Node}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/text/shell"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -18,7 +19,6 @@ import (
 const (
 	censusKept = 5 * time.Second
 	maxBlocked = 10_000 // the most runs or queues of a kind that are counted
-	longWait   = 15 * time.Minute
 )
 
 // Census counts the blocked runs of workflows, and finds the oldest, dead and failing jobs of queues. It reads only
@@ -37,12 +37,14 @@ type Census struct {
 	closed   bool
 }
 
-// tally is the result for one kind. If err is set, the value may be too low. The last fields describe a problem.
+// tally is the result for one kind. If err is set, the value may be too low. The last fields describe the problem
+// that exists if the value exceeds the limit of the condition.
 type tally struct {
-	kind, metric             string
-	value                    int64
-	err                      error
-	alert, key, what, remedy string
+	kind, metric string
+	value        int64
+	err          error
+	condition    *problem.Condition
+	key, what    string
 }
 
 // current returns tallies that are at most censusKept old. They must not be modified.
@@ -127,13 +129,10 @@ func (c *Census) countBlocked(ctx context.Context, t *tally) {
 	}
 	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_phase", From: "blocked,0", To: "blocked,9000000000000000"}
 	t.metric, t.value = "quern_workflow_blocked_runs", c.scan(ctx, t, in, maxBlocked, &run)
-	if t.value > 0 {
-		t.alert = "QuernRunsBlocked"
-	}
 	t.what = fmt.Sprintf("%s/%s is blocked: %.300s; blocked runs of this kind: at least %d", t.kind, t.key, run.Problem, t.value)
-	t.remedy = "If the code is at fault, deploy a corrected program or the previous one, and the runs continue within a minute. To give up this run, run: quern workflow abort "
+	t.condition = problem.RunsBlocked
 	if run.UndoFailed {
-		t.remedy = "Repair the cause, and then run: quern workflow retry "
+		t.condition = problem.UndoFailed
 	}
 }
 
@@ -147,13 +146,11 @@ func (c *Census) findOldest(ctx context.Context, t *tally) {
 		t.value = max(0, c.Now().Unix()-q.Oldest)
 	}
 	age := time.Duration(t.value) * time.Second
-	if age > longWait {
-		t.alert = "QuernJobsWait"
-	}
 	t.what = fmt.Sprintf("a job of %s/%s has been due for %v; waiting jobs: %d, running: %d", t.kind, t.key, age, q.Waiting, q.Running)
-	t.remedy = "Start more workers if workers take the jobs, or raise the limits with SetLimit. To see the limits, run: quern queue show "
+	t.condition = problem.JobsWait
 	if q.Paused {
-		t.what, t.remedy = t.what+"; the queue is paused", "If the pause is no longer needed, run: quern queue resume "
+		t.what += "; the queue is paused"
+		t.condition = problem.QueuePaused
 	}
 }
 
@@ -161,22 +158,16 @@ func (c *Census) countDead(ctx context.Context, t *tally) {
 	var q struct{ Dead int64 }
 	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "-1", To: "-1"}
 	t.metric, t.value = "quern_queue_with_dead_jobs", c.scan(ctx, t, in, maxBlocked, &q)
-	if t.value > 0 {
-		t.alert = "QuernJobsDead"
-	}
 	t.what = fmt.Sprintf("%s/%s has dead jobs: %d; such queues of this kind: at least %d", t.kind, t.key, q.Dead, t.value)
-	t.remedy = "Repair the cause, and then retry or drop the jobs. To see their errors, run: quern queue show "
+	t.condition = problem.JobsDead
 }
 
 func (c *Census) countFailing(ctx context.Context, t *tally) {
 	var q struct{ Failing string }
 	in := &quernv1.KeyServiceFindRequest{Kind: t.kind, Index: "workflow_queue", From: "-2", To: "-2"}
 	t.metric, t.value = "quern_queue_with_failing_jobs", c.scan(ctx, t, in, maxBlocked, &q)
-	if t.value > 0 {
-		t.alert = "QuernJobsFail"
-	}
 	t.what = fmt.Sprintf("the job %q of %s/%s keeps failing; such queues of this kind: at least %d", q.Failing, t.kind, t.key, t.value)
-	t.remedy = "Repair the cause, or drop the job. To see the errors, run: quern queue show "
+	t.condition = problem.JobsFail
 }
 
 // Findings returns the problems of workflows and queues.
@@ -184,14 +175,14 @@ func (c *Census) Findings(ctx context.Context) []*quernv1.Finding {
 	var found findings
 	unknown := "" // the latest kind that has been reported as such
 	for _, t := range c.current(ctx) {
-		if t.alert != "" {
-			one := found.add(false, t.alert, t.remedy+shell.Arguments(t.kind, t.key), "%s", t.what)
+		if float64(t.value) > t.condition.Limit {
+			one := found.add(t.condition, "%s", t.what)
+			one.Remedy += " " + shell.Arguments(t.kind, t.key)
 			one.Kind, one.Key = t.kind, t.key
 		}
 		if t.err != nil && t.kind != unknown {
 			unknown = t.kind
-			found.add(false, "QuernCountUnknown", `Check the store and the load, and that "quern grain kinds" shows the kind's index as ready.`,
-				"the blocked runs or waiting jobs of %s cannot be counted: %v", t.kind, t.err)
+			found.add(problem.CountUnknown, "the blocked runs or waiting jobs of %s cannot be counted: %v", t.kind, t.err)
 		}
 	}
 	return found

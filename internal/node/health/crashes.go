@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 // namedSuspects is the number of suspects that get a finding of their own.
@@ -11,10 +13,9 @@ const namedSuspects = 5
 
 // findCrashes names the calls that have crashed nodes, and the handlers that may have.
 func (f *Facts) findCrashes(found *findings) {
-	const remedy = `Unless somebody has killed the nodes, the cause is at the end of their logs, or in the kernel's log. ` +
-		`If it is a handler, run "quern grain block KIND/METHOD" until you have fixed it.`
 	for _, c := range f.Crashes.Refused {
-		crashing := found.add(true, "QuernCallCrashes", c.Remedy(), "a call of %s on %s/%s crashes the node, and is refused", c.Method, c.Kind, c.Key)
+		crashing := found.add(problem.CallCrashes, "a call of %s on %s/%s crashes the node, and is refused", c.Method, c.Kind, c.Key)
+		crashing.Remedy = c.Remedy()
 		crashing.Kind, crashing.Key = c.Kind, c.Key
 	}
 	var others []string
@@ -27,21 +28,21 @@ func (f *Facts) findCrashes(found *findings) {
 		if s.Lost == 1 {
 			when = "the node's previous process ended"
 		}
-		advice := remedy
+		advice := problem.CrashSuspect.Remedy
 		if !s.RetryAt.IsZero() {
 			advice += " " + s.DelayRemedy()
 			when += ", and waits until " + s.RetryAt.UTC().Format("15:04:05 UTC")
 		}
-		suspect := found.add(false, "QuernCrashSuspect", advice, "%s on %s/%s is a suspect: it was running when %s", s.Method, s.Kind, s.Key, when)
+		suspect := found.add(problem.CrashSuspect, "%s on %s/%s is a suspect: it was running when %s", s.Method, s.Kind, s.Key, when)
+		suspect.Remedy = advice
 		suspect.Kind, suspect.Key = s.Kind, s.Key
 	}
 	if n := len(others); n > 0 {
 		slices.Sort(others)
-		found.add(false, "QuernCrashSuspect", remedy, "further suspects: %d, in %s", n, firstOf(slices.Compact(others), namedSuspects))
+		found.add(problem.CrashSuspect, "further suspects: %d, in %s", n, firstOf(slices.Compact(others), namedSuspects))
 	}
 	if f.Crashes.Loops > 0 {
-		found.add(true, "QuernCrashLoop", remedy+" This report ends ten minutes after the last crash.",
-			"nodes keep crashing: shards have lost their owners %d times within an hour", f.Crashes.Losses)
+		found.add(problem.CrashLoop, "nodes keep crashing: shards have lost their owners %d times within an hour", f.Crashes.Losses)
 	}
 }
 

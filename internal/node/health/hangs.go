@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 // hangFindings names the handlers that do not return.
@@ -20,14 +21,14 @@ func hangFindings(hangs []actors.Hang) (found findings) {
 		if h.Refused {
 			what += "; the node rejects the method for all keys"
 		}
-		remedy := "The stack trace is in the log. Correct the program, or roll it back."
+		one := found.add(problem.HandlerHangs, "%s", what)
+		one.Urgent = h.Recent || h.Spins || h.Refused
 		if h.Recent && h.Declared() {
-			remedy += fmt.Sprintf(` Until then, "quern grain block %s" stops the method, or only for one grain if you add the key.`, h.Handler)
+			one.Remedy += fmt.Sprintf(` Until then, "quern grain block %s" stops the method, or only for one grain if you add the key.`, h.Handler)
 		}
 		if h.Running > 0 {
-			remedy += " Only a restart of the node ends the abandoned runs."
+			one.Remedy += " Only a restart of the node ends the abandoned runs."
 		}
-		one := found.add(h.Recent || h.Spins || h.Refused, "QuernHandlerHangs", remedy, "%s", what)
 		if len(h.Keys) == 1 {
 			one.Kind, one.Key = h.Kind, h.Keys[0]
 		}
@@ -48,8 +49,7 @@ func blockFindings(blocks []actors.Block) (found findings) {
 		names[i] = fmt.Sprintf("%s/%s on %s", b.Kind, cmp.Or(b.Method, "*"), cmp.Or(b.Key, "all keys"))
 	}
 	slices.Sort(names)
-	found.add(false, "QuernGrainsBlocked", `"quern grain blocks" lists the blocks. If one is no longer needed, pass its arguments to "quern grain unblock".`,
-		"an operator has blocked %s: calls fail with DENIED, and messages wait", firstOf(names, namedBlocks))
+	found.add(problem.GrainsBlocked, "an operator has blocked %s: calls fail with DENIED, and messages wait", firstOf(names, namedBlocks))
 	return found
 }
 
@@ -59,8 +59,5 @@ func (f *Facts) findUnknownBlocks(found *findings) {
 		return
 	}
 	shards := strings.Fields(strings.Trim(fmt.Sprint(f.UnknownBlocks), "[]"))
-	found.add(true, "QuernBlocksDamaged",
-		`Repeat each "quern grain block" that should be in effect; the audit lines in the logs have them. `+
-			`Then run "quern cluster read-only off", or "quern cluster read-only on" if the cluster should be read-only.`,
-		"these shards refuse all handlers and writes, because their record of blocks is damaged: %s", firstOf(shards, namedBlocks))
+	found.add(problem.BlocksDamaged, "these shards refuse all handlers and writes, because their record of blocks is damaged: %s", firstOf(shards, namedBlocks))
 }

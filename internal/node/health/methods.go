@@ -6,31 +6,20 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/observe/problem"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// These thresholds are those of the alerts QuernMethodFails and QuernHandlerSlow.
-const (
-	failingShare   = 0.05 // of a method's runs
-	failingRate    = 0.1  // failed runs per second
-	slowHandlerP99 = 0.1  // seconds
-)
-
 // methodFindings returns the problems that show in the activity of a node's methods.
-func (f *Facts) methodFindings() (found []*quernv1.Finding) {
+func (f *Facts) methodFindings() (found findings) {
 	for _, m := range f.Activity.GetMethods() {
 		name := fmt.Sprintf("%s/%s (%s)", m.GetKind(), m.GetMethod(), m.GetSource())
-		if m.GetFailedRate() > max(failingRate, failingShare*m.GetRate()) {
-			found = append(found, &quernv1.Finding{
-				Alert: "QuernMethodFails", What: fmt.Sprintf("more than %.0f%% of the runs of %s fail", 100*failingShare, name),
-				Remedy: "Callers get the handler's error, and the log has the errors of messages and tasks. If the handler means to decline a request, return a failure.Refusal.",
-			})
+		if c := problem.MethodFails; m.GetFailedRate() > max(c.Limit, c.Share*m.GetRate()) {
+			found.add(c, "more than %.0f%% of the runs of %s fail", 100*c.Share, name)
 		}
-		if !m.GetSlow() && m.GetHandler().GetSlowest() > slowHandlerP99 {
-			found = append(found, &quernv1.Finding{
-				Alert: "QuernHandlerSlow", What: fmt.Sprintf("the p99 time in the handler of %s is over %.0f ms", name, 1000*slowHandlerP99),
-				Remedy: f.slownessRemedy("The other grains of a shard wait while a handler runs. If it does long work, move that to a slow handler or a task."),
-			})
+		if c := problem.HandlerSlow; !m.GetSlow() && m.GetHandler().GetSlowest() > c.Limit {
+			slow := found.add(c, "the p99 time in the handler of %s is over %.0f ms", name, 1000*c.Limit)
+			slow.Remedy = f.slownessRemedy(c.Remedy)
 		}
 	}
 	return found

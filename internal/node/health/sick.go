@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/observe/problem"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/replicated"
 )
@@ -12,8 +13,9 @@ import (
 // CanTakeShards reports whether a node has reported its activity, and has none of the problems for which
 // another node would give up its shards.
 func CanTakeShards(node *quernv1.NodeActivity) bool {
+	unfit := []string{problem.NodeSick.Alert.Name, problem.StoreAway.Alert.Name, problem.ConsulAway.Alert.Name, problem.ClockOff.Alert.Name}
 	return node != nil && !slices.ContainsFunc(node.GetFindings(), func(f *quernv1.Finding) bool {
-		return slices.Contains([]string{"QuernNodeSick", "QuernStoreAway", "QuernConsulAway", "QuernClockOff"}, f.GetAlert())
+		return slices.Contains(unfit, f.GetAlert())
 	})
 }
 
@@ -28,27 +30,27 @@ func (f *Facts) findSickness(found *findings) {
 		if v.Self.State == cluster.Joining {
 			effect = "leaves its shards to the other nodes"
 		}
-		found.add(false, "QuernClockOff", "Correct the clock of the node or of the database.",
-			"the clock is off by %.0f s: the node %s", v.Skew.Seconds(), effect)
+		found.add(problem.ClockOff, "the clock is off by %.0f s: the node %s", v.Skew.Seconds(), effect)
 	}
 	// The causes that are left out have findings of their own.
 	if v.Sick == nil || v.Skewed || v.Err != nil || f.Store.Stalled || (f.Store.Away && !v.Aside) {
 		return
 	}
-	remedy := "Check the node's clock, and its connections to the store and to Consul. Its log has the errors."
+	cause := problem.NodeSick
 	switch {
 	case errors.Is(v.Sick, replicated.ErrSlowDisk):
-		remedy = "Repair or replace the disk that holds the node's data directory, or stop the other programs that use it."
+		cause = problem.DiskSlow
 	case errors.Is(v.Sick, ErrSlowNode):
-		remedy = "Check the node's network and its CPU quota, and stop the other programs that use its processors."
+		cause = problem.NodeSlow
 	case errors.Is(v.Sick, cluster.ErrDenied):
-		remedy = "Give the node's Consul token the permission that the error names."
+		cause = problem.NodeDenied
 	}
 	if v.Aside {
-		found.add(false, "QuernNodeSick", remedy+" The node then returns by itself; after a relapse, that can take 4 minutes.",
-			"the node has left its shards to the other nodes: %v", v.Sick)
+		one := found.add(cause, "the node has left its shards to the other nodes: %v", v.Sick)
+		one.Remedy += " The node then returns by itself; after a relapse, that can take 4 minutes."
 		return
 	}
-	found.add(true, "QuernNodeSick", remedy+" It gives up its shards as soon as a healthy node can take them.",
-		"the node is sick: %v", v.Sick)
+	one := found.add(cause, "the node is sick: %v", v.Sick)
+	one.Remedy += " It gives up its shards as soon as a healthy node can take them."
+	one.Urgent = true
 }

@@ -7,17 +7,15 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/observe/problem"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
-
-// alertMessages is the alert for messages that were refused or keep failing.
-const alertMessages = "QuernMessagesKept"
 
 // troubleFindings checks the given nodes for grains with refused or repeatedly failing messages,
 // and returns the findings.
 func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) {
-	add := func(count func(*quernv1.NodeActivity) uint64, what, remedy string) {
-		f, sum := &quernv1.Finding{Alert: alertMessages, Remedy: remedy}, uint64(0)
+	add := func(count func(*quernv1.NodeActivity) uint64, what string, c *problem.Condition) {
+		f, sum := NewFinding(c, ""), uint64(0)
 		for _, node := range nodes {
 			if n := count(node); n > 0 {
 				sum += n
@@ -29,13 +27,11 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 			found = append(found, f)
 		}
 	}
-	add(refusedGrains, "grains with refused messages that need attention: %d",
-		`List the messages with "quern grain list --stuck", then run "quern grain retry" or "quern grain drop".`)
-	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d",
-		`Run "quern grain list --stuck" to see the errors. Fix the handler, or run "quern grain drop".`)
+	add(refusedGrains, "grains with refused messages that need attention: %d", problem.MessagesKept)
+	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d", problem.MessagesFail)
 	found = append(found, parkedFindings(nodes)...)
 	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
-		"shards whose messages have not been counted yet: %d", "The messages are being read from the store. Check again in a moment.")
+		"shards whose messages have not been counted yet: %d", problem.MessagesUncounted)
 	return found
 }
 
@@ -45,7 +41,6 @@ const namedParked = 5
 // parkedFindings names the messages that have crashed nodes. A node lists only some of its grains, and one
 // message of each, so the number of further messages is a lower bound.
 func parkedFindings(nodes []*quernv1.NodeActivity) (found findings) {
-	const remedy = `Fix the handler, and then run "quern grain retry --all --error CRASHES_NODE".`
 	var unnamed []string // the node of each further message
 	for _, node := range nodes {
 		for _, t := range node.GetTroubles() {
@@ -53,15 +48,15 @@ func parkedFindings(nodes []*quernv1.NodeActivity) (found findings) {
 			if parked && len(found) == namedParked {
 				unnamed = append(unnamed, node.GetNode())
 			} else if parked {
-				f := found.add(true, alertMessages, remedy, "a message to %s/%s crashes the node: %s", t.GetKind(), t.GetKey(), why)
+				f := found.add(problem.MessageCrashes, "a message to %s/%s crashes the node: %s", t.GetKind(), t.GetKey(), why)
 				f.Nodes = []string{node.GetNode()}
 				f.Kind, f.Key = t.GetKind(), t.GetKey()
 			}
 		}
 	}
 	if len(unnamed) > 0 {
-		f := found.add(true, alertMessages, `"quern grain list --stuck" lists them all. `+remedy,
-			"further messages that crash the node: at least %d", len(unnamed))
+		f := found.add(problem.MessageCrashes, "further messages that crash the node: at least %d", len(unnamed))
+		f.Remedy = `"quern grain list --stuck" lists them all. ` + f.GetRemedy()
 		f.Nodes = slices.Compact(unnamed)
 	}
 	return found
@@ -83,7 +78,7 @@ func refusedGrains(node *quernv1.NodeActivity) uint64 {
 // also sends its own findings about those failures, because older releases rely on per-node
 // findings. sumTroubles replaces the per-node findings with findings for the whole cluster.
 func sumTroubles(out *quernv1.MaintenanceServiceActivityResponse) {
-	out.Findings = slices.DeleteFunc(out.GetFindings(), func(f *quernv1.Finding) bool { return f.GetAlert() == alertMessages })
+	out.Findings = slices.DeleteFunc(out.GetFindings(), func(f *quernv1.Finding) bool { return f.GetAlert() == problem.MessagesKept.Alert.Name })
 	out.Findings = append(out.GetFindings(), troubleFindings(out.GetNodes()...)...)
 	for _, node := range out.GetNodes() {
 		for _, t := range node.GetTroubles() {

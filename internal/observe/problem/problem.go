@@ -1,9 +1,12 @@
-// Package problem turns log records into the problems that "quern top" shows.
+// Package problem declares the health conditions that a node can report, and collects those that it logs.
+//
+// Each [Condition] is declared once, in conditions.go, with its threshold, its remedy and its alert. Package health
+// detects most of them for "quern top" and the console, and "make docs" writes deploy/alerts.yaml from them.
 //
 // Code that goes on although it could not make a check, or could not use a stored record, must tell the
-// operator. It adds [Recent], [Lasting] or [Until] to the warning that it logs anyway:
+// operator. It adds [Condition.Recent], [Condition.Lasting] or [Condition.Until] to the warning that it logs anyway:
 //
-//	log.Warn("timer record ignored", slog.Any("err", err), problem.Recent("Restore a backup."))
+//	log.Warn("the continuous backup has a gap", slog.Any("err", err), problem.BackupGap.Recent())
 //
 // A node's logger writes to a [List], so the code needs nothing but its logger.
 package problem
@@ -21,13 +24,13 @@ import (
 	"github.com/quern-io/quern/internal/text/secret"
 )
 
-// RepeatEvery is how often code should log a [Recent] problem that keeps occurring.
+// RepeatEvery is how often code should log a [Condition.Recent] problem that keeps occurring.
 const RepeatEvery = 10 * time.Minute
 
 const (
 	// recentFor is how long a List keeps a recent problem after its last record.
 	recentFor = time.Hour
-	// maxLasting limits the problems of [Lasting] in a List. The others are bounded by their messages and names.
+	// maxLasting limits the problems of [Condition.Lasting] in a List. The others are bounded by their messages and names.
 	maxLasting = 100
 	// maxValueBytes limits the text of each attribute in a problem.
 	maxValueBytes = 500
@@ -44,21 +47,21 @@ type remedy struct {
 func (r remedy) LogValue() slog.Value { return slog.StringValue(r.text) }
 
 // Recent marks a warning or an error as a problem for the next hour. Of the records with the same
-// message, only the latest is shown. The text tells the operator what to do, in complete sentences.
-func Recent(text string) slog.Attr {
-	return slog.Any("remedy", remedy{text: text})
+// message, only the latest is shown.
+func (c *Condition) Recent() slog.Attr {
+	return slog.Any("remedy", remedy{text: c.Remedy})
 }
 
-// Lasting is like [Recent] for a problem that lasts until the node stops, such as a check that was
+// Lasting is like [Condition.Recent] for a problem that lasts until the node stops, such as a check that was
 // left out at the start. Records with different attributes are different problems.
-func Lasting(text string) slog.Attr {
-	return slog.Any("remedy", remedy{text: text, lasting: true})
+func (c *Condition) Lasting() slog.Attr {
+	return slog.Any("remedy", remedy{text: c.Remedy, lasting: true})
 }
 
-// Until is like [Lasting] for a problem that ends with a record that has [Solved] with the same name. Of
+// Until is like [Condition.Lasting] for a problem that ends with a record that has [Solved] with the same name. Of
 // the records with that name, only the latest is shown.
-func Until(name, text string) slog.Attr {
-	return slog.Any("remedy", remedy{text: text, lasting: true, name: name})
+func (c *Condition) Until(name string) slog.Attr {
+	return slog.Any("remedy", remedy{text: c.Remedy, lasting: true, name: name})
 }
 
 // solved is the value of the attribute that ends a problem.
@@ -68,7 +71,7 @@ type solved string
 func (s solved) LogValue() slog.Value { return slog.StringValue(string(s)) }
 
 // Solved marks a record of level Info as the end of the named problem, if there is one. The name of a
-// [Recent] problem is its message.
+// [Condition.Recent] problem is its message.
 func Solved(name string) slog.Attr {
 	return slog.Any("solved", solved(name))
 }

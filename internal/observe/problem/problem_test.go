@@ -19,8 +19,8 @@ func TestList(t *testing.T) {
 		log := list.Watch(slog.New(slog.NewTextHandler(&text, nil)))
 		log.Warn("an ordinary warning")
 		for shard := range 2 {
-			log.With(slog.Int("shard", shard)).Error("record ignored", problem.Recent("Restore it."), slog.String("key", "a\xff"))
-			log.Warn("check is off", problem.Lasting("Restart."))
+			log.With(slog.Int("shard", shard)).Error("record ignored", withRemedy("Restore it.").Recent(), slog.String("key", "a\xff"))
+			log.Warn("check is off", withRemedy("Restart.").Lasting())
 		}
 		lasting := problem.Problem{What: "check is off", Remedy: "Restart."}
 		recent := problem.Problem{What: "record ignored (shard: 1, key: a), most recently at 00:00 UTC", Remedy: "Restore it.", Urgent: true}
@@ -40,7 +40,7 @@ func TestList(t *testing.T) {
 func TestPasswordsAreHidden(t *testing.T) {
 	var list problem.List
 	log := list.Watch(slog.New(slog.DiscardHandler))
-	log.Warn("cannot connect", slog.String("url", "postgres://ann:hunter2@db/quern"), problem.Lasting("Start it."))
+	log.Warn("cannot connect", slog.String("url", "postgres://ann:hunter2@db/quern"), withRemedy("Start it.").Lasting())
 	if got := list.Current(); len(got) != 1 || strings.Contains(got[0].What, "hunter2") {
 		t.Errorf("problems: %+v", got)
 	}
@@ -48,9 +48,9 @@ func TestPasswordsAreHidden(t *testing.T) {
 
 func TestSolved(t *testing.T) {
 	log, list := problem.Watched(slog.New(slog.DiscardHandler))
-	log.Warn("file is empty", problem.Until("file", "Fill it."))
-	log.Warn("file is missing", problem.Until("file", "Create it."))
-	log.Warn("call denied", problem.Recent("Allow it."))
+	log.Warn("file is empty", withRemedy("Fill it.").Until("file"))
+	log.Warn("file is missing", withRemedy("Create it.").Until("file"))
+	log.Warn("call denied", withRemedy("Allow it.").Recent())
 	log.Info("call allowed", problem.Solved("call denied"))
 	if _, same := problem.Watched(log); !slices.Equal(same.Current(), []problem.Problem{{What: "file is missing", Remedy: "Create it."}}) {
 		t.Errorf("problems: %+v", same.Current())
@@ -64,12 +64,14 @@ func TestSolved(t *testing.T) {
 func TestProblemsWithoutRoomAreCounted(t *testing.T) {
 	log, list := problem.Watched(slog.New(slog.DiscardHandler))
 	for i := range 101 {
-		log.Warn("check is off", slog.Int("shard", i), problem.Lasting("Restart."))
+		log.Warn("check is off", slog.Int("shard", i), withRemedy("Restart.").Lasting())
 	}
-	log.Warn("check is off", slog.Int("shard", 0), problem.Lasting("Restart."))
-	log.Error("record is damaged", problem.Lasting("Restore it."))
+	log.Warn("check is off", slog.Int("shard", 0), withRemedy("Restart.").Lasting())
+	log.Error("record is damaged", withRemedy("Restore it.").Lasting())
 	got := list.Current()
 	if last := got[len(got)-1]; len(got) != 101 || !strings.HasSuffix(last.What, "log: 2") || !last.Urgent {
 		t.Errorf("the last of %d problems is %+v", len(got), last)
 	}
 }
+
+func withRemedy(text string) *problem.Condition { return &problem.Condition{Remedy: text} }

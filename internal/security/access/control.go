@@ -225,7 +225,7 @@ func (c *Control) adopt(p *Policy, now time.Time) {
 	if c.Enforced() {
 		c.log.Info("access file loaded and enforced", append(about, problem.Solved(unenforced))...)
 	} else {
-		about = append(about, problem.Until(unenforced, "Give every node an access file that has 'enforce: true'."))
+		about = append(about, problem.AccessUnenforced.Until(unenforced))
 		c.log.Warn("access file loaded but not enforced, because enforce is false or some nodes have no access file yet; all requests are allowed, and missing rights are logged", about...)
 	}
 	c.warn(now)

@@ -36,7 +36,9 @@ func expiryAt(c *x509.Certificate, now time.Time) Expiry {
 // EndsWithin reports whether the remaining time is less than both d and a quarter of the lifetime.
 // Automatic renewal usually happens when a third of the lifetime remains, so short-lived certificates
 // cause no warning as long as renewal works.
-func (e Expiry) EndsWithin(d time.Duration) bool { return e.Remaining < min(d, e.Lifetime/4) }
+func (e Expiry) EndsWithin(d time.Duration) bool {
+	return e.Remaining < min(d, time.Duration(problem.CertificateEnds.Share*float64(e.Lifetime)))
+}
 
 // Expiries describes the certificate authority that expires first, if there is one, and then the
 // certificate. The Source must come from Open, or be nil.
@@ -113,7 +115,7 @@ func (s *Source) report(ctx context.Context, log *slog.Logger, wrong string) {
 		return
 	}
 	log.WarnContext(ctx, "cannot use the certificate files; keeping the previous certificates", slog.String("err", wrong),
-		problem.Until(name, "Correct the files. Until then, an authority that you meant to remove may still be trusted, and the node cannot restart."))
+		problem.CertificateFilesInvalid.Until(name))
 }
 
 // leaf returns a slice with the leaf certificate, or nil if there is none.
