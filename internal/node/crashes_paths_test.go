@@ -230,6 +230,26 @@ func TestUpgradeThatCrashesTheNodeIsRefused(t *testing.T) {
 		}))
 		m.wantBlamed("Mine/$state")
 	})
+	inMinefield(t, "in an import", func(t *testing.T, m *minefield) {
+		m.deploy(program(oldLog()))
+		m.arm("culprit")
+		exported, err := m.n.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Mine", Parts: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		upgradeState(m)
+		in := &quernv1.TransferServiceImportRequest{Key: "culprit", Kind: "Mine", Keys: exported.GetKeys(), Overwrite: true, StatesOnly: true}
+		m.wantRefused(m.repeat(func() error {
+			out := new(quernv1.TransferServiceImportResponse)
+			err := m.n.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "culprit", Request: in, Reply: out})
+			for _, failed := range out.GetFailures() {
+				reason, _ := failure.ParseReason(failed.GetReason())
+				err = failure.New(reason, "%s", failed.GetMessage())
+			}
+			return err
+		}))
+		m.wantBlamed("an import of Mine")
+	})
 	inMinefield(t, "in a migration", func(t *testing.T, m *minefield) {
 		upgradeState(m)
 		_, _ = m.n.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Mine"}) // the crash may come first
