@@ -53,8 +53,8 @@ func goFiles(dir string) (sources, tests []string, _ error) {
 	return sources, tests, err
 }
 
-// hasKinds reports whether a line in a directory's files looks like the mark of a kind.
-func hasKinds(dir string) (bool, error) {
+// usesGenerator reports whether a line in a directory's files looks like the mark of a kind, or that of TypeScript.
+func usesGenerator(dir string) (bool, error) {
 	paths, _, err := goFiles(dir)
 	for _, path := range paths {
 		content, err := os.ReadFile(path)
@@ -62,7 +62,8 @@ func hasKinds(dir string) (bool, error) {
 			return false, err
 		}
 		for line := range strings.Lines(string(content)) {
-			if isKindMark(strings.TrimSpace(line)) {
+			line = strings.TrimSpace(line)
+			if m, ok := parseMark(line); ok && (m.word == typeScriptMark || isKindMark(line)) {
 				return true, nil
 			}
 		}

@@ -8,6 +8,7 @@
 // A run has four steps: [parse] reads the files, [analyze] turns them into kinds, [emit] prints those, and
 // [source.checkChanges] compares the result with the previous file. Each step reports all problems that it finds, and
 // nothing is written unless there are none. Code that may be right, or that an earlier release has accepted, gets a warning.
+// If the package asks for TypeScript, [source.typeScriptFiles] is a fifth step.
 package generate
 
 import (
@@ -51,7 +52,7 @@ func Refresh(warnings io.Writer, dir string) error {
 // Stale returns an error if the directory has a generated file that would behave differently if it were
 // written again. Unlike [Check], it ignores descriptions and the version of the generator.
 func Stale(dir string) error {
-	previous, err := readPrevious(dir)
+	previous, err := readPrevious(filepath.Join(dir, File))
 	if err != nil || previous == nil {
 		return err
 	}
@@ -136,12 +137,12 @@ func isSkipped(dir string) bool {
 
 // update applies the change that a directory needs, if any. It reports whether the directory uses the generator.
 func (g generator) update(dir string) (used bool, err error) {
-	previous, err := readPrevious(dir)
+	previous, err := readPrevious(filepath.Join(dir, File))
 	if err != nil {
 		return true, err
 	}
 	if previous == nil {
-		if marked, err := hasKinds(dir); !marked {
+		if marked, err := usesGenerator(dir); !marked {
 			return false, err
 		}
 	}
@@ -151,16 +152,28 @@ func (g generator) update(dir string) (used bool, err error) {
 	}
 	s := analyze(files, g.find)
 	content, err := s.replace(previous)
+	var more []output
+	if err == nil {
+		more, err = s.typeScriptFiles()
+	}
 	if warnings := s.join(s.warnings); warnings != nil {
 		fmt.Fprintln(g.warnings, warnings)
 	}
 	if err != nil {
 		return true, err
 	}
-	if bytes.Equal(content, previous) {
-		return content != nil, nil
+	for _, f := range append([]output{{filepath.Join(dir, File), previous, content}}, more...) {
+		if !bytes.Equal(f.content, f.previous) {
+			err = errors.Join(err, g.apply(f.path, f.content))
+		}
 	}
-	return true, g.apply(filepath.Join(dir, File), content)
+	return content != nil || len(previous) > 0, err
+}
+
+// An output is a generated file before and after a run. Nil stands for a missing file.
+type output struct {
+	path              string
+	previous, content []byte
 }
 
 // replace returns the file that follows the previous one, or nil if the package has no kinds.
@@ -179,9 +192,8 @@ func (s *source) replace(previous []byte) (content []byte, err error) {
 	return content, s.err()
 }
 
-// readPrevious returns the generated file of a directory with Unix line endings, or nil if there is none.
-func readPrevious(dir string) ([]byte, error) {
-	path := filepath.Join(dir, File)
+// readPrevious returns a generated file with Unix line endings, or nil if there is none.
+func readPrevious(path string) ([]byte, error) {
 	content, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -191,13 +203,18 @@ func readPrevious(dir string) ([]byte, error) {
 	if len(content) > 0 && !bytes.Contains(content, []byte(header)) {
 		return nil, fmt.Errorf("%s:1: this file was not generated, and would be overwritten; rename it", path)
 	}
-	return append([]byte{}, bytes.ReplaceAll(content, []byte("\r\n"), []byte("\n"))...), nil
+	return append([]byte{}, unixLines(content)...), nil
 }
+
+func unixLines(text []byte) []byte { return bytes.ReplaceAll(text, []byte("\r\n"), []byte("\n")) }
 
 // write replaces a file in one step, because a partial file would lose the record of the names.
 func write(path string, content []byte) error {
 	if content == nil {
 		return os.Remove(path)
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil { //nolint:gosec // the umask decides
+		return err
 	}
 	return atomicfile.Local{Path: path, Perm: 0o644}.WriteBytes(content)
 }

@@ -41,6 +41,7 @@ type kind struct {
 // A collection is a package-level variable that holds a table or a feed.
 type collection struct {
 	variable string
+	value    ast.Expr
 	entries  []ast.Expr // the type of a feed's entries
 }
 
@@ -65,6 +66,7 @@ func (s *source) readKinds() {
 			s.linkMethods(k)
 		}
 	}
+	s.readTypeScriptMark()
 	s.reportUnreadMarks()
 	s.checkNames()
 	s.checkDiscardedOptions()
@@ -275,7 +277,7 @@ func (s *source) readCollections(k *kind) {
 				continue
 			}
 			generic, arguments := cutTypeArguments(call.Fun)
-			c := collection{variable: spec.Names[i].Name}
+			c := collection{variable: spec.Names[i].Name, value: value}
 			switch s.functionOfGrains(generic) {
 			case "NewTable":
 			case "NewFeed":

@@ -70,6 +70,8 @@ type loader struct {
 	wanted map[string]bool        // by the current pass, and not yet in read
 
 	packages map[string]*types.Package // of the current pass; nil while a package is being checked
+	// placeholders has the import path for the underlying type of each opaque type, which "type T p.X" inherits.
+	placeholders map[*types.Struct]string
 }
 
 func newLoader(dir string, fset *token.FileSet, find finder) *loader {
@@ -83,6 +85,7 @@ const ownPath = "."
 func (l *loader) checkOwn(files []*ast.File) (*types.Package, *types.Info) {
 	l.wanted = make(map[string]bool)
 	l.packages = make(map[string]*types.Package)
+	l.placeholders = make(map[*types.Struct]string)
 	info := &types.Info{
 		Defs:   make(map[*ast.Ident]types.Object),
 		Uses:   make(map[*ast.Ident]types.Object),
@@ -161,7 +164,7 @@ func (l *loader) declareMentions(file *ast.File) {
 			if e, ok := n.(ast.Expr); ok {
 				generic, arguments := cutTypeArguments(e)
 				if qualifier, name := cutQualifier(generic); opaque[qualifier] != nil {
-					declareOpaque(opaque[qualifier], name, len(arguments))
+					l.declareOpaque(opaque[qualifier], name, len(arguments))
 				}
 			}
 			_, isBody := n.(*ast.BlockStmt)
@@ -170,7 +173,7 @@ func (l *loader) declareMentions(file *ast.File) {
 	}
 }
 
-func declareOpaque(pkg *types.Package, name string, arity int) {
+func (l *loader) declareOpaque(pkg *types.Package, name string, arity int) {
 	object := types.NewTypeName(token.NoPos, pkg, name, nil)
 	if pkg.Scope().Insert(object) != nil {
 		return
@@ -179,7 +182,9 @@ func declareOpaque(pkg *types.Package, name string, arity int) {
 	for range arity {
 		parameters = append(parameters, types.NewTypeParam(types.NewTypeName(token.NoPos, pkg, "_", nil), types.Universe.Lookup("any").Type()))
 	}
-	types.NewNamed(object, types.NewStruct(nil, nil), nil).SetTypeParams(parameters)
+	placeholder := types.NewStruct(nil, nil)
+	l.placeholders[placeholder] = pkg.Path()
+	types.NewNamed(object, placeholder, nil).SetTypeParams(parameters)
 }
 
 // want asks for the source of a package in the next pass.

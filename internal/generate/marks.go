@@ -32,6 +32,8 @@ var markForms = map[string]struct {
 	"refused":  {"//quern:refused METHOD", 1, 1},
 	"index":    {"//quern:index", 0, 0},
 	"upgrade":  {"//quern:upgrade VERSION, which keeps-indexes may follow", 1, 2},
+
+	typeScriptMark: {"//quern:typescript DIRECTORY/FILE.ts", 1, 1},
 }
 
 // markPattern also matches the ways in which people mistype a mark, because a mark that was taken for
@@ -60,6 +62,8 @@ func isSentence(word, rest string) bool {
 	switch word {
 	case "workflow", "queue":
 		return strings.TrimSpace(rest) != ""
+	case typeScriptMark:
+		return !strings.HasSuffix(strings.TrimSpace(rest), ".ts")
 	case "retries", "with":
 		return !strings.ContainsAny(rest, "=(")
 	default:
@@ -105,7 +109,7 @@ var lookalikes = []*regexp.Regexp{
 // checkLookalikes reports the lines of a doc comment that resemble a mark which the declaration does not have.
 func (s *source) checkLookalikes(c *ast.Comment, all marks) {
 	for _, word := range resembled(c) {
-		if rule, known := markForms[word]; known && !all.has(word) {
+		if rule, known := markForms[word]; known && word != typeScriptMark && !all.has(word) {
 			s.warn(c.Pos(), "this looks like a mark, but has no effect; write %s on a line of its own", rule.usage)
 		}
 	}
@@ -150,7 +154,7 @@ func (s *source) takeMarks(doc *ast.CommentGroup) (marks, string) {
 	reported := len(s.problems)
 	for _, c := range doc.List {
 		m, ok := parseMark(c.Text)
-		if !ok {
+		if !ok || m.word == typeScriptMark {
 			continue
 		}
 		delete(s.unread, c)

@@ -36,6 +36,8 @@ type source struct {
 	used     map[types.Object]bool       // the functions that the package uses; warnOfUnbound adds the bound ones
 	mayUse   map[string]bool             // the names of methods that are used on a value of an unknown type
 
+	typeScript *mark // names the file for TypeScript; may be nil
+
 	kinds    []*kind
 	owners   map[string]*kind      // by generated name; set by checkNames
 	unread   map[*ast.Comment]bool // the marks that no declaration has taken yet

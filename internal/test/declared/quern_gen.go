@@ -509,6 +509,102 @@ func (h AccountCaller) Order(cents int64) error {
 	return err
 }
 
+// DepotKind is the kind's name.
+const DepotKind grains.Name = "Depot"
+
+// DepotMethods are the methods of Depot.
+var DepotMethods = struct {
+	// Echo returns its request.
+	Echo grains.ReadMethod[Parcel, Parcel]
+}{
+	grains.Read[Parcel, Parcel](DepotKind, "Echo").
+		Describe("Echo returns its request."),
+}
+
+// NewDepotKind returns the kind, with the methods of Depot as its handlers.
+func NewDepotKind(more ...grains.Part[Depot]) *grains.Kind {
+	parts_ := []grains.Part[Depot]{
+		grains.OnRead(DepotMethods.Echo, func(state *Depot, t *grains.View, in Parcel) (Parcel, error) {
+			return state.Echo(t, in), nil
+		}),
+		grains.DescribeType[Depot, Parcel]("Parcel has a field of each form that JSON gives to Go types.", nil),
+	}
+	k := grains.New(DepotKind, append(parts_, more...)...)
+	k.Describe("Depot shows the JSON that a node reads and writes.")
+	k.Invalid(generated.CheckReply[Parcel]("Echo"))
+	return k.Invalid(generated.Check[Depot]("Echo"))
+}
+
+// DepotHandle calls one grain of Depot.
+type DepotHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// DepotAt returns a handle for the grain with the given key.
+func DepotAt(to handles.Invoker, key string) DepotHandle { return DepotHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h DepotHandle) IdempotencyKey(id string) DepotHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h DepotHandle) Once(id string) DepotHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h DepotHandle) Guarded(g handles.Guard) DepotHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+// Echo returns its request.
+func (h DepotHandle) Echo(ctx context.Context, p Parcel) (Parcel, error) {
+	return DepotMethods.Echo.Call(ctx, h.to, h.key, p)
+}
+
+// WatchEcho yields the reply of Echo, and then a new reply after each change that alters it.
+func (h DepotHandle) WatchEcho(ctx context.Context, p Parcel) iter2.Seq2[Parcel, error] {
+	return DepotMethods.Echo.Watch(ctx, h.to, h.key, p)
+}
+
+// DepotSender sends messages to one grain of Depot.
+type DepotSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToDepot returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToDepot(t grains.AnyTurn, key string) DepotSender { return DepotSender{t, key} }
+
+// DepotTxn adds calls of one grain of Depot to a transaction.
+type DepotTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// DepotIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func DepotIn(txn *handles.Txn, key string) DepotTxn { return DepotTxn{txn, key} }
+
+// Echo returns its request.
+func (h DepotTxn) Echo(p Parcel) grains.Reply[Parcel] {
+	return DepotMethods.Echo.In(h.txn, h.key, p)
+}
+
+// DepotCaller calls one grain of Depot from a workflow.
+type DepotCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// DepotFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func DepotFrom(w *workflow.Run, key string) DepotCaller { return DepotCaller{w, key} }
+
+// Echo returns its request.
+func (h DepotCaller) Echo(p Parcel) (Parcel, error) {
+	return workflow.Read(h.turn, DepotMethods.Echo, h.key, p)
+}
+
 // ledgerKind is the kind's name.
 const ledgerKind grains.Name = "books.Ledger"
 
@@ -1882,6 +1978,7 @@ func (h FeesCaller) Stats() (workflow.Stats, error) {
 //quern:serves Account/Warn
 //quern:serves Audit/Check
 //quern:serves Audit/Start
+//quern:serves Depot/Echo
 //quern:serves Fees/Add
 //quern:serves Loan/Approve
 //quern:serves Loan/Check
@@ -1892,4 +1989,4 @@ func (h FeesCaller) Stats() (workflow.Stats, error) {
 //quern:serves books.Ledger/Count
 //quern:serves books.Ledger/Echo
 //quern:serves books.Ledger/Total
-//quern:sum 9a45a4ec7689b959
+//quern:sum 1e1c5958ba362122

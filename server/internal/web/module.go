@@ -9,6 +9,7 @@ import (
 )
 
 // The JavaScript module with which pages and Node.js programs call grains, and its type declarations.
+// "quern generate" of any release looks for both files in this directory.
 var (
 	//go:embed module/quern.js
 	moduleCode []byte

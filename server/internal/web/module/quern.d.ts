@@ -53,7 +53,7 @@ export type Result<Reply, Refusal> =
   | { reply: Reply; refusal?: undefined }
   | ([Refusal] extends [never] ? never : { refusal: Refusal; message: string; details: Readonly<Record<string, string>>; reply?: undefined });
 
-/** Paths and Components are the types `paths` and `components` that openapi-typescript generates. */
+/** Paths and Components are the types `paths` and `components` that `quern generate` or openapi-typescript writes. */
 export interface Client<Paths = any, Components = any> {
   /** Calls a method such as "/Account/Deposit", and retries until it knows the outcome. It throws a QuernError, or a TypeError for a key or a request that would be changed on its way, such as undefined or NaN. */
   call<M extends Method<Paths>>(method: M, key: string, request: RequestOf<Paths[M]>, options?: CallOptions): Promise<ReplyOf<Paths[M]>>;
@@ -73,11 +73,14 @@ export function connect<Paths = any, Components = any>(base?: string | URL, opti
 type Typed<T, IfSo, Otherwise> = 0 extends 1 & T ? Otherwise : IfSo;
 type Having<Paths, Operations> = keyof Paths & Typed<Paths, { [P in keyof Paths]: Paths[P] extends Operations ? P : never }[keyof Paths], string>;
 type Method<Paths> = Having<Paths, { post: { parameters: { query: { key: string } } } }>;
-type Read<Paths> = Having<Paths, { post: object; get: object }>;
+/** The names of the methods that can be watched. */
+export type Read<Paths> = Having<Paths, { post: object; get: object }>;
 type Feed<Paths> = Having<Paths, { post?: never; get: object }>;
 type JSONOf<T> = T extends { content: { "application/json": infer Body } } ? Body : never;
-type RequestOf<P> = Typed<P, P extends { post: { requestBody: infer R } } ? JSONOf<R> : never, any>;
-type ReplyOf<P> = Typed<P, P extends { post: { responses: { 200: infer R } } } ? JSONOf<R> : never, any>;
+/** The request of a method, as in RequestOf<paths["/Room/Post"]>. */
+export type RequestOf<P> = Typed<P, P extends { post: { requestBody: infer R } } ? JSONOf<R> : never, any>;
+/** The reply of a method. */
+export type ReplyOf<P> = Typed<P, P extends { post: { responses: { 200: infer R } } } ? JSONOf<R> : never, any>;
 type RefusalOf<P> = Typed<P, P extends { post: { responses: infer R } } ? RefusalIn<R, Exclude<keyof R, 200 | "default">> : string, string>;
 type RefusalIn<R, Status extends keyof R> = [Status] extends [never] ? string : NameIn<JSONOf<R[Status]>>;
 type NameIn<Body> = Body extends { refusal?: infer Name } ? Name : never;
