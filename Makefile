@@ -96,7 +96,7 @@ test-race: ## Run the engine's first tier with the race detector
 	@$(TEST) -race -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: $(if $(LIST),,services redis etcd chromium shells) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
+test-long: $(if $(LIST),,services redis etcd chromium shells nats) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
 	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim
@@ -142,7 +142,7 @@ released: buf consul postgres seaweedfs ## Record a release for `make breaking` 
 
 .PHONY: check-generated
 check-generated: buf plugins ## Check that the generated Go code is up to date
-	$(QUICK) go run ./cmd/quern-generate -check ./...
+	$(QUICK) go run ./cmd/quern-generate -check ./... examples/ingest
 	rm -rf .tools/gen && mkdir -p .tools/gen/proto
 	$(BUF) generate -o $(ROOT)/.tools/gen/proto
 	diff -ru messages .tools/gen/messages
@@ -156,6 +156,7 @@ check-generated: buf plugins ## Check that the generated Go code is up to date
 .PHONY: check-tidy
 check-tidy: ## Check that go.mod is tidy and that the downloaded modules are unmodified
 	go mod tidy -diff
+	go -C examples/ingest mod tidy -diff
 	go mod verify
 
 .PHONY: vuln
@@ -197,6 +198,10 @@ alternatives: ## Fetch workerd, Restate and DBOS, for the benchmarks
 etcd: ## Find or fetch etcd, for the benchmarks
 	@scripts/etcd.sh
 
+.PHONY: nats
+nats: ## Build the NATS server, for the test of examples/ingest
+	@$(QUICK) scripts/nats.sh
+
 .PHONY: shells
 shells: ## Fetch zsh, fish and bash-completion, for the test of shell completion
 	@scripts/shells.sh
@@ -226,7 +231,7 @@ seaweedfs: ## Find or fetch SeaweedFS, the S3 server for the backup tests
 	@scripts/seaweedfs.sh
 
 .PHONY: typescript
-typescript: ## Fetch Node.js and a TypeScript generator, for the tests of the OpenAPI document and the JavaScript module
+typescript: ## Fetch Node.js, TypeScript and React, for the tests of generated types and the JavaScript module
 	@scripts/typescript.sh
 
 .PHONY: grpcurl
@@ -237,7 +242,7 @@ grpcurl: ## Fetch grpcurl, for the tests of the manual's listings
 
 .PHONY: generate
 generate: buf plugins ## Generate Go code from the protobuf files and from the structs of kinds
-	$(QUICK) go run ./cmd/quern-generate ./...
+	$(QUICK) go run ./cmd/quern-generate ./... examples/ingest
 	$(BUF) format --write
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate

@@ -54,6 +54,9 @@ longTests() {
 run() {
 	local name=${1#*/} test=(scripts/test.sh -vet=off -count=1 -parallel=3 -timeout=1h -v)
 	case $1 in
+	long/examples/ingest) # It is a module of its own, and -C must be the first flag.
+		GOFLAGS="$(go env GOFLAGS) -tags=invariants" "${test[0]}" -C "$name" "${test[@]:1}" -tags=long,invariants .
+		;;
 	long/*)
 		# GOFLAGS adds the invariants to the programs that the tests build. `make sim` runs TestFreshSeeds.
 		GOFLAGS="$(go env GOFLAGS) -tags=invariants" \

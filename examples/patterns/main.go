@@ -1,5 +1,5 @@
 // Command patterns is a node with the small kinds that the guide shows: accounts, periodic work, data that
-// expires, timelines that subscribe to authors, and a workflow.
+// expires, timelines that subscribe to authors, windows of time, a ranking, and a workflow.
 package main
 
 import (
@@ -18,7 +18,7 @@ func main() { serve.Main(kinds(pretend{})...) }
 func kinds(cards Cards) []*grains.Kind {
 	return []*grains.Kind{
 		NewAccountKind(cards), NewSubscriptionKind(cards), NewBuyerKind(),
-		NewLoginKind(), NewMeterKind(), NewAuthorKind(), NewTimelineKind(),
+		NewLoginKind(), NewMeterKind(), NewAuthorKind(), NewTimelineKind(), NewTrafficKind(), NewBoardKind(),
 		NewPurchaseKind(cards), NewChargesKind(cards, chargeLimits), // a workflow and a queue
 	}
 }

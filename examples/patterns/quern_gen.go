@@ -1545,6 +1545,156 @@ func (h BuyerCaller) Buy(p Payment) (string, error) {
 	return workflow.Call(h.turn, BuyerMethods.Buy, h.key, p)
 }
 
+// BoardKind is the kind's name.
+const BoardKind grains.Name = "Board"
+
+// BoardMethods are the methods of Board.
+var BoardMethods = struct {
+	// Add gives points to a player, and moves the player in the ranking.
+	Add grains.WriteMethod[Score, struct{}]
+	// Top returns the ten best players.
+	Top grains.ReadMethod[struct{}, []Score]
+}{
+	grains.Write[Score, struct{}](BoardKind, "Add").
+		Describe("Add gives points to a player, and moves the player in the ranking."),
+	grains.Read[struct{}, []Score](BoardKind, "Top").
+		Describe("Top returns the ten best players."),
+}
+
+// NewBoardKind returns the kind, with the methods of Board as its handlers.
+func NewBoardKind(more ...grains.Part[Board]) *grains.Kind {
+	parts := []grains.Part[Board]{
+		grains.OnWrite(BoardMethods.Add, func(state *Board, t *grains.Turn, in Score) (struct{}, error) {
+			state.Add(t, in)
+			return struct{}{}, nil
+		}),
+		grains.OnRead(BoardMethods.Top, func(state *Board, t *grains.View, in struct{}) ([]Score, error) {
+			return state.Top(t), nil
+		}),
+		grains.DescribeType[Board, Score]("Score is ordered by its points first.", nil),
+	}
+	k := grains.New(BoardKind, append(parts, more...)...)
+	k.Keeps(Points)
+	k.Keeps(Ranking)
+	k.Describe("Board ranks the players of one season.")
+	k.Invalid(generated.CheckReply[[]Score]("Top"))
+	return k.Invalid(generated.Check[Board]("Add", "Top"))
+}
+
+var _ func(*Board, *grains.Turn, Score) = (*Board).Add
+
+// This function stops compiling if Board gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ addRefused, AddRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Board
+		absent3
+	}
+	_ = []runQuernGenerate{has.addRefused, has.AddRefused}
+}
+
+// BoardHandle calls one grain of Board.
+type BoardHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// BoardAt returns a handle for the grain with the given key.
+func BoardAt(to handles.Invoker, key string) BoardHandle { return BoardHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h BoardHandle) IdempotencyKey(id string) BoardHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h BoardHandle) Once(id string) BoardHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h BoardHandle) Guarded(g handles.Guard) BoardHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+// Add gives points to a player, and moves the player in the ranking.
+func (h BoardHandle) Add(ctx context.Context, s Score) error {
+	m := BoardMethods.Add.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, s)
+	return err
+}
+
+// Top returns the ten best players.
+func (h BoardHandle) Top(ctx context.Context) ([]Score, error) {
+	return BoardMethods.Top.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchTop yields the reply of Top, and then a new reply after each change that alters it.
+func (h BoardHandle) WatchTop(ctx context.Context) iter.Seq2[[]Score, error] {
+	return BoardMethods.Top.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// BoardSender sends messages to one grain of Board.
+type BoardSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToBoard returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToBoard(t grains.AnyTurn, key string) BoardSender { return BoardSender{t, key} }
+
+// Add gives points to a player, and moves the player in the ranking.
+func (h BoardSender) Add(s Score, options ...grains.SendOption) {
+	BoardMethods.Add.Send(h.turn, h.key, s, options...)
+}
+
+// BoardTxn adds calls of one grain of Board to a transaction.
+type BoardTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// BoardIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func BoardIn(txn *handles.Txn, key string) BoardTxn { return BoardTxn{txn, key} }
+
+// Add gives points to a player, and moves the player in the ranking.
+func (h BoardTxn) Add(s Score) grains.Reply[struct{}] {
+	return BoardMethods.Add.In(h.txn, h.key, s)
+}
+
+// Top returns the ten best players.
+func (h BoardTxn) Top() grains.Reply[[]Score] {
+	return BoardMethods.Top.In(h.txn, h.key, struct{}{})
+}
+
+// BoardCaller calls one grain of Board from a workflow.
+type BoardCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// BoardFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func BoardFrom(w *workflow.Run, key string) BoardCaller { return BoardCaller{w, key} }
+
+// Add gives points to a player, and moves the player in the ranking.
+func (h BoardCaller) Add(s Score) error {
+	_, err := workflow.Call(h.turn, BoardMethods.Add, h.key, s)
+	return err
+}
+
+// Top returns the ten best players.
+func (h BoardCaller) Top() ([]Score, error) {
+	return workflow.Read(h.turn, BoardMethods.Top, h.key, struct{}{})
+}
+
 // AuthorKind is the kind's name.
 const AuthorKind grains.Name = "Author"
 
@@ -1848,6 +1998,150 @@ func (h TimelineCaller) Latest() ([]string, error) {
 	return workflow.Read(h.turn, TimelineMethods.Latest, h.key, struct{}{})
 }
 
+// TrafficKind is the kind's name.
+const TrafficKind grains.Name = "Traffic"
+
+// TrafficMethods are the methods of Traffic.
+var TrafficMethods = struct {
+	// Visit counts a visit in the minute in which it happened, even if it arrives late.
+	Visit grains.WriteMethod[time.Time, struct{}]
+	// Recent returns the visits of this minute and of the four before it.
+	Recent grains.ReadMethod[struct{}, int]
+}{
+	grains.Write[time.Time, struct{}](TrafficKind, "Visit").
+		Describe("Visit counts a visit in the minute in which it happened, even if it arrives late."),
+	grains.Read[struct{}, int](TrafficKind, "Recent").
+		Describe("Recent returns the visits of this minute and of the four before it."),
+}
+
+// NewTrafficKind returns the kind, with the methods of Traffic as its handlers.
+func NewTrafficKind(more ...grains.Part[Traffic]) *grains.Kind {
+	parts := []grains.Part[Traffic]{
+		grains.OnWrite(TrafficMethods.Visit, func(state *Traffic, t *grains.Turn, in time.Time) (struct{}, error) {
+			return struct{}{}, state.Visit(t, in)
+		}),
+		grains.OnRead(TrafficMethods.Recent, func(state *Traffic, t *grains.View, in struct{}) (int, error) {
+			return state.Recent(t), nil
+		}),
+	}
+	k := grains.New(TrafficKind, append(parts, more...)...)
+	k.Keeps(Minutes)
+	k.Describe("Traffic counts the visits of one page in each minute of the last hour.")
+	return k.Invalid(generated.Check[Traffic]("Visit", "Recent"))
+}
+
+// This function stops compiling if Traffic gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ visitRefused, VisitRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Traffic
+		absent3
+	}
+	_ = []runQuernGenerate{has.visitRefused, has.VisitRefused}
+}
+
+// TrafficHandle calls one grain of Traffic.
+type TrafficHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// TrafficAt returns a handle for the grain with the given key.
+func TrafficAt(to handles.Invoker, key string) TrafficHandle { return TrafficHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h TrafficHandle) IdempotencyKey(id string) TrafficHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h TrafficHandle) Once(id string) TrafficHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h TrafficHandle) Guarded(g handles.Guard) TrafficHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+// Visit counts a visit in the minute in which it happened, even if it arrives late.
+func (h TrafficHandle) Visit(ctx context.Context, at time.Time) error {
+	m := TrafficMethods.Visit.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, at)
+	return err
+}
+
+// Recent returns the visits of this minute and of the four before it.
+func (h TrafficHandle) Recent(ctx context.Context) (int, error) {
+	return TrafficMethods.Recent.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchRecent yields the reply of Recent, and then a new reply after each change that alters it.
+func (h TrafficHandle) WatchRecent(ctx context.Context) iter.Seq2[int, error] {
+	return TrafficMethods.Recent.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// TrafficSender sends messages to one grain of Traffic.
+type TrafficSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToTraffic returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToTraffic(t grains.AnyTurn, key string) TrafficSender { return TrafficSender{t, key} }
+
+// Visit counts a visit in the minute in which it happened, even if it arrives late.
+func (h TrafficSender) Visit(at time.Time, options ...grains.SendOption) {
+	TrafficMethods.Visit.Send(h.turn, h.key, at, options...)
+}
+
+// TrafficTxn adds calls of one grain of Traffic to a transaction.
+type TrafficTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// TrafficIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func TrafficIn(txn *handles.Txn, key string) TrafficTxn { return TrafficTxn{txn, key} }
+
+// Visit counts a visit in the minute in which it happened, even if it arrives late.
+func (h TrafficTxn) Visit(at time.Time) grains.Reply[struct{}] {
+	return TrafficMethods.Visit.In(h.txn, h.key, at)
+}
+
+// Recent returns the visits of this minute and of the four before it.
+func (h TrafficTxn) Recent() grains.Reply[int] {
+	return TrafficMethods.Recent.In(h.txn, h.key, struct{}{})
+}
+
+// TrafficCaller calls one grain of Traffic from a workflow.
+type TrafficCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// TrafficFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func TrafficFrom(w *workflow.Run, key string) TrafficCaller { return TrafficCaller{w, key} }
+
+// Visit counts a visit in the minute in which it happened, even if it arrives late.
+func (h TrafficCaller) Visit(at time.Time) error {
+	_, err := workflow.Call(h.turn, TrafficMethods.Visit, h.key, at)
+	return err
+}
+
+// Recent returns the visits of this minute and of the four before it.
+func (h TrafficCaller) Recent() (int, error) {
+	return workflow.Read(h.turn, TrafficMethods.Recent, h.key, struct{}{})
+}
+
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
 //quern:serves Account/Balance
@@ -1858,6 +2152,8 @@ func (h TimelineCaller) Latest() ([]string, error) {
 //quern:serves Account/Withdraw
 //quern:serves Author/AddFollower
 //quern:serves Author/Publish
+//quern:serves Board/Add
+//quern:serves Board/Top
 //quern:serves Buyer/Buy
 //quern:serves Charges/Add
 //quern:serves Login/Expire
@@ -1875,4 +2171,6 @@ func (h TimelineCaller) Latest() ([]string, error) {
 //quern:serves Subscription/Unsubscribe
 //quern:serves Timeline/Deliver
 //quern:serves Timeline/Latest
-//quern:sum 6fa32edc1e9a5598
+//quern:serves Traffic/Recent
+//quern:serves Traffic/Visit
+//quern:sum 29037ddaf27c3f9c

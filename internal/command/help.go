@@ -16,7 +16,7 @@ import (
 // topics lists the topics of the manual in reading order.
 var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
-	"web", "tenants", "go", "http", "testing", "types", "erasure", "production", "history",
+	"recipes", "web", "tenants", "go", "http", "testing", "types", "erasure", "production", "history",
 	"concepts", "generate", "declarations", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "architecture",
 }
