@@ -20,8 +20,9 @@ const (
 	// longestLead is the most by which the clocks of all machines are ahead together. The shards must lose
 	// that lead within progressBound, which takes ten times as long.
 	longestLead = 14 * time.Second
-	// slowStart is how far the clocks are behind at the start of some runs. It is less than a session lasts.
-	slowStart = 10 * time.Minute
+	// slowStart is how far the clocks are behind at the start of some runs. Together with longestLead, it
+	// is less than the five minutes after which a session expires if its first write has not arrived.
+	slowStart = 4 * time.Minute
 	// clockPrecision is more than the difference that a shard leaves alone.
 	clockPrecision = 200 * time.Millisecond
 
