@@ -10,12 +10,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -205,10 +208,7 @@ func (a *admissionRig) reach(ctx context.Context) (err error) {
 	case "call":
 		_, err = set.Call(ctx, a, a.key, probed)
 	case "batch":
-		b := handles.NewBatch(a)
-		set.Batch(b, a.key, probed)
-		get.Batch(b, a.key, struct{}{})
-		err = b.Do(ctx)
+		err = a.submitBatch(ctx)
 	case "message":
 		_, err = sendProbe.Call(ctx, a, keyIn(0), a.key)
 	case "task":
@@ -225,6 +225,31 @@ func (a *admissionRig) reach(ctx context.Context) (err error) {
 			reason, _ := failure.ParseReason(failed.GetReason())
 			err = failure.New(reason, "%s", failed.GetMessage())
 		}
+	}
+	return err
+}
+
+// batchDone implements op.Finisher for a batch of one command.
+type batchDone chan struct{}
+
+func (done batchDone) Finished([]uint32) { close(done) }
+
+// submitBatch submits a batch as a client's stream does. In the node's own process, a handles.Batch makes single calls.
+func (a *admissionRig) submitBatch(ctx context.Context) error {
+	request, err := proto.Marshal(&quernv1.GrainCommand{
+		Key: a.key, Kind: "Order", Method: "Set", Request: []byte(`{"City":"probed"}`), Encoding: quernv1.Encoding_ENCODING_JSON,
+	})
+	if err != nil {
+		return err
+	}
+	done := make(batchDone)
+	list := []op.Command{{Method: handles.GrainWrite, Request: request, Info: callinfo.From(ctx), Shard: 1}}
+	a.SubmitCommands(&op.Commands{List: list, Done: done}, []uint32{0})
+	<-done
+	if list[0].Left {
+		_, err = set.Call(ctx, a, a.key, probed)
+	} else if list[0].Err != nil {
+		err = list[0].Err
 	}
 	return err
 }
