@@ -22,6 +22,9 @@ func (s *Store) Read(ctx context.Context, shard uint32, keys [][]byte, found fun
 // during the read. The retry is needed because the next generation deletes files that the failed
 // generation may still be reading.
 func (s *Store) reader(ctx context.Context) states.Reader {
+	if past := states.Isolated(ctx); past != nil {
+		return past
+	}
 	return func(from func(d *states.DB) error) error {
 		for {
 			g, err := s.acquire(ctx)
@@ -88,4 +91,9 @@ func (s *Store) ScanKeys(
 		}
 	}
 	return s.reader(ctx).ScanKeys(ctx, shards, ranges, found)
+}
+
+// Isolate implements storage.Isolator.
+func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) error {
+	return s.reader(ctx).Isolate(ctx, read)
 }

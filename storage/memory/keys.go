@@ -21,7 +21,7 @@ func (s *Store) ScanKeys(
 		if err := s.check(ctx, shard); err != nil {
 			return err
 		}
-		keys := s.shards[shard].currentKeys()
+		keys := s.view(ctx, shard).copyKeys()
 		for i, r := range ranges {
 			keys.AscendFunc(btreemap.GE(string(r.From)), btreemap.LT(string(r.To)), func(key string, _ struct{}) bool {
 				buffer = append(buffer[:0], key...)
@@ -34,10 +34,9 @@ func (s *Store) ScanKeys(
 	return ctx.Err()
 }
 
-// currentKeys returns a copy of sh.order. The two trees share their nodes until one is written.
-func (sh *shard) currentKeys() *btreemap.BTreeMap[string, struct{}] {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	sh.sort()
-	return sh.order.Clone()
+// copyKeys returns a copy of v.keys. The two trees share their nodes until one is written.
+func (v view) copyKeys() *btreemap.BTreeMap[string, struct{}] {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.keys().Clone()
 }

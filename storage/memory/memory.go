@@ -31,6 +31,9 @@ type Store struct {
 	shards []shard
 	// joining is held by whoever locks several shards.
 	joining sync.Mutex
+	// isolating guards snapshots. Each call of Commit holds it for reading.
+	isolating sync.RWMutex
+	snapshots []*snapshot
 }
 
 // shard is one shard's row and records.
@@ -110,7 +113,7 @@ func (s *Store) Read(
 	if err := s.check(ctx, shard); err != nil {
 		return err
 	}
-	sh := &s.shards[shard]
+	sh := s.view(ctx, shard)
 	for i, key := range keys {
 		if value, ok := sh.get(key); ok {
 			found(i, value)
@@ -119,11 +122,11 @@ func (s *Store) Read(
 	return nil
 }
 
-func (sh *shard) get(key []byte) (value []byte, ok bool) {
-	sh.mu.RLock()
-	defer sh.mu.RUnlock()
-	if v := sh.records[string(key)]; v != nil {
-		return *v, true
+func (v view) get(key []byte) (value []byte, ok bool) {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if found := v.value(string(key)); found != nil {
+		return *found, true
 	}
 	return nil, false
 }
@@ -165,7 +168,7 @@ func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(ke
 	// Start with a small page and double the page size each time, because most callers want either
 	// a few records or all records.
 	for size := 4; ; size = min(2*size, 1024) {
-		page := s.shards[shard].page(keys, size)
+		page := s.view(ctx, shard).page(keys, size)
 		for _, r := range page {
 			if !yield(r.Key, r.Value) {
 				return nil
@@ -186,19 +189,18 @@ func (s *Store) scan(ctx context.Context, shard uint32, keys span, yield func(ke
 }
 
 // page returns the first records of a span, at most size of them.
-func (sh *shard) page(keys span, size int) []storage.Record {
-	sh.mu.Lock()
-	defer sh.mu.Unlock()
-	sh.sort()
+func (v view) page(keys span, size int) []storage.Record {
+	v.mu.Lock()
+	defer v.mu.Unlock()
 	page := make([]storage.Record, 0, size)
 	add := func(key string, _ struct{}) bool {
-		page = append(page, storage.Record{Key: []byte(key), Value: *sh.records[key]})
+		page = append(page, storage.Record{Key: []byte(key), Value: *v.value(key)})
 		return len(page) < size
 	}
 	if keys.backward {
-		sh.order.DescendFunc(keys.upper, keys.lower, add)
+		v.keys().DescendFunc(keys.upper, keys.lower, add)
 	} else {
-		sh.order.AscendFunc(keys.lower, keys.upper, add)
+		v.keys().AscendFunc(keys.lower, keys.upper, add)
 	}
 	return page
 }
@@ -225,6 +227,8 @@ func (sh *shard) sort() {
 // Commit applies each batch under its shard's lock. Verdicts are Done, Fenced,
 // or Refused (ErrClosed, ErrShard, the context's error).
 func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.Verdict {
+	s.isolating.RLock()
+	defer s.isolating.RUnlock()
 	verdicts := make([]storage.Verdict, len(batches))
 	for i := 0; i < len(batches); {
 		end := storage.JointEnd(batches, i)
@@ -261,6 +265,9 @@ func (s *Store) commit(ctx context.Context, batches []storage.Batch, verdicts []
 	for i := range batches {
 		sh := &s.shards[batches[i].Shard]
 		if !failed {
+			for _, taken := range s.snapshots {
+				taken.preserve(sh, &batches[i])
+			}
 			sh.commit(&batches[i])
 		}
 		sh.mu.Unlock()

@@ -62,6 +62,7 @@ func Run(t *testing.T, target Target) {
 		{"ScanDuringCommit", testScanDuringCommit},
 		{"Survey", testSurvey},
 		{"ScanKeys", testScanKeys},
+		{"Isolate", testIsolate},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},
 		{"Concurrent", testConcurrent},

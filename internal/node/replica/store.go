@@ -24,6 +24,7 @@ var _ interface {
 	storage.Lagging
 	storage.Surveyor
 	storage.KeyScanner
+	storage.Isolator
 	storage.Compacter
 	storage.Logged
 	backup.Store
@@ -117,3 +118,8 @@ func (r *renewable) KeepLog(after uint64) { r.Load().KeepLog(after) }
 
 // Clock returns the store's time, with which the node compares its own clock.
 func (r *renewable) Clock(ctx context.Context) (time.Time, error) { return r.Load().Clock(ctx) }
+
+// Isolate implements storage.Isolator.
+func (r *renewable) Isolate(ctx context.Context, read func(context.Context) error) error {
+	return r.Load().Isolate(ctx, read)
+}

@@ -69,6 +69,8 @@ type DB struct {
 	fs     *pebbleFS
 	pebble *pebble.DB
 	tails  atomic.Pointer[tails]
+	// base takes the place of pebble in the result of isolate, and is nil otherwise.
+	base *pebble.Iterator
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
@@ -106,6 +108,8 @@ type tails struct {
 	active *Tail
 	// frozen is nil if no checkpoint is in progress.
 	frozen *Frozen
+	// limit is the first ref of the active tail that a reader must ignore, or noLimit.
+	limit uint64
 }
 
 // Frozen is a tail that is being written into Pebble.

@@ -24,7 +24,7 @@ func FuzzTail(f *testing.F) {
 		_, _ = tail.Apply(rows, content, tail.Adopt(content))
 		for shard := range rows {
 			for _, it := range tail.Collect(nil, uint32(shard)) {
-				value, deleted, ok := tail.get(uint32(shard), xxhash.Sum64(it.Key), it.Key)
+				value, deleted, ok := tail.get(uint32(shard), xxhash.Sum64(it.Key), it.Key, noLimit)
 				if !ok || deleted != it.Deleted || !bytes.Equal(value, it.Value) {
 					t.Errorf("key %q is listed with %q and found with %q", it.Key, it.Value, value)
 				}

@@ -46,7 +46,7 @@ func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
 	for _, shard := range shards {
-		s.copyActive(t.active, shard)
+		s.copyActive(t.active, shard, t.limit)
 		for i := range s.ranges {
 			if err := s.scanRange(ctx, t, it, shard, i); err != nil {
 				return err
@@ -60,7 +60,7 @@ func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
 func (d *DB) sources() (*tails, *pebble.Iterator, error) {
 	for {
 		t := d.tails.Load()
-		it, err := d.pebble.NewIter(nil)
+		it, err := d.newIter(nil)
 		if err != nil || d.tails.Load() == t {
 			return t, it, err
 		}
@@ -78,7 +78,7 @@ func (s *keyScan) scanRange(ctx context.Context, t *tails, it *pebble.Iterator, 
 	it.SetBounds(appendStateKey(nil, shard, r.From), appendStateKey(nil, shard, r.To))
 	frozen := &noRun
 	if t.frozen != nil {
-		frozen = newRun(t.frozen.Tail, r, firstItems)
+		frozen = newRun(t.frozen.Tail, r, firstItems, noLimit)
 		defer frozen.end()
 	}
 	return r.merge(ctx, &run{items: s.active[i]}, frozen, it, func(key, _ []byte) bool {
@@ -89,13 +89,16 @@ func (s *keyScan) scanRange(ctx context.Context, t *tails, it *pebble.Iterator, 
 }
 
 // copyActive sets s.active. It blocks the writer only to look up a few keys, or to copy the shard's hash table.
-func (s *keyScan) copyActive(t *Tail, shard uint32) {
-	if s.lookUpFew(t, &t.shards[shard]) {
+func (s *keyScan) copyActive(t *Tail, shard uint32, limit uint64) {
+	if s.lookUpFew(t, &t.shards[shard], limit) {
 		return
 	}
 	of := &t.shards[shard]
 	of.mu.RLock()
 	s.slots = append(s.slots[:0], of.slots...)
+	for i := range s.slots {
+		s.slots[i].ref = of.visible(s.slots[i].ref, limit)
+	}
 	chunks := *t.chunks.Load()
 	of.mu.RUnlock()
 	s.slots = slices.DeleteFunc(s.slots, func(e slot) bool { return e.ref == 0 })
@@ -112,7 +115,7 @@ func (s *keyScan) copyActive(t *Tail, shard uint32) {
 }
 
 // lookUpFew is copyActive for ranges that have at most maxItems records in the tail. It reports whether they have.
-func (s *keyScan) lookUpFew(t *Tail, of *shardTail) bool {
+func (s *keyScan) lookUpFew(t *Tail, of *shardTail, limit uint64) bool {
 	of.order.mu.Lock()
 	defer of.order.mu.Unlock()
 	of.mu.Lock()
@@ -127,8 +130,9 @@ func (s *keyScan) lookUpFew(t *Tail, of *shardTail) bool {
 	room := maxItems
 	for i, keys := range s.ranges {
 		of.order.walk(Range{From: keys.From, To: keys.To}, func(key []byte) bool {
-			_, deleted, _ := of.get(of.order.chunks, xxhash.Sum64(key), key)
-			s.active[i] = append(s.active[i], Item{Key: key, Deleted: deleted})
+			if _, deleted, found := of.get(of.order.chunks, xxhash.Sum64(key), key, limit); found {
+				s.active[i] = append(s.active[i], Item{Key: key, Deleted: deleted})
+			}
 			room--
 			return room >= 0
 		})

@@ -70,7 +70,7 @@ func (o *order) walk(r Range, yield func(key []byte) bool) {
 
 // first appends the leading records of r to items, until len(items) reaches the given maximum. The
 // records all come from one moment between two batches.
-func (t *Tail) first(items []Item, r Range, most int) []Item {
+func (t *Tail) first(items []Item, r Range, most int, limit uint64) []Item {
 	s := &t.shards[r.Shard]
 	s.order.mu.Lock()
 	defer s.order.mu.Unlock()
@@ -81,8 +81,9 @@ func (t *Tail) first(items []Item, r Range, most int) []Item {
 	}
 	t.sort(s)
 	s.order.walk(r, func(key []byte) bool {
-		value, deleted, _ := s.get(s.order.chunks, xxhash.Sum64(key), key)
-		items = append(items, Item{Key: key, Value: value, Deleted: deleted})
+		if value, deleted, found := s.get(s.order.chunks, xxhash.Sum64(key), key, limit); found {
+			items = append(items, Item{Key: key, Value: value, Deleted: deleted})
+		}
 		return len(items) < most
 	})
 	return items

@@ -40,11 +40,11 @@ func TestShortScansBetweenWritesAreLogarithmic(t *testing.T) {
 	comparisons := 0
 	tail, write := watchedTail(t, func(*shardTail) { comparisons++ })
 	write(20_000)
-	tail.first(nil, Range{}, 1)
+	tail.first(nil, Range{}, 1, noLimit)
 	for _, r := range []Range{{From: []byte("8")}, {To: []byte("8"), Backward: true}, {Backward: true}} {
 		comparisons = 0
 		write(1)
-		if got := tail.first(nil, r, 10); len(got) != 10 || comparisons > 100 {
+		if got := tail.first(nil, r, 10, noLimit); len(got) != 10 || comparisons > 100 {
 			t.Errorf("%+v: %d records for %d comparisons, want 10 for at most 100", r, len(got), comparisons)
 		}
 	}
@@ -61,7 +61,7 @@ func TestScanDoesNotBlockWriterWhileItSorts(t *testing.T) {
 		}
 	})
 	write(5000)
-	if got := tail.first(nil, Range{}, 10); len(got) != 10 || blocking > 100 {
+	if got := tail.first(nil, Range{}, 10, noLimit); len(got) != 10 || blocking > 100 {
 		t.Errorf("%d records for %d comparisons under the writer's lock, want 10 for at most 100", len(got), blocking)
 	}
 }

@@ -20,7 +20,7 @@ func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) 
 	get := d.get
 	if len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare) {
 		var c cursor
-		c.Iterator, err = d.pebble.NewIter(&pebble.IterOptions{
+		c.Iterator, err = d.newIter(&pebble.IterOptions{
 			LowerBound: appendStateKey(nil, shard, keys[0]),
 			UpperBound: append(appendStateKey(nil, shard, keys[len(keys)-1]), 0),
 		})
@@ -90,14 +90,17 @@ func (r Reader) Read(shard uint32, keys [][]byte, found func(i int, value []byte
 // get returns the latest value of key, if a tail contains the key.
 func (t *tails) get(shard uint32, key []byte) (value []byte, deleted, ok bool) {
 	hash := xxhash.Sum64(key)
-	value, deleted, ok = t.active.get(shard, hash, key)
+	value, deleted, ok = t.active.get(shard, hash, key, t.limit)
 	if !ok && t.frozen != nil {
-		value, deleted, ok = t.frozen.get(shard, hash, key)
+		value, deleted, ok = t.frozen.get(shard, hash, key, noLimit)
 	}
 	return value, deleted, ok
 }
 
 func (d *DB) get(key []byte, i int, found func(i int, value []byte)) error {
+	if d.base != nil {
+		return d.getIsolated(key, i, found)
+	}
 	value, closer, err := d.pebble.Get(key)
 	if errors.Is(err, pebble.ErrNotFound) {
 		return nil

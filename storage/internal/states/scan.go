@@ -65,7 +65,7 @@ func (d *DB) Scan(ctx context.Context, r Range, yield func(key, value []byte) bo
 		return nil
 	}
 	t := d.tails.Load()
-	it, err := d.pebble.NewIter(&pebble.IterOptions{
+	it, err := d.newIter(&pebble.IterOptions{
 		LowerBound: appendStateKey(nil, r.Shard, r.From),
 		UpperBound: upperBound(r.Shard, r.To),
 	})
@@ -98,7 +98,8 @@ const (
 // A run iterates over the records of a tail during a scan, fetching the records in pages.
 type run struct {
 	tail  *Tail
-	keys  Range // the range from which page was fetched
+	limit uint64 // see tails
+	keys  Range  // the range from which page was fetched
 	page  []Item
 	items []Item // the unread rest of page
 	most  int    // the size of the next page; 0 if no records follow items
@@ -110,9 +111,9 @@ var runs = sync.Pool{New: func() any { return new(run) }}
 // noRun has no records, and is never modified.
 var noRun run
 
-func newRun(t *Tail, keys Range, first int) *run {
+func newRun(t *Tail, keys Range, first int, limit uint64) *run {
 	r, _ := runs.Get().(*run)
-	*r = run{tail: t, keys: keys, page: r.page, most: first}
+	*r = run{tail: t, limit: limit, keys: keys, page: r.page, most: first}
 	r.take()
 	return r
 }
@@ -127,7 +128,7 @@ func (r *run) end() {
 
 func (r *run) take() {
 	clear(r.page)
-	r.page = r.tail.first(r.page[:0], r.keys, r.most)
+	r.page = r.tail.first(r.page[:0], r.keys, r.most, r.limit)
 	r.items = r.page
 	if len(r.items) < r.most {
 		r.most = 0

@@ -50,7 +50,7 @@ func (s *survey) readKeys(_ context.Context, d *DB) error {
 // scanRanges runs the next probes, up to one that reads a single record.
 func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 	t := d.tails.Load()
-	it, err := d.pebble.NewIter(nil)
+	it, err := d.newIter(nil)
 	if err != nil {
 		return fmt.Errorf("survey: %w", err)
 	}
@@ -93,11 +93,11 @@ func (s *survey) yield(key, value []byte) bool {
 // scan yields the records of a range from the tails and from an iterator that has the range's bounds. It first
 // fetches the given number of records from each tail.
 func (t *tails) scan(ctx context.Context, it *pebble.Iterator, r Range, first int, yield func(key, value []byte) bool) error {
-	active := newRun(t.active, r, first)
+	active := newRun(t.active, r, first, t.limit)
 	defer active.end()
 	frozen := &noRun
 	if t.frozen != nil {
-		frozen = newRun(t.frozen.Tail, r, first)
+		frozen = newRun(t.frozen.Tail, r, first, noLimit)
 		defer frozen.end()
 	}
 	return r.merge(ctx, active, frozen, it, yield)

@@ -42,6 +42,12 @@ type Tail struct {
 	bytes int64
 	// applier is reused by Apply to avoid an allocation. Writer only.
 	applier applier
+
+	// applying is held during Apply, and guards applied, which is the ref of the last byte of the latest payload.
+	applying sync.Mutex
+	applied  uint64
+	// isolated counts the readers that have a limit; see isolate.go. It rises only while applying is held.
+	isolated atomic.Int32
 }
 
 // shardTail is one shard's hash table. It uses open addressing with linear probing and is at most
@@ -53,6 +59,9 @@ type shardTail struct {
 	// added holds the refs of the keys that have not been inserted into the field order yet. The
 	// slice is nil until the shard is scanned.
 	added []uint64
+	// superseded maps the ref of a record to that of the previous record with its key. It is nil unless the
+	// latest batch was applied while the tail had isolated readers.
+	superseded map[uint64]uint64
 
 	order order // has its own lock, which is taken before mu
 }
@@ -124,15 +133,15 @@ func keyAt(chunks [][]byte, ref uint64) []byte {
 // get returns the value of key. The result found reports whether the tail has a record for the
 // key, and the result deleted reports whether that record is a deletion. The value never changes,
 // so the caller may keep the value.
-func (t *Tail) get(shard uint32, hash uint64, key []byte) (value []byte, deleted, found bool) {
+func (t *Tail) get(shard uint32, hash uint64, key []byte, limit uint64) (value []byte, deleted, found bool) {
 	s := &t.shards[shard]
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return s.get(*t.chunks.Load(), hash, key)
+	return s.get(*t.chunks.Load(), hash, key, limit)
 }
 
 // get implements Tail.get. s.mu must be held.
-func (s *shardTail) get(chunks [][]byte, hash uint64, key []byte) (value []byte, deleted, found bool) {
+func (s *shardTail) get(chunks [][]byte, hash uint64, key []byte, limit uint64) (value []byte, deleted, found bool) {
 	if s.count == 0 {
 		return nil, false, false
 	}
@@ -142,9 +151,17 @@ func (s *shardTail) get(chunks [][]byte, hash uint64, key []byte) (value []byte,
 			continue
 		}
 		k, v, deleted, _, _ := payload.DecodeRecord(at(chunks, s.slots[i].ref))
-		if bytes.Equal(k, key) {
-			return v, deleted, true
+		if !bytes.Equal(k, key) {
+			continue
 		}
+		ref := s.visible(s.slots[i].ref, limit)
+		if ref == 0 {
+			break
+		}
+		if ref != s.slots[i].ref {
+			_, v, deleted, _, _ = payload.DecodeRecord(at(chunks, ref))
+		}
+		return v, deleted, true
 	}
 	return nil, false, false
 }
@@ -158,6 +175,9 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 	i := hash & mask
 	for ; s.slots[i].ref != 0; i = (i + 1) & mask {
 		if s.slots[i].hash == hash && bytes.Equal(keyAt(chunks, s.slots[i].ref), key) {
+			if s.superseded != nil {
+				s.superseded[ref] = s.slots[i].ref
+			}
 			s.slots[i].ref = ref
 			return
 		}
@@ -267,8 +287,13 @@ func compareItems(a, b Item) int {
 // malformed or inconsistent with rows. The result named "ended" reports whether the payload
 // contained an end entry.
 func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool, err error) {
+	t.applying.Lock()
+	defer t.applying.Unlock()
+	if len(content) > 0 {
+		t.applied = ref + uint64(len(content)) - 1
+	}
 	a := &t.applier
-	*a = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load()}
+	*a = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load(), isolated: t.isolated.Load() > 0}
 	err = payload.Walk(content, a)
 	a.unlock()
 	return a.ended, err
@@ -276,12 +301,13 @@ func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool
 
 // applier implements payload.Visitor for Apply.
 type applier struct {
-	shards []shardTail
-	rows   []payload.Row
-	ref    uint64 // where the payload is stored
-	chunks [][]byte
-	cur    *shardTail // the shard that is currently locked
-	ended  bool
+	shards   []shardTail
+	rows     []payload.Row
+	ref      uint64 // where the payload is stored
+	chunks   [][]byte
+	cur      *shardTail // the shard that is currently locked
+	ended    bool
+	isolated bool // the tail has isolated readers
 }
 
 func (a *applier) unlock() {
@@ -303,6 +329,11 @@ func (a *applier) Batch(shard uint32, epoch uint64, time int64, _ int) error {
 	r.Time = time
 	a.cur = &a.shards[shard]
 	a.cur.mu.Lock()
+	if !a.isolated {
+		a.cur.superseded = nil
+	} else if a.cur.superseded == nil {
+		a.cur.superseded = make(map[uint64]uint64)
+	}
 	return nil
 }
 

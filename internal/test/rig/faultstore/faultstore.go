@@ -41,6 +41,7 @@ type Store struct {
 	confirm hook[func(Confirm) []storage.Verdict]
 
 	keepOpen atomic.Bool
+	isolates bool
 }
 
 // hook holds a function, which is nil at first.
@@ -74,6 +75,17 @@ func Durable(shards uint32) *Store {
 
 // OfferJoints sets [storage.Info.Joint]. It must be called before the store is used.
 func (s *Store) OfferJoints(offer bool) { s.info.Joint = offer }
+
+// OfferSnapshots makes Isolate use the wrapped store. It must be called before the store is used.
+func (s *Store) OfferSnapshots(offer bool) { s.isolates = offer }
+
+// Isolate implements [storage.Isolator]. It takes no snapshot without OfferSnapshots.
+func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) error {
+	if !s.isolates {
+		return read(ctx)
+	}
+	return storage.Isolate(ctx, s.inner, read)
+}
 
 // Inner returns the wrapped store, whose calls bypass the hooks.
 func (s *Store) Inner() storage.Store { return s.inner }

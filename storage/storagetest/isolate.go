@@ -1,0 +1,75 @@
+package storagetest
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// testIsolate changes, deletes and adds records while two snapshots of a storage.Isolator are open.
+func testIsolate(f *fixture) {
+	const many = 1100 // exceeds the pages in which the stores scan
+	f.raise(0, 1)
+	f.raise(1, 1)
+	f.commit(0, 1, set("a", "1"), set("b", "1"), set("c", "1"))
+	f.commit(0, 1, del("c"))
+	f.commit(1, 1, set("a", "1"))
+	isolate := func(read func(context.Context)) {
+		err := storage.Isolate(f.ctx, f.store, func(ctx context.Context) error {
+			if storage.SnapshotOf(ctx) != nil {
+				read(ctx)
+			}
+			return nil
+		})
+		if err != nil {
+			f.Fatalf("Isolate: %v", err)
+		}
+	}
+	isolate(func(first context.Context) {
+		f.commit(0, 1, set("a", "2"), del("b"), set("c", "2"), set("d", "2"))
+		isolate(func(second context.Context) {
+			f.commit(0, 1, set("a", "3"), set("b", "3"), del("d"))
+			records := []storage.Record{del("a")}
+			for i := range many {
+				records = append(records, set(name(i), ""))
+			}
+			f.commit(1, 1, records...)
+			f.wantSnapshot(second, 0, "a=2", "c=2", "d=2")
+		})
+		f.commit(0, 1, set("a", "4"))
+		f.wantSnapshot(first, 0, "a=1", "b=1")
+		f.wantSnapshot(first, 1, "a=1")
+		f.wantSnapshot(f.ctx, 0, "a=4", "b=3", "c=2")
+	})
+}
+
+// wantSnapshot reads a shard in every way. Its keys must be among the letters from a to d.
+func (f *fixture) wantSnapshot(ctx context.Context, shard uint32, want ...string) {
+	f.Helper()
+	var got []string
+	add := func(key, value []byte) bool {
+		got = append(got, fmt.Sprintf("%s=%s", key, value))
+		return true
+	}
+	check := func(method string, err error) {
+		f.Helper()
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
+			f.Errorf("%s of shard %d: got %.20q, %v; want %q", method, shard, got, err, want)
+		}
+		got = nil
+	}
+	keys := [][]byte{{'a'}, {'b'}, {'c'}, {'d'}}
+	check("Read", f.store.Read(ctx, shard, keys, func(i int, value []byte) { add(keys[i], value) }))
+	check("Scan", f.store.Scan(ctx, shard, nil, nil, add))
+	check("ScanBackward", f.store.ScanBackward(ctx, shard, nil, nil, add))
+	all := storage.KeyRange{From: []byte("a"), To: []byte("z")}
+	probes := []storage.Probe{{Shard: shard, From: all.From, To: all.To, Limit: 9, Values: true}}
+	check("Survey", storage.Survey(ctx, f.store, probes, func(_ int, key, value []byte) { add(key, value) }))
+	for i := range want {
+		want[i] = want[i][:len("a=")]
+	}
+	check("ScanKeys", storage.ScanKeys(ctx, f.store, []uint32{shard}, []storage.KeyRange{all}, func(_ int, key []byte) { add(key, nil) }))
+}
