@@ -102,6 +102,7 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 	}
 	out.Methods = r.methods.Activity(time.Since(clockOrigin))
 	r.messageMonitor.Report(ctx, out)
+	out.Queries = r.queries.Activity()
 	out.Waits = r.waitsNow(ctx)
 	r.activity.Report(time.Since(clockOrigin), out)
 	return out

@@ -45,7 +45,7 @@ func isNoAnswer(err error) bool {
 	switch e.Reason {
 	case failure.HandlerFailed, failure.OutcomeUnknown, failure.Overloaded, failure.NotOwner, failure.Moving,
 		failure.Stopping, failure.UnknownMethod, failure.StoreUnavailable, failure.StateTooNew, failure.Deadlock, failure.Slow, failure.Denied,
-		failure.ReadOnly:
+		failure.ReadOnly, failure.IndexNotReady:
 		return true
 	default:
 		return e.Cause == kind.ErrUnreadable //nolint:errorlint // kinds set it bare

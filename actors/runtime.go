@@ -155,6 +155,9 @@ type Config struct {
 	// there are no other nodes. The function is used only if the store is not durable, and
 	// therefore not shared.
 	ReadAtOwner func(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error)
+	// OtherNodes returns the other running nodes, by keys that identify their processes. It must not block, and
+	// is nil if there are no other nodes.
+	OtherNodes func() map[string]FetchNotices
 	// UseFeature returns nil if the runtime may write the stored forms of one of its [Features],
 	// and a retryable *failure.Error otherwise. The reason MOVING means that the feature will be
 	// available in a moment. Turns call the function, so it must not block. Once
@@ -278,6 +281,8 @@ type Runtime struct {
 	borrower      chan struct{} // has a value while a goroutine waits for shards; see detour.gather
 	watchNotifier live.Notifier
 	polls         *live.Hub
+	queries       *live.Queries
+	notices       *live.Ring
 	mail          sharedMail
 
 	activity    measurements
@@ -349,7 +354,8 @@ func New(cfg Config) (*Runtime, error) {
 	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.leases = epochs.LeaseRules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
 	r.limitEntryCache()
-	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit})
+	r.notices = live.NewRing()
+	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit, Listener: r.notices})
 	r.pools.calls.activity = &r.activity
 	r.activity.kinds = r.kinds
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil
@@ -368,6 +374,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.mail.startsPaused.Store(cfg.Paused)
 	r.sweeper.backlog = timers.NewBacklog(shards)
 	r.polls = live.New(live.Config{Shards: shards, Limit: cfg.FollowerLimit, Submit: r.submitPolled, Unpaced: cfg.Now != nil})
+	r.queries = r.newQueries()
 	for id := range info.Shards {
 		r.shards = append(r.shards, newShard(r, id))
 	}
@@ -518,6 +525,8 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.activity.Adapt(now.Sub(clockOrigin))
 		r.methods.Tick(now.Sub(clockOrigin))
 		r.overload.Tick()
+		r.notices.Tick(now)
+		r.queries.Tick(now)
 		r.activity.EndPoint(now, r.totals)
 		for _, s := range r.shards {
 			s.tick(now)

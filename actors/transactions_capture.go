@@ -60,11 +60,16 @@ func (k *capture) fail(i int, err error) {
 
 var errSlowStep = failure.New(failure.InvalidField, "the method has a slow handler, so it cannot be part of a transaction")
 
+var errQueryStep = failure.New(failure.InvalidField, "the method is a query method, so it cannot be part of a transaction")
+
 // ran records the result of a step's handler.
 func (k *capture) ran(i int, changed bool, err error) {
 	_, slow := err.(kind.Slow)
 	_, again := err.(kind.Rerun)
+	_, queries := err.(kind.Query)
 	switch {
+	case queries:
+		k.fail(i, errQueryStep)
 	case slow && !again:
 		k.fail(i, errSlowStep)
 	case err != nil:

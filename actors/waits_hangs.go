@@ -35,7 +35,7 @@ func (r *slowCall) admit(of *telemetry.Series) error {
 // newRun sets r.run for the next handler of a rerun, and returns the arguments for hangs.Node.Enter.
 func (r *slowCall) newRun(h hangs.Handler) (*hangs.Run, hangs.Hang) {
 	limit := hangs.AbandonAfter
-	if r.entries != nil { // the handler may be reading the store
+	if r.entries != nil || r.queries { // the handler may be reading the store
 		limit = kind.SlowLimit + slowGrace
 	}
 	run := new(hangs.Run)

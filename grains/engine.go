@@ -106,7 +106,7 @@ func (m *machine) New() kind.State { return m.absentState() }
 func (m *machine) Handlers() (all []kind.Handler) {
 	name := string(m.name)
 	for _, h := range m.handlers {
-		all = append(all, kind.Handler{Kind: name, Name: h.name, Role: kind.RoleMethod, Slow: h.slow != nil})
+		all = append(all, kind.Handler{Kind: name, Name: h.name, Role: kind.RoleMethod, Slow: h.slow != nil || h.query != nil})
 	}
 	for _, r := range m.refusals {
 		all = append(all, kind.Handler{Kind: name, Name: string(r.kind) + "/" + r.name, Role: kind.RoleRefusal})

@@ -205,7 +205,11 @@ func (ix *index) decodeValue(g *quernv1.FoundGrain, value unsafe.Pointer) error 
 		*(*string)(value) = g.GetKey()
 		return nil
 	}
-	encoded, err := ix.Type.ValueFromJSON([]byte(g.GetValue()))
+	var err error
+	encoded := g.GetBinaryValue()
+	if encoded == nil {
+		encoded, err = ix.Type.ValueFromJSON([]byte(g.GetValue()))
+	}
 	if err == nil {
 		err = ix.values.decode(encoded, value)
 	}

@@ -40,6 +40,8 @@ type handler struct {
 	// encoded runs an ordinary handler on an encoded request.
 	encoded encodedRun
 	slow    *slowCode // nil for an ordinary handler
+	// query calls the function of a query method, and is nil for all other handlers.
+	query func(s *state, q *Query, in unsafe.Pointer) (out unsafe.Pointer, err error)
 }
 
 // encodedRun runs an ordinary handler on an encoded request, and encodes the reply.

@@ -36,7 +36,7 @@ type Kind struct {
 }
 
 // Part is one element of the declaration of a kind with the state type S. Create parts with
-// [OnWrite], [OnRead], [OnRefusal], [OnAnyRefusal], [OnTask], [Resumable], [OnIndex], [Stores], [Upgrade]
+// [OnWrite], [OnRead], [OnQuery], [OnRefusal], [OnAnyRefusal], [OnTask], [Resumable], [OnIndex], [Stores], [Upgrade]
 // and [DescribeType].
 type Part[S any] struct {
 	_    [0]func(*S) // prevents comparison, so that fields can be added later; see also erase.go

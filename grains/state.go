@@ -198,7 +198,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return s.applyFanout(t, q, reply)
 	case m == nil:
 		return s.applyBuiltIn(t, request, reply)
-	case t.Message && !m.isCurrent(q):
+	case t.Message && m.query == nil && !m.isCurrent(q):
 		if err := t.Starting(m.index); err != nil { // the upgrade belongs to the handler's run
 			return false, s.divert(t, err, request, m.method, m.write, m.encoded)
 		}
@@ -208,6 +208,8 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		request = q
 	}
 	switch err := s.prepare(t, m, q); {
+	case m.query != nil && t.Ended == nil && (err == nil || errors.Is(err, kind.ErrContained)):
+		return false, m.prepareQuery(s, t, request)
 	case err != nil:
 		return false, s.divert(t, err, request, m.method, m.write, m.encoded)
 	case t.Ended != nil:

@@ -53,6 +53,10 @@ func (member) Maintain(context.Context, *quernv1.PeerServiceMaintainRequest) (*q
 	return &quernv1.PeerServiceMaintainResponse{}, nil
 }
 
+func (member) Notices(context.Context, *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {
+	return &quernv1.PeerServiceNoticesResponse{}, nil
+}
+
 func (member) Describe(context.Context, *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
 	return &quernv1.PeerServiceDescribeResponse{}, nil
 }

@@ -350,6 +350,10 @@ func (n *node) Maintain(context.Context, *quernv1.PeerServiceMaintainRequest) (*
 	return &quernv1.PeerServiceMaintainResponse{}, nil
 }
 
+func (n *node) Notices(context.Context, *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {
+	return &quernv1.PeerServiceNoticesResponse{}, nil
+}
+
 // Describe implements server.Peer.
 func (n *node) Describe(context.Context, *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
 	return &quernv1.PeerServiceDescribeResponse{}, nil

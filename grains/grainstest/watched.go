@@ -182,6 +182,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	if !t.ReadOnly && !s.of.Reads(command.GetMethod()) {
 		s.before, s.call = before, command.GetMethod()+" of "+name
 	}
+	if query, ok := t.Ended.(*watchedQuery); ok {
+		t.Ended = &query.watchedRead
+	}
 	switch ended := t.Ended.(type) {
 	case *twice:
 		t.Ended = ended.Slow
@@ -216,7 +219,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
-	if again, ok := err.(kind.Rerun); ok && t.ReadOnly {
+	if query, ok := err.(kind.Query); ok {
+		err = &watchedQuery{watchedRead{query, show(query.State())}, query}
+	} else if again, ok := err.(kind.Rerun); ok && t.ReadOnly {
 		err = &watchedRead{again, show(again.State())}
 	}
 	if err != nil {
@@ -248,6 +253,16 @@ type watchedRead struct {
 
 	before []byte
 }
+
+// watchedQuery is the watchedRead of a query method.
+type watchedQuery struct {
+	watchedRead
+
+	query kind.Query
+}
+
+// Attach implements kind.Query.
+func (q *watchedQuery) Attach(host kind.QueryHost) { q.query.Attach(host) }
 
 // twice runs a slow handler twice, each time on its own copies of the state and the request,
 // and discards the first result. Running twice simulates a power failure after the first run has

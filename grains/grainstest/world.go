@@ -163,6 +163,9 @@ func (w *World) reopen(config node.Config) error {
 // Invoke implements handles.Invoker, so that a World can be passed to grain methods and to
 // functions such as handles.NewCounter in place of a node.
 func (w *World) Invoke(ctx context.Context, op *handles.Operation) error {
+	if method := ctx.Value(kind.QueryMethodKey{}); method != nil {
+		w.tb.Errorf("the query method %s calls the world directly, so its watchers would miss changes; pass its *grains.Query as the invoker too", method)
+	}
 	return w.node.Load().InvokeThrough(w.withCaller(ctx), op, w.chain())
 }
 
@@ -203,7 +206,7 @@ func (w *World) SetTime(to time.Time) {
 }
 
 // Settle waits until the world is idle: no call can make progress, no message is in transit, and
-// nothing is due.
+// nothing is due. It also waits for the runs of watched query methods.
 func (w *World) Settle() {
 	w.tb.Helper()
 	w.Advance(0)

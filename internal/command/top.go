@@ -45,6 +45,16 @@ type topResult struct {
 	Troubled uint64 `json:"troubled_grains"`
 	// BackupLag is the lag of the continuous backup in seconds, if there is one.
 	BackupLag *float64 `json:"backup_lag,omitempty"`
+	// Queries has an element for each node at which query methods are watched.
+	Queries []topQueries `json:"queries,omitempty"`
+}
+
+type topQueries struct {
+	Node    string  `json:"node"`
+	Windows uint64  `json:"windows"`
+	Runs    float64 `json:"runs_per_second"`
+	// Oldest is the time in seconds for which the oldest due run has waited.
+	Oldest float64 `json:"oldest"`
 }
 
 type topFinding struct {
@@ -112,6 +122,9 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 	}
 	for _, n := range a.GetNodes() {
 		r.Operations += n.GetOperations()
+		if q := n.GetQueries(); q != nil {
+			r.Queries = append(r.Queries, topQueries{n.GetNode(), q.GetWindows(), q.GetRuns(), q.GetOldest()})
+		}
 		r.Nodes = append(r.Nodes, topNode{n.GetNode(), n.GetOperations(), n.GetMedian(), n.GetSlowest(), n.GetWaiting(), n.GetGrains()})
 	}
 	hot := a.GetHot()
@@ -247,6 +260,12 @@ func (r topResult) write(w io.Writer, rows int) {
 	for i, n := range r.Nodes[:min(len(r.Nodes), rows)] {
 		of := r.Status.Nodes[i]
 		fmt.Fprintf(t, "%s\t%s\t%d\t%s\t%s\t%d\t%d\n", printable(n.Node), of.State, of.Shards, rate(n.Operations), seconds(n.Slowest), n.Waiting, n.Grains)
+	}
+	if len(r.Queries) > 0 {
+		fmt.Fprintln(t, "\nLIVE QUERIES ON\tWINDOWS\tRUNS PER SECOND\tOLDEST DUE RUN")
+	}
+	for _, q := range r.Queries[:min(len(r.Queries), rows)] {
+		fmt.Fprintf(t, "%s\t%d\t%s\t%s\n", printable(q.Node), q.Windows, rate(q.Runs), seconds(q.Oldest))
 	}
 	if len(r.Hot) > 0 {
 		fmt.Fprintln(t, "\nHOT KEY\tKIND\tPER SECOND\tNODE")

@@ -258,7 +258,7 @@ func (b *bindings) add(outer *ast.CallExpr, names storedNames, paths map[string]
 		return
 	}
 	switch name := names[subject]; function {
-	case "OnWrite", "OnRead":
+	case "OnWrite", "OnRead", "OnQuery":
 		b.reaches[name] = strings.Count(names[codeOf+subject], ").Reaches(")
 		if _, seen := b.public[name]; !seen {
 			b.public[name] = call == outer

@@ -84,7 +84,11 @@ func (e *emitter) binding(k *kind, m *method) string {
 			return fmt.Sprintf("OnRefusal(%s, %s)", e.expression(mark, mark.arguments[0]), e.adapter(k, m))
 		}
 	default:
-		call := fmt.Sprintf("On%s(%sMethods.%s, %s)", declarers[m.role].function, k.goName, m.goName, e.adapter(k, m))
+		binder := declarers[m.role].function
+		if m.turn == "Query" {
+			binder = "Query"
+		}
+		call := fmt.Sprintf("On%s(%sMethods.%s, %s)", binder, k.goName, m.goName, e.adapter(k, m))
 		if m.isInternal() {
 			call += ".Internal()"
 		}

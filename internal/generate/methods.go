@@ -28,7 +28,7 @@ const (
 )
 
 // turnRoles maps the types of package grains to the roles of the methods that take them.
-var turnRoles = map[string]role{"Turn": roleWrite, "SlowTurn": roleSlow, "View": roleRead, "TaskTurn": roleTask}
+var turnRoles = map[string]role{"Turn": roleWrite, "SlowTurn": roleSlow, "View": roleRead, "Query": roleRead, "TaskTurn": roleTask}
 
 // A method is a method of a kind's struct for which code is generated. Its signature is:
 //

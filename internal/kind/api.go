@@ -68,6 +68,7 @@ type TypeDescription struct {
 type Signature struct {
 	Name, Description     string
 	Write, Slow, Internal bool
+	Query                 bool // see [Query]
 	// Request and Reply are either plain Go types or pointers to protobuf messages.
 	Request, Reply reflect.Type
 	// Refusals is empty if the method does not declare its refusals.

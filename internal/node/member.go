@@ -129,6 +129,7 @@ func (m *member) configure(cfg *actors.Config) {
 	cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 		return m.router.ReadAtOwner(ctx, in)
 	}
+	cfg.OtherNodes = m.noticeSources
 	cfg.OnEpoch = func(shard uint32, epoch uint64) { m.controller.Load().EpochBumped(shard, epoch) }
 	cfg.OnFenced = func(shard uint32, epoch, known uint64) { m.controller.Load().Fenced(shard, epoch, known) }
 }

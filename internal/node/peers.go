@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/cluster/routing"
@@ -107,6 +108,25 @@ func (b memberBackend) PauseShards(ctx context.Context, in *quernv1.PeerServiceP
 // Read implements server.Peer.
 func (b memberBackend) Read(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 	return b.member.node.runtime.ReadOwned(ctx, in)
+}
+
+// Notices implements server.Peer.
+func (b memberBackend) Notices(ctx context.Context, in *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {
+	return b.member.node.runtime.Notices(ctx, in)
+}
+
+// noticeSources implements actors.Config.OtherNodes.
+func (m *member) noticeSources() map[string]actors.FetchNotices {
+	others := make(map[string]actors.FetchNotices)
+	for _, other := range m.seen().Members {
+		if other.Incarnation == m.node.incarnation {
+			continue
+		}
+		others[string(other.Incarnation[:])] = func(ctx context.Context, in *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {
+			return m.router.Notices(ctx, other.Name, other.Addr, in)
+		}
+	}
+	return others
 }
 
 // Deliver implements server.Peer.

@@ -121,7 +121,7 @@ func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) 
 		}
 		before := deliveries
 		if deliveries = s.runtime.Parcels(); deliveries == before {
-			return next, nil
+			return next, s.runtime.SettleQueries(ctx)
 		}
 	}
 }
@@ -161,6 +161,11 @@ func (d *simulatedDisk) ScanKeys(
 	ctx context.Context, shards []uint32, ranges []storage.KeyRange, found func(inRange int, key []byte),
 ) error {
 	return storage.ScanKeys(ctx, d.Store, shards, ranges, found)
+}
+
+// Isolate implements storage.Isolator.
+func (d *simulatedDisk) Isolate(ctx context.Context, read func(context.Context) error) error {
+	return storage.Isolate(ctx, d.Store, read)
 }
 
 // Close implements storage.Store. The disk stays usable for the next node.

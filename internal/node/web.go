@@ -100,6 +100,12 @@ func (w *web) addMembers(r kind.Route, asks []*kind.Ask) error {
 	if err := w.checkServed(r.Ask.Kind, r.Ask.Method, ""); err != nil {
 		return fmt.Errorf("the rule at %s: %w", r.Ask.Site, err)
 	}
+	for _, api := range w.apis {
+		isQuery := func(m kind.Signature) bool { return m.Query && m.Name == r.Ask.Method }
+		if api.Name == w.node.currentName(r.Ask.Kind) && slices.ContainsFunc(api.Methods, isQuery) {
+			return fmt.Errorf("the rule at %s asks the query method %s/%s; a rule needs a method that takes a *grains.View", r.Ask.Site, r.Ask.Kind, r.Ask.Method)
+		}
+	}
 	if r.Ask.AdmitsZero() {
 		return fmt.Errorf("the rule at %s admits the zero reply of %s/%s, which a stranger may get; "+
 			"make the zero value mean no access", r.Ask.Site, r.Ask.Kind, r.Ask.Method)

@@ -175,12 +175,15 @@ func (k *Committer) write(ctx context.Context) ([]storage.Verdict, time.Duration
 	}
 	k.lanes.records.Add(uint64(records))
 
+	defer clear(k.batches)
+	if l := k.lanes.cfg.Listener; l != nil {
+		defer l.End(l.Begin(), k.batches)
+	}
 	began := time.Now()
 	verdicts := k.lanes.cfg.Store.Commit(ctx, k.batches)
 	took := time.Since(began)
 	k.lanes.cfg.Observe(took, len(k.group))
 	retryShrinking(ctx, k.lanes.cfg.Store, k.batches, verdicts)
-	clear(k.batches)
 	return verdicts, took
 }
 

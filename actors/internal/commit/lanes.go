@@ -19,6 +19,16 @@ type Config struct {
 	// Observe is called after each call of the store, with its duration and the size of its group. Each
 	// lane calls it on its own goroutine.
 	Observe func(took time.Duration, shards int)
+	// Listener may be nil.
+	Listener Listener
+}
+
+// A Listener is told about every write to the store. Its methods may be called concurrently.
+type Listener interface {
+	// Begin is called before a reader can see any record of a group, and returns the argument for End.
+	Begin() uint64
+	// End is called when the store has given its verdicts, and before any source gets one.
+	End(number uint64, batches []storage.Batch)
 }
 
 // Lanes has a committer for each lane of the store, so that a server that is slow or down delays only the

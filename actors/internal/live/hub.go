@@ -39,6 +39,7 @@ type Config struct {
 type Hub struct {
 	cfg      Config
 	tables   []Table
+	queries  *Queries // may be nil
 	full     *failure.Error
 	settling sync.WaitGroup // the goroutines that pass replies to polls
 
@@ -93,10 +94,18 @@ func (h *Hub) Close(err error) {
 	for i := range h.tables {
 		h.tables[i].close(err)
 	}
+	if h.queries != nil {
+		h.queries.close()
+	}
 }
 
 // Wait waits for the goroutines of a hub that has been closed.
-func (h *Hub) Wait() { h.settling.Wait() }
+func (h *Hub) Wait() {
+	h.settling.Wait()
+	if h.queries != nil {
+		h.queries.goroutines.Wait()
+	}
+}
 
 // Stats holds the figures of a Hub.
 type Stats struct {

@@ -49,13 +49,16 @@ type budget struct {
 
 // charge takes an amount from a topic's budget.
 func (tb *Table) charge(t *topic, cost time.Duration) {
-	if tb.hub.cfg.Unpaced {
-		return
+	if !tb.hub.cfg.Unpaced {
+		t.budget.spend(cost)
 	}
-	if now := time.Now(); t.budget.repaid.Before(now) {
-		t.budget.repaid = now
+}
+
+func (b *budget) spend(cost time.Duration) {
+	if now := time.Now(); b.repaid.Before(now) {
+		b.repaid = now
 	}
-	t.budget.repaid = t.budget.repaid.Add(cost)
+	b.repaid = b.repaid.Add(cost)
 }
 
 // schedule adds a topic to Table.ready if the topic has a query that is due and may start a read.

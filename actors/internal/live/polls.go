@@ -93,6 +93,7 @@ type Poll struct {
 	out     *quernv1.GrainServicePollResponse
 	done    op.Completer
 	timeout *time.Timer
+	visitor *visitor // nil unless the method is a query method
 	weight  int32
 	expired bool // the poll was stale when its time ran out, and ends with its next read
 }
@@ -117,6 +118,9 @@ func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServi
 	}
 	p := &Poll{table: tb, version: in.GetVersion(), digest: in.GetDigest(), info: info, out: out, done: done, weight: weight}
 	p.link.init(p)
+	if qs := tb.hub.queries; qs.has(kind, in.GetMethod()) {
+		p.visitor = qs.arrive(roomKey{kind, in.GetKey(), in.GetMethod()}, info.UserName(), len(p.digest) > 0)
+	}
 	wait := time.Duration(in.GetWaitMs()) * time.Millisecond
 	if wait == 0 || wait > maxWait {
 		wait = maxWait
@@ -188,6 +192,9 @@ func (p *Poll) remove() {
 func (p *Poll) complete(epoch uint64, err error) {
 	if p.timeout != nil {
 		p.timeout.Stop()
+	}
+	if p.visitor != nil {
+		p.table.hub.queries.depart(p.visitor)
 	}
 	p.table.hub.weight.Add(-int64(p.weight))
 	p.table.hub.waiting.Add(-1)

@@ -21,6 +21,13 @@ type Read struct {
 	// observed is set if the query is shared and the handler has read the caller or the metadata.
 	observed atomic.Bool
 
+	// These fields are only for a query method, whose read waits in Queries instead of counting toward a load.
+	queries *Queries
+	began   time.Time
+	resumed bool // the first poll already has a reply
+	// repeatAfter, if not 0, is the pause after which a failed read starts again.
+	repeatAfter atomic.Int64
+
 	// The table's mutex protects the fields below.
 	table   *Table
 	query   *query
@@ -36,8 +43,16 @@ func (tb *Table) startReads() {
 	for tb.closed == nil && tb.load.below(shardQueued, shardReads) && !tb.ready.alone() {
 		t := tb.ready.first()
 		t.link.leave()
-		if !t.due.alone() {
-			started = append(started, tb.newRead(t.due.first()))
+		if t.due.alone() {
+			continue
+		}
+		r := tb.newRead(t.due.first())
+		if qs := tb.hub.queries; qs.has(t.kind, r.query.method) {
+			r.queries = qs
+			qs.busy.Add(1)
+			tb.hub.settling.Go(r.handOver)
+		} else {
+			started = append(started, r)
 		}
 	}
 	tb.mu.Unlock()
@@ -45,6 +60,32 @@ func (tb *Table) startReads() {
 		tb.hub.reads.Add(1)
 		tb.hub.cfg.Submit(tb.shard, r)
 	}
+}
+
+// handOver moves the read of a query method to its own queue, where it delays no other watcher or follower of the shard.
+func (r *Read) handOver() {
+	tb := r.table
+	r.began = time.Now()
+	tb.mu.Lock()
+	r.leaveLoad()
+	tb.schedule(r.query.topic)
+	tb.startReads()
+	r.queries.enqueue(r)
+}
+
+// submit starts the read of a query method, unless all its polls have ended meanwhile.
+func (r *Read) submit() {
+	tb := r.table
+	tb.mu.Lock()
+	unwanted := r.polls.alone()
+	r.version = r.query.topic.version // the read also covers the changes that were made while it waited
+	tb.mu.Unlock()
+	if unwanted {
+		r.Completed(0, errRunEnded)
+		return
+	}
+	tb.hub.reads.Add(1)
+	tb.hub.cfg.Submit(tb.shard, r)
 }
 
 // newRead returns a read for the stale polls of a query.
@@ -63,6 +104,7 @@ func (tb *Table) newRead(q *query) *Read {
 	r.polls.takeAll(&q.stale)
 	if p := r.polls.first(); p != nil {
 		r.Info = p.info
+		r.resumed = len(p.digest) > 0
 		if q.shared {
 			r.Info = p.info.Observing(&r.observed)
 		}
@@ -93,6 +135,12 @@ func (r *Read) leaveQueue() {
 	}
 }
 
+func (r *Read) leaveLoad() {
+	r.leaveQueue()
+	r.query.topic.load.add(0, -1)
+	r.table.load.add(0, -1)
+}
+
 // Completed implements op.Completer. It usually runs in the shard's turn, so it leaves the polls to
 // another goroutine.
 func (r *Read) Completed(epoch uint64, err error) {
@@ -116,6 +164,13 @@ func (r *Read) settle(epoch uint64, err error) {
 	digest := handles.PollDigest(reply)
 	answered, total := make([]*Poll, 0, settleBatch), 0
 	personal := r.observed.Load()
+	if pause := r.repeatAfter.Swap(0); pause != 0 && err != nil && !personal {
+		r.queries.repeat(r, time.Duration(pause))
+		return
+	}
+	if r.queries != nil {
+		defer func() { r.queries.ended(total) }()
+	}
 	for last := false; !last; answered = answered[:0] {
 		tb.mu.Lock()
 		if t := q.topic; personal && !slices.Contains(t.personal, q.method) {
@@ -156,10 +211,10 @@ func (r *Read) settle(epoch uint64, err error) {
 // end makes room for further reads after the given number of polls has been answered.
 func (r *Read) end(answered int) {
 	tb, q := r.table, r.query
-	r.leaveQueue()
+	if r.queries == nil {
+		r.leaveLoad()
+	}
 	q.read = nil
-	q.topic.load.add(0, -1)
-	tb.load.add(0, -1)
 	tb.charge(q.topic, repliesCost(answered))
 	tb.place(q)
 	tb.schedule(q.topic)

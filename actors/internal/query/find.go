@@ -29,6 +29,8 @@ type query struct {
 	shards  []uint32
 	// prefix is common to the keys of the entries. from and to bound the keys that are still to be read.
 	prefix, from, to []byte
+	// held, if not nil, receives the key and the shard of each grain that was read with an undecided hold.
+	held map[string]uint32
 }
 
 // Find returns a page of the grains that match a request, whose limit must be positive. If the error is
@@ -38,46 +40,100 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	if err != nil {
 		return nil, false, err
 	}
-	out, building, err := s.find(ctx, q)
+	var hits []*hit
+	var next []byte
+	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
+		hits, next, building, err = s.findPage(ctx, *q)
+		return err
+	})
 	if err != nil { // an outdated marker may be the cause
 		s.memoOf(k.Name()).forgetMarkers()
+		return nil, building, err
 	}
-	return out, building, err
+	out, err := s.respond(ctx, q, hits, next)
+	return out, false, err
 }
 
-func (s *Scanner) find(ctx context.Context, q *query) (_ *quernv1.KeyServiceFindResponse, building bool, err error) {
+// pageScans limits the calls of findSome for one page, whose conditions may exclude nearly all entries.
+const pageScans = 256
+
+// findPage is like findSome. With a snapshot, it continues until the page is full, because the caller's next request
+// would get another snapshot.
+func (s *Scanner) findPage(ctx context.Context, rest query) (hits []*hit, next []byte, building bool, err error) {
+	limit := int(rest.GetLimit())
+	for range pageScans {
+		var some []*hit
+		some, next, building, err = s.findSome(ctx, &rest, limit-len(hits))
+		if err != nil {
+			return nil, nil, building, err
+		}
+		hits = append(hits, some...)
+		if next == nil || len(hits) == limit || !isolated(ctx) || sizeOfHits(hits) >= hitBytes {
+			break
+		}
+		rest.skipPast(next)
+	}
+	for size := sizeOfHits(hits); len(hits) > 1; { // only the last hit may exceed hitBytes
+		size -= sizeOfHits(hits[len(hits)-1:])
+		if size < hitBytes {
+			break
+		}
+		hits = hits[:len(hits)-1]
+		next = hits[len(hits)-1].position
+	}
+	return hits, next, false, nil
+}
+
+func sizeOfHits(hits []*hit) (size int) {
+	for _, h := range hits {
+		size += len(h.position) + len(h.state)
+	}
+	return size
+}
+
+// findSome scans each shard once, and returns at most limit matches with their stored states. next is the position
+// after which the query continues, or nil.
+func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, next []byte, building bool, err error) {
 	k := q.kind
 	var complete completeness
 	if q.index.Name != "" {
 		if complete, building, err = s.requireComplete(ctx, k.Name(), q.shards, q.index); err != nil {
-			return nil, building, err
+			return nil, nil, building, err
 		}
 	}
 	hits, next, err := s.findHits(ctx, q)
 	if err != nil {
-		return nil, false, err
+		return nil, nil, false, err
 	}
 	after := make(markers, s.Shards)
-	read, err := s.readHits(ctx, k.Name(), hits[:min(len(hits), int(q.GetLimit()))], complete.shards, after)
+	read, err := s.readHits(ctx, k.Name(), hits[:min(len(hits), limit)], complete.shards, after)
 	if err != nil {
-		return nil, false, err
+		return nil, nil, false, err
 	}
 	if len(read) < len(hits) {
 		next = read[len(read)-1].position
 	}
 	if err := complete.confirm(after); err != nil {
-		return nil, true, err
+		return nil, nil, true, err
 	}
-	read = slices.DeleteFunc(read, q.outdated)
+	for _, h := range read {
+		if q.held != nil && h.envelope.Hold != nil {
+			q.held[h.key] = h.shard
+		}
+	}
+	return slices.DeleteFunc(read, q.outdated), next, false, nil
+}
+
+// respond is like query.response for hits that have their stored states.
+func (s *Scanner) respond(ctx context.Context, q *query, hits []*hit, next []byte) (*quernv1.KeyServiceFindResponse, error) {
 	if q.GetKeysOnly() {
-		for _, h := range read {
+		for _, h := range hits {
 			h.state = nil
 		}
-	} else if err := s.present(ctx, k, read, q.GetBinary()); err != nil {
-		return nil, false, err
+	} else if err := s.present(ctx, q.kind, hits, q.GetBinary()); err != nil {
+		return nil, err
 	}
-	out, err := q.response(read, next)
-	return out, false, err
+	return q.response(hits, next)
 }
 
 func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_ *query, err error) {
@@ -199,12 +255,26 @@ func (q *query) skipToCursor() error {
 		return failure.New(failure.InvalidCursor, "the cursor belongs to another store; pass an empty cursor to start at the beginning")
 	case q.endsBefore(slices.Concat(q.prefix, position)):
 		return failure.New(failure.InvalidCursor, "the cursor lies beyond the range, so it belongs to a query for other values; pass an empty cursor to start at the beginning")
-	case q.GetBackward():
+	}
+	q.skipPast(position)
+	return nil
+}
+
+// skipPast narrows the range to the keys that follow a position.
+func (q *query) skipPast(position []byte) {
+	if q.GetBackward() {
 		q.endAt(slices.Concat(q.prefix, position))
-	default:
+	} else {
 		q.startAt(slices.Concat(q.prefix, position, []byte{0}))
 	}
-	return nil
+}
+
+// order compares two positions in the query's direction.
+func (q *query) order(a, b []byte) int {
+	if q.GetBackward() {
+		return bytes.Compare(b, a)
+	}
+	return bytes.Compare(a, b)
 }
 
 // cursorAt returns the cursor that continues after a position.
@@ -244,17 +314,13 @@ func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, end []by
 	if err != nil {
 		return nil, nil, err
 	}
-	order := bytes.Compare
-	if q.GetBackward() {
-		order = func(a, b []byte) int { return bytes.Compare(b, a) }
-	}
 	for _, some := range found {
-		if len(some) == limit && (end == nil || order(some[limit-1].position, end) < 0) {
+		if len(some) == limit && (end == nil || q.order(some[limit-1].position, end) < 0) {
 			end = some[limit-1].position
 		}
 	}
 	for _, some := range found {
-		for i := 0; i < len(some) && (end == nil || order(some[i].position, end) <= 0); i++ {
+		for i := 0; i < len(some) && (end == nil || q.order(some[i].position, end) <= 0); i++ {
 			h := &some[i]
 			matches, err := q.where.Match(h.position)
 			if err != nil {
@@ -266,7 +332,7 @@ func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, end []by
 			}
 		}
 	}
-	slices.SortFunc(hits, func(a, b *hit) int { return order(a.position, b.position) })
+	slices.SortFunc(hits, func(a, b *hit) int { return q.order(a.position, b.position) })
 	return hits, end, nil
 }
 

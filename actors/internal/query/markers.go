@@ -94,7 +94,11 @@ func (s *Scanner) requireComplete(
 	ctx context.Context, name string, shards []uint32, indexes ...kind.Index,
 ) (c completeness, building bool, err error) {
 	memo := s.memoOf(name)
-	c = completeness{name: name, indexes: indexes, before: memo.lastMarkers(), shards: shards}
+	known, ok := ctx.Value(markersKey{}).(markers)
+	if !ok {
+		known = memo.lastMarkers()
+	}
+	c = completeness{name: name, indexes: indexes, before: known, shards: shards}
 	if slices.ContainsFunc(indexes, func(index kind.Index) bool { return !c.before.complete(index, shards) }) {
 		if c.before, err = s.readMarkers(ctx, name, shards); err != nil {
 			return c, false, err

@@ -46,6 +46,7 @@ type Tally struct {
 	held map[string]bool
 	// examined counts the entries that have been scanned or merged.
 	examined int64
+	split    *split // usually nil
 }
 
 // group is the total of the entries that agree in the fields to group by. Its sum has 128 bits, so that only the
@@ -163,15 +164,19 @@ func (t *Tally) add(position []byte) error {
 			return err
 		}
 	}
+	g := t.last
+	if t.split != nil {
+		g = t.split.groupOf(t.criteria.Key(), g)
+	}
 	switch {
 	case t.summed < 0:
-		t.last.count++
+		g.count++
 	case t.unsigned:
 		n, _, _ := kind.CutKeyUint(t.criteria.Field(t.summed))
-		t.last.add(1, 0, n)
+		g.add(1, 0, n)
 	default:
 		n, _, _ := kind.CutKeyInt(t.criteria.Field(t.summed))
-		t.last.add(1, n>>63, uint64(n))
+		g.add(1, n>>63, uint64(n))
 	}
 	return nil
 }
@@ -288,7 +293,11 @@ func (t *Tally) Merge(part *quernv1.PartialTotal) error {
 		if err := t.selectGroup(g.GetValue()); err != nil {
 			return err
 		}
-		t.last.add(g.GetCount(), g.GetSumHigh(), g.GetSumLow())
+		sum := t.last
+		if t.split != nil {
+			sum = t.split.groupIn(part.GetShards()[0], sum)
+		}
+		sum.add(g.GetCount(), g.GetSumHigh(), g.GetSumLow())
 		t.examined += g.GetCount()
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 )
 
 // totalParts is the number of parts in which a total reads the shards of a store. Other reads can pass between the
-// parts, and a store keeps its snapshots only for one part.
+// parts.
 const totalParts = 16
 
 // tallier is a storage.Reader that adds up the entries where they are stored.
@@ -23,32 +23,45 @@ type tallier interface {
 func (s *Scanner) Total(
 	ctx context.Context, k kind.Indexer, in *quernv1.KeyServiceTotalRequest,
 ) (_ *quernv1.KeyServiceTotalResponse, building bool, _ error) {
-	if in.GetIndex() == "" {
-		return nil, false, failure.New(failure.InvalidField, "a total needs an index; %s has %s", in.GetKind(), indexNames(k))
-	}
-	index, shards, err := s.sourceOf(k, in)
+	t, index, shards, err := s.newTotal(k, in)
 	if err != nil {
 		return nil, false, err
 	}
-	t, err := NewTally(k.Name(), index, in)
-	if err != nil {
-		return nil, false, err
-	}
-	building, err = s.total(ctx, k.Name(), index, shards, t)
+	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
+		building, err = s.total(ctx, k.Name(), index, shards, t)
+		return err
+	})
 	if err != nil { // an outdated marker may be the cause
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err
 	}
-	if checker, ok := k.(kind.SumChecker); ok && in.GetSum() != "" {
-		if err := checker.CheckSum(s.Log, index.Name); err != nil {
-			return nil, false, err
-		}
-	}
-	totals, err := t.Totals()
+	totals, err := s.totalsOf(k, t)
 	if err != nil {
 		return nil, false, err
 	}
 	return &quernv1.KeyServiceTotalResponse{Totals: totals}, false, nil
+}
+
+// newTotal returns an empty tally for a request, and the index and the shards to read.
+func (s *Scanner) newTotal(k kind.Indexer, in *quernv1.KeyServiceTotalRequest) (t *Tally, index kind.Index, shards []uint32, err error) {
+	if in.GetIndex() == "" {
+		return nil, index, nil, failure.New(failure.InvalidField, "a total needs an index; %s has %s", in.GetKind(), indexNames(k))
+	}
+	index, shards, err = s.sourceOf(k, in)
+	if err == nil {
+		t, err = NewTally(k.Name(), index, in)
+	}
+	return t, index, shards, err
+}
+
+// totalsOf returns the result of a complete tally.
+func (s *Scanner) totalsOf(k kind.Indexer, t *Tally) ([]*quernv1.IndexTotal, error) {
+	if checker, ok := k.(kind.SumChecker); ok && t.request.GetSum() != "" {
+		if err := checker.CheckSum(s.Log, t.request.GetIndex()); err != nil {
+			return nil, err
+		}
+	}
+	return t.Totals()
 }
 
 func (s *Scanner) total(
@@ -58,7 +71,11 @@ func (s *Scanner) total(
 	if err != nil {
 		return building, err
 	}
-	for part := range slices.Chunk(shards, max(1, s.Shards/totalParts)) {
+	size := max(1, s.Shards/totalParts)
+	if _, scattered := s.Records.(tallier); scattered && t.split != nil { // an owner adds up all shards of a request
+		size = 1
+	}
+	for part := range slices.Chunk(shards, size) {
 		if err := s.tallyPart(ctx, t, part); err != nil {
 			return false, err
 		}
@@ -88,6 +105,9 @@ func (s *Scanner) addHeld(ctx context.Context, name string, t *Tally) error {
 		for _, h := range read {
 			if err := t.AddGrain(h.key, h.envelope.Entries); err != nil {
 				return err
+			}
+			if t.split != nil && h.envelope.Hold != nil {
+				t.split.held[h.shard] = true
 			}
 			*h = hit{} // releases the state
 		}

@@ -703,6 +703,9 @@ var (
 	PurgeNotRepeated = &Condition{
 		Remedy: "Run the version of the program that has stored the grain.",
 	}
+	QueryMethodWaits = &Condition{
+		Remedy: "Remove the cause that the error names. Until then, the watchers keep their last reply.",
+	}
 	QueryVersionUnknown = &Condition{
 		Remedy: "Build the program with this release of Quern. Declare the kind in it, or give its state type the method QuernVersion.",
 	}

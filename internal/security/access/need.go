@@ -137,6 +137,7 @@ var needs = map[string]*Need{
 	quernv1.PeerService_Copy_FullMethodName:        {verb: anything},
 	quernv1.PeerService_Describe_FullMethodName:    {verb: anything},
 	quernv1.PeerService_Read_FullMethodName:        {verb: anything},
+	quernv1.PeerService_Notices_FullMethodName:     {verb: anything},
 	quernv1.PeerService_Maintain_FullMethodName:    {verb: anything},
 	quernv1.PeerService_PauseShards_FullMethodName: {verb: anything},
 }

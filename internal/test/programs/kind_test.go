@@ -81,6 +81,8 @@ func declare[S stateType, V valueType](in *interpreter, r *release[S, V]) *grain
 	p := performer[S, V]{in, r}
 	parts := []grains.Part[S]{
 		grains.OnRead(read, p.onRead),
+		grains.OnRead(rows, p.onRows),
+		grains.OnQuery(view, p.onView),
 		grains.OnWrite(writes[spec.Write], p.onWrite),
 		grains.OnWrite(writes[spec.Internal], p.onWrite).Internal(),
 		grains.OnWrite(writes[spec.Slow], p.onSlowWrite),

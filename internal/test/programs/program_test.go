@@ -24,6 +24,8 @@ type setup struct {
 	cramped bool
 	// lanes lets each shard commit by itself, as if it had a database server of its own.
 	lanes bool
+	// watched has query methods watched throughout the program.
+	watched bool
 	// joints lets the store write joints, so that a transaction within a node and a lane needs no holds.
 	joints bool
 	// timeless leaves the nodes their own clock, which cannot jump. With the test's clock, a node that has one shard
@@ -80,6 +82,9 @@ func (s setup) String() string {
 	text := fmt.Sprintf("%d nodes, %d shards", s.nodes, s.shards)
 	if s.cramped {
 		text += ", cramped"
+	}
+	if s.watched {
+		text += ", watched"
 	}
 	if s.lanes {
 		text += ", lanes"

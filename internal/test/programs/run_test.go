@@ -44,6 +44,8 @@ type runner struct {
 	// follower has a token while no query is using the follower.
 	follower chan *follower
 	reached  coverage
+	// watched has the latest reply of each view. It is nil unless the program is watched.
+	watched []atomic.Value
 
 	// moveFailed is set if a shard has not moved in time during the command.
 	moveFailed bool
@@ -117,6 +119,12 @@ func (r *runner) run(p *program) error {
 	}
 	if err := r.awaitIdle(); err != nil {
 		return err
+	}
+	if p.watched {
+		r.watched = make([]atomic.Value, len(views))
+		for i := range views {
+			r.goroutines.Go(func() { r.watch(i) })
+		}
 	}
 	for i, c := range p.commands {
 		r.log.Info("command", slog.Int("number", i+1), slog.Any("text", c))
@@ -234,6 +242,9 @@ func (r *runner) observe() error {
 	}
 	for _, source := range []spec.Source{spec.All, spec.Scan, spec.Changes} {
 		r.query(spec.Query{Source: source}, true)
+	}
+	if r.watched != nil {
+		r.compareViews()
 	}
 	// Reads and queries change nothing, so a shard that has moved meanwhile is the only news.
 	if raised, _ := r.store().takeNews(); raised {

@@ -92,6 +92,7 @@ func (s *store) connect(p *process, of setup) storage.Store {
 	c := faultstore.Witness{Store: faultstore.WrapAs(s.records, true)}
 	c.KeepOpen()
 	c.OfferJoints(of.joints)
+	c.OfferSnapshots(!of.lanes)
 	c.OnCommit(func(commit faultstore.Commit) []storage.Verdict { return s.commit(p, commit) })
 	c.OnRaise(func(raise faultstore.Raise) ([]storage.Raised, error) {
 		s.mu.Lock()

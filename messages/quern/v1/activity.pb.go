@@ -319,8 +319,10 @@ type NodeActivity struct {
 	// The number of shards whose stored messages are not yet included in these counts.
 	UncountedShards uint32            `protobuf:"varint,19,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
 	Methods         []*MethodActivity `protobuf:"bytes,20,rep,name=methods,proto3" json:"methods,omitempty"`
-	unknownFields   protoimpl.UnknownFields
-	sizeCache       protoimpl.SizeCache
+	// Absent unless query methods are being watched.
+	Queries       *QueryActivity `protobuf:"bytes,21,opt,name=queries,proto3" json:"queries,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *NodeActivity) Reset() {
@@ -493,6 +495,85 @@ func (x *NodeActivity) GetMethods() []*MethodActivity {
 	return nil
 }
 
+func (x *NodeActivity) GetQueries() *QueryActivity {
+	if x != nil {
+		return x.Queries
+	}
+	return nil
+}
+
+// QueryActivity describes the watched query methods of a node.
+type QueryActivity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The number of pages, totals and grains that are kept current, and their estimated memory.
+	Windows uint64 `protobuf:"varint,1,opt,name=windows,proto3" json:"windows,omitempty"`
+	Bytes   uint64 `protobuf:"varint,2,opt,name=bytes,proto3" json:"bytes,omitempty"`
+	// Runs of handlers per second.
+	Runs float64 `protobuf:"fixed64,3,opt,name=runs,proto3" json:"runs,omitempty"`
+	// How long the oldest run that is due has waited, in seconds.
+	Oldest        float64 `protobuf:"fixed64,4,opt,name=oldest,proto3" json:"oldest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *QueryActivity) Reset() {
+	*x = QueryActivity{}
+	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *QueryActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*QueryActivity) ProtoMessage() {}
+
+func (x *QueryActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use QueryActivity.ProtoReflect.Descriptor instead.
+func (*QueryActivity) Descriptor() ([]byte, []int) {
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *QueryActivity) GetWindows() uint64 {
+	if x != nil {
+		return x.Windows
+	}
+	return 0
+}
+
+func (x *QueryActivity) GetBytes() uint64 {
+	if x != nil {
+		return x.Bytes
+	}
+	return 0
+}
+
+func (x *QueryActivity) GetRuns() float64 {
+	if x != nil {
+		return x.Runs
+	}
+	return 0
+}
+
+func (x *QueryActivity) GetOldest() float64 {
+	if x != nil {
+		return x.Oldest
+	}
+	return 0
+}
+
 // MethodActivity describes the runs of one method or task that have the same source. Rates and
 // times cover the last 30 to 60 seconds. Counts and rates are exact, and times are sampled.
 type MethodActivity struct {
@@ -527,7 +608,7 @@ type MethodActivity struct {
 
 func (x *MethodActivity) Reset() {
 	*x = MethodActivity{}
-	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	mi := &file_quern_v1_activity_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -539,7 +620,7 @@ func (x *MethodActivity) String() string {
 func (*MethodActivity) ProtoMessage() {}
 
 func (x *MethodActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	mi := &file_quern_v1_activity_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -552,7 +633,7 @@ func (x *MethodActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodActivity.ProtoReflect.Descriptor instead.
 func (*MethodActivity) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *MethodActivity) GetKind() string {
@@ -662,7 +743,7 @@ type Latency struct {
 
 func (x *Latency) Reset() {
 	*x = Latency{}
-	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	mi := &file_quern_v1_activity_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -674,7 +755,7 @@ func (x *Latency) String() string {
 func (*Latency) ProtoMessage() {}
 
 func (x *Latency) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	mi := &file_quern_v1_activity_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -687,7 +768,7 @@ func (x *Latency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Latency.ProtoReflect.Descriptor instead.
 func (*Latency) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Latency) GetMedian() float64 {
@@ -732,7 +813,7 @@ type KeyActivity struct {
 
 func (x *KeyActivity) Reset() {
 	*x = KeyActivity{}
-	mi := &file_quern_v1_activity_proto_msgTypes[6]
+	mi := &file_quern_v1_activity_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -744,7 +825,7 @@ func (x *KeyActivity) String() string {
 func (*KeyActivity) ProtoMessage() {}
 
 func (x *KeyActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[6]
+	mi := &file_quern_v1_activity_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -757,7 +838,7 @@ func (x *KeyActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyActivity.ProtoReflect.Descriptor instead.
 func (*KeyActivity) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *KeyActivity) GetKind() string {
@@ -807,7 +888,7 @@ type KeyWaits struct {
 
 func (x *KeyWaits) Reset() {
 	*x = KeyWaits{}
-	mi := &file_quern_v1_activity_proto_msgTypes[7]
+	mi := &file_quern_v1_activity_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +900,7 @@ func (x *KeyWaits) String() string {
 func (*KeyWaits) ProtoMessage() {}
 
 func (x *KeyWaits) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[7]
+	mi := &file_quern_v1_activity_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +913,7 @@ func (x *KeyWaits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyWaits.ProtoReflect.Descriptor instead.
 func (*KeyWaits) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KeyWaits) GetKind() string {
@@ -903,7 +984,7 @@ type MessageTrouble struct {
 
 func (x *MessageTrouble) Reset() {
 	*x = MessageTrouble{}
-	mi := &file_quern_v1_activity_proto_msgTypes[8]
+	mi := &file_quern_v1_activity_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -915,7 +996,7 @@ func (x *MessageTrouble) String() string {
 func (*MessageTrouble) ProtoMessage() {}
 
 func (x *MessageTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[8]
+	mi := &file_quern_v1_activity_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -928,7 +1009,7 @@ func (x *MessageTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageTrouble.ProtoReflect.Descriptor instead.
 func (*MessageTrouble) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *MessageTrouble) GetKind() string {
@@ -1001,7 +1082,7 @@ type ActivityPoint struct {
 
 func (x *ActivityPoint) Reset() {
 	*x = ActivityPoint{}
-	mi := &file_quern_v1_activity_proto_msgTypes[9]
+	mi := &file_quern_v1_activity_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1013,7 +1094,7 @@ func (x *ActivityPoint) String() string {
 func (*ActivityPoint) ProtoMessage() {}
 
 func (x *ActivityPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[9]
+	mi := &file_quern_v1_activity_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1026,7 +1107,7 @@ func (x *ActivityPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityPoint.ProtoReflect.Descriptor instead.
 func (*ActivityPoint) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ActivityPoint) GetAtMs() int64 {
@@ -1124,7 +1205,7 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x12\n" +
 	"\x04kind\x18\x06 \x01(\tR\x04kind\x12\x10\n" +
-	"\x03key\x18\a \x01(\tR\x03key\"\xde\x05\n" +
+	"\x03key\x18\a \x01(\tR\x03key\"\x91\x06\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
@@ -1148,7 +1229,13 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x0erefused_grains\x18\x11 \x01(\x04R\rrefusedGrains\x12%\n" +
 	"\x0efailing_grains\x18\x12 \x01(\x04R\rfailingGrains\x12)\n" +
 	"\x10uncounted_shards\x18\x13 \x01(\rR\x0funcountedShards\x122\n" +
-	"\amethods\x18\x14 \x03(\v2\x18.quern.v1.MethodActivityR\amethods\"\xfd\x02\n" +
+	"\amethods\x18\x14 \x03(\v2\x18.quern.v1.MethodActivityR\amethods\x121\n" +
+	"\aqueries\x18\x15 \x01(\v2\x17.quern.v1.QueryActivityR\aqueries\"k\n" +
+	"\rQueryActivity\x12\x18\n" +
+	"\awindows\x18\x01 \x01(\x04R\awindows\x12\x14\n" +
+	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
+	"\x04runs\x18\x03 \x01(\x01R\x04runs\x12\x16\n" +
+	"\x06oldest\x18\x04 \x01(\x01R\x06oldest\"\xfd\x02\n" +
 	"\x0eMethodActivity\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\tR\x06method\x12\x16\n" +
@@ -1223,48 +1310,50 @@ func file_quern_v1_activity_proto_rawDescGZIP() []byte {
 	return file_quern_v1_activity_proto_rawDescData
 }
 
-var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 11)
+var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_quern_v1_activity_proto_goTypes = []any{
 	(*MaintenanceServiceActivityRequest)(nil),  // 0: quern.v1.MaintenanceServiceActivityRequest
 	(*MaintenanceServiceActivityResponse)(nil), // 1: quern.v1.MaintenanceServiceActivityResponse
 	(*Finding)(nil),                      // 2: quern.v1.Finding
 	(*NodeActivity)(nil),                 // 3: quern.v1.NodeActivity
-	(*MethodActivity)(nil),               // 4: quern.v1.MethodActivity
-	(*Latency)(nil),                      // 5: quern.v1.Latency
-	(*KeyActivity)(nil),                  // 6: quern.v1.KeyActivity
-	(*KeyWaits)(nil),                     // 7: quern.v1.KeyWaits
-	(*MessageTrouble)(nil),               // 8: quern.v1.MessageTrouble
-	(*ActivityPoint)(nil),                // 9: quern.v1.ActivityPoint
-	nil,                                  // 10: quern.v1.ActivityPoint.FailedEntry
-	(*ClusterServiceStatusResponse)(nil), // 11: quern.v1.ClusterServiceStatusResponse
-	(*LockServiceGetResponse)(nil),       // 12: quern.v1.LockServiceGetResponse
+	(*QueryActivity)(nil),                // 4: quern.v1.QueryActivity
+	(*MethodActivity)(nil),               // 5: quern.v1.MethodActivity
+	(*Latency)(nil),                      // 6: quern.v1.Latency
+	(*KeyActivity)(nil),                  // 7: quern.v1.KeyActivity
+	(*KeyWaits)(nil),                     // 8: quern.v1.KeyWaits
+	(*MessageTrouble)(nil),               // 9: quern.v1.MessageTrouble
+	(*ActivityPoint)(nil),                // 10: quern.v1.ActivityPoint
+	nil,                                  // 11: quern.v1.ActivityPoint.FailedEntry
+	(*ClusterServiceStatusResponse)(nil), // 12: quern.v1.ClusterServiceStatusResponse
+	(*LockServiceGetResponse)(nil),       // 13: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_activity_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.MaintenanceServiceActivityResponse.findings:type_name -> quern.v1.Finding
-	11, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
+	12, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
 	3,  // 2: quern.v1.MaintenanceServiceActivityResponse.nodes:type_name -> quern.v1.NodeActivity
-	6,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
-	7,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
-	8,  // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
-	9,  // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
-	6,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
-	4,  // 8: quern.v1.MaintenanceServiceActivityResponse.methods:type_name -> quern.v1.MethodActivity
+	7,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
+	8,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
+	9,  // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
+	10, // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
+	7,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
+	5,  // 8: quern.v1.MaintenanceServiceActivityResponse.methods:type_name -> quern.v1.MethodActivity
 	2,  // 9: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
-	6,  // 10: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
-	7,  // 11: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
-	8,  // 12: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
-	9,  // 13: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
-	6,  // 14: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
-	4,  // 15: quern.v1.NodeActivity.methods:type_name -> quern.v1.MethodActivity
-	5,  // 16: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
-	5,  // 17: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
-	12, // 18: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
-	10, // 19: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
-	20, // [20:20] is the sub-list for method output_type
-	20, // [20:20] is the sub-list for method input_type
-	20, // [20:20] is the sub-list for extension type_name
-	20, // [20:20] is the sub-list for extension extendee
-	0,  // [0:20] is the sub-list for field type_name
+	7,  // 10: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
+	8,  // 11: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
+	9,  // 12: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
+	10, // 13: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
+	7,  // 14: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
+	5,  // 15: quern.v1.NodeActivity.methods:type_name -> quern.v1.MethodActivity
+	4,  // 16: quern.v1.NodeActivity.queries:type_name -> quern.v1.QueryActivity
+	6,  // 17: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
+	6,  // 18: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
+	13, // 19: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
+	11, // 20: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
+	21, // [21:21] is the sub-list for method output_type
+	21, // [21:21] is the sub-list for method input_type
+	21, // [21:21] is the sub-list for extension type_name
+	21, // [21:21] is the sub-list for extension extendee
+	0,  // [0:21] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_activity_proto_init() }
@@ -1280,7 +1369,7 @@ func file_quern_v1_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_activity_proto_rawDesc), len(file_quern_v1_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   11,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

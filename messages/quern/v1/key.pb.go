@@ -516,7 +516,9 @@ type FoundGrain struct {
 	// The value of `after` that continues after this grain.
 	Cursor string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
 	// The version of the kind's state type in which the state is given. Nodes of 0.4.0 send 0.
-	StateVersion  uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
+	StateVersion uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
+	// The value as it is encoded in the index. A node sets it only for its own query methods.
+	BinaryValue   []byte `protobuf:"bytes,7,opt,name=binary_value,json=binaryValue,proto3" json:"binary_value,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -591,6 +593,13 @@ func (x *FoundGrain) GetStateVersion() uint32 {
 		return x.StateVersion
 	}
 	return 0
+}
+
+func (x *FoundGrain) GetBinaryValue() []byte {
+	if x != nil {
+		return x.BinaryValue
+	}
+	return nil
 }
 
 type KeyServiceChangesRequest struct {
@@ -1619,7 +1628,7 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x03sum\x18\x03 \x01(\x03R\x03sum\"Z\n" +
 	"\x16KeyServiceFindResponse\x12,\n" +
 	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xaa\x01\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xcd\x01\n" +
 	"\n" +
 	"FoundGrain\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1627,7 +1636,8 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x05state\x18\x03 \x01(\tR\x05state\x12!\n" +
 	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x16\n" +
 	"\x06cursor\x18\x05 \x01(\tR\x06cursor\x12#\n" +
-	"\rstate_version\x18\x06 \x01(\rR\fstateVersion\"\x99\x01\n" +
+	"\rstate_version\x18\x06 \x01(\rR\fstateVersion\x12!\n" +
+	"\fbinary_value\x18\a \x01(\fR\vbinaryValue\"\x99\x01\n" +
 	"\x18KeyServiceChangesRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +

@@ -21,6 +21,160 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+type PeerServiceNoticesRequest struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The stored names of the kinds for which the receiver must keep notices during the next minute.
+	Kinds []string `protobuf:"bytes,1,rep,name=kinds,proto3" json:"kinds,omitempty"`
+	// The fields `ring` and `next` of the previous response, or 0.
+	Ring  uint64 `protobuf:"fixed64,2,opt,name=ring,proto3" json:"ring,omitempty"`
+	After uint64 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"`
+	// If set, the receiver waits up to a second for a notice. Otherwise it waits for the commits that
+	// it has begun, and the response includes them.
+	Wait          bool `protobuf:"varint,4,opt,name=wait,proto3" json:"wait,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceNoticesRequest) Reset() {
+	*x = PeerServiceNoticesRequest{}
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceNoticesRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceNoticesRequest) ProtoMessage() {}
+
+func (x *PeerServiceNoticesRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceNoticesRequest.ProtoReflect.Descriptor instead.
+func (*PeerServiceNoticesRequest) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *PeerServiceNoticesRequest) GetKinds() []string {
+	if x != nil {
+		return x.Kinds
+	}
+	return nil
+}
+
+func (x *PeerServiceNoticesRequest) GetRing() uint64 {
+	if x != nil {
+		return x.Ring
+	}
+	return 0
+}
+
+func (x *PeerServiceNoticesRequest) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *PeerServiceNoticesRequest) GetWait() bool {
+	if x != nil {
+		return x.Wait
+	}
+	return false
+}
+
+type PeerServiceNoticesResponse struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// A random number that identifies the receiver's process.
+	Ring uint64 `protobuf:"fixed64,1,opt,name=ring,proto3" json:"ring,omitempty"`
+	// The position after the last element of `commits`. Each element takes one position.
+	Next uint64 `protobuf:"varint,2,opt,name=next,proto3" json:"next,omitempty"`
+	// The notices of each group commit. A notice is a uvarint that is twice the shard, plus 1 unless
+	// only a state has changed, followed by the length of a record's key as a uvarint, and that key.
+	Commits [][]byte `protobuf:"bytes,3,rep,name=commits,proto3" json:"commits,omitempty"`
+	// Whether notices that follow `after` are missing.
+	Gap bool `protobuf:"varint,4,opt,name=gap,proto3" json:"gap,omitempty"`
+	// The epoch of each shard that the receiver is sure to own, and 0 for each other shard.
+	Epochs        []uint64 `protobuf:"varint,5,rep,packed,name=epochs,proto3" json:"epochs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerServiceNoticesResponse) Reset() {
+	*x = PeerServiceNoticesResponse{}
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerServiceNoticesResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerServiceNoticesResponse) ProtoMessage() {}
+
+func (x *PeerServiceNoticesResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerServiceNoticesResponse.ProtoReflect.Descriptor instead.
+func (*PeerServiceNoticesResponse) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *PeerServiceNoticesResponse) GetRing() uint64 {
+	if x != nil {
+		return x.Ring
+	}
+	return 0
+}
+
+func (x *PeerServiceNoticesResponse) GetNext() uint64 {
+	if x != nil {
+		return x.Next
+	}
+	return 0
+}
+
+func (x *PeerServiceNoticesResponse) GetCommits() [][]byte {
+	if x != nil {
+		return x.Commits
+	}
+	return nil
+}
+
+func (x *PeerServiceNoticesResponse) GetGap() bool {
+	if x != nil {
+		return x.Gap
+	}
+	return false
+}
+
+func (x *PeerServiceNoticesResponse) GetEpochs() []uint64 {
+	if x != nil {
+		return x.Epochs
+	}
+	return nil
+}
+
 type PeerServiceMaintainRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Types that are valid to be assigned to Step:
@@ -38,7 +192,7 @@ type PeerServiceMaintainRequest struct {
 
 func (x *PeerServiceMaintainRequest) Reset() {
 	*x = PeerServiceMaintainRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -50,7 +204,7 @@ func (x *PeerServiceMaintainRequest) String() string {
 func (*PeerServiceMaintainRequest) ProtoMessage() {}
 
 func (x *PeerServiceMaintainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[0]
+	mi := &file_quern_v1_peer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -63,7 +217,7 @@ func (x *PeerServiceMaintainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceMaintainRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceMaintainRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{0}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *PeerServiceMaintainRequest) GetStep() isPeerServiceMaintainRequest_Step {
@@ -187,7 +341,7 @@ type BlockChange struct {
 
 func (x *BlockChange) Reset() {
 	*x = BlockChange{}
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -199,7 +353,7 @@ func (x *BlockChange) String() string {
 func (*BlockChange) ProtoMessage() {}
 
 func (x *BlockChange) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[1]
+	mi := &file_quern_v1_peer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -212,7 +366,7 @@ func (x *BlockChange) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BlockChange.ProtoReflect.Descriptor instead.
 func (*BlockChange) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{1}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *BlockChange) GetKind() string {
@@ -253,7 +407,7 @@ type PeerServiceMaintainResponse struct {
 
 func (x *PeerServiceMaintainResponse) Reset() {
 	*x = PeerServiceMaintainResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -265,7 +419,7 @@ func (x *PeerServiceMaintainResponse) String() string {
 func (*PeerServiceMaintainResponse) ProtoMessage() {}
 
 func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[2]
+	mi := &file_quern_v1_peer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -278,7 +432,7 @@ func (x *PeerServiceMaintainResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceMaintainResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceMaintainResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{2}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *PeerServiceMaintainResponse) GetShards() []uint32 {
@@ -314,7 +468,7 @@ type PeerServiceReadRequest struct {
 
 func (x *PeerServiceReadRequest) Reset() {
 	*x = PeerServiceReadRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -326,7 +480,7 @@ func (x *PeerServiceReadRequest) String() string {
 func (*PeerServiceReadRequest) ProtoMessage() {}
 
 func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[3]
+	mi := &file_quern_v1_peer_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -339,7 +493,7 @@ func (x *PeerServiceReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{3}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *PeerServiceReadRequest) GetShard() uint32 {
@@ -413,7 +567,7 @@ type PeerServiceReadResponse struct {
 
 func (x *PeerServiceReadResponse) Reset() {
 	*x = PeerServiceReadResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -425,7 +579,7 @@ func (x *PeerServiceReadResponse) String() string {
 func (*PeerServiceReadResponse) ProtoMessage() {}
 
 func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[4]
+	mi := &file_quern_v1_peer_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -438,7 +592,7 @@ func (x *PeerServiceReadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceReadResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceReadResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *PeerServiceReadResponse) GetRecords() []*CopiedRecord {
@@ -482,7 +636,7 @@ type PartialTotal struct {
 
 func (x *PartialTotal) Reset() {
 	*x = PartialTotal{}
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -494,7 +648,7 @@ func (x *PartialTotal) String() string {
 func (*PartialTotal) ProtoMessage() {}
 
 func (x *PartialTotal) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[5]
+	mi := &file_quern_v1_peer_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -507,7 +661,7 @@ func (x *PartialTotal) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialTotal.ProtoReflect.Descriptor instead.
 func (*PartialTotal) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *PartialTotal) GetShards() []uint32 {
@@ -545,7 +699,7 @@ type PartialGroup struct {
 
 func (x *PartialGroup) Reset() {
 	*x = PartialGroup{}
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -557,7 +711,7 @@ func (x *PartialGroup) String() string {
 func (*PartialGroup) ProtoMessage() {}
 
 func (x *PartialGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[6]
+	mi := &file_quern_v1_peer_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -570,7 +724,7 @@ func (x *PartialGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PartialGroup.ProtoReflect.Descriptor instead.
 func (*PartialGroup) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *PartialGroup) GetValue() []byte {
@@ -611,7 +765,7 @@ type PeerServicePauseShardsRequest struct {
 
 func (x *PeerServicePauseShardsRequest) Reset() {
 	*x = PeerServicePauseShardsRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -623,7 +777,7 @@ func (x *PeerServicePauseShardsRequest) String() string {
 func (*PeerServicePauseShardsRequest) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[7]
+	mi := &file_quern_v1_peer_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -636,7 +790,7 @@ func (x *PeerServicePauseShardsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsRequest.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *PeerServicePauseShardsRequest) GetResume() bool {
@@ -656,7 +810,7 @@ type PeerServicePauseShardsResponse struct {
 
 func (x *PeerServicePauseShardsResponse) Reset() {
 	*x = PeerServicePauseShardsResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -668,7 +822,7 @@ func (x *PeerServicePauseShardsResponse) String() string {
 func (*PeerServicePauseShardsResponse) ProtoMessage() {}
 
 func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[8]
+	mi := &file_quern_v1_peer_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -681,7 +835,7 @@ func (x *PeerServicePauseShardsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServicePauseShardsResponse.ProtoReflect.Descriptor instead.
 func (*PeerServicePauseShardsResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *PeerServicePauseShardsResponse) GetShards() []uint32 {
@@ -707,7 +861,7 @@ type PeerServiceDescribeRequest struct {
 
 func (x *PeerServiceDescribeRequest) Reset() {
 	*x = PeerServiceDescribeRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -719,7 +873,7 @@ func (x *PeerServiceDescribeRequest) String() string {
 func (*PeerServiceDescribeRequest) ProtoMessage() {}
 
 func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[9]
+	mi := &file_quern_v1_peer_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -732,7 +886,7 @@ func (x *PeerServiceDescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *PeerServiceDescribeRequest) GetActivity() bool {
@@ -778,7 +932,7 @@ type PeerServiceDescribeResponse struct {
 
 func (x *PeerServiceDescribeResponse) Reset() {
 	*x = PeerServiceDescribeResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +944,7 @@ func (x *PeerServiceDescribeResponse) String() string {
 func (*PeerServiceDescribeResponse) ProtoMessage() {}
 
 func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[10]
+	mi := &file_quern_v1_peer_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +957,7 @@ func (x *PeerServiceDescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDescribeResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDescribeResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *PeerServiceDescribeResponse) GetNode() *ClusterNode {
@@ -847,7 +1001,7 @@ type PeerSpeed struct {
 
 func (x *PeerSpeed) Reset() {
 	*x = PeerSpeed{}
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -859,7 +1013,7 @@ func (x *PeerSpeed) String() string {
 func (*PeerSpeed) ProtoMessage() {}
 
 func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[11]
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -872,7 +1026,7 @@ func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSpeed.ProtoReflect.Descriptor instead.
 func (*PeerSpeed) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *PeerSpeed) GetRoundTripUs() int64 {
@@ -901,7 +1055,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -913,7 +1067,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[12]
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -926,7 +1080,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -956,7 +1110,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -968,7 +1122,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -981,7 +1135,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -1027,7 +1181,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1193,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1206,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -1105,7 +1259,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1117,7 +1271,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1130,7 +1284,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 type PeerServiceHighestRequest struct {
@@ -1147,7 +1301,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1159,7 +1313,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1172,7 +1326,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -1206,7 +1360,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1218,7 +1372,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1231,7 +1385,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -1265,7 +1419,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1277,7 +1431,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1290,7 +1444,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -1361,7 +1515,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1527,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1540,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -1418,7 +1572,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1430,7 +1584,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1443,7 +1597,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -1462,7 +1616,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1628,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1641,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1541,7 +1695,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[22]
+	mi := &file_quern_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1553,7 +1707,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[22]
+	mi := &file_quern_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1566,7 +1720,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *PeerServiceDeliverResponse) GetTakesMore() bool {
@@ -1604,7 +1758,7 @@ type PeerBacklog struct {
 
 func (x *PeerBacklog) Reset() {
 	*x = PeerBacklog{}
-	mi := &file_quern_v1_peer_proto_msgTypes[23]
+	mi := &file_quern_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1616,7 +1770,7 @@ func (x *PeerBacklog) String() string {
 func (*PeerBacklog) ProtoMessage() {}
 
 func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[23]
+	mi := &file_quern_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1629,7 +1783,7 @@ func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
 func (*PeerBacklog) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PeerBacklog) GetShard() uint32 {
@@ -1664,7 +1818,18 @@ var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\x1a\x12quern/v1/key.proto\"\x93\x02\n" +
+	"\x13quern/v1/peer.proto\x12\bquern.v1\x1a\x17quern/v1/activity.proto\x1a\x16quern/v1/cluster.proto\x1a\x12quern/v1/key.proto\"o\n" +
+	"\x19PeerServiceNoticesRequest\x12\x14\n" +
+	"\x05kinds\x18\x01 \x03(\tR\x05kinds\x12\x12\n" +
+	"\x04ring\x18\x02 \x01(\x06R\x04ring\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x12\n" +
+	"\x04wait\x18\x04 \x01(\bR\x04wait\"\x88\x01\n" +
+	"\x1aPeerServiceNoticesResponse\x12\x12\n" +
+	"\x04ring\x18\x01 \x01(\x06R\x04ring\x12\x12\n" +
+	"\x04next\x18\x02 \x01(\x04R\x04next\x12\x18\n" +
+	"\acommits\x18\x03 \x03(\fR\acommits\x12\x10\n" +
+	"\x03gap\x18\x04 \x01(\bR\x03gap\x12\x16\n" +
+	"\x06epochs\x18\x05 \x03(\x04R\x06epochs\"\x93\x02\n" +
 	"\x1aPeerServiceMaintainRequest\x127\n" +
 	"\x17erase_sessions_after_ms\x18\x01 \x01(\rH\x00R\x14eraseSessionsAfterMs\x12\x1a\n" +
 	"\acompact\x18\x02 \x01(\bH\x00R\acompact\x12\x1a\n" +
@@ -1782,7 +1947,7 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
-	"\bmessages\x18\x04 \x01(\rR\bmessages2\xb7\x05\n" +
+	"\bmessages\x18\x04 \x01(\rR\bmessages2\x8d\x06\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
@@ -1791,7 +1956,8 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\bDescribe\x12$.quern.v1.PeerServiceDescribeRequest\x1a%.quern.v1.PeerServiceDescribeResponse\x12`\n" +
 	"\vPauseShards\x12'.quern.v1.PeerServicePauseShardsRequest\x1a(.quern.v1.PeerServicePauseShardsResponse\x12K\n" +
 	"\x04Read\x12 .quern.v1.PeerServiceReadRequest\x1a!.quern.v1.PeerServiceReadResponse\x12W\n" +
-	"\bMaintain\x12$.quern.v1.PeerServiceMaintainRequest\x1a%.quern.v1.PeerServiceMaintainResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
+	"\bMaintain\x12$.quern.v1.PeerServiceMaintainRequest\x1a%.quern.v1.PeerServiceMaintainResponse\x12T\n" +
+	"\aNotices\x12#.quern.v1.PeerServiceNoticesRequest\x1a$.quern.v1.PeerServiceNoticesResponseB5Z3github.com/quern-io/quern/messages/quern/v1;quernv1b\x06proto3"
 
 var (
 	file_quern_v1_peer_proto_rawDescOnce sync.Once
@@ -1805,74 +1971,78 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_quern_v1_peer_proto_goTypes = []any{
-	(*PeerServiceMaintainRequest)(nil),     // 0: quern.v1.PeerServiceMaintainRequest
-	(*BlockChange)(nil),                    // 1: quern.v1.BlockChange
-	(*PeerServiceMaintainResponse)(nil),    // 2: quern.v1.PeerServiceMaintainResponse
-	(*PeerServiceReadRequest)(nil),         // 3: quern.v1.PeerServiceReadRequest
-	(*PeerServiceReadResponse)(nil),        // 4: quern.v1.PeerServiceReadResponse
-	(*PartialTotal)(nil),                   // 5: quern.v1.PartialTotal
-	(*PartialGroup)(nil),                   // 6: quern.v1.PartialGroup
-	(*PeerServicePauseShardsRequest)(nil),  // 7: quern.v1.PeerServicePauseShardsRequest
-	(*PeerServicePauseShardsResponse)(nil), // 8: quern.v1.PeerServicePauseShardsResponse
-	(*PeerServiceDescribeRequest)(nil),     // 9: quern.v1.PeerServiceDescribeRequest
-	(*PeerServiceDescribeResponse)(nil),    // 10: quern.v1.PeerServiceDescribeResponse
-	(*PeerSpeed)(nil),                      // 11: quern.v1.PeerSpeed
-	(*StuckInboxes)(nil),                   // 12: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 13: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 14: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 15: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 16: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 17: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 18: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 19: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 20: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 21: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 22: quern.v1.PeerServiceDeliverResponse
-	(*PeerBacklog)(nil),                    // 23: quern.v1.PeerBacklog
-	nil,                                    // 24: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 25: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*KeyServiceTotalRequest)(nil),         // 26: quern.v1.KeyServiceTotalRequest
-	(*ClusterNode)(nil),                    // 27: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 28: quern.v1.NodeActivity
+	(*PeerServiceNoticesRequest)(nil),      // 0: quern.v1.PeerServiceNoticesRequest
+	(*PeerServiceNoticesResponse)(nil),     // 1: quern.v1.PeerServiceNoticesResponse
+	(*PeerServiceMaintainRequest)(nil),     // 2: quern.v1.PeerServiceMaintainRequest
+	(*BlockChange)(nil),                    // 3: quern.v1.BlockChange
+	(*PeerServiceMaintainResponse)(nil),    // 4: quern.v1.PeerServiceMaintainResponse
+	(*PeerServiceReadRequest)(nil),         // 5: quern.v1.PeerServiceReadRequest
+	(*PeerServiceReadResponse)(nil),        // 6: quern.v1.PeerServiceReadResponse
+	(*PartialTotal)(nil),                   // 7: quern.v1.PartialTotal
+	(*PartialGroup)(nil),                   // 8: quern.v1.PartialGroup
+	(*PeerServicePauseShardsRequest)(nil),  // 9: quern.v1.PeerServicePauseShardsRequest
+	(*PeerServicePauseShardsResponse)(nil), // 10: quern.v1.PeerServicePauseShardsResponse
+	(*PeerServiceDescribeRequest)(nil),     // 11: quern.v1.PeerServiceDescribeRequest
+	(*PeerServiceDescribeResponse)(nil),    // 12: quern.v1.PeerServiceDescribeResponse
+	(*PeerSpeed)(nil),                      // 13: quern.v1.PeerSpeed
+	(*StuckInboxes)(nil),                   // 14: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 15: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 16: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 17: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 18: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 19: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 20: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 21: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 22: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 23: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 24: quern.v1.PeerServiceDeliverResponse
+	(*PeerBacklog)(nil),                    // 25: quern.v1.PeerBacklog
+	nil,                                    // 26: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 27: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*KeyServiceTotalRequest)(nil),         // 28: quern.v1.KeyServiceTotalRequest
+	(*ClusterNode)(nil),                    // 29: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 30: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
-	1,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
-	3,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	26, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
-	19, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	24, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
-	5,  // 5: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
-	6,  // 6: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
-	27, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	28, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	12, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	11, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
-	14, // 11: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	19, // 12: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	21, // 13: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	25, // 14: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	23, // 15: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	4,  // 16: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	13, // 17: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	16, // 18: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	18, // 19: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	21, // 20: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	9,  // 21: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	7,  // 22: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	3,  // 23: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	0,  // 24: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	15, // 25: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	17, // 26: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	20, // 27: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	22, // 28: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	10, // 29: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	8,  // 30: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	4,  // 31: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	2,  // 32: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	25, // [25:33] is the sub-list for method output_type
-	17, // [17:25] is the sub-list for method input_type
+	3,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
+	5,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
+	28, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
+	21, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	26, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	7,  // 5: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
+	8,  // 6: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
+	29, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	30, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	14, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	13, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
+	16, // 11: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	21, // 12: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	23, // 13: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	27, // 14: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	25, // 15: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	6,  // 16: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	15, // 17: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	18, // 18: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	20, // 19: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	23, // 20: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	11, // 21: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	9,  // 22: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	5,  // 23: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	2,  // 24: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	0,  // 25: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
+	17, // 26: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	19, // 27: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	22, // 28: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	24, // 29: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	12, // 30: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	10, // 31: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	6,  // 32: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	4,  // 33: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	1,  // 34: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
+	26, // [26:35] is the sub-list for method output_type
+	17, // [17:26] is the sub-list for method input_type
 	17, // [17:17] is the sub-list for extension type_name
 	17, // [17:17] is the sub-list for extension extendee
 	0,  // [0:17] is the sub-list for field type_name
@@ -1886,7 +2056,7 @@ func file_quern_v1_peer_proto_init() {
 	file_quern_v1_activity_proto_init()
 	file_quern_v1_cluster_proto_init()
 	file_quern_v1_key_proto_init()
-	file_quern_v1_peer_proto_msgTypes[0].OneofWrappers = []any{
+	file_quern_v1_peer_proto_msgTypes[2].OneofWrappers = []any{
 		(*PeerServiceMaintainRequest_EraseSessionsAfterMs)(nil),
 		(*PeerServiceMaintainRequest_Compact)(nil),
 		(*PeerServiceMaintainRequest_Migrate)(nil),
@@ -1894,14 +2064,14 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_ReadOnly)(nil),
 		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
-	file_quern_v1_peer_proto_msgTypes[18].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   26,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -27,6 +27,7 @@ const (
 	PeerService_PauseShards_FullMethodName = "/quern.v1.PeerService/PauseShards"
 	PeerService_Read_FullMethodName        = "/quern.v1.PeerService/Read"
 	PeerService_Maintain_FullMethodName    = "/quern.v1.PeerService/Maintain"
+	PeerService_Notices_FullMethodName     = "/quern.v1.PeerService/Notices"
 )
 
 // PeerServiceClient is the client API for PeerService service.
@@ -56,6 +57,9 @@ type PeerServiceClient interface {
 	Read(ctx context.Context, in *PeerServiceReadRequest, opts ...grpc.CallOption) (*PeerServiceReadResponse, error)
 	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(ctx context.Context, in *PeerServiceMaintainRequest, opts ...grpc.CallOption) (*PeerServiceMaintainResponse, error)
+	// Notices returns the keys of the records that the receiver has recently committed, for the
+	// sender's watched query methods.
+	Notices(ctx context.Context, in *PeerServiceNoticesRequest, opts ...grpc.CallOption) (*PeerServiceNoticesResponse, error)
 }
 
 type peerServiceClient struct {
@@ -146,6 +150,16 @@ func (c *peerServiceClient) Maintain(ctx context.Context, in *PeerServiceMaintai
 	return out, nil
 }
 
+func (c *peerServiceClient) Notices(ctx context.Context, in *PeerServiceNoticesRequest, opts ...grpc.CallOption) (*PeerServiceNoticesResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(PeerServiceNoticesResponse)
+	err := c.cc.Invoke(ctx, PeerService_Notices_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // PeerServiceServer is the server API for PeerService service.
 // All implementations must embed UnimplementedPeerServiceServer
 // for forward compatibility.
@@ -173,6 +187,9 @@ type PeerServiceServer interface {
 	Read(context.Context, *PeerServiceReadRequest) (*PeerServiceReadResponse, error)
 	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(context.Context, *PeerServiceMaintainRequest) (*PeerServiceMaintainResponse, error)
+	// Notices returns the keys of the records that the receiver has recently committed, for the
+	// sender's watched query methods.
+	Notices(context.Context, *PeerServiceNoticesRequest) (*PeerServiceNoticesResponse, error)
 	mustEmbedUnimplementedPeerServiceServer()
 }
 
@@ -206,6 +223,9 @@ func (UnimplementedPeerServiceServer) Read(context.Context, *PeerServiceReadRequ
 }
 func (UnimplementedPeerServiceServer) Maintain(context.Context, *PeerServiceMaintainRequest) (*PeerServiceMaintainResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Maintain not implemented")
+}
+func (UnimplementedPeerServiceServer) Notices(context.Context, *PeerServiceNoticesRequest) (*PeerServiceNoticesResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Notices not implemented")
 }
 func (UnimplementedPeerServiceServer) mustEmbedUnimplementedPeerServiceServer() {}
 func (UnimplementedPeerServiceServer) testEmbeddedByValue()                     {}
@@ -372,6 +392,24 @@ func _PeerService_Maintain_Handler(srv interface{}, ctx context.Context, dec fun
 	return interceptor(ctx, in, info, handler)
 }
 
+func _PeerService_Notices_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PeerServiceNoticesRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(PeerServiceServer).Notices(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: PeerService_Notices_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(PeerServiceServer).Notices(ctx, req.(*PeerServiceNoticesRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // PeerService_ServiceDesc is the grpc.ServiceDesc for PeerService service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -410,6 +448,10 @@ var PeerService_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Maintain",
 			Handler:    _PeerService_Maintain_Handler,
+		},
+		{
+			MethodName: "Notices",
+			Handler:    _PeerService_Notices_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -49,6 +49,8 @@ const (
 	PeerServiceReadProcedure = "/quern.v1.PeerService/Read"
 	// PeerServiceMaintainProcedure is the fully-qualified name of the PeerService's Maintain RPC.
 	PeerServiceMaintainProcedure = "/quern.v1.PeerService/Maintain"
+	// PeerServiceNoticesProcedure is the fully-qualified name of the PeerService's Notices RPC.
+	PeerServiceNoticesProcedure = "/quern.v1.PeerService/Notices"
 )
 
 // PeerServiceClient is a client for the quern.v1.PeerService service.
@@ -74,6 +76,9 @@ type PeerServiceClient interface {
 	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
 	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error)
+	// Notices returns the keys of the records that the receiver has recently committed, for the
+	// sender's watched query methods.
+	Notices(context.Context, *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error)
 }
 
 // NewPeerServiceClient constructs a client for the quern.v1.PeerService service. By default, it
@@ -135,6 +140,12 @@ func NewPeerServiceClient(httpClient connect.HTTPClient, baseURL string, opts ..
 			connect.WithSchema(peerServiceMethods.ByName("Maintain")),
 			connect.WithClientOptions(opts...),
 		),
+		notices: connect.NewClient[v1.PeerServiceNoticesRequest, v1.PeerServiceNoticesResponse](
+			httpClient,
+			baseURL+PeerServiceNoticesProcedure,
+			connect.WithSchema(peerServiceMethods.ByName("Notices")),
+			connect.WithClientOptions(opts...),
+		),
 	}
 }
 
@@ -148,6 +159,7 @@ type peerServiceClient struct {
 	pauseShards *connect.Client[v1.PeerServicePauseShardsRequest, v1.PeerServicePauseShardsResponse]
 	read        *connect.Client[v1.PeerServiceReadRequest, v1.PeerServiceReadResponse]
 	maintain    *connect.Client[v1.PeerServiceMaintainRequest, v1.PeerServiceMaintainResponse]
+	notices     *connect.Client[v1.PeerServiceNoticesRequest, v1.PeerServiceNoticesResponse]
 }
 
 // Offer calls quern.v1.PeerService.Offer.
@@ -222,6 +234,15 @@ func (c *peerServiceClient) Maintain(ctx context.Context, req *v1.PeerServiceMai
 	return nil, err
 }
 
+// Notices calls quern.v1.PeerService.Notices.
+func (c *peerServiceClient) Notices(ctx context.Context, req *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error) {
+	response, err := c.notices.CallUnary(ctx, connect.NewRequest(req))
+	if response != nil {
+		return response.Msg, err
+	}
+	return nil, err
+}
+
 // PeerServiceHandler is an implementation of the quern.v1.PeerService service.
 type PeerServiceHandler interface {
 	// Offer announces that the sender will release shards to the receiver, which may then acquire
@@ -245,6 +266,9 @@ type PeerServiceHandler interface {
 	Read(context.Context, *v1.PeerServiceReadRequest) (*v1.PeerServiceReadResponse, error)
 	// Maintain takes one step of MaintenanceService.Compact, Migrate, Block or Unblock on the receiver.
 	Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error)
+	// Notices returns the keys of the records that the receiver has recently committed, for the
+	// sender's watched query methods.
+	Notices(context.Context, *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error)
 }
 
 // NewPeerServiceHandler builds an HTTP handler from the service implementation. It returns the path
@@ -302,6 +326,12 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 		connect.WithSchema(peerServiceMethods.ByName("Maintain")),
 		connect.WithHandlerOptions(opts...),
 	)
+	peerServiceNoticesHandler := connect.NewUnaryHandlerSimple(
+		PeerServiceNoticesProcedure,
+		svc.Notices,
+		connect.WithSchema(peerServiceMethods.ByName("Notices")),
+		connect.WithHandlerOptions(opts...),
+	)
 	return "/quern.v1.PeerService/", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case PeerServiceOfferProcedure:
@@ -320,6 +350,8 @@ func NewPeerServiceHandler(svc PeerServiceHandler, opts ...connect.HandlerOption
 			peerServiceReadHandler.ServeHTTP(w, r)
 		case PeerServiceMaintainProcedure:
 			peerServiceMaintainHandler.ServeHTTP(w, r)
+		case PeerServiceNoticesProcedure:
+			peerServiceNoticesHandler.ServeHTTP(w, r)
 		default:
 			http.NotFound(w, r)
 		}
@@ -359,4 +391,8 @@ func (UnimplementedPeerServiceHandler) Read(context.Context, *v1.PeerServiceRead
 
 func (UnimplementedPeerServiceHandler) Maintain(context.Context, *v1.PeerServiceMaintainRequest) (*v1.PeerServiceMaintainResponse, error) {
 	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.Maintain is not implemented"))
+}
+
+func (UnimplementedPeerServiceHandler) Notices(context.Context, *v1.PeerServiceNoticesRequest) (*v1.PeerServiceNoticesResponse, error) {
+	return nil, connect.NewError(connect.CodeUnimplemented, errors.New("quern.v1.PeerService.Notices is not implemented"))
 }

@@ -1,0 +1,427 @@
+package live
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"log/slog"
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/keyspace"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// The limits of one run of a query method.
+const (
+	maxRunReads = 256
+	maxRunRows  = 10_000
+)
+
+const (
+	// A read that has failed for a temporary reason is repeated after a pause, which grows from firstRetry to lastRetry.
+	firstRetry, lastRetry = 20 * time.Millisecond, time.Second
+	// warnAfter is the time after which such a read is logged.
+	warnAfter = 10 * time.Second
+)
+
+var (
+	errTooManyReads = failure.New(failure.Limit, "too many queries and reads in one run of a query method: limit %d", maxRunReads)
+	errTooManyRows  = failure.New(failure.Limit, "too many rows or groups in one run of a query method: limit %d", maxRunRows)
+	errRunEnded     = failure.New(failure.Canceled, "the query method has ended")
+	errGathering    = failure.New(failure.StoreUnavailable, "the grain has moved, and waits for its watchers")
+)
+
+// watch holds the runs of the polls that share a query. Queries.mu guards its fields.
+type watch struct {
+	key   queryKey
+	table *Table
+	// last is the latest run that has ended, and running is a later one. Either may be nil.
+	last, running *run
+	used          time.Time
+}
+
+// run is one run of a query method. It implements kind.QueryHost.
+type run struct {
+	qs   *Queries
+	room roomKey
+	// ctx is the handler's context. The cause with which abort ends it replaces the handler's result.
+	ctx   context.Context
+	abort context.CancelCauseFunc
+
+	reads, rows atomic.Int64
+
+	// The remaining fields are only for a watched run.
+	read  *Read
+	watch *watch
+	// since is Queries.clock after the run has collected the notices.
+	since uint64
+	// waited is the time that the handler has spent in Invoke.
+	waited atomic.Int64
+	// volatile is set if the reply depends on more than the state and the sources.
+	volatile atomic.Bool
+
+	// Queries.mu guards these. sources has the version at which each source was first read, and is nil after release.
+	sources  map[*source]uint64
+	reusable bool
+	state    [sha256.Size]byte
+	reply    []byte
+}
+
+// unread is the version of a source that a run has yet to read.
+const unread = ^uint64(0)
+
+// Host returns the host for one run of a query method. The read is nil unless the run is for watchers.
+func (qs *Queries) Host(storedKind, key, method string, read *Read) kind.QueryHost {
+	return &run{qs: qs, room: roomKey{storedKind, key, method}, read: read}
+}
+
+// Evaluate implements kind.QueryHost.
+func (r *run) Evaluate(
+	ctx context.Context, state func([]byte) ([]byte, error), handle func(context.Context) ([]byte, error),
+) (reply []byte, err error) {
+	r.ctx, r.abort = context.WithCancelCause(ctx)
+	defer r.abort(nil)
+	if r.read == nil {
+		reply, err = handle(r.ctx)
+	} else {
+		reply, err = r.evaluateWatched(state, handle)
+	}
+	switch cause := context.Cause(r.ctx); {
+	case cause == nil:
+		return reply, err
+	case cause == context.DeadlineExceeded: //nolint:errorlint // a cause from abort may wrap it
+		return nil, failure.New(failure.DeadlineExceeded, "%s did not finish in time; a query method may take %v", r.room.method, kind.QueryLimit)
+	case cause == context.Canceled: //nolint:errorlint // as above
+		return nil, host.ErrStopping // in all other cases, the shard has taken the call back
+	default:
+		return nil, cause
+	}
+}
+
+func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(context.Context) ([]byte, error)) ([]byte, error) {
+	qs := r.qs
+	encoded, err := state(nil)
+	if err != nil {
+		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot encode the state: %v", err)
+	}
+	r.state = sha256.Sum256(encoded)
+	if err := qs.collect(r.ctx); err != nil {
+		return nil, err
+	}
+	r.since = qs.clock.Add(1)
+	if reply, ok := r.reuse(); ok {
+		return reply, nil
+	}
+	if !r.begin() {
+		r.retry(host.Unreadable(r.ctx.Err()))
+		return nil, errRunEnded
+	}
+	qs.runs.Add(1)
+	began := time.Now()
+	reply, err := handle(r.ctx)
+
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	qs.charge(max(0, time.Since(began)-time.Duration(r.waited.Load())))
+	if r.sources == nil { // a later run has taken over
+		return reply, err
+	}
+	r.watch.last.release()
+	r.watch.last, r.watch.running = r, nil
+	// A query that callers share must not keep a reply that suits only one of them.
+	r.reusable = err == nil && r.ctx.Err() == nil && !r.volatile.Load() && !r.read.observed.Load()
+	if r.reusable {
+		r.reply = reply
+		qs.bytes += int64(2 * len(reply)) // the read has a copy
+	}
+	return reply, err
+}
+
+// reuse returns the reply of the previous run, unless anything that it depends on has changed. It refreshes all windows of
+// that run concurrently, because the handler will probably need them again.
+func (r *run) reuse() (reply []byte, ok bool) {
+	var sources map[*source]uint64
+	r.qs.mu.Lock()
+	if w := r.qs.watches[r.read.query.queryKey]; w != nil && w.last != nil && w.last.reusable && w.last.state == r.state {
+		sources, reply = maps.Clone(w.last.sources), w.last.reply
+		w.used = time.Now()
+	}
+	r.qs.mu.Unlock()
+	var failed atomic.Bool
+	var all sync.WaitGroup
+	for s := range sources {
+		if s.window == nil {
+			continue
+		}
+		refresh := func() {
+			if _, err := r.qs.readWindow(r.ctx, s, r.since, nil); err != nil {
+				failed.Store(true)
+			}
+		}
+		if len(sources) == 1 {
+			refresh()
+		} else {
+			all.Go(refresh)
+		}
+	}
+	all.Wait()
+	for s, version := range sources {
+		if s.version.Load() != version {
+			return nil, false
+		}
+	}
+	return reply, sources != nil && !failed.Load()
+}
+
+// begin makes r the running run of its watch, unless its context has ended.
+func (r *run) begin() bool {
+	qs, key := r.qs, r.read.query.queryKey
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	if r.ctx.Err() != nil {
+		return false
+	}
+	if qs.watches[key] == nil {
+		qs.watches[key] = &watch{key: key, table: r.read.table}
+	}
+	r.watch = qs.watches[key]
+	r.watch.running.release() // its handler has panicked, or has been abandoned
+	r.watch.running = r
+	r.watch.used = time.Now()
+	r.sources = make(map[*source]uint64)
+	return true
+}
+
+// release removes the run from its sources. r may be nil. Queries.mu must be held.
+func (r *run) release() {
+	if r == nil {
+		return
+	}
+	for s := range r.sources {
+		delete(s.readers, r)
+		if len(s.readers) == 0 {
+			r.qs.removeSource(s)
+		}
+	}
+	r.qs.bytes -= int64(2 * len(r.reply))
+	r.sources, r.reply = nil, nil
+}
+
+// use makes the run a reader of a source, which it creates if necessary. From then on, the run misses no change.
+func (r *run) use(id sourceID, create func() (*source, error)) (*source, error) {
+	s, since, err := r.join(id, nil)
+	if s == nil && err == nil {
+		if s, err = create(); err == nil {
+			s, since, err = r.join(id, s)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s, r.qs.collectSince(r.ctx, since) // tells the nodes about a new kind
+}
+
+// join is the part of use that needs Queries.mu. If there is no such source, it adds fresh, or returns nil if that is nil.
+func (r *run) join(id sourceID, fresh *source) (s *source, kindSince uint64, _ error) {
+	qs := r.qs
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	if r.sources == nil || r.watch.running != r {
+		return nil, 0, errRunEnded
+	}
+	s = qs.sources[id]
+	if s == nil && fresh == nil {
+		return nil, 0, nil
+	}
+	if s == nil {
+		if qs.bytes >= qs.cfg.MaxBytes && (!r.read.resumed || qs.bytes >= 2*qs.cfg.MaxBytes) {
+			full := failure.New(failure.TooManyFollowers,
+				"the watched queries of this node need too much memory: limit %d bytes, which is an eighth of the memory budget", qs.cfg.MaxBytes)
+			r.abort(full.After(time.Second))
+			return nil, 0, errRunEnded
+		}
+		s = fresh
+		s.id = id
+		qs.addSource(s)
+	}
+	if !s.readers[r] {
+		s.readers[r] = true
+		r.sources[s] = unread
+	}
+	if of := qs.kinds[s.kind]; of != nil {
+		kindSince = of.since
+	}
+	return s, kindSince, nil
+}
+
+// saw notes the version at which the run has read a source, unless it has read that source before.
+func (r *run) saw(s *source, version uint64) {
+	r.qs.mu.Lock()
+	defer r.qs.mu.Unlock()
+	if r.sources[s] == unread {
+		r.sources[s] = version
+	}
+}
+
+// ReadsClock implements kind.QueryHost.
+func (r *run) ReadsClock() { r.volatile.Store(true) }
+
+// Watchers implements kind.QueryHost.
+func (r *run) Watchers() []string {
+	if r.read != nil {
+		s, err := r.use(sourceID{room: r.room}, func() (*source, error) { return new(source), nil })
+		if err == nil { // otherwise the run has ended
+			r.saw(s, s.version.Load())
+		}
+	}
+	users, wait := r.qs.watchers(r.room)
+	if r.read != nil && wait > 0 {
+		r.read.repeatAfter.Store(int64(wait))
+		r.abort(errGathering)
+	}
+	return users
+}
+
+// Invoke implements kind.QueryHost.
+func (r *run) Invoke(ctx context.Context, op *handles.Operation) error {
+	if r.ctx.Err() != nil {
+		return errRunEnded
+	}
+	stored, err := r.check(op)
+	if err != nil {
+		return err
+	}
+	if r.reads.Add(1) > maxRunReads {
+		return errTooManyReads
+	}
+	if in, ok := op.Request.(*quernv1.KeyServiceFindRequest); ok {
+		left := maxRunRows + 1 - r.rows.Load() // a page asks for one more row than it returns
+		if left <= 0 {
+			return errTooManyRows
+		}
+		in.Limit = min(max(1, in.GetLimit()), uint32(left))
+	}
+	if r.read == nil {
+		err = r.qs.cfg.Invoker.Invoke(ctx, op)
+	} else {
+		err = r.invokeWatched(ctx, op, stored)
+	}
+	if err != nil {
+		return err
+	}
+	switch out := op.Reply.(type) {
+	case *quernv1.KeyServiceFindResponse:
+		r.rows.Add(int64(len(out.GetGrains())))
+	case *quernv1.KeyServiceTotalResponse:
+		if r.rows.Add(int64(len(out.GetTotals()))) > maxRunRows {
+			return errTooManyRows
+		}
+	}
+	return nil
+}
+
+// check refuses what a query method may not do. It returns the stored name of the kind that the operation reads.
+func (r *run) check(op *handles.Operation) (stored string, _ error) {
+	refuse := func(what string) (string, error) {
+		return "", failure.New(failure.InvalidField, "a query method cannot %s", what)
+	}
+	switch m := op.Method; {
+	case m.Kind == handles.KindTransaction:
+		return refuse("start a transaction")
+	case m.Write:
+		return refuse("write")
+	case m.Waits || m == handles.KeyChanges:
+		return refuse("watch or follow")
+	case m.Many:
+		return refuse("read many keys in one call; read each of them")
+	}
+	k, err := r.qs.cfg.Kinds.Find(op.Kind())
+	if err != nil {
+		return "", err
+	}
+	if in, ok := op.Request.(interface{ GetMethod() string }); ok && r.qs.has(k.Name(), in.GetMethod()) {
+		return refuse("call the query method " + in.GetMethod() + "; move the common code into a function")
+	}
+	return k.Name(), nil
+}
+
+func (r *run) invokeWatched(ctx context.Context, op *handles.Operation, stored string) (err error) {
+	defer func(began time.Time) { r.waited.Add(int64(time.Since(began))) }(time.Now())
+	if op.Method.Kind == handles.KindKey {
+		err = r.queryWindow(op, stored)
+	} else {
+		err = r.readGrain(ctx, op, stored)
+	}
+	if err == nil || errors.Is(err, failure.Refused) {
+		return err
+	}
+	r.volatile.Store(true)
+	// No notice announces the end of a temporary failure, so the handler must not turn one into a reply.
+	e, _ := errors.AsType[*failure.Error](err)
+	switch {
+	case errors.Is(ctx.Err(), context.Canceled):
+	case e != nil && e.Retryable():
+		r.retry(e)
+	case ctx.Err() != nil || errors.Is(err, failure.OutcomeUnknown):
+		r.retry(host.Unreadable(err))
+	}
+	return err
+}
+
+// queryWindow uses the run's context, so that a page which the handler has prefetched and dropped is read only once.
+func (r *run) queryWindow(op *handles.Operation, stored string) error {
+	request, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte(op.Method.Name+" "), op.Request)
+	if err != nil {
+		return failure.Wrap(err, failure.InvalidField, "invalid query: %v", err)
+	}
+	s, err := r.use(sourceID{request: string(request)}, func() (*source, error) {
+		window, err := r.qs.cfg.NewWindow(r.ctx, op.Request)
+		return &source{kind: stored, window: window}, err
+	})
+	if err != nil {
+		return err
+	}
+	version, err := r.qs.readWindow(r.ctx, s, r.since, op.Reply)
+	r.saw(s, version)
+	return err
+}
+
+func (r *run) readGrain(ctx context.Context, op *handles.Operation, stored string) error {
+	s, err := r.use(sourceID{grain: string(record.AppendStateKey(nil, stored, op.Key))}, func() (*source, error) {
+		return &source{kind: stored, shard: keyspace.Shard(op.Key, uint32(len(r.qs.hub.tables)))}, nil
+	})
+	if err != nil {
+		return err
+	}
+	r.saw(s, s.version.Load())
+	return r.qs.cfg.Invoker.Invoke(ctx, op)
+}
+
+// retry ends the run, and makes its read start again after a pause.
+func (r *run) retry(cause error) {
+	qs, age := r.qs, time.Since(r.read.began)
+	r.read.repeatAfter.Store(int64(min(max(age, firstRetry), lastRetry)))
+	r.abort(cause)
+	qs.mu.Lock()
+	warns := age >= warnAfter && time.Since(qs.warned) >= warnAfter
+	if warns {
+		qs.warned = time.Now()
+	}
+	qs.mu.Unlock()
+	if warns {
+		qs.cfg.Log.Warn("a watched query method cannot read its data",
+			slog.String("kind", r.room.kind), slog.String("method", r.room.method), slog.Any("err", cause),
+			problem.QueryMethodWaits.Recent())
+	}
+}

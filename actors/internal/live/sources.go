@@ -1,0 +1,193 @@
+package live
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"sync/atomic"
+
+	"google.golang.org/protobuf/proto"
+
+	"github.com/quern-io/quern/actors/internal/host"
+	scan "github.com/quern-io/quern/actors/internal/query"
+	"github.com/quern-io/quern/failure"
+)
+
+// sourceBytes estimates the memory of a source, apart from its ID and the contents of its window.
+const sourceBytes = 2 << 10
+
+// sourceID identifies a source. Exactly one field is set.
+type sourceID struct {
+	request string // the method and the encoded request of a page or a total
+	grain   string // the key of the record of a state
+	room    roomKey
+}
+
+// source is something that watched query methods have read: a window, a grain, or the watchers of a method.
+type source struct {
+	id     sourceID
+	kind   string       // the stored name; empty for watchers
+	shard  uint32       // of a grain
+	window *scan.Window // nil unless id.request is set
+	// version rises whenever the result may have changed.
+	version atomic.Uint64
+
+	// reading is the lock of the window and of refreshed, which is Queries.clock before the latest successful refresh.
+	reading   chan struct{}
+	refreshed uint64
+
+	// Queries.mu guards these. Invariant: a source is in Queries.sources exactly while it has readers.
+	readers map[*run]bool
+	bytes   int
+}
+
+// watchedKind counts the sources of a kind.
+type watchedKind struct {
+	sources int
+	since   uint64 // Queries.clock when this node began to ask for the kind's notices
+}
+
+// prefix returns the bytes with which all keys in the range of a window begin.
+func (s *source) prefix() string {
+	from, to := s.window.From, s.window.To
+	n := 0
+	for n < min(len(from), len(to)) && from[n] == to[n] {
+		n++
+	}
+	return string(from[:n])
+}
+
+// addSource makes a source get notices. The caller must hold qs.mu, and add a reader.
+func (qs *Queries) addSource(s *source) {
+	s.readers = make(map[*run]bool)
+	qs.sources[s.id] = s
+	qs.resize(s, 0)
+	if s.kind != "" {
+		if qs.kinds[s.kind] == nil {
+			qs.kinds[s.kind] = &watchedKind{since: qs.clock.Add(1)}
+		}
+		qs.kinds[s.kind].sources++
+	}
+	if s.window != nil {
+		prefix := s.prefix()
+		s.reading = make(chan struct{}, 1)
+		qs.windows[prefix] = append(qs.windows[prefix], s)
+		qs.prefixLengths[len(prefix)]++
+	}
+}
+
+// removeSource reverses addSource.
+func (qs *Queries) removeSource(s *source) {
+	delete(qs.sources, s.id)
+	qs.bytes -= int64(s.bytes)
+	if of := qs.kinds[s.kind]; of != nil {
+		of.sources--
+		if of.sources == 0 {
+			delete(qs.kinds, s.kind)
+		}
+	}
+	if s.window == nil {
+		return
+	}
+	prefix := s.prefix()
+	qs.windows[prefix] = slices.DeleteFunc(qs.windows[prefix], func(other *source) bool { return other == s })
+	if len(qs.windows[prefix]) == 0 {
+		delete(qs.windows, prefix)
+	}
+	qs.prefixLengths[len(prefix)]--
+	if qs.prefixLengths[len(prefix)] == 0 {
+		delete(qs.prefixLengths, len(prefix))
+	}
+}
+
+// resize notes the size of a source's contents. qs.mu must be held.
+func (qs *Queries) resize(s *source, contents int) {
+	size := sourceBytes + 4*len(s.id.request) + len(s.id.grain) + contents
+	if qs.sources[s.id] == s {
+		qs.bytes += int64(size - s.bytes)
+		s.bytes = size
+	}
+}
+
+// route passes a notice to the sources that it concerns. Its cost does not depend on the number of windows with other
+// prefixes. qs.mu must be held.
+func (qs *Queries) route(n notice) {
+	qs.touch(qs.sources[sourceID{grain: string(n.key)}])
+	for length := range qs.prefixLengths {
+		if length > len(n.key) {
+			continue
+		}
+		for _, s := range qs.windows[string(n.key[:length])] {
+			inRange := bytes.Compare(s.window.From, n.key) <= 0 && bytes.Compare(n.key, s.window.To) < 0
+			if inRange && s.window.Notice(n.shard, n.key, n.moved) {
+				qs.wakeReaders(s)
+			}
+		}
+	}
+}
+
+// touch notes a change of a source that has no window. s may be nil. qs.mu must be held.
+func (qs *Queries) touch(s *source) {
+	if s != nil {
+		s.version.Add(1)
+		qs.wakeReaders(s)
+	}
+}
+
+const anyKind = ""
+
+// reset notes that anything of a kind may have changed in some shards, and passes the affected sources to stale. qs.mu
+// must be held.
+func (qs *Queries) reset(shards []uint32, kind string, stale func(*source)) {
+	if len(shards) == 0 {
+		return
+	}
+	for _, s := range qs.sources {
+		switch {
+		case kind != anyKind && kind != s.kind:
+		case s.window != nil && s.window.Reset(shards):
+			stale(s)
+		case s.id.grain != "" && slices.Contains(shards, s.shard):
+			s.version.Add(1)
+			stale(s)
+		}
+	}
+}
+
+// readWindow makes a window reflect the notices that were delivered before a reading of qs.clock. It returns the window's
+// version, and fills in the reply unless that is nil.
+func (qs *Queries) readWindow(ctx context.Context, s *source, since uint64, reply proto.Message) (version uint64, _ error) {
+	select {
+	case s.reading <- struct{}{}:
+		defer func() { <-s.reading }()
+	case <-ctx.Done():
+		return 0, ctx.Err()
+	}
+	if s.refreshed < since && s.window.Stale() {
+		if err := qs.refresh(ctx, s); err != nil {
+			return 0, err
+		}
+	}
+	s.window.Reply(reply)
+	return s.version.Load(), nil
+}
+
+func (qs *Queries) refresh(ctx context.Context, s *source) error {
+	began := qs.clock.Add(1)
+	s.refreshed = 0
+	result, err := s.window.Refresh(ctx, qs.collect)
+	if result.Changed {
+		s.version.Add(1)
+	}
+	qs.mu.Lock()
+	qs.resize(s, result.Bytes)
+	qs.charge(result.Cost())
+	qs.mu.Unlock()
+	if err == nil {
+		s.refreshed = began
+	} else if _, described := errors.AsType[*failure.Error](err); !described {
+		return host.Unreadable(err)
+	}
+	return err
+}

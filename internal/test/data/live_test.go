@@ -1,0 +1,507 @@
+package data_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/storage"
+)
+
+// show is a query method of the kind Order. Its request selects one of the test's views.
+var show = grains.Read[string, string]("Order", "Show")
+
+type views map[string]func(*order, *grains.Query) (any, error)
+
+// deployViews returns the number of runs.
+func (r *rig) deployViews(all views) *atomic.Int64 {
+	runs := new(atomic.Int64)
+	r.deploy(orders(ranks, labels, grains.OnQuery(show, func(o *order, q *grains.Query, name string) (string, error) {
+		runs.Add(1)
+		out, err := all[name](o, q)
+		return fmt.Sprint(out), err
+	})))
+	pass(time.Second)
+	return runs
+}
+
+func pageOf[K comparable](index grains.Index[order, K], r grains.Range[K], size int) func(*order, *grains.Query) (any, error) {
+	return func(_ *order, q *grains.Query) (any, error) {
+		matches, next, err := index.Page(q, q, r, size)
+		var rows []string
+		for _, m := range matches {
+			rows = append(rows, fmt.Sprint(m.Key, m.Value, m.State != nil && m.State.Paid))
+		}
+		return fmt.Sprint(rows, next != ""), err
+	}
+}
+
+var (
+	inRome    = byRank.Where("City", "=", "Rome")
+	romeViews = views{
+		"page":     pageOf(inRome, grains.Range[rank]{}, 2),
+		"backward": pageOf(byRank.Where("Cents", "<", 20), grains.Range[rank]{Backward: true}, 3),
+		"labels":   pageOf(byLabel, grains.Range[string]{KeysOnly: true}, 4),
+		"keys":     pageOf(grains.ByKey[order]("Order"), grains.Range[string]{}, 3),
+		"sum":      func(_ *order, q *grains.Query) (any, error) { return inRome.Sum(q, q, "Cents") },
+		"groups":   func(_ *order, q *grains.Query) (any, error) { return byRank.SumBy(q, q, "Cents", "City") },
+		"other":    func(_ *order, q *grains.Query) (any, error) { return get.Call(q, q, "k1", struct{}{}) },
+		"own":      func(o *order, _ *grains.Query) (any, error) { return *o, nil },
+	}
+)
+
+// watcher keeps all that a watch has yielded.
+type watcher struct {
+	t    *testing.T
+	stop func()
+
+	mu      sync.Mutex
+	replies []string
+}
+
+// watch watches a view of the grain k0. The user may be empty.
+func (r *rig) watch(view, user string) *watcher {
+	ctx, stop := context.WithCancel(r.t.Context())
+	if user != "" {
+		ctx = grains.WithUser(ctx, user)
+	}
+	w := &watcher{t: r.t, stop: stop}
+	replies := show.Watch(ctx, r.Node, "k0", view)
+	go func() {
+		for reply, err := range replies {
+			if e, ok := errors.AsType[*failure.Error](err); ok {
+				reply = e.Reason.String()
+			}
+			w.mu.Lock()
+			w.replies = append(w.replies, reply)
+			w.mu.Unlock()
+		}
+	}()
+	return w
+}
+
+// want checks the replies since its last call.
+func (w *watcher) want(want ...string) {
+	w.t.Helper()
+	pass(200 * time.Millisecond)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if fmt.Sprintf("%q", w.replies) != fmt.Sprintf("%q", want) {
+		w.t.Errorf("got the replies %q, want %q", w.replies, want)
+	}
+	w.replies = nil
+}
+
+func (w *watcher) last() string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return strings.Join(w.replies[max(0, len(w.replies)-1):], "")
+}
+
+func (r *rig) firstReply(view string) string {
+	for reply, err := range show.Watch(r.t.Context(), r, "k0", view) {
+		if err != nil {
+			r.t.Error(err)
+		}
+		return reply
+	}
+	return ""
+}
+
+func (r *rig) setBoth(a, b string, toA, toB order) {
+	txn := handles.NewTxn(r, a)
+	set.In(txn, a, toA)
+	set.In(txn, b, toB)
+	if err := txn.Commit(r.t.Context()); err != nil {
+		r.t.Error(err)
+	}
+}
+
+func TestWatchedQueriesAgreeWithCalls(t *testing.T) {
+	t.Parallel()
+	for seed := range seeds.Each(t, 2) {
+		inBubble(t, 4, func(t *testing.T, r *rig) {
+			r.store.OfferSnapshots(seed%2 == 0)
+			r.deployViews(romeViews)
+			watchers := make(map[string]*watcher)
+			for name := range romeViews {
+				watchers[name] = r.watch(name, "")
+			}
+			random := rand.New(rand.NewPCG(seed, 0))
+			key := func() string { return fmt.Sprint("k", random.IntN(40)) }
+			state := func() order {
+				city := []string{"Rome", "Rome", "Oslo"}[random.IntN(3)]
+				return order{City: city, Cents: random.Int64N(30), Paid: random.IntN(2) == 0, Labels: []string{key(), key()}}
+			}
+			for round := range 30 {
+				for range random.IntN(20) {
+					switch {
+					case round%15 > 7: // uses up the spare rows
+						r.remove(key())
+					case random.IntN(3) == 0:
+						r.setBoth(key(), key(), state(), state())
+					default:
+						r.set(key(), state())
+					}
+				}
+				pass(200 * time.Millisecond)
+				for name, w := range watchers {
+					if want, err := show.Call(t.Context(), r, "k0", name); w.last() != want || err != nil {
+						t.Fatalf("round %d, %s: the watcher has %s, but a call gets %s, %v", round, name, w.last(), want, err)
+					}
+				}
+			}
+		})
+	}
+}
+
+func TestAWriteCostsOneStateAndOnePart(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 8, func(t *testing.T, r *rig) {
+		runs := r.deployViews(romeViews)
+		r.set("a", order{City: "Rome", Cents: 1})
+		r.set("b", order{City: "Oslo"})
+		page, sum := r.watch("page", ""), r.watch("sum", "")
+		page.want("[a{Rome 1} false] false")
+		sum.want("1")
+
+		var scans, parts atomic.Int64
+		r.store.OnScan(func(scan faultstore.Scan) error {
+			if len(scan.From) > 0 && scan.From[0] == 'i' {
+				scans.Add(1)
+			}
+			return scan.Do()
+		})
+		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+			parts.Add(int64(len(scan.Shards)))
+			return scan.Do()
+		})
+		runs.Store(0)
+		costs := func(what string, wantRuns, wantParts int64) {
+			t.Helper()
+			if ran, read := runs.Swap(0), parts.Swap(0); ran != wantRuns || read != wantParts || scans.Load() != 0 {
+				t.Errorf("%s: %d runs, %d parts and %d scans; want %d, %d and 0", what, ran, read, scans.Load(), wantRuns, wantParts)
+			}
+		}
+		r.set("b", order{City: "Oslo", Cents: 5})
+		pass(2 * time.Minute)
+		costs("another city", 0, 0)
+
+		r.set("a", order{City: "Rome", Cents: 1, Paid: true})
+		page.want("[a{Rome 1} true] false")
+		costs("a state whose entries stay", 1, 0)
+
+		r.set("a", order{City: "Oslo"})
+		page.want("[] false")
+		sum.want("0")
+		costs("a removed entry", 2, 1)
+	})
+}
+
+func TestANewWatcherSeesAcknowledgedWrites(t *testing.T) {
+	t.Parallel()
+	for _, snapshots := range []bool{false, true} {
+		inBubble(t, 2, func(t *testing.T, r *rig) {
+			r.store.OfferSnapshots(snapshots)
+			r.deployViews(romeViews)
+			r.watch("sum", "").want("0")
+			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				time.Sleep(time.Millisecond)
+				return c.Do()
+			})
+			for i := range int64(4) {
+				r.set(keyIn(1), order{City: "Rome", Cents: i + 1})
+				if got := r.firstReply("sum"); got != fmt.Sprint(i+1) {
+					t.Errorf("after a write: got %s, want %d", got, i+1)
+				}
+				r.setBoth(keyIn(0), keyIn(1), order{Cents: i}, order{City: "Oslo"})
+				if got := r.firstReply("sum"); got != "0" {
+					t.Errorf("while a hold is stored: got %s, want 0", got)
+				}
+			}
+		})
+	}
+}
+
+// slowReplica has only the commits from before CatchUp, which takes a while to return.
+type slowReplica struct {
+	*faultstore.Store
+
+	life context.Context
+}
+
+func (s slowReplica) CatchUp(ctx context.Context) (context.Context, error) {
+	taken := make(chan context.Context)
+	go func() {
+		_ = storage.Isolate(ctx, s.Inner(), func(past context.Context) error {
+			taken <- past
+			<-s.life.Done()
+			return nil
+		})
+	}()
+	defer time.Sleep(20 * time.Millisecond)
+	return <-taken, nil
+}
+
+func TestAWriteWhileTheReplicaCatchesUp(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 2, func(t *testing.T, r *rig) {
+		r.env.Store = slowReplica{r.store, t.Context()}
+		r.deployViews(romeViews)
+		sum := r.watch("sum", "")
+		sum.want("0")
+		r.set("a", order{City: "Rome", Cents: 1})
+		pass(10 * time.Millisecond)
+		r.set("a", order{City: "Rome", Cents: 2})
+		sum.want("1", "2")
+	})
+}
+
+func TestPagesAndTotalsHaveWholeTransactions(t *testing.T) {
+	t.Parallel()
+	for _, joints := range []bool{false, true} {
+		inBubble(t, 4, func(t *testing.T, r *rig) {
+			r.store.OfferSnapshots(true)
+			r.store.OfferJoints(joints)
+			r.deployViews(views{"sum": romeViews["sum"], "page": func(_ *order, q *grains.Query) (any, error) {
+				matches, _, err := inRome.Page(q, q, grains.Range[rank]{}, 50)
+				sum := int64(0)
+				for _, m := range matches {
+					sum += m.State.Cents
+				}
+				return sum, err
+			}})
+			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				defer time.Sleep(7 * time.Millisecond) // readers see the commit before its notices
+				return c.Do()
+			})
+			r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+				time.Sleep(3 * time.Millisecond)
+				return scan.Do()
+			})
+			r.store.OnScan(func(scan faultstore.Scan) error {
+				time.Sleep(3 * time.Millisecond)
+				return scan.Do()
+			})
+			page, sum := r.watch("page", ""), r.watch("sum", "")
+			var transfers sync.WaitGroup
+			transfers.Go(func() {
+				var cents [13]int64
+				for i := range 100 {
+					a, b := i%13, (i+1+i%5)%13
+					cents[a]--
+					cents[b]++
+					r.setBoth(fmt.Sprint(a), fmt.Sprint(b), order{City: "Rome", Cents: cents[a]}, order{City: "Rome", Cents: cents[b]})
+				}
+			})
+			for i := range 40 {
+				view := []string{"page", "sum"}[i%2]
+				if got, err := show.Call(t.Context(), r, "k0", view); got != "0" || err != nil {
+					t.Errorf("a call of %s got %s, %v", view, got, err)
+				}
+			}
+			transfers.Wait()
+			page.want("0")
+			sum.want("0")
+		})
+	}
+}
+
+func TestAReplyIsNotReusedForAnotherUser(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deployViews(views{"me": func(_ *order, q *grains.Query) (any, error) {
+			time.Sleep(10 * time.Millisecond)
+			return q.Caller().User, nil
+		}})
+		ann := r.watch("me", "ann")
+		pass(time.Millisecond)
+		bob := r.watch("me", "bob") // arrives before the node knows that the method is personal
+		ann.want("ann")
+		bob.want("bob")
+		r.watch("me", "").want("")
+	})
+}
+
+func TestASlowWatcherOutlastsItsWindows(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deployViews(romeViews)
+		r.watch("own", "") // keeps the grain's topic
+		r.firstReply("sum")
+		pass(time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for reply, err := range show.Watch(ctx, r, "k0", "sum") {
+			if err != nil {
+				t.Fatal(err)
+			}
+			if reply == "1" {
+				return
+			}
+			pass(10 * time.Second)
+			r.set("a", order{City: "Rome", Cents: 1})
+		}
+	})
+}
+
+func TestAWatchOutlastsAFailureThatItsHandlerIgnores(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deployViews(views{"sum": func(_ *order, q *grains.Query) (any, error) {
+			sum, _ := inRome.Sum(q, q, "Cents")
+			return sum, nil
+		}})
+		r.set("a", order{City: "Rome", Cents: 1})
+		r.store.OnScanKeys(func(faultstore.KeyScan) error { return faultstore.ErrInjected })
+		sum := r.watch("sum", "")
+		pass(15 * time.Second)
+		r.store.OnScanKeys(nil)
+		pass(time.Second)
+		sum.want("1")
+	})
+}
+
+func TestPresence(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		runs := r.deployViews(views{"own": romeViews["own"], "who": func(_ *order, q *grains.Query) (any, error) { return q.Watchers(), nil }})
+		screen := r.watch("who", "")
+		screen.want("[]")
+		bob := r.watch("who", "bob")
+		screen.want("[bob]")
+		ann, otherTab := r.watch("own", "ann"), r.watch("own", "ann")
+		screen.want("[ann bob]")
+
+		runs.Store(0)
+		otherTab.stop()
+		bob.stop()
+		pass(2 * time.Second)
+		r.watch("who", "bob")
+		pass(2 * time.Minute)
+		if n := runs.Load(); n != 0 {
+			t.Errorf("%d runs while the users stayed the same", n)
+		}
+		ann.stop()
+		pass(3 * time.Second)
+		screen.want("[bob]")
+		if got, err := show.Call(t.Context(), r, "k0", "who"); got != "[bob]" || runs.Load() != 3 { // for the screen, for bob and for the call
+			t.Errorf("a call got %s, %v, after %d runs", got, err, runs.Load())
+		}
+	})
+}
+
+func TestMistakesOfQueryMethods(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 2, func(t *testing.T, r *rig) {
+		all := views{
+			"INVALID_FIELD cannot write":       func(_ *order, q *grains.Query) (any, error) { return set.Call(q, q, "a", order{}) },
+			"INVALID_FIELD query method Show":  func(_ *order, q *grains.Query) (any, error) { return show.Call(q, q, "a", "") },
+			"INVALID_FIELD the size of a page": pageOf(byRank, grains.Range[rank]{}, 0),
+			"INVALID_CURSOR malformed":         pageOf(byRank, grains.Range[rank]{After: "?"}, 1),
+			"INVALID_FIELD start a transaction": func(_ *order, q *grains.Query) (any, error) {
+				txn := handles.NewTxn(q, "a")
+				get.In(txn, "a", struct{}{})
+				return nil, txn.Commit(q)
+			},
+			"INVALID_FIELD watch": func(_ *order, q *grains.Query) (_ any, err error) {
+				for _, err = range get.Watch(q, q, "a", struct{}{}) {
+				}
+				return nil, err
+			},
+			"INVALID_FIELD follow": func(_ *order, q *grains.Query) (_ any, err error) {
+				for _, err = range grains.Changes[order](q, q, "Order", "") {
+				}
+				return nil, err
+			},
+			"LIMIT queries and reads": func(_ *order, q *grains.Query) (_ any, err error) {
+				for err == nil {
+					_, err = get.Call(q, q, "a", struct{}{})
+				}
+				return nil, err
+			},
+			"LIMIT rows or groups": func(_ *order, q *grains.Query) (_ any, err error) {
+				for err == nil {
+					_, _, err = byLabel.Page(q, q, grains.Range[string]{KeysOnly: true}, 100)
+				}
+				return nil, err
+			},
+			"LIMIT too large":         func(*order, *grains.Query) (any, error) { return strings.Repeat("x", 1<<20), nil },
+			"HANDLER_FAILED failed":   func(*order, *grains.Query) (any, error) { panic("planned") },
+			"REFUSED REFUSED_BY_TEST": func(*order, *grains.Query) (any, error) { return nil, errRefused },
+			"DEADLINE_EXCEEDED 10s": func(_ *order, q *grains.Query) (any, error) {
+				<-q.Done()
+				return nil, q.Err()
+			},
+		}
+		r.deployViews(all)
+		for i := range 50 {
+			r.set(fmt.Sprint(i), order{Labels: []string{"x"}})
+		}
+		for name := range all {
+			word, text, _ := strings.Cut(name, " ")
+			reason, _ := failure.ParseReason(word)
+			w := r.watch(name, "")
+			_, err := show.Call(t.Context(), r, "k0", name)
+			wantError(t, err, reason, text)
+			w.want(word)
+		}
+		for shard := range uint32(2) {
+			txn := handles.NewTxn(r, keyIn(0))
+			show.In(txn, keyIn(shard), "")
+			wantError(t, txn.Commit(t.Context()), failure.InvalidField, "query method")
+		}
+	})
+}
+
+func TestAQueryMethodDelaysNoWrite(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deployViews(views{"hangs": func(o *order, _ *grains.Query) (any, error) {
+			o.Cents = 99
+			<-t.Context().Done()
+			return nil, errRefused
+		}})
+		w := r.watch("hangs", "")
+		go func() { // as over HTTP
+			_, _ = grains.Write[string, string]("Order", "Show").Call(t.Context(), r, "k0", "hangs")
+		}()
+		pass(time.Second)
+		began := time.Now()
+		r.set("k0", order{Cents: 1})
+		if took := time.Since(began); took > 0 {
+			t.Errorf("the write took %v", took)
+		}
+		pass(20 * time.Second)
+		w.want("HANDLER_FAILED")
+	})
+}
+
+func TestTheMemoryOfWindowsIsLimited(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.env.Runtime = func(cfg *actors.Config) { cfg.MemoryBudget = 1 << 20 }
+		r.deployViews(romeViews)
+		for i := range 10 {
+			r.set(fmt.Sprint(i), order{City: "Rome", Labels: strings.Fields(strings.Repeat(strings.Repeat("x", 500)+" ", 30))})
+		}
+		page := r.watch("page", "")
+		pass(time.Second)
+		r.watch("sum", "").want("TOO_MANY_FOLLOWERS")
+		page.stop()
+		pass(7 * time.Second)
+		r.watch("sum", "").want("0")
+	})
+}

@@ -1,0 +1,86 @@
+package programs_test
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/spec"
+)
+
+// view is a query method. Its request is one of views.
+var view = grains.Read[string, string](kindName, "View")
+
+var views = [...]string{"list", "total", "grain"}
+
+// viewKey is the grain that is watched. It never exists, so no transaction holds it.
+const viewKey = "screen"
+
+func (p performer[S, V]) onView(_ *S, q *grains.Query, name string) (string, error) {
+	switch name {
+	case "list":
+		matches, next, err := p.index.Where("", ">=", 1).Page(q, q, grains.Range[int]{}, 3)
+		text := fmt.Sprint(next != "")
+		for _, m := range matches {
+			text += fmt.Sprint(" ", m.Key, m.Value, p.meaning(m.State))
+		}
+		return text, err
+	case "total":
+		totals, err := p.index.Where("", ">=", 1).SumBy(q, q, "", "")
+		return fmt.Sprint(totals), err
+	default:
+		return rows.Call(q, q, keys[0], none{})
+	}
+}
+
+// rows returns a grain's state and its table, neither of which depends on the time.
+var rows = grains.Read[none, string](kindName, "Rows")
+
+func (p performer[S, V]) onRows(s *S, v *grains.View, _ none) (string, error) {
+	text := fmt.Sprint(p.meaning(s))
+	for key, value := range p.table.All(v) {
+		text += fmt.Sprint(" ", key, "=", p.number(value))
+	}
+	return text, nil
+}
+
+// watch keeps the latest reply of a view in r.watched. Like a browser, it reconnects if its node ends.
+func (r *runner) watch(i int) {
+	for n := i; r.life.Err() == nil; n++ {
+		err := tryOn(r.life, r.cluster.Load().process(n), func(ctx context.Context, p *process) error {
+			for reply, err := range view.Watch(ctx, p, viewKey, views[i]) {
+				if err != nil {
+					return err
+				}
+				r.watched[i].Store(reply)
+			}
+			return nil
+		})
+		if !isTransient(err) {
+			r.watched[i].Store(fmt.Sprint("the error ", err))
+			return
+		}
+		time.Sleep(retryPause)
+	}
+}
+
+// compareViews requires that each watcher of the idle nodes has the reply of a call. The model judges the queries that
+// such a call makes.
+func (r *runner) compareViews() {
+	for i, name := range views {
+		var want string
+		err := r.retry(patience, func(ctx context.Context, p *process) (err error) {
+			want, err = view.Call(ctx, p, viewKey, name)
+			return err
+		})
+		for began := time.Now(); r.watched[i].Load() != want && time.Since(began) < calmAfterMove; {
+			pass(calm)
+		}
+		if got := r.watched[i].Load(); got != want || err != nil {
+			r.record(func(*spec.Model) error {
+				return fmt.Errorf("the watcher of the %s has %q, but a call gets %q, %w", name, got, want, err)
+			})
+		}
+	}
+}
