@@ -45,6 +45,9 @@ const featureTransactions = "transactions"
 // featureJoints covers the joint commits of a store that has a separate form for them; see storage.Info.
 const featureJoints = "joint-commits"
 
+// featureJobOptions covers the fields of jobs that package workflow has tagged with it; see grains/features.go.
+const featureJobOptions = "job-options"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
@@ -52,6 +55,6 @@ const featureJoints = "joint-commits"
 func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges, featureTransactions, featureJoints, featureRequesters,
+		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions,
 	}
 }

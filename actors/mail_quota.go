@@ -109,6 +109,9 @@ func (ml *mail) useFeatures(one *kind.Message) (err error) {
 	if err == nil && one.Info != nil {
 		err = use(featureRequesters)
 	}
+	if err == nil && one.Feature != "" {
+		err = use(one.Feature)
+	}
 	return err
 }
 

@@ -101,6 +101,8 @@ func newShard(rt *Runtime, id uint32) *shard {
 		Wake:     s.effects.wake,
 		Lifetime: func() context.Context { return rt.life.ctx },
 		Reserve:  rt.budget.Reserve,
+
+		LacksFeature: rt.cfg.LacksFeature,
 	})
 	s.effects.turn = &s.turnArg
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}

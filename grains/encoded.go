@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"math"
 	"unsafe"
 
 	"github.com/quern-io/quern/failure"
@@ -24,6 +25,8 @@ type EncodedCall struct {
 	Read           bool           `json:",omitempty"`
 	IdempotencyKey string         `json:",omitempty"`
 	Guard          *handles.Guard `json:",omitempty"`
+	Strict         bool           `json:",omitempty"` // the node refuses a request with an unknown field
+	Version        int            `json:",omitempty"` // of the request's type, or 0 if that is unknown
 }
 
 // Encode returns a call of the method, with the idempotency key and the guard of m. It fails with
@@ -55,8 +58,32 @@ func (m *method) encodeCall(c *EncodedCall, in unsafe.Pointer) error {
 	}
 	c.Kind, c.Method = m.kind, m.name
 	c.Binary = m.request.message
+	c.Strict = m.featureOf(in) != ""
+	c.Version = int(m.requests.version)
 	c.Request = wrapInJSON(request, c.Binary)
 	return nil
+}
+
+// UpgradeCall converts the request of a call to the method's current type; see [WriteMethod.UpgradeRequest]. If the
+// call has already been made, the result does not count as its retry, and fails with ID_REUSED.
+func (m WriteMethod[Q, A]) UpgradeCall(c EncodedCall) (EncodedCall, error) {
+	return m.to.upgradeCall(c)
+}
+
+func (m *method) upgradeCall(c EncodedCall) (EncodedCall, error) {
+	if c.Version < 1 || c.Version > math.MaxInt32 {
+		return c, failure.New(failure.InvalidField, "the call of %s has the invalid version %d", m, c.Version)
+	}
+	request, err := unwrapJSON(c.Request, c.Binary)
+	if err == nil {
+		request, err = m.requests.convert(uint32(c.Version), request, m.request.own())
+	}
+	if err != nil {
+		return c, m.requests.unreadable(m, err)
+	}
+	c.Binary, c.Version = m.request.message, int(m.requests.version)
+	c.Request = wrapInJSON(request, c.Binary)
+	return c, nil
 }
 
 // Call is like [WriteMethod.Call]. [WriteMethod.DecodeReply] decodes its result.
@@ -66,7 +93,7 @@ func (c EncodedCall) Call(ctx context.Context, to handles.Invoker) (json.RawMess
 		return nil, failure.Wrap(err, failure.InvalidField, "the request of %s/%s is not in base64: %v", c.Kind, c.Method, err)
 	}
 	q := &command{Kind: string(c.Kind), Key: c.Key, Method: c.Method, Request: request, IdempotencyKey: c.IdempotencyKey}
-	q.Encoding = asJSON
+	q.Encoding, q.Strict = asJSON, c.Strict
 	if c.Binary {
 		q.Encoding = asProto
 	}

@@ -103,6 +103,7 @@ type method struct {
 	refusals          []string // see WriteMethod.Refuses
 	description       string   // see WriteMethod.Describe
 	calls             pool
+	gated             []gatedField // see features.go
 
 	// reaches is guarded by declaring, even if the method is frozen.
 	reaches []reach
@@ -121,6 +122,7 @@ func (m *method) init(withRoom func() *call) {
 		m.problems = append(m.problems, fmt.Sprintf("the method takes %v and returns %v, but only one of them is a protobuf message; use messages for both or for neither",
 			m.request.goType, m.reply.goType))
 	}
+	m.gated = gatedFieldsOf(m.request.goType)
 	m.calls.init(m, withRoom)
 }
 

@@ -11,8 +11,8 @@ import (
 // This file applies the rules of versions.go to the requests and the replies of methods and tasks.
 
 // UpgradeRequest declares how to convert the requests of messages and reminders that were sent while
-// the request type was another one; see [UpgradeValue]. Calls are not converted. UpgradeRequest changes
-// the declaration for all copies of m, so call it where m is declared. It returns m.
+// the request type was another one; see [UpgradeValue]. Calls are not converted, except the pending ones of workflows.
+// UpgradeRequest changes the declaration for all copies of m, so call it where m is declared. It returns m.
 func (m WriteMethod[Q, A]) UpgradeRequest(upgrades ...ValueUpgrade[Q]) WriteMethod[Q, A] {
 	addUpgrades(m.to, "UpgradeRequest", &m.to.requests, upgrades)
 	return m

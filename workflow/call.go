@@ -23,21 +23,22 @@ import (
 // callTask is the name of the task that makes the calls and commits the transactions of a run.
 const callTask = "workflow_call"
 
-// callRequest is the request of that task. One field is set.
+// callRequest is the request of that task. It has either a Call or a Transaction.
 type callRequest struct {
 	Call        *grains.EncodedCall `json:",omitempty"`
 	Transaction []byte              `json:",omitempty"` // a TransactionServiceCommitRequest
+	Upgraded    bool                `json:",omitempty"` // earlier attempts may have sent another version of the Call
 }
 
 // Call calls a method of a grain exactly once, and returns its reply or its refusal. The operation has
 // the name of the method, as in Account.Debit.
 func Call[Q, A any](w *Run, m grains.WriteMethod[Q, A], key string, in Q) (out A, err error) {
-	return callMethod(w, m, key, in)
+	return callMethod(w, m, key, in, m.UpgradeCall)
 }
 
 // Read is like [Call], for a read method. The run records the reply, so each evaluation gets the same one.
 func Read[Q, A any](w *Run, m grains.ReadMethod[Q, A], key string, in Q) (A, error) {
-	return callMethod(w, m, key, in)
+	return callMethod(w, m, key, in, nil)
 }
 
 // encoder is a write method or a read method.
@@ -46,24 +47,36 @@ type encoder[Q, A any] interface {
 	DecodeReply(reply json.RawMessage) (A, error)
 }
 
-func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q) (A, error) {
+// callUpgrade is the UpgradeCall of a write method.
+type callUpgrade func(grains.EncodedCall) (grains.EncodedCall, error)
+
+func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q, upgrade callUpgrade) (A, error) {
 	call, err := m.Encode(key, in)
 	if err != nil {
 		w.enter().of.block("cannot encode a call to %s: %v", key, err)
 	}
 	name := w.nameOf(call.Kind, "."+call.Method)
-	op := w.beginCall(name, wish{kind: call.Kind, key: key, hash: hashOf(w, name, in)}, callRequest{Call: &call}, key)
+	want := wish{kind: call.Kind, key: key, hash: hashOf(w, name, in), upgrades: call.Version - 1}
+	op := w.beginCall(name, want, callRequest{Call: &call}, key)
+	if c := w.branch.of.confirming; c != nil && c.path == op.path && op.Hash != want.hash {
+		c.upgrade, c.current = upgrade, call.Request
+	}
 	return Future[A]{op: op, decode: m.DecodeReply}.Wait(w)
 }
 
 // beginCall returns the operation of a call or a transaction that reaches the grains with the given keys.
 func (w *Run) beginCall(name string, want wish, request callRequest, keys ...string) *operation {
 	want.as = typeCall
-	return w.begin(name, want, func(o *order) {
+	op := w.begin(name, want, func(o *order) {
 		o.task = w.branch.of.engine.calls
 		o.children = w.branch.of.childrenAt(keys...)
+		request.Upgraded = o.upgraded
 		o.job.Request = encode(w, name, request)
 	})
+	if c := w.branch.of.confirming; c != nil && c.path == op.path {
+		c.reached = op.End == 0
+	}
+	return op
 }
 
 // Transact commits a transaction exactly once. The function fill adds its operations, and must not commit
@@ -159,28 +172,69 @@ var finalReasons = []failure.Reason{
 	failure.InvalidField, failure.InvalidKey, failure.IDReused, failure.CrossShard, failure.Purged,
 }
 
-// confirm returns an error unless this program makes the same call as the one that has started a task. No check of
-// types sees the request of a pending call, so its recipient might take it for another.
-func (e *engine) confirm(t *grains.TaskTurn, q taskRequest) error {
-	if q.Code == e.instance {
-		return nil
-	}
-	same, err := e.reaches.Call(t, t, t.Key(), q.Path)
-	if err == nil && !same {
-		err = fmt.Errorf("%s waits for a program that makes the recorded request", q.Path)
-	}
-	return err
+// The node's check of types does not see the request of a pending call, so after a deployment, its recipient might
+// misread it. Therefore, the task of a call that another program has started first asks its run for a confirmation.
+
+// confirmation is what an evaluation finds out about the pending call with the given path.
+type confirmation struct {
+	path    string
+	reached bool // the code makes the call, and accepts its record
+	// These are set if the code makes another request, whose type has a later version.
+	upgrade callUpgrade
+	current json.RawMessage
 }
 
-// isReached reports whether the code reaches a pending operation with its recorded request.
-func (e *engine) isReached(s *state, t *grains.View, path string) (bool, error) {
-	if !s.isUnfinished() { // the function of an erased run would get a zero request
-		return false, nil
+// confirmedCall is the reply to a task that asks for a confirmation. One field is set.
+type confirmedCall struct {
+	Request json.RawMessage `json:",omitempty"` // the callRequest to send
+	Problem string          `json:",omitempty"`
+}
+
+// confirm returns the request that the task of a call must send, or an error if the task must wait for another program.
+func (e *engine) confirm(t *grains.TaskTurn, q taskRequest) (json.RawMessage, error) {
+	if q.Code == e.instance {
+		return q.Request, nil
 	}
-	of := run{key: t.Key(), round: s.Round, canceled: s.Cancel != nil, program: t.Kinds(), sought: path}
-	x := e.newExecution(of, maps.Collect(e.records.All(t)))
-	x.evaluate(t.Now().UnixMilli(), s.Seq)
-	return x.found, nil
+	confirmed, err := e.confirms.Call(t, t, t.Key(), q)
+	if err == nil && confirmed.Problem != "" {
+		err = fmt.Errorf("%s waits for a program that makes the recorded request: %s", q.Path, confirmed.Problem)
+	}
+	return confirmed.Request, err
+}
+
+// evaluateCall handles engine.confirms.
+func (e *engine) evaluateCall(s *state, t *grains.View, q taskRequest) (confirmedCall, error) {
+	c := &confirmation{path: q.Path}
+	if s.isUnfinished() { // the function of an erased run would get a zero request
+		of := run{key: t.Key(), round: s.Round, canceled: s.Cancel != nil, program: t.Kinds(), confirming: c}
+		e.newExecution(of, maps.Collect(e.records.All(t))).evaluate(t.Now().UnixMilli(), s.Seq)
+	}
+	request, problem := c.convert(q.Request)
+	if problem != nil {
+		return confirmedCall{Problem: clip(problem.Error())}, nil //nolint:nilerr // the task reports it
+	}
+	return confirmedCall{Request: request}, nil
+}
+
+// convert returns a recorded callRequest in the form that this program sends.
+func (c *confirmation) convert(recorded json.RawMessage) (json.RawMessage, error) {
+	if !c.reached {
+		return nil, errors.New("this program does not")
+	}
+	in, err := grains.Unmarshal[callRequest](recorded)
+	if err != nil || c.upgrade == nil || in.Call == nil {
+		return recorded, err
+	}
+	hasVersion := in.Call.Version != 0 // 0.5.0 records none, so the result must prove that it was 1
+	in.Call.Version = max(in.Call.Version, 1)
+	call, err := c.upgrade(*in.Call)
+	if err != nil {
+		return nil, err
+	}
+	if !hasVersion && !bytes.Equal(call.Request, c.current) {
+		return nil, errors.New("the version of that request is unknown")
+	}
+	return grains.Marshal(callRequest{Call: &call, Upgraded: true})
 }
 
 // attemptCall is the attempter of callTask.
@@ -195,6 +249,10 @@ func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (
 		reply, err = in.Call.Call(t, a)
 	} else {
 		reply, err = commit(a, in.Transaction)
+	}
+	if errors.Is(err, failure.IDReused) && in.Call != nil && (in.Upgraded || in.Call.IdempotencyKey == "") {
+		// The call may have succeeded, so the function must not see a failure.
+		return ending{}, errors.New("a program with another version of the request has made the call, and only that program can get its reply; deploy it again, or abort the run")
 	}
 	if e, ok := errors.AsType[*failure.Error](err); ok && slices.Contains(finalReasons, e.Reason) {
 		return ending{Fault: faultOf(err)}, nil

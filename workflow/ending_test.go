@@ -7,8 +7,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/workflow"
 )
@@ -223,5 +226,43 @@ func TestDroppedTimerIsSetAgain(t *testing.T) {
 		n.dropMessages()
 		n.Advance(5 * time.Second)
 		wantRun(t, n, workflow.Succeeded, "done")
+	})
+}
+
+var startOrder = grains.Write[time.Duration, none]("Desk", "StartOrder")
+
+// desks returns a workflow that ends at once, and a kind that starts its run "o" with a message.
+func desks() []*grains.Kind {
+	return []*grains.Kind{
+		order.Kind(func(*workflow.Run, int) (string, error) { return "done", nil }),
+		grains.New("Desk", grains.OnWrite(startOrder, func(_ *account, t *grains.Turn, delay time.Duration) (none, error) {
+			order.Start.Send(t, "o", 0, grains.After(delay))
+			return none{}, nil
+		})),
+	}
+}
+
+func TestEraseWaitsForTheStart(t *testing.T) {
+	t.Parallel()
+	inBubble(t, func(t *testing.T, n *realNode) {
+		n.deploy(desks()...)
+		do(t, n, startOrder, "d", 500*time.Millisecond)
+		do(t, n, order.Erase, "o", none{})
+		wantRun(t, n, "", "")
+		do(t, n, order.Erase, "o", none{})
+	})
+}
+
+func TestWaitInAWorldTakesNoTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w, began := grainstest.New(t, desks()...), time.Now()
+		if _, err := order.Wait(t.Context(), w, "o"); !errors.Is(err, workflow.NotFound) || time.Since(began) > time.Second {
+			t.Errorf("got %v after %v", err, time.Since(began))
+		}
+		do(t, w, startOrder, "d", 0)
+		if result, err := order.Wait(t.Context(), w, "o"); result != "done" {
+			t.Errorf("got %q, %v", result, err)
+		}
 	})
 }

@@ -22,7 +22,7 @@ const erasedMessage = "the run was erased"
 func faultOfErasure() *Fault { return faultOf(Canceled.Refuse(erasedMessage)) }
 
 // erase handles Workflow.Erase.
-func (r *turn) erase(none) error {
+func (r *turn) erase(none) (none, error) {
 	logRepair(r.t, "workflow-erase")
 	r.Erasing = true
 	switch batch, more := r.nextToErase(); {
@@ -33,7 +33,7 @@ func (r *turn) erase(none) error {
 	default:
 		r.wakeAfter(0)
 	}
-	return nil
+	return none{}, nil
 }
 
 // eraseForParent erases the run once it has ended. The parent has already canceled it, so it is undone first.

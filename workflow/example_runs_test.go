@@ -77,3 +77,13 @@ func ExampleStep_UpgradeReply() {
 		grains.UpgradeValue(1, func(cents int) (Price, error) { return Price{Cents: cents, Currency: "EUR"}, nil }))
 	_ = func(w *workflow.Run, _ struct{}) (Price, error) { return quote.Do(w, w.Key()) }
 }
+
+func ExampleUpgradeJob() {
+	type Price struct {
+		Cents    int
+		Currency string
+	}
+	bills := workflow.NewQueue[Price, string]("Bills").UpgradeRequest(
+		workflow.UpgradeJob(1, func(cents int) (Price, error) { return Price{Cents: cents, Currency: "EUR"}, nil }))
+	bills.Kind(workflow.Limits{}, nil)
+}

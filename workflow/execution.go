@@ -32,16 +32,16 @@ const (
 
 // run is what an execution knows about its run, apart from the records.
 type run struct {
-	key      string
-	round    int
-	canceled bool           // the method Cancel has been called
-	restart  bool           // see state.Restart
-	retried  bool           // an operator has called Retry, so the lost operations start again
-	accepted string         // the problem that the run had when an operator retried it
-	unread   []string       // the names of the signals that have unread values
-	held     []string       // see state.Held
-	program  []*grains.Kind // tells which kinds have been renamed
-	sought   string         // the path of a pending call; see execution.found
+	key        string
+	round      int
+	canceled   bool           // the method Cancel has been called
+	restart    bool           // see state.Restart
+	retried    bool           // an operator has called Retry, so the lost operations start again
+	accepted   string         // the problem that the run had when an operator retried it
+	unread     []string       // the names of the signals that have unread values
+	held       []string       // see state.Held
+	program    []*grains.Kind // tells which kinds have been renamed
+	confirming *confirmation  // nil unless the evaluation only confirms a pending call
 }
 
 // execution is one call of a workflow's function, and of its undo functions. It has no effects: the turn that
@@ -60,7 +60,6 @@ type execution struct {
 	names     map[string]bool        // the paths that the code has used, and those of stored cancellations
 	answers   map[string]bool        // of Run.Since
 	lastStart int                    // the highest Start of a stored operation
-	found     bool                   // the code has reached run.sought, with the recorded request
 	misuse    atomic.Pointer[string] // a problem that another goroutine has found
 
 	top        *branch // the function, and then one undo function after another

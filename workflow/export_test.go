@@ -7,8 +7,11 @@ func CacheFrom(weight int) Part { return Part{bind: func(e *engine) { e.cachedFr
 
 // Cached returns the number of parked functions of a kind.
 func Cached(kind *grains.Kind) int {
-	c := &engineOf(kind).cache
+	c := &implementationOf[engine](kind).cache
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.entries)
 }
+
+// WithRequest returns a copy of j with another request.
+func WithRequest[Old, Q any](j Job[Old], request Q) Job[Q] { return withRequest(j, request) }

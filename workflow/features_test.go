@@ -261,7 +261,9 @@ func TestQuestionToAnErasedRunRunsNoCode(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *realNode) {
 		n.deploy(
 			grains.New("Asker", grains.OnWrite(ask, func(_ *int, turn *grains.SlowTurn, key string) (bool, error) {
-				return grains.Read[string, bool]("Order", "workflow_reaches").Call(turn, turn, key, "Pay")
+				type confirmation struct{ Path, Problem string }
+				c, err := grains.Read[confirmation, confirmation]("Order", "workflow_confirm").Call(turn, turn, key, confirmation{Path: "Pay"})
+				return c.Problem == "", err
 			})),
 			newBank().orders(func(_ *workflow.Run, cents int) (string, error) {
 				t.Errorf("the function has run with the request %d", cents)

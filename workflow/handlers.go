@@ -271,6 +271,9 @@ func (e *engine) operationsPage(s *state, t *grains.View, after string) ([]Recor
 		if r.Type == typeJob {
 			one.Job = s.idOf(path)
 		}
+		if r.InTenant {
+			one.Job = withTenant(r.Key, one.Job)
+		}
 		if r.Type == typeCall && r.Kind == handles.KindTransaction {
 			one.Result = describeResults(r.Result)
 		}

@@ -169,7 +169,9 @@ func (r *turn) unknown(in inquiry) {
 func (q *queueTurn) inquire(in inquiry) error {
 	if in.Erase {
 		if q.workflow != "" {
-			q.ask(q.workflow, in.ID, in)
+			for _, id := range q.possibleIDs(in.ID) {
+				q.ask(q.workflow, id, in)
+			}
 		}
 		return nil
 	}
@@ -181,7 +183,7 @@ func (q *queueTurn) inquire(in inquiry) error {
 		q.stop(j) // a node of 0.5.0 has ignored the run's Done
 		return nil
 	}
-	if q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
+	if _, ok := q.jobOfCaller(in.ID); ok || q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
 		return nil
 	}
 	return NotFound

@@ -56,11 +56,12 @@ type engine struct {
 	checkRequest func(json.RawMessage) error
 	parts        []grains.Part[state]
 
-	records          grains.Table[string, record]
-	unread           grains.Table[signalKey, json.RawMessage]
-	calls            grains.Task[taskRequest, ending]
-	pages            grains.ReadMethod[pageRequest, page]
-	pending, reaches grains.ReadMethod[string, bool] // for tasks; each takes a path
+	records  grains.Table[string, record]
+	unread   grains.Table[signalKey, json.RawMessage]
+	calls    grains.Task[taskRequest, ending]
+	pages    grains.ReadMethod[pageRequest, page]
+	pending  grains.ReadMethod[string, bool] // for tasks; takes a path
+	confirms grains.ReadMethod[taskRequest, confirmedCall]
 
 	attempts   attempts
 	cache      cache
@@ -74,16 +75,16 @@ type engine struct {
 // A blocked run starts nothing, keeps what arrives for it, and continues once a deployment has fixed it.
 func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) *grains.Kind {
 	e := &engine{
-		name:    f.name,
-		code:    f.erase(code),
-		keep:    7 * 24 * time.Hour,
-		steps:   make(map[string]boundStep),
-		signals: make(map[string]boundSignal),
-		records: grains.NewTable[string, record](f.name, "records"),
-		unread:  grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
-		pages:   grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
-		pending: grains.Read[string, bool](f.name, "workflow_pending"),
-		reaches: grains.Read[string, bool](f.name, "workflow_reaches"),
+		name:     f.name,
+		code:     f.erase(code),
+		keep:     7 * 24 * time.Hour,
+		steps:    make(map[string]boundStep),
+		signals:  make(map[string]boundSignal),
+		records:  grains.NewTable[string, record](f.name, "records"),
+		unread:   grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
+		pages:    grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
+		pending:  grains.Read[string, bool](f.name, "workflow_pending"),
+		confirms: grains.Read[taskRequest, confirmedCall](f.name, "workflow_confirm"),
 
 		instance:     rand.Text()[:12],
 		checkRequest: f.types.requests.Check,
@@ -103,14 +104,14 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		onWrite(e, f.Cancel, onceStarted((*turn).cancel)),
 		onWrite(e, f.Abort, onceStarted((*turn).abort)),
 		onWrite(e, f.Retry, (*turn).retry),
-		onCommand(e, f.Erase, (*turn).erase),
+		onWrite(e, f.Erase, onceStarted((*turn).erase)),
 		grains.OnRead(f.Status, func(s *state, t *grains.View, _ none) (Status[A], error) {
 			return f.status(s, t.Key(), e.unread.Len(t))
 		}),
 		grains.OnRead(f.History, e.history),
 		grains.OnRead(e.pages, e.page),
 		grains.OnRead(e.pending, e.isPending).Internal(),
-		grains.OnRead(e.reaches, e.isReached).Internal(),
+		grains.OnRead(e.confirms, e.evaluateCall).Internal(),
 		grains.OnRead(grains.Read[string, record](f.name, "workflow_request").Refuses(NotFound), e.request),
 		onCommand(e, method[assignment](f.name, beginMethod), (*turn).begin).Internal(),
 		onCommand(e, method[string](f.name, withdrawMethod), (*turn).withdraw).Internal(),
@@ -197,9 +198,11 @@ func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskReques
 			return ending{}, t.Err()
 		}
 		if name == callTask {
-			if err := e.confirm(t, q); err != nil {
+			request, err := e.confirm(t, q)
+			if err != nil {
 				return ending{}, err
 			}
+			q.Request = request
 		}
 		if len(q.Children) > 0 {
 			t.Context = context.WithValue(t.Context, familyKey{}, &family{e, q.Children})

@@ -64,6 +64,7 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	if op.Start == 0 {
 		r.Seq++
 		op.Start = r.Seq
+		op.InTenant = op.Type == typeJob && r.sharesTenantWithRuns(op.Kind, op.Key)
 	}
 	switch {
 	case op.isTask():
@@ -72,7 +73,8 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	case op.isDelegated():
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		o.job.ID, o.job.Tag = r.idOf(op.path), op.path
-		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, assignment{rawJob: o.job, Try: op.Try, Repeats: op.Repeats}, grains.After(0), grains.OnBehalfOf(r.Requester))
+		job := assignment{rawJob: o.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}
+		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, job, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.surveyAfter(nextInquiry(0))
 	case o.timer.isSet:
 		op.Due = o.timer.due(r.t.Now())
@@ -83,6 +85,21 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	r.put(op.path, op.record)
 	x.track(op)
 	return true
+}
+
+// sharesTenantWithRuns decides record.InTenant for a new job. A queue of another tenant must not disclose the job's run
+// to that tenant. Other queues than those of KindFor gain nothing, so they do not use the feature, which prevents a rollback.
+func (r *turn) sharesTenantWithRuns(queue grains.Name, key string) bool {
+	if tenant := grains.Tenant(key); tenant == "" || tenant != grains.Tenant(r.t.Key()) {
+		return false
+	}
+	for _, kind := range r.t.Kinds() {
+		if kind.Name() == queue || kind.StoredName() == queue {
+			k := implementationOf[queueKind](kind)
+			return k != nil && k.workflow != "" && r.t.HasFeature(featureJobOptions)
+		}
+	}
+	return false
 }
 
 func (r *turn) startTask(op *operation, o *order) {

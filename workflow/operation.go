@@ -47,6 +47,7 @@ type order struct {
 	clock    int     // of the branch
 	children []child // see taskRequest
 	timer    timer
+	upgraded bool // see callRequest
 }
 
 // timer says when a sleep or a wait for a signal ends. The zero value means never.
@@ -99,7 +100,7 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	case recorded && r.Type != want.as:
 		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.as)
 	case !recorded || r.Unsent:
-		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, Unsent: true}
+		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, InTenant: r.InTenant, Unsent: true}
 	case !want.anyRequest && ((r.Hash != want.hash && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
@@ -110,12 +111,15 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	if op.End != 0 {
 		return op
 	}
-	x.found = x.found || path == x.sought
 	if !recorded && x.results > maxResultBytes && !b.canceled && !isUndo(path) {
 		x.block("the results before %s exceed %d MiB; use Again or child runs", path, maxResultBytes>>20)
 	}
-	if op.Unsent || (x.retried && op.Lost) || (x.restart && op.isTask()) {
-		op.order, op.Lost = &order{clock: b.clock}, false
+	upgraded := op.Type == typeCall && op.Hash != want.hash // only its task has the recorded request
+	if op.Unsent || (x.retried && op.Lost) || (x.restart && op.isTask() && !upgraded) {
+		if upgraded {
+			op.Hash, op.Upgrades = want.hash, want.upgrades
+		}
+		op.order, op.Lost = &order{clock: b.clock, upgraded: upgraded}, false
 		prepare(op.order)
 		x.unsent = append(x.unsent, op)
 		x.weight += len(op.order.job.Request)

@@ -34,7 +34,9 @@ type Queue[Q, A any] struct {
 	Pause     grains.WriteMethod[bool, struct{}]      // while true, no attempt starts
 	SetLimit  grains.WriteMethod[Override, struct{}]
 
-	name grains.Name
+	name        grains.Name
+	requests    grains.Codec[Q]
+	addUpgrades []grains.ValueUpgrade[Job[Q]] // for KindFor, which declares Add again
 }
 
 // NewQueue declares a queue.
@@ -67,7 +69,7 @@ func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
 
 // Go adds a job on behalf of a run, and ignores j.ID, j.IfTaken, j.Reply and j.Tag. The operation's name is the queue's kind.
 func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
-	return delegate(w, typeJob, q.name, key, j, codecs[Q, A]{})
+	return delegate(w, typeJob, q.name, key, j, codecs[Q, A]{requests: q.requests})
 }
 
 // Do is Go followed by Wait.

@@ -34,10 +34,7 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 	if in.ID == "" {
 		in.ID = q.newID()
 	}
-	return in.ID, q.add(&jobState{Key: q.t.ID()}, rawJob{
-		Request: request, ID: in.ID, Group: in.Group, Priority: in.Priority, At: in.At,
-		Reply: in.Reply, Tag: in.Tag, IfTaken: in.IfTaken, Deadline: in.Deadline, Interruptible: in.Interruptible,
-	})
+	return in.ID, q.add(&jobState{ID: in.ID, Key: q.t.ID()}, withRequest(in, q.requests.Wrap(request)))
 }
 
 // newID returns the ID for a job that has none. The time keeps neighbors in the queue close together in its tables.
@@ -47,18 +44,27 @@ func (q *queueTurn) newID() string {
 	if q.workflow == "" {
 		return id
 	}
-	if tenant := grains.Tenant(q.t.Key()); tenant != "" && len(tenant)+len(id) < jobNameBytes {
+	return withTenant(q.t.Key(), id)
+}
+
+// withTenant puts the tenant of a queue's key before the ID of a job, if it has one that fits.
+func withTenant(queue, id string) string {
+	if tenant := grains.Tenant(queue); tenant != "" && len(tenant)+len(id) < jobNameBytes {
 		return tenant + "/" + id
 	}
 	return id
 }
 
-// addForRun handles Queue.Go. The job's ID is its key, because it must be the same after Workflow.Retry.
+// addForRun handles Queue.Go. The ID of the run's operation is the job's key, because that must be the same after Workflow.Retry.
 func (q *queueTurn) addForRun(in assignment) error {
-	if err := q.checkRequest(in.Request); err != nil { // the type check has not seen it if no queue existed
+	if err := q.requests.Check(in.Request); err != nil { // the type check has not seen it if no queue existed
 		return fmt.Errorf("cannot read the request of the job: %w", err)
 	}
-	return q.add(&jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try}, in.rawJob, strings.Fields(in.Repeats)...)
+	j := &jobState{ID: in.ID, Key: in.ID, ForRun: in.Reply != "", Try: in.Try}
+	if in.InTenant {
+		j.ID = withTenant(q.t.Key(), in.ID)
+	}
+	return q.add(j, in.rawJob, strings.Fields(in.Repeats)...)
 }
 
 // add adds a job, and completes its state.
@@ -70,7 +76,7 @@ func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
 	if err := q.checkJob(in, body.To); err != nil {
 		return err
 	}
-	j.ID, j.Replies = in.ID, body.To != nil
+	j.Replies = body.To != nil
 	j.Group, j.Priority = in.Group, in.Priority
 	j.IfTaken, j.Interruptible = in.IfTaken, in.Interruptible
 	if in.At.After(q.t.Now()) {
@@ -79,7 +85,7 @@ func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
 	if !in.Deadline.IsZero() {
 		j.Deadline = max(q.now, in.Deadline.UnixMilli())
 	}
-	if q.bodies.Has(q.t, in.ID) {
+	if q.bodies.Has(q.t, j.ID) {
 		return q.addTaken(j, body)
 	}
 	q.admit(j, body)
@@ -303,7 +309,7 @@ func (q *queueTurn) requeue(j *jobState, delay time.Duration) {
 	q.enqueue(j, q.now+delay.Milliseconds())
 	if j.ForRun {
 		body, _ := q.bodies.Get(q.t, j.ID)
-		q.ask(body.To.Kind, body.To.Key, inquiry{ID: j.ID})
+		q.ask(body.To.Kind, body.To.Key, inquiry{ID: j.Key})
 	}
 }
 

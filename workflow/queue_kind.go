@@ -24,6 +24,7 @@ func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grain
 func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 	l.Retries = Retries{}
 	q.Add = declareAdd[Q](q.name).Reaches(func(j Job[Q]) string { return j.ID }) // leaves the caller's declaration unchanged
+	q.Add = q.Add.UpgradeRequest(q.addUpgrades...)
 	return q.bind(&queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap})
 }
 
@@ -31,15 +32,15 @@ func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 type queueKind struct {
 	queueTables
 
-	name         grains.Name
-	limits       Limits
-	sameRequest  func(stored, given json.RawMessage) bool
-	checkRequest func(json.RawMessage) error
-	attempts     attempts // of the jobs of runs, by the keys of the jobs
+	name        grains.Name
+	limits      Limits
+	sameRequest func(stored, given json.RawMessage) bool
+	requests    rawCodec
+	attempts    attempts // of the jobs of runs, by the keys of the jobs
 	// At most one of these is set. Otherwise, workers take the jobs.
 	function attempter
 	workflow grains.Name
-	// The workflow's values have versions, and the queue's have none. These are nil without a workflow.
+	// These add and remove the versions of the workflow's types. They are nil without a workflow.
 	toRun   func(request json.RawMessage) json.RawMessage
 	fromRun func(reply json.RawMessage) (json.RawMessage, error)
 
@@ -49,15 +50,22 @@ type queueKind struct {
 	stopped grains.ReadMethod[string, bool]
 }
 
+// rawCodec is a grains.Codec with its type erased.
+type rawCodec interface {
+	Wrap(plain json.RawMessage) json.RawMessage
+	Unwrap(stored json.RawMessage) (json.RawMessage, error)
+	Check(stored json.RawMessage) error
+}
+
 func (k *queueKind) hasWorkers() bool { return k.function == nil && k.workflow == "" }
 
 // bind returns the kind. It has the same methods whoever performs the jobs, so that the attempts of the
 // previous deployment can end.
 func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	k.name = q.name
-	k.checkRequest = grains.Codec[Q]{}.Check
+	k.requests = q.requests
 	k.attempts.rounds = make(map[string]*attemptCount)
-	k.sameRequest = sameRequest[Q]
+	k.sameRequest = q.sameRequest
 	k.queueTables = newQueueTables(q.name)
 	k.tick = grains.Write[none, none](q.name, "workflow_tick")
 	k.task = grains.NewTask[jobTask, jobEnding](q.name, "Work").Supervised()
@@ -74,7 +82,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		}
 		wrong = fmt.Errorf("the limits of the queue %s, at %s:%d: %w", q.name, path.Base(file), line, wrong)
 	}
-	return grains.New(q.name,
+	kind := grains.New(q.name,
 		queueMethod(k, q.Add, addJob[Q]),
 		queueCommand(k, method[assignment](q.name, beginMethod), (*queueTurn).addForRun).Internal(),
 		queueCommand(k, method[string](q.name, withdrawMethod), (*queueTurn).withdraw).Internal(),
@@ -102,12 +110,14 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		grains.OnRead(q.Describe, k.describe),
 		grains.OnRead(q.Pending, k.pending),
 		grains.OnRead(q.Dead, func(_ *queueState, t *grains.View, after string) ([]DeadJob[Q], error) {
-			return deadJobs[Q](k, t, after)
+			return deadJobs(k, q.requests, t, after)
 		}),
 
 		grains.OnIndex(grains.NewIndex[queueState, int64](q.name, "workflow_queue"), (*queueState).listing),
-		grains.Stores[queueState, Q]("request"),
+		grains.StoresWith[queueState]("request", q.requests),
 	).Keeps(k.all()...).Invalid(wrong)
+	register(kind, k)
+	return kind
 }
 
 // queueEvent returns a handler that makes a change, and then settles the queue.

@@ -3,6 +3,7 @@ package workflow
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -21,12 +22,25 @@ func (q *queueTurn) post(m jobBody) {
 	method[json.RawMessage](m.To.Kind, m.To.Method).Send(q.t, m.To.Key, m.Request, grains.OnBehalfOf(m.Requester))
 }
 
+// startRun begins the run of a job that has been started, and stores the job.
 func (q *queueTurn) startRun(j *jobState, body jobBody) {
+	request, err := q.requests.Unwrap(body.Request)
+	if err != nil {
+		q.skipUnreadable(j, err)
+		return
+	}
 	j.Run = q.workflow
 	to := &address{Kind: j.Run, Key: j.ID, Method: beginMethod}
-	job := rawJob{Request: q.toRun(body.Request), ID: j.Key, Reply: doneMethod, Tag: j.Token, IfTaken: j.IfTaken}
+	job := rawJob{Request: q.toRun(request), ID: j.Key, Reply: doneMethod, Tag: j.Token, IfTaken: j.IfTaken}
 	q.post(messageTo(to, body.Requester, assignment{rawJob: job, Try: j.Try + j.Attempt, FromQueue: true}))
 	q.watchRun(j, 0)
+	q.running.Put(q.t, j.ID, *j)
+}
+
+// skipUnreadable takes back the start of a job whose request cannot be converted. The job waits for another program.
+func (q *queueTurn) skipUnreadable(j *jobState, why error) {
+	j.Attempt--
+	q.excuse(j, faultOf(fmt.Errorf("cannot read the request: %w", why)), 0)
 }
 
 // These tags take the place of a token in the messages about a job that waits. No path can equal them.
@@ -73,8 +87,9 @@ func (q *queueTurn) runEnded(d rawDone) (err error) {
 
 // withdraw cancels a job for the run that has added it. A job that has begun goes on, so that the run learns
 // its result, unless it is interruptible.
-func (q *queueTurn) withdraw(id string) error {
-	if !q.isSender(id) {
+func (q *queueTurn) withdraw(key string) error {
+	id, ok := q.jobOfCaller(key)
+	if !ok {
 		return nil
 	}
 	if j, _ := q.find(q.t, id); !j.hasBegun() || j.Run != "" || j.Interruptible {
@@ -85,14 +100,15 @@ func (q *queueTurn) withdraw(id string) error {
 
 // abandon ends a job whose run no longer waits for it. A run that performs the job is canceled, and keeps its slot
 // until it has ended.
-func (q *queueTurn) abandon(id string) error {
-	if !q.isSender(id) {
+func (q *queueTurn) abandon(key string) error {
+	id, ok := q.jobOfCaller(key)
+	if !ok {
 		return nil
 	}
 	j, table := q.find(q.t, id) // a job with a sender never becomes dead
 	switch {
 	case j.Run != "":
-		return q.withdraw(id)
+		return q.withdraw(key)
 	case j.Pinging:
 		q.release(j)
 		q.remove(j)
@@ -107,10 +123,24 @@ func (q *queueTurn) abandon(id string) error {
 	return nil
 }
 
-// isSender reports whether the caller has added the job with the given ID, and gets its Done.
-func (q *queueTurn) isSender(id string) bool {
-	body, _ := q.bodies.Get(q.t, id)
-	return body.To != nil && body.To.ID == id && body.To.Key == q.t.Caller().Key
+// jobOfCaller returns the ID of the job that the calling run has added for an operation, whose ID is the job's key.
+func (q *queueTurn) jobOfCaller(key string) (id string, ok bool) {
+	for _, id := range q.possibleIDs(key) {
+		body, _ := q.bodies.Get(q.t, id)
+		if body.To != nil && body.To.ID == key && body.To.Key == q.t.Caller().Key {
+			return id, true
+		}
+	}
+	return "", false
+}
+
+// possibleIDs returns the IDs that a job of the calling run can have, given its key; see record.InTenant.
+func (q *queueTurn) possibleIDs(key string) []string {
+	id := withTenant(q.t.Key(), key)
+	if id == key || grains.Tenant(id) != grains.Tenant(q.t.Caller().Key) {
+		return []string{key}
+	}
+	return []string{key, id}
 }
 
 // returned handles a message that has come back. The queue's own timers delay it, because reminders are

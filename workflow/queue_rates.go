@@ -107,12 +107,13 @@ func (b *beginnings) sweep(now pace) {
 }
 
 // pingRun sends an inquiry that the job's run refuses, in any version. The job has a lease meanwhile, so that it starts
-// again if the refusal is lost, or a node of 0.5.0 ignores it. The caller stores the job.
+// again if the refusal is lost, or a node of 0.5.0 ignores it.
 func (q *queueTurn) pingRun(j *jobState) {
 	j.Attempt--
 	j.Pinging = true
 	q.ask(q.workflow, j.ID, inquiry{ID: j.Token, Tag: pingTag})
 	q.setTimer(&j.Timer, q.now+queueCheck, queueTimer{Of: timerLease, Name: j.ID})
+	q.running.Put(q.t, j.ID, *j)
 }
 
 // pingReturned begins the run of a job, if it may begin now.
@@ -135,7 +136,6 @@ func (q *queueTurn) pingReturned(token string) {
 	j.Pinging = false
 	body, _ := q.bodies.Get(q.t, j.ID)
 	q.startRun(j, body)
-	q.running.Put(q.t, j.ID, *j)
 }
 
 // recall returns a job whose run has only been pinged to its place in the queue, or ends it if it has been stopped.

@@ -148,13 +148,13 @@ func (k *queueKind) pending(_ *queueState, t *grains.View, from string) ([]Pendi
 	return page[:min(len(page), pageItems)], nil
 }
 
-func deadJobs[Q any](k *queueKind, t *grains.View, after string) ([]DeadJob[Q], error) {
+func deadJobs[Q any](k *queueKind, requests grains.Codec[Q], t *grains.View, after string) ([]DeadJob[Q], error) {
 	return readPage(t, k.dead, after, pageItems, func(id string, j jobState) (DeadJob[Q], bool) {
 		one := DeadJob[Q]{ID: id, Group: j.Group, Fault: j.Fault}
 		body, _ := k.bodies.Get(t, id)
 		if j.Returned {
 			one.Done = body.Request
-		} else if request, err := grains.Unmarshal[Q](body.Request); err != nil {
+		} else if request, err := requests.Unmarshal(body.Request); err != nil {
 			one.Unreadable = clip(err.Error())
 		} else {
 			one.Request = request

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"log/slog"
-
-	"github.com/quern-io/quern/grains"
 )
 
 // This file adds the jobs whose IDs are taken. A job that must wait for the holder of its ID is a follower. It is
@@ -29,14 +27,14 @@ func (q *queueTurn) hasStrayFollower(j *jobState) bool {
 	return table == &q.running || (table == &q.waiting && other.Follows == "")
 }
 
-// sameRequest reports whether two requests are equal, even if a deployment has added or reordered fields.
-func sameRequest[Q any](stored, given json.RawMessage) bool {
+// sameRequest reports whether two requests are equal, even if a deployment has changed their type.
+func (q Queue[Q, A]) sameRequest(stored, given json.RawMessage) bool {
 	if bytes.Equal(stored, given) {
 		return true
 	}
-	request, err := grains.Unmarshal[Q](stored)
+	request, err := q.requests.Unmarshal(stored)
 	if err == nil {
-		stored, err = grains.Marshal(request)
+		stored, err = q.requests.Marshal(request)
 	}
 	return err == nil && bytes.Equal(stored, given)
 }

@@ -78,7 +78,6 @@ func (q *queueTurn) perform() {
 		default:
 			q.startRun(j, body)
 		}
-		q.running.Put(q.t, j.ID, *j)
 	}
 }
 
@@ -101,6 +100,7 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 		j.Load += len(in.Rates.Name)
 	}
 	q.s.Load += j.Load
+	q.running.Put(q.t, j.ID, *j)
 	// Attempts(1) is for the nodes of 0.5.0, which know no supervised tasks.
 	q.task.Start(q.t, in, grains.Named(j.Key), grains.Attempts(1), grains.Timeout(q.timeout(j)), grains.OnBehalfOf(by))
 }
@@ -125,6 +125,10 @@ func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 		}
 		in.Request = request
 	}
+	request, err := k.requests.Unwrap(in.Request)
+	if err != nil { // the job waits for another program
+		return skipped(t, fmt.Errorf("cannot read the request: %w", err)), nil
+	}
 	if in.Kind != "" {
 		t.KeepFor(in.Kind, in.Key, callTask, key)
 		defer k.attempts.end(key, k.attempts.begin(key))
@@ -133,7 +137,7 @@ func (k *queueKind) attempt(t *grains.TaskTurn, in jobTask) (jobEnding, error) {
 		defer k.watchStop(t, id)()
 	}
 	t.Repeat(in.Repeats...)
-	result, err := k.function(t, key, in.Number, in.Request)
+	result, err := k.function(t, key, in.Number, request)
 	return jobEnding{ending: result}, err
 }
 

@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"encoding/json"
 	"errors"
 	"time"
 
@@ -51,7 +52,14 @@ func leaseJobs[Q any](q *queueTurn, n int) []Lease[Q] {
 		if j == nil {
 			break
 		}
-		lease, size, err := newLease[Q](q, j)
+		body, _ := q.bodies.Get(q.t, j.ID)
+		request, err := q.requests.Unwrap(body.Request)
+		if err != nil {
+			q.start(j, j.newToken())
+			q.skipUnreadable(j, err)
+			continue
+		}
+		lease, size, err := newLease[Q](q, j, request)
 		if err == nil && size > room {
 			err = failure.New(failure.Limit, "the job is too large for a worker: %d bytes, limit %d", size, room)
 		}
@@ -72,9 +80,8 @@ func leaseJobs[Q any](q *queueTurn, n int) []Lease[Q] {
 }
 
 // newLease returns the lease for a job's next attempt, and its size in a reply.
-func newLease[Q any](q *queueTurn, j *jobState) (lease Lease[Q], size int, err error) {
-	body, _ := q.bodies.Get(q.t, j.ID)
-	request, err := grains.Unmarshal[Q](body.Request)
+func newLease[Q any](q *queueTurn, j *jobState, plain json.RawMessage) (lease Lease[Q], size int, err error) {
+	request, err := grains.Unmarshal[Q](plain)
 	if err != nil {
 		return lease, 0, failure.New(failure.HandlerFailed, "cannot read the request: %v", err)
 	}

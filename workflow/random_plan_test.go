@@ -17,6 +17,14 @@ type plan struct {
 	lines []*clause // by line
 }
 
+// keyOf returns the key of the run with the given label. The queues have the key main.
+func (p plan) keyOf(label string) string {
+	if p.root.is("tenant") {
+		return "main/" + label
+	}
+	return label
+}
+
 // A clause is one line of a plan.
 type clause struct {
 	line   int
@@ -81,7 +89,7 @@ func drawPlan(seed uint64) plan {
 	p := &planner{Rand: rand.New(rand.NewPCG(seed, 0))}
 	p.root = p.clause("program")
 	p.maybe(p.root, 2, "cached", "slow disk", "narrow queues")
-	p.maybe(p.root, 4, "canceled at last", "ordered", "time limit", "reused keys")
+	p.maybe(p.root, 4, "canceled at last", "ordered", "time limit", "reused keys", "rates", "workers", "tenant")
 	for range 4 {
 		p.root.body = append(p.root.body, p.event("start"))
 	}
@@ -147,7 +155,7 @@ func (p *planner) event(verb string) *clause {
 			c.body = append(c.body, p.operation("job", 0, nil))
 		}
 	case "hold":
-		c.object = p.oneOf("pause", "read-only", "queues", "Ledger/Post", "Ledger/Note", "Saga run1", "Saga/Work", "Jobs main", "Runs main")
+		c.object = p.oneOf("pause", "read-only", "queues", "Ledger/Post", "Ledger/Note", "Saga run1", "Saga/Work", "Jobs main", "Jobs/Finish", "Runs main")
 	case "deploy":
 		c.object = p.oneOf("aliases", "upgrades", "removals", "removals", "rollback", "bad field", "bad field", "bad step", "bad signal", "bad code")
 		p.maybe(c, 2, "killed")

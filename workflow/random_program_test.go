@@ -47,23 +47,28 @@ var (
 	sagaRetries = workflow.Retries{Timeout: 2 * time.Second, Attempts: 3, First: 200 * time.Millisecond, Longest: time.Second}
 )
 
-const sagaDeadline = time.Second // of a job that has one
+const (
+	sagaDeadline = time.Second            // of a job that has one
+	sagaGap      = 500 * time.Millisecond // between the starts of a queue that has a rate
+)
 
 // An edition is a version of the program.
 type edition struct {
 	aliases  bool   // the step, the signals and the ledger have new names
-	upgrades bool   // the types of the workflow, the step and the signals have new versions
+	upgrades bool   // the types of the workflow, the step, the signals and the queues have new versions
 	removals bool   // the optional operations are gone
 	mistake  string // a change that the manual forbids, and that the next deployment takes back
 }
 
-// sagaProgram is an edition in one process. Q is the type of its step and its signals, and L that of the ledger.
+// sagaProgram is an edition in one process. Q is the type of its step, its signals and its jobs, and L that of the ledger.
 type sagaProgram[Q, L anySlip] struct {
 	edition
 
 	judge   *judge
 	process context.Context // ends when the process does
 	saga    workflow.Workflow[slip, string]
+	jobs    workflow.Queue[Q, string]
+	runs    workflow.Queue[slip, string]
 	ledger  grains.Name
 	list    grains.ReadMethod[none, []slip]
 	post    grains.WriteMethod[L, string]  // for calls and transactions
@@ -76,6 +81,8 @@ type sagaProgram[Q, L anySlip] struct {
 type anySagaProgram interface {
 	kinds() []*grains.Kind
 	signal(to handles.Invoker, name, key string, value slip) error
+	add(to handles.Invoker, j workflow.Job[slip]) error
+	work(to handles.Invoker)
 }
 
 func (e edition) compile(process context.Context, j *judge) anySagaProgram {
@@ -94,6 +101,7 @@ func (e edition) compile(process context.Context, j *judge) anySagaProgram {
 func declareSaga[Q, L anySlip](process context.Context, j *judge, e edition) *sagaProgram[Q, L] {
 	p := &sagaProgram[Q, L]{edition: e, judge: j, process: process, signals: map[string]workflow.Signal[Q]{}}
 	p.saga, p.ledger = saga, "Ledger"
+	p.jobs, p.runs = workflow.NewQueue[Q, string]("Jobs"), workflow.NewQueue[slip, string]("Runs")
 	p.step = workflow.NewStep[Q, string]("Work")
 	if e.aliases {
 		p.ledger = "NewLedger"
@@ -122,6 +130,8 @@ func declareSaga[Q, L anySlip](process context.Context, j *judge, e edition) *sa
 		p.step = p.step.UpgradeRequest(upgrade).UpgradeReply(sameText)
 		p.spare = p.spare.UpgradeRequest(upgrade).UpgradeReply(sameText)
 		p.saga = workflow.New[slip, string]("Saga").UpgradeRequest(sameSlip).UpgradeReply(sameText)
+		p.jobs = p.jobs.UpgradeRequest(workflow.UpgradeJob(1, func(old slip) (Q, error) { return Q(old), nil }))
+		p.runs = p.runs.UpgradeRequest(workflow.UpgradeJob(1, func(old slip) (slip, error) { return old, nil }))
 		for name, s := range p.signals {
 			p.signals[name] = s.Upgrade(upgrade)
 		}
@@ -131,7 +141,7 @@ func declareSaga[Q, L anySlip](process context.Context, j *judge, e edition) *sa
 
 func (p *sagaProgram[Q, L]) kinds() []*grains.Kind {
 	settings := p.judge.root
-	attempt := func(a *workflow.Attempt, in Q) (string, error) { return p.attempt(a, slip(in)) }
+	attempt := func(a *workflow.Attempt, in Q) (string, error) { return p.attempt(a, a, p.note, a.ID(), slip(in)) }
 	parts := []workflow.Part{workflow.OnStep(p.step, attempt), workflow.OnStep(p.spare, attempt)}
 	for _, s := range p.signals {
 		parts = append(parts, workflow.OnSignal(s))
@@ -150,6 +160,16 @@ func (p *sagaProgram[Q, L]) kinds() []*grains.Kind {
 	if settings.is("narrow queues") {
 		limits.Group.Running = 1
 	}
+	if settings.is("rates") {
+		limits.Total = workflow.Limit{Starts: 1, Per: sagaGap}
+	}
+	perform := func(a *workflow.Attempt, in Q) (string, error) {
+		p.tell((*judge).jobStarts)
+		return attempt(a, in)
+	}
+	if settings.is("workers") {
+		perform = nil
+	}
 	ledger := grains.New(p.ledger,
 		grains.OnWrite(p.post, p.book),
 		grains.OnWrite(p.note, func(l *slipLedger, _ *grains.Turn, in slip) (none, error) {
@@ -160,12 +180,69 @@ func (p *sagaProgram[Q, L]) kinds() []*grains.Kind {
 	if p.aliases {
 		ledger.StoredAs("Ledger")
 	}
-	return []*grains.Kind{ledger, p.saga.Kind(p.run, parts...), sagaJobs.Kind(limits, p.attempt), sagaRuns.KindFor(limits, p.saga)}
+	return []*grains.Kind{ledger, p.saga.Kind(p.run, parts...), p.jobs.Kind(limits, perform), p.runs.KindFor(limits, p.saga)}
 }
 
 func (p *sagaProgram[Q, L]) signal(to handles.Invoker, name, key string, value slip) error {
 	_, err := p.signals[name].Call(p.process, to, key, Q(value))
 	return err
+}
+
+// add adds a client's job to the queue Jobs.
+func (p *sagaProgram[Q, L]) add(to handles.Invoker, j workflow.Job[slip]) error {
+	_, err := p.jobs.Add.Call(p.process, to, "main", workflow.WithRequest(j, Q(j.Request)))
+	return err
+}
+
+// work takes the jobs of the queue Jobs until the process ends.
+func (p *sagaProgram[Q, L]) work(to handles.Invoker) {
+	for p.process.Err() == nil {
+		leases, err := p.jobs.Take.Call(p.process, to, "main", workflow.Take{Max: 2, Wait: 30 * time.Second})
+		for _, lease := range leases {
+			go p.serve(to, lease)
+		}
+		if err != nil || len(leases) == 0 {
+			p.backOff()
+		}
+	}
+}
+
+// serve makes an attempt as a worker, and reports its outcome.
+func (p *sagaProgram[Q, L]) serve(to handles.Invoker, lease workflow.Lease[Q]) {
+	ctx, cancel := context.WithDeadline(p.process, lease.Until)
+	defer cancel()
+	if ctx.Err() != nil {
+		return
+	}
+	in := slip(lease.Request)
+	p.tell(func(j *judge) {
+		j.jobStarts()
+		j.ops[in.Label].leased = true
+	})
+	reply, err := p.attempt(ctx, to, p.note.IdempotencyKey(lease.ID), lease.ID, in)
+	outcome := workflow.Outcome[string]{Token: lease.Token, Reply: reply}
+	switch {
+	case errors.Is(err, rejected):
+		outcome.Fault = &workflow.Fault{Refusal: string(rejected)}
+	case errors.Is(err, errReplyLost), err != nil && ctx.Err() != nil:
+		outcome.Fault = &workflow.Fault{Message: err.Error()}
+	case err != nil: // the job is postponed, or its write was held back
+		outcome.Fault, outcome.Later = &workflow.Fault{Message: err.Error()}, 300*time.Millisecond
+	}
+	for ctx.Err() == nil {
+		if _, err := p.jobs.Finish.Call(ctx, to, "main", outcome); err == nil || errors.Is(err, workflow.Lost) {
+			return
+		}
+		p.backOff()
+	}
+	p.tell(func(j *judge) { j.ops[in.Label].leaseExpired = true })
+}
+
+func (p *sagaProgram[Q, L]) backOff() {
+	select {
+	case <-time.After(250 * time.Millisecond):
+	case <-p.process.Done():
+	}
 }
 
 // tell passes an observation to the judge, unless the process has been killed.
@@ -189,10 +266,10 @@ func (p *sagaProgram[Q, L]) book(l *slipLedger, t *grains.Turn, request L) (_ st
 }
 
 // attempt performs a step or a job.
-func (p *sagaProgram[Q, L]) attempt(a *workflow.Attempt, in slip) (_ string, err error) {
+func (p *sagaProgram[Q, L]) attempt(ctx context.Context, to handles.Invoker, note grains.WriteMethod[slip, none], id string, in slip) (_ string, err error) {
 	c := p.judge.lines[in.Line]
-	p.tell(func(j *judge) { j.attemptBegins(in, a.ID()) })
-	takes, interrupted := c.time, a.Done()
+	p.tell(func(j *judge) { j.attemptBegins(in, id) })
+	takes, interrupted := c.time, ctx.Done()
 	if c.is("overrunning") {
 		takes += 2 * sagaRetries.Timeout
 	}
@@ -203,14 +280,16 @@ func (p *sagaProgram[Q, L]) attempt(a *workflow.Attempt, in slip) (_ string, err
 	case <-time.After(takes):
 	case <-p.process.Done():
 	case <-interrupted:
-		err = a.Err()
+		err = ctx.Err()
 	}
 	if err == nil && c.is("writing") {
-		_, err = p.note.Call(a, a, "attempts", in)
+		_, err = note.Call(ctx, to, "attempts", in)
 	}
 	p.tell(func(j *judge) { err = j.attemptEnds(in, err) })
 	return in.Label, err
 }
+
+var errReplyLost = errors.New("the reply was lost")
 
 // plannedError returns the outcome of a clause's nth complete attempt. A Retry cures each failure.
 func (c *clause) plannedError(n int) error {
@@ -218,7 +297,7 @@ func (c *clause) plannedError(n int) error {
 	case c.is("refused") && n == 1:
 		return rejected
 	case c.is("broken") && n <= sagaRetries.Attempts, c.is("flaky") && n < sagaRetries.Attempts:
-		return errors.New("the reply was lost")
+		return errReplyLost
 	case c.is("postponed") && n <= sagaRetries.Attempts:
 		return grains.Later(300 * time.Millisecond)
 	default:
@@ -349,14 +428,14 @@ func (p *sagaProgram[Q, L]) launch(w *workflow.Run, run slip, c *clause, in slip
 			})
 		}}
 	case "job":
-		return sagaFutureOf(w, sagaJobs.Go(w, "main", c.job(in, run.Label, w.Now())))
+		return sagaFutureOf(w, p.jobs.Go(w, "main", workflow.WithRequest(c.job(in, run.Label, w.Now()), Q(in))))
 	case "child":
 		if c.is("queued") {
-			return sagaFutureOf(w, sagaRuns.Go(w, "main", c.job(in, run.Label, w.Now())))
+			return sagaFutureOf(w, p.runs.Go(w, "main", c.job(in, run.Label, w.Now())))
 		}
-		child := p.saga.Go(w, in.Label, in)
+		child := p.saga.Go(w, p.judge.keyOf(in.Label), in)
 		if c.is("probed") {
-			if s, err := workflow.Read(w, saga.Status, in.Label, none{}); err == nil && s.Phase == "" {
+			if s, err := workflow.Read(w, saga.Status, p.judge.keyOf(in.Label), none{}); err == nil && s.Phase == "" {
 				p.tell(func(j *judge) { j.notFound(in.Label) })
 			}
 		}

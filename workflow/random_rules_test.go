@@ -20,6 +20,8 @@ const (
 	ruleUndone = "a failed run is undone, after the attempts that it undoes have ended"
 	ruleEnds   = "every run can be canceled, and ends once its causes are gone"
 	ruleTrue   = "an operation has its own result, and fails only for a cause of its own"
+	ruleRate   = "a queue keeps its rate"
+	ruleTenant = "the runs that a tenant starts belong to that tenant"
 )
 
 // A judge checks the rules. It knows only what the program and its clients can see. That includes the evaluations that
@@ -30,14 +32,16 @@ type judge struct {
 	began    time.Time
 	attempts chan none // tells a receiver that an attempt has begun or ended
 
-	mu       sync.Mutex // guards the fields below, and is held in all methods but with
-	history  []string
-	verdict  string // the first rule that was broken
-	ops      map[string]*judgedOp
-	runs     map[string]*judgedRun
-	jobs     []*judgedOp // that clients have added, in order
-	removals bool        // the optional operations have been removed
-	mistaken bool        // a program with a mistake has been deployed
+	mu        sync.Mutex // guards the fields below, and is held in all methods but with
+	history   []string
+	verdict   string // the first rule that was broken
+	ops       map[string]*judgedOp
+	runs      map[string]*judgedRun
+	jobs      []*judgedOp // that clients have added, in order
+	removals  bool        // the optional operations have been removed
+	mistaken  bool        // a program with a mistake has been deployed
+	restarted bool
+	starts    []time.Time // of the attempts of the queue Jobs, in this process
 }
 
 // A judgedOp is an operation of a run, or a client's job.
@@ -54,6 +58,7 @@ type judgedOp struct {
 	id                       string // see Attempt.ID
 	begun, active, completed int    // attempts
 	succeeded                bool   // an attempt has
+	leased, leaseExpired     bool   // a worker has taken the job, and has failed to finish a lease in time
 
 	result string // as the function has seen it
 	err    error
@@ -128,6 +133,9 @@ func (j *judge) runExists(in slip, key string) {
 	if first := j.runs[label].key; first != key {
 		j.broken(ruleOnce, "%s runs under the keys %s and %s", label, first, key)
 	}
+	if j.root.is("tenant") && !strings.HasPrefix(key, "main/") {
+		j.broken(ruleTenant, "%s has the key %s", label, key)
+	}
 }
 
 // notFound notes that a run that was accepted cannot be reached.
@@ -192,10 +200,27 @@ func (j *judge) attemptBegins(in slip, id string) {
 	}
 }
 
+// jobStarts notes an attempt of the queue Jobs.
+func (j *judge) jobStarts() {
+	const slack = 400 * time.Millisecond // by which an attempt may be early if the previous one was late
+	if !j.root.is("rates") {
+		return
+	}
+	for i, at := range j.starts {
+		if gaps := len(j.starts) - i; time.Since(at) < time.Duration(gaps)*sagaGap-slack {
+			j.broken(ruleRate, "%d attempts have begun within %v", gaps+1, time.Since(at))
+		}
+	}
+	j.starts = append(j.starts, time.Now())
+}
+
 // mustAwait reports whether one operation undoes another, and is not among the manual's cases in which it may overtake that.
 func (j *judge) mustAwait(undo, op *judgedOp) bool {
 	undone, isUndo := strings.CutPrefix(undo.request.Label, "undo ")
 	if !isUndo || !labelIsUnder(op.request.Label, undone) {
+		return false
+	}
+	if op.leased && op.is("deadline", "overrunning") { // the worker can outlast its lease
 		return false
 	}
 	abandoned := j.inherits(op.run, func(r *judgedRun) bool { return labelIsUnder(r.label, undone) && r.isAborted() })
@@ -225,6 +250,7 @@ func (j *judge) announce() {
 
 // processEnds notes that all attempts have ended with their process.
 func (j *judge) processEnds() {
+	j.restarted, j.starts = true, nil
 	for _, op := range j.ops {
 		op.active = 0
 	}
@@ -259,7 +285,8 @@ func (j *judge) got(in slip, result string, err error, now time.Time) {
 // failed checks the error of an operation or a job that was not canceled.
 func (j *judge) failed(op *judgedOp, err error) {
 	expired := errors.Is(err, workflow.TimedOut) && (op.is("deadline") || j.root.is("time limit"))
-	if !expired && (!op.mayFail() || op.begun == 0) {
+	lostLease := op.leaseExpired || (op.verb == "job" && j.root.is("workers") && j.restarted) // that uses up an attempt
+	if !expired && !lostLease && (!op.mayFail() || op.begun == 0) {
 		j.broken(ruleTrue, "%s has failed: %v", op.request.Label, err)
 	}
 }

@@ -175,15 +175,16 @@ func (tr *trial) runs() (all []*judgedRun) {
 
 func (tr *trial) start(event *clause) {
 	in := slip{Label: fmt.Sprint("run", event.line), Line: event.line, Digest: 1}
+	key := tr.judge.keyOf(in.Label)
 	var err error
 	if event.is("queued") {
-		_, err = sagaRuns.Add.Call(tr.t.Context(), tr, "main", workflow.Job[slip]{ID: in.Label, Request: in})
+		_, err = sagaRuns.Add.Call(tr.t.Context(), tr, "main", workflow.Job[slip]{ID: key, Request: in})
 	} else {
-		_, err = saga.Start.Call(tr.t.Context(), tr, in.Label, in)
+		_, err = saga.Start.Call(tr.t.Context(), tr, key, in)
 	}
 	tr.log("  start %s: %v", in.Label, err)
 	if err == nil {
-		tr.judge.with(func(j *judge) { j.runExists(in, in.Label) })
+		tr.judge.with(func(j *judge) { j.runExists(in, key) })
 	}
 }
 
@@ -206,10 +207,13 @@ func (tr *trial) add(event, c *clause) {
 		j.jobs = append(j.jobs, op)
 	})
 	var err error
-	if kind == "Saga" {
+	switch kind {
+	case "Saga":
 		_, err = saga.Start.Call(tr.t.Context(), tr, id, in)
-	} else {
-		_, err = sagaQueues[kind].Add.Call(tr.t.Context(), tr, "main", job)
+	case "Jobs":
+		err = tr.program.add(tr, job)
+	default:
+		_, err = sagaRuns.Add.Call(tr.t.Context(), tr, "main", job)
 	}
 	tr.log("  add %s: %v", in.Label, err)
 	tr.judge.with(func(j *judge) { j.added(event, op, err) })
@@ -261,8 +265,8 @@ func (tr *trial) call(r *judgedRun, verb, signal string) {
 	case "abort":
 		phase, err = saga.Abort.Call(ctx, tr, r.key, "aborted")
 	case "erase":
-		if s, _ := saga.Status.Call(ctx, tr, r.key, none{}); s.Phase == "" {
-			return // Erase succeeds even if the run has yet to arrive
+		if s, _ := saga.Status.Call(ctx, tr, r.key, none{}); s.Phase == "" && tr.delayed {
+			return // Erase succeeds even if the start of the run is held back
 		}
 		_, err = saga.Erase.Call(ctx, tr, r.key, none{})
 	case "retry":
@@ -318,6 +322,9 @@ func (tr *trial) setHeld(what string, held bool) (err error) {
 	ctx := tr.t.Context()
 	handler, key, _ := strings.Cut(what, " ")
 	kind, method, _ := strings.Cut(handler, "/")
+	if kind == "Saga" && key != "" {
+		key = tr.judge.keyOf(key)
+	}
 	switch {
 	case what == "":
 	case what == "pause" && held:
@@ -385,6 +392,9 @@ func (tr *trial) open(e edition) (err error) {
 	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: 2, Kinds: tr.program.kinds(), TaskGrace: 300 * time.Millisecond}
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	tr.Node, err = node.OpenIn(tr.t.Context(), cfg, node.Environment{Store: tr.store})
+	if err == nil && tr.judge.root.is("workers") {
+		go tr.program.work(tr.Node)
+	}
 	return err
 }
 

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
@@ -199,6 +200,7 @@ type realNode struct {
 
 	budget      int64
 	acceptTypes bool
+	features    cluster.Features // empty for those of this release
 }
 
 func inBubble(t *testing.T, test func(*testing.T, *realNode)) {
@@ -230,7 +232,7 @@ func (n *realNode) deploy(kinds ...*grains.Kind) {
 	n.stop()
 	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: n.Shards(), MemoryBudget: n.budget, AcceptTypes: n.acceptTypes, Kinds: kinds}
 	cfg.Logger = slog.New(slog.NewTextHandler(n.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	opened, err := node.OpenIn(n.t.Context(), cfg, node.Environment{Store: n.store})
+	opened, err := node.OpenIn(n.t.Context(), cfg, node.Environment{Store: n.store, Features: n.features})
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -2,10 +2,17 @@ package workflow_test
 
 import (
 	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -126,5 +133,82 @@ func TestLaterNeedsAFault(t *testing.T) {
 	queueDo(r, chores.Finish, textOutcome{Token: token, Fault: &workflow.Fault{Message: "busy"}, Later: time.Hour})
 	if f := queueRead(r, chores.Pending, "")[0].Fault; f == nil || f.Message != "busy" {
 		t.Errorf("the job has the fault %+v", f)
+	}
+}
+
+func oldFeatures() cluster.Features {
+	return cluster.NewFeatures(slices.DeleteFunc(actors.Features(), func(name string) bool { return name == "job-options" })...)
+}
+
+func TestOldNodeDoesNotIgnoreTheOptionsOfAJob(t *testing.T) {
+	t.Parallel()
+	type job struct{ Request string }
+	inBubble(t, func(t *testing.T, n *realNode) {
+		ctx, jobs := t.Context(), []textJob{{IfTaken: workflow.Follow}, {Deadline: time.Now()}, {Interruptible: true}, {}}
+		send := grains.Write[int, none]("Desk", "Send")
+		n.features = oldFeatures()
+		n.deploy(
+			grains.New("Chores", grains.OnWrite(grains.Write[job, string]("Chores", "Add"), func(*account, *grains.Turn, job) (string, error) { return "", nil })),
+			grains.New("Desk", grains.OnWrite(send, func(_ *account, t *grains.Turn, i int) (none, error) {
+				chores.Add.Send(t, "main", jobs[i])
+				return none{}, nil
+			})))
+		for i, j := range jobs {
+			check := func(way string, err, want error) {
+				if j == (textJob{}) {
+					want = nil
+				}
+				if !errors.Is(err, want) {
+					t.Errorf("%s with %+v: got %v, want %v", way, j, err, want)
+				}
+			}
+			_, err := chores.Add.Call(ctx, n, "main", j)
+			check("a call", err, failure.InvalidField)
+			encoded, _ := chores.Add.Encode("main", j)
+			_, err = encoded.Call(ctx, n)
+			check("an encoded call", err, failure.InvalidField)
+			txn := handles.NewTxn(n, "main")
+			chores.Add.In(txn, "main", j)
+			check("a transaction", txn.Commit(ctx), failure.InvalidField)
+			_, err = send.Call(ctx, n, "d", i)
+			check("a message", err, failure.StateTooNew)
+		}
+	})
+}
+
+func TestTenantOfTheRunOfAJob(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		parent   string
+		features cluster.Features
+		inTenant bool
+	}{{"main/m", "", true}, {"other/m", "", false}, {"main/m", oldFeatures(), false}} {
+		inBubble(t, func(t *testing.T, n *realNode) {
+			refuse := func(*workflow.Attempt, string) (string, error) { return "", rejected }
+			n.features = c.features
+			n.deploy(managers(), chores.KindFor(workflow.Limits{}, errand), errands(refuse))
+			do(t, n, manager.Start, c.parent, "x")
+			n.Settle()
+			key := history(t, n, manager, c.parent)[0].Job
+			if strings.HasPrefix(key, "main/") != c.inTenant {
+				t.Errorf("%+v: the run has the key %s", c, key)
+			}
+			want := func(phase workflow.Phase) {
+				t.Helper()
+				parent, run := status(t, n, manager, c.parent), status(t, n, errand, key)
+				if parent.Phase != phase || run.Phase != phase {
+					t.Errorf("%+v: the parent is %q and the run is %q, want %q", c, parent.Phase, run.Phase, phase)
+				}
+			}
+			want(workflow.Failed)
+			n.features = "" // a retry keeps the key
+			n.deploy(managers(), chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+			do(t, n, manager.Retry, c.parent, none{})
+			want(workflow.Running)
+			do(t, n, manager.Cancel, c.parent, "")
+			want(workflow.Stopped)
+			do(t, n, manager.Erase, c.parent, none{})
+			want("")
+		})
 	}
 }

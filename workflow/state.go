@@ -170,6 +170,10 @@ type record struct {
 	// Repeats has the refused writes that have failed a step or a job, separated by spaces; see grains.TaskTurn.Repeat.
 	Repeats string `json:"repeats,omitempty"`
 
+	// InTenant is true if the ID of a job in its queue, which is the key of its run, begins with the queue's tenant. The
+	// messages between this run and the queue still have the plain ID.
+	InTenant bool `json:"inTenant,omitempty"`
+
 	Upgrades int `json:"upgrades,omitempty"` // the version of the request that Hash describes, minus 1
 	Arrival  int `json:"arrival,omitempty"`  // the number of a signal's value; see signalKey
 	Returned int `json:"returned,omitempty"` // the run's Seq when the wait gave its value back

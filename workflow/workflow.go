@@ -62,7 +62,7 @@ type Record struct {
 // Workflow declares a kind whose grains are runs. Q is the request and A the result. The fields are
 // ordinary methods, with the same names over HTTP. So they work with Call, Send, In, Allow and Watch.
 //
-// A call of Cancel, Abort or a signal waits for up to 2 s if a message may be about to start the run.
+// A call of Cancel, Abort, Erase or a signal waits for up to 2 s if a message may be about to start the run.
 type Workflow[Q, A any] struct {
 	// Start begins the run of a key. Repeating it with the same request has no effect while the run is
 	// kept, so it needs no idempotency key. Another request is refused with Exists. See also IfEnded.
@@ -97,7 +97,7 @@ func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound).Waits(),
 		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound).Waits(),
 		Retry:   grains.Write[none, Phase](kind, "Retry").Refuses(NotFound, Ended),
-		Erase:   grains.Write[none, none](kind, "Erase"),
+		Erase:   grains.Write[none, none](kind, "Erase").Waits(),
 		Status:  grains.Read[none, Status[A]](kind, "Status"),
 		History: grains.Read[string, []Record](kind, "History"),
 		name:    kind,
@@ -128,6 +128,7 @@ const (
 // Wait returns the result or the error of a run once it has ended. It survives restarts. The message that starts the
 // run may still be on its way, so Wait returns NotFound only if no run appears within 5 s, or before ctx is done.
 // It gives the same time to a job that is about to replace or retry an ended run, if the caller may read its queue.
+// In a test world, that time ends as soon as the world is idle.
 func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string) (out A, err error) {
 	found, unfinished := false, false
 	s, err := f.await(ctx, to, key, func(p Phase) bool {
@@ -139,12 +140,7 @@ func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string
 		s, err = f.awaitQueue(ctx, to, key, s)
 	}
 	if err == nil && !found {
-		patience, cancel := context.WithTimeout(ctx, startPatience)
-		defer cancel()
-		s, err = f.await(patience, to, key, func(p Phase) bool { return p != "" })
-		if errors.Is(err, failure.DeadlineExceeded) || (err != nil && patience.Err() != nil) {
-			err = nil
-		}
+		s, err = f.awaitStart(ctx, to, key)
 	}
 	switch {
 	case err != nil:
@@ -158,23 +154,65 @@ func (f Workflow[Q, A]) Wait(ctx context.Context, to handles.Invoker, key string
 	}
 }
 
+// testWorld is a *grainstest.World.
+type testWorld interface {
+	SettleContext(ctx context.Context) error
+}
+
+// errWorldIdle ends the result of startWindow in a test world, where no message is then on its way.
+var errWorldIdle = errors.New("the test world is idle")
+
+// startWindow returns a context that ends once a message that starts a run should have arrived.
+func startWindow(ctx context.Context, to handles.Invoker) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	world, ok := to.(testWorld)
+	if !ok {
+		return ctx, cancel
+	}
+	window, end := context.WithCancelCause(ctx)
+	go func() {
+		if world.SettleContext(window) == nil {
+			end(errWorldIdle)
+		}
+	}()
+	return window, cancel
+}
+
+// awaitStart returns the first status of the run that appears for a free key, or a zero status if none appears in time.
+func (f Workflow[Q, A]) awaitStart(ctx context.Context, to handles.Invoker, key string) (Status[A], error) {
+	window, cancel := startWindow(ctx, to)
+	defer cancel()
+	s, err := f.await(window, to, key, func(p Phase) bool { return p != "" })
+	switch {
+	case err == nil:
+		return s, nil
+	case errors.Is(context.Cause(window), errWorldIdle): // the watch may lag behind
+		return f.Status.Call(ctx, to, key, none{})
+	case errors.Is(err, failure.DeadlineExceeded), window.Err() != nil:
+		return Status[A]{}, nil
+	default:
+		return s, err
+	}
+}
+
 // awaitQueue returns the status that follows that of an ended run, if its queue has a job for the key. Otherwise, a
 // Wait right after Add could return the result of the previous job.
 func (f Workflow[Q, A]) awaitQueue(ctx context.Context, to handles.Invoker, key string, ended Status[A]) (Status[A], error) {
 	kind, queue, _ := strings.Cut(ended.Queue, "/")
 	pending := grains.Read[string, []PendingJob](grains.Name(kind), "Pending")
-	patience, cancel := context.WithTimeout(ctx, startPatience)
+	window, cancel := startWindow(ctx, to)
 	defer cancel()
 	for delay := time.Millisecond; ; delay *= 2 {
-		jobs, _ := pending.Call(patience, to, queue, key) // the caller may have no right to the queue
+		isLast := window.Err() != nil
+		jobs, _ := pending.Call(window, to, queue, key) // the caller may have no right to the queue
 		s, err := f.Status.Call(ctx, to, key, none{})
 		if err == nil && s.Phase == "" { // the run has just expired
 			return ended, nil
 		}
-		if err != nil || !s.Phase.Final() || len(jobs) == 0 || jobs[0].ID != key || patience.Err() != nil {
+		if err != nil || !s.Phase.Final() || len(jobs) == 0 || jobs[0].ID != key || isLast {
 			return s, err
 		}
-		pause(patience, delay)
+		pause(window, delay)
 	}
 }
 

@@ -212,6 +212,9 @@ func (w *World) Settle() {
 	w.Advance(0)
 }
 
+// SettleContext is like [World.Settle], but returns an error if ctx ends first. Any goroutine may call it.
+func (w *World) SettleContext(ctx context.Context) error { return w.node.Load().Advance(ctx, 0) }
+
 // Crash simulates a power failure and a restart. Every acknowledged write survives, and the World
 // remains usable.
 func (w *World) Crash() { w.node.Load().Crash() }

@@ -67,8 +67,9 @@ func %[1]sStep(w *%[2]s.Run) %[1]sStepper { return %[1]sStepper{w} }
 // queueKind prints the declaration and the constructor of a queue.
 func (e *emitter) queueKind(k *kind) {
 	job := k.main()
+	with := marks{"with": k.marks["with"]} // its retries belong to the constructor
 	e.line("// %sMethods declares the queue, and has its methods.", k.goName)
-	e.line("var %sMethods = %s.NewQueue[%s](%[1]sKind)\n", k.goName, e.workflow(), e.typeArguments(k, job))
+	e.line("var %sMethods = %s.NewQueue[%s](%[1]sKind)%[4]s\n", k.goName, e.workflow(), e.typeArguments(k, job), e.options(with))
 
 	performer, function := "workers", "nil"
 	if !k.hasWorkers() {

@@ -87,9 +87,10 @@ func (s *source) addKind(t *typeDecl) {
 	}
 	k.form = forms[i]
 	allowed := []string{string(k.form), "name"}
-	if k.form == formWorkflow {
+	if k.form != formGrain {
 		allowed = append(allowed, "with")
-	} else if k.hasWorkers() {
+	}
+	if k.hasWorkers() {
 		allowed = append(allowed, "retries")
 	}
 	s.allowMarks(k.marks, "the type of a "+string(k.form), allowed...)

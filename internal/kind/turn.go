@@ -105,6 +105,8 @@ type Shard struct {
 	// Reserve takes bytes from the node's memory budget, or returns nil if there is no room. It may be called
 	// from any goroutine, and may be nil.
 	Reserve func(bytes int64) (release func())
+	// LacksFeature reports whether a node of the cluster lacks a feature. Any goroutine may call it.
+	LacksFeature func(name string) bool
 }
 
 // NewTurn returns a Turn that the shard reuses for all its turns by calling [Turn.Enter].
@@ -192,6 +194,11 @@ func (t *Turn) Lifetime() context.Context {
 		return context.Background()
 	}
 	return t.shard.Lifetime()
+}
+
+// HasFeature returns the opposite of Shard.LacksFeature.
+func (t *Turn) HasFeature(name string) bool {
+	return t.shard.LacksFeature == nil || !t.shard.LacksFeature(name)
 }
 
 // Reserve returns the result of Shard.Reserve.
