@@ -64,18 +64,18 @@ func (a *Attempt) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 // Afresh returns an invoker for the writes that each attempt must make again; see grains.TaskTurn.Afresh.
 func (a *Attempt) Afresh() handles.Invoker { return a.task.Afresh() }
 
-// ending is the reply of a task that performs a step, a call or a job. Its fault is one that is not a refusal,
-// and that no further attempt can avoid.
+// ending is the reply of a task that performs a step, a call or a job. It has a Fault if another attempt
+// would fail in the same way, as with a result that is too large.
 type ending struct {
 	Reply json.RawMessage `json:",omitempty"`
 	Fault *Fault          `json:",omitempty"`
 }
 
-// attempter makes one attempt with an encoded request.
-type attempter func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error)
+// attemptFunc makes one attempt with an encoded request.
+type attemptFunc func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error)
 
-// attemptWith returns the attempter that calls a function of the program.
-func attemptWith[Q, A any](attempt func(*Attempt, Q) (A, error)) attempter {
+// attemptWith returns the attemptFunc that calls a function of the program.
+func attemptWith[Q, A any](attempt func(*Attempt, Q) (A, error)) attemptFunc {
 	return func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error) {
 		in, err := grains.Unmarshal[Q](request)
 		if err != nil {

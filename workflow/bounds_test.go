@@ -39,7 +39,7 @@ func TestResultsAreBounded(t *testing.T) {
 			w.Timer("last", 0)
 			return outcome{}
 		}}
-		x := e.newExecution(run{}, records)
+		x := e.newExecution(runInfo{}, records)
 		x.evaluate(1, 1)
 		if got, _, _ := strings.Cut(x.problem, ";"); got != problem {
 			t.Errorf("after %d results, the problem is %q, want %q", ended, got, problem)

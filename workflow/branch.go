@@ -11,27 +11,27 @@ import (
 // branch is the workflow's function, an undo function, or a function that Go has started. One branch of an
 // execution runs at a time, and a new branch runs before its parent continues.
 type branch struct {
-	of       *execution
-	parent   *branch // nil unless Go has started the branch
-	prefix   string  // of the paths of its operations
-	position []int   // see moment
-	moments  int
-	clock    int   // the End of the latest record that the branch has waited for
-	now      int64 // the time of that record
-	started  []*operation
-	raced    map[*operation]bool // the operations that the branch has passed to First
-	held     []*operation        // its waits for signals whose values it may not have read
-	knowsNow bool                // the branch has called Now since it last waited
-	canceled bool
-	ended    bool
+	of        *execution
+	parent    *branch // nil unless Go has started the branch
+	prefix    string  // of the paths of its operations
+	position  []int   // see moment
+	moments   int     // counts its calls of Go, Undo and Report
+	clock     int     // the End of the latest record that the branch has waited for
+	now       int64   // the time of that record
+	started   []*operation
+	raced     map[*operation]bool // the operations that the branch has passed to First
+	held      []*operation        // its waits for signals whose values it may not have read
+	calledNow bool                // the branch has called Now since it last waited
+	canceled  bool
+	ended     bool
 
 	// missing returns the number of results that the branch needs at least before it can continue.
 	missing func() int
 	// suspended is true once the branch is being unwound. Its code may recover, but can do nothing more.
 	suspended bool
-	// baton passes control to the branch's goroutine and back. It is nil unless the mode is parking.
-	baton  chan none
-	parked bool
+	// control passes control to the branch's goroutine and back. It is nil unless the mode is parking.
+	control chan none
+	parked  bool
 	// delayed starts the children that have yet to run if the mode is reversing.
 	delayed []func()
 }
@@ -39,8 +39,8 @@ type branch struct {
 // body is the code of a branch.
 type body func(*Run) (succeeded bool)
 
-// moment is a point in the code of a run, as the calls of Undo and Report have. Its position is the place that
-// it has in a replay, however the branches were really scheduled.
+// moment orders the calls of Undo and Report in the same way in every evaluation, however the branches were really
+// scheduled. Its position lists the counts of branch.moments, from the workflow's function down to the calling branch.
 type moment struct {
 	clock    int
 	position []int
@@ -59,7 +59,7 @@ func (m moment) compare(other moment) int {
 func (b *branch) observe(r *record) {
 	if r.End > b.clock {
 		b.clock, b.now = r.End, r.Ended
-		b.knowsNow = false
+		b.calledNow = false
 	}
 }
 
@@ -72,7 +72,7 @@ func (b *branch) fork(path string, code body) *operation {
 	x.claim(path)
 	x.count()
 	child := &branch{of: x, parent: b, prefix: path + "/", position: b.moment().position, clock: b.clock, now: b.now}
-	child.knowsNow = b.knowsNow
+	child.calledNow = b.calledNow
 	child.canceled = b.canceled || x.names[child.prefix+cancelName]
 	op := &operation{path: path, branch: child}
 	b.started = append(b.started, op)
@@ -104,10 +104,10 @@ func (b *branch) flush() {
 // start runs the branch until it is suspended or has ended. The branch calls atEnd if it ends.
 func (b *branch) start(code body, atEnd func()) {
 	if b.of.mode == parking {
-		b.baton = make(chan none)
+		b.control = make(chan none)
 		go func() {
-			defer close(b.baton)
-			<-b.baton
+			defer close(b.control)
+			<-b.control
 			b.run(code, atEnd)
 		}()
 		b.proceed()
@@ -124,8 +124,8 @@ func (b *branch) start(code body, atEnd func()) {
 func (b *branch) proceed() {
 	caller := b.of.current
 	b.of.current = b
-	b.baton <- none{}
-	<-b.baton
+	b.control <- none{}
+	<-b.control
 	b.of.current = caller
 }
 
@@ -135,7 +135,7 @@ func (b *branch) run(code body, atEnd func()) {
 	defer func() {
 		reason := recover()
 		if !b.ended && !b.suspended && x.problem == "" {
-			x.problem, x.stack = fmt.Sprintf("the function panicked: %v%s", reason, site()), debug.Stack()
+			x.problem, x.stack = fmt.Sprintf("the function panicked: %v%s", reason, callSite()), debug.Stack()
 		}
 	}()
 	w := &Run{branch: b}
@@ -177,12 +177,12 @@ func (b *branch) await(missing func() int) {
 	if b.isReady() {
 		return
 	}
-	if b.baton == nil {
+	if b.control == nil {
 		b.unwind()
 	}
 	b.parked = true
-	b.baton <- none{}
-	<-b.baton
+	b.control <- none{}
+	<-b.control
 	b.parked = false
 	if b.suspended {
 		b.unwind()

@@ -56,7 +56,7 @@ func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q, upgrad
 		w.enter().of.block("cannot encode a call to %s: %v", key, err)
 	}
 	name := w.nameOf(call.Kind, "."+call.Method)
-	want := wish{kind: call.Kind, key: key, hash: hashOf(w, name, in), upgrades: call.Version - 1}
+	want := signature{kind: call.Kind, key: key, hash: hashOf(w, name, in), upgrades: call.Version - 1}
 	op := w.beginCall(name, want, callRequest{Call: &call}, key)
 	if c := w.branch.of.confirming; c != nil && c.path == op.path && op.Hash != want.hash {
 		c.upgrade, c.current = upgrade, call.Request
@@ -65,13 +65,13 @@ func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q, upgrad
 }
 
 // beginCall returns the operation of a call or a transaction that reaches the grains with the given keys.
-func (w *Run) beginCall(name string, want wish, request callRequest, keys ...string) *operation {
-	want.as = typeCall
-	op := w.begin(name, want, func(o *order) {
-		o.task = w.branch.of.engine.calls
-		o.children = w.branch.of.childrenAt(keys...)
-		request.Upgraded = o.upgraded
-		o.job.Request = encode(w, name, request)
+func (w *Run) beginCall(name string, want signature, request callRequest, keys ...string) *operation {
+	want.opType = typeCall
+	op := w.begin(name, want, func(cmd *command) {
+		cmd.task = w.branch.of.engine.calls
+		cmd.children = w.branch.of.childrenAt(keys...)
+		request.Upgraded = cmd.upgraded
+		cmd.job.Request = encode(w, name, request)
 	})
 	if c := w.branch.of.confirming; c != nil && c.path == op.path {
 		c.reached = op.End == 0
@@ -107,7 +107,7 @@ func (c *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 	if err != nil {
 		w.enter().of.block("cannot encode the transaction %s: %v", w.path(c.name), err)
 	}
-	want := wish{kind: handles.KindTransaction, key: q.GetKey(), hash: c.hash(q)}
+	want := signature{kind: handles.KindTransaction, key: q.GetKey(), hash: c.hash(q)}
 	reply, err := Future[[]byte]{op: w.beginCall(c.name, want, callRequest{Transaction: request}, keysOf(q)...)}.Wait(w)
 	if err != nil {
 		return err
@@ -206,7 +206,7 @@ func (e *engine) confirm(t *grains.TaskTurn, q taskRequest) (json.RawMessage, er
 func (e *engine) evaluateCall(s *state, t *grains.View, q taskRequest) (confirmedCall, error) {
 	c := &confirmation{path: q.Path}
 	if s.isUnfinished() { // the function of an erased run would get a zero request
-		of := run{key: t.Key(), round: s.Round, canceled: s.Cancel != nil, program: t.Kinds(), confirming: c}
+		of := runInfo{key: t.Key(), round: s.Round, canceled: s.Cancel != nil, program: t.Kinds(), confirming: c}
 		e.newExecution(of, maps.Collect(e.records.All(t))).evaluate(t.Now().UnixMilli(), s.Seq)
 	}
 	request, problem := c.convert(q.Request)
@@ -237,7 +237,7 @@ func (c *confirmation) convert(recorded json.RawMessage) (json.RawMessage, error
 	return grains.Marshal(callRequest{Call: &call, Upgraded: true})
 }
 
-// attemptCall is the attempter of callTask.
+// attemptCall is the attemptFunc of callTask.
 func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (ending, error) {
 	in, err := grains.Unmarshal[callRequest](request)
 	if err != nil {

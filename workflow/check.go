@@ -95,7 +95,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grain
 			break
 		}
 	}
-	x := e.newExecution(run{key: key, round: first.Round, canceled: first.Canceled, unread: first.Unread, program: program}, records)
+	x := e.newExecution(runInfo{key: key, round: first.Round, canceled: first.Canceled, unread: first.Unread, program: program}, records)
 	x.evaluate(time.Now().UnixMilli(), first.Seq)
 	return x.problem, nil
 }
@@ -109,7 +109,7 @@ type page struct {
 	Round, Retries, Seq int
 	Canceled, More      bool
 	Rows                []row
-	Unread              []string `json:",omitempty"` // see run.unread
+	Unread              []string `json:",omitempty"` // see runInfo.unread
 }
 
 func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {

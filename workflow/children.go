@@ -45,8 +45,8 @@ func (x *execution) childrenAt(keys ...string) (found []child) {
 	return found
 }
 
-// fewChildren returns the pending children for a step, whose calls are unknown.
-func (x *execution) fewChildren() []child {
+// childrenForStep returns the pending children for a step, whose calls are unknown.
+func (x *execution) childrenForStep() []child {
 	if len(x.children) == 0 || len(x.children) > maxStepChildren {
 		return nil
 	}
@@ -77,17 +77,18 @@ func (e *engine) isPending(s *state, t *grains.View, path string) (bool, error) 
 	return ok && s.isUnfinished() && op.End == 0, nil
 }
 
-// familyKey is the key of a *family in the context of a task.
-type familyKey struct{}
+// pendingChildrenKey is the key of a *pendingChildren in the context of a task.
+type pendingChildrenKey struct{}
 
-type family struct {
+// pendingChildren lists the children that had yet to end when a task was started.
+type pendingChildren struct {
 	parent   *engine
 	children []child
 }
 
 // awaitChildren returns once the children that an operation of a task calls have begun, or never will.
 func awaitChildren(ctx context.Context, t *grains.TaskTurn, op *handles.Operation) error {
-	f, ok := t.Value(familyKey{}).(*family)
+	f, ok := t.Value(pendingChildrenKey{}).(*pendingChildren)
 	if !ok {
 		return nil
 	}
@@ -103,7 +104,7 @@ func awaitChildren(ctx context.Context, t *grains.TaskTurn, op *handles.Operatio
 }
 
 // await returns once a child is under way, or its operation has ended. A run that has ended may be an earlier one.
-func (f *family) await(ctx context.Context, t *grains.TaskTurn, c child) error {
+func (f *pendingChildren) await(ctx context.Context, t *grains.TaskTurn, c child) error {
 	status := grains.Read[none, struct{ Phase Phase }](c.Kind, "Status")
 	for delay := time.Millisecond; ; delay = min(2*delay, time.Second) {
 		if s, err := status.Call(ctx, t, c.Key, none{}); err != nil || s.Phase == Running || s.Phase == Blocked {

@@ -21,11 +21,11 @@
 // A long run keeps its suspended branches on goroutines while it is active (cache.go), so that an event does
 // not cost a replay. Resuming them makes the same decisions as a replay, in the same order.
 //
-// Attempts run beside the turns. Undoing waits for those that have outlived their operations (strays.go), and
+// Attempts run beside the turns. Undoing waits for those that have outlived their operations (orphans.go), and
 // their calls wait for children that have yet to begin (children.go).
 //
-// Runs and queues give each other work in one envelope (envelope.go), and notice through inquiries if the other
-// side has lost it (inquiry.go).
+// Runs and queues give each other work in one envelope (envelope.go), and notice through job checks if the other
+// side has lost it (reconcile.go).
 //
 // A queue is a grain too (queue_state.go). Each group has a line of due jobs, and the groups that may start
 // a job are in a rotation, so the next job is found without a search. All that waits for a time is in one

@@ -64,11 +64,12 @@ const (
 	beginMethod    = "workflow_begin"    // takes an assignment
 	withdrawMethod = "workflow_withdraw" // takes the ID of a job that its sender wants to cancel
 	abandonMethod  = "workflow_abandon"  // is like withdrawMethod, but the sender no longer needs the result
-	inquireMethod  = "workflow_inquire"  // takes an inquiry
+	checkMethod    = "workflow_inquire"  // takes a jobCheck
 	doneMethod     = "workflow_done"     // takes a rawDone
 )
 
-// assignment is a job whose ID no other work has. Try is higher each time that the job is retried.
+// assignment is a job that a run gives to a queue or a child, or a queue to a run. Its ID is unique.
+// Try is higher each time that the job is retried.
 type assignment struct {
 	rawJob
 

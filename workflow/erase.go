@@ -13,8 +13,9 @@ const (
 	eraseDelay = 10 * time.Millisecond
 )
 
-// A queued run is purged only after its queue has refused an inquiry with flushTag, which no version does while the
-// job waits. That refusal follows any message that would begin the run after all.
+// flushTag marks the job check that a queued run sends before it purges itself. The queue refuses that check only once
+// the job no longer waits. The refusal arrives after any message that begins the run, so no such message can recreate
+// the run after the purge.
 const flushTag = "$flush"
 
 const erasedMessage = "the run was erased"
@@ -65,7 +66,7 @@ func (r *turn) eraseSome(batch []row, more bool) {
 		if op.End == 0 || op.Canceled { // the purge may drop the message that has stopped it already
 			r.stop(one.Path, op, abandonMethod)
 		}
-		method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{ID: r.idOf(one.Path), Erase: true})
+		method[jobCheck](op.Kind, checkMethod).Send(r.t, op.Key, jobCheck{ID: r.idOf(one.Path), Erase: true})
 		r.Erased = one.Path
 	}
 	if more {
@@ -74,7 +75,7 @@ func (r *turn) eraseSome(batch []row, more bool) {
 	}
 	request, _ := r.records.Get(r.t, requestPath)
 	for _, c := range request.formerChildren() {
-		method[inquiry](c.Kind, inquireMethod).Send(r.t, c.Key, inquiry{ID: c.ID, Erase: true})
+		method[jobCheck](c.Kind, checkMethod).Send(r.t, c.Key, jobCheck{ID: c.ID, Erase: true})
 	}
 	r.takeCached().discard()
 	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
@@ -95,11 +96,11 @@ func (r *record) formerChildren() []formerChild {
 
 // formerAfter returns record.Former for the round that follows an execution.
 func (r *turn) formerAfter(x *execution) string {
-	if len(x.offspring) == 0 {
+	if len(x.allChildren) == 0 {
 		return x.request.Former
 	}
 	former := x.request.formerChildren()
-	for _, op := range x.offspring {
+	for _, op := range x.allChildren {
 		if op.Key != "" {
 			former = append(former, formerChild{op.Kind, op.Key, r.idOf(op.path)})
 		}

@@ -30,8 +30,8 @@ const (
 	reversing             // like replaying, but branches start as late as possible, and in reverse order
 )
 
-// run is what an execution knows about its run, apart from the records.
-type run struct {
+// runInfo is the input of an execution, apart from the records.
+type runInfo struct {
 	key        string
 	round      int
 	canceled   bool           // the method Cancel has been called
@@ -47,7 +47,7 @@ type run struct {
 // execution is one call of a workflow's function, and of its undo functions. It has no effects: the turn that
 // evaluates it stores its decisions, or drops them all. It belongs to that turn, or to the cache.
 type execution struct {
-	run
+	runInfo
 
 	engine  *engine
 	mode    mode
@@ -72,18 +72,18 @@ type execution struct {
 	results    int // the size of all results
 	weight     int // an estimate of the other bytes that the execution keeps alive
 
-	inFlight  map[string]*operation // nil unless the mode is parking
-	tasks     int                   // counts the steps and calls in flight
-	taskBytes int
-	waits     []*operation       // for signals
-	released  []*operation       // waits whose values go back unless this evaluation reads them
-	removed   []row              // the work that Removed has found and that may only have been renamed
-	lingering []*operation       // canceled, but running to their end; may include operations that have ended
-	children  map[string][]child // the pending ones, by key
-	offspring []*operation       // all children
-	lost      []*operation
-	unsent    []*operation // may include operations that have ended
-	backlog   []*operation // like unsent, for steps and calls that have found no room
+	inFlight    map[string]*operation // nil unless the mode is parking
+	tasks       int                   // counts the steps and calls in flight
+	taskBytes   int
+	waits       []*operation       // for signals
+	released    []*operation       // waits whose values go back unless this evaluation reads them
+	removed     []row              // the work that Removed has found and that may only have been renamed
+	lingering   []*operation       // canceled, but running to their end; may include operations that have ended
+	children    map[string][]child // the pending ones, by key
+	allChildren []*operation       // all children
+	lost        []*operation
+	unsent      []*operation // may include operations that have ended
+	backlog     []*operation // like unsent, for steps and calls that have found no room
 
 	// These fields hold the outcome of the latest evaluation.
 	changes    []change
@@ -104,7 +104,7 @@ type outcome struct {
 	next   json.RawMessage // the request of the next round
 }
 
-// change is a decision of an evaluation. If stop is true, whoever works on the operation has to be told.
+// change is a decision of an evaluation. If stop is true, the turn also cancels the operation's task, timer, job or child.
 type change struct {
 	row
 
@@ -119,8 +119,8 @@ type undo struct {
 }
 
 // newExecution takes ownership of the records of a run.
-func (e *engine) newExecution(of run, records map[string]record) *execution {
-	x := &execution{run: of, engine: e, request: records[requestPath], unreached: records}
+func (e *engine) newExecution(of runInfo, records map[string]record) *execution {
+	x := &execution{runInfo: of, engine: e, request: records[requestPath], unreached: records}
 	x.names = make(map[string]bool, len(records))
 	for path, r := range records {
 		x.results += len(r.Result)
@@ -230,7 +230,7 @@ func (x *execution) validate() string {
 func (x *execution) validateRemovals() string {
 	for _, old := range x.removed {
 		for _, op := range x.unsent {
-			if op.Start != 0 || !op.isWork() || (old.Record.End != 0 && op.order.clock > old.Record.End) {
+			if op.Start != 0 || !op.isWork() || (old.Record.End != 0 && op.command.clock > old.Record.End) {
 				continue
 			}
 			problem := fmt.Sprintf("%s had begun when it was removed, and %s may repeat its effect; "+
@@ -244,9 +244,9 @@ func (x *execution) validateRemovals() string {
 	return ""
 }
 
-// lingerer returns the path of a canceled operation that has yet to end, or "". It prefers the latest, which is
+// lingeringPath returns the path of a canceled operation that has yet to end, or "". It prefers the latest, which is
 // likely to end last.
-func (x *execution) lingerer() string {
+func (x *execution) lingeringPath() string {
 	for last, op := range slices.Backward(x.lingering) {
 		if op.End == 0 {
 			return op.path
@@ -268,7 +268,7 @@ func (x *execution) evaluateReversed(records map[string]record) {
 	for _, c := range x.changes {
 		records[c.Path] = c.Record
 	}
-	other := x.engine.newExecution(x.run, records)
+	other := x.engine.newExecution(x.runInfo, records)
 	other.mode = reversing
 	other.evaluate(x.now, x.seq)
 	a, b := x.outcome, other.outcome
@@ -284,7 +284,7 @@ func (x *execution) evaluateReversed(records map[string]record) {
 // block records the problem that blocks the run, and unwinds the running branch.
 func (x *execution) block(format string, args ...any) {
 	if x.problem == "" {
-		x.problem = fmt.Sprintf(format, args...) + site()
+		x.problem = fmt.Sprintf(format, args...) + callSite()
 	}
 	x.current.unwind()
 }
@@ -346,7 +346,7 @@ func (x *execution) hasUnreached(prefix string) bool {
 	return slices.ContainsFunc(x.under(prefix), func(path string) bool { return x.unreached[path].Type != "" })
 }
 
-// track and untrack maintain the account of the operations in flight.
+// track and untrack maintain the counts of the operations in flight.
 func (x *execution) track(op *operation) {
 	if x.mode == parking {
 		x.inFlight[op.path] = op

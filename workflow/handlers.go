@@ -60,7 +60,7 @@ func (r *turn) isParent(id string) bool {
 
 // isCaller reports whether an address, which may be nil, is that of the calling grain.
 func (r *turn) isCaller(a *address) bool {
-	from, names := r.t.Caller(), run{program: r.t.Kinds()}
+	from, names := r.t.Caller(), runInfo{program: r.t.Kinds()}
 	return a != nil && a.Key == from.Key && names.storedName(a.Kind) == names.storedName(grains.Name(from.Kind))
 }
 
@@ -82,7 +82,7 @@ func (r *turn) makeRoom(choice IfTaken, fromQueue bool) {
 	switch {
 	case r.phase() == Queued && r.isCaller(r.Queued):
 		r.Queued, r.Survey = nil, 0
-		r.t.Cancel(surveyMethod)
+		r.t.Cancel(reconcileMethod)
 	case r.isWithdrawn():
 		r.vacate()
 	case choice == Refuse:
@@ -103,7 +103,7 @@ func (r *turn) vacate() {
 }
 
 // accept gives the key the phase Queued, if the calling queue's job could begin a run now.
-func (r *turn) accept(in inquiry) {
+func (r *turn) accept(in jobCheck) {
 	if r.isParent(in.ID) && r.isWithdrawn() {
 		// The queue has stopped the run before it began, and now retries its job. The unread signals stay.
 		*r.state = state{}
@@ -122,7 +122,7 @@ func (r *turn) accept(in inquiry) {
 	r.Queued = senderOf(r.t, doneMethod, in.ID, queuedTag)
 	r.Since, r.Requester = r.now(), r.t.Requester()
 	r.Signals = r.unread.Len(r.t) - maxSignals - 1 // if version 0.5.0 begins the run, it counts from 0 again
-	r.surveyAfter(idleSurvey)
+	r.reconcileAfter(idleReconcileDelay)
 }
 
 func (r *turn) create(request json.RawMessage, initial state) error {
@@ -180,14 +180,14 @@ func (r *turn) wake(none) error {
 		r.advance(r.takeCached())
 	case r.phase() == Queued:
 	case r.Erasing && r.Queued != nil:
-		method[inquiry](r.Queued.Kind, inquireMethod).Send(r.t, r.Queued.Key, inquiry{ID: r.Queued.ID, Tag: flushTag})
+		method[jobCheck](r.Queued.Kind, checkMethod).Send(r.t, r.Queued.Key, jobCheck{ID: r.Queued.ID, Tag: flushTag})
 		r.wakeAfter(blockedDelay)
 	case r.Erasing:
 		r.eraseSome(r.nextToErase())
 	case !r.hasExpired():
 		r.wakeAfter(r.expiry().Sub(r.t.Now()))
 	case (r.mayRetry() || r.Queued != nil) && r.Parent != nil: // the parent may yet send the job
-		method[inquiry](r.Parent.Kind, inquireMethod).Send(r.t, r.Parent.Key, inquiry{ID: r.Parent.ID})
+		method[jobCheck](r.Parent.Kind, checkMethod).Send(r.t, r.Parent.Key, jobCheck{ID: r.Parent.ID})
 		r.wakeAfter(max(r.keep, time.Hour))
 	default:
 		r.t.Delete()
@@ -206,10 +206,10 @@ func (r *turn) refused(m grains.Refused[grains.EncodedCall]) error {
 	switch {
 	case m.In.Method == beginMethod:
 		return r.notBegun(m)
-	case m.In.Method == inquireMethod:
-		in, err := grains.Unmarshal[inquiry](m.In.Request)
+	case m.In.Method == checkMethod:
+		in, err := grains.Unmarshal[jobCheck](m.In.Request)
 		if !overloaded {
-			r.unknown(in)
+			r.checkRefused(in)
 		}
 		if !overloaded || !in.Erase {
 			return err

@@ -76,7 +76,7 @@ type engine struct {
 func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) *grains.Kind {
 	e := &engine{
 		name:     f.name,
-		code:     f.erase(code),
+		code:     f.untyped(code),
 		keep:     7 * 24 * time.Hour,
 		steps:    make(map[string]boundStep),
 		signals:  make(map[string]boundSignal),
@@ -115,11 +115,11 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		grains.OnRead(grains.Read[string, record](f.name, "workflow_request").Refuses(NotFound), e.request),
 		onCommand(e, method[assignment](f.name, beginMethod), (*turn).begin).Internal(),
 		onCommand(e, method[string](f.name, withdrawMethod), (*turn).withdraw).Internal(),
-		onCommand(e, method[inquiry](f.name, inquireMethod), (*turn).inquire).Internal(),
+		onCommand(e, method[jobCheck](f.name, checkMethod), (*turn).answerCheck).Internal(),
 		onCommand(e, method[rawDone](f.name, doneMethod), (*turn).done).Internal(),
 		onCommand(e, method[none](f.name, wakeMethod), (*turn).wake).Internal(),
-		grains.OnNotice(method[survey](f.name, surveyMethod), func(s *state, t *grains.Turn, in survey) (none, error) {
-			e.turn(s, t).survey(in)
+		grains.OnNotice(method[reconcileRequest](f.name, reconcileMethod), func(s *state, t *grains.Turn, in reconcileRequest) (none, error) {
+			e.turn(s, t).reconcile(in)
 			return none{}, nil
 		}),
 		grains.OnAnyRefusal(func(s *state, t *grains.Turn, m grains.Refused[grains.EncodedCall]) error {
@@ -133,8 +133,8 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 	return kind
 }
 
-// erase returns the workflow's function without its types.
-func (f Workflow[Q, A]) erase(code func(*Run, Q) (A, error)) func(*Run, json.RawMessage) outcome {
+// untyped returns the workflow's function without its types.
+func (f Workflow[Q, A]) untyped(code func(*Run, Q) (A, error)) func(*Run, json.RawMessage) outcome {
 	return func(w *Run, request json.RawMessage) (o outcome) {
 		x := w.branch.of
 		in, err := f.types.requests.Unmarshal(request)
@@ -172,12 +172,12 @@ func onCommand[Q any](e *engine, m grains.WriteMethod[Q, none], handle func(*tur
 	return onWrite(e, m, func(r *turn, in Q) (none, error) { return none{}, handle(r, in) })
 }
 
-// onceStarted makes the calls of a handler wait while the key is open to a new run, because they may have overtaken
+// onceStarted makes the calls of a handler wait while a new run could take the key, because they may have overtaken
 // the message that starts it. They do not wait in a test world, whose time stands still during a call.
 func onceStarted[Q, A any](handle func(*turn, Q) (A, error)) func(*turn, Q) (A, error) {
 	return func(r *turn, in Q) (out A, err error) {
 		if inWorld, _ := r.t.Testing(); !inWorld && r.expectsRun() {
-			if err := r.t.Wait("start", callPatience); err != nil {
+			if err := r.t.Wait("start", callStartTimeout); err != nil {
 				return out, err
 			}
 		}
@@ -186,7 +186,7 @@ func onceStarted[Q, A any](handle func(*turn, Q) (A, error)) func(*turn, Q) (A, 
 }
 
 // bindTask binds the task that performs a step, or all calls.
-func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskRequest, ending] {
+func (e *engine) bindTask(name string, attempt attemptFunc) grains.Task[taskRequest, ending] {
 	task := grains.NewTask[taskRequest, ending](e.name, name)
 	run := func(t *grains.TaskTurn, q taskRequest) (ending, error) {
 		if q.Strays != "" {
@@ -205,7 +205,7 @@ func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskReques
 			q.Request = request
 		}
 		if len(q.Children) > 0 {
-			t.Context = context.WithValue(t.Context, familyKey{}, &family{e, q.Children})
+			t.Context = context.WithValue(t.Context, pendingChildrenKey{}, &pendingChildren{e, q.Children})
 		}
 		t.Repeat(strings.Fields(q.Repeats)...)
 		return attempt(t, q.ID, t.Attempt(), q.Request)
@@ -215,7 +215,7 @@ func (e *engine) bindTask(name string, attempt attempter) grains.Task[taskReques
 		if result.Err != nil {
 			result.Reply.Fault = faultOf(result.Err)
 		} else if result.Request.Strays != "" {
-			r.straysEnded(result.Request.Strays)
+			r.orphansEnded(result.Request.Strays)
 		}
 		if pending, ok := r.awaited(path, result.Name); ok {
 			if result.Refused != "" {

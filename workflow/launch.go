@@ -40,15 +40,15 @@ func (r *turn) launch(x *execution) {
 
 // tryLaunch starts an operation, unless it has ended. It returns false if too many steps and calls are in flight.
 func (r *turn) tryLaunch(x *execution, op *operation) bool {
-	o := op.order
-	if o == nil || op.End != 0 {
+	cmd := op.command
+	if cmd == nil || op.End != 0 {
 		return true
 	}
-	size := len(op.path) + len(o.job.Request) + len(o.job.Group) + len(r.Requester.User) + rowBytes
+	size := len(op.path) + len(cmd.job.Request) + len(cmd.job.Group) + len(r.Requester.User) + rowBytes
 	for name, value := range r.Requester.Meta {
 		size += len(name) + len(value)
 	}
-	for _, c := range o.children {
+	for _, c := range cmd.children {
 		size += len(c.Kind) + len(c.Key) + len(c.Path) + rowBytes
 	}
 	if op.inFlight() { // it starts again
@@ -58,8 +58,8 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		return false
 	}
 	r.spent += size
-	x.weight -= len(o.job.Request)
-	op.order, op.Unsent = nil, false
+	x.weight -= len(cmd.job.Request)
+	op.command, op.Unsent = nil, false
 	op.Began = r.now()
 	if op.Start == 0 {
 		r.Seq++
@@ -69,18 +69,18 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	switch {
 	case op.isTask():
 		op.Bytes = size
-		r.startTask(op, o)
+		r.startTask(op, cmd)
 	case op.isDelegated():
 		// Scheduled messages have a far higher limit than others, and keep their order too.
-		o.job.ID, o.job.Tag = r.idOf(op.path), op.path
-		job := assignment{rawJob: o.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}
+		cmd.job.ID, cmd.job.Tag = r.idOf(op.path), op.path
+		job := assignment{rawJob: cmd.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}
 		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, job, grains.After(0), grains.OnBehalfOf(r.Requester))
-		r.surveyAfter(nextInquiry(0))
-	case o.timer.isSet:
-		op.Due = o.timer.due(r.t.Now())
+		r.reconcileAfter(nextCheckDelay(0))
+	case cmd.timer.isSet:
+		op.Due = cmd.timer.due(r.t.Now())
 		r.setTimer(op.path, &op.record)
 	default:
-		r.surveyAfter(idleSurvey)
+		r.reconcileAfter(idleReconcileDelay)
 	}
 	r.put(op.path, op.record)
 	x.track(op)
@@ -102,15 +102,15 @@ func (r *turn) sharesTenantWithRuns(queue grains.Name, key string) bool {
 	return false
 }
 
-func (r *turn) startTask(op *operation, o *order) {
+func (r *turn) startTask(op *operation, cmd *command) {
 	id := r.idOf(op.path)
 	options := []grains.SendOption{grains.Named(id), grains.OnBehalfOf(r.Requester)}
-	request := taskRequest{ID: id, Path: op.path, Request: o.job.Request, Children: o.children, Repeats: op.Repeats}
+	request := taskRequest{ID: id, Path: op.path, Request: cmd.job.Request, Children: cmd.children, Repeats: op.Repeats}
 	if op.Type == typeCall {
 		request.ID += strconv.Itoa(op.Try) // otherwise a retry would get a replay of the refusal
 		request.Code = r.instance
 	}
-	o.task.With(o.retries).Start(r.t, request, options...)
+	cmd.task.With(cmd.retries).Start(r.t, request, options...)
 }
 
 // setTimer sets the reminder that ends a sleep, or a wait for a signal, when it is due.

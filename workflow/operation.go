@@ -13,9 +13,9 @@ import (
 type operation struct {
 	record
 
-	path   string
-	order  *order  // nil unless the record is unsent
-	branch *branch // nil for an operation; the record is then the mark of the branch's end
+	path    string
+	command *command // nil unless the record is unsent
+	branch  *branch  // nil for an operation; the record is then the mark of the branch's end
 	// interruptible is true for work that a cancellation ends at once.
 	interruptible bool
 	read          bool // Wait has returned the signal's value, or First has chosen it
@@ -28,9 +28,9 @@ func (op *operation) hasEnded() bool {
 	return op.End != 0
 }
 
-// wish is what the function asks of an operation, as far as the operation's record must agree.
-type wish struct {
-	as       string // the type
+// signature identifies the operation that the function asks for. In a replay, it must match the operation's record.
+type signature struct {
+	opType   string
 	kind     grains.Name
 	key      string
 	hash     uint64
@@ -39,12 +39,12 @@ type wish struct {
 	interruptible, anyRequest bool
 }
 
-// order has all else that is needed to start an operation.
-type order struct {
+// command has the data for starting an operation, apart from its signature. It is not stored.
+type command struct {
 	job      rawJob
 	task     grains.Task[taskRequest, ending]
 	retries  Retries
-	clock    int     // of the branch
+	clock    int     // the branch.clock at which the function has reached the operation
 	children []child // see taskRequest
 	timer    timer
 	upgraded bool // see callRequest
@@ -60,7 +60,7 @@ type timer struct {
 // after returns a timer for a duration. If the branch has just read its clock, it may have computed the duration from
 // that time, which is in the past if the run was held up since.
 func (b *branch) after(d time.Duration) timer {
-	if b.knowsNow {
+	if b.calledNow {
 		return until(timeOf(b.now).Add(d))
 	}
 	return timer{isSet: true, delay: d}
@@ -81,8 +81,8 @@ func (t timer) due(now time.Time) int64 {
 }
 
 // begin returns the operation with the given name. It is new, unless the run has a record of it. If the operation
-// has yet to be started, begin calls prepare, which fills in the order or blocks the run.
-func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
+// has yet to be started, begin calls prepare, which fills in the command or blocks the run.
+func (w *Run) begin(name string, want signature, prepare func(*command)) *operation {
 	path := w.path(name)
 	b, x := w.branch, w.branch.of
 	r, recorded := x.unreached[path]
@@ -96,17 +96,17 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	switch {
 	case !recorded && x.operations > maxOperations:
 		// The run is canceled, and has no room for a record. In every evaluation, this operation has ended first.
-		return &operation{record: record{Type: want.as, End: -1, Fault: faultOf(Canceled)}, path: path}
-	case recorded && r.Type != want.as:
-		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.as)
+		return &operation{record: record{Type: want.opType, End: -1, Fault: faultOf(Canceled)}, path: path}
+	case recorded && r.Type != want.opType:
+		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.opType)
 	case !recorded || r.Unsent:
-		r = record{Type: want.as, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, InTenant: r.InTenant, Unsent: true}
+		r = record{Type: want.opType, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, InTenant: r.InTenant, Unsent: true}
 	case !want.anyRequest && ((r.Hash != want.hash && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
 	op := &operation{record: r, path: path, interruptible: want.interruptible}
 	if op.Type == typeChild {
-		x.offspring = append(x.offspring, op)
+		x.allChildren = append(x.allChildren, op)
 	}
 	if op.End != 0 {
 		return op
@@ -119,13 +119,13 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 		if upgraded {
 			op.Hash, op.Upgrades = want.hash, want.upgrades
 		}
-		op.order, op.Lost = &order{clock: b.clock, upgraded: upgraded}, false
-		prepare(op.order)
+		op.command, op.Lost = &command{clock: b.clock, upgraded: upgraded}, false
+		prepare(op.command)
 		x.unsent = append(x.unsent, op)
-		x.weight += len(op.order.job.Request)
+		x.weight += len(op.command.job.Request)
 	}
 	b.adopt(op)
-	if f := op.checkOrder(); f != nil {
+	if f := op.checkCommand(); f != nil {
 		x.end(op, f)
 	} else if b.canceled {
 		x.interrupt(op)
@@ -133,9 +133,9 @@ func (w *Run) begin(name string, want wish, prepare func(*order)) *operation {
 	return op
 }
 
-// checkOrder returns the fault of an unsent operation whose data breaks a limit, or nil.
-func (op *operation) checkOrder() *Fault {
-	if op.order == nil {
+// checkCommand returns the fault of an unsent operation whose data breaks a limit, or nil.
+func (op *operation) checkCommand() *Fault {
+	if op.command == nil {
 		return nil
 	}
 	if op.isDelegated() || op.Type == typeCall {
@@ -144,7 +144,7 @@ func (op *operation) checkOrder() *Fault {
 			return faultOf(failure.New(failure.InvalidKey, "%s: %v", op.path, err))
 		}
 	}
-	if size := len(op.order.job.Request) + len(op.order.job.Group); size > maxValueBytes {
+	if size := len(op.command.job.Request) + len(op.command.job.Group); size > maxValueBytes {
 		return faultOf(errLimit("the request of "+op.path, size))
 	}
 	return nil
@@ -210,7 +210,7 @@ func (x *execution) end(op *operation, f *Fault) {
 	}
 	x.seq++
 	op.finish(x.seq, x.now, nil, f)
-	op.order = nil
+	op.command = nil
 	x.changes = append(x.changes, change{row: row{op.path, op.record}, stop: stop})
 	x.stale = x.stale || x.branches > 0
 }
@@ -247,7 +247,7 @@ func (w *Run) nameOf(kind grains.Name, suffix string) string {
 }
 
 // storedName returns the name under which a kind of the program is stored.
-func (r *run) storedName(kind grains.Name) grains.Name {
+func (r *runInfo) storedName(kind grains.Name) grains.Name {
 	for _, k := range r.program {
 		if k.Name() == kind {
 			return k.StoredName()
@@ -259,11 +259,11 @@ func (r *run) storedName(kind grains.Name) grains.Name {
 // delegate gives work to another grain, which is a queue or a child run.
 func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q], types codecs[Q, A]) Future[A] {
 	name := w.nameOf(kind, "")
-	want := wish{as: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
-	op := w.begin(name, want, func(o *order) {
-		o.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
-		encode(w, name, o.job)
-		o.job.Request = types.requests.Wrap(encode(w, name, j.Request))
+	want := signature{opType: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
+	op := w.begin(name, want, func(cmd *command) {
+		cmd.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
+		encode(w, name, cmd.job)
+		cmd.job.Request = types.requests.Wrap(encode(w, name, j.Request))
 	})
 	// The node's check of types does not know these results, so they are decoded like the replies of calls.
 	return Future[A]{op: op, decode: func(result json.RawMessage) (out A, err error) {

@@ -48,8 +48,8 @@ func (p pace) nextAt(l Limit) int64 {
 	return (int64(p) + l.gap() - early + 999) / 1000
 }
 
-// restedAt returns the time from which the earlier starts no longer matter.
-func (p pace) restedAt(l Limit) int64 { return (int64(p) + l.gap() + 999) / 1000 }
+// idleAt returns the time from which the earlier starts no longer matter.
+func (p pace) idleAt(l Limit) int64 { return (int64(p) + l.gap() + 999) / 1000 }
 
 func (p pace) started(l Limit, now int64) pace { return max(p+pace(l.gap()), pace(now*1000)) }
 
@@ -93,7 +93,7 @@ func (q *queueTurn) review(name string, g groupState) {
 	if canStart {
 		at = g.Pace.nextAt(limit)
 	} else if idle {
-		at = g.Pace.restedAt(limit)
+		at = g.Pace.idleAt(limit)
 	}
 	if at <= q.now {
 		at = 0

@@ -37,7 +37,7 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 	return in.ID, q.add(&jobState{ID: in.ID, Key: q.t.ID()}, withRequest(in, q.requests.Wrap(request)))
 }
 
-// newID returns the ID for a job that has none. The time keeps neighbors in the queue close together in its tables.
+// newID returns the ID for a job that has none. It begins with the time, so that consecutive jobs are stored together.
 // If the ID is the key of a run, it belongs to the queue's tenant.
 func (q *queueTurn) newID() string {
 	id := fmt.Sprintf("%012x-%s", q.now, q.t.ID())
@@ -265,7 +265,7 @@ func (q *queueTurn) finish(j *jobState, reply json.RawMessage, f *Fault, delay t
 	q.backOff(j, f, j.Failures, delay)
 }
 
-// excuse ends an attempt that has failed through no fault of the job.
+// excuse ends an attempt that has failed for a reason outside the job, such as a block. It does not count toward Retries.Attempts.
 func (q *queueTurn) excuse(j *jobState, f *Fault, delay time.Duration) {
 	q.release(j)
 	j.Skips++
@@ -309,7 +309,7 @@ func (q *queueTurn) requeue(j *jobState, delay time.Duration) {
 	q.enqueue(j, q.now+delay.Milliseconds())
 	if j.ForRun {
 		body, _ := q.bodies.Get(q.t, j.ID)
-		q.ask(body.To.Kind, body.To.Key, inquiry{ID: j.Key})
+		q.sendCheck(body.To.Kind, body.To.Key, jobCheck{ID: j.Key})
 	}
 }
 
@@ -358,7 +358,7 @@ func (q *queueTurn) end(j *jobState, reply json.RawMessage, f *Fault) {
 	if j.Held != nil {
 		reply, f = j.Held.Reply, j.Held.Fault
 	}
-	if j.ForRun && q.awaitStrays(j, ending{Reply: reply, Fault: f}) {
+	if j.ForRun && q.awaitOrphans(j, ending{Reply: reply, Fault: f}) {
 		return
 	}
 	if f == nil || j.Replies {
@@ -376,9 +376,9 @@ func (q *queueTurn) end(j *jobState, reply json.RawMessage, f *Fault) {
 	q.dead.Put(q.t, j.ID, *j)
 }
 
-// awaitStrays reports whether a run's job must keep its result for now, because one of its attempts still runs, and
-// could have its effect after the run has undone it; see strays.go. The job then waits like a delayed one.
-func (q *queueTurn) awaitStrays(j *jobState, result ending) bool {
+// awaitOrphans reports whether a run's job must keep its result for now, because one of its attempts still runs, and
+// could have its effect after the run has undone it; see orphans.go. The job then waits like a delayed one.
+func (q *queueTurn) awaitOrphans(j *jobState, result ending) bool {
 	if !q.attempts.has(j.Key) {
 		return false
 	}
@@ -386,11 +386,11 @@ func (q *queueTurn) awaitStrays(j *jobState, result ending) bool {
 		j.Held = &heldEnding{result, q.now}
 	}
 	waited := q.now - j.Held.At
-	if waited >= strayPatience.Milliseconds() {
+	if waited >= orphanTimeout.Milliseconds() {
 		q.t.Log().Error("a job ends although one of its attempts ignores its context, and still runs", slog.String("job", j.ID))
 		return false
 	}
-	q.enqueue(j, q.now+min(100+waited/4, strayPatience.Milliseconds()-waited))
+	q.enqueue(j, q.now+min(100+waited/4, orphanTimeout.Milliseconds()-waited))
 	return true
 }
 

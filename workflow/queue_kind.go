@@ -38,7 +38,7 @@ type queueKind struct {
 	requests    rawCodec
 	attempts    attempts // of the jobs of runs, by the keys of the jobs
 	// At most one of these is set. Otherwise, workers take the jobs.
-	function attempter
+	function attemptFunc
 	workflow grains.Name
 	// These add and remove the versions of the workflow's types. They are nil without a workflow.
 	toRun   func(request json.RawMessage) json.RawMessage
@@ -87,7 +87,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		queueCommand(k, method[assignment](q.name, beginMethod), (*queueTurn).addForRun).Internal(),
 		queueCommand(k, method[string](q.name, withdrawMethod), (*queueTurn).withdraw).Internal(),
 		queueCommand(k, method[string](q.name, abandonMethod), (*queueTurn).abandon).Internal(),
-		queueCommand(k, method[inquiry](q.name, inquireMethod), (*queueTurn).inquire).Internal(),
+		queueCommand(k, method[jobCheck](q.name, checkMethod), (*queueTurn).answerCheck).Internal(),
 		queueCommand(k, k.tick, (*queueTurn).runTimers).Internal(),
 
 		grains.OnWrite(q.Take, func(s *queueState, t *grains.Turn, in Take) ([]Lease[Q], error) { return takeJobs[Q](k, s, t, in) }),

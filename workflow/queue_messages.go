@@ -12,7 +12,7 @@ import (
 // This file has the queue's messages: those to the runs that perform its jobs, and the Dones.
 
 // messageTo returns a message whose request can always be encoded.
-func messageTo[Q assignment | inquiry | rawDone | string](to *address, by grains.Requester, in Q) jobBody {
+func messageTo[Q assignment | jobCheck | rawDone | string](to *address, by grains.Requester, in Q) jobBody {
 	request, _ := grains.Marshal(in)
 	return jobBody{Request: request, Requester: by, To: to}
 }
@@ -49,7 +49,7 @@ const (
 	queuedTag = "$queued"
 	// announceTag must differ from it, because on a node of 0.5.0, a failed run answers an announcement with its result.
 	announceTag = "$announced"
-	// pingTag marks the inquiry of pingRun, whose ID is the token.
+	// pingTag marks the job check of pingRun, whose ID is the token.
 	pingTag = "$ping"
 )
 
@@ -58,8 +58,8 @@ const (
 func (q *queueTurn) announce(id string) {
 	if j, table := q.find(q.t, id); table == &q.waiting || j.Pinging {
 		body, _ := q.bodies.Get(q.t, id)
-		to := &address{Kind: q.workflow, Key: id, Method: inquireMethod}
-		q.post(messageTo(to, body.Requester, inquiry{ID: j.Key, Tag: announceTag, Queued: true, IfTaken: j.IfTaken}))
+		to := &address{Kind: q.workflow, Key: id, Method: checkMethod}
+		q.post(messageTo(to, body.Requester, jobCheck{ID: j.Key, Tag: announceTag, Queued: true, IfTaken: j.IfTaken}))
 	}
 }
 
@@ -153,12 +153,12 @@ func (q *queueTurn) returned(r grains.Refused[grains.EncodedCall]) error {
 			q.runRefused(j, r.Why)
 		}
 		return err
-	case inquireMethod:
-		in, err := grains.Unmarshal[inquiry](r.In.Request)
+	case checkMethod:
+		in, err := grains.Unmarshal[jobCheck](r.In.Request)
 		if err != nil || errors.Is(r.Why, failure.Overloaded) {
 			return err
 		}
-		return q.unknown(in)
+		return q.checkRefused(in)
 	}
 	m := jobBody{Request: r.In.Request, Requester: q.t.Requester(), To: &address{Kind: r.In.Kind, Key: r.To, Method: r.In.Method}}
 	if errors.Is(r.Why, failure.Overloaded) {

@@ -33,23 +33,23 @@ func (q *queueTurn) ratesOf(j *jobState) *jobRates {
 	return &jobRates{Total: total, Group: group, Name: j.Group}
 }
 
-// beginnings has the paces of the attempts that a queue has really begun on this node.
-type beginnings struct {
+// startLog has the paces of the attempts that a queue has really begun on this node.
+type startLog struct {
 	mu       sync.Mutex // guards the fields below
 	total    pace
 	groups   map[string]pace
-	attempts map[string]beginning // the recent ones, by their tokens
-	sweepAt  int                  // the length of attempts at which the old ones are removed
+	attempts map[string]loggedStart // the recent ones, by their tokens
+	sweepAt  int                    // the length of attempts at which the old ones are removed
 }
 
-// beginning is an attempt that has given its group a pace, which matters until the given time.
-type beginning struct {
+// loggedStart is an attempt that has given its group a pace, which matters until the given time.
+type loggedStart struct {
 	group       string
 	pace, until pace
 }
 
-var begun = grains.NewLocal(func(context.Context, string) (*beginnings, error) {
-	return &beginnings{groups: make(map[string]pace), attempts: make(map[string]beginning)}, nil
+var startLogs = grains.NewLocal(func(context.Context, string) (*startLog, error) {
+	return &startLog{groups: make(map[string]pace), attempts: make(map[string]loggedStart)}, nil
 }, nil)
 
 // admit reports whether an attempt may begin, and then counts it. r may be nil.
@@ -57,7 +57,7 @@ func (r *jobRates) admit(t *grains.TaskTurn, token string) bool {
 	if r == nil {
 		return true
 	}
-	b, err := begun.Of(t)
+	b, err := startLogs.Of(t)
 	if err != nil { // the attempt's context has ended
 		return false
 	}
@@ -75,7 +75,7 @@ func (r *jobRates) admit(t *grains.TaskTurn, token string) bool {
 	b.sweep(now)
 	b.total = total
 	b.groups[r.Name] = group
-	b.attempts[token] = beginning{group: r.Name, pace: group, until: group + pace(r.Group)}
+	b.attempts[token] = loggedStart{group: r.Name, pace: group, until: group + pace(r.Group)}
 	return true
 }
 
@@ -92,12 +92,12 @@ func (p pace) follow(gap, now pace) (next pace, fits bool) {
 	return next, next-now <= slack
 }
 
-// sweep removes the attempts and the groups that have rested, whenever the number of attempts has doubled.
-func (b *beginnings) sweep(now pace) {
+// sweep removes the attempts and the groups that no longer affect a rate, whenever the number of attempts has doubled.
+func (b *startLog) sweep(now pace) {
 	if len(b.attempts) < b.sweepAt {
 		return
 	}
-	maps.DeleteFunc(b.attempts, func(_ string, a beginning) bool {
+	maps.DeleteFunc(b.attempts, func(_ string, a loggedStart) bool {
 		if a.until < now && b.groups[a.group] == a.pace {
 			delete(b.groups, a.group)
 		}
@@ -106,12 +106,12 @@ func (b *beginnings) sweep(now pace) {
 	b.sweepAt = 2*len(b.attempts) + queueBatch
 }
 
-// pingRun sends an inquiry that the job's run refuses, in any version. The job has a lease meanwhile, so that it starts
+// pingRun sends a job check that the job's run refuses, in any version. The job has a lease meanwhile, so that it starts
 // again if the refusal is lost, or a node of 0.5.0 ignores it.
 func (q *queueTurn) pingRun(j *jobState) {
 	j.Attempt--
 	j.Pinging = true
-	q.ask(q.workflow, j.ID, inquiry{ID: j.Token, Tag: pingTag})
+	q.sendCheck(q.workflow, j.ID, jobCheck{ID: j.Token, Tag: pingTag})
 	q.setTimer(&j.Timer, q.now+queueCheck, queueTimer{Of: timerLease, Name: j.ID})
 	q.running.Put(q.t, j.ID, *j)
 }

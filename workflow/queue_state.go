@@ -97,7 +97,7 @@ type jobState struct {
 	Followed      bool          `json:",omitempty"` // the job may have a follower
 	Resumed       bool          `json:",omitempty"` // an attempt that Attempt does not count may have called the function
 	Refused       string        `json:",omitempty"` // the Result.Refused of the latest attempt
-	Held          *heldEnding   `json:",omitempty"` // see awaitStrays
+	Held          *heldEnding   `json:",omitempty"` // see awaitOrphans
 	Pinging       bool          `json:",omitempty"` // the job counts as running, but has yet to begin its run; see pingRun
 	Heir          bool          `json:",omitempty"` // the job has replaced a failed one; see inheritFault
 }

@@ -21,8 +21,8 @@ func (q *queueTurn) followerOf(j *jobState) (*jobState, bool) {
 	return follower, ok && follower.Follows == j.ID
 }
 
-// hasStrayFollower reports whether a former follower goes on as an ordinary job, as it does after Retry.
-func (q *queueTurn) hasStrayFollower(j *jobState) bool {
+// hasDetachedFollower reports whether a former follower goes on as an ordinary job, as it does after Retry.
+func (q *queueTurn) hasDetachedFollower(j *jobState) bool {
 	other, table := q.find(q.t, j.followerID())
 	return table == &q.running || (table == &q.waiting && other.Follows == "")
 }
@@ -48,7 +48,7 @@ func (q *queueTurn) addTaken(j *jobState, body jobBody) error {
 		return nil
 	case holder.ForRun || holder.Returned || holder.Follows != "":
 		return q.errTaken(j, "which no other job can replace")
-	case j.IfTaken.supersedes() && q.hasStrayFollower(holder):
+	case j.IfTaken.supersedes() && q.hasDetachedFollower(holder):
 		return q.errTaken(j, "whose earlier follower has yet to end")
 	case j.IfTaken.supersedes():
 		q.supersede(holder, table, j, body)

@@ -60,7 +60,7 @@ func (q *queueTurn) settle() {
 		q.wakeAt(q.now + queueCheck)
 	}
 	if q.isEmpty() {
-		q.wakeAt(max(q.now+queueCheck, s.Pace.restedAt(q.totalLimit())))
+		q.wakeAt(max(q.now+queueCheck, s.Pace.idleAt(q.totalLimit())))
 	}
 	if s.Sweep != nil {
 		q.wakeAt(q.now)
@@ -110,7 +110,7 @@ func (q *queueTurn) stopTimer(key *queueTimerKey) {
 // runTimers handles the reminder.
 func (q *queueTurn) runTimers(none) error {
 	q.s.Wake = 0
-	if q.isEmpty() && q.s.Pace.restedAt(q.totalLimit()) <= q.now {
+	if q.isEmpty() && q.s.Pace.idleAt(q.totalLimit()) <= q.now {
 		q.t.Delete()
 		return nil
 	}
@@ -157,7 +157,7 @@ func (q *queueTurn) fire(timer queueTimer, at int64) {
 		q.review(timer.Name, q.group(timer.Name))
 	case timerRun:
 		if j, ok := jobIn(q.t, q.running, timer.Name); ok {
-			q.ask(j.Run, j.ID, inquiry{ID: j.Key, Tag: j.Token})
+			q.sendCheck(j.Run, j.ID, jobCheck{ID: j.Key, Tag: j.Token})
 			q.watchRun(j, timer.Delay)
 			q.running.Put(q.t, j.ID, *j)
 		}

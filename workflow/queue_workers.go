@@ -35,7 +35,7 @@ func takeJobs[Q any](k *queueKind, s *queueState, t *grains.Turn, in Take) ([]Le
 		leases = leaseJobs[Q](q, max(in.Max, 1))
 		q.settle()
 	}
-	if *s != before { // waiting would undo the change, even if it has only cleared the way
+	if *s != before { // waiting would undo the change, even if it has only removed jobs that cannot start
 		return leases, nil
 	}
 	return leases, t.Wait("jobs", in.Wait)
@@ -121,7 +121,7 @@ func (q *queueTurn) awaitProbe(at int64) bool {
 	return true
 }
 
-// probe fails if a worker's calls would. Its own have no token, so they change nothing.
+// probe returns an error if Extend or Finish is blocked. Its calls have no token, so they change nothing.
 func (k *queueKind) probe(t *grains.TaskTurn) error {
 	_, err := method[string](k.name, "Extend").Call(t, t, t.Key(), "")
 	if errors.Is(err, Lost) {

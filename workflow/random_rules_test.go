@@ -48,12 +48,12 @@ type judge struct {
 type judgedOp struct {
 	*clause
 
-	request slip   // of the attempts
-	wishes  []slip // the requests that evaluations have made
-	run     string
-	round   int
-	began   time.Time // as Run.Now has it
-	late    bool      // the run had been canceled before its function got here
+	request   slip   // of the attempts
+	requested []slip // the requests that evaluations have made
+	run       string
+	round     int
+	began     time.Time // as Run.Now has it
+	late      bool      // the run had been canceled before its function got here
 
 	id                       string // see Attempt.ID
 	begun, active, completed int    // attempts
@@ -155,8 +155,8 @@ func (j *judge) asked(in slip, run string, round int, now time.Time) *judgedOp {
 			r.round, op.late = round, r.isStopped()
 		}
 	}
-	if !slices.Contains(op.wishes, in) {
-		op.wishes = append(op.wishes, in)
+	if !slices.Contains(op.requested, in) {
+		op.requested = append(op.requested, in)
 	}
 	return op
 }
@@ -165,7 +165,7 @@ func (j *judge) attemptBegins(in slip, id string) {
 	j.log("    %s begins", in.Label)
 	j.announce()
 	op := j.ops[in.Label]
-	if op.begun == 0 && slices.Contains(op.wishes, in) {
+	if op.begun == 0 && slices.Contains(op.requested, in) {
 		op.request = in
 	}
 	switch {

@@ -421,7 +421,7 @@ func (tr *trial) stop(killed bool) {
 
 // finish waits until all runs and jobs have ended.
 func (tr *trial) finish() {
-	const patience = 10 * time.Minute
+	const timeout = 10 * time.Minute
 	began := time.Now()
 	for quiet := 0; quiet < 2; { // the second look allows for messages that were on their way
 		time.Sleep(time.Second + time.Since(began)/20)
@@ -454,7 +454,7 @@ func (tr *trial) finish() {
 		switch {
 		case busy == nil:
 			quiet++
-		case time.Since(began) > patience:
+		case time.Since(began) > timeout:
 			tr.judge.with(func(j *judge) { j.broken(ruleEnds, "%s", strings.Join(busy, "; ")) })
 			return
 		default:

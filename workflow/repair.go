@@ -32,7 +32,7 @@ func (r *turn) cancel(reason string) (Phase, error) {
 		}
 		logRepair(r.t, "workflow-cancel")
 	}
-	r.surveyNow()
+	r.reconcileNow()
 	return r.Phase, nil
 }
 
@@ -59,7 +59,7 @@ func (r *turn) halt(why *Fault) {
 			r.stop(path, &op, abandonMethod, grains.After(0))
 		}
 	}
-	r.t.Cancel(straysName)
+	r.t.Cancel(orphansTask)
 	r.putAllBack()
 	r.end(Stopped, nil, why)
 }
@@ -67,7 +67,7 @@ func (r *turn) halt(why *Fault) {
 func (r *turn) retry(none) (Phase, error) {
 	switch {
 	case r.phase() == Queued:
-		r.surveyAfter(0)
+		r.reconcileAfter(0)
 		return Queued, nil
 	case r.Phase == "":
 		return "", r.errNoRun()
@@ -82,7 +82,7 @@ func (r *turn) retry(none) (Phase, error) {
 	}
 	r.retried, r.Restart = true, true
 	r.resume()
-	r.surveyNow()
+	r.reconcileNow()
 	logRepair(r.t, "workflow-retry")
 	return r.Phase, nil
 }
@@ -97,10 +97,10 @@ func (r *turn) resume() {
 	r.advance(nil)
 }
 
-// surveyNow lets the run notice at once what it has lost.
-func (r *turn) surveyNow() {
+// reconcileNow lets the run notice at once what it has lost.
+func (r *turn) reconcileNow() {
 	if r.isUnfinished() {
-		r.surveyAfter(0)
+		r.reconcileAfter(0)
 	}
 }
 

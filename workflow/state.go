@@ -26,7 +26,7 @@ type state struct {
 	Round     int              `json:"round,omitempty"`    // counts the returns of Again
 	Retries   int              `json:"retries,omitempty"`  // counts the calls of Retry that have changed records
 	Seq       int              `json:"seq,omitempty"`      // the highest Start or End of a record
-	Survey    int64            `json:"survey,omitempty"`   // when the latest reminder for surveyMethod is due
+	Survey    int64            `json:"survey,omitempty"`   // when the latest reminder for reconcileMethod is due
 	Deadline  int64            `json:"deadline,omitempty"` // see Timeout
 	// Queued is the queue whose job has yet to begin the run. Phase and Parent are empty meanwhile, so that
 	// version 0.5.0 sees a free key. Queued stays set if the run is stopped before it has begun.
@@ -44,7 +44,7 @@ type state struct {
 	// Restart is true if the next valid evaluation must start the pending steps and calls again.
 	Restart bool `json:"restart,omitempty"`
 	// Interrupted is true if a task has been canceled whose attempt may still run. StraysUntil is the time until
-	// which the run waits for such attempts, or 0; see strays.go.
+	// which the run waits for such orphans, or 0; see orphans.go.
 	Interrupted bool  `json:"interrupted,omitempty"`
 	StraysUntil int64 `json:"straysUntil,omitempty"`
 	// Erasing is true if the run is to be erased once it has ended. Erased is the path of the last job or child
@@ -241,5 +241,5 @@ type taskRequest struct {
 	Code     string  `json:",omitempty"` // the engine.instance that has started a call
 	Children []child `json:",omitempty"` // must have begun before the task calls them
 	Repeats  string  `json:",omitempty"` // see record
-	Strays   string  `json:",omitempty"` // if set, the task only waits for the attempts of this round
+	Strays   string  `json:",omitempty"` // if set, the task only waits for the orphans of the round with this ID
 }

@@ -68,15 +68,15 @@ func (s Step[Q, A]) Go(w *Run, in Q) Future[A] {
 	if !isBound {
 		types = s.types
 	}
-	want := wish{as: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
+	want := signature{opType: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
 	want.upgrades = types.requests.Version() - 1
-	op := w.begin(s.name, want, func(o *order) {
+	op := w.begin(s.name, want, func(cmd *command) {
 		if _, err := s.retries.WithDefaults(); err != nil {
 			x.block("the step %s: %v", s.name, err)
 		}
-		o.task, o.retries = bound.task, s.retries
-		o.job.Request = types.requests.Wrap(encode(w, s.name, in))
-		o.children = x.fewChildren()
+		cmd.task, cmd.retries = bound.task, s.retries
+		cmd.job.Request = types.requests.Wrap(encode(w, s.name, in))
+		cmd.children = x.childrenForStep()
 	})
 	if op.End == 0 && !isBound {
 		x.block("the step %s is not bound with OnStep, or is bound with other types", s.name)

@@ -177,11 +177,11 @@ func (r *turn) advance(x *execution) {
 	switch {
 	case !r.store(x):
 		r.wakeAfter(0)
-	case r.awaitStrays(x):
+	case r.awaitOrphans(x):
 	case x.hasEnded():
 		r.conclude(x)
 	default:
-		r.Need, r.Lingering = x.need, x.lingerer()
+		r.Need, r.Lingering = x.need, x.lingeringPath()
 		r.Restart = false
 		r.launch(x)
 	}
@@ -196,7 +196,7 @@ func (r *turn) replay() *execution {
 	if strict {
 		before = maps.Clone(records)
 	}
-	of := run{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
+	of := runInfo{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
 	of.program, of.unread = r.t.Kinds(), r.unreadNames(&r.t.View)
 	of.held = r.Held
 	if r.retried {
@@ -304,7 +304,7 @@ func (r *turn) end(p Phase, result json.RawMessage, f *Fault) {
 	}
 	if r.Survey != 0 {
 		r.Survey = 0
-		r.t.Cancel(surveyMethod)
+		r.t.Cancel(reconcileMethod)
 	}
 }
 

@@ -118,11 +118,11 @@ func (f Workflow[Q, A]) UpgradeReply(upgrades ...grains.ValueUpgrade[A]) Workflo
 	return f
 }
 
-// These are the times that Wait and a call give the message that starts a run. That of a call stays below the usual
-// timeouts, so that its caller still gets the refusal.
+// Wait waits for startTimeout for the message that starts a run. Signals, Cancel, Abort and Erase wait for
+// callStartTimeout, which is below the usual deadlines of calls, so that the caller still gets the refusal.
 const (
-	startPatience = 5 * time.Second
-	callPatience  = 2 * time.Second
+	startTimeout     = 5 * time.Second
+	callStartTimeout = 2 * time.Second
 )
 
 // Wait returns the result or the error of a run once it has ended. It survives restarts. The message that starts the
@@ -164,7 +164,7 @@ var errWorldIdle = errors.New("the test world is idle")
 
 // startWindow returns a context that ends once a message that starts a run should have arrived.
 func startWindow(ctx context.Context, to handles.Invoker) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithTimeout(ctx, startPatience)
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	world, ok := to.(testWorld)
 	if !ok {
 		return ctx, cancel

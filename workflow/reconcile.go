@@ -7,20 +7,20 @@ import (
 )
 
 // A purge, a put-back or a dropped message can make either side of a job forget it, and no handler runs then.
-// So whoever depends on the other side sends it an inquiry now and then, which is refused with NotFound if the job
-// is unknown there:
+// So each side that depends on the other periodically sends it a job check: a message that the recipient refuses with
+// NotFound if it does not know the job.
 //
 //   - A run asks the queues and children for which it waits. A lost operation blocks it, because its outcome is unknown.
 //   - A queue asks the runs that perform its jobs. A lost run fails its job.
 //   - A queue asks the run that has added a job whenever an attempt has failed, and drops a job that is not wanted.
 //   - A failed run asks its parent before it is deleted, because the parent may still retry it.
 //
-// An inquiry follows the job's own message, and its refusal follows the job's Done. A run that waits for nothing
-// but steps, timers and signals sends none.
+// Messages keep their order, so a check cannot overtake the job, and its refusal cannot overtake the job's Done. A run
+// that waits for nothing but steps, timers and signals sends no checks.
 
-// inquiry asks for the job with the given ID. The other fields are for its sender, and are zero if that is the
-// job's performer.
-type inquiry struct {
+// jobCheck asks whether the recipient knows the job with the given ID. Tag and At come back with a refusal, and tell
+// the sender which attempt is lost. They are zero if the sender is the grain that performs the job.
+type jobCheck struct {
 	ID  string
 	Tag string `json:",omitempty"` // as in the job
 	At  int64  `json:",omitempty"`
@@ -31,45 +31,45 @@ type inquiry struct {
 	Erase bool `json:",omitempty"`
 }
 
-// nextInquiry returns the time until an inquiry, given the time before the previous one, or 0.
-func nextInquiry(previous time.Duration) time.Duration {
+// nextCheckDelay returns the time until a job check, given the time before the previous one, or 0.
+func nextCheckDelay(previous time.Duration) time.Duration {
 	return min(max(4*previous, time.Minute), time.Hour)
 }
 
-// surveyMethod takes a survey. The method's name is also that of its reminder.
-const surveyMethod = "workflow_survey"
+// reconcileMethod takes a reconcileRequest. The method's name is also that of its reminder.
+const reconcileMethod = "workflow_survey"
 
-// survey makes a run look after its pending operations, starting after a path.
-type survey struct {
+// reconcileRequest makes a run verify that its pending operations are still under way, starting after a path.
+type reconcileRequest struct {
 	grains.Notice
 
 	After string        `json:",omitempty"`
 	Delay time.Duration `json:",omitempty"` // after which the reminder was due
 }
 
-// idleSurvey is the time between the surveys of a run for which nothing else may ever happen: it waits for a signal
+// idleReconcileDelay is the time between the reconciliations of a run for which nothing else may ever happen: it waits for a signal
 // without a limit, or in a queue.
-const idleSurvey = 24 * time.Hour
+const idleReconcileDelay = 24 * time.Hour
 
-// surveyAfter sets the reminder for a survey, unless an earlier one is set.
-func (r *turn) surveyAfter(d time.Duration) {
+// reconcileAfter sets the reminder for a reconciliation, unless an earlier one is set.
+func (r *turn) reconcileAfter(d time.Duration) {
 	if due := r.now() + d.Milliseconds(); r.Survey <= r.now() || due < r.Survey {
 		r.Survey = due
-		method[survey](r.name, surveyMethod).Send(r.t, r.t.Key(), survey{Delay: d}, grains.Named(surveyMethod), grains.After(d))
+		method[reconcileRequest](r.name, reconcileMethod).Send(r.t, r.t.Key(), reconcileRequest{Delay: d}, grains.Named(reconcileMethod), grains.After(d))
 	}
 }
 
-// survey sends the inquiries for some jobs and children. It also sets the timers again, which may have been lost too.
+// reconcile sends the job checks for some jobs and children. It also sets the timers again, which may have been lost too.
 // And it has the run evaluated, because a deployment may have removed the operations for which it waits.
-func (r *turn) survey(in survey) {
+func (r *turn) reconcile(in reconcileRequest) {
 	const batch = 128
 	switch {
 	case in.Notice != grains.Notice{}:
 		r.notice(in.Notice)
 		return
 	case r.phase() == Queued:
-		method[inquiry](r.Queued.Kind, inquireMethod).Send(r.t, r.Queued.Key, inquiry{ID: r.Queued.ID})
-		r.surveyAfter(idleSurvey)
+		method[jobCheck](r.Queued.Kind, checkMethod).Send(r.t, r.Queued.Key, jobCheck{ID: r.Queued.ID})
+		r.reconcileAfter(idleReconcileDelay)
 		return
 	case !r.isUnfinished():
 		return
@@ -83,25 +83,25 @@ func (r *turn) survey(in survey) {
 	for path, op := range r.records.From(r.t, in.After+"\x00") {
 		switch {
 		case op.inFlight() && op.isDelegated() && !op.Lost:
-			method[inquiry](op.Kind, inquireMethod).Send(r.t, op.Key, inquiry{ID: r.idOf(path), Tag: path, At: r.now()}, grains.After(0))
-			r.surveyAfter(nextInquiry(in.Delay))
+			method[jobCheck](op.Kind, checkMethod).Send(r.t, op.Key, jobCheck{ID: r.idOf(path), Tag: path, At: r.now()}, grains.After(0))
+			r.reconcileAfter(nextCheckDelay(in.Delay))
 			if op.Canceled {
 				r.stop(path, &op, withdrawMethod, grains.After(0))
 			}
 		case op.inFlight() && op.Due != 0:
 			r.setTimer(path, &op)
 		case op.inFlight() && op.Type == typeSignal:
-			r.surveyAfter(idleSurvey)
+			r.reconcileAfter(idleReconcileDelay)
 		}
 		seen++
 		if seen == batch {
-			method[survey](r.name, surveyMethod).Send(r.t, r.t.Key(), survey{After: path, Delay: in.Delay}, grains.After(0))
+			method[reconcileRequest](r.name, reconcileMethod).Send(r.t, r.t.Key(), reconcileRequest{After: path, Delay: in.Delay}, grains.After(0))
 			break
 		}
 	}
 }
 
-// notice handles trouble with the run's tasks and reminders. Setting a reminder again is harmless. But an operator
+// notice handles a task that keeps failing, or a dropped task or reminder. Setting a reminder again is harmless. But an operator
 // has dropped a task for a reason, so that blocks the run.
 func (r *turn) notice(n grains.Notice) {
 	if r.phase() == "" || (n.Failing && r.Phase != Running) {
@@ -115,7 +115,7 @@ func (r *turn) notice(n grains.Notice) {
 	}
 	r.takeCached().discard()
 	r.Survey = 0
-	r.surveyAfter(0)
+	r.reconcileAfter(0)
 	for path, op := range r.records.All(r.t) {
 		if op.inFlight() && op.isTask() && r.idOf(path) == n.Name {
 			op.Lost = true
@@ -126,8 +126,8 @@ func (r *turn) notice(n grains.Notice) {
 	}
 }
 
-// inquire answers the run's parent, or the performer of one of its operations.
-func (r *turn) inquire(in inquiry) error {
+// answerCheck answers the run's parent, or the performer of one of its operations.
+func (r *turn) answerCheck(in jobCheck) error {
 	switch {
 	case in.Queued:
 		r.accept(in)
@@ -147,8 +147,8 @@ func (r *turn) inquire(in inquiry) error {
 	return nil
 }
 
-// unknown handles an inquiry of the run that has been refused.
-func (r *turn) unknown(in inquiry) {
+// checkRefused handles a job check of the run that has been refused.
+func (r *turn) checkRefused(in jobCheck) {
 	if in.Tag == "" && r.isParent(in.ID) && r.hasExpired() && !r.Erasing {
 		r.t.Delete()
 	}
@@ -165,12 +165,12 @@ func (r *turn) unknown(in inquiry) {
 	}
 }
 
-// inquire answers the run that has added a job, or the run that has performed it.
-func (q *queueTurn) inquire(in inquiry) error {
+// answerCheck answers the run that has added a job, or the run that has performed it.
+func (q *queueTurn) answerCheck(in jobCheck) error {
 	if in.Erase {
 		if q.workflow != "" {
 			for _, id := range q.possibleIDs(in.ID) {
-				q.ask(q.workflow, id, in)
+				q.sendCheck(q.workflow, id, in)
 			}
 		}
 		return nil
@@ -189,18 +189,18 @@ func (q *queueTurn) inquire(in inquiry) error {
 	return NotFound
 }
 
-// watchRun sets the timer for the next inquiry about the run of a job. The caller stores the job.
+// watchRun sets the timer for the next job check about the run of a job. The caller stores the job.
 func (q *queueTurn) watchRun(j *jobState, previous time.Duration) {
-	delay := nextInquiry(previous)
+	delay := nextCheckDelay(previous)
 	q.setTimer(&j.Timer, q.now+delay.Milliseconds(), queueTimer{Of: timerRun, Name: j.ID, Delay: delay})
 }
 
-func (q *queueTurn) ask(kind grains.Name, key string, in inquiry) {
-	q.post(messageTo(&address{Kind: kind, Key: key, Method: inquireMethod}, grains.Requester{}, in))
+func (q *queueTurn) sendCheck(kind grains.Name, key string, in jobCheck) {
+	q.post(messageTo(&address{Kind: kind, Key: key, Method: checkMethod}, grains.Requester{}, in))
 }
 
-// unknown handles an inquiry of the queue that has been refused.
-func (q *queueTurn) unknown(in inquiry) error {
+// checkRefused handles a job check of the queue that has been refused.
+func (q *queueTurn) checkRefused(in jobCheck) error {
 	if in.Tag == "" {
 		return q.abandon(in.ID)
 	}

@@ -10,14 +10,14 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// A stray is an attempt that still runs although its operation has ended: it was interrupted, replaced by a Retry,
-// or abandoned after its timeout. It may yet have its effect. So a run waits for its strays before it starts an
+// An orphan is an attempt that still runs although its operation has ended: it was interrupted, replaced by a Retry,
+// or abandoned after its timeout. It may yet have its effect. So a run waits for its orphans before it starts an
 // operation of an undo function, and before it ends if a parent may undo it. It waits in a task, which starts only
 // after the contexts of the interrupted attempts have ended.
 
 const (
-	straysName    = "workflow_strays" // of the task that waits
-	strayPatience = 10 * time.Minute
+	orphansTask   = "workflow_strays" // of the task that waits
+	orphanTimeout = 10 * time.Minute
 )
 
 // attempts counts the attempts that run in this process, by the IDs of their rounds.
@@ -60,7 +60,7 @@ func (a *attempts) end(round string, c *attemptCount) {
 // isLate reports whether an attempt that has just called begin must not run, because it is canceled and wait may
 // have missed it. It avoids looking at the context, which would have to set up its timer.
 func (a *attempts) isLate(ctx context.Context) bool {
-	return time.Since(time.Unix(a.waited.Load(), 0)) < strayPatience && errors.Is(ctx.Err(), context.Canceled)
+	return time.Since(time.Unix(a.waited.Load(), 0)) < orphanTimeout && errors.Is(ctx.Err(), context.Canceled)
 }
 
 // forget stops counting the attempts of a round that are running now, and reports whether there are any.
@@ -98,8 +98,8 @@ func (a *attempts) wait(ctx context.Context, round string) error {
 	}
 }
 
-// awaitStrays reports whether the run has to wait for strays before it acts on an evaluation.
-func (r *turn) awaitStrays(x *execution) bool {
+// awaitOrphans reports whether the run has to wait for orphans before it acts on an evaluation.
+func (r *turn) awaitOrphans(x *execution) bool {
 	mayBeUndone := isUndo(x.top.prefix)
 	if x.hasEnded() {
 		mayBeUndone = r.Parent != nil
@@ -111,14 +111,14 @@ func (r *turn) awaitStrays(x *execution) bool {
 	case r.StraysUntil == 0 && !r.Interrupted && !r.attempts.has(r.roundID()):
 		return false
 	case r.StraysUntil == 0:
-		r.StraysUntil = r.now() + strayPatience.Milliseconds()
-		r.calls.Start(r.t, taskRequest{Strays: r.roundID()}, grains.Named(straysName), grains.Timeout(2*strayPatience), grains.Attempts(1))
+		r.StraysUntil = r.now() + orphanTimeout.Milliseconds()
+		r.calls.Start(r.t, taskRequest{Strays: r.roundID()}, grains.Named(orphansTask), grains.Timeout(2*orphanTimeout), grains.Attempts(1))
 	case r.StraysUntil <= r.now():
 		if r.attempts.forget(r.roundID()) {
 			r.t.Log().Error("a run no longer waits for an attempt that ignores its context; the attempt may have its effect after it was undone")
 		}
 		r.Interrupted, r.StraysUntil = false, 0
-		r.t.Cancel(straysName)
+		r.t.Cancel(orphansTask)
 		return false
 	}
 	r.Lingering = "an attempt that has not returned"
@@ -126,8 +126,8 @@ func (r *turn) awaitStrays(x *execution) bool {
 	return true
 }
 
-// straysEnded lets the run continue after awaitStrays.
-func (r *turn) straysEnded(round string) {
+// orphansEnded lets the run continue after awaitOrphans.
+func (r *turn) orphansEnded(round string) {
 	if r.isUnfinished() && r.StraysUntil != 0 && round == r.roundID() {
 		r.Interrupted, r.StraysUntil = false, 0
 		r.advance(r.takeCached())

@@ -42,8 +42,8 @@ func frames() iter.Seq[runtime.Frame] {
 	}
 }
 
-// site returns a suffix for a problem that names the running line of the program, or "" if there is none.
-func site() string {
+// callSite returns a suffix for a problem that names the running line of the program, or "" if there is none.
+func callSite() string {
 	for f := range frames() {
 		switch {
 		case f.Function == ownPrefix+"callBody", f.Function == ownPrefix+"(*branch).run":
@@ -75,6 +75,6 @@ func (x *execution) checkGoroutine() {
 			return
 		}
 	}
-	x.misuse.Store(new("the function uses its Run in another goroutine; start a branch with workflow.Go instead" + site()))
+	x.misuse.Store(new("the function uses its Run in another goroutine; start a branch with workflow.Go instead" + callSite()))
 	runtime.Goexit()
 }
