@@ -12,7 +12,7 @@ import (
 func TestUnusedKindIsForgotten(t *testing.T) {
 	t.Parallel()
 	kind := New[int, int]("Unused").Kind(func(*Run, int) (int, error) { return 0, nil })
-	e := weak.Make(implementationOf[engine](kind))
+	e := weak.Make(engineOf(kind))
 	for range 100 {
 		runtime.GC()
 		if e.Value() == nil {

@@ -15,22 +15,21 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// implementations maps a weak pointer to each kind of this package to its *engine or *queueKind, for as long as the
-// kind is in use.
-var implementations sync.Map
+// engines maps a weak pointer to each result of Workflow.Kind to its engine, for as long as the kind is in use.
+var engines sync.Map
 
-func register[T engine | queueKind](kind *grains.Kind, implementation *T) {
+func register(kind *grains.Kind, e *engine) {
 	key := weak.Make(kind)
-	implementations.Store(key, implementation)
-	runtime.AddCleanup(kind, implementations.Delete, any(key))
+	engines.Store(key, e)
+	runtime.AddCleanup(kind, engines.Delete, any(key))
 }
 
-// implementationOf returns nil unless a T implements the kind.
-func implementationOf[T engine | queueKind](kind *grains.Kind) *T {
-	stored, _ := implementations.Load(weak.Make(kind))
+// engineOf returns nil if the kind is not a workflow.
+func engineOf(kind *grains.Kind) *engine {
+	stored, _ := engines.Load(weak.Make(kind))
 	runtime.KeepAlive(kind)
-	implementation, _ := stored.(*T)
-	return implementation
+	e, _ := stored.(*engine)
+	return e
 }
 
 // Check evaluates the unfinished runs of a cluster with the code of kind, which must be a result of
@@ -41,7 +40,7 @@ func Check(ctx context.Context, to handles.Invoker, kind *grains.Kind) (map[stri
 
 // CheckIn is like [Check], but knows all kinds of the new program, and so which of them have been renamed.
 func CheckIn(ctx context.Context, to handles.Invoker, kind *grains.Kind, program []*grains.Kind) (map[string]string, error) {
-	e := implementationOf[engine](kind)
+	e := engineOf(kind)
 	if e == nil {
 		return nil, failure.New(failure.InvalidField, "the kind is not a workflow")
 	}

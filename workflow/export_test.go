@@ -7,7 +7,7 @@ func CacheFrom(weight int) Part { return Part{bind: func(e *engine) { e.cachedFr
 
 // Cached returns the number of parked functions of a kind.
 func Cached(kind *grains.Kind) int {
-	c := &implementationOf[engine](kind).cache
+	c := &engineOf(kind).cache
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return len(c.entries)

@@ -93,13 +93,8 @@ func (r *turn) sharesTenantWithRuns(queue grains.Name, key string) bool {
 	if tenant := grains.Tenant(key); tenant == "" || tenant != grains.Tenant(r.t.Key()) {
 		return false
 	}
-	for _, kind := range r.t.Kinds() {
-		if kind.Name() == queue || kind.StoredName() == queue {
-			k := implementationOf[queueKind](kind)
-			return k != nil && k.workflow != "" && r.t.HasFeature(featureJobOptions)
-		}
-	}
-	return false
+	_, hasRuns := queuesOfRuns.Load(queue)
+	return hasRuns && r.t.HasFeature(featureJobOptions)
 }
 
 func (r *turn) startTask(op *operation, cmd *command) {

@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"crypto/rand"
 	"crypto/subtle"
 	"encoding/json"
@@ -34,7 +35,7 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 	if in.ID == "" {
 		in.ID = q.newID()
 	}
-	return in.ID, q.add(&jobState{ID: in.ID, Key: q.t.ID()}, withRequest(in, q.requests.Wrap(request)))
+	return in.ID, q.add(&jobState{Key: q.t.ID()}, withRequest(in, q.requests.Wrap(request)))
 }
 
 // newID returns the ID for a job that has none. It begins with the time, so that consecutive jobs are stored together.
@@ -60,7 +61,7 @@ func (q *queueTurn) addForRun(in assignment) error {
 	if err := q.requests.Check(in.Request); err != nil { // the type check has not seen it if no queue existed
 		return fmt.Errorf("cannot read the request of the job: %w", err)
 	}
-	j := &jobState{ID: in.ID, Key: in.ID, ForRun: in.Reply != "", Try: in.Try}
+	j := &jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try}
 	if in.InTenant {
 		j.ID = withTenant(q.t.Key(), in.ID)
 	}
@@ -76,7 +77,7 @@ func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
 	if err := q.checkJob(in, body.To); err != nil {
 		return err
 	}
-	j.Replies = body.To != nil
+	j.ID, j.Replies = cmp.Or(j.ID, in.ID), body.To != nil
 	j.Group, j.Priority = in.Group, in.Priority
 	j.IfTaken, j.Interruptible = in.IfTaken, in.Interruptible
 	if in.At.After(q.t.Now()) {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"path"
 	"runtime"
+	"sync"
 
 	"github.com/quern-io/quern/grains"
 )
@@ -22,11 +23,15 @@ func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grain
 // KindFor serves each job with one run of a workflow, whose key is the job's ID. The limits then apply to
 // whole runs. l.Retries is ignored. Behind a [grains.Rule], an ID must have the tenant of the queue's key.
 func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
+	queuesOfRuns.Store(q.name, none{})
 	l.Retries = Retries{}
 	q.Add = declareAdd[Q](q.name).Reaches(func(j Job[Q]) string { return j.ID }) // leaves the caller's declaration unchanged
 	q.Add = q.Add.UpgradeRequest(q.addUpgrades...)
 	return q.bind(&queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap})
 }
+
+// queuesOfRuns has the names of the queues for which this process has called KindFor.
+var queuesOfRuns sync.Map
 
 // queueKind is what the queues of a kind share. Only its attempts change after Queue.bind.
 type queueKind struct {
@@ -82,7 +87,7 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		}
 		wrong = fmt.Errorf("the limits of the queue %s, at %s:%d: %w", q.name, path.Base(file), line, wrong)
 	}
-	kind := grains.New(q.name,
+	return grains.New(q.name,
 		queueMethod(k, q.Add, addJob[Q]),
 		queueCommand(k, method[assignment](q.name, beginMethod), (*queueTurn).addForRun).Internal(),
 		queueCommand(k, method[string](q.name, withdrawMethod), (*queueTurn).withdraw).Internal(),
@@ -116,8 +121,6 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 		grains.OnIndex(grains.NewIndex[queueState, int64](q.name, "workflow_queue"), (*queueState).listing),
 		grains.StoresWith[queueState]("request", q.requests),
 	).Keeps(k.all()...).Invalid(wrong)
-	register(kind, k)
-	return kind
 }
 
 // queueEvent returns a handler that makes a change, and then settles the queue.
