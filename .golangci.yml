@@ -135,6 +135,10 @@ linters:
       - path: ^storage/internal/journal/direct\.go
         linters: [gosec]
         text: G103
+      # A branch compares the addresses of stack frames.
+      - path: ^workflow/stack\.go
+        linters: [gosec]
+        text: G103
       # Prefetching takes addresses; see package prefetch.
       - path: ^actors/(commands_prefetch|dedup|internal/resident/table|internal/idempotency/session_window)\.go
         linters: [gosec]

@@ -12,7 +12,7 @@ import (
 const (
 	operationWeight = 1 << 10
 	branchWeight    = 16 << 10
-	minCachedWeight = 32 << 10 // a lighter execution is cheap to replay
+	minCachedWeight = 16 << 10 // a lighter execution is cheap to replay
 	cacheIdleTime   = time.Minute
 )
 

@@ -68,9 +68,18 @@ func TestInstructions(t *testing.T) {
 				must(flow.Start.Call(ctx, node, strconv.Itoa(n), size))
 			}
 		}
+		numbers := make(chan int)
+		defer close(numbers)
+		for range callers { // a goroutine for each call would add the growth of its stack to the count
+			go func() {
+				for n := range numbers {
+					begin(n)
+				}
+			}()
+		}
 		for first := 0; first*size < *measuredCount; first += callers {
 			for i := range callers {
-				go begin(first + i)
+				numbers <- first + i
 			}
 			for range callers * size {
 				select {

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -42,7 +43,7 @@ func IfEnded(choice IfTaken) Part {
 	}}
 }
 
-// engine is a workflow with its code, and with its types erased. Only its cache and its attempts change after Kind has returned.
+// engine is a workflow with its code, and with its types erased. Only knownDepths, attempts and cache change after Kind has returned.
 type engine struct {
 	name         grains.Name
 	code         func(w *Run, request json.RawMessage) outcome
@@ -63,9 +64,10 @@ type engine struct {
 	pending  grains.ReadMethod[string, bool] // for tasks; takes a path
 	confirms grains.ReadMethod[taskRequest, confirmedCall]
 
-	attempts   attempts
-	cache      cache
-	cachedFrom int // the weight of the lightest execution that is parked
+	knownDepths [64]atomic.Uintptr // see branch.checkGoroutine
+	attempts    attempts
+	cache       cache
+	cachedFrom  int // the weight of the lightest execution that is parked
 }
 
 // Kind binds the workflow to its function. The parts list its steps and signals.

@@ -89,7 +89,7 @@ func (w *Run) begin(name string, want signature, prepare func(*command)) *operat
 	if recorded {
 		delete(x.unreached, path)
 	} else {
-		x.checkGoroutine()
+		b.checkGoroutine()
 	}
 	x.claim(path)
 	x.count()

@@ -8,6 +8,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"unsafe"
 )
 
 // This file looks at the stack, to say where the program has made a mistake.
@@ -57,16 +58,43 @@ func callSite() string {
 	return ""
 }
 
+// stackAddress returns an address just below the frame of its caller. It is only compared, and never used as a pointer.
+//
+//go:noinline
+func stackAddress() uintptr {
+	var local byte
+	return uintptr(unsafe.Pointer(&local))
+}
+
+// maxKnownDepth is the size of the deepest stack, in bytes, that branch.checkGoroutine remembers.
+const maxKnownDepth = 16 << 10
+
+// checkGoroutine is like execution.checkGoroutine, but usually avoids walking the stack, which costs 7% of a step. The
+// same chain of calls always ends at the same distance from the branch's first frame, so the engine remembers the distances
+// that have passed. Another goroutine passes only if its stack happens to end at exactly such an address.
+func (b *branch) checkGoroutine() {
+	depths := &b.of.engine.knownDepths
+	depth := b.stackBase - stackAddress()
+	known := &depths[depth/8%uintptr(len(depths))]
+	if depth != 0 && known.Load() == depth {
+		return
+	}
+	b.of.checkGoroutine()
+	if depth < maxKnownDepth { // otherwise, the stack has probably moved
+		known.Store(depth)
+	}
+}
+
 // checkGoroutine blocks the run, and ends the calling goroutine, if the program has started that itself. Nothing
 // would recover the panic that suspends it. It touches nothing else of x, because other goroutines may be using that.
 func (x *execution) checkGoroutine() {
 	var near [7]uintptr
-	runtime.Callers(3, near[:])
+	runtime.Callers(4, near[:])
 	if slices.Contains(near[:], bodyReturn) {
 		return
 	}
 	var far [32]uintptr
-	runtime.Callers(3+len(near), far[:])
+	runtime.Callers(4+len(near), far[:])
 	if slices.Contains(far[:], bodyReturn) {
 		return
 	}
