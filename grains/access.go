@@ -138,12 +138,13 @@ func (a *access) isPartial(c *collection, key unsafe.Pointer) bool {
 // operation could need the store. It requires the lock.
 func (v *View) use(c *collection, mayMiss bool) bool {
 	a := &v.access
+	kept := slices.Contains(a.kept, c)
 	switch {
 	case c == nil:
 		return a.check(failure.New(failure.HandlerFailed, "a handler of %s used an uninitialized collection; create collections with NewTable or NewFeed", v.of))
-	case !slices.Contains(a.kept, c) && string(c.of) != v.of:
+	case !kept && string(c.of) != v.of:
 		return a.check(failure.New(failure.HandlerFailed, "%s does not keep the collection %s, which was declared at %s for another kind; a grain can use only its own collections, so call a method of %s or send it a message", v.of, c, c.site, c.of))
-	case !slices.Contains(a.kept, c):
+	case !kept:
 		return a.check(failure.New(failure.HandlerFailed, "%s does not keep the collection %s, which was declared at %s; run quern generate if its variable is new, and otherwise pass it to the kind's Keeps", v.of, c, c.site))
 	case a.entries == nil:
 		return a.check(failure.New(failure.HandlerFailed, "%s was used outside a turn of its grain", c))
