@@ -67,11 +67,11 @@ func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q, upgrad
 // beginCall returns the operation of a call or a transaction that reaches the grains with the given keys.
 func (w *Run) beginCall(name string, want signature, request callRequest, keys ...string) *operation {
 	want.opType = typeCall
-	op := w.begin(name, want, func(cmd *command) {
-		cmd.task = w.branch.of.engine.calls
-		cmd.children = w.branch.of.childrenAt(keys...)
-		request.Upgraded = cmd.upgraded
-		cmd.job.Request = encode(w, name, request)
+	op := w.begin(name, want, func(spec *launchSpec) {
+		spec.task = w.branch.of.engine.calls
+		spec.children = w.branch.of.childrenAt(keys...)
+		request.Upgraded = spec.upgraded
+		spec.job.Request = encode(w, name, request)
 	})
 	if c := w.branch.of.confirming; c != nil && c.path == op.path {
 		c.reached = op.End == 0

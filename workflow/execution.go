@@ -230,7 +230,7 @@ func (x *execution) validate() string {
 func (x *execution) validateRemovals() string {
 	for _, old := range x.removed {
 		for _, op := range x.unsent {
-			if op.Start != 0 || !op.isWork() || (old.Record.End != 0 && op.command.clock > old.Record.End) {
+			if op.Start != 0 || !op.isWork() || (old.Record.End != 0 && op.spec.clock > old.Record.End) {
 				continue
 			}
 			problem := fmt.Sprintf("%s had begun when it was removed, and %s may repeat its effect; "+

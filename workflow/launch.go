@@ -40,15 +40,15 @@ func (r *turn) launch(x *execution) {
 
 // tryLaunch starts an operation, unless it has ended. It returns false if too many steps and calls are in flight.
 func (r *turn) tryLaunch(x *execution, op *operation) bool {
-	cmd := op.command
-	if cmd == nil || op.End != 0 {
+	spec := op.spec
+	if spec == nil || op.End != 0 {
 		return true
 	}
-	size := len(op.path) + len(cmd.job.Request) + len(cmd.job.Group) + len(r.Requester.User) + rowBytes
+	size := len(op.path) + len(spec.job.Request) + len(spec.job.Group) + len(r.Requester.User) + rowBytes
 	for name, value := range r.Requester.Meta {
 		size += len(name) + len(value)
 	}
-	for _, c := range cmd.children {
+	for _, c := range spec.children {
 		size += len(c.Kind) + len(c.Key) + len(c.Path) + rowBytes
 	}
 	if op.inFlight() { // it starts again
@@ -58,8 +58,8 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		return false
 	}
 	r.spent += size
-	x.weight -= len(cmd.job.Request)
-	op.command, op.Unsent = nil, false
+	x.weight -= len(spec.job.Request)
+	op.spec, op.Unsent = nil, false
 	op.Began = r.now()
 	if op.Start == 0 {
 		r.Seq++
@@ -69,15 +69,15 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 	switch {
 	case op.isTask():
 		op.Bytes = size
-		r.startTask(op, cmd)
+		r.startTask(op, spec)
 	case op.isDelegated():
 		// Scheduled messages have a far higher limit than others, and keep their order too.
-		cmd.job.ID, cmd.job.Tag = r.idOf(op.path), op.path
-		job := assignment{rawJob: cmd.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}
+		spec.job.ID, spec.job.Tag = r.idOf(op.path), op.path
+		job := assignment{rawJob: spec.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}
 		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, job, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.reconcileAfter(nextCheckDelay(0))
-	case cmd.timer.isSet:
-		op.Due = cmd.timer.due(r.t.Now())
+	case spec.timer.isSet:
+		op.Due = spec.timer.due(r.t.Now())
 		r.setTimer(op.path, &op.record)
 	default:
 		r.reconcileAfter(idleReconcileDelay)
@@ -97,15 +97,15 @@ func (r *turn) sharesTenantWithRuns(queue grains.Name, key string) bool {
 	return hasRuns && r.t.HasFeature(featureJobOptions)
 }
 
-func (r *turn) startTask(op *operation, cmd *command) {
+func (r *turn) startTask(op *operation, spec *launchSpec) {
 	id := r.idOf(op.path)
 	options := []grains.SendOption{grains.Named(id), grains.OnBehalfOf(r.Requester)}
-	request := taskRequest{ID: id, Path: op.path, Request: cmd.job.Request, Children: cmd.children, Repeats: op.Repeats}
+	request := taskRequest{ID: id, Path: op.path, Request: spec.job.Request, Children: spec.children, Repeats: op.Repeats}
 	if op.Type == typeCall {
 		request.ID += strconv.Itoa(op.Try) // otherwise a retry would get a replay of the refusal
 		request.Code = r.instance
 	}
-	cmd.task.With(cmd.retries).Start(r.t, request, options...)
+	spec.task.With(spec.retries).Start(r.t, request, options...)
 }
 
 // setTimer sets the reminder that ends a sleep, or a wait for a signal, when it is due.

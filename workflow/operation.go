@@ -13,9 +13,9 @@ import (
 type operation struct {
 	record
 
-	path    string
-	command *command // nil unless the record is unsent
-	branch  *branch  // nil for an operation; the record is then the mark of the branch's end
+	path   string
+	spec   *launchSpec // nil unless the record is unsent
+	branch *branch     // nil for an operation; the record is then the mark of the branch's end
 	// interruptible is true for work that a cancellation ends at once.
 	interruptible bool
 	read          bool // Wait has returned the signal's value, or First has chosen it
@@ -39,8 +39,8 @@ type signature struct {
 	interruptible, anyRequest bool
 }
 
-// command has the data for starting an operation, apart from its signature. It is not stored.
-type command struct {
+// launchSpec has the data for starting an operation, apart from its signature. It is not stored.
+type launchSpec struct {
 	job      rawJob
 	task     grains.Task[taskRequest, ending]
 	retries  Retries
@@ -81,8 +81,8 @@ func (t timer) due(now time.Time) int64 {
 }
 
 // begin returns the operation with the given name. It is new, unless the run has a record of it. If the operation
-// has yet to be started, begin calls prepare, which fills in the command or blocks the run.
-func (w *Run) begin(name string, want signature, prepare func(*command)) *operation {
+// has yet to be started, begin calls prepare, which fills in the launchSpec or blocks the run.
+func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *operation {
 	path := w.path(name)
 	b, x := w.branch, w.branch.of
 	r, recorded := x.unreached[path]
@@ -119,13 +119,13 @@ func (w *Run) begin(name string, want signature, prepare func(*command)) *operat
 		if upgraded {
 			op.Hash, op.Upgrades = want.hash, want.upgrades
 		}
-		op.command, op.Lost = &command{clock: b.clock, upgraded: upgraded}, false
-		prepare(op.command)
+		op.spec, op.Lost = &launchSpec{clock: b.clock, upgraded: upgraded}, false
+		prepare(op.spec)
 		x.unsent = append(x.unsent, op)
-		x.weight += len(op.command.job.Request)
+		x.weight += len(op.spec.job.Request)
 	}
 	b.adopt(op)
-	if f := op.checkCommand(); f != nil {
+	if f := op.checkSpec(); f != nil {
 		x.end(op, f)
 	} else if b.canceled {
 		x.interrupt(op)
@@ -133,9 +133,9 @@ func (w *Run) begin(name string, want signature, prepare func(*command)) *operat
 	return op
 }
 
-// checkCommand returns the fault of an unsent operation whose data breaks a limit, or nil.
-func (op *operation) checkCommand() *Fault {
-	if op.command == nil {
+// checkSpec returns the fault of an unsent operation whose data breaks a limit, or nil.
+func (op *operation) checkSpec() *Fault {
+	if op.spec == nil {
 		return nil
 	}
 	if op.isDelegated() || op.Type == typeCall {
@@ -144,7 +144,7 @@ func (op *operation) checkCommand() *Fault {
 			return faultOf(failure.New(failure.InvalidKey, "%s: %v", op.path, err))
 		}
 	}
-	if size := len(op.command.job.Request) + len(op.command.job.Group); size > maxValueBytes {
+	if size := len(op.spec.job.Request) + len(op.spec.job.Group); size > maxValueBytes {
 		return faultOf(errLimit("the request of "+op.path, size))
 	}
 	return nil
@@ -210,7 +210,7 @@ func (x *execution) end(op *operation, f *Fault) {
 	}
 	x.seq++
 	op.finish(x.seq, x.now, nil, f)
-	op.command = nil
+	op.spec = nil
 	x.changes = append(x.changes, change{row: row{op.path, op.record}, stop: stop})
 	x.stale = x.stale || x.branches > 0
 }
@@ -260,10 +260,10 @@ func (r *runInfo) storedName(kind grains.Name) grains.Name {
 func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q], types codecs[Q, A]) Future[A] {
 	name := w.nameOf(kind, "")
 	want := signature{opType: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
-	op := w.begin(name, want, func(cmd *command) {
-		cmd.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
-		encode(w, name, cmd.job)
-		cmd.job.Request = types.requests.Wrap(encode(w, name, j.Request))
+	op := w.begin(name, want, func(spec *launchSpec) {
+		spec.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
+		encode(w, name, spec.job)
+		spec.job.Request = types.requests.Wrap(encode(w, name, j.Request))
 	})
 	// The node's check of types does not know these results, so they are decoded like the replies of calls.
 	return Future[A]{op: op, decode: func(result json.RawMessage) (out A, err error) {

@@ -80,7 +80,7 @@ func (w *Run) Sleep(name string, d time.Duration) error {
 // Timer returns a future that ends after d. A timer that has been set keeps its time if d changes.
 // If the branch has called [Run.Now] since it last waited, d counts from that time.
 func (w *Run) Timer(name string, d time.Duration) Future[struct{}] {
-	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, func(cmd *command) { cmd.timer = w.branch.after(d) })}
+	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, func(spec *launchSpec) { spec.timer = w.branch.after(d) })}
 }
 
 // SleepUntil is like Sleep, but ends at a time. That may have passed.
@@ -91,7 +91,7 @@ func (w *Run) SleepUntil(name string, at time.Time) error {
 
 // TimerUntil is like Timer, but ends at a time. That may have passed.
 func (w *Run) TimerUntil(name string, at time.Time) Future[struct{}] {
-	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, func(cmd *command) { cmd.timer = until(at) })}
+	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, func(spec *launchSpec) { spec.timer = until(at) })}
 }
 
 // Undo registers a function that runs if the workflow's function returns an error. The undo functions run

@@ -74,7 +74,7 @@ func (s Signal[V]) WaitUntil(w *Run, deadline time.Time) (V, error) {
 
 func (s Signal[V]) begin(w *Run, limit timer) Future[V] {
 	x := w.branch.of
-	op := w.begin(s.name, signature{opType: typeSignal, kind: grains.Name(s.name)}, func(cmd *command) { cmd.timer = limit })
+	op := w.begin(s.name, signature{opType: typeSignal, kind: grains.Name(s.name)}, func(spec *launchSpec) { spec.timer = limit })
 	bound := x.engine.signals[s.name]
 	if op.End == 0 && bound.kind != s.kind {
 		x.block("the signal %s/%s is not bound with OnSignal", s.kind, s.name)

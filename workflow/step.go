@@ -70,13 +70,13 @@ func (s Step[Q, A]) Go(w *Run, in Q) Future[A] {
 	}
 	want := signature{opType: typeStep, hash: hashOf(w, s.name, in), interruptible: s.interruptible, anyRequest: s.anyRequest}
 	want.upgrades = types.requests.Version() - 1
-	op := w.begin(s.name, want, func(cmd *command) {
+	op := w.begin(s.name, want, func(spec *launchSpec) {
 		if _, err := s.retries.WithDefaults(); err != nil {
 			x.block("the step %s: %v", s.name, err)
 		}
-		cmd.task, cmd.retries = bound.task, s.retries
-		cmd.job.Request = types.requests.Wrap(encode(w, s.name, in))
-		cmd.children = x.childrenForStep()
+		spec.task, spec.retries = bound.task, s.retries
+		spec.job.Request = types.requests.Wrap(encode(w, s.name, in))
+		spec.children = x.childrenForStep()
 	})
 	if op.End == 0 && !isBound {
 		x.block("the step %s is not bound with OnStep, or is bound with other types", s.name)
