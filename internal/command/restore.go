@@ -182,6 +182,8 @@ func (k *restoreCommand) report(a *app, b quern.Backup) {
 		}
 		if h.Incomplete {
 			fmt.Fprintln(a.stderr, "quern: the later log has expired, has a gap or is damaged: more commits may be left out, and their purges are not repeated")
+			fmt.Fprintln(a.stderr, "quern: warning: purged grains may be back. Before quern grain resume, run quern grain purge for each line "+
+				`"purged a grain" that the nodes have logged since `+at+".")
 		}
 	}
 	if k.JSON && !k.DryRun && b.History == nil && !b.Replica {

@@ -3,9 +3,13 @@ package node_test
 import (
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
@@ -109,5 +113,37 @@ func TestOldestBackupKeepsItsPurges(t *testing.T) {
 		a.backUp(n)
 		data, _ := a.restore(kept, time.Time{})
 		a.wantTill(a.open(data), "purged", "0")
+	})
+}
+
+func TestBackupBehindASymbolicLinkRepeatsPurges(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		ctx, target := a.Context(), a.TempDir()
+		cfg := node.Config{DataDir: a.TempDir(), Shards: 1, MinFreeBytes: -1, Kinds: []*grains.Kind{tills()}, BackupDir: target, BackupContinuous: true}
+		n, err := node.OpenIn(ctx, cfg, node.Environment{})
+		a.must(err)
+		defer n.Close(ctx)
+		a.ring(n, "purged", 5)
+		a.pass(time.Second)
+		direct, err := n.Backup(ctx, target)
+		a.must(err)
+		below, err := n.Backup(ctx, filepath.Join(target, "before-upgrade"))
+		a.must(err)
+		a.purgeTill(&single{Node: n}, "purged")
+		a.pass(time.Second)
+
+		wantPurge := func(path, link string) {
+			a.must(os.Symlink(path, link))
+			b, err := node.RestoreDataIn(ctx, vfs.Default, link, "", node.RestoreOptions{DryRun: true})
+			if err != nil || b.History == nil || b.History.Purges != 1 || b.History.Incomplete {
+				a.Errorf("through a link to %s, the restore reports %+v, %v", path, b.History, err)
+			}
+		}
+		for _, path := range []string{direct.Path, below.Path, filepath.Dir(below.Path)} {
+			wantPurge(path, filepath.Join(a.TempDir(), "latest"))
+		}
+		moved := filepath.Join(a.TempDir(), "moved")
+		a.must(os.Rename(below.Path, moved))
+		wantPurge(moved, below.Path)
 	})
 }

@@ -6,8 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"path/filepath"
 	"slices"
 	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/text/moment"
 	"github.com/quern-io/quern/storage"
@@ -108,7 +111,7 @@ type Plan struct {
 // The plan is nil if the time is zero and there is no log. Plan returns segments.ErrUnreachable or
 // segments.ErrAmbiguous, in which cases it also returns a plan for [Plan.Periods], or an error from reading the target.
 func (b *Backup) Plan(ctx context.Context, at time.Time, above []Bucket) (*Plan, error) {
-	target := Options{FS: b.fs, Bucket: b.bucket, Dir: b.fs.PathJoin(b.Dir, "..")}
+	target := Options{FS: b.fs, Bucket: b.bucket, Dir: b.fs.PathJoin(b.dirNearLog(ctx), "..")}
 	logged, err := segments.Exist(ctx, target.place())
 	if err != nil && !errors.Is(err, fs.ErrPermission) { // a single backup can be in any directory
 		return nil, err
@@ -124,6 +127,22 @@ func (b *Backup) Plan(ctx context.Context, at time.Time, above []Bucket) (*Plan,
 		}
 	}
 	return p.complete(ctx, target, !b.named)
+}
+
+// dirNearLog returns the backup's directory without symbolic links, if a log is above that path. Otherwise it returns
+// b.Dir, which may be a link from the target to a backup that has been moved away.
+func (b *Backup) dirNearLog(ctx context.Context) string {
+	if b.bucket != nil || vfs.Root(b.fs) != vfs.Default {
+		return b.Dir
+	}
+	resolved, err := filepath.EvalSymlinks(b.Dir)
+	if err != nil || resolved == b.Dir {
+		return b.Dir
+	}
+	if _, found := b.findLog(ctx, Options{FS: b.fs, Dir: resolved}, nil); !found {
+		return b.Dir
+	}
+	return resolved
 }
 
 // outerLevels is the number of directories above a backup's own in which a restore looks for the log.
@@ -264,7 +283,7 @@ func (p *Plan) checkWriters(ctx context.Context, reached segments.Stop) error {
 // operator has named p.Base.
 func (p *Plan) earlier() *Backup {
 	for _, b := range slices.Backward(p.all) {
-		if !p.Base.named && !b.archived && b.Dir < p.Base.Dir && b.list.Chain == p.Base.list.Chain && b.list.Position <= p.Base.list.Position {
+		if !p.Base.named && !b.archived && filepath.Base(b.Dir) < filepath.Base(p.Base.Dir) && b.list.Chain == p.Base.list.Chain && b.list.Position <= p.Base.list.Position {
 			return b
 		}
 	}
