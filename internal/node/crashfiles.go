@@ -15,11 +15,12 @@ type crashFiles struct {
 }
 
 func newCrashFiles(cfg *Config) *crashFiles {
-	c := &crashFiles{dir: filepath.Join(cfg.DataDir, "crashes")}
-	if cfg.postgres() { // several nodes may share the directory
-		c.prefix = url.PathEscape(cfg.Node) + "."
+	if !cfg.postgres() {
+		return &crashFiles{dir: filepath.Join(cfg.DataDir, "crashes")}
 	}
-	return c
+	// Release 0.5.0 does not start on PostgreSQL if its data directory has any other subdirectory than that of
+	// embedded.Mirror. Deleting the mirror loses the evidence of one crash. Several nodes may share the directory.
+	return &crashFiles{dir: filepath.Join(cfg.DataDir, "backup.mirror", "crashes"), prefix: url.PathEscape(cfg.Node) + "."}
 }
 
 func (c *crashFiles) Take(name string) []byte {
@@ -29,7 +30,7 @@ func (c *crashFiles) Take(name string) []byte {
 	}
 	path := filepath.Join(c.dir, c.prefix+name)
 	data, err := os.ReadFile(path)
-	if err != nil || os.Remove(path) != nil { // evidence that stays would convict again after each start
+	if err != nil || os.Remove(path) != nil { // evidence that stays would stop its handler again after each start
 		return nil
 	}
 	_ = os.Remove(c.dir) // fails unless it is empty

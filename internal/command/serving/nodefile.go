@@ -76,15 +76,13 @@ func (f nodeFile) remove(dir string) error {
 	return nil
 }
 
-// mirrorDir is the subdirectory in which a node keeps its copy of a PostgreSQL store for backups.
+// mirrorDir is the subdirectory in which a node keeps its copy of a PostgreSQL store for backups, and the
+// evidence of crashes.
 const mirrorDir = "backup.mirror"
 
-// crashDir is the subdirectory in which a node keeps the evidence of crashes.
-const crashDir = "crashes"
-
-// claimDir creates the data directory for a node that stores only node.json, mirrorDir and crashDir there.
-// claimDir rejects a directory that contains anything else. The returned function removes the
-// directories that were created, if they are still empty.
+// claimDir creates the data directory for a node that stores only node.json and mirrorDir there.
+// claimDir rejects a directory that contains anything else. So do earlier releases, so a further name
+// would prevent a rollback. The returned function removes the directories that were created, if they are still empty.
 func claimDir(dir string) (undo func(), err error) {
 	var made []string
 	for at := filepath.Clean(dir); ; at = filepath.Dir(at) {
@@ -107,7 +105,7 @@ func claimDir(dir string) (undo func(), err error) {
 		return nil, fmt.Errorf("--data %s: cannot read the directory: %w", dir, err)
 	}
 	for _, e := range entries {
-		if name := e.Name(); name != nodeFileName && name != nodeFileTemp && name != mirrorDir && name != crashDir {
+		if name := e.Name(); name != nodeFileName && name != nodeFileTemp && name != mirrorDir {
 			return nil, fmt.Errorf("--data %s: contains %s, which a node with this type of store does not create; use an empty directory", dir, name)
 		}
 	}
