@@ -30,6 +30,7 @@ type fake struct {
 	addr     string   // the address that was dialed
 	activity *quernv1.MaintenanceServiceActivityResponse
 	versions []*quernv1.VersionCount
+	kinds    []*quernv1.ListedKind
 	putBack  *quernv1.HistoryServicePutBackResponse
 	hold     string // the reply to the method $hold
 }
@@ -163,7 +164,7 @@ func (f *fake) Diagnose(context.Context, *quernv1.MaintenanceServiceDiagnoseRequ
 }
 
 func (f *fake) ListKinds(context.Context) (*quernv1.KindServiceListResponse, error) {
-	return new(quernv1.KindServiceListResponse), f.err
+	return &quernv1.KindServiceListResponse{Kinds: f.kinds}, f.err
 }
 
 func (f *fake) ListStuck(context.Context, *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {

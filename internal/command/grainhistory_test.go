@@ -109,6 +109,23 @@ func TestPutBackWarnings(t *testing.T) {
 	}
 }
 
+func TestPutBackWarnsOfRepeatedWork(t *testing.T) {
+	t.Parallel()
+	kinds := []*quernv1.ListedKind{
+		{Name: "Labels", Methods: []*quernv1.ListedMethod{{Name: queues.method, ReplyType: queues.reply}}},
+		{Name: "Checkout", Methods: []*quernv1.ListedMethod{{Name: workflows.method, ReplyType: workflows.reply}}},
+	}
+	for kind, want := range map[string]bool{"Labels": true, "Checkout": true, "Account": false} {
+		for _, flag := range []string{"--dry-run", "--json"} {
+			f := &fake{kinds: kinds, putBack: &quernv1.HistoryServicePutBackResponse{PutBack: 1}}
+			got := f.try(t, "grain", "put-back", kind, "main", "--to", "1mago", flag)
+			if strings.Contains(got.stderr, "run again") != want {
+				t.Errorf("%s with %s: the warnings are %q", kind, flag, got.stderr)
+			}
+		}
+	}
+}
+
 func TestHistoryUsage(t *testing.T) {
 	t.Parallel()
 	n := openRooms(t, quern.Config{Store: quern.StoreMemory})

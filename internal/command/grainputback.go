@@ -50,7 +50,7 @@ one, none is changed.
 
 Messages, reminders, tasks and stored results stay as they are. The command lists the pending ones that were sent after
 the time, and those that the grains had then and have no more. What a grain has done to other grains, such as a
-transfer, is not undone.`
+transfer, is not undone. A queue repeats the jobs that have ended since the time, and a run repeats such steps.`
 }
 
 // Run puts the grains back, and prints what has become of each.
@@ -74,6 +74,10 @@ func (k *grainPutBackCommand) Run(ctx context.Context, a *app) error {
 		in.Keys = append(in.Keys, string(key))
 	}
 	return k.read(ctx, a, func(ctx context.Context, c connection) error {
+		kinds, err := c.ListKinds(ctx)
+		if err != nil {
+			return err
+		}
 		a.writes = !k.DryRun
 		out, err := c.PutBack(ctx, in)
 		if err != nil {
@@ -87,6 +91,7 @@ func (k *grainPutBackCommand) Run(ctx context.Context, a *app) error {
 		k.warnOfRefusals(a, to, out)
 		warnOfMessages(a, out)
 		k.warnOfMissing(a, out)
+		k.warnOfRepeats(a, kinds, out)
 		switch {
 		case out.GetUnknown() > 0:
 			return &exitError{code: exitUnknown}
@@ -216,6 +221,20 @@ func (k *grainPutBackCommand) warnOfMissing(a *app, out *quernv1.HistoryServiceP
   in a queue, for each running job: quern queue interrupt %[1]s ID
   otherwise, call the method that starts the work: quern grain call %[2]s
 `, shell.Arguments(k.Kind, key), shell.Arguments(k.Kind+"/METHOD", key))
+}
+
+// warnOfRepeats says that a queue or a run forgets the work that it has finished since the time.
+func (k *grainPutBackCommand) warnOfRepeats(a *app, kinds *quernv1.KindServiceListResponse, out *quernv1.HistoryServicePutBackResponse) {
+	switch {
+	case out.GetPutBack()+out.GetUnknown() == 0:
+	case slices.Contains(queues.kindsIn(kinds), k.Kind):
+		fmt.Fprintf(a.stderr, `quern: warning: the jobs that were waiting or running at the time run again, even if they have ended since. Later jobs are lost.
+  to review them first, run quern grain pause before the put-back, and then: quern queue pause %[1]s
+  to drop a waiting job that must not run again: quern queue drop %[1]s ID
+`, shell.Arguments(k.Kind, "KEY"))
+	case slices.Contains(workflows.kindsIn(kinds), k.Kind):
+		fmt.Fprintln(a.stderr, "quern: warning: when a run continues, the steps that it has finished since the time run again.")
+	}
 }
 
 // printDifference prints a line for each value that differs, with the present value first.

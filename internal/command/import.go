@@ -39,7 +39,8 @@ import, run the same command again.
 Before grains of your own kinds are imported, message delivery is paused. Run "quern grain resume" afterwards.
 
 To put grains back to an earlier export of the same store, use --overwrite --states-only, which pauses nothing. Without
---states-only, such a file is refused if it has messages, reminders or tasks, because they could run a second time.`
+--states-only, such a file is refused if it has messages, reminders or tasks, because they could run a second time.
+Either way, queues and runs repeat the jobs and steps that have ended since the export.`
 }
 
 // importRetryTimeout is how long an import waits for a shard that has no owner.

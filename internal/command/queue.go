@@ -205,6 +205,17 @@ type family struct{ noun, method, reply string }
 
 var workflows, queues = family{"workflow", "workflow_records", "workflow.page"}, family{"queue", "Describe", "workflow.QueueInfo"}
 
+// kindsIn returns the names of the family's kinds.
+func (f family) kindsIn(listed *quernv1.KindServiceListResponse) (kinds []string) {
+	marks := func(m *quernv1.ListedMethod) bool { return m.GetName() == f.method && m.GetReplyType() == f.reply }
+	for _, k := range listed.GetKinds() {
+		if slices.ContainsFunc(k.GetMethods(), marks) {
+			kinds = append(kinds, k.GetName())
+		}
+	}
+	return kinds
+}
+
 // withKind connects to a node, and calls f with the node's kinds of a family. Those must include the given kind, unless it is
 // empty, because any kind may have a method such as Cancel. The timeout applies to each call.
 func (r *remote) withKind(ctx context.Context, a *app, of family, kind string, f func(handles.Invoker, []string) error) error {
@@ -216,13 +227,7 @@ func (r *remote) withKind(ctx context.Context, a *app, of family, kind string, f
 	asking, cancel := context.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	listed, err := c.ListKinds(asking)
-	marks := func(m *quernv1.ListedMethod) bool { return m.GetName() == of.method && m.GetReplyType() == of.reply }
-	var kinds []string
-	for _, k := range listed.GetKinds() {
-		if slices.ContainsFunc(k.GetMethods(), marks) {
-			kinds = append(kinds, k.GetName())
-		}
-	}
+	kinds := of.kindsIn(listed)
 	if err != nil || (kind != "" && !slices.Contains(kinds, kind)) {
 		return cmp.Or(err, error(failure.New(failure.UnknownKind, "the node has no %s %q that you may read; it has %v", of.noun, kind, kinds)))
 	}
