@@ -135,7 +135,8 @@ func TestUnknownEpochFailsTheStart(t *testing.T) {
 }
 
 // TestMigrationRepairsTheIndexes stores the unlisted grain without a new epoch, so that no node notices it.
-// A cluster is in that position if the earlier release has run between two of its own runs.
+// A cluster is in that position if the earlier release has run between two of its own runs, or if a transaction
+// under 0.5.0 has created the grain during the first pass. A follower that has caught up must then get the grain too.
 func TestMigrationRepairsTheIndexes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 1, func(t *testing.T, r *rig) {
@@ -148,10 +149,12 @@ func TestMigrationRepairsTheIndexes(t *testing.T) {
 		})
 		r.set("a", order{City: "Oslo", Cents: 1})
 		r.wantIn("Oslo", "a")
+		cursor := wantChanges(t, r, "", "a")
 		if _, err := r.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Order"}); err != nil {
 			t.Fatal(err)
 		}
 		pass(time.Second)
 		b.wantRepaired()
+		wantChanges(t, r, cursor, "unlisted")
 	})
 }
