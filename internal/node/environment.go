@@ -67,7 +67,7 @@ type Authority interface {
 }
 
 func (e Environment) withDefaults() Environment {
-	if e.FS == nil && e.Store == nil && e.Runtime == nil { // no handler causes the crashes of a simulated machine
+	if e.FS == nil && e.Store == nil && e.Runtime == nil { // a test with its own environment decides for itself
 		e.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
 	}
 	if e.FS == nil {

@@ -172,7 +172,8 @@
 //
 // A pause blocks a process's I/O while the process's timers keep running. A crash blocks the
 // process's I/O permanently, and gives the next process a copy of the disk that lacks some or all
-// of the unsynced writes.
+// of the unsynced writes. Crash containment is on, so the next owners mark and delay the work that was in
+// progress. There is no crash output, so they never stop a handler.
 //
 // The store of several servers is a model that returns the same results as postgres.Spread. Its moves
 // copy no records, and its servers lose no commits.

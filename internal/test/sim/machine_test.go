@@ -13,6 +13,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
@@ -231,7 +232,10 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 		EntryCacheBytes: w.entryCache, Seed: p.seed, TimeOfDay: p.wall.now,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Usage:     func() (time.Duration, float64) { return 0, 1 },
-		Runtime:   p.watchJoints,
+		Runtime: func(c *actors.Config) {
+			c.CountsCrashes = true
+			p.watchJoints(c)
+		},
 		Replica: func(o *replicated.Options) {
 			o.Limits = w.replica
 			o.LostAfter = w.lostAfter

@@ -41,8 +41,9 @@ func (p *process) openStandalone(ctx context.Context, cfg node.Config) (*node.No
 	s := p.world.standalone
 	cfg.Consul, cfg.Cluster = "", ""
 	env := node.Environment{FS: p.files.fs, Bind: p.host.Listen, Mail: p.world.mail, Server: p.adjustServer, TimeOfDay: p.wall.now}
-	if s.bug.kind != nil {
-		env.Runtime = func(c *actors.Config) {
+	env.Runtime = func(c *actors.Config) {
+		c.CountsCrashes = true
+		if s.bug.kind != nil {
 			for i, k := range c.Kinds {
 				c.Kinds[i] = s.bug.kind(k)
 			}
