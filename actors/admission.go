@@ -33,6 +33,8 @@ const (
 	atMessage
 	// atTask: an attempt of a task has a slot (grain, message, and call if one can wait).
 	atTask
+	// atDecoding: the requests of a transaction have yet to be decoded; see suspects_requests.go (call).
+	atDecoding
 	// atTransaction: a transaction has a turn in its home, and may ask for holds (call).
 	atTransaction
 	// atJoint: the shard could become part of a joint. A refusal makes the transaction use holds (no fields).
@@ -80,7 +82,7 @@ func (r admissionResult) admitted() bool { return !r.wait && r.refusal == nil }
 
 // decide decides whether a handler may run. The first check that objects gives the result.
 //
-// At atOperation, atMessage, atTask and atSteps, the turn may get a crash mark. The driver must end that mark with
+// At atOperation, atMessage, atTask, atDecoding and atSteps, the turn may get a crash mark. The driver must end that mark with
 // crashes.Ledger.End after the handler.
 func (ad *admission) decide(r *admissionRequest) admissionResult {
 	if result := ad.checkReadOnly(r); !result.admitted() {

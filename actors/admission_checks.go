@@ -121,6 +121,8 @@ func (ad *admission) checkCrashes(r *admissionRequest) admissionResult {
 		}
 		d = s.crashes.AdmitTask(g.storedAddress(), &r.message.MessageRecord)
 		ad.updateFlag()
+	case atDecoding:
+		d = s.crashes.AdmitCall(s.suspects.decodingRun(r.call), r.call.info.IsResent())
 	case atJointGrain:
 		d.Wait = s.rt.kinds[r.kindIndex].userCode && s.crashes.AwaitsRecord()
 	case atSteps:
@@ -134,7 +136,7 @@ func (ad *admission) checkCrashes(r *admissionRequest) admissionResult {
 	default:
 	}
 	if d.Err != nil {
-		return admissionResult{refusal: d.Err, permanent: d.Convicted}
+		return admissionResult{refusal: d.Err, permanent: d.Stopped}
 	}
 	if d.Wait && r.call != nil {
 		s.suspects.await(r.call)

@@ -101,8 +101,9 @@ type rare struct {
 	session        handles.Session
 	memo           *handles.Memo // caches the lookup of the session; may be nil
 	idempotencyKey string
-	keptFor        string    // Operation.KeptFor
-	hash           kind.Hash // hash of the request, if there is an idempotency key
+	keptFor        string        // Operation.KeptFor
+	hash           kind.Hash     // hash of the request, if there is an idempotency key
+	decoding       *lateDecoding // nil unless the hash is still missing; see suspects_requests.go
 	guard          *handles.Guard
 	ticket         *Ticket      // cancels the wait; nil if the kind never waits
 	steps          []Step       // set if the kind is a Composer

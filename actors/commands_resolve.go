@@ -110,8 +110,12 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 	if record.CheckIdempotencyKey(c.id) != nil || !m.messages.read(request) {
 		return false
 	}
+	operation := Operation{Key: c.key, Method: m.of.Procedure, Command: m.messages.request.Message}
+	if m.of.rt.decodesLate(&operation, nil) {
+		return false
+	}
 	var err error
-	c.hash, err = m.of.rt.hash(&Operation{Method: m.of.Procedure, Command: m.messages.request.Message}, m.kind, nil)
+	c.hash, err = m.of.rt.hash(&operation, m.kind, nil)
 	return err == nil
 }
 

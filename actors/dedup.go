@@ -185,6 +185,9 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	s, t := d.shard, g.dedup()
 	e := t.entries.Get(c.idempotencyKey)
 	r, found, err := d.result(e)
+	if err == nil && c.decoding != nil && (found || d.binding(e).SharedHash != 0) {
+		err = s.suspects.ensureHash(c)
+	}
 	switch {
 	case err != nil:
 		c.complete(err)
@@ -250,6 +253,12 @@ func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, er
 	if isNoAnswer(err) {
 		d.share(e, c)
 		return changed, err
+	}
+	if invalid := d.shard.suspects.ensureHash(c); invalid != nil {
+		if err == nil {
+			d.shard.undoTurn(g, c)
+		}
+		return false, invalid
 	}
 	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash}
 	if err != nil {

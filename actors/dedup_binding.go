@@ -43,7 +43,7 @@ func (d *dedup) binding(e *dedupEntry) record.Binding {
 // boundToOther reports whether the call's idempotency key is reserved for another user.
 func (d *dedup) boundToOther(e *dedupEntry, c *call) bool {
 	b := d.binding(e)
-	return !c.info.MayRepeat(b.User) && b.SharedHash != c.hash.Released
+	return !c.info.MayRepeat(b.User) && (b.SharedHash == 0 || b.SharedHash != c.hash.Released)
 }
 
 // share lets other users repeat a call whose slow handler has failed, if no run of that handler can
@@ -52,7 +52,7 @@ func (d *dedup) share(e *dedupEntry, c *call) {
 	if !c.finished || !c.slow.bound || c.info.Owner() != "" || c.slow.inner.Close().Unsettled {
 		return
 	}
-	if b := d.binding(e); b.User != "" {
+	if b := d.binding(e); b.User != "" && d.shard.suspects.ensureHash(c) == nil {
 		b.SharedHash = c.hash.Released
 		d.store(e, b.Encode(), b.At)
 	}

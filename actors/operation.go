@@ -173,18 +173,20 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		return r.fillHold(op, in, index)
 	}
 	var (
-		hash  kind.Hash
-		steps []Step
+		hash     kind.Hash
+		steps    []Step
+		decoding *lateDecoding
 	)
 	if op.IdempotencyKey != "" || r.kinds[index].composer != nil {
 		var err error
-		if hash, steps, err = r.inspect(op, index); err != nil {
+		if hash, steps, decoding, err = r.inspect(op, index); err != nil {
 			return nil, err
 		}
 	}
 	c := r.pools.calls.get()
 	c.userCode, c.kindIndex = r.kinds[index].userCode, index
 	c.hash = hash
+	c.decoding = decoding
 	c.steps = steps
 	c.readOnly = op.ReadOnly
 	if steps != nil && !r.kinds.gathers(index) {
@@ -224,32 +226,43 @@ func (r *Runtime) newRequest(op *Operation, index int, w work, method string, co
 // inspect hashes the request of an operation that has an idempotency key, and splits a Composer's
 // command into steps. Hashing and splitting both run the kind's code on the caller's goroutine, so
 // inspect recovers from a panic and fails only this operation.
-func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Step, err error) {
-	defer func() {
-		if reason := recover(); reason != nil {
-			r.shards[keyspace.Shard(op.Key, uint32(len(r.shards)))].counts.panics.Add(1)
-			r.log.Error("request panicked", slog.String("kind", op.Kind), slog.String("method", methodName(op.Method, op.Command)),
-				slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
-			err = failure.New(failure.HandlerFailed, "panic while inspecting the request of %s; nothing was done", methodName(op.Method, op.Command))
-		}
-	}()
+// If decoding is not nil, the hash is left to the shard.
+func (r *Runtime) inspect(op *Operation, index int) (hash kind.Hash, steps []Step, decoding *lateDecoding, err error) {
+	defer r.recoverRequest(op, &err)
 	if composer := r.kinds[index].composer; composer != nil {
-		steps, err = r.stepsOf(composer, op)
-		if err != nil {
-			return hash, nil, err
-		}
+		steps, err = r.compose(composer, op.Key, op.Command, op.Reply)
+	} else if k := r.kinds[index].restricter; k != nil && !op.Info.FromGrain() {
+		// A stored result is returned without a turn, in which the kind would refuse the caller.
+		err = k.RefuseClient(op.Command)
 	}
-	if op.IdempotencyKey == "" {
-		return hash, steps, nil
+	if err != nil {
+		return hash, nil, nil, err
 	}
-	// A stored result is returned without a turn, in which the kind would refuse the caller.
-	if k := r.kinds[index].restricter; k != nil && !op.Info.FromGrain() {
-		if err = k.RefuseClient(op.Command); err != nil {
-			return hash, nil, err
-		}
+	if r.decodesLate(op, steps) {
+		return hash, steps, new(lateDecoding), nil
 	}
-	hash, err = r.hash(op, index, steps)
-	return hash, steps, err
+	hash, err = r.decodeRequests(op, index, steps)
+	return hash, steps, nil, err
+}
+
+// decodeRequests is the part of inspect that runs the program's unmarshalers. It checks that the caller may run the
+// steps, and returns the hash if the operation has an idempotency key.
+func (r *Runtime) decodeRequests(op *Operation, index int, steps []Step) (kind.Hash, error) {
+	err := r.kinds.refuseSteps(op.Info, steps)
+	if err != nil || op.IdempotencyKey == "" {
+		return kind.Hash{}, err
+	}
+	return r.hash(op, index, steps)
+}
+
+// recoverRequest turns a panic in the inspection of a request into an error. It must be deferred.
+func (r *Runtime) recoverRequest(op *Operation, err *error) {
+	if reason := recover(); reason != nil {
+		r.shards[keyspace.Shard(op.Key, uint32(len(r.shards)))].counts.panics.Add(1)
+		r.log.Error("request panicked", slog.String("kind", op.Kind), slog.String("method", methodName(op.Method, op.Command)),
+			slog.Any("panic", reason), slog.String("stack", string(debug.Stack())))
+		*err = failure.New(failure.HandlerFailed, "panic while inspecting the request of %s; nothing was done", methodName(op.Method, op.Command))
+	}
 }
 
 // check rejects an invalid operation before it reaches a shard.

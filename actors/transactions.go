@@ -71,16 +71,6 @@ func (tx *transactions) audit(a *audit) {
 	a.waiting += tx.loadWaiters.len()
 }
 
-// stepsOf is like compose for an operation that has just arrived. It also checks that the caller may run
-// the steps.
-func (r *Runtime) stepsOf(of Composer, op *Operation) ([]Step, error) {
-	steps, err := r.compose(of, op.Key, op.Command, op.Reply)
-	if err != nil {
-		return nil, err
-	}
-	return steps, r.kinds.refuseSteps(op.Info, steps)
-}
-
 // compose splits the command of a Composer into steps, and validates the steps.
 func (r *Runtime) compose(of Composer, key string, command, reply proto.Message) ([]Step, error) {
 	steps, err := of.Compose(command, reply)
@@ -144,7 +134,7 @@ func blame(steps []Step, i int, err error) error {
 // admit runs a transaction's turn, once all its grains are resident.
 func (tx *transactions) admit(c *call) {
 	s := tx.shard
-	if tx.awaitsImport(c) {
+	if !s.suspects.decodeSteps(c) || tx.awaitsImport(c) {
 		return
 	}
 	for i := range c.steps {

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"iter"
 	"strings"
@@ -383,22 +384,113 @@ type parcel struct{ From, To int }
 
 var parcelField atomic.Pointer[minefield]
 
-func (*parcel) UnmarshalJSON(text []byte) error {
-	return parcelField.Load().blowUp(strings.Contains(string(text), "13"))
+func (p *parcel) UnmarshalJSON(text []byte) error {
+	type fields parcel
+	if err := json.Unmarshal(text, (*fields)(p)); err != nil {
+		return err
+	}
+	return parcelField.Load().blowUp(p.To == 13)
 }
 
 func TestUnmarshalerThatCrashesTheNodeIsRefused(t *testing.T) {
 	t.Parallel()
-	inMinefield(t, "request", func(_ *testing.T, m *minefield) {
-		parcelField.Store(m)
-		unwrap := grains.Write[parcel, int]("Mine", "Unwrap")
-		m.deploy(grains.New("Mine", grains.OnWrite(unwrap, func(*int, *grains.Turn, parcel) (int, error) { return 0, nil })))
-		for _, text := range []string{`{"From":1,"To":13}`, `{"To": 13, "From": 1}`} {
-			m.wantRefused(m.call(func(ctx context.Context, n *node.Node) error {
-				command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: "Unwrap", Request: []byte(text), Encoding: quernv1.Encoding_ENCODING_JSON}
-				return n.Invoke(ctx, &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)})
-			}))
-		}
-		m.wantBlamed("Mine/Unwrap")
-	})
+	unwrap := grains.Write[parcel, int]("Mine", "Unwrap")
+	unwrapText := grains.Write[json.RawMessage, int]("Mine", "Unwrap")
+	for _, how := range []string{"call", "call with a key", "transaction", "transaction with a key"} {
+		inMinefield(t, how, func(t *testing.T, m *minefield) {
+			parcelField.Store(m)
+			m.deploy(grains.New("Mine",
+				grains.OnWrite(unwrap, func(n *int, _ *grains.Turn, _ parcel) (int, error) { return m.detonate(n, false) }),
+				grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil })))
+			m.wantCount(0)
+			keyed := strings.HasSuffix(how, "key")
+			send := func(id, text string) error {
+				return m.call(func(ctx context.Context, n *node.Node) error {
+					if strings.HasPrefix(how, "transaction") {
+						txn := handles.NewTxn(n, "culprit")
+						if keyed {
+							txn = txn.IdempotencyKey(id)
+						}
+						unwrapText.In(txn, "culprit", json.RawMessage(text))
+						return txn.Commit(ctx)
+					}
+					command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: "Unwrap", Request: []byte(text), Encoding: quernv1.Encoding_ENCODING_JSON}
+					op := &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)}
+					if keyed {
+						command.IdempotencyKey = id
+						op.IdempotencyKey = id
+					}
+					return n.Invoke(ctx, op)
+				})
+			}
+			before := send("before", `{"To":1}`)
+			m.wantRefused(send("fatal", `{"From":1,"To":13}`))
+			m.restart(11 * time.Minute)
+			m.wantRefused(send("equal", `{"To": 13, "From": 1}`))
+			m.wantBlamed("Mine/Unwrap")
+			if !keyed {
+				return
+			}
+			// A request has the same hash, whether or not its shard computes it.
+			during := errors.Join(send("before", `{"To":1}`), send("during", `{"To":2}`))
+			if err := send("before", `{"To":2}`); !errors.Is(err, failure.IDReused) {
+				t.Errorf("another request with a used key: %v", err)
+			}
+			if err := send("fatal", `{"To":"x"}`); !errors.Is(err, failure.InvalidField) {
+				t.Errorf("an invalid request: %v", err)
+			}
+			m.retry("calls")
+			if err := errors.Join(before, during, send("during", `{"To":2}`), send("fatal", `{"From":1,"To":13}`)); err != nil {
+				t.Error(err)
+			}
+			m.wantCount(3)
+		})
+	}
+}
+
+func TestReminderWhoseGoroutineExitsLaterIsDelayed(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"periodic", "set again"} {
+		inMinefield(t, how, func(t *testing.T, m *minefield) {
+			const period = 5 * time.Second // no tick is overdue after a restart
+			var harmless atomic.Int32
+			m.exits = true
+			remind := func(t *grains.Turn) {
+				if how == "periodic" {
+					detonate.Send(t, t.Key(), true, grains.Named("tick"), grains.Every(period))
+				} else {
+					detonate.Send(t, t.Key(), true, grains.After(period))
+				}
+			}
+			m.deploy(grains.New("Mine",
+				grains.OnWrite(armMine, func(_ *int, t *grains.Turn, _ bool) (int, error) {
+					remind(t)
+					return 0, nil
+				}),
+				grains.OnWrite(detonate, func(_ *int, t *grains.Turn, _ bool) (int, error) {
+					if m.defused.Load() {
+						harmless.Add(1)
+					} else {
+						time.AfterFunc(300*time.Millisecond, func() { _ = m.blowUp(true) })
+					}
+					remind(t)
+					return 0, nil
+				})))
+			m.arm("culprit")
+			m.settle()
+			if found := problemsOf(t, m.n); strings.Count(found, "Mine/Detonate on Mine/culprit is a suspect") != 1 {
+				t.Errorf("after %d crashes, the findings are: %s", m.crashes, found)
+			}
+			m.defused.Store(true)
+			stuck, err := m.n.ListStuck(t.Context(), new(quernv1.MessageServiceListRequest))
+			if err != nil || len(stuck.GetMessages()) != 1 {
+				t.Fatalf("the stuck messages are %v, %v", stuck, err)
+			}
+			m.retry(stuck.GetMessages()[0].GetRef().GetId())
+			m.restart(4 * period)
+			if found := problemsOf(t, m.n); harmless.Load() < 4 || strings.Contains(found, "suspect") {
+				t.Errorf("after %d harmless ticks, the findings are: %s", harmless.Load(), found)
+			}
+		})
+	}
 }

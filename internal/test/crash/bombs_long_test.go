@@ -190,11 +190,11 @@ var bombs = []struct {
 		return err
 	}},
 	{"message between shards", false, func(ctx context.Context, c *client.Client) error {
-		_, err := sendBomb.Call(ctx, c, "home", "goroutine")
+		_, err := sendBomb.Call(ctx, c, "home", "fatal")
 		return err
 	}},
 	{"reminder", false, func(ctx context.Context, c *client.Client) error {
-		_, err := remindBomb.Call(ctx, c, "culprit", "goroutine")
+		_, err := remindBomb.Call(ctx, c, "culprit", "fatal")
 		return err
 	}},
 	{"task", false, func(ctx context.Context, c *client.Client) error {
@@ -355,7 +355,7 @@ func (m *minefield) fix(command []string) {
 	m.until("the remedy works", func() bool { _, err := m.command(command...); return err == nil })
 }
 
-func TestKillsConvictNobody(t *testing.T) {
+func TestKillsStopNoHandler(t *testing.T) {
 	t.Parallel()
 	for nodes, pause := range map[int]time.Duration{1: 150 * time.Millisecond, 3: time.Second} {
 		t.Run(strconv.Itoa(nodes), func(t *testing.T) {
@@ -368,7 +368,7 @@ func TestKillsConvictNobody(t *testing.T) {
 			}
 			check()
 			if strings.Contains(m.logs(), "crashes the node") {
-				t.Error("an innocent handler was convicted")
+				t.Error("a harmless handler was stopped")
 			}
 			t.Logf("%d kills, %d suspects", m.deaths.Load(), strings.Count(m.logs(), "delaying a handler"))
 		})

@@ -45,9 +45,6 @@ func endProcess(way string) {
 		os.Exit(recurse(0))
 	case "fatal":
 		new(sync.Mutex).Unlock()
-	case "goroutine":
-		go func() { panic("boom") }()
-		select {}
 	case "memory": // the process is killed as by the kernel, after the shard has abandoned the handler
 		var leak [][]byte
 		for len(leak) < 70 {

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host/hosttest"
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -73,7 +74,7 @@ func (r *rig) resend() time.Duration {
 	r.t.Helper()
 	for began := time.Now(); ; {
 		switch d := r.AdmitCall(pay, true); {
-		case d.Convicted:
+		case d.Stopped:
 			r.t.Fatal(d.Err)
 		case d.Err != nil:
 			r.Advance(d.Err.RetryAfter)
@@ -149,13 +150,13 @@ func TestEndsThatCountAgainstNobody(t *testing.T) {
 	}
 }
 
-func TestEvidenceAgainstOthersExcusesThreeTimes(t *testing.T) {
+func TestEvidenceAgainstOthersRetractsThreeLosses(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		r.resend()
 		r = r.crash()
-		for excuses := range 5 {
-			if delay := r.resend(); (delay > 0) != (excuses > 3) {
-				t.Fatalf("after %d crashes of others, the delay is %v", excuses, delay)
+		for others := range 5 {
+			if delay := r.resend(); (delay > 0) != (others > 3) {
+				t.Fatalf("after %d crashes of others, the delay is %v", others, delay)
 			}
 			report := crashes.Report{Process: r.node.Process, Evidence: "a panic"}
 			r = r.crash()
@@ -166,7 +167,7 @@ func TestEvidenceAgainstOthersExcusesThreeTimes(t *testing.T) {
 	})
 }
 
-func TestOnlyConvictionsWithEvidenceAreInherited(t *testing.T) {
+func TestOnlyStopsWithEvidenceAreInherited(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		for fields, want := range map[string]bool{
 			`"lost":3,"convicted":true`:             false,
@@ -176,8 +177,8 @@ func TestOnlyConvictionsWithEvidenceAreInherited(t *testing.T) {
 			value := fmt.Appendf(nil, `{"process":"old","losses":{"count":3},"entries":[{"id":"1",%s}]}`, fields)
 			r.Commit(storage.Record{Key: []byte("u"), Value: value})
 			r = r.crash().crash()
-			if got := r.AdmitCall(pay, false).Convicted; got != want {
-				t.Errorf("%s: convicted is %t", fields, got)
+			if got := r.AdmitCall(pay, false).Stopped; got != want {
+				t.Errorf("%s: stopped is %t", fields, got)
 			}
 		}
 	})
@@ -200,6 +201,29 @@ func TestCallsRunWithoutMarksOnAFullDisk(t *testing.T) {
 		r.Encode(&f)
 		if d.Wait || d.Err != nil || len(f.Records) > 0 {
 			t.Errorf("the decision is %+v, and the next commit has %d records", d, len(f.Records))
+		}
+	})
+}
+
+func TestSteadyKillsDelayNoReminder(t *testing.T) {
+	inBubble(t, func(t *testing.T, r *rig) {
+		r.resend()
+		for kills := range 10 {
+			r = r.crash()
+			for range 15 {
+				tick := &storev1.MessageRecord{Kind: pay.Kind, Method: "Bill", DueAtMs: r.Now(), NextAtMs: r.Now()}
+				d := r.AdmitMessage(pay.Grain(), tick, false)
+				for ; d.Wait; d = r.AdmitMessage(pay.Grain(), tick, false) {
+					r.commit()
+				}
+				if d.Err != nil {
+					t.Fatalf("after %d kills: %v", kills+1, d.Err)
+				}
+				r.End()
+				r.Advance(time.Second)
+				r.Sweep()
+				r.commit()
+			}
 		}
 	})
 }

@@ -7,9 +7,9 @@
 // Suspicion only delays. Work that Quern repeats by itself gets a mark in the record while it runs: resent calls,
 // the messages that were due, and interrupted tasks. A run whose mark outlives its process has been lost again. It is
 // a suspect, and waits for a delay that grows with each loss. It is cleared when its handler returns. A mark costs a
-// commit, so ordinary calls get none.
+// commit, so ordinary calls get none. Reminders can also get a mark that outlasts their handlers; see reminders.go.
 //
-// Evidence convicts. The node writes Go's crash output to its disk, together with the goroutines of the marked runs
+// Evidence stops a run. The node writes Go's crash output to its disk, together with the goroutines of the marked runs
 // and of a sample of the others; see evidence.go. If the two agree, the node's next process reports the run to the
 // shard's owner, which refuses the call or parks the message until an operator retries it.
 //

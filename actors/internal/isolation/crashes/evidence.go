@@ -61,19 +61,19 @@ func (n *Node) Open() {
 			traces = append(traces, t)
 		}
 	}
-	culprit, evidence := findCulprit(traces, string(n.Files.Take(outputName)))
+	cause, evidence := n.findCause(traces, string(n.Files.Take(outputName)))
 	told := make(map[uint32]bool)
-	if culprit != nil {
-		culprit.Run.log(n.Log).Error("a handler has ended the previous process; stopping it", slog.String("evidence", evidence))
-		reports = append(reports, Report{Shard: culprit.Shard, Process: culprit.Process, Evidence: evidence, Run: culprit.Run})
-		told[culprit.Shard] = true
+	if cause != nil {
+		cause.Run.log(n.Log).Error("a handler has ended the previous process; stopping it", slog.String("evidence", evidence))
+		reports = append(reports, Report{Shard: cause.Shard, Process: cause.Process, Evidence: evidence, Run: cause.Run})
+		told[cause.Shard] = true
 	}
 	for _, t := range traces {
 		switch {
-		case culprit != nil && t.Marked && !told[t.Shard]:
+		case cause != nil && t.Marked && !told[t.Shard]:
 			reports = append(reports, Report{Shard: t.Shard, Process: t.Process, Evidence: evidence})
 			told[t.Shard] = true
-		case culprit == nil && t.running && !t.Marked && !t.Run.Message:
+		case cause == nil && t.running && !t.Marked && !t.Run.Message:
 			n.interrupted = append(n.interrupted, t.Run)
 		}
 	}
@@ -83,20 +83,28 @@ func (n *Node) Open() {
 	}
 }
 
-// findCulprit returns the trace that a crash output convicts, or nil.
-func findCulprit(traces []Trace, output string) (_ *Trace, evidence string) {
+// findCause returns the trace of the handler that has ended the process according to a crash output, or nil.
+func (n *Node) findCause(traces []Trace, output string) (_ *Trace, evidence string) {
 	evidence, goroutine, parent := parseCrash(output)
-	i := slices.IndexFunc(traces, func(t Trace) bool { return t.Goroutine == goroutine || t.Goroutine == parent })
-	if evidence == "" || i < 0 {
+	if evidence == "" {
 		return nil, ""
 	}
-	// A goroutine that outlives its call may work for later runs, as in a pool that starts on its first use. A message
-	// is convicted all the same, because nothing else would stop a periodic reminder whose handler returns.
-	t := &traces[i]
-	if !t.running && !t.Run.Message && slices.ContainsFunc(traces, func(other Trace) bool { return other.running && other.Number > t.Number }) {
+	if i := slices.IndexFunc(traces, func(t Trace) bool { return t.Goroutine == goroutine }); i >= 0 {
+		return &traces[i], evidence
+	}
+	i := slices.IndexFunc(traces, func(t Trace) bool { return t.Goroutine == parent })
+	if i < 0 {
 		return nil, ""
 	}
-	return t, evidence
+	// A goroutine may work for other handlers than the one that has started it, as in a pool that starts on its first use.
+	starter := &traces[i]
+	overlaps := func(t Trace) bool { return t.Number > starter.Number || (t.Number < starter.Number && t.running) }
+	if starter.running && !slices.ContainsFunc(traces, overlaps) {
+		return starter, evidence
+	}
+	starter.Run.log(n.Log).Warn("a goroutine that this handler started has ended the previous process, but may have worked for another handler",
+		slog.String("evidence", evidence))
+	return nil, ""
 }
 
 // parseCrash returns what has ended a process, the goroutine that has caused it, and that goroutine's parent. The

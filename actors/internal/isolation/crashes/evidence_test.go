@@ -21,14 +21,19 @@ func TestReportsAfterAPanic(t *testing.T) {
 		output  = "panic: boom\n\ngoroutine 7 [running]:\ncreated by main.start in goroutine 5\n"
 		call    = `{"number":2,"goroutine":5,"run":{"key":"call"}}`
 		tick    = `{"number":2,"goroutine":5,"run":{"key":"tick","message":true}}`
-		earlier = `*{"number":1,"goroutine":4,"shard":1,"marked":true}`
-		later   = `*{"number":3,"goroutine":6}`
+		earlier = `{"number":1,"goroutine":4,"shard":1,"marked":true}`
+		later   = `{"number":3,"goroutine":6}`
+		nested  = `{"number":3,"goroutine":7,"run":{"key":"nested"}}`
 	)
 	for name, test := range map[string]struct{ starter, other, want string }{
-		"the call runs":               {"*" + call, later, "0:call "},
-		"another shard has a mark":    {" " + call, earlier, "0:call 1: "},
-		"the goroutine may be shared": {" " + call, later, ""},
-		"a reminder has returned":     {" " + tick, later, "0:tick "},
+		"the starter runs alone":       {"*" + call, "", "0:call "},
+		"another shard has a mark":     {"*" + call, " " + earlier, "0:call 1: "},
+		"an earlier handler runs":      {"*" + call, "*" + earlier, ""},
+		"a later handler runs":         {"*" + call, "*" + later, ""},
+		"a later handler has returned": {"*" + call, " " + later, ""},
+		"the call has returned":        {" " + call, "", ""},
+		"the reminder has returned":    {" " + tick, "", ""},
+		"the goroutine runs a handler": {"*" + call, "*" + nested, "0:nested "},
 	} {
 		traces := fmt.Appendf(nil, "%-*s%s", slotBytes, test.starter, test.other)
 		n := Node{Log: slog.New(slog.DiscardHandler), Files: remains{contents: map[string][]byte{outputName: []byte(output), tracesName: traces}}}

@@ -29,10 +29,10 @@ const (
 type Decision struct {
 	// Wait means that the shard asks again after [Shard.Wake].
 	Wait bool
-	// Err is HANDLER_FAILED for a convicted run, and OVERLOADED with the remaining delay for a suspect.
-	Err       *failure.Error
-	Convicted bool
-	Lost      int // the number of processes that were lost during the run
+	// Err is HANDLER_FAILED for a stopped run, and OVERLOADED with the remaining delay for a suspect.
+	Err     *failure.Error
+	Stopped bool
+	Lost    int // the number of processes that were lost during the run
 }
 
 type markState uint8
@@ -53,7 +53,11 @@ type entry struct {
 	state   markState
 	since   int64 // when the state was entered
 	running int   // the handlers that have not returned
+	clearAt int64 // when the shared mark of reminders ends, or 0; see reminders.go
 }
+
+// restricted reports whether the run is stopped or is a suspect.
+func (e *entry) restricted() bool { return e.Stopped || e.Lost >= suspectAt }
 
 func (e *entry) enter(s markState) {
 	e.state = s
@@ -68,7 +72,7 @@ type Shard interface {
 	Wake()
 }
 
-// Ledger holds the losses, the marks, the suspects and the convictions of one activation. Its methods must be
+// Ledger holds the losses, the marks, the suspects and the stopped runs of one activation. Its methods must be
 // called in a turn. A Ledger that has not been started lets everything run.
 type Ledger struct {
 	shard Shard
@@ -85,6 +89,8 @@ type Ledger struct {
 
 	record  recordState
 	sweepAt atomic.Int64
+	// These flags answer SuspectsRequests. Both are false until the record has been loaded.
+	trustsNew, trustsResent atomic.Bool
 }
 
 // Init prepares the ledger of a new activation.
@@ -122,8 +128,8 @@ func (l *Ledger) admit(r Run, again bool, lost int) Decision {
 	}
 	delay := e.RetryAt - l.shard.Now()
 	switch {
-	case e.Convicted:
-		return Decision{Err: e.refusal(), Convicted: true, Lost: e.Lost}
+	case e.Stopped:
+		return Decision{Err: e.refusal(), Stopped: true, Lost: e.Lost}
 	case e.state >= durable, e.Lost < suspectAt && !l.mayWrite():
 		e.enter(durable)
 		e.running++
@@ -201,11 +207,11 @@ func (m *Mark) End() {
 	}
 }
 
-// Release lets the convicted and the delayed calls of a grain run again. It fails if there are none.
+// Release lets the stopped and the delayed calls of a grain run again. It fails if there are none.
 func (l *Ledger) Release(grain kind.Address) error {
 	found := false
 	for _, e := range l.entries {
-		if !e.Message && e.Grain() == grain && (e.Convicted || e.Lost >= suspectAt) {
+		if !e.Message && e.Grain() == grain && e.restricted() {
 			e.release()
 			found = true
 		}
@@ -218,10 +224,10 @@ func (l *Ledger) Release(grain kind.Address) error {
 
 // release keeps the entry, so that the next try gets a mark. A suspect also keeps its losses.
 func (e *entry) release() {
-	if e.Convicted {
+	if e.Stopped {
 		e.Lost = 1
 	}
-	e.Convicted = false
+	e.Stopped = false
 	e.Evidence = ""
 	e.RetryAt = e.ledger.shard.Now()
 	e.ledger.change()
@@ -259,12 +265,12 @@ func (l *Ledger) Sweep() {
 		for _, e := range l.entries {
 			l.expire(e, now)
 		}
-		l.sign()
+		l.claim()
 		if l.record.dirty {
 			l.shard.ForceCommit()
 		}
 	}
-	if len(l.entries) > 0 || l.record.dirty || (l.record.used && !l.record.signed) {
+	if len(l.entries) > 0 || l.record.dirty || (l.record.used && !l.record.claimed) {
 		l.sweepBy(now + second)
 	} else if len(l.losses) > 0 {
 		l.sweepBy(now + minute)
@@ -275,7 +281,12 @@ func (l *Ledger) Sweep() {
 
 func (l *Ledger) expire(e *entry, now int64) {
 	switch age := now - max(e.since, e.RetryAt); {
-	case e.Convicted && !e.Message:
+	case e.Stopped && !e.Message:
+	case e.clearAt != 0:
+		if now >= e.clearAt {
+			l.remove(e)
+			l.change()
+		}
 	case e.state == durable && e.running == 0 && age >= second: // its caller has gone
 		e.enter(unmarked)
 		if e.Lost < suspectAt {

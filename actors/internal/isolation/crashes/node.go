@@ -30,7 +30,7 @@ type Node struct {
 	Enabled bool
 	// Process identifies the process, and is not empty.
 	Process string
-	// Files keeps the evidence. If it is nil, the node convicts no handler.
+	// Files keeps the evidence. If it is nil, the node stops no handler.
 	Files Files
 	Log   *slog.Logger
 
@@ -106,7 +106,7 @@ func (n *Node) Run(ctx context.Context, send func(context.Context, Report) error
 
 // Status describes the crashes that concern a node or its shards.
 type Status struct {
-	// Refused has the convicted calls. A convicted message is reported like all stuck messages.
+	// Refused has the stopped calls. A stopped message is reported like all stuck messages.
 	Refused []Run
 	// Suspects is ordered by descending losses.
 	Suspects []Suspect
@@ -123,7 +123,7 @@ type Suspect struct {
 	RetryAt time.Time
 }
 
-// publish updates the ledger's part of [Node.Status].
+// publish updates the ledger's part of [Node.Status], and the results of [Ledger.SuspectsRequests].
 func (l *Ledger) publish() {
 	var s Status
 	now := l.shard.Now()
@@ -132,7 +132,7 @@ func (l *Ledger) publish() {
 	}
 	for _, e := range l.entries {
 		gone := e.Message && e.state == unmarked && now > e.RetryAt+10*second
-		if e.Convicted && !e.Message {
+		if e.Stopped && !e.Message {
 			s.Refused = append(s.Refused, e.Run)
 		} else if e.Lost >= suspectAt && !gone {
 			one := Suspect{Run: e.Run, Lost: e.Lost}
@@ -143,6 +143,19 @@ func (l *Ledger) publish() {
 		}
 	}
 	l.node.statuses.Store(l, s)
+
+	restrictsCalls := len(s.Refused) > 0 || slices.ContainsFunc(s.Suspects, func(one Suspect) bool { return !one.Message })
+	l.trustsNew.Store(!restrictsCalls && !l.lostAgainWithin(keptFor))
+	l.trustsResent.Store(!restrictsCalls && len(l.losses) == 0)
+}
+
+// SuspectsRequests reports whether the program must not decode the request of a new or a resent call before the ledger
+// has admitted that call. Any goroutine may call it.
+func (l *Ledger) SuspectsRequests(resent bool) bool {
+	if resent {
+		return !l.trustsResent.Load()
+	}
+	return !l.trustsNew.Load()
 }
 
 // Status returns the current status.

@@ -25,15 +25,15 @@ const (
 	// maxLosses and maxInherited bound what passes from one activation to the next.
 	maxLosses    = 16
 	maxInherited = 4 * maxNewMarks
-	// maxExcuses is how often the evidence against others takes back a loss of one run. The run may be the cause after
+	// maxRetractions is how often the evidence against others takes back a loss of one run. The run may be the cause after
 	// all, by making a different fatal call in each try.
-	maxExcuses = 3
+	maxRetractions = 3
 	// loggedSuspects is the number of new suspects that an activation logs.
 	loggedSuspects = 10
 )
 
 // storedLedger is the JSON value of a shard's only record in record.TableCrashes. Release 0.5.0 reads and writes
-// the same record, without the fields Losses, LostWith, Excuses, RetryAt and Evidence.
+// the same record, without the fields Losses, LostWith, Retractions, RetryAt and Evidence.
 type storedLedger struct {
 	// Process is the shard's owner. It is empty if the owner has begun to leave, at the time ReleasedAt.
 	Process    string        `json:"process,omitempty"`
@@ -50,13 +50,13 @@ type loss struct {
 type storedEntry struct {
 	Run
 
-	Marked    bool   `json:"marked,omitempty"` // valid only in the record
-	Lost      int    `json:"lost,omitempty"`
-	LostWith  string `json:"lost_with,omitempty"` // the last process that Lost counts
-	Excuses   int    `json:"excuses,omitempty"`   // see maxExcuses
-	RetryAt   int64  `json:"retry_at,omitempty"`
-	Convicted bool   `json:"convicted,omitempty"`
-	Evidence  string `json:"evidence,omitempty"` // see Report.Evidence
+	Marked      bool   `json:"marked,omitempty"` // valid only in the record
+	Lost        int    `json:"lost,omitempty"`
+	LostWith    string `json:"lost_with,omitempty"` // the last process that Lost counts
+	Retractions int    `json:"excuses,omitempty"`   // see maxRetractions
+	RetryAt     int64  `json:"retry_at,omitempty"`
+	Stopped     bool   `json:"convicted,omitempty"`
+	Evidence    string `json:"evidence,omitempty"` // see Report.Evidence
 }
 
 // recordState says how the record relates to the ledger.
@@ -68,8 +68,8 @@ type recordState struct {
 	dirty    bool // the next commit writes the record
 	inFlight bool // the commit in flight writes the record
 	newMarks int  // the marks that the next commit adds
-	// signed is set if the durable record names this process, and signing if the record in flight does.
-	signed, signing bool
+	// claimed is set if the durable record names this process, and claiming if the record in flight does.
+	claimed, claiming bool
 
 	failures    int // the consecutive commits that have not written the record
 	pausedUntil int64
@@ -115,17 +115,17 @@ func (l *Ledger) install(found storedLedger) {
 	handedOver := found.ReleasedAt != 0 && now-found.ReleasedAt < handoverWithin
 	l.record.loading = false
 	l.record.used = found.Process != "" || found.ReleasedAt != 0
-	l.record.signed = found.Process == l.node.Process
-	l.record.awaited = !l.record.signed && !handedOver
-	l.tookOver = found.Process != "" && !l.record.signed
+	l.record.claimed = found.Process == l.node.Process
+	l.record.awaited = !l.record.claimed && !handedOver
+	l.tookOver = found.Process != "" && !l.record.claimed
 	l.losses = found.Losses
 	if l.tookOver {
 		l.losses = append(l.losses[max(0, len(l.losses)+1-maxLosses):], loss{found.Process, now})
 	}
 	logged := 0
 	for _, one := range found.Entries {
-		if one.Convicted && one.Evidence == "" { // release 0.5.0 has guessed
-			one.Convicted = false
+		if one.Stopped && one.Evidence == "" { // release 0.5.0 has guessed
+			one.Stopped = false
 			one.Lost = 1
 		}
 		lost := one.Marked && l.tookOver
@@ -138,7 +138,7 @@ func (l *Ledger) install(found storedLedger) {
 			logged++
 			one.log(l.shard.Log()).Warn("delaying a handler that was running when processes were lost", slog.Int("lost", one.Lost))
 		}
-		if lost || one.Convicted || (one.Lost >= suspectAt && len(l.entries) < maxInherited) {
+		if lost || one.Stopped || (one.Lost >= suspectAt && len(l.entries) < maxInherited) {
 			l.add(one)
 		}
 	}
@@ -174,11 +174,11 @@ func (l *Ledger) Apply(r Report) error {
 
 func (l *Ledger) apply(r Report) {
 	for _, e := range l.entries {
-		if e.LostWith != r.Process || (r.Evidence != "" && e.Excuses >= maxExcuses) {
+		if e.LostWith != r.Process || (r.Evidence != "" && e.Retractions >= maxRetractions) {
 			continue
 		}
 		if r.Evidence != "" {
-			e.Excuses++
+			e.Retractions++
 		}
 		e.Lost--
 		e.LostWith = ""
@@ -199,7 +199,7 @@ func (l *Ledger) apply(r Report) {
 	if e := l.entries[r.Run.ID]; e != nil {
 		l.remove(e)
 	}
-	l.add(storedEntry{Run: r.Run, Convicted: true, Evidence: r.Evidence})
+	l.add(storedEntry{Run: r.Run, Stopped: true, Evidence: r.Evidence})
 	l.change()
 }
 
@@ -220,13 +220,13 @@ func (l *Ledger) AwaitsRecord() bool {
 		return false
 	}
 	l.record.used = true
-	l.sign()
+	l.claim()
 	return true
 }
 
-// sign makes the record name this process, unless it does, or need not.
-func (l *Ledger) sign() {
-	if l.record.used && !l.record.signed && !l.record.signing {
+// claim makes the record name this process, unless it does, or need not.
+func (l *Ledger) claim() {
+	if l.record.used && !l.record.claimed && !l.record.claiming {
 		l.change()
 	}
 }
@@ -234,7 +234,7 @@ func (l *Ledger) sign() {
 // Leave removes the name of this process from the record, so that its end counts against no run. If the shard goes on
 // serving after a canceled handover, the name returns within a second.
 func (l *Ledger) Leave() {
-	if l.record.signed || l.record.signing {
+	if l.record.claimed || l.record.claiming {
 		l.record.pausedUntil = 0
 		l.change()
 	}
@@ -244,7 +244,7 @@ func (l *Ledger) Leave() {
 // Reset ends the activation. If the record still names this process, the next owner must learn that it has not crashed.
 func (l *Ledger) Reset() {
 	l.node.statuses.Delete(l)
-	if l.record.signed || l.record.signing {
+	if l.record.claimed || l.record.claiming {
 		l.node.addReport(Report{Shard: l.shard.ID(), Process: l.node.Process, due: time.Now().Add(survivedAfter)})
 	}
 }
@@ -266,9 +266,9 @@ func (l *Ledger) Encode(f *commit.Buffer) {
 	l.record.dirty = false
 	l.record.inFlight = true
 	l.record.newMarks = 0
-	l.record.signing = l.staying()
+	l.record.claiming = l.staying()
 	out := storedLedger{Losses: l.losses}
-	if l.record.signing {
+	if l.record.claiming {
 		out.Process = l.node.Process
 	} else {
 		out.ReleasedAt = l.shard.Now()
@@ -295,8 +295,8 @@ func (l *Ledger) Committed() {
 	if !l.record.inFlight {
 		return
 	}
-	l.record.signed = l.record.signing
-	l.record.awaited = l.record.awaited && !l.record.signed
+	l.record.claimed = l.record.claiming
+	l.record.awaited = l.record.awaited && !l.record.claimed
 	l.record.failures = 0
 	l.endCommit(durable)
 }
@@ -319,7 +319,7 @@ func (l *Ledger) Rollback() {
 
 func (l *Ledger) endCommit(marks markState) {
 	l.record.inFlight = false
-	l.record.signing = false
+	l.record.claiming = false
 	for _, e := range l.entries {
 		if e.state == committing {
 			e.enter(marks)

@@ -63,7 +63,7 @@ func MessageRun(grain kind.Address, m *storev1.MessageRecord) Run {
 }
 
 // Identify sets the ID of a run, given two numbers that distinguish it from the others at its grain. The IDs
-// are stored, so a release that computes other ones forgets the suspects and the convictions.
+// are stored, so a release that computes other ones forgets the suspects and the stopped runs.
 func (r *Run) Identify(a, b uint64) {
 	text := strconv.AppendBool([]byte(r.Kind+"\x00"+r.Key+"\x00"), r.Message)
 	h := fnv.New64a()
@@ -74,7 +74,7 @@ func (r *Run) Identify(a, b uint64) {
 // Grain returns the address of the run's grain.
 func (r *Run) Grain() kind.Address { return kind.Address{Kind: r.Kind, Key: r.Key} }
 
-// Remedy tells an operator what to do about a convicted call.
+// Remedy tells an operator what to do about a stopped call.
 func (r *Run) Remedy() string {
 	return "Fix the handler, and then run: quern grain retry " + shell.Arguments(r.Kind, r.Key, CallsID)
 }
@@ -107,9 +107,9 @@ func (l *Ledger) AdmitCall(r Run, resent bool) Decision {
 	return d
 }
 
-// Refusal returns the error for a step of a transaction if an equal call or step has been convicted.
+// Refusal returns the error for a step of a transaction if an equal call or step has been stopped.
 func (l *Ledger) Refusal(r Run) error {
-	if e := l.entries[r.ID]; e != nil && e.Convicted {
+	if e := l.entries[r.ID]; e != nil && e.Stopped {
 		return e.refusal()
 	}
 	return nil
@@ -117,9 +117,11 @@ func (l *Ledger) Refusal(r Run) error {
 
 // LostAgain reports whether the shard has just had a repeated loss. The reads of watchers and the visits of passes
 // then count as resent. They resume after every loss, although they were hardly ever running.
-func (l *Ledger) LostAgain() bool {
+func (l *Ledger) LostAgain() bool { return l.lostAgainWithin(minute) }
+
+func (l *Ledger) lostAgainWithin(period int64) bool {
 	n := len(l.losses)
-	return n >= 2 && l.shard.Now()-l.losses[n-1].At < minute
+	return n >= 2 && l.shard.Now()-l.losses[n-1].At < period
 }
 
 // inBacklog reports whether a message that was due at the given time may have caused the last loss. Such a message
@@ -150,20 +152,20 @@ func (l *Ledger) AdmitMessage(grain kind.Address, m *storev1.MessageRecord, mark
 	if Parked(m) {
 		m.Failures = max(m.GetFailures(), record.OrderedFailures)
 		m.NextAtMs = kind.MaxDue
-		return Decision{Err: failure.New(failure.HandlerFailed, "%s", m.GetFailure()), Convicted: true}
+		return Decision{Err: failure.New(failure.HandlerFailed, "%s", m.GetFailure()), Stopped: true}
 	}
 	due := m.GetSentAtMs()
 	if m.GetTask() == nil {
 		due = max(due, min(m.GetDueAtMs(), m.GetNextAtMs()))
 	}
 	again := marked || l.inBacklog(due)
-	if !again && lossesOf(m) == 0 && !l.Watches(grain) {
+	if !again && lossesOf(m) == 0 && !l.Watches(grain) && !l.marksReminders() {
 		return Decision{}
 	}
 	d := l.admitStored(grain, m, again)
 	switch {
 	case d.Err == nil:
-	case d.Convicted:
+	case d.Stopped:
 		m.Failures = max(m.GetFailures(), record.KeepsFailing)
 		m.NextAtMs = l.shard.Now() + orderedFor
 	case d.Err.RetryAfter.Milliseconds() > orderedFor:
@@ -186,7 +188,7 @@ func (l *Ledger) AdmitTask(grain kind.Address, m *storev1.MessageRecord) Decisio
 	}
 	interrupted := m.GetTask().GetAttempt() > m.GetFailures()
 	d := l.admitStored(grain, m, interrupted)
-	if d.Convicted {
+	if d.Stopped {
 		m.Failures += record.KeepsFailing // so that all releases list it as stuck; see Unpark
 		m.NextAtMs = kind.MaxDue
 	}
@@ -195,8 +197,11 @@ func (l *Ledger) AdmitTask(grain kind.Address, m *storev1.MessageRecord) Decisio
 
 func (l *Ledger) admitStored(grain kind.Address, m *storev1.MessageRecord, again bool) Decision {
 	run := MessageRun(grain, m)
-	d := l.admit(run, again, lossesOf(m))
-	if d.Convicted {
+	d := l.admitReminder(grain, m)
+	if !d.Wait && d.Err == nil {
+		d = l.admit(run, again, lossesOf(m))
+	}
+	if d.Stopped {
 		run.log(l.shard.Log()).Error("the handler of a message crashes the node; parking the message until quern grain retry")
 		m.Failure = d.Err.Message
 		l.Forget(grain, m)
@@ -226,8 +231,10 @@ func ParkedWithoutEvidence(m *storev1.MessageRecord) bool {
 
 // Unpark lets a message run again if it is parked or delayed. The caller makes it due.
 func (l *Ledger) Unpark(grain kind.Address, m *storev1.MessageRecord) {
-	if e := l.entries[MessageRun(grain, m).ID]; e != nil {
-		e.release()
+	for _, run := range []Run{MessageRun(grain, m), remindersRun(grain, m)} {
+		if e := l.entries[run.ID]; e != nil {
+			e.release()
+		}
 	}
 	if !Parked(m) {
 		return
