@@ -35,11 +35,11 @@ type trial struct {
 	accept    bool   // accept a loss
 	inherited string // a loss from the time when the store had one server
 
-	own     ownBeat
-	known   int64 // the highest beat that was acknowledged, as far as this process knows
-	row     serverRow
-	newEra  bool // a loss was accepted since this process last used the server
-	doubted bool // a process that does not use the row has found a loss
+	own          ownBeat
+	known        int64 // the highest beat that was acknowledged, as far as this process knows
+	row          serverRow
+	newEra       bool // a loss was accepted since this process last used the server
+	lossReported bool // a process that does not use the row has found a loss
 }
 
 // run judges the server, records the verdict and publishes it.
@@ -106,7 +106,7 @@ func (t *trial) read(ctx context.Context) (err error) {
 	t.newEra = h.table != "" && t.row.era() > era
 	t.accept = t.accept || others.accept
 	h.dismissed = others.doubt && (h.dismissed || t.accept || t.newEra)
-	t.doubted = others.doubt && !h.dismissed
+	t.lossReported = others.doubt && !h.dismissed
 	return nil
 }
 
@@ -123,7 +123,7 @@ func (t *trial) judge(ctx context.Context) (lost string, err error) {
 	switch {
 	case t.row.beat < t.known:
 		return lostBeats, nil
-	case t.doubted:
+	case t.lossReported:
 		return lostDoubt, nil
 	default:
 		return succession(t.row.timeline, t.timeline, t.row.synchronous), nil

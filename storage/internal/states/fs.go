@@ -42,9 +42,9 @@ type pebbleFS struct {
 	// The callback awaitStart blocks until compactions may create tables.
 	awaitStart func() error
 
-	// doomed holds the files whose deletion is deferred until release is called.
+	// toDelete holds the files whose deletion is deferred until release is called.
 	mu       sync.Mutex
-	doomed   []string
+	toDelete []string
 	released bool
 }
 
@@ -58,7 +58,7 @@ func (f *pebbleFS) Remove(name string) error {
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		if !f.released {
-			f.doomed = append(f.doomed, name)
+			f.toDelete = append(f.toDelete, name)
 			return nil
 		}
 	}
@@ -69,10 +69,10 @@ func (f *pebbleFS) Remove(name string) error {
 func (f *pebbleFS) release() {
 	f.mu.Lock()
 	f.released = true
-	doomed := f.doomed
-	f.doomed = nil
+	toDelete := f.toDelete
+	f.toDelete = nil
 	f.mu.Unlock()
-	for _, name := range doomed {
+	for _, name := range toDelete {
 		_ = f.FS.Remove(name) // if the removal fails, the file is deleted when Pebble is next opened
 	}
 }
