@@ -34,8 +34,7 @@ func (p *Past) MissingMessages(ctx context.Context, store storage.Reader, key st
 	inbox := record.AppendMailPrefix(nil, p.of.kind.Name(), key)
 	each := func(from storage.Reader, prefix []byte, visit func(*storev1.MessageRecord)) error {
 		return from.Scan(ctx, p.of.Shard(key), prefix, record.PrefixEnd(prefix), func(_, value []byte) bool {
-			m := decodeMessage(inbox, value)
-			if m != nil && m.GetMethod() != kind.MethodExpire && !fanout.IsMethod(m.GetMethod()) {
+			if m := decodeMessage(inbox, value); m != nil {
 				visit(m)
 			}
 			return true
@@ -45,22 +44,31 @@ func (p *Past) MissingMessages(ctx context.Context, store storage.Reader, key st
 	if err := each(store, inbox, func(m *storev1.MessageRecord) { present[identity(m)] = true }); err != nil {
 		return err
 	}
-	return each(p.scratch, pastMailKey(inbox), func(m *storev1.MessageRecord) {
-		if present[identity(m)] {
-			return
+	var past []*storev1.MessageRecord
+	err := each(p.scratch, pastMailKey(inbox), func(m *storev1.MessageRecord) {
+		m.Request = nil // it may be large, and is not reported
+		past = append(past, m)
+	})
+	if err != nil {
+		return err
+	}
+	for _, m := range p.applyHeld(key, past) {
+		if present[identity(m)] || m.GetMethod() == kind.MethodExpire || fanout.IsMethod(m.GetMethod()) {
+			continue
 		}
 		missing := &quernv1.MissingMessage{Key: key, Method: record.Handler(m), Name: m.GetName(), Type: typeOf(m), DueAtMs: m.GetDueAtMs()}
 		if m.GetRepeat() != nil {
 			missing.Type = "periodic reminder"
 		}
 		yield(missing)
-	})
+	}
+	return nil
 }
 
 // identity tells the messages of an inbox apart. All ticks of a periodic reminder have the same identity.
 func identity(m *storev1.MessageRecord) string {
 	if m.GetRepeat() != nil {
-		return m.GetMethod() + " " + m.GetName()
+		return record.Handler(m) + " " + m.GetName()
 	}
 	return record.MessageID(m)
 }

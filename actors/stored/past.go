@@ -25,7 +25,7 @@ type Scratch interface {
 
 // Past rebuilds some grains as they were at a time. The caller passes each grain to Copy, then the batches
 // between the backup and that time to Replay, and then calls Settle. Afterwards, the remaining methods may be
-// called concurrently.
+// called concurrently, except for FindHeldMessages, which must precede the lists of messages.
 type Past struct {
 	of      *Kind
 	backup  storage.Reader
@@ -35,6 +35,10 @@ type Past struct {
 	decisions map[uint32][]byte
 	// sent has the highest number that each shard has given a message between the backup and the time.
 	sent map[uint32]uint64
+	// held has the messages in the committed hold of each grain, and heldIDs the IDs that the messages of
+	// all committed holds were given after the time; see FindHeldMessages.
+	held    map[string][]heldMessage
+	heldIDs map[string]bool
 }
 
 // NewPast returns a Past that begins with a backup, and keeps its grains in an empty store.
@@ -42,6 +46,7 @@ func (k *Kind) NewPast(backup storage.Reader, scratch Scratch) *Past {
 	return &Past{
 		of: k, backup: backup, scratch: scratch,
 		keys: make(map[string]struct{}), decisions: make(map[uint32][]byte), sent: make(map[uint32]uint64),
+		held: make(map[string][]heldMessage), heldIDs: make(map[string]bool),
 	}
 }
 
@@ -138,17 +143,11 @@ func (p *Past) settle(ctx context.Context, key string) error {
 }
 
 // committed reports whether a decision names the hold of a grain.
-func (p *Past) committed(ctx context.Context, key string, hold *storev1.Hold) (_ bool, err error) {
+func (p *Past) committed(ctx context.Context, key string, hold *storev1.Hold) (bool, error) {
 	name, home := p.of.kind.Name(), p.of.Shard(hold.GetAttempt().GetHome())
-	encoded, logged := p.decisions[home]
-	if !logged {
-		if encoded, err = readRecord(ctx, p.backup, home, []byte{record.TableDecisions}); err != nil {
-			return false, err
-		}
-	}
-	decisions, err := record.DecodeDecisions(encoded)
+	decisions, err := readDecisions(ctx, p.backup, p.decisions, home)
 	if err != nil {
-		return false, undecodable(name, key, err)
+		return false, err
 	}
 	attempt, held := hold.GetAttempt().GetNumber(), record.HoldName(name, key, hold)
 	return slices.ContainsFunc(decisions, func(d *storev1.Decision) bool { return record.Commits(d, attempt, held) }), nil

@@ -91,6 +91,9 @@ func (p *Past) isLater(m *storev1.MessageRecord, began, to int64) bool {
 	if m.GetMethod() == kind.MethodExpire { // it suits any past of its feed
 		return false
 	}
+	if p.heldIDs[record.MessageID(m)] {
+		return false
+	}
 	// A turn that ran just before the time may have been committed after it.
 	uncommitted := m.GetSentAtMs() > began && m.GetOriginNumber() > p.sent[origin(m)]
 	return m.GetSentAtMs() > to || uncommitted

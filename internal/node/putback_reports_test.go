@@ -255,3 +255,73 @@ func TestPutBackReportsMissingWork(t *testing.T) {
 		}
 	})
 }
+
+// TestPutBackSeesMessagesInHolds goes back to each commit of a transaction whose grain is held. From the decision on,
+// the messages of the hold are part of the past, although they are stored later.
+func TestPutBackSeesMessagesInHolds(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		const syncTime = 5 * time.Millisecond
+		ctx := a.Context()
+		disk := faultfs.Wrap(a.disk, func(op, path string) error {
+			if op == "sync" && strings.HasPrefix(path, "/data/journal") {
+				time.Sleep(syncTime)
+			}
+			return nil
+		})
+		renew := grains.Write[int, int]("Till", "Renew")
+		kind := tills(grains.OnWrite(renew, func(s *till, t *grains.Turn, year int) (int, error) {
+			s.Cents = year
+			t.Cancel(fmt.Sprint("year ", year-1))
+			ringUp.Send(t, "lord", 7, grains.Named(fmt.Sprint("year ", year)), grains.After(time.Hour))
+			ringUp.Send(t, "lord", 7)
+			return 0, nil
+		}))
+		cfg := node.Config{DataDir: "/data", Shards: 1, MinFreeBytes: -1, Kinds: []*grains.Kind{kind}}
+		continuously(&cfg)
+		n, err := node.OpenIn(ctx, cfg, node.Environment{FS: disk, Now: time.Now}) // with one shard, this clock forces holds
+		a.must(err)
+		defer func() { a.must(n.Close(ctx)) }()
+		a.pass(time.Second)
+		a.ring(n, "lord", 100)
+		_, err = n.Block(ctx, &quernv1.MaintenanceServiceBlockRequest{Kind: "Till", Key: "lord"})
+		a.must(err)
+		_, err = renew.Call(ctx, n, "tenant", 1)
+		a.must(err)
+		a.pass(100 * time.Millisecond)
+		began := time.Now().Add(-time.Millisecond)
+		txn := handles.NewTxn(n, "tenant")
+		renew.In(txn, "tenant", 2)
+		a.must(txn.Commit(ctx))
+		a.pass(time.Second)
+
+		check := func(to time.Time, later uint64, missing ...string) {
+			a.Helper()
+			for key, want := range map[string][]string{"tenant": missing, "lord": nil} {
+				in := tillsBack(to, key)
+				in.DryRun = true
+				out := a.wantPutBack(n, in, key)
+				var got []string
+				for _, m := range out.GetMissingMessages() {
+					got = append(got, m.GetName())
+				}
+				if out.GetPending() != later || !slices.Equal(got, want) {
+					a.Errorf("%s at %v: %d later messages and %q missing; want %d and %q", key, to.Sub(began), out.GetPending(), got, later, want)
+				}
+			}
+		}
+		decided := began
+		for ; ; decided = decided.Add(syncTime) {
+			in := tillsBack(decided, "tenant")
+			in.DryRun = true
+			if a.wantPutBack(n, in, "tenant").GetUnchanged() == 1 {
+				break
+			}
+		}
+		check(decided.Add(-syncTime), 2, "year 1")
+		check(decided, 0)
+		check(decided.Add(syncTime), 0)
+		_, err = renew.Call(ctx, n, "tenant", 3) // its message equals that of the hold
+		a.must(err)
+		check(decided, 2, "year 2")
+	})
+}

@@ -172,6 +172,12 @@ func (r *run) putAllBack(ctx context.Context, keys []string) (*quernv1.HistorySe
 	for i, key := range keys {
 		tasks[i].result = &quernv1.PutBackResult{Key: key, Outcome: putBack}
 	}
+	if err := r.awaitHeldMessages(ctx); err != nil {
+		return nil, err
+	}
+	if err := r.findHeldMessages(ctx); err != nil {
+		return nil, err
+	}
 	if err := r.check(ctx, tasks); err != nil {
 		return nil, err
 	}
@@ -257,6 +263,51 @@ func (r *run) checkKeys(tasks []task) error {
 	}
 	return failure.New(failure.ConditionFailed, "these keys of the kind %s have no state now, and had none at %s: %s; nothing was changed",
 		r.in.GetKind(), moment.Format(time.UnixMilli(r.in.GetToMs())), list)
+}
+
+// awaitHeldMessages waits until the committed transactions have stored their messages from and to the grains.
+func (r *run) awaitHeldMessages(ctx context.Context) error {
+	current, err := r.catchUp(ctx)
+	if err != nil {
+		return errStore(err)
+	}
+	waiting, cancel := context.WithTimeout(ctx, grainTimeout)
+	defer cancel()
+	err = r.past.AwaitHeldMessages(current, r.cfg.Store, func(kind, key string) (context.Context, error) {
+		r.cfg.AwaitHold(waiting, kind, key)
+		return r.catchUp(ctx)
+	})
+	if _, described := errors.AsType[*failure.Error](err); err != nil && !described {
+		err = errStore(err)
+	}
+	return cmp.Or(ctx.Err(), err)
+}
+
+// errStopReading ends a read of the log early.
+var errStopReading = errors.New("history: stop reading the log")
+
+// findHeldMessages follows the holds of the past through the log, until they have ended.
+func (r *run) findHeldMessages(ctx context.Context) error {
+	log := r.changes.log
+	return r.past.FindHeldMessages(ctx, func(yield func(storage.Batch, bool) (bool, error)) error {
+		end, err := log.End(ctx)
+		if err != nil {
+			return err
+		}
+		all := func(segments.Segment) bool { return true }
+		_, err = log.Skim(ctx, log.Start, end, all, func(c segments.Commit) error {
+			for b := range c.Batches {
+				if more, err := yield(b, c.Position > r.changes.past); !more {
+					return cmp.Or(err, errStopReading)
+				}
+			}
+			return nil
+		})
+		if errors.Is(err, errStopReading) {
+			return nil
+		}
+		return err
+	})
 }
 
 // listMessages adds the pending messages that were sent after the time to a response.
