@@ -69,13 +69,13 @@ type common struct {
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
 	needs     needs           // of the work; 0 for an operation
-	admitted  bool            // the call was admitted before it had to wait
+	accepted  bool            // the call was admitted before it had to wait
 	wrote     bool            // the call's turn changed something, or must not be repeated for another reason
-	hosts     bool            // the submitting goroutine may run any handler
+	runsAny   bool            // the submitting goroutine may run any handler
 	finished  bool            // the call's slow handler has finished; see rare.slow
 	numbered  bool            // the call's result was stored in its session, or replayed from the session
 	readOnly  bool            // the call must not change any state
-	reruns    uint8           // how often the call ran on a state that was then rolled back
+	rollbacks uint8           // how often the call ran on a state that was then rolled back
 	granted   bool            // the call has waited for a processor, and has got one
 	place     overload.Number // in the queues for processors
 	kindIndex int
@@ -112,7 +112,7 @@ type rare struct {
 
 	// The call's turns set these fields.
 	wroteOthers bool          // an earlier run of the slow handler may have written to other grains
-	client      *grain        // the session's grain; set when the call is admitted
+	client      *grain        // the session's grain; set when the call is accepted
 	slow        *slowCall     // set if the handler is slow
 	identity    kind.Identity // identifies a message, or a slow call without a session or idempotency key
 	arrival     arrival       // when the call first found its grain busy or held
@@ -137,12 +137,12 @@ func (p *callPool) get() *call {
 }
 
 // event returns a call that runs an event in the activation a, or in any activation if a is nil. For the
-// argument hosts, see activation.postAndHost.
-func (p *callPool) event(event func(), a *activation, hosts bool) *call {
+// argument runsAny, see activation.postAndHost.
+func (p *callPool) event(event func(), a *activation, runsAny bool) *call {
 	c := p.get()
 	c.event = event
 	c.activation = a
-	c.hosts = hosts
+	c.runsAny = runsAny
 	return c
 }
 

@@ -119,12 +119,12 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 	return err == nil
 }
 
-// admitCommand decides whether a command may run in its batch. It admits only requests and grains
+// acceptCommand decides whether a command may run in its batch. It accepts only requests and grains
 // that are known to need no further rule of shard.turn; see commands_resolve.go and readyFlags.
 //
-// If the command may run, admitCommand describes it to s.turnArg. It returns the grain, and the
+// If the command may run, acceptCommand describes it to s.turnArg. It returns the grain, and the
 // session or the idempotency key, if any, that keeps the result. Otherwise g is nil.
-func (r *commandRunner) admitCommand(s *shard, cmd *op.Command, c *boundCall) (g, client *grain, id string) {
+func (r *commandRunner) acceptCommand(s *shard, cmd *op.Command, c *boundCall) (g, client *grain, id string) {
 	b := r.slice.batch
 	if c.method == nil || b.replyBytes.Load() > batchReplies {
 		return nil, nil, ""

@@ -8,7 +8,7 @@ import (
 )
 
 // This file runs the commands of one slice in a turn of their shard. It runs each command from
-// the bytes of its request to the bytes of its reply, without a call. The commands that admitCommand
+// the bytes of its request to the bytes of its reply, without a call. The commands that acceptCommand
 // rejects are left to the caller, which submits them as single operations.
 
 // commandRunner is the working memory of a goroutine that runs commands. A runner whose handler
@@ -108,7 +108,7 @@ func (r *commandRunner) turn(s *shard, p *commandSlice) grainFlags {
 // command must run as a single operation.
 func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 	cmd, c := &b.list[place], &b.calls[r.next]
-	g, client, id := r.admitCommand(s, cmd, c)
+	g, client, id := r.acceptCommand(s, cmd, c)
 	if g == nil {
 		return false
 	}

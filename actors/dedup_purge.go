@@ -17,8 +17,8 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A purge erases the contents of a grain's results, which may be too many for one commit. The purging turn
-// therefore stores a mark. Once that is durable, a scan rewrites the results. The mark is a timer that is
+// A purge erases the contents of a grain's stored results, which may be too many for one commit. The purging turn
+// therefore stores a purge mark. Once that is durable, a scan rewrites the results. The mark is a timer that is
 // always due, so any later activation continues the scan. The commit that ends the scan deletes the mark.
 //
 // Calls with idempotency keys wait while the mark exists. So no retry sees an old result, and the scan

@@ -19,8 +19,8 @@
 // Four drivers run turns: shard.turn for a single call, commandRunner.command for a command of a
 // batch, mail.take for a message, and transactions.go for the steps of a call. They use these stages:
 //
-//	admit   The driver waits until the grain is ready, and asks admission.decide whether the handler may
-//	        run. shard.dispatch and shard.turn know all rules for operations. admitCommand knows only the
+//	accept  The driver waits until the grain is ready, and asks admission.decide whether the handler may
+//	        run. shard.dispatch and shard.turn know all rules for operations. acceptCommand knows only the
 //	        common case, and rejects any grain flag or request field that is not on its lists.
 //	run     shard.runHandler runs the handler, recovers from its panic, and undoes it if it fails. Handlers
 //	        run elsewhere only on private copies of states: for lists and exports (internal/query), and for

@@ -34,7 +34,7 @@ type gate struct {
 	// forced makes the next commit happen even if that commit has no records, so that the store
 	// records that the states belong to this epoch.
 	forced bool
-	// urgent is set if the shard has done more than plain turns since the last commit started. A
+	// urgent is set if the shard has done more than change states since the last commit started. A
 	// feature may then be waiting for the next commit, which must not be postponed.
 	urgent bool
 	// intervals counts how often the committer has come for the next commit; see postpone.
@@ -258,30 +258,30 @@ func (gt *gate) answerAll(q *waitQueue) {
 	}
 }
 
-// maxReruns limits how often a read is run again after a rollback. Without a limit, reading an
+// maxRollbacks limits how often a read is run again after a rollback. Without a limit, reading an
 // expired counter on a full disk would never finish, because each run expires the counter and the
 // commit fails again.
-const maxReruns = 8
+const maxRollbacks = 8
 
 // undoAll fails the writes in q with err, and runs the reads in q again on the durable states. If the commit
 // has failed only because of its joint, the writes run again too.
 func (gt *gate) undoAll(q *waitQueue, err error) {
 	s := gt.shard
 	var again callList
-	innocent := errors.Is(err, storage.ErrJoint)
+	onlyJointFailed := errors.Is(err, storage.ErrJoint)
 	calls := q.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
-		if innocent && c.repeatable() {
+		if onlyJointFailed && c.repeatable() {
 			c.wrote = false
 			c.numbered = false
 			c.client = nil
 		}
-		if c.wrote || c.reruns == maxReruns || c.abandoned() {
+		if c.wrote || c.rollbacks == maxRollbacks || c.abandoned() {
 			c.complete(err)
 			continue
 		}
 		c.rewind(s.rt)
-		c.reruns++
+		c.rollbacks++
 		c.err, c.grain = nil, nil
 		again.push(c)
 	}

@@ -147,10 +147,10 @@ func (*holds) cancels(g *grain) bool {
 	})
 }
 
-// admit reports whether a call may have its turn although its grain is held. If not, admit has queued or
+// accept reports whether a call may have its turn although its grain is held. If not, accept has queued or
 // failed the call.
-func (hs *holds) admit(g *grain, c *call) bool {
-	if !c.usesState() || hs.admitRead(g, c) {
+func (hs *holds) accept(g *grain, c *call) bool {
+	if !c.usesState() || hs.acceptRead(g, c) {
 		return true
 	}
 	hs.await(g, c)
@@ -345,9 +345,9 @@ func (*holds) servesRead(g *grain, c *call) bool {
 	return g.extra.hold.decided && c.readOnly && !g.is(purgePending)
 }
 
-// admitRead reports whether a call is a read that need not wait for the hold of its grain. If so, the
+// acceptRead reports whether a call is a read that need not wait for the hold of its grain. If so, the
 // grain has the state that follows the hold.
-func (hs *holds) admitRead(g *grain, c *call) bool {
+func (hs *holds) acceptRead(g *grain, c *call) bool {
 	if !hs.servesRead(g, c) {
 		return false
 	}

@@ -16,6 +16,9 @@ import (
 // whole stack at once. After running a number of calls for other callers, the runner hands the
 // shard over to a worker goroutine.
 //
+// In this file, a batch is the series of calls that a runner handles before shard.endBatch, not a client's batch.
+// System messages are Proto.Actor's, which start, suspend, restart and stop the shard.
+//
 // mailbox implements Proto.Actor's Mailbox. When there are calls to run, the mailbox sends itself
 // to the actor as a message. The actor then takes the calls with pop.
 type mailbox struct {
@@ -57,7 +60,7 @@ type mailbox struct {
 	borrower      func() bool
 	noBorrowUntil atomic.Int64
 
-	busy call
+	busy call // a sentinel, of which only the address is used; see head and drive
 }
 
 // inlineCalls is the number of calls that a caller runs, including its own, before it hands the
@@ -79,12 +82,12 @@ func (m *mailbox) submit(c *call) bool {
 				c.next = nil
 				m.todo = c
 				switch {
-				case c.event != nil && !c.hosts:
+				case c.event != nil && !c.runsAny:
 					// A goroutine that posts an event runs only that event, and no user code.
 					m.drive(1, nil)
-				case c.finished, c.hosts:
+				case c.finished, c.runsAny: // the goroutine may run the handlers of other callers
 					m.drive(inlineCalls, &m.busy)
-				case c.done != nil, len(c.slices) > 0:
+				case c.done != nil, len(c.slices) > 0: // the caller does not wait for the reply, so no user code may block it
 					m.drive(inlineCalls, nil)
 				default:
 					m.drive(inlineCalls, c)
@@ -389,12 +392,12 @@ func (m *mailbox) borrow(until time.Time, quit <-chan struct{}) bool {
 	if retryAt := m.noBorrowUntil.Load(); retryAt != 0 && int64(time.Since(clockOrigin)) < retryAt {
 		return false
 	}
-	var settled atomic.Bool // the shard has been lent, or the wait has ended
+	var ended atomic.Bool // the shard has been lent, or the wait has ended
 	lent := make(chan struct{})
 	m.post(func() {
 		m.lend(func() bool {
 			defer close(lent)
-			return settled.CompareAndSwap(false, true)
+			return ended.CompareAndSwap(false, true)
 		})
 	})
 	timer := time.NewTimer(time.Until(until))
@@ -404,7 +407,7 @@ func (m *mailbox) borrow(until time.Time, quit <-chan struct{}) bool {
 	case <-timer.C:
 	case <-quit:
 	}
-	if !settled.CompareAndSwap(false, true) {
+	if !ended.CompareAndSwap(false, true) {
 		return true
 	}
 	m.noBorrowUntil.Store(int64(time.Since(clockOrigin) + borrowBackoff))

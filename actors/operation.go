@@ -130,7 +130,7 @@ func (s *shard) queueOperation(kindIndex int, op *Operation, done op.Completer) 
 	c := s.rt.pools.calls.get()
 	c.plain = !op.Info.IsResent()
 	c.info = op.Info
-	c.admitted = true
+	c.accepted = true
 	c.userCode = true
 	c.kindIndex = kindIndex
 	c.key = op.Key

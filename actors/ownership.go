@@ -111,9 +111,9 @@ func (o *ownership) isOwned() bool                  { return o.owned.Load() }
 func (o *ownership) isReady() bool                  { return o.ready.Load() }
 func (o *ownership) grantedTerm() *epochs.LeaseTerm { return o.granted.Load() }
 
-// admit reports whether the phase allows a call to have its turn now. If not, admit has either
+// accept reports whether the phase allows a call to have its turn now. If not, accept has either
 // completed or deferred the call.
-func (o *ownership) admit(c *call) bool {
+func (o *ownership) accept(c *call) bool {
 	switch o.phase {
 	case serving:
 		if !o.leaseExpired() {

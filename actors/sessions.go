@@ -242,10 +242,10 @@ func (ss *sessions) finishCount(rollbacks uint64, ids []string, err error) {
 	ss.ended = nil
 }
 
-// admit checks a numbered operation against its session before the operation's turn. It reports
-// whether the handler must run. If not, admit has answered the call, or has queued the call until the
+// accept checks a numbered operation against its session before the operation's turn. It reports
+// whether the handler must run. If not, accept has answered the call, or has queued the call until the
 // session is loaded.
-func (ss *sessions) admit(c *call) bool {
+func (ss *sessions) accept(c *call) bool {
 	s := ss.shard
 	g := ss.sessionOf(c)
 	if g.is(loading) {
@@ -416,9 +416,9 @@ func (ss *sessions) findForCommand(cmd *op.Command) *grain {
 func (ss *sessions) giveUpNumber(c *call, err *failure.Error) {
 	final := c.session.ID != "" && c.ticket != nil && c.ticket.final.Load()
 	if final && (c.client == nil || c.client.is(dropped)) {
-		// The session is not resident. sessions.admit will load the session and call giveUpNumber
+		// The session is not resident. sessions.accept will load the session and call giveUpNumber
 		// again.
-		c.client, c.admitted = nil, true
+		c.client, c.accepted = nil, true
 		ss.shard.box.ready.push(c)
 		return
 	}

@@ -181,7 +181,7 @@ func (s *shard) handle(c *call) {
 		return
 	}
 	// A call that has waited always asks, because its caller may have gone, or it may have been granted a processor.
-	if c.userCode && (c.admitted || s.checksActive()) && !s.admission.admitArrival(c) {
+	if c.userCode && (c.accepted || s.checksActive()) && !s.admission.admitArrival(c) {
 		s.current = nil
 		return
 	}
@@ -198,17 +198,17 @@ func (s *shard) handle(c *call) {
 	case c.grain != nil:
 		s.gate.stall(c) // c.grain is still set, which keeps the grain resident
 	case c.parked() && !s.gate.stalls():
-		s.admit(c) // admit the call even if its caller has given up; see resumeWaiter
+		s.accept(c) // accept the call even if its caller has given up; see resumeWaiter
 	case !c.internal() && c.givenUp() && c.session.ID == "":
 		c.complete(errGivenUp)
 	case s.deadlinePassed(c):
 		c.complete(failure.New(failure.DeadlineExceeded, "deadline exceeded before the operation's turn"))
-	case s.waiting.len() >= s.rt.cfg.WaitLimit && !c.admitted:
+	case s.waiting.len() >= s.rt.cfg.WaitLimit && !c.accepted:
 		c.complete(s.ownership.overloaded())
 	case s.gate.stalls():
 		s.gate.stall(c)
 	default:
-		s.admit(c)
+		s.accept(c)
 	}
 	s.current = nil
 }
@@ -231,20 +231,20 @@ func (s *shard) fastPath(c *call) *grain {
 	return g
 }
 
-// admit runs the call's turn, either now or after its grain has been loaded.
-func (s *shard) admit(c *call) {
-	if !s.ownership.admit(c) {
+// accept runs the call's turn, either now or after its grain has been loaded.
+func (s *shard) accept(c *call) {
+	if !s.ownership.accept(c) {
 		return
 	}
 	if c.work != nil && c.needs&needsGrain == 0 {
 		c.work.turn(s, nil, c)
 		return
 	}
-	if c.session.ID != "" && !s.sessions.admit(c) {
+	if c.session.ID != "" && !s.sessions.accept(c) {
 		return
 	}
 	if c.steps != nil {
-		s.transactions.admit(c)
+		s.transactions.accept(c)
 		return
 	}
 	if !c.internal() && s.residents.memoryFull(c.kindIndex, c.key) {
@@ -263,7 +263,7 @@ func (s *shard) dispatch(g *grain, c *call) {
 		g.extras().loadWaiters.add(&s.waiting, c)
 		return
 	}
-	if g.is(held) && !s.holds.admit(g, c) {
+	if g.is(held) && !s.holds.accept(g, c) {
 		return
 	}
 	if g.is(busy) && c.work == nil && !c.readOnly && !c.finished && !s.mail.dropsAtOnce(g, c) {

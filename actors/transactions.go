@@ -34,7 +34,7 @@ import (
 //   - transactions_joint.go and transactions_borrow.go include other shards of this node in that turn.
 //   - transactions_attempt.go and holds.go reach all other grains, by two-phase commit.
 
-// grainOf returns the grain that transactions.admit last found for a step, or nil if no grain was
+// grainOf returns the grain that transactions.accept last found for a step, or nil if no grain was
 // found.
 func grainOf(st *Step) *grain {
 	g, _ := st.Grain.(*grain)
@@ -131,8 +131,8 @@ func blame(steps []Step, i int, err error) error {
 	return &named
 }
 
-// admit runs a transaction's turn, once all its grains are resident.
-func (tx *transactions) admit(c *call) {
+// accept runs a transaction's turn, once all its grains are resident.
+func (tx *transactions) accept(c *call) {
 	s := tx.shard
 	if !s.suspects.decodeSteps(c) || tx.awaitsImport(c) {
 		return

@@ -43,7 +43,7 @@ const (
 	//
 	// A conflict usually counts 1. It counts majorConflict if the grain runs a slow handler, or if a hold of another
 	// home makes the attempt give up its own holds. A slow handler that has begun while the transaction was suspended
-	// exceeds the limit at once. See transactions.blocked.
+	// exceeds the limit at once. See transactions.conflicts.
 	maxConflictScore = 8
 	majorConflict    = 5
 )
@@ -178,8 +178,8 @@ func (t *transaction) describe() *storev1.Attempt {
 	return &storev1.Attempt{Home: t.call.key, Number: t.attempt, BeganMs: txn.EffectiveStart(t.began, t.holdsAny())}
 }
 
-// blocked reports whether a grain of the home is held or busy. If so, the call waits or starts again.
-func (tx *transactions) blocked(c *call) bool {
+// conflicts reports whether a grain of the home is held or busy. If so, the call waits or starts again.
+func (tx *transactions) conflicts(c *call) bool {
 	s, t := tx.shard, c.txn
 	at := slices.IndexFunc(t.participants, func(p participant) bool { return !p.elsewhere() && grainOf(&c.steps[p.steps[0]]).is(held|busy) })
 	if at < 0 {
@@ -189,18 +189,18 @@ func (tx *transactions) blocked(c *call) bool {
 	g := grainOf(&c.steps[p.steps[0]])
 	// A conflict with another transaction of this home scores low. Otherwise a few holds on a hot grain would make all
 	// its transactions use holds.
-	foreign := g.is(held) && keyspace.Shard(s.holds.attemptOf(g).GetHome(), uint32(len(s.rt.shards))) != s.id
+	otherHome := g.is(held) && keyspace.Shard(s.holds.attemptOf(g).GetHome(), uint32(len(s.rt.shards))) != s.id
 	switch slow := s.waits.runsSlowHandler(g); {
-	case t.nextInOrder() != nil && (t.holdsAny() || !foreign): // the grain may be free when that participant replies
+	case t.nextInOrder() != nil && (t.holdsAny() || !otherHome): // the grain may be free when that participant replies
 		return false
 	case t.holdsAny() && g.is(held) && t.mayAwait(p):
 		if !s.holds.contend(g, c, t.describe(), min(t.deadline, int64(time.Since(clockOrigin)+txn.MinLockTimeout)), false) {
 			tx.backOff(c, p)
 		}
 		return true
-	case slow && (t.holdsAny() || t.borrowWaits > 0), foreign && slices.ContainsFunc(t.participants, func(p participant) bool { return p.contended }):
+	case slow && (t.holdsAny() || t.borrowWaits > 0), otherHome && slices.ContainsFunc(t.participants, func(p participant) bool { return p.contended }):
 		t.conflictScore = maxConflictScore + 1
-	case slow, foreign && t.holdsAny():
+	case slow, otherHome && t.holdsAny():
 		t.conflictScore += majorConflict
 	default:
 		t.conflictScore++
@@ -262,7 +262,7 @@ func (tx *transactions) beginAttempt(t *transaction) {
 func (t *transaction) suspend() (attempt uint64) {
 	c := t.call
 	t.suspended = true
-	c.admitted = true
+	c.accepted = true
 	c.waitUntil = 0
 	c.client = nil
 	return t.attempt
@@ -283,6 +283,7 @@ func (tx *transactions) prepare(c *call, participants []*participant) {
 	}
 	tx.beginAttempt(t)
 	whole, _ := c.command.(*quernv1.TransactionServiceCommitRequest)
+	// A request that is alone may wait in the grain's lock queue, because that cannot cause a deadlock.
 	alone := len(participants) == 1 && !t.holdsAny()
 	ops := make([]*handles.Operation, len(participants))
 	for i, p := range participants {

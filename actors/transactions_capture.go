@@ -88,7 +88,7 @@ func (k *capture) missed() bool {
 // capture runs the steps on a grain that is neither held nor busy, and leaves the grain unchanged.
 func (tx *transactions) capture(g *grain, c *call, k *capture) {
 	s := tx.shard
-	tx.admitSteps(g, c, k, &s.effects)
+	tx.checkSteps(g, c, k, &s.effects)
 	for i := 0; i < len(k.steps); i++ { // a failure shortens the slice
 		st := k.steps[i]
 		if st.Reply == nil {
@@ -107,9 +107,9 @@ func (tx *transactions) capture(g *grain, c *call, k *capture) {
 	tx.endCapture(g, k, &s.effects)
 }
 
-// admitSteps makes the checks that run no handler: expiry, the attempts of tasks, and fencing tokens. It
+// checkSteps makes the checks that run no handler: expiry, the attempts of tasks, and fencing tokens. It
 // adds the tokens to e.
-func (tx *transactions) admitSteps(g *grain, c *call, k *capture, e *effects) {
+func (tx *transactions) checkSteps(g *grain, c *call, k *capture, e *effects) {
 	s := tx.shard
 	err := s.expire(g, c)
 	if err == nil {

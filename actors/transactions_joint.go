@@ -57,7 +57,7 @@ func (tx *transactions) retryWithHolds(c *call) {
 // the deciding turn can follow. If not, it has arranged for another turn. It must run within transaction.withBorrowed.
 func (tx *transactions) borrow(c *call) bool {
 	s, t := tx.shard, c.txn
-	if c.reruns > 0 || t.borrowWaits > maxBorrowWaits+len(t.participants) { // holds find out which shard has failed, and cannot starve
+	if c.rollbacks > 0 || t.borrowWaits > maxBorrowWaits+len(t.participants) { // holds find out which shard has failed, and cannot starve
 		tx.retryWithHolds(c)
 		return false
 	}

@@ -25,7 +25,7 @@ func (tx *transactions) newOffShard(g *grain, c *call, k *capture) *offShard {
 	s := tx.shard
 	o := &offShard{capture: k, lists: g.is(listed)}
 	o.effects.turn = &o.turn
-	tx.admitSteps(g, c, k, &o.effects)
+	tx.checkSteps(g, c, k, &o.effects)
 	if len(k.steps) > 0 && k.copyState(g, 0) {
 		of := g.kind.kind
 		k.copy.kind = &kindGrains{kind: of, undo: of.New(), undoes: g.kind.undoes, sized: g.kind.sized}

@@ -40,7 +40,7 @@ func (tx *transactions) turn(own *grain, c *call) {
 		t.refusal = nil
 	}
 	if t.refusal == nil {
-		if tx.blocked(c) {
+		if tx.conflicts(c) {
 			return
 		}
 		if participants := t.nextToPrepare(); len(participants) > 0 {

@@ -78,7 +78,7 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 	}
 	c.wrote = changed || identified || s.effects.writes()
 	behind := s.effects.apply(s, g, changed, before)
-	if behind != nil && c.plain && !c.admitted && s.rt.mail.dispatcher.delayReply(behind, c) {
+	if behind != nil && c.plain && !c.accepted && s.rt.mail.dispatcher.delayReply(behind, c) {
 		return // a sender that has waited for nothing else waits for its receivers
 	}
 	s.gate.answer(g, flags, c, err)
@@ -175,7 +175,7 @@ func (s *shard) undoTurn(g *grain, c *call) {
 // runHandler runs the handler, and undoes its effects if it fails. Otherwise the caller must apply, undo
 // or encode them. A nil command tells the state that its due time has passed. The turn with the nil command
 // precedes the call's own turn. In a batch, c stands for the whole slice, its runner has the command and
-// the reply, and admitCommand has described the caller.
+// the reply, and acceptCommand has described the caller.
 func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (changed bool, err error) {
 	if g.is(held) && !c.finished && !s.holds.servesRead(g, c) { // a finished call is a read from before the hold
 		return s.holds.answerForHeld(g, c)

@@ -60,14 +60,14 @@ func (q *waitQueue) all(yield func(*call) bool) {
 // add queues a call that waits for a turn. The caller has checked the limit, so the call is admitted from
 // now on. All calls of a queue must have the same count.
 func (q *waitQueue) add(count *waitCount, c *call) {
-	c.admitted = true
+	c.accepted = true
 	q.push(count, c)
 }
 
 // addReply queues a call that has had its turn, and keeps its result in c.err. Such a call may have changed
 // a state, so it must never fail as if nothing had been done, unless that change is rolled back.
 func (q *waitQueue) addReply(count *waitCount, c *call, result error) {
-	c.admitted = true
+	c.accepted = true
 	c.err = result
 	q.push(count, c)
 }

@@ -144,7 +144,7 @@ func TestWaitQueuePins(t *testing.T) {
 			t.Fatal("the grain is not awaited, although a resumed call has not run")
 		}
 		c := r.ready.pop()
-		if !c.admitted {
+		if !c.accepted {
 			t.Error("a call that has waited is not admitted")
 		}
 		c.release()

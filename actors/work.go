@@ -76,7 +76,7 @@ func (s *shard) newWork(kindIndex int, key string, w work, done op.Completer) *c
 // queue. No limit applies, so the feature must bound its own work. The arguments are those of newWork.
 func (s *shard) queue(kindIndex int, key string, w work, done op.Completer) *call {
 	c := s.newWork(kindIndex, key, w, done)
-	c.admitted = true
+	c.accepted = true
 	s.box.ready.push(c)
 	return c
 }
@@ -85,7 +85,7 @@ func (s *shard) queue(kindIndex int, key string, w work, done op.Completer) *cal
 // The work concerns the same grain as that call.
 func (s *shard) queueBefore(next *call, key string, w work) *call {
 	c := s.newWork(next.kindIndex, key, w, nil)
-	c.admitted = true
+	c.accepted = true
 	var both callList
 	both.push(c)
 	both.push(next)
@@ -97,7 +97,7 @@ func (s *shard) queueBefore(next *call, key string, w work) *call {
 // other handlers.
 func (s *shard) splitOff(c *call, w work) *call {
 	own := s.newWork(c.kindIndex, c.key, w, nil)
-	own.admitted = true
+	own.accepted = true
 	own.epoch = c.epoch
 	own.command = c.command
 	own.reply = c.reply
@@ -116,7 +116,7 @@ func (s *shard) submitWork(kindIndex int, key string, w work, done op.Completer)
 // goroutine runs the work's handlers, which may never return.
 func (s *shard) hostWork(w work, done op.Completer) {
 	c := s.newWork(0, "", w, done)
-	c.hosts = true
+	c.runsAny = true
 	s.submit(c, done)
 }
 

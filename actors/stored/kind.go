@@ -3,6 +3,8 @@
 //
 // The records of a grain are its state, the heads of its collections, and their entries. Its pending messages
 // are only listed, and its stored results and guards are no business of this package.
+//
+// The tests are in internal/node (history_test.go, putback*_test.go) and actors/stored_test.go.
 package stored
 
 import (

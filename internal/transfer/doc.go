@@ -4,4 +4,6 @@
 // An import has two phases, each of which reads the whole file. [Importer.Compare] writes nothing,
 // and must find every error that would stop [Importer.Write] halfway. If an import is interrupted,
 // running both phases again completes it.
+//
+// The tests that need a node are in internal/command (import_test.go, transfer*_test.go).
 package transfer

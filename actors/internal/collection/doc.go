@@ -47,4 +47,8 @@
 // A [Shard] may be used only from its shard's turn. The mutex of a Grain guards its heads, its
 // pages and the overlays of its forks. That mutex is never held during I/O or while the user's
 // code runs, and is acquired before the mutex of the Cache.
+//
+// # Tests
+//
+// The tests that need a runtime are in grains/collection*_test.go.
 package collection

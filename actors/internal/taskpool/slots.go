@@ -14,6 +14,8 @@
 // A retry, which is an attempt after a failed one, also needs a credit. A task earns retryRate credits per
 // second, and gets a credit back unless the retry fails. A service that is down therefore sees retryRate
 // retries per second, and a service that has recovered sees their concurrency grow by that much per second.
+//
+// The tests that need a runtime are in grains/task*_test.go.
 package taskpool
 
 import (

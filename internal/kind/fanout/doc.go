@@ -55,4 +55,8 @@
 // subscription and replies with a [MethodCancel] message, which removes the marker and those
 // entries. Sequence numbers are never reused, so a receipt or a refusal that belongs to an earlier
 // subscription of the same grain is recognized by its number.
+//
+// # Tests
+//
+// The tests need a runtime, and are in grains/subscribe*_test.go.
 package fanout

@@ -3,6 +3,8 @@
 // A [Service] writes the backups of a running node, on request and on a schedule, and ships the node's
 // log. [WriteOffline] and the functions that restore need no node. Packages storage/embedded/backup and
 // storage/embedded/segments define the formats.
+//
+// Most tests need a node, and are in internal/node (backupschedule_test.go, continuous*_test.go, restore_test.go).
 package backups
 
 import (

@@ -1,5 +1,7 @@
 // Package contents gives operators access to what a cluster stores. It lists, reads, exports and
 // compares keys, and it lists, retries and drops stuck messages. Any node answers for all shards.
+//
+// Most tests need a node, and are in internal/node/stuck_test.go and internal/test/e2e/keys*_test.go.
 package contents
 
 import (

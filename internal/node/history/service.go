@@ -27,6 +27,10 @@
 //
 // A call keeps one segment in memory, its response, and the keys and versions of at most 100,000 grains. A node
 // runs a few calls of List and one of PutBack at a time, and the others wait.
+//
+// # Tests
+//
+// The tests need a node, and are in internal/node (history_test.go, putback*_test.go).
 package history
 
 import (

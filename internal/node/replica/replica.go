@@ -6,6 +6,8 @@
 //
 // A node calls [Open], [Replica.Route] and [Replica.Start], in that order. To shut down, it calls
 // [Replica.Stop], closes the store, and calls [Replica.Close].
+//
+// The tests need a cluster, and are in internal/node/replica_test.go and internal/test/e2e/replicated*_test.go.
 package replica
 
 import (

@@ -9,4 +9,7 @@
 // A call that is rejected before its work starts has changed nothing. That happens if the caller lacks
 // the permission, if the deadline has passed, if too many calls are in flight (OVERLOADED), or if the
 // node is stopping (STOPPING).
+//
+// Most tests need a server, and are in package server (access_test.go, audit_test.go, memory_test.go,
+// throttle_test.go).
 package admit

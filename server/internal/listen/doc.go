@@ -5,4 +5,6 @@
 // package wire. Over TLS, those prefaces are negotiated by ALPN (wire.ALPN). Client certificates are
 // requested but not required; [InfoOf] returns the names in a verified certificate. Even with TLS, an
 // idle connection holds no read buffer.
+//
+// Most tests need a server, and are in package server (idle_test.go, protocols_test.go, tls_test.go).
 package listen

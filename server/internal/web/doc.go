@@ -11,4 +11,7 @@
 // requests.
 //
 // Every watch writes through a responseStream, which ends the response of a client that stops reading.
+//
+// Most tests need a server or a node. They are in package server (events_test.go, http_test.go, json_test.go,
+// origins_test.go) and in internal/test/web.
 package web

@@ -26,4 +26,8 @@
 //
 // After a failed write to the MANIFEST, markers or directory, and after a call to Fatalf,
 // Options.Failed is called, and the store opens a new DB to replace the failed DB.
+//
+// # Tests
+//
+// Most tests need a store, and are in storage/embedded and storage/replicated.
 package states

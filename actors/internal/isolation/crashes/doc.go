@@ -14,4 +14,6 @@
 // shard's owner, which refuses the call or parks the message until an operator retries it.
 //
 // A process that loses a shard but lives on reports that in the same way, and the owner takes the loss back.
+//
+// The tests that need a node are in internal/node/crashes*_test.go and internal/test/crash.
 package crashes
