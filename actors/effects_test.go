@@ -68,7 +68,8 @@ func TestEveryFieldOfAMessageSurvivesAHold(t *testing.T) {
 	t.Parallel()
 	unstored := []string{
 		"Value", "Size", // they are stored as the field Request
-		"Ran", // the hold has its own number and time
+		"Ran",     // the hold has its own number and time
+		"Feature", // it is checked when the handler sends the message
 	}
 	for _, name := range exportedFields[kind.Message]() {
 		if slices.Contains(unstored, name) {
