@@ -35,14 +35,19 @@ func BenchmarkRule(b *testing.B) {
 }
 
 // dialSite returns n connections to a server that takes every caller for the user ann.
-func dialSite(b *testing.B, api http.Handler, n int) (conns []net.Conn) {
+func dialSite(b *testing.B, api http.Handler, n int) []net.Conn {
 	b.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		api.ServeHTTP(w, r.WithContext(grains.WithUser(r.Context(), "ann")))
 	}))
 	b.Cleanup(server.Close)
+	return dial(b, server.Listener.Addr().String(), n)
+}
+
+func dial(b *testing.B, addr string, n int) (conns []net.Conn) {
+	b.Helper()
 	for range n {
-		c, err := net.Dial("tcp", server.Listener.Addr().String())
+		c, err := net.Dial("tcp", addr)
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net/http"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -85,10 +86,11 @@ func (*eventStream) Fail(_ context.Context, e *failure.Error) error { return e }
 
 // sendEntries sends one event for each entry of a feed. The data is the JSON of a grains.Entry.
 func (s *eventStream) sendEntries(u *handles.Update) error {
-	var events bytes.Buffer
+	events := takeBuffer()
+	defer putBuffer(events)
 	for _, e := range u.Entries {
 		events.Write(appendEntryHead(append(events.AvailableBuffer(), "data: "...), e.Seq, e.Time))
-		if err := writeOneLine(&events, e.Value); err != nil {
+		if err := writeOneLine(events, e.Value); err != nil {
 			return err
 		}
 		// The ID comes last, because some libraries resume from the ID of an incomplete event.
@@ -108,7 +110,7 @@ func (s *eventStream) sendEntries(u *handles.Update) error {
 		s.id = timed
 		events.WriteString(s.heartbeat())
 	}
-	return s.send(u, &events)
+	return s.send(u, events)
 }
 
 // appendEntryHead appends the JSON of a grains.Entry up to its value.
@@ -130,20 +132,45 @@ func (s *eventStream) eventID(seq uint64, at time.Time) string {
 // sendReply sends the reply of a read as an event. The event has no ID, because a watch that is
 // restarted begins with the current reply.
 func (s *eventStream) sendReply(u *handles.Update) error {
-	var events bytes.Buffer
+	events := takeBuffer()
+	defer putBuffer(events)
 	if !u.Heartbeat {
 		events.WriteString("data: ")
-		if err := writeOneLine(&events, u.Reply); err != nil {
+		if err := writeOneLine(events, u.Reply); err != nil {
 			return err
 		}
 		events.WriteString("\n\n")
 	}
-	return s.send(u, &events)
+	return s.send(u, events)
 }
 
-// writeOneLine writes JSON without white space. A JSON string cannot contain a raw line break, so
-// no value can end its event or start another.
+// eventBuffers holds the buffers of the updates that are being sent, so that an idle stream needs none.
+var eventBuffers sync.Pool
+
+// keptBuffer is the capacity of the largest buffer that is reused.
+const keptBuffer = 64 << 10
+
+func takeBuffer() *bytes.Buffer {
+	if b, ok := eventBuffers.Get().(*bytes.Buffer); ok {
+		return b
+	}
+	return new(bytes.Buffer)
+}
+
+func putBuffer(b *bytes.Buffer) {
+	if b.Cap() <= keptBuffer {
+		b.Reset()
+		eventBuffers.Put(b)
+	}
+}
+
+// writeOneLine writes JSON without line breaks, so that no value can end its event or start another. A kind encodes
+// its values on one line, and many clients may get the same one, so such a value is not parsed again.
 func writeOneLine(to *bytes.Buffer, value []byte) error {
+	if len(value) > 0 && bytes.IndexByte(value, '\n') < 0 && bytes.IndexByte(value, '\r') < 0 {
+		to.Write(value)
+		return nil
+	}
 	if err := json.Compact(to, value); err != nil {
 		return fmt.Errorf("server: the data of an event is not JSON: %w", err)
 	}

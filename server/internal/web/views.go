@@ -10,6 +10,7 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
+	"strconv"
 	"sync"
 	"time"
 
@@ -37,15 +38,6 @@ type view struct {
 	Path string `json:"path"`
 	// Cursor takes the place of the header Last-Event-ID.
 	Cursor string `json:"cursor"`
-}
-
-// viewEvent is the data of an event. One that has only the index of its view is a heartbeat.
-type viewEvent struct {
-	View    int             `json:"view"`
-	Entry   json.RawMessage `json:"entry,omitempty"`
-	Cursor  string          `json:"cursor,omitempty"`
-	Reply   json.RawMessage `json:"reply,omitempty"`
-	Failure *streamFailure  `json:"failure,omitempty"`
 }
 
 // serveViews serves the views of a request until they have all failed for good, or the login is due.
@@ -107,19 +99,6 @@ func readViews(r *http.Request) ([]view, *connect.Error) {
 type sharedStream struct {
 	mu sync.Mutex
 	w  *responseStream
-}
-
-func (s *sharedStream) send(events ...viewEvent) error {
-	var b bytes.Buffer
-	lines := json.NewEncoder(&b) // writes no line break except the last
-	for _, e := range events {
-		b.WriteString("data: ")
-		if err := lines.Encode(e); err != nil {
-			return fmt.Errorf("server: the data of an event is not JSON: %w", err)
-		}
-		b.WriteByte('\n')
-	}
-	return s.write(b.Bytes())
 }
 
 func (s *sharedStream) write(events []byte) error {
@@ -191,7 +170,7 @@ func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, c
 			return
 		}
 		report := failureOf(why)
-		if s.shared.send(viewEvent{View: s.index, Failure: &report}) != nil || !report.Retry {
+		if s.sendFailure(report) != nil || !report.Retry {
 			return
 		}
 		if !wake.After(max(why.RetryAfter, reconnectDelay/2)+rand.N(reconnectDelay), ctx.Done()) { //nolint:gosec // jitter need not be secure
@@ -224,17 +203,33 @@ func (*viewStream) Fail(_ context.Context, e *failure.Error) error { return e }
 
 func (s *viewStream) hasBegun() bool { return s.sent }
 
+// beginEvent writes an event up to the index of its view. The members "entry", "cursor", "reply" or "failure" may
+// follow, and then eventEnd. An event without any of them is a heartbeat.
+func (s *viewStream) beginEvent(events *bytes.Buffer) {
+	events.WriteString(`data: {"view":`)
+	events.Write(strconv.AppendInt(events.AvailableBuffer(), int64(s.index), 10))
+}
+
+const eventEnd = "}\n\n"
+
 func (s *viewStream) sendEntries(u *handles.Update) error {
-	events := make([]viewEvent, 0, len(u.Entries)+1)
+	events := takeBuffer()
+	defer putBuffer(events)
 	for _, e := range u.Entries {
-		entry := append(append(appendEntryHead(nil, e.Seq, e.Time), e.Value...), '}')
-		events = append(events, viewEvent{View: s.index, Entry: entry, Cursor: s.cursorAt(e.Seq, e.Time)})
+		s.beginEvent(events)
+		events.WriteString(`,"entry":`)
+		events.Write(appendEntryHead(events.AvailableBuffer(), e.Seq, e.Time))
+		if err := writeOneLine(events, e.Value); err != nil {
+			return err
+		}
+		events.WriteString(`},"cursor":"` + s.cursorAt(e.Seq, e.Time) + `"` + eventEnd)
 	}
 	s.Cursor, s.sent = s.cursorAt(u.Cursor, u.CursorTime), true
-	if len(events) == 0 {
-		events = append(events, viewEvent{View: s.index, Cursor: s.Cursor})
+	if len(u.Entries) == 0 {
+		s.beginEvent(events)
+		events.WriteString(`,"cursor":"` + s.Cursor + `"` + eventEnd)
 	}
-	return s.shared.send(events...)
+	return s.shared.write(events.Bytes())
 }
 
 func (s *viewStream) cursorAt(seq uint64, at time.Time) string {
@@ -245,10 +240,24 @@ func (s *viewStream) cursorAt(seq uint64, at time.Time) string {
 }
 
 func (s *viewStream) sendReply(u *handles.Update) error {
-	event := viewEvent{View: s.index}
+	event := takeBuffer()
+	defer putBuffer(event)
 	s.sent = true
+	s.beginEvent(event)
 	if !u.Heartbeat {
-		event.Reply = u.Reply
+		event.WriteString(`,"reply":`)
+		if err := writeOneLine(event, u.Reply); err != nil {
+			return err
+		}
 	}
-	return s.shared.send(event)
+	event.WriteString(eventEnd)
+	return s.shared.write(event.Bytes())
+}
+
+func (s *viewStream) sendFailure(report streamFailure) error {
+	var event bytes.Buffer
+	s.beginEvent(&event)
+	encoded, _ := json.Marshal(report) // has only strings and a bool
+	event.WriteString(`,"failure":` + string(encoded) + eventEnd)
+	return s.shared.write(event.Bytes())
 }
