@@ -6,12 +6,15 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -133,5 +136,46 @@ func TestBatchesAtThePortTakeMemory(t *testing.T) {
 	got := do(t, s, http.MethodPost, "/Room/Put", strings.NewReader(callsOf(200, "1")), "Content-Type", wire.BatchType)
 	if got.code != http.StatusTooManyRequests {
 		t.Errorf("got status %d: %.200s", got.code, got.body)
+	}
+}
+
+// grouping counts the batches that it gets, and leaves their commands to run alone.
+type grouping struct {
+	*fake
+
+	serves            bool
+	batches, commands atomic.Int32
+}
+
+func (b *grouping) Serving(uint32) bool { return b.serves }
+
+func (b *grouping) SubmitCommands(c *op.Commands, places []uint32) {
+	b.batches.Add(1)
+	b.commands.Add(int32(len(places)))
+	c.Leave(places)
+}
+
+func TestABatchReachesTheLocalShardsTogether(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // an idle processor may submit a part of the batch early
+	const calls = 64
+	body := callsOf(calls, "7")
+	for name, send := range map[string]func(server.Backend) string{
+		"port": func(b server.Backend) string {
+			return do(t, start(t, b), http.MethodPost, "/Room/Put", strings.NewReader(body), "Content-Type", wire.BatchType).body
+		},
+		"handler": func(b server.Backend) string {
+			site := server.Batches(server.NewHandler(server.Config{Backend: b, Kinds: []string{"Room"}}), nil)
+			return postBatch(t, site, body, len(body), 0).Body.String()
+		},
+	} {
+		for serves, want := range map[bool]int32{true: calls, false: 0} {
+			b := &grouping{fake: echoing(), serves: serves}
+			if got := send(b); strings.Count(got, `"status":200,"body":7}`) != calls {
+				t.Errorf("%s: got %s", name, got)
+			}
+			if b.commands.Load() != want || b.batches.Load() > calls/2 {
+				t.Errorf("%s: the shards got %d commands in %d batches, want %d", name, b.commands.Load(), b.batches.Load(), want)
+			}
+		}
 	}
 }

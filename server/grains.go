@@ -31,21 +31,21 @@ func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCo
 // return when ctx ends even if the handler never finishes.
 func submitCommand(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
 	e = e.Reading(in).Waiting(in)
-	s := &submitted{backend: c.cfg.Backend, ended: make(chan struct{})}
+	s := &submitted{core: c, ended: make(chan struct{})}
 	s.op = handles.Operation{Method: e.Method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: &s.reply}
 	return &s.reply, e.Run(ctx, in, &s.origin, s)
 }
 
 // submitted implements admit.OperationWork with Backend.Submit. The reply must not be read after an error.
 type submitted struct {
-	backend Backend
-	op      handles.Operation
-	reply   quernv1.GrainReply
-	origin  handles.Origin // set when the operation completes
-	ended   chan struct{}
-	gone    atomic.Bool
-	epoch   uint64
-	err     error
+	core   *core
+	op     handles.Operation
+	reply  quernv1.GrainReply
+	origin handles.Origin // set when the operation completes
+	ended  chan struct{}
+	gone   atomic.Bool
+	epoch  uint64
+	err    error
 }
 
 // Completed implements op.Completer.
@@ -64,9 +64,9 @@ func (s *submitted) Run(ctx context.Context) error {
 	deadline, _ := ctx.Deadline()
 	var cancel func(final bool)
 	if s.op.Method.Waits {
-		cancel = s.backend.SubmitWait(&s.op, deadline, s)
+		cancel = s.core.cfg.Backend.SubmitWait(&s.op, deadline, s)
 	} else {
-		s.backend.Submit(&s.op, deadline, s)
+		s.core.submitter.Submit(ctx, &s.op, deadline, s)
 	}
 	select {
 	case <-s.ended:

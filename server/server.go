@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 	"github.com/quern-io/quern/server/internal/stream"
+	"github.com/quern-io/quern/server/internal/web"
 )
 
 // closeGrace is how long connections may take to close gracefully once no call is in flight.
@@ -61,9 +62,10 @@ func New(cfg Config) *Server {
 
 // core holds what the methods of the services need, with or without listeners.
 type core struct {
-	cfg     Config // with the defaults applied
-	peers   Peer   // cfg.Backend if this node belongs to a cluster, and nil otherwise
-	control *admit.Control
+	cfg       Config // with the defaults applied
+	peers     Peer   // cfg.Backend if this node belongs to a cluster, and nil otherwise
+	control   *admit.Control
+	submitter *web.Submitter
 }
 
 func newCore(cfg Config) *core {
@@ -77,7 +79,7 @@ func newCore(cfg Config) *core {
 	if cfg.TLS != nil {
 		control.NodeName, control.Plaintext = cfg.NodeName, cfg.AllowPlaintext
 	}
-	return &core{cfg: cfg, peers: peers, control: control}
+	return &core{cfg: cfg, peers: peers, control: control, submitter: web.NewSubmitter(cfg.Backend, control)}
 }
 
 // CanListen checks whether Start could bind both addresses now, skipping an address that is empty.

@@ -71,6 +71,9 @@ func newSite(t *testing.T) site {
 	return site{server, t}
 }
 
+// emptyPost stands for the body of a POST that has none.
+const emptyPost = "(empty)"
+
 // send makes a GET if the body is empty. The headers are pairs of a name and a value.
 func (s site) send(path, body string, headers ...string) *http.Response {
 	s.t.Helper()
@@ -78,7 +81,7 @@ func (s site) send(path, body string, headers ...string) *http.Response {
 	if body == "" {
 		method = http.MethodGet
 	}
-	r, err := http.NewRequestWithContext(s.t.Context(), method, s.URL+path, strings.NewReader(body))
+	r, err := http.NewRequestWithContext(s.t.Context(), method, s.URL+path, strings.NewReader(strings.TrimPrefix(body, emptyPost)))
 	if err != nil {
 		s.t.Fatal(err)
 	}

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"log/slog"
@@ -18,8 +19,9 @@ import (
 )
 
 // A batch is a POST to the path of a method that holds many calls of that method. Each call becomes an ordinary
-// request with the batch's path and headers, and goes to the handler that would serve it alone. So nothing
-// behind the batcher knows of batches, and nothing before it sees a path other than that of the calls.
+// request with the batch's path and headers, and goes to the handler that would serve it alone. So no
+// middleware knows of batches, and nothing before the batcher sees a path other than that of the calls. The files
+// batchplain.go and batchsubmit.go save the work that the calls have in common.
 
 const (
 	// callBytes is the memory of a call's goroutine and of a small result. The handler counts the call's request.
@@ -34,6 +36,7 @@ const (
 // batcher is a handler that splits batches into requests for next. It passes on all other requests.
 type batcher struct {
 	next      http.Handler
+	own       *ownCalls      // nil unless next has only the routes of the node's own listener
 	memory    *listen.Memory // may be nil
 	connBytes int64          // see Routes.counted
 	maxBytes  int
@@ -105,20 +108,62 @@ func (b *batcher) serve(w http.ResponseWriter, r *http.Request) *failure.Error {
 	}
 	defer b.memory.Release(taken)
 
-	results := &resultStream{w: w}
+	results := newResultStream(w, len(calls))
 	if asksForPulse(r) {
 		r = r.WithContext(context.WithValue(r.Context(), pulseKey{}, &results.pulse))
 	}
-	finished := make(chan *result, len(calls))
-	var started atomic.Int32 // makes the calls start in their order, whichever goroutine runs first
-	for range calls {
-		go func() {
-			index := int(started.Add(1)) - 1
-			b.run(r, index, &calls[index], finished)
-		}()
-	}
-	results.send(finished, len(calls))
+	b.start(r, calls, results)
+	results.send()
 	return nil
+}
+
+// start runs each call on a goroutine of its own.
+func (b *batcher) start(r *http.Request, calls []call, results *resultStream) {
+	admitted := &collector{started: make(chan struct{}), expected: len(calls)}
+	batch := r.WithContext(context.WithValue(r.Context(), collectorKey{}, admitted))
+	serve := b.serverOf(batch)
+	all := make([]result, len(calls))
+	var started atomic.Int32 // makes the calls start in their order, whichever goroutine runs first
+	runNext := func() {
+		index := int(started.Add(1)) - 1
+		if index == len(calls)-1 {
+			close(admitted.started)
+		}
+		c, out := &calls[index], &all[index]
+		out.index, out.memory = index, b.memory
+		results.record(out, batch, func() {
+			if wrong := c.check(); wrong != nil {
+				writeBatchError(out, c.request(batch), wrong)
+			} else {
+				serve(out, c)
+			}
+		})
+	}
+	for range calls {
+		go runNext()
+	}
+}
+
+// serverOf returns the function that serves the calls of a batch.
+func (b *batcher) serverOf(batch *http.Request) func(*result, *call) {
+	if b.own != nil {
+		if direct := b.own.direct(batch); direct != nil {
+			return direct
+		}
+	}
+	return func(out *result, c *call) {
+		growStack(0)
+		b.next.ServeHTTP(out, c.request(batch))
+	}
+}
+
+// growStack gives a new goroutine the 16 KiB of stack that middleware and rules need. Growing a stack that already has
+// their frames takes nearly a third of a call's CPU time. The argument and the result keep the array from being optimized away.
+//
+//go:noinline
+func growStack(index int) byte {
+	var frame [8 << 10]byte
+	return frame[index]
 }
 
 // bytesOfCall returns the memory that each call of a batch takes. The call has two copies of the query.
@@ -132,18 +177,25 @@ func bytesOfCall(batch *http.Request) int64 {
 
 var errNoResponse = failure.New(failure.OutcomeUnknown, "the server's handler has ended without a response to this call")
 
-// run serves one call, and always sends a result to finished.
-func (b *batcher) run(batch *http.Request, index int, c *call, finished chan<- *result) {
-	serve := b.next.ServeHTTP
-	if wrong := c.check(); wrong != nil {
-		serve = func(w http.ResponseWriter, r *http.Request) { writeBatchError(w, r, wrong) }
-	}
-	out := &result{index: index, header: http.Header{}, memory: b.memory}
-	out.record(serve, c.request(batch), finished)
+// resultStream is the response to a batch. Other goroutines than the request's may use only record and the pulse.
+type resultStream struct {
+	w     http.ResponseWriter
+	begun bool
+	pulse pulse
+
+	finished    chan *result  // has room for all results
+	running     atomic.Int32  // the number of calls without a result
+	allFinished chan struct{} // is closed after the last result has been sent to finished
 }
 
-// record stores the response to a request, and sends the result to finished even if the handler does not return.
-func (res *result) record(serve http.HandlerFunc, r *http.Request, finished chan<- *result) {
+func newResultStream(w http.ResponseWriter, calls int) *resultStream {
+	s := &resultStream{w: w, finished: make(chan *result, calls), allFinished: make(chan struct{})}
+	s.running.Store(int32(calls))
+	return s
+}
+
+// record calls serve, which writes to res, and passes the result on even if serve does not return.
+func (s *resultStream) record(res *result, r *http.Request, serve func()) {
 	lost := errNoResponse // nil once the call has a response
 	defer func() {
 		if p := recover(); p != nil && p != http.ErrAbortHandler { //nolint:errorlint // net/http compares in the same way
@@ -154,35 +206,33 @@ func (res *result) record(serve http.HandlerFunc, r *http.Request, finished chan
 			res.reset()
 			writeBatchError(res, r, lost)
 		}
-		finished <- res
+		s.finished <- res
+		if s.running.Add(-1) == 0 {
+			close(s.allFinished)
+		}
 	}()
-	serve(res, r)
+	serve()
 	lost = nil
 	if res.dropped != nil {
 		lost = failure.New(failure.OutcomeUnknown, "the reply was dropped: %s", res.dropped.Message)
 	}
 }
 
-// resultStream is the response to a batch. Only its pulse may be used by other goroutines than the request's.
-type resultStream struct {
-	w     http.ResponseWriter
-	begun bool
-	pulse pulse
-}
-
-// send writes n results as they finish. It waits for all of them, even if the client has gone.
-func (s *resultStream) send(finished <-chan *result, n int) {
+// send writes the results as they finish. It waits for all of them, even if the client has gone.
+func (s *resultStream) send() {
 	ticker := time.NewTicker(waitPulse)
 	defer ticker.Stop()
-	for n > 0 {
+	for n := cap(s.finished); n > 0; {
 		select {
 		case <-ticker.C:
 			s.beat()
-		case first := <-finished:
-			together := gather(first, finished, n)
+		case first := <-s.finished:
+			together := s.gather(first)
 			s.begin(together...)
+			var line bytes.Buffer
 			for _, one := range together {
-				_, _ = s.w.Write(one.line()) // fails only if the client has gone
+				one.writeLine(&line)
+				_, _ = line.WriteTo(s.w) // fails only if the client has gone
 				one.reset()
 			}
 			n -= len(together)
@@ -214,18 +264,18 @@ func (s *resultStream) begin(first ...*result) {
 // flush sends what has been written. If a middleware hides Flush, the client gets the response at the end.
 func flush(w http.ResponseWriter) { _ = http.NewResponseController(w).Flush() }
 
-// gather collects the results that finish within gatherFor after the first one, up to n in all.
-func gather(first *result, finished <-chan *result, n int) []*result {
-	together := append(make([]*result, 0, n), first)
+// gather collects the results that finish within gatherFor after the first one.
+func (s *resultStream) gather(first *result) []*result {
 	timer := time.NewTimer(gatherFor)
 	defer timer.Stop()
-	for len(together) < n {
-		select {
-		case one := <-finished:
-			together = append(together, one)
-		case <-timer.C:
-			return together
-		}
+	select {
+	case <-s.allFinished:
+	case <-timer.C:
+	}
+	others := len(s.finished)
+	together := append(make([]*result, 0, 1+others), first)
+	for range others {
+		together = append(together, <-s.finished)
 	}
 	return together
 }

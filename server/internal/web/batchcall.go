@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net/http"
 	"net/url"
 	"strconv"
@@ -39,6 +38,9 @@ func readCalls(w http.ResponseWriter, body *requestBody) ([]call, *failure.Error
 	if refused != nil {
 		return nil, refused
 	}
+	if calls, ok := readPlainCalls(text); ok {
+		return calls, nil
+	}
 	calls, err := decodeCalls(text)
 	switch {
 	case err != nil:
@@ -50,6 +52,30 @@ func readCalls(w http.ResponseWriter, body *requestBody) ([]call, *failure.Error
 	default:
 		return calls, nil
 	}
+}
+
+// readPlainCalls is a faster decodeCalls for the usual batch, which must be valid UTF-8. It returns false for any
+// other, including all that are invalid. The requests refer to the body.
+func readPlainCalls(body []byte) (calls []call, ok bool) {
+	calls = make([]call, 0, min(bytes.Count(body, []byte(`"key"`)), wire.MaxHTTPCalls))
+	in := plainJSON{body}
+	ok = in.list('[', ']', func() bool {
+		calls = append(calls, call{})
+		c := &calls[len(calls)-1]
+		return len(calls) <= wire.MaxHTTPCalls && in.object(func(name []byte) bool {
+			switch string(name) {
+			case "key":
+				return in.text(&c.Key)
+			case "idempotencyKey":
+				return in.text(&c.IdempotencyKey)
+			case "request":
+				return in.raw(&c.Request)
+			default:
+				return false
+			}
+		})
+	})
+	return calls, ok && len(in.rest) == 0
 }
 
 // decodeCalls stops at the first call beyond the limit, because tiny calls take more memory than their JSON.
@@ -102,7 +128,9 @@ func (c *call) request(batch *http.Request) *http.Request {
 	r.RequestURI = path + "?" + r.URL.RawQuery
 	r.Form, r.PostForm = nil, nil
 
-	r.Body = io.NopCloser(bytes.NewReader(c.Request))
+	body := &callBody{json: c.Request}
+	body.Reset(c.Request)
+	r.Body = body
 	r.ContentLength = int64(len(c.Request))
 	r.TransferEncoding = nil
 	r.Header.Set("Content-Length", strconv.Itoa(len(c.Request)))
@@ -137,7 +165,12 @@ type result struct {
 }
 
 // Header implements http.ResponseWriter.
-func (res *result) Header() http.Header { return res.header }
+func (res *result) Header() http.Header {
+	if res.header == nil {
+		res.header = http.Header{}
+	}
+	return res.header
+}
 
 // WriteHeader implements http.ResponseWriter.
 func (res *result) WriteHeader(status int) {
@@ -169,15 +202,20 @@ func (res *result) reset() {
 	*res = result{index: res.index, header: res.header, memory: res.memory}
 }
 
-// line returns the line of a call that has finished. A body that is JSON comes last, so
+// writeLine writes the line of a call that has finished. A body that is JSON comes last, so
 // that a client can cut it out without decoding its numbers.
-func (res *result) line() []byte {
-	line := bytes.NewBuffer(make([]byte, 0, len(res.body)+64))
-	fmt.Fprintf(line, `{"call":%d,"status":%d`, res.index, cmp.Or(res.status, http.StatusOK))
-	headers := map[string]string{}
+func (res *result) writeLine(line *bytes.Buffer) {
+	line.Grow(len(res.body) + 64)
+	numbers := strconv.AppendInt(append(line.AvailableBuffer(), `{"call":`...), int64(res.index), 10)
+	numbers = strconv.AppendInt(append(numbers, `,"status":`...), int64(cmp.Or(res.status, http.StatusOK)), 10)
+	line.Write(numbers)
+	var headers map[string]string
 	for _, name := range resultHeaders {
-		if value := res.header.Get(name); value != "" {
-			headers[name] = value
+		if values := res.header[name]; len(values) > 0 && values[0] != "" {
+			if headers == nil {
+				headers = make(map[string]string)
+			}
+			headers[name] = values[0]
 		}
 	}
 	if len(headers) > 0 {
@@ -192,5 +230,4 @@ func (res *result) line() []byte {
 		fmt.Fprintf(line, `,"text":%s`, text)
 	}
 	line.WriteString("}\n")
-	return line.Bytes()
 }

@@ -8,7 +8,7 @@
 // could send, such as a form, is rejected with status 415.
 //
 // A batcher stands in front of the routes, or of a program's whole site, and turns a batch of calls into ordinary
-// requests.
+// requests. The calls are admitted one by one, and reach the shards together; see [Submitter].
 //
 // Every watch writes through a responseStream, which ends the response of a client that stops reading.
 //

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"encoding/json"
 	"slices"
 	"strconv"
 	"strings"
@@ -143,6 +144,30 @@ func (in *plainJSON) text(field *string) bool {
 	content, ok := in.quoted()
 	*field = string(content)
 	return ok
+}
+
+// raw reads the value of a member, which may be any JSON, into a field. The field then refers to the input.
+func (in *plainJSON) raw(field *json.RawMessage) bool {
+	in.skipSpace()
+	depth, inString := 0, false
+	for i := 0; i < len(in.rest); i++ {
+		switch c := in.rest[i]; {
+		case c == '\\':
+			i++
+		case c == '"':
+			inString = !inString
+		case inString:
+		case depth == 0 && (c == ',' || c == '}'):
+			*field = slices.Clip(bytes.TrimRight(in.rest[:i], " \t\r\n"))
+			in.rest = in.rest[i:]
+			return json.Valid(*field)
+		case c == '{' || c == '[':
+			depth++
+		case c == '}' || c == ']':
+			depth--
+		}
+	}
+	return false
 }
 
 // writeCommitted returns a reply as marshalJSON would, or nil.

@@ -2,7 +2,9 @@ package web
 
 import (
 	"bytes"
+	"reflect"
 	"testing"
+	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protojson"
 	"google.golang.org/protobuf/proto"
@@ -75,6 +77,33 @@ func FuzzWriteCommitted(f *testing.F) {
 		want, err := marshalJSON(a)
 		if got := writeCommitted(a); got != nil && !bytes.Equal(got, want) {
 			t.Fatalf("wrote %s, but protojson writes %s, %v", got, want, err)
+		}
+	})
+}
+
+func FuzzPlainCalls(f *testing.F) {
+	for _, usual := range []string{
+		`[{"key":"a","idempotencyKey":"1","request":{"A":[1,{"B":"},\"\\"}]}},{"key":"é\""}]`,
+		`[ { "request" : null , "key" : "" } , {"request":"\u00e9\n"} ]`,
+	} {
+		if _, ok := readPlainCalls([]byte(usual)); !ok {
+			f.Errorf("%s needs package json", usual)
+		}
+		f.Add([]byte(usual))
+	}
+	for _, other := range []string{
+		`[]`, `[{}]`, `[null]`, `[{"request":}]`, `[{"request":1 2}]`, `[{"request":[}]}]`, `[{"request":][}]`, `[{"request":"\`,
+		`[{"request":1,"request":2}]`, `[{"Key":"a"}]`, `[{"key":"\u0041"}]`, `[{"key":"a"},]`, `[{"key":"a"}]]`, "[{\"request\":1\v}]",
+	} {
+		f.Add([]byte(other))
+	}
+	f.Fuzz(func(t *testing.T, body []byte) {
+		got, ok := readPlainCalls(body)
+		if !ok || !utf8.Valid(body) {
+			return
+		}
+		if want, err := decodeCalls(body); err != nil || !reflect.DeepEqual(got, want) {
+			t.Errorf("%s: got %q, want %q, %v", body, got, want, err)
 		}
 	})
 }

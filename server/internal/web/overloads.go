@@ -33,7 +33,7 @@ func prepareBody(ctx context.Context, e *failure.Error) bool {
 	}
 	last := lastOverload.Load()
 	if last == nil || last.message != e.Message || last.retryAfter != e.RetryAfter {
-		out := &result{header: http.Header{}}
+		out := new(result)
 		writeError(out, &http.Request{Method: http.MethodPost, Header: http.Header{"Content-Type": {jsonType}}}, connectFailure(e))
 		last = &overloadBody{e.Message, e.RetryAfter, out.body}
 		lastOverload.Store(last)

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/internal/text/textfile"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server/internal/admit"
 )
 
 // Clients in any language can call user-defined kinds through the stubs generated for their own
@@ -30,45 +31,80 @@ type rawMessage struct {
 	empty bool // the request had no bytes, not even a byte-order mark
 }
 
-// ownKinds serves POST /Kind/Method as JSON, Connect or gRPC-Web, serves GET /Kind/name as server-sent
-// events, and passes all other requests to next. It submits every method as a write, because only a
+// ownCalls serves the calls of user-defined kinds. It submits every method as a write, because only a
 // node that has the kind can tell whether the method is a read.
-func (rt *Routes) ownKinds(next http.Handler) http.Handler {
-	write, events := rt.endpoint(handles.GrainWrite), rt.endpoint(eventsMethod)
+type ownCalls struct {
+	routes  *Routes
+	write   *admit.Endpoint
+	connect http.Handler // passes a request to answer
+}
+
+func (rt *Routes) newOwnCalls() *ownCalls {
 	options := slices.Clone(rt.options)
 	for _, name := range append([]string{"proto"}, jsonNames...) {
 		options = append(options, connect.WithCodec(rawCodec(name)))
 	}
-	handler := typed(connect.NewUnaryHandlerSimple("", func(ctx context.Context, in *rawMessage) (*rawMessage, error) {
-		to, _ := ctx.Value(calledGrain{}).(*calledGrain)
-		if to.err != nil {
-			return nil, write.Transport.Fail(ctx, to.err)
-		}
-		if in.empty && to.hasJSON {
-			return nil, write.Transport.Fail(ctx, errBodyGone)
-		}
-		command := &quernv1.GrainCommand{Key: to.key, IdempotencyKey: to.once, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
-		command.Kind, command.Method, _ = wire.OwnKind(to.procedure)
-		if reads := rt.cfg.Control.Reads; to.keyedIfWrite && reads != nil && reads(command.GetKind(), command.GetMethod()) {
-			command.IdempotencyKey = ""
-		}
-		if in.json {
-			command.Encoding, command.Strict = quernv1.Encoding_ENCODING_JSON, true
-		}
-		out, err := rt.cfg.Command(ctx, write, command)
-		if err != nil {
-			return nil, err
-		}
-		return &rawMessage{bytes: out.GetReply()}, nil
-	}, options...))
-	call := func(w http.ResponseWriter, r *http.Request) {
-		to := grainOf(r)
-		if r.Header.Get("Content-Type") == jsonType {
-			to.writer.ResponseWriter = w
-			w = &to.writer
-		}
-		handler.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, to)))
+	c := &ownCalls{routes: rt, write: rt.endpoint(handles.GrainWrite)}
+	c.connect = typed(connect.NewUnaryHandlerSimple("", c.answer, options...))
+	return c
+}
+
+// serve serves a POST.
+func (c *ownCalls) serve(w http.ResponseWriter, r *http.Request) {
+	to := grainOf(r)
+	if request, plain := plainRequest(r); plain && to.err == nil {
+		c.servePlain(w, r, to, request)
+		return
 	}
+	c.serveConnect(w, r, to)
+}
+
+func (c *ownCalls) serveConnect(w http.ResponseWriter, r *http.Request, to *calledGrain) {
+	if r.Header.Get("Content-Type") == jsonType {
+		to.writer.ResponseWriter = w
+		w = &to.writer
+	}
+	c.connect.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, to)))
+}
+
+// answer answers a request that Connect has read.
+func (c *ownCalls) answer(ctx context.Context, in *rawMessage) (*rawMessage, error) {
+	to, _ := ctx.Value(calledGrain{}).(*calledGrain)
+	if to.err != nil {
+		return nil, c.write.Transport.Fail(ctx, to.err)
+	}
+	if in.empty && to.hasJSON {
+		return nil, c.write.Transport.Fail(ctx, errBodyGone)
+	}
+	reply, err := c.run(ctx, c.write, to, in)
+	if err != nil {
+		return nil, err
+	}
+	return &rawMessage{bytes: reply}, nil
+}
+
+// run admits and runs a call, whether it has come alone or in a batch.
+func (c *ownCalls) run(ctx context.Context, e *admit.Endpoint, to *calledGrain, in *rawMessage) (reply []byte, _ error) {
+	cfg := &c.routes.cfg
+	command := &quernv1.GrainCommand{Key: to.key, IdempotencyKey: to.once, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
+	command.Kind, command.Method, _ = wire.OwnKind(to.procedure)
+	if reads := cfg.Control.Reads; to.keyedIfWrite && reads != nil && reads(command.GetKind(), command.GetMethod()) {
+		command.IdempotencyKey = ""
+	}
+	if in.json {
+		command.Encoding, command.Strict = quernv1.Encoding_ENCODING_JSON, true
+	}
+	out, err := cfg.Command(ctx, e, command)
+	if err != nil {
+		return nil, err
+	}
+	return out.GetReply(), nil
+}
+
+// ownKinds serves POST /Kind/Method as JSON, Connect or gRPC-Web, serves GET /Kind/name as server-sent
+// events, and passes all other requests to next.
+func (rt *Routes) ownKinds(next http.Handler) http.Handler {
+	events := rt.endpoint(eventsMethod)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case !isOwnKind(r.URL.Path):
@@ -77,11 +113,11 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 			rt.sendEvents(events, w, r)
 		case r.Method != http.MethodPost:
 			w.Header().Set("Allow", rt.allowedMethods(r.URL.Path))
-			handler.ServeHTTP(w, r) // refuses the request
+			rt.calls.connect.ServeHTTP(w, r) // refuses the request
 		case rt.needsPulse(r):
-			rt.serveWithPulse(w, r, call)
+			rt.serveWithPulse(w, r, rt.calls.serve)
 		default:
-			call(w, r)
+			rt.calls.serve(w, r)
 		}
 	})
 }

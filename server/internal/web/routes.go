@@ -63,6 +63,7 @@ type Routes struct {
 	cfg     Config
 	mux     *http.ServeMux
 	options []connect.HandlerOption
+	calls   *ownCalls
 }
 
 // New returns the routes of the user-defined kinds.
@@ -72,6 +73,7 @@ func New(cfg Config) *Routes {
 	for _, name := range jsonNames {
 		rt.options = append(rt.options, connect.WithCodec(jsonCodec{name}))
 	}
+	rt.calls = rt.newOwnCalls()
 	rt.mux.Handle("GET "+openAPIPath, rt.needs(access.Known, rt.serveOpenAPI))
 	events := rt.endpoint(eventsMethod)
 	rt.mux.HandleFunc("POST /views", func(w http.ResponseWriter, r *http.Request) { rt.serveViews(events, w, r) })
@@ -166,14 +168,7 @@ func setOrigin(h http.Header, o handles.Origin) {
 
 func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 	if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
-		info.ResponseHeader()[httpReason] = []string{e.Reason.String()}
-		setChallenge(info.ResponseHeader(), e)
-		if e.RetryAfter >= time.Second { // the header has whole seconds
-			info.ResponseHeader().Set("Retry-After", strconv.FormatInt(int64(e.RetryAfter/time.Second), 10))
-		}
-		if refusal := string(e.Refusal()); refusal != "" {
-			info.ResponseHeader()[httpCode] = []string{refusal}
-		}
+		setFailure(info.ResponseHeader(), e)
 	}
 	if !wantsShortErrors(ctx) && prepareBody(ctx, e) {
 		return connectError(e, nil)
@@ -189,12 +184,20 @@ func connectFailure(e *failure.Error) *connect.Error {
 
 // withHeaders adds the headers that describe a failure to its Connect error.
 func withHeaders(c *connect.Error, e *failure.Error) *connect.Error {
-	c.Meta()[httpReason] = []string{e.Reason.String()}
-	setChallenge(c.Meta(), e)
-	if refusal := string(e.Refusal()); refusal != "" {
-		c.Meta()[httpCode] = []string{refusal}
-	}
+	setFailure(c.Meta(), e)
 	return c
+}
+
+// setFailure sets the headers that describe a failure.
+func setFailure(h http.Header, e *failure.Error) {
+	h[httpReason] = []string{e.Reason.String()}
+	setChallenge(h, e)
+	if e.RetryAfter >= time.Second { // the header has whole seconds
+		h.Set("Retry-After", strconv.FormatInt(int64(e.RetryAfter/time.Second), 10))
+	}
+	if refusal := string(e.Refusal()); refusal != "" {
+		h[httpCode] = []string{refusal}
+	}
 }
 
 // connectError converts a failure to a Connect error. Connect numbers its codes as gRPC does, and

@@ -43,7 +43,7 @@ func (rt *Routes) Site(s *Site) http.Handler {
 		writeText(w, http.StatusOK, "ok")
 	})
 	routes := rt.bounded(rt.counted(0, rt.ownKinds(rt.mux)))
-	batches := &batcher{next: routes, memory: rt.cfg.Control.Memory, maxBytes: rt.cfg.MaxMessageBytes}
+	batches := &batcher{next: routes, own: rt.calls, memory: rt.cfg.Control.Memory, maxBytes: rt.cfg.MaxMessageBytes}
 	checked := localOnly(s.Bound, s.Addr, s.crossOrigin(rt, s.ownPages(rt, batches)))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if s.TLSOnly && r.TLS == nil && !isProbe(r) {

@@ -45,21 +45,20 @@ func (rt *Routes) serveWithPulse(w http.ResponseWriter, r *http.Request, next ht
 	r = r.Clone(r.Context())
 	r.Header.Del("Accept-Encoding")
 	out := &result{header: w.Header().Clone(), memory: rt.cfg.Control.Memory}
-	finished := make(chan *result, 1)
-	go out.record(next, r, finished)
+	results := newResultStream(w, 1)
+	go results.record(out, r, func() { next(out, r) })
 
 	timer := time.NewTimer(waitPulse)
 	defer timer.Stop()
 	select {
-	case <-finished:
+	case <-results.finished:
 		defer out.reset()
 		maps.Copy(w.Header(), out.header)
 		w.WriteHeader(cmp.Or(out.status, http.StatusOK))
 		_, _ = w.Write(out.body) // fails only if the client has gone
 	case <-timer.C:
-		results := &resultStream{w: w}
 		results.pulse.Store(new(http.Header))
 		results.beat()
-		results.send(finished, 1)
+		results.send()
 	}
 }
