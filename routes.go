@@ -70,6 +70,8 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 // ends that context at once, but in a result of [JSON] it ends only the calls that wait. Interceptors do not see
 // the request, and the OpenAPI document does not list the route. Web panics if the route has not been passed to
 // [grains.Rule.Allow].
+//
+// A rule from [grains.AskCalled] uses the wildcard {key} instead. Behind both sorts of rule, the key must belong to the tenant.
 func Route(pattern string, handler http.Handler) grains.Route {
 	_, file, line, _ := runtime.Caller(1)
 	route := kind.Route{Site: fmt.Sprintf("%s:%d", path.Base(file), line), Pattern: pattern, Handler: handler}

@@ -2,6 +2,7 @@ package grains
 
 import (
 	"slices"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -49,6 +50,23 @@ func routeTo[Q any](m *method, site string, rule func(user, key string, in Q) bo
 		return func(user, key string) bool { return rule(user, key, load[Q](m.request, at)) }, nil
 	}
 	return seal(kind.Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind, Reacher: m})
+}
+
+// Limit returns a route like r on which each user may make the given number of calls at once, and regains them
+// evenly over the period:
+//
+//	RoomMethods.Post.Allow(grains.LoggedIn).Limit(30, time.Minute)
+//
+// A further call does not run, and fails with OVERLOADED, which has the status 429 and the header Retry-After. All
+// methods and feeds of r count together. Each call of a batch counts, and so does the start of a watch. Anonymous
+// callers are told apart by their IP addresses. If a route has several limits, all apply.
+//
+// Each result of quern.Node.Web counts by itself, in memory, so keep a quota that must be exact in a grain. Web
+// panics unless calls is positive and the period is between a millisecond and 24 hours.
+func (r Route) Limit(calls int, per time.Duration) Route {
+	limited := r.route()
+	limited.Rates = append(slices.Clip(limited.Rates), kind.Rate{Calls: calls, Per: per, Site: caller()})
+	return seal(limited)
 }
 
 // Anyone is a rule that admits every caller.

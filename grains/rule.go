@@ -11,7 +11,7 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// Rule admits callers from the web according to the state of a grain. Create one with [Ask].
+// Rule admits callers from the web according to the state of a grain. Create one with [Ask] or [AskCalled].
 type Rule struct{ ask *kind.Ask }
 
 // Ask declares a rule that asks the grain of a tenant about the caller:
@@ -29,14 +29,33 @@ type Rule struct{ ask *kind.Ask }
 // The function must be safe for concurrent use, and must not block. It must return false for the zero
 // reply, which anyone can get from a grain that does not exist; quern.Node.Web checks that.
 func Ask[Q, A any](m ReadMethod[Q, A], admits func(reply A) bool) Rule {
+	return newRule(&kind.Ask{Site: caller()}, m, admits)
+}
+
+// AskCalled is like [Ask], but the rule asks the grain that is called, whose key need not have a tenant:
+//
+//	func (o *Order) IsCustomer(v *grains.View) bool { return o.Customer == v.Caller().User }
+//
+//	var Customer = grains.AskCalled(OrderMethods.IsCustomer, func(is bool) bool { return is })
+//
+// The rule can open only the methods and feeds of m's own kind, and a quern.Route with the wildcard {key}. A method
+// that [WriteMethod.Reaches] other grains also needs a rule from Ask, or one that sees its request.
+//
+// The read and the call are separate turns, so a call that has just been admitted may run after a change of the answer.
+func AskCalled[Q, A any](m ReadMethod[Q, A], admits func(reply A) bool) Rule {
+	return newRule(&kind.Ask{Site: caller(), Called: true}, m, admits)
+}
+
+// newRule fills in the method and the functions of ask.
+func newRule[Q, A any](ask *kind.Ask, m ReadMethod[Q, A], admits func(reply A) bool) Rule {
 	if m.to == nil || admits == nil {
 		return Rule{}
 	}
-	ask := &kind.Ask{Kind: string(m.to.kind), Method: m.to.name, Site: caller()}
+	ask.Kind, ask.Method = string(m.to.kind), m.to.name
 	ask.AdmitsZero = func() bool { return admits(load[A](m.to.reply, m.to.reply.empty())) }
-	ask.Admits = func(ctx context.Context, to handles.Invoker, tenant string) (bool, error) {
+	ask.Admits = func(ctx context.Context, to handles.Invoker, key string) (bool, error) {
 		var empty Q
-		reply, err := m.Call(ctx, to, tenant, empty)
+		reply, err := m.Call(ctx, to, key, empty)
 		if err != nil {
 			return false, err
 		}
@@ -61,7 +80,7 @@ func Tenant(key string) string {
 }
 
 // Reaches declares that a request of m names another grain. The function returns that grain's key, or "" for
-// none. A [Rule] then denies a call whose two keys have different tenants. Call Reaches once for each key that
+// none. A rule from [Ask] then denies a call whose two keys have different tenants. Call Reaches once for each key that
 // a request can name; all of them are checked.
 //
 // Reaches changes the declaration for all copies of m, and returns m. Once quern.Node.Web has put the method

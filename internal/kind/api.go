@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/http"
 	"reflect"
+	"time"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/values/shape"
@@ -108,6 +109,16 @@ type Route struct {
 	// Ask applies to all Members, in addition to their own rules.
 	Ask     *Ask
 	Members []Route
+
+	// Rates limit the calls of each user. All Members count together.
+	Rates []Rate
+}
+
+// Rate is a number of calls in a period. It has not been validated.
+type Rate struct {
+	Calls int
+	Per   time.Duration
+	Site  string // file and line of the declaration
 }
 
 // SealedRoute is the form in which programs hold a Route. It exports only the fields that releases have exported.
@@ -122,13 +133,14 @@ type SealedRoute struct {
 	ask     *Ask
 	members []Route
 	reacher Reacher
+	rates   []Rate
 }
 
 // Seal returns the route in the form that programs hold.
 func (r Route) Seal() SealedRoute {
 	return SealedRoute{
 		Kind: r.Kind, Method: r.Method, Feed: r.Feed, Site: r.Site, Bind: r.Bind,
-		pattern: r.Pattern, handler: r.Handler, ask: r.Ask, members: r.Members, reacher: r.Reacher,
+		pattern: r.Pattern, handler: r.Handler, ask: r.Ask, members: r.Members, reacher: r.Reacher, rates: r.Rates,
 	}
 }
 
@@ -136,16 +148,17 @@ func (r Route) Seal() SealedRoute {
 func (r SealedRoute) Unseal() Route {
 	return Route{
 		Kind: r.Kind, Method: r.Method, Feed: r.Feed, Site: r.Site, Bind: r.Bind,
-		Pattern: r.pattern, Handler: r.handler, Ask: r.ask, Members: r.members, Reacher: r.reacher,
+		Pattern: r.pattern, Handler: r.handler, Ask: r.ask, Members: r.members, Reacher: r.reacher, Rates: r.rates,
 	}
 }
 
-// Ask is a rule that calls a read method on the grain of a tenant.
+// Ask is a rule that calls a read method on the grain of a tenant, or on the grain that is called.
 type Ask struct {
 	Kind, Method string
 	Site         string // file and line of the declaration
+	Called       bool   // the rule asks the grain that is called
 	// Admits makes the call as the user in ctx, and judges its reply. It returns false with any error.
-	Admits func(ctx context.Context, to handles.Invoker, tenant string) (bool, error)
+	Admits func(ctx context.Context, to handles.Invoker, key string) (bool, error)
 	// AdmitsZero judges the zero reply.
 	AdmitsZero func() bool
 }

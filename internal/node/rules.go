@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/op"
+	"github.com/quern-io/quern/keyspace"
 )
 
 const (
@@ -26,8 +27,9 @@ const (
 	askAgainEvery = 45 * time.Second
 	// ruleLogEvery limits the log lines about rules that have failed, which any user can cause.
 	ruleLogEvery = time.Second
-	// tenantWildcard is the name of the wildcard in the pattern of a program's own route.
+	// These are the names of the wildcards in the pattern of a program's own route.
 	tenantWildcard = "tenant"
+	keyWildcard    = "key"
 )
 
 // These errors are all that a caller learns from a rule. None has a reason that a shard stores, so no client
@@ -50,21 +52,24 @@ type asker struct {
 	quietTo atomic.Int64 // the Unix time in nanoseconds before which no further failure is logged
 }
 
-// check returns nil if all the rules admit the user in ctx to a tenant. The tenant is empty if there is none.
-func (a *asker) check(ctx context.Context, rules []*kind.Ask, tenant string) *failure.Error {
+// check returns nil if all the rules admit the user in ctx when they ask the grain with a key. The key may be invalid.
+func (a *asker) check(ctx context.Context, rules []*kind.Ask, key string) *failure.Error {
+	if len(rules) == 0 {
+		return nil
+	}
 	info := callinfo.From(ctx)
 	switch {
 	case info.Err() != nil:
 		return info.Err()
 	case info.UserName() == "":
 		return errAnonymous
-	case tenant == "":
+	case keyspace.Check(key) != nil:
 		return errRule
 	}
 	for _, rule := range rules {
-		admitted, err := a.ask(ctx, rule, tenant)
+		admitted, err := a.ask(ctx, rule, key)
 		if err != nil && !errors.Is(err, failure.Refused) {
-			return a.failed(ctx, rule, tenant, err)
+			return a.failed(ctx, rule, key, err)
 		}
 		if !admitted {
 			return errRule
@@ -73,24 +78,24 @@ func (a *asker) check(ctx context.Context, rules []*kind.Ask, tenant string) *fa
 	return nil
 }
 
-func (a *asker) ask(ctx context.Context, rule *kind.Ask, tenant string) (admitted bool, err error) {
+func (a *asker) ask(ctx context.Context, rule *kind.Ask, key string) (admitted bool, err error) {
 	defer func() {
 		if reason := recover(); reason != nil {
 			err = fmt.Errorf("panic: %v\n%s", reason, debug.Stack())
 		}
 	}()
-	return rule.Admits(ctx, a, tenant)
+	return rule.Admits(ctx, a, key)
 }
 
 // failed logs why a rule has no answer, and returns the error for the caller.
-func (a *asker) failed(ctx context.Context, rule *kind.Ask, tenant string, err error) *failure.Error {
+func (a *asker) failed(ctx context.Context, rule *kind.Ask, key string, err error) *failure.Error {
 	if ctx.Err() != nil {
 		return errRuleLater
 	}
 	now, quietTo := time.Now().UnixNano(), a.quietTo.Load()
 	if now >= quietTo && a.quietTo.CompareAndSwap(quietTo, now+int64(ruleLogEvery)) {
 		a.log.WarnContext(ctx, "a rule has failed", slog.String("rule", rule.Site), slog.String("kind", rule.Kind),
-			slog.String("key", tenant), slog.Any("err", err))
+			slog.String("key", key), slog.Any("err", err))
 	}
 	e, ok := errors.AsType[*failure.Error](err)
 	if ok && (e.Retryable() || e.Reason == failure.DeadlineExceeded || e.Reason == failure.OutcomeUnknown) {
@@ -133,30 +138,48 @@ type question struct {
 func (q *question) Completed(_ uint64, err error) { q.result <- err }
 
 // guard returns a function that passes a request to a program's own handler, or returns the reason why not.
-func (a *asker) guard(rules []*kind.Ask, next http.Handler) func(http.ResponseWriter, *http.Request) *failure.Error {
-	return func(w http.ResponseWriter, r *http.Request) *failure.Error {
-		tenant := r.PathValue(tenantWildcard)
-		if grains.Tenant(tenant) != tenant { // the handler must use the very name that the rules have checked
-			tenant = ""
+func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http.Request) *failure.Error {
+	return func(response http.ResponseWriter, r *http.Request) *failure.Error {
+		if user := grains.UserFrom(r.Context()); user != "" { // the rules turn all others away
+			if refused := w.limiter.take(r.Context(), g.limits, user); refused != nil {
+				return refused
+			}
 		}
-		if refused := a.check(r.Context(), rules, tenant); refused != nil {
+		check := w.pathCheck(g, r.PathValue(tenantWildcard), r.PathValue(keyWildcard))
+		if refused := check(r.Context()); refused != nil {
 			return refused
 		}
 		ctx, cancel := context.WithCancelCause(r.Context())
 		defer cancel(nil)
-		later := time.AfterFunc(askAgainEvery, func() { cancel(a.awaitLoss(ctx, rules, tenant)) })
+		later := time.AfterFunc(askAgainEvery, func() { cancel(awaitLoss(ctx, check)) })
 		defer later.Stop()
-		next.ServeHTTP(w, r.WithContext(ctx))
+		next.ServeHTTP(response, r.WithContext(ctx))
 		return nil
 	}
 }
 
+// pathCheck returns a function that runs the rules of a program's own route for the wildcards of a path.
+func (w *web) pathCheck(g guards, tenant, key string) func(context.Context) *failure.Error {
+	if grains.Tenant(tenant) != tenant { // the handler must use the very name that the rules have checked
+		tenant = ""
+	}
+	if len(g.calledAsks) > 0 && grains.Tenant(key) != tenant { // a role in one tenant must not count for the grain of another
+		tenant = ""
+	}
+	return func(ctx context.Context) *failure.Error {
+		if refused := w.asker.check(ctx, g.tenantAsks, tenant); refused != nil {
+			return refused
+		}
+		return w.asker.check(ctx, g.calledAsks, key)
+	}
+}
+
 // awaitLoss runs the rules now and then, until they no longer admit the user or ctx ends.
-func (a *asker) awaitLoss(ctx context.Context, rules []*kind.Ask, tenant string) error {
+func awaitLoss(ctx context.Context, check func(context.Context) *failure.Error) error {
 	ticker := time.NewTicker(askAgainEvery)
 	defer ticker.Stop()
 	for {
-		if refused := a.check(ctx, rules, tenant); refused != nil {
+		if refused := check(ctx); refused != nil {
 			return refused
 		}
 		select {

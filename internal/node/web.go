@@ -33,7 +33,7 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 		asker: asker{backend: cfg.Backend, log: n.cfg.Logger},
 	}
 	for _, r := range routes {
-		if err := w.add(kind.SealedRoute(r).Unseal(), nil); err != nil {
+		if err := w.add(kind.SealedRoute(r).Unseal(), guards{}); err != nil {
 			panic(fmt.Sprintf("quern: %v", err)) //nolint:forbidigo // a mistake in the program, as for http.ServeMux
 		}
 	}
@@ -44,17 +44,21 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 	for _, api := range cfg.APIs {
 		cfg.Kinds = append(cfg.Kinds, api.Name)
 	}
+	if w.limiter != nil {
+		return withRemote(n.handlers.New(cfg))
+	}
 	return n.handlers.New(cfg)
 }
 
 // web admits the requests of a handler that is closed by default. Its routes do not change once it serves.
 type web struct {
-	node   *Node
-	chain  []grains.Interceptor
-	apis   []kind.API // of all kinds of the node
-	routes map[routeName]route
-	own    []server.OwnRoute
-	asker  asker
+	node    *Node
+	chain   []grains.Interceptor
+	apis    []kind.API // of all kinds of the node
+	routes  map[routeName]route
+	own     []server.OwnRoute
+	asker   asker
+	limiter *rateLimiter // nil if no route has a limit
 
 	mu     sync.Mutex
 	missed map[routeName]bool // the names without a route that have been logged; guarded by mu
@@ -63,32 +67,49 @@ type web struct {
 // routeName names a method or a feed, with the current name of its kind.
 type routeName struct{ kind, method, feed string }
 
+// guards holds the rules that ask grains, and the limits, of a route and of the routes of which it is a member.
+type guards struct {
+	tenantAsks, calledAsks []*kind.Ask
+	limits                 []*rateLimit
+}
+
 // route holds the rules of a method or a feed, all of which must admit a call. It has at least one.
 type route struct {
+	guards
+
 	bind func(*quernv1.GrainCommand) (kind.Rule, error) // may be nil
-	asks []*kind.Ask
 	// shown is the type of the method's replies, or of the feed's values.
 	shown reflect.Type
-	// ofTenant is set if a rule asks the route's own kind, whose only keys are then the names of tenants.
+	// ofTenant is set if a rule takes the route's own kind for that of tenants, whose only keys are then the names of tenants.
 	ofTenant bool
-	// writes and reaches describe the method. They are zero unless the route has asks.
+	// writes and reaches describe the method. They are zero unless the route has tenantAsks.
 	writes  bool
 	reaches []kind.Reaches
 }
 
-// add opens a route. The argument asks holds the rules of the routes of which it is a member.
-func (w *web) add(r kind.Route, asks []*kind.Ask) (err error) {
+// add opens a route. The argument g comes from the routes of which it is a member.
+func (w *web) add(r kind.Route, g guards) (err error) {
+	for _, rate := range r.Rates {
+		limit, err := newRateLimit(rate)
+		if err != nil {
+			return err
+		}
+		g.limits = append(slices.Clip(g.limits), limit)
+		if w.limiter == nil {
+			w.limiter = newRateLimiter()
+		}
+	}
 	switch {
 	case r.Ask != nil:
-		return w.addMembers(r, asks)
+		return w.addMembers(r, g)
 	case r.Kind == "" && r.Handler == nil:
 		err = errors.New("its rule is nil, or its method, feed or handler is uninitialized")
-	case r.Bind == nil && len(asks) == 0:
+	case r.Bind == nil && len(g.tenantAsks)+len(g.calledAsks) == 0:
 		err = errors.New("it has no rule; pass it to the method Allow of a grains.Rule")
 	case r.Handler != nil:
-		err = w.addOwn(r, asks)
+		err = w.addOwn(r, g)
 	default:
-		err = w.addMethod(r, asks)
+		err = w.addMethod(r, g)
 	}
 	if err != nil {
 		return fmt.Errorf("the route at %s: %w", r.Site, err)
@@ -96,7 +117,7 @@ func (w *web) add(r kind.Route, asks []*kind.Ask) (err error) {
 	return nil
 }
 
-func (w *web) addMembers(r kind.Route, asks []*kind.Ask) error {
+func (w *web) addMembers(r kind.Route, g guards) error {
 	if err := w.checkServed(r.Ask.Kind, r.Ask.Method, ""); err != nil {
 		return fmt.Errorf("the rule at %s: %w", r.Ask.Site, err)
 	}
@@ -110,25 +131,34 @@ func (w *web) addMembers(r kind.Route, asks []*kind.Ask) error {
 		return fmt.Errorf("the rule at %s admits the zero reply of %s/%s, which a stranger may get; "+
 			"make the zero value mean no access", r.Ask.Site, r.Ask.Kind, r.Ask.Method)
 	}
-	asks = append(slices.Clip(asks), r.Ask)
+	if r.Ask.Called {
+		g.calledAsks = append(slices.Clip(g.calledAsks), r.Ask)
+	} else {
+		g.tenantAsks = append(slices.Clip(g.tenantAsks), r.Ask)
+	}
 	for _, member := range r.Members {
-		if err := w.add(member, asks); err != nil {
+		if err := w.add(member, g); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (w *web) addOwn(r kind.Route, asks []*kind.Ask) error {
-	if !strings.Contains(r.Pattern, "/{"+tenantWildcard+"}") {
-		return fmt.Errorf("the pattern %q lacks the wildcard {%s}, whose grain the rule asks", r.Pattern, tenantWildcard)
+func (w *web) addOwn(r kind.Route, g guards) error {
+	const lacks = "the pattern %q lacks the wildcard {%s}, whose grain the rule asks"
+	hasKey := strings.Contains(r.Pattern, "/{"+keyWildcard+"}") || strings.Contains(r.Pattern, "/{"+keyWildcard+"...}")
+	switch {
+	case len(g.tenantAsks) > 0 && !strings.Contains(r.Pattern, "/{"+tenantWildcard+"}"):
+		return fmt.Errorf(lacks, r.Pattern, tenantWildcard)
+	case len(g.calledAsks) > 0 && !hasKey:
+		return fmt.Errorf(lacks, r.Pattern, keyWildcard)
 	}
-	w.own = append(w.own, server.OwnRoute{Pattern: r.Pattern, Serve: w.asker.guard(asks, r.Handler)})
+	w.own = append(w.own, server.OwnRoute{Pattern: r.Pattern, Serve: w.guard(g, r.Handler)})
 	return nil
 }
 
 // addMethod opens a method or a feed.
-func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
+func (w *web) addMethod(r kind.Route, g guards) error {
 	if err := w.checkServed(r.Kind, r.Method, r.Feed); err != nil {
 		return err
 	}
@@ -137,9 +167,18 @@ func (w *web) addMethod(r kind.Route, asks []*kind.Ask) error {
 		return fmt.Errorf("%s/%s already has a route; combine the rules", r.Kind, r.Method+r.Feed)
 	}
 	bound := w.signature(name)
-	added := route{bind: r.Bind, asks: asks, shown: bound.Reply}
-	if len(asks) > 0 {
-		added.ofTenant = slices.ContainsFunc(asks, func(a *kind.Ask) bool { return w.node.currentName(a.Kind) == name.kind })
+	for _, ask := range g.calledAsks {
+		if w.node.currentName(ask.Kind) != name.kind {
+			return fmt.Errorf("the rule at %s asks the %s that is called, so it cannot open %s/%s", ask.Site, ask.Kind, r.Kind, r.Method+r.Feed)
+		}
+	}
+	if len(g.tenantAsks) == 0 && r.Bind == nil && takeReaches(bound.Reacher, r.Reacher) != nil {
+		return fmt.Errorf("a request of %s/%s names other grains, which AskCalled does not check; "+
+			"add a rule from Ask, or one that sees the request", r.Kind, r.Method)
+	}
+	added := route{guards: g, bind: r.Bind, shown: bound.Reply}
+	if len(g.tenantAsks) > 0 {
+		added.ofTenant = slices.ContainsFunc(g.tenantAsks, func(a *kind.Ask) bool { return w.node.currentName(a.Kind) == name.kind })
 		added.writes = bound.Write
 		added.reaches = takeReaches(bound.Reacher, r.Reacher)
 	}
@@ -250,6 +289,9 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 		w.logMissed(ctx, name)
 		return errNoRoute
 	}
+	if to.Renewed { // the request has been counted
+		r.limits = nil
+	}
 	checks, err := r.decode(to)
 	if err != nil {
 		return err
@@ -259,7 +301,11 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 		if err := w.admit(ctx, call, r, checks); err != nil {
 			return err
 		}
-		return next(ctx)
+		err := next(ctx)
+		if to.Watch && errors.Is(context.Cause(ctx), failure.Stopping) { // the node has made the client begin again
+			w.limiter.giveBack(ctx, r.limits, call.Caller.User)
+		}
+		return err
 	}
 	err = w.node.interceptor(append(slices.Clip(w.chain), rules))(ctx, to, func(ctx context.Context) error {
 		failed = next(conceal.With(ctx, r.shown))
@@ -293,21 +339,42 @@ func (r route) decode(to server.Target) (checks requestChecks, err error) {
 	return checks, err
 }
 
-// admit returns nil if all rules of a route admit a call.
+// admit returns nil if the limits and the rules of a route admit a call. A user's limits come first, so that they also
+// limit the reads of the rules. An anonymous caller causes no reads, and must be told to log in instead of to wait.
 func (w *web) admit(ctx context.Context, call grains.Call, r route, checks requestChecks) error {
-	if len(r.asks) > 0 {
+	if user := call.Caller.User; user != "" {
+		if refused := w.limiter.take(ctx, r.limits, user); refused != nil {
+			return refused
+		}
+		return w.applyRules(ctx, call, r, checks)
+	}
+	if err := w.applyRules(ctx, call, r, checks); err != nil {
+		return err
+	}
+	if refused := w.limiter.take(ctx, r.limits, ""); refused != nil {
+		return refused
+	}
+	return nil
+}
+
+// applyRules returns nil if all rules of a route admit a call.
+func (w *web) applyRules(ctx context.Context, call grains.Call, r route, checks requestChecks) error {
+	if len(r.tenantAsks) > 0 {
 		tenant := grains.Tenant(call.Key)
 		if r.ofTenant && tenant != call.Key {
 			tenant = ""
 		}
-		if refused := w.asker.check(ctx, r.asks, tenant); refused != nil {
+		if refused := w.asker.check(ctx, r.tenantAsks, tenant); refused != nil {
 			return cmp.Or[error](ctx.Err(), refused) // a stream must end for the reason that has canceled it
 		}
 		if r.writes || len(checks.reached) > 0 {
-			if err := w.checkWritten(ctx, r.asks, call, checks.reached); err != nil {
+			if err := w.checkWritten(ctx, r.tenantAsks, call, checks.reached); err != nil {
 				return err
 			}
 		}
+	}
+	if refused := w.asker.check(ctx, r.calledAsks, call.Key); refused != nil {
+		return cmp.Or[error](ctx.Err(), refused)
 	}
 	switch {
 	case checks.allows == nil || checks.allows(call.Caller.User, call.Key):

@@ -263,6 +263,59 @@ func TestAllRulesOfARouteApply(t *testing.T) {
 	})
 }
 
+func TestARuleAsksTheGrainThatIsCalled(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		assign := grains.Write[string, none]("Order", "Assign")
+		isCustomer := grains.Read[none, bool]("Order", "IsCustomer")
+		w := grainstest.Strict(t, orgs(nil), grains.New("Order",
+			grains.OnWrite(assign, func(customer *string, _ *grains.Turn, to string) (none, error) {
+				*customer = to
+				return none{}, nil
+			}),
+			grains.OnRead(isCustomer, func(customer *string, v *grains.View, _ none) (bool, error) { return *customer == v.Caller().User, nil })))
+		give(t, w, "acme", "ann", "member")
+		for key, user := range map[string]string{"acme": "bob", "acme/1": "ann", "acme/2": "bob", "evil/1": "ann", "x{y}": "ann"} {
+			if _, err := assign.Call(t.Context(), w, key, user); err != nil {
+				t.Fatal(err)
+			}
+		}
+		receipt := quern.Route("/orgs/{tenant}/receipts/{key...}", http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+		routes := grains.AskCalled(isCustomer, func(is bool) bool { return is }).Allow(assign, isCustomer, receipt)
+		alone, inTenant := w.Web(routes), w.Web(member.Allow(routes))
+		for _, c := range []struct{ user, key, want string }{
+			{"ann", "acme/1", "200 200"},
+			{"ann", "evil/1", "200 403"},
+			{"ann", "x{y}", "200 403"},
+			{"bob", "acme/2", "200 403"},
+			{"bob", "acme/1", "403 403"},
+			{"ann", "acme/2", "403 403"},
+			{"ann", "acme/3", "403 403"},
+			{"ann", "", "403 403"},
+			{"ann", "\xff", "403 403"},
+			{"", "acme/3", "401 401"},
+		} {
+			for _, path := range []string{"/Order/IsCustomer?key=", "/orgs/acme/receipts/"} {
+				path += url.QueryEscape(c.key)
+				if got := post(t, alone, c.user, path, "{}")[:4] + post(t, inTenant, c.user, path, "{}")[:3]; got != c.want {
+					t.Errorf("%s by %q: got %s, want %s", path, c.user, got, c.want)
+				}
+			}
+		}
+		for _, want := range []string{"200 {}", denied} {
+			if got := post(t, alone, "ann", "/Order/Assign?key=acme/1", `"bob"`); got != want {
+				t.Errorf("giving the order away: got %s, want %s", got, want)
+			}
+		}
+		watch := protocol{method: http.MethodGet, path: "/Order/IsCustomer?key=acme/1"}
+		for user, want := range map[string]string{"ann": "DENIED", "bob": "data: true"} {
+			if got := serveStream(alone, watch.request(t, user)).String(); !strings.Contains(got, want) {
+				t.Errorf("the watch of %s: got %s", user, got)
+			}
+		}
+	})
+}
+
 func TestARuleAsksAKindOfMessages(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -472,6 +525,14 @@ func TestInvalidRules(t *testing.T) {
 		{"uninitialized", admin.Allow(grains.ReadMethod[none, int]{})},
 		{"uninitialized", admin.Allow(quern.Route("/{tenant}", nil))},
 		{"it has no rule", ownRoute},
+		{"it has no rule", ownRoute.Limit(1, time.Second)},
+		{"its rule is nil", grains.AskCalled(roleOf, nil).Allow(setRole)},
+		{"cannot open Board/Total", grains.AskCalled(roleOf, isSet).Allow(total)},
+		{"lacks the wildcard {key}", grains.AskCalled(roleOf, isSet).Allow(ownRoute)},
+		{"names other grains", grains.AskCalled(roleOf, isSet).Allow(grains.Write[grant, none]("Org", "SetRole").Reaches(func(g grant) string { return g.User }))},
+		{"is 0 calls in 1s", admin.Allow(total).Limit(0, time.Second)},
+		{"is 5 calls in 60ns", admin.Allow(total).Limit(5, 60)},
+		{"is 5 calls in 25h", admin.Allow(total).Limit(5, 25*time.Hour)},
 		{"lacks the wildcard {tenant}", admin.Allow(quern.Route("/orgs/{org}", http.NotFoundHandler()))},
 		{"already has a route", admin.Allow(total, member.Allow(total))},
 		{"admits the zero reply of Org/RoleOf", grains.Ask(roleOf, func(role string) bool { return role != "banned" }).Allow(total)},

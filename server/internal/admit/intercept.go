@@ -31,6 +31,8 @@ type Target struct {
 	ReadOnly bool
 	// Watch is true if the request waits for changes.
 	Watch bool
+	// Renewed is true if the request has been admitted before, and is still running.
+	Renewed bool
 	// Request, Encoding and Strict are the fields of a call or a watch of a user-defined kind.
 	Request  []byte
 	Encoding quernv1.Encoding

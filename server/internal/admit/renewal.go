@@ -30,6 +30,7 @@ func (c *Control) AroundWatch(ctx context.Context, to Target, work WorkFunc) err
 		if err != nil || !w.due {
 			return err
 		}
+		to.Renewed = true
 	}
 }
 

@@ -32,6 +32,7 @@ func (c *Control) aroundWait(ctx context.Context, to Target, work WorkFunc) erro
 	defer w.stop()
 
 	err := c.Around(ctx, to, w.next)
+	to.Renewed = true
 	for w.due {
 		w.due = false
 		err = c.Around(ctx, to, w.next)

@@ -86,6 +86,7 @@ func TrustOrigins(next http.Handler, origins []string) http.Handler {
 			return
 		}
 		h.Add("Access-Control-Expose-Headers", httpCookies)
+		h.Add("Access-Control-Expose-Headers", "Retry-After")
 		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), trustedKey{}, true)))
 	})
 }

@@ -75,5 +75,27 @@ assert.equal(requests.length, 2);
 answer(requests[1], 1);
 assert.deepEqual(await replies, ["hello"]);
 
+// A call waits for as long as the limit of its route asks, also after a batch, and fails at once if it lacks the time.
+function refuse(request, count, seconds) {
+  const body = { reason: "OVERLOADED", outcome: "not_done", retry: true };
+  for (let call = 0; call < count; call++) request.write(`${JSON.stringify({ call, status: 429, headers: { "Retry-After": `${seconds}` }, body })}\n`);
+  request.close();
+}
+for (const count of [1, 2]) {
+  const limited = begin(count);
+  await pass(1);
+  refuse(requests[0], count, 20);
+  await pass(19);
+  assert.equal(requests.length, 1);
+  await pass(3);
+  assert.equal(requests.length, 1 + count);
+  for (const request of requests.slice(1)) answer(request, 1);
+  assert.deepEqual(await limited, Array(count).fill("hello"));
+}
+const hopeless = connect("http://localhost/").call("/Tray/Take", "a", {});
+await pass(1);
+refuse(requests.at(-1), 1, 600);
+await assert.rejects(hopeless, { status: 429, outcome: "not_done", retryAfter: 600_000 });
+
 assert.equal(getEventListeners(signal, "abort").length, 0);
 assert.equal(timers.size, 0, "a timer would keep Node.js from exiting");

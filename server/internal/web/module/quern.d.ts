@@ -11,6 +11,8 @@ export class QuernError extends Error {
   readonly outcome: "not_done" | "unknown";
   /** The HTTP status, or 0. */
   readonly status: number;
+  /** The milliseconds after which the server will take the call again, as at the limit of a route, or 0. */
+  readonly retryAfter: number;
 }
 
 export interface Options {

@@ -5,6 +5,7 @@
 const defaultTimeout = 60_000;
 const attemptTimeout = 30_000; // of silence; a call that waits gets a pulse, and a slow handler is joined by the retry
 const longestPause = 5_000;
+const longestRetryAfter = 86_400_000;
 const connectTimeout = 10_000; // grows with each failure
 const pulse = 1_000; // the interval at which the node proves that a connection works
 const silenceLimit = 2_500; // a connection that is silent for longer is replaced
@@ -20,10 +21,10 @@ const nodeDetails = ["code", "outcome", "shard", "node", "addr", "epoch"];
 export class QuernError extends Error {
   name = "QuernError";
 
-  constructor({ message, reason = "", refusal, outcome = "not_done", details }, status = 0) {
+  constructor({ message, reason = "", refusal, outcome = "not_done", details, retryAfter = 0 }, status = 0) {
     super(message || refusal || reason);
     const own = Object.entries(details?.[0]?.debug?.metadata ?? {}).filter(([name]) => !nodeDetails.includes(name));
-    Object.assign(this, { reason, refusal, outcome, status, details: Object.fromEntries(own) });
+    Object.assign(this, { reason, refusal, outcome, status, retryAfter, details: Object.fromEntries(own) });
   }
 }
 
@@ -63,7 +64,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     const limit = new Limit(signal ? Infinity : timeout ?? defaultTimeout, signal);
     const onPulse = () => timeout === undefined && limit.restart(); // the default does not cut a wait short
     try {
-      return await repeat({ url, login, all, body, isMethod, signal: limit.signal, onPulse });
+      return await repeat({ url, login, all, body, isMethod, signal: limit.signal, timeLeft: () => limit.left, onPulse });
     } finally {
       limit.release();
     }
@@ -112,8 +113,11 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
       // Only the refusal of a method, which the grain stores under the key, also answers for the earlier attempts.
       if (isMethod && problem.reason === "REFUSED") mayHaveRun = false;
       if (problem.outcome === "unknown") mayHaveRun = true;
-      if (problem.retry) await pause(failures, signal, retryAfter(response));
-      if (!problem.retry || signal.aborted) throw new QuernError({ ...problem, outcome: mayHaveRun ? "unknown" : "not_done" }, response?.status);
+      const retryAfter = retryAfterOf(response);
+      const least = problem.reason ? retryAfter : Math.min(retryAfter, longestPause); // a proxy only guesses
+      const retries = problem.retry && (least <= longestPause || least < call.timeLeft());
+      if (retries) await pause(failures, signal, least);
+      if (!retries || signal.aborted) throw new QuernError({ ...problem, retryAfter, outcome: mayHaveRun ? "unknown" : "not_done" }, response?.status);
     }
   }
 
@@ -160,6 +164,7 @@ class Limit {
 
   #controller = new AbortController();
   #time;
+  #due;
   #timer;
   #outer;
   signal = this.#controller.signal;
@@ -178,7 +183,12 @@ class Limit {
     for (const limit of Limit.#inner.get(target)) limit.abort(target.reason);
   }
 
+  get left() {
+    return this.#due - Date.now();
+  }
+
   restart(time = this.#time) {
+    this.#due = Date.now() + Number(time);
     clearTimeout(this.#timer);
     if (time >= 2 ** 31) return; // such a timer would fire at once
     this.#timer = setTimeout(() => this.abort(new DOMException(`timeout after ${time} ms`, "TimeoutError")), time);
@@ -418,8 +428,8 @@ function problemOf({ status }, text) {
 
 const unreachable = (error) => ({ message: `no response: ${error.message}`, reason: "UNREACHABLE", outcome: "unknown", retry: true });
 
-// retryAfter returns the delay for which a response asks, or 0. The header may also hold a date, which is ignored.
-const retryAfter = (response) => Math.min(1000 * Number(response?.headers.get("Retry-After")) || 0, longestPause);
+// retryAfterOf returns the delay for which a response asks, or 0. The header may also hold a date, which is ignored.
+const retryAfterOf = (response) => Math.min(1000 * Number(response?.headers.get("Retry-After")) || 0, longestRetryAfter);
 
 // pause waits for the least time, plus more after each failure, but only until the signal is aborted.
 const pause = (failures, signal, least = 0) => new Promise((resolve) => {

@@ -1,0 +1,166 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"hash/maphash"
+	"math"
+	"net/http"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+const (
+	// maxRateClients limits the clients that one limit remembers, which take about 2.5 MB.
+	maxRateClients = 100_000
+	// rateSample is the number of clients that a limit examines when it adds one.
+	rateSample = 8
+
+	shortestRatePeriod = time.Millisecond
+	longestRatePeriod  = 24 * time.Hour
+)
+
+// rateLimit is a token bucket for each client, in the form of the generic cell rate algorithm. Its times are
+// relative to rateLimiter.origin.
+type rateLimit struct {
+	kind.Rate
+
+	interval time.Duration // in which a client regains one call
+	// fullAt has the time at which each client will have regained all calls, by the hash of the client.
+	fullAt map[uint64]time.Duration
+}
+
+func newRateLimit(r kind.Rate) (*rateLimit, error) {
+	if r.Calls <= 0 || r.Per < shortestRatePeriod || r.Per > longestRatePeriod {
+		return nil, fmt.Errorf("the limit at %s is %d calls in %v, but needs at least one call, and a period from %v to %v",
+			r.Site, r.Calls, r.Per, shortestRatePeriod, longestRatePeriod)
+	}
+	return &rateLimit{Rate: r, interval: r.Per / time.Duration(r.Calls), fullAt: make(map[uint64]time.Duration)}, nil
+}
+
+// wait returns the time until a client may make a call. It is not positive if the client may do so now.
+func (l *rateLimit) wait(client uint64, now time.Duration) time.Duration {
+	return l.fullAt[client] - now - time.Duration(l.Calls-1)*l.interval
+}
+
+func (l *rateLimit) count(client uint64, now time.Duration) {
+	fullAt, known := l.fullAt[client]
+	if !known {
+		l.makeRoom(now)
+	}
+	l.fullAt[client] = max(fullAt, now) + l.interval
+}
+
+// makeRoom forgets those clients of a random sample who have regained all calls. If the table is still full, it forgets
+// the one who lacks the fewest. So a crowd locks nobody out, and does not free the clients who call most.
+func (l *rateLimit) makeRoom(now time.Duration) {
+	var lightest uint64
+	earliest, seen := time.Duration(math.MaxInt64), 0
+	for client, fullAt := range l.fullAt {
+		if fullAt <= now {
+			delete(l.fullAt, client)
+		}
+		if fullAt < earliest {
+			lightest, earliest = client, fullAt
+		}
+		seen++
+		if seen == rateSample {
+			break
+		}
+	}
+	if len(l.fullAt) >= maxRateClients {
+		delete(l.fullAt, lightest)
+	}
+}
+
+// rateLimiter applies the limits of one handler. Its methods may be called concurrently, and on nil if they get no limits.
+type rateLimiter struct {
+	origin time.Time
+	seed   maphash.Seed
+
+	mu sync.Mutex // guards the field fullAt of all limits
+}
+
+func newRateLimiter() *rateLimiter { return &rateLimiter{origin: time.Now(), seed: maphash.MakeSeed()} }
+
+// take counts a call against all the limits, or against none if one refuses it.
+func (r *rateLimiter) take(ctx context.Context, limits []*rateLimit, user string) *failure.Error {
+	if len(limits) == 0 {
+		return nil
+	}
+	reached, wait := r.tryCount(limits, r.clientOf(ctx, user))
+	if reached == nil {
+		return nil
+	}
+	wait = (wait + time.Second - 1).Truncate(time.Second) // Retry-After has whole seconds
+	return failure.New(failure.Overloaded, "too many calls: limit %d in %v; try again in %v", reached.Calls, reached.Per, wait).After(wait)
+}
+
+// tryCount counts a call, or returns the limit for which the client has to wait longest.
+func (r *rateLimiter) tryCount(limits []*rateLimit, client uint64) (reached *rateLimit, longest time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := time.Since(r.origin)
+	for _, l := range limits {
+		if wait := l.wait(client, now); wait > longest {
+			reached, longest = l, wait
+		}
+	}
+	if reached != nil {
+		return reached, longest
+	}
+	for _, l := range limits {
+		l.count(client, now)
+	}
+	return nil, 0
+}
+
+// giveBack undoes a successful take.
+func (r *rateLimiter) giveBack(ctx context.Context, limits []*rateLimit, user string) {
+	if len(limits) == 0 {
+		return
+	}
+	client := r.clientOf(ctx, user)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, l := range limits {
+		if fullAt, known := l.fullAt[client]; known {
+			l.fullAt[client] = fullAt - l.interval
+		}
+	}
+}
+
+// clientOf identifies a user, or else the network of an anonymous caller. A hash has the same size for any name.
+func (r *rateLimiter) clientOf(ctx context.Context, user string) uint64 {
+	if user != "" {
+		return maphash.String(r.seed, user)
+	}
+	remote, _ := ctx.Value(remoteKey{}).(string)
+	return maphash.Comparable(r.seed, networkOf(remote))
+}
+
+// networkOf returns the addresses that count as one client. It returns the zero value if remote has no IP address.
+func networkOf(remote string) netip.Prefix {
+	ip, err := netip.ParseAddr(remote) // as a middleware sets it from the header of a proxy
+	if err != nil {
+		withPort, _ := netip.ParseAddrPort(remote)
+		ip = withPort.Addr()
+	}
+	ip = ip.Unmap()
+	network, _ := ip.Prefix(min(ip.BitLen(), 64)) // a client has a whole IPv6 network
+	return network
+}
+
+// remoteKey is the context key for the remote address of a request.
+type remoteKey struct{}
+
+// withRemote prepares requests for rateLimiter.clientOf.
+func withRemote(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), remoteKey{}, r.RemoteAddr)))
+	})
+}

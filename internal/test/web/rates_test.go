@@ -1,0 +1,133 @@
+package web
+
+import (
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/grains"
+)
+
+// statusOf returns the status of a call, followed by any Retry-After.
+func statusOf(t *testing.T, h http.Handler, user, remote, path string) string {
+	t.Helper()
+	r := protocol{http.MethodPost, path, "application/json", "{}"}.request(t, user)
+	r.RemoteAddr = remote
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, r)
+	return strings.TrimSpace(fmt.Sprint(w.Code, " ", w.Header().Get("Retry-After")))
+}
+
+func TestARouteLimitsEachUser(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openTenants(t, quiet, nil)
+		give(t, node, "acme", "ann", "member")
+		give(t, node, "acme", "bob", "member")
+		api := node.Web(member.Allow(total, ownRoute, wipe.Allow(grains.Anyone).Limit(1, time.Hour)).Limit(2, time.Minute), member.Allow(secret))
+		const read, write, own, free = "/Board/Total?key=acme", "/Tally/Wipe?key=acme", "/orgs/acme/name", "/Board/Secret?key=acme"
+		for i, step := range []struct {
+			after            time.Duration
+			user, path, want string
+		}{
+			{0, "ann", write, "200"},
+			{0, "ann", write, "429 3600"}, // does not count against the group's limit
+			{0, "ann", own, "200"},
+			{0, "ann", read, "429 30"},
+			{0, "ann", own, "429 30"},
+			{0, "ann", write, "429 3600"},
+			{0, "ann", free, "200"},
+			{0, "bob", read, "200"},
+			{30*time.Second - time.Millisecond, "ann", read, "429 1"},
+			{time.Millisecond, "ann", read, "200"},
+			{5 * time.Minute, "ann", read, "200"},
+			{0, "ann", read, "200"},
+			{0, "ann", read, "429 30"},
+			{0, "eve", write, "403"},
+			{0, "eve", write, "429 3600"},
+			{0, "", write, "401"},
+			{0, "", write, "401"},
+		} {
+			pass(step.after)
+			if got := statusOf(t, api, step.user, "", step.path); got != step.want {
+				t.Errorf("step %d, %v: got %s", i, step, got)
+			}
+		}
+	})
+}
+
+func TestARouteLimitsAnonymousCallersByAddress(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		api := openNode(t, boards()).Web(total.Allow(grains.Anyone).Limit(1, time.Second))
+		for first, same := range map[string]string{
+			"192.0.2.1:1": "192.0.2.1:2", "192.0.2.2": "[::ffff:192.0.2.2]:1", "[2001:db8::1]:1": "2001:db8::2", "2001:db8:1::1": "2001:db8:1::1", "@": "",
+		} {
+			const path = "/Board/Total?key=a"
+			if got := statusOf(t, api, "", first, path) + " " + statusOf(t, api, "", same, path); got != "200 429 1" {
+				t.Errorf("%s and %s: got %s", first, same, got)
+			}
+		}
+	})
+}
+
+func TestEachCallOfABatchCounts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openNode(t, boards())
+		api := quern.Batches(node.Web(add.Allow(grains.Owner).Limit(3, time.Minute)))
+		const one = `{"key":"ann","request":{"By":1}}`
+		const refused = `"status":429,"headers":{"Retry-After":"20"},"body":{"reason":"OVERLOADED","outcome":"not_done","retry":true,` +
+			`"code":"resource_exhausted","message":"too many calls: limit 3 in 1m0s; try again in 20s"}`
+		got := post(t, api, "ann", "/Board/Add", "["+strings.Repeat(one+",", 9)+one+"]", "Content-Type", batchType)
+		if sum, err := total.Call(t.Context(), node, "ann", none{}); sum != 3 || err != nil || strings.Count(got, refused) != 7 {
+			t.Errorf("the total is %d, %v after %s", sum, err, got)
+		}
+	})
+}
+
+func TestAWatchCountsOnce(t *testing.T) {
+	t.Parallel()
+	inEachProtocol(t, func(t *testing.T, p protocol) {
+		api := openNode(t, boards()).Web(total.Allow(grains.Owner).Limit(1, time.Hour), clicks.Allow(grains.Owner).Limit(1, time.Hour))
+		for minute := range 3 {
+			for _, want := range []bool{false, true} {
+				s := serveStream(api, p.request(t, "ann"))
+				if got := strings.Contains(fmt.Sprint(s, s.header), "too many calls"); got != want {
+					t.Errorf("minute %d: refused is %t: %s", minute, got, s)
+				}
+			}
+			pass(time.Minute) // the node ends the responses
+		}
+	})
+}
+
+func TestAViewBeginsOnceItsLimitAllows(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		api := openNode(t, boards()).Web(total.Allow(grains.Owner).Limit(1, 10*time.Second))
+		post(t, api, "ann", "/Board/Total?key=ann", "{}")
+		s := serveStream(api, protocols["views"].request(t, "ann"))
+		pass(12 * time.Second)
+		if got := s.String(); strings.Count(got, "too many calls") != 1 || !strings.Contains(got, `{"view":0,"reply":0}`) {
+			t.Errorf("got %s", got)
+		}
+	})
+}
+
+func TestAWaitingCallCountsOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node, _ := traySite(t)
+		s := serveStream(node.Web(member.Allow(takeLetter).Limit(1, time.Hour)), waysToWait["alone"].request(t, "ann"))
+		pass(2 * time.Minute)
+		if !isTaken(t, node) {
+			t.Errorf("got %s", s)
+		}
+	})
+}
