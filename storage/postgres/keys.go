@@ -55,8 +55,10 @@ func (s *Store) scanKeys(
 		}
 		k.shards = append(k.shards, int32(shard))
 	}
-	err := s.runKeyScan(ctx, k)
-	if err == nil && storage.WantsSettled(ctx) {
+	var err error
+	if taken := s.snapshotOf(ctx); taken != nil {
+		err = taken.scanKeys(ctx, k)
+	} else if err = s.runKeyScan(ctx, k); err == nil && storage.WantsSettled(ctx) {
 		err = s.settle(ctx, k.timeline)
 	}
 	errs := make([]error, len(shards))
@@ -89,7 +91,6 @@ func (s *Store) runKeyScan(ctx context.Context, k *keyScan) error {
 func (s *Store) fetchKeys(ctx context.Context, conn *pgx.Conn, k *keyScan) error {
 	defer s.rollback(ctx, conn)
 	k.timeline = timelineOf(conn)
-	k.errs = make(map[uint32]error)
 	epochs := make(map[uint32]uint64, len(k.shards))
 	var b pgx.Batch
 	b.Queue("begin isolation level repeatable read read only")
@@ -98,7 +99,7 @@ func (s *Store) fetchKeys(ctx context.Context, conn *pgx.Conn, k *keyScan) error
 	for i, r := range k.ranges {
 		b.Queue(query, k.shards, notNil(r.From), r.To).Query(func(rows pgx.Rows) error {
 			if i == 0 {
-				s.judgeShards(k, epochs)
+				k.errs = s.judgeShards(k.shards, epochs, k.timeline)
 			}
 			return k.report(i, rows)
 		})
@@ -107,17 +108,19 @@ func (s *Store) fetchKeys(ctx context.Context, conn *pgx.Conn, k *keyScan) error
 	return conn.SendBatch(ctx, &b).Close()
 }
 
-// judgeShards sets k.errs, given the epochs in the shards' rows.
-func (s *Store) judgeShards(k *keyScan, epochs map[uint32]uint64) {
-	for _, number := range k.shards {
+// judgeShards returns the error of each shard that cannot be read, given the epochs in the shards' rows.
+func (s *Store) judgeShards(shards []int32, epochs map[uint32]uint64, timeline string) map[uint32]error {
+	errs := make(map[uint32]error)
+	for _, number := range shards {
 		shard := uint32(number)
 		epoch, present := epochs[shard]
 		if !present {
-			k.errs[shard] = s.noRow(shard)
-		} else if err := s.checkClaim(shard, epoch, 0, k.timeline); err != nil {
-			k.errs[shard] = err
+			errs[shard] = s.noRow(shard)
+		} else if err := s.checkClaim(shard, epoch, 0, timeline); err != nil {
+			errs[shard] = err
 		}
 	}
+	return errs
 }
 
 // report passes on the rows of keysQuery as they arrive.

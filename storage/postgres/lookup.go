@@ -80,6 +80,9 @@ type lookups struct {
 
 // lookup queues l and waits for its result.
 func (s *Store) lookup(ctx context.Context, l *lookup) error {
+	if taken := s.snapshotOf(ctx); taken != nil {
+		return taken.lookup(ctx, l)
+	}
 	if err := s.begin(ctx); err != nil {
 		return err
 	}

@@ -52,6 +52,8 @@ type Store struct {
 	lookups lookups
 	// scanningKeys admits one ScanKeys at a time.
 	scanningKeys turnstile
+	// isolating limits the snapshots; see snapshotShare.
+	isolating turnstile
 	// sessions tracks the connections of the pool and of the lockKeeper.
 	sessions sessions
 	pooler   pooler
@@ -96,6 +98,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.skipped.byCheck = make(map[string]string)
 	s.history.admitting = make(turnstile, 1)
 	s.scanningKeys = make(turnstile, 1)
+	s.isolating = make(turnstile, cfg.MaxConns/snapshotShare)
 	s.barrier.turn = make(turnstile, 1)
 	s.history.verdict.Store(new(verdict))
 	s.logIgnored(ctx, cfg.ConnConfig.RuntimeParams)

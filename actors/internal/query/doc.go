@@ -17,10 +17,15 @@
 // reads it before its entries, and again with the states, so it fails instead of missing a grain while the index is
 // built or removed. It drops an entry that the state's envelope does not list any more.
 //
+// # Snapshots and windows
+//
+// A page or a total reads one snapshot if the store is a storage.Isolator; see isolate.go. A [Window] keeps such a
+// result, and reads again only the grains or the shards that commits have touched.
+//
 // # Consistency of an export
 //
 // An export also finds keys that have kept results, fencing tokens, messages or the sequence number
-// of a feed, but no state. The store has no snapshots, so the export reads a key's results, its
+// of a feed, but no state. An export has no snapshot, so it reads a key's results, its
 // messages and the heads of its collections twice, before and after reading the state. The export
 // tries again if the two reads disagree. The export gives up after a few tries, and then marks
 // the key as changed.

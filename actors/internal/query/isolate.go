@@ -2,6 +2,7 @@ package query
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -14,15 +15,60 @@ import (
 // has the rest in those holds: a decision is stored after all of its holds, and is removed after all of them have ended.
 // So a hold in a snapshot has committed exactly if the same snapshot has its decision, and a query need not wait.
 
-// isolate runs the reads of a page or a total on one snapshot, if the store has snapshots.
-func (s *Scanner) isolate(ctx context.Context, name string, read func(context.Context) error) error {
-	ctx = context.WithValue(ctx, markersKey{}, s.memoOf(name).lastMarkers())
-	return storage.Isolate(ctx, s.Records, read)
+// isolation is the state of a call of Scanner.isolate.
+type isolation struct {
+	// markers were known before the snapshot. Later ones may describe an index that is incomplete in the snapshot.
+	markers markers
+	// long is set while the query has a place in Scanner.totalLimiter.snapshots.
+	long bool
 }
 
-// markersKey is the context key of the markers that were known before a snapshot. Later ones may describe an index that
-// is incomplete in the snapshot.
-type markersKey struct{}
+type isolationKey struct{}
+
+// isolationOf returns nil outside of Scanner.isolate.
+func isolationOf(ctx context.Context) *isolation {
+	of, _ := ctx.Value(isolationKey{}).(*isolation)
+	return of
+}
+
+var errLongTotal = errors.New("query: the total must wait for other long ones")
+
+// isolate runs the reads of a page or a total on one snapshot, if the store has snapshots. If read returns errLongTotal,
+// isolate waits without a snapshot, and calls it again.
+func (s *Scanner) isolate(ctx context.Context, name string, read func(context.Context) error) error {
+	own := &isolation{markers: s.memoOf(name).lastMarkers()}
+	defer func() {
+		if own.long {
+			<-s.totalLimiter.snapshots
+		}
+	}()
+	ctx = context.WithValue(ctx, isolationKey{}, own)
+	if err := storage.Isolate(ctx, s.Records, read); !errors.Is(err, errLongTotal) {
+		return err
+	}
+	select {
+	case s.totalLimiter.snapshots <- struct{}{}:
+		own.long = true
+		return storage.Isolate(ctx, s.Records, read)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// keepSnapshot lets a long total go on, or fails with errLongTotal.
+func (s *Scanner) keepSnapshot(ctx context.Context) error {
+	own := isolationOf(ctx)
+	if !isolated(ctx) || own.long {
+		return nil
+	}
+	select {
+	case s.totalLimiter.snapshots <- struct{}{}:
+		own.long = true
+		return nil
+	default:
+		return errLongTotal
+	}
+}
 
 func isolated(ctx context.Context) bool { return storage.SnapshotOf(ctx) != nil }
 

@@ -94,8 +94,10 @@ func (s *Scanner) requireComplete(
 	ctx context.Context, name string, shards []uint32, indexes ...kind.Index,
 ) (c completeness, building bool, err error) {
 	memo := s.memoOf(name)
-	known, ok := ctx.Value(markersKey{}).(markers)
-	if !ok {
+	var known markers
+	if of := isolationOf(ctx); of != nil {
+		known = of.markers
+	} else {
 		known = memo.lastMarkers()
 	}
 	c = completeness{name: name, indexes: indexes, before: known, shards: shards}

@@ -28,6 +28,9 @@ func (s *Scanner) Total(
 		return nil, false, err
 	}
 	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
+		if t.Examined() > 0 { // the total starts again
+			t, _ = NewTally(k.Name(), index, in) // has succeeded before
+		}
 		building, err = s.total(ctx, k.Name(), index, shards, t)
 		return err
 	})

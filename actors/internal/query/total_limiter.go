@@ -9,12 +9,17 @@ import (
 // shortTotal is the number of entries after which a total counts as long.
 const shortTotal = 1024
 
+// remoteSnapshots is half the number of snapshots that the PostgreSQL store offers by default.
+const remoteSnapshots = 2
+
 // totalLimiter limits the parts of totals that are read at once. A part never blocks, so many of them would keep all other
 // goroutines waiting for a processor. Every total begins in the short queue, and a small one stays there, so it does
 // not wait for whole long ones. Each queue is first in, first out; the callers bound the number that wait.
 type totalLimiter struct {
 	once        sync.Once
 	short, long chan struct{}
+	// snapshots limits the long totals that have a snapshot, which keeps memory or a connection from other queries.
+	snapshots chan struct{}
 }
 
 // tallyPart adds the entries of some shards to a total, once its queue has room.
@@ -27,9 +32,16 @@ func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32) erro
 		}
 		s.totalLimiter.short = make(chan struct{}, width)
 		s.totalLimiter.long = make(chan struct{}, width)
+		if s.Remote {
+			width = min(width, remoteSnapshots)
+		}
+		s.totalLimiter.snapshots = make(chan struct{}, width)
 	})
 	semaphore := s.totalLimiter.short
 	if t.Examined() >= shortTotal {
+		if err := s.keepSnapshot(ctx); err != nil {
+			return err
+		}
 		semaphore = s.totalLimiter.long
 	}
 	select {

@@ -1,0 +1,142 @@
+package postgres
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"sync"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage"
+)
+
+var (
+	_ storage.Isolator = (*Store)(nil)
+	_ storage.Isolator = (*Spread)(nil)
+)
+
+// snapshotShare is the ratio of the pool's connections to those that snapshots may hold.
+const snapshotShare = 4
+
+// readTransaction is the snapshot that serves the reads of one call of Isolate.
+type readTransaction struct {
+	store *Store
+	// errs has the shards that cannot be read; see Store.judgeShards.
+	errs map[uint32]error
+
+	mu   sync.Mutex
+	conn *pgx.Conn
+}
+
+// Isolate implements [storage.Isolator] with a transaction, which holds a connection. A pool of fewer than four
+// connections has none to spare, so read then gets no snapshot. Reads fail with ErrUnavailable if the connection breaks.
+func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) error {
+	if cap(s.isolating) == 0 {
+		return read(ctx)
+	}
+	if err := s.isolating.enter(ctx); err != nil {
+		return err
+	}
+	defer s.isolating.leave()
+	ctx, end := s.bounded(ctx)
+	defer end()
+	var result error
+	err := s.do(ctx, func(attempt context.Context, conn *pgx.Conn) error {
+		taken, err := s.beginSnapshot(attempt, conn)
+		if err != nil {
+			s.rollback(attempt, conn)
+			return err
+		}
+		defer end() // a canceled read closes the connection, which must not count as a failure of the server
+		if storage.WantsSettled(ctx) {
+			result = s.settle(ctx, timelineOf(conn))
+		}
+		if result == nil {
+			result = read(storage.WithSnapshot(ctx, taken))
+		}
+		last, cancel := context.WithTimeout(s.quit, sharedTimeout)
+		defer cancel()
+		s.rollback(last, conn)
+		return nil
+	})
+	return cmp.Or(err, result)
+}
+
+// beginSnapshot begins the transaction. Its first query, which reads the shards' rows, fixes the moment.
+func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn) (*readTransaction, error) {
+	shards := make([]int32, s.info.Shards)
+	for i := range shards {
+		shards[i] = int32(i)
+	}
+	epochs := make(map[uint32]uint64, len(shards))
+	var b pgx.Batch
+	b.Queue("begin isolation level repeatable read read only")
+	queueEpochs(&b, s.sql.epochs, shards, epochs)
+	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
+		return nil, err
+	}
+	return &readTransaction{store: s, conn: conn, errs: s.judgeShards(shards, epochs, timelineOf(conn))}, nil
+}
+
+// snapshotOf returns the snapshot of this store that a context has, or nil.
+func (s *Store) snapshotOf(ctx context.Context) *readTransaction {
+	if taken, ok := storage.SnapshotOf(ctx).(*readTransaction); ok && taken.store == s {
+		return taken
+	}
+	return nil
+}
+
+// lookup is like Store.lookup.
+func (t *readTransaction) lookup(ctx context.Context, l *lookup) error {
+	var b pgx.Batch
+	switch {
+	case l.survey != nil:
+		l.survey.errs = t.errs
+		t.store.queueSurvey(&b, l)
+	case t.errs[l.shard] != nil:
+		return t.errs[l.shard]
+	case l.limit > 0:
+		t.store.queuePage(&b, l)
+	default:
+		t.store.queueKeys(&b, []*lookup{l})
+	}
+	return t.send(ctx, &b)
+}
+
+// scanKeys is like Store.runKeyScan.
+func (t *readTransaction) scanKeys(ctx context.Context, k *keyScan) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, t.store.options.Timeout/2, errSlowKeys)
+	defer cancel()
+	k.errs = t.errs
+	var b pgx.Batch
+	query := t.store.expand(keysQuery)
+	for i, r := range k.ranges {
+		b.Queue(query, k.shards, notNil(r.From), r.To).Query(func(rows pgx.Rows) error { return k.report(i, rows) })
+	}
+	return t.send(ctx, &b)
+}
+
+func (t *readTransaction) send(ctx context.Context, b *pgx.Batch) error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	bounded, cancel := context.WithTimeout(ctx, t.store.options.Timeout)
+	defer cancel()
+	if err := t.conn.SendBatch(bounded, b).Close(); err != nil {
+		return fmt.Errorf("%w: %w", cmp.Or(context.Cause(ctx), ErrUnavailable), err)
+	}
+	return nil
+}
+
+// Isolate is [Store.Isolate] until a second server is added. Several servers have no common snapshot.
+func (s *Spread) Isolate(ctx context.Context, read func(context.Context) error) error {
+	w := s.view.Load()
+	if w.several() {
+		return read(ctx)
+	}
+	err := w.servers[0].call(ctx, func(ctx context.Context, store *Store) error { return store.Isolate(ctx, read) })
+	if err == nil && s.view.Load().several() {
+		return fmt.Errorf("%w: a server was added during the read", ErrUnavailable)
+	}
+	return err
+}
