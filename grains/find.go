@@ -49,7 +49,7 @@ func (ix Index[S, K]) Find(ctx context.Context, to handles.Invoker, value K) ite
 // Scan yields the grains that have a value in the range, ordered by value and then by key. A grain appears
 // once for each such value. An error ends the iteration.
 //
-// A query sees every write that was acknowledged before it began. It is not a snapshot, so a grain whose
+// A query sees every write that was acknowledged before it began. It reads page by page, so a grain whose
 // value changes meanwhile may be missed or repeated. Scan fails with INDEX_NOT_READY while the existing
 // grains are being indexed. It also fails if the node has another version of the state; see [Versioned].
 func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) iter.Seq2[Match[S, K], error] {
@@ -61,6 +61,9 @@ const maxPage = 10_000
 
 // Page returns the first n matches of [Index.Scan], where n is from 1 to 10,000. To get the following page, pass next
 // as the After of the range. next is empty if there are no further matches.
+//
+// A page shows one moment on the same stores as [Index.Count], unless it exceeds 2 MiB or its conditions exclude
+// thousands of entries.
 func (ix Index[S, K]) Page(
 	ctx context.Context, to handles.Invoker, r Range[K], n int,
 ) (matches []Match[S, K], next Cursor, err error) {

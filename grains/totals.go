@@ -26,8 +26,10 @@ type Total[K comparable] struct {
 // each of its distinct values.
 //
 // A total reads no states. Each grain contributes exactly once, with the values that it had at some moment during the
-// call, so every acknowledged write is included. The moments differ between grains, so a total may include only a part
-// of a transaction that commits during the call. Count returns the same errors as [Index.Scan].
+// call, so every acknowledged write is included. That moment is the same for all grains, except on the memory store and
+// with several PostgreSQL servers, where a total may include only a part of a transaction.
+//
+// Count returns the same errors as [Index.Scan].
 func (ix Index[S, K]) Count(ctx context.Context, to handles.Invoker) (int64, error) {
 	total, err := ix.query().total(ctx, to, nil)
 	return total.GetCount(), err

@@ -7,7 +7,7 @@
 //
 // A poll asks for the reply of a read, as soon as that reply differs from the one that the client
 // has. A waiting poll needs no goroutine. Every reply comes straight from an ordinary read, which
-// has passed the output gate and the lease check. The package keeps no replies and knows nothing of
+// has passed the output gate and the lease check. The hub keeps no replies and knows nothing of
 // feeds: a follower polls the read that returns the entries after its cursor.
 //
 // # Sharing reads among polls
@@ -35,6 +35,21 @@
 // together have only a few. Each topic also has a budget of time, from which it pays for its reads
 // and its replies. A topic that has used up its budget pauses. Its next read then covers all
 // changes that were made during the pause.
+//
+// # Query methods
+//
+// A query method depends on more than its grain. [Queries] notes the sources that each run has read: windows, other
+// grains, and the method's watchers. Each node's commits leave notices in its [Ring], which every node with such sources
+// follows. A notice that concerns a source changes the topics of its readers, and the polls do the rest.
+//
+// After its turn has copied the state, a run takes these steps:
+//
+//  1. It collects the notices of all commits that any node has begun. A shard counts as changed throughout if it has a new
+//     epoch, if its node has dropped notices, or if no node proves that it owns the shard.
+//  2. It refreshes the windows of the previous run, and reuses that reply if neither a source nor the state has changed.
+//  3. Otherwise it runs the handler. It becomes a reader of each source before it reads that source.
+//
+// The reads of query methods wait in one queue, which has a budget like that of a topic.
 //
 // # Concurrency
 //

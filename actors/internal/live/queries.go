@@ -22,8 +22,11 @@ import (
 const (
 	// wakeEvery is the least time between two wake-ups of watchers.
 	wakeEvery = 50 * time.Millisecond
-	// maxRunning limits the reads of query methods that are in progress.
+	// maxRunning limits the reads of query methods that are in progress. Up to maxStalled further reads do not count
+	// once they have taken stallAfter, so that those which wait for a lost shard do not delay the others.
 	maxRunning = 64
+	maxStalled = 512
+	stallAfter = 250 * time.Millisecond
 	// runWeight multiplies the cost of runs, so that they take a quarter of the processors. With replyCost, it also
 	// limits the replies to 5,000 a second for each processor.
 	runWeight = 4
@@ -86,7 +89,8 @@ type Queries struct {
 	woken time.Time
 	// queue has the reads that wait for their start. Each query has at most one read, which bounds the queue.
 	queue   []queuedRead
-	running int
+	running map[*Read]time.Time // with the time of each start
+	stalled int
 	budget  budget
 	idle    broadcast
 
@@ -110,7 +114,7 @@ func NewQueries(hub *Hub, cfg QueriesConfig) *Queries {
 		methods: make(map[methodKey]bool), collecting: make(chan struct{}, 1),
 		watches: make(map[queryKey]*watch), sources: make(map[sourceID]*source),
 		windows: make(map[string][]*source), prefixLengths: make(map[int]int),
-		kinds: make(map[string]*watchedKind), peers: make(map[string]*peer),
+		running: make(map[*Read]time.Time), kinds: make(map[string]*watchedKind), peers: make(map[string]*peer),
 		rooms: make(map[roomKey]*room), leaving: make(map[*visitor]time.Time), due: make(map[topicKey]*Table),
 	}
 	qs.ctx, qs.cancel = context.WithCancel(context.Background())
@@ -195,7 +199,7 @@ func (qs *Queries) enqueue(r *Read) {
 
 // startReads starts the reads for which there is room and budget. qs.mu must be held.
 func (qs *Queries) startReads() {
-	for len(qs.queue) > 0 && qs.running < maxRunning && qs.budget.pause == nil && qs.ctx.Err() == nil {
+	for len(qs.queue) > 0 && len(qs.running) < maxRunning && qs.budget.pause == nil && qs.ctx.Err() == nil {
 		if debt := time.Until(qs.budget.repaid); debt > burst {
 			qs.budget.pause = time.AfterFunc(debt-burst, func() {
 				qs.mu.Lock()
@@ -208,17 +212,20 @@ func (qs *Queries) startReads() {
 		r := qs.queue[0].Read
 		qs.queue[0] = queuedRead{}
 		qs.queue = qs.queue[1:]
-		qs.running++
+		qs.running[r] = time.Now()
 		qs.charge(replyCost)
 		qs.goroutines.Go(r.submit)
 	}
 }
 
 // ended notes that a read has answered some polls, or will be repeated.
-func (qs *Queries) ended(answered int) {
+func (qs *Queries) ended(r *Read, answered int) {
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	qs.running--
+	if _, counted := qs.running[r]; !counted {
+		qs.stalled--
+	}
+	delete(qs.running, r)
 	qs.charge(time.Duration(answered) * replyCost)
 	qs.startReads()
 	qs.endWork()
@@ -226,7 +233,7 @@ func (qs *Queries) ended(answered int) {
 
 // repeat starts a read again after a pause. Its polls keep waiting.
 func (qs *Queries) repeat(r *Read, pause time.Duration) {
-	qs.ended(0)
+	qs.ended(r, 0)
 	time.AfterFunc(pause, func() {
 		qs.busy.Add(1)
 		qs.enqueue(r)
@@ -247,6 +254,13 @@ func (qs *Queries) Tick(now time.Time) {
 	}
 	qs.mu.Lock()
 	qs.removeAbsent()
+	for r, began := range qs.running {
+		if now.Sub(began) >= stallAfter && qs.stalled < maxStalled {
+			delete(qs.running, r)
+			qs.stalled++
+		}
+	}
+	qs.startReads()
 	var watches []*watch
 	if passed := now.Sub(qs.swept); passed >= sweepEvery {
 		runs := qs.runs.Load()
@@ -274,8 +288,8 @@ func (qs *Queries) releaseIfUnwatched(w *watch, now time.Time) {
 		w.used = now
 	} else if now.Sub(w.used) >= watchKept {
 		delete(qs.watches, w.key)
-		w.last.release()
-		w.running.release()
+		qs.release(w.last)
+		qs.release(w.running)
 		qs.wake(w) // otherwise a slow watcher could return with the topic's version, and wait without sources
 	}
 }

@@ -169,7 +169,7 @@ func (r *Read) settle(epoch uint64, err error) {
 		return
 	}
 	if r.queries != nil {
-		defer func() { r.queries.ended(total) }()
+		defer func() { r.queries.ended(r, total) }()
 	}
 	for last := false; !last; answered = answered[:0] {
 		tb.mu.Lock()

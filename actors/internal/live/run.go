@@ -47,7 +47,7 @@ type watch struct {
 	key   queryKey
 	table *Table
 	// last is the latest run that has ended, and running is a later one. Either may be nil.
-	last, running *run
+	last, running *reader
 	used          time.Time
 }
 
@@ -62,16 +62,20 @@ type run struct {
 	reads, rows atomic.Int64
 
 	// The remaining fields are only for a watched run.
-	read  *Read
-	watch *watch
+	read *Read
+	*reader
 	// since is Queries.clock after the run has collected the notices.
 	since uint64
 	// waited is the time that the handler has spent in Invoke.
 	waited atomic.Int64
 	// volatile is set if the reply depends on more than the state and the sources.
 	volatile atomic.Bool
+}
 
-	// Queries.mu guards these. sources has the version at which each source was first read, and is nil after release.
+// reader is the part of a watched run that outlasts it. Queries.mu guards its fields.
+type reader struct {
+	watch *watch
+	// sources has the version at which each source was first read, and is nil after release.
 	sources  map[*source]uint64
 	reusable bool
 	state    [sha256.Size]byte
@@ -115,7 +119,7 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 	if err != nil {
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot encode the state: %v", err)
 	}
-	r.state = sha256.Sum256(encoded)
+	r.reader = &reader{state: sha256.Sum256(encoded)}
 	if err := qs.collect(r.ctx); err != nil {
 		return nil, err
 	}
@@ -137,13 +141,13 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 	if r.sources == nil { // a later run has taken over
 		return reply, err
 	}
-	r.watch.last.release()
-	r.watch.last, r.watch.running = r, nil
+	qs.release(r.watch.last)
+	r.watch.last, r.watch.running = r.reader, nil
 	// A query that callers share must not keep a reply that suits only one of them.
-	r.reusable = err == nil && r.ctx.Err() == nil && !r.volatile.Load() && !r.read.observed.Load()
+	r.reusable = err == nil && r.ctx.Err() == nil && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
 	if r.reusable {
 		r.reply = reply
-		qs.bytes += int64(2 * len(reply)) // the read has a copy
+		qs.bytes += int64(cap(reply))
 	}
 	return reply, err
 }
@@ -196,25 +200,25 @@ func (r *run) begin() bool {
 		qs.watches[key] = &watch{key: key, table: r.read.table}
 	}
 	r.watch = qs.watches[key]
-	r.watch.running.release() // its handler has panicked, or has been abandoned
-	r.watch.running = r
+	qs.release(r.watch.running) // its handler has panicked, or has been abandoned
+	r.watch.running = r.reader
 	r.watch.used = time.Now()
 	r.sources = make(map[*source]uint64)
 	return true
 }
 
-// release removes the run from its sources. r may be nil. Queries.mu must be held.
-func (r *run) release() {
+// release removes a reader from its sources. r may be nil. qs.mu must be held.
+func (qs *Queries) release(r *reader) {
 	if r == nil {
 		return
 	}
 	for s := range r.sources {
 		delete(s.readers, r)
 		if len(s.readers) == 0 {
-			r.qs.removeSource(s)
+			qs.removeSource(s)
 		}
 	}
-	r.qs.bytes -= int64(2 * len(r.reply))
+	qs.bytes -= int64(cap(r.reply))
 	r.sources, r.reply = nil, nil
 }
 
@@ -237,26 +241,30 @@ func (r *run) join(id sourceID, fresh *source) (s *source, kindSince uint64, _ e
 	qs := r.qs
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	if r.sources == nil || r.watch.running != r {
+	if r.sources == nil || r.watch.running != r.reader {
 		return nil, 0, errRunEnded
 	}
 	s = qs.sources[id]
 	if s == nil && fresh == nil {
 		return nil, 0, nil
 	}
+	limit := 2 * qs.cfg.MaxBytes // windows can grow, so even a running watch may have to wait
+	if s == nil && !r.read.resumed {
+		limit = qs.cfg.MaxBytes
+	}
+	if qs.bytes >= limit {
+		full := failure.New(failure.TooManyFollowers,
+			"the watched queries of this node need too much memory: limit %d bytes, which is an eighth of the memory budget", qs.cfg.MaxBytes)
+		r.abort(full.After(time.Second))
+		return nil, 0, errRunEnded
+	}
 	if s == nil {
-		if qs.bytes >= qs.cfg.MaxBytes && (!r.read.resumed || qs.bytes >= 2*qs.cfg.MaxBytes) {
-			full := failure.New(failure.TooManyFollowers,
-				"the watched queries of this node need too much memory: limit %d bytes, which is an eighth of the memory budget", qs.cfg.MaxBytes)
-			r.abort(full.After(time.Second))
-			return nil, 0, errRunEnded
-		}
 		s = fresh
 		s.id = id
 		qs.addSource(s)
 	}
-	if !s.readers[r] {
-		s.readers[r] = true
+	if !s.readers[r.reader] {
+		s.readers[r.reader] = true
 		r.sources[s] = unread
 	}
 	if of := qs.kinds[s.kind]; of != nil {

@@ -38,7 +38,7 @@ type source struct {
 	refreshed uint64
 
 	// Queries.mu guards these. Invariant: a source is in Queries.sources exactly while it has readers.
-	readers map[*run]bool
+	readers map[*reader]bool
 	bytes   int
 }
 
@@ -60,7 +60,7 @@ func (s *source) prefix() string {
 
 // addSource makes a source get notices. The caller must hold qs.mu, and add a reader.
 func (qs *Queries) addSource(s *source) {
-	s.readers = make(map[*run]bool)
+	s.readers = make(map[*reader]bool)
 	qs.sources[s.id] = s
 	qs.resize(s, 0)
 	if s.kind != "" {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +18,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -503,5 +505,91 @@ func TestTheMemoryOfWindowsIsLimited(t *testing.T) {
 		page.stop()
 		pass(7 * time.Second)
 		r.watch("sum", "").want("0")
+	})
+}
+
+func TestLongTotalsWaitWithoutASnapshot(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 8, func(t *testing.T, r *rig) {
+		r.store.OfferSnapshots(true)
+		r.deployViews(nil)
+		const count, each = 100, 16
+		for i := range count {
+			r.set(fmt.Sprint(i), order{Labels: strings.Split("abcdefghijklmnop", "")})
+		}
+		var starts atomic.Int64
+		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+			if scan.Shards[0] == 0 {
+				starts.Add(1)
+			}
+			if scan.Shards[0] == 7 {
+				time.Sleep(time.Millisecond)
+			}
+			return scan.Do()
+		})
+		totals := runtime.GOMAXPROCS(0) + 2
+		var all sync.WaitGroup
+		for range totals {
+			all.Go(func() {
+				if n, err := byLabel.Count(t.Context(), r); n != count*each || err != nil {
+					t.Errorf("got %d, %v", n, err)
+				}
+			})
+		}
+		all.Wait()
+		if n := int(starts.Load()); n <= totals || n >= 2*totals {
+			t.Errorf("%d totals have started %d times", totals, n)
+		}
+	})
+}
+
+func TestARuleCannotAskAQueryMethod(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deployViews(nil)
+		defer func() {
+			if got := fmt.Sprint(recover()); !strings.Contains(got, "asks the query method Order/Show") {
+				t.Errorf("got the panic %s", got)
+			}
+		}()
+		r.Web([]grains.Route{grains.Ask(show, func(role string) bool { return role != "" }).Allow(get)})
+	})
+}
+
+func TestWaitingRunsDoNotStopOthers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		const waiting = 70
+		all := views{"sum": romeViews["sum"]}
+		for i := range waiting {
+			all[fmt.Sprint(i)] = func(_ *order, q *grains.Query) (any, error) {
+				<-q.Done()
+				return nil, q.Err()
+			}
+		}
+		r.deployViews(all)
+		for i := range waiting {
+			r.watch(fmt.Sprint(i), "")
+		}
+		pass(time.Second)
+		r.watch("sum", "").want("0")
+		activity, err := r.Activity(t.Context(), new(quernv1.MaintenanceServiceActivityRequest))
+		if err != nil || activity.GetNodes()[0].GetQueries().GetWindows() != 1 {
+			t.Errorf("got the activity %v, %v; want one window", activity.GetNodes(), err)
+		}
+	})
+}
+
+func TestPresenceWaitsAfterAMove(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deployViews(views{"who": func(_ *order, q *grains.Query) (any, error) { return q.Watchers(), nil }})
+		time.AfterFunc(time.Second, func() { r.watch("who", "bob") })
+		in := &quernv1.GrainServicePollRequest{Kind: "Order", Key: "k0", Method: "Show", Request: []byte(`"who"`), Digest: []byte("of another node")}
+		out := new(quernv1.GrainServicePollResponse)
+		err := r.Invoke(grains.WithUser(t.Context(), "ann"), &handles.Operation{Method: handles.GrainPoll, Key: "k0", Request: in, Reply: out})
+		if got := string(out.GetReply()); got != `"[ann bob]"` || err != nil {
+			t.Errorf("got %s, %v", got, err)
+		}
 	})
 }

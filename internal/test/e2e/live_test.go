@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"iter"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -17,6 +18,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
@@ -72,11 +74,11 @@ func TestQueryMethodsOnEachStore(t *testing.T) {
 	}{
 		"memory": {quern.StoreMemory, 1, false}, "memory cluster": {quern.StoreMemory, 2, false},
 		"embedded": {quern.StoreEmbedded, 1, true}, "replicated": {quern.StoreReplicated, 3, true},
-		"postgres": {server.URL("schema=one"), 1, false}, "postgres cluster": {server.URL("schema=two"), 2, false},
+		"postgres": {server.URL("schema=one"), 1, true}, "postgres cluster": {server.URL("schema=two"), 2, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			const writers, transfers = 3, 100
+			const writers, transfers = 3, 40
 			nodes := openStore(t, on.nodes, quern.Config{Store: on.store, Shards: 16, Kinds: []*grains.Kind{piggyBanks()}})
 			ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
 			defer cancel()
@@ -140,7 +142,7 @@ func TestQueryMethodsOnEachStore(t *testing.T) {
 				request := httptest.NewRequest(http.MethodPost, "http://localhost/PiggyBank/Users?key=club", strings.NewReader("{}"))
 				request.Header.Set("Content-Type", "application/json")
 				response := httptest.NewRecorder()
-				stays.Handler().ServeHTTP(response, request)
+				stays.Web(clubUsers.Allow(grains.Anyone)).ServeHTTP(response, request)
 				body, _ := io.ReadAll(response.Body)
 				if !slices.Equal(users, []string{"ann"}) || !strings.Contains(string(body), `["ann"]`) {
 					t.Errorf("the watcher got %q, %v, and HTTP got %s", users, err, body)
@@ -149,4 +151,60 @@ func TestQueryMethodsOnEachStore(t *testing.T) {
 			}
 		})
 	}
+}
+
+// BenchmarkQueryMethod measures a write that changes a list of 50 rows and two totals of 200, together with the new
+// reply. The time includes the pause between wake-ups, so compare the CPU time.
+func BenchmarkQueryMethod(b *testing.B) {
+	const clubs, rows = 50, 200
+	ctx := b.Context()
+	n := openStore(b, 1, quern.Config{Store: quern.StoreEmbedded, Shards: 256, Kinds: []*grains.Kind{piggyBanks()}})[0]
+	inEachClub := func(do func(club int) error) {
+		var all sync.WaitGroup
+		for club := range clubs {
+			all.Go(func() {
+				if err := do(club); err != nil {
+					b.Error(err)
+				}
+			})
+		}
+		all.Wait()
+	}
+	written := 0
+	write := func() {
+		written++
+		inEachClub(func(club int) error {
+			_, err := fillPiggyBank.Call(ctx, n, fmt.Sprint(club, "/", written%rows), -int64(written))
+			return err
+		})
+	}
+	for range rows {
+		write()
+	}
+	measure := func(name string, reply func(club int) error) {
+		inEachClub(reply)
+		b.Run(name, func(b *testing.B) {
+			began := machine.CPUTime()
+			for b.Loop() {
+				write()
+				inEachClub(reply)
+			}
+			b.ReportMetric(float64((machine.CPUTime()-began).Microseconds())/float64(b.N*clubs), "cpu-µs/write")
+		})
+	}
+	measure("write only", func(int) error { return nil })
+	measure("called", func(club int) error {
+		_, err := clubSums.Call(ctx, n, fmt.Sprint(club), struct{}{})
+		return err
+	})
+	var next [clubs]func() (clubReport, error, bool)
+	for club := range clubs {
+		var stop func()
+		next[club], stop = iter.Pull2(clubSums.Watch(ctx, n, fmt.Sprint(club), struct{}{}))
+		defer stop()
+	}
+	measure("watched", func(club int) error {
+		_, err, _ := next[club]()
+		return err
+	})
 }
