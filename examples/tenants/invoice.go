@@ -42,20 +42,34 @@ type List struct {
 	Next     grains.Cursor
 }
 
-func (s service) list(_ http.ResponseWriter, r *http.Request, f Filter) (List, error) {
-	rows := InvoiceIndexes.ByDate.Where("Org", "=", r.PathValue("tenant"))
+// Invoices returns a page of the organization's invoices.
+func (*Org) Invoices(q *grains.Query, f Filter) (List, error) {
+	rows := InvoiceIndexes.ByDate.Where("Org", "=", q.Key())
 	if f.Status != "" {
 		rows = rows.Where("Status", "=", f.Status)
 	}
 	if f.Customer != "" {
 		rows = rows.Where("Customer", "^=", f.Customer) // starts with
 	}
-	matches, next, err := rows.Page(r.Context(), s.node, grains.Range[Row]{After: f.Cursor, Backward: true}, 50)
+	matches, next, err := rows.Page(q, q, grains.Range[Row]{After: f.Cursor, Backward: true}, 50)
 	list := List{Next: next}
 	for _, match := range matches {
 		list.Invoices = append(list.Invoices, match.State)
 	}
 	return list, err
+}
+
+// Dashboard is what the members see while they work.
+type Dashboard struct {
+	UnpaidCents int64
+	Online      []string
+}
+
+// Dashboard adds up the unpaid invoices, and lists who is watching that sum.
+func (*Org) Dashboard(q *grains.Query) (Dashboard, error) {
+	unpaid := InvoiceIndexes.ByDate.Where("Org", "=", q.Key()).Where("Status", "=", "unpaid")
+	cents, err := unpaid.Sum(q, q, "Cents")
+	return Dashboard{UnpaidCents: cents, Online: q.Watchers()}, err
 }
 
 // totals returns the cents of an organization's invoices by status.

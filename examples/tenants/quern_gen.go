@@ -132,7 +132,11 @@ const OrgKind grains.Name = "Org"
 
 // OrgMethods are the methods of Org.
 var OrgMethods = struct {
-	RoleOf grains.ReadMethod[struct{}, string]
+	// Invoices returns a page of the organization's invoices.
+	Invoices grains.ReadMethod[Filter, List]
+	// Dashboard adds up the unpaid invoices, and lists who is watching that sum.
+	Dashboard grains.ReadMethod[struct{}, Dashboard]
+	RoleOf    grains.ReadMethod[struct{}, string]
 	// Create makes the caller the first admin.
 	Create  grains.WriteMethod[struct{}, struct{}]
 	SetRole grains.WriteMethod[Grant, struct{}]
@@ -142,6 +146,10 @@ var OrgMethods = struct {
 	// NewKey returns a new API key. A retry with the same idempotency key gets the same one.
 	NewKey grains.WriteMethod[struct{}, string]
 }{
+	grains.Read[Filter, List](OrgKind, "Invoices").
+		Describe("Invoices returns a page of the organization's invoices."),
+	grains.Read[struct{}, Dashboard](OrgKind, "Dashboard").
+		Describe("Dashboard adds up the unpaid invoices, and lists who is watching that sum."),
 	grains.Read[struct{}, string](OrgKind, "RoleOf"),
 	grains.Write[struct{}, struct{}](OrgKind, "Create").
 		Refuses(BadName).
@@ -159,6 +167,12 @@ var OrgMethods = struct {
 // NewOrgKind returns the kind, with the methods of Org as its handlers.
 func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 	parts := []grains.Part[Org]{
+		grains.OnQuery(OrgMethods.Invoices, func(state *Org, t *grains.Query, in Filter) (List, error) {
+			return state.Invoices(t, in)
+		}),
+		grains.OnQuery(OrgMethods.Dashboard, func(state *Org, t *grains.Query, in struct{}) (Dashboard, error) {
+			return state.Dashboard(t)
+		}),
 		grains.OnRead(OrgMethods.RoleOf, func(state *Org, t *grains.View, in struct{}) (string, error) {
 			return state.RoleOf(t), nil
 		}),
@@ -178,13 +192,17 @@ func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 		grains.OnWrite(OrgMethods.NewKey, func(state *Org, t *grains.Turn, in struct{}) (string, error) {
 			return state.NewKey(t), nil
 		}),
+		grains.DescribeType[Org, Filter]("Filter is what a user has chosen above a list.", nil),
+		grains.DescribeType[Org, List]("List is one page of invoices, newest first.", nil),
+		grains.DescribeType[Org, Invoice]("Invoice is the state of one invoice. Its key begins with the organization, as in \"acme/17\".", nil),
+		grains.DescribeType[Org, Dashboard]("Dashboard is what the members see while they work.", nil),
 		grains.DescribeType[Org, Grant]("Grant gives a user a role. An empty role revokes the user's access.", nil),
 		grains.DescribeType[Org, Payment]("Payment is money that the payment provider has received.", nil),
 	}
 	k := grains.New(OrgKind, append(parts, more...)...)
 	k.Keeps(Payments)
 	k.Describe("Org is the state of an organization, whose name is the grain's key.")
-	return k.Invalid(generated.Check[Org]("RoleOf", "Create", "SetRole", "Spend", "Credit", "NewKey"))
+	return k.Invalid(generated.Check[Org]("Invoices", "Dashboard", "RoleOf", "Create", "SetRole", "Spend", "Credit", "NewKey"))
 }
 
 var _ func(*Org, *grains.Turn, Grant) = (*Org).SetRole
@@ -226,6 +244,26 @@ func (h OrgHandle) Guarded(g handles.Guard) OrgHandle {
 	h.to = generated.CheckGuards(h.to, h.guard, g)
 	h.guard = &g
 	return h
+}
+
+// Invoices returns a page of the organization's invoices.
+func (h OrgHandle) Invoices(ctx context.Context, f Filter) (List, error) {
+	return OrgMethods.Invoices.Call(ctx, h.to, h.key, f)
+}
+
+// WatchInvoices yields the reply of Invoices, and then a new reply after each change that alters it.
+func (h OrgHandle) WatchInvoices(ctx context.Context, f Filter) iter.Seq2[List, error] {
+	return OrgMethods.Invoices.Watch(ctx, h.to, h.key, f)
+}
+
+// Dashboard adds up the unpaid invoices, and lists who is watching that sum.
+func (h OrgHandle) Dashboard(ctx context.Context) (Dashboard, error) {
+	return OrgMethods.Dashboard.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchDashboard yields the reply of Dashboard, and then a new reply after each change that alters it.
+func (h OrgHandle) WatchDashboard(ctx context.Context) iter.Seq2[Dashboard, error] {
+	return OrgMethods.Dashboard.Watch(ctx, h.to, h.key, struct{}{})
 }
 
 func (h OrgHandle) RoleOf(ctx context.Context) (string, error) {
@@ -324,6 +362,16 @@ type OrgTxn struct {
 // OrgIn returns a handle whose methods add calls of the grain with the given key to a transaction.
 func OrgIn(txn *handles.Txn, key string) OrgTxn { return OrgTxn{txn, key} }
 
+// Invoices returns a page of the organization's invoices.
+func (h OrgTxn) Invoices(f Filter) grains.Reply[List] {
+	return OrgMethods.Invoices.In(h.txn, h.key, f)
+}
+
+// Dashboard adds up the unpaid invoices, and lists who is watching that sum.
+func (h OrgTxn) Dashboard() grains.Reply[Dashboard] {
+	return OrgMethods.Dashboard.In(h.txn, h.key, struct{}{})
+}
+
 func (h OrgTxn) RoleOf() grains.Reply[string] {
 	return OrgMethods.RoleOf.In(h.txn, h.key, struct{}{})
 }
@@ -356,8 +404,10 @@ func (h OrgTxn) NewKey() grains.Reply[string] {
 //quern:serves Invoice/Issue
 //quern:serves Org/Create
 //quern:serves Org/Credit
+//quern:serves Org/Dashboard
+//quern:serves Org/Invoices
 //quern:serves Org/NewKey
 //quern:serves Org/RoleOf
 //quern:serves Org/SetRole
 //quern:serves Org/Spend
-//quern:sum 097e9aa9e7a9d01a
+//quern:sum a9a358f5c0e77be9

@@ -27,8 +27,7 @@ type service struct {
 func (s service) routes() http.Handler {
 	api := s.node.Web(
 		OrgMethods.Create.Allow(grains.LoggedIn),
-		Member.Allow(OrgMethods.RoleOf, OrgMethods.Spend,
-			quern.Route("/orgs/{tenant}/invoices", quern.JSON(s.list)),
+		Member.Allow(OrgMethods.RoleOf, OrgMethods.Spend, OrgMethods.Invoices, OrgMethods.Dashboard,
 			quern.Route("/orgs/{tenant}/totals", quern.JSON(s.totals))),
 		Admin.Allow(OrgMethods.SetRole, OrgMethods.NewKey, InvoiceMethods.Issue),
 	)

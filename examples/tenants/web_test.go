@@ -112,11 +112,11 @@ func TestListsAndTotals(t *testing.T) {
 	s.post(http.StatusOK, "ann", "/api/Invoice/Issue?key=acme/b", `{"Status":"unpaid","Customer":"carol","Cents":5}`)
 	s.post(http.StatusOK, "bob", "/api/Org/Create?key=other", "{}")
 	s.post(http.StatusOK, "bob", "/api/Invoice/Issue?key=other/1", `{"Org":"acme","Status":"unpaid","Customer":"alice","Cents":7}`)
-	s.post(http.StatusForbidden, "bob", "/api/orgs/acme/invoices", "{}")
+	s.post(http.StatusForbidden, "bob", "/api/Org/Invoices?key=acme", "{}")
 
 	page := func(after grains.Cursor) List {
 		filter := fmt.Sprintf(`{"Status":"unpaid","Customer":"al","Cursor":%q}`, after)
-		return decode[List](t, s.post(http.StatusOK, "ann", "/api/orgs/acme/invoices", filter))
+		return decode[List](t, s.post(http.StatusOK, "ann", "/api/Org/Invoices?key=acme", filter))
 	}
 	first := page("")
 	if len(first.Invoices) != 50 || first.Invoices[0].Day != 51 {
@@ -129,5 +129,21 @@ func TestListsAndTotals(t *testing.T) {
 	got := decode[map[string]int64](t, s.post(http.StatusOK, "ann", "/api/orgs/acme/totals", "{}"))
 	if want := map[string]int64{"paid": 900, "unpaid": 525}; !maps.Equal(got, want) {
 		t.Errorf("got the totals %v, want %v", got, want)
+	}
+}
+
+func TestTheDashboardIsLive(t *testing.T) {
+	w := grainstest.Strict(t, kinds()...)
+	ann := grains.WithUser(t.Context(), "ann")
+	for got, err := range OrgAt(w, "acme").WatchDashboard(ann) {
+		if err != nil || len(got.Online) != 1 {
+			t.Fatal(got, err)
+		}
+		if got.UnpaidCents == 10 {
+			break
+		}
+		if err := InvoiceAt(w, "acme/1").Issue(ann, Invoice{Status: "unpaid", Cents: 10}); err != nil {
+			t.Fatal(err)
+		}
 	}
 }
