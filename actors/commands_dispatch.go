@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/parallel"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -50,9 +51,18 @@ func (d *batchDispatch) begin(b *commandBatch, userCode bool, host op.Host) {
 	}
 	if !userCode {
 		d.Run()
-	} else if host == nil || !host.Take(d) {
+	} else if host == nil || b.worthWorker() || !host.Take(d) {
 		d.Start()
 	}
+}
+
+// largeBatch is the number of commands whose turns take much longer than waking a worker.
+const largeBatch = 32
+
+// worthWorker reports whether the batch should not occupy its host, which reads all calls of a connection. If
+// replies wait for commits, the host could not send them at the end of the batch anyway.
+func (b *commandBatch) worthWorker() bool {
+	return b.rt.gated && len(b.places) >= largeBatch && parallel.Enabled()
 }
 
 // Start implements op.Job.

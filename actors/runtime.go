@@ -355,7 +355,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.leases = epochs.LeaseRules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
 	r.limitEntryCache()
 	r.notices = live.NewRing()
-	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit, Listener: r.notices})
+	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit, Go: r.workers.Schedule, Listener: r.notices})
 	r.pools.calls.activity = &r.activity
 	r.activity.kinds = r.kinds
 	r.mail.local = !r.gated && cfg.Carrier == nil && cfg.Now == nil

@@ -2,6 +2,7 @@ package commit
 
 import (
 	"context"
+	"math"
 	"sync"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// A Source is a shard, as its committer sees it. The methods are called on the committer's goroutine, and
+// A Source is a shard, as its committer sees it. The methods of different sources may be called concurrently, and
 // must not wait for a shard that is busy. The argument now is a recent time since [Config.Origin], which
 // saves each shard a reading of the clock.
 type Source interface {
@@ -45,17 +46,8 @@ type Commit struct {
 // Committer commits the changes of one lane's shards. Its methods may be called concurrently, and by a
 // source that the committer is calling.
 type Committer struct {
-	lanes *Lanes
-
-	// These fields belong to the committer's goroutine.
-	// Invariant: between two cycles, they refer to no source and to no record. The slices are reused,
-	// and must not keep ended activations in memory.
-	asked   []Source
-	group   []Commit // the commits that are being written
-	batches []storage.Batch
-	// Invariant: only commits of the current group refer to this buffer.
-	shared  Buffer
-	backoff linger.Backoff
+	lanes   *Lanes
+	backoff linger.Backoff // belongs to the committer's goroutine
 
 	mu        sync.Mutex
 	announced []Source // each source at most once
@@ -109,96 +101,29 @@ func (k *Committer) now() time.Duration { return time.Since(k.lanes.cfg.Origin) 
 
 // run commits one group after another until ctx ends.
 func (k *Committer) run(ctx context.Context) {
+	g, spare := newGroup(k), newGroup(k)
+	var last groupStats
 	alone := false // the last commit served at most one call, and nothing arrived meanwhile
 	for k.await(ctx) {
 		if !alone { // each yield wakes another thread
 			k.gather()
 		}
-		postponed := k.collect()
-		if len(k.group) > 0 {
-			verdicts, took := k.write(ctx)
-			queued := k.queued()
-			calls := k.deliver(verdicts)
-			alone = calls <= 1 && k.queued() == 0
-			k.awaitAnswered(queued, took)
+		if !k.lanes.paced && last.shards > 1 && last.outlasts(2) {
+			last = k.overlap(ctx, g, spare)
+			continue
 		}
-		k.shared.Reset()
-		pauses := k.lanes.paced && (len(k.group) > 0 || postponed)
+		postponed := g.collect(math.MaxInt)
+		g.seal()
+		g.write(ctx)
+		queued := k.queued()
+		last = g.deliver()
+		if last.shards > 0 {
+			alone = last.calls <= 1 && k.queued() == 0
+			k.awaitAnswered(last, queued)
+		}
+		pauses := k.lanes.paced && (last.shards > 0 || postponed)
 		if pauses && !k.pace(ctx) {
 			return
 		}
 	}
-}
-
-// collect asks the sources that have announced changes for their commits, and makes all submitted commits
-// the group. It reports whether a source has postponed its commit.
-func (k *Committer) collect() (postponed bool) {
-	k.mu.Lock()
-	k.asked, k.announced = k.announced, k.asked[:0]
-	anyRefused := len(k.refused) > 0
-	k.mu.Unlock()
-	if anyRefused {
-		k.deliverRefusals()
-	}
-
-	now := k.now()
-	busy := false
-	for _, source := range k.asked {
-		response := source.Collect(now, k, &k.shared, len(k.asked))
-		if response == Postponed {
-			postponed = true
-			k.Announce(source)
-		}
-		if response == Busy {
-			busy = true
-		}
-	}
-	clear(k.asked)
-	if busy {
-		k.gather() // give the busy sources time to respond
-	}
-
-	k.mu.Lock()
-	k.group, k.submitted = k.submitted, k.group[:0]
-	k.mu.Unlock()
-	return postponed
-}
-
-// write commits the group to the store. It also returns how long that took.
-func (k *Committer) write(ctx context.Context) ([]storage.Verdict, time.Duration) {
-	records := 0
-	k.batches = k.batches[:0]
-	for i := range k.group {
-		batch := &k.group[i].Batch
-		k.batches = append(k.batches, *batch)
-		records += len(batch.Records)
-	}
-	k.lanes.records.Add(uint64(records))
-
-	defer clear(k.batches)
-	if l := k.lanes.cfg.Listener; l != nil {
-		defer l.End(l.Begin(), k.batches)
-	}
-	began := time.Now()
-	verdicts := k.lanes.cfg.Store.Commit(ctx, k.batches)
-	took := time.Since(began)
-	k.lanes.cfg.Observe(took, len(k.group))
-	retryShrinking(ctx, k.lanes.cfg.Store, k.batches, verdicts)
-	return verdicts, took
-}
-
-// deliver gives each source of the group its verdict. It returns the number of calls that the group
-// has served.
-func (k *Committer) deliver(verdicts []storage.Verdict) (calls int) {
-	now := k.now()
-	for i := range k.group {
-		if verdicts[i].Status != storage.Done {
-			k.lanes.failed.Add(1)
-		}
-		c := &k.group[i]
-		c.Source.Deliver(now, verdicts[i])
-		calls += c.Calls
-	}
-	clear(k.group)
-	return calls
 }

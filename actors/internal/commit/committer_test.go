@@ -115,6 +115,10 @@ func TestLaneThatHangsDelaysNoOther(t *testing.T) {
 // each write must get the verdict that the store has given to it.
 func TestEveryWriteOnceAndInOrder(t *testing.T) {
 	t.Parallel()
+	testEveryWriteOnceAndInOrder(t)
+}
+
+func testEveryWriteOnceAndInOrder(t *testing.T) {
 	const shardCount, writes = 8, 60
 	for seed := range seeds.Each(t, 20) {
 		synctest.Test(t, func(t *testing.T) {

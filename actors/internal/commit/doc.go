@@ -7,8 +7,8 @@
 //
 //	await    It sleeps until a source has announced changes or submitted a commit.
 //	gather   It yields to other goroutines for as long as they keep adding changes.
-//	collect  It calls [Source.Collect] on each source that has announced changes. The commits that have
-//	         been submitted by the end of this stage are the group.
+//	collect  It calls [Source.Collect] on each source that has announced changes.
+//	seal     The commits that have been submitted by now become the group.
 //	write    It passes the group to the store in one call.
 //	deliver  It calls [Source.Deliver] with the verdict on each commit of the group.
 //	wait     With a shared store, it may linger for the callers that it has just answered. With a store
@@ -17,8 +17,15 @@
 // A lane is the set of shards on one server of the store. Each lane has its own committer; see [Lanes].
 //
 // With many shards, most writes are alone in their shard, so a shard must cost little more than its
-// records. An idle source therefore encodes its commit during Collect, into the committer's [Buffer].
+// records. An idle source therefore encodes its commit during Collect, into a [Buffer] of the group.
 // The committer never waits for a busy source, which submits its commit later, from its own buffer.
+//
+// # Processors
+//
+// Only the stage write is serial. Collect and deliver, which encode the states and send the replies, are spread
+// over idle processors if they take long enough; see package parallel. If they still take twice as long as the
+// write, the committer divides the sources into two groups. It then delivers and collects one group while the
+// store writes the other; see overlap.go.
 //
 // # Joints
 //
@@ -37,8 +44,10 @@
 //     broken joint are not written, and are refused.
 //   - A commit that is submitted during Collect belongs to the group that is being collected, unless its
 //     joint is incomplete. The commits of a joint are adjacent in one group.
-//   - The committer's buffer is emptied only after the store has returned, and all verdicts of the group
-//     have been delivered.
+//   - A group's buffers are emptied only after the store has returned, and all verdicts of the group
+//     have been delivered. Concurrent calls of Collect get different buffers.
+//   - A committer makes one call of each source at a time. It calls different sources in any order,
+//     even the members of a joint.
 //   - A committer has one call of the store in progress at most, and waits for no other committer.
 //   - No lock is held during a call of a source or of the store.
 //
@@ -48,7 +57,7 @@
 //   - It does not submit a commit before it has the verdict on the previous one. This rule alone keeps the
 //     commits of a shard in order, even if the shard changes its lane.
 //   - It leaves the records of a submitted commit unchanged until it has the verdict.
-//   - It uses the committer's buffer only during Collect, only appends to it, and submits those records
+//   - It uses the group's buffer only during Collect, only appends to it, and submits those records
 //     to the same committer before Collect returns.
 //
 // The first two rules bound the committer's queues to two entries for each source.

@@ -19,6 +19,8 @@ type Config struct {
 	// Observe is called after each call of the store, with its duration and the size of its group. Each
 	// lane calls it on its own goroutine.
 	Observe func(took time.Duration, shards int)
+	// Go runs a function on another goroutine.
+	Go func(func())
 	// Listener may be nil.
 	Listener Listener
 }

@@ -14,7 +14,11 @@ import (
 func start(t *testing.T, store storage.Store, n int) (*commit.Lanes, []*shard) {
 	t.Helper()
 	lanes := new(commit.Lanes)
-	lanes.Init(commit.Config{Store: store, Origin: time.Now(), Observe: func(time.Duration, int) {}})
+	lanes.Init(commit.Config{
+		Store: store, Origin: time.Now(),
+		Observe: func(time.Duration, int) {},
+		Go:      func(f func()) { go f() },
+	})
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { lanes.Run(ctx) })

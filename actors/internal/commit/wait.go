@@ -60,10 +60,10 @@ const (
 	lingerLimit = 3 * time.Millisecond
 )
 
-// awaitAnswered waits until two fifths as many shards have new changes as the last group had. The arguments
-// are the number of shards that had changes before the group's replies were sent, and the duration of its commit.
-func (k *Committer) awaitAnswered(queued int, took time.Duration) {
-	answered := len(k.group)
+// awaitAnswered waits until two fifths as many shards have new changes as the last group had. The argument
+// queued is the number of shards that had changes before that group's replies were sent.
+func (k *Committer) awaitAnswered(last groupStats, queued int) {
+	answered := last.shards
 	if !k.lanes.lingers || answered < lingerFrom || queued >= lingerUntil || !k.backoff.Allow() {
 		return
 	}
@@ -71,7 +71,7 @@ func (k *Committer) awaitAnswered(queued int, took time.Duration) {
 		k.backoff.Returned()
 		return
 	}
-	timer := time.NewTimer(min(took, lingerLimit))
+	timer := time.NewTimer(min(last.inStore, lingerLimit))
 	defer timer.Stop()
 	select {
 	case <-k.wake:

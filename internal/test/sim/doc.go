@@ -120,6 +120,9 @@
 // node read-only for some seconds during the faults. No new write may then be acknowledged, and no message or
 // reminder may change an account. All other checks apply unchanged.
 //
+// If the seed leaves a remainder below 8 when divided by 13, the nodes commit as if they had many idle processors,
+// and so does a standalone node. Random numbers of workers encode, index and reply, and groups overlap at random.
+//
 // # Continuous backup
 //
 // If the seed is a multiple of 4, the nodes of most plans ship their log to a shared directory, as does a

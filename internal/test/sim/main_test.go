@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/parallel"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
@@ -93,6 +94,7 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 		p.processors = 1
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(p.processors))
+	defer parallel.Randomize(parallel.Randomize(p.spreads()))
 	defer abandonBubble(p, &r)
 
 	limit, interval := runLimit, 10*time.Millisecond

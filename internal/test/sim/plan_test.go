@@ -87,6 +87,9 @@ type settings struct {
 	processors int
 }
 
+// spreads reports whether the nodes commit as if they had many idle processors.
+func (p plan) spreads() bool { return p.seed%13 < 8 }
+
 // An event is one fault in a schedule. Not every kind of fault uses every field.
 type event struct {
 	at, lasts time.Duration

@@ -11,6 +11,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/quern-io/quern/internal/sys/parallel"
 	"github.com/quern-io/quern/storage/internal/payload"
 )
 
@@ -42,6 +43,11 @@ type Tail struct {
 	bytes int64
 	// applier is reused by Apply to avoid an allocation. Writer only.
 	applier applier
+	// batches holds the batches of the payload that Apply is spreading, and indexing is the loop over them.
+	// hasBatch marks their shards. Writer only.
+	batches  []placedBatch
+	indexing parallel.Loop
+	hasBatch []bool
 
 	// applying is held during Apply, and guards applied, which is the ref of the last byte of the latest payload.
 	applying sync.Mutex
@@ -75,7 +81,8 @@ type slot struct {
 
 // NewTail returns an empty tail.
 func NewTail(shards int) *Tail {
-	t := &Tail{shards: make([]shardTail, shards), chunkBytes: ChunkSize}
+	t := &Tail{shards: make([]shardTail, shards), chunkBytes: ChunkSize, hasBatch: make([]bool, shards)}
+	t.indexing.Body = t.applyBatch
 	t.chunks.Store(&[][]byte{})
 	return t
 }
@@ -283,20 +290,56 @@ func compareItems(a, b Item) int {
 }
 
 // Apply applies the entries of a payload to the tail and to rows. ref is the payload's location in
-// the tail. Each shard's batch becomes visible atomically. Apply fails only if the payload is
-// malformed or inconsistent with rows. The result named "ended" reports whether the payload
-// contained an end entry.
+// the tail. Each shard's batch becomes visible atomically, and different shards in any order. Apply fails
+// only if the payload is malformed or inconsistent with rows. The result named "ended" reports whether
+// the payload contained an end entry.
 func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool, err error) {
 	t.applying.Lock()
 	defer t.applying.Unlock()
 	if len(content) > 0 {
 		t.applied = ref + uint64(len(content)) - 1
 	}
-	a := &t.applier
-	*a = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load(), isolated: t.isolated.Load() > 0}
-	err = payload.Walk(content, a)
-	a.unlock()
-	return a.ended, err
+	t.applier = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load(), isolated: t.isolated.Load() > 0}
+	if !parallel.Enabled() || !t.split(content) {
+		err = t.applier.walk(content)
+		return t.applier.ended, err
+	}
+	t.indexing.Run(len(t.batches))
+	for i := range t.batches {
+		err = cmp.Or(err, t.batches[i].err)
+	}
+	return false, err
+}
+
+// placedBatch is a batch of a payload, with an applier for its location.
+type placedBatch struct {
+	entry   []byte
+	applier applier
+	err     error
+}
+
+// split divides a payload into t.batches. It returns false unless all entries are batches of different shards,
+// because the order of any other entries matters.
+func (t *Tail) split(content []byte) bool {
+	t.batches = t.batches[:0]
+	clear(t.hasBatch)
+	a := t.applier
+	for len(content) > 0 {
+		b, rest, ok := payload.CutBatch(content)
+		if !ok || b.Shard >= uint32(len(t.hasBatch)) || t.hasBatch[b.Shard] {
+			return false
+		}
+		t.hasBatch[b.Shard] = true
+		t.batches = append(t.batches, placedBatch{entry: b.Entry, applier: a})
+		a.ref += uint64(len(b.Entry))
+		content = rest
+	}
+	return true
+}
+
+func (t *Tail) applyBatch(_, i int) {
+	b := &t.batches[i]
+	b.err = b.applier.walk(b.entry)
 }
 
 // applier implements payload.Visitor for Apply.
@@ -308,6 +351,11 @@ type applier struct {
 	cur      *shardTail // the shard that is currently locked
 	ended    bool
 	isolated bool // the tail has isolated readers
+}
+
+func (a *applier) walk(content []byte) error {
+	defer a.unlock()
+	return payload.Walk(content, a)
 }
 
 func (a *applier) unlock() {
