@@ -20,12 +20,13 @@ import (
 
 // boundCall is a resolved command. Its strings and bytes alias the request.
 type boundCall struct {
-	method  *boundMethod // nil if the command must run as a single operation
-	key     string       // may be invalid, but then no such grain is resident
-	keyHash uint64       // see resident.Hash
-	body    []byte       // the request that the method's kind.Bound takes
-	id      string       // the idempotency key, or ""
-	hash    kind.Hash    // the hash of the request, if there is an idempotency key
+	method      *boundMethod // nil if the command must run as a single operation
+	key         string       // may be invalid, but then no such grain is resident
+	keyHash     uint64       // see resident.Hash
+	body        []byte       // the request that the method's kind.Bound takes
+	id          string       // the idempotency key, or ""
+	hash        kind.Hash    // the hash of the request, if a result is stored under id
+	skipsResult bool         // see kindInfo.skipsResult
 }
 
 // resolve fills in b.calls, which must be zero.
@@ -37,7 +38,7 @@ func (b *commandBatch) resolve(r *commandRunner) {
 			p = r.procedure(b.rt, cmd.Method)
 		}
 		m := c.parse(p, cmd.Request)
-		if m != nil && (c.id == "" || (p.Write && cmd.Session == nil && c.identify(m, cmd.Request))) {
+		if m != nil && (c.id == "" || (p.Write && cmd.Session == nil && c.identify(m, cmd))) {
 			c.method, c.keyHash = m, resident.Hash(c.key)
 		}
 	}
@@ -102,8 +103,9 @@ func (p *procedure) hasOnlyArguments(f codec.Fields) bool {
 
 // identify checks the idempotency key and hashes the request, which may run the user's code. If that
 // fails or panics, identify returns false, and the single operation reports the failure.
-func (c *boundCall) identify(m *boundMethod, request []byte) bool {
+func (c *boundCall) identify(m *boundMethod, cmd *op.Command) bool {
 	defer func() { _ = recover() }()
+	request := cmd.Request
 	if m.messages.command != nil {
 		request = c.body
 	}
@@ -113,6 +115,10 @@ func (c *boundCall) identify(m *boundMethod, request []byte) bool {
 	operation := Operation{Key: c.key, Method: m.of.Procedure, Command: m.messages.request.Message}
 	if m.of.rt.decodesLate(&operation, nil) {
 		return false
+	}
+	c.skipsResult = m.of.rt.kinds[m.kind].skipsResult(m.messages.request.Message, cmd.Info)
+	if c.skipsResult {
+		return true
 	}
 	var err error
 	c.hash, err = m.of.rt.hash(&operation, m.kind, nil)
@@ -151,8 +157,11 @@ func (r *commandRunner) acceptCommand(s *shard, cmd *op.Command, c *boundCall) (
 	}
 	s.turnArg.ReadOnly, s.turnArg.Info = !cmd.Method.Write, cmd.Info
 
-	// The command must be known not to be a retry.
+	// The command must be known not to be a retry, unless a retry may run again.
 	switch id = c.id; {
+	case c.skipsResult:
+		s.turnArg.Identity = kind.Identity{Of: strings.Clone(id), Grain: true}
+		return g, nil, ""
 	case id != "":
 		if s.dedup.acceptsCommand(g, id) && s.rt.mayStore(c.method.replyVersion) == nil {
 			id = strings.Clone(id) // it aliases the request

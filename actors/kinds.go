@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // kindInfo is a kind together with the properties that the runtime needs.
@@ -19,6 +20,8 @@ type kindInfo struct {
 	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
 	keeps    bool // the kind declares collections
 	tasks    bool // the kind has tasks
+
+	repeatable []string // the methods that are harmless to run twice
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
@@ -44,9 +47,26 @@ func newKindInfo(k Kind) kindInfo {
 	if keeper, ok := k.(kind.Keeper); ok {
 		info.keeps = len(keeper.Collections()) > 0
 	}
+	if declarer, ok := k.(kind.Declarer); ok {
+		for _, m := range declarer.API().Methods {
+			if m.Repeatable {
+				info.repeatable = append(info.repeatable, m.Name)
+			}
+		}
+	}
 	info.tasks = len(taskNames(k)) > 0
 	info.plain = !info.parks && info.composer == nil
 	return info
+}
+
+// skipsResult reports whether a call stores no result under its idempotency key, so that a retry runs again. The
+// calls of grains always store theirs, because a slow handler, a task or a workflow relies on getting the same one.
+func (k *kindInfo) skipsResult(command proto.Message, from *callinfo.Info) bool {
+	if len(k.repeatable) == 0 || from.FromGrain() {
+		return false
+	}
+	q, ok := command.(interface{ GetMethod() string })
+	return ok && slices.Contains(k.repeatable, q.GetMethod())
 }
 
 // hasUserCode reports whether any of the kinds is user-defined.

@@ -57,7 +57,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 			return false, failure.New(failure.ConditionFailed, "message %s ends a subscription and cannot be dropped; if it fails, fix the OnRefusal handler", id)
 		}
 		if command.GetMethod() == handles.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.standsIn() {
-			return false, failure.New(failure.ConditionFailed, "message %s expires a feed and cannot be dropped; to keep the entries, remove KeepFor", id)
+			return false, failure.New(failure.ConditionFailed, "message %s expires a feed or a table, and cannot be dropped; to keep the entries, remove KeepFor", id)
 		}
 		if command.GetMethod() == handles.GrainDrop {
 			ml.remove(g, ib, msg)

@@ -177,7 +177,8 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		steps    []Step
 		decoding *lateDecoding
 	)
-	if op.IdempotencyKey != "" || r.kinds[index].composer != nil {
+	keyed := op.IdempotencyKey != "" && !r.kinds[index].skipsResult(op.Command, op.Info)
+	if keyed || r.kinds[index].composer != nil {
 		var err error
 		if hash, steps, decoding, err = r.inspect(op, index); err != nil {
 			return nil, err
@@ -200,10 +201,15 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	c.command = op.Command
 	c.reply = op.Reply
 	c.info = op.Info
-	if op.IdempotencyKey != "" && c.userCode {
+	if keyed && c.userCode {
 		c.info = c.info.Observable()
 	}
-	c.idempotencyKey, c.keptFor = op.IdempotencyKey, op.KeptFor
+	if keyed {
+		c.idempotencyKey = op.IdempotencyKey
+	} else if op.IdempotencyKey != "" { // every retry still has the same ID
+		c.identity = kind.Identity{Of: op.IdempotencyKey, Grain: true}
+	}
+	c.keptFor = op.KeptFor
 	c.guard, c.short = op.Guard, op.Short
 	c.draw(&r.activity.Recorder)
 	return c, nil

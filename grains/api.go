@@ -16,7 +16,7 @@ func (m *machine) API() kind.API {
 	for _, h := range m.handlers {
 		api.Methods = append(api.Methods, kind.Signature{
 			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,
-			Refusals: h.refusals, Reacher: h.method, Description: h.description, Query: h.query != nil,
+			Refusals: h.refusals, Reacher: h.method, Description: h.description, Repeatable: h.repeatable, Query: h.query != nil,
 		})
 	}
 	for _, c := range m.collections {

@@ -57,6 +57,7 @@ func TestInvalidCollections(t *testing.T) {
 	for want, kept := range map[string][]grains.Collection{
 		"key has the unsupported type float64":     {grains.NewTable[float64, int]("Library", "a")},
 		"key.At has the unsupported type *time.T":  {grains.NewTable[struct{ At *time.Time }, int]("Library", "a")},
+		"keys that begin with a time.Time":         {grains.NewTable[int, int]("Library", "a").KeepFor(time.Hour)},
 		"the period 0s of KeepFor must be at":      {grains.NewFeed[int]("Library", "a").KeepFor(0)},
 		"the period 90ns of KeepFor must be at":    {grains.NewFeed[int]("Library", "a").KeepFor(90)},
 		"key has the unsupported type struct {}":   {grains.NewTable[struct{}, int]("Library", "a")},

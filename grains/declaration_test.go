@@ -26,6 +26,7 @@ type specimen struct {
 	read  grains.ReadMethod[int, int]
 	task  grains.Task[int, int]
 	feed  grains.Feed[int]
+	table grains.Table[time.Time, int]
 	index grains.Index[int, int]
 	local grains.Local[int]
 	part  grains.Part[int]
@@ -36,6 +37,7 @@ func newSpecimen() *specimen {
 	s := &specimen{
 		write: grains.Write[int, int]("Jar", "Write"), read: grains.Read[int, int]("Jar", "Read"), task: grains.NewTask[int, int]("Jar", "Task"),
 		feed: grains.NewFeed[int]("Jar", "feed"), index: grains.NewIndex[int, int]("Jar", "index"),
+		table: grains.NewTable[time.Time, int]("Jar", "table"),
 	}
 	s.part = grains.OnWrite(s.write, func(*int, *grains.Turn, int) (int, error) { return 0, nil })
 	s.kind = grains.New("Jar", s.part,
@@ -43,7 +45,7 @@ func newSpecimen() *specimen {
 		grains.OnIndex(s.index, func(*int) []int { return nil }),
 		grains.OnTask(s.task, func(*grains.TaskTurn, int) (int, error) { return 0, nil },
 			func(*int, *grains.Turn, grains.Result[int, int]) error { return nil }),
-	).Keeps(s.feed)
+	).Keeps(s.feed, s.table)
 	return s
 }
 
@@ -70,6 +72,8 @@ var (
 		"WriteMethod.Describe":       func(s *specimen) { s.write.Describe("text") },
 		"WriteMethod.Refuses":        func(s *specimen) { s.write.Refuses(soldOut) },
 		"WriteMethod.NeedsRequest":   func(s *specimen) { s.write.NeedsRequest() },
+		"WriteMethod.Repeatable":     func(s *specimen) { s.write.Repeatable() },
+		"Table.KeepFor":              func(s *specimen) { s.table.KeepFor(time.Hour) },
 		"WriteMethod.Waits":          func(s *specimen) { s.write.Waits() },
 		"WriteMethod.Reaches":        func(s *specimen) { s.write.Reaches(func(int) string { return "" }) },
 		"WriteMethod.UpgradeRequest": func(s *specimen) { s.write.UpgradeRequest(grains.RetireValue[int](1)) },
@@ -109,7 +113,7 @@ var (
 		"Task":        "Start",
 		"Feed":        "After Allow Append Backward Before Follow FollowNew Last Len Resume Subscribe Trim Unsubscribe",
 		"Table":       "All Backward Before Clear Delete DeleteBefore DeleteRange From Get Has Len Put",
-		"Index":       "Count CountBy Find Page Scan Sum SumBy",
+		"Index":       "Count CountBy Find Page Scan Sum SumBy SumFloat SumFloatBy",
 		"Local":       "Discard Of",
 		"Rule":        "Allow",
 		"Kind":        "Name StoredName",

@@ -6,13 +6,14 @@ import (
 	"slices"
 	"strings"
 	"time"
+	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// A feed that has a period is trimmed by a reminder of its grain. While the feed has entries, that reminder
-// exists. Four sorts of turns set it: one that appends to the empty feed, the reminder's own, an import, and the
+// A collection that has a period is trimmed by a reminder of its grain. While it has entries, that reminder
+// exists. Four sorts of turns set it: one that adds a new first entry, the reminder's own, an import, and the
 // visit that each stored grain gets when the periods of its kind have changed.
 //
 // The reminder only says when to look. What it removes depends on the entries' times and on the period of the
@@ -20,12 +21,14 @@ import (
 
 const (
 	minPeriod = time.Second
-	// expiryPause is the least time between two expiries of a feed, in milliseconds, so that a busy feed does
+	// expiryPause is the least time between two expiries of a collection, in milliseconds, so that a busy one does
 	// not take a turn for each entry. A short period has a pause of a tenth of its length.
 	expiryPause = 60_000
 	// A turn examines at most expiryEntries entries, or expiryBytes of their records.
 	expiryEntries = 4096
 	expiryBytes   = 4 << 20
+	// expiryDeletes takes the place of expiryEntries in a table. Even with the longest keys, it stays below MaxWrittenBytes.
+	expiryDeletes = 1024
 )
 
 // KeepFor makes the feed's entries expire, and returns f. Call it where the feed is declared. The period must
@@ -36,25 +39,39 @@ const (
 // The removal is a reminder, so it waits while the grains are paused. If a program adds or changes the period,
 // the new one also applies to the entries that are already stored.
 func (f Feed[V]) KeepFor(period time.Duration) Feed[V] {
-	c := f.of
+	f.of.keepFor(period)
+	f.expires = true
+	return f
+}
+
+// KeepFor makes the table's entries expire, and returns tb. K must be a time.Time, or a struct that begins with one.
+// An entry expires once the period has passed since that time, whenever it was put. Otherwise KeepFor works like
+// [Feed.KeepFor].
+func (tb Table[K, V]) KeepFor(period time.Duration) Table[K, V] {
+	tb.of.keepFor(period)
+	tb.expires = true
+	return tb
+}
+
+func (c *collection) keepFor(period time.Duration) {
 	if c == nil {
-		return f
+		return
 	}
 	millis := (period - 1).Milliseconds() + 1 // rounds up
 	c.change(c, "KeepFor", func() bool { return period >= minPeriod && c.period == millis }, func() {
 		switch {
+		case len(c.keys) > 0 && c.keys[0].typ != kind.KeyTime:
+			c.problems = append(c.problems, fmt.Sprintf("KeepFor needs keys that begin with a time.Time, but they have the type (%s)", c.KeyType))
 		case period < minPeriod:
 			c.problems = append(c.problems, fmt.Sprintf("the period %v of KeepFor must be at least %v", period, minPeriod))
 		case c.period != 0 && !c.built.Load():
-			c.problems = append(c.problems, fmt.Sprintf("KeepFor has given it two periods, %v and %v; declare one feed for each period",
+			c.problems = append(c.problems, fmt.Sprintf("KeepFor has given it two periods, %v and %v; declare one collection for each period",
 				time.Duration(c.period)*time.Millisecond, period))
 		default:
 			c.period = millis
 			c.built.Store(false)
 		}
 	})
-	f.expires = true
-	return f
 }
 
 // Periods implements kind.Indexer.
@@ -74,12 +91,12 @@ func (m *machine) describePeriods() string {
 
 // expiry is the request of kind.MethodExpire. It is a stored format.
 type expiry struct {
-	Feed string `json:"feed"`
+	Feed string `json:"feed"` // or a table
 	// After is the last entry that the previous turn has examined, if that turn has reached its limit.
 	After uint64 `json:"after,omitempty"`
 }
 
-// reminder returns the message that sets or replaces the reminder of a feed.
+// reminder returns the message that sets or replaces the reminder of a collection.
 func (x expiry) reminder(of, key string, due int64) kind.Message {
 	request, _ := json.Marshal(x) // a string and a number can always be encoded
 	return kind.Message{
@@ -88,16 +105,23 @@ func (x expiry) reminder(of, key string, due int64) kind.Message {
 	}
 }
 
-// remind adds the reminder of a feed to the effects of a turn.
+// remind adds the reminder of a collection to the effects of a turn. If the turn has set it already, the earlier time applies.
 func (x expiry) remind(t AnyTurn, due int64) {
 	e := t.more()
 	e.lock()
 	defer e.unlock()
-	e.sent = append(e.sent, x.reminder(e.stored, t.Key(), due))
+	reminder := x.reminder(e.stored, t.Key(), due)
+	for i := range e.sent {
+		if set := &e.sent[i]; set.Name == reminder.Name {
+			set.Due = min(set.Due, reminder.Due)
+			return
+		}
+	}
+	e.sent = append(e.sent, reminder)
 }
 
-// remindNow makes the feeds that have a period look at their entries right after a turn that has run no handler.
-// It leaves out the feeds for which the given function returns false.
+// remindNow makes the collections that have a period look at their entries right after a turn that has run no handler.
+// It leaves out those for which the given function returns false.
 func (m *machine) remindNow(t *kind.Turn, mayHaveEntries func(*collection) bool) {
 	for _, c := range m.collections {
 		if c.period != 0 && mayHaveEntries(c) {
@@ -109,12 +133,16 @@ func (m *machine) remindNow(t *kind.Turn, mayHaveEntries func(*collection) bool)
 // remindVisited sets the reminders of a grain that a pass visits.
 func (m *machine) remindVisited(t *kind.Turn) {
 	m.remindNow(t, func(c *collection) bool {
+		if c.KeyType != "" {
+			table, err := t.Entries.Table(&c.Collection) // fails only if the stored keys have another type
+			return err == nil && table.Len() > 0
+		}
 		feed, err := t.Entries.Feed(&c.Collection) // fails only if a table is stored under the feed's name
 		return err == nil && feed.Len() > 0
 	})
 }
 
-// expire runs the turn of a feed's reminder.
+// expire runs the turn of a collection's reminder.
 func (s *state) expire(t *kind.Turn, q *command) (changed bool, err error) {
 	m := s.sharedState.machine
 	return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error {
@@ -122,7 +150,11 @@ func (s *state) expire(t *kind.Turn, q *command) (changed bool, err error) {
 		if err := json.Unmarshal(q.GetRequest(), &x); err != nil {
 			return failure.Wrap(err, failure.InvalidField, "the request of %s is invalid: %v", kind.MethodExpire, err)
 		}
-		if c := m.collection(x.Feed); c != nil && c.period != 0 { // otherwise the program has no such period any more
+		switch c := m.collection(x.Feed); {
+		case c == nil || c.period == 0: // the program has no such period any more
+		case c.KeyType != "":
+			t.deleteExpired(c)
+		default:
 			t.trimExpired(c, x.After)
 		}
 		return nil
@@ -145,7 +177,7 @@ func (t *Turn) trimExpired(c *collection, after uint64) {
 		seq, _, _ := kind.CutKeyUint(key)
 		e, _ := kind.ParseEntry(record) // a malformed record has no time
 		if e.Time != 0 && e.Time > now-c.period {
-			due = max(min(e.Time, kind.MaxDue)+c.period, now+min(expiryPause, c.period/10))
+			due = max(min(e.Time, kind.MaxDue)+c.period, now+c.pause())
 			return false
 		}
 		if e.Time != 0 {
@@ -164,4 +196,53 @@ func (t *Turn) trimExpired(c *collection, after uint64) {
 	if removed < last {
 		next.remind(t, due)
 	}
+}
+
+// pause returns the least time between two expiries, in milliseconds.
+func (c *collection) pause() int64 { return min(expiryPause, c.period/10) }
+
+// expiryOf returns the time at which an entry of a table expires, in Unix milliseconds.
+func (c *collection) expiryOf(key []byte) int64 {
+	at, _, _ := kind.CutKeyTime(key) // the table was opened with this type
+	return at.Add(time.Millisecond-1).UnixMilli() + c.period
+}
+
+// remindIfFirst sets the reminder of a table if the key that a turn has put is the table's lowest.
+func (c *collection) remindIfFirst(t AnyTurn, key unsafe.Pointer) {
+	v, encoded := t.reader(), c.encodeKey(key)
+	if v.isFirst(c, encoded) {
+		expiry{Feed: c.Name}.remind(t, max(c.expiryOf(encoded), v.millis()))
+	}
+}
+
+// isFirst reports whether a table has no lower key. Unlike seek, it does not count as a read of the handler.
+func (v *View) isFirst(c *collection, key []byte) bool {
+	v.access.lock()
+	defer v.access.unlock()
+	table := v.table(c, true)
+	if table == nil {
+		return false
+	}
+	_, _, found, err := table.Seek(key, kind.Below)
+	return v.access.check(err) && !found
+}
+
+// deleteExpired removes the lowest entries of a table that have expired, and sets the next reminder.
+func (t *Turn) deleteExpired(c *collection) {
+	now := t.turn.Seen()
+	next := expiry{Feed: c.Name}
+	entries, size := 0, 0
+	t.walk(c, nil, kind.AtOrAbove, func(key, record []byte) bool {
+		if due := c.expiryOf(key); due > now {
+			next.remind(t, max(due, now+c.pause()))
+			return false
+		}
+		if entries == expiryDeletes || size >= expiryBytes {
+			next.remind(t, now)
+			return false
+		}
+		entries++
+		size += len(record)
+		return t.access.check(t.table(c, true).Delete(key))
+	})
 }

@@ -17,7 +17,7 @@ const (
 	MaxIndexes = 8
 	// MaxIndexValues is the maximum number of distinct values of one grain, in all indexes together.
 	MaxIndexValues = 64
-	// MaxIndexValueBytes is the maximum size of an encoded value. An integer takes 8 bytes, a time 12, a
+	// MaxIndexValueBytes is the maximum size of an encoded value. A number takes 8 bytes, a time 12, a
 	// boolean 1, and a string its length plus 2.
 	MaxIndexValueBytes = kind.MaxEntryKey
 )
@@ -47,8 +47,8 @@ type index struct {
 // identifies the index in the store. Choose a new name if you change the function that [OnIndex] binds, so
 // that the existing grains are indexed again.
 //
-// K is a string, an integer, a bool, a time.Time, or a struct of such fields. Values are ordered field by
-// field. Strings are compared byte by byte, and must be valid UTF-8.
+// K is a string, an integer, a float, a bool, a time.Time, or a struct of such fields. Values are ordered field by
+// field. Strings are compared byte by byte, and must be valid UTF-8. Floats must be finite, and -0 counts as 0.
 func NewIndex[S any, K comparable](kind Name, name string) Index[S, K] {
 	return Index[S, K]{of: newIndex(kind, name, caller(), reflect.TypeFor[K]())}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -20,7 +21,7 @@ type keyForm []keyField
 type keyField struct {
 	offset uintptr
 	typ    string // such as kind.KeyInt
-	bits   int    // the width of an integer
+	bits   int    // the width of a number
 	last   bool   // nothing follows the field, so a string needs no terminator
 	// declared is the field's name and type, as in shape.Value.KeyFields.
 	declared string
@@ -31,7 +32,7 @@ type keyField struct {
 func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, problems []string) {
 	root, allowed := "key", "a string, an integer, a time.Time"
 	if ofIndex {
-		root, allowed = "value", "a string, an integer, a bool, a time.Time"
+		root, allowed = "value", "a string, an integer, a float, a bool, a time.Time"
 	}
 	var add func(t reflect.Type, name string, offset uintptr)
 	add = func(t reflect.Type, name string, offset uintptr) {
@@ -42,6 +43,8 @@ func describeKey(key reflect.Type, ofIndex bool) (form keyForm, _ kind.KeyType, 
 			form = append(form, keyField{offset: offset, typ: kind.KeyInt, bits: t.Bits()})
 		case reflect.Uint <= k && k <= reflect.Uint64:
 			form = append(form, keyField{offset: offset, typ: kind.KeyUint, bits: t.Bits()})
+		case ofIndex && (k == reflect.Float32 || k == reflect.Float64):
+			form = append(form, keyField{offset: offset, typ: kind.KeyFloat, bits: t.Bits()})
 		case ofIndex && k == reflect.Bool:
 			form = append(form, keyField{offset: offset, typ: kind.KeyBool})
 		case k == reflect.Struct && t.ConvertibleTo(reflect.TypeFor[time.Time]()):
@@ -89,8 +92,8 @@ func hasPrivateFields(t reflect.Type) bool {
 	return false
 }
 
-// hasInteger reports whether there is a field that can be added up.
-func (form keyForm) hasInteger() bool {
+// hasNumber reports whether there is a field that can be added up.
+func (form keyForm) hasNumber() bool {
 	return slices.ContainsFunc(form, func(f keyField) bool { return f.bits != 0 })
 }
 
@@ -104,6 +107,8 @@ func (form keyForm) append(b []byte, key unsafe.Pointer) []byte {
 			b = kind.AppendKeyInt(b, int64(f.extend(f.load(at))))
 		case kind.KeyUint:
 			b = kind.AppendKeyUint(b, f.load(at))
+		case kind.KeyFloat:
+			b = kind.AppendKeyFloat(b, f.loadFloat(at))
 		case kind.KeyBool:
 			b = kind.AppendKeyBool(b, *(*bool)(at))
 		case kind.KeyTime:
@@ -120,6 +125,10 @@ func (form keyForm) problem(key unsafe.Pointer) string {
 		case kind.KeyString:
 			if !utf8.ValidString(*(*string)(at)) {
 				return "has a string that is not valid UTF-8"
+			}
+		case kind.KeyFloat:
+			if v := f.loadFloat(at); !kind.IsFinite(v) {
+				return notFinite(v)
 			}
 		case kind.KeyTime:
 			if year := (*time.Time)(at).UTC().Year(); year < 0 || year > 9999 {
@@ -147,6 +156,12 @@ func (form keyForm) decode(b []byte, key unsafe.Pointer) error {
 			n = uint64(signed)
 		case kind.KeyUint:
 			n, b, ok = kind.CutKeyUint(b)
+		case kind.KeyFloat:
+			var v float64
+			v, b, ok = kind.CutKeyFloat(b)
+			if ok && !f.storeFloat(at, v) {
+				return fmt.Errorf("field %d of the value does not fit into a float32", i+1)
+			}
 		case kind.KeyBool:
 			*(*bool)(at), b, ok = kind.CutKeyBool(b)
 		case kind.KeyTime:
@@ -155,7 +170,7 @@ func (form keyForm) decode(b []byte, key unsafe.Pointer) error {
 		switch {
 		case !ok:
 			return kind.ErrEntryKey
-		case f.bits == 0:
+		case f.bits == 0, f.typ == kind.KeyFloat:
 		case f.extend(n) != n:
 			return fmt.Errorf("field %d of the key does not fit into %d bits", i+1, f.bits)
 		default:
@@ -201,4 +216,27 @@ func (f keyField) store(at unsafe.Pointer, n uint64) {
 	default:
 		*(*uint64)(at) = n
 	}
+}
+
+func notFinite(v float64) string { return fmt.Sprintf("has the float %v, which is not finite", v) }
+
+// loadFloat returns a float field. A float32 stands for its shortest decimal, as in the JSON of its state, so that a
+// condition finds it under the number that people see.
+func (f keyField) loadFloat(at unsafe.Pointer) float64 {
+	if f.bits == 64 {
+		return *(*float64)(at)
+	}
+	v, _ := strconv.ParseFloat(strconv.FormatFloat(float64(*(*float32)(at)), 'g', -1, 32), 64) // it is in range
+	return v
+}
+
+// storeFloat is the inverse of loadFloat. It reports whether v is in the field's range.
+func (f keyField) storeFloat(at unsafe.Pointer, v float64) bool {
+	if f.bits == 64 {
+		*(*float64)(at) = v
+		return true
+	}
+	narrow, err := strconv.ParseFloat(strconv.FormatFloat(v, 'g', -1, 64), 32)
+	*(*float32)(at) = float32(narrow)
+	return err == nil
 }

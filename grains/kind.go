@@ -193,7 +193,7 @@ type machine struct {
 	warned sync.Map
 	// repeating maps the name of an index to the key of a grain that has had equal values in it.
 	repeating sync.Map
-	// keptBare has the feeds that have a period, although Keeps has not got the result of KeepFor.
+	// keptBare has the collections that have a period, although Keeps has not got the result of KeepFor.
 	keptBare []*collection
 	// held has the declarations that the kind has frozen. It is guarded by declaring.
 	held []*latch
@@ -278,6 +278,9 @@ func (m *machine) addHandler(p part, report func(site, format string, args ...an
 		report(p.site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
 	}
 	m.checkHandler(h, p.site, report)
+	if h.repeatable && (h.waits || h.slow != nil) {
+		report(p.site, "%s is repeatable, so it must not have a slow handler or be declared with Waits", h)
+	}
 	if h.waits && h.slow != nil {
 		report(p.site, "%s is declared with Waits, but has a slow handler, which cannot call Wait", h)
 	} else if h.waits {

@@ -21,7 +21,7 @@ type Name string
 // type. Q and A are either plain Go types, which are sent as JSON, or pointers to protobuf
 // messages. A program that only calls the method does not need the method's handler.
 //
-// Describe, Refuses, Waits, UpgradeRequest and UpgradeReply change the declaration for all copies of the
+// Describe, Refuses, Repeatable, Waits, UpgradeRequest and UpgradeReply change the declaration for all copies of the
 // method. They panic if they would change a method that a node or a test world is using.
 type WriteMethod[Q, A any] struct {
 	_     [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
@@ -60,7 +60,7 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 // hours by default), the handler does not run again and the call returns the original result, even
 // if that result was a refusal. A different call with the same id fails with ID_REUSED, and so does
 // the same call by another user if the result can depend on its [Caller]. If id is empty, the calls
-// carry no key and are not safe to retry.
+// carry no key and are not safe to retry. A method that is [WriteMethod.Repeatable] runs again instead.
 func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].
@@ -96,6 +96,8 @@ type method struct {
 	write bool
 	waits bool   // see WriteMethod.Waits
 	site  string // file and line of the declaration
+
+	repeatable bool // see WriteMethod.Repeatable
 
 	request, reply    *coder   // nil for a built-in method
 	requests, replies versions // for stored values; see upgrade.go

@@ -22,8 +22,8 @@ const (
 		"add a field that tells them apart, such as the number of a line, or return each value once"
 	sameTime mistake = "Put has replaced an entry of %s whose key ends with t.Now(), which is the same for all turns of a millisecond; " +
 		"use a feed, or end the key with t.ID(); to replace the entry on purpose, call Has or Get first"
-	ownPeriod mistake = "the period of KeepFor applies to all entries of %s, but Keeps has got the feed without it; " +
-		"declare one feed for each period, and pass the result of KeepFor to Keeps"
+	ownPeriod mistake = "the period of KeepFor applies to all entries of %s, but Keeps has got the collection without it; " +
+		"declare one collection for each period, and pass the result of KeepFor to Keeps"
 	callOptions mistake = "a message of %s ignores IdempotencyKey and Guarded, so each Send is applied; " +
 		"put the ID or the token into the request, and check it in the handler"
 	afterDelete mistake = "Put has added an entry to %s after t.Delete(), which removes it when the turn ends; to start over, use Clear"
@@ -57,7 +57,7 @@ func suspectTurn(t AnyTurn, what mistake, of fmt.Stringer) {
 // noteEqualValues records that a grain has returned a value twice. That is harmless in an index that is only
 // searched, so it does not fail the turn.
 func (m *machine) noteEqualValues(t *kind.Turn, ix *index) {
-	if !ix.values.hasInteger() {
+	if !ix.values.hasNumber() {
 		return
 	}
 	m.repeating.LoadOrStore(ix.Name, strings.Clone(t.Key()))

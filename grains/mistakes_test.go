@@ -46,7 +46,7 @@ func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
 	}{
 		{"ends with t.Now()", func(t grains.AnyTurn) { padTimes.Put(t, t.Now().UTC(), 1) }},
 		{"after t.Delete()", func(t grains.AnyTurn) { t.Delete(); padTimes.Put(t, time.Time{}, 1) }},
-		{"one feed for each period", func(t grains.AnyTurn) { padBrief.Append(t, 1) }},
+		{"one collection for each period", func(t grains.AnyTurn) { padBrief.Append(t, 1) }},
 		{"ignores IdempotencyKey", func(t grains.AnyTurn) { jotLines.IdempotencyKey("id").Send(t, "b", nil) }},
 		{"two options Named", func(t grains.AnyTurn) { jotLines.Send(t, "b", nil, grains.Named("a"), grains.Named("b")) }},
 		{"", func(t grains.AnyTurn) {

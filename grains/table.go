@@ -5,6 +5,7 @@ import (
 	"iter"
 	"math"
 	"reflect"
+	"slices"
 	"unsafe"
 
 	"github.com/quern-io/quern/failure"
@@ -30,6 +31,8 @@ import (
 type Table[K comparable, V any] struct {
 	_  [0]func(K) V // prevents comparison, so that fields can be added later; see also erase.go
 	of *collection
+	// expires is true in the result of KeepFor.
+	expires bool
 }
 
 // NewTable declares a table that belongs to the given kind. The name consists of letters, digits
@@ -44,7 +47,7 @@ func NewTable[K comparable, V any](kind Name, name string, upgrades ...ValueUpgr
 	return Table[K, V]{of: newCollection(kind, name, caller(), reflect.TypeFor[K](), upgrades)}
 }
 
-func (tb Table[K, V]) asKept() kept { return kept{collection: tb.of} }
+func (tb Table[K, V]) asKept() kept { return kept{collection: tb.of, expires: tb.expires} }
 
 // Get returns the value of a key, and reports whether the table has the key. The value is a copy,
 // so to change the entry, pass the changed value to [Table.Put].
@@ -123,6 +126,12 @@ func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 		suspectTurn(t, sameTime, tb.of)
 	} else if t.more().isDeleted() && tb.of != nil {
 		suspectTurn(t, afterDelete, tb.of)
+	}
+	if tb.expires && slices.Contains(t.ownKind().keptBare, tb.of) {
+		suspectTurn(t, ownPeriod, tb.of)
+	}
+	if tb.of != nil && tb.of.period != 0 {
+		tb.of.remindIfFirst(t, unsafe.Pointer(&key))
 	}
 }
 

@@ -22,6 +22,19 @@ type Total[K comparable] struct {
 	Sum int64
 }
 
+// FloatTotal is like [Total], for a sum of floats.
+type FloatTotal[K comparable] struct {
+	Value K
+	Count int64
+	Sum   float64
+}
+
+// summand is the field that a total adds up, and whether the caller expects a float.
+type summand struct {
+	field string
+	float bool
+}
+
 // Count returns the number of entries in the index; see [Index.Where] to count a part of it. A grain has one entry for
 // each of its distinct values.
 //
@@ -41,7 +54,7 @@ func (ix Index[S, K]) Count(ctx context.Context, to handles.Invoker) (int64, err
 // Equal values of one grain are one entry. If the index's function has returned such values, a node logs a warning,
 // and Sum fails in a strict test world.
 func (ix Index[S, K]) Sum(ctx context.Context, to handles.Invoker, field string) (int64, error) {
-	total, err := ix.query().total(ctx, to, &field)
+	total, err := ix.query().total(ctx, to, &summand{field: field})
 	return total.GetSum(), err
 }
 
@@ -54,13 +67,21 @@ func (ix Index[S, K]) CountBy(ctx context.Context, to handles.Invoker, by ...str
 
 // SumBy is like [Index.CountBy], and also adds up a field in each group, as [Index.Sum] does.
 func (ix Index[S, K]) SumBy(ctx context.Context, to handles.Invoker, field string, by ...string) ([]Total[K], error) {
-	return ix.groups(ctx, to, &field, by)
+	return ix.groups(ctx, to, &summand{field: field}, by)
 }
 
-func (ix Index[S, K]) groups(ctx context.Context, to handles.Invoker, sum *string, by []string) ([]Total[K], error) {
-	totals := []Total[K]{} // is not null in JSON
-	err := ix.query().eachGroup(ctx, to, sum, by, func(count, sum int64) unsafe.Pointer {
-		totals = append(totals, Total[K]{Count: count, Sum: sum})
+// SumFloat is like [Index.Sum], for a float field. It adds exactly and rounds once, so the result does not depend on the
+// order of the entries, or on their shards. It fails with OVERFLOW if the sum does not fit into a float64.
+func (ix Index[S, K]) SumFloat(ctx context.Context, to handles.Invoker, field string) (float64, error) {
+	total, err := ix.query().total(ctx, to, &summand{field: field, float: true})
+	return total.GetFloatSum(), err
+}
+
+// SumFloatBy is like [Index.SumBy], and adds as [Index.SumFloat] does.
+func (ix Index[S, K]) SumFloatBy(ctx context.Context, to handles.Invoker, field string, by ...string) ([]FloatTotal[K], error) {
+	totals := []FloatTotal[K]{} // is not null in JSON
+	err := ix.query().eachGroup(ctx, to, &summand{field: field, float: true}, by, func(total *quernv1.IndexTotal) unsafe.Pointer {
+		totals = append(totals, FloatTotal[K]{Count: total.GetCount(), Sum: total.GetFloatSum()})
 		return unsafe.Pointer(&totals[len(totals)-1].Value)
 	})
 	if err != nil {
@@ -69,8 +90,20 @@ func (ix Index[S, K]) groups(ctx context.Context, to handles.Invoker, sum *strin
 	return totals, nil
 }
 
-// totalRequest returns the request for a total without groups. sum is the name of a field, or nil for a count.
-func (q *query) totalRequest(sum *string) (*quernv1.KeyServiceTotalRequest, error) {
+func (ix Index[S, K]) groups(ctx context.Context, to handles.Invoker, sum *summand, by []string) ([]Total[K], error) {
+	totals := []Total[K]{} // is not null in JSON
+	err := ix.query().eachGroup(ctx, to, sum, by, func(total *quernv1.IndexTotal) unsafe.Pointer {
+		totals = append(totals, Total[K]{Count: total.GetCount(), Sum: total.GetSum()})
+		return unsafe.Pointer(&totals[len(totals)-1].Value)
+	})
+	if err != nil {
+		return nil, err
+	}
+	return totals, nil
+}
+
+// totalRequest returns the request for a total without groups. sum is nil for a count.
+func (q *query) totalRequest(sum *summand) (*quernv1.KeyServiceTotalRequest, error) {
 	states, err := q.prepare()
 	if err != nil {
 		return nil, err
@@ -81,16 +114,20 @@ func (q *query) totalRequest(sum *string) (*quernv1.KeyServiceTotalRequest, erro
 		StateVersions: states.readable(true),
 	}
 	if sum != nil {
-		i, err := ix.field(*sum)
+		i, err := ix.field(sum.field)
 		if err != nil {
 			return nil, err
+		}
+		if typ := ix.values[i].typ; sum.float != (typ == kind.KeyFloat) {
+			return nil, failure.New(failure.InvalidField,
+				"the field %q of %s has the type %s; Sum and SumBy add up integers, and SumFloat and SumFloatBy add up floats", sum.field, ix, typ)
 		}
 		in.Sum = position(i)
 	}
 	return in, nil
 }
 
-func (q *query) total(ctx context.Context, to handles.Invoker, sum *string) (*quernv1.IndexTotal, error) {
+func (q *query) total(ctx context.Context, to handles.Invoker, sum *summand) (*quernv1.IndexTotal, error) {
 	in, err := q.totalRequest(sum)
 	if err != nil {
 		return nil, err
@@ -107,7 +144,7 @@ func (q *query) total(ctx context.Context, to handles.Invoker, sum *string) (*qu
 
 // eachGroup calls add for each group, and decodes the group's value to the address that add returns.
 func (q *query) eachGroup(
-	ctx context.Context, to handles.Invoker, sum *string, by []string, add func(count, sum int64) unsafe.Pointer,
+	ctx context.Context, to handles.Invoker, sum *summand, by []string, add func(*quernv1.IndexTotal) unsafe.Pointer,
 ) error {
 	in, err := q.totalRequest(sum)
 	if err != nil {
@@ -128,7 +165,7 @@ func (q *query) eachGroup(
 		return err
 	}
 	for _, total := range totals {
-		if err := form.decodeArray(total.GetValue(), add(total.GetCount(), total.GetSum())); err != nil {
+		if err := form.decodeArray(total.GetValue(), add(total)); err != nil {
 			return failure.Wrap(err, failure.InvalidField, "cannot decode the group %.200s of %s: %v", total.GetValue(), ix, err)
 		}
 	}

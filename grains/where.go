@@ -106,14 +106,19 @@ func (ix *index) field(name string) (int, error) {
 
 // constantJSON returns the JSON of a constant for a field of the given type, or else a problem without a subject.
 func constantJSON(fieldType string, v reflect.Value) (text, problem string) {
-	integer := fieldType == kind.KeyInt || fieldType == kind.KeyUint
+	number := fieldType == kind.KeyInt || fieldType == kind.KeyUint || fieldType == kind.KeyFloat
 	switch {
 	case !v.IsValid():
 		return "", "has no value"
-	case integer && v.CanInt():
+	case number && v.CanInt():
 		return strconv.FormatInt(v.Int(), 10), ""
-	case integer && v.CanUint():
+	case number && v.CanUint():
 		return strconv.FormatUint(v.Uint(), 10), ""
+	case fieldType == kind.KeyFloat && v.CanFloat():
+		if !kind.IsFinite(v.Float()) {
+			return "", notFinite(v.Float())
+		}
+		return strconv.FormatFloat(v.Float(), 'f', -1, v.Type().Bits()), ""
 	case fieldType == kind.KeyBool && v.Kind() == reflect.Bool:
 		return strconv.FormatBool(v.Bool()), ""
 	case fieldType == kind.KeyString && v.Kind() == reflect.String:

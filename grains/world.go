@@ -24,7 +24,14 @@ func (k *Kind) Audit(check func(ctx context.Context, to handles.Invoker) error) 
 type audit = func(context.Context, handles.Invoker) error
 
 // EnterWorld is for package grainstest, which calls it before the kind's first turn.
-func (m *machine) EnterWorld(strict bool) { m.tested, m.strict = true, strict }
+func (m *machine) EnterWorld(strict bool) {
+	m.tested, m.strict = true, strict
+	for _, h := range m.handlers {
+		if h.repeatable {
+			h.checkRepeats()
+		}
+	}
+}
 
 // Audit is for package grainstest. It runs the checks of Kind.Audit.
 func (m *machine) Audit(ctx context.Context, to handles.Invoker) (err error) {

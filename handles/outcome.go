@@ -19,7 +19,8 @@ const (
 	CallErased CallStatus = "erased"
 	// CallStarted means that a slow handler has begun for a user, and has no result.
 	CallStarted CallStatus = "started"
-	// CallNone means that the call has had no effect so far, or that its result has expired.
+	// CallNone means that the call has had no effect so far, or that its result has expired. It says nothing
+	// about a call of a repeatable method, which stores no result.
 	CallNone CallStatus = "none"
 )
 

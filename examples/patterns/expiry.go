@@ -51,14 +51,13 @@ type Reading struct {
 
 var (
 	Events   = grains.NewFeed[Reading](MeterKind, "events").KeepFor(90 * day)
-	Readings = grains.NewTable[time.Time, int](MeterKind, "readings")
+	Readings = grains.NewTable[time.Time, int](MeterKind, "readings").KeepFor(7 * day)
 )
 
-// Record also removes up to 100 of the readings that are older than a week.
+// Record stores a reading in both collections.
 func (*Meter) Record(t *grains.Turn, r Reading) {
 	Events.Append(t, r)
 	Readings.Put(t, r.At, r.Watts)
-	Readings.DeleteBefore(t, t.Now().Add(-7*day), 100)
 }
 
 // History returns up to 100 events that follow the given sequence number.
@@ -74,4 +73,11 @@ func (*Meter) History(t *grains.View, after uint64) (page []grains.Entry[Reading
 // Sizes returns the numbers of events and readings.
 func (*Meter) Sizes(t *grains.View) [2]int {
 	return [2]int{Events.Len(t), Readings.Len(t)}
+}
+
+// Report stores a reading under its own time, so a retry does no harm, however late it is.
+//
+//quern:repeatable
+func (*Meter) Report(t *grains.Turn, r Reading) {
+	Readings.Put(t, r.At, r.Watts)
 }

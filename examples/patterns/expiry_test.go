@@ -48,7 +48,11 @@ func TestMeterForgets(t *testing.T) {
 	write(t, w, MeterMethods.Record, "second", "roof", Reading{w.Now(), 20})
 	wantSizes([2]int{2, 1})
 	w.Advance(82 * day)
-	wantSizes([2]int{1, 1})
+	wantSizes([2]int{1, 0})
+	for i := range 2 { // the key stores no result, so both calls run
+		write(t, w, MeterMethods.Report, "same", "roof", Reading{w.Now().Add(time.Duration(i)), 30})
+	}
+	wantSizes([2]int{1, 2})
 	if page, err := MeterAt(w, "roof").History(t.Context(), 0); len(page) != 1 || page[0].Value.Watts != 20 || err != nil {
 		t.Errorf("got the events %v, %v; want only the second", page, err)
 	}

@@ -460,19 +460,24 @@ const MeterKind grains.Name = "Meter"
 
 // MeterMethods are the methods of Meter.
 var MeterMethods = struct {
-	// Record also removes up to 100 of the readings that are older than a week.
+	// Record stores a reading in both collections.
 	Record grains.WriteMethod[Reading, struct{}]
 	// History returns up to 100 events that follow the given sequence number.
 	History grains.ReadMethod[uint64, []grains.Entry[Reading]]
 	// Sizes returns the numbers of events and readings.
 	Sizes grains.ReadMethod[struct{}, [2]int]
+	// Report stores a reading under its own time, so a retry does no harm, however late it is.
+	Report grains.WriteMethod[Reading, struct{}]
 }{
 	grains.Write[Reading, struct{}](MeterKind, "Record").
-		Describe("Record also removes up to 100 of the readings that are older than a week."),
+		Describe("Record stores a reading in both collections."),
 	grains.Read[uint64, []grains.Entry[Reading]](MeterKind, "History").
 		Describe("History returns up to 100 events that follow the given sequence number."),
 	grains.Read[struct{}, [2]int](MeterKind, "Sizes").
 		Describe("Sizes returns the numbers of events and readings."),
+	grains.Write[Reading, struct{}](MeterKind, "Report").
+		Repeatable().
+		Describe("Report stores a reading under its own time, so a retry does no harm, however late it is."),
 }
 
 // NewMeterKind returns the kind, with the methods of Meter as its handlers.
@@ -488,6 +493,10 @@ func NewMeterKind(more ...grains.Part[Meter]) *grains.Kind {
 		grains.OnRead(MeterMethods.Sizes, func(state *Meter, t *grains.View, in struct{}) ([2]int, error) {
 			return state.Sizes(t), nil
 		}),
+		grains.OnWrite(MeterMethods.Report, func(state *Meter, t *grains.Turn, in Reading) (struct{}, error) {
+			state.Report(t, in)
+			return struct{}{}, nil
+		}),
 		grains.DescribeType[Meter, Reading]("Reading is a value that a sensor has measured. Readings may arrive in any order.", nil),
 	}
 	k := grains.New(MeterKind, append(parts, more...)...)
@@ -496,16 +505,17 @@ func NewMeterKind(more ...grains.Part[Meter]) *grains.Kind {
 	k.Describe("Meter is the state of one sensor, whose data is in its collections.")
 	k.Invalid(generated.CheckReply[[]grains.Entry[Reading]]("History"))
 	k.Invalid(generated.CheckReply[[2]int]("Sizes"))
-	return k.Invalid(generated.Check[Meter]("Record", "History", "Sizes"))
+	return k.Invalid(generated.Check[Meter]("Record", "History", "Sizes", "Report"))
 }
 
 var _ func(*Meter, *grains.Turn, Reading) = (*Meter).Record
+var _ func(*Meter, *grains.Turn, Reading) = (*Meter).Report
 
 // This function stops compiling if Meter gains one of these receivers.
 func _() {
 	type (
 		runQuernGenerate bool
-		absent0          struct{ recordRefused, RecordRefused runQuernGenerate }
+		absent0          struct{ recordRefused, RecordRefused, reportRefused, ReportRefused runQuernGenerate }
 		absent1          struct{ absent0 }
 		absent2          struct{ absent1 }
 		absent3          struct{ absent2 }
@@ -514,7 +524,7 @@ func _() {
 		Meter
 		absent3
 	}
-	_ = []runQuernGenerate{has.recordRefused, has.RecordRefused}
+	_ = []runQuernGenerate{has.recordRefused, has.RecordRefused, has.reportRefused, has.ReportRefused}
 }
 
 // MeterHandle calls one grain of Meter.
@@ -540,7 +550,7 @@ func (h MeterHandle) Guarded(g handles.Guard) MeterHandle {
 	return h
 }
 
-// Record also removes up to 100 of the readings that are older than a week.
+// Record stores a reading in both collections.
 func (h MeterHandle) Record(ctx context.Context, r Reading) error {
 	m := MeterMethods.Record.IdempotencyKey(h.once)
 	if h.guard != nil {
@@ -570,6 +580,16 @@ func (h MeterHandle) WatchSizes(ctx context.Context) iter.Seq2[[2]int, error] {
 	return MeterMethods.Sizes.Watch(ctx, h.to, h.key, struct{}{})
 }
 
+// Report stores a reading under its own time, so a retry does no harm, however late it is.
+func (h MeterHandle) Report(ctx context.Context, r Reading) error {
+	m := MeterMethods.Report.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, r)
+	return err
+}
+
 // MeterSender sends messages to one grain of Meter.
 type MeterSender struct {
 	turn grains.AnyTurn
@@ -579,9 +599,14 @@ type MeterSender struct {
 // SendToMeter returns a handle whose methods send messages from the turn t to the grain with the given key.
 func SendToMeter(t grains.AnyTurn, key string) MeterSender { return MeterSender{t, key} }
 
-// Record also removes up to 100 of the readings that are older than a week.
+// Record stores a reading in both collections.
 func (h MeterSender) Record(r Reading, options ...grains.SendOption) {
 	MeterMethods.Record.Send(h.turn, h.key, r, options...)
+}
+
+// Report stores a reading under its own time, so a retry does no harm, however late it is.
+func (h MeterSender) Report(r Reading, options ...grains.SendOption) {
+	MeterMethods.Report.Send(h.turn, h.key, r, options...)
 }
 
 // MeterTxn adds calls of one grain of Meter to a transaction.
@@ -593,7 +618,7 @@ type MeterTxn struct {
 // MeterIn returns a handle whose methods add calls of the grain with the given key to a transaction.
 func MeterIn(txn *handles.Txn, key string) MeterTxn { return MeterTxn{txn, key} }
 
-// Record also removes up to 100 of the readings that are older than a week.
+// Record stores a reading in both collections.
 func (h MeterTxn) Record(r Reading) grains.Reply[struct{}] {
 	return MeterMethods.Record.In(h.txn, h.key, r)
 }
@@ -608,6 +633,11 @@ func (h MeterTxn) Sizes() grains.Reply[[2]int] {
 	return MeterMethods.Sizes.In(h.txn, h.key, struct{}{})
 }
 
+// Report stores a reading under its own time, so a retry does no harm, however late it is.
+func (h MeterTxn) Report(r Reading) grains.Reply[struct{}] {
+	return MeterMethods.Report.In(h.txn, h.key, r)
+}
+
 // MeterCaller calls one grain of Meter from a workflow.
 type MeterCaller struct {
 	turn *workflow.Run
@@ -617,7 +647,7 @@ type MeterCaller struct {
 // MeterFrom returns a handle whose methods are operations of the run w on the grain with the given key.
 func MeterFrom(w *workflow.Run, key string) MeterCaller { return MeterCaller{w, key} }
 
-// Record also removes up to 100 of the readings that are older than a week.
+// Record stores a reading in both collections.
 func (h MeterCaller) Record(r Reading) error {
 	_, err := workflow.Call(h.turn, MeterMethods.Record, h.key, r)
 	return err
@@ -631,6 +661,12 @@ func (h MeterCaller) History(after uint64) ([]grains.Entry[Reading], error) {
 // Sizes returns the numbers of events and readings.
 func (h MeterCaller) Sizes() ([2]int, error) {
 	return workflow.Read(h.turn, MeterMethods.Sizes, h.key, struct{}{})
+}
+
+// Report stores a reading under its own time, so a retry does no harm, however late it is.
+func (h MeterCaller) Report(r Reading) error {
+	_, err := workflow.Call(h.turn, MeterMethods.Report, h.key, r)
+	return err
 }
 
 // SubscriptionKind is the kind's name.
@@ -2161,6 +2197,7 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Login/Who
 //quern:serves Meter/History
 //quern:serves Meter/Record
+//quern:serves Meter/Report
 //quern:serves Meter/Sizes
 //quern:serves Purchase/Accept
 //quern:serves Purchase/Refund
@@ -2173,4 +2210,4 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Timeline/Latest
 //quern:serves Traffic/Recent
 //quern:serves Traffic/Visit
-//quern:sum 29037ddaf27c3f9c
+//quern:sum 91fdbc46949c0766

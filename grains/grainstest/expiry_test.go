@@ -249,3 +249,54 @@ func TestTypeCheckReadsTimesInKeys(t *testing.T) {
 	}
 	deploy(t, w, kindWith(grains.NewTable[time.Time, struct{ Text, Mood string }]("Diary", "notes")))
 }
+
+func TestTablesExpire(t *testing.T) {
+	t.Parallel()
+	type stamp struct {
+		At time.Time
+		N  int
+	}
+	// put adds entries at some offsets from now, and returns the table's length.
+	put := grains.Write[[]time.Duration, int]("Diary", "Put")
+	keeping := func(period time.Duration) *grains.Kind {
+		table := grains.NewTable[stamp, int]("Diary", "stamps")
+		if period != 0 {
+			table = table.KeepFor(period)
+		}
+		return grains.New("Diary", grains.OnWrite(put, func(_ *diary, t *grains.Turn, offsets []time.Duration) (int, error) {
+			for i, offset := range offsets {
+				table.Put(t, stamp{t.Now().Add(offset), i}, 0)
+			}
+			return table.Len(t), nil
+		})).Keeps(table)
+	}
+	w := grainstest.Strict(t, keeping(0))
+	after := func(d time.Duration, want int, offsets ...time.Duration) {
+		t.Helper()
+		w.Advance(d)
+		if got, err := put.Call(t.Context(), w, "a", offsets); got != want || err != nil {
+			t.Fatalf("got %d entries, %v; want %d", got, err, want)
+		}
+	}
+	deploy := func(period time.Duration) {
+		t.Helper()
+		if err := w.Deploy(keeping(period)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	after(0, 1100, make([]time.Duration, 1100)...) // more than one turn removes
+	deploy(oneDay)
+	after(oneDay-time.Millisecond, 1100)
+	after(time.Millisecond, 0)
+
+	after(0, 1, 100*oneDay)
+	after(0, 3, time.Hour, time.Nanosecond) // each is the new first entry
+	w.Crash()
+	after(oneDay, 3)
+	after(time.Millisecond, 2)
+	after(0, 3, -2*oneDay)
+	after(0, 2)
+	after(time.Hour, 1)
+	deploy(0)
+	after(200*oneDay, 1)
+}

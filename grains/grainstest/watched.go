@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -134,7 +135,7 @@ func (s *state) Undo() {
 	if s.before == nil {
 		return
 	}
-	if change := difference(s.before, show(s.grain)); change != "" {
+	if change := jsonvalue.Difference(s.before, show(s.grain)); change != "" {
 		s.of.tb.Errorf("%s failed or was refused, but still changed the state: %s", s.call, change)
 	}
 }
@@ -190,7 +191,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		t.Ended = ended.Slow
 	case *watchedRead:
 		t.Ended = ended.Rerun
-		if change := difference(ended.before, show(ended.State())); change != "" {
+		if change := jsonvalue.Difference(ended.before, show(ended.State())); change != "" {
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
@@ -215,7 +216,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		return false, err
 	}
 	if t.ReadOnly {
-		if change := difference(before, show(s.grain)); change != "" {
+		if change := jsonvalue.Difference(before, show(s.grain)); change != "" {
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
@@ -310,7 +311,7 @@ func (s *state) reload(name string, t *kind.Turn) error {
 		}
 	}
 	if again, err := read.Append(nil); err != nil || !bytes.Equal(record, again) {
-		s.of.tb.Errorf("the state of %s changed when it was encoded and decoded: %s", name, difference(show(s.grain), show(read)))
+		s.of.tb.Errorf("the state of %s changed when it was encoded and decoded: %s", name, jsonvalue.Difference(show(s.grain), show(read)))
 	}
 	s.grain, s.changed = read, s.grain
 	return nil

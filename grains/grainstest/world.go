@@ -24,6 +24,8 @@
 //   - The first successful attempt of a task is discarded, and the task runs again with the same
 //     [grains.TaskTurn.ID] and the next attempt number. The discarded attempt does not count
 //     toward [grains.Attempts].
+//   - The handler of a [grains.WriteMethod.Repeatable] method runs twice, and the call fails if
+//     the second run has an effect.
 //   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
 //     that point and runs again, as if the entries had not been in memory.
 //

@@ -85,13 +85,15 @@ func (k *grainFindCommand) printTotals(ctx context.Context, a *app, to handles.I
 		line := struct {
 			Value json.RawMessage `json:"value,omitempty"`
 			Count int64           `json:"count"`
-			Sum   *int64          `json:"sum,omitempty"`
+			Sum   any             `json:"sum,omitempty"`
 		}{Count: total.GetCount()}
 		if len(k.By) > 0 {
 			line.Value = json.RawMessage(total.GetValue())
 		}
-		if k.Sum != "" {
-			line.Sum = new(total.GetSum())
+		if total.FloatSum != nil {
+			line.Sum = total.GetFloatSum()
+		} else if k.Sum != "" {
+			line.Sum = total.GetSum()
 		}
 		a.printJSON(line)
 	}

@@ -123,6 +123,9 @@ func (e *emitter) typeArguments(k *kind, m *method) string {
 // modifiers returns the calls that follow the declaration of a method.
 func (e *emitter) modifiers(m *method) string {
 	calls := e.options(m.marks)
+	if m.marks.has("repeatable") {
+		calls += ".\nRepeatable()"
+	}
 	if mark, ok := m.marks["refuses"]; ok {
 		var refusals []string
 		for _, argument := range mark.arguments {

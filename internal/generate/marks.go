@@ -21,17 +21,18 @@ var markForms = map[string]struct {
 	usage       string
 	least, most int
 }{
-	"kind":     {"//quern:kind", 0, 0},
-	"workflow": {"//quern:workflow", 0, 0},
-	"queue":    {"//quern:queue", 0, 0},
-	"retries":  {"//quern:retries with some of attempts=5 timeout=30s first=1s longest=5m", 1, 4},
-	"with":     {"//quern:with OPTION(ARGUMENTS), whose arguments are names or literals", 1, 1},
-	"name":     {"//quern:name NAME", 1, 1},
-	"internal": {"//quern:internal", 0, 0},
-	"refuses":  {"//quern:refuses REFUSAL...", 1, 1000},
-	"refused":  {"//quern:refused METHOD", 1, 1},
-	"index":    {"//quern:index", 0, 0},
-	"upgrade":  {"//quern:upgrade VERSION, which keeps-indexes may follow", 1, 2},
+	"kind":       {"//quern:kind", 0, 0},
+	"workflow":   {"//quern:workflow", 0, 0},
+	"queue":      {"//quern:queue", 0, 0},
+	"retries":    {"//quern:retries with some of attempts=5 timeout=30s first=1s longest=5m", 1, 4},
+	"with":       {"//quern:with OPTION(ARGUMENTS), whose arguments are names or literals", 1, 1},
+	"name":       {"//quern:name NAME", 1, 1},
+	"internal":   {"//quern:internal", 0, 0},
+	"repeatable": {"//quern:repeatable", 0, 0},
+	"refuses":    {"//quern:refuses REFUSAL...", 1, 1000},
+	"refused":    {"//quern:refused METHOD", 1, 1},
+	"index":      {"//quern:index", 0, 0},
+	"upgrade":    {"//quern:upgrade VERSION, which keeps-indexes may follow", 1, 2},
 
 	typeScriptMark: {"//quern:typescript DIRECTORY/FILE.ts", 1, 1},
 }
@@ -60,7 +61,7 @@ func parseMark(comment string) (m mark, ok bool) {
 // isSentence reports whether a mark's word begins prose, as in "Quern: queue limits apply".
 func isSentence(word, rest string) bool {
 	switch word {
-	case "workflow", "queue":
+	case "workflow", "queue", "repeatable":
 		return strings.TrimSpace(rest) != ""
 	case typeScriptMark:
 		return !strings.HasSuffix(strings.TrimSpace(rest), ".ts")

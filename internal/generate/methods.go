@@ -120,6 +120,8 @@ func (s *source) readHandler(m *method) {
 		}
 	case roleTask:
 		s.allowMarks(m.marks, string(m.role), "name", "internal", "retries", "with")
+	case roleWrite:
+		s.allowMarks(m.marks, string(m.role), "name", "internal", "refuses", "repeatable", "with")
 	default:
 		s.allowMarks(m.marks, string(m.role), "name", "internal", "refuses", "with")
 	}

@@ -70,6 +70,8 @@ type Signature struct {
 	Name, Description     string
 	Write, Slow, Internal bool
 	Query                 bool // see [Query]
+	// Repeatable is true if the calls of clients need no stored results.
+	Repeatable bool
 	// Request and Reply are either plain Go types or pointers to protobuf messages.
 	Request, Reply reflect.Type
 	// Refusals is empty if the method does not declare its refusals.

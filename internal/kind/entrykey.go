@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -23,7 +24,8 @@ import (
 // and then 4 bytes of nanoseconds.
 //
 // The values of indexes have the same encoding, but even their last string is terminated, because a
-// grain's key follows. A value may also have booleans, which take one byte.
+// grain's key follows. A value may also have booleans, which take one byte, and finite floats. A float takes its
+// 8 bytes of IEEE 754, big-endian, with all bits inverted if it is negative, and otherwise only the sign.
 
 // KeyType lists the fields of a table's key, separated by commas, such as "int,string". The width
 // of an integer is not part of the type.
@@ -36,6 +38,7 @@ const (
 	KeyString = "string"
 	KeyBool   = "bool"
 	KeyTime   = "time"
+	KeyFloat  = "float"
 )
 
 // KeyEnd is greater than every key that can be stored. It must not be modified.
@@ -79,6 +82,28 @@ func AppendKeyBool(b []byte, v bool) []byte {
 func AppendKeyTime(b []byte, t time.Time) []byte {
 	return binary.BigEndian.AppendUint32(AppendKeyInt(b, t.Unix()), uint32(t.Nanosecond()))
 }
+
+// AppendKeyFloat appends a float field of a value. Both zeros have the same encoding.
+func AppendKeyFloat(b []byte, v float64) []byte {
+	if v < 0 {
+		return AppendKeyUint(b, ^math.Float64bits(v))
+	}
+	return AppendKeyUint(b, math.Float64bits(v)|signBit)
+}
+
+// CutKeyFloat splits b into the finite float field at its start and the rest.
+func CutKeyFloat(b []byte) (v float64, rest []byte, ok bool) {
+	u, rest, ok := CutKeyUint(b)
+	if u&signBit == 0 {
+		v = math.Float64frombits(^u)
+	} else {
+		v = math.Float64frombits(u ^ signBit)
+	}
+	return v, rest, ok && IsFinite(v)
+}
+
+// IsFinite reports whether v is neither NaN nor infinite.
+func IsFinite(v float64) bool { return math.Abs(v) <= math.MaxFloat64 }
 
 // CutKeyBool splits b into the boolean field at its start and the rest.
 func CutKeyBool(b []byte) (v bool, rest []byte, ok bool) {
@@ -187,6 +212,10 @@ func cutFieldJSON(text, b []byte, field string, last bool) (_, rest []byte, ok b
 	case KeyUint:
 		v, rest, ok := CutKeyUint(b)
 		return strconv.AppendUint(text, v, 10), rest, ok
+	case KeyFloat:
+		v, rest, ok := CutKeyFloat(b)
+		number, err := json.Marshal(v)
+		return append(text, number...), rest, ok && err == nil
 	case KeyBool:
 		v, rest, ok := CutKeyBool(b)
 		return strconv.AppendBool(text, v), rest, ok
@@ -250,6 +279,9 @@ func appendKeyJSON(b []byte, field string, value []byte, last bool) ([]byte, boo
 	case KeyUint:
 		v, err := strconv.ParseUint(jsonvalue.Integer(string(value)), 10, 64)
 		return AppendKeyUint(b, v), err == nil
+	case KeyFloat:
+		v, err := strconv.ParseFloat(string(value), 64)
+		return AppendKeyFloat(b, v), err == nil && IsFinite(v)
 	case KeyBool:
 		return AppendKeyBool(b, string(value) == "true"), string(value) == "true" || string(value) == "false"
 	case KeyTime:

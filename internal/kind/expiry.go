@@ -2,17 +2,17 @@ package kind
 
 import "slices"
 
-// MethodExpire is the method of the reminder that removes the expired entries of a feed. No kind can declare
+// MethodExpire is the method of the reminder that removes the expired entries of a collection. No kind can declare
 // that name, so an earlier release keeps such a reminder waiting.
 //
-// The reminder follows from the feed and its declaration. It is therefore not exported, has no user, and counts
+// The reminder follows from the collection and its declaration. It is therefore not exported, has no user, and counts
 // toward no limit when it is sent.
 const MethodExpire = "$expire"
 
-// ExpiryPrefix and the name of a feed form the name of the feed's reminder.
+// ExpiryPrefix and the name of a collection form the name of its reminder.
 const ExpiryPrefix = MethodExpire + ":"
 
-// Periods is the name under which a marker lists the periods of a kind's feeds, as if they were an index. Any
+// Periods is the name under which a marker lists the periods of a kind's collections, as if they were an index. Any
 // release that has markers removes an index that it does not know. So a shard visits its grains again not only
 // if a period has changed, but also if a program without the periods has served the shard.
 const Periods = "$periods"

@@ -42,7 +42,7 @@ type Indexer interface {
 	Kind
 	// Indexes returns the declared indexes, including Changes. The caller must not modify the slice.
 	Indexes() []Index
-	// Periods returns a text that names the feeds whose entries expire, with their periods, or "".
+	// Periods returns a text that names the collections whose entries expire, with their periods, or "".
 	Periods() string
 	// StateVersion returns the version of the state type, in which Present returns states.
 	StateVersion() uint32
@@ -117,7 +117,7 @@ func (l IndexEntries) All() iter.Seq[[]byte] {
 }
 
 // Visit is the command with which a pass gives a stored grain a turn. After the turn, the runtime
-// computes the grain's index entries. The turn also sets the reminders of the feeds that have a period.
+// computes the grain's index entries. The turn also sets the reminders of the collections that have a period.
 // Clients cannot send this command.
 //
 // The reply is a GrainReply. If it is not empty, the grain has further entries to rewrite, and the next

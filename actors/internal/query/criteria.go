@@ -59,7 +59,7 @@ type test struct {
 // timePattern matches a constant that begins with a date, or is large enough for a Unix time.
 var timePattern = regexp.MustCompile(`^"?(\d{4}-\d\d-\d\d|\d{10})`)
 
-var widths = map[string]int{kind.KeyInt: 8, kind.KeyUint: 8, kind.KeyBool: 1, kind.KeyTime: 12}
+var widths = map[string]int{kind.KeyInt: 8, kind.KeyUint: 8, kind.KeyFloat: 8, kind.KeyBool: 1, kind.KeyTime: 12}
 
 // NewCriteria returns the criteria for some conditions, and for a tag that may be empty. It fails with INVALID_FIELD.
 func NewCriteria(index kind.Index, where []*quernv1.IndexCondition, tag string) (*Criteria, error) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"maps"
+	"math/big"
 	"math/bits"
 	"slices"
 	"strconv"
@@ -32,8 +33,8 @@ type Tally struct {
 	// request has the kind's stored name, and needs no names of fields.
 	request  *quernv1.KeyServiceTotalRequest
 	criteria *Criteria
-	summed   int // the index of a field, or -1
-	unsigned bool
+	summed   int    // the index of a field, or -1
+	sumType  string // the type of that field
 	by       []int
 	byType   kind.KeyType
 
@@ -41,7 +42,8 @@ type Tally struct {
 	groupBytes int
 	// last is the group of the previous entry, which is often that of the next one.
 	last  *group
-	value []byte // a buffer
+	value []byte    // a buffer
+	term  big.Float // a buffer
 	// held has the keys of the grains that have been left out.
 	held map[string]bool
 	// examined counts the entries that have been scanned or merged.
@@ -56,6 +58,8 @@ type group struct {
 	count int64
 	high  int64
 	low   uint64
+	// float is the exact sum of floats, or nil if there have been none.
+	float *big.Float
 }
 
 func (g *group) add(count, high int64, low uint64) {
@@ -63,6 +67,29 @@ func (g *group) add(count, high int64, low uint64) {
 	g.low, carry = bits.Add64(g.low, low, 0)
 	g.high += high + int64(carry)
 	g.count += count
+}
+
+// exactBits is the precision at which no sum of floats is rounded: the range of their exponents, and the bits of a count.
+const exactBits = 1074 + 1024 + 64
+
+// addFloat adds x, which may be nil, to the sum of floats.
+func (g *group) addFloat(x *big.Float) {
+	if x == nil {
+		return
+	}
+	if g.float == nil {
+		g.float = new(big.Float).SetPrec(exactBits)
+	}
+	g.float.Add(g.float, x)
+}
+
+// rounded returns the float64 that is nearest to the sum of floats. It may be infinite.
+func (g *group) rounded() float64 {
+	if g.float == nil {
+		return 0
+	}
+	nearest, _ := g.float.Float64()
+	return nearest
 }
 
 // NewTally returns an empty tally of an index, whose kind is stored under the given name. It fails with INVALID_FIELD.
@@ -111,11 +138,11 @@ func (t *Tally) setSum(field string) error {
 	if err != nil {
 		return err
 	}
-	if fieldType != kind.KeyInt && fieldType != kind.KeyUint {
-		return failure.New(failure.InvalidField, "a sum needs an integer, but %s has the type %s", t.criteria.Name(i), fieldType)
+	if fieldType != kind.KeyInt && fieldType != kind.KeyUint && fieldType != kind.KeyFloat {
+		return failure.New(failure.InvalidField, "a sum needs a number, but %s has the type %s", t.criteria.Name(i), fieldType)
 	}
 	t.summed = i
-	t.unsigned = fieldType == kind.KeyUint
+	t.sumType = fieldType
 	t.request.Sum = strconv.Itoa(i + 1)
 	return nil
 }
@@ -171,7 +198,14 @@ func (t *Tally) add(position []byte) error {
 	switch {
 	case t.summed < 0:
 		g.count++
-	case t.unsigned:
+	case t.sumType == kind.KeyFloat:
+		v, _, ok := kind.CutKeyFloat(t.criteria.Field(t.summed))
+		if !ok {
+			return ErrEntry
+		}
+		g.count++
+		g.addFloat(t.term.SetFloat64(v))
+	case t.sumType == kind.KeyUint:
 		n, _, _ := kind.CutKeyUint(t.criteria.Field(t.summed))
 		g.add(1, 0, n)
 	default:
@@ -233,15 +267,21 @@ func (t *Tally) Totals() ([]*quernv1.IndexTotal, error) {
 		if err != nil {
 			return nil, err
 		}
-		if g.high != int64(g.low)>>63 {
+		total := &quernv1.IndexTotal{Value: text, Count: g.count, Sum: int64(g.low)}
+		result := "a signed integer"
+		if t.sumType == kind.KeyFloat {
+			total.FloatSum = new(g.rounded())
+			result = "a float"
+		}
+		if g.high != int64(g.low)>>63 || !kind.IsFinite(total.GetFloatSum()) {
 			of := ""
 			if len(t.by) > 0 {
 				of = " in the group " + text
 			}
-			return nil, failure.New(failure.Overflow, "the sum of %s%s does not fit into a signed integer of 64 bits",
-				t.criteria.Name(t.summed), of)
+			return nil, failure.New(failure.Overflow, "the sum of %s%s does not fit into %s of 64 bits",
+				t.criteria.Name(t.summed), of, result)
 		}
-		totals = append(totals, &quernv1.IndexTotal{Value: text, Count: g.count, Sum: int64(g.low)})
+		totals = append(totals, total)
 	}
 	return totals, nil
 }
@@ -279,7 +319,11 @@ func Partial(
 	}
 	out := &quernv1.PartialTotal{Shards: shards, Held: t.TakeHeld()}
 	for value, g := range t.groups {
-		out.Groups = append(out.Groups, &quernv1.PartialGroup{Value: []byte(value), Count: g.count, SumHigh: g.high, SumLow: g.low})
+		part := &quernv1.PartialGroup{Value: []byte(value), Count: g.count, SumHigh: g.high, SumLow: g.low}
+		if g.float != nil {
+			part.FloatSum = g.float.Text('p', 0)
+		}
+		out.Groups = append(out.Groups, part)
 	}
 	return out, nil
 }
@@ -298,6 +342,13 @@ func (t *Tally) Merge(part *quernv1.PartialTotal) error {
 			sum = t.split.groupIn(part.GetShards()[0], sum)
 		}
 		sum.add(g.GetCount(), g.GetSumHigh(), g.GetSumLow())
+		if text := g.GetFloatSum(); text != "" {
+			x, _, err := big.ParseFloat(text, 0, exactBits, big.ToNearestEven)
+			if err != nil || x.IsInf() {
+				return failure.New(failure.Internal, "another node has sent the invalid sum %.100q", text)
+			}
+			sum.addFloat(x)
+		}
 		t.examined += g.GetCount()
 	}
 	return nil

@@ -38,6 +38,12 @@ func TestOnlyTheFinalSumOverflows(t *testing.T) {
 		return cents
 	}
 	unsigned := func(a, b uint64) [][]byte { return [][]byte{kind.AppendKeyUint(nil, a), kind.AppendKeyUint(nil, b)} }
+	floats := func(all ...float64) (cents [][]byte) {
+		for _, v := range all {
+			cents = append(cents, kind.AppendKeyFloat(nil, v))
+		}
+		return cents
+	}
 	const overflow = `the sum of Cents in the group ["a"] does not fit`
 	for _, tt := range []struct {
 		field kind.KeyType
@@ -49,6 +55,10 @@ func TestOnlyTheFinalSumOverflows(t *testing.T) {
 		{"int", signed(math.MaxInt64, 1), overflow},
 		{"int", signed(math.MinInt64, -1), overflow},
 		{"int", signed(math.MinInt64, math.MinInt64), overflow},
+		{"float", floats(math.MaxFloat64, math.MaxFloat64, -math.MaxFloat64, 5e-324, -math.MaxFloat64), "=5e-324"},
+		{"float", floats(1e16, 1, 1), "=1.0000000000000002e+16"},
+		{"float", floats(-1, 1), "=0"},
+		{"float", floats(-math.MaxFloat64, -math.MaxFloat64), overflow},
 		{"uint", unsigned(math.MaxInt64-1, 1), "=9223372036854775807"},
 		{"uint", unsigned(math.MaxInt64, 1), overflow},
 		{"uint", unsigned(math.MaxUint64, 2), overflow},
@@ -71,7 +81,9 @@ func TestOnlyTheFinalSumOverflows(t *testing.T) {
 			}
 			totals, err := total.Totals()
 			got := fmt.Sprint(err)
-			if err == nil {
+			if err == nil && tt.field == kind.KeyFloat {
+				got = fmt.Sprint("=", totals[0].GetFloatSum())
+			} else if err == nil {
 				got = fmt.Sprint("=", totals[0].GetSum())
 			}
 			if !strings.Contains(got, tt.want) || errors.Is(err, failure.Overflow) != (tt.want == overflow) {

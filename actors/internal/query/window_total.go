@@ -53,16 +53,20 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 		}
 	}
 	t.split = nil
-	const partBytes, groupBytes = 24, 48
+	const partBytes, groupBytes, floatBytes = 24, 48, 112
 	for _, part := range c.parts {
 		r.Bytes += partBytes
 		r.entries += len(part)
 		for _, g := range part {
 			r.Bytes += groupBytes + len(g.value)
+			if g.float != nil {
+				r.Bytes += floatBytes
+			}
 			if err := t.selectGroup([]byte(g.value)); err != nil {
 				return held, err
 			}
 			t.last.add(g.count, g.high, g.low)
+			t.last.addFloat(g.float)
 		}
 	}
 	totals, err := s.totalsOf(q.kind, t)
@@ -72,7 +76,7 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 }
 
 func sameTotal(a, b *quernv1.IndexTotal) bool {
-	return a.GetValue() == b.GetValue() && a.GetCount() == b.GetCount() && a.GetSum() == b.GetSum()
+	return a.GetValue() == b.GetValue() && a.GetCount() == b.GetCount() && a.GetSum() == b.GetSum() && a.GetFloatSum() == b.GetFloatSum()
 }
 
 func (c *totalContents) reply(out proto.Message) {

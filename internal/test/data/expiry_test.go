@@ -123,6 +123,7 @@ func TestExpiryCannotBeDropped(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 1, func(t *testing.T, r *rig) {
 		r.deploy(eventfulOrders(nil))
+		pass(time.Second) // a visit of the first pass would replace the reminder
 		r.must(addEvents.Call(t.Context(), r, "a", 1))
 		reply := new(quernv1.GrainReply)
 		run := func(m *handles.Method, method, request string) error {

@@ -396,7 +396,7 @@ func TestBadDeclarations(t *testing.T) {
 		`index name ""`:                          {grains.OnIndex(grains.NewIndex[order, string]("Order", ""), none)},
 		"two indexes named byCity":               {cities, cities},
 		"too many indexes: limit 8":              nine,
-		"value has the unsupported type float64": {grains.OnIndex(grains.NewIndex[order, float64]("Order", "x"), func(*order) []float64 { return nil })},
+		"value has the unsupported type uintptr": {grains.OnIndex(grains.NewIndex[order, uintptr]("Order", "x"), func(*order) []uintptr { return nil })},
 	} {
 		if _, err := grains.Engines([]*grains.Kind{orders(parts...)}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)

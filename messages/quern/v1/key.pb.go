@@ -252,7 +252,7 @@ type KeyServiceTotalRequest struct {
 	Tag           string            `protobuf:"bytes,4,opt,name=tag,proto3" json:"tag,omitempty"`
 	ValueType     string            `protobuf:"bytes,5,opt,name=value_type,json=valueType,proto3" json:"value_type,omitempty"`
 	StateVersions []uint32          `protobuf:"varint,6,rep,packed,name=state_versions,json=stateVersions,proto3" json:"state_versions,omitempty"`
-	// The name or the position of the integer field to add up. If it is empty, the call only counts.
+	// The name or the position of the numeric field to add up. If it is empty, the call only counts.
 	Sum string `protobuf:"bytes,7,opt,name=sum,proto3" json:"sum,omitempty"`
 	// The names or the positions of the fields by which to group the entries.
 	By            []string `protobuf:"bytes,8,rep,name=by,proto3" json:"by,omitempty"`
@@ -394,9 +394,11 @@ func (x *KeyServiceTotalResponse) GetTotals() []*IndexTotal {
 type IndexTotal struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The fields that `by` names, as a JSON array.
-	Value         string `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
-	Count         int64  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
-	Sum           int64  `protobuf:"varint,3,opt,name=sum,proto3" json:"sum,omitempty"`
+	Value string `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
+	Count int64  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
+	Sum   int64  `protobuf:"varint,3,opt,name=sum,proto3" json:"sum,omitempty"`
+	// Takes the place of `sum` if the field is a float. It is the exact sum, rounded once.
+	FloatSum      *float64 `protobuf:"fixed64,4,opt,name=float_sum,json=floatSum,proto3,oneof" json:"float_sum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -448,6 +450,13 @@ func (x *IndexTotal) GetCount() int64 {
 func (x *IndexTotal) GetSum() int64 {
 	if x != nil {
 		return x.Sum
+	}
+	return 0
+}
+
+func (x *IndexTotal) GetFloatSum() float64 {
+	if x != nil && x.FloatSum != nil {
+		return *x.FloatSum
 	}
 	return 0
 }
@@ -1620,12 +1629,15 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\x03sum\x18\a \x01(\tR\x03sum\x12\x0e\n" +
 	"\x02by\x18\b \x03(\tR\x02by\"G\n" +
 	"\x17KeyServiceTotalResponse\x12,\n" +
-	"\x06totals\x18\x01 \x03(\v2\x14.quern.v1.IndexTotalR\x06totals\"J\n" +
+	"\x06totals\x18\x01 \x03(\v2\x14.quern.v1.IndexTotalR\x06totals\"z\n" +
 	"\n" +
 	"IndexTotal\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\tR\x05value\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x10\n" +
-	"\x03sum\x18\x03 \x01(\x03R\x03sum\"Z\n" +
+	"\x03sum\x18\x03 \x01(\x03R\x03sum\x12 \n" +
+	"\tfloat_sum\x18\x04 \x01(\x01H\x00R\bfloatSum\x88\x01\x01B\f\n" +
+	"\n" +
+	"_float_sum\"Z\n" +
 	"\x16KeyServiceFindResponse\x12,\n" +
 	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
 	"\x04next\x18\x02 \x01(\tR\x04next\"\xcd\x01\n" +
@@ -1797,6 +1809,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_counter_proto_init()
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
+	file_quern_v1_key_proto_msgTypes[4].OneofWrappers = []any{}
 	file_quern_v1_key_proto_msgTypes[18].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),

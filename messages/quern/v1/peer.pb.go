@@ -691,8 +691,10 @@ type PartialGroup struct {
 	Value []byte `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"`
 	Count int64  `protobuf:"varint,2,opt,name=count,proto3" json:"count,omitempty"`
 	// The halves of the sum, which is a signed integer of 128 bits.
-	SumHigh       int64  `protobuf:"zigzag64,3,opt,name=sum_high,json=sumHigh,proto3" json:"sum_high,omitempty"`
-	SumLow        uint64 `protobuf:"varint,4,opt,name=sum_low,json=sumLow,proto3" json:"sum_low,omitempty"`
+	SumHigh int64  `protobuf:"zigzag64,3,opt,name=sum_high,json=sumHigh,proto3" json:"sum_high,omitempty"`
+	SumLow  uint64 `protobuf:"varint,4,opt,name=sum_low,json=sumLow,proto3" json:"sum_low,omitempty"`
+	// The exact sum of floats, with a hexadecimal mantissa and a binary exponent, or empty.
+	FloatSum      string `protobuf:"bytes,5,opt,name=float_sum,json=floatSum,proto3" json:"float_sum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -753,6 +755,13 @@ func (x *PartialGroup) GetSumLow() uint64 {
 		return x.SumLow
 	}
 	return 0
+}
+
+func (x *PartialGroup) GetFloatSum() string {
+	if x != nil {
+		return x.FloatSum
+	}
+	return ""
 }
 
 type PeerServicePauseShardsRequest struct {
@@ -1866,12 +1875,13 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\fPartialTotal\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\x12.\n" +
 	"\x06groups\x18\x02 \x03(\v2\x16.quern.v1.PartialGroupR\x06groups\x12\x12\n" +
-	"\x04held\x18\x03 \x03(\tR\x04held\"n\n" +
+	"\x04held\x18\x03 \x03(\tR\x04held\"\x8b\x01\n" +
 	"\fPartialGroup\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x19\n" +
 	"\bsum_high\x18\x03 \x01(\x12R\asumHigh\x12\x17\n" +
-	"\asum_low\x18\x04 \x01(\x04R\x06sumLow\"7\n" +
+	"\asum_low\x18\x04 \x01(\x04R\x06sumLow\x12\x1b\n" +
+	"\tfloat_sum\x18\x05 \x01(\tR\bfloatSum\"7\n" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +

@@ -94,7 +94,11 @@ type MarkedIndex struct {
 	// The version of the state type from which the values are computed.
 	Version uint32 `protobuf:"varint,3,opt,name=version,proto3" json:"version,omitempty"`
 	// The shard's number at which the index was found to be complete, or 0 if it is not complete.
-	Built         uint64 `protobuf:"varint,4,opt,name=built,proto3" json:"built,omitempty"`
+	Built uint64 `protobuf:"varint,4,opt,name=built,proto3" json:"built,omitempty"`
+	// The earlier version in which the index was complete, until the values of the two versions have been compared.
+	UpgradedFrom uint32 `protobuf:"varint,5,opt,name=upgraded_from,json=upgradedFrom,proto3" json:"upgraded_from,omitempty"`
+	// An earlier version that was found to have the same values, or 0. Its programs may use the index too.
+	SameAs        uint32 `protobuf:"varint,6,opt,name=same_as,json=sameAs,proto3" json:"same_as,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -153,6 +157,20 @@ func (x *MarkedIndex) GetVersion() uint32 {
 func (x *MarkedIndex) GetBuilt() uint64 {
 	if x != nil {
 		return x.Built
+	}
+	return 0
+}
+
+func (x *MarkedIndex) GetUpgradedFrom() uint32 {
+	if x != nil {
+		return x.UpgradedFrom
+	}
+	return 0
+}
+
+func (x *MarkedIndex) GetSameAs() uint32 {
+	if x != nil {
+		return x.SameAs
 	}
 	return 0
 }
@@ -257,13 +275,15 @@ const file_quern_store_v1_indexes_proto_rawDesc = "" +
 	"\x06Marker\x125\n" +
 	"\aindexes\x18\x01 \x03(\v2\x1b.quern.store.v1.MarkedIndexR\aindexes\x12(\n" +
 	"\x04pass\x18\x02 \x01(\v2\x14.quern.store.v1.PassR\x04pass\x12\x14\n" +
-	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"p\n" +
+	"\x05epoch\x18\x03 \x01(\x04R\x05epoch\"\xae\x01\n" +
 	"\vMarkedIndex\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x1d\n" +
 	"\n" +
 	"value_type\x18\x02 \x01(\tR\tvalueType\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
-	"\x05built\x18\x04 \x01(\x04R\x05built\"\xac\x01\n" +
+	"\x05built\x18\x04 \x01(\x04R\x05built\x12#\n" +
+	"\rupgraded_from\x18\x05 \x01(\rR\fupgradedFrom\x12\x17\n" +
+	"\asame_as\x18\x06 \x01(\rR\x06sameAs\"\xac\x01\n" +
 	"\x04Pass\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\fR\x04next\x12\x18\n" +
 	"\avisited\x18\x02 \x01(\x04R\avisited\x12\x1d\n" +

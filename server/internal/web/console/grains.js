@@ -80,7 +80,7 @@ function form(of, fields, show) {
   const indexed = Boolean(of.get("index"));
   const options = (none, some) => [["", none], ...some.map(({ id, title }) => [id, title])];
   const menu = (label, parameter, all) => h("label", {}, label, choice({ name: parameter }, all, of.get(parameter) ?? ""));
-  const numbers = fields.filter(({ type }) => type === "int" || type === "uint");
+  const numbers = fields.filter(({ type }) => ["int", "uint", "float"].includes(type));
   const submit = (data) => {
     const filled = (parameter) => data.get(parameter) || [];
     const hash = changed(of, {
@@ -120,7 +120,7 @@ function countSentence({ running, canceled, result }, of, fields) {
   if (running) return "Counting …";
   if (canceled) return "The count was canceled.";
   if (!result) return "";
-  const sum = of.get("sum") ? `. Sum of ${titleOf(of.get("sum"), fields)}: ${whole(result.sum)}` : "";
+  const sum = of.get("sum") ? `. Sum of ${titleOf(of.get("sum"), fields)}: ${result.floatSum ?? whole(result.sum)}` : "";
   return `${whole(result.count)} ${result.count === 1n ? "match" : "matches"}${sum}.`;
 }
 
@@ -160,7 +160,7 @@ function groups(of, fields) {
     const value = Array.isArray(parsed) ? parsed[0] : group.value.slice(1, -1); // the latter is a number
     const condition = `${by}=${typeof value === "string" ? value : JSON.stringify(value)}`;
     const link = h("a", { href: changed(of, { where: [...others, condition], by: [], after: [] }) }, cell(value));
-    return [link, whole(group.count), ...(sum ? [whole(group.sum)] : [])];
+    return [link, whole(group.count), ...(sum ? [group.floatSum?.toString() ?? whole(group.sum)] : [])];
   };
   const numbers = ["Matches", ...(sum ? [`Sum of ${titleOf(sum, fields)}`] : [])].map((title) => ({ title, number: true }));
   const caption = all.length > shownGroups ? `The first ${shownGroups} of ${whole(all.length)} groups.` : `${plural(all.length, "group")}.`;

@@ -1,4 +1,4 @@
-package grainstest
+package jsonvalue
 
 import (
 	"bytes"
@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// difference describes how two JSON documents differ, such as "balance 5 → 6". It returns an empty
+// Difference describes how two JSON documents differ, such as "balance 5 → 6". It returns an empty
 // string if the documents are equal.
-func difference(before, after []byte) string {
+func Difference(before, after []byte) string {
 	if bytes.Equal(before, after) {
 		return ""
 	}

@@ -1,0 +1,108 @@
+package grainstest_test
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/handles"
+)
+
+type gauge struct{ Level int }
+
+var (
+	reportLevel = grains.Write[int, int]("Gauge", "Report").Repeatable()
+	levels      = grains.NewTable[int, int]("Gauge", "levels")
+	levelLog    = grains.NewFeed[int]("Gauge", "log")
+)
+
+// gauges returns a kind whose method returns the previous level. It refuses a call that leaves a negative level.
+func gauges(report func(*gauge, *grains.Turn, int), parts ...grains.Part[gauge]) *grains.Kind {
+	return grains.New("Gauge", append(parts, grains.OnWrite(reportLevel, func(g *gauge, t *grains.Turn, n int) (int, error) {
+		previous := g.Level
+		report(g, t, n)
+		if g.Level < 0 {
+			return 0, errTorn
+		}
+		return previous, nil
+	}))...).Keeps(levels, levelLog)
+}
+
+func raise(g *gauge, _ *grains.Turn, n int) { g.Level = max(g.Level, n) }
+
+func TestWorldRepeatsCalls(t *testing.T) {
+	t.Parallel()
+	const harmless = "<nil>"
+	for i, tt := range []struct {
+		want   string
+		report func(*gauge, *grains.Turn, int)
+	}{
+		{harmless, raise},
+		{harmless, func(g *gauge, t *grains.Turn, _ int) { g.Level = t.Now().Year() }},
+		{harmless, func(_ *gauge, t *grains.Turn, n int) { levels.Put(t, n, n) }},
+		{harmless, func(_ *gauge, t *grains.Turn, _ int) { t.Delete() }},
+		{harmless, func(_ *gauge, t *grains.Turn, n int) {
+			reportLevel.Send(t, t.Key(), n, grains.After(time.Hour), grains.Named("idle"))
+		}},
+		{harmless, func(g *gauge, t *grains.Turn, n int) { // refuses a late retry, after it has changed the table
+			levels.Clear(t)
+			levels.Put(t, n, n)
+			if n < g.Level {
+				n = -1
+			}
+			g.Level = n
+		}},
+		{"second run of the call changes the state: Level 1 → 2", func(g *gauge, _ *grains.Turn, n int) { g.Level += n }},
+		{"although the call has been applied", func(g *gauge, _ *grains.Turn, n int) { g.Level = n - 2*g.Level }},
+		{"changes the entries of log", func(_ *gauge, t *grains.Turn, n int) { levelLog.Append(t, n) }},
+		{"changes the entries of levels", func(_ *gauge, t *grains.Turn, n int) { levels.Put(t, levels.Len(t), n) }},
+		{"Gauge/Report again", func(_ *gauge, t *grains.Turn, n int) { reportLevel.Send(t, "b", n, grains.After(time.Hour)) }},
+		{"previous call changes the state: Level 2 → 1", func(g *gauge, _ *grains.Turn, n int) { g.Level = n }},
+		{"previous call changes the entries", func(_ *gauge, t *grains.Turn, n int) { levels.Put(t, 0, n) }},
+	} {
+		w := grainstest.Strict(t, gauges(tt.report))
+		_, first := reportLevel.Call(t.Context(), w, "a", 1)
+		_, second := reportLevel.Call(t.Context(), w, "a", 2)
+		if got := fmt.Sprint(errors.Join(first, second)); !strings.Contains(got, tt.want) {
+			t.Errorf("case %d: got %s, want %s", i, got, tt.want)
+		}
+	}
+}
+
+func TestOnlyClientsRepeatCalls(t *testing.T) {
+	t.Parallel()
+	relay := grains.Write[int, int]("Gauge", "Relay")
+	w := grainstest.Strict(t, gauges(raise, grains.OnWrite(relay, func(_ *gauge, t *grains.SlowTurn, n int) (int, error) {
+		return reportLevel.Call(t, t, "relayed", n)
+	})))
+	ctx := t.Context()
+	w.CrashAt(1)
+	if _, err := reportLevel.IdempotencyKey("x").Call(ctx, w, "a", 5); !errors.Is(err, failure.OutcomeUnknown) {
+		t.Fatal(err)
+	}
+	if previous, err := reportLevel.IdempotencyKey("x").Call(ctx, w, "a", 5); previous != 5 || err != nil {
+		t.Errorf("a retry got %d, %v; want a second run on the durable state", previous, err)
+	}
+	if previous, err := relay.Call(ctx, w, "a", 5); previous != 0 || err != nil { // the world runs it twice
+		t.Errorf("a slow handler got %d, %v; want the first result", previous, err)
+	}
+	for range 2 {
+		txn := handles.NewTxn(w, "b").IdempotencyKey("x")
+		step := reportLevel.In(txn, "b", 5)
+		if err := txn.Commit(ctx); err != nil {
+			t.Fatal(err)
+		}
+		if previous, err := step.Value(); previous != 0 || err != nil {
+			t.Errorf("a transaction got %d, %v; want the first result", previous, err)
+		}
+	}
+	slow := grains.New("Gauge", grains.OnWrite(reportLevel, func(*gauge, *grains.SlowTurn, int) (int, error) { return 0, nil }))
+	if err := w.Deploy(slow); !strings.Contains(fmt.Sprint(err), "must not have a slow handler") {
+		t.Errorf("a slow handler: got %v", err)
+	}
+}
