@@ -69,7 +69,7 @@ type common struct {
 	// callers must not run such a handler on their own goroutines.
 	userCode  bool
 	needs     needs           // of the work; 0 for an operation
-	accepted  bool            // the call was admitted before it had to wait
+	accepted  bool            // the call was accepted before it had to wait
 	wrote     bool            // the call's turn changed something, or must not be repeated for another reason
 	runsAny   bool            // the submitting goroutine may run any handler
 	finished  bool            // the call's slow handler has finished; see rare.slow
@@ -101,14 +101,14 @@ type rare struct {
 	session        handles.Session
 	memo           *handles.Memo // caches the lookup of the session; may be nil
 	idempotencyKey string
-	keptFor        string        // Operation.KeptFor
+	keptFor        string        // the message whose handler made the call; see Operation.KeptFor
 	hash           kind.Hash     // hash of the request, if there is an idempotency key
 	decoding       *lateDecoding // nil unless the hash is still missing; see suspects_requests.go
 	guard          *handles.Guard
 	ticket         *Ticket      // cancels the wait; nil if the kind never waits
 	steps          []Step       // set if the kind is a Composer
 	txn            *transaction // set if the steps take effect together
-	short          bool         // Operation.Short
+	short          bool         // the call must finish quickly; see Operation.Short
 
 	// The call's turns set these fields.
 	wroteOthers bool          // an earlier run of the slow handler may have written to other grains

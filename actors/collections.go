@@ -98,7 +98,7 @@ func (cs *collections) install(g *grain, stored []byte) error {
 }
 
 // readLateHeads reads a grain's heads if its kind declares no collections but its state turns out
-// to have a kind.Mark.
+// to have a kind.EntriesMark.
 func (r shardReader) readLateHeads(ctx context.Context, w *wanted) error {
 	k := w.grain.kind
 	if _, marked := kind.CutMark(w.state); !marked || k.keeps || !k.detaches {
@@ -151,7 +151,7 @@ func (cs *collections) snapshots() int { return cs.entries.Snapshots() }
 func (cs *collections) abandon() { cs.own = cs.entries.NewTx() }
 
 // apply applies the changes of a turn that has succeeded. Those changes cause the state to be
-// rewritten only if its kind.Mark is added or removed, so the cost of writing an entry does not
+// rewritten only if its kind.EntriesMark is added or removed, so the cost of writing an entry does not
 // depend on the size of the state.
 func (cs *collections) apply(g *grain, tx *collection.Tx) {
 	if !tx.Changed() {
@@ -295,8 +295,8 @@ func (h uploadHost) Charge(bytes int) {
 	h.owner.needsFlush = true
 }
 
-// admitImport returns a retryable error if an import cannot run yet.
-func (cs *collections) admitImport(c *call) error {
+// checkImport returns a retryable error if an import cannot run yet.
+func (cs *collections) checkImport(c *call) error {
 	for i := range c.steps {
 		st := &c.steps[i]
 		if st.Err != nil || st.Imported.Collections == nil {

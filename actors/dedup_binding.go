@@ -49,7 +49,7 @@ func (d *dedup) boundToOther(e *dedupEntry, c *call) bool {
 // share lets other users repeat a call whose slow handler has failed, if no run of that handler can
 // have depended on the user. A write without a reply may have read the caller unnoticed.
 func (d *dedup) share(e *dedupEntry, c *call) {
-	if !c.finished || !c.slow.bound || c.info.Owner() != "" || c.slow.inner.Close().Unsettled {
+	if !c.finished || !c.slow.bound || c.info.Owner() != "" || c.slow.inner.Close().InDoubt {
 		return
 	}
 	if b := d.binding(e); b.User != "" && d.shard.suspects.ensureHash(c) == nil {

@@ -23,16 +23,19 @@ import (
 //
 // Calls with idempotency keys wait while the mark exists. So no retry sees an old result, and the scan
 // need not tell old results from new ones.
+//
+// In this file, a table is a dedupTable: what a resident grain knows about its stored results. It has an entry for
+// each idempotency key in memory. A page is the range of results that the scan reads at once (dedup_scan.go).
 
 // purgePhase is what a resident grain knows about the mark of a purge.
 type purgePhase uint8
 
 const (
-	notPurging purgePhase = iota
-	purgeUnknown
-	purgeLookedUp // the mark is being read
-	purgeMarked   // the mark is not durable yet
-	purging
+	notPurging     purgePhase = iota
+	purgeUnknown              // the store may have a mark
+	purgeLookingUp            // the mark is being read
+	purgeMarked               // the mark is not durable yet
+	purging                   // the mark is durable, and the scan has begun
 )
 
 // purge begins to erase the results of g, including the result of the running turn.
@@ -76,12 +79,12 @@ func (d *dedup) beginPurge(t *dedupTable) {
 func (d *dedup) continuePurge(t *dedupTable) bool {
 	switch t.purge {
 	case purgeUnknown:
-		t.purge = purgeLookedUp
+		t.purge = purgeLookingUp
 		t.grain.extra.pins++
 		d.shard.residents.wantResult(lookup{entry: &dedupEntry{table: t}})
 	case purging:
 		d.requestPage(t)
-	case notPurging, purgeLookedUp, purgeMarked:
+	case notPurging, purgeLookingUp, purgeMarked:
 	}
 	return t.purge != notPurging
 }
@@ -90,7 +93,7 @@ func (d *dedup) continuePurge(t *dedupTable) bool {
 func (d *dedup) markLookedUp(t *dedupTable, found bool, err error) {
 	t.grain.extra.pins--
 	switch {
-	case t.purge != purgeLookedUp || t.grain.is(dropped): // a purge has overtaken the read
+	case t.purge != purgeLookingUp || t.grain.is(dropped): // a purge has overtaken the read
 	case err != nil:
 		t.purge = purgeUnknown
 		d.shard.timers.SweepAt(d.shard.now() + time.Second.Milliseconds())
@@ -213,7 +216,7 @@ func (d *dedup) eraseTurn(c *call, of *quernv1.HoldReceipt) {
 			c.wrote = true
 		}
 	} else {
-		s.transactions.noteLostReceipt()
+		s.transactions.noteUnmatchedReceipt()
 	}
 	s.gate.answer(g, 0, c, nil)
 }

@@ -93,7 +93,7 @@ func TestKeyedCommandsShareResultsWithOperations(t *testing.T) {
 			}
 		}
 		b.wantOnce(t, 0, 1)
-		if _, err := b.Settle(t.Context(), b.shardOf("a")); err != nil {
+		if _, err := b.RunUntilIdle(t.Context(), b.shardOf("a")); err != nil {
 			t.Fatal(err)
 		}
 		refused := commandOnce("a", "2")

@@ -335,7 +335,7 @@
 // # Indexes and changes
 //
 // effects.list computes a grain's index entries after each handler that changes the state, so a failure
-// undoes the turn. The commit writes the difference from the entries that the state's envelope listed
+// undoes the turn. The commit writes the difference from the entries that the state's header listed
 // before (internal/indexing). A marker says which indexes are complete in the shard, and a pass
 // visits the stored grains to complete the others, or to migrate them; see internal/indexing. Queries and
 // followers read the records without running turns; see internal/query.

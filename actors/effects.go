@@ -42,7 +42,7 @@ type effects struct {
 	// woken has the names of the waiters that the handler has woken.
 	woken []string
 	// marks has all fencing tokens of the grain, or is nil if they are unchanged.
-	marks        []record.Mark
+	marks        []record.GuardMark
 	indexEntries pendingIndexEntries
 }
 

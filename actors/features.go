@@ -4,7 +4,7 @@ package actors
 // load.
 const featureManyResults = "many-results"
 
-// FeatureCollections covers the records of tables and feeds, and the kind.Mark in the state of a
+// FeatureCollections covers the records of tables and feeds, and the kind.EntriesMark in the state of a
 // grain that has entries.
 const FeatureCollections = "collections"
 
@@ -36,7 +36,7 @@ func (r *Runtime) mayStore(version uint32) error {
 	return r.cfg.UseFeature(featureVersions)
 }
 
-// featureIndexes covers the entries of indexes, the envelopes in the states that list them, and times in keys.
+// featureIndexes covers the entries of indexes, the headers in the states that list them, and times in keys.
 const featureIndexes = "indexes"
 
 // featureTransactions covers holds and decisions, and the requests that concern them.

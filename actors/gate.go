@@ -17,6 +17,8 @@ import (
 // reply until the state that the reply reveals is durable. A changed grain is "dirty" until the
 // next commit starts, and then "committing" until the store returns its verdict. The gate is the
 // shard's [commit.Source].
+//
+// Replies wait only if the runtime is gated, which means that its store is durable.
 type gate struct {
 	part
 	activation *activation // the activation that the gate belongs to
@@ -242,7 +244,7 @@ func (gt *gate) reset(err error) {
 // full.
 func (gt *gate) stalls() bool { return gt.inFlight && gt.full() && !gt.shard.ownership.turnless() }
 
-// unstall resumes the stalled calls if the next commit has room again, and may join others.
+// unstall resumes the stalled calls if the next commit has room again and is not in a closed joint.
 func (gt *gate) unstall() {
 	if gt.stalled.len() > 0 && !gt.full() && !gt.inClosedJoint() {
 		gt.stalled.resume()
@@ -330,7 +332,7 @@ func (gt *gate) markMailOnly(g *grain) {
 
 // markChanged marks a grain dirty. The second argument is the size that the state had before the
 // change. The function is small enough to be inlined, and does nothing in the common case of a
-// small state that is already dirty. The states of user-defined kinds are Sizers, so every change
+// small state that is already dirty. The states of user-defined kinds report their sizes, so every change
 // to such a state reaches noteChange, which wakes the grain's polls.
 func (gt *gate) markChanged(g *grain, before int) {
 	if g.flags&(dirty|watched|mailOnly) != dirty || g.kind.sized {
@@ -620,7 +622,7 @@ func (gt *gate) failEncode(g *grain, err error) {
 }
 
 // The next commits of several shards can form a joint, which the store writes all or none; package commit has the
-// rules. To each of those shards, its part is an ordinary commit. If that part is refused only because of another
+// rules. To each of those shards, its share is an ordinary commit. If that commit is refused only because of another
 // shard, the calls that have waited for it run again; see gate.undoAll.
 
 // join puts the next commits of this shard and some others into one joint. The caller must be the runner of all.
@@ -645,7 +647,7 @@ func (gt *gate) candidate() commit.Candidate {
 }
 
 func (gt *gate) enterJoint() {
-	gt.force() // even an empty part proves the shard's epoch, and fails if its commit in flight does
+	gt.force() // even an empty commit proves the shard's epoch, and fails if its commit in flight does
 	gt.requireAll()
 	gt.announce()
 }

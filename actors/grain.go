@@ -53,7 +53,7 @@ const (
 	// can open local values.
 	mayHaveLocals
 	// listed means that the grain's kind declares indexes or tracks its changes, or that the grain has
-	// a stored envelope.
+	// a stored header.
 	listed
 	// held means that a transaction has reserved the grain, so even reads have to wait; see extra.hold.
 	held

@@ -29,7 +29,7 @@ type guards struct{ part }
 type guardTable struct {
 	// The slice marks is replaced on each change and never modified in place, because a turn's
 	// change may be undone.
-	marks   []record.Mark
+	marks   []record.GuardMark
 	changed bool // the slice marks has changed since the last commit started
 }
 
@@ -42,7 +42,7 @@ func (g *grain) guards() *guardTable {
 }
 
 // check is record.CheckFencing, and also counts an overload.
-func (gs *guards) check(marks []record.Mark, guard *handles.Guard) error {
+func (gs *guards) check(marks []record.GuardMark, guard *handles.Guard) error {
 	err := record.CheckFencing(marks, guard, gs.shard.now())
 	if errors.Is(err, failure.Overloaded) {
 		gs.shard.counts.overloaded.Add(1)
@@ -54,7 +54,7 @@ func (gs *guards) check(marks []record.Mark, guard *handles.Guard) error {
 const guardOverhead = 24
 
 // set replaces the marks of a grain.
-func (gs *guards) set(g *grain, marks []record.Mark) {
+func (gs *guards) set(g *grain, marks []record.GuardMark) {
 	t := g.guards()
 	gs.shard.residents.charge(len(marks) - len(t.marks))
 	t.marks = marks

@@ -26,7 +26,7 @@ import (
 // coordinator is the transaction's home, which is the shard of its key; see transactions_attempt.go.
 //
 // A hold is the prepared state of one grain. The transaction's steps have run on a copy of the state, and their
-// effects are stored in the header of the old state's record (record.Envelope). The hold ends when the home reports
+// effects are stored in the header of the old state's record (record.StateHeader). The hold ends when the home reports
 // the outcome: a commit applies the effects, and an abort discards them. If no report arrives, the shard asks the
 // home. Until the hold ends, no handler runs on the grain, not even a read, because the transaction may already
 // have been acknowledged.
@@ -76,7 +76,7 @@ const (
 	holdWaitTimeout = 10 * time.Second
 )
 
-// mayBeHeld reports whether the records of a kind may have an envelope, and therefore a hold. A lock may
+// mayBeHeld reports whether the records of a kind may have a header, and therefore a hold. A lock may
 // not, because its waiters and its lease would not wait for the hold.
 func mayBeHeld(k Kind, userCode bool) bool {
 	return userCode || k.Name() == handles.KindCounter || k.Name() == handles.KindMap

@@ -31,8 +31,8 @@ func (g *grain) indexEntries() *indexing.Entries {
 	return g.extra.indexEntries
 }
 
-// install gives a grain that has just been loaded its stored envelope.
-func (ix *indexes) install(g *grain, stored record.Envelope) {
+// install gives a grain that has just been loaded its stored header.
+func (ix *indexes) install(g *grain, stored record.StateHeader) {
 	if !stored.IsZero() {
 		g.extras().indexEntries = indexing.NewEntries(stored)
 		g.set(listed)
@@ -67,8 +67,8 @@ func (ix *indexes) update(g *grain, p *kind.Listing, changed bool) {
 	}
 }
 
-// want makes the next commit store an envelope.
-func (ix *indexes) want(g *grain, e record.Envelope) {
+// want makes the next commit store a header.
+func (ix *indexes) want(g *grain, e record.StateHeader) {
 	x := g.extras()
 	if x.indexEntries == nil {
 		x.indexEntries = new(indexing.Entries)
@@ -81,12 +81,12 @@ func (ix *indexes) want(g *grain, e record.Envelope) {
 func (ix *indexes) expire(g *grain) {
 	if at := g.indexEntries().Expires(); at != 0 && at <= ix.shard.now() {
 		ix.shard.passes.NoteExpired(g.kind.kind.Name(), g.indexEntries().StoredChange())
-		ix.want(g, record.Envelope{})
+		ix.want(g, record.StateHeader{})
 	}
 }
 
-// seal returns the envelope for the commit that is starting, or nil if the grain has no indexing.Entries.
-func (ix *indexes) seal(g *grain) *record.Envelope {
+// seal returns the header for the commit that is starting, or nil if the grain has no indexing.Entries.
+func (ix *indexes) seal(g *grain) *record.StateHeader {
 	return g.indexEntries().Seal(ix.shard.numbers.nextChange)
 }
 

@@ -70,10 +70,10 @@ func (s *shard) endBatch() {
 	if s.transitions.importWaits() {
 		s.ownership.raiseForImport()
 	}
-	s.settlers.settle()
-	// The next page of timers, a shutdown, Settle and an import all wait for calls to finish. While
+	s.idleWaiters.advance()
+	// The next page of timers, a shutdown, RunUntilIdle and an import all wait for calls to finish. While
 	// any of them is waiting, endBatch must also run after the next batch.
-	s.needsFlush = s.timers.HasBacklog() || s.ownership.stopping() || s.settlers.any() || s.transitions.importWaits()
+	s.needsFlush = s.timers.HasBacklog() || s.ownership.stopping() || s.idleWaiters.any() || s.transitions.importWaits()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
 	}
@@ -472,7 +472,7 @@ type wanted struct {
 	guards, inbox       bool
 	mayHavePendingPurge bool
 	// The loader sets the fields below.
-	envelope   record.Envelope
+	header     record.StateHeader
 	state      []byte // the rest of the state's record; empty if there is none
 	marks      []byte // the guard record
 	heads      []byte // the record that describes the grain's collections
@@ -562,7 +562,7 @@ func (r shardReader) readGrains(ctx context.Context, items []wanted, lookups []l
 // readRest splits the record of a state, and reads the records that depend on it.
 func (r shardReader) readRest(ctx context.Context, w *wanted) (err error) {
 	if k := w.grain.kind; mayBeHeld(k.kind, k.detaches) {
-		if w.envelope, w.state, err = record.CutEnvelope(w.state); err != nil {
+		if w.header, w.state, err = record.CutHeader(w.state); err != nil {
 			return undecodable(w.grain, err)
 		}
 	}
@@ -590,10 +590,10 @@ func (s *shard) installGrain(w *wanted) error {
 		if err := s.collections.install(g, w.heads); err != nil {
 			return err
 		}
-		if err := s.holds.install(g, w.envelope.Hold); err != nil {
+		if err := s.holds.install(g, w.header.Hold); err != nil {
 			return err
 		}
-		s.indexes.install(g, w.envelope)
+		s.indexes.install(g, w.header)
 		s.suspects.watch(g)
 		g.timer = g.due()
 		g.clear(loading)
@@ -691,14 +691,14 @@ func (s *shard) encode(f *commit.Buffer) error {
 // encodeGrain adds to f the records that the parts keep for one dirty grain.
 func (s *shard) encodeGrain(f *commit.Buffer, g *grain) error {
 	if !g.is(mailOnly) {
-		var envelope *record.Envelope
+		var header *record.StateHeader
 		if g.is(listed) {
-			envelope = s.indexes.seal(g)
+			header = s.indexes.seal(g)
 		}
-		if err := s.residents.encode(f, g, envelope, g.collections().HasEntries()); err != nil {
+		if err := s.residents.encode(f, g, header, g.collections().HasEntries()); err != nil {
 			return err
 		}
-		if envelope != nil {
+		if header != nil {
 			s.indexes.encodeEntries(f, g)
 		}
 		s.moveTimer(f, g, record.TableState, &g.timer, g.due())

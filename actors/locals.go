@@ -56,10 +56,10 @@ func (lv *localValues) reset() { lv.valueSet.Reset() }
 // closeIdle closes the values of idle grains. Any goroutine may call it.
 func (lv *localValues) closeIdle() { lv.valueSet.CloseIdle() }
 
-// settle closes the values of idle grains, and waits until no value is closing. Given the time until
+// awaitClosed closes the values of idle grains, and waits until no value is closing. Given the time until
 // the shard's next timer, it returns the time until that timer is due or another value becomes idle,
-// whichever happens first. Zero means never. settle must not be called in a turn.
-func (lv *localValues) settle(ctx context.Context, timer time.Duration) (next time.Duration, err error) {
+// whichever happens first. Zero means never. awaitClosed must not be called in a turn.
+func (lv *localValues) awaitClosed(ctx context.Context, timer time.Duration) (next time.Duration, err error) {
 	if next = lv.valueSet.CloseIdle(); next == 0 || (timer != 0 && timer < next) {
 		next = timer
 	}

@@ -55,9 +55,9 @@ func (msg *message) anonymize() {
 	msg.bytes = msg.measure()
 }
 
-// admitImport returns a retryable error if a message of an import needs a feature that the cluster
+// checkImport returns a retryable error if a message of an import needs a feature that the cluster
 // cannot use yet.
-func (ml *mail) admitImport(c *call) (err error) {
+func (ml *mail) checkImport(c *call) (err error) {
 	for i := range c.steps {
 		scheduled := 0
 		for _, m := range c.steps[i].Imported.GetMessages() {

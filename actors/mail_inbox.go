@@ -267,7 +267,7 @@ func (ib *inbox) each(visit func(*message) bool) {
 		case msg.kept() || msg.queued():
 			continue
 		case msg.ofFeed():
-			if !stalled.admit(msg) {
+			if !stalled.mayRun(msg) {
 				continue
 			}
 		case slices.ContainsFunc(failed, msg.samePair):

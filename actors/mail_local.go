@@ -98,7 +98,7 @@ func (queue *localQueue) dispatch(dp *dispatcher) { dp.rt.shards[queue.to].hostW
 func (*localQueue) needs() needs { return needsWorker }
 
 func (queue *localQueue) turn(s *shard, _ *grain, c *call) {
-	if s.mail.admitDelivery(c) {
+	if s.mail.acceptDelivery(c) {
 		s.mail.beginDelivery(c)
 		queue.arrive(s, c)
 		s.mail.endDelivery(c, 0)

@@ -178,7 +178,7 @@ func (*deliveryTurn) needs() needs { return needsWorker }
 
 func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
 	ml := &s.mail
-	if !ml.admitDelivery(c) || s.subscriptions.awaitSubscribers(c, t) {
+	if !ml.acceptDelivery(c) || s.subscriptions.awaitSubscribers(c, t) {
 		return
 	}
 	ml.beginDelivery(c)
@@ -189,9 +189,9 @@ func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
 	ml.endDelivery(c, flags)
 }
 
-// admitDelivery reports whether the shard can accept messages from other shards now. If not, it has
+// acceptDelivery reports whether the shard can accept messages from other shards now. If not, it has
 // queued or refused the call that brings them.
-func (ml *mail) admitDelivery(c *call) bool {
+func (ml *mail) acceptDelivery(c *call) bool {
 	s := ml.shard
 	if ml.awaitOutbox(c) {
 		return false

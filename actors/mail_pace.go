@@ -27,7 +27,7 @@ const (
 	// messages.
 	runawayBurst = 256
 	runawayRest  = time.Millisecond
-	// Settle gives up on a chain that is endlessChain times as long as MailLimits.Chain.
+	// RunUntilIdle gives up on a chain that is endlessChain times as long as MailLimits.Chain.
 	endlessChain = 100
 )
 
@@ -114,7 +114,7 @@ func (ml *mail) isRunaway(msg *message) bool {
 }
 
 // reportRunaway records and logs that g is processing a message of a runaway. If the chain seems
-// endless, reportRunaway also fails the waiting calls of Settle.
+// endless, reportRunaway also fails the waiting calls of RunUntilIdle.
 func (ml *mail) reportRunaway(g *grain, msg *message) {
 	s := ml.shard
 	name := g.kind.kind.Name()
@@ -122,7 +122,7 @@ func (ml *mail) reportRunaway(g *grain, msg *message) {
 		s.rt.log.Warn("runaway chain of messages: each one sends the next without a delay; check the period of the grain's reminder",
 			slog.String("kind", name), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.Any("messages", msg.chain))
 	}
-	if int(msg.chain)/endlessChain >= s.rt.cfg.Mail.Chain && s.settlers.any() {
-		s.settlers.end(settled{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages that were each sent without a delay", msg.GetMethod(), name, g.key, msg.chain)})
+	if int(msg.chain)/endlessChain >= s.rt.cfg.Mail.Chain && s.idleWaiters.any() {
+		s.idleWaiters.end(idleResult{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages that were each sent without a delay", msg.GetMethod(), name, g.key, msg.chain)})
 	}
 }

@@ -17,6 +17,8 @@ import (
 // shard over to a worker goroutine.
 //
 // In this file, a batch is the series of calls that a runner handles before shard.endBatch, not a client's batch.
+// User code is a handler of the user's program. It may never return, so no caller runs it for another caller.
+// A call is finished if it is returning from its slow handler.
 // System messages are Proto.Actor's, which start, suspend, restart and stop the shard.
 //
 // mailbox implements Proto.Actor's Mailbox. When there are calls to run, the mailbox sends itself

@@ -49,8 +49,8 @@ func (s *shard) attachQuery(g *grain, c *call, q kind.Query) {
 	c.pins = append(c.pins, g)
 }
 
-// SettleQueries is like Settle for the watchers of query methods. The shards must have settled.
-func (r *Runtime) SettleQueries(ctx context.Context) error { return r.queries.Settle(ctx) }
+// AwaitQueries is like RunUntilIdle for the watchers of query methods. The shards must be idle.
+func (r *Runtime) AwaitQueries(ctx context.Context) error { return r.queries.AwaitReplies(ctx) }
 
 // Notices implements PeerService.Notices.
 func (r *Runtime) Notices(ctx context.Context, in *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {

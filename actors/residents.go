@@ -268,17 +268,17 @@ func (r *residents) drop(g *grain) {
 	r.ring = r.ring[:last]
 }
 
-// encode adds a grain's state to the commit. The envelope, which may be nil, comes first. A marked state
-// then begins with kind.Mark.
-func (r *residents) encode(f *commit.Buffer, g *grain, envelope *record.Envelope, marked bool) error {
+// encode adds a grain's state to the commit. The header, which may be nil, comes first. A marked state
+// then begins with kind.EntriesMark.
+func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeader, marked bool) error {
 	start := len(f.Arena)
 	f.Arena = record.AppendStateKey(f.Arena, g.kind.kind.Name(), g.key)
 	middle := len(f.Arena)
-	if envelope != nil {
-		f.Arena = envelope.Append(f.Arena)
+	if header != nil {
+		f.Arena = header.Append(f.Arena)
 	}
 	if marked {
-		f.Arena = append(f.Arena, kind.Mark...)
+		f.Arena = append(f.Arena, kind.EntriesMark...)
 	}
 	encoded, err := g.state.Append(f.Arena)
 	if err != nil {

@@ -53,13 +53,13 @@ type shard struct {
 // lasting holds the state that must survive the end of an activation, apart from [ownership]. The
 // comment on the type of each field explains why that state must survive.
 type lasting struct {
-	numbers   numbers
-	backlog   timers.Place
-	runaways  messaging.Runaways // they are reported for a minute after they were last seen
-	watchdog  watchdog
-	admission admission
-	settlers  settlers
-	locals    localValues
+	numbers     numbers
+	backlog     timers.Place
+	runaways    messaging.Runaways // they are reported for a minute after they were last seen
+	watchdog    watchdog
+	admission   admission
+	idleWaiters idleWaiters
+	locals      localValues
 }
 
 // shardCounts holds the counters and gauges of a shard that the metrics read.
@@ -112,7 +112,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 	s.backlog.Init(rt.sweeper.backlog, s.box.post)
 	s.watchdog.init(s)
 	s.admission.init(s)
-	s.settlers.init(s)
+	s.idleWaiters.init(s)
 	s.locals.init(s)
 	s.replaceActivation()
 	return s

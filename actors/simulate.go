@@ -10,46 +10,46 @@ import (
 
 // This file provides the hooks for tests that simulate time and power failures.
 
-// Settle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
+// RunUntilIdle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
 // no commit, timer or call is in progress; calls that wait for a wake-up do not count, and
-// neither does an attempt of a task once it has run for settleTimeout. The first result is the
+// neither does an attempt of a task once it has run for idleAttemptWait. The first result is the
 // time until the next timer is due, or 0 if there is no timer.
 //
-// A test that simulates time (Config.Now) advances its clock by that duration and calls Settle
-// again. Repeating these two steps runs all timers in order, each at its due time. Settle fails if
+// A test that simulates time (Config.Now) advances its clock by that duration and calls RunUntilIdle
+// again. Repeating these two steps runs all timers in order, each at its due time. RunUntilIdle fails if
 // a chain of messages does not end.
-func (r *Runtime) Settle(ctx context.Context, shard uint32) (next time.Duration, err error) {
+func (r *Runtime) RunUntilIdle(ctx context.Context, shard uint32) (next time.Duration, err error) {
 	s := r.shards[shard]
-	answer := make(chan settled, 1)
-	s.box.post(func() { s.settlers.waiting = append(s.settlers.waiting, answer) })
+	answer := make(chan idleResult, 1)
+	s.box.post(func() { s.idleWaiters.waiting = append(s.idleWaiters.waiting, answer) })
 	select {
 	case a := <-answer:
 		if a.err != nil {
 			return a.next, a.err
 		}
-		return s.locals.settle(ctx, a.next)
+		return s.locals.awaitClosed(ctx, a.next)
 	case <-ctx.Done():
 		return 0, ctx.Err()
 	}
 }
 
-// settled is the result of Settle.
-type settled struct {
+// idleResult is the result of RunUntilIdle.
+type idleResult struct {
 	next time.Duration
 	err  error
 }
 
-// settlers are the callers that wait in Settle. The struct outlives activations, because a shard
-// that reloads has not settled yet.
-type settlers struct {
+// idleWaiters are the callers that wait in RunUntilIdle. The struct outlives activations, because a shard
+// that reloads is not idle yet.
+type idleWaiters struct {
 	part
-	waiting []chan settled
+	waiting []chan idleResult
 }
 
-func (sl *settlers) any() bool { return len(sl.waiting) > 0 }
+func (iw *idleWaiters) any() bool { return len(iw.waiting) > 0 }
 
 // Parcels returns the number of delivery batches that shards have sent to other shards. If the
-// number is unchanged after a Settle of every shard, no messages are in transit between shards
+// number is unchanged after RunUntilIdle on every shard, no messages are in transit between shards
 // either.
 func (r *Runtime) Parcels() (n uint64) {
 	for _, s := range r.shards {
@@ -58,11 +58,11 @@ func (r *Runtime) Parcels() (n uint64) {
 	return n
 }
 
-// settle runs the timers that are due or, if the shard is idle, releases the callers that wait in
-// Settle.
-func (sl *settlers) settle() {
-	s := sl.shard
-	if !sl.any() || s.inProgress() {
+// advance runs the timers that are due or, if the shard is idle, releases the callers that wait in
+// RunUntilIdle.
+func (iw *idleWaiters) advance() {
+	s := iw.shard
+	if !iw.any() || s.inProgress() {
 		return
 	}
 	if next := s.tasks.nextDue(); next != 0 && next <= s.now() {
@@ -83,14 +83,14 @@ func (sl *settlers) settle() {
 	if next != 0 {
 		wait = time.Duration(next-s.now()) * time.Millisecond
 	}
-	sl.end(settled{next: wait})
+	iw.end(idleResult{next: wait})
 }
 
-func (sl *settlers) end(result settled) {
-	for _, answer := range sl.waiting {
+func (iw *idleWaiters) end(result idleResult) {
+	for _, answer := range iw.waiting {
 		answer <- result
 	}
-	sl.waiting = nil
+	iw.waiting = nil
 }
 
 var errPowerLost = failure.New(failure.OutcomeUnknown, "the power failed before the reply; the operation may have been applied")

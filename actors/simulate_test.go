@@ -61,9 +61,9 @@ func (s *alarmState) Decode(b []byte) error {
 	return nil
 }
 
-// TestSettleRunsTimersInTheirOrder moves a simulated clock from timer to timer. Each turn must run
+// TestRunUntilIdleRunsTimersInTheirOrder moves a simulated clock from timer to timer. Each turn must run
 // exactly when it is due, and none may be skipped, even if the shard reloads along the way.
-func TestSettleRunsTimersInTheirOrder(t *testing.T) {
+func TestRunUntilIdleRunsTimersInTheirOrder(t *testing.T) {
 	t.Parallel()
 	const alarms, day = 300, 24 * time.Hour
 	random := rand.New(rand.NewPCG(1, 2))
@@ -88,7 +88,7 @@ func TestSettleRunsTimersInTheirOrder(t *testing.T) {
 		}
 	}
 	for steps := 0; ; steps++ {
-		next, err := r.Settle(t.Context(), 0)
+		next, err := r.RunUntilIdle(t.Context(), 0)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -36,9 +36,9 @@ func TestPastAwaitsHeldMessages(t *testing.T) {
 		put := func(r storage.Record) { store.Commit(ctx, []storage.Batch{{Epoch: 1, Records: []storage.Record{r}}}) }
 		effects := &storev1.Effects{Messages: []*storev1.SentMessage{{Kind: handles.KindCounter, Key: row.to}}}
 		hold := &storev1.Hold{Number: 7, Attempt: &storev1.Attempt{Number: 1}, Effects: effects}
-		var envelope record.Envelope
-		envelope.Hold, _ = proto.Marshal(hold)
-		put(storage.Record{Key: record.AppendStateKey(nil, "Till", "tenant"), Value: envelope.Append(nil)})
+		var header record.StateHeader
+		header.Hold, _ = proto.Marshal(hold)
+		put(storage.Record{Key: record.AppendStateKey(nil, "Till", "tenant"), Value: header.Append(nil)})
 		decision := &storev1.Decision{Attempt: row.decided, Holds: []*storev1.DecidedHold{record.HoldName("Till", "tenant", hold)}}
 		decisions, _ := proto.Marshal(&storev1.Decisions{Decisions: []*storev1.Decision{decision}})
 		put(storage.Record{Key: []byte{record.TableDecisions}, Value: decisions})

@@ -60,10 +60,10 @@ func (msg *message) order() feedOrder {
 // stalledFeeds holds the subscriptions that cannot advance, during one walk through an inbox.
 type stalledFeeds struct{ orders map[feedOrder]struct{} }
 
-// admit reports whether a message of a subscription may run once it is due. A message that has failed
+// mayRun reports whether a message of a subscription may run once it is due. A message that has failed
 // holds back the later messages of its subscription. So does the marker of a refused entry, which
 // itself never runs.
-func (st *stalledFeeds) admit(msg *message) bool {
+func (st *stalledFeeds) mayRun(msg *message) bool {
 	order := msg.order()
 	if _, stalled := st.orders[order]; stalled {
 		return false

@@ -25,9 +25,9 @@ const (
 	// taskRetry is the delay, in milliseconds, before a shard repeats a transition of a task that failed
 	// because the grain could not be loaded or its commit was refused.
 	taskRetry = 1000
-	// settleTimeout is how long Settle waits for an attempt, in real time. An attempt that takes
+	// idleAttemptWait is how long RunUntilIdle waits for an attempt, in real time. An attempt that takes
 	// longer is probably waiting for the test, or for the simulated clock.
-	settleTimeout = 2 * time.Second
+	idleAttemptWait = 2 * time.Second
 )
 
 // tasks is the part that runs the attempts of tasks.
@@ -42,7 +42,7 @@ type tasks struct {
 	changed, committing []taskTransition
 	queue               taskQueue
 	// next is a lower bound of the time at which tasks.sweep has work to do, by the shard's clock,
-	// or 0 if it has none. awaited is set while Settle waits for an attempt. The sweeper reads both
+	// or 0 if it has none. awaited is set while RunUntilIdle waits for an attempt. The sweeper reads both
 	// fields.
 	next    atomic.Int64
 	awaited atomic.Bool
@@ -298,14 +298,14 @@ func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
 	a.stage, a.err = attemptReturned, a.timedOut("it ignored its context and was abandoned")
 }
 
-// busy reports whether Settle must wait for the tasks.
+// busy reports whether RunUntilIdle must wait for the tasks.
 func (ts *tasks) busy() bool {
 	if ts.queue.reads > 0 || (ts.queue.awaitsSlot() && ts.shard.rt.taskSlots.Handing()) {
 		return true
 	}
 	now := time.Since(clockOrigin)
 	for _, a := range ts.attempts {
-		if a.stage == attemptRunning && now-a.since < settleTimeout {
+		if a.stage == attemptRunning && now-a.since < idleAttemptWait {
 			ts.awaited.Store(true)
 			return true
 		}

@@ -52,7 +52,7 @@ type taskAttempt struct {
 	deadline int64
 	since    time.Duration
 	launched time.Duration // when the attempt started, as an offset from clockOrigin
-	mark     crashes.Mark
+	mark     crashes.RunMark
 	reply    []byte
 	err      error
 }

@@ -55,8 +55,8 @@ type transactions struct {
 	alone *grain
 	// attempts has the running attempts, by their numbers.
 	attempts map[uint64]*transaction
-	// lostReceipts counts the receipts that purges have followed to this shard without finding a result.
-	lostReceipts uint64
+	// unmatchedReceipts counts the receipts that purges have followed to this shard without finding a result.
+	unmatchedReceipts uint64
 	// loadWaiters contains the calls that need the stored decisions.
 	// Invariant: empty once those are loaded.
 	loadWaiters waitQueue
@@ -492,14 +492,14 @@ func (tx *transactions) keepReceipts(c *call, refused bool) {
 	}
 }
 
-// noteLostReceipt records that a purge has asked for a result that this shard does not have, or not yet.
-func (tx *transactions) noteLostReceipt() { tx.lostReceipts++ }
+// noteUnmatchedReceipt records that a purge has asked for a result that this shard does not have, or not yet.
+func (tx *transactions) noteUnmatchedReceipt() { tx.unmatchedReceipts++ }
 
 // mayLackReceipt reports whether a purge may have used up a receipt of a refused transaction. Unlike a hold, a
 // refusal does not keep its grain from being purged before the home has stored the result. No later purge would
 // find that result, so the transaction must ask its grains again.
 func (tx *transactions) mayLackReceipt(t *transaction) bool {
-	return t.refusal != nil && (t.home != tx || t.lostReceipts != tx.lostReceipts)
+	return t.refusal != nil && (t.home != tx || t.unmatchedReceipts != tx.unmatchedReceipts)
 }
 
 // awaitPurges delays a retry until the purges of its grains have reached the stored result. A purge is

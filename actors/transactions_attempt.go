@@ -71,9 +71,9 @@ type transaction struct {
 	// refusal is the error of the step with the index refusedStep, if a participant has refused.
 	refusal     error
 	refusedStep uint32
-	// lostReceipts is the value of home.lostReceipts when the last attempt began.
-	lostReceipts uint64
-	// purgesAwaited is set once a retry may get the stored result.
+	// unmatchedReceipts is the value of home.unmatchedReceipts when the last attempt began; see mayLackReceipt.
+	unmatchedReceipts uint64
+	// purgesAwaited is set once a retry has waited for the purges of the participants, and may get the stored result.
 	purgesAwaited bool
 
 	// borrowedShards are the shards that the running turn has borrowed; see transactions_joint.go.
@@ -252,7 +252,7 @@ func (tx *transactions) beginAttempt(t *transaction) {
 		tx.attempts = make(map[uint64]*transaction)
 	}
 	t.home = tx
-	t.lostReceipts = tx.lostReceipts
+	t.unmatchedReceipts = tx.unmatchedReceipts
 	t.attempt = tx.shard.numbers.next()
 	tx.attempts[t.attempt] = t
 }

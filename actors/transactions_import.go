@@ -140,9 +140,9 @@ func (tx *transactions) awaitsImport(c *call) bool {
 	if c.putsBack() && tx.awaitsUse(c) {
 		return true
 	}
-	err := s.collections.admitImport(c)
+	err := s.collections.checkImport(c)
 	if err == nil {
-		err = s.mail.admitImport(c)
+		err = s.mail.checkImport(c)
 	}
 	if err != nil {
 		c.complete(err)

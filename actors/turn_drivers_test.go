@@ -89,7 +89,7 @@ func withTills(tb testing.TB) func(*actors.Config) {
 	}
 }
 
-// commandGrain returns a write to a user's grain, and the write's envelope.
+// commandGrain returns a write to a user's grain, and the write's GrainCommand.
 func commandGrain(kind, method, key string, in any) (*command, *quernv1.GrainCommand) {
 	request, err := json.Marshal(in)
 	if err != nil {

@@ -658,7 +658,7 @@ func TestDeleteOfUnreadableGrainRemovesEntries(t *testing.T) {
 		if err != nil || !raised[0].OK {
 			t.Fatal(raised, err)
 		}
-		k.store.Commit(t.Context(), []storage.Batch{{Epoch: 9, Records: []storage.Record{{Key: []byte("s\x07Librarymain"), Value: []byte(kind.Mark + "\x08\x01\x1a\x01{")}}}})
+		k.store.Commit(t.Context(), []storage.Batch{{Epoch: 9, Records: []storage.Record{{Key: []byte("s\x07Librarymain"), Value: []byte(kind.EntriesMark + "\x08\x01\x1a\x01{")}}}})
 		k.restart()
 		if _, err := k.raw("Library", handles.GrainDelete, "main", "", quernv1.Encoding_ENCODING_JSON, ""); err != nil {
 			t.Fatal(err)

@@ -110,7 +110,7 @@ func TestLongChain(t *testing.T) {
 			r.run("wild", "start")
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			_, err := r.rt.Settle(ctx, 0)
+			_, err := r.rt.RunUntilIdle(ctx, 0)
 			if length == 900 && (err != nil || turns.Load() != 900) || length > 900 && (err == nil || !strings.Contains(err.Error(), "Script/wild")) {
 				t.Errorf("after %d turns: %v", turns.Load(), err)
 			}

@@ -50,7 +50,7 @@ func TestDeleteKeepsUnsentEntries(t *testing.T) {
 			p.stop()
 			p.store.Commit(p.t.Context(), []storage.Batch{{
 				Shard: keyspace.Shard("daily", pressShards), Epoch: p.rt.HighestEpoch(),
-				Records: []storage.Record{{Key: []byte("s\x05Paperdaily"), Value: []byte(kind.Mark + "\x08\x01\x1a\x01{")}},
+				Records: []storage.Record{{Key: []byte("s\x05Paperdaily"), Value: []byte(kind.EntriesMark + "\x08\x01\x1a\x01{")}},
 			}})
 			p.start()
 			if reply, err := p.raw("Paper", handles.GrainDelete, "daily", ""); string(reply) != "{}" || err != nil {

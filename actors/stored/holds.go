@@ -116,7 +116,7 @@ func (p *Past) AwaitHeldMessages(ctx context.Context, store storage.Reader, awai
 }
 
 // FindHeldMessages adds to the past the messages of the holds that were committed but unfinished at its time. It must
-// follow Settle, and must not run concurrently with other methods.
+// follow ResolveHolds, and must not run concurrently with other methods.
 //
 // If there may be such holds, it calls readLog. That function must pass each batch since the backup to yield, and say
 // whether the batch is later than the time, until yield returns false or an error.

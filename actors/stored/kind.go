@@ -105,7 +105,7 @@ func (k *Kind) content(role Role, value []byte) []byte {
 	if role != State {
 		return value
 	}
-	state := record.WithoutEnvelope(value)
+	state := record.WithoutHeader(value)
 	if k.kind.UserCode {
 		state, _ = kind.CutMark(state)
 	}

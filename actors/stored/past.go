@@ -24,7 +24,7 @@ type Scratch interface {
 }
 
 // Past rebuilds some grains as they were at a time. The caller passes each grain to Copy, then the batches
-// between the backup and that time to Replay, and then calls Settle. Afterwards, the remaining methods may be
+// between the backup and that time to Replay, and then calls ResolveHolds. Afterwards, the remaining methods may be
 // called concurrently, except for FindHeldMessages, which must precede the lists of messages.
 type Past struct {
 	of      *Kind
@@ -102,21 +102,21 @@ func (p *Past) Replay(ctx context.Context, b storage.Batch) error {
 	return nil
 }
 
-// Settle ends the holds of the grains. A transaction has happened once its home has stored the decision, so
+// ResolveHolds ends the holds of the grains. A transaction has happened once its home has stored the decision, so
 // a grain gets the effects of its hold if the decision precedes the time, and loses them otherwise.
-func (p *Past) Settle(ctx context.Context) error {
+func (p *Past) ResolveHolds(ctx context.Context) error {
 	if err := p.scratch.Flush(ctx); err != nil {
 		return err
 	}
 	for key := range p.keys {
-		if err := p.settle(ctx, key); err != nil {
+		if err := p.resolveHold(ctx, key); err != nil {
 			return err
 		}
 	}
 	return p.scratch.Flush(ctx)
 }
 
-func (p *Past) settle(ctx context.Context, key string) error {
+func (p *Past) resolveHold(ctx context.Context, key string) error {
 	name, shard := p.of.kind.Name(), p.of.Shard(key)
 	stateKey := record.AppendStateKey(nil, name, key)
 	value, err := readRecord(ctx, p.scratch, shard, stateKey)

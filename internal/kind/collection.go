@@ -87,13 +87,13 @@ func ParseEntry(record []byte) (Entry, error) {
 	return Entry{Version: uint32(version), Type: uint32(typ), Time: int64(at), Value: record}, nil
 }
 
-// Mark precedes the state record of a grain that has entries, even if the state is empty. Mark is
+// EntriesMark precedes the state record of a grain that has entries, even if the state is empty. EntriesMark is
 // the encoding of a field that GrainState does not have, so releases that do not support
 // collections fail with STATE_TOO_NEW instead of ignoring the entries. The runtime adds the mark,
 // and a [Keeper] skips it.
-const Mark = "\x20\x01"
+const EntriesMark = "\x20\x01"
 
-// CutMark returns a state record without its [Mark], and reports whether it had one.
+// CutMark returns a state record without its [EntriesMark], and reports whether it had one.
 func CutMark(record []byte) (state []byte, marked bool) {
-	return bytes.CutPrefix(record, []byte(Mark))
+	return bytes.CutPrefix(record, []byte(EntriesMark))
 }

@@ -37,7 +37,7 @@ func (ix Index) FieldNames() []string {
 }
 
 // Indexer is a Kind whose grains can be indexed, queried and migrated. Its states are [Indexed]. Its
-// methods may be called concurrently. A record is that of a state, and may start with [Mark].
+// methods may be called concurrently. A record is that of a state, and may start with [EntriesMark].
 type Indexer interface {
 	Kind
 	// Indexes returns the declared indexes, including Changes. The caller must not modify the slice.

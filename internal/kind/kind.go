@@ -7,6 +7,9 @@
 // Every kind implements [Kind], and the state of each grain implements [State]. The other
 // interfaces are optional, and the runtime detects them by type assertion. A [Turn] gives a
 // handler access to the grain's shard.
+//
+// Most of this package is tested through the two sides of the contract: the kinds in package grains and its
+// subdirectories, and the runtime in package actors. The tests of package fanout are in grains/subscribe*_test.go.
 package kind
 
 import (

@@ -63,27 +63,27 @@ type SlowRun struct {
 	// Locals gives access to the local values of the grain.
 	Locals locals.Use
 
-	mu        sync.Mutex // guards the fields below
-	open      []Write    // writes that are in progress
-	unsettled []Write    // writes that ended with an unknown outcome
-	wrote     bool
-	hindrance *failure.Error
-	barred    bool // an operator's block or read-only mode has stopped a call
-	closed    bool
+	mu           sync.Mutex // guards the fields below
+	open         []Write    // writes that are in progress
+	inDoubt      []Write    // writes that ended with an unknown outcome
+	wrote        bool
+	transientErr *failure.Error
+	barred       bool // an operator's block or read-only mode has stopped a call
+	closed       bool
 }
 
 // Write identifies a write that a [Slow] handler makes to another grain.
 type Write struct{ Kind, Key, IdempotencyKey string }
 
-// Traces summarizes the effects that the calls of a [Slow] handler had outside the handler's own
+// OutsideEffects summarizes the effects that the calls of a [Slow] handler had outside the handler's own
 // grain.
-type Traces struct {
+type OutsideEffects struct {
 	// Wrote is true if a write was or may have been applied.
 	Wrote bool
-	// Unsettled is true if the handler does not know the outcome of some write.
-	Unsettled bool
-	// Hindrance is the latest retryable or OUTCOME_UNKNOWN error that a call returned, or nil.
-	Hindrance *failure.Error
+	// InDoubt is true if the handler does not know the outcome of some write.
+	InDoubt bool
+	// TransientErr is the latest retryable or OUTCOME_UNKNOWN error that a call returned, or nil.
+	TransientErr *failure.Error
 }
 
 // BeginWrite records a write that is about to be made. BeginWrite returns false if the write must
@@ -108,12 +108,12 @@ func (r *SlowRun) EndWrite(w Write, err error) {
 	written := errors.Is(err, failure.IDReused) || errors.Is(err, failure.Purged)
 	switch {
 	case !written && failure.OutcomeOf(err) == failure.Unknown:
-		r.unsettled = append(r.unsettled, w)
+		r.inDoubt = append(r.inDoubt, w)
 	case err == nil, written:
 		r.wrote = true
 		fallthrough
 	case errors.Is(err, failure.Refused):
-		r.unsettled = slices.DeleteFunc(r.unsettled, func(earlier Write) bool { return earlier == w })
+		r.inDoubt = slices.DeleteFunc(r.inDoubt, func(earlier Write) bool { return earlier == w })
 	}
 }
 
@@ -126,7 +126,7 @@ func (r *SlowRun) NoteError(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if e.Retryable() || e.Reason == failure.OutcomeUnknown {
-		r.hindrance = e
+		r.transientErr = e
 	}
 	r.barred = r.barred || (e.Reason != failure.Refused && isOperatorRefusal(e.Error()))
 }
@@ -147,7 +147,7 @@ func isOperatorRefusal(text string) bool {
 func (r *SlowRun) Excuses(e *failure.Error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	quoted := r.hindrance != nil && r.hindrance.Retryable() && strings.Contains(e.Message, r.hindrance.Reason.Error())
+	quoted := r.transientErr != nil && r.transientErr.Retryable() && strings.Contains(e.Message, r.transientErr.Reason.Error())
 	return quoted || r.barred || isOperatorRefusal(e.Message)
 }
 
@@ -160,12 +160,12 @@ func (r *SlowRun) OpenWrites() []Write {
 
 // Close returns a summary of the outside effects of a run whose result is being discarded. If the
 // run has written nothing so far, BeginWrite rejects all further writes.
-func (r *SlowRun) Close() Traces {
+func (r *SlowRun) Close() OutsideEffects {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	unsettled := len(r.open) > 0 || len(r.unsettled) > 0
-	r.closed = !r.wrote && !unsettled
-	return Traces{Wrote: !r.closed, Unsettled: unsettled, Hindrance: r.hindrance}
+	inDoubt := len(r.open) > 0 || len(r.inDoubt) > 0
+	r.closed = !r.wrote && !inDoubt
+	return OutsideEffects{Wrote: !r.closed, InDoubt: inDoubt, TransientErr: r.transientErr}
 }
 
 // ReplayNote is part of the error of a task or a slow handler that has failed after one of its writes was refused.

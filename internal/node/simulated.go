@@ -111,7 +111,7 @@ func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) 
 	for deliveries := uint64(0); ; {
 		next = 0
 		for shard := range s.info.Shards {
-			wait, err := s.runtime.Settle(ctx, shard)
+			wait, err := s.runtime.RunUntilIdle(ctx, shard)
 			if err != nil {
 				return 0, err
 			}
@@ -121,7 +121,7 @@ func (s *Simulated) settle(ctx context.Context) (next time.Duration, err error) 
 		}
 		before := deliveries
 		if deliveries = s.runtime.Parcels(); deliveries == before {
-			return next, s.runtime.SettleQueries(ctx)
+			return next, s.runtime.AwaitQueries(ctx)
 		}
 	}
 }

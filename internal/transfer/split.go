@@ -84,11 +84,11 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	return piece, entries[n:]
 }
 
-// marked adds kind.Mark to the state of a key that has collections. A node whose release
+// marked adds kind.EntriesMark to the state of a key that has collections. A node whose release
 // does not support collections then rejects the key instead of importing only its state.
 func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Collections != nil {
-		record.State = slices.Concat([]byte(kind.Mark), record.GetState())
+		record.State = slices.Concat([]byte(kind.EntriesMark), record.GetState())
 	}
 	return record
 }

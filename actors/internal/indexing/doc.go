@@ -27,7 +27,7 @@
 //
 // [Entries] keeps the index entries of a resident grain equal to those of its state.
 //
-// The header of a stored state, its envelope, lists the grain's entries. A turn only says which envelope the grain
+// The header of a stored state lists the grain's entries. A turn only says which header the grain
 // should have. The next commit then writes the difference from the stored one, however many turns have run
 // meanwhile.
 package indexing

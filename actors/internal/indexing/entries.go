@@ -16,26 +16,26 @@ import (
 // Entries holds the index entries of a grain, and is discarded with that grain. The zero value has no entries. So
 // does a nil *Entries, on which the methods that change nothing may be called. Only the shard's turn may use it.
 //
-// Invariant: the two envelopes are equal unless the grain is dirty. Their entries are never modified.
+// Invariant: the two headers are equal unless the grain is dirty. Their entries are never modified.
 type Entries struct {
-	// stored is the envelope that the store has once the commit in flight is durable.
-	stored record.Envelope
-	wanted record.Envelope
+	// stored is the header that the store has once the commit in flight is durable.
+	stored record.StateHeader
+	wanted record.StateHeader
 }
 
 // nextChange stands for the number of a change until its commit starts. The numbers therefore rise in
 // the order in which the changes become visible, on which the cursors of followers rely.
 const nextChange = math.MaxUint64
 
-// NewEntries returns the entries of a grain that has just been loaded. It does not retain the envelope's memory.
-func NewEntries(stored record.Envelope) *Entries {
+// NewEntries returns the entries of a grain that has just been loaded. It does not retain the header's memory.
+func NewEntries(stored record.StateHeader) *Entries {
 	stored = stored.Clone()
 	return &Entries{stored: stored, wanted: stored}
 }
 
-func (l *Entries) current() record.Envelope {
+func (l *Entries) current() record.StateHeader {
 	if l == nil {
-		return record.Envelope{}
+		return record.StateHeader{}
 	}
 	return l.wanted
 }
@@ -60,9 +60,9 @@ func (l *Entries) Expires() int64 {
 // StoredChange returns the number of the latest change whose commit has started. l must not be nil.
 func (l *Entries) StoredChange() uint64 { return l.stored.Change }
 
-// WithHold returns the envelope for a grain that has a hold, with the entries that the grain has if the hold commits. The arguments
+// WithHold returns the header for a grain that has a hold, with the entries that the grain has if the hold commits. The arguments
 // are the hold and its encoded form, or nil if the hold has ended.
-func (l *Entries) WithHold(hold *storev1.Hold, encoded []byte) record.Envelope {
+func (l *Entries) WithHold(hold *storev1.Hold, encoded []byte) record.StateHeader {
 	e, found := l.current(), hold.GetEffects().GetListing()
 	e.Hold, e.Promised = encoded, found.GetEntries()
 	if found.GetTracked() || (found != nil && !bytes.Equal(e.Promised, e.Entries)) {
@@ -73,9 +73,9 @@ func (l *Entries) WithHold(hold *storev1.Hold, encoded []byte) record.Envelope {
 	return e
 }
 
-// WithEntries returns the envelope for a grain whose turn has computed its entries, and reports whether that
+// WithEntries returns the header for a grain whose turn has computed its entries, and reports whether that
 // differs from the current one. The argument changed says whether the turn has changed the state.
-func (l *Entries) WithEntries(found *kind.Listing, changed bool, now func() int64) (e record.Envelope, differs bool) {
+func (l *Entries) WithEntries(found *kind.Listing, changed bool, now func() int64) (e record.StateHeader, differs bool) {
 	e = l.current()
 	// A grain stays tracked under a program that tracks nothing, so that no deletion is lost in a rollout.
 	renumber := (e.Change != 0 && changed) || (e.Change == 0 && found.Tracked && !found.Empty)
@@ -92,9 +92,9 @@ func (l *Entries) WithEntries(found *kind.Listing, changed bool, now func() int6
 	return e, renumber || relist
 }
 
-// Want makes the next commit store an envelope for the grain with the given key, and returns by about how many bytes
+// Want makes the next commit store a header for the grain with the given key, and returns by about how many bytes
 // that commit grows.
-func (l *Entries) Want(e record.Envelope, key string) (size int) {
+func (l *Entries) Want(e record.StateHeader, key string) (size int) {
 	first := l.wanted.Change == l.stored.Change && bytes.Equal(l.wanted.Entries, l.stored.Entries)
 	l.wanted = e
 	if !first { // later changes replace the same records
@@ -107,9 +107,9 @@ func (l *Entries) Want(e record.Envelope, key string) (size int) {
 	return each + size
 }
 
-// Seal returns the envelope for the commit that is starting, or nil if l is nil. It takes the number of a change
+// Seal returns the header for the commit that is starting, or nil if l is nil. It takes the number of a change
 // from next.
-func (l *Entries) Seal(next func() uint64) *record.Envelope {
+func (l *Entries) Seal(next func() uint64) *record.StateHeader {
 	if l == nil {
 		return nil
 	}
@@ -120,10 +120,10 @@ func (l *Entries) Seal(next func() uint64) *record.Envelope {
 }
 
 // Encode must follow Seal, and the record of the state. It adds the new entries before it deletes the old ones, so
-// that a reader who sees only a part of the commit does not miss the grain. It reports whether the envelope is empty.
+// that a reader who sees only a part of the commit does not miss the grain. It reports whether the header is empty.
 func (l *Entries) Encode(f *commit.Buffer, of kind.Address) (empty bool) {
 	relisted := !bytes.Equal(l.wanted.Entries, l.stored.Entries) || !bytes.Equal(l.wanted.Promised, l.stored.Promised)
-	difference := func(one, other *record.Envelope, remove bool) {
+	difference := func(one, other *record.StateHeader, remove bool) {
 		if one.Change != 0 && one.Change != other.Change {
 			start := len(f.Arena)
 			f.Arena = record.AppendChangeKey(f.Arena, of.Kind, one.Change, of.Key)

@@ -85,7 +85,7 @@ func TestAGrainStaysTracked(t *testing.T) {
 
 func TestAHoldPromisesItsEntries(t *testing.T) {
 	t.Parallel()
-	g := &grain{Entries: *indexing.NewEntries(record.Envelope{Entries: entries("a")}), t: t}
+	g := &grain{Entries: *indexing.NewEntries(record.StateHeader{Entries: entries("a")}), t: t}
 	hold := &storev1.Hold{Effects: &storev1.Effects{Listing: &storev1.Listing{Entries: entries("a", "b")}}}
 	g.Want(g.WithHold(hold, []byte("hold")), "k")
 	held := string(kind.AppendIndexName(nil, kind.Held)) + string(make([]byte, 8))

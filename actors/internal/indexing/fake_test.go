@@ -147,8 +147,8 @@ func (f *fake) commit() {
 	f.Run()
 }
 
-// settle loads and commits until the passes have ended, or wait for time to pass.
-func (f *fake) settle() {
+// runUntilIdle loads and commits until the passes have ended, or wait for time to pass.
+func (f *fake) runUntilIdle() {
 	f.load()
 	for f.passes.Changed() || f.Forced || len(f.pending) > 0 {
 		f.commit()
@@ -165,7 +165,7 @@ func (f *fake) retry() time.Duration {
 	pause := time.Duration(at-f.Now()) * time.Millisecond
 	f.Advance(pause)
 	f.passes.Retry()
-	f.settle()
+	f.runUntilIdle()
 	return pause
 }
 

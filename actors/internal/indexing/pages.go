@@ -130,7 +130,7 @@ func (pg *page) read(ctx context.Context) error {
 		size += len(value)
 		var state, entries bool
 		if pg.pass.GetMigratesTo() != "" {
-			state, entries = k.Outdated(record.WithoutEnvelope(value))
+			state, entries = k.Outdated(record.WithoutHeader(value))
 			if record.HasHold(value) { // its effects may be outdated
 				state = true
 				entries = true

@@ -44,7 +44,7 @@ func TestMarkerAndVisitsAlternate(t *testing.T) {
 		if f.built() {
 			t.Fatal("the index is complete before the last visits are durable")
 		}
-		f.settle()
+		f.runUntilIdle()
 		f.wantComplete()
 		if !maps.Equal(f.resident, map[string]bool{"k0001": true}) {
 			t.Errorf("%d grains are resident, want only the one that was resident before", len(f.resident))
@@ -61,12 +61,12 @@ func TestPassResumesInTheNextActivation(t *testing.T) {
 		}
 		f.wantVisits(keys(0, 2*pageKeys)...)
 		f = f.restart(indexedTill())
-		f.settle()
+		f.runUntilIdle()
 		f.wantVisits(keys(pageKeys, 2*pageKeys+1)...)
 		f.wantComplete()
 
 		f = f.restart(indexedTill())
-		f.settle()
+		f.runUntilIdle()
 		f.wantVisits()
 	})
 }
@@ -79,7 +79,7 @@ func TestPassResumesAfterFailedReads(t *testing.T) {
 			_ = scan.Do()
 			return faultstore.ErrInjected // after some keys
 		})
-		f.settle()
+		f.runUntilIdle()
 		if !f.passes.NeedsLoad() {
 			t.Fatal("the markers count as read")
 		}
@@ -102,7 +102,7 @@ func TestPassResumesAfterARollback(t *testing.T) {
 		f.load()
 		f.passes.Encode(new(commit.Buffer))
 		f.passes.Rollback()
-		f.settle()
+		f.runUntilIdle()
 		if len(f.stored().GetIndexes()) > 0 {
 			t.Fatal("the marker has asked for a commit without a pause")
 		}
@@ -132,7 +132,7 @@ func TestFailingGrainKeepsTheIndexIncomplete(t *testing.T) {
 			}
 			return nil
 		}
-		f.settle()
+		f.runUntilIdle()
 		f.wantVisits(append(keys(0, 4), "k0001")...)
 		for _, want := range []float64{1, 2, 4, 8, 16, 32, 60, 60} {
 			if got := f.retry(); got.Seconds() != want {
@@ -158,7 +158,7 @@ func TestNoIndexBeforeTheClusterCanStoreIt(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 1)
 		f.mayStore = false
-		f.settle()
+		f.runUntilIdle()
 		if f.passes.Enabled() || len(f.stored().GetIndexes()) > 0 {
 			t.Fatalf("enabled is %t, and the marker is %v", f.passes.Enabled(), f.stored())
 		}
@@ -185,7 +185,7 @@ func TestMigrationRestartsAPage(t *testing.T) {
 			return nil
 		}
 		f.passes.Migrate(k, func(bool) {})
-		f.settle()
+		f.runUntilIdle()
 		if want := []string{`true ""`, `false "more"`}; !slices.Equal(turns, want) {
 			t.Errorf("got the turns %q, want %q", turns, want)
 		}
@@ -211,7 +211,7 @@ func TestMigrationIsAnsweredWhenTheActivationEnds(t *testing.T) {
 func TestChangedFunctionRebuildsBeforeAQuery(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 2)
-		f.settle()
+		f.runUntilIdle()
 		f = f.restart(indexedTill())
 		f.changed = []string{"cents"}
 		f.load()
@@ -230,7 +230,7 @@ func TestChangedFunctionRebuildsBeforeAQuery(t *testing.T) {
 		if err := f.node.AwaitRebuilds(t.Context(), f.kind, countPending); err != nil || f.built() {
 			t.Fatalf("after the commit: got %v and the marker %v", err, f.stored())
 		}
-		f.settle()
+		f.runUntilIdle()
 		f.wantVisits(keys(0, 2)...)
 		f.wantComplete()
 	})
@@ -242,7 +242,7 @@ func TestAnotherProgramCausesAPass(t *testing.T) {
 		f := newFake(t, indexedTill(), 1)
 		start := func() {
 			f.node.SetFoundEpochs([]uint64{f.Epoch() - 1})
-			f.settle()
+			f.runUntilIdle()
 		}
 		start()
 		f = f.restart(indexedTill())
@@ -259,11 +259,11 @@ func TestChangesFollowTheStoredOnes(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		tracked := &till{indexes: []kind.Index{{Name: kind.Changes}}}
 		f := newFake(t, tracked, 0)
-		f.settle()
+		f.runUntilIdle()
 		last := f.NextChange(0) + 1000
 		f.Commit(storage.Record{Key: record.AppendChangeKey(nil, "Till", last, "a"), Value: []byte{}})
 		f = f.restart(tracked)
-		f.settle()
+		f.runUntilIdle()
 		if next := f.NextChange(0); next <= last {
 			t.Errorf("the change %d follows %d", next, last)
 		}

@@ -27,8 +27,8 @@ type sample struct {
 	busy chan struct{}
 	// changed names the indexes that differ. It is nil until the comparison has succeeded.
 	changed atomic.Pointer[[]string]
-	// settled is set once the stored markers of this node's shards reflect changed.
-	settled atomic.Bool
+	// recorded is set once the stored markers of this node's shards reflect changed.
+	recorded atomic.Bool
 }
 
 // startSample starts the comparison when the first shard finds a complete index.
@@ -91,7 +91,7 @@ func (n *Node) compare(ctx context.Context, k *indexer) ([]string, error) {
 // and returns how many remain. AwaitRebuilds fails with INDEX_NOT_READY if any do.
 func (n *Node) AwaitRebuilds(ctx context.Context, k kind.Indexer, commit func(context.Context) (int, error)) error {
 	of := n.indexers[slices.IndexFunc(n.indexers, func(other *indexer) bool { return other.kind.Name() == k.Name() })]
-	if of.sample.settled.Load() {
+	if of.sample.recorded.Load() {
 		return nil
 	}
 	changed, err := n.compare(ctx, of)
@@ -109,7 +109,7 @@ func (n *Node) AwaitRebuilds(ctx context.Context, k kind.Indexer, commit func(co
 				k.Name(), pending).After(firstRetry)
 		}
 	}
-	of.sample.settled.Store(true)
+	of.sample.recorded.Store(true)
 	return nil
 }
 

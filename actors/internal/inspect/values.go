@@ -234,7 +234,7 @@ func (rd *valueReader) yieldEntry(collection, grain string, key, value []byte) {
 func (rd *valueReader) readState(grain string, value []byte) {
 	hold, _ := record.HoldOf(value) // no program can misread a hold that its shard cannot load
 	var first uint32
-	for _, state := range [][]byte{record.WithoutEnvelope(value), hold.GetEffects().GetState()} {
+	for _, state := range [][]byte{record.WithoutHeader(value), hold.GetEffects().GetState()} {
 		state, _ = kind.CutMark(state)
 		version := stateVersion(state)
 		if len(state) > 0 && (first == 0 || version != first) {

@@ -41,7 +41,7 @@ type Hub struct {
 	tables   []Table
 	queries  *Queries // may be nil
 	full     *failure.Error
-	settling sync.WaitGroup // the goroutines that pass replies to polls
+	replying sync.WaitGroup // the goroutines that pass replies to polls
 
 	waiting, weight         atomic.Int64 // the number of polls, and the sum of their weights
 	reads, replies, refused atomic.Uint64
@@ -101,7 +101,7 @@ func (h *Hub) Close(err error) {
 
 // Wait waits for the goroutines of a hub that has been closed.
 func (h *Hub) Wait() {
-	h.settling.Wait()
+	h.replying.Wait()
 	if h.queries != nil {
 		h.queries.goroutines.Wait()
 	}

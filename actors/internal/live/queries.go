@@ -294,9 +294,9 @@ func (qs *Queries) releaseIfUnwatched(w *watch, now time.Time) {
 	}
 }
 
-// Settle waits until the waiting polls have the replies that follow from all commits so far. It does not wait for a read
+// AwaitReplies waits until the waiting polls have the replies that follow from all commits so far. It does not wait for a read
 // that has to be repeated.
-func (qs *Queries) Settle(ctx context.Context) error {
+func (qs *Queries) AwaitReplies(ctx context.Context) error {
 	if len(qs.methods) == 0 {
 		return nil
 	}

@@ -50,7 +50,7 @@ func (tb *Table) startReads() {
 		if qs := tb.hub.queries; qs.has(t.kind, r.query.method) {
 			r.queries = qs
 			qs.busy.Add(1)
-			tb.hub.settling.Go(r.handOver)
+			tb.hub.replying.Go(r.handOver)
 		} else {
 			started = append(started, r)
 		}
@@ -148,21 +148,21 @@ func (r *Read) Completed(epoch uint64, err error) {
 	tb.mu.Lock()
 	defer tb.mu.Unlock()
 	if tb.closed == nil {
-		tb.hub.settling.Go(func() { r.settle(epoch, err) })
+		tb.hub.replying.Go(func() { r.distribute(epoch, err) })
 	}
 }
 
-// settleBatch is the number of polls that settle handles before it releases the table's mutex. A
+// distributeBatch is the number of polls that distribute handles before it releases the table's mutex. A
 // turn may be waiting for that mutex.
-const settleBatch = 128
+const distributeBatch = 128
 
-// settle passes the result of the read to its polls. If the result suits only one of the callers that
-// share the read, settle instead moves each poll to a query for its own caller.
-func (r *Read) settle(epoch uint64, err error) {
+// distribute passes the result of the read to its polls. If the result suits only one of the callers that
+// share the read, distribute instead moves each poll to a query for its own caller.
+func (r *Read) distribute(epoch uint64, err error) {
 	tb, q := r.table, r.query
 	reply := r.Reply.GetReply()
 	digest := handles.PollDigest(reply)
-	answered, total := make([]*Poll, 0, settleBatch), 0
+	answered, total := make([]*Poll, 0, distributeBatch), 0
 	personal := r.observed.Load()
 	if pause := r.repeatAfter.Swap(0); pause != 0 && err != nil && !personal {
 		r.queries.repeat(r, time.Duration(pause))
@@ -176,7 +176,7 @@ func (r *Read) settle(epoch uint64, err error) {
 		if t := q.topic; personal && !slices.Contains(t.personal, q.method) {
 			t.personal = append(t.personal, q.method)
 		}
-		for n := 0; n < settleBatch && !r.polls.alone(); n++ {
+		for n := 0; n < distributeBatch && !r.polls.alone(); n++ {
 			p := r.polls.first()
 			if personal {
 				tb.join(p, q.queryKey)

@@ -136,7 +136,7 @@ func (r *Ring) appendBatch(b []byte, batch *storage.Batch) []byte {
 		if table != record.TableState || written.Delete {
 			continue
 		}
-		e, _, _ := record.CutEnvelope(written.Value)
+		e, _, _ := record.CutHeader(written.Value)
 		for entry := range e.Entries.All() {
 			r.scratch = record.AppendIndexKey(r.scratch[:0], string(name), entry, string(key))
 			b = appendNotice(b, batch.Shard, r.scratch, holds)

@@ -82,10 +82,10 @@ type Outbox[M any] struct {
 	// Invariant: empty unless a commit is in flight.
 	committing []*OutboxQueue[M]
 	ready      []*OutboxQueue[M] // the queues that may have messages to send
-	// settled has the keys of delivered messages, which the next commit deletes. settledCommitting has those
+	// deletions has the keys of delivered messages, which the next commit deletes. deletionsCommitting has those
 	// that the commit in flight deletes.
-	settled, settledCommitting [][]byte
-	hurried                    bool // settled is a reason for a commit
+	deletions, deletionsCommitting [][]byte
+	hurried                        bool // deletions is a reason for a commit
 	// dropped lists the messages that the next commit deletes for an operator, and droppedCommitting lists
 	// those of the commit in flight. They stay in their queues until the deletion is durable.
 	// Invariant: the outbox is paused while either list has an element.
@@ -223,11 +223,11 @@ func (o *Outbox[M]) Changed() bool {
 // HurryDeletions makes the deletion of the messages that have been delivered a reason for a commit. It returns
 // the commits that contain such deletions.
 func (o *Outbox[M]) HurryDeletions() (pending Pending) {
-	if len(o.settled) > 0 {
+	if len(o.deletions) > 0 {
 		o.hurried = true
 		pending |= Dirty
 	}
-	if len(o.settledCommitting) > 0 {
+	if len(o.deletionsCommitting) > 0 {
 		pending |= Committing
 	}
 	return pending
@@ -236,11 +236,11 @@ func (o *Outbox[M]) HurryDeletions() (pending Pending) {
 // Encode adds the changes since the last commit to the commit that is starting. If it fails, the shard must
 // roll back.
 func (o *Outbox[M]) Encode(b *commit.Buffer) error {
-	for _, key := range o.settled {
+	for _, key := range o.deletions {
 		b.Records = append(b.Records, storage.Record{Key: key, Delete: true})
 	}
-	o.settledCommitting = o.settled
-	o.settled = nil
+	o.deletionsCommitting = o.deletions
+	o.deletions = nil
 	o.hurried = false
 	for _, q := range o.changed {
 		q.isChanged = false
@@ -291,7 +291,7 @@ func (o *Outbox[M]) Committed() (resumed bool) {
 		o.remove(d.queue, at, at+1)
 	}
 	o.droppedCommitting = nil
-	o.settledCommitting = nil
+	o.deletionsCommitting = nil
 	o.origins.committed()
 	return o.pause.committed()
 }
@@ -312,8 +312,8 @@ func (o *Outbox[M]) Rollback() {
 	o.committing = o.committing[:0]
 	o.dropped = nil
 	o.droppedCommitting = nil
-	o.settled = append(o.settledCommitting, o.settled...)
-	o.settledCommitting = nil
+	o.deletions = append(o.deletionsCommitting, o.deletions...)
+	o.deletionsCommitting = nil
 	o.hurried = false
 	o.origins.rollback()
 	o.pause.rollback()

@@ -86,7 +86,7 @@ func (p *pause) rollback() {
 // The errors of [Outbox.Drop].
 var (
 	ErrNotPaused = errors.New("outbox: the grains are not paused")
-	ErrUnsettled = errors.New("outbox: the message is being sent, or a commit has yet to end")
+	ErrInFlight  = errors.New("outbox: the message is being sent, or a commit has yet to end")
 )
 
 // drop names a message that an operator has dropped.
@@ -96,7 +96,7 @@ type drop[M any] struct {
 }
 
 // Drop makes the next commit delete a message that All has yielded. The caller must ask for that commit.
-// Drop returns [ErrNotPaused], or [ErrUnsettled] if it may succeed a moment later.
+// Drop returns [ErrNotPaused], or [ErrInFlight] if it may succeed a moment later.
 //
 // The message must not leave before that commit has ended. So the pause must be durable, and no change to
 // it may be pending. A resumption then cannot take effect before the deletion does.
@@ -107,7 +107,7 @@ func (o *Outbox[M]) Drop(to uint32, number uint64) error {
 	q := o.queues[to]
 	pauseIsFirm := o.pause.stored != 0 && o.pause.pending == 0
 	if !pauseIsFirm || q.sending > 0 || q.index(number) >= q.encoded {
-		return ErrUnsettled
+		return ErrInFlight
 	}
 	d := drop[M]{queue: q, number: number}
 	if !slices.Contains(o.dropped, d) && !slices.Contains(o.droppedCommitting, d) {

@@ -116,7 +116,7 @@ func (o *Outbox[M]) takeResults() {
 func (o *Outbox[M]) delivered(q *OutboxQueue[M], n int) {
 	q.failures = 0
 	for _, e := range q.entries[:min(n, q.encoded)] { // the others have no record
-		o.settled = append(o.settled, record.AppendOutboxKey(nil, q.to, e.Number))
+		o.deletions = append(o.deletions, record.AppendOutboxKey(nil, q.to, e.Number))
 	}
 	o.remove(q, 0, n)
 	o.markReady(q)

@@ -268,16 +268,16 @@ func TestDrop(t *testing.T) {
 		s.send()
 		s.box.SetPaused(true)
 		s.commit()
-		drop("during a batch", messaging.ErrUnsettled)
+		drop("during a batch", messaging.ErrInFlight)
 		s.finish(0, faultstore.ErrInjected)
 
 		// If this drop succeeded, a second resumption would let the message leave before its deletion.
 		s.box.SetPaused(false)
 		s.startCommit()
 		s.box.SetPaused(true)
-		drop("while a resumption is being committed", messaging.ErrUnsettled)
+		drop("while a resumption is being committed", messaging.ErrInFlight)
 		s.endCommit()
-		drop("before the new pause is durable", messaging.ErrUnsettled)
+		drop("before the new pause is durable", messaging.ErrInFlight)
 		s.commit()
 
 		drop("during a durable pause", nil)

@@ -110,7 +110,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 		return nil, err
 	}
 	limit, marked := recordsPerShard(int(in.GetLimit()), s.Shards), make(markers, s.Shards)
-	shards, settled, err := s.findSettled(ctx, k.Name(), at, int(in.GetLimit()), marked)
+	shards, current, err := s.findAcknowledged(ctx, k.Name(), at, int(in.GetLimit()), marked)
 	if err != nil {
 		return nil, err
 	}
@@ -137,7 +137,7 @@ func (s *Scanner) Changes(ctx context.Context, k kind.Indexer, in *quernv1.KeySe
 		at.since = now.UnixMilli()
 	}
 	c.store = s.storeAt(at, shards)
-	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && settled && unbuilt == nil}
+	out := &quernv1.KeyServiceChangesResponse{Cursor: c.encode(at.encode()), CaughtUp: complete && current && unbuilt == nil}
 	out.Changes, err = s.describeChanges(ctx, k, hits, in.GetBinary())
 	return out, err
 }
@@ -286,7 +286,7 @@ func (s *Scanner) describeChanges(ctx context.Context, k kind.Indexer, hits []*h
 	for i, h := range hits {
 		out[i] = &changes[i]
 		out[i].Key, out[i].Deleted = h.key, len(h.state) == 0
-		out[i].Version = max(h.envelope.Change, binary.BigEndian.Uint64(h.position))
+		out[i].Version = max(h.header.Change, binary.BigEndian.Uint64(h.position))
 	}
 	if err := s.present(ctx, k, hits, binaryStates); err != nil {
 		return nil, err

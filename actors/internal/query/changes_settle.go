@@ -27,9 +27,9 @@ var errLostChanges = failure.New(failure.CursorAhead,
 	"the follower has seen changes that the store does not have, so the store is an earlier copy, such as the snapshot of a disk; "+
 		"discard the copy of the grains, and start again with an empty cursor")
 
-// findSettled is like findChanges, for a page of the given size. It also reports whether the entries include
+// findAcknowledged is like findChanges, for a page of the given size. It also reports whether the entries include
 // those of all transactions that were acknowledged before the call.
-func (s *Scanner) findSettled(ctx context.Context, name string, at place, pageSize int, marked markers) (shards []shardChanges, settled bool, err error) {
+func (s *Scanner) findAcknowledged(ctx context.Context, name string, at place, pageSize int, marked markers) (shards []shardChanges, current bool, err error) {
 	limit := recordsPerShard(pageSize, s.Shards)
 	shards, err = s.findChanges(ctx, name, at, limit, marked)
 	if err != nil {
@@ -44,16 +44,16 @@ func (s *Scanner) findSettled(ctx context.Context, name string, at place, pageSi
 		more = more || len(of.hits) == limit || len(of.held) == maxHeld
 	}
 	if !more && hits <= pageSize { // otherwise the page cannot catch up anyway
-		settled, err = s.awaitHeld(ctx, name, held)
+		current, err = s.awaitHeld(ctx, name, held)
 		if err != nil {
 			return nil, false, err
 		}
 	}
 	// The reads are not a snapshot, so a loss counts only if it shows twice.
-	if (settled && len(held) > 0) || at.lost(shards) {
+	if (current && len(held) > 0) || at.lost(shards) {
 		shards, err = s.findChanges(ctx, name, at, limit, marked)
 	}
-	return shards, settled, err
+	return shards, current, err
 }
 
 // awaitHeld reports whether some entries of kind.Held are deleted within heldTimeout. The commit that

@@ -82,7 +82,7 @@ func (s *Scanner) describeShard(ctx context.Context, shard uint32, name string, 
 		return err
 	}
 	return s.Records.Read(ctx, shard, states, func(n int, state []byte) {
-		if len(record.WithoutEnvelope(state)) > 0 {
+		if len(record.WithoutHeader(state)) > 0 {
 			describe(empty[n])
 		}
 	})

@@ -48,7 +48,7 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, q *quernv1.TransferServic
 			dryRuns[i].Versioned = q.GetStatesOnly()
 			dryRuns[i].Heads = stored[len(indexes)+n]
 			var err error
-			if failures[i], err = s.dryRunImport(ctx, shard, ev, &dryRuns[i], record.WithoutEnvelope(stored[n]), stored[len(indexes)+n]); err != nil {
+			if failures[i], err = s.dryRunImport(ctx, shard, ev, &dryRuns[i], record.WithoutHeader(stored[n]), stored[len(indexes)+n]); err != nil {
 				return err
 			}
 		}

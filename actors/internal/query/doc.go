@@ -15,7 +15,7 @@
 //
 // A page of an index is merged in the same way. A shard's marker says which of its indexes are complete. A query
 // reads it before its entries, and again with the states, so it fails instead of missing a grain while the index is
-// built or removed. It drops an entry that the state's envelope does not list any more.
+// built or removed. It drops an entry that the state's header does not list any more.
 //
 // # Snapshots and windows
 //

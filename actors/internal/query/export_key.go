@@ -131,7 +131,7 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 		stored, changed, err = p.s.readUnheld(ctx, shard, p.name, c.Key, stored)
 		c.Changed = c.Changed || changed
 	}
-	r.State = record.WithoutEnvelope(stored)
+	r.State = record.WithoutHeader(stored)
 	if p.sends() {
 		r.State, _ = kind.CutMark(r.State)
 	}

@@ -31,7 +31,7 @@ func newLargeGrain(keyType kind.KeyType) *largeGrain {
 	if g.head.IsFeed() {
 		g.head.Last = largeEntries
 	}
-	g.put(shardOfK, record.AppendStateKey(nil, "Box", "k"), []byte(kind.Mark))
+	g.put(shardOfK, record.AppendStateKey(nil, "Box", "k"), []byte(kind.EntriesMark))
 	value := kind.Entry{Version: 1, Value: make([]byte, 100<<10)}.Append(nil)
 	for n := range uint64(largeEntries) {
 		g.put(shardOfK, g.entryKey(n+1), value)

@@ -117,7 +117,7 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 		return nil, nil, true, err
 	}
 	for _, h := range read {
-		if q.held != nil && h.envelope.Hold != nil {
+		if q.held != nil && h.header.Hold != nil {
 			q.held[h.key] = h.shard
 		}
 	}
@@ -354,7 +354,7 @@ func (q *query) outdated(h *hit) bool {
 		return len(h.state) == 0
 	}
 	entry := kind.AppendIndexName(make([]byte, 0, 64), q.index.Name)
-	return !h.envelope.Entries.Has(append(entry, h.position[:len(h.position)-len(h.key)]...))
+	return !h.header.Entries.Has(append(entry, h.position[:len(h.position)-len(h.key)]...))
 }
 
 // response returns a page. next is the position after which the query continues, or nil.

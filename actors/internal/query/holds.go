@@ -41,7 +41,7 @@ type heldKey struct {
 
 // noteHold adds a grain to the list if its record has a hold.
 func noteHold[K string | []byte](held []*heldKey, shard uint32, key K, value []byte) []*heldKey {
-	if e, _, _ := record.CutEnvelope(value); e.Hold != nil {
+	if e, _, _ := record.CutHeader(value); e.Hold != nil {
 		return append(held, &heldKey{shard: shard, key: string(key), hold: bytes.Clone(e.Hold)})
 	}
 	return held
@@ -176,7 +176,7 @@ func (s *Scanner) resolve(ctx context.Context, name string, held []*heldKey, unt
 
 // update takes the grain's current record, and reports whether the scan can continue.
 func (h *heldKey) update(value []byte) bool {
-	e, _, _ := record.CutEnvelope(value)
+	e, _, _ := record.CutHeader(value)
 	if !bytes.Equal(e.Hold, h.hold) {
 		*h = heldKey{shard: h.shard, key: h.key, record: value}
 		return true
@@ -195,7 +195,7 @@ func foresee(hits []*hit, held []*heldKey) {
 			continue
 		}
 		for _, h := range hits {
-			if e, _, _ := record.CutEnvelope(h.state); h.key == of.key && bytes.Equal(e.Hold, of.hold) {
+			if e, _, _ := record.CutHeader(h.state); h.key == of.key && bytes.Equal(e.Hold, of.hold) {
 				h.state = of.record
 			}
 		}

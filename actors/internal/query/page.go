@@ -97,7 +97,7 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 			return false
 		}
 		held = noteHold(held, shard, key[named:], value)
-		keys, p.states = append(keys, key[named:]...), append(p.states, record.WithoutEnvelope(value)...)
+		keys, p.states = append(keys, key[named:]...), append(p.states, record.WithoutHeader(value)...)
 		p.ends = append(p.ends, recordEnd{uint32(len(keys)), uint32(len(p.states))})
 		return true
 	})
@@ -118,7 +118,7 @@ func (p *chunk) replaceStates(held []*heldKey) {
 			if held[0].refused != nil {
 				p.stillHeld = append(p.stillHeld, e.key)
 			}
-			e.state = record.WithoutEnvelope(held[0].record)
+			e.state = record.WithoutHeader(held[0].record)
 			held = held[1:]
 		}
 		states = append(states, e.state...)

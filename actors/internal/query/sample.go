@@ -41,7 +41,7 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 	err = s.eachState(ctx, k.Name(), hits, func(h *hit) error {
 		entries, ok := entriesOf(k, h)
 		for _, name := range complete[h.shard] {
-			if ok && (lacksEntry(entries, h.envelope.Entries, name) || lacksEntry(h.envelope.Entries, entries, name)) {
+			if ok && (lacksEntry(entries, h.header.Entries, name) || lacksEntry(h.header.Entries, entries, name)) {
 				changed.Store(name, true)
 			}
 		}
@@ -87,10 +87,10 @@ func (s *Scanner) readSample(ctx context.Context, name string, complete [][]stri
 		}
 		seen[string(key)] = true
 		size += len(value)
-		envelope, rest, err := record.CutEnvelope(bytes.Clone(value))
-		if err == nil && envelope.Hold == nil {
+		header, rest, err := record.CutHeader(bytes.Clone(value))
+		if err == nil && header.Hold == nil {
 			state, _ := kind.CutMark(rest)
-			hits = append(hits, &hit{shard: probes[i].Shard, key: string(key[len(prefix):]), envelope: envelope, state: state})
+			hits = append(hits, &hit{shard: probes[i].Shard, key: string(key[len(prefix):]), header: header, state: state})
 		}
 	})
 	return hits, err

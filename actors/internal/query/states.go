@@ -24,10 +24,10 @@ type hit struct {
 	position []byte
 	key      string
 
-	// readHits sets envelope and state, and present replaces state with its form for the client.
-	envelope record.Envelope
-	state    []byte // empty if the grain has no state
-	isJSON   bool
+	// readHits sets header and state, and present replaces state with its form for the client.
+	header record.StateHeader
+	state  []byte // empty if the grain has no state
+	isJSON bool
 }
 
 const (
@@ -146,7 +146,7 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 		return err
 	}
 	for _, h := range hits {
-		if h.envelope, h.state, err = record.CutEnvelope(h.state); err != nil {
+		if h.header, h.state, err = record.CutHeader(h.state); err != nil {
 			return unreadableState(name, h.key, err)
 		}
 		h.state, _ = kind.CutMark(h.state)

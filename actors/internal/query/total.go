@@ -106,10 +106,10 @@ func (s *Scanner) addHeld(ctx context.Context, name string, t *Tally) error {
 			return err
 		}
 		for _, h := range read {
-			if err := t.AddGrain(h.key, h.envelope.Entries); err != nil {
+			if err := t.AddGrain(h.key, h.header.Entries); err != nil {
 				return err
 			}
-			if t.split != nil && h.envelope.Hold != nil {
+			if t.split != nil && h.header.Hold != nil {
 				t.split.held[h.shard] = true
 			}
 			*h = hit{} // releases the state

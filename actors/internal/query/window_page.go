@@ -122,7 +122,7 @@ func (c *pageContents) update(ctx context.Context, grains map[string]uint32, hel
 		unread = unread[len(read):]
 		var hits []*hit
 		for _, h := range read {
-			if h.envelope.Hold != nil {
+			if h.header.Hold != nil {
 				held.grains[h.key] = h.shard
 			}
 			for _, position := range c.query.positionsOf(h) {
@@ -147,7 +147,7 @@ func (q *query) positionsOf(h *hit) (positions [][]byte) {
 		return [][]byte{[]byte(h.key)}
 	}
 	name := kind.AppendIndexName(nil, q.index.Name)
-	for entry := range h.envelope.Entries.All() {
+	for entry := range h.header.Entries.All() {
 		if value, ours := bytes.CutPrefix(entry, name); ours {
 			positions = append(positions, slices.Concat(value, []byte(h.key)))
 		}

@@ -40,7 +40,7 @@
 // internal/kind defines the keys and the values of entries. All other values are defined in
 // proto/quern/store/v1.
 //
-// The state of a grain that has index entries or a hold starts with an [Envelope].
+// The state of a grain that has index entries or a hold starts with a [StateHeader].
 // In the index "$changes", the
 // value is the number of the grain's latest change.
 //

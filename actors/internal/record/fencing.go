@@ -15,7 +15,7 @@ import (
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// A grain remembers the highest fencing token of each lock, as a Mark. The functions that apply this rule never
+// A grain remembers the highest fencing token of each lock, as a GuardMark. The functions that apply this rule never
 // modify a slice of marks, so a turn can be undone by keeping the old slice. Times are in Unix milliseconds.
 
 const (
@@ -33,7 +33,7 @@ var errFull = failure.New(failure.Overloaded,
 
 // CheckFencing returns FENCED_TOKEN if a guard's token is lower than its lock's highest token, and OVERLOADED if there
 // is no room for a new lock.
-func CheckFencing(marks []Mark, guard *handles.Guard, now int64) error {
+func CheckFencing(marks []GuardMark, guard *handles.Guard, now int64) error {
 	i := find(marks, guard.Lock)
 	switch {
 	case i >= 0 && guard.Token < marks[i].Token:
@@ -47,13 +47,13 @@ func CheckFencing(marks []Mark, guard *handles.Guard, now int64) error {
 }
 
 // WithMark returns the marks after a guard that Check has accepted, or nil if they are unchanged.
-func WithMark(marks []Mark, guard *handles.Guard, now int64) []Mark {
+func WithMark(marks []GuardMark, guard *handles.Guard, now int64) []GuardMark {
 	i := find(marks, guard.Lock)
-	mark := Mark{Lock: guard.Lock, Token: guard.Token, Used: now / granularity * granularity}
+	mark := GuardMark{Lock: guard.Lock, Token: guard.Token, Used: now / granularity * granularity}
 	if i >= 0 && marks[i] == mark {
 		return nil
 	}
-	marks = append(make([]Mark, 0, len(marks)+1), marks...)
+	marks = append(make([]GuardMark, 0, len(marks)+1), marks...)
 	switch {
 	case i >= 0:
 		marks[i] = mark
@@ -67,10 +67,10 @@ func WithMark(marks []Mark, guard *handles.Guard, now int64) []Mark {
 
 // MergeMarks returns the marks after an import, with the highest token of each lock. It skips invalid marks, and
 // keeps the most recently used ones if there are too many.
-func MergeMarks(marks []Mark, imported []*storev1.GuardMark, now int64) []Mark {
+func MergeMarks(marks []GuardMark, imported []*storev1.GuardMark, now int64) []GuardMark {
 	merged := slices.Clone(marks)
 	for _, m := range imported {
-		mark := Mark{Lock: m.GetLock(), Token: m.GetToken(), Used: min(m.GetUsedAtMs(), now/granularity*granularity)}
+		mark := GuardMark{Lock: m.GetLock(), Token: m.GetToken(), Used: min(m.GetUsedAtMs(), now/granularity*granularity)}
 		if mark.Lock == "" || mark.Token == 0 || mark.Used < 0 {
 			continue
 		}
@@ -81,17 +81,17 @@ func MergeMarks(marks []Mark, imported []*storev1.GuardMark, now int64) []Mark {
 			merged[i] = mark
 		}
 	}
-	slices.SortStableFunc(merged, func(a, b Mark) int { return cmp.Compare(b.Used, a.Used) })
+	slices.SortStableFunc(merged, func(a, b GuardMark) int { return cmp.Compare(b.Used, a.Used) })
 	return merged[:min(len(merged), limit)]
 }
 
 // find returns the index of a lock's mark, or -1 if there is none.
-func find(marks []Mark, lock string) int {
-	return slices.IndexFunc(marks, func(m Mark) bool { return m.Lock == lock })
+func find(marks []GuardMark, lock string) int {
+	return slices.IndexFunc(marks, func(m GuardMark) bool { return m.Lock == lock })
 }
 
 // oldest returns the index of the least recently used mark.
-func oldest(marks []Mark) (index int) {
+func oldest(marks []GuardMark) (index int) {
 	for i := range marks {
 		if marks[i].Used < marks[index].Used {
 			index = i
@@ -103,8 +103,8 @@ func oldest(marks []Mark) (index int) {
 // MaxMarks is the number of locks whose fencing tokens a grain can remember.
 const MaxMarks = 16
 
-// Mark is the highest fencing token of one lock that a grain has seen.
-type Mark struct {
+// GuardMark is the highest fencing token of one lock that a grain has seen.
+type GuardMark struct {
 	Lock  string
 	Token uint64
 	// Used is the approximate time of the last write under the lock, in Unix milliseconds.
@@ -123,7 +123,7 @@ const (
 var errMarks = errors.New("actors: guard record has an invalid mark, a duplicate mark or too many marks")
 
 // AppendMarks appends a GuardRecord. It does not use package proto, so that encoding cannot fail.
-func AppendMarks(b []byte, marks []Mark) []byte {
+func AppendMarks(b []byte, marks []GuardMark) []byte {
 	for i := range marks {
 		m := &marks[i]
 		used := uint64(m.Used)
@@ -143,18 +143,18 @@ func AppendMarks(b []byte, marks []Mark) []byte {
 }
 
 // DecodeMarks decodes a GuardRecord. An empty record has no marks.
-func DecodeMarks(b []byte) ([]Mark, error) {
+func DecodeMarks(b []byte) ([]GuardMark, error) {
 	var r storev1.GuardRecord
 	if err := proto.Unmarshal(b, &r); err != nil {
 		return nil, fmt.Errorf("actors: guard record: %w", err)
 	}
-	var marks []Mark
+	var marks []GuardMark
 	for _, m := range r.GetMarks() {
-		duplicate := slices.ContainsFunc(marks, func(earlier Mark) bool { return earlier.Lock == m.GetLock() })
+		duplicate := slices.ContainsFunc(marks, func(earlier GuardMark) bool { return earlier.Lock == m.GetLock() })
 		if m.GetLock() == "" || m.GetToken() == 0 || m.GetUsedAtMs() < 0 || duplicate || len(marks) == MaxMarks {
 			return nil, errMarks
 		}
-		marks = append(marks, Mark{Lock: m.GetLock(), Token: m.GetToken(), Used: m.GetUsedAtMs()})
+		marks = append(marks, GuardMark{Lock: m.GetLock(), Token: m.GetToken(), Used: m.GetUsedAtMs()})
 	}
 	return marks, nil
 }

@@ -13,7 +13,7 @@ import (
 
 func TestLockIsRememberedForSevenDays(t *testing.T) {
 	t.Parallel()
-	var marks []Mark
+	var marks []GuardMark
 	for i := range limit {
 		marks = WithMark(marks, &handles.Guard{Lock: strconv.Itoa(i), Token: 5}, int64(i)*granularity)
 	}
@@ -39,7 +39,7 @@ func TestLockIsRememberedForSevenDays(t *testing.T) {
 // TestMergeKeepsTheHighestToken includes an import that names a lock twice.
 func TestMergeKeepsTheHighestToken(t *testing.T) {
 	t.Parallel()
-	marks := []Mark{{Lock: "lower", Token: 1}, {Lock: "higher", Token: 9}}
+	marks := []GuardMark{{Lock: "lower", Token: 1}, {Lock: "higher", Token: 9}}
 	got := MergeMarks(marks, []*storev1.GuardMark{
 		{Lock: "lower", Token: 5},
 		{Lock: "higher", Token: 5},
@@ -47,7 +47,7 @@ func TestMergeKeepsTheHighestToken(t *testing.T) {
 		{Lock: "twice", Token: 7},
 		{Lock: "no token"},
 	}, 0)
-	want := []Mark{{Lock: "lower", Token: 5}, {Lock: "higher", Token: 9}, {Lock: "twice", Token: 7}}
+	want := []GuardMark{{Lock: "lower", Token: 5}, {Lock: "higher", Token: 9}, {Lock: "twice", Token: 7}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -15,20 +15,20 @@ import (
 
 // HasHold reports whether a record of TableState has a hold.
 func HasHold(record []byte) bool {
-	e, _, _ := CutEnvelope(record)
+	e, _, _ := CutHeader(record)
 	return e.Hold != nil
 }
 
 // HoldOf returns the hold in a record of TableState, or nil if the record has none.
 func HoldOf(record []byte) (*storev1.Hold, error) {
-	e, _, err := CutEnvelope(record)
+	e, _, err := CutHeader(record)
 	if err != nil || e.Hold == nil {
 		return nil, err
 	}
 	return DecodeHold(e.Hold)
 }
 
-// DecodeHold decodes [Envelope.Hold].
+// DecodeHold decodes [StateHeader.Hold].
 func DecodeHold(encoded []byte) (*storev1.Hold, error) {
 	hold := new(storev1.Hold)
 	if err := proto.Unmarshal(encoded, hold); err != nil {
@@ -60,12 +60,12 @@ func Commits(d *storev1.Decision, attempt uint64, name *storev1.DecidedHold) boo
 }
 
 // EndHold returns a record of TableState as a reader should see it after its hold. The effects are those of the
-// hold if it commits, and nil otherwise. The record's envelope must be readable.
+// hold if it commits, and nil otherwise. The record's header must be readable.
 //
 // The result has the new state and index entries. It keeps the number of the grain's latest change and its
-// kind.Mark, which only the grain's shard can update.
+// kind.EntriesMark, which only the grain's shard can update.
 func EndHold(record []byte, effects *storev1.Effects) []byte {
-	e, state, _ := CutEnvelope(record)
+	e, state, _ := CutHeader(record)
 	e.Hold = nil
 	e.Promised = nil
 	if l := effects.GetListing(); l != nil {
@@ -76,7 +76,7 @@ func EndHold(record []byte, effects *storev1.Effects) []byte {
 		return append(ended, state...)
 	}
 	if _, marked := kind.CutMark(state); marked {
-		ended = append(ended, kind.Mark...)
+		ended = append(ended, kind.EntriesMark...)
 	}
 	return append(ended, effects.GetState()...)
 }

@@ -36,7 +36,7 @@ func TestADecisionCommitsOnlyItsOwnHolds(t *testing.T) {
 func TestEndHold(t *testing.T) {
 	t.Parallel()
 	stored := func(entries, state string) []byte {
-		e := record.Envelope{Entries: []byte(entries)}
+		e := record.StateHeader{Entries: []byte(entries)}
 		return append(e.Append(nil), state...)
 	}
 	for name, test := range map[string]struct {
@@ -47,13 +47,13 @@ func TestEndHold(t *testing.T) {
 	}{
 		"read":    {"old", &storev1.Effects{}, stored("a", "old"), true},
 		"write":   {"old", &storev1.Effects{Changed: true, State: []byte("new")}, stored("a", "new"), true},
-		"marked":  {kind.Mark + "old", &storev1.Effects{Changed: true, State: []byte("new")}, stored("a", kind.Mark+"new"), true},
+		"marked":  {kind.EntriesMark + "old", &storev1.Effects{Changed: true, State: []byte("new")}, stored("a", kind.EntriesMark+"new"), true},
 		"index":   {"old", &storev1.Effects{Listing: &storev1.Listing{Entries: []byte("b")}}, stored("b", "old"), true},
 		"delete":  {"old", &storev1.Effects{Changed: true, Listing: &storev1.Listing{}}, nil, true},
 		"message": {"old", &storev1.Effects{Messages: []*storev1.SentMessage{{}}}, stored("a", "old"), false},
 		"table":   {"old", &storev1.Effects{Collections: &storev1.CollectionChanges{}}, stored("a", "old"), false},
 	} {
-		e := record.Envelope{Entries: []byte("a"), Promised: []byte("b")}
+		e := record.StateHeader{Entries: []byte("a"), Promised: []byte("b")}
 		e.Hold, _ = proto.Marshal(&storev1.Hold{Number: 1, Effects: test.effects})
 		held := append(e.Append(nil), test.before...)
 		hold, err := record.HoldOf(held)
@@ -77,7 +77,7 @@ func TestADamagedHoldIsNotAMissingOne(t *testing.T) {
 	if hold, err := record.HoldOf([]byte("state")); hold != nil || err != nil {
 		t.Errorf("without a hold: got %v, %v", hold, err)
 	}
-	e := record.Envelope{Hold: []byte{0xff}}
+	e := record.StateHeader{Hold: []byte{0xff}}
 	for _, damaged := range [][]byte{e.Append(nil), {0, 9}} {
 		if _, err := record.HoldOf(damaged); err == nil {
 			t.Errorf("%q was accepted", damaged)

@@ -38,12 +38,12 @@ func AppendChangeKey(b []byte, of string, number uint64, key string) []byte {
 	return append(binary.BigEndian.AppendUint64(AppendIndexPrefix(b, of, kind.Changes), number), key...)
 }
 
-// Envelope is what the runtime stores in front of a state. It lists the grain's index entries, so they
+// StateHeader is what the runtime stores in front of a state. It lists the grain's index entries, so they
 // can be removed without the code that has computed them.
 //
-// An envelope is the byte 0, a length as a uvarint, and the fields in the protobuf wire format. No
+// A header is the byte 0, a length as a uvarint, and the fields in the protobuf wire format. No
 // protobuf message starts with that byte, so earlier releases reject the record.
-type Envelope struct {
+type StateHeader struct {
 	Entries kind.IndexEntries
 	// Change is the number of the grain's latest change, or 0 if the grain is not tracked.
 	Change uint64
@@ -57,18 +57,18 @@ type Envelope struct {
 }
 
 const (
-	envelopeEntries  = 1
-	envelopeChange   = 2
-	envelopeExpires  = 3
-	envelopeHold     = 4
-	envelopePromised = 5
+	headerEntries  = 1
+	headerChange   = 2
+	headerExpires  = 3
+	headerHold     = 4
+	headerPromised = 5
 )
 
-// IsZero reports whether the envelope is empty. An empty envelope is not stored.
-func (e *Envelope) IsZero() bool { return len(e.Entries) == 0 && e.Change == 0 && e.Hold == nil }
+// IsZero reports whether the header is empty. An empty header is not stored.
+func (e *StateHeader) IsZero() bool { return len(e.Entries) == 0 && e.Change == 0 && e.Hold == nil }
 
 // Clone returns a copy that shares no memory with e.
-func (e *Envelope) Clone() Envelope {
+func (e *StateHeader) Clone() StateHeader {
 	c := *e
 	c.Entries = bytes.Clone(e.Entries)
 	c.Hold = bytes.Clone(e.Hold)
@@ -76,18 +76,18 @@ func (e *Envelope) Clone() Envelope {
 	return c
 }
 
-// Append appends the envelope, unless it is empty.
-func (e *Envelope) Append(b []byte) []byte {
+// Append appends the header, unless it is empty.
+func (e *StateHeader) Append(b []byte) []byte {
 	if e.IsZero() {
 		return b
 	}
 	size := sizeBytes(e.Entries) + sizeUint(e.Change) + sizeUint(uint64(e.Expires)) + sizeBytes(e.Hold) + sizeBytes(e.Promised)
 	b = binary.AppendUvarint(append(b, 0), uint64(size))
-	b = appendBytes(b, envelopeEntries, e.Entries)
-	b = kind.AppendUint(b, envelopeChange, e.Change)
-	b = kind.AppendUint(b, envelopeExpires, uint64(e.Expires))
-	b = appendBytes(b, envelopeHold, e.Hold)
-	return appendBytes(b, envelopePromised, e.Promised)
+	b = appendBytes(b, headerEntries, e.Entries)
+	b = kind.AppendUint(b, headerChange, e.Change)
+	b = kind.AppendUint(b, headerExpires, uint64(e.Expires))
+	b = appendBytes(b, headerHold, e.Hold)
+	return appendBytes(b, headerPromised, e.Promised)
 }
 
 // appendBytes appends a field, unless it is empty.
@@ -115,44 +115,44 @@ func sizeUint(v uint64) int {
 }
 
 var (
-	errEnvelope       = errors.New("actors: malformed envelope")
-	errEnvelopeTooNew = failure.New(failure.StateTooNew, "was stored by a later release of Quern; retry after the node is upgraded")
+	errHeader       = errors.New("actors: malformed state header")
+	errHeaderTooNew = failure.New(failure.StateTooNew, "was stored by a later release of Quern; retry after the node is upgraded")
 )
 
-// CutEnvelope splits the record of a state into its envelope and the rest. Both share memory with the
-// record. It fails with STATE_TOO_NEW if the envelope has an unknown field.
-func CutEnvelope(record []byte) (e Envelope, rest []byte, err error) {
+// CutHeader splits the record of a state into its header and the rest. Both share memory with the
+// record. It fails with STATE_TOO_NEW if the header has an unknown field.
+func CutHeader(record []byte) (e StateHeader, rest []byte, err error) {
 	if len(record) == 0 || record[0] != 0 {
-		return Envelope{}, record, nil
+		return StateHeader{}, record, nil
 	}
 	fields, rest, ok := CutName(record[1:])
 	ok = ok && kind.EachField(fields, func(field protowire.Number, v uint64, b []byte) bool {
 		switch field {
-		case envelopeEntries:
+		case headerEntries:
 			e.Entries = b
-		case envelopeChange:
+		case headerChange:
 			e.Change = v
-		case envelopeExpires:
+		case headerExpires:
 			e.Expires = int64(v)
-		case envelopeHold:
+		case headerHold:
 			e.Hold = b
-		case envelopePromised:
+		case headerPromised:
 			e.Promised = b
 		default:
-			err = errEnvelopeTooNew
+			err = errHeaderTooNew
 		}
 		return true
 	})
 	if !ok {
-		return Envelope{}, nil, errEnvelope
+		return StateHeader{}, nil, errHeader
 	}
 	return e, rest, err
 }
 
-// WithoutEnvelope returns the rest of a state's record. It returns the whole record if the envelope
+// WithoutHeader returns the rest of a state's record. It returns the whole record if the header
 // cannot be read, so that the state counts as unreadable.
-func WithoutEnvelope(record []byte) []byte {
-	if _, rest, err := CutEnvelope(record); err == nil {
+func WithoutHeader(record []byte) []byte {
+	if _, rest, err := CutHeader(record); err == nil {
 		return rest
 	}
 	return record

@@ -1,4 +1,5 @@
 // Package resident finds the grains that a shard has in memory, and limits their number and size.
+// The shard chooses the grains to evict; see actors/residents.go.
 //
 // A [Table] is a hash table that can be prefetched. Unlike a Go map, it reaches an item's slot through one pointer,
 // takes a hash that was computed earlier, and lets other goroutines look ahead. It uses linear probing without

@@ -202,7 +202,7 @@ func TestOutcomesAreFinal(t *testing.T) {
 				carried   []uint64 // the attempts whose decisions are in that commit
 				fresh     []uint64
 			)
-			settle := func(attempts []uint64, outcome quernv1.HoldStatus) {
+			resolve := func(attempts []uint64, outcome quernv1.HoldStatus) {
 				for _, attempt := range attempts {
 					outcomes[attempt] = outcome
 				}
@@ -211,16 +211,16 @@ func TestOutcomesAreFinal(t *testing.T) {
 			endCommit := func(written, known bool) {
 				if inFlight != nil && written {
 					h.Commit(inFlight.Records...)
-					settle(carried, commits)
+					resolve(carried, commits)
 				} else {
-					settle(carried, aborts)
+					resolve(carried, aborts)
 				}
 				inFlight, carried = nil, nil
 				if written && known {
 					h.set.Committed()
 					return
 				}
-				settle(fresh, aborts)
+				resolve(fresh, aborts)
 				fresh = nil
 				if known {
 					h.set.Rollback()
@@ -273,7 +273,7 @@ func TestOutcomesAreFinal(t *testing.T) {
 			last := h.Next()
 			h.set.Decide(decision(last, keys...))
 			h.commit()
-			settle(append(fresh, last), commits)
+			resolve(append(fresh, last), commits)
 			for range 3 {
 				for len(h.finishes) > 0 {
 					answer(false)

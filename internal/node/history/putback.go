@@ -163,7 +163,7 @@ func (r *run) rebuild(ctx context.Context, keys []string) error {
 	if err != nil {
 		return err
 	}
-	return r.past.Settle(ctx)
+	return r.past.ResolveHolds(ctx)
 }
 
 // putAllBack checks all grains, and then imports them if the request and the check allow that.

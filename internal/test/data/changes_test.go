@@ -223,8 +223,8 @@ func TestDeletions(t *testing.T) {
 	wantChanges(t, w, recent, "a")
 }
 
-// TestListsAndExportsOmitEnvelopes also imports the export into a store with another number of shards.
-func TestListsAndExportsOmitEnvelopes(t *testing.T) {
+// TestListsAndExportsOmitStateHeaders also imports the export into a store with another number of shards.
+func TestListsAndExportsOmitStateHeaders(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 2, func(t *testing.T, r *rig) {
 		r.deploy(orders(cities).TrackChanges())

@@ -214,7 +214,7 @@ func include[T comparable](set map[T]bool, element T, included bool) {
 
 func (s *store) endsHold(r storage.Record) bool { return s.held[string(r.Key)] && !hasHold(r) }
 
-// hasHold reports whether the record of a state begins with an envelope that has a hold.
+// hasHold reports whether the record of a state begins with a header that has a hold.
 func hasHold(r storage.Record) bool {
 	const holdField = 4
 	if r.Delete || len(r.Value) == 0 || r.Value[0] != 0 {

@@ -173,7 +173,7 @@ func (e export) load(ctx context.Context, c *client.Client) error {
 		r := new(quernv1.KeyRecord)
 		if of, _, err = file.Read(r); err == nil {
 			if r.Collections != nil {
-				r.State = slices.Concat([]byte(kind.Mark), r.GetState())
+				r.State = slices.Concat([]byte(kind.EntriesMark), r.GetState())
 			}
 			writes = append(writes, request(of, r.GetKey(), r))
 		}

@@ -398,7 +398,7 @@ var storedBalance = regexp.MustCompile(`"Balance":(\d+)`)
 func (r *rig) storedTotal(keys []string) (total int, known bool) {
 	for _, key := range keys {
 		record := r.stored(keyspace.Shard(key, shards), []byte("s\x07Account"+key))
-		if len(record) == 0 || record[0] == 0 { // an envelope
+		if len(record) == 0 || record[0] == 0 { // a header
 			return 0, false
 		}
 		n, _ := strconv.Atoi(string(storedBalance.FindSubmatch(record)[1]))

@@ -60,7 +60,7 @@ func TestPartsRoundTrip(t *testing.T) {
 // grain's marked state but not its entries.
 func TestMarkedStateIsNotWritten(t *testing.T) {
 	t.Parallel()
-	if line, err := keyfile.AppendKey(nil, "Box", &quernv1.KeyRecord{Key: "k", State: []byte(kind.Mark)}); err == nil {
+	if line, err := keyfile.AppendKey(nil, "Box", &quernv1.KeyRecord{Key: "k", State: []byte(kind.EntriesMark)}); err == nil {
 		t.Errorf("wrote %s", line)
 	}
 }

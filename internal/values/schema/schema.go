@@ -7,6 +7,8 @@
 // encoding, for example of nil slices and of conflicts between embedded fields.
 //
 // A type has two schemas; see [Direction].
+//
+// The tests are in server/internal/openapi, which builds its document from these schemas.
 package schema
 
 import (

@@ -7,6 +7,9 @@
 //
 // Release 0.4.0 reads only the fields of an *outline*: see [Value.outline]. It recognizes its own shapes by
 // comparing outlines, so these must stay as they are. Everything else is a *detail*.
+//
+// The tests here cover comparisons. Those that need a kind or a store are in grains/shape_internal_test.go (random
+// changes of types), grains/grainstest/types_test.go and internal/node/types*_test.go.
 package shape
 
 import (

@@ -156,7 +156,7 @@ func (e *entry) postpone(delay int64) Decision {
 
 // End follows the turn of a run that was admitted.
 func (l *Ledger) End() {
-	mark := Mark{l.current}
+	mark := RunMark{l.current}
 	l.current = nil
 	mark.End()
 }
@@ -173,28 +173,28 @@ func (l *Ledger) Retry() {
 // the memory.
 func (l *Ledger) Abandon() { l.current = nil }
 
-// Mark is the mark of a handler that continues outside the shard. The zero value is no mark.
-type Mark struct{ entry *entry }
+// RunMark is the mark of a handler that continues outside the shard. The zero value is no mark.
+type RunMark struct{ entry *entry }
 
-// Extend keeps the mark of the current turn, if there is one, until [Mark.End].
-func (l *Ledger) Extend() Mark {
+// Extend keeps the mark of the current turn, if there is one, until [RunMark.End].
+func (l *Ledger) Extend() RunMark {
 	if l.current != nil {
 		l.current.running++
 	}
-	return Mark{l.current}
+	return RunMark{l.current}
 }
 
 // Resume gives the mark to the current turn, which adopts the handler's changes. [Ledger.End] must follow.
-func (l *Ledger) Resume(m *Mark) {
+func (l *Ledger) Resume(m *RunMark) {
 	l.current = m.entry
 	l.Extend()
 }
 
 // Abandon is like [Ledger.Abandon].
-func (m *Mark) Abandon() { m.entry = nil }
+func (m *RunMark) Abandon() { m.entry = nil }
 
 // End clears the run, because its handler has returned. It may be called more than once.
-func (m *Mark) End() {
+func (m *RunMark) End() {
 	e := m.entry
 	if e == nil {
 		return

@@ -16,7 +16,7 @@ var coreParts = []string{"gate", "ownership", "residents"}
 // event would only be a second name.
 var directCalls = map[string]string{
 	"gate.failEncode uses sessions.takeBack":      "only sessions keep results outside the grain that is rolled back",
-	"ownership.accept uses timers.Again":           "only a sweep repeats the internal call that an expired lease drops",
+	"ownership.accept uses timers.Again":          "only a sweep repeats the internal call that an expired lease drops",
 	"ownership.remainingWork uses waits.anySlow":  "the error of a drain names slow handlers as its cause",
 	"ownership.startDraining uses waits.failSlow": "only slow handlers need a second turn, which a draining shard cannot give",
 	"residents.startLoad uses mail.delaysLoads":   "only mail writes records for a grain that could not be loaded",

@@ -22,7 +22,7 @@ const (
 )
 
 // Hold is a turn of a transaction that has run, but whose effects wait for the transaction's
-// decision. It is stored in the envelope of its grain's state.
+// decision. It is stored in the header of its grain's state.
 type Hold struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number that the grain's shard has given the hold.
@@ -258,7 +258,7 @@ func (x *Effects) GetCollections() *CollectionChanges {
 // Listing describes a new state for the indexes.
 type Listing struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// As in the envelope.
+	// As in the header.
 	Entries       []byte `protobuf:"bytes,1,opt,name=entries,proto3" json:"entries,omitempty"`
 	Empty         bool   `protobuf:"varint,2,opt,name=empty,proto3" json:"empty,omitempty"`
 	Tracked       bool   `protobuf:"varint,3,opt,name=tracked,proto3" json:"tracked,omitempty"`
