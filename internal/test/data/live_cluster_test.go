@@ -36,7 +36,7 @@ func openReplicas(t *testing.T, kind *grains.Kind) (map[string]*node.Node, map[s
 		host, client := network.Host(ip), consul.Connect("test", 0)
 		cfg := node.Config{
 			Node: name, Cluster: "test", Consul: "consul.invalid:8500", DataDir: "data", Listen: ip + ":7411",
-			Shards: 6, MinFreeBytes: -1, Kinds: []*grains.Kind{kind},
+			Shards: 8, MinFreeBytes: -1, Kinds: []*grains.Kind{kind},
 		}
 		env := node.Environment{
 			FS: vfs.NewMem(), Bind: host.Listen, Connect: host.Dial, Authority: fakeAuthority{client},
