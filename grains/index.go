@@ -91,8 +91,8 @@ func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Par
 }
 
 // KeepsIndexes declares that an [Upgrade] or a [Retire] changes no grain's values in any index of the kind.
-// The indexes are then not built again, and can be queried throughout the rollout. Each node checks the
-// claim on a sample of the grains. KeepsIndexes returns a copy of p.
+// Each node then checks only a sample of the grains. Without that claim, it compares the values of all grains
+// before the indexes can be queried, and an empty index is built again. KeepsIndexes returns a copy of p.
 func (p Part[S]) KeepsIndexes() Part[S] {
 	p.part.keepsIndexes = true
 	return p

@@ -30,6 +30,7 @@ type till struct {
 	version byte
 }
 
+func (*till) StateVersion() uint32    { return 1 }
 func (*till) Name() string            { return "Till" }
 func (*till) New() kind.State         { return kind.Stateless{} }
 func (k *till) Indexes() []kind.Index { return k.indexes }
@@ -82,8 +83,11 @@ func startFake(t *testing.T, s *hosttest.Shard, k *till) *fake {
 	f := &fake{Shard: s, t: t, kind: k, passes: new(Passes), mayStore: true, resident: make(map[string]bool)}
 	f.node = NewNode(Config{
 		Kinds: &kinds, Shards: 1, Log: slog.New(slog.DiscardHandler),
-		MayStore:       func() bool { return f.mayStore },
-		Calls:          func() uint64 { return 0 },
+		MayStore: func() bool { return f.mayStore },
+		Calls:    func() uint64 { return 0 },
+		KeptIndexes: func(context.Context, kind.Indexer) (map[kind.Index]uint32, error) {
+			return map[kind.Index]uint32{}, nil
+		},
 		ChangedIndexes: func(context.Context, kind.Indexer) ([]string, error) { return f.changed, nil },
 	})
 	f.passes.Init(f, f.node)

@@ -65,6 +65,7 @@ func (p *Passes) advance() {
 		}
 		m.declare(withHeld(declared))
 		m.rebuildChanged()
+		p.resolveUpgrade(m)
 		p.updateEpoch(m)
 		p.commitDue = p.commitDue || m.unstored
 		p.continuePass(m)
@@ -84,11 +85,11 @@ func (m *marker) declare(declared []kind.Index) {
 	same := len(declared) == len(m.GetIndexes())
 	indexes := make([]*storev1.MarkedIndex, len(declared))
 	for i, d := range declared {
-		at := slices.IndexFunc(m.GetIndexes(), func(old *storev1.MarkedIndex) bool { return record.Marks(old, d) })
-		if at >= 0 {
-			indexes[i] = m.GetIndexes()[at]
+		old := record.FindMarked(m.Marker, d)
+		if old != nil && old.GetVersion() == d.Version {
+			indexes[i] = old
 		} else {
-			indexes[i] = &storev1.MarkedIndex{Name: d.Name, ValueType: string(d.Type), Version: d.Version}
+			indexes[i] = replacement(old, d)
 			same = false
 		}
 	}

@@ -19,7 +19,9 @@ type Config struct {
 	Calls func() uint64
 	// ChangedIndexes returns the indexes of a kind whose functions disagree with a sample of the stored entries.
 	ChangedIndexes func(context.Context, kind.Indexer) ([]string, error)
-	Log            *slog.Logger
+	// KeptIndexes maps the indexes of a kind that an upgrade has not changed to their earlier version.
+	KeptIndexes func(context.Context, kind.Indexer) (map[kind.Index]uint32, error)
+	Log         *slog.Logger
 }
 
 // Node holds the state that the passes of all shards share. Its methods may be called concurrently.
@@ -39,6 +41,7 @@ type indexer struct {
 	kind      kind.Indexer
 	kindIndex int
 	sample    sample
+	upgrade   upgrade
 }
 
 // NewNode returns a Node. It does no I/O.

@@ -39,13 +39,18 @@ func (p *Passes) startSample(m *marker) {
 	if !complete || m.sample.started.Swap(true) {
 		return
 	}
+	p.goUntilSuccess(func(ctx context.Context) error {
+		_, err := p.node.compare(ctx, m.indexer) // a query would report the error
+		return err
+	})
+}
+
+// goUntilSuccess calls a function in the background, and again after each error.
+func (p *Passes) goUntilSuccess(attempt func(context.Context) error) {
 	p.shard.Go(func(ctx context.Context) {
 		retry := time.NewTicker(firstRetry)
 		defer retry.Stop()
-		for {
-			if _, err := p.node.compare(ctx, m.indexer); err == nil { // a query would report the error
-				return
-			}
+		for attempt(ctx) != nil {
 			select {
 			case <-retry.C:
 			case <-ctx.Done():
@@ -79,11 +84,16 @@ func (n *Node) compare(ctx context.Context, k *indexer) ([]string, error) {
 	n.cfg.Log.WarnContext(ctx, "the function of an index has changed, but its name has not; building the index again",
 		slog.String("kind", k.kind.Name()), slog.String("index", strings.Join(changed, ", ")),
 		problem.IndexChanged.Lasting())
+	n.advanceAll()
+	return changed, nil
+}
+
+// advanceAll lets all shards act on the result of a comparison.
+func (n *Node) advanceAll() {
 	for i := range n.shards {
 		p := n.shards[i].Load()
 		p.shard.Post(p.advance) // a later activation sees the result when it has read its markers
 	}
-	return changed, nil
 }
 
 // AwaitRebuilds returns once the stored markers of this node's shards agree with the functions of a kind. If
@@ -91,6 +101,10 @@ func (n *Node) compare(ctx context.Context, k *indexer) ([]string, error) {
 // and returns how many remain. AwaitRebuilds fails with INDEX_NOT_READY if any do.
 func (n *Node) AwaitRebuilds(ctx context.Context, k kind.Indexer, commit func(context.Context) (int, error)) error {
 	of := n.indexers[slices.IndexFunc(n.indexers, func(other *indexer) bool { return other.kind.Name() == k.Name() })]
+	if k.StateVersion() > 1 && !of.upgrade.started.Load() { // this node may have no shard of the earlier version
+		p := n.shards[0].Load()
+		p.shard.Post(func() { p.compareVersions(of) })
+	}
 	if of.sample.recorded.Load() {
 		return nil
 	}
@@ -147,6 +161,7 @@ func (m *marker) rebuildChanged() {
 	for _, index := range m.GetIndexes() {
 		if slices.Contains(*changed, index.GetName()) {
 			index.Built = 0
+			index.UpgradedFrom, index.SameAs = 0, 0
 		}
 	}
 	m.restart(true, m.GetPass().GetMigratesTo())

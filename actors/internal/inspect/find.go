@@ -131,6 +131,15 @@ func (ins *Inspector) ChangedIndexes(ctx context.Context, k kind.Indexer) ([]str
 	return ins.scanner.ChangedIndexes(ctx, k)
 }
 
+// KeptIndexes is like [query.Scanner.KeptIndexes].
+func (ins *Inspector) KeptIndexes(ctx context.Context, k kind.Indexer) (map[kind.Index]uint32, error) {
+	ctx, err := ins.prepareScan(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return ins.scanner.KeptIndexes(ctx, k)
+}
+
 // queryRequest is a request of KeyService.Find or KeyService.Changes.
 type queryRequest interface {
 	GetKind() string

@@ -68,12 +68,11 @@ func (ms markers) complete(index kind.Index, shards []uint32) bool {
 }
 
 // built returns the number at which an index was completed in a shard, or 0 if it is not complete. An
-// index of another version of the state type does not count, because an upgrade may change the values.
+// index of another version of the state type counts only if it was found to have the same values.
 func (ms markers) built(shard uint32, index kind.Index) uint64 {
-	for _, marked := range ms[shard].GetIndexes() {
-		if record.Marks(marked, index) {
-			return marked.GetBuilt()
-		}
+	marked := record.FindMarked(ms[shard], index)
+	if marked.GetVersion() == index.Version || marked.GetSameAs() == index.Version {
+		return marked.GetBuilt()
 	}
 	return 0
 }
@@ -161,7 +160,7 @@ func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck b
 			"%d of %d shards are not ready for totals of %s; they get ready soon after every node runs a release that has totals",
 			unbuilt, len(shards), name).After(readyRetryAfter)
 	case undeclared > 0:
-		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes",
+		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes or is found to change none of its values",
 			undeclared, len(shards), index.Name, name).After(readyRetryAfter)
 	default:
 		return false, failure.New(failure.IndexNotReady, "the index %s of %s is being built: %d of %d shards are complete, and the others have indexed %d grains",

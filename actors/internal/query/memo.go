@@ -5,6 +5,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -14,13 +16,17 @@ type memo struct {
 	firstHits atomic.Int64
 	// rebuilds is set if this process builds a complete index again, so that no query may rely on markers.
 	rebuilds atomic.Bool
+	// kept is the result of KeptIndexes, or nil.
+	kept atomic.Pointer[map[kind.Index]uint32]
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 }
 
 type decodedMarker struct {
 	record string
-	marker storev1.Marker // never modified
+	kept   *map[kind.Index]uint32
+	// marker is never modified. The SameAs of an earlier index that is kept is this program's version.
+	marker storev1.Marker
 }
 
 func (s *Scanner) memoOf(name string) *memo {
@@ -52,14 +58,23 @@ func (m *memo) forgetMarkers() {
 }
 
 // marker decodes the record of a shard's marker. It returns nil if the record is malformed.
-func (m *memo) marker(shard uint32, record []byte) *storev1.Marker {
+func (m *memo) marker(shard uint32, stored []byte) *storev1.Marker {
 	last := m.markers[shard].Load()
-	if last == nil || last.record != string(record) {
-		last = &decodedMarker{record: string(record)}
-		if proto.Unmarshal(record, &last.marker) != nil {
-			return nil
-		}
-		m.markers[shard].Store(last)
+	kept := m.kept.Load()
+	if last != nil && last.record == string(stored) && last.kept == kept {
+		return &last.marker
 	}
+	last = &decodedMarker{record: string(stored), kept: kept}
+	if proto.Unmarshal(stored, &last.marker) != nil {
+		return nil
+	}
+	if kept != nil {
+		for index, earlier := range *kept {
+			if marked := record.FindMarked(&last.marker, index); marked.GetVersion() == earlier {
+				marked.SameAs = index.Version
+			}
+		}
+	}
+	m.markers[shard].Store(last)
 	return &last.marker
 }

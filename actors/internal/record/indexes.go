@@ -158,7 +158,12 @@ func WithoutHeader(record []byte) []byte {
 	return record
 }
 
-// Marks reports whether an element of a marker describes an index.
-func Marks(marked *storev1.MarkedIndex, index kind.Index) bool {
-	return marked.GetName() == index.Name && marked.GetValueType() == string(index.Type) && marked.GetVersion() == index.Version
+// FindMarked returns what a marker says about an index, whatever its version, or nil.
+func FindMarked(m *storev1.Marker, index kind.Index) *storev1.MarkedIndex {
+	for _, marked := range m.GetIndexes() {
+		if marked.GetName() == index.Name && marked.GetValueType() == string(index.Type) {
+			return marked
+		}
+	}
+	return nil
 }

@@ -155,12 +155,15 @@ func TestUpgradeKeepsTheIndexes(t *testing.T) {
 	for _, versions := range [][]*grains.Kind{
 		{orders(cities), orders(cities, paid.KeepsIndexes())},
 		{orders(cities, paid.KeepsIndexes()), orders(cities)},
+		{orders(cities), orders(cities, paid)},
+		{orders(cities, paid), orders(cities)},
 	} {
 		inBubble(t, 1, func(t *testing.T, r *rig) {
 			r.deploy(orders(cities))
 			r.set("a", order{City: "Oslo"})
 			r.wantIn("Oslo", "a")
 			r.deploy(versions[0])
+			pass(time.Second)
 			owner := &rig{t: t, store: r.store, env: r.env}
 			owner.deploy(versions[1])
 			defer owner.stop()
@@ -169,6 +172,31 @@ func TestUpgradeKeepsTheIndexes(t *testing.T) {
 			owner.wantIn("Oslo", "a")
 		})
 	}
+}
+
+// TestUpgradeIsComparedForEachIndex queries a node of the first version while one of the second owns the shard. The
+// upgrade changes one value of one index, and another index is empty.
+func TestUpgradeIsComparedForEachIndex(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities, debts, labels))
+		r.set("a", order{City: "Oslo"})
+		r.set("b", order{City: "Christiania"})
+		pass(time.Second)
+		r.deploy(orders(cities, debts, labels))
+		pass(time.Second)
+		owner := &rig{t: t, store: r.store, env: r.env}
+		owner.deploy(orders(cities, debts, labels, renamed()))
+		defer owner.stop()
+		owner.wantIn("Oslo", "a b")
+		if n, err := byDebt.Count(t.Context(), r); n != 2 || err != nil {
+			t.Errorf("the index that has not changed has %d entries, %v", n, err)
+		}
+		for _, index := range []grains.Index[order, string]{byCity, byLabel} {
+			_, err := index.Count(t.Context(), r)
+			wantError(t, err, failure.IndexNotReady, "the same version")
+		}
+	})
 }
 
 func TestSampleCorrectsKeepsIndexes(t *testing.T) {

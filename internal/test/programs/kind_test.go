@@ -37,7 +37,7 @@ var (
 	read   = grains.Read[spec.Script, answer](kindName, string(spec.Read))
 	writes = map[spec.Method]grains.WriteMethod[spec.Script, answer]{
 		spec.Write:    grains.Write[spec.Script, answer](kindName, string(spec.Write)),
-		spec.Internal: grains.Write[spec.Script, answer](kindName, string(spec.Internal)),
+		spec.Internal: grains.Write[spec.Script, answer](kindName, string(spec.Internal)).Repeatable(), // grains still call it exactly once
 		spec.Slow:     grains.Write[spec.Script, answer](kindName, string(spec.Slow)),
 		spec.Waiting:  grains.Write[spec.Script, answer](kindName, string(spec.Waiting)).Waits(),
 	}

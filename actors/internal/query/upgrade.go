@@ -1,0 +1,170 @@
+package query
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// comparisonReadTimeout limits the read of one page of states in [Scanner.KeptIndexes].
+const comparisonReadTimeout = 30 * time.Second
+
+// KeptIndexes finds the indexes whose values an upgrade of the state leaves as they are. It converts every state
+// that is still indexed by an earlier version, and compares the entries. The result maps each such index to that
+// version, and must not be modified. From then on, the scanner's queries also use the shards that have that version.
+func (s *Scanner) KeptIndexes(ctx context.Context, k kind.Indexer) (map[kind.Index]uint32, error) {
+	marked, err := s.readMarkers(ctx, k.Name(), s.allShards())
+	if err != nil {
+		return nil, err
+	}
+	c := &upgradeComparison{kind: k, kept: make(map[kind.Index]uint32), evident: make(map[kind.Index]bool)}
+	uncompared := make([]bool, s.Shards)
+	for _, index := range k.Indexes() {
+		earlier := marked.earlierVersion(index)
+		if earlier == 0 {
+			continue
+		}
+		c.kept[index] = earlier
+		for shard, m := range marked {
+			if record.FindMarked(m, index).GetSameAs() == earlier {
+				c.evident[index] = true
+			} else {
+				uncompared[shard] = true
+			}
+		}
+	}
+	err = s.eachShard(func(shard uint32) error {
+		if !uncompared[shard] {
+			return nil
+		}
+		return s.compareShard(ctx, c, shard)
+	})
+	if err != nil {
+		return nil, err
+	}
+	// Another node may have found a difference, and corrected it before this scan got there.
+	if marked, err = s.readMarkers(ctx, k.Name(), s.allShards()); err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	kept := maps.Clone(c.kept)
+	maps.DeleteFunc(kept, func(index kind.Index, earlier uint32) bool {
+		return !c.evident[index] || marked.earlierVersion(index) != earlier
+	})
+	s.memoOf(k.Name()).kept.Store(&kept)
+	return kept, nil
+}
+
+// earlierVersion returns the earlier version in which an index is or was complete in every shard. It returns 0 if
+// there is none, or if a shard has given up that version's entries.
+func (ms markers) earlierVersion(index kind.Index) (earlier uint32) {
+	for _, m := range ms {
+		var version uint32
+		switch marked := record.FindMarked(m, index); {
+		case marked.GetVersion() == index.Version:
+			version = cmp.Or(marked.GetUpgradedFrom(), marked.GetSameAs())
+		case marked.GetVersion() < index.Version && marked.GetBuilt() != 0:
+			version = marked.GetVersion()
+		}
+		if version == 0 || (earlier != 0 && version != earlier) {
+			return 0
+		}
+		earlier = version
+	}
+	return earlier
+}
+
+// upgradeComparison is a call of KeptIndexes.
+type upgradeComparison struct {
+	kind kind.Indexer
+
+	mu sync.Mutex
+	// kept has the indexes that have shown no difference so far, and evident those for which some node has compared
+	// an entry. An empty index says nothing about the values that earlier programs will write.
+	kept    map[kind.Index]uint32
+	evident map[kind.Index]bool
+}
+
+func (c *upgradeComparison) undecided() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.kept) > 0
+}
+
+// abandon leaves all indexes to a pass, which reports a state that cannot be read.
+func (c *upgradeComparison) abandon() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	clear(c.kept)
+}
+
+// compare compares the entries of a hit that has its whole record.
+func (c *upgradeComparison) compare(h *hit) error {
+	header, rest, err := record.CutHeader(h.state)
+	if err != nil {
+		return err
+	}
+	if outdated, _ := c.kind.Outdated(rest); !outdated {
+		return nil
+	}
+	state, _ := kind.CutMark(rest)
+	entries, ok := entriesOf(c.kind, &hit{key: h.key, state: state})
+	if !ok {
+		return kind.ErrUnreadable
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for index := range c.kept {
+		if lacksEntry(entries, header.Entries, index.Name) || lacksEntry(header.Entries, entries, index.Name) {
+			delete(c.kept, index)
+		} else if !c.evident[index] {
+			c.evident[index] = lacksEntry(nil, entries, index.Name)
+		}
+	}
+	return nil
+}
+
+func (s *Scanner) compareShard(ctx context.Context, c *upgradeComparison, shard uint32) error {
+	prefix := record.AppendStateKey(nil, c.kind.Name(), "")
+	for from := prefix; from != nil && c.undecided(); {
+		hits, next, err := s.readPossibleStates(ctx, shard, prefix, from)
+		if err != nil {
+			return err
+		}
+		if s.eachState(ctx, c.kind.Name(), hits, c.compare) != nil {
+			c.abandon()
+		}
+		from = next
+	}
+	return ctx.Err()
+}
+
+// readPossibleStates reads a page of records, and returns the key of the next one, or nil. A held grain has a second
+// hit, with the record that it gets if its transaction commits.
+func (s *Scanner) readPossibleStates(ctx context.Context, shard uint32, prefix, from []byte) (hits []*hit, next []byte, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, comparisonReadTimeout)
+	defer cancel()
+	size := 0
+	err := s.Records.Scan(ctx, shard, from, record.PrefixEnd(prefix), func(key, value []byte) bool {
+		if size >= hitBytes {
+			next = slices.Clone(key)
+			return false
+		}
+		size += len(key) + len(value)
+		h := &hit{key: string(key[len(prefix):]), state: bytes.Clone(value)}
+		hits = append(hits, h)
+		if hold, _ := record.HoldOf(h.state); hold != nil { // the grain's calls report a malformed hold
+			hits = append(hits, &hit{key: h.key, state: record.EndHold(bytes.Clone(value), hold.GetEffects())})
+		}
+		return true
+	})
+	return hits, next, err
+}
