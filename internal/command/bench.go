@@ -22,6 +22,7 @@ import (
 
 type benchCommands struct {
 	Run     benchRunCommand     `cmd:"" help:"Generate load on a node, then check every key against the acknowledged writes."`
+	Cores   benchCoresCommand   `cmd:"" help:"Measure the rate of a node in this process on 1, 2, 4 and more cores."`
 	Compare benchCompareCommand `cmd:"" help:"Compare the results of two runs."`
 }
 
@@ -117,6 +118,9 @@ func profileCPU(path string) (finish func() error, err error) {
 }
 
 func (k *benchRunCommand) check() error {
+	if err := checkLoad(k.Workload, k.Duration, k.Concurrency); err != nil {
+		return err
+	}
 	switch {
 	case k.Store != "" && k.Target != bench.Embedded:
 		return cli.Usagef("--store %s: requires --target embedded", k.Store)
@@ -126,14 +130,8 @@ func (k *benchRunCommand) check() error {
 		return cli.Usagef("--workload %s: cannot be combined with --call", k.Workload)
 	case k.Call == "" && k.Request != "":
 		return cli.Usagef("--request: requires --call")
-	case k.Call == "" && !slices.Contains(bench.Workloads(), k.Workload):
-		return cli.Usagef("--workload %q: must be one of %s", k.Workload, strings.Join(bench.Workloads(), ", "))
-	case k.Duration <= 0:
-		return cli.Usagef("--duration %v: must be greater than 0", k.Duration)
 	case k.Warmup < 0:
 		return cli.Usagef("--warmup %v: must not be negative", k.Warmup)
-	case k.Concurrency <= 0:
-		return cli.Usagef("--concurrency %d: must be greater than 0", k.Concurrency)
 	case k.Pipeline != nil && (*k.Pipeline <= 0 || *k.Pipeline > bench.MaxPipeline):
 		return cli.Usagef("--pipeline %d: must be between 1 and %d", *k.Pipeline, bench.MaxPipeline)
 	case k.Keys != nil && *k.Keys <= 0:
@@ -162,6 +160,19 @@ func (k *benchRunCommand) check() error {
 	return nil
 }
 
+// checkLoad checks the flags that "bench run" and "bench cores" share.
+func checkLoad(workload string, length time.Duration, concurrency int) error {
+	switch {
+	case workload != "" && !slices.Contains(bench.Workloads(), workload):
+		return cli.Usagef("--workload %q: must be one of %s", workload, strings.Join(bench.Workloads(), ", "))
+	case length <= 0:
+		return cli.Usagef("--duration %v: must be greater than 0", length)
+	case concurrency <= 0:
+		return cli.Usagef("--concurrency %d: must be greater than 0", concurrency)
+	}
+	return nil
+}
+
 // Limits for --clients, --connections and --processes.
 const (
 	maxClients     = 1024
@@ -175,7 +186,7 @@ func (k *benchRunCommand) allConnections() int { return k.Clients * k.Processes 
 // returned function stop afterwards.
 func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoker, store string, stop func() error, err error) {
 	if k.Target == bench.Embedded {
-		return k.openEmbedded(ctx)
+		return openEmbedded(ctx, k.Store)
 	}
 	ctx, cancel := context.WithTimeout(ctx, k.Timeout)
 	defer cancel()
@@ -200,10 +211,11 @@ func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoke
 	return to, cmp.Or(s.GetStore(), "unknown"), stop, nil
 }
 
-func (k *benchRunCommand) openEmbedded(ctx context.Context) (to []handles.Invoker, store string, stop func() error, err error) {
+// openEmbedded starts a node in this process. Unless another store is wanted, it uses the memory store.
+func openEmbedded(ctx context.Context, wanted string) (to []handles.Invoker, store string, stop func() error, err error) {
 	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds()}
 	clean := func() error { return nil }
-	if k.Store == quern.StoreEmbedded {
+	if wanted == quern.StoreEmbedded {
 		dir, err := os.MkdirTemp("", "quern-bench-")
 		if err != nil {
 			return nil, "", nil, fmt.Errorf("creating a directory for the embedded store: %w", err)

@@ -11,7 +11,7 @@ func TestCompletionRequests(t *testing.T) {
 	for line, want := range map[string]string{
 		"co":                             "completion counter :4",
 		"he":                             "help :4",
-		"bench ":                         "compare run :4",
+		"bench ":                         "compare cores run :4",
 		"bench run --json --cl":          "--client-cert --client-key --clients :4",
 		"bench run --workload map-":      "map-get map-put :4",
 		"bench run --dist=z":             "zipf :4",

@@ -133,6 +133,7 @@ func TestCommands(t *testing.T) {
 		{"bench run --request {}", 2, "", "--request: requires --call"},
 		{"bench run --call Cart/Add --workload spawn", 2, "", "--workload spawn: cannot be combined with --call"},
 		{"bench run --call Cart/Add --request {{dice}}", 2, "", `request: placeholder "{{dice}}": the name must be`},
+		{"bench cores --duration 0s", 2, "", "--duration 0s: must be greater than 0"},
 		{"bench compare missing missing", 1, "", "missing: no such file"},
 		{"completion tcsh", 2, "", `shell "tcsh" must be bash, zsh or fish`},
 		{"bench run --clients 0", 2, "", "--clients 0: must be between 1 and 1024"},
