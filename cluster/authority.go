@@ -82,6 +82,9 @@ type Membership interface {
 	// first. Leave gives up the leader's lock, so that another member can become the leader
 	// immediately. It is not an error if the session or the member is already gone.
 	Leave(ctx context.Context, s Session) error
+	// EndSession is like Leave, but the session may be that of any member, which stays registered. The
+	// lock-delay applies to the session's shard locks.
+	EndSession(ctx context.Context, s Session) error
 	// Members waits for a change as specified by w, and returns all members.
 	Members(ctx context.Context, w Watch) (Members, error)
 	// Sessions returns the set of members that currently have a session. Even a member whose
@@ -125,6 +128,9 @@ type Registry interface {
 	// zero Order clears the stored order. Any member may call PutOrder, whether or not the named
 	// node is running.
 	PutOrder(ctx context.Context, node string, o Order) error
+	// PutChallenge replaces the cluster's one challenge, and returns its index. The zero Incarnation
+	// clears the challenge.
+	PutChallenge(ctx context.Context, member Incarnation) (uint64, error)
 	// PutReplica replaces the entry for a node's replica. The zero Replica clears the entry.
 	PutReplica(ctx context.Context, node string, r Replica) error
 	// Stand registers a node as a candidate to bootstrap the replicated store. If s is empty,
@@ -179,7 +185,7 @@ const MaxWait = 5 * time.Minute
 
 // MaxExcerpt is the maximum number of locks in an excerpt. Together with the rest of the table,
 // that many locks fit in one transaction of the authority.
-const MaxExcerpt = 58
+const MaxExcerpt = 57
 
 // LockWrite describes a write to one lock.
 type LockWrite struct {

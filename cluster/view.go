@@ -50,6 +50,8 @@ type Member struct {
 	// OnLeader is set if the member wants all shards on the node that leads the replicated store. Release 0.4.0
 	// neither sets nor reads it.
 	OnLeader bool
+	// Answers is set if the member answers a Challenge. Release 0.5.0 does not.
+	Answers bool
 	// State is the state that the member announces. Empty means Ready.
 	State State
 	// Passing reports whether the member's health check passed within its TTL. The field is set by
@@ -223,6 +225,14 @@ type Placement struct {
 	Index uint64
 }
 
+// Challenge asks a member to show that it is still running. The member answers by clearing the challenge.
+type Challenge struct {
+	// Member is zero if the challenge has been cleared.
+	Member Incarnation
+	// Index changes whenever Member does.
+	Index uint64
+}
+
 // Table is a snapshot of a cluster's shared state. It is not modified after it has been returned.
 type Table struct {
 	// Index is the value to pass in the next Watch.
@@ -236,6 +246,8 @@ type Table struct {
 	Placement Placement
 	// Leader is the session that may write the placement, or zero if there is no leader.
 	Leader Session
+	// Challenge is the latest challenge.
+	Challenge Challenge
 	// Locks are the locks that exist, sorted by shard.
 	Locks []ShardLock
 	// Orders maps node names to their orders. Zero orders are omitted.

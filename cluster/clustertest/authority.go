@@ -119,13 +119,29 @@ func (c *Client) Leave(ctx context.Context, s cluster.Session) error {
 	self := c.self
 	c.mu.Unlock()
 	return c.write(ctx, "leave", func(now time.Time) error {
-		if lead := (key{cluster: c.cluster, kind: aLeader}); s != "" && c.consul.state.entries[lead].holder == s {
-			c.consul.put(lead, "", "")
-		}
-		c.consul.endSession(s, now)
+		c.endSession(s, now)
 		c.consul.removeMember(self, now)
 		return nil
 	})
+}
+
+// EndSession implements cluster.Membership.
+func (c *Client) EndSession(ctx context.Context, s cluster.Session) error {
+	ctx, cancel := bounded(ctx)
+	defer cancel()
+	return c.write(ctx, "end the session", func(now time.Time) error {
+		c.endSession(s, now)
+		return nil
+	})
+}
+
+// endSession ends a session without a lock-delay for the leader's lock. The caller must hold the
+// FakeConsul's mutex.
+func (c *Client) endSession(s cluster.Session, now time.Time) {
+	if lead := (key{cluster: c.cluster, kind: aLeader}); s != "" && c.consul.state.entries[lead].holder == s {
+		c.consul.put(lead, "", "")
+	}
+	c.consul.endSession(s, now)
 }
 
 // Members implements cluster.Membership.
@@ -260,6 +276,21 @@ func (c *Client) PutOrder(ctx context.Context, node string, o cluster.Order) err
 		c.consul.put(key{cluster: c.cluster, kind: anOrder, node: node}, o, "")
 		return nil
 	})
+}
+
+// PutChallenge implements cluster.Registry.
+func (c *Client) PutChallenge(ctx context.Context, member cluster.Incarnation) (uint64, error) {
+	ctx, cancel := bounded(ctx)
+	defer cancel()
+	var index uint64
+	err := c.write(ctx, "write the challenge", func(time.Time) error {
+		index = c.consul.put(key{cluster: c.cluster, kind: aChallenge}, member, "")
+		return nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	return index, nil
 }
 
 // PutReplica implements cluster.Registry.

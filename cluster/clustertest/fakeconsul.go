@@ -65,6 +65,7 @@ const (
 	anOrder
 	aReplica
 	aCandidate
+	aChallenge
 )
 
 // key identifies an entry.
@@ -76,7 +77,7 @@ type key struct {
 }
 
 // entry is the value of a key. The value is always of a comparable type: a LockValue, a Record, an
-// Order, a Replica, a Candidate or a string.
+// Order, a Replica, a Candidate, an Incarnation or a string.
 type entry struct {
 	value  any
 	holder cluster.Session
@@ -286,6 +287,8 @@ func (fc *FakeConsul) table(name string, selected func(shard uint32) bool) clust
 			table.Placement = cluster.Placement{Value: []byte(valueOf[string](e)), Index: e.index}
 		case aLeader:
 			table.Leader = e.holder
+		case aChallenge:
+			table.Challenge = cluster.Challenge{Member: valueOf[cluster.Incarnation](e), Index: e.index}
 		case aLock:
 			table.Locks = append(table.Locks, cluster.ShardLock{
 				Shard: k.shard, Holder: e.holder, Value: valueOf[cluster.LockValue](e), Index: e.index,

@@ -51,6 +51,8 @@ var tests = []struct {
 	{"MemberNames", false, testMemberNames},
 	{"CheckEnds", false, testCheckEnds},
 	{"Sessions", false, testSessions},
+	{"Challenge", false, testChallenge},
+	{"EndSession", false, testEndSession},
 	{"KeepAlive", false, testKeepAlive},
 	{"Announce", false, testAnnounce},
 	{"Locks", false, testLocks},
@@ -148,7 +150,7 @@ type node struct {
 func newMember(name string) cluster.Member {
 	return cluster.Member{
 		Name: name, Incarnation: cluster.NewIncarnation(), Addr: "127.0.0.1:7411", HTTP: "127.0.0.1:7412", Protocol: 1,
-		Kinds: "Account," + strings.Repeat("long.Name,", 100) + "Cart", Features: "feeds,tasks", OnLeader: true,
+		Kinds: "Account," + strings.Repeat("long.Name,", 100) + "Cart", Features: "feeds,tasks", OnLeader: true, Answers: true,
 	}
 }
 

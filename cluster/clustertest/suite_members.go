@@ -301,3 +301,47 @@ func testKeepAlive(f *fixture) {
 	})
 	f.wantErr("keep alive without a session", n.KeepAlive(f.ctx(), ""), cluster.ErrSessionLost)
 }
+
+// testChallenge checks that tables and excerpts show the challenge with the index of its write. A
+// challenge that is repeated after an answer must differ from the first one.
+func testChallenge(f *fixture) {
+	a, member := f.connect(), cluster.NewIncarnation()
+	var last cluster.Challenge
+	for _, to := range []cluster.Incarnation{member, member, {}, member} {
+		index, err := a.PutChallenge(f.ctx(), to)
+		if err != nil || (to != last.Member && index <= last.Index) {
+			f.Fatalf("PutChallenge(%v) after %v = %d, %v; want a higher index", to, last, index, err)
+		}
+		last = cluster.Challenge{Member: to, Index: index}
+		excerpt, err := a.Excerpt(f.ctx(), nil)
+		if whole := f.table(a); err != nil || whole.Challenge != last || excerpt.Challenge != last {
+			f.Fatalf("the table has %v and the excerpt has %v (error %v), want %v", whole.Challenge, excerpt.Challenge, err, last)
+		}
+	}
+}
+
+// testEndSession ends another member's session. The lock-delay applies to its shard but not to the
+// leader's lock, and its health check keeps passing.
+func testEndSession(f *fixture) {
+	a, b := f.joinWith("a", steadyCheck, cluster.MaxLockDelay), f.join("b")
+	a.holds(1)
+	if leads, err := a.Lead(f.ctx(), a.session); !leads {
+		f.Fatalf("the first member does not lead: %v", err)
+	}
+	for range 2 {
+		if err := b.EndSession(f.ctx(), a.session); err != nil {
+			f.Fatal(err)
+		}
+	}
+	a.checkHeld(cluster.Gone, 1)
+	if leads, err := b.Lead(f.ctx(), b.session); !leads {
+		f.Errorf("the second member does not lead: %v", err)
+	}
+	results, err := b.Acquire(f.ctx(), b.session, b.writes(1))
+	if err != nil || results[0].Verdict != cluster.Delayed {
+		f.Errorf("Acquire = %v, %v; want the verdict delayed", results, err)
+	}
+	if passing := f.passing(b); len(passing) != 2 {
+		f.Errorf("the checks of %v are passing, want both", passing)
+	}
+}

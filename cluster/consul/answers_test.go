@@ -226,6 +226,10 @@ func TestSilence(t *testing.T) {
 		},
 		"sessions": func(ctx context.Context, a *consul.Authority) error { _, err := a.Sessions(ctx); return err },
 		"lead":     func(ctx context.Context, a *consul.Authority) error { _, err := a.Lead(ctx, "s"); return err },
+		"challenge": func(ctx context.Context, a *consul.Authority) error {
+			_, err := a.PutChallenge(ctx, cluster.Incarnation{1})
+			return err
+		},
 		"placement": func(ctx context.Context, a *consul.Authority) error {
 			_, err := a.PutPlacement(ctx, "s", 1, nil)
 			return err

@@ -23,6 +23,7 @@ type keys string
 func (k keys) record() string    { return string(k) + "record" }
 func (k keys) placement() string { return string(k) + "placement" }
 func (k keys) leader() string    { return string(k) + "leader" }
+func (k keys) challenge() string { return string(k) + "challenge" }
 
 // order returns the key of a node's order.
 func (k keys) order(node string) string { return string(k) + "nodes/" + node }
@@ -86,6 +87,27 @@ func decodeLock(value []byte) (cluster.LockValue, error) {
 	}
 	v.Clean.Handoff, err = parseID[cluster.HandoffID](in.Clean.Handoff)
 	return v, err
+}
+
+type challengeJSON struct {
+	Member string `json:"member,omitempty"`
+}
+
+func encodeChallenge(member cluster.Incarnation) ([]byte, error) {
+	return json.Marshal(challengeJSON{formatID(member)})
+}
+
+// decodeChallenge returns the challenged member, or zero if the value is invalid.
+func decodeChallenge(value []byte) cluster.Incarnation {
+	var in challengeJSON
+	if json.Unmarshal(value, &in) != nil {
+		return cluster.Incarnation{}
+	}
+	member, err := parseID[cluster.Incarnation](in.Member)
+	if err != nil {
+		return cluster.Incarnation{}
+	}
+	return member
 }
 
 type orderJSON struct {

@@ -10,6 +10,7 @@
 //	quern/NAME/record        the settings that all nodes must agree on, and the features in use
 //	quern/NAME/placement     the assignment of shards to nodes, written by the leader
 //	quern/NAME/leader        the leader's lock
+//	quern/NAME/challenge     the process that must show that it is running, if any
 //	quern/NAME/shards/00042  one lock per shard, with its epoch
 //	quern/NAME/nodes/NODE    an operator's order to cordon or drain a node
 //

@@ -33,6 +33,7 @@ const (
 	metaState       = "state"
 	metaFeatures    = "features"
 	metaOnLeader    = "on-leader"
+	metaAnswers     = "answers"
 	metaKinds       = "kinds" // followed by the number of the chunk, starting at 0
 )
 
@@ -86,6 +87,9 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 	}
 	if m.Features != "" {
 		registration.Meta[metaFeatures] = string(m.Features)
+	}
+	if m.Answers {
+		registration.Meta[metaAnswers] = "true"
 	}
 	if m.OnLeader {
 		registration.Meta[metaOnLeader] = "true"
@@ -142,6 +146,7 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 		Addr:     net.JoinHostPort(entry.Service.Address, strconv.Itoa(entry.Service.Port)),
 		Protocol: uint32(protocol), Kinds: kinds.String(), Features: cluster.Features(meta[metaFeatures]),
 		OnLeader: meta[metaOnLeader] == "true",
+		Answers:  meta[metaAnswers] == "true",
 		State:    cluster.State(meta[metaState]),
 		Passing:  passing(entry),
 	}, true

@@ -185,16 +185,7 @@ func (a *Authority) Leave(ctx context.Context, s cluster.Session) error {
 	a.mu.Lock()
 	id := a.id
 	a.mu.Unlock()
-	var errs []error
-	if s != "" {
-		// Release the leader's lock explicitly. If it were freed by the end of the session, the
-		// lock-delay would apply.
-		lead := &api.KVPair{Key: a.keys.leader(), Session: string(s)}
-		_, _, err := a.api.KV().Release(lead, write(ctx))
-		errs = append(errs, classify("give up leadership", needsKeys, err))
-		_, err = a.api.Session().Destroy(string(s), write(ctx))
-		errs = append(errs, classify("end the session", needsSessions, err))
-	}
+	errs := []error{a.EndSession(ctx, s)}
 	if id != "" {
 		q := (&api.QueryOptions{}).WithContext(ctx)
 		err := a.api.Agent().ServiceDeregisterOpts(id, q)
@@ -205,4 +196,19 @@ func (a *Authority) Leave(ctx context.Context, s cluster.Session) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// EndSession implements cluster.Membership.
+func (a *Authority) EndSession(ctx context.Context, s cluster.Session) error {
+	if s == "" {
+		return nil
+	}
+	ctx, cancel := a.bounded(ctx)
+	defer cancel()
+	// Release the leader's lock explicitly. If it were freed by the end of the session, the
+	// lock-delay would apply.
+	lead := &api.KVPair{Key: a.keys.leader(), Session: string(s)}
+	_, _, releaseErr := a.api.KV().Release(lead, write(ctx))
+	_, destroyErr := a.api.Session().Destroy(string(s), write(ctx))
+	return errors.Join(classify("give up leadership", needsKeys, releaseErr), classify("end the session", needsSessions, destroyErr))
 }

@@ -111,7 +111,7 @@ func (a *Authority) TableIndex(ctx context.Context, w cluster.Watch) (uint64, er
 // fail the transaction, whereas a prefix may match nothing.
 func (a *Authority) Excerpt(ctx context.Context, shards []uint32) (cluster.Table, error) {
 	const what = "read an excerpt of the table"
-	prefixes := []string{a.keys.record(), a.keys.placement(), a.keys.leader(), a.keys.order(""), a.keys.replica(""), a.keys.candidate("")}
+	prefixes := []string{a.keys.record(), a.keys.placement(), a.keys.leader(), a.keys.challenge(), a.keys.order(""), a.keys.replica(""), a.keys.candidate("")}
 	for _, shard := range shards {
 		prefixes = append(prefixes, a.keys.shard(shard))
 	}
@@ -160,6 +160,8 @@ func (a *Authority) fill(table *cluster.Table, pairs api.KVPairs) error {
 			table.Placement = cluster.Placement{Value: pair.Value, Index: pair.ModifyIndex}
 		case a.keys.leader():
 			table.Leader = cluster.Session(pair.Session)
+		case a.keys.challenge():
+			table.Challenge = cluster.Challenge{Member: decodeChallenge(pair.Value), Index: pair.ModifyIndex}
 		default:
 			if shard, ok := a.keys.parseShard(pair.Key); ok {
 				table.Locks = append(table.Locks, shardLock(shard, pair))
@@ -218,6 +220,21 @@ func (a *Authority) PutRecord(ctx context.Context, s cluster.Session, r cluster.
 func (a *Authority) PutOrder(ctx context.Context, node string, o cluster.Order) error {
 	value, err := encodeOrder(o)
 	return a.set(ctx, "write a node's order", a.keys.order(node), value, err)
+}
+
+// PutChallenge implements cluster.Registry.
+func (a *Authority) PutChallenge(ctx context.Context, member cluster.Incarnation) (uint64, error) {
+	const what = "write the challenge"
+	value, err := encodeChallenge(member)
+	if err != nil {
+		return 0, fmt.Errorf("cluster/consul: %s: %w", what, err)
+	}
+	key := a.keys.challenge()
+	written, err := a.commit(ctx, what, a.op(api.KVTxnOp{Verb: api.KVSet, Key: key, Value: value}))
+	if err != nil {
+		return 0, err
+	}
+	return written[key].ModifyIndex, nil
 }
 
 // set writes a value, unless the argument err reports that the value could not be encoded. The

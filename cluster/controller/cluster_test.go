@@ -43,6 +43,8 @@ type testCluster struct {
 	large bool
 	// If this flag is set, nodes that boot from now on have no Config.Peers.
 	peerless bool
+	// If this flag is set, nodes that boot from now on have a Config.Network.
+	monitors bool
 	// If this flag is set, the incarnations of the nodes that boot from now on end with zeros.
 	alike bool
 	// If this flag is set, nodes that boot from now on want all shards on the node that storeLeader names.
@@ -106,6 +108,8 @@ type node struct {
 	// These fields are the result of Config.Sick, and the errors of the node's raises and of its writes
 	// to the authority's keys.
 	sick, raiseErr, writeErr error
+	// dialErr is the error of all connections to the node.
+	dialErr error
 
 	mu   sync.Mutex
 	gate chan struct{} // closed by resume; nil unless paused
@@ -120,6 +124,7 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	w.Helper()
 	n := &node{w: w, client: w.consul.Connect(clusterName, 0), store: w.store, member: cluster.Member{
 		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features, OnLeader: w.onLeader,
+		Answers: !w.earlier,
 	}}
 	if w.alike {
 		clear(n.member.Incarnation[8:])
@@ -152,6 +157,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	}
 	if w.onLeader {
 		cfg.StoreLeader = w.leadsStore
+	}
+	if w.monitors {
+		cfg.Network = peers{n}
 	}
 	if w.peerless {
 		cfg.Peers = nil
@@ -271,6 +279,9 @@ func (p peers) to(ctx context.Context, m cluster.Member) (*node, error) {
 	w.mu.Unlock()
 	if other == nil {
 		return nil, errNoPeer
+	}
+	if err := other.fault(&other.dialErr); err != nil {
+		return nil, err
 	}
 	alive, gate := other.reachable()
 	switch {

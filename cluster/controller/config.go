@@ -55,6 +55,9 @@ type Config struct {
 	// Peers reaches the other members. If Peers is nil, the next owner of a shard always waits for
 	// the lock-delay, and no peer is asked for epochs.
 	Peers Peers
+	// Network lets this node notice that a member has exited before the member's health check fails.
+	// It may be nil, and is used only if Peers and Witness are set.
+	Network Network
 	// Shared indicates that all members use the same store. Witness indicates that this store can
 	// report the epochs of shards, so that shards can be served without leases while the authority
 	// is unavailable.
@@ -182,6 +185,14 @@ type Peers interface {
 	// Serves asks a member whether that member is serving any shards. Serves is called only if
 	// Config.Witness is set.
 	Serves(ctx context.Context, of cluster.Member) (bool, error)
+}
+
+// Network reports on the connections that Peers uses. Implementations must be safe for concurrent use.
+type Network interface {
+	// AwaitDisconnect returns once no connection to the address is open, or ctx is done.
+	AwaitDisconnect(ctx context.Context, addr string)
+	// Refuses reports whether the address refuses a new connection.
+	Refuses(ctx context.Context, addr string) bool
 }
 
 // Offer announces that a shard's owner will release the shard. An Offer is also sent to report the

@@ -111,6 +111,22 @@
 // immediately. If nothing responds, the start continues once the member's check or session has
 // expired.
 //
+// # Challenges
+//
+// The shards of a lost node wait for its health check to fail, and then for the lock-delay. If the
+// process has exited and its machine is still up, the two waits overlap. Two nodes keep a connection to
+// each member. If that connection ends and the address refuses a new one, they write a challenge to the
+// authority. A firewall refuses connections too, but a member behind it clears the challenge. If the
+// challenge stands for about 200 ms and the address still refuses, they end the member's session.
+//
+// That only starts the lock-delay. The lease machine waits as it does after any lost session, and the
+// leader moves the shards only once the health check has failed. So a running member that fails to answer
+// keeps its shards, and serves them without leases until it has its locks again. For that reason,
+// challenges need Config.Witness.
+//
+// A cluster has one challenge at a time. If several processes exit together, all but one keep their
+// sessions until their health checks fail.
+//
 // # Moves
 //
 // If a shard is served by this node but assigned to another live member, the shard is offered to

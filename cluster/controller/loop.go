@@ -34,6 +34,9 @@ type core struct {
 	latest map[string]cluster.Member
 	// recordErr is the reason why this node cannot serve under the cluster record, or nil.
 	recordErr error
+	// challenged is set if the last table has a challenge to this process, until an answer is sent.
+	// answering is set while that answer is in flight.
+	challenged, answering bool
 
 	// These slices are indexed by shard. They hold whether the shard is assigned to this node
 	// (want), the epoch under which the shard is served (serving), the end of its lease if it has
@@ -125,6 +128,7 @@ func (c *core) cycle(ctx context.Context) {
 		c.do(c.m.Clock(now))
 	}
 	c.checkFresh()
+	c.answerChallenge(ctx)
 	c.announce(ctx)
 	c.putOrder(ctx)
 	c.probeMissing(ctx)

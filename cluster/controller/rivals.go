@@ -104,7 +104,7 @@ func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
 	}
 	known.passed += min(time.Since(known.seenAt), cfg.CheckTTL/2)
 	known.seenAt = time.Now()
-	switch err := r.probe(ctx, m); {
+	switch err := r.ctl.ping(ctx, m); {
 	case errors.Is(err, ErrReplaced):
 		known.ended = true
 	case known.passed <= 2*cfg.CheckTTL:
@@ -118,10 +118,10 @@ func (r *rivals) runs(ctx context.Context, m cluster.Member) bool {
 	return false
 }
 
-// probe returns nil if the member responds. It also returns nil if Config.Peers is nil, because
+// ping returns nil if the member responds. It also returns nil if Config.Peers is nil, because
 // the member cannot be asked.
-func (r *rivals) probe(ctx context.Context, m cluster.Member) error {
-	cfg := &r.ctl.cfg
+func (ctl *Controller) ping(ctx context.Context, m cluster.Member) error {
+	cfg := &ctl.cfg
 	if cfg.Peers == nil {
 		return nil
 	}

@@ -89,6 +89,9 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 	}
 	ctl.running.Go(func() { ctl.watchMembers(life) })
 	ctl.running.Go(func() { ctl.keepSession(life, session) })
+	if ctl.cfg.Network != nil && ctl.cfg.Peers != nil && ctl.cfg.Witness {
+		ctl.running.Go(func() { ctl.monitorMembers(life) })
+	}
 	if ctl.cfg.Skew != nil {
 		ctl.running.Go(func() { ctl.watchSkew(life) })
 	}

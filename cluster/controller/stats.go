@@ -13,7 +13,7 @@ import (
 // calls lists the calls to the authority by their metric labels.
 var calls = []string{
 	"establish", "join", "keep_alive", "announce", "leave", "members", "sessions", "table", "table_index", "excerpt",
-	"lead", "place", "record", "order", "create", "acquire", "release", "prove",
+	"lead", "place", "record", "order", "create", "acquire", "release", "prove", "challenge", "end_session",
 }
 
 // stats holds the controller's metrics. The counters are never nil.

@@ -51,6 +51,7 @@ func (c *core) readTable(r reading) {
 	c.haveTable = true
 	c.table = t
 	c.tableApplied = true
+	c.challenged = t.Challenge.Member == c.ctl.cfg.Member.Incarnation
 	c.readRecord(t.Record)
 	locks := make([]lease.Lock, c.ctl.record.Shards)
 	for _, l := range r.Locks {

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/quern-io/quern/internal/observe/problem"
@@ -144,4 +145,13 @@ func (d *nodeDialer) known(ctx context.Context, addr, protocol string) (net.Conn
 // Connect opens a raw connection to a node, with the same TLS settings as streams and calls.
 func (r *Router) Connect(ctx context.Context, addr string) (net.Conn, error) {
 	return r.dialer.known(ctx, addr, wire.ALPN)
+}
+
+// Refuses reports whether an address refuses a new connection, as it does if no process listens on it.
+func (r *Router) Refuses(ctx context.Context, addr string) bool {
+	conn, err := r.dialer.dial(ctx, addr)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED)
 }

@@ -186,10 +186,10 @@ func (m *member) start(ctx context.Context) error {
 		Authority: m.authority,
 		Member: cluster.Member{
 			Name: n.cfg.Node, Incarnation: n.incarnation, Addr: n.advertised(), HTTP: n.HTTPAddr(), Protocol: n.protocol(),
-			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features, OnLeader: n.cfg.Placement == PlacementLeader,
+			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features, OnLeader: n.cfg.Placement == PlacementLeader, Answers: true,
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
-		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well,
+		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well, Network: m.router,
 		StoreLeader: leader, Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})
 	if err != nil {

@@ -48,6 +48,21 @@ func TestShared(t *testing.T) {
 	})
 }
 
+// TestTakeover kills each of three replicated nodes in turn, and so also the leaders of Raft and of
+// the placement.
+func TestTakeover(t *testing.T) {
+	t.Parallel()
+	w := newTestCluster(t, setting{nodes: 3, replicated: true, consul: true, rate: 1500})
+	var events []event
+	for node := 1; node <= w.nodes; node++ {
+		events = append(events, event{"kill -9 of " + clusterproc.Name(node), 2500 * time.Millisecond, func(w *testCluster, o *observed) {
+			kill(w, o, node)
+			join(w, o)
+		}})
+	}
+	w.all(events)
+}
+
 // TestMemory partitions and freezes nodes that use the memory store.
 func TestMemory(t *testing.T) {
 	w := newTestCluster(t, setting{nodes: 3, consul: true, rate: 1200})
@@ -132,7 +147,7 @@ func (w *testCluster) leaderless(node int) (longest time.Duration) {
 
 // BenchmarkLimits checks the pauses and latencies that docs/reference/guarantees.md promises.
 func BenchmarkLimits(b *testing.B) {
-	figure.Measure(b, "TestShared", "TestReplicated", "TestMemory", "TestMemoryHandedOver", "TestThreeServers", "TestLoneNode",
+	figure.Measure(b, "TestShared", "TestReplicated", "TestTakeover", "TestMemory", "TestMemoryHandedOver", "TestThreeServers", "TestLoneNode",
 		"TestClocksApart", "TestFailoverOfOneServer", "TestSeveralServers", "TestJoinBesideAMillionCounters", "TestManyNodes",
 		"TestManyMixedNodes", "TestRestartedNodeIsReachedWhileConsulIsFrozen", "TestRestartAfterConsulWasRestored",
 		"TestSlowDisk", "TestSlowDiskInUpgrade", "TestStarvedNode", "TestWrongClockStrandsNoShard", "TestCutOffFromPostgres")

@@ -105,7 +105,9 @@
 //
 // If the seed is a multiple of 17, the cluster starts with eight or nine nodes, so the nodes read
 // excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.
-// After the faults, the shards of a crashed node must be served again within seconds.
+// After the faults, a node must keep its session behind a firewall, and through resets during a pause or a
+// one-way cut. It then crashes, a challenge must end its session, and its shards must be served again within
+// seconds. These checks also run if the seed leaves a remainder of 3 when divided by 6.
 //
 // If the seed is a multiple of 7, most plans go on to change the number of shards. The operator pauses
 // the grains under load, exports all keys, and imports them into a new cluster. That cluster must have

@@ -208,6 +208,9 @@ func (s strike) rejectOneWay() bool {
 			heals = append(heals, s.network.Reject(a, b))
 		}
 	}
+	if s.chance(2, 3) { // the node cannot answer a challenge, so it may lose its session while it serves
+		time.AfterFunc(min(s.lasts, 600*time.Millisecond), s.victim.last().loseConsul())
+	}
 	return s.until(heals...)
 }
 

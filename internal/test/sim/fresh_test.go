@@ -61,7 +61,7 @@ func allGoals() (goals []*goal) {
 		}
 	}
 	restores := func(p plan) bool { return p.secondSchedule != nil && p.newShards == 0 }
-	add(func(p plan) bool { return p.nodes >= largeNodes }, tableExcerpt, timedTakeover, fewPolls)
+	add(func(p plan) bool { return p.nodes >= largeNodes }, tableExcerpt, timedTakeover, fewPolls, answeredChallenge, endedSession)
 	add(func(p plan) bool { return p.lastingOutage != nil && p.shards == 16 },
 		refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer)
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)

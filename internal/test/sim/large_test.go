@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// This file holds the faults and checks that only plans with a large cluster use.
+// This file holds the faults and checks of plans with a large cluster.
 
 const (
 	// A large cluster starts with at least largeNodes nodes, which is the size from which the
@@ -51,18 +51,24 @@ var countPolls = fault{"Consul stopped, with counted polls", func(s strike) bool
 }}
 
 // checkTakeover checks that a large cluster replaces a crashed node promptly. No other check would
-// notice wrong excerpts, because the nodes also read the whole table every few seconds.
+// notice wrong excerpts, because the nodes also read the whole table every few seconds. Some small
+// clusters are checked too, for the sake of challenges.
 func (w *world) checkTakeover() bool {
 	members := w.members()
-	if len(members) < largeNodes {
+	if len(members) < largeNodes && (!w.challenges || len(members) < 3) {
 		return true
 	}
 	if !w.eventually("only running processes have sessions", w.noStaleSessions) {
 		return false
 	}
 	w.take(timedTakeover)
+	lost, other := members[len(members)-1], members[0].running()
+	if !w.checkChallenges(lost) {
+		return false
+	}
 	pass(calmTime)
-	lost, other, began := members[len(members)-1], members[0].running(), time.Now()
+	began, ended := time.Now(), w.timesTaken(endedSession)
+	owned := lost.running().Metrics().GetOrCreateGauge("quern_lease_shards", nil).Get()
 	lost.last().crash(keepAll)
 	recovered := w.eventually("the shards of a crashed node are served", func(ctx context.Context) error {
 		return eachKey(keyOfEachShard(w.shards, 0), func(_ int, key string) error {
@@ -73,6 +79,10 @@ func (w *world) checkTakeover() bool {
 	if took := time.Since(began); recovered && took > takeoverBound {
 		w.violate("the shards of a crashed node were served again after %v, want at most %v", took, takeoverBound)
 	}
+	if owned > 0 && w.timesTaken(endedSession) == ended {
+		w.violate("no node ended the session of %s after its crash", lost.name)
+	}
+	w.log.Info("a crashed node was replaced", "took", time.Since(began))
 	lost.start()
 	return w.eventually("the cluster is healthy after a takeover", w.operator.healthy)
 }

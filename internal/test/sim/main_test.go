@@ -32,6 +32,8 @@ const (
 	placementByServer   path = "placement by server"
 	tableExcerpt        path = "excerpt of the table"
 	timedTakeover       path = "timed takeover"
+	answeredChallenge   path = "answered challenge"
+	endedSession        path = "session ended after a challenge"
 	fewPolls            path = "polls of a few peers"
 	exportedMessages    path = "export with messages"
 	movedMoney          path = "transaction across shards"

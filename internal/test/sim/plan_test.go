@@ -41,6 +41,8 @@ type plan struct {
 	wrongClocks bool
 	// slowsNode is true if one node becomes slow after the other faults; see world.checkSlowNode.
 	slowsNode bool
+	// challenges is true if world.checkTakeover runs even in a small cluster.
+	challenges bool
 	// onLeader is true if nearly all processes want the shards on the Raft leader.
 	onLeader bool
 	// favorsJoints is true if neither a lack of memory nor a handler that hangs makes transactions use holds.
@@ -170,6 +172,7 @@ func drawPlan(seed uint64) plan {
 	}
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
+	p.challenges = seed%6 == 3
 	p.slowsNode = seed%4 == 2 && !laned
 	p.onLeader = seed%11 >= 7 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
