@@ -108,7 +108,7 @@ var (
 	}
 	// usingMethods only use their declarations.
 	usingMethods = map[string]string{
-		"WriteMethod": "Allow Batch Call DecodeReply Encode In Send",
+		"WriteMethod": "Allow Batch Call DecodeReply Encode In Send UpgradeCall",
 		"ReadMethod":  "Allow Batch Call DecodeReply Encode In Watch",
 		"Task":        "Start",
 		"Feed":        "After Allow Append Backward Before Follow FollowNew Last Len Resume Subscribe Trim Unsubscribe",
@@ -118,7 +118,7 @@ var (
 		"Rule":        "Allow",
 		"Kind":        "Name StoredName",
 	}
-	notDeclarations = []string{"Answer", "Codec", "EncodedCall", "Later", "Reply", "Retries", "SlowTurn", "TaskTurn", "Turn", "View"}
+	notDeclarations = []string{"Answer", "Codec", "EncodedCall", "Later", "Query", "Reply", "Retries", "Route", "SlowTurn", "TaskTurn", "Turn", "View"}
 )
 
 func TestEachMethodOfADeclarationIsChecked(t *testing.T) {
@@ -199,8 +199,10 @@ func TestEachTestChoosesItsOptions(t *testing.T) {
 		}()
 		s.feed.KeepFor(time.Second)
 	})
-	for _, option := range sharedOptions {
-		option(s)
+	for name, option := range sharedOptions {
+		if name != "WriteMethod.Repeatable" { // it excludes Waits
+			option(s)
+		}
 	}
 	grainstest.Strict(t, s.kind)
 }
