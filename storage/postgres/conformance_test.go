@@ -47,7 +47,7 @@ func target(server *pgproc.Server, seed uint64) storagetest.Target {
 		Name: "postgres", Durable: true, Seed: seed, Steps: 600,
 		New: func(tb testing.TB) func(testing.TB) storage.Store {
 			tb.Helper()
-			url := server.URL(schema(), "pool_max_conns=4")
+			url := server.URL(schema(), "pool_max_conns=8") // enough for two snapshots
 			return func(tb testing.TB) storage.Store {
 				tb.Helper()
 				return open(tb, postgres.Options{URL: url})
