@@ -73,8 +73,13 @@ type Refreshed struct {
 
 // Cost estimates the processor time of the refresh. The elapsed time would include the waits for the store.
 func (r *Refreshed) Cost() time.Duration {
-	const shard, entry, state = 4 * time.Microsecond, 200 * time.Nanosecond, 5 * time.Microsecond
-	return time.Duration(r.shards)*shard + time.Duration(r.entries)*entry + time.Duration(r.states)*state
+	const (
+		snapshot = 100 * time.Microsecond
+		shard    = 8 * time.Microsecond
+		entry    = 200 * time.Nanosecond
+		state    = 15 * time.Microsecond
+	)
+	return snapshot + time.Duration(r.shards)*shard + time.Duration(r.entries)*entry + time.Duration(r.states)*state
 }
 
 // NewWindow returns a stale window for a request of Find or Total, which it keeps. It does no I/O. The function catchUp
