@@ -5,9 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/quern-io/quern/internal/sys/parallel"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -28,10 +30,10 @@ func (it *item) settle(status storage.Status, err error) {
 	*it.verdict, it.settled = storage.Verdict{Status: status, Err: err}, true
 }
 
-// Commit writes all batches in one transaction. The transaction locks the rows of the batches'
-// shards before checking the epochs, and holds the locks until the transaction ends. Commit skips
-// a batch if the batch is fenced, or if another transaction keeps the row of the batch's shard
-// locked for longer than Options.LockTimeout.
+// Commit writes the batches in one transaction, or in a few concurrent ones if they have many
+// records. A transaction locks the rows of its shards before checking the epochs, and holds the
+// locks until it ends. Commit skips a batch if the batch is fenced, or if another transaction keeps
+// the row of the batch's shard locked for longer than Options.LockTimeout.
 //
 // If the server rejects a record, Commit splits the batches into separate transactions until the
 // offending batch is alone; that batch is Refused with ErrRecord. If the server is unreachable,
@@ -59,7 +61,7 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 			now = append(now, it)
 		}
 		refuseDivided(now, later)
-		s.commit(ctx, writable(now))
+		s.commitInParts(ctx, writable(now), s.parts(now))
 		items = writable(later)
 	}
 	return verdicts
@@ -99,6 +101,40 @@ func (s *Store) prepare(it *item) {
 func describe(shard uint32, r *storage.Record) string {
 	const shown = 64
 	return fmt.Sprintf("shard %d, key %q of %d bytes, value of %d bytes", shard, r.Key[:min(shown, len(r.Key))], len(r.Key), len(r.Value))
+}
+
+// A transaction uses only one of the server's processors, so a large commit is divided.
+const (
+	maxParts = 4
+	// partRecords is the number of records that cost much more than a transaction's round trips and sync.
+	partRecords = 256
+)
+
+// parts returns the number of concurrent transactions that some items are worth. It counts only idle connections,
+// because the server may have no room for more.
+func (s *Store) parts(items []*item) int {
+	records := 0
+	for _, it := range items {
+		records += len(it.sets) + len(it.removes)
+	}
+	if records < 2*partRecords || !parallel.Enabled() {
+		return 1
+	}
+	idle := int(s.pool.current.Load().Stat().IdleConns())
+	return min(records/partRecords, idle, maxParts)
+}
+
+// commitInParts is like commit, but uses up to n concurrent transactions. They lock different rows.
+func (s *Store) commitInParts(ctx context.Context, items []*item, n int) {
+	if n < 2 {
+		s.commit(ctx, items)
+		return
+	}
+	first, second := halve(items)
+	var other sync.WaitGroup
+	other.Go(func() { s.commitInParts(ctx, second, n/2) })
+	s.commitInParts(ctx, first, n/2)
+	other.Wait()
 }
 
 // commit commits items and sets their verdicts. The items must belong to distinct shards and be

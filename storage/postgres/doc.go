@@ -35,6 +35,9 @@
 // the commit waits for the raise and then sees the new epoch. A plain SELECT, or FOR KEY SHARE,
 // would let an old owner commit after the new owner has loaded the state.
 //
+// A node with more than two processors divides a commit of 512 or more records into two or four such
+// transactions, which run concurrently on idle connections. A shard or a joint is never divided.
+//
 // A failure affects as few batches as possible:
 //
 //   - If another transaction locks a row for longer than LockTimeout, that row's shard is Refused

@@ -43,6 +43,9 @@ func Waiting(s *Store) int {
 	return len(s.lookups.waiting)
 }
 
+// Warm makes a store have at least n connections.
+func Warm(ctx context.Context, s *Store, n int32) { s.warm(ctx, s.pool.current.Load(), n, 0) }
+
 // CheckFacts runs the checks that every new connection must pass.
 func CheckFacts(version int, standby bool, fsync, synchronous string) error {
 	return facts{version: version, standby: standby, fsync: fsync, synchronous: synchronous}.check()
