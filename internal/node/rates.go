@@ -79,13 +79,20 @@ func (l *rateLimit) makeRoom(now time.Duration) {
 
 // rateLimiter applies the limits of one handler. Its methods may be called concurrently, and on nil if they get no limits.
 type rateLimiter struct {
+	now    func() time.Time
 	origin time.Time
 	seed   maphash.Seed
 
 	mu sync.Mutex // guards the field fullAt of all limits
 }
 
-func newRateLimiter() *rateLimiter { return &rateLimiter{origin: time.Now(), seed: maphash.MakeSeed()} }
+// newRateLimiter takes the clock of a test world, or nil for the monotonic clock.
+func newRateLimiter(now func() time.Time) *rateLimiter {
+	if now == nil {
+		now = time.Now
+	}
+	return &rateLimiter{now: now, origin: now(), seed: maphash.MakeSeed()}
+}
 
 // take counts a call against all the limits, or against none if one refuses it.
 func (r *rateLimiter) take(ctx context.Context, limits []*rateLimit, user string) *failure.Error {
@@ -104,7 +111,7 @@ func (r *rateLimiter) take(ctx context.Context, limits []*rateLimit, user string
 func (r *rateLimiter) tryCount(limits []*rateLimit, client uint64) (reached *rateLimit, longest time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	now := time.Since(r.origin)
+	now := r.now().Sub(r.origin)
 	for _, l := range limits {
 		if wait := l.wait(client, now); wait > longest {
 			reached, longest = l, wait

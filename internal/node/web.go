@@ -96,7 +96,7 @@ func (w *web) add(r kind.Route, g guards) (err error) {
 		}
 		g.limits = append(slices.Clip(g.limits), limit)
 		if w.limiter == nil {
-			w.limiter = newRateLimiter()
+			w.limiter = newRateLimiter(w.node.env.Now)
 		}
 	}
 	switch {
