@@ -36,6 +36,12 @@ type Account struct {
 	Orders map[string]Order
 }
 
+// Sales is what the organizer's page shows.
+type Sales struct {
+	Organizer bool
+	Totals    []grains.Total[Figure] `json:",omitempty"`
+}
+
 const (
 	welcomeGift = 50_00 // play money; anyone can open more accounts
 
@@ -92,8 +98,14 @@ func (c *Customer) Look(v *grains.View) Account {
 // Appoint gives or takes the role of an organizer. It is for operators, and is not open to browsers.
 func (c *Customer) Appoint(_ *grains.Turn, organizer bool) { c.Organizer = organizer }
 
-// IsOrganizer reports whether the caller is this customer, and an organizer.
-func (c *Customer) IsOrganizer(v *grains.View) bool { return c.Organizer && v.Caller().User == v.Key() }
+// Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals.
+func (c *Customer) Sales(q *grains.Query) (Sales, error) {
+	if !c.Organizer {
+		return Sales{}, nil
+	}
+	totals, err := OrderIndexes.Figures.SumBy(q, q, "Amount", "Status", "Name")
+	return Sales{Organizer: true, Totals: totals}, err
+}
 
 // Pay takes the wallet's part of a new order. It refuses a customer who has left.
 //

@@ -43,7 +43,6 @@ type site struct{ node handles.Invoker }
 
 // routes serves the pages, the shop's own routes, and the methods that browsers may call.
 func (s site) routes(web func(...grains.Route) http.Handler) http.Handler {
-	organizer := grains.Ask(CustomerMethods.IsOrganizer, func(is bool) bool { return is })
 	api := web(
 		EventMethods.Look.Allow(grains.Anyone),
 		EventMethods.Hold.Allow(grains.LoggedIn),
@@ -51,7 +50,7 @@ func (s site) routes(web func(...grains.Route) http.Handler) http.Handler {
 		CustomerMethods.Look.Allow(grains.Owner),
 		CustomerMethods.LogOut.Allow(grains.Owner),
 		CustomerMethods.Leave.Allow(grains.Owner),
-		organizer.Allow(quern.Route("/totals/{tenant}", quern.JSON(s.totals))),
+		CustomerMethods.Sales.Allow(grains.Owner),
 	)
 	page, _ := fs.Sub(files, "page") // fails only for an invalid name
 	mux := http.NewServeMux()
@@ -109,11 +108,6 @@ func (s site) buy(_ http.ResponseWriter, r *http.Request, p Purchase) (string, e
 	OrderIn(txn, id).Place(order)
 	CheckoutIn(txn, id).Start(Sale{customer, order})
 	return id, txn.Commit(r.Context())
-}
-
-// totals adds up the seats and the money of all orders, for each status.
-func (s site) totals(_ http.ResponseWriter, r *http.Request, _ struct{}) ([]grains.Total[Figure], error) {
-	return OrderIndexes.Figures.SumBy(r.Context(), s.node, "Amount", "Status", "Name")
 }
 
 // demoCards stands in for a payment provider. It takes two seconds, and declines more than 100 euros.

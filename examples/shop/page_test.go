@@ -34,8 +34,8 @@ var (
 
 	desktop = browser.Screen{Width: 1100, Height: 810, Scheme: "light"}
 	screens = []browser.Screen{
-		{Width: 360, Height: 1100, Scheme: "dark"},
-		{Width: 360, Height: 1100, Scheme: "light"},
+		browser.Phone,
+		{Width: 360, Height: 1500, Scheme: "light"},
 		{Width: 1100, Height: 810, Scheme: "dark"},
 		desktop,
 	}
@@ -159,8 +159,17 @@ func (b shopper) check(state string, show func()) {
 		if b.Run(`() => document.documentElement.scrollWidth > innerWidth`) != "false" {
 			b.Errorf("%s is wider than %v", state, s)
 		}
+		if found := b.Run(hardToTap); found != "" && s.Width == browser.Phone.Width {
+			b.Errorf("%s, %v: these buttons are hard to tap: %s", state, s, found)
+		}
 	}
 }
+
+// hardToTap lists the buttons that are smaller than 44 pixels, and the one for paying unless it is well inside the screen.
+const hardToTap = `() => [...document.querySelectorAll("button")].filter((button) => {
+	const { width, height, bottom } = button.getBoundingClientRect();
+	return width > 0 && (Math.min(width, height) < 44 || button.id === "buy" && bottom > innerHeight - 16);
+}).map((button) => button.ariaLabel ?? button.innerText).join("; ")`
 
 const violations = `async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations
 	.map((v) => v.help + ": " + v.nodes[0].html).join("\n")`
@@ -178,7 +187,7 @@ func (b shopper) picture() {
 	if *pictures == "" {
 		return
 	}
-	b.Call("Emulation.setDeviceMetricsOverride", map[string]any{"width": desktop.Width, "height": 760, "deviceScaleFactor": 1.5, "mobile": false})
+	b.Call("Emulation.setDeviceMetricsOverride", map[string]any{"width": desktop.Width, "height": 784, "deviceScaleFactor": 1.5, "mobile": false})
 	b.Run(`() => { document.activeElement.blur(); scrollTo(0, 0); }`)
 	b.still()
 	b.SavePicture(filepath.Join(*pictures, "shop.png"))
@@ -190,7 +199,8 @@ func (b shopper) places() (text string) {
 	b.Helper()
 	for _, s := range []browser.Screen{screens[0], desktop} {
 		b.SetScreen(s)
-		text += b.Run(`() => ["seats", "buy", "history"].map((id) => document.getElementById(id).offsetTop) + ";"`)
+		b.Run(`() => scrollTo(0, 0)`)
+		text += b.Run(`() => ["seats", "buy", "history"].map((id) => document.getElementById(id).getBoundingClientRect().top) + ";"`)
 	}
 	return text
 }
@@ -279,6 +289,12 @@ func TestPages(t *testing.T) {
 	must(t, CustomerAt(operator, digest("bob@example.com")).Appoint(t.Context(), true))
 	bob.Shows("#sales:not([hidden])", `€390.00.*€290.00 of it by card.*13 of 60.*Canceled\s+1\s+8`)
 	bob.check("organizer", nil)
+	alice.Use("Pay €90.00")
+	bob.Shows("#sales:not([hidden])", `€480.00.*16 of 60`)
+	must(t, CustomerAt(operator, digest("bob@example.com")).Appoint(t.Context(), false))
+	bob.Shows("#closed:not([hidden])", "for organizers")
+	alice.sees("D3", "your ticket")
+	alice.hold("E5")
 
 	bob.Open("http://" + s.web)
 	bob.Shows("#email", "bob")
@@ -288,7 +304,7 @@ func TestPages(t *testing.T) {
 	alice.check("erase", nil)
 	alice.Use("Erase everything")
 	alice.Shows("#login:not([hidden])", "Log in")
-	bob.sees("D3", "free")
+	bob.sees("E5", "free")
 	bob.logIn("bob@example.com").sees("B8", "held for you")
 }
 
@@ -346,10 +362,10 @@ func TestPurchasesAcrossACrash(t *testing.T) {
 	bob.Shows("#status", "Reconnecting")
 	bob.Use("Pay €30.00")
 	s.restart()
-	alice.Shows("#orders", `^B5, B6\s+€50 wallet \+ €10 card\s+€60.00\s+Paid$`)
+	alice.Shows("#orders", `^B5, B6\s+€50.00 wallet \+ €10.00 card\s+€60.00\s+Paid$`)
 	alice.Shows("#balance", "€0.00")
 	alice.Shows("#buy-note", "^Paid")
-	bob.Shows("#orders", `^A4\s+€30 wallet\s+€30.00\s+Paid$`)
+	bob.Shows("#orders", `^A4\s+€30.00 wallet\s+€30.00\s+Paid$`)
 	bob.Shows("#balance", "€20.00")
 	alice.sees("A4", "sold")
 

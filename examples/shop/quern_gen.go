@@ -29,8 +29,8 @@ var CustomerMethods = struct {
 	Look grains.ReadMethod[struct{}, Account]
 	// Appoint gives or takes the role of an organizer. It is for operators, and is not open to browsers.
 	Appoint grains.WriteMethod[bool, struct{}]
-	// IsOrganizer reports whether the caller is this customer, and an organizer.
-	IsOrganizer grains.ReadMethod[struct{}, bool]
+	// Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals.
+	Sales grains.ReadMethod[struct{}, Sales]
 	// Pay takes the wallet's part of a new order. It refuses a customer who has left.
 	Pay grains.WriteMethod[Order, struct{}]
 	// Settle records how an order has ended. If it was canceled, the wallet gets its part back.
@@ -49,8 +49,8 @@ var CustomerMethods = struct {
 		Describe("Look returns the wallet and the orders."),
 	grains.Write[bool, struct{}](CustomerKind, "Appoint").
 		Describe("Appoint gives or takes the role of an organizer. It is for operators, and is not open to browsers."),
-	grains.Read[struct{}, bool](CustomerKind, "IsOrganizer").
-		Describe("IsOrganizer reports whether the caller is this customer, and an organizer."),
+	grains.Read[struct{}, Sales](CustomerKind, "Sales").
+		Describe("Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals."),
 	grains.Write[Order, struct{}](CustomerKind, "Pay").
 		Refuses(NoFunds).
 		Describe("Pay takes the wallet's part of a new order. It refuses a customer who has left."),
@@ -95,8 +95,8 @@ func NewCustomerKind(more ...grains.Part[Customer]) *grains.Kind {
 			state.Appoint(t, in)
 			return struct{}{}, nil
 		}),
-		grains.OnRead(CustomerMethods.IsOrganizer, func(state *Customer, t *grains.View, in struct{}) (bool, error) {
-			return state.IsOrganizer(t), nil
+		grains.OnQuery(CustomerMethods.Sales, func(state *Customer, t *grains.Query, in struct{}) (Sales, error) {
+			return state.Sales(t)
 		}),
 		grains.OnWrite(CustomerMethods.Pay, func(state *Customer, t *grains.Turn, in Order) (struct{}, error) {
 			return struct{}{}, state.Pay(t, in)
@@ -118,12 +118,14 @@ func NewCustomerKind(more ...grains.Part[Customer]) *grains.Kind {
 		grains.DescribeType[Customer, Account]("Account is what customers see of themselves.", nil),
 		grains.DescribeType[Customer, Order]("Order is the state of one order. The grain's key is the ID. An order does not name its customer, so it\nstays in the books when the customer is erased.", nil),
 		grains.DescribeType[Customer, Purchase]("Purchase is what a customer has agreed to: the seats, and the cents that the wallet and the card pay.", nil),
+		grains.DescribeType[Customer, Sales]("Sales is what the organizer's page shows.", nil),
+		grains.DescribeType[Customer, Figure]("Figure is one amount of an order.", nil),
 	}
 	k := grains.New(CustomerKind, append(parts, more...)...)
 	k.Keeps(Orders)
 	k.Describe("Customer is the state of one customer. The grain's key is a hash of the email address.")
 	k.Invalid(generated.CheckReply[Account]("Look"))
-	return k.Invalid(generated.Check[Customer]("LogIn", "LogOut", "Disconnect", "HasSession", "Look", "Appoint", "IsOrganizer", "Pay", "Settle", "Leave", "Erase", "EraseDone"))
+	return k.Invalid(generated.Check[Customer]("LogIn", "LogOut", "Disconnect", "HasSession", "Look", "Appoint", "Sales", "Pay", "Settle", "Leave", "Erase", "EraseDone"))
 }
 
 var _ func(*Customer, *grains.Turn) = (*Customer).LogOut
@@ -222,14 +224,14 @@ func (h CustomerHandle) Appoint(ctx context.Context, organizer bool) error {
 	return err
 }
 
-// IsOrganizer reports whether the caller is this customer, and an organizer.
-func (h CustomerHandle) IsOrganizer(ctx context.Context) (bool, error) {
-	return CustomerMethods.IsOrganizer.Call(ctx, h.to, h.key, struct{}{})
+// Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals.
+func (h CustomerHandle) Sales(ctx context.Context) (Sales, error) {
+	return CustomerMethods.Sales.Call(ctx, h.to, h.key, struct{}{})
 }
 
-// WatchIsOrganizer yields the reply of IsOrganizer, and then a new reply after each change that alters it.
-func (h CustomerHandle) WatchIsOrganizer(ctx context.Context) iter.Seq2[bool, error] {
-	return CustomerMethods.IsOrganizer.Watch(ctx, h.to, h.key, struct{}{})
+// WatchSales yields the reply of Sales, and then a new reply after each change that alters it.
+func (h CustomerHandle) WatchSales(ctx context.Context) iter.Seq2[Sales, error] {
+	return CustomerMethods.Sales.Watch(ctx, h.to, h.key, struct{}{})
 }
 
 // Pay takes the wallet's part of a new order. It refuses a customer who has left.
@@ -331,9 +333,9 @@ func (h CustomerTxn) Appoint(organizer bool) grains.Reply[struct{}] {
 	return CustomerMethods.Appoint.In(h.txn, h.key, organizer)
 }
 
-// IsOrganizer reports whether the caller is this customer, and an organizer.
-func (h CustomerTxn) IsOrganizer() grains.Reply[bool] {
-	return CustomerMethods.IsOrganizer.In(h.txn, h.key, struct{}{})
+// Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals.
+func (h CustomerTxn) Sales() grains.Reply[Sales] {
+	return CustomerMethods.Sales.In(h.txn, h.key, struct{}{})
 }
 
 // Pay takes the wallet's part of a new order. It refuses a customer who has left.
@@ -388,9 +390,9 @@ func (h CustomerCaller) Appoint(organizer bool) error {
 	return err
 }
 
-// IsOrganizer reports whether the caller is this customer, and an organizer.
-func (h CustomerCaller) IsOrganizer() (bool, error) {
-	return workflow.Read(h.turn, CustomerMethods.IsOrganizer, h.key, struct{}{})
+// Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals.
+func (h CustomerCaller) Sales() (Sales, error) {
+	return workflow.Read(h.turn, CustomerMethods.Sales, h.key, struct{}{})
 }
 
 // Pay takes the wallet's part of a new order. It refuses a customer who has left.
@@ -1188,12 +1190,12 @@ func (h CheckoutCaller) Status() (workflow.Status[struct{}], error) {
 //quern:serves Customer/Disconnect
 //quern:serves Customer/Erase
 //quern:serves Customer/HasSession
-//quern:serves Customer/IsOrganizer
 //quern:serves Customer/Leave
 //quern:serves Customer/LogIn
 //quern:serves Customer/LogOut
 //quern:serves Customer/Look
 //quern:serves Customer/Pay
+//quern:serves Customer/Sales
 //quern:serves Customer/Settle
 //quern:serves Event/Forget
 //quern:serves Event/Free
@@ -1204,4 +1206,4 @@ func (h CheckoutCaller) Status() (workflow.Status[struct{}], error) {
 //quern:serves Event/Sell
 //quern:serves Order/Place
 //quern:serves Order/Settle
-//quern:sum 7f848ad5e2ee1cbc
+//quern:sum 89711ad68ee8450c

@@ -307,15 +307,15 @@ func TestOnlyOrganizersSeeTheTotals(t *testing.T) {
 	alice.buy(50_00, 0, 1)
 	bob.buy(0, 2)
 	w.Settle()
-	alice.expect("/api/totals/"+alice.key, none, "DENIED")
+	alice.expect("/api/Customer/Sales?key="+alice.key, none, `{"Organizer":false}`)
 	must(t, CustomerAt(w, alice.key).Appoint(t.Context(), true))
 	for name, sum := range map[string]int{"seats": 3, "wallet": 50_00, "card": 40_00} {
-		alice.expect("/api/totals/"+alice.key, none, fmt.Sprintf(`{"Status":"paid","Name":%q,"Amount":0},"Count":2,"Sum":%d}`, name, sum))
+		alice.expect("/api/Customer/Sales?key="+alice.key, none, fmt.Sprintf(`{"Status":"paid","Name":%q,"Amount":0},"Count":2,"Sum":%d}`, name, sum))
 	}
-	bob.expect("/api/totals/"+alice.key, none, "DENIED")
-	bob.expect("/api/totals/"+bob.key, none, "DENIED")
+	bob.expect("/api/Customer/Sales?key="+alice.key, none, "DENIED")
+	bob.expect("/api/Customer/Sales?key="+bob.key, none, `{"Organizer":false}`)
 	bob.cookie = ""
-	bob.expect("/api/totals/"+alice.key, none, "UNAUTHENTICATED")
+	bob.expect("/api/Customer/Sales?key="+alice.key, none, "UNAUTHENTICATED")
 }
 
 // mentions returns the kinds whose states have a text. The state of a run names the user who has started it.
@@ -365,7 +365,7 @@ func TestLeavingErasesTheCustomer(t *testing.T) {
 			}
 			again := logIn(t, w, "alice@example.com")
 			again.expect("/api/Customer/Look?key="+alice.key, none, `"Orders":{}`)
-			again.expect("/api/totals/"+alice.key, none, "DENIED")
+			again.expect("/api/Customer/Sales?key="+alice.key, none, `{"Organizer":false}`)
 		})
 	}
 }

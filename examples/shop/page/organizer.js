@@ -1,8 +1,10 @@
 import { connect } from "/api/quern.js";
-import { $, badge, element, euros, event, isDenied, showStatus } from "./common.js";
+import { $, badge, element, euros, event, showStatus } from "./common.js";
 
 const api = connect("/api", { onStatus: showStatus });
-let map;
+let map; // the latest reply of Event.Look
+let sales; // the latest reply of Customer.Sales
+let stopSales; // ends the watch of the sales
 
 function showTotals(totals) {
   const [paid, ...others] = ["paid", "paying", "canceled"].map((status) => {
@@ -30,30 +32,32 @@ function showTotals(totals) {
     element("td", {}, euros(wallet + card)))));
 }
 
-function showAccess(isOpen) {
-  $("sales").hidden = !isOpen;
-  $("closed").hidden = isOpen;
+function draw() {
+  $("title").textContent = map.Title;
+  if (sales?.Organizer) showTotals(sales.Totals ?? []);
+  $("sales").hidden = !sales?.Organizer;
+  $("closed").hidden = !sales || sales.Organizer;
   $("anonymous").hidden = map.Customer !== "";
   $("appoint").hidden = map.Customer === "";
   $("command").textContent = `quern grain call Customer/Appoint ${map.Customer} true`;
 }
 
-// refresh asks for the totals every two seconds, because a query cannot be watched.
-async function refresh() {
-  try {
-    if (map.Customer) showTotals((await api.post(`/api/totals/${map.Customer}`)) ?? []);
-    showAccess(map.Customer !== "");
-    showStatus("live");
-  } catch (error) {
-    if (isDenied(error)) showAccess(false);
-    else showStatus("reconnecting");
-  }
-  setTimeout(refresh, 2000);
+function showSales(next) {
+  sales = next;
+  draw();
+}
+
+function watchSales() {
+  const close = () => showSales({ Organizer: false });
+  stopSales?.();
+  sales = undefined;
+  if (map.Customer) stopSales = api.watch("/Customer/Sales", map.Customer, {}, showSales, { onError: close });
+  else close();
 }
 
 api.watch("/Event/Look", event, {}, (next) => {
-  const isFirst = !map;
+  const previous = map?.Customer;
   map = next;
-  $("title").textContent = map.Title;
-  if (isFirst) refresh();
+  if (map.Customer !== previous) watchSales();
+  draw();
 });

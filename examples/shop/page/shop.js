@@ -2,7 +2,6 @@ import { connect } from "/api/quern.js";
 import { $, badge, capital, element, euros, event, isDenied, plural, showStatus } from "./common.js";
 
 const perRow = 10;
-const maxHolds = 8;
 const rowOf = (seat) => String.fromCharCode(65 + Math.floor(seat / perRow));
 const nameOf = (seat) => rowOf(seat) + ((seat % perRow) + 1);
 const meanings = { free: "free", mine: "held for you", bought: "your ticket", held: "on hold", sold: "sold" };
@@ -157,7 +156,6 @@ function drawBasket() {
       const button = element("button", { ariaLabel: `Release ${nameOf(seat)}`, disabled: Boolean(busy), onclick: () => choose(seat, button) }, nameOf(seat));
       return element("li", {}, button);
     }));
-    for (let slot = Seats.length; slot < maxHolds; slot++) $("chosen").append(element("li", { ariaHidden: true }));
     if (hadFocus) ($("chosen").querySelector("button") ?? currentSeat()).focus();
   }
   $("chosen").hidden = Seats.length === 0;
@@ -186,7 +184,7 @@ function drawOrders() {
   $("no-orders").hidden = orders().length > 0;
   $("orders").replaceChildren(...orders().map(({ Seats, Wallet, Card, Status }) => {
     const parts = [Wallet > 0 && `${euros(Wallet)} wallet`, Card > 0 && `${euros(Card)} card`].filter(Boolean);
-    const payment = Status === "canceled" ? "You paid nothing" : parts.join(" + ").replaceAll(".00", "");
+    const payment = Status === "canceled" ? "You paid nothing" : parts.join(" + ");
     return element("li", { className: `card ticket ${Status}` },
       element("div", {}, element("strong", {}, namesOf(Seats)), element("small", {}, payment)),
       element("div", {}, element("strong", {}, euros(Wallet + Card)), badge(Status)));
@@ -268,7 +266,9 @@ $("seats").addEventListener("focusin", ({ target }) => {
   target.tabIndex = 0;
 });
 $("seats").onkeydown = (press) => {
-  const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -perRow, ArrowDown: perRow }[press.key];
+  const isTurned = buttons[0].offsetTop !== buttons[1].offsetTop; // as on a phone
+  const [right, down] = isTurned ? [perRow, -1] : [1, perRow];
+  const step = { ArrowLeft: -right, ArrowRight: right, ArrowUp: -down, ArrowDown: down }[press.key];
   if (!step) return;
   press.preventDefault();
   buttons[buttons.indexOf(press.target) + step]?.focus();
