@@ -147,7 +147,7 @@ linters:
       - path: ^internal/test/sim/
         linters: [sloglint]
       # The manual quotes this code, which is written like a user's program, not like the engine.
-      - path: ^examples/(labels|patterns|reports|shop|tenants)/
+      - path: ^examples/(fleet|labels|patterns|reports|shop|tenants)/
         linters: [forbidigo, nilerr, sloglint, unparam]
       # A failed type assertion fails the test.
       - path: _test\.go

@@ -1,5 +1,5 @@
 // Command tenants serves an API for organizations, with roles, API keys, a webhook, and lists and totals
-// of invoices. It has no login, for which see examples/chat. Instead, it creates one organization for the
+// of invoices. It has no login, for which see examples/shop. Instead, it creates one organization for the
 // key in ADMIN_KEY:
 //
 //	ADMIN_KEY=acme/secret WEBHOOK_SECRET=secret go run ./examples/tenants
