@@ -2,7 +2,6 @@ package actors
 
 import (
 	"context"
-	"runtime"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/idempotency"
@@ -203,11 +202,26 @@ func (r *Runtime) Withheld() uint64 {
 	return withheld
 }
 
+// manualDispatcher returns a dispatcher whose only worker is the caller.
+func (r *Runtime) manualDispatcher() *dispatcher {
+	dp := &dispatcher{rt: r, workers: 1}
+	dp.local.init(dp)
+	return dp
+}
+
+// SetParallelism sets the number of message handlers that may run at once, until the next sweep.
+func (r *Runtime) SetParallelism(n int) {
+	dp := &r.mail.dispatcher
+	dp.mu.Lock()
+	defer dp.mu.Unlock()
+	dp.parallelism = n
+}
+
 // GroupsOf queues the given number of delivery batches, each of the given size, for one shard,
 // faster than the batches are dispatched. It returns the size in bytes of each group that the
 // dispatcher forms from the batches.
 func (r *Runtime) GroupsOf(deliveries, bytes int) (groups []int) {
-	k := dispatcher{rt: r, workers: 1}
+	k := r.manualDispatcher()
 	for range deliveries {
 		k.enqueue(0, &delivery{messages: []message{{bytes: bytes}}})
 	}
@@ -225,7 +239,7 @@ func (r *Runtime) GroupsOf(deliveries, bytes int) (groups []int) {
 // LocalDeliveries returns the numbers of the messages that a shard receives, grouped by delivery.
 // The shard rejects the first delivery.
 func (r *Runtime) LocalDeliveries() (deliveries [][]uint64) {
-	k := dispatcher{rt: r, workers: 1}
+	k := r.manualDispatcher()
 	pass := func(numbers ...uint64) {
 		for _, n := range numbers {
 			k.sendLocal(0, &message{number: n})
@@ -258,7 +272,7 @@ func (r *Runtime) LocalDeliveries() (deliveries [][]uint64) {
 // the sender of the last message gets its reply immediately. The second result is true if that
 // sender has its reply once the shard has responded.
 func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
-	k := dispatcher{rt: r, workers: runtime.GOMAXPROCS(0)}
+	k := r.manualDispatcher()
 	c := r.pools.calls.get()
 	c.plain = true
 	var behind *localQueue
@@ -280,7 +294,7 @@ func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 // LocalQueuesFull sends a message of the given size, and reports whether the local queues are full
 // at two moments: while the message is in transit, and after the message has arrived.
 func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
-	k := dispatcher{rt: r, workers: 1}
+	k := r.manualDispatcher()
 	k.sendLocal(0, &message{bytes: bytes})
 	queue, _ := k.take().(*localQueue)
 	queue.Completed(0, errMemoryFull)

@@ -198,3 +198,63 @@ func TestInboxesAreReadTogether(t *testing.T) {
 		}
 	})
 }
+
+// TestMessageHandlersRunInParallel sends messages to seven shards, whose handlers wait for the test.
+func TestMessageHandlersRunInParallel(t *testing.T) {
+	t.Parallel()
+	for _, durable := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			const parallelism = 4
+			var started atomic.Int32
+			free := make(chan struct{})
+			spread := grains.Write[[]string, struct{}]("Inbox", "Spread")
+			r := newRig(t, faultstore.WrapAs(newMemory(), durable), withInboxes(t,
+				grains.OnWrite(spread, func(_ *inbox, t *grains.Turn, keys []string) (none struct{}, _ error) {
+					for _, key := range keys {
+						takeNew.Send(t, key, 1)
+						takeNew.Send(t, key, 2)
+					}
+					return none, nil
+				}),
+				grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+					started.Add(1)
+					<-free
+					return b.take(t, n)
+				})))
+			keys := r.keysApart(8)
+			r.loadInboxes(t, keys...)
+			r.SetParallelism(parallelism)
+			if _, err := spread.Call(t.Context(), r, keys[0], keys[1:]); err != nil {
+				t.Fatal(err)
+			}
+			synctest.Wait()
+			if n := started.Load(); n < parallelism {
+				t.Errorf("durable %t: %d handlers run at once, want %d", durable, n, parallelism)
+			}
+			close(free)
+			for _, key := range keys[1:] {
+				r.expectNumbers(t, key, 0, 1, 2)
+			}
+		})
+	}
+}
+
+// loadInboxes makes each grain send itself the number 0.
+func (r *rig) loadInboxes(t *testing.T, keys ...string) {
+	t.Helper()
+	for _, key := range keys {
+		if _, err := sendNumbers.Call(t.Context(), r, key, numbers{To: key}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	synctest.Wait()
+}
+
+// expectNumbers checks the numbers that a grain has received once the bubble is idle.
+func (r *rig) expectNumbers(t *testing.T, key string, want ...int) {
+	t.Helper()
+	synctest.Wait()
+	if got, err := gotNumbers.Call(t.Context(), r, key, struct{}{}); err != nil || !slices.Equal(got, want) {
+		t.Errorf("%s has received %v (%v), want %v", key, got, err, want)
+	}
+}

@@ -1,8 +1,7 @@
 package actors
 
 import (
-	"runtime"
-	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/messaging"
@@ -12,11 +11,10 @@ import (
 // outbox record or an acknowledgment. If such a node crashes, all its shards lose their data
 // together, so no message can be lost or repeated between two of its shards.
 
-// localQueues holds the local queues of a runtime. dispatcher.mu protects the fields that are not
-// atomic.
+// localQueues holds the local queues of a runtime.
 type localQueues struct {
 	to      []localQueue  // indexed by destination shard
-	refused []*localQueue // retried by the next dispatcher.watch
+	refused []*localQueue // retried by the next dispatcher.watch; protected by dispatcher.mu
 	n       atomic.Int64
 	bytes   atomic.Int64
 }
@@ -24,8 +22,13 @@ type localQueues struct {
 // localQueue holds the messages that are on their way to one shard. It implements dispatchable,
 // work and op.Completer.
 type localQueue struct {
-	of      *dispatcher
-	to      uint32
+	of *dispatcher
+	to uint32
+
+	// mu protects the fields below, except that the receiving shard uses sent, arrived, n and bytes during a
+	// dispatch. It may be locked while dispatcher.mu is held, but not the other way around.
+	mu      sync.Mutex
+	refused bool       // the shard has rejected the last dispatch
 	queued  bool       // the queue is waiting for a worker, or is being dispatched
 	pending []*message // messages added since the field sent was last filled
 	// sent holds the messages that are being dispatched. The field "arrived" counts how
@@ -42,29 +45,41 @@ type localQueue struct {
 // another message is delayed until the queue has caught up.
 const localBatch = 64
 
+func (local *localQueues) init(dp *dispatcher) {
+	local.to = make([]localQueue, len(dp.rt.shards))
+	for i := range local.to {
+		local.to[i].of = dp
+		local.to[i].to = uint32(i)
+	}
+}
+
 // sendLocal sends a message to another shard of this runtime. It returns that shard's queue if the
 // queue is backed up, and nil otherwise.
 func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 	dp.local.n.Add(1)
 	dp.local.bytes.Add(int64(msg.bytes))
+	queue := &dp.local.to[to]
+	queue.mu.Lock()
+	queue.pending = append(queue.pending, msg)
+	if len(queue.pending) > localBatch {
+		behind = queue
+	}
+	wasQueued := queue.queued
+	queue.queued = true
+	queue.mu.Unlock()
+	if !wasQueued {
+		queue.awaitWorker()
+	}
+	return behind
+}
+
+// awaitWorker passes the queue to the dispatcher.
+func (queue *localQueue) awaitWorker() {
+	dp := queue.of
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
-	if dp.local.to == nil {
-		dp.local.to = make([]localQueue, len(dp.rt.shards))
-	}
-	queue := &dp.local.to[to]
-	queue.pending = append(queue.pending, msg)
-	if !queue.queued {
-		queue.of = dp
-		queue.to = to
-		queue.queued = true
-		dp.waiting = append(dp.waiting, queue)
-		dp.start(dp.workers == 0)
-	}
-	if len(queue.pending) > localBatch {
-		return queue
-	}
-	return nil
+	dp.waiting = append(dp.waiting, queue)
+	dp.wake()
 }
 
 // delayReply delays the reply to a plain call until the queue has caught up. It returns false, and does
@@ -73,11 +88,13 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 func (dp *dispatcher) delayReply(queue *localQueue, c *call) bool {
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
-	if len(queue.pending) <= localBatch || slices.Contains(dp.local.refused, queue) {
+	queue.mu.Lock()
+	defer queue.mu.Unlock()
+	if len(queue.pending) <= localBatch || queue.refused {
 		return false
 	}
 	queue.senders.push(c)
-	dp.start(dp.workers < runtime.GOMAXPROCS(0)) // the waiting caller frees a processor, which a new worker can use
+	dp.start(dp.workers < dp.maxProcs) // the waiting caller frees a processor, which a new worker can use
 	return true
 }
 
@@ -87,6 +104,8 @@ func (local *localQueues) full() bool {
 }
 
 func (queue *localQueue) seal(*dispatcher) {
+	queue.mu.Lock()
+	defer queue.mu.Unlock()
 	if queue.arrived == len(queue.sent) {
 		queue.pending, queue.sent = queue.sent[:0], queue.pending
 		queue.arrived = 0
@@ -122,32 +141,34 @@ func (queue *localQueue) arrive(s *shard, c *call) {
 
 // Completed implements op.Completer. Messages that were not delivered are dispatched again.
 func (queue *localQueue) Completed(_ uint64, err error) {
-	for senders := queue.completed(err); senders.n > 0; {
+	dp := queue.of
+	senders, more := queue.completed(err)
+	if err != nil {
+		dp.mu.Lock()
+		dp.local.refused = append(dp.local.refused, queue)
+		dp.mu.Unlock()
+	} else if more {
+		queue.awaitWorker()
+	}
+	for senders.n > 0 {
 		senders.pop().complete(nil)
 	}
 }
 
-// completed records the end of a dispatch, and returns the senders that no longer need to wait.
-func (queue *localQueue) completed(err error) (senders callList) {
-	dp := queue.of
-	dp.mu.Lock()
-	defer dp.mu.Unlock()
-	if err != nil || len(queue.pending) <= localBatch {
+// completed records the end of a dispatch. It returns the senders that no longer need to wait, and whether
+// the queue needs another dispatch.
+func (queue *localQueue) completed(err error) (senders callList, more bool) {
+	queue.mu.Lock()
+	defer queue.mu.Unlock()
+	queue.refused = err != nil
+	if queue.refused || len(queue.pending) <= localBatch {
 		senders = queue.senders.take()
 	}
-	dp.local.n.Add(-int64(queue.n))
-	dp.local.bytes.Add(-int64(queue.bytes))
+	queue.of.local.n.Add(-int64(queue.n))
+	queue.of.local.bytes.Add(-int64(queue.bytes))
 	queue.n, queue.bytes = 0, 0
-	if err != nil {
-		dp.local.refused = append(dp.local.refused, queue)
-		return senders
-	}
-	queue.queued = len(queue.pending) > 0 || queue.arrived < len(queue.sent)
-	if queue.queued {
-		dp.waiting = append(dp.waiting, queue)
-		dp.start(dp.workers == 0)
-	}
-	return senders
+	queue.queued = queue.refused || len(queue.pending) > 0 || queue.arrived < len(queue.sent)
+	return senders, queue.queued
 }
 
 // retry dispatches the refused queues again. The caller must hold dp.mu.
@@ -156,5 +177,5 @@ func (local *localQueues) retry(dp *dispatcher) {
 		dp.waiting = append(dp.waiting, refused)
 	}
 	local.refused = nil
-	dp.start(dp.workers == 0)
+	dp.wake()
 }

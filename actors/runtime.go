@@ -41,6 +41,7 @@ import (
 	"github.com/quern-io/quern/internal/kind/locals"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/sys/clock"
+	"github.com/quern-io/quern/internal/sys/machine"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -366,7 +367,9 @@ func New(cfg Config) (*Runtime, error) {
 	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
 	r.loader.Init(loaderWorkers)
 	name := func(i int) string { return r.catalog.CurrentName(r.kinds[i].kind.Name()) }
-	r.overload.Init(overload.Config{Kinds: len(r.kinds), Name: name, Go: r.workers.Schedule, Unpaced: cfg.Now != nil, Log: r.log})
+	r.overload.Init(overload.Config{
+		Kinds: len(r.kinds), Name: name, Go: r.workers.Schedule, CPUTime: machine.CPUTime, Unpaced: cfg.Now != nil, Log: r.log,
+	})
 	r.taskSlots = taskpool.Pool{Limit: cfg.TaskLimit, Go: r.overload.StartTasks, Unpaced: cfg.Now != nil}
 	for _, k := range r.kinds {
 		r.taskSlots.DeclareKind(r.catalog.CurrentName(k.kind.Name()), taskNames(k.kind))
@@ -402,7 +405,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	}
 	r.loader.Start(ctx, &r.life.background)
 	r.watchNotifier.Start()
-	r.mail.dispatcher.rt = r
+	r.mail.dispatcher.init(r)
 	if r.cfg.Leased {
 		r.ownershipEvents.OnRaised = r.cfg.OnEpoch
 		r.ownershipEvents.OnFenced = r.cfg.OnFenced
@@ -525,6 +528,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.activity.Adapt(now.Sub(clockOrigin))
 		r.methods.Tick(now.Sub(clockOrigin))
 		r.overload.Tick()
+		r.mail.dispatcher.adapt()
 		r.notices.Tick(now)
 		r.queries.Tick(now)
 		r.activity.EndPoint(now, r.totals)

@@ -23,6 +23,11 @@ const (
 	typicalRun = 4 * time.Millisecond
 )
 
+// Runs are timed by the wall clock, so a run also looks long if the system has taken its processor away. The chance
+// of that is proportional to the run's own length. Unless the process gets all its processors, one long run is
+// therefore attributed to an interruption for each interruptionInterval that the short runs have taken.
+const interruptionInterval = 200 * time.Microsecond
+
 // cost estimates the time that the handlers of one kind take.
 type cost struct {
 	// mean is the mean time of a run while the kind is costly, and 0 otherwise. It changes only under mu.
@@ -30,6 +35,9 @@ type cost struct {
 
 	mu                  sync.Mutex
 	runs, seconds, long float64
+	// interruptions is the part of long that interruptions could explain. It is ignored while fullSpeed is set.
+	interruptions float64
+	fullSpeed     bool
 }
 
 // add records a timed run that represents the given number of runs. It returns 1 if the kind has become
@@ -41,23 +49,31 @@ func (c *cost) add(took time.Duration, weight float64) (change int32) {
 	c.seconds += took.Seconds() + (weight-1)*min(took, typicalRun).Seconds()
 	if took >= costlyRun {
 		c.long += float64(min(1+took/longRun, 2*costlyRuns))
+	} else {
+		c.interruptions += float64(took) / float64(interruptionInterval)
 	}
 	return c.judge()
 }
 
-// tick ages the figures. Like add, it returns 1, -1 or 0.
-func (c *cost) tick() (change int32) {
+// tick ages the figures. The argument comes from Node.measureSpeed. Like add, tick returns 1, -1 or 0.
+func (c *cost) tick(fullSpeed bool) (change int32) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.runs *= decay
 	c.seconds *= decay
 	c.long *= decay
+	c.interruptions *= decay
+	c.fullSpeed = fullSpeed
 	return c.judge()
 }
 
 func (c *cost) judge() (change int32) {
+	long := c.long
+	if !c.fullSpeed {
+		long -= c.interruptions
+	}
 	var mean time.Duration
-	if c.long >= costlyRuns && c.seconds >= costlyTime.Seconds() && c.seconds >= c.runs*costlyRun.Seconds() {
+	if long >= costlyRuns && c.seconds >= costlyTime.Seconds() && c.seconds >= c.runs*costlyRun.Seconds() {
 		mean = time.Duration(c.seconds / c.runs * float64(time.Second))
 	}
 	before := time.Duration(c.mean.Load())
@@ -73,6 +89,13 @@ func (c *cost) judge() (change int32) {
 	default:
 		return 0
 	}
+}
+
+// count returns the number of recent runs.
+func (c *cost) count() float64 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.runs
 }
 
 // total returns the recent time of all runs, in seconds.

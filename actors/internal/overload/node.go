@@ -24,6 +24,8 @@ type Config struct {
 	Name  func(kindIndex int) string
 	// Go runs a function on another goroutine. It must not block.
 	Go func(func())
+	// CPUTime returns the CPU time that the process has used, or 0 if that is unknown.
+	CPUTime func() time.Duration
 	// Unpaced keeps all kinds from becoming costly. A test that simulates time needs that.
 	Unpaced bool
 	Log     *slog.Logger
@@ -51,6 +53,9 @@ type Node struct {
 	// These fields belong to Tick.
 	reportFor int  // the ticks for which the overload is still reported
 	wasQueued bool // calls were queued at the last tick
+	ticked    time.Time
+	cpuTime   time.Duration // at the last tick
+	usage     float64       // the share of its processors' time that the process has recently used
 }
 
 // Init must be called first.
@@ -69,6 +74,16 @@ func (n *Node) Costly(kindIndex int) bool { return n.Active() && n.Cost(kindInde
 // Cost returns the mean time of a costly kind's handlers, and 0 for any other kind.
 func (n *Node) Cost(kindIndex int) time.Duration {
 	return time.Duration(n.costs[kindIndex].mean.Load())
+}
+
+// MeanRun returns the mean time of the recent runs of all kinds. It approaches 0 on an idle node.
+func (n *Node) MeanRun() time.Duration {
+	var runs, seconds float64
+	for i := range n.costs {
+		runs += n.costs[i].count()
+		seconds += n.costs[i].total()
+	}
+	return time.Duration(seconds / max(runs, 1) * float64(time.Second))
 }
 
 // Ran records a timed run of a handler, which represents the given number of runs. A slow handler usually
@@ -101,8 +116,9 @@ func (n *Node) countCostly(change int32) {
 
 // Tick must be called ten times per second, by one goroutine.
 func (n *Node) Tick() {
+	fullSpeed := n.measureSpeed()
 	for i := range n.costs {
-		n.countCostly(n.costs[i].tick())
+		n.countCostly(n.costs[i].tick(fullSpeed))
 	}
 	queued := n.queued.Load() > 0
 	n.report(n.policy.tick(queued))
@@ -114,6 +130,20 @@ func (n *Node) Tick() {
 	if n.wantsLag.Swap(false) || lagging {
 		n.measureLag()
 	}
+}
+
+// fullUsage is the usage from which neither a quota nor other processes can have slowed the handlers by much.
+const fullUsage = 0.75
+
+// measureSpeed reports whether the process has had nearly all the time of its processors during the last few ticks.
+func (n *Node) measureSpeed() (full bool) {
+	now, cpuTime := time.Now(), n.cfg.CPUTime()
+	if available := now.Sub(n.ticked).Seconds() * float64(runtime.GOMAXPROCS(0)); available > 0 {
+		usage := min((cpuTime-n.cpuTime).Seconds()/available, 1)
+		n.usage += (usage - n.usage) / 4
+	}
+	n.ticked, n.cpuTime = now, cpuTime
+	return n.usage >= fullUsage
 }
 
 // measureLag finds out whether a goroutine that gives up its processor has to wait for long.

@@ -3,6 +3,7 @@ package overload
 import (
 	"log/slog"
 	"math"
+	"runtime"
 	"slices"
 	"strconv"
 	"sync"
@@ -15,7 +16,8 @@ const tick = 100 * time.Millisecond
 
 func newNode() *Node {
 	n := new(Node)
-	n.Init(Config{Kinds: 2, Name: strconv.Itoa, Go: func(f func()) { go f() }, Log: slog.New(slog.DiscardHandler)})
+	unknown := func() time.Duration { return 0 }
+	n.Init(Config{Kinds: 2, CPUTime: unknown, Name: strconv.Itoa, Go: func(f func()) { go f() }, Log: slog.New(slog.DiscardHandler)})
 	return n
 }
 
@@ -55,6 +57,38 @@ func TestCost(t *testing.T) {
 		if n.Active() {
 			t.Errorf("%s: the kind is still costly after 100 ticks", name)
 		}
+	}
+}
+
+// TestCostWithInterruptions lets one sample in fifty take 90 ms, as a container's quota does.
+func TestCostWithInterruptions(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		usual  time.Duration
+		usage  float64
+		costly bool
+	}{
+		"a cheap handler is throttled":     {30 * time.Microsecond, 0.1, false},
+		"a costly handler is throttled":    {200 * time.Microsecond, 0.1, true},
+		"the long runs use the processors": {30 * time.Microsecond, 1, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n, began := newNode(), time.Now()
+			n.cfg.CPUTime = func() time.Duration {
+				return time.Duration(c.usage * float64(runtime.GOMAXPROCS(0)) * float64(time.Since(began)))
+			}
+			for range 30 {
+				for range 49 {
+					n.Ran(1, c.usual, 10, false)
+				}
+				n.Ran(1, 90*time.Millisecond, 10, false)
+				time.Sleep(tick)
+				n.Tick()
+			}
+			if n.Costly(1) != c.costly {
+				t.Errorf("%s: the cost is %v", name, n.Cost(1))
+			}
+		})
 	}
 }
 

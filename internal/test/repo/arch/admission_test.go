@@ -26,8 +26,8 @@ var bookkeeping = []string{
 	"crashes.LostAgain", "crashes.MarksSent",
 	// Operators release runs, and nodes stop.
 	"crashes.Forget", "crashes.Release", "crashes.Unpark", "crashes.Enabled", "crashes.Leave",
-	// Timeouts depend on the node's load.
-	"hangs.Paused", "overload.Active",
+	// Timeouts, and the way in which messages are delivered, depend on the node's load.
+	"hangs.Paused", "overload.Active", "overload.MeanRun",
 }
 
 // checkAdmission checks that only admission.decide decides whether a handler may run.
