@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"hash/maphash"
 	"math"
@@ -12,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/server"
 )
 
 const (
@@ -24,22 +26,36 @@ const (
 	longestRatePeriod  = 24 * time.Hour
 )
 
+// A page starts all its watches again whenever it adds or removes one, and whenever the node ends a response. Those
+// restarts do not count against a route's limits, unless they exceed these numbers in a minute.
+const (
+	restartsOfWatch  = 60
+	restartsOfClient = 3000
+	// restartWindow is the time for which the start of a watch is remembered. No response lasts half as long.
+	restartWindow = 2 * time.Minute
+)
+
 // rateLimit is a token bucket for each client, in the form of the generic cell rate algorithm. Its times are
 // relative to rateLimiter.origin.
 type rateLimit struct {
 	kind.Rate
 
 	interval time.Duration // in which a client regains one call
+	retain   time.Duration // for which a client who has regained all calls is remembered
 	// fullAt has the time at which each client will have regained all calls, by the hash of the client.
 	fullAt map[uint64]time.Duration
 }
 
-func newRateLimit(r kind.Rate) (*rateLimit, error) {
+func checkRate(r kind.Rate) error {
 	if r.Calls <= 0 || r.Per < shortestRatePeriod || r.Per > longestRatePeriod {
-		return nil, fmt.Errorf("the limit at %s is %d calls in %v, but needs at least one call, and a period from %v to %v",
+		return fmt.Errorf("the limit at %s is %d calls in %v, but needs at least one call, and a period from %v to %v",
 			r.Site, r.Calls, r.Per, shortestRatePeriod, longestRatePeriod)
 	}
-	return &rateLimit{Rate: r, interval: r.Per / time.Duration(r.Calls), fullAt: make(map[uint64]time.Duration)}, nil
+	return nil
+}
+
+func newRateLimit(r kind.Rate) *rateLimit {
+	return &rateLimit{Rate: r, interval: r.Per / time.Duration(r.Calls), fullAt: make(map[uint64]time.Duration)}
 }
 
 // wait returns the time until a client may make a call. It is not positive if the client may do so now.
@@ -61,7 +77,7 @@ func (l *rateLimit) makeRoom(now time.Duration) {
 	var lightest uint64
 	earliest, seen := time.Duration(math.MaxInt64), 0
 	for client, fullAt := range l.fullAt {
-		if fullAt <= now {
+		if fullAt+l.retain <= now {
 			delete(l.fullAt, client)
 		}
 		if fullAt < earliest {
@@ -77,11 +93,14 @@ func (l *rateLimit) makeRoom(now time.Duration) {
 	}
 }
 
-// rateLimiter applies the limits of one handler. Its methods may be called concurrently, and on nil if they get no limits.
+// rateLimiter applies the limits of one handler. Its methods may be called concurrently. Those that take limits may be
+// called on nil if they get none.
 type rateLimiter struct {
 	now    func() time.Time
 	origin time.Time
 	seed   maphash.Seed
+
+	byWatch, byClient *rateLimit // count the restarts of watches
 
 	mu sync.Mutex // guards the field fullAt of all limits
 }
@@ -91,7 +110,15 @@ func newRateLimiter(now func() time.Time) *rateLimiter {
 	if now == nil {
 		now = time.Now
 	}
-	return &rateLimiter{now: now, origin: now(), seed: maphash.MakeSeed()}
+	r := &rateLimiter{
+		now:      now,
+		origin:   now(),
+		seed:     maphash.MakeSeed(),
+		byWatch:  newRateLimit(kind.Rate{Calls: restartsOfWatch, Per: time.Minute}),
+		byClient: newRateLimit(kind.Rate{Calls: restartsOfClient, Per: time.Minute}),
+	}
+	r.byWatch.retain = restartWindow
+	return r
 }
 
 // take counts a call against all the limits, or against none if one refuses it.
@@ -139,6 +166,51 @@ func (r *rateLimiter) giveBack(ctx context.Context, limits []*rateLimit, user st
 			l.fullAt[client] = fullAt - l.interval
 		}
 	}
+}
+
+// isOutage reports whether a call has not run because its grain is unavailable. STOPPING does not show that, because it
+// also ends calls that have waited.
+func isOutage(err error) bool {
+	e, ok := errors.AsType[*failure.Error](err)
+	return ok && e.Reason.HTTP() == http.StatusServiceUnavailable && e.Reason != failure.Stopping
+}
+
+// watchID identifies one client's watch of a method or a feed.
+type watchID struct {
+	client       uint64
+	route        routeName
+	key, request string
+}
+
+func (r *rateLimiter) watchOf(ctx context.Context, user string, to server.Target) watchID {
+	return watchID{r.clientOf(ctx, user), routeName{to.Kind, to.Method, to.Feed}, to.Key, string(to.Request)}
+}
+
+// remember notes the start of a watch that has counted as a call.
+func (r *rateLimiter) remember(id watchID) {
+	watch := maphash.Comparable(r.seed, id)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if now := r.now().Sub(r.origin); r.byWatch.wait(watch, now) <= 0 { // otherwise it has just been restarted
+		r.byWatch.count(watch, now)
+	}
+}
+
+// tryRestart counts the start of a watch as a restart. It returns false if the start must count as a call.
+func (r *rateLimiter) tryRestart(id watchID) bool {
+	watch := maphash.Comparable(r.seed, id)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	now := r.now().Sub(r.origin)
+	if fullAt, known := r.byWatch.fullAt[watch]; !known || fullAt+restartWindow <= now {
+		return false
+	}
+	if r.byWatch.wait(watch, now) > 0 || r.byClient.wait(id.client, now) > 0 {
+		return false
+	}
+	r.byWatch.count(watch, now)
+	r.byClient.count(id.client, now)
+	return true
 }
 
 // clientOf identifies a user, or else the network of an anonymous caller. A hash has the same size for any name.

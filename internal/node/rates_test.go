@@ -9,10 +9,7 @@ import (
 
 func TestALimitRemembersFewClients(t *testing.T) {
 	t.Parallel()
-	l, err := newRateLimit(kind.Rate{Calls: 2, Per: time.Hour})
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := newRateLimit(kind.Rate{Calls: 2, Per: time.Hour})
 	const greedy, crowd = 0, maxRateClients + 5000
 	l.count(greedy, 0)
 	for client := range uint64(crowd) {

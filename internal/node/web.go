@@ -90,11 +90,10 @@ type route struct {
 // add opens a route. The argument g comes from the routes of which it is a member.
 func (w *web) add(r kind.Route, g guards) (err error) {
 	for _, rate := range r.Rates {
-		limit, err := newRateLimit(rate)
-		if err != nil {
+		if err := checkRate(rate); err != nil {
 			return err
 		}
-		g.limits = append(slices.Clip(g.limits), limit)
+		g.limits = append(slices.Clip(g.limits), newRateLimit(rate))
 		if w.limiter == nil {
 			w.limiter = newRateLimiter(w.node.env.Now)
 		}
@@ -298,11 +297,17 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 	}
 	var failed error // the error of the call itself, which the interceptors see whole
 	rules := func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
+		if to.Watch && len(r.limits) > 0 {
+			if err := w.admitWatch(ctx, call, r, checks, w.limiter.watchOf(ctx, call.Caller.User, to)); err != nil {
+				return err
+			}
+			return next(ctx)
+		}
 		if err := w.admit(ctx, call, r, checks); err != nil {
 			return err
 		}
 		err := next(ctx)
-		if to.Watch && errors.Is(context.Cause(ctx), failure.Stopping) { // the node has made the client begin again
+		if isOutage(err) { // the client will retry
 			w.limiter.giveBack(ctx, r.limits, call.Caller.User)
 		}
 		return err
@@ -354,6 +359,18 @@ func (w *web) admit(ctx context.Context, call grains.Call, r route, checks reque
 	if refused := w.limiter.take(ctx, r.limits, ""); refused != nil {
 		return refused
 	}
+	return nil
+}
+
+// admitWatch is like admit for a watch on a route that has limits.
+func (w *web) admitWatch(ctx context.Context, call grains.Call, r route, checks requestChecks, id watchID) error {
+	if w.limiter.tryRestart(id) {
+		return w.applyRules(ctx, call, r, checks)
+	}
+	if err := w.admit(ctx, call, r, checks); err != nil {
+		return err
+	}
+	w.limiter.remember(id)
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -95,14 +96,64 @@ func TestAWatchCountsOnce(t *testing.T) {
 	t.Parallel()
 	inEachProtocol(t, func(t *testing.T, p protocol) {
 		api := openNode(t, boards()).Web(total.Allow(grains.Owner).Limit(1, time.Hour), clicks.Allow(grains.Owner).Limit(1, time.Hour))
-		for minute := range 3 {
-			for _, want := range []bool{false, true} {
-				s := serveStream(api, p.request(t, "ann"))
-				if got := strings.Contains(fmt.Sprint(s, s.header), "too many calls"); got != want {
-					t.Errorf("minute %d: refused is %t: %s", minute, got, s)
-				}
+		isRefused := func() bool {
+			r := p.request(t, "ann")
+			ctx, leave := context.WithCancel(r.Context())
+			defer leave()
+			s := serveStream(api, r.WithContext(ctx))
+			return strings.Contains(fmt.Sprint(s, s.header), "too many calls")
+		}
+		for minute := range 4 {
+			if isRefused() {
+				t.Errorf("the start in minute %d is refused", minute)
 			}
-			pass(time.Minute) // the node ends the responses
+			pass(time.Minute)
+		}
+		for restarts := range 61 {
+			if got := isRefused(); got != (restarts == 60) {
+				t.Fatalf("after %d restarts, refused is %t", restarts, got)
+			}
+		}
+		pass(3 * time.Minute)
+		if !isRefused() {
+			t.Error("a much later start is free")
+		}
+	})
+}
+
+func TestOnlyTheSameWatchRestarts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openTenants(t, quiet, nil)
+		api := node.Web(member.Allow(total).Limit(1, time.Hour))
+		for i, step := range []struct{ user, role, key, want string }{
+			{"ann", "member", "acme", "data: 0"},
+			{"ann", "member", "acme/2", "too many calls"},
+			{"ann", "", "acme", "DENIED"},
+			{"eve", "", "acme", "DENIED"},
+			{"eve", "", "acme", "too many calls"},
+		} {
+			give(t, node, "acme", step.user, step.role)
+			watch := protocol{method: http.MethodGet, path: "/Board/Total?key=" + step.key}
+			if got := serveStream(api, watch.request(t, step.user)).String(); !strings.Contains(got, step.want) {
+				t.Errorf("step %d, %v: got %s", i, step, got)
+			}
+		}
+	})
+}
+
+func TestAnOutageUsesUpNoCalls(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openNode(t, boards())
+		api := node.Web(wipe.Allow(grains.Owner).Limit(1, time.Hour))
+		for i, want := range []string{"503", "503", "200", "429"} {
+			if err := node.SetReadOnly(t.Context(), want == "503"); err != nil {
+				t.Fatal(err)
+			}
+			if got := statusOf(t, api, "ann", "", "/Board/Wipe?key=ann"); !strings.HasPrefix(got, want) {
+				t.Errorf("call %d: got %s, want %s", i, got, want)
+			}
 		}
 	})
 }
