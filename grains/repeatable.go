@@ -75,6 +75,10 @@ func (r *repeatChecker) run(s *state, t *Turn, in, room unsafe.Pointer) (unsafe.
 	if current.state == nil { // the turn fails, and names the cause
 		return out, nil
 	}
+	if table := r.growsWithTime(t, current); table != "" {
+		return nil, failure.New(failure.HandlerFailed, "%s is declared as repeatable, but a retry at another time adds another entry to %s; "+
+			"take the key from the request instead of t.Now()", r, table)
+	}
 	if harm := r.repeat(t, current.state, current, false); harm != "" {
 		return nil, failure.New(failure.HandlerFailed, "%s is declared as repeatable, but a second run of the call %s", r, harm)
 	}
@@ -104,17 +108,60 @@ var errRepeatDeletes = errors.New("deletes the grain")
 // repeat runs a call again on the JSON of a state, and describes its effect without a subject. It returns "" if there
 // is none. A late repeat may be refused, and may put back an entry that has been removed meanwhile, as by expiry.
 func (r *repeatChecker) repeat(t *Turn, before []byte, c *checkedCall, late bool) string {
+	own, again, entries, err := r.runAgain(t, before, c, t.millis())
+	changed := entries.undo(&t.access, late)
+	switch {
+	case errors.Is(err, errRepeatDeletes):
+		return err.Error()
+	case late && refusalIn(err) != nil:
+		return ""
+	case err != nil:
+		return fmt.Sprintf("fails, although the call has been applied (%s)", excerpt(err))
+	case changed != "":
+		return "changes the entries of " + changed
+	}
+	if change := jsonvalue.Difference(before, t.machine.stateJSON(own)); change != "" {
+		return "changes the state: " + change
+	}
+	for _, sent := range again.sent {
+		replaces := sent.Name != "" && sent.Due != 0 && sent.Timeout == 0 // a named reminder
+		if !sent.Cancel && !replaces {
+			return fmt.Sprintf("sends or starts %s/%s again", sent.Kind, sent.Method)
+		}
+	}
+	return ""
+}
+
+// growsWithTime returns the name of a table that grows if the call runs again at another time, or "". Other
+// differences are harmless, such as the time at which a device was last seen.
+func (r *repeatChecker) growsWithTime(t *Turn, c *checkedCall) (name string) {
+	if !t.clock.told {
+		return ""
+	}
+	// The adjacent millisecond is in the same second, so a key that is a truncated time stays the same.
+	_, _, entries, err := r.runAgain(t, c.state, c, t.millis()^1)
+	for _, table := range entries.tables {
+		if err == nil && table.Len() > table.originalLen {
+			name = table.name
+		}
+	}
+	entries.undo(&t.access, false)
+	return name
+}
+
+// runAgain runs a call on the JSON of a state, at a time in Unix milliseconds. The caller must undo the entries.
+func (r *repeatChecker) runAgain(t *Turn, before []byte, c *checkedCall, now int64) (*state, *Turn, *repeatEntries, error) {
 	m := t.machine
 	own := m.newState()
 	unreadable := m.states.coder.decodeInto(before, own.value(), asJSON, false)
 	in, err := r.request.decode(c.request, r.request.own(), false)
 	if err := cmp.Or(unreadable, err); err != nil {
-		return "cannot decode its state or its request: " + excerpt(err)
+		return nil, nil, new(repeatEntries), fmt.Errorf("decoding its state or its request: %w", err)
 	}
 	again := new(Turn)
 	m.enter(again, t.turn)
 	again.id, again.info = c.id, c.info
-	again.clock.now = t.millis()
+	again.clock.now = now
 	entries := &repeatEntries{Entries: t.access.entries, access: &again.access}
 	if entries.Entries != nil {
 		again.access.entries = entries
@@ -127,25 +174,5 @@ func (r *repeatChecker) repeat(t *Turn, before []byte, c *checkedCall, late bool
 		return cmp.Or(err, again.wrong)
 	})
 	t.access.check(again.access.failed) // after a miss, the whole turn runs again
-	changed := entries.undo(&t.access, late)
-	switch {
-	case errors.Is(err, errRepeatDeletes):
-		return err.Error()
-	case late && refusalIn(err) != nil:
-		return ""
-	case err != nil:
-		return fmt.Sprintf("fails, although the call has been applied (%s)", excerpt(err))
-	case changed != "":
-		return "changes the entries of " + changed
-	}
-	if change := jsonvalue.Difference(before, m.stateJSON(own)); change != "" {
-		return "changes the state: " + change
-	}
-	for _, sent := range again.sent {
-		replaces := sent.Name != "" && sent.Due != 0 && sent.Timeout == 0 // a named reminder
-		if !sent.Cancel && !replaces {
-			return fmt.Sprintf("sends or starts %s/%s again", sent.Kind, sent.Method)
-		}
-	}
-	return ""
+	return own, again, entries, err
 }

@@ -27,7 +27,7 @@ func (e *repeatEntries) Table(c *kind.Collection) (kind.Table, error) {
 	if err != nil {
 		return nil, err
 	}
-	table := &repeatTable{Table: opened, name: c.Name, original: make(map[string][]byte)}
+	table := &repeatTable{Table: opened, name: c.Name, originalLen: opened.Len(), original: make(map[string][]byte)}
 	e.tables = append(e.tables, table)
 	return table, nil
 }
@@ -75,7 +75,8 @@ func (e *repeatEntries) undo(a *access, ignoreAdded bool) (changed string) {
 type repeatTable struct {
 	kind.Table
 
-	name string
+	name        string
+	originalLen uint64
 	// original has the record that each written key had before the repeat, or nil if it had none.
 	original map[string][]byte
 }

@@ -18,6 +18,7 @@ type gauge struct{ Level int }
 var (
 	reportLevel = grains.Write[int, int]("Gauge", "Report").Repeatable()
 	levels      = grains.NewTable[int, int]("Gauge", "levels")
+	levelsAt    = grains.NewTable[time.Time, int]("Gauge", "times")
 	levelLog    = grains.NewFeed[int]("Gauge", "log")
 )
 
@@ -30,7 +31,7 @@ func gauges(report func(*gauge, *grains.Turn, int), parts ...grains.Part[gauge])
 			return 0, errTorn
 		}
 		return previous, nil
-	}))...).Keeps(levels, levelLog)
+	}))...).Keeps(levels, levelsAt, levelLog)
 }
 
 func raise(g *gauge, _ *grains.Turn, n int) { g.Level = max(g.Level, n) }
@@ -56,6 +57,16 @@ func TestWorldRepeatsCalls(t *testing.T) {
 				n = -1
 			}
 			g.Level = n
+		}},
+		{harmless, func(_ *gauge, t *grains.Turn, _ int) { levels.Put(t, int(t.Now().Unix()), 0) }},
+		{harmless, func(_ *gauge, t *grains.Turn, _ int) {
+			levelsAt.Clear(t)
+			levelsAt.Put(t, t.Now(), 0)
+		}},
+		{"another entry to times", func(_ *gauge, t *grains.Turn, n int) {
+			if !levelsAt.Has(t, t.Now()) {
+				levelsAt.Put(t, t.Now(), n)
+			}
 		}},
 		{"second run of the call changes the state: Level 1 → 2", func(g *gauge, _ *grains.Turn, n int) { g.Level += n }},
 		{"although the call has been applied", func(g *gauge, _ *grains.Turn, n int) { g.Level = n - 2*g.Level }},
