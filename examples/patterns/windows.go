@@ -16,7 +16,7 @@ type Traffic struct{}
 const BadTime = failure.Refusal("BAD_TIME")
 
 // Minutes has the number of visits under the start of each minute.
-var Minutes = grains.NewTable[time.Time, int](TrafficKind, "minutes")
+var Minutes = grains.NewTable[time.Time, int](TrafficKind, "minutes").KeepFor(time.Hour)
 
 // Visit counts a visit in the minute in which it happened, even if it arrives late.
 func (*Traffic) Visit(t *grains.Turn, at time.Time) error {
@@ -26,7 +26,6 @@ func (*Traffic) Visit(t *grains.Turn, at time.Time) error {
 	}
 	visits, _ := Minutes.Get(t, minute)
 	Minutes.Put(t, minute, visits+1)
-	Minutes.DeleteBefore(t, oldest, 100)
 	return nil
 }
 
