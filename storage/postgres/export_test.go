@@ -184,3 +184,6 @@ func LastTime(s storage.Store, shard uint32) int64 {
 		return 0
 	}
 }
+
+// SendWithGrace sends the reads of a snapshot.
+var SendWithGrace = sendWithGrace

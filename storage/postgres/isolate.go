@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"sync"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -43,21 +44,22 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 	defer end()
 	var result error
 	err := s.do(ctx, func(attempt context.Context, conn *pgx.Conn) error {
+		defer func() {
+			last, cancel := context.WithTimeout(s.quit, sharedTimeout)
+			defer cancel()
+			s.rollback(last, conn)
+		}()
 		taken, err := s.beginSnapshot(attempt, conn)
 		if err != nil {
-			s.rollback(attempt, conn)
 			return err
 		}
-		defer end() // a canceled read closes the connection, which must not count as a failure of the server
+		defer end() // a canceled read may close the connection, which must not count as a failure of the server
 		if storage.WantsSettled(ctx) {
 			result = s.settle(ctx, timelineOf(conn))
 		}
 		if result == nil {
 			result = read(storage.WithSnapshot(ctx, taken))
 		}
-		last, cancel := context.WithTimeout(s.quit, sharedTimeout)
-		defer cancel()
-		s.rollback(last, conn)
 		return nil
 	})
 	return cmp.Or(err, result)
@@ -73,7 +75,7 @@ func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn) (*readTransac
 	var b pgx.Batch
 	b.Queue("begin isolation level repeatable read read only")
 	queueEpochs(&b, s.sql.epochs, shards, epochs)
-	if err := conn.SendBatch(ctx, &b).Close(); err != nil {
+	if err := sendWithGrace(ctx, conn, &b); err != nil {
 		return nil, err
 	}
 	return &readTransaction{store: s, conn: conn, errs: s.judgeShards(shards, epochs, timelineOf(conn))}, nil
@@ -122,10 +124,27 @@ func (t *readTransaction) send(ctx context.Context, b *pgx.Batch) error {
 	defer t.mu.Unlock()
 	bounded, cancel := context.WithTimeout(ctx, t.store.options.Timeout)
 	defer cancel()
-	if err := t.conn.SendBatch(bounded, b).Close(); err != nil {
+	if err := sendWithGrace(bounded, t.conn, b); err != nil {
 		return fmt.Errorf("%w: %w", cmp.Or(context.Cause(ctx), ErrUnavailable), err)
 	}
 	return nil
+}
+
+// sendWithGrace gives a batch a little time to finish after ctx has ended, because interrupting it closes the connection.
+// Reads are canceled often: whenever a caller leaves, or a scan drops the page that it has prefetched.
+func sendWithGrace(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	extended, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { time.AfterFunc(slowTrip, cancel) })
+	defer stop()
+	err := conn.SendBatch(extended, b).Close()
+	if err != nil && extended.Err() != nil {
+		return ctx.Err()
+	}
+	return err
 }
 
 // Isolate is [Store.Isolate] until a second server is added. Several servers have no common snapshot.
