@@ -3,7 +3,7 @@
 // key in ADMIN_KEY:
 //
 //	ADMIN_KEY=acme/secret WEBHOOK_SECRET=secret go run ./examples/tenants
-//	curl -H 'authorization: Bearer acme/secret' -H 'content-type: application/json' -d '{}' localhost:8080/api/orgs/acme/invoices
+//	curl -H 'authorization: Bearer acme/secret' -H 'content-type: application/json' -d '{}' 'localhost:8080/api/Org/Invoices?key=acme'
 package main
 
 import (
