@@ -80,6 +80,8 @@ type query struct {
 	// topic's next change, but stay in that list until refresh moves them.
 	version        uint64
 	current, stale link[Poll]
+	// joined is set if a poll without a reply has been added since the latest read began.
+	joined bool
 }
 
 // Poll is a poll that has been submitted.
@@ -289,6 +291,7 @@ func (q *query) refresh() {
 func (q *query) add(p *Poll) {
 	q.refresh()
 	p.query = q
+	q.joined = q.joined || len(p.digest) == 0
 	if p.version == q.version {
 		q.current.push(&p.link)
 	} else {

@@ -30,7 +30,7 @@ const (
 	// runWeight multiplies the cost of runs, so that they take a quarter of the processors. With replyCost, it also
 	// limits the replies to 5,000 a second for each processor.
 	runWeight = 4
-	// maxCharge limits the pause that a single run can cause, because a handler that waits is charged for that time.
+	// maxCharge limits the pause that a single run can cause, because on a busy node, a handler that waits is charged for that time.
 	maxCharge = 250 * time.Millisecond
 	// watchKept is how long the sources of a request outlast its last watcher.
 	watchKept = 5 * time.Second
@@ -50,7 +50,9 @@ type QueriesConfig struct {
 	MaxBytes int64
 	// Now is the clock of presence.
 	Now func() time.Time
-	Log *slog.Logger
+	// CPUTime returns the processor time that the process has used, or 0 if that is unknown.
+	CPUTime func() time.Duration
+	Log     *slog.Logger
 }
 
 // Queries runs the query methods of a node, and wakes their watchers. Its methods may be called concurrently.
@@ -93,6 +95,8 @@ type Queries struct {
 	stalled int
 	budget  budget
 	idle    broadcast
+	// chargedCPU is the reading of cfg.CPUTime up to which handlers have been charged.
+	chargedCPU time.Duration
 
 	swept, warned time.Time
 	sweptRuns     uint64
@@ -247,6 +251,17 @@ func (qs *Queries) charge(cost time.Duration) {
 	}
 }
 
+// chargeHandler charges the time that a handler has taken. The handler may have been waiting, so together, handlers are
+// charged at most the processor time that the process has used while they ran. qs.mu must be held.
+func (qs *Queries) chargeHandler(took, cpuBefore time.Duration) {
+	if took > replyCost && cpuBefore > 0 {
+		qs.chargedCPU = max(qs.chargedCPU, cpuBefore)
+		took = min(took, qs.cfg.CPUTime()-qs.chargedCPU)
+		qs.chargedCPU += took
+	}
+	qs.charge(max(0, took))
+}
+
 // Tick does the periodic work.
 func (qs *Queries) Tick(now time.Time) {
 	if len(qs.methods) == 0 {
@@ -271,6 +286,11 @@ func (qs *Queries) Tick(now time.Time) {
 			qs.pollUnowned()
 		}
 		watches = slices.Collect(maps.Values(qs.watches))
+	}
+	for _, w := range watches {
+		if w.last != nil && w.last.denied {
+			qs.wake(w)
+		}
 	}
 	qs.mu.Unlock()
 	for _, w := range watches {

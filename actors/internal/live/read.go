@@ -25,6 +25,7 @@ type Read struct {
 	queries *Queries
 	began   time.Time
 	resumed bool // the first poll already has a reply
+	joined  bool // some poll has no reply yet
 	// repeatAfter, if not 0, is the pause after which a failed read starts again.
 	repeatAfter atomic.Int64
 
@@ -91,7 +92,8 @@ func (r *Read) submit() {
 // newRead returns a read for the stale polls of a query.
 func (tb *Table) newRead(q *query) *Read {
 	t := q.topic
-	r := &Read{table: tb, query: q, version: t.version, queued: true}
+	r := &Read{table: tb, query: q, version: t.version, queued: true, joined: q.joined}
+	q.joined = false
 	c := &r.Command
 	c.Kind = t.kind
 	c.Key = t.key

@@ -26,6 +26,8 @@ import (
 const (
 	maxRunReads = 256
 	maxRunRows  = 10_000
+	// maxScanPage limits the further pages of a scan, which count toward maxRunRows even if the handler stops before them.
+	maxScanPage = 500
 )
 
 const (
@@ -60,6 +62,8 @@ type run struct {
 	abort context.CancelCauseFunc
 
 	reads, rows atomic.Int64
+	// fullPages has as its keys the cursors that follow the run's full pages.
+	fullPages sync.Map
 
 	// The remaining fields are only for a watched run.
 	read *Read
@@ -80,6 +84,8 @@ type reader struct {
 	reusable bool
 	state    [sha256.Size]byte
 	reply    []byte
+	// denied is set if the read of a grain was denied. No notice announces the removal of a block.
+	denied bool
 }
 
 // unread is the version of a source that a run has yet to read.
@@ -132,12 +138,12 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 		return nil, errRunEnded
 	}
 	qs.runs.Add(1)
-	began := time.Now()
+	began, cpuBefore := time.Now(), qs.cfg.CPUTime()
 	reply, err := handle(r.ctx)
 
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	qs.charge(max(0, time.Since(began)-time.Duration(r.waited.Load())))
+	qs.chargeHandler(time.Since(began)-time.Duration(r.waited.Load()), cpuBefore)
 	if r.sources == nil { // a later run has taken over
 		return reply, err
 	}
@@ -182,6 +188,9 @@ func (r *run) reuse() (reply []byte, ok bool) {
 	all.Wait()
 	for s, version := range sources {
 		if s.version.Load() != version {
+			return nil, false
+		}
+		if s.id.grain != "" && r.read.joined { // the grain's method may depend on the time, or may have been blocked
 			return nil, false
 		}
 	}
@@ -313,10 +322,14 @@ func (r *run) Invoke(ctx context.Context, op *handles.Operation) error {
 	if r.reads.Add(1) > maxRunReads {
 		return errTooManyReads
 	}
-	if in, ok := op.Request.(*quernv1.KeyServiceFindRequest); ok {
+	in, finds := op.Request.(*quernv1.KeyServiceFindRequest)
+	if finds {
 		left := maxRunRows + 1 - r.rows.Load() // a page asks for one more row than it returns
 		if left <= 0 {
 			return errTooManyRows
+		}
+		if _, continues := r.fullPages.Load(in.GetAfter()); continues {
+			left = min(left, maxScanPage)
 		}
 		in.Limit = min(max(1, in.GetLimit()), uint32(left))
 	}
@@ -331,6 +344,9 @@ func (r *run) Invoke(ctx context.Context, op *handles.Operation) error {
 	switch out := op.Reply.(type) {
 	case *quernv1.KeyServiceFindResponse:
 		r.rows.Add(int64(len(out.GetGrains())))
+		if out.GetNext() != "" && len(out.GetGrains()) == int(in.GetLimit()) {
+			r.fullPages.Store(out.GetNext(), nil)
+		}
 	case *quernv1.KeyServiceTotalResponse:
 		if r.rows.Add(int64(len(out.GetTotals()))) > maxRunRows {
 			return errTooManyRows
@@ -383,6 +399,10 @@ func (r *run) invokeWatched(ctx context.Context, op *handles.Operation, stored s
 		r.retry(e)
 	case ctx.Err() != nil || errors.Is(err, failure.OutcomeUnknown):
 		r.retry(host.Unreadable(err))
+	case errors.Is(err, failure.Denied):
+		r.qs.mu.Lock()
+		r.denied = true
+		r.qs.mu.Unlock()
 	}
 	return err
 }

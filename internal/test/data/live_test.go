@@ -593,3 +593,45 @@ func TestPresenceWaitsAfterAMove(t *testing.T) {
 		}
 	})
 }
+
+func TestAWatchedQueryReadsABlockedGrain(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deployViews(views{"readable": func(_ *order, q *grains.Query) (any, error) {
+			_, err := get.Call(q, q, "k1", struct{}{})
+			return err == nil, nil
+		}})
+		r.watch("readable", "").want("true")
+		r.must(r.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Order", Key: "k1"}))
+		later := r.watch("readable", "")
+		later.want("false") // not the reply that the first watcher has
+		r.must(r.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Order", Key: "k1"}))
+		pass(2 * time.Second)
+		later.want("true")
+	})
+}
+
+func TestAScanThatStopsEarlyLeavesRowsForOtherQueries(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		r.deployViews(views{"scans": func(_ *order, q *grains.Query) (any, error) {
+			rows := 0
+			for range 8 {
+				for _, err := range byLabel.Scan(q, q, grains.Range[string]{KeysOnly: true}) {
+					if err != nil {
+						return nil, err
+					}
+					rows++
+					if rows%101 == 0 {
+						break
+					}
+				}
+			}
+			return rows, nil
+		}})
+		for i := range 100 {
+			r.set(fmt.Sprint(i), order{Labels: strings.Split("abcdefghijklmnop", "")})
+		}
+		r.watch("scans", "").want("808")
+	})
+}

@@ -1,0 +1,27 @@
+package live
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/actors/internal/catalog"
+)
+
+func TestHandlersAreChargedForWorkButNotForWaiting(t *testing.T) {
+	t.Parallel()
+	const handlers, each, before = 60, 10 * time.Millisecond, time.Hour
+	for used, want := range map[time.Duration]time.Duration{time.Millisecond: time.Millisecond, time.Minute: handlers * each} {
+		synctest.Test(t, func(t *testing.T) {
+			cfg := QueriesConfig{Kinds: new(catalog.Catalog), CPUTime: func() time.Duration { return before + used }}
+			qs := NewQueries(New(Config{Shards: 1}), cfg)
+			qs.processors = runWeight
+			for range handlers {
+				qs.chargeHandler(each, before)
+			}
+			if got := time.Until(qs.budget.repaid); got != want {
+				t.Errorf("the process has used %v, and the debt is %v; want %v", used, got, want)
+			}
+		})
+	}
+}
