@@ -305,6 +305,7 @@
 // A message to another shard goes through the outbox; package messaging describes the design.
 // The turn that delivers a message to its inbox also runs the message's handler, unless earlier
 // messages are waiting in the inbox.
+// Within a node, a message may run ahead of its sender's commit; see mail_ahead.go.
 // On a single node whose store is not durable, messages pass between shards in memory; see
 // mail_local.go.
 //

@@ -342,3 +342,11 @@ func (r *Runtime) StartAsync(shard uint32, d time.Duration) <-chan string {
 func (r *Runtime) SurveyOwners(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
 	return r.atOwners().Survey(ctx, probes, found)
 }
+
+// MessagesAhead returns the number of messages that have run ahead of their senders' commits.
+func (r *Runtime) MessagesAhead() (n uint64) {
+	for _, s := range r.shards {
+		n += s.counts.ahead.Load()
+	}
+	return n
+}

@@ -69,6 +69,8 @@ type gate struct {
 	member commit.Member
 	// rolledBack is set from a rollback until the next commit that succeeds.
 	rolledBack bool
+	// unrepeatable is set if the next commit may have the result of a slow handler, which a broken joint would discard.
+	unrepeatable bool
 }
 
 func (gt *gate) audit(a *audit) {
@@ -157,6 +159,7 @@ func (gt *gate) stall(c *call) { gt.stalled.add(&gt.shard.waiting, c) }
 func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	s := gt.shard
 	gt.allOrNothing = false
+	gt.unrepeatable = false
 	gt.urgent = false
 	gt.intervals = 0
 	clear(gt.dirtyGrains)
@@ -640,6 +643,28 @@ func (gt *gate) join(others []*shard) commit.JoinResult {
 	}
 	return result
 }
+
+// joinHop is like join for messages that run ahead to another shard. It reports whether the commits are joined.
+func (gt *gate) joinHop(receiver *gate) bool {
+	if commit.JoinHop(gt.candidate(), receiver.candidate()) != commit.Joined {
+		return false
+	}
+	if receiver.request == notRequested && !receiver.inFlight && receiver.member.Defer(receiver) {
+		receiver.request = requested // an announcement would wake the committer in vain
+	}
+	gt.enterJoint()
+	receiver.enterJoint()
+	return true
+}
+
+// received lets the joint close, after the turns of the messages that have run ahead to this shard.
+func (gt *gate) received() { gt.member.Received() }
+
+// noteUnrepeatable must be called when a turn adopts the result of a slow handler.
+func (gt *gate) noteUnrepeatable() { gt.unrepeatable = true }
+
+// mayHop reports whether messages may run ahead from or to the next commit.
+func (gt *gate) mayHop() bool { return !gt.unrepeatable && gt.weight <= smallCommit }
 
 func (gt *gate) candidate() commit.Candidate {
 	s := gt.shard

@@ -46,6 +46,8 @@ func (s *shard) beginActivation() {
 // shard may skip endBatch if needsFlush is not set and the shard is not leased.
 func (s *shard) endBatch() {
 	s.residents.trim()
+	s.mail.runAhead()
+	s.gate.received() // after the next hop, which keeps the joint open
 	s.mail.publishOutbox()
 	if !s.ownership.is(serving) {
 		if s.ownership.turnless() {

@@ -23,8 +23,8 @@ import (
 // That turn's changes, the messages that the turn sends and the removal of the processed message go
 // into one commit, so each message is applied once.
 //
-// Messages to other shards go through the outbox; see mail_outbox.go. A message that is due later
-// waits in the inbox of its sender, and so does a message that was refused and came back.
+// Messages to other shards go through the outbox; see mail_outbox.go and mail_ahead.go. A message
+// that is due later waits in the inbox of its sender, and so does a message that was refused and came back.
 
 const (
 	// inboxMessages and inboxBytes limit the size of an inbox, which grows if its grain is slow to
@@ -78,6 +78,7 @@ type sharedMail struct {
 	fanout       *kind.Fanout
 	delay        *metrics.PrometheusHistogram // nil without metrics
 	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
+	aheadFrom    atomic.Int64                 // the time since clockOrigin until which no message runs ahead, or 0
 	notices      notices
 	backlogs     messaging.Backlogs
 	dispatcher   dispatcher

@@ -136,7 +136,11 @@ func (m *turnMeter) endRun(err error) {
 	}
 	took := time.Since(clockOrigin) - run.began
 	run.series.Ran(took, run.weight)
-	m.shard.rt.overload.Ran(run.series.KindIndex, took, run.weight, run.series.Slow || m.call.finished)
+	slow := run.series.Slow || m.call.finished
+	m.shard.rt.overload.Ran(run.series.KindIndex, took, run.weight, slow)
+	if m.shard.turnArg.Message && !slow {
+		m.shard.rt.overload.RanMessage(run.series.KindIndex, took)
+	}
 	if run.series.Source == telemetry.SourceCall {
 		m.call.awaitReply(telemetry.TimedRun{Series: run.series, Weight: run.weight})
 	}

@@ -62,6 +62,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 		sum(name, func(c *shardCounts) uint64 { return c.withheld.Load() })
 	}
 	sum("messages_total", func(c *shardCounts) uint64 { return c.delivered.Load() })
+	sum("messages_ahead_total", func(c *shardCounts) uint64 { return c.ahead.Load() })
 	sum("message_failures_total", func(c *shardCounts) uint64 { return c.failed.Load() })
 	sum("messages_refused_total", func(c *shardCounts) uint64 { return c.refused.Load() })
 	sum("messages_kept_total", func(c *shardCounts) uint64 { return c.kept.Load() })

@@ -68,7 +68,7 @@ type shardCounts struct {
 	resident, bytes, sessions                              atomic.Int64
 	overloaded, panics, evicted, restarts, replays, events atomic.Uint64
 	fenced, withheld, drains, lookups                      atomic.Uint64
-	delivered, refused, kept, failed, deliveries           atomic.Uint64 // messages between grains
+	delivered, refused, kept, failed, deliveries, ahead    atomic.Uint64 // messages between grains
 	subscribed, subscriptionsEnded, entriesDelivered       atomic.Uint64 // subscriptions to feeds
 	attempts, attemptsFailed, abandoned, tasksEnded, ticks atomic.Uint64 // tasks and periodic reminders
 	transactions, decided, retried                         atomic.Uint64 // committed, committed with holds, and further attempts

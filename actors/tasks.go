@@ -75,6 +75,9 @@ const (
 // waiting and the tasks that were running when the last activation ended.
 func (ts *tasks) start() { ts.queue.more = ts.shard.rt.kinds.hasTasks() }
 
+// anyUnstored reports whether an attempt is in progress, or has a result for the next commit.
+func (ts *tasks) anyUnstored() bool { return len(ts.attempts)+len(ts.changed) > 0 }
+
 // note adds a transition to the next commit.
 func (ts *tasks) note(transition taskTransition) {
 	ts.changed = append(ts.changed, transition)

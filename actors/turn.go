@@ -24,6 +24,7 @@ func (s *shard) checkedTurn(g *grain, c *call) {
 	}
 	if c.finished {
 		s.crashes.Resume(&c.slow.mark)
+		s.gate.noteUnrepeatable()
 	}
 	s.turn(g, c, result.refusal)
 	s.crashes.End()

@@ -39,6 +39,7 @@ func (wd *watchdog) check(now time.Time) {
 	if run, after := wd.timer.Check(s.rt.hangs, s.turnArg.Outside, elapsed); run != nil {
 		wd.abandonHandler(run, after)
 	} else if wd.timer.Stalls(s.turnArg.Outside, elapsed, maxJointDelay) {
+		s.rt.suspendRunAhead(now)
 		s.published.Load().gate.breakJoint()
 	}
 }

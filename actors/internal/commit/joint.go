@@ -2,12 +2,14 @@ package commit
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/quern-io/quern/storage"
 )
 
 // A joint is a set of sources whose next commits the store must write all or none, because a transaction has used
-// them together. Joints that share a source merge, so each connected set of sources has one.
+// them together, or a message has run ahead between them. Joints that share a source merge, so each connected set of
+// sources has one.
 //
 //	open ──► closed ──► complete: its commits enter one group, next to each other
 //	  └────────┴──────► broken: each of its commits is refused with storage.ErrJoint
@@ -34,12 +36,24 @@ type joint struct {
 	// the first such verdict, which sets overdue.
 	behind  int
 	overdue bool
-	// deferred has the sources that have deferred their commits. Invariant: empty if the joint is closed or overdue.
+	// deferred has the sources that have deferred their commits. Invariant: empty if the joint is closed.
 	deferred []Source
+
+	// hops counts the calls of JoinHop, and firstHop is the time of the first.
+	hops     int
+	firstHop time.Time
+	// receivers counts the members that have yet to call Received. All members defer their commits until then.
+	receivers int
 }
 
 // jointBytes is the size at which a joint is closed, so that it stays well within what a store can write at once.
 const jointBytes = 4 << 20
+
+// These limits keep a chain of messages from delaying the replies that wait for its joint.
+const (
+	maxHops   = 64
+	hopWindow = time.Millisecond // the time after the first hop during which further hops keep the joint open
+)
 
 // A Member is a source's place in a joint. The zero value is in no joint. Only the source may call the methods,
 // except for Break.
@@ -48,6 +62,7 @@ type Member struct {
 	committer atomic.Pointer[Committer]
 	joint     *joint
 	behind    bool
+	receiving bool // counted in joint.receivers
 	bytes     int
 }
 
@@ -74,18 +89,70 @@ const (
 	Closed
 	// DifferentLanes means that nothing has changed, because the sources are in different lanes.
 	DifferentLanes
+	// TooManyHops means that nothing has changed, because messages have run far enough ahead of the store.
+	TooManyHops
 )
 
 // Join puts the next commits of some sources into one joint. The caller must act for all of them.
 func Join(candidates []Candidate) JoinResult {
-	k := candidates[0].Lane
-	for _, c := range candidates {
-		if c.Lane != k || (c.Joined() && c.committer.Load() != k) {
-			return DifferentLanes
-		}
+	k := commonLane(candidates)
+	if k == nil {
+		return DifferentLanes
 	}
 	k.mu.Lock()
 	defer k.unlockAndWake()
+	return k.join(candidates)
+}
+
+// JoinHop is like [Join] for messages that run ahead from one source to another. The joint stays open for the
+// messages that their handlers send in turn, so the receiver must call [Member.Received] after its next turns.
+func JoinHop(sender, receiver Candidate) JoinResult {
+	candidates := []Candidate{sender, receiver}
+	k := commonLane(candidates)
+	if k == nil {
+		return DifferentLanes
+	}
+	now := time.Now()
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	for _, c := range candidates {
+		if c.joint != nil && c.joint.hops >= maxHops {
+			return TooManyHops
+		}
+	}
+	if result := k.join(candidates); result != Joined {
+		return result
+	}
+	j := receiver.joint
+	j.addHops(1, now)
+	if !receiver.receiving && now.Sub(j.firstHop) < hopWindow {
+		receiver.receiving = true
+		j.receivers++
+	}
+	return Joined
+}
+
+// addHops counts n hops, of which the first happened at the given time.
+func (j *joint) addHops(n int, first time.Time) {
+	if n > 0 && (j.hops == 0 || first.Before(j.firstHop)) {
+		j.firstHop = first
+	}
+	j.hops += n
+}
+
+// commonLane returns the committer of all candidates, or nil if they have different ones.
+func commonLane(candidates []Candidate) *Committer {
+	k := candidates[0].Lane
+	for _, c := range candidates {
+		if c.Lane != k || (c.Joined() && c.committer.Load() != k) {
+			return nil
+		}
+	}
+	return k
+}
+
+// join merges the candidates and their joints. k.mu must be held.
+func (k *Committer) join(candidates []Candidate) JoinResult {
 	var j *joint // the largest, which absorbs the others
 	for _, c := range candidates {
 		if c.joint == nil {
@@ -139,10 +206,16 @@ func (j *joint) absorb(other *joint) {
 	j.bytes += other.bytes
 	j.behind += other.behind
 	j.overdue = j.overdue || other.overdue
+	j.receivers += other.receivers
+	j.addHops(other.hops, other.firstHop)
 }
 
-// announceDeferred announces the sources that have deferred their commits. k.mu must be held.
+// announceDeferred announces the sources that have deferred their commits, unless the joint stays open for a
+// receiver. k.mu must be held.
 func (k *Committer) announceDeferred(j *joint) {
+	if j.receivers > 0 && !j.closed {
+		return
+	}
 	k.announced = append(k.announced, j.deferred...)
 	j.deferred = nil
 }
@@ -170,7 +243,8 @@ func (m *Member) Defer(source Source) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	j := m.joint
-	if j.closed || j.overdue || j.behind == 0 {
+	awaitsVerdict := j.behind > 0 && !j.overdue
+	if j.closed || (!awaitsVerdict && j.receivers == 0) {
 		return false
 	}
 	j.deferred = append(j.deferred, source)
@@ -192,6 +266,19 @@ func (m *Member) CaughtUp() {
 		j.overdue = true
 		k.announceDeferred(j)
 	}
+}
+
+// Received notes that the source no longer keeps its joint open; see [JoinHop].
+func (m *Member) Received() {
+	if !m.receiving {
+		return
+	}
+	k := m.committer.Load()
+	k.mu.Lock()
+	defer k.unlockAndWake()
+	m.receiving = false
+	m.joint.receivers--
+	k.announceDeferred(m.joint)
 }
 
 // Submit is like [Committer.Submit] for a source in a joint, which it then leaves. The commit may wait for a later
@@ -249,6 +336,7 @@ func (m *Member) Break() {
 func (m *Member) depart() *joint {
 	j := m.joint
 	m.joint = nil
+	m.receiving = false // the caller closes the joint, after which its receivers do not matter
 	m.committer.Store(nil)
 	return j
 }

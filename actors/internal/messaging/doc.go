@@ -23,6 +23,10 @@
 //
 // If the store is not durable, messages do not wait for their commit, and a rollback does not remove them.
 //
+// Within a node, a message can also run ahead: it leaves the outbox before it is stored there, and the next commits
+// of the two shards form a joint. It then needs no record, no number and no acknowledgment. It may do so only if the
+// receiver has accepted all earlier messages of its queue. Later ones leave only after the joint is durable.
+//
 // The outbox does not look into messages. Their type is the parameter M.
 //
 // # Scheduled messages

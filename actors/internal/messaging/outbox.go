@@ -77,6 +77,7 @@ func (q *OutboxQueue[M]) To() uint32 { return q.to }
 type Outbox[M any] struct {
 	// Invariant: these are the totals of the queues.
 	n, bytes int
+	added    bool // see Offer
 	// Invariant: a queue is listed if it has entries that wait for the next commit.
 	changed []*OutboxQueue[M]
 	// Invariant: empty unless a commit is in flight.
@@ -191,6 +192,7 @@ func (o *Outbox[M]) queue(to uint32) *OutboxQueue[M] {
 func (o *Outbox[M]) Add(to uint32, e OutboxEntry[M]) {
 	q := o.queue(to)
 	q.entries = append(q.entries, e)
+	o.added = true
 	o.n++
 	o.bytes += e.Bytes
 	if !q.isChanged {

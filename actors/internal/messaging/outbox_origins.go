@@ -61,6 +61,9 @@ func (from *Origin) Accept(number uint64) bool {
 	return true
 }
 
+// Highest returns the highest number that has been accepted.
+func (from *Origin) Highest() uint64 { return from.highest }
+
 // Pending returns the commits for which the acknowledgment of a batch must wait, even if all its messages
 // were repeated.
 func (from *Origin) Pending() Pending { return from.pending }

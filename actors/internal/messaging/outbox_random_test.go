@@ -26,6 +26,8 @@ type model struct {
 	want [receivers][]uint64
 	// got contains the messages that the receivers have accepted.
 	got [receivers][]uint64
+	// highest is the highest number that has arrived in a batch.
+	highest [receivers]uint64
 }
 
 // change adds a message, or drops it.
@@ -33,10 +35,11 @@ type change struct {
 	to     uint32
 	number uint64
 	drops  bool
+	ahead  bool // the receiver has the message, in a joint with this commit
 }
 
 // TestEveryDurableMessageArrivesOnceAndInOrder runs random histories with refused and unclear commits,
-// slow loads, lost batches, lost acknowledgments, pauses and drops.
+// slow loads, lost batches, lost acknowledgments, pauses, drops, and messages that run ahead.
 func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 300) {
@@ -64,6 +67,7 @@ func (h *model) act() {
 	case action < 3:
 		to := uint32(h.random.IntN(receivers))
 		h.dirty = append(h.dirty, change{to: to, number: h.add(to, strconv.Itoa(action))})
+		h.runAhead()
 	case action < 7 && h.inFlight == nil:
 		h.begin()
 	case action < 7:
@@ -77,6 +81,19 @@ func (h *model) act() {
 		h.drop()
 	default:
 		h.Advance(time.Second)
+	}
+}
+
+// runAhead lets the receivers take some of the messages that the outbox offers.
+func (h *model) runAhead() {
+	for _, q := range h.box.Offer() {
+		if h.random.IntN(2) == 0 || q.Overtakes(h.highest[q.To()]) {
+			continue
+		}
+		for _, e := range q.Unstored() {
+			h.dirty[slices.Index(h.dirty, change{to: q.To(), number: e.Number})].ahead = true
+		}
+		q.Withdraw()
 	}
 }
 
@@ -110,6 +127,9 @@ func (h *model) end(written, known bool) {
 }
 
 func (h *model) apply(c change) {
+	if c.ahead {
+		h.got[c.to] = append(h.got[c.to], c.number)
+	}
 	want := &h.want[c.to]
 	if !c.drops {
 		*want = append(*want, c.number)
@@ -138,10 +158,11 @@ func (h *model) drop() {
 // deliver ends a batch in flight. The receiver skips the numbers that are not above its highest one.
 func (h *model) deliver(i int, arrives, acknowledged bool) {
 	b := h.batches[i]
-	got := &h.got[b.queue.To()]
+	to := b.queue.To()
 	for _, e := range b.entries {
-		if arrives && (len(*got) == 0 || e.Number > slices.Max(*got)) {
-			*got = append(*got, e.Number)
+		if arrives && e.Number > h.highest[to] {
+			h.highest[to] = e.Number
+			h.got[to] = append(h.got[to], e.Number)
 		}
 	}
 	if acknowledged {

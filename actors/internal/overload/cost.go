@@ -32,6 +32,9 @@ const interruptionInterval = 200 * time.Microsecond
 type cost struct {
 	// mean is the mean time of a run while the kind is costly, and 0 otherwise. It changes only under mu.
 	mean atomic.Int64
+	// messageMean is a moving average of the last timed runs of messages. It does not age, so that it also describes
+	// messages that are rare.
+	messageMean atomic.Int64
 
 	mu                  sync.Mutex
 	runs, seconds, long float64

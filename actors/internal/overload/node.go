@@ -98,6 +98,19 @@ func (n *Node) Ran(kindIndex int, took time.Duration, weight float64, slow bool)
 	n.countCostly(n.costs[kindIndex].add(took, weight))
 }
 
+// RanMessage records the time for which the handler of a message has kept its shard busy.
+func (n *Node) RanMessage(kindIndex int, took time.Duration) {
+	const samples = 16
+	mean := &n.costs[kindIndex].messageMean
+	before := mean.Load()
+	mean.Store(before + (int64(took)-before)/samples) // a concurrent sample may be lost
+}
+
+// QuickMessages reports whether a kind handles messages so quickly that their senders' commits can wait for that.
+func (n *Node) QuickMessages(kindIndex int) bool {
+	return !n.Active() && time.Duration(n.costs[kindIndex].messageMean.Load()) < costlyRun
+}
+
 // StartTasks runs a function that starts the attempts of tasks, as soon as their share of the processors allows.
 func (n *Node) StartTasks(run func()) { n.Scheduler.Add(Tasks, run) }
 

@@ -53,6 +53,8 @@ type cluster struct {
 	client    *client.Client // nil until it is needed
 	// closing counts the processes that have yet to end after they were killed.
 	closing *sync.WaitGroup
+	// hops counts the messages that have run ahead in the processes that have ended.
+	hops *atomic.Int64
 }
 
 // A process is one run of a node.
@@ -122,9 +124,11 @@ func (c *cluster) start(i int) error {
 		return fmt.Errorf("%s does not start: %w", name, err)
 	}
 	p.Node = n
+	ahead := n.Metrics().GetOrCreateGauge("quern_shard_messages_ahead_total", nil)
 	c.processes[i].Store(p)
 	c.closing.Go(func() {
 		<-life.Done()
+		c.hops.Add(int64(ahead.Get()))
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_ = n.Close(ctx) // it only ends the goroutines, because the process is cut off from everything

@@ -99,6 +99,7 @@ func (r *runner) open(s setup, st *store) error {
 		consul:  clustertest.New(),
 		listens: r.listens,
 		closing: &r.goroutines,
+		hops:    &r.hops,
 	}
 	r.cluster.Store(c)
 	if err := c.startMissing(); err != nil {

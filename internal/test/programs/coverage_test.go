@@ -45,6 +45,8 @@ const (
 	threeNodes = "three nodes"
 )
 
+const ranAhead = "ran ahead"
+
 // The states of holds during a disturbance.
 const (
 	noHold    = "no hold"
@@ -74,10 +76,11 @@ var (
 				(v == string(export) && strings.HasSuffix(column, undecided))
 		},
 	}
-	whileHeld = &table{title: "while held", rows: texts([]verb{send, ask, wait, check}), columns: placements}
-	mishaps   = &table{title: "fault of a commit", rows: texts(harms), columns: placements}
+	whileHeld  = &table{title: "while held", rows: texts([]verb{send, ask, wait, check}), columns: placements}
+	mishaps    = &table{title: "fault of a commit", rows: texts(harms), columns: placements}
+	deliveries = &table{title: "message", rows: []string{ranAhead}, columns: []string{manyShards, threeNodes}}
 
-	tables = []*table{actionsByPath, pathsByPlace, disturbed, whileHeld, mishaps}
+	tables = []*table{actionsByPath, pathsByPlace, disturbed, whileHeld, mishaps, deliveries}
 )
 
 func texts[T ~string](list []T) (all []string) {

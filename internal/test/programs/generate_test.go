@@ -128,6 +128,9 @@ func generate(seed uint64) *program {
 
 	for range 6 + g.IntN(14) {
 		p.commands = append(p.commands, g.command())
+		if p.joints && g.oneIn(4) {
+			p.commands = append(p.commands, g.chain())
+		}
 	}
 	// The end brings to light what is still pending, and what the idempotency keys have stored.
 	p.commands = append(p.commands, &command{verb: resume})
@@ -180,6 +183,23 @@ func (g *generator) command() *command {
 	case ask:
 		c.query.Release = g.IntN(3)
 	default:
+	}
+	return c
+}
+
+// chain returns a call whose message passes through some grains, and then performs any script. Other messages
+// seldom run ahead, because they seldom find their inbox in memory.
+func (g *generator) chain() *command {
+	g.offspring = 2
+	step := g.step(oneOf(g, g.keys...), oneOf(g, spec.Write, spec.Write, spec.Slow))
+	for i := range 2 + g.IntN(3) {
+		script := g.newScript()
+		script.Actions = []spec.Action{{Op: spec.Add, N: 1}, {Op: spec.Send, To: step.To, Method: step.Method, Script: step.Script}}
+		step = spec.Step{To: g.keys[i%len(g.keys)], Method: spec.Write, Script: script}
+	}
+	c := &command{verb: send, calls: []*spec.Call{g.identify(&spec.Call{Steps: []spec.Step{step}})}}
+	if g.oneIn(2) {
+		c.mishap = mishap{harm: oneOf(g, harms...), at: 1 + g.IntN(2)}
 	}
 	return c
 }

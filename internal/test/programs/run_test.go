@@ -44,6 +44,7 @@ type runner struct {
 	// follower has a token while no query is using the follower.
 	follower chan *follower
 	reached  coverage
+	hops     atomic.Int64 // see cluster.hops
 	// watched has the latest reply of each view. It is nil unless the program is watched.
 	watched []atomic.Value
 
@@ -92,6 +93,7 @@ func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err erro
 		end()
 		r.cluster.Load().destroy()
 		r.goroutines.Wait()
+		reached[combination{deliveries, ranAhead, p.placement()}] = int(r.hops.Load())
 		time.Sleep(patience) // for the timers of abandoned work
 	})
 	return reached, err

@@ -30,6 +30,9 @@
 // between counters, which takes a joint if one node has both. Cashiers move money among purses, which never need
 // holds within a node. Each purse must end with exactly what the acknowledged transfers have given it.
 //
+// Stations pass numbered batons along a chain of messages, which run ahead if their shards share a node. Each
+// station must get every baton once and in order, and must never have one that its predecessor lacks.
+//
 // The payments go to internal methods, which check their caller and the metadata of the client's call.
 //
 // Other grains start and cancel tasks and periodic reminders. Some of the tasks ignore their context,

@@ -72,7 +72,7 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.has(&loseTarget) && p.replica.LogKeepBytes == shortLog }, closedGap, refusedTime)
 	add(func(p plan) bool { return p.continuous != nil && restores(p) }, wentBack)
 	add(func(p plan) bool { return p.has(&makeReadOnly) }, frozenAccounts)
-	add(func(p plan) bool { return p.favorsJoints && p.onLeader }, leaderJoint, fencedJoint, struckJoint)
+	add(func(p plan) bool { return p.favorsJoints && p.onLeader }, leaderJoint, fencedJoint, struckJoint, messageAhead)
 	add(func(p plan) bool { return p.lanes == 0 && !p.onLeader }, replicatedJoint)
 	add(func(p plan) bool { return p.seed%3 == 1 }, shedCall)
 	add(func(p plan) bool { return p.seed%2 == 1 }, blockedRun)

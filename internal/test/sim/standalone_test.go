@@ -70,7 +70,7 @@ func TestStandalone(t *testing.T) {
 		}
 	}
 	// Without these paths, which occur dozens of times, the checks would pass for the wrong reason.
-	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit} {
+	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit, messageAhead} {
 		if taken[p] == 0 && os.Getenv(seeds.Variable) == "" && !t.Failed() {
 			t.Errorf("no run has had a %s", p)
 		}
@@ -188,6 +188,9 @@ func newStandaloneLoad(w *world) *load {
 	l.workloads = []workload{newCounters(w), &registers{world: w, workers: 6}}
 	if w.wrongClocks {
 		l.workloads = append(l.workloads, newSundials(w))
+	}
+	if w.shards > 1 && !w.standalone.memory {
+		l.workloads = append(l.workloads, &relays{world: w})
 	}
 	keepsQueues := w.keepsSessions() && !w.has(&failCommits) && !w.standalone.narrow
 	if keepsQueues {

@@ -96,6 +96,11 @@ func simulate(p plan, output io.Writer) report {
 	} else {
 		w.run()
 	}
+	for _, m := range w.machines {
+		if p := m.last(); p != nil && !p.closed.Load() && p.node.Load() != nil {
+			w.countMessagesAhead(p.node.Load())
+		}
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return report{int(w.operations.Load()), maps.Clone(w.injected), maps.Clone(w.batched), maps.Clone(w.taken), slices.Clone(w.violations)}

@@ -27,7 +27,7 @@ var bookkeeping = []string{
 	// Operators release runs, and nodes stop.
 	"crashes.Forget", "crashes.Release", "crashes.Unpark", "crashes.Enabled", "crashes.Leave",
 	// Timeouts, and the way in which messages are delivered, depend on the node's load.
-	"hangs.Paused", "overload.Active", "overload.MeanRun",
+	"hangs.Paused", "overload.Active", "overload.MeanRun", "overload.QuickMessages", "overload.RanMessage",
 }
 
 // checkAdmission checks that only admission.decide decides whether a handler may run.

@@ -1,0 +1,242 @@
+package actors_test
+
+import (
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/storage"
+)
+
+// A relay takes a number to some further grains, one after another.
+type relay struct {
+	Number int
+	Path   []string
+}
+
+var relayNumber = grains.Write[relay, struct{}]("Inbox", "Relay")
+
+func (b *inbox) relay(t *grains.Turn, q relay) (struct{}, error) {
+	if len(q.Path) > 0 {
+		relayNumber.Send(t, q.Path[0], relay{q.Number, q.Path[1:]})
+	}
+	return b.take(t, q.Number)
+}
+
+// aheadRig has one grain in each shard, which has received the number 0.
+type aheadRig struct {
+	*rig
+
+	disk *faultStore
+	keys []string
+}
+
+func newAheadRig(t *testing.T, shards int, more ...grains.Part[inbox]) aheadRig {
+	t.Helper()
+	store := newFaultStoreOf(uint32(shards))
+	store.OfferJoints(true)
+	r := newRig(t, store, withInboxes(t, append(more, grains.OnWrite(relayNumber, (*inbox).relay))...))
+	keys := r.keysApart(shards)
+	r.loadInboxes(t, keys...)
+	return aheadRig{r, store, keys}
+}
+
+// sendNew makes the first grain send a number to the method takeNew of the second.
+func (r aheadRig) sendNew(t *testing.T, n int) error {
+	t.Helper()
+	_, err := sendNumbers.Call(t.Context(), r, r.keys[0], numbers{To: r.keys[1], First: n, Last: n, New: true})
+	return err
+}
+
+// TestChainSharesCommits also checks that a long chain does not keep its joint open. The chain visits each shard
+// once, because a shard that is busy would end a joint early.
+func TestChainSharesCommits(t *testing.T) {
+	t.Parallel()
+	for hops, want := range map[int]int64{10: 1, 65: 2} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newAheadRig(t, 128)
+			before := r.disk.commits.Load()
+			if _, err := relayNumber.Call(t.Context(), r, r.keys[0], relay{1, r.keys[1 : 1+hops]}); err != nil {
+				t.Fatal(err)
+			}
+			r.expectNumbers(t, r.keys[hops], 0, 1)
+			if got := r.disk.commits.Load() - before; got != want {
+				t.Errorf("%d hops took %d commits, want %d", hops, got, want)
+			}
+		})
+	}
+}
+
+// TestNothingEscapesARefusedJoint lets a message run ahead, and then refuses the commit of its sender. Neither a
+// read, a slow handler nor a task may have seen the message.
+func TestNothingEscapesARefusedJoint(t *testing.T) {
+	t.Parallel()
+	slow, task := grains.Write[int, struct{}]("Inbox", "Slow"), grains.NewTask[int, struct{}]("Inbox", "Task")
+	synctest.Test(t, func(t *testing.T) {
+		var handled, effects atomic.Int32
+		r := newAheadRig(t, 2,
+			grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+				handled.Add(1)
+				task.Start(t, n)
+				slow.Send(t, t.Key(), n)
+				return b.take(t, n)
+			}),
+			grains.OnWrite(slow, func(*inbox, *grains.SlowTurn, int) (none struct{}, _ error) {
+				effects.Add(1)
+				return none, nil
+			}),
+			grains.OnTask(task, func(*grains.TaskTurn, int) (none struct{}, _ error) {
+				effects.Add(1)
+				return none, nil
+			}, func(*inbox, *grains.Turn, grains.Result[int, struct{}]) error { return nil }))
+		hold := make(chan struct{})
+		r.disk.set(func(f *faultStore) {
+			f.hold = hold
+			f.verdict = func(b storage.Batch) storage.Status {
+				if b.Shard == r.shardOf(r.keys[0]) {
+					return storage.Refused
+				}
+				return storage.Done
+			}
+		})
+		var calls sync.WaitGroup
+		calls.Go(func() {
+			if r.sendNew(t, 1) == nil {
+				t.Error("the call has succeeded although its commit was refused")
+			}
+		})
+		pass(time.Second)
+		calls.Go(func() { r.expectNumbers(t, r.keys[1], 0) })
+		pass(time.Second)
+		close(hold)
+		calls.Wait()
+		pass(time.Second)
+		if handled.Load() != 1 || effects.Load() != 0 {
+			t.Errorf("the handler ran %d times and had %d outside effects, want 1 and 0", handled.Load(), effects.Load())
+		}
+	})
+}
+
+// TestSendersStopWaitingForALongHandler checks that such a handler delays only its first sender, and for less than a
+// second.
+func TestSendersStopWaitingForALongHandler(t *testing.T) {
+	t.Parallel()
+	for _, takes := range []time.Duration{20 * time.Millisecond, 2 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			r := newAheadRig(t, 2, grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+				pass(takes)
+				return b.take(t, n)
+			}))
+			for i, limit := range []time.Duration{time.Second, 0} {
+				began := time.Now()
+				if err := r.sendNew(t, i+1); err != nil || time.Since(began) > limit {
+					t.Errorf("with a handler of %v, call %d took %v: %v", takes, i+1, time.Since(began), err)
+				}
+				pass(20 * time.Second)
+			}
+			r.expectNumbers(t, r.keys[1], 0, 1, 2)
+			if n := r.MessagesAhead(); n != 1 {
+				t.Errorf("%d messages have run ahead, want 1", n)
+			}
+		})
+	}
+}
+
+func TestResultOfASlowHandlerJoinsNoReceiver(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		slow := grains.Write[string, struct{}]("Inbox", "Slow")
+		r := newAheadRig(t, 2, grains.OnWrite(slow, func(_ *inbox, t *grains.SlowTurn, to string) (none struct{}, _ error) {
+			takeOld.Send(t, to, 1)
+			return none, nil
+		}))
+		if _, err := slow.Call(t.Context(), r, r.keys[0], r.keys[1]); err != nil {
+			t.Fatal(err)
+		}
+		r.expectNumbers(t, r.keys[1], 0, 1)
+		if r.MessagesAhead() != 0 {
+			t.Error("the message has run ahead")
+		}
+	})
+}
+
+// TestChainsUnderFaults relays numbers along crossing paths while commits fail. Every grain must end with the numbers
+// that the first grain of their path has stored, in the same order.
+func TestChainsUnderFaults(t *testing.T) {
+	t.Parallel()
+	const shards, paths, calls = 4, 3, 40
+	var ahead uint64
+	for seed := range seeds.Each(t, 6) {
+		synctest.Test(t, func(t *testing.T) {
+			r, random := newAheadRig(t, shards), rand.New(rand.NewPCG(seed, 0))
+			var routes [paths][]string
+			for p := range routes {
+				for _, i := range random.Perm(shards) {
+					routes[p] = append(routes[p], "{"+r.keys[i]+"}"+strconv.Itoa(p))
+				}
+			}
+			calm := failSomeCommits(r.disk.Store, seed)
+			var acknowledged [paths][calls]bool
+			var callers sync.WaitGroup
+			for n := range calls {
+				for p, route := range routes {
+					callers.Go(func() {
+						_, err := relayNumber.Call(t.Context(), r, route[0], relay{n, route[1:]})
+						acknowledged[p][n] = err == nil
+					})
+					pass(time.Duration(random.IntN(3)) * 400 * time.Microsecond)
+				}
+				pass(time.Duration(random.IntN(2)) * 200 * time.Millisecond)
+			}
+			callers.Wait()
+			calm()
+			pass(10 * time.Second)
+			for p, route := range routes {
+				want, err := gotNumbers.Call(t.Context(), r, route[0], struct{}{})
+				for n, acked := range acknowledged[p] {
+					if acked && !slices.Contains(want, n) {
+						t.Errorf("the call %d was acknowledged, but %s has %v (%v)", n, route[0], want, err)
+					}
+				}
+				for _, key := range route[1:] {
+					r.expectNumbers(t, key, want...)
+				}
+			}
+			ahead += r.MessagesAhead()
+		})
+	}
+	if ahead == 0 {
+		t.Error("no message has run ahead")
+	}
+}
+
+// failSomeCommits makes commits take a millisecond, and fails some of them until the result is called.
+func failSomeCommits(store *faultstore.Store, seed uint64) (calm func()) {
+	var calmed atomic.Bool
+	random := rand.New(rand.NewPCG(seed, 1))
+	store.OnCommit(func(call faultstore.Commit) []storage.Verdict {
+		pass(time.Millisecond)
+		if calmed.Load() {
+			return call.Do()
+		}
+		return call.Decide(func(storage.Batch) (_ storage.Status, written bool) {
+			switch random.IntN(60) {
+			case 0:
+				return storage.Refused, false
+			case 1:
+				return storage.Unclear, random.IntN(2) == 0
+			default:
+				return storage.Done, true
+			}
+		})
+	})
+	return func() { calmed.Store(true) }
+}
