@@ -297,7 +297,9 @@ func (r *runner) export() error {
 	r.log.Info("exported", slog.String("file", string(file)))
 	old.destroy()
 	// An import compares epochs with both clocks. No node runs now, so the bubble's clock catches up at no cost.
-	pass(time.Duration(r.ahead.Swap(0)))
+	lead := time.Duration(r.ahead.Swap(0))
+	r.downUntil.Store(time.Now().Add(lead).UnixNano())
+	pass(lead)
 
 	shards := map[uint32]uint32{1: 1, 2: 4, 4: 2}[old.shards]
 	if old.nodes > 1 {

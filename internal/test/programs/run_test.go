@@ -47,6 +47,8 @@ type runner struct {
 	hops     atomic.Int64 // see cluster.hops
 	// watched has the latest reply of each view. It is nil unless the program is watched.
 	watched []atomic.Value
+	// downUntil is a Unix time in nanoseconds before which no node runs, so that watchers need not retry.
+	downUntil atomic.Int64
 
 	// moveFailed is set if a shard has not moved in time during the command.
 	moveFailed bool

@@ -61,7 +61,7 @@ func (r *runner) watch(i int) {
 			r.watched[i].Store(fmt.Sprint("the error ", err))
 			return
 		}
-		time.Sleep(retryPause)
+		time.Sleep(max(retryPause, time.Until(time.Unix(0, r.downUntil.Load()))))
 	}
 }
 
