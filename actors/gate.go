@@ -663,8 +663,12 @@ func (gt *gate) received() { gt.member.Received() }
 // noteUnrepeatable must be called when a turn adopts the result of a slow handler.
 func (gt *gate) noteUnrepeatable() { gt.unrepeatable = true }
 
-// mayHop reports whether messages may run ahead from or to the next commit.
-func (gt *gate) mayHop() bool { return !gt.unrepeatable && gt.weight <= smallCommit }
+// mayHop reports whether messages may run ahead from or to the next commit. Under load, joints would
+// make many calls wait for the slowest shard.
+func (gt *gate) mayHop() bool {
+	s := gt.shard
+	return !gt.unrepeatable && gt.weight <= smallCommit && s.rt.lanes.Of(s.id).LightlyLoaded()
+}
 
 func (gt *gate) candidate() commit.Candidate {
 	s := gt.shard

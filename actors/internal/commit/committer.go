@@ -4,6 +4,7 @@ import (
 	"context"
 	"math"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/internal/sys/linger"
@@ -46,6 +47,9 @@ type Commit struct {
 // Committer commits the changes of one lane's shards. Its methods may be called concurrently, and by a
 // source that the committer is calling.
 type Committer struct {
+	// recentCalls is the most calls that a recent group has served. It halves with each further group.
+	recentCalls atomic.Int64
+
 	lanes   *Lanes
 	backoff linger.Backoff // belongs to the committer's goroutine
 
@@ -61,6 +65,12 @@ type Committer struct {
 	wake  chan struct{}
 	hurry chan struct{} // ends the pause between two commits
 }
+
+// lightCalls is the largest number of calls in a group that counts as a light load.
+const lightCalls = 8
+
+// LightlyLoaded reports whether the recent groups have served few calls each.
+func (k *Committer) LightlyLoaded() bool { return k.recentCalls.Load() <= lightCalls }
 
 // Announce makes the committer ask a source for its changes when the next commit starts.
 func (k *Committer) Announce(source Source) {
@@ -118,6 +128,7 @@ func (k *Committer) run(ctx context.Context) {
 		queued := k.queued()
 		last = g.deliver()
 		if last.shards > 0 {
+			k.recentCalls.Store(max(int64(last.calls), k.recentCalls.Load()/2))
 			alone = last.calls <= 1 && k.queued() == 0
 			k.awaitAnswered(last, queued)
 		}
