@@ -71,6 +71,9 @@ type gate struct {
 	rolledBack bool
 	// unrepeatable is set if the next commit may have the result of a slow handler, which a broken joint would discard.
 	unrepeatable bool
+	// Until commits reaches hopsUntil, the shard may be in a joint with a message that has run ahead. Until it reaches
+	// slowUntil, a slow handler may be waiting at the gate.
+	hopsUntil, slowUntil uint64
 }
 
 func (gt *gate) audit(a *audit) {
@@ -654,7 +657,27 @@ func (gt *gate) joinHop(receiver *gate) bool {
 	}
 	gt.enterJoint()
 	receiver.enterJoint()
+	gt.hopsUntil = gt.nextCommit()
+	receiver.hopsUntil = receiver.nextCommit()
 	return true
+}
+
+// nextCommit returns the value that gate.commits has when the next commit has ended.
+func (gt *gate) nextCommit() uint64 {
+	if gt.inFlight {
+		return gt.commits + 2
+	}
+	return gt.commits + 1
+}
+
+// delaySlow is like answer for a slow handler that is about to start. The handler also waits for the joints of
+// messages that have run ahead, because a broken joint would discard its result.
+func (gt *gate) delaySlow(g *grain, c *call, handler error) {
+	if gt.commits < gt.hopsUntil {
+		gt.markMailOnly(g)
+	}
+	gt.slowUntil = gt.nextCommit()
+	gt.answer(g, 0, c, handler)
 }
 
 // received lets the joint close, after the turns of the messages that have run ahead to this shard.
@@ -667,7 +690,8 @@ func (gt *gate) noteUnrepeatable() { gt.unrepeatable = true }
 // make many calls wait for the slowest shard.
 func (gt *gate) mayHop() bool {
 	s := gt.shard
-	return !gt.unrepeatable && gt.weight <= smallCommit && s.rt.lanes.Of(s.id).LightlyLoaded()
+	hasSlow := gt.unrepeatable || gt.commits < gt.slowUntil
+	return !hasSlow && gt.weight <= smallCommit && s.rt.lanes.Of(s.id).LightlyLoaded()
 }
 
 func (gt *gate) candidate() commit.Candidate {

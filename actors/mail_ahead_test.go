@@ -168,6 +168,60 @@ func TestResultOfASlowHandlerJoinsNoReceiver(t *testing.T) {
 	})
 }
 
+// TestBlockedReceiverSparesSlowHandlers calls a slow handler in the shard of a sender, whose receiver then blocks for
+// long enough to break a joint.
+func TestBlockedReceiverSparesSlowHandlers(t *testing.T) {
+	t.Parallel()
+	slow := grains.Write[int, struct{}]("Inbox", "Slow")
+	for _, waitsAtGate := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			var effects atomic.Int32
+			r := newAheadRig(t, 2,
+				grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+					pass(2 * time.Second)
+					return b.take(t, n)
+				}),
+				grains.OnWrite(slow, func(_ *inbox, t *grains.SlowTurn, n int) (none struct{}, _ error) {
+					effects.Add(1)
+					takeOld.Send(t, t.Key(), n)
+					return none, nil
+				}))
+			neighbor := r.keys[0] + "neighbor"
+			r.loadInboxes(t, neighbor)
+			hold := make(chan struct{})
+			r.disk.set(func(f *faultStore) { f.hold = hold })
+
+			call := func(m grains.WriteMethod[int, struct{}]) func() error {
+				return func() error {
+					_, err := m.Call(t.Context(), r, neighbor, 1)
+					return err
+				}
+			}
+			send := func() error { return r.sendNew(t, 1) }
+			steps := []func() error{send, call(slow)}
+			if waitsAtGate {
+				steps = []func() error{call(takeOld), call(slow), send}
+			}
+			var calls sync.WaitGroup
+			for i, step := range steps {
+				calls.Go(func() {
+					if err := step(); err != nil {
+						t.Errorf("call %d of %d: %v", i+1, len(steps), err)
+					}
+				})
+				pass(10 * time.Millisecond)
+			}
+			close(hold)
+			calls.Wait()
+			pass(20 * time.Second)
+			r.expectNumbers(t, r.keys[1], 0, 1)
+			if n := effects.Load(); n != 1 {
+				t.Errorf("the slow handler ran %d times, want 1", n)
+			}
+		})
+	}
+}
+
 // TestChainsUnderFaults relays numbers along crossing paths while commits fail. Every grain must end with the numbers
 // that the first grain of their path has stored, in the same order.
 func TestChainsUnderFaults(t *testing.T) {
@@ -180,7 +234,7 @@ func TestChainsUnderFaults(t *testing.T) {
 			var routes [paths][]string
 			for p := range routes {
 				for _, i := range random.Perm(shards) {
-					routes[p] = append(routes[p], "{"+r.keys[i]+"}"+strconv.Itoa(p))
+					routes[p] = append(routes[p], r.keys[i]+strconv.Itoa(p))
 				}
 			}
 			calm := failSomeCommits(r.disk.Store, seed)
