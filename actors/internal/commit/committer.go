@@ -128,7 +128,6 @@ func (k *Committer) run(ctx context.Context) {
 		queued := k.queued()
 		last = g.deliver()
 		if last.shards > 0 {
-			k.recentCalls.Store(max(int64(last.calls), k.recentCalls.Load()/2))
 			alone = last.calls <= 1 && k.queued() == 0
 			k.awaitAnswered(last, queued)
 		}

@@ -133,6 +133,9 @@ func (g *group) deliver() groupStats {
 	g.delivering.Run(len(g.commits))
 	stats := g.stats
 	stats.inSources += g.committer.now() - g.now
+	if k := g.committer; stats.shards > 0 {
+		k.recentCalls.Store(max(int64(stats.calls), k.recentCalls.Load()/2))
+	}
 
 	clear(g.commits)
 	g.commits = g.commits[:0]

@@ -64,6 +64,7 @@ func TestWorkIsSpreadAndOverlappedOnlyIfThatPays(t *testing.T) {
 				lanes.Of(0).Announce(&hotShard{lane: lanes.Of(0), commits: 8, encode: encode, done: sources.Done})
 			}
 			sources.Wait()
+			want(t, lanes.Of(0).LightlyLoaded(), false)
 			if workers != row.workers || overlaps != row.overlaps {
 				t.Errorf("%s: %d workers, overlap %t; want %d, %t", name, workers, overlaps, row.workers, row.overlaps)
 			}
@@ -80,7 +81,11 @@ type hotShard struct {
 
 func (h *hotShard) Collect(_ time.Duration, k *commit.Committer, _ *commit.Buffer, _ int) commit.Response {
 	h.encode()
-	k.Submit(commit.Commit{Source: h})
+	calls := 0
+	if h.commits <= 2 { // the load rises after any overlap has begun
+		calls = 100
+	}
+	k.Submit(commit.Commit{Source: h, Calls: calls})
 	return commit.Collected
 }
 
