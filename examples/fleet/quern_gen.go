@@ -315,11 +315,6 @@ func (h FleetTxn) Announce(o Order) grains.Reply[struct{}] {
 	return FleetMethods.Announce.In(h.txn, h.key, o)
 }
 
-// Dashboard returns the whole fleet. Its watchers get a new reply whenever any part of it changes.
-func (h FleetTxn) Dashboard() grains.Reply[Dashboard] {
-	return FleetMethods.Dashboard.In(h.txn, h.key, struct{}{})
-}
-
 // OrderKind is the kind's name.
 const OrderKind grains.Name = "Order"
 

@@ -333,11 +333,6 @@ func (h CustomerTxn) Appoint(organizer bool) grains.Reply[struct{}] {
 	return CustomerMethods.Appoint.In(h.txn, h.key, organizer)
 }
 
-// Sales adds up the seats and the money of all orders, for each status. Only an organizer gets the totals.
-func (h CustomerTxn) Sales() grains.Reply[Sales] {
-	return CustomerMethods.Sales.In(h.txn, h.key, struct{}{})
-}
-
 // Pay takes the wallet's part of a new order. It refuses a customer who has left.
 func (h CustomerTxn) Pay(o Order) grains.Reply[struct{}] {
 	return CustomerMethods.Pay.In(h.txn, h.key, o)

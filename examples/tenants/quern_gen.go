@@ -362,16 +362,6 @@ type OrgTxn struct {
 // OrgIn returns a handle whose methods add calls of the grain with the given key to a transaction.
 func OrgIn(txn *handles.Txn, key string) OrgTxn { return OrgTxn{txn, key} }
 
-// Invoices returns a page of the organization's invoices.
-func (h OrgTxn) Invoices(f Filter) grains.Reply[List] {
-	return OrgMethods.Invoices.In(h.txn, h.key, f)
-}
-
-// Dashboard adds up the unpaid invoices, and lists who is watching that sum.
-func (h OrgTxn) Dashboard() grains.Reply[Dashboard] {
-	return OrgMethods.Dashboard.In(h.txn, h.key, struct{}{})
-}
-
 func (h OrgTxn) RoleOf() grains.Reply[string] {
 	return OrgMethods.RoleOf.In(h.txn, h.key, struct{}{})
 }

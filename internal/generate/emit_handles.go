@@ -15,6 +15,7 @@ type member struct {
 	role                      role   // roleWrite, roleSlow or roleRead
 	parameter, request, reply string
 	onlyCalled                bool // it is of no use in messages, transactions and runs
+	query                     bool // a query method, which cannot be a step of a transaction
 }
 
 // allHandles prints the handles of a kind.
@@ -48,6 +49,7 @@ func (e *emitter) memberOf(k *kind, suffix string, m *method) member {
 		about:     m.about,
 		declared:  k.goName + suffix + "." + m.goName,
 		role:      m.role,
+		query:     m.turn == "Query",
 		parameter: e.parameterName(m.request.name),
 		request:   e.optional(m.request.typ),
 		reply:     e.optional(m.reply),
@@ -194,7 +196,7 @@ type %[1]sTxn struct {
 func %[1]sIn(txn *%[2]s.Txn, key string) %[1]sTxn { return %[1]sTxn{txn, key} }
 `, k.goName, e.handles)
 	for _, m := range members {
-		if m.role == roleSlow {
+		if m.role == roleSlow || m.query {
 			continue
 		}
 		e.comment(m.about)
