@@ -454,6 +454,7 @@ func TestReminderWhoseGoroutineExitsLaterIsDelayed(t *testing.T) {
 		inMinefield(t, how, func(t *testing.T, m *minefield) {
 			const period = 5 * time.Second // no tick is overdue after a restart
 			var harmless atomic.Int32
+			var exiting atomic.Bool // a second goroutine would outlive the simulated process, and end the next one
 			m.exits = true
 			remind := func(t *grains.Turn) {
 				if how == "periodic" {
@@ -470,8 +471,11 @@ func TestReminderWhoseGoroutineExitsLaterIsDelayed(t *testing.T) {
 				grains.OnWrite(detonate, func(_ *int, t *grains.Turn, _ bool) (int, error) {
 					if m.defused.Load() {
 						harmless.Add(1)
-					} else {
-						time.AfterFunc(300*time.Millisecond, func() { _ = m.blowUp(true) })
+					} else if !m.crashed.Load() && !exiting.Swap(true) {
+						time.AfterFunc(300*time.Millisecond, func() {
+							_ = m.blowUp(true)
+							exiting.Store(false)
+						})
 					}
 					remind(t)
 					return 0, nil
