@@ -103,7 +103,7 @@ linters:
         linters: [thelper]
         source: (inBubble|inDepot|inEachProtocol|inEachWay|inMill|inMinefield|inPress|withDevices)\(|^func test[A-Z]
       # Released names that only the engine needs are deprecated for programs, but not for the engine.
-      - path-except: ^(examples|workflow)/
+      - path-except: ^(examples|handles|workflow)/
         linters: [staticcheck]
         text: 'SA1019: .* (only the engine needs it|the engine sends a separate operation)'
       # A loop may do all of its work in its header.

@@ -124,7 +124,7 @@ func (r *queryRun) Attach(host kind.QueryHost) { r.query.host = host }
 
 // Run implements kind.Slow.
 func (r *queryRun) Run(ctx context.Context, run *kind.SlowRun) {
-	r.query.ctx = context.WithValue(ctx, kind.QueryMethodKey{}, r.command.GetMethod())
+	r.query.ctx = context.WithValue(ctx, kind.QueryMethodKey{}, r.command.GetMethod()) //nolint:fatcontext // the handler runs once
 	r.rerun.Run(ctx, run)
 }
 
@@ -137,7 +137,7 @@ func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) erro
 		a.Encoding = as
 	}
 	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context) ([]byte, error) {
-		q.ctx = ctx //nolint:fatcontext // the handler runs once
+		q.ctx = ctx
 		out, err := h.query(s, q, in)
 		if !isNil(err) {
 			return nil, h.queryFailed(err)

@@ -211,7 +211,7 @@ func (e *engine) evaluateCall(s *state, t *grains.View, q taskRequest) (confirme
 	}
 	request, problem := c.convert(q.Request)
 	if problem != nil {
-		return confirmedCall{Problem: clip(problem.Error())}, nil //nolint:nilerr // the task reports it
+		return confirmedCall{Problem: clip(problem.Error())}, nil // the task reports it
 	}
 	return confirmedCall{Request: request}, nil
 }

@@ -45,7 +45,7 @@ func overLossyLink(t *testing.T, durable bool, interruptions map[string]func(*lo
 				defer l.stop()
 				l.streams.Serve(l.node.ServeStream)
 				var err error
-				if l.client, err = client.Over(t.Context(), l.streams.Open, client.Options{}); err != nil { //nolint:staticcheck // only tests connect over their own streams
+				if l.client, err = client.Over(t.Context(), l.streams.Open, client.Options{}); err != nil {
 					t.Fatal(err)
 				}
 				defer l.client.Close()

@@ -107,12 +107,12 @@ func (r *run) Evaluate(
 	} else {
 		reply, err = r.evaluateWatched(state, handle)
 	}
-	switch cause := context.Cause(r.ctx); {
-	case cause == nil:
+	switch cause := context.Cause(r.ctx); cause { //nolint:errorlint // a cause from abort may wrap these errors
+	case nil:
 		return reply, err
-	case cause == context.DeadlineExceeded: //nolint:errorlint // a cause from abort may wrap it
+	case context.DeadlineExceeded:
 		return nil, failure.New(failure.DeadlineExceeded, "%s did not finish in time; a query method may take %v", r.room.method, kind.QueryLimit)
-	case cause == context.Canceled: //nolint:errorlint // as above
+	case context.Canceled:
 		return nil, host.ErrStopping // in all other cases, the shard has taken the call back
 	default:
 		return nil, cause

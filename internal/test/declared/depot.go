@@ -44,21 +44,23 @@ type Parcel struct {
 	Scratch  string  `json:"-"`
 }
 
-// Label and Customs are embedded in a Parcel. Their fields Note hide each other, and the tag wins the name Code.
 type (
+	// Label is embedded in a Parcel.
 	Label struct {
 		To, Note string
 		Code     int
 	}
+	// Customs is embedded beside a Label. Their fields Note hide each other, and the tag wins the name Code.
 	Customs struct {
 		Note   string
 		Tariff string `json:"Code"`
 	}
 )
 
-// Stage and Speed are enumerations.
 type (
+	// Stage is an enumeration of strings.
 	Stage string
+	// Speed is an enumeration of numbers.
 	Speed int
 )
 

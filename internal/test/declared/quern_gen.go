@@ -528,6 +528,8 @@ func NewDepotKind(more ...grains.Part[Depot]) *grains.Kind {
 			return state.Echo(t, in), nil
 		}),
 		grains.DescribeType[Depot, Parcel]("Parcel has a field of each form that JSON gives to Go types.", nil),
+		grains.DescribeType[Depot, Label]("Label is embedded in a Parcel.", nil),
+		grains.DescribeType[Depot, Customs]("Customs is embedded beside a Label. Their fields Note hide each other, and the tag wins the name Code.", nil),
 	}
 	k := grains.New(DepotKind, append(parts_, more...)...)
 	k.Describe("Depot shows the JSON that a node reads and writes.")

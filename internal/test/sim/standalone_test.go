@@ -171,7 +171,7 @@ func (s strike) closeClient() bool {
 // connectStandalone returns a new client of the standalone node, or nil after a violation.
 func (w *world) connectStandalone() (c *client.Client) {
 	err := poll(progressBound, 10*time.Millisecond, func(ctx context.Context) (err error) {
-		c, err = client.Over(ctx, w.streams.Open, client.Options{Connections: w.standalone.connections}) //nolint:staticcheck // only tests connect over their own streams
+		c, err = client.Over(ctx, w.streams.Open, client.Options{Connections: w.standalone.connections})
 		return err
 	})
 	if err != nil {
