@@ -438,6 +438,9 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 	if gt.inFlight {
 		after++
 	}
+	if gt.shard.hasChanges() {
+		gt.forced = true // the commit must follow even if a part withdraws its change
+	}
 	if len(gt.dirtyGrains) > 0 || gt.forced {
 		after++
 	}

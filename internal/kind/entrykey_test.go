@@ -44,7 +44,8 @@ func TestInvalidJSONKeys(t *testing.T) {
 		"int":        {`1.5`, `9223372036854775808`, `null`},
 		"string":     {`1`, `null`, `"` + strings.Repeat("x", kind.MaxEntryKey+1) + `"`, "\"\xff\""},
 		"int,string": {`1`, `[1]`, `[1,"a",2]`, `["a",1]`},
-		"float":      {`1`},
+		"float":      {`"x"`, `1e999`, `null`},
+		"complex":    {`1`},
 	} {
 		for _, text := range texts {
 			if key, err := typ.FromJSON([]byte(text)); err == nil {
