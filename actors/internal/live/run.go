@@ -107,10 +107,10 @@ func (r *run) Evaluate(
 	} else {
 		reply, err = r.evaluateWatched(state, handle)
 	}
-	switch cause := context.Cause(r.ctx); cause { //nolint:errorlint // a cause from abort may wrap these errors
+	switch cause := context.Cause(r.ctx); cause {
 	case nil:
 		return reply, err
-	case context.DeadlineExceeded:
+	case context.DeadlineExceeded: //nolint:errorlint // a cause from abort may wrap it
 		return nil, failure.New(failure.DeadlineExceeded, "%s did not finish in time; a query method may take %v", r.room.method, kind.QueryLimit)
 	case context.Canceled:
 		return nil, host.ErrStopping // in all other cases, the shard has taken the call back
