@@ -39,7 +39,7 @@ type group struct {
 // groupStats describes a group that has been delivered.
 type groupStats struct {
 	shards, calls int
-	// inSources is the duration of collect and deliver, and inStore is that of write.
+	// inSources is the duration of collect and deliver, and inStore is the duration of write.
 	inSources, inStore time.Duration
 	// spread is set if idle processors have helped to collect the group.
 	spread bool

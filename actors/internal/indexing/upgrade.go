@@ -23,7 +23,7 @@ type upgrade struct {
 	kept atomic.Pointer[map[kind.Index]uint32]
 }
 
-// replacement returns the entry of a marker for a declared index. old is that of another version, or nil.
+// replacement returns the entry of a marker for a declared index. old is the entry of another version, or nil.
 func replacement(old *storev1.MarkedIndex, declared kind.Index) *storev1.MarkedIndex {
 	index := &storev1.MarkedIndex{Name: declared.Name, ValueType: string(declared.Type), Version: declared.Version}
 	switch {

@@ -49,7 +49,7 @@
 //  2. It refreshes the windows of the previous run, and reuses that reply if neither a source nor the state has changed.
 //  3. Otherwise it runs the handler. It becomes a reader of each source before it reads that source.
 //
-// The reads of query methods wait in one queue, which has a budget like that of a topic.
+// The reads of query methods wait in one queue, which has a budget, as a topic does.
 //
 // # Concurrency
 //
