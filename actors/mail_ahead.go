@@ -37,7 +37,7 @@ func (ml *mail) runAhead() {
 	}
 	for _, queue := range queues {
 		if to := s.rt.shards[queue.To()]; len(queue.Unstored()) > 0 && to.ownership.isReady() {
-			to.box.visit(func() { to.mail.receiveAhead(s, queue) })
+			s.box.visitNext(to.box, func() { to.mail.receiveAhead(s, queue) })
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package actors_test
 
 import (
+	"errors"
 	"math/rand/v2"
 	"slices"
 	"strconv"
@@ -73,6 +74,47 @@ func TestChainSharesCommits(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestHopDoesNotWaitForItsWorker lets a long call arrive at the middle shard of a chain, whose worker would otherwise
+// have gone on to the last shard.
+func TestHopDoesNotWaitForItsWorker(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const middleHop, lastHop, longCall = 1, 2, 3
+		var r aheadRig
+		queued := make(chan struct{})
+		arrived := make(chan time.Time, 1)
+		r = newAheadRig(t, 4, grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+			switch n {
+			case middleHop:
+				<-queued
+				takeNew.Send(t, r.keys[2], lastHop)
+			case lastHop:
+				arrived <- time.Now()
+			case longCall:
+				pass(20 * time.Millisecond)
+			}
+			return b.take(t, n)
+		}))
+		results := make(chan error, 2)
+		go func() { results <- r.sendNew(t, middleHop) }()
+		synctest.Wait()
+		go func() {
+			_, err := takeNew.Call(t.Context(), r, r.keys[1], longCall)
+			results <- err
+		}()
+		synctest.Wait()
+		began := time.Now()
+		close(queued)
+		if err := errors.Join(<-results, <-results); err != nil {
+			t.Fatal(err)
+		}
+		r.expectNumbers(t, r.keys[2], 0, lastHop)
+		if delay := (<-arrived).Sub(began); delay != 0 || r.MessagesAhead() != 2 {
+			t.Errorf("the last hop waited %v, and %d messages have run ahead; want 0s and 2", delay, r.MessagesAhead())
+		}
+	})
 }
 
 // TestNothingEscapesARefusedJoint lets a message run ahead, and then refuses the commit of its sender. Neither a

@@ -61,6 +61,10 @@ type mailbox struct {
 	// shard. Any goroutine may use noBorrowUntil.
 	borrower      func() bool
 	noBorrowUntil atomic.Int64
+	// successor is another shard of which the runner has become the runner during the current batch; see visitNext.
+	// A successor is accepted only while wantsSuccessor is set.
+	successor      *mailbox
+	wantsSuccessor bool
 
 	busy call // a sentinel, of which only the address is used; see head and drive
 }
@@ -132,17 +136,39 @@ func (m *mailbox) leave() {
 // visit runs an event as the runner of an idle shard, or returns false if the shard is busy. Calls
 // that arrive meanwhile are left to a worker.
 func (m *mailbox) visit(event func()) (entered bool) {
-	if entered = m.enter(); !entered {
-		return false
+	entered = m.enter()
+	if entered && m.runEvent(event) {
+		m.schedule()
 	}
+	return entered
+}
+
+// visitNext is like next.visit, for the runner of m at the end of a batch. If that runner is a worker and m has no
+// further calls, it goes on to run the calls of next itself. So a chain of messages does not wake a thread for each hop.
+func (m *mailbox) visitNext(next *mailbox, event func()) {
+	if !m.wantsSuccessor || m.successor != nil {
+		next.visit(event)
+	} else if next.enter() && next.runEvent(event) {
+		m.successor = next
+	}
+}
+
+// runEvent runs an event in a shard that the caller has entered. It reports whether calls are waiting, in which case
+// the caller is still the runner.
+func (m *mailbox) runEvent(event func()) (more bool) {
 	finished := false
 	defer m.unwind(&finished)
 	event()
 	finished = true
-	if !m.empty() || !m.release() {
-		m.schedule()
-	}
-	return true
+	return !m.empty() || !m.release()
+}
+
+// takeSuccessor returns the successor or nil, and accepts no further one. The caller must run or schedule it.
+func (m *mailbox) takeSuccessor() *mailbox {
+	m.wantsSuccessor = false
+	next := m.successor
+	m.successor = nil
+	return next
 }
 
 // post runs or queues an event. Events are exempt from the limit, because each event comes from one
@@ -175,13 +201,20 @@ func (m *mailbox) pop() *call {
 	return c
 }
 
-// driveMore continues a run whose quota was used up.
-func (m *mailbox) driveMore() { m.drive(inlineCalls, &m.busy) }
+// driveMore continues a run on a worker, and then runs the successors.
+func (m *mailbox) driveMore() {
+	for next := m; next != nil; {
+		next = next.run(inlineCalls, &next.busy, true)
+	}
+}
 
 // drive runs the shard until its queue is empty or the quota is used up, in which case a worker
 // continues. The caller must be the runner. The argument "own" is the only call that may run user
 // code on this goroutine. The special value &m.busy allows all calls to run user code.
-func (m *mailbox) drive(quota int, own *call) {
+func (m *mailbox) drive(quota int, own *call) { m.run(quota, own, false) }
+
+// run implements drive. On a worker, it may return a successor, which the caller must run.
+func (m *mailbox) run(quota int, own *call, onWorker bool) (successor *mailbox) {
 	m.quota, m.own = quota, own
 	finished := false
 	defer m.unwind(&finished)
@@ -219,9 +252,18 @@ func (m *mailbox) drive(quota int, own *call) {
 			continue
 		}
 		m.unwound = false
+		m.wantsSuccessor = onWorker
 		m.invoker.InvokeUserMessage(m)
+		if next := m.takeSuccessor(); next != nil {
+			if m.borrower == nil && m.empty() && m.release() {
+				successor = next
+				break
+			}
+			next.schedule()
+		}
 	}
 	finished = true
+	return successor
 }
 
 // unwind is deferred by a runner. It recovers the shard unless the runner has finished.
@@ -295,16 +337,18 @@ func (m *mailbox) halt() bool {
 // runtime.Goexit in a handler, in which case reason is nil.
 func (m *mailbox) recover(reason any) {
 	m.interrupted()
-	m.unwound = true
 	if reason != nil {
 		m.invoker.EscalateFailure(reason, nil)
 	}
-	m.schedule()
+	m.takeOver()
 }
 
-// takeOver replaces a runner that is stuck in a handler. The caller must have taken the shard from
+// takeOver replaces a runner that has ended or is stuck in a handler. The caller must have taken the shard from
 // that runner.
 func (m *mailbox) takeOver() {
+	if next := m.takeSuccessor(); next != nil {
+		next.schedule()
+	}
 	m.unwound = true
 	m.schedule()
 }
