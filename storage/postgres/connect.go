@@ -3,6 +3,7 @@ package postgres
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -71,7 +72,9 @@ const (
 
 // validate checks each new connection. If the check fails, the next host in the URL is tried.
 func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
-	if err := s.set(ctx, conn); err != nil {
+	if err := s.set(ctx, conn); errors.Is(err, ErrUnfit) {
+		return err
+	} else if err != nil {
 		return fmt.Errorf("postgres: session settings: %w", err)
 	}
 	f, noTimeline := readFacts(ctx, conn, factsQuery+timelineQuery)

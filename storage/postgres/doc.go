@@ -1,5 +1,4 @@
-// Package postgres stores state in PostgreSQL, or in a distributed engine that is compatible with
-// its protocol and SQL. It is part of Quern's engine; programs do not import it.
+// Package postgres stores state in PostgreSQL. It is part of Quern's engine; programs do not import it.
 //
 // An acknowledged commit is as durable as the server's synchronous_commit setting specifies, and
 // is at least on the server's own disk.
@@ -97,9 +96,9 @@
 // Every new connection must lead to a writable primary of version 13 or newer with fsync and
 // synchronous_commit enabled. Otherwise the connection is rejected and the next host in the URL is
 // tried. Every commit checks fsync again, and synchronous_commit is pinned for the session.
-// Compatible databases must support advisory locks. A database without WAL positions, such as
-// Amazon Aurora, has no timelines, so the timeline checks below do not apply to it. A check that cannot be
-// made appears in [Store.Warnings].
+// Only PostgreSQL itself is tested. CockroachDB, YugabyteDB, Aurora DSQL and any server without advisory
+// locks are rejected. A server that reports no WAL positions has no timelines, so the timeline checks
+// below do not apply to it. A check that cannot be made appears in [Store.Warnings].
 //
 // # Lost commits
 //

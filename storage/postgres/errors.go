@@ -30,7 +30,7 @@ var (
 	// ErrShards means that the schema was created with a different number of shards.
 	ErrShards = errors.New("postgres: wrong number of shards")
 	// ErrUnfit means that the server, or a pooler in front of the server, does not provide
-	// persistent sessions or working advisory locks.
+	// persistent sessions or working advisory locks, or is an engine that Quern does not support.
 	ErrUnfit = errors.New("postgres: server lacks a required feature")
 	// ErrTooOld means that the server is older than PostgreSQL 13.
 	ErrTooOld = errors.New("postgres: server is too old")

@@ -69,6 +69,9 @@ func (s *Store) set(ctx context.Context, conn *pgconn.PgConn) error {
 	query := fmt.Sprintf(`SET %s = %s; SELECT set_config(name, value, false) FROM (VALUES %s) AS s(name, value)
 	WHERE current_setting(name, true) IS NOT NULL; %s`, all[0].name, all[0].value, strings.Join(rows, ", "), keepSynchronous)
 	_, err := conn.Exec(ctx, query).ReadAll()
+	if unfit := checkEngine(conn, err); unfit != nil {
+		return unfit
+	}
 	if !refused(err) {
 		return err
 	}

@@ -2,6 +2,8 @@ package postgres
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
 	"math/rand/v2"
 	"sync/atomic"
 
@@ -106,5 +108,14 @@ func (s *Store) sweep(ctx context.Context) {
 	}))
 	if more || err != nil {
 		t.clean.Store(false)
+	}
+	switch {
+	case err == nil:
+		s.warn(ctx, "sweep", "")
+	case refused(err):
+		s.warn(ctx, "sweep", fmt.Sprintf("the table %s keeps growing, because the server rejects its cleanup (%v): "+
+			"grant the missing privilege, or remove the lock or trigger that prevents it", s.expand("$commits"), err))
+	default: // the next review reports an outage
+		s.options.Logger.DebugContext(ctx, "cleaning up the table of commits failed", slog.Any("err", err))
 	}
 }

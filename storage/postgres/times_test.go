@@ -5,6 +5,7 @@ package postgres_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/quern-io/quern/storage"
@@ -62,4 +63,20 @@ func TestOpenSnapshot(t *testing.T) {
 		return f.is(t, 0, `time = 104 AND NOT EXISTS (SELECT FROM SCHEMA.commits WHERE time < 104) FROM SCHEMA.shards WHERE shard = 2`)
 	})
 	wantTime(103)
+}
+
+func TestRejectedSweepIsReported(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	s := openSpread(t, postgres.Options{URL: f.url(0)})
+	own(t, s, 1)
+	f.session(t, `CREATE FUNCTION SCHEMA.keep() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN RAISE 'rows are kept'; END $$;
+		CREATE TRIGGER keep BEFORE DELETE ON SCHEMA.commits EXECUTE FUNCTION SCHEMA.keep()`)
+	for range 2 { // a commit that repeats its shard's time adds a row
+		wantCommit(t, s, storage.Batch{Shard: 1, Epoch: 5, Time: 101}, storage.Done, nil)
+	}
+	reported := func() bool { return strings.Contains(strings.Join(s.Warnings(), "\n"), "rows are kept") }
+	eventually(t, reported)
+	f.session(t, `DROP TRIGGER keep ON SCHEMA.commits`)
+	eventually(t, func() bool { return !reported() })
 }
