@@ -1,6 +1,27 @@
 package serving
 
-import "testing"
+import (
+	"strings"
+	"testing"
+)
+
+func TestAdvertisingALoopbackListener(t *testing.T) {
+	clearEnv(t)
+	for flags, want := range map[string]bool{
+		"--advertise 10.0.0.5:7411":                       true,
+		"--advertise fd00::5:7411 --listen [::1]:7411":    true,
+		"--advertise n1.example:7411":                     true,
+		"--advertise 10.0.0.5:7411 --listen 0.0.0.0:7411": false,
+		"--advertise 10.0.0.5:7411 --listen :7411":        false,
+		"--advertise localhost:7411":                      false,
+		"":                                                false,
+	} {
+		got := newFake().try(t, strings.Fields("--store memory "+flags)...)
+		if warned := strings.Contains(got.stderr, "cannot reach --advertise"); got.code != 0 || warned != want {
+			t.Errorf("%q: want a warning: %t, got %v", flags, want, got)
+		}
+	}
+}
 
 // TestIPv6WithoutBrackets passes addresses as Kubernetes composes them from $(POD_IP):PORT.
 func TestIPv6WithoutBrackets(t *testing.T) {

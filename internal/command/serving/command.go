@@ -116,6 +116,10 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 			log.WarnContext(ctx, "listening on a non-loopback address in plain text", slog.String("addr", addr))
 		}
 	}
+	if k.Advertise != "" && !loopback(k.Advertise) && loopback(k.Listen) {
+		log.WarnContext(ctx, "other machines cannot reach --advertise without a proxy, because --listen is a loopback address",
+			slog.String("advertise", k.Advertise), slog.String("listen", k.Listen))
+	}
 	logMemory(ctx, log)
 	machine.RelaxTimers()
 	defer cli.TidyVariables("CONSUL_", "PG")() // the client libraries read these variables when the node opens
