@@ -17,6 +17,8 @@ PLUGINS := $(ROOT)/.tools/bin
 LINTER := $(ROOT)/.tools/golangci-lint/bin/golangci-lint
 WITH_PLUGINS := PATH="$(PLUGINS):$$PATH"
 BUF := cd proto && $(WITH_PLUGINS) buf
+# These examples are modules of their own, so that Quern does not depend on their libraries.
+EXAMPLE_MODULES := $(patsubst %/go.mod,%,$(wildcard examples/*/go.mod))
 
 # make run and all checks compile with the same flags, so that they share Go's build cache. Compiling and
 # linking take less time without debugging information, and with fewer garbage collections. Stack traces
@@ -142,7 +144,7 @@ released: buf consul postgres seaweedfs ## Record a release for `make breaking` 
 
 .PHONY: check-generated
 check-generated: buf plugins ## Check that the generated Go code is up to date
-	$(QUICK) go run ./cmd/quern-generate -check ./... examples/ingest
+	$(QUICK) go run ./cmd/quern-generate -check ./... $(EXAMPLE_MODULES)
 	rm -rf .tools/gen && mkdir -p .tools/gen/proto
 	$(BUF) generate -o $(ROOT)/.tools/gen/proto
 	diff -ru messages .tools/gen/messages
@@ -156,7 +158,7 @@ check-generated: buf plugins ## Check that the generated Go code is up to date
 .PHONY: check-tidy
 check-tidy: ## Check that go.mod is tidy and that the downloaded modules are unmodified
 	go mod tidy -diff
-	go -C examples/ingest mod tidy -diff
+	for dir in $(EXAMPLE_MODULES); do go -C $$dir mod tidy -diff; done
 	go mod verify
 
 .PHONY: vuln
@@ -242,7 +244,7 @@ grpcurl: ## Fetch grpcurl, for the tests of the manual's listings
 
 .PHONY: generate
 generate: buf plugins ## Generate Go code from the protobuf files and from the structs of kinds
-	$(QUICK) go run ./cmd/quern-generate ./... examples/ingest
+	$(QUICK) go run ./cmd/quern-generate ./... $(EXAMPLE_MODULES)
 	$(BUF) format --write
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate

@@ -54,13 +54,14 @@ longTests() {
 run() {
 	local name=${1#*/} test=(scripts/test.sh -vet=off -count=1 -parallel=3 -timeout=1h -v)
 	case $1 in
-	long/examples/ingest) # It is a module of its own, and -C must be the first flag.
-		GOFLAGS="$(go env GOFLAGS) -tags=invariants" "${test[0]}" -C "$name" "${test[@]:1}" -tags=long,invariants .
-		;;
 	long/*)
-		# GOFLAGS adds the invariants to the programs that the tests build. `make sim` runs TestFreshSeeds.
-		GOFLAGS="$(go env GOFLAGS) -tags=invariants" \
-			"${test[@]}" -tags=long,invariants -run="$(longTests "$name")" -skip='^TestFreshSeeds$' "./$name"
+		# GOFLAGS adds the invariants to the programs that the tests build.
+		if [[ -f $name/go.mod ]]; then # no other target runs the tests of a separate module; -C must be the first flag
+			GOFLAGS="$(go env GOFLAGS) -tags=invariants" "${test[0]}" -C "$name" "${test[@]:1}" -tags=long,invariants .
+		else # `make sim` runs TestFreshSeeds
+			GOFLAGS="$(go env GOFLAGS) -tags=invariants" \
+				"${test[@]}" -tags=long,invariants -run="$(longTests "$name")" -skip='^TestFreshSeeds$' "./$name"
+		fi
 		;;
 	seeds)
 		comm -23 <(packages '\bseeds\.(One|Each)\b') <(packages "$longFile") | sed 's,^,./,' |
