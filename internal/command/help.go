@@ -16,9 +16,9 @@ import (
 // topics lists the topics of the manual in reading order.
 var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
-	"recipes", "web", "tenants", "go", "http", "testing", "types", "erasure", "production", "history",
+	"recipes", "web", "login", "tenants", "go", "http", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
-	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "architecture",
+	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have

@@ -15,7 +15,7 @@
 //
 // docs/guide/start.md runs as a whole, in one shell and one directory. If a listing on that page begins
 // with a file name, the listing is saved to that file. A text listing is the expected output of
-// the preceding commands.
+// the preceding commands. The README repeats a listing of that page, which runs only there.
 //
 // The listings use fixed ports, so the tests run in their own network namespace.
 package listings

@@ -120,7 +120,9 @@ func TestListings(t *testing.T) {
 					for _, listing := range found {
 						switch language, text := listing[1], listing[2]; language {
 						case "sh":
-							s.shell(t, text)
+							if doc != "README.md" || !strings.Contains(read(t, tutorial), listing[0]) { // or TestStart runs it
+								s.shell(t, text)
+							}
 						case "console":
 							s.session(t, text)
 						case "go":
@@ -154,7 +156,7 @@ func pages(t *testing.T) []string {
 	}
 	all := []string{"README.md"}
 	for _, page := range found {
-		if page != "guide/start.md" {
+		if "docs/"+page != tutorial {
 			all = append(all, "docs/"+page)
 		}
 	}

@@ -9,27 +9,35 @@ import (
 	"path/filepath"
 	"regexp"
 	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// clonePrelude replaces "git clone" with a link to this module, and takes dependencies from the
-// module cache. If Python is not installed, the prelude uses the Python in .tools.
+const tutorial = "docs/guide/start.md"
+
+// clonePrelude replaces "git clone" with a link to this module, "go install" with the binary under
+// test, and takes dependencies from the module cache. If Python is not installed, the prelude uses the
+// Python in .tools.
 //
-// With -trimpath, the build cache treats Quern as a dependency differently from Quern as the main
-// module. So "go build" checks that the reader's go.mod resolves all packages, and then builds the
-// files within this module, which does not compile Quern a second time.
+// A new project has a copy of the last commit. A workspace makes it use the code under test instead,
+// which is compiled already. "quern dev" is stopped as soon as it serves the page and the console.
 const clonePrelude = `export GOPROXY=off GOSUMDB=off
 git() { ln -s "$LISTINGS_ROOT" quern; }
-go() {
-	if [[ $* == build ]]; then
-		command go list -deps >/dev/null
-		command go -C "$LISTINGS_ROOT" build -o "$PWD/$(command go list)" "$PWD"/*.go
-	else
-		command go "${@/=..\/quern/=$LISTINGS_ROOT}"
+go() { command go "${@/#install/list}"; }
+quern() {
+	if [[ $1 != dev ]]; then
+		"$LISTINGS_BINARY" "$@"
+		return
 	fi
+	go work init . "$LISTINGS_ROOT"
+	"$LISTINGS_BINARY" dev &
+	until curl localhost:8080 2>/dev/null; do kill -0 $!; sleep 0.2; done
+	curl localhost:7412
+	kill $!
+	wait $!
 }
 type -P python3 >/dev/null || python3() { "$LISTINGS_ROOT/.tools/grpcio/python" "$@"; }
 `
@@ -49,11 +57,10 @@ func TestStart(t *testing.T) {
 			testservice.Lacking(t, "python3", err.Error())
 		}
 	}
-	database := administrator(t)
 
 	saved := t.TempDir()
 	script, printed := clonePrelude, ""
-	for i, listing := range listingsIn(t, read(t, "docs/guide/start.md")) {
+	for i, listing := range listingsIn(t, read(t, tutorial)) {
 		language, text := listing[1], listing[2]
 		file := filepath.Join(saved, strconv.Itoa(i))
 		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
@@ -65,10 +72,12 @@ func TestStart(t *testing.T) {
 			script += fmt.Sprintf("{\n%s} >%s\n", text, printed)
 		case language == "text":
 			script += fmt.Sprintf("diff %s %s\n", file, printed)
-		case language == "sql":
-			administer(t, database, text)
 		case name != nil:
 			script += fmt.Sprintf("cp %s %s\n", file, name[1])
+		case language == "go":
+			if !strings.Contains(read(t, "internal/command/starter/poll.go.txt"), text) {
+				t.Errorf("a new project does not contain this listing:\n%s", text)
+			}
 		default:
 			t.Errorf("no test runs listings in language %s:\n%s", language, text)
 		}

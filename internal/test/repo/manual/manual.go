@@ -16,6 +16,7 @@ var tables = map[string]func(*source) (string, error){
 	"methods":         methodTable,
 	"metrics":         metricTable,
 	"promised":        promisedList,
+	"ratios":          ratioTable,
 	"settings":        settingTable,
 }
 
