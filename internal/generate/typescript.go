@@ -220,7 +220,7 @@ func orInvalid(t types.Type) types.Type {
 // feed writes a collection, if it is a public feed.
 func (w *tsWriter) feed(k *kind, c collection) {
 	arguments := firstCall(c.value).Args
-	if len(c.entries) != 1 || len(arguments) != 2 || !chainCalls(c.value, "Public") {
+	if len(c.entries) != 1 || len(arguments) != 2 || !w.makesPublic(c) {
 		return
 	}
 	w.at = c.value.Pos()
@@ -232,6 +232,29 @@ func (w *tsWriter) feed(k *kind, c collection) {
 	value := w.body(orInvalid(w.evaluate(w.pkg, c.entries[0]).Type), inReply)
 	fmt.Fprintf(&w.paths, "%s: { get: object };\n", tsString("/"+k.name+"/"+name))
 	fmt.Fprintf(&w.entries, "%s: { Seq: number; Time: string; Value: %s };\n", tsString(k.name+"."+name+".Entry"), value)
+}
+
+// makesPublic reports whether the package calls Public on a collection, in its declaration or anywhere else.
+func (w *tsWriter) makesPublic(c collection) bool {
+	if chainCalls(c.value, "Public") {
+		return true
+	}
+	for _, f := range w.filesOf(w.pkg) {
+		for n := range ast.Preorder(f) {
+			if call, ok := n.(*ast.CallExpr); ok && chainCalls(call, "Public") && types.ExprString(chainStart(call)) == c.variable {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// chainStart returns the x of a chain like x.f(…).g(…).
+func chainStart(e ast.Expr) ast.Expr {
+	if x, name := cutCall(e); name != "" {
+		return chainStart(x)
+	}
+	return e
 }
 
 // cutCall splits a call like x.Name(…). For any other expression, the name is empty.

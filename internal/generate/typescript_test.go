@@ -44,6 +44,10 @@ func TestTypeScriptOfDeclarations(t *testing.T) {
 		`type T string; const Admin T = "admin"`:                       `, string, string>`,
 		`type T int; const (_ T = iota; A; B)`:                         `type T = 1 | 2;`,
 		`type T int; const (A T = 1 << iota; B)`:                       `, number, string>`,
+		`type T int; const (A T = 1; B T = 2; C = T(3))`:               `type T = 1 | 2 | 3;`,
+		`type T int; const (A T = 1; B T = 2; C T = 4)`:                `, number, string>`,
+		`type T int; const (A T = 1 << 0; B T = 1 << 1)`:               `, number, string>`,
+		`type T float64; const (A T = 0; B T = 1)`:                     `, number, string>`,
 		`type T int; const (Cent T = 1; Euro T = 100)`:                 `, number, string>`,
 
 		`type T shared.ID`:                     `, string, string>`,
@@ -66,6 +70,9 @@ func TestTypeScriptOfDeclarations(t *testing.T) {
 		"type T int\n//quern:name Old":                           `"/Account/Old": read<`,
 
 		"type T int; var F = grains.NewFeed[shared.ID](AccountKind, shared.Text).Public()": `"Account.text.Entry": { Seq: number; Time: string; Value: string }`,
+
+		`type T int; var F = grains.NewFeed[T](AccountKind, "f"); func init() { F.KeepFor(1).Public() }`: `"Account.f.Entry"`,
+		`type T int; var F = grains.NewFeed[T](AccountKind, "f"); func init() { G.Public() }`:            "schemas: {\n  };",
 	} {
 		_ = os.Remove(File)
 		saveAccount(t, added+get+wantsTypeScript)

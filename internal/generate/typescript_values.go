@@ -165,7 +165,7 @@ func (w *tsWriter) scalar(t types.Type, u *types.Basic, d direction) (others []s
 var counting = regexp.MustCompile(`^(\w+\()?(iota( [-+] \d+)?|\d+ \+ iota)\)?$`)
 
 // constantsOf returns the literals of an enumeration, or nil for another type. An enumeration is a string, or an
-// integer that iota counts, of which its package declares at least two constants.
+// integer whose values iota counts or are consecutive, of which its package declares at least two constants.
 func (w *tsWriter) constantsOf(t types.Type) (literals []string) {
 	from, name := nameOf(t)
 	if name == "" || (from == failurePath && name == "Refusal") { // any package may add refusals
@@ -181,7 +181,7 @@ func (w *tsWriter) constantsOf(t types.Type) (literals []string) {
 		}
 	}
 	all := constantsIn(home, t)
-	if !isEnumeration || len(all) < 2 {
+	if len(all) < 2 || (!isEnumeration && !w.consecutive(all)) {
 		return nil
 	}
 	for _, c := range append(all, constantsIn(w.pkg, t)...) {
@@ -195,6 +195,25 @@ func (w *tsWriter) constantsOf(t types.Type) (literals []string) {
 		}
 	}
 	return literals
+}
+
+// consecutive reports whether constants are integers without a gap between them. Limits, units and more than two flags have
+// gaps, and flags are usually written with a shift.
+func (w *tsWriter) consecutive(all []*types.Const) bool {
+	var values []int64
+	for _, c := range all {
+		if _, written := w.declarationOf(c); written == nil || strings.Contains(types.ExprString(written), "<<") {
+			return false
+		}
+		if c.Val().Kind() != constant.Int {
+			return false
+		}
+		value, _ := constant.Int64Val(c.Val())
+		values = append(values, value)
+	}
+	slices.Sort(values)
+	values = slices.Compact(values)
+	return len(values) > 1 && values[len(values)-1]-values[0] == int64(len(values)-1)
 }
 
 // constantSpecs returns the declarations of a package that look like X T = … or X = T(…).
