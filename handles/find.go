@@ -44,13 +44,13 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 			method = KeyFindWhere
 		}
 		limit := min(cmp.Or(in.GetLimit(), firstFound), keyPage)
-		var notReady error // is kept from paging.Pages, which would retry it
+		var lasting error // is kept from paging.Pages, which would retry it
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.FoundGrain, string, error) {
 			q, out := proto.CloneOf(in), new(quernv1.KeyServiceFindResponse)
 			q.After, q.Limit = cmp.Or(after, in.GetAfter()), limit
 			switch err := to.Invoke(ctx, &Operation{Method: method, Request: q, Reply: out}); {
-			case errors.Is(err, failure.IndexNotReady):
-				notReady = err
+			case outlastsRetries(err):
+				lasting = err
 				return nil, "", nil
 			case err != nil:
 				return nil, "", err
@@ -69,10 +69,17 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 				}
 			}
 		}
-		if notReady != nil {
-			yield(nil, notReady)
+		if lasting != nil {
+			yield(nil, lasting)
 		}
 	}
+}
+
+// outlastsRetries reports whether a query has failed because an index is not ready, or because this program is too old
+// for a state. If only the node is too old, the error has a RetryAfter.
+func outlastsRetries(err error) bool {
+	e, _ := errors.AsType[*failure.Error](err)
+	return e != nil && (e.Reason == failure.IndexNotReady || (e.Reason == failure.StateTooNew && e.RetryAfter == 0))
 }
 
 const (

@@ -117,9 +117,9 @@ var services = []service{
 
 // A program's own HTTP handler may also serve the queries.
 var (
-	findGrains  = unary(handles.KeyFind, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
-	findWhere   = unary(handles.KeyFindWhere, invoke[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
-	totalGrains = unary(handles.KeyTotal, invoke[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse])
+	findGrains  = unary(handles.KeyFind, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	findWhere   = unary(handles.KeyFindWhere, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	totalGrains = unary(handles.KeyTotal, invokeQuery[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse])
 	listChanges = unary(handles.KeyChanges, invoke[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse])
 )
 
@@ -199,6 +199,14 @@ func invoke[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Co
 		op.Request.ProtoReflect().SetUnknown(nil) // drop unknown fields, because the request may be retained for a long time
 	}
 	return &u.reply, e.Run(ctx, op.Request, &op.Origin, &u.invocation)
+}
+
+// invokeQuery is like invoke for a query, which a node with an earlier program may have forwarded.
+func invokeQuery[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Context, c *core, e *admit.Endpoint, in *Q) (*R, error) {
+	if refused := c.verifyTarget(ctx); refused != nil {
+		return nil, e.Refuse(ctx, refused)
+	}
+	return invoke[Q, R, PQ, PR](ctx, c, e, in)
 }
 
 // invocation implements admit.OperationWork with Backend.Invoke.

@@ -89,12 +89,18 @@ func (n *Node) query(ctx context.Context, op *handles.Operation) error {
 		}
 		if out, ok := op.Reply.(*quernv1.KeyServiceFindResponse); ok {
 			page, err := n.runtime.FindGrains(ctx, in)
+			if err != nil {
+				page, err = queryUpgraded[quernv1.KeyServiceFindResponse](ctx, n.member, op, err)
+			}
 			out.Grains, out.Next = page.GetGrains(), page.GetNext()
 			return err
 		}
 	case *quernv1.KeyServiceTotalRequest:
 		if out, ok := op.Reply.(*quernv1.KeyServiceTotalResponse); ok {
 			result, err := n.runtime.TotalGrains(ctx, in)
+			if err != nil {
+				result, err = queryUpgraded[quernv1.KeyServiceTotalResponse](ctx, n.member, op, err)
+			}
 			out.Totals = result.GetTotals()
 			return err
 		}

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
@@ -127,6 +129,35 @@ func (m *member) noticeSources() map[string]actors.FetchNotices {
 		}
 	}
 	return others
+}
+
+// forwardedQueryTimeout limits the wait for one node's answer to a query.
+const forwardedQueryTimeout = 10 * time.Second
+
+// queryUpgraded lets another member answer a query that has failed here only because this node's program is too old.
+// Otherwise, or if no member can answer, it returns the given error. m may be nil.
+func queryUpgraded[R any](ctx context.Context, m *member, op *handles.Operation, failed error) (*R, error) {
+	e, _ := errors.AsType[*failure.Error](failed)
+	if m == nil || e == nil || e.Reason != failure.StateTooNew || e.RetryAfter == 0 || routing.Forwarded(ctx) {
+		return nil, failed
+	}
+	seen := m.seen()
+	if seen.Err != nil { // see view.Owner
+		return nil, failed
+	}
+	for _, i := range rand.Perm(len(seen.Members)) { // members do not announce the versions of their kinds
+		to := seen.Members[i]
+		if !to.Passing || to.Incarnation == m.node.incarnation {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, forwardedQueryTimeout)
+		out, err := routing.Query[R](limited, m.router, to.Name, to.Addr, op)
+		cancel()
+		if err == nil {
+			return out, nil
+		}
+	}
+	return nil, failed
 }
 
 // Deliver implements server.Peer.

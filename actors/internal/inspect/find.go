@@ -43,7 +43,7 @@ func (ins *Inspector) FindGrains(
 		out, building, err = ins.scanner.Find(reads, k, in)
 		return building, err
 	})
-	return out, err
+	return out, explainTooNew(err, k, in)
 }
 
 // TotalGrains implements KeyService.Total.

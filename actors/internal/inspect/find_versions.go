@@ -2,6 +2,7 @@ package inspect
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"time"
@@ -31,6 +32,21 @@ func (ins *Inspector) checkReadable(ctx context.Context, k kind.Indexer, in quer
 			"this node has version %d of the state of %s, but the caller has version %d; upgrade the caller",
 			version, in.GetKind(), slices.Max(readable))
 	}
+}
+
+// explainTooNew returns err, unless a query has met a later state that its caller could not decode either. No node can
+// answer that caller, so the error then has no RetryAfter.
+func explainTooNew(err error, k kind.Indexer, in queryRequest) error {
+	e, _ := errors.AsType[*failure.Error](err)
+	if e == nil || e.Reason != failure.StateTooNew {
+		return err
+	}
+	readsAny := len(in.GetStateVersions()) == 0 && !in.GetBinary()
+	if readsAny || slices.ContainsFunc(in.GetStateVersions(), func(version uint32) bool { return version > k.StateVersion() }) {
+		return err
+	}
+	return failure.New(failure.StateTooNew,
+		"%s; the calling program needs the new type too, and until then can use only totals and KeysOnly", e.Message)
 }
 
 // checkUnstated decides about a program that decodes states without stating their version, as all programs of
