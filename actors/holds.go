@@ -373,7 +373,7 @@ func (*holds) decidedChanges(g *grain) *storev1.CollectionChanges {
 func (n inspectedNode) ResolveHold(ctx context.Context, kind, key string, h *storev1.Hold) (commits bool, refused error) {
 	name := record.HoldName(kind, key, h)
 	question := txn.OutcomeRequest(h.GetAttempt(), name)
-	n.sendHolds(ctx, []*handles.Operation{question})
+	n.sendStage(ctx, []*handles.Operation{question})
 	status := txn.Reply(question).GetStatus()
 	if status == quernv1.HoldStatus_HOLD_STATUS_UNSPECIFIED {
 		return false, nil

@@ -25,8 +25,9 @@ import (
 //
 // This file has the events of an activation.
 
-// beginActivation starts the features' background work when the shard begins to serve.
-func (s *shard) beginActivation() {
+// beginActivation starts the features' background work when the shard begins to serve. hasCommits is false
+// if the store has no commit of the shard.
+func (s *shard) beginActivation(hasCommits bool) {
 	s.crashes.Start()
 	s.timers.Start()
 	s.outbox.Load()
@@ -40,6 +41,9 @@ func (s *shard) beginActivation() {
 	s.indexes.start()
 	s.transactions.start()
 	s.admission.start()
+	if hasCommits || s.ownership.leased() {
+		s.polls.Inherit()
+	}
 }
 
 // endBatch starts the loads, commits and replies that the turns of a batch have requested. The

@@ -203,7 +203,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	o.enter(serving)
 	s.clock.start(lastTime, s.rt.trueOrigin())
 	s.numbers.enter(epoch)
-	s.beginActivation()
+	s.beginActivation(lastTime != 0)
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))
 	o.finishClaim()
 	o.deferred.resume()

@@ -131,16 +131,26 @@ func (s *shard) servedTerm(now time.Duration) *epochs.LeaseTerm {
 // AwaitCommits waits for the commits that the shards have asked for, such as the commit of new shapes.
 func (r *Runtime) AwaitCommits(ctx context.Context) error { return r.commitShards(ctx, r.shards...) }
 
+// firstHurry is the time after which commitShards first asks for a further commit.
+const firstHurry = 200 * time.Microsecond
+
 // commitShards waits until every write that the shards have acknowledged so far is in the store.
 func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
 	committed := make(chan struct{}, len(shards))
 	for _, s := range shards {
 		s.box.post(func() { s.gate.awaitCommit(committed) })
 	}
-	for range shards {
+	for left, pause := len(shards), firstHurry; left > 0; {
 		r.lanes.Hurry()
+		var again <-chan time.Time
+		if !r.gated && len(committed) == 0 {
+			again = time.After(pause)
+		}
 		select {
 		case <-committed:
+			left--
+		case <-again: // a shard that was busy has missed the commit
+			pause *= 2
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-r.life.ctx.Done():

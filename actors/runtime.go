@@ -81,6 +81,8 @@ type Config struct {
 	// EntryCacheBytes limits the cached entries further, for tests that evict entries but not their
 	// grains. Zero means no further limit.
 	EntryCacheBytes int
+	// NoticeBytes likewise limits the notices that are kept for query methods, for tests that lose some.
+	NoticeBytes int
 	// QueueLimit is the maximum number of calls per shard that have arrived but have not been
 	// examined yet, and also of those that wait for a processor. Further calls fail with OVERLOADED.
 	// Zero means 8,192.
@@ -195,6 +197,7 @@ func (c Config) withDefaults() (Config, error) {
 	}{
 		{"ResidentLimit", &c.ResidentLimit, defaultResidentLimit},
 		{"EntryCacheBytes", &c.EntryCacheBytes, math.MaxInt},
+		{"NoticeBytes", &c.NoticeBytes, math.MaxInt},
 		{"QueueLimit", &c.QueueLimit, defaultQueueLimit},
 		{"WaitLimit", &c.WaitLimit, defaultWaitLimit},
 		{"ParkLimit", &c.ParkLimit, defaultParkLimit},
@@ -355,7 +358,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.entries.reads = make(chan struct{}, loaderWorkers)
 	r.leases = epochs.LeaseRules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
 	r.limitEntryCache()
-	r.notices = live.NewRing()
+	r.notices = live.NewRing(cfg.NoticeBytes)
 	r.lanes.Init(commit.Config{Store: r.store, Origin: clockOrigin, Observe: r.observeCommit, Go: r.workers.Schedule, Listener: r.notices})
 	r.pools.calls.activity = &r.activity
 	r.activity.kinds = r.kinds

@@ -393,7 +393,8 @@ func (h decisionHost) Loaded(err error) {
 func (h decisionHost) Finish(holds []*storev1.DecidedHold, done func(results []error)) {
 	ops := txn.FinishRequests(true, holds...)
 	h.inBackground(readTimeout, func(ctx context.Context) func() {
-		h.owner.rt.sendHolds(ctx, ops)
+		h.owner.rt.storeStage(h.owner)
+		h.owner.rt.sendStage(ctx, ops)
 		results := make([]error, len(ops))
 		for i, o := range ops {
 			results[i] = o.Err

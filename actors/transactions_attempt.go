@@ -313,7 +313,7 @@ func (tx *transactions) prepare(c *call, participants []*participant) {
 	}
 	attempt, home := t.suspend(), shardHost{s.activation}
 	home.inBackground(timeout, func(ctx context.Context) func() {
-		s.rt.sendHolds(ctx, ops)
+		s.rt.sendStage(ctx, ops)
 		if home.Ended() { // otherwise these grains would stay locked until their shards ask for the outcome
 			s.rt.sendHolds(ctx, txn.FinishRequests(false, txn.GrantedHolds(ops)...))
 		}
@@ -334,6 +334,27 @@ func (tx *transactions) refuseAttempt(t *transaction) error {
 		return failure.New(failure.Overloaded, "too many transactions of this shard are waiting for other shards to finish them").After(time.Second)
 	default:
 		return s.rt.cfg.UseFeature(featureTransactions)
+	}
+}
+
+// sendStage is like sendHolds for a stage of two-phase commit, on which the next stage depends.
+func (r *Runtime) sendStage(ctx context.Context, ops []*handles.Operation) {
+	r.sendHolds(ctx, ops)
+	if r.gated {
+		return
+	}
+	shards := make([]*shard, len(ops))
+	for i, o := range ops {
+		shards[i] = r.shards[keyspace.Shard(o.Key, uint32(len(r.shards)))]
+	}
+	r.storeStage(shards...)
+}
+
+// storeStage waits until a stage of two-phase commit has reached a store whose replies do not wait for commits. A
+// snapshot has whole transactions only if their stages are stored in order.
+func (r *Runtime) storeStage(shards ...*shard) {
+	if !r.gated && !r.scattered() {
+		_ = r.commitShards(r.life.ctx, shards...) // fails only once the node has stopped
 	}
 }
 

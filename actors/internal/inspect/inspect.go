@@ -77,7 +77,7 @@ func New(cfg Config) *Inspector {
 	}
 	ins.scanner = &query.Scanner{
 		Records: cfg.Store, Shards: int(info.Shards), Store: info.ClusterID,
-		Remote: shared || ins.scattered, Exclusive: info.Exclusive, Durable: info.Durable,
+		Remote: shared || ins.scattered, Exclusive: info.Exclusive,
 		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold,
 		Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
 	}

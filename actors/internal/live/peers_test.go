@@ -52,7 +52,7 @@ func TestNoChangeGoesUnnoticed(t *testing.T) {
 		"a new epoch":               func(n *remoteNode) { n.epoch++ },
 		"no owner":                  func(n *remoteNode) { n.epoch = 0 },
 		"a release without notices": func(n *remoteNode) { n.err = errors.ErrUnsupported },
-		"another process":           func(n *remoteNode) { n.ring = NewRing() },
+		"another process":           func(n *remoteNode) { n.ring = NewRing(ringBytes) },
 		"a full ring": func(n *remoteNode) {
 			n.commit("read")
 			n.commit(strings.Repeat("k", ringBytes))
@@ -68,7 +68,7 @@ func TestNoChangeGoesUnnoticed(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				node := &remoteNode{ring: NewRing(), epoch: 1}
+				node := &remoteNode{ring: NewRing(ringBytes), epoch: 1}
 				hub := New(Config{Shards: 1})
 				defer hub.Close(errRunEnded)
 				nodes := func() map[string]Fetch { return map[string]Fetch{"remote": node.fetch} }

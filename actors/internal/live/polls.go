@@ -22,6 +22,8 @@ type Table struct {
 	shard uint32
 	// inUse is set while there are topics, so that the turns of a shard without topics need not lock mu.
 	inUse atomic.Bool
+	// inherited is the time of the latest call of Inherit, or nil.
+	inherited atomic.Pointer[time.Time]
 
 	mu      sync.Mutex // protects the fields below, and all topics, queries and polls
 	topics  map[topicKey]*topic

@@ -3,6 +3,8 @@ package live
 import (
 	"slices"
 	"time"
+
+	"github.com/quern-io/quern/keyspace"
 )
 
 const (
@@ -10,6 +12,8 @@ const (
 	presenceGrace = 3 * time.Second
 	// gatherTime is how long the new owner of a grain waits for its watchers, before it lists them.
 	gatherTime = 2 * time.Second
+	// reconnectTime is the time after a shard's move or restart in which new watches may stand for lost ones.
+	reconnectTime = 5 * time.Second
 	// maxWatchers limits the result of Watchers.
 	maxWatchers = 10_000
 )
@@ -89,11 +93,26 @@ func (qs *Queries) watchers(key roomKey) (users []string, wait time.Duration) {
 				users = append(users, user)
 			}
 		}
-		if r.moved && !qs.hub.cfg.Unpaced {
-			wait = gatherTime - time.Since(r.opened)
+		if !qs.hub.cfg.Unpaced {
+			wait = r.gathersFor(qs.hub.Table(keyspace.Shard(key.key, uint32(len(qs.hub.tables)))).inherited.Load())
 		}
 	}
 	qs.mu.Unlock()
 	slices.Sort(users)
 	return users[:min(len(users), maxWatchers)], wait
 }
+
+// gathersFor returns how much longer the room waits for the watchers of an earlier owner. inherited is as in Table.
+func (r *room) gathersFor(inherited *time.Time) time.Duration {
+	switch {
+	case inherited != nil && r.opened.Before(*inherited):
+		return gatherTime - time.Since(*inherited)
+	case r.moved, inherited != nil && r.opened.Sub(*inherited) < reconnectTime:
+		return gatherTime - time.Since(r.opened)
+	default:
+		return 0
+	}
+}
+
+// Inherit reports that this node begins to serve a shard that may have had watchers before.
+func (tb *Table) Inherit() { tb.inherited.Store(new(time.Now())) }

@@ -30,8 +30,12 @@ const (
 	// runWeight multiplies the cost of runs, so that they take a quarter of the processors. With replyCost, it also
 	// limits the replies to 5,000 a second for each processor.
 	runWeight = 4
-	// maxCharge limits the pause that a single run can cause, because on a busy node, a handler that waits is charged for that time.
+	// maxCharge limits the pause that a single run can cause, because on a busy node, a run that waits is charged for that time.
 	maxCharge = 250 * time.Millisecond
+	// measureAfter is the cost of the runs and replies after which the processors are measured again.
+	measureAfter = 100 * time.Millisecond
+	// minProcessors keeps one bad measurement from delaying the next one for long.
+	minProcessors = 0.1
 	// watchKept is how long the sources of a request outlast its last watcher.
 	watchKept = 5 * time.Second
 	// sweepEvery is the interval at which watches are released, and at which shards that send no notices are read.
@@ -52,15 +56,16 @@ type QueriesConfig struct {
 	Now func() time.Time
 	// CPUTime returns the processor time that the process has used, or 0 if that is unknown.
 	CPUTime func() time.Duration
-	Log     *slog.Logger
+	// Processors returns how many processors the process can get. It may read files, and is not called concurrently.
+	Processors func() float64
+	Log        *slog.Logger
 }
 
 // Queries runs the query methods of a node, and wakes their watchers. Its methods may be called concurrently.
 type Queries struct {
-	cfg        QueriesConfig
-	hub        *Hub
-	methods    map[methodKey]bool // never changes
-	processors int
+	cfg     QueriesConfig
+	hub     *Hub
+	methods map[methodKey]bool // never changes
 	// ctx ends when the hub is closed. No goroutine starts afterwards.
 	ctx        context.Context
 	cancel     context.CancelFunc
@@ -87,15 +92,19 @@ type Queries struct {
 	rooms         map[roomKey]*room
 	leaving       map[*visitor]time.Time
 
-	due   map[topicKey]*Table // the grains whose watchers wait for the next wake-up
-	woken time.Time
+	due     map[topicKey]*Table // the grains whose watchers wait for the next wake-up
+	woken   time.Time
+	wakeUps uint64
 	// queue has the reads that wait for their start. Each query has at most one read, which bounds the queue.
 	queue   []queuedRead
 	running map[*Read]time.Time // with the time of each start
 	stalled int
 	budget  budget
 	idle    broadcast
-	// chargedCPU is the reading of cfg.CPUTime up to which handlers have been charged.
+	// processors is the latest result of cfg.Processors, and cost is what has been charged since then.
+	processors float64
+	cost       time.Duration
+	// chargedCPU is the reading of cfg.CPUTime up to which runs have been charged.
 	chargedCPU time.Duration
 
 	swept, warned time.Time
@@ -114,7 +123,7 @@ type queuedRead struct {
 // NewQueries makes a hub serve query methods. The hub must not have been used yet.
 func NewQueries(hub *Hub, cfg QueriesConfig) *Queries {
 	qs := &Queries{
-		cfg: cfg, hub: hub, processors: runtime.GOMAXPROCS(0),
+		cfg: cfg, hub: hub, processors: float64(runtime.GOMAXPROCS(0)),
 		methods: make(map[methodKey]bool), collecting: make(chan struct{}, 1),
 		watches: make(map[queryKey]*watch), sources: make(map[sourceID]*source),
 		windows: make(map[string][]*source), prefixLengths: make(map[int]int),
@@ -152,6 +161,10 @@ func (qs *Queries) close() {
 
 // wakeReaders makes the watchers of a source's readers poll again. qs.mu must be held.
 func (qs *Queries) wakeReaders(s *source) {
+	if s.wokenIn > qs.wakeUps {
+		return
+	}
+	s.wokenIn = qs.wakeUps + 1
 	for r := range s.readers {
 		qs.wake(r.watch)
 	}
@@ -174,6 +187,7 @@ func (qs *Queries) wakeDue() {
 	due := qs.due
 	qs.due = make(map[topicKey]*Table)
 	qs.woken = time.Now()
+	qs.wakeUps++
 	qs.mu.Unlock()
 	for key, tb := range due {
 		tb.mu.Lock()
@@ -247,19 +261,24 @@ func (qs *Queries) repeat(r *Read, pause time.Duration) {
 // charge takes the time of one processor from the budget. qs.mu must be held.
 func (qs *Queries) charge(cost time.Duration) {
 	if !qs.hub.cfg.Unpaced {
-		qs.budget.spend(min(runWeight*cost/time.Duration(qs.processors), maxCharge))
+		qs.cost += cost
+		qs.budget.spend(min(time.Duration(runWeight*float64(cost)/qs.processors), maxCharge))
 	}
 }
 
-// chargeHandler charges the time that a handler has taken. The handler may have been waiting, so together, handlers are
-// charged at most the processor time that the process has used while they ran. qs.mu must be held.
-func (qs *Queries) chargeHandler(took, cpuBefore time.Duration) {
+// chargeRun charges the time that a run has taken, with its queries. The run may have been waiting, so together, runs are
+// charged at most the processor time that the process has used while they ran.
+func (qs *Queries) chargeRun(began time.Time, cpuBefore time.Duration) {
+	took, cpu := time.Since(began), qs.cfg.CPUTime()
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	took = min(took, time.Duration(float64(maxCharge)*qs.processors/runWeight)) // leaves the rest to concurrent runs
 	if took > replyCost && cpuBefore > 0 {
 		qs.chargedCPU = max(qs.chargedCPU, cpuBefore)
-		took = min(took, qs.cfg.CPUTime()-qs.chargedCPU)
+		took = max(0, min(took, cpu-qs.chargedCPU))
 		qs.chargedCPU += took
 	}
-	qs.charge(max(0, took))
+	qs.charge(took)
 }
 
 // Tick does the periodic work.
@@ -267,6 +286,7 @@ func (qs *Queries) Tick(now time.Time) {
 	if len(qs.methods) == 0 {
 		return
 	}
+	qs.measureProcessors()
 	qs.mu.Lock()
 	qs.removeAbsent()
 	for r, began := range qs.running {
@@ -296,6 +316,22 @@ func (qs *Queries) Tick(now time.Time) {
 	for _, w := range watches {
 		qs.releaseIfUnwatched(w, now)
 	}
+}
+
+// measureProcessors adapts the budget. With a CPU quota or on a busy machine, a quarter of GOMAXPROCS can be all that
+// the process gets.
+func (qs *Queries) measureProcessors() {
+	qs.mu.Lock()
+	due := qs.cost >= measureAfter
+	qs.mu.Unlock()
+	if !due {
+		return
+	}
+	processors := qs.cfg.Processors()
+	qs.mu.Lock()
+	defer qs.mu.Unlock()
+	qs.processors = max(processors, minProcessors)
+	qs.cost = 0
 }
 
 func (qs *Queries) releaseIfUnwatched(w *watch, now time.Time) {

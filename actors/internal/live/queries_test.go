@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/catalog"
 )
 
-func TestHandlersAreChargedForWorkButNotForWaiting(t *testing.T) {
+func TestRunsAreChargedForWorkButNotForWaiting(t *testing.T) {
 	t.Parallel()
 	const handlers, each, before = 60, 10 * time.Millisecond, time.Hour
 	for used, want := range map[time.Duration]time.Duration{time.Millisecond: time.Millisecond, time.Minute: handlers * each} {
@@ -17,11 +17,26 @@ func TestHandlersAreChargedForWorkButNotForWaiting(t *testing.T) {
 			qs := NewQueries(New(Config{Shards: 1}), cfg)
 			qs.processors = runWeight
 			for range handlers {
-				qs.chargeHandler(each, before)
+				qs.chargeRun(time.Now().Add(-each), before)
 			}
 			if got := time.Until(qs.budget.repaid); got != want {
 				t.Errorf("the process has used %v, and the debt is %v; want %v", used, got, want)
 			}
 		})
 	}
+}
+
+func TestTheBudgetFollowsTheAvailableProcessors(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		qs := NewQueries(New(Config{Shards: 1}), QueriesConfig{Kinds: new(catalog.Catalog), Processors: func() float64 { return 0.5 }})
+		qs.methods[methodKey{}] = true
+		qs.charge(measureAfter)
+		qs.Tick(time.Now())
+		before := qs.budget.repaid
+		qs.charge(time.Millisecond)
+		if got := qs.budget.repaid.Sub(before); got != 8*time.Millisecond {
+			t.Errorf("on half a processor, a millisecond of work takes %v of the budget", got)
+		}
+	})
 }

@@ -28,7 +28,8 @@ const (
 
 // Ring keeps the latest notices of a node's commits. Its methods may be called concurrently.
 type Ring struct {
-	id uint64
+	id       uint64
+	maxBytes int
 
 	mu     sync.Mutex
 	wanted map[string]*interest // by the kind's stored name
@@ -81,8 +82,10 @@ func (b *broadcast) await(ctx context.Context, mu *sync.Mutex) error {
 	}
 }
 
-// NewRing returns an empty ring.
-func NewRing() *Ring { return &Ring{id: rand.Uint64() | 1, wanted: make(map[string]*interest)} }
+// NewRing returns an empty ring, which keeps at most maxBytes, and at most ringBytes.
+func NewRing(maxBytes int) *Ring {
+	return &Ring{id: rand.Uint64() | 1, maxBytes: min(maxBytes, ringBytes), wanted: make(map[string]*interest)}
+}
 
 // Begin implements commit.Listener.
 func (r *Ring) Begin() uint64 {
@@ -187,7 +190,7 @@ func (r *Ring) next() uint64 { return r.first + uint64(len(r.commits)) }
 func (r *Ring) add(encoded []byte) {
 	r.commits = append(r.commits, notices{encoded, time.Now()})
 	r.bytes += cap(encoded)
-	for r.bytes > ringBytes {
+	for r.bytes > r.maxBytes {
 		r.dropFirst()
 	}
 	r.added.wake()

@@ -70,8 +70,6 @@ type run struct {
 	*reader
 	// since is Queries.clock after the run has collected the notices.
 	since uint64
-	// waited is the time that the handler has spent in Invoke.
-	waited atomic.Int64
 	// volatile is set if the reply depends on more than the state and the sources.
 	volatile atomic.Bool
 }
@@ -130,6 +128,7 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 		return nil, err
 	}
 	r.since = qs.clock.Add(1)
+	defer qs.chargeRun(time.Now(), qs.cfg.CPUTime())
 	if reply, ok := r.reuse(); ok {
 		return reply, nil
 	}
@@ -138,12 +137,10 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 		return nil, errRunEnded
 	}
 	qs.runs.Add(1)
-	began, cpuBefore := time.Now(), qs.cfg.CPUTime()
 	reply, err := handle(r.ctx)
 
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	qs.chargeHandler(time.Since(began)-time.Duration(r.waited.Load()), cpuBefore)
 	if r.sources == nil { // a later run has taken over
 		return reply, err
 	}
@@ -274,6 +271,7 @@ func (r *run) join(id sourceID, fresh *source) (s *source, kindSince uint64, _ e
 	}
 	if !s.readers[r.reader] {
 		s.readers[r.reader] = true
+		s.wokenIn = 0
 		r.sources[s] = unread
 	}
 	if of := qs.kinds[s.kind]; of != nil {
@@ -381,7 +379,6 @@ func (r *run) check(op *handles.Operation) (stored string, _ error) {
 }
 
 func (r *run) invokeWatched(ctx context.Context, op *handles.Operation, stored string) (err error) {
-	defer func(began time.Time) { r.waited.Add(int64(time.Since(began))) }(time.Now())
 	if op.Method.Kind == handles.KindKey {
 		err = r.queryWindow(op, stored)
 	} else {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/host"
 	scan "github.com/quern-io/quern/actors/internal/query"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 )
 
@@ -40,6 +41,8 @@ type source struct {
 	// Queries.mu guards these. Invariant: a source is in Queries.sources exactly while it has readers.
 	readers map[*reader]bool
 	bytes   int
+	// wokenIn is the number of a wake-up that includes all readers, counting from 1, or 0.
+	wokenIn uint64
 }
 
 // watchedKind counts the sources of a kind.
@@ -113,7 +116,9 @@ func (qs *Queries) resize(s *source, contents int) {
 // route passes a notice to the sources that it concerns. Its cost does not depend on the number of windows with other
 // prefixes. qs.mu must be held.
 func (qs *Queries) route(n notice) {
-	qs.touch(qs.sources[sourceID{grain: string(n.key)}])
+	if n.key[0] == record.TableState {
+		qs.touch(qs.sources[sourceID{grain: string(n.key)}])
+	}
 	for length := range qs.prefixLengths {
 		if length > len(n.key) {
 			continue
@@ -182,7 +187,6 @@ func (qs *Queries) refresh(ctx context.Context, s *source) error {
 	}
 	qs.mu.Lock()
 	qs.resize(s, result.Bytes)
-	qs.charge(result.Cost())
 	qs.mu.Unlock()
 	if err == nil {
 		s.refreshed = began

@@ -31,6 +31,8 @@ type query struct {
 	prefix, from, to []byte
 	// held, if not nil, receives the key and the shard of each grain that was read with an undecided hold.
 	held map[string]uint32
+	// mixed is set if the shards have different versions of the index, so that it can be used only while it is empty.
+	mixed bool
 }
 
 // Find returns a page of the grains that match a request, whose limit must be positive. If the error is
@@ -100,6 +102,10 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 		if complete, building, err = s.requireComplete(ctx, k.Name(), q.shards, q.index); err != nil {
 			return nil, nil, building, err
 		}
+	}
+	if complete.empty {
+		q.mixed = true
+		return nil, nil, false, nil
 	}
 	hits, next, err := s.findHits(ctx, q)
 	if err != nil {

@@ -85,6 +85,8 @@ type completeness struct {
 	before  markers
 	// shards lists the shards whose markers must be read after the scan.
 	shards []uint32
+	// empty replaces the proof if the first index has no entries; see Scanner.emptyInAllVersions. No scan may follow.
+	empty bool
 }
 
 // requireComplete fails with INDEX_NOT_READY unless some indexes are complete in the given shards. It then also
@@ -103,6 +105,11 @@ func (s *Scanner) requireComplete(
 	if slices.ContainsFunc(indexes, func(index kind.Index) bool { return !c.before.complete(index, shards) }) {
 		if c.before, err = s.readMarkers(ctx, name, shards); err != nil {
 			return c, false, err
+		}
+		if !c.before.complete(indexes[0], shards) {
+			if c.empty, err = s.emptyInAllVersions(ctx, name, indexes[0], shards, c.before); c.empty || err != nil {
+				return c, false, err
+			}
 		}
 		for _, index := range indexes {
 			if stuck, err := c.before.check(name, index, shards); err != nil {
@@ -160,7 +167,7 @@ func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck b
 			"%d of %d shards are not ready for totals of %s; they get ready soon after every node runs a release that has totals",
 			unbuilt, len(shards), name).After(readyRetryAfter)
 	case undeclared > 0:
-		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes or is found to change none of its values",
+		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes or is found to change none of its values, which takes an index that has entries before the rollout",
 			undeclared, len(shards), index.Name, name).After(readyRetryAfter)
 	default:
 		return false, failure.New(failure.IndexNotReady, "the index %s of %s is being built: %d of %d shards are complete, and the others have indexed %d grains",

@@ -18,6 +18,8 @@ type memo struct {
 	rebuilds atomic.Bool
 	// kept is the result of KeptIndexes, or nil.
 	kept atomic.Pointer[map[kind.Index]uint32]
+	// empty has the indexes in which KeptIndexes has found no value in either version. It may be nil.
+	empty atomic.Pointer[[]kind.Index]
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 }

@@ -133,10 +133,9 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 	}
 	switch {
 	case err != nil || held == nil:
-	case isolated(ctx) && s.Durable:
+	case isolated(ctx):
 		err = s.decideHolds(ctx, name, hits)
 	default:
-		ctx = storage.WithSnapshot(ctx, nil) // a hold never ends in a snapshot
 		if err = s.awaitHolds(ctx, name, held); err == nil {
 			err = survey() // the markers must be read after the states
 			foresee(hits, held)

@@ -71,7 +71,10 @@ func (s *Scanner) total(
 	ctx context.Context, name string, index kind.Index, shards []uint32, t *Tally,
 ) (building bool, err error) {
 	complete, building, err := s.requireComplete(ctx, name, shards, index, kind.Index{Name: kind.Held})
-	if err != nil {
+	if t.split != nil {
+		t.split.mixed = complete.empty
+	}
+	if err != nil || complete.empty {
 		return building, err
 	}
 	size := max(1, s.Shards/totalParts)

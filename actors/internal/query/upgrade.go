@@ -7,10 +7,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // comparisonReadTimeout limits the read of one page of states in [Scanner.KeptIndexes].
@@ -28,12 +31,12 @@ func (s *Scanner) KeptIndexes(ctx context.Context, k kind.Indexer) (map[kind.Ind
 	uncompared := make([]bool, s.Shards)
 	for _, index := range k.Indexes() {
 		earlier := marked.earlierVersion(index)
-		if earlier == 0 {
+		if earlier == 0 && !marked.hasEarlier(index) {
 			continue
 		}
 		c.kept[index] = earlier
 		for shard, m := range marked {
-			if record.FindMarked(m, index).GetSameAs() == earlier {
+			if earlier != 0 && record.FindMarked(m, index).GetSameAs() == earlier {
 				c.evident[index] = true
 			} else {
 				uncompared[shard] = true
@@ -55,6 +58,8 @@ func (s *Scanner) KeptIndexes(ctx context.Context, k kind.Indexer) (map[kind.Ind
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	empty := slices.DeleteFunc(slices.Collect(maps.Keys(c.kept)), func(index kind.Index) bool { return c.evident[index] })
+	s.memoOf(k.Name()).empty.Store(&empty)
 	kept := maps.Clone(c.kept)
 	maps.DeleteFunc(kept, func(index kind.Index, earlier uint32) bool {
 		return !c.evident[index] || marked.earlierVersion(index) != earlier
@@ -82,13 +87,54 @@ func (ms markers) earlierVersion(index kind.Index) (earlier uint32) {
 	return earlier
 }
 
+// hasEarlier reports whether any shard has an index in an earlier version.
+func (ms markers) hasEarlier(index kind.Index) bool {
+	return slices.ContainsFunc(ms, func(m *storev1.Marker) bool {
+		marked := record.FindMarked(m, index)
+		return marked != nil && marked.GetVersion() < index.Version
+	})
+}
+
+// emptyInAllVersions reports whether an index is complete in some version in each of the given shards, and has no entries
+// there. A query then has a result even though the versions may give different meanings to a value.
+func (s *Scanner) emptyInAllVersions(ctx context.Context, name string, index kind.Index, shards []uint32, ms markers) (bool, error) {
+	if s.Exclusive { // the markers of another version are about to be replaced
+		return false, nil
+	}
+	empty := s.memoOf(name).empty.Load()
+	if ms.hasEarlier(index) && (empty == nil || !slices.Contains(*empty, index)) { // the upgrade may add values
+		return false, nil
+	}
+	prefix := record.AppendIndexPrefix(nil, name, index.Name)
+	probes := make([]storage.Probe, len(shards))
+	for i, shard := range shards {
+		if record.FindMarked(ms[shard], index).GetBuilt() == 0 {
+			return false, nil
+		}
+		probes[i] = storage.Probe{Shard: shard, From: prefix, To: record.PrefixEnd(prefix), Limit: 1}
+	}
+	var found atomic.Bool
+	if err := s.survey(ctx, probes, func(int, []byte, []byte) { found.Store(true) }); err != nil || found.Load() {
+		return false, err
+	}
+	after, err := s.readMarkers(ctx, name, shards)
+	if err != nil {
+		return false, err
+	}
+	rebuilt := func(shard uint32) bool {
+		return record.FindMarked(after[shard], index).GetBuilt() != record.FindMarked(ms[shard], index).GetBuilt()
+	}
+	return !slices.ContainsFunc(shards, rebuilt), nil
+}
+
 // upgradeComparison is a call of KeptIndexes.
 type upgradeComparison struct {
 	kind kind.Indexer
 
 	mu sync.Mutex
 	// kept has the indexes that have shown no difference so far, and evident those for which some node has compared
-	// an entry. An empty index says nothing about the values that earlier programs will write.
+	// an entry. An empty index says nothing about the values that earlier programs will write. An index with the version 0
+	// cannot be kept, and is compared only to see whether it is empty.
 	kept    map[kind.Index]uint32
 	evident map[kind.Index]bool
 }
@@ -122,11 +168,11 @@ func (c *upgradeComparison) compare(h *hit) error {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for index := range c.kept {
-		if lacksEntry(entries, header.Entries, index.Name) || lacksEntry(header.Entries, entries, index.Name) {
+	for index, earlier := range c.kept {
+		differs := lacksEntry(entries, header.Entries, index.Name) || lacksEntry(header.Entries, entries, index.Name)
+		c.evident[index] = c.evident[index] || lacksEntry(nil, entries, index.Name)
+		if differs || (earlier == 0 && c.evident[index]) {
 			delete(c.kept, index)
-		} else if !c.evident[index] {
-			c.evident[index] = lacksEntry(nil, entries, index.Name)
 		}
 	}
 	return nil

@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"sync"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -67,19 +66,6 @@ type Refreshed struct {
 	Changed bool
 	// Bytes estimates the window's memory.
 	Bytes int
-	// The refresh has scanned a range in this many shards, and has read this many entries and states.
-	shards, entries, states int
-}
-
-// Cost estimates the processor time of the refresh. The elapsed time would include the waits for the store.
-func (r *Refreshed) Cost() time.Duration {
-	const (
-		snapshot = 100 * time.Microsecond
-		shard    = 8 * time.Microsecond
-		entry    = 200 * time.Nanosecond
-		state    = 15 * time.Microsecond
-	)
-	return snapshot + time.Duration(r.shards)*shard + time.Duration(r.entries)*entry + time.Duration(r.states)*state
 }
 
 // NewWindow returns a stale window for a request of Find or Total, which it keeps. It does no I/O. The function catchUp

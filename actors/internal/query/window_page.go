@@ -56,11 +56,11 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 	held = newPending()
 	scans := p.all || len(p.shards) > 0
 	if !scans {
-		err = c.update(ctx, p.grains, held, r)
+		err = c.update(ctx, p.grains, held)
 		scans = c.end != nil && len(c.rows) < c.limit()
 	}
 	if err == nil && scans {
-		err = c.load(ctx, held, r)
+		err = c.load(ctx, &held)
 	}
 	if err != nil {
 		c.rows, c.shown = nil, nil
@@ -79,7 +79,7 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 }
 
 // load replaces all rows with the result of an ordinary query.
-func (c *pageContents) load(ctx context.Context, held pending, r *Refreshed) error {
+func (c *pageContents) load(ctx context.Context, held *pending) error {
 	rest := *c.query
 	rest.held = held.grains
 	c.rows = nil
@@ -88,8 +88,7 @@ func (c *pageContents) load(ctx context.Context, held pending, r *Refreshed) err
 		if err != nil {
 			return err
 		}
-		r.shards += len(rest.shards)
-		r.states += len(hits)
+		held.all = rest.mixed // update does not check the markers
 		if err := c.insert(ctx, hits); err != nil {
 			return err
 		}
@@ -104,7 +103,7 @@ func (c *pageContents) load(ctx context.Context, held pending, r *Refreshed) err
 
 // update replaces all rows of some grains with those that their states have now. A grain that moves within the page
 // therefore appears once.
-func (c *pageContents) update(ctx context.Context, grains map[string]uint32, held pending, r *Refreshed) error {
+func (c *pageContents) update(ctx context.Context, grains map[string]uint32, held pending) error {
 	c.rows = slices.DeleteFunc(c.rows, func(old row) bool {
 		_, changed := grains[old.grain.GetKey()]
 		return changed
@@ -113,7 +112,6 @@ func (c *pageContents) update(ctx context.Context, grains map[string]uint32, hel
 	for key, shard := range grains {
 		unread = append(unread, &hit{shard: shard, key: key})
 	}
-	r.states += len(unread)
 	for len(unread) > 0 {
 		read, err := c.scanner.readHits(ctx, c.query.kind.Name(), unread, nil, nil)
 		if err != nil {

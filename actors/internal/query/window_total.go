@@ -42,10 +42,13 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	held = newPending()
 	t.split = &split{shards: uint32(s.Shards), parts: make(map[uint32]map[string]*group), held: held.shards}
 	_, err = s.total(ctx, q.kind.Name(), q.index, shards, t)
-	r.shards, r.entries = len(shards), int(t.Examined())
 	if err != nil {
 		return held, err
 	}
+	if t.split.mixed && !p.all { // the other shards must be empty too
+		return c.read(ctx, pending{all: true}, r)
+	}
+	held.all = t.split.mixed
 	for _, shard := range shards {
 		c.parts[shard] = nil
 		for _, g := range t.split.parts[shard] {
@@ -56,7 +59,6 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	const partBytes, groupBytes, floatBytes = 24, 48, 112
 	for _, part := range c.parts {
 		r.Bytes += partBytes
-		r.entries += len(part)
 		for _, g := range part {
 			r.Bytes += groupBytes + len(g.value)
 			if g.float != nil {
@@ -91,6 +93,8 @@ type split struct {
 	parts  map[uint32]map[string]*group
 	// held has the shards in which a grain had an undecided hold.
 	held map[uint32]bool
+	// mixed is as in query.
+	mixed bool
 }
 
 // groupOf returns the part of a group to which a grain contributes.

@@ -635,3 +635,64 @@ func TestAScanThatStopsEarlyLeavesRowsForOtherQueries(t *testing.T) {
 		r.watch("scans", "").want("808")
 	})
 }
+
+// TestEachCommitInMemoryHasWholeTransactions runs a transfer through holds, and queries each state of the store.
+func TestEachCommitInMemoryHasWholeTransactions(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 2, func(t *testing.T, r *rig) {
+		r.store = faultstore.WrapAs(r.store.Inner(), false)
+		r.store.OfferJoints(false)
+		var past atomic.Value
+		r.env.Store = pastStore{r.store, &past}
+		r.deployViews(nil)
+		snapshots := make(chan any, 1000)
+		r.store.OnCommit(func(c faultstore.Commit) (verdicts []storage.Verdict) {
+			for _, batch := range c.Batches {
+				verdicts = append(verdicts, c.Write(batch)...)
+				ctx, _ := slowReplica{r.store, t.Context()}.CatchUp(t.Context())
+				snapshots <- storage.SnapshotOf(ctx)
+			}
+			return verdicts
+		})
+		for i := range int64(3) {
+			r.setBoth(keyIn(0), keyIn(1), order{City: "Rome", Cents: i + 1}, order{City: "Rome", Cents: -i - 1})
+		}
+		pass(2 * time.Second)
+		for range len(snapshots) {
+			past.Store(<-snapshots)
+			if sum, err := inRome.Sum(t.Context(), r, "Cents"); sum != 0 || err != nil {
+				t.Errorf("got %d, %v", sum, err)
+			}
+		}
+	})
+}
+
+// pastStore gives all queries a snapshot of the test's choice.
+type pastStore struct {
+	*faultstore.Store
+
+	snapshot *atomic.Value
+}
+
+func (s pastStore) Isolate(ctx context.Context, read func(context.Context) error) error {
+	return read(storage.WithSnapshot(ctx, s.snapshot.Load()))
+}
+
+func TestPresenceWaitsForWatchersThatReconnect(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(_ *testing.T, r *rig) {
+		all := views{"who": func(_ *order, q *grains.Query) (any, error) { return q.Watchers(), nil }}
+		r.deployViews(all)
+		r.deployViews(all)
+		ann := r.watch("who", "ann")
+		pass(time.Second)
+		bob := r.watch("who", "bob")
+		pass(time.Second)
+		ann.want("[ann bob]")
+
+		ann.stop()
+		bob.stop()
+		pass(5 * time.Second)
+		r.watch("who", "cat").want("[cat]")
+	})
+}

@@ -175,7 +175,7 @@ func TestUpgradeKeepsTheIndexes(t *testing.T) {
 }
 
 // TestUpgradeIsComparedForEachIndex queries a node of the first version while one of the second owns the shard. The
-// upgrade changes one value of one index, and another index is empty.
+// upgrade changes one value of one index, and another index is empty at first.
 func TestUpgradeIsComparedForEachIndex(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 1, func(t *testing.T, r *rig) {
@@ -191,6 +191,16 @@ func TestUpgradeIsComparedForEachIndex(t *testing.T) {
 		owner.wantIn("Oslo", "a b")
 		if n, err := byDebt.Count(t.Context(), r); n != 2 || err != nil {
 			t.Errorf("the index that has not changed has %d entries, %v", n, err)
+		}
+		if keys, err := keysOf(byLabel.Scan(t.Context(), r, grains.Range[string]{})); keys != "" || err != nil {
+			t.Errorf("the empty index has the grains %q, %v", keys, err)
+		}
+		owner.set("a", order{City: "Oslo", Labels: []string{"new"}})
+		began := time.Now()
+		_, err := first(handles.FindGrains(t.Context(), r, &quernv1.KeyServiceFindRequest{Kind: "Order", StateVersions: []uint32{1}}))
+		wantError(t, err, failure.StateTooNew, "needs the new type")
+		if took := time.Since(began); took > 0 {
+			t.Errorf("a list that the program cannot decode has failed after %v", took)
 		}
 		for _, index := range []grains.Index[order, string]{byCity, byLabel} {
 			_, err := index.Count(t.Context(), r)

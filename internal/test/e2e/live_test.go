@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
@@ -72,7 +73,7 @@ func TestQueryMethodsOnEachStore(t *testing.T) {
 		nodes int
 		whole bool
 	}{
-		"memory": {quern.StoreMemory, 1, false}, "memory cluster": {quern.StoreMemory, 2, false},
+		"memory": {quern.StoreMemory, 1, true}, "memory cluster": {quern.StoreMemory, 2, false},
 		"embedded": {quern.StoreEmbedded, 1, true}, "replicated": {quern.StoreReplicated, 3, true},
 		"postgres": {server.URL("schema=one"), 1, true}, "postgres cluster": {server.URL("schema=two"), 2, true},
 	} {
@@ -207,4 +208,34 @@ func BenchmarkQueryMethod(b *testing.B) {
 		_, err, _ := next[club]()
 		return err
 	})
+}
+
+// BenchmarkWatcherDelay measures the time from a write's acknowledgment to the watcher, on three quiet replicated nodes.
+func BenchmarkWatcherDelay(b *testing.B) {
+	ctx := b.Context()
+	nodes := openStore(b, 3, quern.Config{Store: quern.StoreReplicated, Shards: 256, Kinds: []*grains.Kind{piggyBanks()}})
+	next, stop := iter.Pull2(clubSums.Watch(ctx, dialNode(b, nodes[0], client.Options{}), "club", struct{}{}))
+	defer stop()
+	var delays []time.Duration
+	next()
+	for b.Loop() {
+		<-time.After(100 * time.Millisecond) // exceeds the pause between wake-ups
+		if _, err := fillPiggyBank.Call(ctx, nodes[1], fmt.Sprint("club/", len(delays)%50), 1); err != nil {
+			b.Fatal(err)
+		}
+		acknowledged := time.Now()
+		for n := int64(len(delays) + 1); ; {
+			got, err, _ := next()
+			if err != nil {
+				b.Fatal(err)
+			}
+			if got == (clubReport{n, n, n, n}) {
+				break
+			}
+		}
+		delays = append(delays, time.Since(acknowledged))
+	}
+	slices.Sort(delays)
+	b.ReportMetric(1000*delays[len(delays)/2].Seconds(), "p50-ms")
+	b.ReportMetric(1000*delays[len(delays)*9/10].Seconds(), "p90-ms")
 }

@@ -9,6 +9,8 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // TestQueriesDuringARollingUpgrade changes the type of a field that the index does not use, and queries each node after
@@ -25,14 +27,17 @@ func TestQueriesDuringARollingUpgrade(t *testing.T) {
 	const crates = 100
 	fill := grains.Write[int, int]("Crate", "Fill")
 	before, after := grains.NewIndex[crateV1, int]("Crate", "byKilos"), grains.NewIndex[crateV2, int]("Crate", "byKilos")
+	noneBefore, noneAfter := grains.NewIndex[crateV1, int]("Crate", "empty"), grains.NewIndex[crateV2, int]("Crate", "empty")
 	versions := map[bool]*grains.Kind{
 		false: grains.New("Crate",
+			grains.OnIndex(noneBefore, func(*crateV1) []int { return nil }),
 			grains.OnIndex(before, func(c *crateV1) []int { return []int{c.Kilos} }),
 			grains.OnWrite(fill, func(c *crateV1, _ *grains.Turn, kilos int) (int, error) {
 				c.Kilos += kilos
 				return c.Kilos, nil
 			})),
 		true: grains.New("Crate",
+			grains.OnIndex(noneAfter, func(*crateV2) []int { return nil }),
 			grains.OnIndex(after, func(c *crateV2) []int { return []int{c.Kilos} }),
 			grains.OnWrite(fill, func(c *crateV2, _ *grains.Turn, kilos int) (int, error) {
 				c.Kilos += kilos
@@ -62,12 +67,23 @@ func TestQueriesDuringARollingUpgrade(t *testing.T) {
 		upgraded[name] = true
 		w.open(name)
 		for on, n := range w.nodes {
-			sum := before.Sum
+			sum, count := before.Sum, noneBefore.Count
 			if upgraded[on] {
-				sum = after.Sum
-				if page, _, err := after.Page(ctx, n, grains.Range[int]{}, 1000); int64(len(page)) != want || err != nil {
-					t.Errorf("after %s, %s lists %d grains, %v; want %d", name, on, len(page), err, want)
-				}
+				sum, count = after.Sum, noneAfter.Count
+			}
+			if page, _, err := after.Page(ctx, n, grains.Range[int]{}, 1000); int64(len(page)) != want || err != nil {
+				t.Errorf("after %s, %s lists %d grains, %v; want %d", name, on, len(page), err, want)
+			}
+			if got, err := after.Count(ctx, n); got != want || err != nil {
+				t.Errorf("after %s, %s counts %d grains, %v; want %d", name, on, got, err, want)
+			}
+			in, out := &quernv1.KeyServiceFindRequest{Kind: "Crate", Index: "byKilos", Limit: 1000}, new(quernv1.KeyServiceFindResponse)
+			err := n.Invoke(ctx, &handles.Operation{Method: handles.KeyFind, Request: in, Reply: out})
+			if got := len(out.GetGrains()); int64(got) != want || err != nil {
+				t.Errorf("after %s, %s lists %d grains as JSON, %v; want %d", name, on, got, err, want)
+			}
+			if got, err := count(ctx, n); got != 0 || err != nil {
+				t.Errorf("after %s, %s has %d entries in the empty index, %v", name, on, got, err)
 			}
 			if got, err := sum(ctx, n, ""); got != want || err != nil {
 				t.Errorf("after %s, %s has the sum %d, %v; want %d", name, on, got, err, want)
