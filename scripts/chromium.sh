@@ -7,8 +7,11 @@ set -uo pipefail
 
 root=$PWD/.tools/chromium
 if ! command -v chromium >/dev/null && [[ ! -x $root/usr/bin/chromium ]]; then
-	unpack chromium chromium-headless-shell fonts-dejavu-core
-	echo "<fontconfig><dir>$root/usr/share/fonts</dir><cachedir>$root/cache</cachedir></fontconfig>" >"$root/fonts.conf"
+	unpack chromium chromium-headless-shell fonts-dejavu-core fonts-inter
+	cat >"$root/fonts.conf" <<-END
+		<fontconfig><dir>$root/usr/share/fonts</dir><cachedir>$root/cache</cachedir>
+		<match><edit name="family" mode="append_last"><string>DejaVu Sans</string></edit></match></fontconfig>
+	END
 	cat >"$root/usr/bin/chromium" <<-END
 		#!/bin/sh
 		export LD_LIBRARY_PATH="$(libraries "$root")$(echo "$root"/usr/lib/*/pulseaudio)" FONTCONFIG_FILE="$root/fonts.conf"

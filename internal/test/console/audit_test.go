@@ -34,7 +34,7 @@ func (b *page) audit(view string) {
 	b.auditAccessibility(view)
 }
 
-// auditWords checks that the tables fit on a laptop's screen without breaking a word across lines.
+// auditWords checks that the tables fit on a laptop's screen without breaking a word or a date across lines.
 func (b *page) auditWords(view string) {
 	b.Helper()
 	b.SetScreen(laptop)
@@ -48,6 +48,9 @@ func (b *page) auditWords(view string) {
 				range.setEnd(text, word.index + word[0].length);
 				if (new Set([...range.getClientRects()].map((box) => box.top)).size > 1) broken.push(word[0]);
 			}
+		}
+		for (const date of table.querySelectorAll("time")) {
+			if (date.getClientRects().length > 1) broken.push(date.innerText);
 		}
 		return broken;
 	}).join(" ")`); broken != "" {
@@ -134,5 +137,5 @@ func (b *page) picture(name string, s browser.Screen) {
 func BenchmarkLimits(b *testing.B) {
 	figure.Measure(b, "TestOverview", "TestBackupLine", "TestThousandNodes", "TestSupportQuestion", "TestConditions", "TestSlowQueries",
 		"TestIndexNotReady", "TestListRights", "TestHistoryPage", "TestKeyPages", "TestCollectionPages", "TestRights",
-		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline")
+		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline", "TestApplication", "TestQueuePages")
 }

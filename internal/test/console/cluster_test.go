@@ -19,7 +19,6 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/test/rig/browser"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -92,26 +91,23 @@ func TestOverview(t *testing.T) {
 	member := quern.Config{Consul: testservice.Consul(t, consulproc.Options{}).Addr(), Cluster: "shop", Shards: 32}
 	nodes := openNodes(t, member, member, member)
 	traffic(t, nodes[0])
-	if *pictures != "" {
-		<-time.After(2 * time.Minute)
-	}
 	b.Open("http://" + nodes[0].HTTPAddr())
 	b.Shows("main", "3 nodes serve 32 of 32 shards")
 	b.Shows("#hot tbody", `^stock\s.*page:home`)
 	b.Shows("#waits tbody", `^nightly\s+billing-1\s`)
 	b.audit("overview")
-	b.Use("writes")
+	b.Use("Only writes")
 	b.Use("counter")
 	b.Shows("#hot tbody", `^page:home\s+counter[^\n]*\s+page:cart`)
 	b.Use("nightly")
 	b.Shows("#queue", "billing-2")
 
 	b.Use("Nodes")
-	b.Shows("#nodes", "(ready, voter.*){3}")
+	b.Shows("#nodes", `(ready\s+voter.*){3}`)
 	b.Use("Drain n3")
 	b.auditAccessibility("question")
 	b.Use("Drain")
-	b.Shows("#nodes", `n3\s+draining, voter\s+\S+\s+0\s`)
+	b.Shows("#nodes", `n3\s+draining\s+voter\s+\S+\s+0\s`)
 	b.Shows("#arrivals", "n3 was drained or stopped")
 	b.audit("nodes")
 	b.Fill("[name=shard]", "17")
@@ -121,8 +117,6 @@ func TestOverview(t *testing.T) {
 	b.Use("Overview")
 	b.Shows("main", "urgent problem.*n3: the node is not responding.*restart it")
 	b.audit("overview with a finding")
-	b.picture("console", browser.Desktop)
-	b.picture("console-phone", browser.Phone)
 
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -136,7 +130,7 @@ func TestBackupLine(t *testing.T) {
 	b := newPage(t)
 	nodes := openNodes(t, quern.Config{Shards: 1, BackupDir: t.TempDir(), BackupEvery: time.Hour}, quern.Config{Shards: 1, BackupDir: t.TempDir()})
 	b.Open("http://" + nodes[0].HTTPAddr() + "/console/")
-	b.Shows("#backups", `^The last backup started [\d mins]+ ago: .*Z\. Backups run every 1 h`)
+	b.Shows("#backups", `^The last backup started [\d mins]+ ago\. Backups run every 1 h`)
 	b.audit("overview with a backup")
 	b.Open("http://" + nodes[1].HTTPAddr() + "/console/")
 	b.Shows("#backups", `^There is no backup yet\. No backups are scheduled\.$`)
@@ -165,6 +159,10 @@ func TestThousandNodes(t *testing.T) {
 	mux.Handle("/", http.FileServer(http.Dir("../../../server/internal/web/console")))
 	mux.Handle("/quern.js", http.FileServer(http.Dir("../../../server/internal/web/module")))
 	mux.HandleFunc("/activity", func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write(answer) })
+	mux.HandleFunc("/quern.v1.KindService/List", func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Type", "application/json")
+		_, _ = w.Write([]byte(`{"kinds":[]}`))
+	})
 	server := httptest.NewServer(mux)
 	t.Cleanup(server.Close)
 

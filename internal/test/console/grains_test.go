@@ -131,9 +131,8 @@ func TestSupportQuestion(t *testing.T) {
 	must(t, err)
 
 	b.Open("http://" + n.HTTPAddr() + "/console/#/keys")
-	b.Shows("#lists", "Invoice")
-	b.Run(`() => document.querySelector("#lists a").focus()`)
-	b.Press(browser.EnterKey)
+	b.Shows("#found", "Invoice")
+	b.Use("All keys of Invoice")
 	b.Shows("#grains", `Key\s+Org\s+Status\s+Cents\s+Due\s+Disputed\s+Payer › Name\s+Past states\s+`+
 		`acme/000\s+acme\s+unpaid\s+100\s+2030-01-01 12:00:00 UTC\s+no\s+Ann\s+History`)
 	b.audit("grains by key")
@@ -172,7 +171,7 @@ func TestSupportQuestion(t *testing.T) {
 	b.Shows("section:focus", "^Entries of events")
 	b.audit("invoice")
 	b.Use("History")
-	b.Shows("#history tbody", `^\S+Z\s+Disputed\s+no → yes\s+Payer › Name\s+Ann → Bob\s+JSON\s`)
+	b.Shows("#history tbody", `^\S+ \S+ UTC\s+Put back\s+Disputed\s+no → yes\s+Payer › Name\s+Ann → Bob\s+JSON\s`)
 	b.audit("history of an invoice")
 }
 
@@ -353,13 +352,15 @@ users:
 	b.Shows("#grains tbody", `^acme/000\s+acme\s+unpaid`)
 }
 
-// TestQuietCards checks that an idle node has no empty cards, and that the legends have values without a cursor.
+// TestQuietCards checks that an idle node has no empty cards or needless links, and that the charts have values without a cursor.
 func TestQuietCards(t *testing.T) {
 	t.Parallel()
 	b := newPage(t)
 	n := openNodes(t, quern.Config{Shards: 2})[0]
 	b.Open("http://" + n.HTTPAddr())
-	b.Shows("main", `1 node serves 2 of 2 shards\. 0 operations per second\.\s*$`)
+	b.Shows("main", `1 node serves 2 of 2 shards\.\s*No recent calls[^\n]*\s+Try[^\n]*$`)
+	b.Shows("header", `^Quern\s+Overview\s+Keys\s+Nodes$`)
+	b.audit("idle node")
 	b.Use("Nodes")
 	b.Shows("#nodes", "ready")
 	if cards := b.Run(`() => document.querySelectorAll("section:not([hidden])").length`); cards != "1" {
@@ -367,5 +368,5 @@ func TestQuietCards(t *testing.T) {
 	}
 	b.Use("Overview")
 	traffic(t, n)
-	b.Shows(".charts", `Time\s*\d\d:\d\d:\d\d.*second\s*[1-9].*Failed\s*\d.*p99\s*\d`)
+	b.Shows(".charts", `Operations\s+[1-9]\S* per second\s+Failed calls\s+\d.*Latency\s+\d.* p99`)
 }

@@ -27,8 +27,11 @@ func TestHistoryPage(t *testing.T) {
 
 	b.Open("http://" + n.HTTPAddr())
 	b.openKey("map", odd)
+	b.Shows("main", "History")
 	b.Use("History")
-	b.Shows("#history tbody", `(?s)^\S+Z\s.*<b>2</b>.*<b>1</b>.*<b>0</b>.*at the start\)\s+None`)
+	b.Shows("#history tbody", `(?s)^\S+ \S+ UTC\s.*<b>2</b>.*<b>1</b>.*<b>0</b>.*at the start\s+Put back\s+None`)
+	b.Run(`() => document.querySelector("summary").click()`)
+	b.Shows("#history", `--to \S+\.\d{3}Z`)
 	b.audit("history")
 	b.Use("Last day")
 	b.Shows("main", `4 states on this page`)
@@ -36,6 +39,7 @@ func TestHistoryPage(t *testing.T) {
 	b.Refusals = true
 	b.Open("http://" + openNodes(t, quern.Config{Shards: 8})[0].HTTPAddr())
 	b.openKey("map", odd)
-	b.Use("History")
+	b.lacks("History")
+	b.Run(`() => { location.hash = "#/history?kind=map&key=k"; }`)
 	b.Shows("main .bad", `keeps no history`)
 }

@@ -54,7 +54,7 @@ func accounts() *grains.Kind {
 func (b *page) openKey(kind, key string) {
 	b.Helper()
 	b.Run(`(kind, key) => { location.hash = "#/key?" + new URLSearchParams({ kind, key }); }`, kind, key)
-	b.Shows("main", `^`+regexp.QuoteMeta(key)+`\s+Kind `+kind+`[,.]`)
+	b.Shows("main", `^\w+\s+`+kind+`\s+`+regexp.QuoteMeta(key)+`\s+[^L\s]`) // and not "Loading"
 }
 
 // TestKeyPages finds and changes a key of each kind.
@@ -72,14 +72,14 @@ func TestKeyPages(t *testing.T) {
 	must(t, err)
 
 	b.Open("http://" + n.HTTPAddr())
-	b.Shows("#troubles", oddText+".*needs attention")
+	b.Shows("#troubles", oddText+".*Needs attention")
 	b.audit("overview")
 	b.Shows(".findings", "Open the stuck messages")
 	b.Use("Nodes")
 	b.Shows("#nodes tbody", `ready\s+\(devel\)`)
 	b.Fill("#search input", "x")
 	b.Press(browser.EnterKey)
-	b.Shows("main", `5 keys.*xU\+202Etxt.exe.*`+oddText+`\s+lock`)
+	b.Shows("main", `5 keys.*xU\+202Etxt.exe.*lock\s+All keys\s+`+oddText)
 	if shown := b.Run(`() => document.querySelector("main").innerText`); strings.Contains(shown, "Cents") {
 		t.Errorf("the list shows a state: %s", shown)
 	}
@@ -147,7 +147,7 @@ func TestCollectionPages(t *testing.T) {
 
 func (b *page) signIn(token string) {
 	b.Helper()
-	b.Shows("#sign", "Sign in")
+	b.Shows("header", "Sign in")
 	b.Use("Sign in")
 	b.Fill("dialog input", token)
 	b.Press(browser.EnterKey)
@@ -179,7 +179,7 @@ users:
 	b.Fill("[name=delta]", "1")
 	b.Use("Add")
 	b.Shows(".said", "write counter page:1")
-	b.Use("Nodes")
+	b.Use("Overview")
 	b.Shows("h1", "Access denied")
 
 	other := httptest.NewServer(http.NotFoundHandler())
@@ -214,7 +214,7 @@ func TestKeyLists(t *testing.T) {
 	b.Open("http://" + n.HTTPAddr() + "/console/#/kinds")
 	b.Shows("#kinds tbody", `^Guest\s+61\s+61\s+0\s+0`)
 	b.Use("Guest")
-	b.Shows("#grains", `Key\s+Value\s+Past states\s+0\s+Oslo`)
+	b.Shows("#grains", `Key\s+Value\s+0\s+Oslo`)
 	b.Use("Keys")
 	b.Shows("main", "20 keys on this page")
 	b.Use("All keys of Guest")

@@ -10,7 +10,6 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/test/rig/browser"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -79,32 +78,37 @@ func TestTimeline(t *testing.T) {
 		must(t, err)
 	}
 	b.Open("http://" + n.HTTPAddr())
+	b.Shows(".findings", `is blocked`)
+	b.Run(`() => document.querySelectorAll(".findings summary").forEach((warning) => warning.click())`)
 	b.Shows(".findings", `is blocked.*quern workflow abort Dunning`)
-	b.Use("Open the grain")
-	b.Shows("#run", `^Run: blocked since .*Why it is blocked.*<img src=x>`)
+	b.Use("Open " + odd)
+	b.Shows("#run", `Blocked since\s.*Why it is blocked.*<img src=x>`)
 	b.audit("blocked run")
+	b.Use("Retry")
+	b.Use("Retry the run")
+	b.Shows(".said", "The run was retried")
 
 	b.openKey("Dunning", "inv-1042")
-	b.Shows("#timeline tbody", `first:Charge.*CARD_DECLINED: the card has expired.*Remind.*sent to ann.*grace.*Done.*second:Charge.*`+
-		`Customer.Suspend \(call ann\).*suspended: unpaid.*Reinstate.*Waiting for the signal until`)
-	b.Shows("#run", `Progress\s+"suspended".*Started.* for billing with {"Customer":"ann",\s*"Cents":4900}`)
+	b.Shows("#timeline tbody", `Charge\s+step · first.*CARD_DECLINED: the card has expired.*Remind.*sent to ann.*grace.*Done.*second.*`+
+		`Customer.Suspend\s+call ann.*suspended: unpaid.*Reinstate.*Waiting\s+until`)
+	b.Shows("main", `User\s+billing.*Request\s+Customer\s+ann\s+Cents\s+4900.*Progress\s+suspended`)
 	b.audit("timeline")
-	b.picture("console-timeline", browser.Screen{Width: laptop.Width, Height: 800, Scheme: "light"})
 	b.Use("ann")
-	b.Shows("main", `^ann\s+Kind Customer`)
+	b.Shows("main", `^Keys\s+Customer\s+ann`)
 
 	b.openKey("Dunning", "failing")
-	b.Shows("#timeline tbody", `Running; attempts: \d+, last error: .*<img src=x>`)
+	b.Shows("#timeline tbody", `Retrying, \d+ attempts? so far.*<img src=x>`)
 	b.audit("failing step")
-	_, err := dunning.Abort.Call(t.Context(), n, "failing", "gave up")
-	must(t, err)
-	b.Shows("main", `Run: stopped .*RUN_CANCELED: gave up.*Unknown, because the run was aborted`)
+	b.Use("Abort")
+	b.Fill("dialog input", "gave up")
+	b.Use("Abort the run")
+	b.Shows("main", `Stopped.*RUN_CANCELED: gave up.*Unknown, because the run was aborted`)
 
 	b.openKey("Dunning", "long")
-	b.Shows("#timeline", `^100 of 256 operations.*\s0:later.*\s49:later.*\s206:later.*Reinstate`)
+	b.Shows("#timeline", `^100 of 256 operations.*#0\s.*#49\s.*#206\s.*Reinstate`)
 	b.audit("long timeline")
 	b.Use("Earlier operations")
-	b.Shows("#timeline", `^100 of 256 operations.*\s205:later[^:]*:[^:]*:[^:]*$`)
+	b.Shows("#timeline", `^100 of 256 operations.*#205\s[^#]*$`)
 
 	b.openKey("Dunning", "nobody")
 	b.Shows("main", `This key has no run`)

@@ -16,6 +16,14 @@ export const answered = (error) => error instanceof QuernError && error.status !
 
 export const isDenied = (error) => answered(error) && error.reason !== "REFUSED" && [401, 403].includes(error.status);
 
+// wasDenied is true once the node has denied a request, which shows that it has a login.
+export let wasDenied = false;
+
+function fail(error) {
+  wasDenied ||= isDenied(error);
+  throw error;
+}
+
 // exact parses a grain's JSON so that JSON.stringify preserves every digit of large numbers. It
 // throws if the browser cannot do that.
 export const exact = (text) => JSON.parse(text, (_, value, context) => {
@@ -32,12 +40,12 @@ const node = (patience = timeout) => connect(undefined, { headers: headers(), pa
 
 export async function activity() {
   const response = await fetch("activity", { headers: headers(), signal: AbortSignal.timeout(timeout) });
-  if (!response.ok) throw new QuernError({ message: (await response.text()).trim() }, response.status);
+  if (!response.ok) fail(new QuernError({ message: (await response.text()).trim() }, response.status));
   return response.json();
 }
 
 // call calls an API method, such as KeyService/List, which must be safe to repeat. patience replaces the timeout.
-export const call = (method, request, patience) => node(patience).post(`./quern.v1.${method}`, request);
+export const call = (method, request, patience) => node(patience).post(`./quern.v1.${method}`, request).catch(fail);
 
 // query is like call for a request that the user waits for and can cancel. It has no timeout and is not repeated, so
 // a long request can finish, and the user learns at once if an index is not ready.
@@ -48,12 +56,12 @@ export async function query(method, request, signal) {
   const text = await response.text();
   if (response.ok) return JSON.parse(text);
   const isNode = response.headers.get("Content-Type")?.startsWith("application/json"); // a proxy may have responded
-  throw new QuernError({ message: `the response has the status ${response.status}`, ...(isNode && JSON.parse(text)) }, response.status);
+  return fail(new QuernError({ message: `the response has the status ${response.status}`, ...(isNode && JSON.parse(text)) }, response.status));
 }
 
 // change calls a write method of a built-in kind, which takes its idempotency key in the request.
 export const change = (method, request) =>
-  node().post(`./quern.v1.${method}`, { ...request, idempotencyKey: `console-${crypto.getRandomValues(new Uint32Array(4)).join("-")}` });
+  node().post(`./quern.v1.${method}`, { ...request, idempotencyKey: `console-${crypto.getRandomValues(new Uint32Array(4)).join("-")}` }).catch(fail);
 
 // grain calls a method of a grain of a user-defined kind.
-export const grain = (kind, method, key, request) => node().call(`/${kind}/${method}`, key, request);
+export const grain = (kind, method, key, request) => node().call(`/${kind}/${method}`, key, request).catch(fail);

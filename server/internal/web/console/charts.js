@@ -1,47 +1,52 @@
 // Charts of the last hour, drawn with uPlot.
-import { clock, count, took } from "./format.js";
+import { h } from "./dom.js";
+import { dateText, rate, took } from "./format.js";
 
 /* global uPlot */
 
+const height = 104;
+const interval = 10; // seconds that a point covers
+
 const charts = new Map();
 
-const color = (name) => () => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
+const color = (name, alpha = "") => () => getComputedStyle(document.documentElement).getPropertyValue(name).trim() + alpha;
 
-function axis(values, size) {
-  return { stroke: color("--dim"), grid: { stroke: color("--line"), width: 1 }, ticks: { show: false }, font: "12px system-ui", values, size };
-}
+export const failuresOf = (point) => Object.values(point.failed).reduce((sum, n) => sum + Number(n), 0);
 
-// legend returns the function that describes a series in the legend: by the point under the cursor, or else by the latest.
-const legend = (format) => (chart, value, series, point) => {
-  const shown = point === null || point === undefined ? chart.data?.[series]?.at(-1) : value;
-  return shown === null || shown === undefined ? "no calls" : format(shown);
+// Each chart has its series, the least value at the top of its axis, and the values of a point.
+const kinds = {
+  rate: { series: [["per second", "--accent"]], least: 1, format: rate, of: (point) => [Number(point.operations) / interval] },
+  failures: { series: [["per second", "--bad-fill"]], least: 1, format: rate, of: (point) => [failuresOf(point) / interval] },
+  time: { series: [["p99", "--accent"], ["p50", "--good-fill"]], least: 0.0001, format: took, of: (point) => [point.slowest || null, point.median || null] },
 };
 
-function make(element, series, format) {
+const minuteOf = (seconds, i) => dateText(1000 * seconds).slice(11, 16) + (i === 0 ? " UTC" : "");
+
+function make(element, { series, least, format }) {
+  const axis = { stroke: color("--dim"), ticks: { show: false }, font: `11px ${getComputedStyle(element).fontFamily}` };
+  const readout = element.appendChild(h("div", { class: "readout" }));
+  const describe = ({ cursor: { idx }, data: [times, ...values] }) => {
+    const parts = series.map(([label], i) => `${format(values[i][idx])} ${label}`);
+    readout.textContent = times[idx] ? `${dateText(1000 * times[idx])}\n${parts.join(", ")}` : "";
+  };
   const chart = new uPlot({
-    width: element.clientWidth, height: 165, cursor: { y: false, drag: { x: false, y: false } },
-    scales: { x: { range: (_, low, high) => { const now = Date.now() / 1000; return [Math.min(low ?? now, now - 300), Math.max(high ?? now, now)]; } }, y: { range: (_, low, high) => [0, Math.max(high || 0, series[0].least) * 1.1] } },
-    axes: [axis(undefined, 44), axis((_, ticks) => ticks.map((tick) => (tick ? format(tick) : "0")), 60)],
-    series: [{ label: "Time", value: legend((seconds) => clock(1000 * seconds)) }, ...series.map(({ label, stroke, width }) => ({
-      label, stroke: color(stroke), width: width ?? 2, points: { show: false }, value: legend(format),
-    }))],
+    width: element.clientWidth, height, padding: [8, 26, 0, 0],
+    legend: { show: false },
+    cursor: { y: false, drag: { x: false, y: false } },
+    hooks: { setCursor: [describe] },
+    scales: {
+      x: { time: false, range: (_, low, high) => [Math.min(low, high - 60), high] },
+      y: { range: (_, low, high) => [0, Math.max(high || 0, least) * 1.15] },
+    },
+    axes: [
+      { ...axis, size: 20, grid: { show: false }, incrs: [60, 120, 300, 600, 900, 1800, 3600], space: 70, values: (_, ticks) => ticks.map(minuteOf) },
+      { ...axis, size: 50, space: 22, grid: { stroke: color("--line"), width: 1 }, values: (_, ticks) => ticks.map((tick) => (tick ? format(tick) : "0")) },
+    ],
+    series: [{}, ...series.map(([, tone]) => ({ stroke: color(tone), fill: color(tone, "1a"), width: 1.5, points: { size: 3 } }))],
   }, [[], ...series.map(() => [])], element);
-  new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height: 165 })).observe(element);
+  new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height })).observe(element);
   return chart;
 }
-
-const kinds = {
-  rate: {
-    series: [{ label: "Operations per second", stroke: "--accent", least: 1 }, { label: "Failed", stroke: "--bad" }],
-    format: count,
-    of: (point) => [Number(point.operations) / 10, Object.values(point.failed).reduce((sum, n) => sum + Number(n), 0) / 10],
-  },
-  time: {
-    series: [{ label: "p99", stroke: "--accent", least: 0.0001 }, { label: "p50", stroke: "--good" }],
-    format: took,
-    of: (point) => [point.slowest || null, point.median || null],
-  },
-};
 
 // draw updates the charts on the page.
 export function draw(points) {
@@ -51,11 +56,11 @@ export function draw(points) {
     charts.delete(element);
   }
   for (const element of document.querySelectorAll("[data-own]")) {
-    const { series, format, of } = kinds[element.dataset.own];
-    if (!charts.has(element)) charts.set(element, make(element, series, format));
+    const kind = kinds[element.dataset.own];
+    if (!charts.has(element)) charts.set(element, make(element, kind));
     const times = points.map((point) => Number(point.atMs) / 1000);
-    const values = points.map(of);
-    charts.get(element).setData([times, ...series.map((_, i) => values.map((value) => value[i]))]);
+    const values = points.map(kind.of);
+    charts.get(element).setData([times, ...kind.series.map((_, i) => values.map((value) => value[i]))]);
   }
 }
 

@@ -7,10 +7,17 @@ export function h(name, properties, ...children) {
   for (const [key, value] of Object.entries(properties ?? {})) {
     if (value === undefined || value === null || value === false) continue;
     if (key.startsWith("on")) element[key] = value;
-    else element.setAttribute(key, value === true ? "" : value);
+    else setAttribute(element, key, value === true ? "" : value);
   }
-  element.append(...children.flat(Infinity).filter((child) => child !== undefined && child !== null && child !== false));
+  element.append(...children.flat(Infinity).filter(isContent));
   return element;
+}
+
+const isContent = (child) => ![undefined, null, false, ""].includes(child);
+
+function setAttribute(element, name, value) {
+  if (name === "style") element.style.cssText = value; // the Content-Security-Policy forbids setting the attribute
+  else element.setAttribute(name, value);
 }
 
 // patch replaces the children of an element. Existing children of the same type are updated in
@@ -44,7 +51,7 @@ function patchNode(old, fresh) {
     if (!fresh.hasAttribute(name) && name !== "open") old.removeAttribute(name); // keep <details> open
   }
   for (const { name, value } of fresh.attributes) {
-    if (old.getAttribute(name) !== value) old.setAttribute(name, value);
+    if (old.getAttribute(name) !== value) setAttribute(old, name, value);
   }
   for (const name of handlers) old[name] = fresh[name];
   if (old.type === "checkbox") old.checked = fresh.checked; // after a click, the attribute has no effect
@@ -67,19 +74,26 @@ export function steady(name, items, keyOf, sorting) {
   return items;
 }
 
-// table creates a table. On a narrow screen, each cell is labeled with its column's heading. A column
-// is a heading, or an object with these fields: title; number, which aligns the cells to the right;
-// sort, which is called to sort by the column; and sorted, which is the value of aria-sort.
+// table creates a table, and hides the columns that are empty. On a narrow screen, each cell is labeled with its
+// column's heading. A column is a heading, or an object with these fields: title; content, which is shown instead of
+// the title; number, which aligns the cells to the right; sort, which is called to sort by the column; and sorted, which
+// is the value of aria-sort.
 export function table(id, caption, columns, rows) {
-  columns = columns.map((column) => (typeof column === "string" ? { title: column } : column));
+  columns = columns.map((column, i) => ({
+    ...(typeof column === "string" ? { title: column } : column),
+    hidden: !rows.some((cells) => [cells[i]].flat(Infinity).some((part) => isContent(part) && part !== "–")),
+  }));
   return h("table", { id, role: "table" },
-    h("caption", {}, caption),
-    h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, columns.map(({ title, number, sort, sorted }) =>
-      h("th", { role: "columnheader", scope: "col", class: number && "number", "aria-sort": sorted },
-        sort ? h("button", { type: "button", onclick: sort }, title) : title)))),
-    h("tbody", { role: "rowgroup" }, rows.map((cells) => h("tr", { role: "row" }, cells.map((cell, i) =>
-      h("td", { role: "cell", class: columns[i].number && "number", "data-name": columns[i].title }, cell))))));
+    caption && h("caption", {}, caption),
+    h("thead", { role: "rowgroup" }, h("tr", { role: "row" }, columns.map(({ title, content, number, sort, sorted, hidden }) =>
+      h("th", { role: "columnheader", scope: "col", class: number && "number", "aria-sort": sorted, hidden },
+        sort ? h("button", { type: "button", onclick: sort }, title) : content ?? title)))),
+    h("tbody", { role: "rowgroup" }, rows.map((cells) => h("tr", { role: "row" }, columns.map(({ title, number, hidden }, i) =>
+      h("td", { role: "cell", class: number && "number", "data-name": title, hidden }, cells[i]))))));
 }
+
+// numeric returns columns that are aligned to the right.
+export const numeric = (...titles) => titles.map((title) => ({ title, number: true }));
 
 // noCard stands in for a card that has nothing to show. It keeps the positions of the following cards, so that patch
 // leaves their focus and their text alone.
@@ -92,7 +106,7 @@ export const submitted = (action) => async (event) => {
 };
 
 // ask shows a confirmation dialog. It resolves to the values of the fields, or to null if canceled.
-export function ask(question, explanation, action, fields = []) {
+export function ask(question, explanation, action, fields = [], dismiss = "Cancel") {
   return new Promise((resolve) => {
     const inputs = fields.map(({ label, ...properties }) => ({ label, input: h("input", { required: true, ...properties }) }));
     const dialog = h("dialog", { "aria-labelledby": "question" },
@@ -101,7 +115,7 @@ export function ask(question, explanation, action, fields = []) {
         h("p", {}, explanation),
         inputs.map(({ label, input }) => h("label", {}, label, input)),
         h("p", { class: "buttons" },
-          h("button", { type: "button", onclick: () => dialog.close("") }, "Cancel"),
+          h("button", { type: "button", onclick: () => dialog.close("") }, dismiss),
           h("button", { class: "strong" }, action))));
     dialog.addEventListener("close", () => {
       dialog.remove();

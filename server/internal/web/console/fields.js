@@ -47,9 +47,15 @@ function words(value) {
 export function cell(value, most = longest) {
   const text = words(value);
   if (!text) return h("span", { class: "dim" }, "–");
-  const title = typeof value === "string" && time.test(value) && value;
-  return h("span", { title }, name(text.length > most ? `${text.slice(0, most).toWellFormed()}…` : text));
+  if (typeof value === "string" && time.test(value)) return h("time", { title: value }, text);
+  return h("span", {}, shorten(text, most));
 }
+
+// wholeCell is like cell, but also offers the JSON of a value that does not fit.
+export const wholeCell = (value) => [cell(value), words(value).length > longest && source(JSON.stringify(value, null, 2))];
+
+// shorten renders at most the given number of characters of a user's text.
+export const shorten = (text, most = longest) => name(text.length > most ? `${text.slice(0, most).toWellFormed()}…` : text);
 
 // leaves returns the pairs of a path and a value that make up a value. The items of a list of records are numbered.
 function leaves(value, path = []) {
@@ -91,6 +97,6 @@ export function pretty(json) {
   }
 }
 
-// source renders a JSON text, which is hidden until the user asks for it.
-export const source = (json) => h("details", {}, h("summary", {}, "JSON"),
-  h("pre", { tabindex: 0 }, json.split("\n").map((line) => [name(line), "\n"])));
+// source renders the lines of a text, which are hidden until the user asks for them.
+export const source = (text, title = "JSON") => h("details", {}, h("summary", {}, title),
+  h("pre", { tabindex: 0 }, text.replaceAll("\t", "  ").split("\n").map((line) => [name(line), "\n"])));

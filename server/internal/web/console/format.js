@@ -16,28 +16,33 @@ export const plural = (n, one, many = `${one}s`) => `${count(n)} ${Number(n) ===
 // took formats a latency given in seconds. Zero means unknown.
 export function took(seconds) {
   if (!seconds) return "–";
-  if (seconds < 0.001) return `${plain.format(seconds * 1e6)} µs`;
-  if (seconds < 1) return `${plain.format(seconds * 1000)} ms`;
-  return lasted(seconds);
+  const short = (n) => plain.format(n < 10 ? n : Math.round(n));
+  if (seconds < 0.001) return `${short(seconds * 1e6)} µs`;
+  if (seconds < 1) return `${short(seconds * 1000)} ms`;
+  return seconds < 10 ? `${short(seconds)} s` : lasted(seconds);
 }
 
 // lasted formats a longer duration, rounded to seconds.
 export function lasted(seconds) {
   const s = Math.round(seconds);
+  const pair = (n, large, small) => `${Math.floor(n / 60)} ${large}${n % 60 ? ` ${n % 60} ${small}` : ""}`;
   if (s < 60) return `${s} s`;
-  if (s < 3600) return `${Math.floor(s / 60)} min ${s % 60} s`;
-  if (s < 48 * 3600) return `${Math.floor(s / 3600)} h ${Math.floor((s % 3600) / 60)} min`;
+  if (s < 3600) return pair(s, "min", "s");
+  if (s < 48 * 3600) return pair(Math.floor(s / 60), "h", "min");
   return `${Math.floor(s / 86400)} days`;
 }
+
+// between formats the duration between two times in milliseconds.
+export const between = (from, to) => (to > from ? took((to - from) / 1000) : "0 ms");
 
 // seconds parses a duration from the node, such as "1.5s".
 export const seconds = (duration) => (duration ? parseFloat(duration) : undefined);
 
-export const clock = (ms) => new Date(Number(ms)).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit", second: "2-digit" });
+// dateText is the one format of dates. The conditions of a search accept it too.
+export const dateText = (ms) => new Date(Number(ms)).toISOString().replace("T", " ").replace(/\.\d+Z$/, " UTC");
 
-const dated = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "medium" });
-
-export const moment = (ms) => dated.format(Number(ms));
+// moment renders a date, with the user's local time as its tooltip.
+export const moment = (ms) => h("time", { title: new Date(Number(ms)).toString() }, dateText(ms));
 
 export const bytes = (n) => {
   const units = ["B", "kB", "MB", "GB", "TB"];
@@ -66,8 +71,9 @@ export function name(text) {
   }));
 }
 
+// hashOf returns the address of a view, without the fields that are empty.
+export const hashOf = (path, fields) => `#${path}?${new URLSearchParams(Object.entries(fields).filter(([, value]) => value))}`;
+
 export const keyLink = (kind, key) => h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, name(key));
 
 export const listHash = (query) => `#/grains?${new URLSearchParams(query)}`;
-
-export const listLink = (query, ...text) => h("a", { href: listHash(query) }, text);

@@ -9,8 +9,10 @@ import { columnsOf, picker } from "./columns.js";
 import { choice, conditionOf, controls, entered, fieldOf, fieldsOf, textBox } from "./conditions.js";
 import { h, noCard, submitted, table } from "./dom.js";
 import { cell, isNumber, parse } from "./fields.js";
-import { keyLink, listHash, listLink, name, plural } from "./format.js";
+import { keyLink, listHash, name, plural } from "./format.js";
 import { historyLink } from "./history.js";
+import { kindLink } from "./library.js";
+import { heading, pager } from "./parts.js";
 import * as search from "./search.js";
 
 const shownGroups = 100;
@@ -41,19 +43,20 @@ export function successor(of) {
 }
 
 // directory returns the card with which other views lead to the lists.
-export const directory = (declared, heading = "h2") => (declared.length === 0 ? noCard() :
-  h("section", { id: "lists" }, h(heading, {}, "Search and count grains"),
-    h("p", { class: "links" }, declared.map((kind) => listLink({ kind: kind.name }, name(kind.name))))));
+export const directory = (declared) => (declared.length === 0 ? noCard() :
+  h("section", { id: "lists" }, h("h2", {}, "Browse a kind"),
+    h("p", { class: "links" }, declared.map((kind) => kindLink(declared, kind.name)))));
 
 // grains returns the view. It starts the requests that the address calls for, which call show as they make progress.
-export function grains(of, declared, show) {
+export function grains(of, declared, hasHistory, show) {
   const index = indexOf(of, declared);
   const fields = fieldsOf(index);
   search.start(of, index, show);
   return [
-    h("section", {}, h("h1", {}, name(of.get("kind") ?? "")), sources(of, indexesOf(of, declared), fields), form(of, fields, show), outcome(of, fields, show)),
+    heading(name(of.get("kind") ?? ""), { trail: [h("a", { href: "#/keys" }, "Keys")] }),
+    h("section", {}, sources(of, indexesOf(of, declared), fields), form(of, fields, show), outcome(of, fields, show)),
     groups(of, fields),
-    list(of, fields, show),
+    list(of, fields, hasHistory, show),
   ];
 }
 
@@ -93,7 +96,7 @@ function form(of, fields, show) {
     focusOutcome();
   };
   // The key makes the form show a search that was set by a link.
-  return h("form", { id: "query", class: "stacked", "data-key": `${fields.length} ${changed(of, { columns: [], after: [] })}`, onsubmit: submitted(submit) },
+  return h("form", { id: "query", "data-key": `${fields.length} ${changed(of, { columns: [], after: [] })}`, onsubmit: submitted(submit) },
     !indexed ? h("label", {}, "Key starts with", textBox({ name: "prefix", value: of.get("prefix") })) : [
       controls(fields, of.getAll("where").map(conditionOf)),
       (numbers.length > 0 || of.has("sum")) && menu("Add up", "sum", options("nothing", numbers)),
@@ -167,11 +170,9 @@ function groups(of, fields) {
   return h("section", {}, table("groups", `${caption} Open a group to see its grains.`, [titleOf(by, fields), ...numbers], all.slice(0, shownGroups).map(row)));
 }
 
-function list(of, fields, show) {
+function list(of, fields, hasHistory, show) {
   const { rows = [], next } = search.page.state.result ?? {};
-  const links = (next || of.has("after")) && h("p", { class: "links" },
-    next && h("a", { href: changed(of, { after: next }) }, "Next page"),
-    of.has("after") && h("a", { href: changed(of, { after: [] }) }, "First page"));
+  const links = pager(next && changed(of, { after: next }), of.has("after") && changed(of, { after: [] }));
   if (rows.length === 0) return links ? h("section", {}, links) : noCard();
 
   const kind = of.get("kind");
@@ -185,7 +186,7 @@ function list(of, fields, show) {
   const cells = (row) => [
     [keyLink(kind, row.key), row.state === undefined && h("span", { class: "bad" }, " (no readable state)")],
     ...columns.chosen.map((column) => cell(column.of(row))),
-    historyLink({ kind, key: row.key }, "History"),
+    hasHistory && historyLink({ kind, key: row.key }, "History"),
   ];
   return h("section", {}, picker(columns, choose),
     table("grains", `${order}Open a key to see all its fields and its collections.`, ["Key", ...headings, "Past states"], rows.map(cells)),

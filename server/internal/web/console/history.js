@@ -2,7 +2,8 @@
 import { answered, call } from "./api.js";
 import { h, table } from "./dom.js";
 import { changeList, fieldList, parse, source } from "./fields.js";
-import { keyLink, name, plural } from "./format.js";
+import { keyLink, moment, name, plural } from "./format.js";
+import { heading } from "./parts.js";
 
 const hour = 3600000; // milliseconds
 const periods = [["Last hour", 1], ["Last day", 24], ["Last week", 168], ["Last 30 days", 720]];
@@ -38,19 +39,23 @@ async function fetchStates(of) {
   }
 }
 
-// exactTime has the form that the command line accepts.
-const exactTime = (ms) => new Date(Number(ms)).toISOString();
+// putBack renders the exact time of a state, in the form that the command line accepts.
+const putBack = (ms) => h("details", {}, h("summary", {}, "Put back"),
+  h("small", {}, "Run ", h("code", {}, "quern grain put-back"), " with"), h("code", {}, `--to ${new Date(Number(ms)).toISOString()}`));
 
 export function history(of, page, reload) {
   const [kind, key, hours] = [of.get("kind") ?? "", of.get("key") ?? "", of.get("hours") ?? "1"];
   const toggle = ([title, length]) => h("button", { type: "button", "aria-pressed": String(Number(hours) === length), onclick: () => {
     location.hash = `#/history?${new URLSearchParams({ kind, key, hours: length })}`;
   } }, title);
-  return h("section", {},
-    h("h1", {}, "History of ", keyLink(kind, key)),
-    h("p", { class: "toggles" }, periods.map(toggle), h("button", { type: "button", onclick: reload }, "Refresh")),
-    !page ? h("p", { role: "status" }, "Reading the backups …") :
-      page.error ? h("p", { role: "status", class: "bad" }, name(page.error)) : states({ kind, key, hours }, page));
+  return [
+    heading("History", {
+      trail: [h("a", { href: "#/keys" }, "Keys"), keyLink(kind, key)],
+      actions: [periods.map(toggle), h("button", { type: "button", onclick: reload }, "Refresh")],
+    }),
+    h("section", {}, !page ? h("p", { role: "status" }, "Reading the backups …") :
+      page.error ? h("p", { role: "status", class: "bad" }, name(page.error)) : states({ kind, key, hours }, page)),
+  ];
 }
 
 // change renders the fields in which a state differs from the previous one, or all fields if there is none.
@@ -62,14 +67,15 @@ function change(previous, state) {
 
 function states(of, { states, omitted, sinceMs, gap, purgedAtMs }) {
   const sizes = (collections) => collections.map((one) => `${one.name}: ${one.len}`).join(", ");
-  const rows = states.map(({ atMs, initial, state, version, collections }, i) =>
-    [[exactTime(atMs), initial && " (at the start)"], change(states[i - 1]?.state, state), version || "–", name(sizes(collections))]).reverse();
+  const rows = states.map(({ atMs, initial, state, version, collections }, i) => [
+    [moment(atMs), initial && h("small", {}, "at the start"), putBack(atMs)],
+    change(states[i - 1]?.state, state), version || "–", collections.length > 0 && name(sizes(collections)),
+  ]).reverse();
   return [
     h("p", { role: "status" }, `${plural(states.length, "state")} on this page.`),
-    gap && h("p", { class: "bad" }, `The history begins at ${exactTime(sinceMs)}, because ${gap}.`),
-    Number(purgedAtMs) > 0 && h("p", {}, `The grain was purged at ${exactTime(purgedAtMs)}, so its earlier states are not shown.`),
+    gap && h("p", { class: "bad" }, "The history begins at ", moment(sinceMs), `, because ${gap}.`),
+    Number(purgedAtMs) > 0 && h("p", {}, "The grain was purged at ", moment(purgedAtMs), ", so its earlier states are not shown."),
     rows.length > 0 && table("history", "Stored states, newest first, with the fields that have changed", ["Time", "State", "Version", "Entries"], rows),
     Number(omitted) > 0 && h("p", {}, historyLink({ ...of, until: Number(states[0].atMs) - 1 }, "Earlier states")),
-    h("p", { class: "dim" }, "To get a state back, pass its time to ", h("code", {}, "quern grain put-back --to"), "."),
   ];
 }

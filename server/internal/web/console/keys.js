@@ -1,12 +1,15 @@
 // The views for finding a key, showing its state and owner, and changing it.
 import { answered, call, change, exact, grain } from "./api.js";
-import { ask, h, noCard, submitted, table } from "./dom.js";
+import { ask, h, noCard, numeric, submitted, table } from "./dom.js";
 import { cell, fieldList, isRecord, member, namesOf, parse, pretty, source } from "./fields.js";
-import { keyLink, lasted, listHash, listLink, moment, name, plural, seconds } from "./format.js";
+import { hashOf, keyLink, lasted, listHash, moment, name, plural, seconds } from "./format.js";
 import { historyLink } from "./history.js";
-import * as runs from "./timeline.js";
+import * as jobs from "./jobs.js";
+import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
+import { cardTitle, empty, heading, pager, unavailable } from "./parts.js";
+import * as run from "./run.js";
 
-const builtIn = ["counter", "map", "lock"];
+export const builtIn = ["counter", "map", "lock"];
 const shown = 50;
 const shownOfEach = 10;
 const mostColumns = 8; // of the values of a collection
@@ -36,30 +39,38 @@ export async function find(of, kinds) {
 
 const exists = ({ counter, map, lock, grain }) => (counter ? counter.value !== "0" : map ? map.found : lock ? lock.held : grain !== undefined);
 
-const keysHash = (fields) => `#/keys?${new URLSearchParams(Object.entries(fields).filter(([, value]) => value))}`;
+const keysHash = (fields) => hashOf("/keys", fields);
 
-export const keysLink = (fields, ...text) => h("a", { href: keysHash(fields) }, text);
-
-export function search(of, results, kinds, declared) {
+export function search(of, results, declared) {
   const [text, only] = [of.get("text") ?? "", of.get("kind") ?? ""];
-  const found = results?.flatMap(({ kind, keys }) => keys.map(({ key }) => [keyLink(kind, key), name(kind)])) ?? [];
-  const hashOf = (kind) => (declared.some((one) => one.name === kind) ? listHash({ kind, prefix: text }) : keysHash({ text, kind }));
-  const toggle = (kind) => h("button", { type: "button", "aria-pressed": String(only === kind), onclick: () => {
-    location.hash = only === kind ? keysHash({ text }) : hashOf(kind);
-  } }, name(kind));
-  return h("section", {},
-    h("h1", {}, text ? ["Keys that begin with ", name(text)] : "Keys"),
-    h("p", { class: "toggles" }, "Only", kinds.map(toggle)),
-    h("p", { role: "status" }, !results ? "Searching …" : found.length ? `${plural(found.length, "key")} on this page` : "No keys found."),
-    found.length > 0 && table("found", "Open a key to see its state.", ["Key", "Kind"], found),
-    results?.filter(({ next }) => next).map(({ kind, next }) =>
-      h("p", {}, only ? keysLink({ text, kind, after: next }, "Next page") : h("a", { href: hashOf(kind) }, "All keys of ", name(kind)))),
-    results?.filter(({ refused }) => refused).map(({ kind, refused }) => h("p", { class: "dim" }, name(kind), ": ", refused)));
+  const found = results?.filter(({ keys, next }) => keys.length > 0 || next) ?? [];
+  const total = found.reduce((sum, { keys }) => sum + keys.length, 0);
+  const listOf = (kind) => (kindNamed(declared, kind) ? listHash({ kind, prefix: text }) : keysHash({ text, kind }));
+  const card = ({ kind, keys, next }) => h("section", {},
+    cardTitle(name(kind), !only && h("a", { href: listOf(kind), "aria-label": `All keys of ${kind}` }, "All keys")),
+    h("ul", { class: "keys" }, keys.map(({ key }) => h("li", {}, keyLink(kind, key))), next && h("li", { class: "dim" }, "…")),
+    only && pager(next && keysHash({ text, kind, after: next }), of.get("after") && keysHash({ text, kind })));
+  return [
+    heading(text ? ["Keys that begin with ", name(text)] : "Keys", {
+      note: h("span", { role: "status" }, !results ? "Searching …" : `${plural(total, "key")} on this page.`),
+    }),
+    results && found.length === 0 ? h("section", {}, empty("No keys found", "A key appears after its first write. Upper and lower case differ.")) :
+      h("div", { id: "found", class: "halves" }, found.map(card)),
+    h("div", { class: "dim" }, results?.filter(({ refused }) => refused).map(({ kind, refused }) => h("p", {}, name(kind), " cannot be listed: ", refused))),
+  ];
 }
 
-// read returns a key with its state, its owner and its messages. If page names a collection, the
-// result also has that page of entries. If the kind is a workflow, it has the run.
-export async function read(kind, key, page, declared) {
+// viewOf returns the module that presents a run or a queue, unless the address asks for the stored data. Both modules
+// have the functions read, status, actions and cards.
+function viewOf(of, declared) {
+  if (of.has("stored") || of.has("collection")) return undefined;
+  return { workflow: run, queue: jobs }[typeOf(kindNamed(declared, of.get("kind")))];
+}
+
+// read returns the state, the owner and the messages of the key in an address. If the address names a collection, the
+// result also has that page of entries. subject is the run or the queue, if the key is one.
+export async function read(of, declared) {
+  const [kind, key, page] = [of.get("kind") ?? "", of.get("key") ?? "", pageOf(of)];
   const failed = (error) => ({ error: error.message });
   const [state, owner, messages, entries] = await Promise.all([
     call("KeyService/Get", { kind, keys: [key] }).then(({ keys }) => keys[0], failed),
@@ -67,26 +78,49 @@ export async function read(kind, key, page, declared) {
     builtIn.includes(kind) ? [] : grain(kind, "$messages", key, {}).catch(() => []),
     page.collection && call("KeyService/Get", { kind, keys: [key], entries: { ...page, limit: shown } }).then(({ entries }) => entries, failed),
   ]);
-  const run = !state.error && runs.isWorkflow(declared, kind) && (await runs.read(kind, key, state.grain).catch(failed));
-  return { kind, key, state, owner, messages, page, entries, run };
+  const subject = !state.error && (await viewOf(of, declared)?.read({ kind, key }, state.grain, of).catch(failed));
+  return { query: String(of), state, owner, messages: messages ?? [], entries, subject };
 }
 
 // draft is the version that the map entry had when the user started to edit it.
 let draft;
 export const forgetDraft = () => (draft = undefined);
 
-export function key({ kind, key, state, owner, messages, page, entries, run }, kinds, act, before) {
-  const declared = kinds.find(({ name }) => name === kind);
+const lists = { workflow: ["#/workflows", "Workflows"], queue: ["#/queues", "Queues"], grain: ["#/keys", "Keys"] };
+
+const isStuck = ({ status }) => ["failed", "refused"].includes(status);
+
+// key returns the view of the key in an address. The second argument is the result of read, or empty while that runs.
+export function key(of, { state, owner, messages, entries, subject }, declared, { act, hasHistory }) {
+  const id = { kind: of.get("kind") ?? "", key: of.get("key") ?? "" };
+  const own = kindNamed(declared, id.kind);
+  const [href, title] = lists[typeOf(own)];
+  const trail = [h("a", { href }, title), kindLink(declared, id.kind)];
+  const note = owner?.node ? [`Shard ${owner.shard}, on node `, name(owner.node), "."] : owner?.error;
+  const top = (more) => heading(name(id.key), { trail, ...more });
+  const storedLink = h("p", { class: "links" }, pageLink(id, { stored: true }, "Stored data"));
+  if (!state) return [top(), unavailable()];
+  const error = state.error ?? subject?.error;
+  if (error) return [top({ note }), h("p", { class: "notice bad" }, name(error)), !state.error && storedLink, pendingMessages(id, messages, act)];
+
+  const view = subject && viewOf(of, declared);
+  if (view) {
+    const change = own.methods.some(({ write }) => write) ? act : undefined;
+    return [
+      top({ status: view.status(subject), actions: change && view.actions(subject, change, messages) }),
+      h("div", { class: "stack" }, view.cards(subject, { of, messages, act: change })),
+      pendingMessages(id, messages.filter((message) => isStuck(message) && !message.task), act),
+      callForm(id, own.methods, act),
+      storedLink,
+    ];
+  }
   return [
-    h("section", {}, h("h1", {}, name(key)),
-      h("p", {}, "Kind ", declared ? listLink({ kind }, name(kind)) : name(kind), owner?.error ? `. ${owner.error}` : owner && [", shard ", String(owner.shard), ", on node ", name(owner.node), "."])),
-    run && runs.timeline({ kind, key }, run, messages, before),
-    h("section", {}, h("h2", {}, "State"), !state ? h("p", {}, "Loading …") : state.error ? h("p", { class: "bad" }, state.error) : stateOf({ kind, key, state }, act),
-      kind !== "lock" && h("p", {}, historyLink({ kind, key }, "History"))),
-    state?.collections?.length > 0 ? collections({ kind, key }, state.collections) : noCard(),
-    entries && entryPage({ kind, key }, page, entries),
-    messages?.length > 0 ? pendingMessages({ kind, key, messages }, act) : noCard(),
-    state && !state.error && !builtIn.includes(kind) && callForm({ kind, key }, declared?.methods, act),
+    top({ note }),
+    h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")), stateOf({ ...id, state }, act)),
+    state.collections?.length > 0 ? collections(id, state.collections) : noCard(),
+    entries && entryPage(id, pageOf(of), entries),
+    pendingMessages(id, messages, act),
+    !builtIn.includes(id.kind) && callForm(id, own?.methods, act),
   ];
 }
 
@@ -157,7 +191,7 @@ function callForm({ kind, key }, methods, act) {
   if (methods?.every(({ internal }) => internal)) return noCard();
   const named = (method) => methods?.find(({ name }) => name === method);
   const group = (label, write) => {
-    const options = methods.filter((method) => method.write === write && !method.internal).map(({ name }) => h("option", {}, name));
+    const options = methods.filter((method) => method.write === write && !method.internal && !isInternal(method.name)).map(({ name }) => h("option", {}, name));
     return options.length > 0 && h("optgroup", { label }, options);
   };
   const fill = ({ target }) => (target.form.elements.request.value = pretty(named(target.value)?.sampleRequest ?? ""));
@@ -173,11 +207,11 @@ function callForm({ kind, key }, methods, act) {
         h("select", { name: "method", required: true, oninput: fill }, h("option", { value: "" }, "Choose …"), group("Reads", false), group("Writes", true)) :
         h("input", { name: "method", required: true, autocapitalize: "off", spellcheck: "false" })),
       h("label", {}, "Request (JSON)", h("textarea", { name: "request", rows: 3, autocapitalize: "off", spellcheck: "false" })),
-      h("button", {}, "Call")));
+      h("button", { class: "strong" }, "Call")));
 }
 
 // pageOf returns the page of entries that the query of a key's view selects.
-export const pageOf = (query) => ({ collection: query.get("collection") ?? "", after: query.get("after") ?? "", backward: query.get("backward") === "true" });
+const pageOf = (query) => ({ collection: query.get("collection") ?? "", after: query.get("after") ?? "", backward: query.get("backward") === "true" });
 
 const pageLink = (of, page, text) => h("a", { href: `#/key?${new URLSearchParams({ ...of, ...page })}` }, text);
 
@@ -224,20 +258,24 @@ async function changeMessage(action, message) {
   return done ? "Done" : "The message had already gone.";
 }
 
-function pendingMessages({ kind, key, messages }, act) {
+function pendingMessages({ kind, key }, messages, act) {
+  if (messages.length === 0) return noCard();
   const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: async () => {
     if (!explanation || (await ask(`${title} the message?`, explanation, title))) await act(() => changeMessage(title, { kind, key, id }));
   } }, title);
+  const other = (address) => address !== `${kind}/${key}` && name(address);
   const actions = ({ id, status, schedule, task }) => {
-    const stuck = ["failed", "refused"].includes(status);
+    const stuck = isStuck({ status });
     const effect = task ? "The task is canceled, and its grain receives no result." : schedule ? "The periodic reminder is canceled." : "The message is deleted and will never be delivered.";
     return Boolean(stuck || task || schedule) && [stuck && button("Retry", id), button("Drop", id, effect)];
   };
   return h("section", {}, h("h2", {}, "Messages"),
-    table("messages", "Pending messages to and from this grain", ["Status", "From", "To", "Method", "Request", "When", "Error or name", "Actions"],
+    table("messages", "Pending messages to and from this grain", ["Status", "From", "To", "Method", "Request", "When", "Error or name", ...numeric("Actions")],
       messages.slice(0, shown).map((message) => [
-        message.status, name(message.from), name(message.to), name(message.method.slice(message.method.indexOf("/") + 1) + backgroundNote(message)), h("span", { class: "short" }, name(JSON.stringify(message.request ?? null))),
-        message.due_at ? moment(Date.parse(message.due_at)) : "–", name(message.why ?? message.name ?? ""),
+        message.status, other(message.from), other(message.to),
+        name(methodTitle(message.method.slice(message.method.indexOf("/") + 1)) + backgroundNote(message)),
+        h("span", { class: "short" }, cell(message.request)),
+        message.due_at ? moment(Date.parse(message.due_at)) : "–", (message.why ?? message.name) && name(message.why ?? message.name),
         actions(message),
       ])));
 }

@@ -1,38 +1,46 @@
-// The view of the user-defined kinds: their sizes, and the runs, errors and latency of each method.
+// The view of the user-defined kinds: their sizes, and the calls, errors and latency of each method.
 import { call } from "./api.js";
-import { h, steady, submitted, table } from "./dom.js";
-import { bytes, count, listLink, name, plural, rate, took } from "./format.js";
-import { keysLink } from "./keys.js";
+import { h, noCard, numeric, steady, submitted, table } from "./dom.js";
+import { bytes, count, name, plural, rate, took } from "./format.js";
+import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
+import { amount, cardTitle, empty, heading, meter } from "./parts.js";
 
+const shownInOverview = 10; // kinds
 const shown = 100; // maximum number of rows
 
 // chosen holds the kind that the user has selected, and the column by which the user has sorted.
 const chosen = { kind: "", column: "", reversed: false };
 
-const sources = { message: "as a message", reminder: "as a reminder", refusal: "refusal handler", task: "task", result: "result of the task" };
+const sources = { message: "message", reminder: "reminder", refusal: "refusal handler", task: "task", result: "result of the task" };
+const tasks = { workflow: "step", queue: "job", grain: "task" };
+
+const tag = (text) => text && [" ", h("span", { class: "tag" }, text)];
+
+// ownMethods omits the bookkeeping of workflows and queues, unless it has failed. It adds the type of each method's kind.
+function ownMethods(methods, declared) {
+  const isBookkeeping = ({ type, method, source }) => type !== "grain" && (isInternal(method) || ["result", "refusal"].includes(source));
+  return methods.map((m) => ({ ...m, type: typeOf(kindNamed(declared, m.kind)) })).filter((m) => !isBookkeeping(m) || Number(m.failed) > 0);
+}
 
 const slowest = ({ handler, reply }) => Math.max(handler?.slowest ?? 0, reply?.slowest ?? 0);
 
-const percent = (part, all) => h("span", { class: "dim" }, ` (${rate(Math.min(100, (100 * part) / all))}\u00a0% now)`);
+const percent = (part, all) => `${rate(Math.min(100, (100 * part) / all))}%`;
 
-// tally shows a total, and its share of the runs in the last minute.
-const tally = (total, lately, all, style) => h("span", { class: Number(total) ? style : undefined }, count(total), lately > 0 && percent(lately, all));
+// tally shows a total, and its share of the calls in the last minute.
+const tally = (total, lately, all, tone) => [lately > 0 && [tag(`${percent(lately, all)} now ·`), " "], amount(total, tone)];
 
 // Each column has a heading, the value to sort by, and the content of a cell.
 const columns = [
   ["Kind", (m) => m.kind, (m) => name(m.kind)],
-  ["Method", (m) => m.method, (m) => h("span", {}, name(m.method), sources[m.source] && [" ", h("span", { class: "dim" }, `(${sources[m.source]})`)])],
-  ["Runs", (m) => Number(m.runs), (m) => count(m.runs)],
+  ["Method", (m) => m.method, (m) => [h("strong", {}, name(methodTitle(m.method))), tag(m.source === "task" ? tasks[m.type] : sources[m.source])]],
+  ["Calls", (m) => Number(m.runs), (m) => count(m.runs)],
   ["Failed", (m) => Number(m.failed), (m) => tally(m.failed, m.failedRate, m.rate, "bad")],
   ["Refused", (m) => Number(m.refused), (m) => tally(m.refused, m.refusedRate, m.rate)],
-  ["Runs per second", (m) => m.rate, (m) => rate(m.rate)],
+  ["Calls/s", (m) => m.rate, (m) => (m.rate > 0 ? rate(m.rate) : "–")],
   ["Handler p50", (m) => m.handler?.median ?? 0, (m) => took(m.handler?.median)],
   ["Handler p99", (m) => m.handler?.slowest ?? 0, (m) => took(m.handler?.slowest)],
   ["Reply p99", (m) => m.reply?.slowest ?? 0, (m) => took(m.reply?.slowest)],
 ];
-
-// An idle node has no times, and omits their columns.
-const firstTimed = columns.findIndex(([title]) => title === "Runs per second");
 
 const counted = 10000; // the most keys that one request lists
 
@@ -43,29 +51,50 @@ export async function countGrains(declared) {
   return new Map(sizes);
 }
 
+// totalsOf returns each kind with its methods that have run, in the order of the names. sum adds up a field of those.
+function totalsOf(methods, declared) {
+  const names = [...new Set([...methods.map(({ kind }) => kind), ...declared.map((kind) => kind.name)])].sort();
+  return names.map((kind) => {
+    const own = methods.filter((m) => m.kind === kind);
+    const type = typeOf(kindNamed(declared, kind));
+    const sum = (field) => own.reduce((total, m) => total + Number(m[field]), 0);
+    return { kind, type, own, sum, title: [kindLink(declared, kind), tag(type !== "grain" && type)] };
+  });
+}
+
+// kindsCard returns the overview's card. If not all kinds fit, it has the failing and the busiest ones.
+export function kindsCard(methods, declared) {
+  const all = totalsOf(ownMethods(methods, declared), declared);
+  if (all.length === 0) return noCard();
+  const top = [...all].sort((a, b) => b.sum("failedRate") - a.sum("failedRate") || b.sum("rate") - a.sum("rate")).slice(0, shownInOverview);
+  const busiest = Math.max(...top.map(({ sum }) => sum("rate")));
+  return h("section", {}, cardTitle("Kinds", h("a", { href: "#/kinds" }, all.length > top.length ? `All ${all.length} kinds` : "All methods")),
+    table("kinds", "The counts began when the nodes started.", ["Kind", ...numeric("Calls/s", "Calls", "Failed")],
+      all.filter((kind) => top.includes(kind)).map(({ title, sum }) => [
+        title, busiest > 0 && [rate(sum("rate")), meter(sum("rate") / busiest)], amount(sum("runs")), tally(sum("failed"), sum("failedRate"), sum("rate"), "bad"),
+      ])));
+}
+
 // summary returns the row of one kind.
-function summary(kind, methods, declared, sizes) {
-  const own = methods.filter((m) => m.kind === kind);
-  const sum = (field) => own.reduce((total, m) => total + Number(m[field]), 0);
-  const unused = declared.find((one) => one.name === kind)?.methods.filter((method) => !own.some((m) => m.method === method.name)) ?? [];
-  const link = declared.some((one) => one.name === kind) ? listLink : keysLink; // another node may have the kind
+function summary({ kind, type, own, sum, title }, declared, sizes) {
+  const unused = kindNamed(declared, kind)?.methods.map((method) => method.name).filter((method) => !own.some((m) => m.method === method)) ?? [];
   const size = Number(own[0]?.stateBytes ?? 0);
   return [
-    link({ kind }, name(kind)), sizes?.get(kind) ?? "–", count(sum("runs")), tally(sum("failed"), 0, 0, "bad"), count(sum("refused")),
-    size ? bytes(Math.round(size)) : "", name(unused.map((method) => method.name).join(", ")),
+    title, sizes?.get(kind) ?? "–", amount(sum("runs")), amount(sum("failed"), "bad"), amount(sum("refused")), size > 0 && bytes(Math.round(size)),
+    type === "grain" && unused.length > 0 && h("span", { class: "dim" }, name(unused.join(", "))),
   ];
 }
 
 // order returns the comparison for the chosen column. Numbers are sorted from large to small.
 function order() {
-  const value = columns.find(([heading]) => heading === chosen.column)?.[1];
+  const value = columns.find(([title]) => title === chosen.column)?.[1];
   if (!value) return (a, b) => b.failedRate - a.failedRate || slowest(b) - slowest(a) || Number(b.failed) - Number(a.failed);
   return (a, b) => (chosen.reversed ? -1 : 1) * (typeof value(a) === "string" ? value(a).localeCompare(value(b)) : value(b) - value(a));
 }
 
-// heading returns a column that the user can sort by. The second click reverses the order, and the
+// sortable returns a column that the user can sort by. The second click reverses the order, and the
 // third click restores the default.
-function heading([title], i, show) {
+function sortable([title], i, show) {
   const here = chosen.column === title;
   const number = i >= 2;
   return { title, number, sorted: here && (number === chosen.reversed ? "ascending" : "descending"), sort: () => {
@@ -74,26 +103,27 @@ function heading([title], i, show) {
   } };
 }
 
-export function kinds({ methods: all = [] }, declared, sizes, show) {
-  const names = [...new Set([...all.map(({ kind }) => kind), ...declared.map((kind) => kind.name)])].sort();
-  if (!names.length) return h("section", {}, h("h1", {}, "Kinds"), h("p", {}, "The nodes serve only the built-in kinds."));
+export function kinds({ methods = [] }, declared, sizes, show) {
+  const all = ownMethods(methods, declared);
+  const totals = totalsOf(all, declared);
+  const names = totals.map(({ kind }) => kind);
+  if (!names.length) return [heading("Kinds"), h("section", {}, empty("No kinds of your own", "The nodes serve only counters, map entries and locks."))];
   const rows = all.filter(({ kind }) => !chosen.kind || kind === chosen.kind).sort(order());
-  const visible = all.some((m) => m.rate > 0) ? columns : columns.slice(0, firstTimed);
   const toggle = (kind) => h("button", { type: "button", "aria-pressed": String(chosen.kind === kind), onclick: () => {
     chosen.kind = chosen.kind === kind ? "" : kind;
     show();
   } }, name(kind));
   return [
-    h("section", {}, h("h1", {}, "Kinds"),
-      table("kinds", "The runs on all nodes since they started. A refusal is a method's own answer, and a failure is an error or a panic.",
-        ["Kind", ...["Grains", "Runs", "Failed", "Refused", "State size"].map((title) => ({ title, number: true })), "Methods that have not run"],
-        names.map((kind) => summary(kind, all, declared, sizes)))),
-    all.length > 0 && h("section", {}, h("h2", {}, "Methods"),
-      names.length > 1 && h("p", { class: "toggles" }, "Only", names.map(toggle)),
+    heading("Kinds", { note: "The calls on all nodes since they started. A refusal is a method's own answer, and a failure is an error or a panic." }),
+    h("section", {},
+      table("kinds", "", ["Kind", ...numeric("Keys", "Calls", "Failed", "Refused", "State size"), "Methods without calls"],
+        totals.map((kind) => summary(kind, declared, sizes)))),
+    all.length === 0 ? noCard() : h("section", {}, cardTitle("Methods", names.length > 1 && names.map(toggle)),
+      rows.length === 0 ? h("p", { class: "dim" }, "This kind has had no calls.") :
       table("methods", `Rates and times cover about the last minute.${chosen.column ? "" : " The most failing and then the slowest methods come first."}`,
-        visible.map((column, i) => heading(column, i, show)),
+        columns.map((column, i) => sortable(column, i, show)),
         steady("methods", rows.slice(0, shown), ({ kind, method, source }) => `${kind}/${method}/${source}`, `${chosen.column}/${chosen.reversed}`)
-          .map((m) => visible.map(([, , cell]) => cell(m)))),
+          .map((m) => columns.map(([, , cell]) => cell(m)))),
       rows.length > shown && h("p", {}, `Showing the first ${shown} of ${plural(rows.length, "row")}.`)),
     h("section", {}, h("h2", {}, "Call a method"),
       h("form", { onsubmit: submitted((form) => (location.hash = `#/key?${new URLSearchParams(form)}`)) },

@@ -1,16 +1,21 @@
 // The console's entry point: it selects the view and keeps it up to date.
-import { activity, call, isDenied, signIn, signedIn } from "./api.js";
+import { activity, call, isDenied, signIn, signedIn, wasDenied } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
-import { clock, name } from "./format.js";
+import { dateText, hashOf, name } from "./format.js";
 import { directory, grains, successor } from "./grains.js";
 import * as past from "./history.js";
 import * as keys from "./keys.js";
 import { countGrains, kinds } from "./kinds.js";
+import { kindNamed, namesOfType, typeOf } from "./library.js";
 import * as messages from "./messages.js";
 import * as nodes from "./nodes.js";
 import { overview } from "./overview.js";
+import { heading, unavailable } from "./parts.js";
+import * as polled from "./polled.js";
+import { queues } from "./queues.js";
 import * as search from "./search.js";
+import { workflows } from "./workflows.js";
 
 const every = 2000; // milliseconds
 const view = document.getElementById("view");
@@ -18,9 +23,9 @@ const away = document.getElementById("away");
 const sign = document.getElementById("sign");
 
 // The state of the page. answer is the node's latest activity report, declared its kinds and their
-// methods, denied an authorization error, read the key being viewed, found the latest search results,
-// page a page of stuck messages or of past states, sizes the number of grains of each kind,
-// and said the result of the latest action.
+// methods, denied the reason why the user may not see that report, read the key being viewed, found the
+// latest search results, page a page of stuck messages or of past states, sizes the number of grains of
+// each kind, and said the result of the latest action.
 const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined, said: undefined };
 const known = { ...unknown };
 
@@ -30,56 +35,91 @@ let visits = 0;
 // These views read their page once, instead of polling.
 const paged = { "/messages": messages, "/history": past };
 
-const route = () => {
+// These views show stored data. All others show the activity report, which needs the right operate.
+const dataPaths = ["/key", "/keys", "/grains", "/history", "/messages", "/workflows", "/queues"];
+
+const typeIn = (of) => typeOf(kindNamed(known.declared ?? [], of.get("kind")));
+
+// redirect returns the address that replaces the given one, if any.
+function redirect(path, of) {
+  if (path === "/index") return successor(of);
+  const isPlainList = path === "/grains" && [...of.keys()].every((field) => ["kind", "prefix"].includes(field));
+  return isPlainList && typeIn(of) !== "grain" && hashOf(`/${typeIn(of)}s`, Object.fromEntries(of));
+}
+
+function route() {
   const [path, ...query] = (location.hash.slice(1) || "/").split("?");
   const of = new URLSearchParams(query.join("?"));
-  if (path !== "/index") return { path, of };
-  history.replaceState(null, "", successor(of));
+  const other = redirect(path, of);
+  if (!other) return { path, of };
+  history.replaceState(null, "", other);
   return route();
-};
+}
 
 function show() {
   const { path, of } = route();
-  const { answer, declared = [], denied, read, found, page, said } = known;
-  const loaded = page?.query === String(of) ? page : undefined;
-  const parts = [h("p", { role: "status", class: said?.bad ? "said bad" : "said" }, said?.text && name(said.text))];
-  if (path === "/key") {
-    const [kind, key] = [of.get("kind") ?? "", of.get("key") ?? ""];
-    parts.push(keys.key(read?.kind === kind && read.key === key ? read : { kind, key }, declared, act, Number(of.get("before"))));
-  } else if (path === "/keys") {
-    const results = found?.query === String(of) ? found.results : undefined;
-    parts.push(directory(of.size > 0 ? [] : declared), keys.search(of, results, keys.kindsOf(answer, declared), declared));
-  } else if (path === "/grains") {
-    parts.push(known.declared ? grains(of, declared, show) : h("p", {}, "Loading …"));
-  } else if (path === "/history") {
-    parts.push(past.history(of, loaded, reload));
-  } else if (path === "/messages") {
-    parts.push(messages.messages(of, loaded, declared, { act, reload, show }));
-  } else if (denied && path === "/" && declared.length > 0) {
-    parts.push(directory(declared, "h1"), h("p", { class: "dim" }, "The status of the nodes needs the right ", h("code", {}, "operate"), "."));
-  } else if (denied) {
-    parts.push(h("section", {}, h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
-      h("p", {}, denied), h("p", {}, "Viewing the status of the nodes requires the ", h("code", {}, "operate"), " right. You can still search for keys that you may read.")),
-    directory(declared));
-  } else if (answer) {
-    parts.push(path === "/nodes" ? nodes.nodes(answer, act, show) : path === "/kinds" ? kinds(answer, declared, known.sizes, show) : overview(answer, show));
-  } else {
-    parts.push(h("p", {}, "Loading …"));
-  }
-  patch(view, parts);
+  const { answer, denied, said } = known;
+  patch(view,
+    h("p", { role: "status", class: `said notice ${said?.bad ? "bad" : "good"}` }, said?.text && name(said.text)),
+    dataPaths.includes(path) ? dataView(path, of) : activityView(path));
   if (answer && !denied) draw(answer.points);
-  frame(path);
+  frame(path, of);
 }
 
-// frame updates the header and the title of the page.
-function frame(path) {
+function dataView(path, of) {
+  const { answer, declared, denied, read, found, page } = known;
+  if (!declared) return unavailable();
+  const current = (result) => (result?.query === String(of) ? result : undefined);
+  // Only the activity report says whether backups are continuous, so a user without it gets the links in any case.
+  const hasHistory = Boolean(denied || answer?.status.nodes.some(({ backups }) => backups?.lagSeconds !== undefined));
+  switch (path) {
+    case "/key": return keys.key(of, current(read) ?? {}, declared, { act, hasHistory });
+    case "/keys": return keys.search(of, current(found)?.results, declared);
+    case "/grains": return grains(of, declared, hasHistory, show);
+    case "/history": return past.history(of, current(page), reload);
+    case "/messages": return messages.messages(of, current(page), declared, { act, reload, show });
+    case "/workflows": return workflows(of, declared, show);
+    default: return queues(of, declared, show);
+  }
+}
+
+function activityView(path) {
+  const { answer, declared = [], denied, sizes } = known;
+  if (denied) {
+    const note = ["The status of the nodes needs the right ", h("code", {}, "operate"), ". You can search for the keys that you may read."];
+    if (path === "/" && declared.length > 0) return [heading("Overview", { note }), directory(declared)];
+    return [
+      h("section", {}, h("div", { class: "empty" },
+        h("h1", {}, signedIn() ? "Access denied" : "Sign in to see this page"),
+        h("p", {}, note),
+        signedIn() ? h("p", {}, name(denied)) : h("button", { type: "button", class: "strong", onclick: changeUser }, "Sign in"))),
+      directory(declared),
+    ];
+  }
+  if (!answer) return unavailable();
+  if (path === "/nodes") return nodes.nodes(answer, act, show);
+  return path === "/kinds" ? kinds(answer, declared, sizes, show) : overview(answer, known.declared, show);
+}
+
+// frame updates the header and the title of the page. The header offers only the views that apply.
+function frame(path, of) {
+  const { answer, declared = [], denied } = known;
+  const hasKinds = keys.kindsOf(answer, declared).length > keys.builtIn.length;
+  const applies = {
+    "#/workflows": namesOfType(declared, "workflow").length > 0,
+    "#/queues": namesOfType(declared, "queue").length > 0,
+    "#/kinds": hasKinds && !denied,
+    "#/messages": hasKinds,
+    "#/nodes": !denied,
+  };
+  const list = typeIn(of) === "grain" ? "#/keys" : `#/${typeIn(of)}s`;
+  const here = ["/key", "/grains", "/history"].includes(path) ? list : `#${path}`;
   for (const link of document.querySelectorAll("nav a")) {
-    const here = link.hash === `#${path}` || (link.hash === "#/keys" && ["/key", "/grains", "/history"].includes(path));
-    if (here) link.setAttribute("aria-current", "page");
-    else link.removeAttribute("aria-current");
+    link.ariaCurrent = link.hash === here ? "page" : null;
+    link.hidden = link.hash !== here && applies[link.hash] === false;
   }
   sign.textContent = signedIn() ? "Sign out" : "Sign in";
-  const { answer } = known;
+  sign.hidden = !signedIn() && !wasDenied && !answer?.status.nodes.some(({ access }) => access);
   if (answer?.status.cluster) patch(document.getElementById("cluster"), name(answer.status.cluster));
   const urgent = answer?.findings.filter((finding) => finding.urgent).length ?? 0;
   document.title = `${away.textContent ? "? " : urgent ? `${urgent}! ` : ""}${answer?.status.cluster || "Quern"}`;
@@ -94,6 +134,7 @@ async function act(change, done) {
     known.said = { text: error.message, bad: true };
   }
   const succeeded = !known.said.bad;
+  polled.forget();
   await refresh();
   view.querySelector(".said").scrollIntoView({ block: "nearest" });
   return succeeded;
@@ -104,44 +145,65 @@ async function refresh() {
   const began = visits;
   const learn = (facts) => began === visits && Object.assign(known, facts);
   try {
-    await fetchView(route(), learn);
-    learn({ denied: undefined });
+    await (dataPaths.includes(route().path) ? fetchData(learn) : fetchActivity(learn));
     away.textContent = "";
   } catch (error) {
-    if (isDenied(error)) {
-      learn({ denied: error.message, declared: known.declared ?? (await declaredKinds().catch(() => undefined)) });
-      away.textContent = "";
-    } else if (!away.textContent) {
-      known.declared = undefined; // the node may come back with another program
-      away.textContent = `The node has not responded since ${clock(Date.now())} (${error.message}). This page shows its last response. ` +
+    if (!away.textContent) {
+      away.textContent = `The node has not responded since ${dateText(Date.now())} (${error.message}). This page shows its last response. ` +
         "Try another node's console, and check this node's process.";
     }
   }
   show();
 }
 
-// fetchView passes the data that a view lacks to learn. The list of grains sends its own requests.
-async function fetchView({ path, of }, learn) {
+// The kinds are read again now and then, because the node may have restarted with another program.
+const kindsEvery = 15000; // milliseconds
+let kindsReadAt = 0;
+
+const lacksKinds = () => !known.declared || away.textContent !== "" || Date.now() - kindsReadAt > kindsEvery;
+
+// readReport returns the activity report, or the reason why the user may not see it.
+async function readReport() {
+  try {
+    return { answer: { ...(await activity()), asked: Date.now() }, denied: undefined };
+  } catch (error) {
+    if (isDenied(error)) return { denied: error.message };
+    throw error;
+  }
+}
+
+// fetchActivity passes the activity report to learn. The report does not wait for the kinds, which a node in trouble may not list.
+async function fetchActivity(learn) {
+  const listed = lacksKinds() && declaredKinds().then((declared) => learn({ declared })).then(show, () => {});
+  learn(await readReport());
+  if (route().path !== "/kinds" || known.sizes || known.denied) return;
+  await listed;
+  if (known.declared) learn({ sizes: await countGrains(known.declared) });
+}
+
+// fetchData passes the data that a view lacks to learn. The lists of grains, runs and queues send their own requests.
+async function fetchData(learn) {
+  const { path, of } = route();
+  const reported = !known.answer && !known.denied && readReport().then(learn).then(show, () => {}); // for the header
   let { declared } = known;
-  if (!declared && ["/key", "/keys", "/grains", "/kinds", "/messages"].includes(path)) {
+  if (lacksKinds()) {
     declared = await declaredKinds();
     learn({ declared });
+    show();
   }
   if (path === "/key") {
-    learn({ read: await keys.read(of.get("kind") ?? "", of.get("key") ?? "", keys.pageOf(of), declared) });
-  } else if (path === "/keys") {
-    if (!known.answer) learn({ answer: await activity().catch(() => undefined) }); // for the kinds that only other nodes serve
-    if (known.found?.query !== String(of)) learn({ found: await keys.find(of, keys.kindsOf(known.answer, declared)) });
-  } else if (path in paged) {
-    if (known.page?.query !== String(of)) learn({ page: await paged[path].read(of) });
-  } else if (path !== "/grains") {
-    learn({ answer: { ...(await activity()), asked: Date.now() } });
-    if (path === "/kinds" && !known.sizes) learn({ sizes: await countGrains(declared) });
+    learn({ read: await keys.read(of, declared) });
+  } else if (path === "/keys" && known.found?.query !== String(of)) {
+    await reported; // for the kinds that only other nodes serve
+    learn({ found: await keys.find(of, keys.kindsOf(known.answer, declared)) });
+  } else if (path in paged && known.page?.query !== String(of)) {
+    learn({ page: await paged[path].read(of) });
   }
 }
 
 // declaredKinds returns the kinds and methods that the user may see.
 async function declaredKinds() {
+  kindsReadAt = Date.now();
   try {
     return (await call("KindService/List", {})).kinds;
   } catch (error) {
@@ -191,7 +253,7 @@ addEventListener("keyup", (event) => {
   document.querySelector("#search input").focus();
 });
 
-sign.addEventListener("click", async () => {
+async function changeUser() {
   if (signedIn()) {
     signIn("");
   } else {
@@ -203,8 +265,11 @@ sign.addEventListener("click", async () => {
   Object.assign(known, unknown);
   search.forget();
   past.forget();
+  polled.forget();
   show();
   refresh();
-});
+}
+
+sign.addEventListener("click", changeUser);
 
 follow();

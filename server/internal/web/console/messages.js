@@ -1,7 +1,10 @@
 // The view of the stuck messages, in which many messages can be retried or dropped at once.
 import { answered, call } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
+import { cell, parse } from "./fields.js";
 import { keyLink, moment, name, plural } from "./format.js";
+import { causeOf, isInternal, kindNamed, methodTitle, typeOf } from "./library.js";
+import { badge, empty, heading, pager } from "./parts.js";
 
 const shown = 50; // messages on a page
 const perCall = 200; // messages that one call retries or drops
@@ -51,11 +54,14 @@ export function messages(query, page, kinds, { act, reload, show }) {
   const button = (title, action, find, enabled, scope) =>
     h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => act(() => change(action, find, scope, show, reload)) }, title);
   const all = async () => (await list(filter, "", Infinity)).messages;
-  return h("section", {}, h("h1", {}, "Stuck messages"),
-    h("p", {}, "A message is stuck if it was refused and its sender has no handler for the refusal, or if it has failed at least three times."),
+  const top = heading("Stuck messages", { note: "Messages that have failed at least three times, or whose sender has no handler for their refusal." });
+  if (page?.messages?.length === 0 && query.size === 0) {
+    return [top, h("section", {}, empty("No messages are stuck", h("button", { type: "button", onclick: reload }, "Check again")))];
+  }
+  return [top, h("section", {},
     filterForm(filter, kinds, reload),
     h("p", { role: "status", class: page?.error ? "bad" : undefined }, busy || (!page ? "Searching …" : page.error ? name(page.error) :
-      found.length ? `${plural(found.length, "message")} on this page, ${picked.length} selected.` : query.size ? "No stuck messages match." : "No messages are stuck.")),
+      found.length ? `${plural(found.length, "message")} on this page, ${picked.length} selected.` : "No stuck messages match.")),
     found.length > 0 && [
       h("p", { class: "toggles" },
         h("button", { type: "button", onclick: () => {
@@ -65,11 +71,9 @@ export function messages(query, page, kinds, { act, reload, show }) {
         button("Retry selected", "Retry", () => picked, picked.length > 0), button("Drop selected", "Drop", () => picked, picked.length > 0),
         h("span", { class: "gap" }), button("Retry all that match", "Retry", all, true, scopeOf(filter)), button("Drop all that match", "Drop", all, true, scopeOf(filter))),
       table("stuck", "A refused message waits at its sender, and a failing message waits at its recipient.",
-        ["Select", "Waits at", "Status", "Message", "Request", "Error", "Sent"], found.map((message) => row(message, show))),
+        ["Select", "Waits at", "Status", "Message", "Request", "Error", "Sent"], found.map((message) => row(message, kinds, show))),
     ],
-    h("p", { class: "toggles" },
-      page?.next && h("a", { href: link({ ...filter, after: page.next }) }, "Next page"),
-      query.get("after") && h("a", { href: link(filter) }, "First page")));
+    pager(page?.next && link({ ...filter, after: page.next }), query.get("after") && link(filter)))];
 }
 
 // filterForm returns the form of the filters. Its key makes the form show a filter that was set by a link.
@@ -77,7 +81,7 @@ function filterForm(filter, kinds, reload) {
   const text = (label, field) => h("label", {}, label, h("input", { name: field, value: filter[field], size: 12, autocapitalize: "off", spellcheck: "false", dir: "auto" }));
   const choice = (label, field, values) => h("label", {}, label, h("select", { name: field },
     [...new Set(["", ...values, filter[field] ?? ""])].map((value) => h("option", { value, selected: value === (filter[field] ?? "") }, value || "any"))));
-  return h("form", { class: "stacked", "data-key": link(filter), onsubmit: submitted((form) => {
+  return h("form", { "data-key": link(filter), onsubmit: submitted((form) => {
     if (location.hash === link(filterOf(form))) reload();
     else location.hash = link(filterOf(form));
   }) },
@@ -85,18 +89,19 @@ function filterForm(filter, kinds, reload) {
     text("Method", "method"), text("Error contains", "error"), h("button", {}, "Search"));
 }
 
-function row(message, show) {
+function row(message, kinds, show) {
   const { ref, status, failures, from, to, method, task, schedule, request, error, sentAtMs } = message;
-  const other = from === to ? [] : from === `${ref.kind}/${ref.key}` ? [" to ", name(to)] : [" from ", name(from)];
+  const other = from === to ? [] : from === `${ref.kind}/${ref.key}` ? ["to ", name(to)] : ["from ", name(from)];
+  const isWrapped = isInternal(method) || (task && typeOf(kindNamed(kinds, ref.kind)) !== "grain"); // around the program's request
   return [
     h("input", { type: "checkbox", "aria-label": `Select message ${ref.id}`, checked: selected.has(idOf(message)), oninput: () => {
       if (!selected.delete(idOf(message))) selected.add(idOf(message));
       show();
     } }),
-    h("span", {}, name(ref.kind), " ", keyLink(ref.kind, ref.key)),
-    status === "failed" ? `failed ${plural(failures, "time")}` : status,
-    h("span", {}, name(method), task ? " (task)" : schedule && [" (", name(schedule), ")"], other),
-    h("span", { class: "short" }, name(request.slice(0, 300))), name(error), moment(sentAtMs),
+    [keyLink(ref.kind, ref.key), h("small", {}, name(ref.kind))],
+    status === "failed" ? badge("warn", `failed ${plural(failures, "time")}`) : badge("bad", status),
+    [name(methodTitle(method)), task ? " (task)" : schedule && [" (", name(schedule), ")"], h("small", {}, other)],
+    h("span", { class: "short" }, cell(isWrapped ? parse(request)?.Request : parse(request))), name(causeOf(error)), moment(sentAtMs),
   ];
 }
 

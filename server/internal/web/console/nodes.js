@@ -1,7 +1,8 @@
 // The view of the nodes: which shards each one owns, and which shards are moving and why.
 import { call } from "./api.js";
-import { ask, h, noCard, steady, table } from "./dom.js";
+import { ask, h, noCard, numeric, steady, table } from "./dom.js";
 import { bytes, count, moment, name, plural, took } from "./format.js";
+import { badge, heading } from "./parts.js";
 
 const used = new Map(); // each node's CPU seconds at the previous refresh
 
@@ -21,15 +22,21 @@ export function nodes({ status, nodes: activities, asked }, act, show) {
     status.nodes.filter(({ node }) => node.includes(sought.node)).sort((a, b) => (a.state === "ready") - (b.state === "ready")).slice(0, shown);
   const doing = new Map(activities.map((activity) => [activity.node, activity]));
   const processors = processorUse(status.nodes, asked);
+  const inFlight = activities.reduce((sum, { messages }) => sum + Number(messages), 0);
   return [
-    h("section", {}, h("h1", {}, status.cluster ? ["Nodes of ", name(status.cluster)] : "Node"),
+    heading("Nodes", { note: [
+      `The store is ${status.store}${status.durable ? "" : ", so all data is lost when the last node stops"}.`,
+      inFlight > 0 && ` Messages in flight between grains: ${count(inFlight)}.`,
+    ] }),
+    h("section", {},
       many && field(`Showing ${listed.length} of ${plural(status.nodes.length, "node")}, starting with those that are not ready. Filter by name `, "node", show),
-      table("nodes", `The store is ${status.store}${status.durable ? "" : ", so all data is lost when the last node stops"}.`,
-        ["Node", "State", "Release", "Shards", "Operations per second", "p99", "CPU cores", "Memory", "Free disk", "Grains in memory", "Actions"],
+      table("nodes", "",
+        ["Node", "State", "Release", ...numeric("Shards", "Operations/s", "p99", "CPU cores", "Memory", "Free disk", "Grains in memory", "Actions")],
         steady("nodes", listed, ({ node }) => node).map((node) => {
           const activity = doing.get(node.node);
+          if (node.state === "unreachable") return [page(activity), state(node), "", count(node.shards)];
           return [
-            page(activity), state(node), name(node.release || "–"),
+            page(activity), state(node), node.release && name(node.release),
             count(node.shards), count(activity.operations), took(activity.slowest), processors.get(node.node) ?? "–", bytes(node.memoryBytes),
             node.diskFreeBytes === undefined ? "–" : bytes(node.diskFreeBytes), count(activity.grains),
             status.cluster && actions(node, act),
@@ -43,8 +50,9 @@ export function nodes({ status, nodes: activities, asked }, act, show) {
 
 const replicas = { votes: "voter", copy: "non-voting replica", behind: "replica is behind", filling: "replica is being filled", failing: "replica cannot commit" };
 
-const state = (node) => h("span", { class: node.state === "ready" ? "good" : node.state === "unreachable" ? "bad" : "warn" },
-  node.state, replicas[node.replica] && `, ${replicas[node.replica]}`);
+const tones = { ready: "good", unreachable: "bad" };
+
+const state = (node) => [badge(tones[node.state] ?? "warn", node.state), replicas[node.replica] && h("small", {}, replicas[node.replica])];
 
 // page links to the node's own console, which is useful if this node stops responding.
 const page = ({ node, http }) => (!http || /^(0\.0\.0\.0|\[::\])?:/.test(http) ? name(node) : h("a", { href: `${location.protocol}//${http}/console/` }, name(node)));
@@ -108,4 +116,4 @@ function arrivals({ nodes, shardsTotal }, show) {
 }
 
 const owners = (activities) => h("section", {}, h("h2", {}, "Shard owners"),
-  h("dl", {}, activities.map(({ node, shards }) => [h("dt", {}, name(node)), h("dd", {}, shards.replaceAll(" ", ", ").replaceAll("-", "–") || "none")])));
+  h("dl", { class: "fields" }, activities.map(({ node, shards }) => [h("dt", {}, name(node)), h("dd", {}, shards.replaceAll(" ", ", ").replaceAll("-", "–") || "none")])));

@@ -1,28 +1,40 @@
-// The overview: the cluster's health, its problems with their remedies, and its load.
-import { h, noCard, steady, table } from "./dom.js";
-import { clock, count, keyLink, lasted, name, plural, seconds, took } from "./format.js";
+// The overview: the cluster's problems with their remedies, its load, and the application's kinds, runs and queues.
+import { failuresOf } from "./charts.js";
+import { h, noCard, numeric, steady, table } from "./dom.js";
+import { count, keyLink, lasted, moment, name, plural, seconds, took } from "./format.js";
+import { kindsCard } from "./kinds.js";
+import { causeOf, methodTitle } from "./library.js";
+import { badge, cardTitle, empty, heading, meter } from "./parts.js";
+import { queuesCard } from "./queues.js";
+import { workflowsCard } from "./workflows.js";
 
 const total = (nodes, field) => nodes.reduce((sum, node) => sum + Number(node[field]), 0);
 
-export function overview({ findings, status, nodes, hot, written, waits, troubles, troubledGrains, points }, show) {
+// overview returns the view. declared is undefined until the node has listed its kinds.
+export function overview({ findings, status, nodes, methods = [], hot, written, waits, troubles, troubledGrains, points }, declared, show) {
+  const kinds = declared ?? [];
+  const hadCalls = total(nodes, "operations") > 0 || points.some((point) => Number(point.operations) + failuresOf(point) > 0);
   return [
-    h("section", { class: findings.length ? (findings[0].urgent ? "bad" : "warn") : "good" },
-      h("div", { role: "status" }, h("h1", {}, headline(findings))),
-      h("ul", { class: "findings" }, findings.map(finding)),
-      h("p", {}, summary(status, nodes, points)),
-      backups(status.nodes)),
-    charts(points),
-    hotKeys(chosen.writes ? written : hot, [...new Set([...hot, ...written].map(({ kind }) => kind))], nodes, show),
-    waitedFor(waits),
-    messages(troubles, Number(troubledGrains), nodes),
+    heading("Overview", { status: h("div", { role: "status" }, health(findings)), note: [summary(status), " ", backups(status.nodes)] }),
+    findings.length === 0 ? noCard() : h("ul", { class: "findings" }, findings.map((one) => finding(one, Boolean(status.cluster)))),
+    hadCalls ? charts(points, nodes) : declared?.length === 0 && findings.length === 0 ? firstSteps() : noCard(),
+    h("div", { class: "halves" }, kindsCard(methods, kinds), h("div", { class: "stack" }, workflowsCard(kinds, show), queuesCard(kinds, show))),
+    messages(troubles, Number(troubledGrains)),
+    h("div", { class: "halves" },
+      hotKeys(chosen.writes ? written : hot, [...new Set([...hot, ...written].map(({ kind }) => kind))], nodes, show),
+      waitedFor(waits)),
   ];
 }
 
-function headline(findings) {
-  if (!findings.length) return "All is well";
+function health(findings) {
+  if (!findings.length) return badge("good", "All is well");
   const urgent = findings.filter((finding) => finding.urgent).length;
-  return urgent ? plural(urgent, "urgent problem") : `Serving, with ${plural(findings.length, "non-urgent problem")}`;
+  return urgent ? badge("bad", plural(urgent, "urgent problem")) : badge("warn", `Serving, with ${plural(findings.length, "warning")}`);
 }
+
+const firstSteps = () => h("section", {}, empty("No recent calls",
+  "Try ", h("code", {}, "quern counter add hits"), ", or begin an application with ", h("code", {}, "quern new"),
+  ". Its kinds, workflows and queues will appear here."));
 
 // The view that solves each problem. Other problems concern the nodes.
 const messagesView = ["#/messages", "Open the stuck messages"];
@@ -30,24 +42,26 @@ const kindsView = ["#/kinds", "Open the kinds"];
 const views = { QuernMessagesKept: messagesView, QuernMethodFails: kindsView, QuernHandlerSlow: kindsView, QuernCallsFail: kindsView };
 
 function link({ alert, kind, key }) {
-  const [href, text] = key ? [`#/key?${new URLSearchParams({ kind, key })}`, "Open the grain"] : views[alert] ?? ["#/nodes", "Open the nodes"];
+  if (key) return h("a", { href: `#/key?${new URLSearchParams({ kind, key })}` }, "Open ", name(key));
+  const [href, text] = views[alert] ?? ["#/nodes", "Open the nodes"];
   return h("a", { href }, text);
 }
 
-function finding({ urgent, nodes, what, remedy, ...subject }) {
+// finding shows a problem. The remedy of a warning is folded away, so that warnings leave room for the application.
+function finding({ urgent, nodes, what, remedy, ...subject }, inCluster) {
   const about = nodes.slice(0, 3).map((node, i) => [i ? ", " : "", name(node)]);
   if (nodes.length > 3) about.push(` and ${nodes.length - 3} more`);
-  return h("li", { class: urgent ? "urgent" : "" },
-    h("strong", {}, about, nodes.length ? ": " : "", what),
-    h("p", {}, remedy, " ", link(subject)));
+  const text = subject.key ? what.replace(/; [a-z ]+ of this kind: at least 1$/, "") : what.replace(/\bworkflow_\w+/g, methodTitle);
+  const title = [inCluster && nodes.length > 0 && [about, ": "], name(text)];
+  return h("li", {},
+    urgent ? badge("bad", "Urgent") : badge("warn", "Warning"),
+    urgent ? h("div", {}, h("strong", {}, title), h("p", {}, remedy)) : h("details", {}, h("summary", {}, title), h("p", {}, remedy)),
+    link(subject));
 }
 
-function summary(status, nodes, points) {
-  const last = points.at(-1);
-  const speed = last?.slowest ? `, p50 ${took(last.median)}, p99 ${took(last.slowest)}` : "";
+function summary(status) {
   const up = status.nodes.filter((node) => node.state !== "unreachable").length;
-  return `${plural(up, "node")} ${up === 1 ? "serves" : "serve"} ${status.shardsOwned} of ${plural(status.shardsTotal, "shard")}. ` +
-    `${plural(Math.round(total(nodes, "operations")), "operation")} per second${speed}.`;
+  return `${plural(up, "node")} ${up === 1 ? "serves" : "serve"} ${status.shardsOwned} of ${plural(status.shardsTotal, "shard")}.`;
 }
 
 // backups describes the newest backup that any node knows, if a node has a backup target.
@@ -55,21 +69,29 @@ function backups(nodes) {
   const targets = nodes.map((node) => node.backups).filter(Boolean);
   if (!targets.length) return false;
   const newest = targets.filter(({ last }) => last).sort((a, b) => a.ageSeconds - b.ageSeconds)[0];
+  const continuous = targets.some(({ lagSeconds }) => lagSeconds !== undefined);
   const every = Math.max(...targets.map(({ everySeconds }) => everySeconds));
-  return h("p", { id: "backups" },
-    newest ? [`The last backup started ${lasted(newest.ageSeconds)} ago: `, name(newest.last), ". "] : "There is no backup yet. ",
-    targets.some(({ running }) => running) ? "A backup is being written." : every ? `Backups run every ${lasted(every)}.` : "No backups are scheduled.");
+  return h("span", { id: "backups", title: newest?.last },
+    newest ? `The last backup started ${lasted(newest.ageSeconds)} ago. ` : "There is no backup yet. ",
+    targets.some(({ running }) => running) ? "A backup is being written." : every ? `Backups run every ${lasted(every)}.` :
+      continuous ? "Changes are backed up continuously." : "No backups are scheduled.");
 }
 
-const chart = (own, title) => h("figure", {}, h("figcaption", {}, title), h("div", { "data-own": own }));
-
-function charts(points) {
-  if (!points.some(({ operations, failed }) => Number(operations) > 0 || Object.keys(failed).length > 0)) return noCard();
-  return h("section", { class: "charts" }, chart("rate", "Operations per second, last hour"), chart("time", "Latency, last hour"));
+function charts(points, nodes) {
+  const chart = (own, title, value, note) => h("section", {}, h("h2", {}, title),
+    h("p", {}, h("span", { class: "value" }, value), " ", h("span", { class: "dim" }, note)),
+    points.length > 1 && h("div", { "data-own": own }));
+  const last = points.at(-1);
+  return h("div", { class: "cards charts" },
+    chart("rate", "Operations", count(Math.round(total(nodes, "operations"))), "per second"),
+    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "in the last hour"),
+    chart("time", "Latency", took(last?.slowest), last?.slowest ? `p99 (median ${took(last.median)})` : "no recent sample"));
 }
 
 // chosen holds the user's filters for the hot keys.
 const chosen = { writes: false, kind: "" };
+
+const share = (part) => [`${Math.round(100 * part)}%`, meter(part)];
 
 function hotKeys(listed, kinds, nodes, show) {
   const hot = listed.filter(({ kind, operations }) => operations >= 1 && (!chosen.kind || kind === chosen.kind));
@@ -79,21 +101,20 @@ function hotKeys(listed, kinds, nodes, show) {
     chosen[field] = chosen[field] === on ? off : on;
     show();
   } }, title);
-  return h("section", {}, h("h2", {}, "Hot keys"),
-    h("p", { class: "toggles" }, "Only", toggle("writes", "writes", true, false),
+  return h("section", {},
+    cardTitle("Hot keys", toggle("Only writes", "writes", true, false),
       [...new Set([...kinds, chosen.kind])].filter(Boolean).sort().map((kind) => toggle(name(kind), "kind", kind, ""))),
     !hot.length ? h("p", {}, all ? "No key stands out." : "There are no calls at the moment.") :
-    table("hot", `The keys that recently had the most ${chosen.writes ? "writes" : "operations"}. The calls for one key can use only one CPU core.`,
-      ["Key", "Kind", `${chosen.writes ? "Writes" : "Operations"} per second`, "Node"],
+    table("hot", "The calls for one key can use only one CPU core.", ["Key", "Kind", "Node", ...numeric(chosen.writes ? "Writes/s" : "Operations/s", "Share")],
       steady("hot", hot.slice(0, 10), ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, operations, node }) =>
-        [keyLink(kind, key), name(kind), `${count(operations)}, ${Math.min(100, Math.round((100 * operations) / all))} % of the total`, name(node)])));
+        [keyLink(kind, key), name(kind), nodes.length > 1 && name(node), count(operations), share(Math.min(1, operations / all))])));
 }
 
 function waitedFor(waits) {
   if (!waits.length) return noCard();
   return h("section", {}, h("h2", {}, "Locks"),
     table("waits", "Locks with waiters, longest wait first.",
-      ["Lock", "Held by", "Held for", "Waiting", "Longest wait"],
+      ["Lock", "Held by", ...numeric("Held for", "Waiting", "Longest wait")],
       steady("waits", waits.slice(0, 10), ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, waiting, longest, average, lock }) => {
         const first = lock?.holders[0];
         const held = seconds(first?.heldFor);
@@ -107,15 +128,13 @@ function waitedFor(waits) {
       })));
 }
 
-function messages(troubles, troubled, nodes) {
+function messages(troubles, troubled) {
   const listed = troubles.slice(0, 10);
-  const sent = total(nodes, "messages");
-  if (!sent && !troubles.length) return noCard();
+  if (!troubles.length) return noCard();
   return h("section", {}, h("h2", {}, "Messages"),
-    h("p", { hidden: !sent }, `${plural(sent, "message")} between grains ${sent === 1 ? "is" : "are"} in flight.`),
-    troubles.length > 0 && table("troubles", "Grains whose messages failed or were refused.", ["Grain", "Kind", "Status", "Reason", "Last failure"],
+    table("troubles", "Grains whose messages failed or were refused.", ["Grain", "Kind", "Status", "Reason", "Last failure"],
       steady("troubles", listed, ({ kind, key }) => `${kind}/${key}`).map(({ kind, key, refused, why, atMs }) =>
-        [keyLink(kind, key), name(kind), refused ? "needs attention" : "retrying", name(why), clock(atMs)])),
-    troubles.length > 0 && h("p", {}, troubled > listed.length && `Showing the latest ${listed.length} of ${plural(troubled, "grain")}. `,
+        [keyLink(kind, key), name(kind), refused ? badge("bad", "Needs attention") : badge("warn", "Retrying"), name(causeOf(why)), moment(atMs)])),
+    h("p", {}, troubled > listed.length && `Showing the latest ${listed.length} of ${plural(troubled, "grain")}. `,
       h("a", { href: "#/messages" }, "Retry or drop the stuck messages")));
 }

@@ -50,14 +50,21 @@ export const page = new Latest();
 export const totals = new Latest();
 
 // byKey reads a page in the order of the keys. It needs only the right to read the keys that have the prefix.
-async function* byKey({ after, ...request }, signal) {
+async function* byKey({ after, ...request }, signal, most = shown) {
   let rows = [];
   do {
-    const { keys, next } = await query("KeyService/List", { ...request, after, values: true, limit: shown - rows.length }, signal);
+    const { keys, next } = await query("KeyService/List", { ...request, after, values: true, limit: most - rows.length }, signal);
     rows = [...rows, ...keys.map(({ key, grain }) => ({ key, state: parse(grain), value: [] }))];
     after = next;
-    yield { rows, next: rows.length === shown ? next : "" };
-  } while (after && rows.length < shown);
+    yield { rows, next: rows.length === most ? next : "" };
+  } while (after && rows.length < most);
+}
+
+// statesByKey returns the complete page of byKey, without the grains that have no state.
+export async function statesByKey(request, most, signal) {
+  let last;
+  for await (const partial of byKey(request, signal, most)) last = partial;
+  return { ...last, rows: last.rows.filter(({ state }) => state) };
 }
 
 // byIndex reads a page in the order of an index. If few entries match, the node's pages are short or empty, so it

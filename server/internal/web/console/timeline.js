@@ -1,75 +1,103 @@
-// The timeline of a workflow's run.
-import { exact, grain } from "./api.js";
+// The timeline of a run: a bar on a time axis for each operation.
 import { h, noCard, table } from "./dom.js";
-import { keyLink, moment, name, plural, took } from "./format.js";
+import { shorten, wholeCell } from "./fields.js";
+import { between, dateText, hashOf, keyLink, moment, name, plural } from "./format.js";
+import { causeOf, fault, unversioned } from "./library.js";
+import { cardTitle } from "./parts.js";
+import { hasEnded } from "./workflows.js";
 
 const shown = 50; // operations on a page
-const longest = 300; // characters of a value
+const mostTicks = 5;
 
-export const isWorkflow = (declared, kind) => declared.some((one) => one.name === kind && one.methods.some((method) => method.name === "workflow_records"));
+// The units of the axis, with their lengths in milliseconds and the usual distances between ticks.
+const units = [
+  ["ms", 1, [1, 2, 5, 10, 20, 50, 100, 200]],
+  ["s", 1000, [0.5, 1, 2, 5, 10, 15, 30]],
+  ["min", 60000, [1, 2, 5, 10, 15, 30]],
+  ["h", 3600000, [1, 2, 3, 6, 12]],
+  ["d", 86400000, [1, 2, 5, 10, 30, 100, 365, 3650]],
+];
+const steps = units.flatMap(([unit, ms, sizes]) => sizes.map((size) => ({ unit, size, ms: size * ms })));
 
-let last;
-
-// read returns the run that has the given state, with its request and its operations in the order in which they began.
-export async function read(kind, key, state) {
-  const version = JSON.stringify([kind, key, state]);
-  if (last?.version === version) return last;
-  const run = exact(state || "{}");
-  const first = run.phase && (await grain(kind, "workflow_request", key, run.id));
-  const records = [];
-  for (let page; (page = await grain(kind, "History", key, records.at(-1)?.Name ?? ""))?.length; ) records.push(...page);
-  last = { version, ...run, first, records: records.sort((a, b) => a.Seq - b.Seq) };
-  return last;
+// axisOf returns an axis that covers the operations. If the run has been waiting for most of its time, the axis ends
+// soon after the last event, because the other bars would otherwise shrink to nothing.
+function axisOf(operations, now) {
+  const events = operations.flatMap(({ began, ended }) => [began, ended]).filter(Boolean);
+  const from = Math.min(now, ...events);
+  const active = Math.max(from, ...events) - from;
+  const elapsed = operations.some(({ ended }) => !ended) ? Math.max(active, now - from) : active;
+  const span = Math.max(1, active > 0 ? Math.min(elapsed, 1.25 * active) : elapsed);
+  const step = steps.find(({ ms }) => span <= mostTicks * ms) ?? steps.at(-1);
+  const ticks = Math.ceil(span / step.ms);
+  return { from, step, ticks, length: ticks * step.ms };
 }
 
-const shorten = (text) => name(text.length > longest ? `${text.slice(0, longest)}…` : text);
-const value = (json) => shorten(JSON.stringify(json));
-const fault = ({ Refusal, Reason, Message }) => shorten([Refusal ?? Reason, Message].filter(Boolean).join(": "));
+const scale = ({ step, ticks }) => h("span", { class: "scale" },
+  Array.from({ length: ticks }, (_, i) => h("span", {}, i ? `${i * step.size} ${step.unit}` : "0")));
 
-const awaited = { step: "Running", call: "Calling", sleep: "Sleeping", signal: "Waiting for the signal", job: "Waiting for the job", child: "Waiting for the child" };
+function bar({ began, ended, Type, Fault }, { from, ticks, length }, now) {
+  if (!began) return "";
+  const percent = (ms) => Math.min(100, (100 * (ms - from)) / length);
+  const until = Math.max(began, ended || now);
+  const tone = Fault ? "bad" : !ended ? "busy pending" : ["sleep", "signal", "unread"].includes(Type) ? "dim" : "good";
+  const title = ended ? `From ${dateText(began)} to ${dateText(ended)}` : `Since ${dateText(began)}`;
+  return h("span", { class: "track", role: "img", title, style: `--ticks: ${ticks}` },
+    h("span", { class: until > from + length ? `${tone} cut` : tone, style: `left: ${percent(began)}%; width: ${percent(until) - percent(began)}%` }));
+}
+
+// unescaped returns one name of a path as the program wrote it. Bytes that are not valid UTF-8 stay escaped.
+const unescaped = (part) => part.replace(/%(25|2F|3A|24)/g, (code) => decodeURIComponent(code));
+
+const scopeText = (part) => (part === "$undo" ? "undo" : /^\d+$/.test(part) ? `#${part}` : unescaped(part));
+
+// pathText returns a whole path as one line.
+export const pathText = (path) => path.split(/[/:]/).map(scopeText).join(" › ");
+
+// label shows an operation's own name, and below it the type, the target, and the branches and scopes around it.
+function label({ Name, Type, Target = "", began, ended }) {
+  const parts = Name.split(/[/:]/);
+  if (Type === "unread") return [h("strong", {}, name(parts[1])), h("small", {}, "unread signal")];
+  const own = unescaped(parts.pop());
+  const scopes = parts.map(scopeText);
+  const time = (word, ms) => ms > 0 && h("small", {}, word, moment(ms));
+  const [, kind, key] = Target.match(/^([^/]+)\/(.+)$/s) ?? [];
+  return [
+    h("details", {}, h("summary", {}, name(own)), time("from ", began), time("to ", ended)),
+    h("small", {}, Type, key && kind !== "transaction" && [" ", keyLink(kind, key)], scopes.map((scope, i) => [i ? " › " : " · ", name(scope)])),
+  ];
+}
+
+const awaited = { step: "Running", call: "Calling", sleep: "Sleeping", signal: "Waiting", job: "Waiting for the job", child: "Waiting for the child" };
 
 // outcome says how an operation has ended, or what it waits for. messages has the tasks of steps and calls.
-function outcome({ Name, Type, Ended, Due, Result, Fault }, phase, messages) {
-  if (Fault) return h("span", { class: "bad" }, fault(Fault));
-  if (Ended) return Result === undefined || JSON.stringify(Result) === "{}" ? "Done" : value(Result);
-  if (!["running", "blocked"].includes(phase)) return "Unknown, because the run was aborted";
+function outcome({ Name, Type, Ended, Due, Result, Fault }, run, messages) {
+  if (Fault?.Refusal === "TIMED_OUT" && Type === "signal") return h("span", { class: "bad" }, "Timed out");
+  if (Fault) return h("span", { class: "bad" }, fault({ ...Fault, Message: Fault.Message?.replace(Name, () => pathText(Name)) }));
+  if (Ended) return unversioned(Result) === undefined ? h("span", { class: "dim" }, "Done") : wholeCell(unversioned(Result));
+  if (hasEnded(run)) return "Unknown, because the run was aborted";
   const { task, why } = messages.find(({ request }) => request?.Path === Name) ?? {};
-  return h("strong", { class: "warn" }, awaited[Type], Due && ` until ${moment(Date.parse(Due))}`, why && [`; attempts: ${task?.attempt}, last error: `, shorten(why)]);
+  return [
+    why ? h("span", { class: "warn" }, `Retrying, ${plural(task?.attempt ?? 1, "attempt")} so far`) : h("span", { class: "busy" }, awaited[Type]),
+    why && h("small", {}, shorten(causeOf(why))),
+    Due && h("small", {}, "until ", moment(Date.parse(Due))),
+  ];
 }
 
-function operation({ Name, Type, Target = "" }) {
-  const [, kind, key] = Target.match(/^([^/]+)\/(.+)$/s) ?? [];
-  const target = key && kind !== "transaction" && [" ", keyLink(kind, key)];
-  return h("span", {}, name(Name.replace(/^\$undo\//, "undo of ")), " ", h("span", { class: "dim" }, `(${Type}`, target, ")"));
-}
-
-const styles = { blocked: "bad", failed: "bad", stopped: "warn", succeeded: "good" };
-
-// timeline shows the latest operations whose Seq is below before, and all pending ones.
-export function timeline(of, run, messages, before) {
-  if (run.error || !run.phase) return h("section", {}, h("h2", {}, "Run"), h("p", { class: run.error && "bad" }, name(run.error ?? (run.queued ? `The run waits in the queue ${run.queued.Kind}/${run.queued.Key}.` : "This key has no run."))));
-  const { phase, since, first, requester, parent, round, records } = run;
+// timeline shows the latest operations whose Seq is below before, and earlier ones that are pending.
+export function timeline(run, messages, before) {
+  const { kind, key, records } = run;
+  if (records.length === 0) return noCard();
   const earlier = records.filter(({ Seq }) => !before || Seq < before);
   const page = earlier.slice(-shown);
   const pending = earlier.slice(0, -shown).filter(({ Ended }) => !Ended).slice(0, shown);
-  const fact = (title, content) => content && [h("dt", {}, title), h("dd", {}, content)];
-  return [
-    h("section", { id: "run", class: styles[phase] },
-      h("h2", {}, `Run: ${phase} since ${moment(since)}`),
-      h("dl", {},
-        fact("Why it is blocked", run.problem && name(run.problem)),
-        fact("Fault", run.fault && fault(run.fault)),
-        fact("Canceled", run.cancel && fault(run.cancel)),
-        fact("Must end first", run.lingering && name(run.lingering)),
-        fact("Result", run.result !== undefined && value(run.result)),
-        fact("Progress", run.progress !== undefined && value(run.progress)),
-        fact(round ? `Began again, after ${plural(round, "round")} without records` : "Started", first && [
-          moment(first.began), requester?.User && [" for ", name(requester.User)], parent && [` by ${parent.Kind} `, keyLink(parent.Kind, parent.Key)], " with ", value(first.result),
-        ]))),
-    records.length === 0 ? noCard() : h("section", {}, h("h2", {}, "Timeline"),
-      earlier.length > shown && h("p", {}, h("a", { href: `#/key?${new URLSearchParams({ ...of, before: page[0].Seq })}` }, "Earlier operations")),
-      table("timeline", `${pending.length + page.length} of ${plural(records.length, "operation")}, in the order in which they began`, ["Began", "Operation", "Took", "Outcome"],
-        [...pending, ...page].map((one) =>
-          [moment(Date.parse(one.Began)), operation(one), took(one.Ended && (Date.parse(one.Ended) - Date.parse(one.Began)) / 1000), outcome(one, phase, messages ?? [])]))),
-  ];
+  const operations = [...pending, ...page].map((one) => ({ ...one, began: Date.parse(one.Began), ended: Date.parse(one.Ended) }));
+  const now = hasEnded(run) ? run.since : Date.now();
+  const axis = axisOf(operations, now);
+  const caption = operations.length < records.length && [`${operations.length} of ${plural(records.length, "operation")}, from `, moment(axis.from)];
+  return h("section", {},
+    cardTitle("Timeline",
+      earlier.length > shown && h("a", { href: hashOf("/key", { kind, key, before: page[0].Seq }) }, "Earlier operations"),
+      before > 0 && h("a", { href: hashOf("/key", { kind, key }) }, "Latest operations")),
+    table("timeline", caption, ["Operation", { title: "Time", content: scale(axis) }, { title: "Duration", number: true }, "Outcome"],
+      operations.map((one) => [label(one), bar(one, axis, now), one.began > 0 && between(one.began, one.ended || now), outcome(one, run, messages)])));
 }

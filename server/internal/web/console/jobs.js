@@ -1,0 +1,101 @@
+// The view of one queue and its jobs. In the address, dead and pending are the IDs after which the two lists begin.
+import { exact, grain } from "./api.js";
+import { ask, h, noCard, numeric, table } from "./dom.js";
+import { shorten, wholeCell } from "./fields.js";
+import { count, hashOf, name, took } from "./format.js";
+import { fault, unversioned } from "./library.js";
+import { amount, badge, empty, facts, pager } from "./parts.js";
+import { longestWait } from "./queues.js";
+
+export { status } from "./queues.js";
+
+const shown = 25; // jobs on a page
+
+// read returns the queue that has the given state, with its limits and a page of each list of jobs.
+export async function read({ kind, key }, state, of) {
+  const queue = { Waiting: 0, Running: 0, Dead: 0, ...exact(state || "{}") };
+  const [info, dead, pending] = await Promise.all([
+    grain(kind, "Describe", key),
+    queue.Dead > 0 ? deadJobs(kind, key, of.get("dead") ?? "") : [],
+    queue.Waiting + queue.Running > 0 ? grain(kind, "Pending", key, of.get("pending") ?? "") : [],
+  ]);
+  return { ...queue, kind, key, info, dead, pending: pending.filter(({ ID }) => ID !== of.get("pending")) };
+}
+
+// deadJobs returns more jobs than fit on a page, if there are that many. Large requests make the node's pages short.
+async function deadJobs(kind, key, after) {
+  const jobs = [];
+  while (jobs.length <= shown) {
+    const page = await grain(kind, "Dead", key, jobs.at(-1)?.ID ?? after);
+    if (page.length === 0) break;
+    jobs.push(...page);
+  }
+  return jobs;
+}
+
+export function actions({ kind, key, Paused }, act) {
+  const [title, explanation, done] = Paused ?
+    ["Resume", "The waiting jobs start again, within the limits of the queue.", "The queue was resumed."] :
+    ["Pause", "Running attempts continue, and jobs can still be added, but no attempt starts.", "The queue was paused."];
+  return h("button", { type: "button", onclick: async () => {
+    if (await ask([`${title} the queue `, name(key), "?"], explanation, title)) await act(() => grain(kind, "Pause", key, !Paused), done);
+  } }, title);
+}
+
+const limitText = ({ Running, Starts, Per } = {}) =>
+  [Running && `${count(Running)} at a time`, Starts && `${count(Starts)} per ${took(Per / 1e9)}`].filter(Boolean).join(", ");
+
+const performers = { function: "A function", workflow: "A workflow", workers: "External workers" };
+
+function settings({ Performer, Limits, Overrides = [] }) {
+  return h("section", { id: "settings" }, h("h2", {}, "Settings"),
+    facts(
+      ["Performed by", performers[Performer]],
+      ["Limit", limitText(Limits.Total)],
+      ["Limit of each group", limitText(Limits.Group)],
+      ["Order", Limits.Ordered && "Strict within a group"],
+      ["Attempts", Performer !== "workflow" && (Limits.Retries.Attempts ? `At most ${count(Limits.Retries.Attempts)}` : "Unlimited")]),
+    Overrides.length > 0 && table("overrides", "", ["Limit overridden for", "New limit"],
+      Overrides.map(({ Group, Limit }) => [Group === null ? "The whole queue" : ["Group ", name(Group)], limitText(Limit) || "None"])));
+}
+
+const repairs = {
+  Retry: ["The job returns to the queue, and gets all its attempts again.", "The job was retried."],
+  Drop: ["The job is deleted, and gets no further attempt. This cannot be undone.", "The job was dropped."],
+  Interrupt: ["The running attempt counts as failed. The job is tried again if it has attempts left.", "The attempt was interrupted."],
+};
+
+// cards returns the view. act is undefined if the user may not change the queue.
+export function cards(queue, { of, act }) {
+  const { kind, key } = queue;
+  const button = (method, id) => act && h("button", { type: "button", "aria-label": `${method} ${id}`, onclick: async () => {
+    const [explanation, done] = repairs[method];
+    if (await ask([`${method} the job `, name(id), "?"], explanation, method)) await act(() => grain(kind, method, key, id), done);
+  } }, method);
+  const list = (id, title, columns, cells) => {
+    const jobs = queue[id];
+    if (jobs.length === 0 && !of.get(id)) return noCard();
+    const rows = jobs.slice(0, shown).map((job) => [name(job.ID), job.Group && name(job.Group), ...cells(job)]);
+    return h("section", {}, h("h2", {}, title),
+      rows.length > 0 ? table(id, "", ["Job", "Group", ...columns, ...numeric("Actions")], rows) : h("p", {}, "There are no more jobs."),
+      pager(jobs.length > shown && hashOf("/key", { kind, key, [id]: jobs[shown - 1].ID }), of.get(id) && hashOf("/key", { kind, key })));
+  };
+  const error = ({ Fault }) => Fault && h("span", { class: "bad" }, fault(Fault));
+  return [
+    h("section", { id: "jobs", class: "figures" }, queue.Waiting + queue.Running + queue.Dead === 0 ?
+      empty("No jobs", "Jobs appear here while they wait or run, and if they have failed for good.") :
+      facts(["Waiting", amount(queue.Waiting)], ["Running", amount(queue.Running)], ["Dead", amount(queue.Dead, "bad")], ["Longest wait", longestWait([queue])])),
+    list("dead", "Dead jobs", ["Request", "Error"], (job) => [request(job), error(job), [button("Retry", job.ID), button("Drop", job.ID)]]),
+    list("pending", "Waiting and running jobs", ["Status", ...numeric("Attempts"), "Last error"], (job) => [
+      job.Running ? badge("busy", "Running") : badge("dim", "Waiting"), job.Attempts > 0 && count(job.Attempts), error(job),
+      button(job.Running ? "Interrupt" : "Drop", job.ID),
+    ]),
+    settings(queue.info),
+  ];
+}
+
+function request({ Request, Unreadable, Done }) {
+  if (Unreadable) return ["Unreadable: ", shorten(Unreadable)];
+  if (Done) return "The job has ended, but its result was refused. A retry only sends the result again.";
+  return unversioned(Request) !== undefined && wholeCell(Request);
+}

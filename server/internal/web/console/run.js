@@ -1,0 +1,82 @@
+// The view of one run of a workflow.
+import { exact, grain } from "./api.js";
+import { ask, h, noCard } from "./dom.js";
+import { fieldList, isScalar, source, wholeCell } from "./fields.js";
+import { count, keyLink, moment, name } from "./format.js";
+import { fault, unversioned } from "./library.js";
+import { empty, facts } from "./parts.js";
+import { pathText, timeline } from "./timeline.js";
+import { duration, hasEnded, phaseOf } from "./workflows.js";
+
+export { phaseBadge as status } from "./workflows.js";
+
+let last;
+
+// read returns the run that has the given state, with its request and its operations in the order in which they began.
+export async function read({ kind, key }, state) {
+  const version = JSON.stringify([kind, key, state]);
+  if (last?.version === version) return last;
+  const run = exact(state || "{}");
+  const first = run.phase ? await grain(kind, "workflow_request", key, run.id) : {};
+  const records = [];
+  for (let page; (page = await grain(kind, "History", key, records.at(-1)?.Name ?? ""))?.length; ) records.push(...page);
+  last = { version, ...run, kind, key, began: first.began, request: first.result, records: records.sort((a, b) => a.Seq - b.Seq) };
+  return last;
+}
+
+// actions returns the buttons that apply to the run's phase.
+export function actions(run, act, messages) {
+  const button = (method, applies, explanation, done) => h("button", { type: "button", hidden: !applies, onclick: async () => {
+    const fields = method === "Retry" ? [] : [{ label: "Reason ", maxlength: 200 }];
+    const answers = await ask([`${method} the run `, name(run.key), "?"], explanation, `${method} the run`, fields, "Back");
+    if (answers) await act(() => grain(run.kind, method, run.key, answers[0]), done);
+  } }, method);
+  const unfinished = phaseOf(run) && !hasEnded(run);
+  const undone = run.records.some(({ Name }) => Name.startsWith("$undo/"));
+  const isFailing = unfinished && messages.some(({ task, why }) => task && why);
+  const mayRetry = isFailing || run.phase === "blocked" || (run.phase === "failed" && !run.cancel && !undone);
+  return [
+    button("Retry", mayRetry, "The run repeats the operations that failed last, and continues from there.", "The run was retried."),
+    button("Cancel", unfinished && !run.cancel, "The run stops waiting, and runs its undo functions. Steps that have begun may finish first.", "The run was canceled."),
+    button("Abort", unfinished, "The run ends at once, and none of its undo functions runs. This cannot be undone.", "The run was aborted."),
+  ];
+}
+
+const notice = (tone, title, content) => h("div", { class: `notice ${tone}` }, h("strong", {}, title), h("div", {}, content));
+
+function problem(text) {
+  const [first, ...rest] = text.trimEnd().split("\n");
+  return [name(first), rest.length > 0 && source(rest.join("\n"), "Details")];
+}
+
+function valueCard(title, stored) {
+  const value = unversioned(stored);
+  if (value === undefined) return noCard();
+  return h("section", {}, h("h2", {}, title), isScalar(value) ? wholeCell(value) : [fieldList(value), source(JSON.stringify(value, null, 2))]);
+}
+
+const grainLink = ({ Kind, Key }) => [name(Kind), " ", keyLink(Kind, Key)];
+
+export function cards(run, { of, messages }) {
+  if (!phaseOf(run)) return h("section", {}, empty("This key has no run", "The run has not started, or it has ended and is no longer kept."));
+  const ended = hasEnded(run);
+  return [
+    h("section", { id: "run" },
+      facts(
+        ["Round", run.round && count(run.round + 1)],
+        [run.round ? "Round started" : "Started", run.began && moment(run.began)],
+        [ended ? "Ended" : run.phase ? "Blocked since" : "Queued since", run.phase !== "running" && run.since && moment(run.since)],
+        ["Duration", duration(run)],
+        ["Deadline", !ended && run.deadline && moment(run.deadline)],
+        ["Must end first", run.lingering && name(pathText(run.lingering))],
+        ["User", run.requester?.User && name(run.requester.User)],
+        ["Started by", run.parent && grainLink(run.parent)],
+        ["Queue", run.queued && grainLink(run.queued)]),
+      run.problem && notice("warn", "Why it is blocked", problem(run.problem)),
+      run.fault && notice(run.phase === "stopped" ? "dim" : "bad", "Why it has ended", fault(run.fault, Infinity)),
+      run.cancel && run.cancel.Message !== run.fault?.Message && notice("dim", "Why it was canceled", fault(run.cancel, Infinity))),
+    timeline(run, messages, Number(of.get("before"))),
+    h("div", { id: "values", class: "cards" }, valueCard("Request", run.request),
+      run.phase === "succeeded" ? valueCard("Result", run.result) : valueCard("Progress", run.progress)),
+  ];
+}
