@@ -4,12 +4,20 @@ data: /var/lib/quern
 # Before you expose a node, give it certificates and an access file; see "quern help access".
 #listen: 0.0.0.0:7411
 #http: 0.0.0.0:7412
+# The public routes of your own program.
+#web: 0.0.0.0:8080
 
 # Each member of a cluster keeps a replica of all data in its data directory. It must listen
 # on an address that the other members reach, or advertise one.
 #consul: 127.0.0.1:8500
-#cluster: shop
+#cluster: polls
 #advertise: 10.0.0.1:7411
 
-# Members can share a PostgreSQL server instead.
+# Backups that can restore any time of the last two days; see "quern help backup".
+#backup-dir: s3://backups/polls
+#backup-every: 1h
+#backup-keep: 48
+#backup-continuous: true
+
+# Members can share a PostgreSQL server instead of keeping replicas. Omit backup-continuous then.
 #store: postgres://quern@db.example/quern

@@ -21,7 +21,7 @@ func TestSettings(t *testing.T) {
 			t.Errorf("%s sets nothing", file)
 		}
 		for _, name := range found {
-			if last := name[len(name)-1]; !strings.Contains(manual, "`"+last+"`") && !strings.Contains(manual, "`--"+last+" ") {
+			if last := name[len(name)-1]; !regexp.MustCompile("`(" + last + "`|--" + last + "[ `])").MatchString(manual) {
 				t.Errorf("%s: there is no setting %s", file, last)
 			}
 		}
