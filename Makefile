@@ -98,7 +98,7 @@ test-race: ## Run the engine's first tier with the race detector
 	@$(TEST) -race -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: $(if $(LIST),,services redis etcd chromium shells nats) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
+test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
 	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: sim
@@ -204,6 +204,10 @@ etcd: ## Find or fetch etcd, for the benchmarks
 nats: ## Build the NATS server, for the test of examples/ingest
 	@$(QUICK) scripts/nats.sh
 
+.PHONY: kubernetes
+kubernetes: ## Find or fetch Kubernetes' API server and kubectl, for the test of the manifest
+	@scripts/kubernetes.sh
+
 .PHONY: shells
 shells: ## Fetch zsh, fish and bash-completion, for the test of shell completion
 	@scripts/shells.sh
@@ -252,8 +256,8 @@ generate: buf plugins ## Generate Go code from the protobuf files and from the s
 	cd internal/test/sim/racksv1 && $(WITH_PLUGINS) buf generate
 
 .PHONY: docs
-docs: ## Update the generated tables in the manual, and the alerts
-	@$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/docscheck ./internal/observe/problem -count=1 -write
+docs: ## Update the generated tables in the manual, the alerts and deploy/kubernetes.yaml
+	@$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/docscheck ./internal/test/repo/deploy ./internal/observe/problem -count=1 -write
 
 .PHONY: profile
 profile: redis ## Record the profile with which make build optimizes quern

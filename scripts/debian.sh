@@ -55,3 +55,18 @@ unpack() {
 	mv "$work/root" ".tools/$name"
 	rm -rf "$work"
 }
+
+# forge NAME PACKAGE… installs packages that Debian lacks from conda-forge into .tools/NAME.
+forge() {
+	local name=$1 work=$PWD/.tools/conda-$1
+	shift
+	command -v micromamba >/dev/null || unavailable "$name" "it is not on PATH, and micromamba is not installed"
+	rm -rf "$work"
+	mkdir -p "$work/root"
+	MAMBA_ROOT_PREFIX=$work/mamba micromamba create --yes --quiet --prefix "$work/root/usr" --override-channels --channel conda-forge "$@" >/dev/null ||
+		unavailable "$name" "micromamba could not install it"
+	# Rename last, so that an interrupted run leaves no directory that looks complete.
+	rm -rf ".tools/$name"
+	mv "$work/root" ".tools/$name"
+	rm -rf "$work"
+}

@@ -23,7 +23,7 @@ logs=.tools/long
 # The newest release of Go, which the go command downloads.
 newest=go1.27.3
 # These targets run processes in real time, and often wait. The others run beside them at a lower priority.
-waiting='/(internal/test/(cluster|console|crash|e2e|long|web)|examples/.*|cluster/consul|storage/postgres)$'
+waiting='/(internal/test/(cluster|console|crash|e2e|kubernetes|long|web)|examples/.*|cluster/consul|storage/postgres)$'
 # This matches the test files that the tag long adds or enlarges.
 longFile='^//go:build long|\btier\.Size\b'
 

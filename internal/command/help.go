@@ -18,7 +18,7 @@ var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"recipes", "web", "login", "tenants", "go", "http", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "embedding", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
-	"replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "verification", "architecture",
+	"kubernetes", "replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have

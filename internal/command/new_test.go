@@ -37,7 +37,12 @@ func TestTheImageFitsTheProject(t *testing.T) {
 	if code := Run(t.Context(), []string{"new", dir}, &out, &out); code != 0 {
 		t.Fatalf("exit code %d: %s", code, &out)
 	}
-	for _, want := range [][2]string{{"Containerfile", "FROM golang:1.99 "}, {"Containerfile", "1777 /image/tmp"}, {"main.go", `_ "time/tzdata"`}} {
+	for _, want := range [][2]string{
+		{"Containerfile", "FROM golang:1.99 "},
+		{"Containerfile", "1777 /image/tmp"},
+		{"main.go", `_ "time/tzdata"`},
+		{"kubernetes.yaml", "kind: StatefulSet"},
+	} {
 		if text, err := os.ReadFile(filepath.Join(dir, want[0])); err != nil || !strings.Contains(string(text), want[1]) {
 			t.Errorf("%s lacks %s: %v", want[0], want[1], err)
 		}

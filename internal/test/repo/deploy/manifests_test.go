@@ -1,6 +1,8 @@
 package deploy
 
 import (
+	"flag"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -63,9 +65,10 @@ func TestStatefulSet(t *testing.T) {
 	if _, tag, _ := strings.Cut(c.Image, ":"); tag == "" || tag == "latest" || c.Pull != "IfNotPresent" {
 		t.Errorf("the image %s with the policy %q is not taken from the machine", c.Image, c.Pull)
 	}
-	at := slices.IndexFunc(c.Env, func(v variable) bool { return v.Name == "QUERN_BACKUP_DIR" })
-	if at < 0 || !slices.Contains(c.Mounts, mount{c.Env[at].Value}) {
-		t.Error("there is no volume for backups")
+	for _, want := range []variable{{"QUERN_LISTEN", ":7411"}, {"QUERN_HTTP", ":7412"}} {
+		if !slices.Contains(c.Env, want) {
+			t.Errorf("without %v, the image of a new project listens only on loopback", want)
+		}
 	}
 }
 
@@ -76,13 +79,25 @@ type (
 		Liveness any    `yaml:"livenessProbe"`
 		Startup  any    `yaml:"startupProbe"`
 		Env      []variable
-		Mounts   []mount `yaml:"volumeMounts"`
 	}
 	variable struct{ Name, Value string }
-	mount    struct {
-		Path string `yaml:"mountPath"`
-	}
 )
+
+var write = flag.Bool("write", false, "update deploy/kubernetes.yaml")
+
+// TestOneManifest checks that deploy/kubernetes.yaml is the manifest of "quern new" with Quern's own image.
+func TestOneManifest(t *testing.T) {
+	const source, path = "internal/command/starter/kubernetes.yaml", "../../../../deploy/kubernetes.yaml"
+	want := strings.Replace(read(t, "../../../../"+source), "image: app:1", "image: quern:local", 1)
+	if *write {
+		if err := os.WriteFile(path, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if read(t, path) != want {
+		t.Errorf("deploy/kubernetes.yaml is out of date: change only %s, and run make docs", source)
+	}
+}
 
 // TestImageContext checks that the image's build context excludes everything that git ignores.
 func TestImageContext(t *testing.T) {

@@ -147,7 +147,7 @@ func TestListings(t *testing.T) {
 	}
 }
 
-// pages returns the README and the pages of the manual, except the one that TestStart follows.
+// pages returns the README and the pages of the manual, except those that TestStart and internal/test/kubernetes follow.
 func pages(t *testing.T) []string {
 	t.Helper()
 	found, err := fs.Glob(docs.Pages, "*/*.md")
@@ -156,7 +156,7 @@ func pages(t *testing.T) []string {
 	}
 	all := []string{"README.md"}
 	for _, page := range found {
-		if "docs/"+page != tutorial {
+		if "docs/"+page != tutorial && page != "reference/kubernetes.md" {
 			all = append(all, "docs/"+page)
 		}
 	}
