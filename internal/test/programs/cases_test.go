@@ -154,3 +154,16 @@ func TestExpiryFollowsAPanic(t *testing.T) {
 		t.Errorf("%v\n\n%v", p, err)
 	}
 }
+
+// TestWatchersSeeALateCommit lets the commits of crashed nodes arrive without notices.
+func TestWatchersSeeALateCommit(t *testing.T) {
+	p := &program{setup: setup{nodes: 3, shards: 4, watched: true}}
+	for _, key := range keys {
+		c := sendTo(key, spec.Write, spec.Action{Op: spec.Add, N: 1})
+		c.mishap = mishap{harm: lateCommit, at: 1}
+		p.commands = append(p.commands, c)
+	}
+	if _, err := run(t, p, silent); err != nil {
+		t.Errorf("%v\n\n%v", p, err)
+	}
+}

@@ -107,6 +107,7 @@ func (c *cluster) start(i int) error {
 	if c.cramped {
 		cfg.ResidentLimit = int(c.shards)
 		env.EntryCacheBytes = 1
+		env.Runtime = func(cfg *actors.Config) { cfg.NoticeBytes = 256 }
 	}
 	if c.nodes > 1 {
 		cfg.Store = sharedStore

@@ -62,6 +62,7 @@ var opWeights = weights[spec.Op]{
 	{spec.RemoveRange, 2},
 	{spec.RemoveFirst, 2},
 	{spec.Clear, 1},
+	{spec.Measure, 4},
 	{spec.Append, 6},
 	{spec.Trim, 2},
 	{spec.Subscribe, 5},
@@ -116,6 +117,7 @@ func generate(seed uint64) *program {
 	}
 	p.timeless = g.oneIn(8) || (p.shards == 1 && g.oneIn(3))
 	p.watched = seed%2 == 0
+	p.lagging = seed%4 == 0
 	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
 	p.periods = oneOf(g, [2]int{}, [2]int{1, 1}, [2]int{2, 2}, [2]int{0, 1}, [2]int{3, 1})
 	g.setup = p.setup
@@ -395,6 +397,8 @@ func (g *generator) action(key string, op spec.Op) spec.Action {
 		a.N = g.hour + 1 + g.IntN(2)
 	case spec.Add:
 		a.N = oneOf(g, 1, 1, -1, 2)
+	case spec.Measure:
+		a.N = oneOf(g, -2, -1, 0, 0, 1)
 	case spec.Put:
 		a.N = g.IntN(3)
 		a.Value = g.IntN(9)

@@ -96,6 +96,7 @@ func declare[S stateType, V valueType](in *interpreter, r *release[S, V]) *grain
 			return p.note(s, spec.NoteRefusal(refused.In.Key))
 		}),
 		grains.OnIndex(r.index, func(s *S) []int { return spec.IndexValues(r.meaning(s)) }),
+		grains.OnIndex(r.floats, func(s *S) []float64 { return spec.FloatValues(r.meaning(s)) }),
 	}
 	for _, m := range []spec.Method{spec.Write, spec.Slow} { // OnAnyRefusal gets the messages for spec.Internal
 		parts = append(parts, grains.OnRefusal(writes[m], func(s *S, _ *grains.Turn, refused grains.Refused[spec.Script]) error {
@@ -105,10 +106,10 @@ func declare[S stateType, V valueType](in *interpreter, r *release[S, V]) *grain
 	if in != nil && in.waits {
 		parts = append(parts, grains.OnWrite(writes[spec.Waiting], p.onWaitingWrite))
 	}
-	return grains.New(kindName, append(parts, r.upgrades...)...).Keeps(r.table, r.feed).TrackChanges()
+	return grains.New(kindName, append(parts, r.upgrades...)...).Keeps(r.table, r.feed, r.readings).TrackChanges()
 }
 
-// keptFor returns the release with a feed whose entries expire after some hours, unless their number is 0.
+// keptFor returns the release with a feed and readings that expire after some hours, unless their number is 0.
 func (r *release[S, V]) keptFor(hours int) *release[S, V] {
 	if hours == 0 {
 		return r
@@ -119,6 +120,7 @@ func (r *release[S, V]) keptFor(hours int) *release[S, V] {
 	}
 	own := newRelease(r.scale, r.upgrades, values...) // KeepFor changes its feed, which other programs share
 	own.feed.KeepFor(time.Duration(hours) * time.Hour)
+	own.readings.KeepFor(time.Duration(hours) * time.Hour)
 	return own
 }
 
@@ -225,6 +227,8 @@ func (p performer[S, V]) perform(s *S, t viewer, script *spec.Script, seen []str
 			seen = append(seen, spec.SawRemoved(p.table.DeleteRange(writer, a.N, a.Value)))
 		case spec.RemoveFirst:
 			seen = append(seen, spec.SawRemoved(p.table.DeleteBefore(writer, a.Value, a.N)))
+		case spec.Measure:
+			p.readings.Put(writer, origin.Add(time.Duration(hourOf(t.Now())+a.N)*time.Hour), true)
 		case spec.Note:
 			_ = p.note(s, string(spec.Saw(seen)))
 		default:
@@ -303,6 +307,9 @@ func (p performer[S, V]) view(s *S, t viewer) spec.View {
 	}
 	for key, value := range p.table.All(t) {
 		v.Rows = append(v.Rows, [2]int{key, p.number(value)})
+	}
+	for at := range p.readings.All(t) {
+		v.Readings = append(v.Readings, hourOf(at))
 	}
 	for e := range p.feed.After(t, 0) {
 		v.Entries = append(v.Entries, p.entry(e))

@@ -20,18 +20,20 @@ type program struct {
 type setup struct {
 	nodes  int
 	shards uint32
-	// cramped leaves room in memory for one grain of each shard, and for no entry of a collection.
+	// cramped leaves room in memory for one grain of each shard, for no entry of a collection, and for few notices.
 	cramped bool
 	// lanes lets each shard commit by itself, as if it had a database server of its own.
 	lanes bool
 	// watched has query methods watched throughout the program.
 	watched bool
+	// lagging makes commits take time, and lets query methods read from a replica that takes longer to catch up.
+	lagging bool
 	// joints lets the store write joints, so that a transaction within a node and a lane needs no holds.
 	joints bool
 	// timeless leaves the nodes their own clock, which cannot jump. With the test's clock, a node that has one shard
 	// is like a test world, and holds every grain of a transaction.
 	timeless bool
-	// periods has the hours for which each release keeps the entries of its feed, or 0.
+	// periods has the hours for which each release keeps the entries of its feed and its readings, or 0.
 	periods [2]int
 }
 
@@ -85,6 +87,9 @@ func (s setup) String() string {
 	}
 	if s.watched {
 		text += ", watched"
+	}
+	if s.lagging {
+		text += ", lagging"
 	}
 	if s.lanes {
 		text += ", lanes"
@@ -173,7 +178,7 @@ func describeScript(s *spec.Script) string {
 func describeAction(a spec.Action) string {
 	text := string(a.Op)
 	switch a.Op {
-	case spec.Get, spec.Require, spec.Add, spec.Remove, spec.Trim:
+	case spec.Get, spec.Require, spec.Add, spec.Remove, spec.Trim, spec.Measure:
 		text += fmt.Sprint(" ", a.N)
 	case spec.Fail, spec.Panic:
 		text += fmt.Sprintf(" before %dh", a.N)

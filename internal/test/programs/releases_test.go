@@ -6,6 +6,7 @@ import (
 	"iter"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -33,6 +34,8 @@ type release[S stateType, V valueType] struct {
 	feed     grains.Feed[V]
 	hear     grains.WriteMethod[grains.Entry[V], none]
 	index    grains.Index[S, int]
+	floats   grains.Index[S, float64]
+	readings grains.Table[time.Time, bool]
 }
 
 var (
@@ -58,6 +61,8 @@ func newRelease[S stateType, V valueType](
 		feed:     grains.NewFeed(kindName, string(spec.Entries), values...),
 		hear:     grains.Write[grains.Entry[V], none](kindName, "Hear"),
 		index:    grains.NewIndex[S, int](kindName, "index"),
+		floats:   grains.NewIndex[S, float64](kindName, "floats"),
+		readings: grains.NewTable[time.Time, bool](kindName, "readings"),
 	}
 }
 
@@ -116,6 +121,8 @@ func (r *release[S, V]) list(ctx context.Context, to handles.Invoker, q spec.Que
 		return f.states, r.catchUp(ctx, to, f)
 	case spec.Scan:
 		return r.scanAndAddUp(ctx, to)
+	case spec.Floats:
+		return r.scanFloats(ctx, to)
 	case spec.Totals:
 		return r.countEach(ctx, to)
 	case spec.Find:
@@ -193,6 +200,26 @@ func (r *release[S, V]) scanAndAddUp(ctx context.Context, to handles.Invoker) (l
 	return found, err
 }
 
+// scanFloats is like scanAndAddUp for the index of floats.
+func (r *release[S, V]) scanFloats(ctx context.Context, to handles.Invoker) (listing, error) {
+	found := listing{}
+	values := make(map[string][]float64)
+	var all []float64
+	for m, err := range r.floats.Scan(ctx, to, grains.Range[float64]{KeysOnly: true}) {
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, m.Value)
+		values[m.Key] = append(values[m.Key], m.Value)
+		found[m.Key] = spec.ListedFloats(values[m.Key])
+	}
+	sum, err := r.floats.SumFloat(ctx, to, "")
+	if err == nil && (sum != spec.FloatSum(all) || !slices.IsSorted(all)) {
+		found[keys[0]] = spec.Reply(fmt.Sprint("the sum ", sum, " of ", all))
+	}
+	return found, err
+}
+
 // catchUp applies changes to a follower's copy until it has caught up.
 func (r *release[S, V]) catchUp(ctx context.Context, to handles.Invoker, f *follower) error {
 	for page, err := range grains.Changes[S](ctx, to, kindName, f.cursor) {
@@ -244,6 +271,7 @@ func incompatible(release int) *grains.Kind {
 		func(*grains.TaskTurn, renamed) (answer, error) { return answer{}, errPlanned },
 		func(*renamed, *grains.Turn, grains.Result[renamed, answer]) error { return errPlanned }))
 	return grains.New(kindName, parts...).Keeps(
+		release1.readings,
 		grains.NewTable[int](kindName, string(spec.Rows), values...),
 		grains.NewFeed(kindName, string(spec.Entries), values...))
 }

@@ -148,6 +148,9 @@ func (r *runner) runCommand(c *command) error {
 	if err := r.begin(c); err != nil {
 		return err
 	}
+	if r.watched != nil && c.verb == send {
+		r.compareFirstReply()
+	}
 	if err := r.awaitIdle(); err != nil {
 		return err
 	}
@@ -244,7 +247,7 @@ func (r *runner) observe() error {
 	for _, key := range keys {
 		r.call(r.announce(&spec.Call{Steps: []spec.Step{{To: key, Method: spec.Read, Script: look}}}))
 	}
-	for _, source := range []spec.Source{spec.All, spec.Scan, spec.Changes} {
+	for _, source := range []spec.Source{spec.All, spec.Scan, spec.Floats, spec.Changes} {
 		r.query(spec.Query{Source: source}, true)
 	}
 	if r.watched != nil {

@@ -28,6 +28,7 @@ func shrink(p *program, fails func() bool) {
 		}
 		simplify(s, &p.cramped, false)
 		simplify(s, &p.lanes, false)
+		simplify(s, &p.lagging, false)
 		simplify(s, &p.watched, false)
 		simplify(s, &p.joints, false)
 		simplify(s, &p.timeless, false)

@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/protobuf/encoding/protowire"
 
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -40,10 +41,11 @@ const (
 	refused     harm = "a refusal"
 	refusedOne  harm = "a refusal of one shard"
 	lostCommit  harm = "a lost request"
+	lateCommit  harm = "a crash whose request arrives just before the next epoch"
 	lostVerdict harm = "a lost verdict"
 )
 
-var harms = []harm{crashBefore, crashAfter, refused, refusedOne, lostCommit, lostVerdict}
+var harms = []harm{crashBefore, crashAfter, refused, refusedOne, lostCommit, lateCommit, lostVerdict}
 
 // A store holds the records of a cluster. It outlives the nodes, and injects the faults of their commits.
 //
@@ -56,6 +58,10 @@ type store struct {
 	gate   gate
 	opened chan struct{} // closed when the gate opens
 	mishap mishap
+	// late has the batches of a lateCommit, until they arrive.
+	late []storage.Batch
+	// writes counts the batches that have been written.
+	writes int
 	// held has the keys of the records of held grains.
 	held map[string]bool
 	// posted has the messages in the outboxes of shards. taken has the highest number that has arrived on each route.
@@ -93,8 +99,14 @@ func (s *store) connect(p *process, of setup) storage.Store {
 	c.KeepOpen()
 	c.OfferJoints(of.joints)
 	c.OfferSnapshots(!of.lanes)
-	c.OnCommit(func(commit faultstore.Commit) []storage.Verdict { return s.commit(p, commit) })
+	c.OnCommit(func(commit faultstore.Commit) []storage.Verdict {
+		if of.lagging {
+			time.Sleep(commitTime)
+		}
+		return s.commit(p, commit)
+	})
 	c.OnRaise(func(raise faultstore.Raise) ([]storage.Raised, error) {
+		s.writeLate()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		if p.killed() {
@@ -110,10 +122,74 @@ func (s *store) connect(p *process, of setup) storage.Store {
 		}
 		return confirm.Do()
 	})
-	if of.lanes {
+	switch {
+	case of.lanes:
 		return laned{c}
+	case of.lagging:
+		return replica{c}
+	default:
+		return c
 	}
-	return c
+}
+
+// Several commits, and their notices, fit into the time in which a replica catches up.
+const commitTime, catchUpTime = 2 * time.Millisecond, 20 * time.Millisecond
+
+// replica shows a query method only the commits from before its call of CatchUp.
+type replica struct{ faultstore.Witness }
+
+func (r replica) CatchUp(ctx context.Context) (context.Context, error) {
+	if ctx.Value(kind.QueryMethodKey{}) == nil {
+		return ctx, nil
+	}
+	taken := make(chan context.Context)
+	go func() {
+		_ = r.Witness.Isolate(ctx, func(past context.Context) error {
+			taken <- past
+			<-ctx.Done()
+			return nil
+		})
+	}()
+	defer time.Sleep(catchUpTime)
+	return <-taken, nil
+}
+
+func (r replica) Isolate(ctx context.Context, read func(context.Context) error) error {
+	if storage.SnapshotOf(ctx) != nil {
+		return read(ctx)
+	}
+	return r.Witness.Isolate(ctx, read)
+}
+
+// writeLate lets a late commit arrive, after the watchers have noticed the crash.
+func (s *store) writeLate() {
+	s.mu.Lock()
+	waits := s.late != nil
+	s.mu.Unlock()
+	if !waits {
+		return
+	}
+	time.Sleep(retryPause)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, v := range s.records.Commit(context.Background(), s.late) {
+		if v.Status == storage.Done {
+			s.track(s.late[i])
+		}
+	}
+	s.late = nil
+}
+
+func cloneBatches(batches []storage.Batch) (all []storage.Batch) {
+	for _, b := range batches {
+		b.Records = slices.Clone(b.Records)
+		for i := range b.Records {
+			r := &b.Records[i]
+			r.Key, r.Value = bytes.Clone(r.Key), bytes.Clone(r.Value)
+		}
+		all = append(all, b)
+	}
+	return all
 }
 
 // laned gives each shard a lane of its own.
@@ -167,7 +243,7 @@ func (s *store) write(p *process, c faultstore.Commit) []storage.Verdict {
 			return storage.Refused, false
 		case h == refused || (s.gate == refuseEnds && slices.ContainsFunc(b.Records, s.endsHold)):
 			return storage.Refused, false
-		case h == crashBefore || h == lostCommit:
+		case h == crashBefore || h == lostCommit || h == lateCommit:
 			return storage.Unclear, false
 		default:
 			return storage.Done, true
@@ -181,6 +257,9 @@ func (s *store) write(p *process, c faultstore.Commit) []storage.Verdict {
 	switch h {
 	case crashBefore, crashAfter:
 		p.kill()
+	case lateCommit:
+		s.late = cloneBatches(c.Batches)
+		p.kill()
 	case lostVerdict:
 		return c.Fail(storage.Unclear)
 	default:
@@ -190,6 +269,7 @@ func (s *store) write(p *process, c faultstore.Commit) []storage.Verdict {
 
 // track notes the records of a batch that has been written.
 func (s *store) track(b storage.Batch) {
+	s.writes++
 	for _, r := range b.Records {
 		switch r.Key[0] {
 		case tableStates:
@@ -258,13 +338,14 @@ func (s *store) plan(m mishap) {
 type activity struct {
 	gate             gate
 	holds, inTransit int
+	writes           int
 	changed          time.Time
 }
 
 func (s *store) activity() activity {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	a := activity{gate: s.gate, holds: len(s.held), changed: s.changed}
+	a := activity{gate: s.gate, holds: len(s.held), writes: s.writes, changed: s.changed}
 	for p := range s.posted {
 		if p.number > s.taken[p.route] {
 			a.inTransit++

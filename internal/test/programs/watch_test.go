@@ -2,17 +2,27 @@ package programs_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/spec"
 )
 
-// view is a query method. Its request is one of views.
+// view is a query method. Its request is the name of one of views.
 var view = grains.Read[string, string](kindName, "View")
 
-var views = [...]string{"list", "total", "grain"}
+var views = [...]struct{ name, user string }{{"list", ""}, {"total", ""}, {"grain", ""}, {"user", "ann"}, {"user", "bob"}}
+
+// asUser is like grains.WithUser, but the user may be empty.
+func asUser(ctx context.Context, user string) context.Context {
+	if user == "" {
+		return ctx
+	}
+	return grains.WithUser(ctx, user)
+}
 
 // viewKey is the grain that is watched. It never exists, so no transaction holds it.
 const viewKey = "screen"
@@ -29,6 +39,9 @@ func (p performer[S, V]) onView(_ *S, q *grains.Query, name string) (string, err
 	case "total":
 		totals, err := p.index.Where("", ">=", 1).SumBy(q, q, "", "")
 		return fmt.Sprint(totals), err
+	case "user":
+		time.Sleep(2 * time.Millisecond) // the other user arrives meanwhile
+		return q.Caller().User, nil
 	default:
 		return rows.Call(q, q, keys[0], none{})
 	}
@@ -47,11 +60,15 @@ func (p performer[S, V]) onRows(s *S, v *grains.View, _ none) (string, error) {
 
 // watch keeps the latest reply of a view in r.watched. Like a browser, it reconnects if its node ends.
 func (r *runner) watch(i int) {
+	time.Sleep(time.Duration(i) * time.Millisecond)
 	for n := i; r.life.Err() == nil; n++ {
 		err := tryOn(r.life, r.cluster.Load().process(n), func(ctx context.Context, p *process) error {
-			for reply, err := range view.Watch(ctx, p, viewKey, views[i]) {
+			for reply, err := range view.Watch(asUser(ctx, views[i].user), p, viewKey, views[i].name) {
 				if err != nil {
 					return err
+				}
+				if user := views[i].user; user != "" && reply != user { // a later reply would hide the mistake
+					return failure.New(failure.Internal, "%s got the reply for %s", user, reply)
 				}
 				r.watched[i].Store(reply)
 			}
@@ -68,10 +85,10 @@ func (r *runner) watch(i int) {
 // compareViews requires that each watcher of the idle nodes has the reply of a call. The model judges the queries that
 // such a call makes.
 func (r *runner) compareViews() {
-	for i, name := range views {
+	for i, v := range views {
 		var want string
 		err := r.retry(patience, func(ctx context.Context, p *process) (err error) {
-			want, err = view.Call(ctx, p, viewKey, name)
+			want, err = view.Call(asUser(ctx, v.user), p, viewKey, v.name)
 			return err
 		})
 		for began := time.Now(); r.watched[i].Load() != want && time.Since(began) < calmAfterMove; {
@@ -79,8 +96,32 @@ func (r *runner) compareViews() {
 		}
 		if got := r.watched[i].Load(); got != want || err != nil {
 			r.record(func(*spec.Model) error {
-				return fmt.Errorf("the watcher of the %s has %q, but a call gets %q, %w", name, got, want, err)
+				return errors.Join(fmt.Errorf("the watcher of the %s has %q, but a call gets %q", v.name, got, want), err)
 			})
 		}
+	}
+}
+
+// compareFirstReply starts a watch right after the first commits of a command, while their notices may be on their way.
+// Unless a further commit follows meanwhile, its first reply must equal that of a call.
+func (r *runner) compareFirstReply() {
+	pass(time.Millisecond)
+	ctx, cancel := context.WithTimeout(r.life, calm)
+	defer cancel()
+	before := r.store().activity().writes
+	var got, want string
+	err := tryOn(ctx, r.cluster.Load().process(0), func(ctx context.Context, p *process) (err error) {
+		for got, err = range view.Watch(ctx, p, viewKey, "list") {
+			break
+		}
+		if err == nil {
+			want, err = view.Call(ctx, p, viewKey, "list")
+		}
+		return err
+	})
+	if err == nil && got != want && r.store().activity().writes == before {
+		r.record(func(*spec.Model) error {
+			return fmt.Errorf("a new watcher of the list got %q, but a call gets %q", got, want)
+		})
 	}
 }

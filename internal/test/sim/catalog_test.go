@@ -29,6 +29,8 @@ type catalog struct {
 	world *world
 	// roles holds the steps that no worker is running.
 	roles chan func(*worker)
+	// screens has the watch of each seller.
+	screens []*screen
 
 	mu     sync.Mutex
 	placed []string // the keys of the agency's acknowledged adverts, since the last check
@@ -88,6 +90,7 @@ func advertKind(upgraded bool, seed uint64) *grains.Kind {
 			return none{}, nil
 		}),
 		grains.OnRead(showAdvert, func(a *advert, _ *grains.View, _ none) (advert, error) { return *a, nil }),
+		grains.OnQuery(listAdverts, onListAdverts),
 		grains.OnIndex(byTown.Index, byTown.values), grains.OnIndex(own.Index, own.values))
 	if upgraded || seed%2 == 0 {
 		k.TrackChanges()
@@ -97,8 +100,10 @@ func advertKind(upgraded bool, seed uint64) *grains.Kind {
 
 func (c *catalog) begin() int {
 	c.roles = make(chan func(*worker), sellers+2)
+	c.screens = make([]*screen, sellers)
 	for i := range sellers {
-		s := &seller{prefix: fmt.Sprintf("advert%d-", i)}
+		c.screens[i] = new(screen)
+		s := &seller{prefix: fmt.Sprintf("advert%d-", i), screen: c.screens[i]}
 		c.roles <- s.operate
 	}
 	c.roles <- func(k *worker) { k.try(func(ctx context.Context) error { return c.follow(ctx, k.client) }) }
@@ -145,6 +150,7 @@ func (c *catalog) operate(k *worker) {
 type seller struct {
 	prefix  string
 	adverts map[string]advert // nil until they have been read
+	screen  *screen
 }
 
 // readAdverts calls the grains of one seller, and returns the states that are not empty.
@@ -187,6 +193,10 @@ func (s *seller) operate(k *worker) {
 		if a.Town == "" {
 			delete(s.adverts, key)
 		}
+	}
+	s.screen.start(k, s.prefix)
+	if k.oneIn(3) {
+		k.try(func(ctx context.Context) error { return s.compareFirstReply(ctx, k) })
 	}
 	r := grains.Range[string]{From: new(oneOf(k.dice, advertWords...)), Backward: k.oneIn(2)}
 	if k.oneIn(2) {
@@ -274,6 +284,9 @@ func (c *catalog) check(to *client.Client) bool {
 	defer func() { // a restore or an import may follow
 		c.mayBeVoid = true
 		c.placed = nil
+		for _, s := range c.screens {
+			s.stop()
+		}
 	}()
 	w := c.world
 	return w.eventually("the queries and the copy equal the adverts", func(ctx context.Context) error {
@@ -284,6 +297,11 @@ func (c *catalog) check(to *client.Client) bool {
 				return err
 			}
 			maps.Copy(states, some)
+		}
+		for i, s := range c.screens {
+			if err := s.compare(fmt.Sprintf("advert%d-", i), states); err != nil {
+				return err
+			}
 		}
 		if err := c.follow(ctx, to); err != nil {
 			return err

@@ -62,7 +62,9 @@
 // Two workers write grains that have indexes, and compare each query with what they have written. The two
 // programs have different indexes, so each change of the program builds one and removes another. A follower
 // of the changes must end up equal to the grains, and must be told of a restore or an import. Whenever it has
-// caught up, it must have every grain that an acknowledged transaction has created.
+// caught up, it must have every grain that an acknowledged transaction has created. Each of the two workers also
+// watches a list and a total through a query method. No grain may go back in time, a new watcher must see all
+// acknowledged writes, and the last reply must equal the grains.
 //
 // One worker blocks and unblocks grains. In a quarter of the plans, its calls, messages, reminders and transactions
 // also reach a handler that hangs. An abandoned run must leave no trace, and no message may be lost.

@@ -1,6 +1,6 @@
 package spec
 
-// KeepFor reports for how many hours the releases 1 and 2 keep the entries of the feed. 0 means forever. Release 2
+// KeepFor reports for how many hours the releases 1 and 2 keep the feed's entries and the readings. 0 means forever. Release 2
 // must not keep them longer, because the model does not know which release a grain has during an upgrade.
 func (m *Model) KeepFor(periods [2]int) { m.change(func(w *world) { w.periods = periods }) }
 
@@ -15,4 +15,15 @@ func (w *world) mayExpire(key string) bool {
 func (w *world) expire(key string) {
 	g := w.edit(key)
 	g.feed = g.feed[1:]
+}
+
+// mayExpireReading is like mayExpire for the lowest reading. Its key counts, not the time at which it was put.
+func (w *world) mayExpireReading(key string) bool {
+	period, readings := w.periods[w.release-1], w.grain(key).readings
+	return period != 0 && len(readings) > 0 && readings[0]+period <= w.hour && !w.busy(key)
+}
+
+func (w *world) expireReading(key string) {
+	g := w.edit(key)
+	g.readings = g.readings[1:]
 }

@@ -2,6 +2,7 @@ package spec
 
 import (
 	"fmt"
+	"math/big"
 	"slices"
 )
 
@@ -14,6 +15,7 @@ const (
 	Scan    Source = "scan"    // all entries of the index
 	Find    Source = "find"    // the grains that have Query.Value in the index
 	Totals  Source = "totals"  // the count and the sum of each value in the index
+	Floats  Source = "floats"  // all entries of the index of floats
 	Changes Source = "changes" // the copy of a follower that has caught up
 )
 
@@ -38,6 +40,23 @@ func IndexValues(s State) []int {
 	return values
 }
 
+// FloatValues is the function of the index of floats, in ascending order. A sum that is rounded more than once loses the
+// small values among the large ones.
+func FloatValues(s State) []float64 { return []float64{-1e17, float64(s.Number-1) / 10, 1e17} }
+
+// FloatSum returns the total of some values: their exact sum, rounded once.
+func FloatSum(values []float64) float64 {
+	var sum big.Rat
+	for _, v := range values {
+		sum.Add(&sum, new(big.Rat).SetFloat64(v))
+	}
+	rounded, _ := sum.Float64()
+	return rounded
+}
+
+// ListedFloats returns the reply for a grain that has the given values in the index of floats.
+func ListedFloats(values []float64) Reply { return Reply(fmt.Sprint("floats ", values)) }
+
 // Listed returns the reply for a grain that a query returns, under the given values of the index.
 func Listed(s State, values ...int) Reply { return Reply(fmt.Sprint(s, " ", values)) }
 
@@ -50,7 +69,7 @@ func Counted(values ...int) Reply { return Reply(fmt.Sprint("counted as ", value
 // misread: it converts that of an earlier release, and fails otherwise. The values of an index cannot be converted.
 func (w *world) listing(q Query, key string) Reply {
 	g := w.grain(key)
-	indexed := q.Source == Scan || q.Source == Find || q.Source == Totals
+	indexed := q.Source != All && q.Source != Changes
 	switch {
 	case q.Release != 0 && q.Release < w.release:
 		return InvalidField
@@ -60,6 +79,8 @@ func (w *world) listing(q Query, key string) Reply {
 		return Absent
 	case q.Source == Totals:
 		return Counted(IndexValues(g.state)...)
+	case q.Source == Floats:
+		return ListedFloats(FloatValues(g.state))
 	case q.Source == Scan:
 		return Listed(g.state, IndexValues(g.state)...)
 	case q.Source == Find && slices.Contains(IndexValues(g.state), q.Value):

@@ -46,6 +46,7 @@ const (
 	RemoveRange Op = "range"       // delete the rows from the key N up to the key Value, and see their number
 	RemoveFirst Op = "first"       // delete the first N rows whose keys are below Value, and see their number
 	Clear       Op = "clear"       // delete all rows
+	Measure     Op = "measure"     // add the hour that is N hours from now to the readings, a table whose keys are times
 	Append      Op = "append"      // append Value to the feed
 	Trim        Op = "trim"        // keep the newest N entries of the feed
 	Subscribe   Op = "subscribe"   // subscribe the grain To to the feed
@@ -161,11 +162,12 @@ type View struct {
 	EntryCount    int
 	Last          int
 	Subscribers   []string // sorted
+	Readings      []int    // sorted hours
 }
 
 func (v View) String() string {
-	return fmt.Sprintf("number %d notes %d table %d%v feed %d%v last %d subscribers %v",
-		v.Number, v.Notes, v.RowCount, v.Rows, v.EntryCount, v.Entries, v.Last, v.Subscribers)
+	return fmt.Sprintf("number %d notes %d table %d%v feed %d%v last %d subscribers %v readings %v",
+		v.Number, v.Notes, v.RowCount, v.Rows, v.EntryCount, v.Entries, v.Last, v.Subscribers, v.Readings)
 }
 
 // A Caller is the grain that has made a call or sent a message, if any, and the user on whose behalf it acts.

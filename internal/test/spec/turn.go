@@ -105,6 +105,10 @@ func (t *turn) perform(d *draft, a Action, id string) {
 		t.seen = append(t.seen, SawRemoved(d.removeRows(math.MinInt, a.Value, a.N)))
 	case Clear:
 		clear(d.table)
+	case Measure:
+		if at, exists := slices.BinarySearch(d.readings, t.now+a.N); !exists {
+			d.readings = slices.Insert(d.readings, at, t.now+a.N)
+		}
 
 	case Append:
 		// Sequence numbers start at 1, and are never used again.
@@ -152,6 +156,7 @@ func (g *grain) view() View {
 		RowCount:    len(g.table),
 		Entries:     g.feed,
 		EntryCount:  len(g.feed),
+		Readings:    g.readings,
 		Last:        g.last,
 		Subscribers: slices.Sorted(maps.Keys(g.subscriptions)),
 	}
@@ -176,6 +181,7 @@ func (d *draft) delete() {
 	clear(d.table)
 	d.usedTable = false
 	d.feed = nil
+	d.readings = nil
 	clear(d.subscriptions)
 	d.scheduled = nil
 }

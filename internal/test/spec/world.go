@@ -10,7 +10,7 @@ type world struct {
 	hour int
 	// release is the version of the state's type in the program that the nodes run.
 	release int
-	// periods has the hours for which each release keeps the entries of the feed, or 0.
+	// periods has the hours for which each release keeps the entries of the feed and the readings, or 0.
 	periods [2]int
 	// rolling is set while some nodes may still run the earlier release.
 	rolling bool
@@ -43,6 +43,8 @@ type grain struct {
 
 	table map[int]int
 	feed  []Entry
+	// readings has the keys of the table that expires, as sorted hours.
+	readings []int
 	// last is the sequence number of the latest entry, even if that has been removed.
 	last int
 	// subscriptions has the feed's subscriptions, by the keys of the subscribers.
@@ -101,6 +103,9 @@ func (w *world) backgroundEvents() (all []event) {
 		if w.mayExpire(key) {
 			all = append(all, func(w *world) { w.expire(key) })
 		}
+		if w.mayExpireReading(key) {
+			all = append(all, func(w *world) { w.expireReading(key) })
+		}
 		for _, m := range g.inbox {
 			if w.mayDeliver(g, m) {
 				all = append(all, func(w *world) { w.deliver(m) })
@@ -135,6 +140,7 @@ func (g *grain) clone() *grain {
 	c.state.Notes = slices.Clone(g.state.Notes)
 	c.table = cloneMap(g.table)
 	c.feed = slices.Clone(g.feed)
+	c.readings = slices.Clone(g.readings)
 	c.subscriptions = cloneMap(g.subscriptions)
 	c.scheduled = slices.Clone(g.scheduled)
 	c.inbox = slices.Clone(g.inbox)
