@@ -44,9 +44,8 @@ type testCluster struct {
 	load    *load
 	witness clusterproc.Witness
 	nodes   int
-	rate    int  // see setting.rate
-	away    int  // the node that is down, or 0
-	whole   bool // the last event ran to completion
+	rate    int // see setting.rate
+	away    int // the node that is down, or 0
 	store   string
 	readers []*client.Client // indexed by node-1
 }
@@ -327,9 +326,6 @@ const around = 500 * time.Millisecond
 // run runs an event, checks the operations that the clients observed, and logs a summary line.
 func (w *testCluster) run(t *testing.T, e event) {
 	t.Helper()
-	w.t = t
-	w.load.t = t
-	w.whole = false
 	w.load.begin()
 	hold(t, around)
 	if places := w.places(); places != 0 {
@@ -346,7 +342,6 @@ func (w *testCluster) run(t *testing.T, e event) {
 	w.read() // wait until every key is available again
 	hold(t, around)
 	ops := w.load.end()
-	w.whole = true
 	v := w.witness.Judge(ops, w.read())
 	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart })
 	bound := e.bound + o.longer

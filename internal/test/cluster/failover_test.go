@@ -17,11 +17,9 @@ func TestFailoverOfOneServer(t *testing.T) {
 	t.Parallel()
 	b := newBank(t, setting{postgres: true, rate: 300}, presentBank)
 	promote := func() { b.check(errors.Join(b.pg.Stop(), b.pg.StartAs(soon(b.t), "recovery.signal"))) }
-	t.Run("switchover", func(t *testing.T) {
-		b.run(t, event{"a promotion that loses nothing", 4 * takeover, func(*testCluster, *observed) { promote() }})
-	})
-	t.Run("accepted", func(t *testing.T) {
-		b.run(t, event{"a loss is accepted", 4 * takeover, func(*testCluster, *observed) {
+	b.all([]event{
+		{"a promotion that loses nothing", 4 * takeover, func(*testCluster, *observed) { promote() }},
+		{"a loss is accepted", 4 * takeover, func(*testCluster, *observed) {
 			b.recordLoss(b.pg, "history")
 			for _, reader := range b.readers {
 				poll.Within(b.t, patience, "the node rejects the server", func() bool {
@@ -30,17 +28,15 @@ func TestFailoverOfOneServer(t *testing.T) {
 				})
 			}
 			b.wantShards(b.storeCommand("accept", "main"), bankShards)
-		}})
+		}},
 	})
-	b.t = t
 	b.addStandby()
-	t.Run("synchronous", func(t *testing.T) {
-		b.run(t, event{"a promotion with a synchronous standby", 4 * takeover, func(*testCluster, *observed) {
+	b.all([]event{
+		{"a promotion with a synchronous standby", 4 * takeover, func(*testCluster, *observed) {
 			hold(b.t, 3*time.Second) // the nodes read the setting every second
 			promote()
-		}})
+		}},
 	})
-	b.t = t
 	b.awaitPayments(100)
 	b.stopPayers()
 	b.audit()

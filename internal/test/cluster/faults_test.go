@@ -27,22 +27,30 @@ const (
 	fault = 22 * time.Second
 )
 
-// all runs the events in order. The remaining events are skipped after an event that did
-// not run to its end, because the cluster is then in an unknown state.
+// all runs the events in order.
 func (w *testCluster) all(events []event) {
-	t := w.t
+	w.t.Helper()
 	for _, e := range events {
-		w.whole = true // stays true if -run excludes the event
-		passed := t.Run(e.name, func(t *testing.T) { w.run(t, e) })
-		if w.whole {
-			continue
-		}
-		if passed {
-			t.Errorf("%s was skipped, and so are the events after it", e.name)
-		}
-		break
+		w.subtest(e.name, func(t *testing.T) { w.run(t, e) })
 	}
+}
+
+// subtest runs f, and ends the whole test unless f returns. The load of an aborted subtest keeps running, so
+// later ones would count its writes as lost or doubled.
+func (w *testCluster) subtest(name string, f func(*testing.T)) {
+	t := w.t
+	t.Helper()
+	aborted := false
+	t.Run(name, func(t *testing.T) {
+		w.t, w.load.t = t, t
+		aborted = true
+		f(t)
+		aborted = false
+	})
 	w.t, w.load.t = t, t
+	if aborted {
+		t.Fatalf("%q did not run to its end", name)
+	}
 }
 
 // healed records that a node must serve again within the given time from now.

@@ -34,7 +34,7 @@ func TestSeveralServers(t *testing.T) {
 	b := newBank(t, setting{postgres: true, rate: 600}, presentBank)
 	pg2, pg3 := testservice.Postgres(t), testservice.Postgres(t)
 	syscall.Sync() // otherwise the first timed commits would flush the new servers' files
-	for _, e := range []event{
+	b.all([]event{
 		{"from one server to three", rehomed, func(*testCluster, *observed) {
 			b.storeCommand("add", "pg2", pg2.URL())
 			b.storeCommand("add", "pg3", pg3.URL())
@@ -71,18 +71,15 @@ func TestSeveralServers(t *testing.T) {
 			})
 			b.wantShards(b.storeCommand("accept", "pg2"), 22, 21, 21)
 		}},
-	} {
-		t.Run(e.name, func(t *testing.T) { b.run(t, e) })
-	}
-	t.Run("one server is down", func(t *testing.T) { b.outage(t, pg3) })
-	t.Run("from three to two", func(t *testing.T) {
-		b.run(t, event{"from three to two", rehomed, func(*testCluster, *observed) {
+	})
+	b.subtest("one server is down", func(t *testing.T) { b.outage(t, pg3) })
+	b.all([]event{
+		{"from three to two", rehomed, func(*testCluster, *observed) {
 			b.storeCommand("drain", "pg3", "--wait")
 			b.wantShards(b.storeCommand("remove", "pg3"), 32, 32)
 			b.check(pg3.Stop())
-		}})
+		}},
 	})
-	b.t = t
 	b.awaitPayments(100)
 	b.stopPayers()
 	t.Logf("payments: acked=%d retries=%d", b.total(), b.retries.Load())
@@ -154,7 +151,6 @@ func (b *bank) awaitServersPerNode(most int, servers ...*pgproc.Server) {
 func (b *bank) outage(t *testing.T, server *pgproc.Server) {
 	t.Helper()
 	const window, floor = 8 * time.Second, 250 * time.Millisecond
-	b.t, b.load.t = t, t
 	b.load.begin()
 	hold(t, window) // the backlog of an earlier fault would inflate the baseline
 	calm := clusterproc.Now()
