@@ -8,7 +8,7 @@ import (
 )
 
 // Future is an operation or a branch that has been started. When the function that has started it returns,
-// it is canceled and awaited. But if that function has succeeded, its steps, jobs and children run to their
+// it is canceled and awaited. But if that function has succeeded, its steps, calls, jobs and children run to their
 // end, unless it has passed them to [First].
 type Future[A any] struct {
 	op     *operation
