@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -381,8 +382,7 @@ func (w *testCluster) run(t *testing.T, e event) {
 		for i := range ops {
 			op := &ops[i]
 			// On a busy machine, a call may run out of time, but it must not fail in any other way.
-			excused := !figure.Measuring() && time.Duration(op.End-op.Sent) > opTimeout/2
-			if !op.Only && op.Outcome != clusterproc.Done && !excused {
+			if !op.Only && op.Outcome != clusterproc.Done && (figure.Measuring() || !ranOutOfTime(ops, op)) {
 				t.Errorf("a call of a client that knows all nodes failed: %+v", *op)
 				break
 			}
@@ -391,6 +391,17 @@ func (w *testCluster) run(t *testing.T, e event) {
 	if v.Acked < min(keys, w.rate) { // the load runs for at least a second
 		t.Errorf("only %d of %d operations were acknowledged: that shows nothing", v.Acked, v.Ops)
 	}
+}
+
+// ranOutOfTime reports whether a call was close to its timeout, or has released a lock whose lease may have expired.
+func ranOutOfTime(ops []clusterproc.Op, op *clusterproc.Op) bool {
+	if time.Duration(op.End-op.Sent) > opTimeout/2 {
+		return true
+	}
+	return op.Kind == clusterproc.Release && slices.ContainsFunc(ops, func(grant clusterproc.Op) bool {
+		same := grant.Kind == clusterproc.Grant && grant.Key == op.Key && grant.Value == op.Value
+		return same && time.Duration(op.End-grant.Sent) > lockTTL
+	})
 }
 
 func (o *observed) judgeSpared(t *testing.T, ops []clusterproc.Op) {
