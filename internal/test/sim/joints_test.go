@@ -49,6 +49,8 @@ type replicaStore interface {
 	storage.Witness
 	storage.Surveyor
 	storage.Lagging
+	storage.KeyScanner
+	storage.Isolator
 }
 
 // jointStore counts the joints of a process, and hands them to the faults that wait for one.
