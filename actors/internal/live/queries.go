@@ -58,7 +58,9 @@ type QueriesConfig struct {
 	CPUTime func() time.Duration
 	// Processors returns how many processors the process can get. It may read files, and is not called concurrently.
 	Processors func() float64
-	Log        *slog.Logger
+	// Go runs a function on another goroutine, whose stack has usually grown already.
+	Go  func(func())
+	Log *slog.Logger
 }
 
 // Queries runs the query methods of a node, and wakes their watchers. Its methods may be called concurrently.

@@ -171,7 +171,9 @@ func (r *run) reuse() (reply []byte, ok bool) {
 		if s.window == nil {
 			continue
 		}
+		all.Add(1)
 		refresh := func() {
+			defer all.Done()
 			if _, err := r.qs.readWindow(r.ctx, s, r.since, nil); err != nil {
 				failed.Store(true)
 			}
@@ -179,7 +181,7 @@ func (r *run) reuse() (reply []byte, ok bool) {
 		if len(sources) == 1 {
 			refresh()
 		} else {
-			all.Go(refresh)
+			r.qs.cfg.Go(refresh)
 		}
 	}
 	all.Wait()

@@ -98,7 +98,7 @@ func NewTally(name string, index kind.Index, in *quernv1.KeyServiceTotalRequest)
 	if err != nil {
 		return nil, err
 	}
-	t := &Tally{criteria: c, summed: -1, groups: make(map[string]*group), held: make(map[string]bool)}
+	t := &Tally{criteria: c, summed: -1}
 	t.request = proto.CloneOf(in)
 	t.request.Kind = name
 	t.request.ValueType = string(index.Type)
@@ -126,11 +126,20 @@ func NewTally(name string, index kind.Index, in *quernv1.KeyServiceTotalRequest)
 		t.request.By[n] = strconv.Itoa(i + 1)
 	}
 	t.byType = kind.KeyType(strings.Join(types, ","))
-	if len(t.by) == 0 {
-		t.last = new(group)
-		t.groups[""] = t.last
+	return t.emptyCopy(), nil
+}
+
+// emptyCopy returns a tally for the same request that has counted nothing. The two must not be used concurrently.
+func (t *Tally) emptyCopy() *Tally {
+	empty := &Tally{
+		request: t.request, criteria: t.criteria, summed: t.summed, sumType: t.sumType, by: t.by, byType: t.byType,
+		groups: make(map[string]*group), held: make(map[string]bool),
 	}
-	return t, nil
+	if len(t.by) == 0 {
+		empty.last = new(group)
+		empty.groups[""] = empty.last
+	}
+	return empty
 }
 
 func (t *Tally) setSum(field string) error {

@@ -17,6 +17,7 @@ type totalContents struct {
 	*Window
 
 	request *quernv1.KeyServiceTotalRequest
+	parsed  *Tally    // of request; it stays empty
 	parts   [][]group // by shard
 	totals  []*quernv1.IndexTotal
 }
@@ -35,10 +36,12 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 		shards = q.shards
 		c.parts = make([][]group, s.Shards)
 	}
-	t, err := NewTally(q.kind.Name(), q.index, c.request)
-	if err != nil {
-		return held, err
+	if c.parsed == nil {
+		if c.parsed, err = NewTally(q.kind.Name(), q.index, c.request); err != nil {
+			return held, err
+		}
 	}
+	t := c.parsed.emptyCopy()
 	held = newPending()
 	t.split = &split{shards: uint32(s.Shards), parts: make(map[uint32]map[string]*group), held: held.shards}
 	_, err = s.total(ctx, q.kind.Name(), q.index, shards, t)
@@ -56,7 +59,8 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 		}
 	}
 	t.split = nil
-	const partBytes, groupBytes, floatBytes = 24, 48, 112
+	const parsedBytes, partBytes, groupBytes, floatBytes = 1024, 24, 48, 112
+	r.Bytes += parsedBytes
 	for _, part := range c.parts {
 		r.Bytes += partBytes
 		for _, g := range part {
