@@ -28,7 +28,8 @@ type lateDecoding struct {
 
 // decodesLate reports whether the shard must decode the requests of an operation.
 func (r *Runtime) decodesLate(op *Operation, steps []Step) bool {
-	if !r.crashes.Enabled {
+	_, encoded := op.Command.(*quernv1.GrainCommand) // a handler may change a request that is a Go value
+	if !r.crashes.Enabled || (steps == nil && !encoded) {
 		return false
 	}
 	a := r.shards[keyspace.Shard(op.Key, uint32(len(r.shards)))].published.Load()
@@ -36,8 +37,7 @@ func (r *Runtime) decodesLate(op *Operation, steps []Step) bool {
 	if steps != nil {
 		return suspect && slices.ContainsFunc(steps, isCall)
 	}
-	_, encoded := op.Command.(*quernv1.GrainCommand)           // a handler may change a request that is a Go value
-	return encoded && (suspect || len(a.blocks.Current()) > 0) // a block must also stop the unmarshaler
+	return suspect || len(a.blocks.Current()) > 0 // a block must also stop the unmarshaler
 }
 
 // ensureHash sets the hash of a call that has an idempotency key, unless it has one.

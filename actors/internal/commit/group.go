@@ -39,7 +39,7 @@ type group struct {
 // groupStats describes a group that has been delivered.
 type groupStats struct {
 	shards, calls int
-	// inSources is the duration of collect and deliver, and inStore is the duration of write.
+	// inSources is the duration of collect and deliver if spread is set, and inStore is the duration of write.
 	inSources, inStore time.Duration
 	// spread is set if idle processors have helped to collect the group.
 	spread bool
@@ -68,7 +68,9 @@ func (g *group) collect(limit int) (postponed bool) {
 
 	g.now = k.now()
 	g.stats.spread = g.collecting.Run(n)
-	g.stats.inSources = k.now() - g.now
+	if g.stats.spread {
+		g.stats.inSources = k.now() - g.now
+	}
 	clear(g.asked)
 	if g.busy.Swap(false) {
 		k.gather() // give the busy sources time to respond
@@ -132,7 +134,9 @@ func (g *group) deliver() groupStats {
 	g.now = g.committer.now()
 	g.delivering.Run(len(g.commits))
 	stats := g.stats
-	stats.inSources += g.committer.now() - g.now
+	if stats.spread {
+		stats.inSources += g.committer.now() - g.now
+	}
 	if k := g.committer; stats.shards > 0 {
 		k.recentCalls.Store(max(int64(stats.calls), k.recentCalls.Load()/2))
 	}
