@@ -135,7 +135,8 @@ func (m *member) noticeSources() map[string]actors.FetchNotices {
 const forwardedQueryTimeout = 10 * time.Second
 
 // queryUpgraded lets another member answer a query that has failed here only because this node's program is too old.
-// Otherwise, or if no member can answer, it returns the given error. m may be nil.
+// If no member has a result, it returns a member's error about the query itself, or else the given error. m may be nil.
+// The caller must have been authorized, because the other member trusts this node.
 func queryUpgraded[R any](ctx context.Context, m *member, op *handles.Operation, failed error) (*R, error) {
 	e, _ := errors.AsType[*failure.Error](failed)
 	if m == nil || e == nil || e.Reason != failure.StateTooNew || e.RetryAfter == 0 || routing.Forwarded(ctx) {
@@ -156,8 +157,19 @@ func queryUpgraded[R any](ctx context.Context, m *member, op *handles.Operation,
 		if err == nil {
 			return out, nil
 		}
+		if concernsQuery(err) {
+			failed = err
+		}
 	}
 	return nil, failed
+}
+
+// concernsQuery reports whether an error is about a query or its index, as opposed to the node that was asked.
+func concernsQuery(err error) bool {
+	reasons := []failure.Reason{
+		failure.InvalidField, failure.InvalidCursor, failure.UnknownMethod, failure.Limit, failure.Overflow, failure.IndexNotReady,
+	}
+	return slices.ContainsFunc(reasons, func(reason failure.Reason) bool { return errors.Is(err, reason) })
 }
 
 // Deliver implements server.Peer.

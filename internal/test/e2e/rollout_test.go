@@ -4,10 +4,12 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"testing"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -81,6 +83,11 @@ func TestQueriesDuringARollingUpgrade(t *testing.T) {
 			err := n.Invoke(ctx, &handles.Operation{Method: handles.KeyFind, Request: in, Reply: out})
 			if got := len(out.GetGrains()); int64(got) != want || err != nil {
 				t.Errorf("after %s, %s lists %d grains as JSON, %v; want %d", name, on, got, err, want)
+			}
+			in.After, in.StateVersions = "no cursor", []uint32{2}
+			err = n.Invoke(ctx, &handles.Operation{Method: handles.KeyFind, Request: in, Reply: out})
+			if !errors.Is(err, failure.InvalidCursor) {
+				t.Errorf("after %s, %s answers an invalid cursor with %v", name, on, err)
 			}
 			if got, err := count(ctx, n); got != 0 || err != nil {
 				t.Errorf("after %s, %s has %d entries in the empty index, %v", name, on, got, err)
