@@ -108,7 +108,7 @@ func TestQueuePages(t *testing.T) {
 		_, err := payouts.Finish.Call(t.Context(), n, key, outcome)
 		must(t, err)
 	}
-	refuse("berlin", 5, "the account is closed")
+	refuse("berlin", 5, "Payouts/Work: the account is closed") // with the prefix of a function's error
 	refuse(odd, 28, odd)
 	confirm := func(action, job, result string) {
 		b.Helper()

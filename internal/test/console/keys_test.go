@@ -23,7 +23,7 @@ import (
 
 // This string contains markup, quotes, characters that are special in URLs, right-to-left text and
 // emoji.
-const odd = `x<img src=x><b>"it's"</b> &amp;?#%2F+ שלום مرحبا 👩` + "\u200d🚀"
+const odd = `x<img src=x><b>"it's"</b> &amp;?#%2F+ שלום مرحبا 👩🏽` + "\u200d🚀"
 
 var oddText = regexp.QuoteMeta(odd)
 

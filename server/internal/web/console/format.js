@@ -61,12 +61,15 @@ const longWord = /([^\s/,]{25,})/u;
 const breakable = (text) => text.split(longWord).map((part, i) =>
   (i % 2 ? h("span", { class: "long" }, part) : part.split(/(?<=[/,])(?=\S)/).map((piece, j) => (j ? [h("wbr"), piece] : piece))));
 
+// endsWithEmoji tests a single character, because Chromium misses some matches of these classes before a "$".
+const endsWithEmoji = (text) => /[\p{Extended_Pictographic}\p{Emoji_Modifier}]/u.test([...text].findLast((c) => c !== "\ufe0f") ?? "");
+
 // name renders user-supplied text. It isolates the text's direction from its surroundings, and shows
 // invisible characters as code points, except for joiners within emoji.
 export function name(text) {
   const parts = String(text).split(hidden);
   return h("bdi", {}, parts.map((part, i) => {
-    const joins = part === "\u200d" && /\p{Extended_Pictographic}\ufe0f?$/u.test(parts[i - 1]);
+    const joins = part === "\u200d" && endsWithEmoji(parts[i - 1]);
     return i % 2 === 0 ? breakable(part) : joins ? part : h("span", { class: "hidden" }, `U+${part.codePointAt(0).toString(16).toUpperCase().padStart(4, "0")}`);
   }));
 }

@@ -80,7 +80,7 @@ export function cards(queue, { of, act }) {
       rows.length > 0 ? table(id, "", ["Job", "Group", ...columns, ...numeric("Actions")], rows) : h("p", {}, "There are no more jobs."),
       pager(jobs.length > shown && hashOf("/key", { kind, key, [id]: jobs[shown - 1].ID }), of.get(id) && hashOf("/key", { kind, key })));
   };
-  const error = ({ Fault }) => Fault && h("span", { class: "bad" }, fault(Fault));
+  const error = ({ Fault }) => Fault && h("span", { class: "bad" }, fault({ ...Fault, Message: Fault.Message?.replace(`${kind}/Work: `, "") }));
   return [
     h("section", { id: "jobs", class: "figures" }, queue.Waiting + queue.Running + queue.Dead === 0 ?
       empty("No jobs", "Jobs appear here while they wait or run, and if they have failed for good.") :

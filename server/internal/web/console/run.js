@@ -37,7 +37,7 @@ export function actions(run, act, messages) {
   const mayRetry = isFailing || run.phase === "blocked" || (run.phase === "failed" && !run.cancel && !undone);
   return [
     button("Retry", mayRetry, "The run repeats the operations that failed last, and continues from there.", "The run was retried."),
-    button("Cancel", unfinished && !run.cancel, "The run stops waiting, and runs its undo functions. Steps that have begun may finish first.", "The run was canceled."),
+    button("Cancel", unfinished && !run.cancel, "The run stops waiting, and runs its undo functions. A step or a job that has begun may have to finish first, even if it keeps failing.", "The run was canceled."),
     button("Abort", unfinished, "The run ends at once, and none of its undo functions runs. This cannot be undone.", "The run was aborted."),
   ];
 }

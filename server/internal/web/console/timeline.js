@@ -74,7 +74,7 @@ function outcome({ Name, Type, Ended, Due, Result, Fault }, run, messages) {
   if (Fault?.Refusal === "TIMED_OUT" && Type === "signal") return h("span", { class: "bad" }, "Timed out");
   if (Fault) return h("span", { class: "bad" }, fault({ ...Fault, Message: Fault.Message?.replace(Name, () => pathText(Name)) }));
   if (Ended) return unversioned(Result) === undefined ? h("span", { class: "dim" }, "Done") : wholeCell(unversioned(Result));
-  if (hasEnded(run)) return "Unknown, because the run was aborted";
+  if (hasEnded(run)) return ["sleep", "signal"].includes(Type) ? "Aborted" : "Unknown, because the run was aborted";
   const { task, why } = messages.find(({ request }) => request?.Path === Name) ?? {};
   return [
     why ? h("span", { class: "warn" }, `Retrying, ${plural(task?.attempt ?? 1, "attempt")} so far`) : h("span", { class: "busy" }, awaited[Type]),

@@ -20,7 +20,11 @@ const titleOf = (phase) => phase[0].toUpperCase() + phase.slice(1);
 
 export const phaseOf = (run) => run.phase || (run.queued ? "queued" : "");
 
-export const phaseBadge = (run) => phaseOf(run) && badge(tones[phaseOf(run)], titleOf(phaseOf(run)));
+export function phaseBadge(run) {
+  const phase = phaseOf(run);
+  if (phase === "running" && run.cancel) return badge("warn", "Canceling");
+  return phase && badge(tones[phase], titleOf(phase));
+}
 
 export const hasEnded = ({ phase }) => ["succeeded", "failed", "stopped"].includes(phase);
 
