@@ -19,7 +19,7 @@ import (
 
 type grainFindCommand struct {
 	remote
-	Index string  `arg:"" type:"name" help:"KIND/INDEX, such as Order/byCustomer; quern grain kinds lists the indexes. With KIND alone, the values are the keys."`
+	Index string  `arg:"" type:"name" help:"KIND/INDEX, such as Order/ByCustomer; quern grain kinds lists the indexes. With KIND alone, the values are the keys."`
 	Value *string `arg:"" optional:"" help:"The value to find, such as Oslo, 42 or 2030-01-31, or as JSON. Separate the fields of a struct with commas."`
 
 	From    *string `placeholder:"VALUE" help:"The lowest value to find."`
