@@ -174,6 +174,9 @@ func drawPlan(seed uint64) plan {
 	p.faultyRelease = seed%4 == 3
 	p.challenges = seed%6 == 3
 	p.slowsNode = seed%4 == 2 && !laned
+	if p.slowsNode && p.replica.InflightMessages == 1 {
+		p.replica.AppendBytes = 0 // over slow links, one small append for each round trip never catches up with the load
+	}
 	p.onLeader = seed%11 >= 7 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {
