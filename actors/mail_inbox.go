@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
@@ -206,7 +207,12 @@ func (ib *inbox) backedUpByFailure(g *grain, backlog int) bool {
 		return false
 	}
 	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })
-	return first >= 0 && ib.messages[first].GetFailures() > 0 && !ib.messages[first].awaitsMethod() && !ib.messages[first].isBlocked()
+	return first >= 0 && ib.messages[first].failsItself()
+}
+
+// failsItself reports whether the last try of a message has failed through a fault of its handler.
+func (msg *message) failsItself() bool {
+	return msg.GetFailures() > 0 && !msg.awaitsMethod() && !msg.isBlocked() && !crashes.Delayed(&msg.MessageRecord)
 }
 
 // next returns the message to process now, or nil. The result is normally the first message that is

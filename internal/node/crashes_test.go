@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -83,9 +84,9 @@ func (m *minefield) open() {
 			return 1, nil
 		case "task":
 			fuse.Start(t, true, grains.Attempts(1))
-		case "backlog":
+		case "backlog", "harmless backlog":
 			for i := range 100 {
-				detonate.Send(t, "culprit", i == 70)
+				detonate.Send(t, "culprit", i == 70 && how == "backlog")
 			}
 		default:
 			detonate.Send(t, "culprit", true)
@@ -343,6 +344,33 @@ func TestHandlerThatExitsIsOnlyDelayed(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestMessagesWaitBehindASuspect sends more messages than an inbox accepts while its handler is failing.
+func TestMessagesWaitBehindASuspect(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "exits", func(t *testing.T, m *minefield) {
+		m.exits = true
+		lay := func(id, how string) {
+			err := m.call(func(ctx context.Context, n *node.Node) error {
+				_, err := layMine.Once(id).Call(ctx, n, elsewhere, how)
+				return err
+			})
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		lay("suspect", "message")
+		for m.crashes < 4 && m.restart(time.Minute) {
+		}
+		m.defused.Store(true)
+		for i := range 12 {
+			lay(strconv.Itoa(i), "harmless backlog")
+		}
+		m.wantCount(0)
+		m.restart(time.Minute)
+		m.wantCount(1201)
+	})
 }
 
 func TestMethodThatAScriptRepeatsIsNamed(t *testing.T) {

@@ -212,10 +212,13 @@ func (l *Ledger) admitStored(grain kind.Address, m *storev1.MessageRecord, again
 	return d
 }
 
+// Delayed reports whether a message waits because it is a suspect.
+func Delayed(m *storev1.MessageRecord) bool { return strings.HasSuffix(m.GetFailure(), delayedText) }
+
 // lossesOf returns the number of losses that a message itself has recorded.
 func lossesOf(m *storev1.MessageRecord) int {
 	lost := int(m.GetTask().GetCrashes())
-	if m.GetFailure() == releasedText || strings.HasSuffix(m.GetFailure(), delayedText) {
+	if m.GetFailure() == releasedText || Delayed(m) {
 		return max(lost, 1)
 	}
 	return lost
