@@ -389,6 +389,9 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 	}
 	l.process.world.prompter.hear(r.Message)
 	l.process.world.stops.hear(r.Message)
+	if r.Message == suspectLogged {
+		l.process.world.anySuspect.Store(true)
+	}
 	if slices.Contains(defects, r.Message) {
 		text := r.Message
 		r.Attrs(func(a slog.Attr) bool {

@@ -23,13 +23,18 @@ const (
 type rota struct {
 	Next  time.Time // the earliest tick that has not run, or zero if there is no schedule
 	Wrong string
+	// Overtaken is an overdue tick that had not run before a later reminder.
+	Overtaken time.Time
 }
+
+// suspectLogged is the log message of a handler that is delayed. Later reminders may overtake such a tick.
+const suspectLogged = "delaying a handler that was running when processes were lost"
 
 var (
 	setRota   = grains.Write[int, none]("Rota", "Set")
 	tickRota  = grains.Write[int, none]("Rota", "Tick")
 	auditRota = grains.Write[time.Time, none]("Rota", "Audit")
-	endRota   = grains.Write[none, string]("Rota", "End")
+	endRota   = grains.Write[none, rota]("Rota", "End")
 )
 
 func rotaKind() *grains.Kind {
@@ -65,16 +70,16 @@ func (r *rota) tick(t *grains.Turn, _ int) (none, error) {
 
 func (r *rota) audit(_ *grains.Turn, overdue time.Time) (none, error) {
 	if r.Next.Equal(overdue) {
-		r.Wrong = fmt.Sprintf("the overdue tick of %v was skipped", overdue)
+		r.Overtaken = overdue
 	}
 	return none{}, nil
 }
 
-// end cancels the schedule, so that the cluster becomes idle, and returns any violation.
-func (r *rota) end(t *grains.Turn, _ none) (string, error) {
+// end cancels the schedule, so that the cluster becomes idle, and returns the state.
+func (r *rota) end(t *grains.Turn, _ none) (rota, error) {
 	t.Cancel("rota")
 	r.Next = time.Time{}
-	return r.Wrong, nil
+	return *r, nil
 }
 
 func (*rotas) begin() int { return 1 }
@@ -91,12 +96,15 @@ func (l *rotas) check(c *client.Client) bool {
 	return l.world.eventually("the schedules have ended", func(ctx context.Context) error {
 		for i := range rotaKeys {
 			key := fmt.Sprint("rota", i)
-			wrong, err := endRota.Call(ctx, c, key, none{})
+			r, err := endRota.Call(ctx, c, key, none{})
 			if err != nil {
 				return fmt.Errorf("%s: %w", key, err)
 			}
-			if wrong != "" {
-				l.world.violate("%s: %s", key, wrong)
+			if r.Wrong != "" {
+				l.world.violate("%s: %s", key, r.Wrong)
+			}
+			if !r.Overtaken.IsZero() && !l.world.anySuspect.Load() {
+				l.world.violate("%s: the overdue tick of %v was skipped", key, r.Overtaken)
 			}
 		}
 		return nil

@@ -60,6 +60,8 @@ type world struct {
 	// readOnlySince is set from the success of the command until just before its reversal.
 	readOnlySince atomic.Pointer[time.Time]
 
+	anySuspect atomic.Bool // some node has logged suspectLogged
+
 	mu         sync.Mutex // guards the fields below
 	injected   map[string]int
 	batched    map[string]int
