@@ -101,7 +101,7 @@ linters:
       # These functions are the bodies of tests, not helpers.
       - path: _test\.go
         linters: [thelper]
-        source: (inBubble|inDepot|inEachProtocol|inEachWay|inMill|inMinefield|inPress|withDevices)\(|^func test[A-Z]
+        source: (inBubble|inDepot|inEachProtocol|inEachWay|inMill|inMinefield|inPress|subtest|withDevices)\(|^func test[A-Z]
       # Released names that only the engine needs are deprecated for programs, but not for the engine.
       - path-except: ^(examples|handles|workflow)/
         linters: [staticcheck]
@@ -147,8 +147,16 @@ linters:
       - path: ^internal/test/sim/
         linters: [sloglint]
       # The manual quotes this code, which is written like a user's program, not like the engine.
-      - path: ^examples/(fleet|labels|patterns|reports|shop|tenants)/
+      - path: ^examples/(fleet|ingest|labels|login|patterns|reports|shop|tenants)/
         linters: [forbidigo, nilerr, sloglint, unparam]
+      # The login's cookies are Secure except on localhost, and the browser of its tests closes each body itself.
+      - path: ^examples/login/
+        linters: [gosec, bodyclose]
+        text: G124|response body
+      # This wait also ends with the commit, the caller's context or the node.
+      - path: ^actors/records\.go
+        linters: [forbidigo]
+        source: again = time\.After
       # A failed type assertion fails the test.
       - path: _test\.go
         linters: [errcheck]

@@ -64,7 +64,7 @@ func (c consumer) read(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer c.broker.DeleteConsumer(ctx, streamName, cursor.CachedInfo().Name) // if this fails, the cursor expires
+	defer func() { _ = c.broker.DeleteConsumer(ctx, streamName, cursor.CachedInfo().Name) }() // if this fails, the cursor expires
 
 	// A cursor ends with its stream, so it yields only records of the stream that is found here.
 	stream, err := c.broker.Stream(ctx, streamName)

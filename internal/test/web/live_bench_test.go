@@ -82,6 +82,7 @@ func BenchmarkWatchedWrites(b *testing.B) {
 		all.Wait()
 	}
 	measure := func(b *testing.B) {
+		b.Helper()
 		const round = 20 * writers
 		runs.Store(0)
 		replies.Store(0)
