@@ -103,7 +103,7 @@ func (r *runner) compareViews() {
 }
 
 // compareFirstReply starts a watch right after the first commits of a command, while their notices may be on their way.
-// Unless a further commit follows meanwhile, its first reply must equal that of a call.
+// If no other commit happens before the first reply of the watch, that reply must equal the reply of a call.
 func (r *runner) compareFirstReply() {
 	pass(time.Millisecond)
 	ctx, cancel := context.WithTimeout(r.life, calm)
