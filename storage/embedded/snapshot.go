@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -30,6 +31,9 @@ type Snapshot struct {
 	Reserve uint64
 	// Position is the number of the last entry of the store's log that the snapshot includes.
 	Position uint64
+	// Time is the time of the data: the snapshot has every commit that was acknowledged by then, and none that
+	// began later. It can be much earlier than the end of the snapshot. For [Mirror], it refers to the copy.
+	Time time.Time
 	// Mirror is the copy from which [Mirror] took the snapshot, or nil. It is open until Close.
 	Mirror *Store
 
@@ -61,9 +65,8 @@ type SnapshotSource struct {
 	Dir     string
 	Info    storage.Info
 	Reserve uint64
-	// States hard-links the state database into dir and returns the sequence number of the last
-	// change that the database includes.
-	States func(ctx context.Context, dir string) (position uint64, err error)
+	// States hard-links the state database into dir, and returns the snapshot's Position and Time.
+	States func(ctx context.Context, dir string) (position uint64, at time.Time, err error)
 	// Closed is called when the snapshot has been removed or has failed.
 	Closed func()
 	// Damaged, if not nil, is called when [Snapshot.CheckTable] finds that one of the store's tables is damaged.
@@ -85,11 +88,11 @@ func (n *Snapshot) fill(ctx context.Context) error {
 	if err := fsys.RemoveAll(n.Dir); err != nil {
 		return err
 	}
-	position, err := n.of.States(ctx, fsys.PathJoin(n.Dir, statesDir))
+	position, at, err := n.of.States(ctx, fsys.PathJoin(n.Dir, statesDir))
 	if err != nil {
 		return err
 	}
-	n.Position = position
+	n.Position, n.Time = position, at
 	in := &journal.Directory{FS: fsys, Dir: fsys.PathJoin(n.Dir, journalDir), Cluster: info.ClusterID}
 	if err := fsys.MkdirAll(in.Dir, 0o750); err != nil {
 		return err
@@ -104,23 +107,22 @@ func (n *Snapshot) fill(ctx context.Context) error {
 	return files.WriteSynced(fsys, fsys.PathJoin(n.Dir, SnapshotFormat), content)
 }
 
-// snapshotStates makes Pebble write a snapshot to dir. The method returns the last sequence number
-// that the snapshot includes.
-func (s *Store) snapshotStates(ctx context.Context, dir string) (position uint64, err error) {
+// snapshotStates makes Pebble write a snapshot to dir; see SnapshotSource.States.
+func (s *Store) snapshotStates(ctx context.Context, dir string) (position uint64, at time.Time, err error) {
 	for {
 		// Wait for an empty active tail, so that every commit is in the frozen tail or in Pebble.
 		g, err := s.lockWrite(ctx, 1)
 		if err != nil {
-			return 0, err
+			return 0, time.Time{}, err
 		}
-		position = g.journal.Next() - 1
+		position, at = g.journal.Next()-1, time.Now()
 		snapshot := g.Ask(dir, position)
 		<-s.write
 		if err = snapshot.Wait(ctx); !errors.Is(err, files.ErrStopped) {
-			return position, behind(err)
+			return position, at, behind(err)
 		}
 		if err := s.o.FS.RemoveAll(dir); err != nil { // start over once the store has recovered
-			return 0, err
+			return 0, time.Time{}, err
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"go.etcd.io/raft/v3/raftpb"
@@ -110,7 +111,7 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	if err := o.fs.RemoveAll(dir); err != nil {
 		return err
 	}
-	if _, err := d.link(ctx, dir); err != nil {
+	if _, _, err := d.link(ctx, dir, time.Time{}); err != nil {
 		return err
 	}
 	o.log.InfoContext(ctx, "creating a new store from this replica's data", slog.Uint64("entries", d.Applied()))

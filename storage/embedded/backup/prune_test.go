@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
@@ -64,12 +65,12 @@ func (s *toy) Info() storage.Info { return storage.Info{ClusterID: [16]byte{s.id
 func (s *toy) Snapshot(ctx context.Context) (*embedded.Snapshot, error) {
 	return embedded.NewSnapshot(ctx, embedded.SnapshotSource{
 		FS: s.fs, Dir: s.dir, Info: s.Info(), Closed: func() {},
-		States: func(_ context.Context, dir string) (uint64, error) {
+		States: func(_ context.Context, dir string) (uint64, time.Time, error) {
 			err := s.fs.MkdirAll(dir, 0o750)
 			for _, name := range s.tables {
 				err = errors.Join(err, s.fs.Link(s.dir+"/"+name, dir+"/"+name))
 			}
-			return 0, err
+			return 0, time.Now(), err
 		},
 	})
 }

@@ -145,7 +145,7 @@ func (w *writer) withSnapshot(ctx context.Context, write func() error) (err erro
 	defer func() { err = errors.Join(err, w.snapshot.Close()) }()
 	if w.Chain != "" {
 		w.header.Chain, w.header.Position = w.Chain, w.snapshot.Position
-		w.header.TakenAt = time.Now().UTC().Add(time.Millisecond - 1).Truncate(time.Millisecond)
+		w.header.TakenAt = w.snapshot.Time.UTC().Add(time.Millisecond - 1).Truncate(time.Millisecond)
 	}
 	if w.Elsewhere {
 		w.header.Chain, w.header.Elsewhere = "", w.Chain
