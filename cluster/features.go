@@ -27,12 +27,19 @@ func (f Features) Names() []string {
 
 // Has reports whether the set contains a feature. It does not allocate.
 func (f Features) Has(name string) bool {
-	for have := range strings.SplitSeq(string(f), ",") {
-		if have == name {
-			return name != ""
-		}
+	if name == "" || strings.Contains(name, ",") {
+		return false
 	}
-	return false
+	for rest := string(f); ; { // each transaction asks, and splitting the list would cost several times as much
+		before, after, found := strings.Cut(rest, name)
+		if !found {
+			return false
+		}
+		if (before == "" || strings.HasSuffix(before, ",")) && (after == "" || after[0] == ',') {
+			return true
+		}
+		_, rest, _ = strings.Cut(after, ",")
+	}
 }
 
 // With returns the union of both sets.

@@ -23,6 +23,9 @@ func TestFeatures(t *testing.T) {
 			t.Errorf("Has(%q) is %v", name, !want)
 		}
 	}
+	if parts := cluster.Features("aa,ab,ba"); parts.Has("a") || parts.Has("b") || !parts.With("b").Has("b") {
+		t.Error("Has confuses a name with a part of another one")
+	}
 	if n := testing.AllocsPerRun(10, func() { f.Has("tasks") }); n != 0 {
 		t.Errorf("Has allocates %v times", n)
 	}
