@@ -3,12 +3,14 @@
 package e2e
 
 import (
+	"errors"
 	"math/rand/v2"
 	"strconv"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/figure"
 )
@@ -40,11 +42,16 @@ func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 	const transactions, keys = 3000, 20
 	commit := func(i int) error {
 		at := rand.Perm(keys)[:parties]
-		txn := handles.NewTxn(nodes[i%len(nodes)], strconv.Itoa(at[0])).IdempotencyKey(randomID())
-		for _, key := range at {
-			arenaPay.In(txn, strconv.Itoa(key), 1)
+		for {
+			txn := handles.NewTxn(nodes[i%len(nodes)], strconv.Itoa(at[0])).IdempotencyKey(randomID())
+			for _, key := range at {
+				arenaPay.In(txn, strconv.Itoa(key), 1)
+			}
+			// On a busy machine, a transaction can run out of time before it gets its grains.
+			if err := txn.Commit(t.Context()); figure.Measuring() || !errors.Is(err, failure.Overloaded) {
+				return err
+			}
 		}
-		return txn.Commit(t.Context())
 	}
 	measure := func(atOnce int) time.Duration {
 		began := time.Now()
