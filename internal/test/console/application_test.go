@@ -17,7 +17,7 @@ import (
 )
 
 // internals matches the names and values that only the engine needs, and a login that does not exist.
-const internals = `workflow_|\bhash\b|%2F|\d{13}|\$undo|Sign in`
+const internals = `workflow_|\bhash\b|%2F|\d{13}|\$undo|\bWork\b|Sign in`
 
 // lacks checks that the text of the page has no match of a pattern.
 func (b *page) lacks(pattern string) {
@@ -53,6 +53,7 @@ func TestApplication(t *testing.T) {
 	b.audit("application")
 	b.Use("Kinds")
 	b.Shows("#methods", `Cook step`)
+	b.Shows("#methods", `Receipts\s+Perform a job`)
 	b.lacks(internals)
 
 	b.Use("Workflows")
@@ -138,6 +139,10 @@ func TestQueuePages(t *testing.T) {
 	b.Shows("#pending tbody", `^payout-126\s[^-]*-127\s[^-]*$`)
 	b.openKey("Payouts", "nowhere")
 	b.Shows("#jobs", "No jobs")
+	b.Shows("select", "Take")
+	b.openKey("Receipts", "nowhere")
+	b.Shows("#settings", "A function")
+	b.lacks("Take|Extend|Finish")
 }
 
 // TestRunRights checks that a user who may read some runs finds them, and is offered no change.

@@ -42,6 +42,9 @@ export function actions({ kind, key, Paused }, act) {
   } }, title);
 }
 
+// offers reports whether a method applies to the queue.
+export const offers = ({ info }, method) => info.Performer === "workers" || !["Take", "Extend", "Finish"].includes(method);
+
 const limitText = ({ Running, Starts, Per } = {}) =>
   [Running && `${count(Running)} at a time`, Starts && `${count(Starts)} per ${took(Per / 1e9)}`].filter(Boolean).join(", ");
 

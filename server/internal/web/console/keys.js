@@ -110,7 +110,7 @@ export function key(of, { state, owner, messages, entries, subject }, declared, 
       top({ status: view.status(subject), actions: change && view.actions(subject, change, messages) }),
       h("div", { class: "stack" }, view.cards(subject, { of, messages, act: change })),
       pendingMessages(id, messages.filter((message) => isStuck(message) && !message.task), act),
-      callForm(id, own.methods, act),
+      callForm(id, own.methods.filter((method) => view.offers?.(subject, method.name) ?? true), act),
       storedLink,
     ];
   }

@@ -12,7 +12,7 @@ const shown = 100; // maximum number of rows
 const chosen = { kind: "", column: "", reversed: false };
 
 const sources = { message: "message", reminder: "reminder", refusal: "refusal handler", task: "task", result: "result of the task" };
-const tasks = { workflow: "step", queue: "job", grain: "task" };
+const tasks = { workflow: "step", grain: "task" };
 
 const tag = (text) => text && [" ", h("span", { class: "tag" }, text)];
 
@@ -32,7 +32,7 @@ const tally = (total, lately, all, tone) => [lately > 0 && [tag(`${percent(latel
 // Each column has a heading, the value to sort by, and the content of a cell.
 const columns = [
   ["Kind", (m) => m.kind, (m) => name(m.kind)],
-  ["Method", (m) => m.method, (m) => [h("strong", {}, name(methodTitle(m.method))), tag(m.source === "task" ? tasks[m.type] : sources[m.source])]],
+  ["Method", (m) => m.method, (m) => [h("strong", {}, name(methodTitle(m.method, m.type))), tag(m.source === "task" ? tasks[m.type] : sources[m.source])]],
   ["Calls", (m) => Number(m.runs), (m) => count(m.runs)],
   ["Failed", (m) => Number(m.failed), (m) => tally(m.failed, m.failedRate, m.rate, "bad")],
   ["Refused", (m) => Number(m.refused), (m) => tally(m.refused, m.refusedRate, m.rate)],

@@ -40,7 +40,15 @@ const internalMethods = new Map(Object.entries({
 
 export const isInternal = (method) => internalMethods.has(method);
 
-export const methodTitle = (method) => internalMethods.get(method) ?? method;
+// methodTitle returns the name under which a method or a task is shown. type is that of its kind, if known.
+export const methodTitle = (method, type) => (type === "queue" && method === "Work" ? "Perform a job" : internalMethods.get(method) ?? method);
+
+// translated replaces the internal names in the description of a problem.
+export function translated(text, declared) {
+  return text
+    .replace(/\bworkflow_\w+/g, (method) => methodTitle(method))
+    .replace(/runs of (\S+)\/Work \(task\)/, (all, kind) => (typeOf(kindNamed(declared, kind)) === "queue" ? `attempts at the jobs of ${kind}` : all));
+}
 
 // unversioned returns a stored request or result without the version of its type, or undefined for an empty struct.
 export function unversioned(stored) {

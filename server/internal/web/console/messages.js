@@ -92,7 +92,8 @@ function filterForm(filter, kinds, reload) {
 function row(message, kinds, show) {
   const { ref, status, failures, from, to, method, task, schedule, request, error, sentAtMs } = message;
   const other = from === to ? [] : from === `${ref.kind}/${ref.key}` ? ["to ", name(to)] : ["from ", name(from)];
-  const isWrapped = isInternal(method) || (task && typeOf(kindNamed(kinds, ref.kind)) !== "grain"); // around the program's request
+  const type = typeOf(kindNamed(kinds, ref.kind));
+  const isWrapped = isInternal(method) || (task && type !== "grain"); // around the program's request
   return [
     h("input", { type: "checkbox", "aria-label": `Select message ${ref.id}`, checked: selected.has(idOf(message)), oninput: () => {
       if (!selected.delete(idOf(message))) selected.add(idOf(message));
@@ -100,7 +101,7 @@ function row(message, kinds, show) {
     } }),
     [keyLink(ref.kind, ref.key), h("small", {}, name(ref.kind))],
     status === "failed" ? badge("warn", `failed ${plural(failures, "time")}`) : badge("bad", status),
-    [name(methodTitle(method)), task ? " (task)" : schedule && [" (", name(schedule), ")"], h("small", {}, other)],
+    [name(methodTitle(method, task && type)), task ? " (task)" : schedule && [" (", name(schedule), ")"], h("small", {}, other)],
     h("span", { class: "short" }, cell(isWrapped ? parse(request)?.Request : parse(request))), name(causeOf(error)), moment(sentAtMs),
   ];
 }

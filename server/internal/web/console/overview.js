@@ -3,7 +3,7 @@ import { failuresOf } from "./charts.js";
 import { h, noCard, numeric, steady, table } from "./dom.js";
 import { count, keyLink, lasted, moment, name, plural, seconds, took } from "./format.js";
 import { kindsCard } from "./kinds.js";
-import { causeOf, methodTitle } from "./library.js";
+import { causeOf, translated } from "./library.js";
 import { badge, cardTitle, empty, heading, meter } from "./parts.js";
 import { queuesCard } from "./queues.js";
 import { workflowsCard } from "./workflows.js";
@@ -16,7 +16,7 @@ export function overview({ findings, status, nodes, methods = [], hot, written, 
   const hadCalls = total(nodes, "operations") > 0 || points.some((point) => Number(point.operations) + failuresOf(point) > 0);
   return [
     heading("Overview", { status: h("div", { role: "status" }, health(findings)), note: [summary(status), " ", backups(status.nodes)] }),
-    findings.length === 0 ? noCard() : h("ul", { class: "findings" }, findings.map((one) => finding(one, Boolean(status.cluster)))),
+    findings.length === 0 ? noCard() : h("ul", { class: "findings" }, findings.map((one) => finding(one, kinds, Boolean(status.cluster)))),
     hadCalls ? charts(points, nodes) : declared?.length === 0 && findings.length === 0 ? firstSteps() : noCard(),
     h("div", { class: "halves" }, kindsCard(methods, kinds), h("div", { class: "stack" }, workflowsCard(kinds, show), queuesCard(kinds, show))),
     messages(troubles, Number(troubledGrains)),
@@ -48,10 +48,10 @@ function link({ alert, kind, key }) {
 }
 
 // finding shows a problem. The remedy of a warning is folded away, so that warnings leave room for the application.
-function finding({ urgent, nodes, what, remedy, ...subject }, inCluster) {
+function finding({ urgent, nodes, what, remedy, ...subject }, declared, inCluster) {
   const about = nodes.slice(0, 3).map((node, i) => [i ? ", " : "", name(node)]);
   if (nodes.length > 3) about.push(` and ${nodes.length - 3} more`);
-  const text = subject.key ? what.replace(/; [a-z ]+ of this kind: at least 1$/, "") : what.replace(/\bworkflow_\w+/g, methodTitle);
+  const text = subject.key ? what.replace(/; [a-z ]+ of this kind: at least 1$/, "") : translated(what, declared);
   const title = [inCluster && nodes.length > 0 && [about, ": "], name(text)];
   return h("li", {},
     urgent ? badge("bad", "Urgent") : badge("warn", "Warning"),
@@ -84,7 +84,7 @@ function charts(points, nodes) {
   const last = points.at(-1);
   return h("div", { class: "cards charts" },
     chart("rate", "Operations", count(Math.round(total(nodes, "operations"))), "per second"),
-    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "in the last hour"),
+    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "of clients, in the last hour"),
     chart("time", "Latency", took(last?.slowest), last?.slowest ? `p99 (median ${took(last.median)})` : "no recent sample"));
 }
 
