@@ -10,6 +10,7 @@ import (
 	"runtime/debug"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -39,15 +40,17 @@ var (
 // minefield runs a node whose handlers can crash it. After such a crash, the store takes no commit until
 // the node has been replaced.
 type minefield struct {
-	t            *testing.T
-	n            *node.Node
-	store        *faultstore.Store
-	program      *grains.Kind // replaces the usual handlers, unless it is nil
-	crashed      atomic.Bool
-	defused      atomic.Bool
-	crashes      int
-	exits        bool   // a crash leaves no crash output
-	dir, nextDir string // for the evidence of the current and the next process
+	t       *testing.T
+	n       *node.Node
+	store   *faultstore.Store
+	program *grains.Kind // replaces the usual handlers, unless it is nil
+	crashed atomic.Bool
+	defused atomic.Bool
+	crashes int
+	exits   bool // a crash leaves no crash output
+
+	evidence     sync.Mutex // a goroutine that outlives its handler can read the directories
+	dir, nextDir string     // for the evidence of the current and the next process
 }
 
 // leaveEvidence copies the files that a process leaves if it ends now, either silently or with a panic of this goroutine.
@@ -67,6 +70,8 @@ func (m *minefield) detonate(n *int, live bool) (int, error) {
 	if live && !m.defused.Load() {
 		m.store.OnCommit(faultstore.Refuse)
 		if !m.crashed.Swap(true) {
+			m.evidence.Lock()
+			defer m.evidence.Unlock()
 			leaveEvidence(m.t, m.dir, m.nextDir, !m.exits)
 		}
 		return 0, errors.New("the process has ended")
@@ -108,7 +113,9 @@ func (m *minefield) open() {
 			}),
 		grains.OnRead(readMine, func(n *int, _ *grains.View, _ int) (int, error) { return *n, nil }))
 	cfg := node.Config{Store: node.StoreMemory, Shards: 2, Kinds: []*grains.Kind{cmp.Or(m.program, mines)}, Logger: slog.New(slog.DiscardHandler)}
+	m.evidence.Lock()
 	m.dir, m.nextDir = m.nextDir, m.t.TempDir()
+	m.evidence.Unlock()
 	env := node.Environment{Store: lastingStore{m.store}, Runtime: func(c *actors.Config) { c.CountsCrashes, c.CrashFiles = true, node.CrashFilesIn(m.dir) }}
 	if m.program != nil {
 		m.store.OnCommit(m.commitSlowly)

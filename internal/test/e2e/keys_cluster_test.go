@@ -68,7 +68,7 @@ func TestKeysInMemoryOfNodes(t *testing.T) {
 	nodes := openCluster(t, 3, quern.StoreMemory)
 	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
 	defer cancel()
-	c, err := client.Dial(ctx, nodes[0].GRPCAddr())
+	c, err := client.DialWith(ctx, nodes[0].GRPCAddr(), client.Options{KeepAlive: -1}) // a busy node must not be taken for a hung one
 	if err != nil {
 		t.Fatal(err)
 	}
