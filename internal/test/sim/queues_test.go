@@ -171,7 +171,7 @@ func (u waiter) look(ctx context.Context) {
 func (q *queues) check(*client.Client) bool {
 	w := q.world
 	for i, h := range q.histories {
-		if w.standalone.rough {
+		if w.standalone.rough || w.longReadOnly.Load() {
 			checkHistory(w, queueKey(i), h, lease.applyInAnyOrder)
 		} else {
 			checkHistory(w, queueKey(i), h, queueState.applyInOrder)

@@ -45,13 +45,15 @@ func (w *world) setReadOnly(d dice, on bool) func(context.Context) error {
 
 func (s strike) makeReadOnly() bool {
 	d := newDice(uint64(s.variant), 0)
+	began := time.Now()
 	on := poll(operatorPatience, 100*time.Millisecond, s.setReadOnly(d, true)) == nil
 	if on {
 		s.readOnlySince.Store(new(time.Now()))
 		s.checkFrozen(d)
 		s.readOnlySince.Store(nil)
 	}
-	_ = poll(operatorPatience, 100*time.Millisecond, s.setReadOnly(d, false)) // or else endReadOnly does
+	err := poll(operatorPatience, 100*time.Millisecond, s.setReadOnly(d, false)) // or else endReadOnly does
+	s.longReadOnly.Store(err != nil || time.Since(began) > longestDowntime)
 	return on
 }
 

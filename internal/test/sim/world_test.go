@@ -59,6 +59,8 @@ type world struct {
 	clocks     claim // held by the fault that changes the time of day
 	// readOnlySince is set from the success of the command until just before its reversal.
 	readOnlySince atomic.Pointer[time.Time]
+	// longReadOnly is set if that period may have kept a lock's waiter from reclaiming its position after a restart.
+	longReadOnly atomic.Bool
 
 	anySuspect atomic.Bool // some node has logged suspectLogged
 
