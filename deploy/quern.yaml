@@ -14,6 +14,7 @@ data: /var/lib/quern
 #advertise: 10.0.0.1:7411
 
 # Backups that can restore any time of the last two days; see "quern help backup".
+# For a directory outside /var/lib/quern, add ReadWritePaths= to the service.
 #backup-dir: s3://backups/polls
 #backup-every: 1h
 #backup-keep: 48
