@@ -182,6 +182,13 @@ func TestRestoreChoosesBackupAndLog(t *testing.T) {
 				a.Errorf("the periods are %v", periods)
 			}
 		}
+		b, err := a.dryRun(unlogged)
+		next := b.History.Periods[1].From
+		if want := "after the gap, " + moment.Format(next); err == nil || !strings.Contains(err.Error(), want) {
+			a.Errorf("in the gap: %v; want %q", err, want)
+		}
+		_, err = a.dryRun(next)
+		a.must(err)
 	})
 }
 

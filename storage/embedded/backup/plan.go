@@ -194,9 +194,9 @@ func (p *Plan) complete(ctx context.Context, target Options, chooses bool) (_ *P
 	case !p.at.IsZero() && p.at.Before(from.Time):
 		return p, p.tooEarly()
 	case p.follows:
-		return p, p.checkLog(ctx)
+		return p, p.withNextTime(p.checkLog(ctx))
 	case p.at.After(from.Time):
-		return p, segments.Unreachable(fmt.Errorf("%s was written without --backup-continuous", p.Base.Dir), from.Time)
+		return p, p.withNextTime(segments.Unreachable(fmt.Errorf("%s was written without --backup-continuous", p.Base.Dir), from.Time))
 	default:
 		return p, nil
 	}
@@ -208,6 +208,20 @@ func (p *Plan) warn(format string, args ...any) {
 
 func (p *Plan) tooEarly() error {
 	return fmt.Errorf("%w: the first time that can be reached is %s, the time of %s", segments.ErrUnreachable, moment.Format(p.Base.stop().Time), p.Base.Dir)
+}
+
+// withNextTime adds the end of a gap to the error for a time within that gap. The backup there may be only a moment
+// later, and have far more writes than the start of the gap.
+func (p *Plan) withNextTime(err error) error {
+	if p.at.IsZero() || !errors.Is(err, segments.ErrUnreachable) {
+		return err
+	}
+	for _, b := range p.all {
+		if next := b.stop().Time; next.After(p.at) {
+			return fmt.Errorf("%w; after the gap, %s can be reached, the time of %s", err, moment.Format(moment.Ceil(next)), b.Dir)
+		}
+	}
+	return err
 }
 
 // checkLog sets p.goal, and checks that exactly one history leads there, before the backup is downloaded.
