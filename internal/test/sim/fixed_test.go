@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
 // TestFixedSeeds runs the variations that the seed of TestSimulation lacks. Seeds 85 and 7700 use several
@@ -15,6 +16,9 @@ import (
 // the cluster read-only, seed 4 has continuous backup, and seed 9 has all shards on the leader.
 func TestFixedSeeds(t *testing.T) {
 	all := []uint64{85, 7700, 2, 3, 4, 9}
+	if tier.Race { // seeds 3 and 4 would each take ten minutes or more; TestStandalone has backups and read-only periods too
+		all = all[:3]
+	}
 	if os.Getenv(seeds.Variable) != "" {
 		all = slices.Collect(seeds.Each(t, 1))
 	}
