@@ -61,7 +61,11 @@ var (
 // TestStandalone runs the seeds of a standalone node in the test's own process.
 func TestStandalone(t *testing.T) {
 	taken := make(map[path]int)
-	for seed := range seeds.Each(t, tier.Size(24, 400)) {
+	fixed := 24
+	if tier.Race { // only a third of the seeds run, and the first eight have hardly any joints
+		fixed = 48
+	}
+	for seed := range seeds.Each(t, tier.Size(fixed, 400)) {
 		r := runLogged(t, drawPlan(standaloneSeeds+seed%standaloneSeeds), func(p plan, log *os.File) report {
 			return runHere(t, p, log, func() {})
 		})
