@@ -84,7 +84,7 @@ function charts(points, nodes) {
   const last = points.at(-1);
   return h("div", { class: "cards charts" },
     chart("rate", "Operations", count(Math.round(total(nodes, "operations"))), "per second"),
-    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "of clients, in the last hour"),
+    chart("failures", "Failed calls", count(points.reduce((sum, point) => sum + failuresOf(point), 0)), "in the last hour"),
     chart("time", "Latency", took(last?.slowest), last?.slowest ? `p99 (median ${took(last.median)})` : "no recent sample"));
 }
 
