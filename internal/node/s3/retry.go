@@ -13,7 +13,7 @@ import (
 )
 
 // The client library repeats a request that fails, for about two seconds. This file covers a request that gets
-// no response, a listing that breaks off, and a longer outage. Each request of this package may be sent twice.
+// no response, a response that breaks off, and a longer outage. Each request of this package may be sent twice.
 
 const (
 	// hedgeAfter is the least time after which a request without a response is also sent on a new connection.
@@ -23,6 +23,8 @@ const (
 	hedges = 2
 	// hedgedBytes is the size of the largest body that is kept in memory for that purpose.
 	hedgedBytes = 10 << 20
+	// documentBytes limits a response that is not an object. It is far larger than a page of a listing.
+	documentBytes = 64 << 20
 	// outage is how long a patient bucket repeats a request.
 	outage = time.Minute
 )
@@ -127,7 +129,8 @@ func (l *link) hedge(r *http.Request, body []byte) (*http.Response, error) {
 	}
 }
 
-// send sends one copy of a request. A page of a listing counts as a response only once it is whole.
+// send sends one copy of a request. A response counts only once it is whole, unless it is an object, whose
+// download can be resumed.
 func (l *link) send(r *http.Request, body []byte) (*http.Response, error) {
 	r.Body = nil
 	if len(body) > 0 {
@@ -138,9 +141,9 @@ func (l *link) send(r *http.Request, body []byte) (*http.Response, error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.URL.Query().Has("list-type") {
+	if r.Method != http.MethodGet || response.StatusCode >= http.StatusMultipleChoices || r.URL.Query().Has("list-type") {
 		defer response.Body.Close()
-		page, err := io.ReadAll(response.Body)
+		page, err := io.ReadAll(io.LimitReader(response.Body, documentBytes))
 		if err != nil {
 			return nil, err
 		}

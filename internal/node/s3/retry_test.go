@@ -1,8 +1,10 @@
 package s3
 
 import (
+	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"net/http"
 	"slices"
 	"strings"
@@ -88,6 +90,21 @@ func TestDownloadIsResumed(t *testing.T) {
 		defer in.Close()
 		if got, err := io.ReadAll(in); string(got) != content || err != nil {
 			t.Errorf("got %q, %v", got, err)
+		}
+	})
+}
+
+// TestBrokenErrorIsRequestedAgain breaks the response that tells a restore to use an earlier backup.
+func TestBrokenErrorIsRequestedAgain(t *testing.T) {
+	const missing = "<Error><Code>NoSuchKey</Code></Error>"
+	withServer(t, func(w http.ResponseWriter, _ *http.Request, n int32) {
+		w.Header().Set("Content-Length", fmt.Sprint(len(missing)))
+		w.WriteHeader(http.StatusNotFound)
+		sendPart(w, missing, len(missing)-int(n%2)*20) // every other response breaks off
+	}, func(t *testing.T, b *Bucket) {
+		t.Helper()
+		if _, err := b.Get(t.Context(), "key"); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("got %v, want fs.ErrNotExist", err)
 		}
 	})
 }
