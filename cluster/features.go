@@ -30,7 +30,7 @@ func (f Features) Has(name string) bool {
 	if name == "" || strings.Contains(name, ",") {
 		return false
 	}
-	for rest := string(f); ; { // each transaction asks, and splitting the list would cost several times as much
+	for rest := string(f); ; { // each transaction asks, and splitting the list would cost nearly twice as much
 		before, after, found := strings.Cut(rest, name)
 		if !found {
 			return false
