@@ -40,7 +40,7 @@ const internalMethods = new Map(Object.entries({
 
 export const isInternal = (method) => internalMethods.has(method);
 
-// methodTitle returns the name under which a method or a task is shown. type is that of its kind, if known.
+// methodTitle returns the name under which a method or a task is shown. The optional argument type is a result of typeOf.
 export const methodTitle = (method, type) => (type === "queue" && method === "Work" ? "Perform a job" : internalMethods.get(method) ?? method);
 
 // translated replaces the internal names in the description of a problem.
