@@ -78,12 +78,14 @@ cluster: build-quick consul postgres ## Start a local cluster of three nodes wit
 # more of them run at once than there are CPUs. make lint includes go vet.
 JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 TEST = $(QUICK) scripts/test.sh -vet=off -p=$(JOBS) -parallel=4 -shuffle=on -timeout=20m $(if $(RACE),-race)
+# This enables the runtime's checks of its own state. The tag invariants would compile most packages again.
+INVARIANTS := -ldflags='-w -X=github.com/quern-io/quern/internal/observe/invariants.mode=on'
 # The packages whose first tier also runs with the race detector.
 ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire
 
 .PHONY: test
 test: consul postgres ## Run the first tier, every command, and kills on each store (PKG=… RUN=… RACE=1 TESTFLAGS=…)
-	@$(TEST) -tags=smoke,invariants -run='$(value RUN)' $(PKG) $(TESTFLAGS)
+	@$(TEST) -tags=smoke $(INVARIANTS) -run='$(value RUN)' $(PKG) $(TESTFLAGS)
 
 .PHONY: test-all
 test-all: test test-system test-race ## Run test, test-system and test-race
@@ -91,7 +93,7 @@ test-all: test test-system test-race ## Run test, test-system and test-race
 .PHONY: test-system
 test-system: services ## Run the system tier: failovers, other services and the manual's listings (PKG=… RUN=… RACE=1)
 	@selection=$$(scripts/tagged.sh system $(PKG)); \
-	  $(TEST) -tags=system,invariants $$selection $(if $(RUN),-run='$(value RUN)') $(TESTFLAGS)
+	  $(TEST) -tags=system $(INVARIANTS) $$selection $(if $(RUN),-run='$(value RUN)') $(TESTFLAGS)
 
 .PHONY: test-race
 test-race: ## Run the engine's first tier with the race detector
@@ -126,7 +128,7 @@ lint: lint-go lint-proto ## Run lint-go and lint-proto
 .PHONY: lint-go
 lint-go: linter ## Check the Go code, its layering, the documents and the shell scripts
 	$(QUICK) scripts/lint.sh $(LINTER)
-	$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/arch ./internal/test/repo/docscheck
+	$(QUICK) go test -vet=off ./internal/test/repo/arch ./internal/test/repo/docscheck
 	for f in scripts/*.sh .ci/run; do bash -n "$$f"; done
 
 .PHONY: lint-proto
@@ -257,7 +259,7 @@ generate: buf plugins ## Generate Go code from the protobuf files and from the s
 
 .PHONY: docs
 docs: ## Update the generated tables in the manual, the alerts and deploy/kubernetes.yaml
-	@$(QUICK) go test -vet=off -tags=invariants ./internal/test/repo/docscheck ./internal/test/repo/deploy ./internal/observe/problem -count=1 -write
+	@$(QUICK) go test -vet=off ./internal/test/repo/docscheck ./internal/test/repo/deploy ./internal/observe/problem -count=1 -write
 
 .PHONY: profile
 profile: redis ## Record the profile with which make build optimizes quern

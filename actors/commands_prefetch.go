@@ -42,7 +42,7 @@ const (
 )
 
 // begin prepares for a batch that has been resolved, and whose commands still belong to the dispatch.
-// It takes the first command's shard and kind to be typical. A build with invariants always prefetches,
+// It takes the first command's shard and kind to be typical. With invariants, it always prefetches,
 // so that small tests cover it.
 func (f *prefetcher) begin(b *commandBatch) {
 	first, shards := &b.slices[0].shard.published.Load().residents, len(b.rt.shards)

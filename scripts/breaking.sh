@@ -28,8 +28,7 @@ for against in "${protocols[@]}"; do
 	(cd proto && buf breaking --against "$against" --config "$names") || code=1
 done
 
-# With the tag of the tests, the steps below use the packages that the tests have compiled.
-GOFLAGS="$(go env GOFLAGS) -tags=invariants -buildvcs=false"
+GOFLAGS="$(go env GOFLAGS) -buildvcs=false"
 export GOFLAGS
 
 exceptions=$compat/testdata/api-exceptions.txt

@@ -34,7 +34,7 @@
 // Invariant: a shard has at most one request whose outcome counts, apart from renewals and an early
 // raise. A late outcome therefore cannot revive a lock that the machine has dropped.
 //
-// Further invariants are stated beside the fields of state and heldLock. With the build tag invariants,
+// Further invariants are stated beside the fields of state and heldLock. If invariants.Enabled is true,
 // a violation of those ends the process.
 //
 // # Serving without a lease

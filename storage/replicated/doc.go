@@ -57,8 +57,8 @@
 // Invariant: a caller gets the verdict Refused only for a proposal of which no copy can be committed.
 // The engine relies on this when it tells its own callers that nothing was done.
 //
-// Further invariants are stated beside the fields of core, proposals and entryLog. With the build tag
-// invariants, a violation of those ends the process; see invariants.go.
+// Further invariants are stated beside the fields of core, proposals and entryLog. If invariants.Enabled
+// is true, a violation of those ends the process; see invariants.go.
 //
 // # Voters
 //

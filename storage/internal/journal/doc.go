@@ -50,5 +50,5 @@
 // the lost pages as clean, so a later sync would succeed without them. The journal's user must copy the
 // frames to a new file instead.
 //
-// With the build tag invariants, a write after an unsynced frame ends the process.
+// If invariants.Enabled is true, a write after an unsynced frame ends the process.
 package journal

@@ -1,6 +1,0 @@
-//go:build invariants
-
-package invariants
-
-// Enabled is true with the build tag invariants.
-const Enabled = true
