@@ -244,19 +244,18 @@ func (w *testCluster) addresses() string {
 // the running nodes' shard counts differ by at most one.
 func (w *testCluster) settle() {
 	w.t.Helper()
-	var last string
+	var last *quernv1.ClusterServiceStatusResponse
+	var lastErr error
 	for ctx := soon(w.t); ; hold(w.t, 50*time.Millisecond) {
 		if ctx.Err() != nil {
-			w.t.Fatalf("the cluster does not settle: %s", last)
+			w.t.Fatalf("the cluster does not settle; last status: %v; last error: %v", last, lastErr)
 		}
 		status, err := w.readers[w.present()-1].Status(ctx)
 		if err != nil {
-			if ctx.Err() == nil || last == "" {
-				last = err.Error()
-			}
+			lastErr = err
 			continue
 		}
-		last = status.String()
+		last = status
 		if w.settled(status) {
 			return
 		}

@@ -46,8 +46,10 @@ func TestSeveralServers(t *testing.T) {
 			b.check(pg2.Kill())
 			killed := b.any()
 			b.cluster.Node(killed).Kill()
-			b.restart(killed) // while pg2 is down
+			b.start(killed)
+			b.check(b.cluster.Ready(soon(b.t), killed)) // while pg2 is down
 			b.check(pg2.Start(soon(b.t)))
+			b.settle() // a shard gets a new owner only while its server is up
 			b.wantShards(b.storeCommand("drain", "pg3", "--wait"), 32, 32, 0)
 		}},
 		{"back to three", rehomed, func(*testCluster, *observed) {
