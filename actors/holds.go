@@ -41,6 +41,8 @@ type holds struct {
 	// outcomes maps the number of each hold that has ended since the last successful commit to whether its transaction
 	// has committed; see noteOutcome.
 	outcomes map[uint64]bool
+	// retryAt is when the shard may try again to end those holds, as the time since clockOrigin.
+	retryAt int64
 	// lockQueues orders the calls of the transactions that wait for grains; see holds_lockqueue.go. Invariant: queued
 	// has the same calls, so that they count toward the limit on parked calls.
 	lockQueues txn.LockQueues[*call]
@@ -332,11 +334,15 @@ func (hs *holds) noteOutcome(number uint64, commit bool) {
 // committed forgets the outcomes. If the end of a hold is rolled back after all, the shard asks again.
 func (hs *holds) committed() { clear(hs.outcomes) }
 
+// rollback delays the next attempt to end a hold. Each failed attempt unloads the grain, which interrupts the
+// reads that wait for entries.
+func (hs *holds) rollback() { hs.retryAt = int64(time.Since(clockOrigin) + txn.RetryDelay) }
+
 // recallOutcome gives a hold that has just been loaded its outcome, if that is known.
 func (hs *holds) recallOutcome(h *hold) {
 	h.commits, h.decided = hs.outcomes[h.GetNumber()]
-	if h.decided { // each attempt unloads the grain, which interrupts the reads that wait for entries
-		h.askAt = int64(time.Since(clockOrigin) + txn.RetryDelay)
+	if h.decided {
+		h.askAt = hs.retryAt
 	}
 }
 

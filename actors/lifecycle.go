@@ -780,6 +780,7 @@ func (s *shard) rollback(err error) {
 	s.shapes.Rollback()
 	s.passes.Rollback()
 	s.decisions.Rollback()
+	s.holds.rollback()
 	s.crashes.Rollback()
 	s.blocks.Rollback()
 	s.subscriptions.rollback()

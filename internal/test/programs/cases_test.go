@@ -23,6 +23,14 @@ func TestCases(t *testing.T) {
 			gate:   refuseEnds,
 			during: []*command{{verb: wait, hours: 1}},
 		}},
+		"a message is not delayed once the store accepts commits again": {
+			{
+				verb:  hold,
+				calls: []*spec.Call{transactionOf("c", stepOn("a", spec.Read, spec.Action{Op: spec.Panic, N: 2}), stepOn("b", spec.Write))},
+				gate:  refuseEnds,
+			},
+			sendTo("a", spec.Write, spec.Action{Op: spec.Send, To: "b", Method: spec.Write, Script: scriptOf(spec.Action{Op: spec.Note})}),
+		},
 		"a job's transaction has its grain as the caller": {
 			sendTo("a", spec.Write, starts(invokes(transactionOf("b", stepOn("c", spec.Read, who))))),
 			sendTo("a", spec.Slow, invokes(transactionOf("b", stepOn("c", spec.Internal, who)))),
