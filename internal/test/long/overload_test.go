@@ -71,8 +71,10 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	t.Logf("an add costs %.1f µs of CPU time under twice the load, and %.1f and %.1f µs at the peak", seconds*1e6, bestSeconds*1e6, laterSeconds*1e6)
 	figure.AtMost(t, "overloaded/peak", seconds/max(bestSeconds, laterSeconds), 1.25)
 	// The resident memory rises and falls with each collection, so only its peaks can be compared.
+	// On a busy machine, half of the run may be too short to contain a peak.
 	early, late := slices.Max(sizes[:len(sizes)/2]), slices.Max(sizes[len(sizes)/2:])
-	if late > early*5/4+64 || late > 2048 {
+	figure.AtMost(t, "late-MiB", float64(late), float64(early*5/4+64))
+	if late > 2048 {
 		t.Errorf("memory went from %d to %d MiB", early, late)
 	}
 	fallsBack(t, l.node, idle+(128<<20)) // half of the margin is for the commits that the store buffers
