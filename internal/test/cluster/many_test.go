@@ -20,7 +20,7 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// TestManyNodes runs 24 nodes on a single Consul agent. The nodes must recover from the loss of one, and
+// TestManyNodes runs a large cluster on a single Consul agent. The nodes must recover from the loss of one, and
 // after Consul was starved of CPU time for a minute. BenchmarkLimits limits their reads of the table.
 // The nodes use the memory store, so they serve a shard only while they have its lease.
 func TestManyNodes(t *testing.T) {
@@ -31,7 +31,11 @@ func TestManyNodes(t *testing.T) {
 		recovery = 30 * time.Second
 		tables   = `quern_authority_calls_total{call="table"}`
 	)
-	w := newTestCluster(t, setting{nodes: 24, consul: true})
+	nodes := 12
+	if figure.Measuring() {
+		nodes = 24 // on two cores, so many nodes keep their leases only if the machine is idle
+	}
+	w := newTestCluster(t, setting{nodes: nodes, consul: true})
 	hold(t, calm)
 
 	w.away = w.other()
@@ -86,7 +90,7 @@ func TestManyMixedNodes(t *testing.T) {
 }
 
 // starveConsul lets Consul run for only 10 ms of every second, which is a fraction of the time that
-// it needs for 24 idle nodes.
+// it needs for a large idle cluster.
 func (w *testCluster) starveConsul(d time.Duration) {
 	w.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); hold(w.t, 10*time.Millisecond) {
