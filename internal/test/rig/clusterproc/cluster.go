@@ -146,10 +146,12 @@ func (c *Cluster) Run(side int, args ...string) (*Process, error) {
 	return Start(c.config.Network, side, cmd, c.LogFile(side))
 }
 
-// Environ returns this process's environment without the QUERN_ variables, which are meant for the
-// tests and not for the nodes.
+// Environ returns this process's environment without GOGC and the QUERN_ variables, which are meant for the
+// tests and not for the nodes. GOGC would keep a node from tuning its garbage collector.
 func Environ() []string {
-	return slices.DeleteFunc(os.Environ(), func(kv string) bool { return strings.HasPrefix(kv, "QUERN_") })
+	return slices.DeleteFunc(os.Environ(), func(kv string) bool {
+		return strings.HasPrefix(kv, "QUERN_") || strings.HasPrefix(kv, "GOGC=")
+	})
 }
 
 // Node returns the process of a node that was started.
