@@ -198,7 +198,9 @@ func isInStore(pc uintptr) bool {
 func TestSleepingRuns(t *testing.T) {
 	const callers = 200
 	count, budget := tier.Size(10_000, 1_000_000), tier.Size[int64](4<<20, 64<<20)
-	limit := tier.Size(2*budget, budget) // a tiny budget has no room for the shards' own buffers
+	// A tiny budget has no room for the shards' own buffers. The runs fill a large one, and the heap's size is
+	// estimated from samples, with a standard error of 2%.
+	limit := tier.Size(2*budget, budget+budget/8)
 	defer func(rate int) { runtime.MemProfileRate = rate }(runtime.MemProfileRate)
 	runtime.MemProfileRate = 32 << 10
 	kind := order.Kind(func(w *workflow.Run, _ int) (string, error) { return "", w.Sleep("month", 720*time.Hour) })
