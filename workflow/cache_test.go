@@ -117,7 +117,7 @@ func TestParkingEqualsReplay(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *realNode) {
 		variants := []*variant{{}, {}, {}}
 		n.deploy(variants[0].kind("Replayed", math.MaxInt), variants[1].kind("Parked", 0), variants[2].kind("Mixed", 6<<10))
-		for seed := range seeds.Each(t, 25) {
+		play := func(seed uint64) {
 			key, r := fmt.Sprint(seed), rand.New(rand.NewPCG(seed, 1))
 			event := func(v *variant) { do(t, n, v.flow.Start, key, seed) }
 			for {
@@ -145,6 +145,11 @@ func TestParkingEqualsReplay(t *testing.T) {
 					event = func(v *variant) { v.gate(key, pending[value%len(pending)]) <- value }
 				}
 			}
+		}
+		const twoLinger = 56866426 // cancels running steps in two branches
+		play(twoLinger)
+		for seed := range seeds.Each(t, 25) {
+			play(seed)
 		}
 	})
 }

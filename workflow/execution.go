@@ -244,6 +244,13 @@ func (x *execution) validateRemovals() string {
 	return ""
 }
 
+// addLingering keeps the operations in the order in which they began. The order of their cancellations would not
+// do, because a replay visits branches in another order than a parked function.
+func (x *execution) addLingering(op *operation) {
+	at, _ := slices.BinarySearchFunc(x.lingering, op, func(a, b *operation) int { return a.Start - b.Start })
+	x.lingering = slices.Insert(x.lingering, at, op)
+}
+
 // lingeringPath returns the path of a canceled operation that has yet to end, or "". It prefers the latest, which is
 // likely to end last.
 func (x *execution) lingeringPath() string {

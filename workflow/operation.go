@@ -194,7 +194,7 @@ func (x *execution) interrupt(op *operation) {
 		op.Canceled = true
 		x.end(op, faultOf(Canceled))
 	default:
-		x.lingering = append(x.lingering, op)
+		x.addLingering(op)
 		if !op.Canceled {
 			op.Canceled = true
 			x.changes = append(x.changes, change{row: row{op.path, op.record}, stop: op.isDelegated()})
