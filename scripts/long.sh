@@ -71,6 +71,9 @@ run() {
 		"${test[@]}" -race . ./handles ./workflow ./internal/node/... ./internal/test/{data,txn} \
 			./internal/{security/access,security/certs,kind/fanout,kind/locals,sys/linger,observe/tracing,transfer}
 		;;
+	race/internal/test/e2e) # Its nodes share one process, and miss their deadlines on one thread. It has no synctest bubble.
+		"${test[@]}" -race -tags=system -parallel=2 -cpu=2 "./$name"
+		;;
 	race/*) "${test[@]}" -race -tags=system -parallel=2 "./$name" ;;
 	newest)
 		GOTOOLCHAIN=$newest "${test[@]}" . ./client ./grains/... ./server/... ./workflow \

@@ -77,6 +77,7 @@ func TestKeysAreListed(t *testing.T) {
 				other := n.Counter(fmt.Sprintf("b/other-%d", i%100))
 				_, _ = other.Add(ctx, 1) // fails once ctx is canceled
 				_, _ = other.Reset(ctx)
+				time.Sleep(time.Millisecond) // leave CPU time for the nodes of other tests
 			}
 		}()
 		for _, from := range []handles.KeyLister{n, c} {
