@@ -7,7 +7,9 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -125,5 +127,43 @@ func TestCompactBesideAFlood(t *testing.T) {
 	cancel()
 	if err := <-compacted; err != nil {
 		t.Errorf("the compaction has not ended within %d commits: %v", patience, err)
+	}
+}
+
+// fullForCompactions has no room for Pebble's compactions until the given time.
+type fullForCompactions struct {
+	vfs.FS
+
+	until time.Time
+}
+
+func (fs fullForCompactions) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == "pebble-compaction" && time.Now().Before(fs.until) {
+		return nil, syscall.ENOSPC
+	}
+	return fs.FS.Create(name, category)
+}
+
+func TestCompactWaitsBrieflyForRoom(t *testing.T) {
+	t.Parallel()
+	for fullFor, succeeds := range map[time.Duration]bool{1500 * time.Millisecond: true, time.Hour: false} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, fs := t.Context(), fullForCompactions{vfs.NewMem(), time.Now().Add(fullFor)}
+			s, err := embedded.Open(ctx, embedded.Options{Dir: "data", FS: fs, Shards: 1, GrowBytes: 4 << 10, MinFreeBytes: -1})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = s.Close(ctx) }()
+			if _, err := s.Raise(ctx, []storage.Raise{{Epoch: 1}}); err != nil {
+				t.Fatal(err)
+			}
+			records := []storage.Record{{Key: []byte("deleted"), Delete: true}, {Key: []byte("kept")}}
+			if err := s.Commit(ctx, []storage.Batch{{Epoch: 1, Records: records}})[0].Err; err != nil {
+				t.Fatal(err)
+			}
+			if err := s.Compact(ctx); (err == nil) != succeeds {
+				t.Errorf("the disk is full for %v, and Compact returns %v", fullFor, err)
+			}
+		})
 	}
 }

@@ -29,6 +29,10 @@ const compactPoll = 20 * time.Millisecond
 // a large compaction, which the deletions in this very checkpoint will make small.
 const fullPatience = 20 * time.Second
 
+// A compaction that finds the disk full is repeated fullRetries times, after fullRetryDelay each. One of Pebble's
+// own compactions may have taken the remaining space, and gives it back when it fails.
+const fullRetries, fullRetryDelay = 3, time.Second
+
 // AwaitCheckpoint waits until the tail that is frozen now, if any, is in Pebble.
 func (d *DB) AwaitCheckpoint(ctx context.Context) error {
 	patience := time.NewTimer(fullPatience)
@@ -77,6 +81,7 @@ func (d *DB) Compact(ctx context.Context) (manifests []string, err error) {
 // if Pebble has moved it there without rewriting it, or while a View was open.
 func (d *DB) compact(ctx context.Context) error {
 	var newest pebble.SeqNum
+	retries := 0
 	for pass := 0; ; pass++ {
 		levels, err := d.pebble.SSTables(pebble.WithProperties())
 		if err != nil {
@@ -96,9 +101,13 @@ func (d *DB) compact(ctx context.Context) error {
 		case !slices.ContainsFunc(above, old) && !slices.ContainsFunc(bottom, stale):
 			return nil
 		case pass > 1 && d.views.Load() > 0:
-			err = pause(ctx)
+			err = pause(ctx, compactPoll)
 		default:
 			err = d.compactRanges(ctx, bottom, stale)
+		}
+		if files.IsFull(err) && retries < fullRetries {
+			retries++
+			err = pause(ctx, fullRetryDelay)
 		}
 		if err != nil {
 			return err
@@ -182,13 +191,13 @@ func (d *DB) Tidy(ctx context.Context, manifests []string) error {
 		if len(doubtful) == 0 {
 			return atomicfile.SyncDir(d.fs.FS, d.o.Dir)
 		}
-		if err := errors.Join(pause(ctx), d.Failure()); err != nil {
+		if err := errors.Join(pause(ctx, compactPoll), d.Failure()); err != nil {
 			return fmt.Errorf("the obsolete table %s still exists: %w", doubtful[0], err)
 		}
 	}
 }
 
-func pause(ctx context.Context) error {
-	wake.After(compactPoll, ctx.Done())
+func pause(ctx context.Context, d time.Duration) error {
+	wake.After(d, ctx.Done())
 	return ctx.Err()
 }
