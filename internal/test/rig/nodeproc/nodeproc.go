@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -67,6 +68,8 @@ func Start(binary string, args ...string) (*Process, error) {
 // user-defined kinds, the argument data must be the node's data directory.
 func Run(cmd *exec.Cmd, data string) (*Process, error) {
 	p := &Process{data: data}
+	// The Makefile sets GOGC for the compiler. It would keep a node from tuning its garbage collector.
+	cmd.Env = slices.DeleteFunc(cmd.Environ(), func(kv string) bool { return strings.HasPrefix(kv, "GOGC=") })
 	cmd.Stdout, cmd.Stderr = &p.stdout, &p.stderr
 	// Do not let a child process that inherited the pipes block Wait.
 	cmd.WaitDelay = time.Second
