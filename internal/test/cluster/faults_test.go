@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
+	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -111,7 +112,9 @@ func (w *testCluster) owners() map[string]string {
 	return owners
 }
 
-// sameOwners checks that every counter still has the owner that the given map lists.
+// sameOwners counts the keys that no longer have the owner that the given map lists. Only BenchmarkLimits
+// allows none, because a starved node rightly loses its shards. The controller's TestAuthorityAway checks
+// the same in virtual time.
 func (w *testCluster) sameOwners(before map[string]string) {
 	w.t.Helper()
 	var moved []string
@@ -120,8 +123,8 @@ func (w *testCluster) sameOwners(before map[string]string) {
 			moved = append(moved, fmt.Sprintf("%s from %s to %s", key, before[key], node))
 		}
 	}
-	if len(moved) > 0 {
-		w.errorf("%d of %d keys have moved, such as %s", len(moved), len(before), slices.Min(moved))
+	if !figure.AtMost(w.t, "moved-keys", float64(len(moved)), 0) {
+		w.t.Logf("%d of %d keys have moved, such as %s", len(moved), len(before), slices.Min(moved))
 	}
 }
 

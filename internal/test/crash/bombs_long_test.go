@@ -122,6 +122,17 @@ func (m *minefield) until(what string, done func() bool) {
 	}
 }
 
+// checkDeaths checks that at most three processes have died. A single node reads its evidence before it runs a
+// handler. In a cluster, the restart races with the next owner's delay, so the number is a figure.
+// TestEvidenceReachesTheNextOwner in internal/node checks it in virtual time.
+func (m *minefield) checkDeaths() {
+	m.t.Helper()
+	deaths := m.deaths.Load()
+	if !figure.AtMost(m.t, "deaths", float64(deaths), 3) && len(m.addrs) == 1 {
+		m.t.Errorf("%d processes died, want at most 3", deaths)
+	}
+}
+
 // count waits until a grain has counted to n.
 func (m *minefield) count(key string, n int) {
 	m.t.Helper()
@@ -239,10 +250,8 @@ func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
 					}
 				}
 				m.count("culprit", 1)
-				t.Logf("%d processes died, and top named the handler after %v", m.deaths.Load(), took.Round(time.Second))
-				if m.deaths.Load() > 3 {
-					t.Error("more than 3 processes died")
-				}
+				t.Logf("top named the handler after %v", took.Round(time.Second))
+				m.checkDeaths()
 			})
 		}
 	}
@@ -264,11 +273,12 @@ func TestRepeatedCommandKillsAtMostThreeProcesses(t *testing.T) {
 					return n > before+50
 				})
 				out, _ := m.command("grain", "call", "Bomb/Explode", "culprit", `"stack"`, "--timeout", "200ms")
-				return strings.Contains(out, "has crashed nodes") || m.deaths.Load() > 3
+				return strings.Contains(out, "has crashed nodes")
 			})
 			check()
+			m.checkDeaths()
 			out, err := m.command("top", "--check")
-			if m.deaths.Load() > 3 || err == nil || !strings.Contains(out, "Bomb/Explode on Bomb/culprit crashes the node") {
+			if err == nil || !strings.Contains(out, "Bomb/Explode on Bomb/culprit crashes the node") {
 				t.Errorf("%d processes died, and top says:\n%s", m.deaths.Load(), out)
 			}
 		})
