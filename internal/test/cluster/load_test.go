@@ -45,7 +45,7 @@ func startLoad(t *testing.T, network clusterproc.Network, sides, rate int, folde
 		all = append(all, network.Advertise(side+1))
 	}
 	// On a busy machine, the retries of a large backlog would keep the nodes from ever catching up.
-	outstanding := int64(300)
+	outstanding := int64(900 / max(sides, 3))
 	if figure.Measuring() {
 		outstanding = 8000 // a skipped operation could hide a pause
 	}
