@@ -80,8 +80,9 @@ JOBS ?= $(shell echo $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 TEST = $(QUICK) scripts/test.sh -vet=off -p=$(JOBS) -parallel=4 -shuffle=on -timeout=20m $(if $(RACE),-race)
 # This enables the runtime's checks of its own state. The tag invariants would compile most packages again.
 INVARIANTS := -ldflags='-w -X=github.com/quern-io/quern/internal/observe/invariants.mode=on'
-# The packages whose first tier also runs with the race detector.
-ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire
+# The packages whose first tier also runs with the race detector. cluster/lease and cluster/placement
+# have no goroutines.
+ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/{clustertest,consul,controller,routing} ./cluster ./server/... ./client ./internal/wire
 
 .PHONY: test
 test: consul postgres ## Run the first tier, every command, and kills on each store (PKG=… RUN=… RACE=1 TESTFLAGS=…)
