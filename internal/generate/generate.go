@@ -23,6 +23,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/internal/sys/atomicfile"
+	"github.com/quern-io/quern/internal/text/shell"
 )
 
 // File is the name of the generated file in each package.
@@ -39,7 +40,7 @@ func Write(warnings io.Writer, patterns ...string) error {
 
 // Check is like [Write], but returns an error instead of changing a file.
 func Check(warnings io.Writer, patterns ...string) error {
-	refuse := func(path string, _ []byte) error { return errOutdated(path) }
+	refuse := func(path string, _ []byte) error { return errOutdated(path, patterns...) }
 	return generator{warnings, goList, refuse}.each(patterns)
 }
 
@@ -66,10 +67,14 @@ func Stale(dir string) error {
 			return nil
 		}
 	}
-	return cmp.Or(err, errOutdated(filepath.Join(dir, File)))
+	return cmp.Or(err, errOutdated(filepath.Join(dir, File), "./...")) // go test may have started in a parent directory
 }
 
-func errOutdated(path string) error { return fmt.Errorf("%s is out of date; run quern generate", path) }
+// errOutdated names the command that updates a file, given patterns that include its package.
+func errOutdated(path string, patterns ...string) error {
+	command := strings.TrimSpace("quern generate " + shell.Arguments(patterns...))
+	return fmt.Errorf("%s is out of date; run %s", path, command)
+}
 
 type generator struct {
 	warnings io.Writer

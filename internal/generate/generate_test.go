@@ -57,6 +57,13 @@ func wantError(t *testing.T, err error, parts ...string) {
 	}
 }
 
+func TestRemedyOfACheckCoversOtherDirectories(t *testing.T) {
+	t.Chdir(t.TempDir())
+	save(t, "my bank/bank.go", account)
+	wantError(t, Check(t.Output(), "./..."), "run quern generate ./...")
+	wantError(t, Check(t.Output(), "my bank"), "run quern generate 'my bank'")
+}
+
 func TestMistakesNameTheLineAndTheRemedy(t *testing.T) {
 	const task = "func (*Account) Mail(*grains.TaskTurn, string) error\n"
 	for _, c := range []struct{ added, line, remedy string }{
