@@ -96,7 +96,8 @@ func text(err error, r report) string {
 // oneLine formats a message to be printed on a single line, after the prefix "quern:". oneLine
 // removes the line breaks that errors.Join and some libraries put between errors.
 func oneLine(message string) string {
-	return escapeControls(secret.Hide(lineEnds.Replace(strings.TrimPrefix(message, "quern: "))))
+	message = strings.TrimRight(strings.TrimPrefix(message, "quern: "), "\n")
+	return escapeControls(secret.Hide(lineEnds.Replace(message)))
 }
 
 var lineEnds = strings.NewReplacer(":\n\t", ": ", "\n\t", "; ", "\n", "; ")
