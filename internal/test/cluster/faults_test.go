@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
-	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -98,7 +97,9 @@ func stopConsul(w *testCluster, _ *observed) {
 	w.check(w.consul.Again(soon(w.t)))
 	hold(w.t, takeover)
 	w.settle()
-	w.sameOwners(before)
+	if moved := w.movedKeys(before); len(moved) > 0 {
+		w.errorf("%d of %d keys have moved, such as %s", len(moved), len(before), slices.Min(moved))
+	}
 }
 
 // owners returns the node that owns each counter.
@@ -112,10 +113,8 @@ func (w *testCluster) owners() map[string]string {
 	return owners
 }
 
-// sameOwners counts the keys that no longer have the owner that the given map lists. Only BenchmarkLimits
-// allows none, because a starved node rightly loses its shards. The controller's TestAuthorityAway checks
-// the same in virtual time.
-func (w *testCluster) sameOwners(before map[string]string) {
+// movedKeys describes the counters that no longer have the owner that the given map lists.
+func (w *testCluster) movedKeys(before map[string]string) []string {
 	w.t.Helper()
 	var moved []string
 	for key, node := range w.owners() {
@@ -123,9 +122,7 @@ func (w *testCluster) sameOwners(before map[string]string) {
 			moved = append(moved, fmt.Sprintf("%s from %s to %s", key, before[key], node))
 		}
 	}
-	if !figure.AtMost(w.t, "moved-keys", float64(len(moved)), 0) {
-		w.t.Logf("%d of %d keys have moved, such as %s", len(moved), len(before), slices.Min(moved))
-	}
+	return moved
 }
 
 // killWithoutConsul kills a node while Consul is down. The other nodes cannot take over until

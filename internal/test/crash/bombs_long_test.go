@@ -123,13 +123,18 @@ func (m *minefield) until(what string, done func() bool) {
 }
 
 // checkDeaths checks that at most three processes have died. A single node reads its evidence before it runs a
-// handler. In a cluster, the restart races with the next owner's delay, so the number is a figure.
-// TestEvidenceReachesTheNextOwner in internal/node checks it in virtual time.
+// handler. In a cluster, the restart races with the next owner's delay, so only BenchmarkLimits is that strict.
+// After the fifth death, that delay is over two minutes.
 func (m *minefield) checkDeaths() {
 	m.t.Helper()
 	deaths := m.deaths.Load()
-	if !figure.AtMost(m.t, "deaths", float64(deaths), 3) && len(m.addrs) == 1 {
-		m.t.Errorf("%d processes died, want at most 3", deaths)
+	limit := int32(3)
+	figure.AtMost(m.t, "deaths", float64(deaths), float64(limit))
+	if len(m.addrs) > 1 {
+		limit = 5
+	}
+	if deaths > limit {
+		m.t.Errorf("%d processes died, want at most %d", deaths, limit)
 	}
 }
 
