@@ -58,7 +58,7 @@ func TestScenarios(t *testing.T) {
 			t.Skipf("%d scenarios have not run to their end", n)
 		}
 		for _, name := range all.unused() {
-			t.Errorf("no scenario in testdata has used %s with success", name)
+			t.Errorf("no scenario in testdata has used %s with success; for their format, run go doc ./internal/test/smoke", name)
 		}
 	})
 }

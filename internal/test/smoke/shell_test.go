@@ -39,7 +39,7 @@ type job struct {
 }
 
 // foreignSetting matches the variables with which a developer's environment could redirect or change a command.
-var foreignSetting = regexp.MustCompile(`^(QUERN_|CONSUL_|OTEL_|AWS_|PG|GIT_DIR|GIT_INDEX_FILE|GOWORK|VISUAL|BASH_ENV|CDPATH)`)
+var foreignSetting = regexp.MustCompile(`^(QUERN_|CONSUL_|OTEL_|AWS_|PG|GIT_DIR|GIT_INDEX_FILE|GOGC|GOWORK|VISUAL|BASH_ENV|CDPATH)`)
 
 func newScenario(t *testing.T, all *surface) *scenario {
 	t.Helper()
