@@ -82,7 +82,8 @@ TEST = $(QUICK) scripts/test.sh -vet=off -p=$(JOBS) -parallel=4 -shuffle=on -tim
 INVARIANTS := -ldflags='-w -X=github.com/quern-io/quern/internal/observe/invariants.mode=on'
 # The packages whose first tier also runs with the race detector. cluster/lease and cluster/placement
 # have no goroutines.
-ENGINE = ./actors/... ./grains/... ./storage/... ./cluster/{clustertest,consul,controller,routing} ./cluster ./server/... ./client ./internal/wire
+ENGINE = $(filter-out %/cluster/lease %/cluster/placement, \
+  $(shell go list ./actors/... ./grains/... ./storage/... ./cluster/... ./server/... ./client ./internal/wire))
 
 .PHONY: test
 test: consul postgres ## Run the first tier, every command, and kills on each store (PKG=… RUN=… RACE=1 TESTFLAGS=…)
