@@ -169,8 +169,9 @@ func TestWatchedQueriesAgreeWithCalls(t *testing.T) {
 	}
 }
 
+// TestAWriteCostsOneStateAndOnePart runs alone. A query names every version of its kind that the process has declared, so
+// it gets a new window when another test declares one.
 func TestAWriteCostsOneStateAndOnePart(t *testing.T) {
-	t.Parallel()
 	inBubble(t, 8, func(t *testing.T, r *rig) {
 		runs := r.deployViews(romeViews)
 		r.set("a", order{City: "Rome", Cents: 1})
