@@ -12,7 +12,7 @@ import (
 
 // RunUntilIdle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
 // no commit, timer or call is in progress; calls that wait for a wake-up do not count, and
-// neither does an attempt of a task once it has run for idleAttemptWait. The first result is the
+// neither does an attempt of a task that is blocked after idleAttemptWait. The first result is the
 // time until the next timer is due, or 0 if there is no timer.
 //
 // A test that simulates time (Config.Now) advances its clock by that duration and calls RunUntilIdle

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/isolation/hangs"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/failure"
 )
@@ -25,9 +26,11 @@ const (
 	// taskRetry is the delay, in milliseconds, before a shard repeats a transition of a task that failed
 	// because the grain could not be loaded or its commit was refused.
 	taskRetry = 1000
-	// idleAttemptWait is how long RunUntilIdle waits for an attempt, in real time. An attempt that takes
-	// longer is probably waiting for the test, or for the simulated clock.
+	// idleAttemptWait is how long RunUntilIdle waits for an attempt, in real time. An attempt that is then
+	// blocked is probably waiting for the test, or for the simulated clock.
 	idleAttemptWait = 2 * time.Second
+	// maxIdleAttemptWait limits the wait for an attempt that is not blocked, because it may poll in a loop.
+	maxIdleAttemptWait = 30 * time.Second
 )
 
 // tasks is the part that runs the attempts of tasks.
@@ -292,6 +295,7 @@ func (ts *tasks) checkDeadline(a *taskAttempt, now int64) {
 	if now >= a.deadline && !a.context.Expired() {
 		a.context.Expire()
 		a.deadline, a.since = now+slowGrace.Milliseconds(), time.Since(clockOrigin)
+		a.patience = idleAttemptWait
 	}
 	if now < a.deadline {
 		ts.sweepAt(a.deadline)
@@ -307,13 +311,31 @@ func (ts *tasks) busy() bool {
 		return true
 	}
 	now := time.Since(clockOrigin)
+	var overdue []*taskAttempt
 	for _, a := range ts.attempts {
-		if a.stage == attemptRunning && now-a.since < idleAttemptWait {
+		switch {
+		case a.stage != attemptRunning || a.patience == 0:
+		case now-a.since < a.patience:
 			ts.awaited.Store(true)
 			return true
+		default:
+			overdue = append(overdue, a)
 		}
 	}
-	return false
+	if len(overdue) == 0 {
+		return false
+	}
+	waiting := hangs.WaitingIn(".(*taskAttempt).runTask")
+	if !ts.shard.box.empty() { // an attempt may be waiting for a call that it has just made
+		return true
+	}
+	for _, a := range overdue {
+		a.patience = now - a.since + idleAttemptWait
+		if waiting.Has(a) || a.patience > min(maxIdleAttemptWait, a.timeout/2) {
+			a.patience = 0
+		}
+	}
+	return ts.busy()
 }
 
 // taskLog returns the node's logger with the attributes of a task.

@@ -51,6 +51,7 @@ type taskAttempt struct {
 	// offset from clockOrigin.
 	deadline int64
 	since    time.Duration
+	patience time.Duration // how long after since RunUntilIdle examines the attempt, or 0 if it no longer waits
 	launched time.Duration // when the attempt started, as an offset from clockOrigin
 	mark     crashes.RunMark
 	reply    []byte
@@ -177,6 +178,7 @@ func (ts *tasks) launch(a *taskAttempt) {
 	s := ts.shard
 	a.stage = attemptRunning
 	a.since = time.Since(clockOrigin)
+	a.patience = idleAttemptWait
 	a.run.Began = s.now()
 	a.deadline = a.run.Began + a.timeout.Milliseconds()
 	a.launched, a.context.Until = a.since, a.since+a.timeout

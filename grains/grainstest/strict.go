@@ -140,7 +140,7 @@ func (w *World) stuck(ctx context.Context) (all []StuckMessage, err error) {
 // How long the end of a test waits for the messages that are on their way. A world that is not strict may
 // have been left busy on purpose, and waits only briefly.
 const (
-	strictPatience  = 10 * time.Second
+	strictPatience  = time.Minute
 	lenientPatience = 100 * time.Millisecond
 )
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"runtime"
 	"slices"
 	"sync"
 	"testing"
@@ -107,10 +108,46 @@ func TestTaskTimesOutInVirtualTime(t *testing.T) {
 			t.Fatalf("the attempt ended early: %v", ended)
 		}
 		w.Advance(62 * time.Minute)
-		if len(ended) != 3 || !errors.Is(ended[1], context.DeadlineExceeded) || !errors.Is(ended[2], failure.DeadlineExceeded) || time.Since(began) > time.Minute {
+		if len(ended) != 3 || !errors.Is(ended[1], context.DeadlineExceeded) || !errors.Is(ended[2], failure.DeadlineExceeded) || time.Since(began) > 10*time.Second {
 			t.Errorf("after %v of the test's time, the attempts and the task have ended with %v", time.Since(began), ended)
 		}
 	})
+}
+
+// TestSettleWaitsForAnAttemptThatComputes stands for a busy machine, on which any attempt can take seconds.
+func TestSettleWaitsForAnAttemptThatComputes(t *testing.T) {
+	t.Parallel()
+	var (
+		work  = grains.NewTask[int, int]("Worker", "Work")
+		start = grains.Write[int, int]("Worker", "Start")
+		ended []string
+	)
+	w := grainstest.Strict(t, grains.New("Worker",
+		grains.OnWrite(start, func(_ *int, t *grains.Turn, _ int) (int, error) {
+			work.Start(t, 0)
+			return 0, nil
+		}),
+		grains.OnTask(work, func(t *grains.TaskTurn, _ int) (int, error) {
+			if t.Key() == "blocks" {
+				<-t.Done()
+			}
+			for began := time.Now(); t.Err() == nil && t.Attempt() == 1 && time.Since(began) < 2500*time.Millisecond; {
+				runtime.Gosched()
+			}
+			return 0, t.Err()
+		}, func(_ *int, t *grains.Turn, _ grains.Result[int, int]) error {
+			ended = append(ended, t.Key())
+			return nil
+		})))
+	for _, key := range []string{"blocks", "computes"} {
+		if _, err := start.Call(t.Context(), w, key, 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.Settle()
+	if !slices.Equal(ended, []string{"computes"}) {
+		t.Errorf("the tasks of %q have ended, want only the one that computes", ended)
+	}
 }
 
 // TestCronAcrossDaylightSavingTime runs a daily reminder for a year, at a time of day that is skipped

@@ -46,9 +46,10 @@
 // out until another goroutine advances the time.
 //
 // The ticks of periodic reminders, and the retries and timeouts of tasks, follow the same clock.
-// Advance and Settle wait until the running attempts of tasks have returned. If an attempt is still
-// running after two seconds of real time, they assume that it is waiting for the test or for its
-// timeout, and continue without it.
+// Advance and Settle wait until the running attempts of tasks have returned. If an attempt is
+// blocked after two seconds of real time, they assume that it is waiting for the test or for its
+// timeout, and continue without it. An attempt that computes, or that waits for a processor, gets up to
+// 30 seconds or half of its timeout.
 //
 // Inside a testing/synctest bubble, grains also follow the bubble's clock. Advance has no effect
 // on contexts or on the test's own code.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math/bits"
-	"runtime"
 	"slices"
 	"strings"
 	"time"
@@ -233,19 +232,7 @@ func (n *Node) classify(of *handlerState, r *Run, stack string) {
 	}
 }
 
-const (
-	// maxStacks limits the size of the dump of all goroutines.
-	maxStacks = 64 << 20
-	notFound  = "not found"
-)
-
-func allStacks() (all []byte) {
-	for size := 1 << 20; len(all) == cap(all) && size <= maxStacks; size *= 2 {
-		all = make([]byte, size)
-		all = all[:runtime.Stack(all, true)]
-	}
-	return all
-}
+const notFound = "not found"
 
 // findStack returns the stack of a run. Earlier runs that were abandoned on the same shard match too, so
 // findStack prefers a goroutine that it has not returned before.
