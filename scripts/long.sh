@@ -79,8 +79,9 @@ run() {
 		GOTOOLCHAIN=$newest "${test[@]}" . ./client ./grains/... ./server/... ./workflow \
 			./internal/{command,generate,values/...,wire} ./server/internal/openapi
 		;;
-	build/*) # The rigs of the tests need Linux.
-		go list ./... | grep -Ev '/(internal/test|bench/peers)(/|$)' | GOOS=${name%:*} GOARCH=${name#*:} CGO_ENABLED=0 xargs go build
+	build/*) # The rigs of the tests need Linux. Nothing runs this code, so it need not be optimized.
+		go list ./... | grep -Ev '/(internal/test|bench/peers)(/|$)' |
+			GOOS=${name%:*} GOARCH=${name#*:} CGO_ENABLED=0 xargs go build -gcflags='all=-N -l -dwarf=false'
 		;;
 	esac
 }

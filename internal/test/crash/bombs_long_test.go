@@ -219,7 +219,7 @@ var bombs = []struct {
 	}},
 }
 
-func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
+func TestBadHandlerKillsFewProcesses(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		for _, bomb := range bombs {
@@ -262,9 +262,9 @@ func TestBadHandlerKillsAtMostThreeProcesses(t *testing.T) {
 	}
 }
 
-// TestRepeatedCommandKillsAtMostThreeProcesses repeats a command in a busy shard. The command does not wait for the
+// TestRepeatedCommandKillsFewProcesses repeats a command in a busy shard. The command does not wait for the
 // next owner, so no try says that it is resent.
-func TestRepeatedCommandKillsAtMostThreeProcesses(t *testing.T) {
+func TestRepeatedCommandKillsFewProcesses(t *testing.T) {
 	t.Parallel()
 	for _, nodes := range []int{1, 3} {
 		t.Run(strconv.Itoa(nodes), func(t *testing.T) {

@@ -146,5 +146,5 @@ func TestIdleStreamsAndStalledUploadsFitInMemory(t *testing.T) {
 // BenchmarkLimits checks the delays that hanging code causes, the number of crashes, and the lag of a continuous backup.
 func BenchmarkLimits(b *testing.B) {
 	figure.Measure(b, "TestInstantTaskPassesThoseThatHang", "TestHangingGrainsBlockTheirNeighborsOnce", "TestEndlessLoopRunsOnce", "TestLostDisk",
-		"TestBadHandlerKillsAtMostThreeProcesses", "TestRepeatedCommandKillsAtMostThreeProcesses")
+		"TestBadHandlerKillsFewProcesses", "TestRepeatedCommandKillsFewProcesses")
 }

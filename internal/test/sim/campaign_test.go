@@ -94,7 +94,7 @@ func addCounts[K comparable](sum, counts map[K]int) {
 // runChild runs a plan in a new process.
 func (c *campaign) runChild(p plan, log *os.File) (r report) {
 	child := exec.CommandContext(c.t.Context(), os.Args[0], "-test.run=^"+c.t.Name()+"$", "-sim.child")
-	child.Env = append(os.Environ(), fmt.Sprintf("%s=%d", seeds.Variable, p.seed), "GOGC=400", "GORACE=halt_on_error=1")
+	child.Env = append(os.Environ(), fmt.Sprintf("%s=%d", seeds.Variable, p.seed), "GOGC=400", "GORACE=halt_on_error=1 "+os.Getenv("GORACE"))
 	child.Stderr = log
 	out, err := child.Output()
 	if err == nil {
