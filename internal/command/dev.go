@@ -15,7 +15,7 @@ import (
 
 type devCommand struct {
 	Package string   `default:"." placeholder:"PATH" help:"The main package of the program."`
-	Flags   []string `arg:"" optional:"" help:"Flags for the program, after --."`
+	Flags   []string `arg:"" optional:"" forwarded:"" help:"Flags for the program, after --."`
 }
 
 const (

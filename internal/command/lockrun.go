@@ -55,7 +55,7 @@ type lockRunCommand struct {
 	ExitCodes   bool           `help:"Use a separate exit code for each reason why the lock was not acquired or was lost."`
 	Grace       *time.Duration `placeholder:"D" help:"Time between SIGTERM and SIGKILL when the lock is lost, at most half of --ttl (default: a sixth of --ttl, at most 5s)."`
 	Key         string         `arg:"" type:"name" help:"The lock's key, 1 to 512 bytes of UTF-8."`
-	Command     []string       `arg:"" name:"cmd" help:"The program to run and its arguments, after --."`
+	Command     []string       `arg:"" name:"cmd" forwarded:"" help:"The program to run and its arguments, after --."`
 }
 
 // lockExitCodes documents the exit codes of "lock run".

@@ -3,6 +3,8 @@ package cli
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/alecthomas/kong"
 )
@@ -27,10 +29,17 @@ func Usagef(format string, args ...any) error {
 // command.
 func UsageOf(err error, program string) error {
 	if p := (*kong.ParseError)(nil); errors.As(err, &p) && p.Context != nil && p.Context.Selected() != nil {
-		program = p.Context.Selected().FullPath()
+		command := p.Context.Selected()
+		program = command.FullPath()
+		if strings.HasPrefix(err.Error(), "unknown flag") && slices.ContainsFunc(command.Positional, isForwarded) {
+			err = fmt.Errorf("%w (flags for the program go after --)", err)
+		}
 	}
 	return &UsageError{Err: err, Help: program + " --help"}
 }
+
+// isForwarded reports whether a command passes an argument to a program that it runs.
+func isForwarded(argument *kong.Value) bool { return argument.Tag.Has("forwarded") }
 
 // NodeError is a failure of the node that this process runs. A NodeError never represents an
 // operation with an unknown outcome, even if the wrapped error says that the outcome is unknown.
