@@ -322,7 +322,8 @@ func (ts *tasks) busy() bool {
 			overdue = append(overdue, a)
 		}
 	}
-	if len(overdue) == 0 {
+	inBubble := now < 0 // the clock of testing/synctest starts in the past, and stands still while anything computes
+	if len(overdue) == 0 || inBubble {
 		return false
 	}
 	waiting := hangs.WaitingIn(".(*taskAttempt).runTask")
@@ -330,8 +331,9 @@ func (ts *tasks) busy() bool {
 		return true
 	}
 	for _, a := range overdue {
-		a.patience = now - a.since + idleAttemptWait
-		if waiting.Has(a) || a.patience > min(maxIdleAttemptWait, a.timeout/2) {
+		waited := now - a.since
+		a.patience = min(waited+idleAttemptWait, maxIdleAttemptWait, a.timeout/2)
+		if waiting.Has(a) || a.patience <= waited {
 			a.patience = 0
 		}
 	}

@@ -48,8 +48,8 @@
 // The ticks of periodic reminders, and the retries and timeouts of tasks, follow the same clock.
 // Advance and Settle wait until the running attempts of tasks have returned. If an attempt is
 // blocked after two seconds of real time, they assume that it is waiting for the test or for its
-// timeout, and continue without it. An attempt that computes, or that waits for a processor, gets up to
-// 30 seconds or half of its timeout.
+// timeout, and continue without it. An attempt whose own goroutine computes, or waits for a processor,
+// gets up to 30 seconds or half of its timeout.
 //
 // Inside a testing/synctest bubble, grains also follow the bubble's clock. Advance has no effect
 // on contexts or on the test's own code.

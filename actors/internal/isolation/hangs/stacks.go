@@ -19,8 +19,9 @@ func allStacks() (all []byte) {
 }
 
 // waitingHeader matches the start of the stack of a goroutine that waits for the program or for the outside
-// world. Other goroutines need only a processor or the garbage collector.
-var waitingHeader = regexp.MustCompile(`^goroutine [^[]*\[(chan |select|sleep|sync|IO wait|syscall|coroutine)`)
+// world. Other goroutines need only a processor or the garbage collector. The state semacquire can mean either,
+// so it counts only for the lock of a file or a connection.
+var waitingHeader = regexp.MustCompile(`^goroutine [^[]*\[(chan |select|sleep|sync|IO wait|syscall|coroutine|semacquire.*\ninternal/poll\.)`)
 
 // Waiting is a set of receivers whose methods wait.
 type Waiting map[string]bool
