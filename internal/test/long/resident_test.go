@@ -6,8 +6,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"runtime"
+	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -23,6 +26,8 @@ func TestFiveMillionCounters(t *testing.T) {
 		counters = 5_000_000
 		resident = 200_000
 		step     = 500_000
+		// cachedBytes is about twice what Pebble needs for a counter, with its memtables.
+		cachedBytes = 64
 	)
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), ResidentLimit: resident})
 	if err != nil {
@@ -39,8 +44,12 @@ func TestFiveMillionCounters(t *testing.T) {
 		began := time.Now()
 		for from := 0; from < counters; from += step {
 			parallel(t, from, from+step, op)
-			heaps = append(heaps, heap())
-			t.Logf("%s %d to %d: %.1f s, heap %d MiB", name, from, from+step, time.Since(began).Seconds(), heaps[len(heaps)-1]>>20)
+			own, pebble := liveHeap()
+			heaps = append(heaps, own)
+			t.Logf("%s %d to %d: %.1f s, heap %d MiB and %d MiB in Pebble", name, from, from+step, time.Since(began).Seconds(), own>>20, pebble>>20)
+			if pebble > cachedBytes*counters {
+				t.Errorf("Pebble has %d MiB, which is more than a cache of all counters needs", pebble>>20)
+			}
 		}
 	}
 	value := func(i int) int64 { return int64(i)*7 + 1 }
@@ -62,7 +71,7 @@ func TestFiveMillionCounters(t *testing.T) {
 		low, high = min(low, h), max(high, h)
 	}
 	t.Logf("heap %d to %d MiB", low>>20, high>>20)
-	if high > low+low/2+(64<<20) {
+	if low == 0 || high > low+low/2+(64<<20) {
 		t.Errorf("memory is not flat: %d to %d MiB", low>>20, high>>20)
 	}
 }
@@ -102,10 +111,30 @@ func parallel(t *testing.T, from, to int, op func(i int) error) {
 	}
 }
 
-// heap returns the heap size after a garbage collection.
-func heap() uint64 {
+// liveHeap estimates the bytes of the live objects from the heap profile. It counts Pebble's apart, because the block
+// cache of a large machine has room for all counters, and so grows with them.
+func liveHeap() (own, pebble uint64) {
 	runtime.GC()
-	var m runtime.MemStats
-	runtime.ReadMemStats(&m)
-	return m.HeapInuse
+	runtime.GC() // empties the pools
+	var records []runtime.MemProfileRecord
+	n, complete := runtime.MemProfile(nil, false)
+	for !complete {
+		records = make([]runtime.MemProfileRecord, 2*n)
+		n, complete = runtime.MemProfile(records, false)
+	}
+	for _, r := range records[:n] {
+		size := float64(r.InUseBytes()) / float64(r.InUseObjects())
+		sampled := 1 - math.Exp(-size/float64(runtime.MemProfileRate))
+		bytes := uint64(float64(r.InUseBytes()) / sampled)
+		if slices.ContainsFunc(r.Stack(), isInPebble) {
+			pebble += bytes
+		} else {
+			own += bytes
+		}
+	}
+	return own, pebble
+}
+
+func isInPebble(pc uintptr) bool {
+	return strings.HasPrefix(runtime.FuncForPC(pc).Name(), "github.com/cockroachdb/pebble")
 }
