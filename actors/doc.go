@@ -391,9 +391,9 @@
 // be written yet. The shard then writes those changes before the term ends, and a Raise to the next
 // epoch waits for that write.
 //
-// A shard that has raised its own epoch after an unclear commit reports the new epoch to
-// Config.OnEpoch. If the store is not shared, another node could get the same epoch, so the shard
-// gives up its lease instead of raising the epoch, and calls Config.OnFenced.
+// A shard that has raised its own epoch, after an unclear commit or for more numbers, reports the new
+// epoch to Config.OnEpoch. If the store is not shared, another node could get the same epoch, so a shard
+// that would have to reload gives up its lease instead, and calls Config.OnFenced.
 //
 // # Time and limits
 //

@@ -130,6 +130,13 @@ func (r *Runtime) SkipNumbers(shard uint32, n uint64) {
 	r.Barrier(shard)
 }
 
+// SkipChanges uses up n numbers of a shard's changes.
+func (r *Runtime) SkipChanges(shard uint32, n uint64) {
+	s := r.shards[shard]
+	s.box.post(func() { s.numbers.change += n })
+	r.Barrier(shard)
+}
+
 // ParkedAt returns how many calls of a shard wait for a wake-up.
 func (r *Runtime) ParkedAt(shard uint32) int {
 	n := make(chan int, 1)

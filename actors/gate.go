@@ -59,9 +59,9 @@ type gate struct {
 	committingGrains []*grain
 	committingCalls  waitQueue
 
-	// commits counts the commits that have ended, for commitWaiters.
-	commits       uint64
-	commitWaiters []commitWaiter
+	// begun and commits count the commits that have started and ended. A live raise counts as neither.
+	begun, commits uint64
+	commitWaiters  []commitWaiter
 	// onAsked is the event with which the committer asks a busy shard for the next commit.
 	onAsked func()
 
@@ -153,6 +153,12 @@ func (gt *gate) deleteRecord(key []byte) { gt.deletions = append(gt.deletions, k
 
 // reserve prevents commits from starting until commitEnded is called.
 func (gt *gate) reserve() { gt.inFlight = true }
+
+// beginCommit is like reserve, for a commit that is starting.
+func (gt *gate) beginCommit() {
+	gt.reserve()
+	gt.begun++
+}
 
 // stall delays a call until the next commit has room again.
 func (gt *gate) stall(c *call) { gt.stalled.add(&gt.shard.waiting, c) }
@@ -434,10 +440,7 @@ type commitWaiter struct {
 
 // awaitCommit sends on the channel done when all changes made so far have been committed.
 func (gt *gate) awaitCommit(done chan<- struct{}) {
-	after := gt.commits
-	if gt.inFlight {
-		after++
-	}
+	after := gt.begun
 	if gt.shard.hasChanges() {
 		gt.forced = true // the commit must follow even if a part withdraws its change
 	}
@@ -449,13 +452,13 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 	gt.shard.needsFlush = true
 }
 
-// commitEnded records the end of a commit that has received its verdict or never reached the
-// store.
+// commitEnded records the end of a live raise, or of a commit that has received its verdict or never
+// reached the store.
 func (gt *gate) commitEnded() {
 	gt.inFlight = false
 	gt.member.CaughtUp()
 	gt.buffer.Reset()
-	gt.commits++
+	gt.commits = gt.begun
 	gt.notifyCommitWaiters()
 }
 
@@ -498,7 +501,7 @@ func (gt *gate) commitDue() bool {
 	}
 	gt.urgent = gt.urgent || s.needsFlush
 	switch {
-	case gt.inFlight || s.transitions.raisingLive():
+	case gt.inFlight || s.ownership.mustRaise():
 	case len(gt.dirtyGrains) == 0 && len(gt.deletions) == 0 && !gt.forced && !s.hasChanges():
 		gt.weight = 0 // An empty commit must not count as full, or no turn would ever start again.
 	case gt.full() || s.ownership.turnless() || gt.inClosedJoint():
@@ -666,12 +669,7 @@ func (gt *gate) joinHop(receiver *gate) bool {
 }
 
 // nextCommit returns the value that gate.commits has when the next commit has ended.
-func (gt *gate) nextCommit() uint64 {
-	if gt.inFlight {
-		return gt.commits + 2
-	}
-	return gt.commits + 1
-}
+func (gt *gate) nextCommit() uint64 { return gt.begun + 1 }
 
 // delaySlow is like answer for a slow handler that is about to start. The handler also waits for the joints of
 // messages that have run ahead, because a broken joint would discard its result.

@@ -101,6 +101,9 @@ func (s *shard) endTurnlessBatch() {
 	s.ownership.continueDrain()
 }
 
+// epochRaised follows a raise of the epoch that the activation has survived.
+func (s *shard) epochRaised() { s.passes.EpochRaised() }
+
 // awaitsProof reports whether a feature has output that may leave only under a valid lease.
 func (s *shard) awaitsProof() bool { return s.watches.anyUnpublished() }
 
@@ -661,7 +664,7 @@ func (s *shard) startCommit() {
 
 // commitTo starts a commit that is due, appends its records to f, and submits them to k.
 func (s *shard) commitTo(k *commit.Committer, f *commit.Buffer) {
-	s.gate.reserve() // so that the acknowledgments announce no further commit
+	s.gate.beginCommit() // so that the acknowledgments announce no further commit
 	s.subscriptions.sendAcks()
 	first := len(f.Records)
 	if err := s.encode(f); err != nil {

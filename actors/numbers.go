@@ -20,8 +20,13 @@ const changeSpread = 1 << 30
 
 // numbers holds the counters of a shard. The counters outlive activations, so that this process
 // never issues a number twice.
+//
+// The numbers of an activation start from its epoch, which is durable and higher than all earlier
+// epochs, so the numbers themselves need not be stored. The shard raises its epoch long before the
+// counters reach the numbers of the next one; see ownership.renewEpoch.
 type numbers struct {
 	part
+	// Invariant: no commit starts while the counters last and change need a higher epoch.
 	last    uint64        // the last result of numbers.next
 	change  uint64        // the last result of nextChange
 	event   uint64        // the last result of nextEvent
@@ -33,6 +38,16 @@ func (ns *numbers) enter(epoch uint64) {
 	s := ns.shard
 	ns.last = max(ns.last, epoch<<epochs.Shift+uint64(s.id)*shardNumbers/uint64(len(s.rt.shards)))
 	ns.skipChanges(epoch<<epochs.Shift + xxhash.Sum64String(s.rt.process)%changeSpread)
+}
+
+// neededEpoch returns the lowest epoch under which the shard may go on counting.
+func (ns *numbers) neededEpoch() uint64 { return epochs.Covering(max(ns.last, ns.change)) }
+
+// skipToRenewal advances the counters until the given amount of numbers is left before the epoch must be raised.
+func (ns *numbers) skipToRenewal(left uint64) {
+	to := ns.neededEpoch()<<epochs.Shift + epochs.Reserve - left
+	ns.last = max(ns.last, to)
+	ns.skipChanges(to)
 }
 
 // skipChanges makes the numbers of later changes higher than n.
@@ -54,10 +69,7 @@ func (ns *numbers) nextEvent() uint64 {
 	return ns.event
 }
 
-// next implements [Turn.Next]. The numbers of an activation start from its epoch, which is durable
-// and higher than all earlier epochs, so the numbers themselves need not be stored. This scheme
-// requires epochs below 2^32, and fewer than 2^32 numbers per epoch. A shard that reloads continues
-// from its last number.
+// next implements [Turn.Next].
 func (ns *numbers) next() uint64 {
 	ns.last++
 	return ns.last

@@ -75,7 +75,6 @@ type transitions struct {
 	nextEpoch uint64     // the epoch that an import waits for; 0 if there is none
 }
 
-func (tr *transitions) raisingLive() bool { return tr.liveRaise != nil }
 func (tr *transitions) importWaits() bool { return tr.nextEpoch > 0 }
 
 // drainOverdue reports whether a drain has waited long enough for slow handlers.
@@ -228,6 +227,9 @@ func (o *ownership) reload(err error) {
 	}
 	o.enter(raising)
 	next := max(o.epoch()+1, s.transitions.nextEpoch)
+	if r := s.transitions.liveRaise; r != nil && r.asked {
+		next = r.epoch // the store may have this epoch already, and would then refuse any other
+	}
 	s.endActivation(err)
 	s.rt.epochRaiser.Enqueue(o.raise(storage.Raise{Epoch: next, From: o.epoch()}))
 }

@@ -95,7 +95,7 @@ func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storag
 	for n, i := range remaining {
 		others[n] = requests[i]
 	}
-	answers, err := r.store.Raise(ctx, others)
+	answers, err := epochs.Raise(ctx, r.store, others)
 	if err != nil {
 		return nil, err
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// Package internal/epochs documents these names, which a restore needs.
+// Package internal/epochs documents these names, which a restore or a new owner needs.
 
 // ReviveDelay is how long a store must stay closed after [Revive].
 const ReviveDelay = epochs.ReviveDelay
@@ -18,6 +18,9 @@ const ReviveDelay = epochs.ReviveDelay
 func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 	return epochs.Revive(ctx, store, now)
 }
+
+// NextEpoch returns the epoch with which to take over a shard that has the given epoch.
+func NextEpoch(found uint64, now time.Time) uint64 { return epochs.Next(found, now) }
 
 // PurgeMarks returns the prefix of the keys that purges write. Each purge writes one such key.
 func PurgeMarks() []byte { return record.PurgeMarks() }

@@ -138,8 +138,11 @@ type Config struct {
 
 	// sweepEvery overrides the constant of the same name in tests that simulate days of waiting.
 	sweepEvery time.Duration
+	// NextEpoch returns the epoch that Activate claims if the store's epoch is too high for the Claim; see
+	// [NextEpoch]. Nil means the store's epoch plus one.
+	NextEpoch func(found uint64) uint64
 	// OnEpoch is called when a shard starts serving under an epoch that it has raised itself. A
-	// shard raises its own epoch after a commit whose outcome was unknown.
+	// shard raises its own epoch after a commit whose outcome was unknown, and when it needs more numbers.
 	//
 	// OnFenced is called when a shard has stopped serving under an epoch, or cannot start serving
 	// under that epoch. There are three causes: the store rejected the epoch, a bug ended the lease
@@ -367,7 +370,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.passes = r.newPasses(shards)
 	r.messageMonitor = r.newMessageMonitor(shards)
 	r.hangs = hangs.New(hangs.Config{Log: r.log, Processors: runtime.GOMAXPROCS(0), Now: cfg.Now})
-	r.epochRaiser = epochs.NewRaiser(r.store, r.log)
+	r.epochRaiser = epochs.NewRaiser(r.store, cfg.NextEpoch, r.log)
 	r.loader.Init(loaderWorkers)
 	name := func(i int) string { return r.catalog.CurrentName(r.kinds[i].kind.Name()) }
 	r.overload.Init(overload.Config{

@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// This file provides the hooks for tests that simulate time and power failures.
+// This file provides the hooks for tests that simulate time, old age and power failures.
 
 // RunUntilIdle runs all work that is due in a shard, and returns when the shard is idle. Idle means that
 // no commit, timer or call is in progress; calls that wait for a wake-up do not count, and
@@ -91,6 +91,18 @@ func (iw *idleWaiters) end(result idleResult) {
 		answer <- result
 	}
 	iw.waiting = nil
+}
+
+// Age simulates months of traffic: each serving shard skips ahead until it can issue only the given
+// amount of numbers before it must raise its epoch.
+func (r *Runtime) Age(left uint64) {
+	for _, s := range r.shards {
+		s.box.post(func() {
+			if s.ownership.is(serving) {
+				s.numbers.skipToRenewal(left)
+			}
+		})
+	}
 }
 
 var errPowerLost = failure.New(failure.OutcomeUnknown, "the power failed before the reply; the operation may have been applied")

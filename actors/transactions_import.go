@@ -158,6 +158,7 @@ func (tx *transactions) awaitsImport(c *call) bool {
 	}
 	switch needed := epochs.ForImport(q, current, s.rt.gated, now); {
 	case needed == current:
+		s.numbers.enter(current) // after a live raise, the numbers may still be those of the export's epoch
 		if len(q.GetKeys()) == 0 {
 			s.gate.force() // store the time of the new epoch, from which a restore computes how far the epoch is ahead of the clock
 			s.needsFlush = true

@@ -139,10 +139,14 @@ type Record struct {
 	Index uint64
 }
 
+// lastBase is the highest epoch that is taken from the clock, which gets there in 2101. Epochs have 32 bits, so
+// a clock that is later, or wrong, must leave some for the changes of owner.
+const lastBase = 1<<32 - 1<<27
+
 // BaseEpoch returns the Record.Base for a new record, given the current time and the highest epoch
 // that the node knows.
 func BaseEpoch(now time.Time, highest uint64) uint64 {
-	return max(highest, uint64(max(0, now.Unix())))
+	return max(highest, min(uint64(max(0, now.Unix())), lastBase))
 }
 
 // Fit checks the cluster record r against the node's own record, which is the argument. If the two

@@ -62,6 +62,8 @@ type Config struct {
 	// report the epochs of shards, so that shards can be served without leases while the authority
 	// is unavailable.
 	Shared, Witness bool
+	// NextEpoch is lease.Config.NextEpoch.
+	NextEpoch func(found uint64) uint64
 	// Copies, if not nil, transfers the states of moving shards when the store is not shared.
 	Copies Copies
 	// Filling indicates that this node's replica of the store has yet to catch up. The node

@@ -73,6 +73,7 @@ func newCore(ctl *Controller) (*core, error) {
 	r := &ctl.record
 	m, err := lease.New(lease.Config{
 		Shards: r.Shards, Incarnation: idString(ctl.cfg.Member.Incarnation), Delay: r.LockDelay, Witness: ctl.cfg.Witness,
+		NextEpoch: ctl.cfg.NextEpoch,
 	})
 	if err != nil {
 		return nil, err

@@ -375,7 +375,8 @@ func (c *core) drained(to cluster.Member, m moving, clean bool) {
 	if c.serving[m.shard] == 0 {
 		return
 	}
-	if c.moves.leaving == nil && clean && (c.serving[m.shard] != m.epoch || c.confirmed[m.shard]) {
+	mayRetry := c.moves.leaving == nil || m.copy != nil // without a clean release, the copied states would be lost
+	if mayRetry && clean && (c.serving[m.shard] != m.epoch || c.confirmed[m.shard]) {
 		c.ctl.cfg.Shards.Resume(m.shard, c.serving[m.shard]) // keep serving, because the release would not be clean and the receiver would have to wait for the lock-delay
 		return
 	}

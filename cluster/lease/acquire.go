@@ -108,7 +108,13 @@ func (m *Machine) acquire(s *state) {
 }
 
 // nextEpoch returns an epoch that is higher than the base and than every known epoch.
-func (m *Machine) nextEpoch(s *state) uint64 { return 1 + max(s.highest, m.base, s.ahead.epoch) }
+func (m *Machine) nextEpoch(s *state) uint64 {
+	next := 1 + max(s.highest, m.base, s.ahead.epoch)
+	if m.cfg.NextEpoch != nil && s.highest != s.memoryEpoch {
+		next = max(next, m.cfg.NextEpoch(s.highest))
+	}
+	return next
+}
 
 // Acquired handles the outcome of an acquisition. If the outcome is Done, index is the lock's new
 // index.

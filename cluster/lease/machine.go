@@ -15,8 +15,7 @@ const (
 )
 
 // MaxEpoch is the highest epoch, because a fencing token holds the epoch in its upper 32 bits. The
-// limit is not reached in practice, since epochs start at the Unix time in seconds and increase by
-// one.
+// runtime refuses to raise an epoch any further.
 const MaxEpoch = 1<<32 - 1
 
 // Config configures a machine. All nodes of a cluster need the same Delay; the
@@ -40,6 +39,9 @@ type Config struct {
 	// Witness indicates that all nodes share a store that can report the current epoch of a shard.
 	// A shard can then be served after its lease has ended; see [Confirm].
 	Witness bool
+	// NextEpoch returns the lowest epoch that may follow an epoch of another owner. Nil means that any
+	// higher epoch may.
+	NextEpoch func(found uint64) uint64
 }
 
 func (c *Config) validate() error {

@@ -42,7 +42,11 @@ type node struct {
 func (n *node) start() {
 	n.life++
 	n.id = fmt.Sprintf("%s.%d", n.name, n.life)
-	m, err := lease.New(lease.Config{Shards: simShards, Incarnation: n.id, Margin: n.w.margin, Witness: n.w.witness})
+	cfg := lease.Config{Shards: simShards, Incarnation: n.id, Margin: n.w.margin, Witness: n.w.witness}
+	if n.life%2 == 0 { // the other incarnations act like earlier releases
+		cfg.NextEpoch = func(found uint64) uint64 { return found + 7 }
+	}
+	m, err := lease.New(cfg)
 	if err != nil {
 		n.w.fail("%s: %v", n.id, err)
 		return

@@ -184,6 +184,12 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 	})
 }
 
+// Age is for tests; see [actors.Runtime.Age].
+func (n *Node) Age(left uint64) { n.runtime.Age(left) }
+
+// nextEpoch returns the epoch with which this node takes over a shard.
+func (n *Node) nextEpoch(found uint64) uint64 { return actors.NextEpoch(found, n.env.TimeOfDay()) }
+
 func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n, UseFeature: n.UseFeature, LacksFeature: n.lacksFeature,
@@ -191,7 +197,7 @@ func (n *Node) start(ctx context.Context) error {
 		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, FollowerLimit: n.cfg.MaxFollowers,
 		TaskLimit: n.cfg.TaskLimit, TaskGrace: n.cfg.TaskGrace, Paused: n.cfg.Paused, RestrictsImport: n.access.Restricts,
 		Now: n.env.Now, TimeOfDay: n.env.TimeOfDay, Mail: n.env.Mail, Dedup: n.env.Dedup, EntryCacheBytes: n.env.EntryCacheBytes,
-		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer,
+		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer, NextEpoch: n.nextEpoch,
 	}
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)
 	cfg.ConfirmAll = n.cfg.Reads == ReadsConfirmed

@@ -47,7 +47,7 @@ func (n *Node) lease(ctx context.Context, claims []actors.Claim) error {
 					Shard: asked[i].Shard, Epoch: asked[i].Epoch, Time: r.Time, Until: time.Duration(n.trusted.Load()),
 				})
 			default:
-				remaining = append(remaining, actors.Claim{Shard: asked[i].Shard, Epoch: r.Epoch + 1})
+				remaining = append(remaining, actors.Claim{Shard: asked[i].Shard, Epoch: n.nextEpoch(r.Epoch)})
 			}
 		}
 	}

@@ -14,8 +14,9 @@
 //
 //	No epoch in use is above the ceiling, which is the Unix time in seconds plus maxLead.
 //
-// When a node starts, it sets the epoch to the Unix time or to the last epoch plus one. The
-// ceiling rises faster than restarts can raise the epoch. An import rejects epochs above the
+// A new store starts at the Unix time. A new owner skips some epochs below the ceiling ([Next]), or
+// else takes the last epoch plus one, and so does a shard that needs more numbers ([Covering]). The
+// ceiling rises faster than such steps can raise the epoch. An import rejects epochs above the
 // ceiling. A restore sets the epoch just above the ceiling, and the store stays closed until the
 // ceiling has caught up ([Revive]). The ceiling does not depend on any store's history, so no
 // sequence of imports and restores can push epochs further and further ahead of the clock.

@@ -7,8 +7,17 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
-// Shift is the position of the epoch in the numbers that a shard issues, which leaves 2^32 for each epoch.
-const Shift = 32
+const (
+	// Shift is the position of the epoch in the numbers that a shard issues, which leaves 2^32 for each epoch.
+	Shift = 32
+	// Reserve is how many numbers of an epoch are left when the shard raises it: half of them.
+	Reserve uint64 = 1 << (Shift - 1)
+	// Last is the highest epoch that fits into a number.
+	Last uint64 = math.MaxUint32
+)
+
+// Covering returns the lowest epoch that still has its Reserve after a shard has issued the given number.
+func Covering(number uint64) uint64 { return (number/Reserve + 1) / 2 }
 
 const (
 	day = 24 * 60 * 60 // in epochs, which count seconds
@@ -22,14 +31,33 @@ const (
 	importLead = day
 	// leadSlack is how far beyond maxLead an epoch can get through restarts and clock skew alone.
 	leadSlack = day / 2
-	// lastImported is the highest epoch that any import accepts. It leaves room for restarts and restores.
-	lastImported = math.MaxUint32 - 10*maxLead
+	// restartLead is how far quick restarts and clock skew take the epoch of a store ahead of the clock.
+	restartLead = 60
+	// lastSkipped is the highest epoch to which an import or a new owner skips. The remaining epochs last for a
+	// century, even if a shard needs one every 40 seconds.
+	lastSkipped = Last - 10*maxLead
 )
 
 // clockEpoch returns the epoch that corresponds to a time.
 func clockEpoch(t time.Time) uint64 { return uint64(max(0, t.Unix())) }
 
 func ceiling(now time.Time) uint64 { return clockEpoch(now) + maxLead }
+
+// Next returns the epoch with which to take over a shard that has the given epoch.
+//
+// Releases up to 0.6.0 do not raise the epoch when its numbers run out, and count on into the following epochs.
+// The store does not show how far, so Next skips the epochs that such an owner may have used. An epoch cannot be
+// older than its distance from the ceiling. The square root of that distance covers a million numbers a second
+// for 200 days, or half as many for two years, and yet leaves most of the room below the ceiling. Numbers cannot
+// overtake the clock, so an epoch that is not ahead of the clock does not skip past it.
+func Next(found uint64, now time.Time) uint64 {
+	room := ceiling(now) - min(found, ceiling(now))
+	next := min(found+uint64(math.Sqrt(float64(room))), lastSkipped)
+	if found <= clockEpoch(now)+restartLead {
+		next = min(next, clockEpoch(now))
+	}
+	return max(next, found+1)
+}
 
 // advanced returns the highest epoch that a store can have reached by now through restarts and
 // changes of owner alone, given that the store had the specified epoch at the time in the second
@@ -65,7 +93,7 @@ func CheckExport(q Origin, highest uint64, now time.Time) *failure.Error {
 	epoch := q.GetEpoch()
 	limit := max(ceiling(now), highest)
 	if q.GetAllowFutureEpoch() {
-		limit = max(limit, lastImported)
+		limit = max(limit, lastSkipped)
 	}
 	if epoch > limit {
 		return failure.New(failure.InvalidField,
@@ -90,12 +118,12 @@ func ForImport(q Origin, current uint64, durable bool, now time.Time) uint64 {
 	if q.GetAtMs() > 0 {
 		reached = min(advanced(exported, time.UnixMilli(q.GetAtMs()), now), ceiling(now))
 	}
-	return max(exported+1, reached, clockEpoch(now)+importLead)
+	return max(Next(exported, now), reached, clockEpoch(now)+importLead)
 }
 
 // AfterImport estimates the first number that a store would issue after an import of the exported epoch.
 // highest is the store's highest epoch. The result has a margin in case the epoch rose during the
 // export, which only the last line of the exported file would show.
 func AfterImport(exported, highest uint64, now time.Time) uint64 {
-	return min(max(highest, exported, clockEpoch(now))+importLead, math.MaxUint32) << Shift
+	return min(max(highest, exported, clockEpoch(now))+importLead, Last) << Shift
 }

@@ -36,7 +36,7 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 			case 0:
 				copies = append(copies, copied{*store, now})
 			case 1:
-				*store = max(*store, clockEpoch(now)) + 1
+				*store = max(Next(*store, now), clockEpoch(now)+1)
 			case 2:
 				*store = Beyond(from.epoch, from.at, now) + 1
 				if *store <= highest {
@@ -55,6 +55,33 @@ func TestEpochsRiseInAnySequence(t *testing.T) {
 			}
 			highest = max(highest, *store)
 		}
+	}
+}
+
+// TestNext checks that a new owner passes the numbers of an earlier release, which has issued a million a second
+// without raising its epoch.
+func TestNext(t *testing.T) {
+	t.Parallel()
+	began := time.Unix(1_800_000_000, 0)
+	for _, lead := range []uint64{0, importLead, maxLead} {
+		for _, age := range []uint64{1, 2 * 60 * 60, 30 * day, 99 * day, 101 * day} {
+			found := clockEpoch(began) + lead
+			now := began.Add(time.Duration(age) * time.Second)
+			used := found + age*1_000_000>>Shift
+			limit := ceiling(now)
+			if found < clockEpoch(now) {
+				limit = clockEpoch(now)
+			}
+			if next := Next(found, now); next <= used || next > limit {
+				t.Errorf("lead %d, age %d: the next epoch is %d, want %d to %d", lead, age, next, used+1, limit)
+			}
+		}
+	}
+	if next := Next(clockEpoch(began), began.AddDate(100, 0, 0)); next > clockEpoch(began)+day {
+		t.Errorf("a wrong clock takes the epoch to %d", next)
+	}
+	if next := Next(lastSkipped, began.AddDate(100, 0, 0)); next != lastSkipped+1 {
+		t.Errorf("one of the last epochs is followed by %d", next)
 	}
 }
 

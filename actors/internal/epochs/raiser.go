@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,6 +22,26 @@ const (
 	raiseTimeout = 5 * time.Second
 )
 
+// Raise is like store.Raise, but rejects each epoch above [Last], whose numbers would wrap around.
+func Raise(ctx context.Context, store storage.Store, requests []storage.Raise) ([]storage.Raised, error) {
+	asked := slices.Clone(requests)
+	for i, q := range requests {
+		if q.Epoch > Last {
+			asked[i] = storage.Raise{Shard: q.Shard} // the store refuses epoch 0, and reports the shard's epoch
+		}
+	}
+	results, err := store.Raise(ctx, asked)
+	if err != nil {
+		return nil, err
+	}
+	for i, q := range requests {
+		if q.Epoch > Last {
+			results[i].Err = fmt.Errorf("actors: the epoch of shard %d is too large: %d, limit %d", q.Shard, q.Epoch, Last)
+		}
+	}
+	return results, nil
+}
+
 // Request is the request of one shard for a new epoch. If From is zero, the request is repeated with higher
 // epochs until its epoch is above the store's. Otherwise the request is a compare-and-set, and a different
 // epoch in the store means that the shard is lost.
@@ -36,6 +57,7 @@ type Request struct {
 // methods may be called concurrently.
 type Raiser struct {
 	store storage.Store
+	next  func(found uint64) uint64
 	log   *slog.Logger
 	wake  chan struct{}
 
@@ -47,9 +69,13 @@ type Raiser struct {
 	failing time.Time
 }
 
-// NewRaiser returns a Raiser. Requests wait until Run is called.
-func NewRaiser(store storage.Store, log *slog.Logger) *Raiser {
-	return &Raiser{store: store, log: log, wake: make(chan struct{}, 1)}
+// NewRaiser returns a Raiser. Requests wait until Run is called. The function next chooses the epoch with which
+// a refused request is repeated. If it is nil, that is the store's epoch plus one.
+func NewRaiser(store storage.Store, next func(found uint64) uint64, log *slog.Logger) *Raiser {
+	if next == nil {
+		next = func(found uint64) uint64 { return found + 1 }
+	}
+	return &Raiser{store: store, next: next, log: log, wake: make(chan struct{}, 1)}
 }
 
 // Enqueue adds requests. It never blocks.
@@ -95,7 +121,7 @@ func (r *Raiser) raise(ctx context.Context, requests []Request) (again []Request
 	for i, q := range requests {
 		raises[i] = q.Raise
 	}
-	results, err := r.store.Raise(ctx, raises)
+	results, err := Raise(ctx, r.store, raises)
 	if err != nil {
 		return requests, err
 	}
@@ -106,8 +132,8 @@ func (r *Raiser) raise(ctx context.Context, requests []Request) (again []Request
 			err = result.Err
 			again = append(again, q)
 			q.Report(q.Epoch, result)
-		case !result.OK && q.From == 0:
-			q.Epoch = result.Epoch + 1
+		case !result.OK && q.From == 0 && q.Epoch <= Last:
+			q.Epoch = r.next(result.Epoch)
 			again = append(again, q)
 		default:
 			q.Report(q.Epoch, result)

@@ -28,7 +28,7 @@ func startRaiser(t *testing.T) (*faultstore.Store, *Raiser, func(storage.Raise) 
 	if _, err := store.Raise(t.Context(), []storage.Raise{{Epoch: 7}}); err != nil {
 		t.Fatal(err)
 	}
-	r := NewRaiser(store, slog.New(slog.DiscardHandler))
+	r := NewRaiser(store, nil, slog.New(slog.DiscardHandler))
 	go r.Run(t.Context())
 	return store, r, func(raise storage.Raise) *[]report {
 		reports := new([]report)

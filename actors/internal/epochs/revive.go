@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"fmt"
-	"math"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -52,8 +51,8 @@ func Revive(ctx context.Context, store storage.Store, now time.Time) error {
 		at = now
 	}
 	epoch := Beyond(highest, at, now)
-	if epoch >= math.MaxUint32 {
-		return fmt.Errorf("actors: the store's next epoch would be too large: %d, limit %d", epoch, uint32(math.MaxUint32-1))
+	if epoch >= Last {
+		return fmt.Errorf("actors: the store's next epoch would be too large: %d, limit %d", epoch, Last-1)
 	}
 	if rows, err = raise(epoch); err != nil {
 		return err

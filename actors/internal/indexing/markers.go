@@ -201,6 +201,14 @@ func (p *Passes) mayLackEntries(m *marker) bool {
 	}
 }
 
+// EpochRaised writes the shard's new epoch into the markers that need it.
+func (p *Passes) EpochRaised() {
+	for _, m := range p.markers {
+		p.updateEpoch(m)
+		p.commitDue = p.commitDue || m.unstored
+	}
+}
+
 // updateEpoch makes the next commit store the marker if its epoch is out of date.
 func (p *Passes) updateEpoch(m *marker) {
 	epoch := uint64(0)

@@ -130,6 +130,10 @@
 // If the seed leaves a remainder below 8 when divided by 13, the nodes commit as if they had many idle processors,
 // and so does a standalone node. Random numbers of workers encode, index and reply, and groups overlap at random.
 //
+// If the seed leaves a remainder below 9 when divided by 19, the nodes are old, and so is a standalone node. During the
+// faults, each shard skips to just below the limit of its epoch's numbers about twice a second. With a remainder below 3,
+// the run also begins in 2038, seconds before the Unix time exceeds 31 bits. All checks apply unchanged.
+//
 // # Continuous backup
 //
 // If the seed is a multiple of 4, the nodes of most plans ship their log to a shared directory, as does a

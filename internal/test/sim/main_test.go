@@ -103,9 +103,9 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 	if p.standalone != nil { // Such a run spends most of its time waiting.
 		limit, interval = runLimit+sessionExpiry, time.Second
 	}
-	present := time.Now().Add(time.Minute)
+	present := p.beginning(time.Now())
 	synctest.Test(t, func(*testing.T) {
-		pass(time.Until(present)) // The engine measures time from the start of the process.
+		pass(time.Until(present))
 		ended := make(chan report, 1)
 		go func() { ended <- simulate(p, log) }()
 		for time.Since(present) < limit {

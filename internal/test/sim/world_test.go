@@ -186,6 +186,11 @@ func (w *world) storm(schedule []event) {
 	w.storming.Store(true)
 	defer w.storming.Store(false)
 	var faults sync.WaitGroup
+	if w.old() && w.standalone != nil {
+		faults.Go(func() { w.age(standaloneStorm) })
+	} else if w.old() && len(schedule) > 0 {
+		faults.Go(func() { w.age(schedule[len(schedule)-1].at) })
+	}
 	began := time.Now()
 	for _, e := range schedule {
 		pass(e.at - time.Since(began))
