@@ -1,4 +1,4 @@
-# Three nodes, each with a replica of all data and with Consul beside it. They need Kubernetes 1.30 or newer,
+# Three nodes, each with a replica of all data and with Consul beside it. They need Kubernetes 1.34 or newer,
 # three machines, and a namespace of their own. Build the Containerfile, push the image, put its name below, and run:
 #
 #   kubectl apply -f kubernetes.yaml
@@ -71,6 +71,7 @@ spec:
   # Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   # Time for a new pod to get its shards and its vote in Consul back, before the next one stops.
+  # Kubernetes 1.33 ignores this setting for parallel pods.
   minReadySeconds: 20
   selector:
     matchLabels: {app: quern}
@@ -164,6 +165,8 @@ spec:
                   set -- "$@" -retry-join="$server.quern-peers"
                 fi
               done
+              # With this file, a server refuses to start after a week without pods.
+              rm -f /consul/data/server_metadata.json
               consul agent "$@" -node="$POD_NAME" -bind="$POD_IP" -datacenter="$POD_NAMESPACE" -hcl='
                 data_dir = "/consul/data"
                 disable_update_check = true
@@ -171,6 +174,7 @@ spec:
                 rejoin_after_leave = true
                 ports { dns = -1 serf_wan = -1 }
                 performance { raft_multiplier = 1 }
+                gossip_lan { probe_interval = "300ms" probe_timeout = "200ms" suspicion_mult = 4 gossip_interval = "100ms" }
                 autopilot { min_quorum = 3 server_stabilization_time = "2s" }' &
               agent=$!
               # Consul accepts a new address at once only from an agent that has left. But a server that leaves
