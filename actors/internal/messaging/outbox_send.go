@@ -15,8 +15,11 @@ const BatchBytes = 1 << 20
 // The delay after a failed batch doubles from firstDelay to lastDelay.
 const (
 	firstDelay = 50 * time.Millisecond
-	lastDelay  = 30 * time.Second
+	lastDelay  = 2 * time.Second
 )
+
+// warnEvery is the number of a queue's failures between two warnings, which is about a minute.
+const warnEvery = 32
 
 // origin is the reference point for the times of retries. They follow the monotonic clock, even if the
 // shard's clock is simulated. Such times are negative in a testing/synctest bubble.
@@ -128,7 +131,7 @@ func (o *Outbox[M]) failed(q *OutboxQueue[M], err error) {
 	q.failures++
 	q.retryAt = int64(time.Since(origin) + delay)
 	o.retryAt.Store(host.Earlier(o.retryAt.Load(), q.retryAt))
-	if delay == lastDelay {
+	if q.failures%warnEvery == 0 {
 		o.shard.Log().Warn("cannot deliver messages to another shard; retrying",
 			slog.Any("shard", o.shard.ID()), slog.Any("to", q.to), slog.Int("messages", len(q.entries)), slog.Any("err", err))
 	}

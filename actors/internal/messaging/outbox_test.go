@@ -131,11 +131,11 @@ func TestFailedBatchIsRepeatedAfterAGrowingDelay(t *testing.T) {
 		s.add(1, "a", "b", "c", "d")
 		s.commit()
 		s.send()
-		for delay := 50 * time.Millisecond; delay < 30*time.Second; delay *= 2 {
-			failFor(delay, "abc")
+		for failures := range 31 {
+			failFor(min(50*time.Millisecond<<failures, 2*time.Second), "abc")
 		}
 		early := s.Logged()
-		failFor(30*time.Second, "abc")
+		failFor(2*time.Second, "abc")
 		if early != "" || !strings.Contains(s.Logged(), "cannot deliver messages") {
 			t.Errorf("the log is %q and then %q", early, s.Logged())
 		}
