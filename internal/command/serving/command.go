@@ -98,7 +98,8 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	if err := k.check(); err != nil {
 		return err
 	}
-	log, _ := problem.Watched(k.logger(parsed.Stderr)) // the node reports the problems
+	log, flushLog := queuedLogger(parsed.Stderr, k.logHandler)
+	defer flushLog()
 	k.ignoreClientCA(ctx, log, parsed)
 	for _, name := range unknownVariables(command, os.Environ()) {
 		about := []any{slog.String("name", name)}
@@ -367,12 +368,12 @@ func (k *Command) checkStore() error {
 	return nil
 }
 
-func (k *Command) logger(w io.Writer) *slog.Logger {
+func (k *Command) logHandler(w io.Writer) slog.Handler {
 	options := &slog.HandlerOptions{Level: k.LogLevel}
 	if k.LogFormat == "json" {
-		return slog.New(slog.NewJSONHandler(w, options))
+		return slog.NewJSONHandler(w, options)
 	}
-	return slog.New(slog.NewTextHandler(w, options))
+	return slog.NewTextHandler(w, options)
 }
 
 // warnAboutPasswords logs a warning for each password on the command line.

@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// flushTimeout limits the time that a stopping node spends on sending its last spans.
+	// flushTimeout limits the time that a stopping node spends on sending its last spans, or its last log lines.
 	flushTimeout = 2 * time.Second
 	// exportErrorEvery is the minimum interval between log lines about lost spans.
 	exportErrorEvery = time.Minute

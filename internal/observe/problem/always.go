@@ -14,6 +14,11 @@ func Always(ctx context.Context) context.Context {
 	return context.WithValue(ctx, alwaysKey{}, true)
 }
 
+// IsAlways reports whether a record is one of those that [Always] describes.
+func IsAlways(ctx context.Context, r slog.Record) bool {
+	return r.Message == "audit" || ctx.Value(alwaysKey{}) != nil
+}
+
 // alwaysHandler implements Always for the handler that it wraps.
 type alwaysHandler struct{ slog.Handler }
 
@@ -25,7 +30,7 @@ func (h alwaysHandler) Enabled(ctx context.Context, level slog.Level) bool {
 }
 
 func (h alwaysHandler) Handle(ctx context.Context, r slog.Record) error {
-	if r.Message == "audit" || ctx.Value(alwaysKey{}) != nil || h.Handler.Enabled(ctx, r.Level) {
+	if IsAlways(ctx, r) || h.Handler.Enabled(ctx, r.Level) {
 		return h.Handler.Handle(ctx, r)
 	}
 	return nil

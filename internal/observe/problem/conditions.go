@@ -728,6 +728,9 @@ var (
 	TypesUnchecked = &Condition{
 		Remedy: "Restart the node without --accept-types once the store is reachable.",
 	}
+	DroppedLog = &Condition{
+		Remedy: "Repair whatever reads the node's standard error, such as a log collector, or the disk of its log file.",
+	}
 	UnknownVariable = &Condition{
 		Remedy: `Correct or remove the variable, and restart the node. "quern help configuration" lists the settings.`,
 	}

@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // Go's crash output gives the number of the goroutine that has crashed, and of the goroutine that has started it. A
@@ -42,6 +44,9 @@ const (
 	keptSlots = 64
 	// samplesPerTick is the number of runs without marks that are traced for each method between two calls of Node.Tick.
 	samplesPerTick = 10
+	// A handler waits for at most writePatience for the disk. Nothing is then traced until latePause after that write.
+	writePatience = 500 * time.Millisecond
+	latePause     = 10 * time.Second
 )
 
 // Open reads and removes what the node's previous process has left.
@@ -133,22 +138,16 @@ func parseCrash(output string) (evidence string, goroutine, parent uint64) {
 // Leave notes that the node has been told to stop, so that its end counts against no run. [Ledger.Leave] must follow.
 func (n *Node) Leave() {
 	n.leaving.Store(true)
-	f := &n.traces
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	f.opened = true
-	if f.files != nil {
-		f.files.Take(tracesName)
-		f.files.Take(outputName)
-		f.files = nil
-	}
+	n.useDisk(n.traces.remove)
 }
 
 // Close leaves the remaining reports to the node's next process. There are some if the node stops without its store.
 func (n *Node) Close() {
 	n.Leave()
 	if reports := n.pendingReports(); len(reports) > 0 && n.Files != nil {
-		data, _ := json.Marshal(reports)          // strings, numbers and flags cannot fail
+		data, _ := json.Marshal(reports) // strings, numbers and flags cannot fail
+		n.traces.mu.Lock()               // a late write may still be in progress
+		defer n.traces.mu.Unlock()
 		_ = n.Files.WriteAt(reportsName, data, 0) // otherwise the stop counts as a loss
 	}
 }
@@ -171,7 +170,7 @@ func (n *Node) Tick() {
 
 // Traces reports whether the handler of the current turn must be traced.
 func (l *Ledger) Traces(method string) bool {
-	if l.node.Files == nil || (l.current == nil && len(l.losses) == 0) {
+	if l.node.Files == nil || (l.current == nil && len(l.losses) == 0) || l.node.traces.paused() {
 		return false
 	}
 	s := &l.node.sampler
@@ -211,8 +210,12 @@ func (t *Trace) Do(handler func()) {
 		defer func() { ended <- recover() }()
 		var header [40]byte
 		_, _ = fmt.Sscanf(string(header[:runtime.Stack(header[:], false)]), "goroutine %d", &t.Goroutine) // every stack begins like this
-		if offset, ok := n.traces.begin(t); ok {
-			defer n.traces.end(offset)
+		slot := make(chan int64, 1)
+		end := func() { n.traces.end(<-slot) }
+		if n.useDisk(func() { slot <- n.traces.begin(t) }) {
+			defer n.useDisk(end)
+		} else {
+			defer func() { go end() }()
 		}
 		handler()
 		returned = true
@@ -228,9 +231,34 @@ func (t *Trace) Do(handler func()) {
 	n.interrupted = slices.DeleteFunc(n.interrupted, func(r Run) bool { return r == t.Run })
 }
 
+// useDisk runs an operation on the file of traces, and reports whether it has ended in time. Otherwise the operation
+// continues in the background. No further runs are traced meanwhile, which bounds those goroutines.
+func (n *Node) useDisk(operation func()) bool {
+	f := &n.traces
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		operation()
+	}()
+	if late := wake.After(writePatience, done); !late {
+		return true
+	}
+	if f.late.Add(1) == 1 {
+		n.Log.Warn("the disk is too slow for the evidence of crashes; a handler that crashes the process is only delayed")
+	}
+	go func() {
+		<-done
+		f.resumeAt.Store(new(time.Now().Add(latePause)))
+		f.late.Add(-1)
+	}()
+	return false
+}
+
 // traceFile is the file of traces. A failed write only loses evidence.
 type traceFile struct {
-	begun atomic.Uint64
+	begun    atomic.Uint64
+	late     atomic.Int32              // the operations in progress that have exceeded writePatience
+	resumeAt atomic.Pointer[time.Time] // nil unless an operation has been late
 
 	mu     sync.Mutex // guards the fields below
 	opened bool
@@ -239,7 +267,13 @@ type traceFile struct {
 	free   []int64 // the offsets of the slots whose handlers have returned, oldest first
 }
 
-func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
+func (f *traceFile) paused() bool {
+	resumeAt := f.resumeAt.Load()
+	return f.late.Load() > 0 || (resumeAt != nil && time.Now().Before(*resumeAt))
+}
+
+// begin writes a trace, and returns the offset of its slot for traceFile.end.
+func (f *traceFile) begin(t *Trace) (offset int64) {
 	t.Number = f.begun.Add(1)
 	data, _ := json.Marshal(t) // strings, numbers and flags cannot fail
 	slot := bytes.Repeat([]byte{' '}, slotBytes)
@@ -257,7 +291,7 @@ func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
 		}
 	}
 	if f.files == nil {
-		return 0, false
+		return 0
 	}
 	if len(f.free) > keptSlots {
 		offset = f.free[0]
@@ -267,7 +301,7 @@ func (f *traceFile) begin(t *Trace) (offset int64, ok bool) {
 		f.size += slotBytes
 	}
 	_ = f.files.WriteAt(tracesName, slot, offset)
-	return offset, true
+	return offset
 }
 
 func (f *traceFile) end(offset int64) {
@@ -276,5 +310,17 @@ func (f *traceFile) end(offset int64) {
 	if f.files != nil {
 		_ = f.files.WriteAt(tracesName, []byte{' '}, offset)
 		f.free = append(f.free, offset)
+	}
+}
+
+// remove deletes the evidence, and keeps later traces from being written.
+func (f *traceFile) remove() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.opened = true
+	if f.files != nil {
+		f.files.Take(tracesName)
+		f.files.Take(outputName)
+		f.files = nil
 	}
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"log/slog"
 	"testing"
+	"testing/synctest"
+	"time"
 )
 
 // remains holds the files of a process that has ended.
@@ -46,6 +48,42 @@ func TestReportsAfterAPanic(t *testing.T) {
 			t.Errorf("%s: the reports are %q, want %q", name, got, test.want)
 		}
 	}
+}
+
+// stalledFiles is a disk whose writes wait until the channel is closed.
+type stalledFiles chan struct{}
+
+func (stalledFiles) Take(string) []byte          { return nil }
+func (stalledFiles) SetCrashOutput(string) error { return nil }
+
+func (s stalledFiles) WriteAt(string, []byte, int64) error {
+	<-s
+	return nil
+}
+
+func TestHandlersDoNotWaitForAStalledDisk(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		disk := make(stalledFiles)
+		n := &Node{Log: slog.New(slog.DiscardHandler), Files: disk}
+		n.Open()
+		l := Ledger{node: n, losses: make([]loss, 1)}
+		began := time.Now()
+		ran := false
+		(&Trace{node: n}).Do(func() { ran = true })
+		if took := time.Since(began); !ran || took > writePatience {
+			t.Errorf("the run took %v; its handler ran: %t", took, ran)
+		}
+		time.Sleep(time.Minute)
+		if l.Traces("m") {
+			t.Error("runs are traced during the stall")
+		}
+		close(disk)
+		time.Sleep(latePause)
+		if !l.Traces("m") {
+			t.Error("runs are not traced after the stall")
+		}
+	})
 }
 
 func TestParseCrash(t *testing.T) {
