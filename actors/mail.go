@@ -180,7 +180,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		msg.bytes = msg.measure() + sent.Size
 		if sent.Due <= s.now() {
 			msg.chain = ml.pace.chain
-			msg.marked = s.crashes.MarksSent(sent, msg.chain)
+			msg.marked = s.crashes.MarksSent(sent, msg.chain) || ml.mayCrashUnstored(msg)
 		}
 		switch {
 		case sent.Due == 0:
@@ -235,6 +235,17 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 		ml.addToOutbox(to, msg, sender)
 	}
 	return nil
+}
+
+// mayCrashUnstored reports whether a message may be the cause of the shard's repeated losses, although it is new. Within
+// a shard, a message runs before it is stored, so each retry of the call that sends it would make another one.
+func (ml *mail) mayCrashUnstored(msg *message) bool {
+	s := ml.shard
+	if msg.chain > 0 || !s.crashes.LostAgain() {
+		return false
+	}
+	_, key := msg.recipient()
+	return keyspace.Shard(key, uint32(len(s.rt.shards))) == s.id
 }
 
 // deliver adds a message to the inbox of a grain on this shard. The second argument is the call

@@ -48,6 +48,8 @@ type minefield struct {
 	defused atomic.Bool
 	crashes int
 	exits   bool // a crash leaves no crash output
+	// unmarked is the number of further crashes that may happen before the handler gets a mark.
+	unmarked int
 
 	evidence     sync.Mutex // a goroutine that outlives its handler can read the directories
 	dir, nextDir string     // for the evidence of the current and the next process
@@ -87,6 +89,8 @@ func (m *minefield) open() {
 			detonate.Send(t, t.Key(), true, grains.After(time.Minute))
 		case "nothing":
 			return 1, nil
+		case "harmless":
+			layMine.Send(t, "culprit", "nothing")
 		case "task":
 			fuse.Start(t, true, grains.Attempts(1))
 		case "backlog", "harmless backlog":
@@ -145,7 +149,7 @@ func (m *minefield) restart(after time.Duration) bool {
 		return false
 	}
 	m.crashes++
-	if m.crashes > 7 || (m.crashes > 2 && !m.exits) {
+	if m.crashes > 7 || (m.crashes > 2+m.unmarked && !m.exits) {
 		m.t.Fatalf("the node has crashed %d times", m.crashes)
 	}
 	_ = m.n.Close(m.t.Context()) // the store refuses its commits
@@ -268,6 +272,17 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 			return err
 		}
 	}
+	// Such a call does not say that it was resent, so it gets no mark.
+	retries := func(key string) func(context.Context, *node.Node) error {
+		return func(_ context.Context, n *node.Node) error {
+			ctx := context.Background()
+			if err := lays(elsewhere, "harmless")(ctx, n); err != nil { // loads the receiver and its inbox
+				return err
+			}
+			time.Sleep(50 * time.Millisecond)
+			return lays(key, "")(ctx, n)
+		}
+	}
 	for name, row := range map[string]struct {
 		lay           func(context.Context, *node.Node) error
 		before, after int // the harmless messages around the bad one
@@ -277,6 +292,10 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 		"reminder":       {lay: lays("culprit", "reminder")},
 		"task":           {lay: lays("culprit", "task")},
 		"in a backlog":   {lay: lays(elsewhere, "backlog"), before: 70, after: 29},
+
+		"in the shard, retried by the program":  {lay: retries("culprit")},
+		"running ahead, retried by the program": {lay: retries(elsewhere)},
+
 		"from a slow handler": {lay: func(ctx context.Context, n *node.Node) error {
 			_, err := layMineSlowly.Call(ctx, n, "culprit", "")
 			return err
@@ -288,6 +307,10 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 		}},
 	} {
 		inMinefield(t, name, func(t *testing.T, m *minefield) {
+			m.offerJoints(strings.HasPrefix(name, "running ahead"))
+			if name == "in the shard, retried by the program" {
+				m.unmarked = 1
+			}
 			if err := m.call(row.lay); err != nil {
 				t.Fatal(err)
 			}
