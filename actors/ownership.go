@@ -362,6 +362,7 @@ func (o *ownership) failDeferredWaits() {
 }
 
 // refuseDeferred returns STORE_UNAVAILABLE to the calls that wait for an epoch, if the store is not responding.
+// A shard that waits for more numbers ends its activation first, as it would after an unclear commit.
 func (r *Runtime) refuseDeferred(now time.Time) {
 	err := r.epochRaiser.Overdue(now)
 	if err == nil {
@@ -369,6 +370,9 @@ func (r *Runtime) refuseDeferred(now time.Time) {
 	}
 	for _, s := range r.shards {
 		s.box.post(func() {
+			if raise := s.transitions.liveRaise; raise != nil && raise.own && r.gated {
+				s.ownership.reload(failure.New(failure.OutcomeUnknown, "the store is not responding; the operation may have been applied"))
+			}
 			if s.ownership.phase == raising {
 				s.ownership.deferred.fail(err)
 			}

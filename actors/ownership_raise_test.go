@@ -118,6 +118,24 @@ func TestTurnsWaitForNumbers(t *testing.T) {
 	})
 }
 
+func TestStoreFailsDuringARaise(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStoreOf(1)
+		r := newRig(t, store, withMaps)
+		store.OnRaise(failRaise)
+		r.Age(0)
+		synctest.Wait()
+		ctx, cancel := context.WithTimeout(t.Context(), 6*time.Second)
+		defer cancel()
+		if _, err := r.entry("a").Put(ctx, nil, handles.PutOptions{}); !errors.Is(err, failure.StoreUnavailable) {
+			t.Errorf("a write returns %v", err)
+		}
+		store.OnRaise(nil)
+		r.version(t)
+	})
+}
+
 // TestReloadDuringARaise checks that a shard is not fenced by its own raise, whose result it has missed.
 func TestReloadDuringARaise(t *testing.T) {
 	t.Parallel()

@@ -48,8 +48,11 @@ func ceiling(now time.Time) uint64 { return clockEpoch(now) + maxLead }
 // Releases up to 0.6.0 do not raise the epoch when its numbers run out, and count on into the following epochs.
 // The store does not show how far, so Next skips the epochs that such an owner may have used. An epoch cannot be
 // older than its distance from the ceiling. The square root of that distance covers a million numbers a second
-// for 200 days, or half as many for two years, and yet leaves most of the room below the ceiling. Numbers cannot
-// overtake the clock, so an epoch that is not ahead of the clock does not skip past it.
+// for 200 days, or half as many for two years, and yet leaves most of the room below the ceiling.
+//
+// An epoch that is not ahead of the clock does not skip past it, or every store would drift to the ceiling. Numbers
+// cannot overtake the clock, so that is safe, except for the minutes in which the clock passes the epoch of a
+// restore or an import. The upgrade notes cover those.
 func Next(found uint64, now time.Time) uint64 {
 	room := ceiling(now) - min(found, ceiling(now))
 	next := min(found+uint64(math.Sqrt(float64(room))), lastSkipped)
@@ -59,9 +62,9 @@ func Next(found uint64, now time.Time) uint64 {
 	return max(next, found+1)
 }
 
-// advanced returns the highest epoch that a store can have reached by now through restarts and
-// changes of owner alone, given that the store had the specified epoch at the time in the second
-// argument.
+// advanced returns the epoch that a store reaches by now at one epoch a second, given that the store
+// had the specified epoch at the time in the second argument. Restarts and changes of owner are slower,
+// unless the epoch is between the clock and the ceiling; see [Next].
 func advanced(epoch uint64, at, now time.Time) uint64 {
 	return epoch + uint64(max(0, now.Sub(at)/time.Second))
 }
