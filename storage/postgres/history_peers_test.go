@@ -51,6 +51,27 @@ func TestBeatGoesBack(t *testing.T) {
 	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "at an earlier time")
 }
 
+// TestBeatsRunIntoTheNextEra checks that only an accepted loss makes a member reload its shards.
+func TestBeatsRunIntoTheNextEra(t *testing.T) {
+	t.Parallel()
+	f := commonFarm(t)
+	o := postgres.Watchful(postgres.Options{URL: f.url(0)})
+	s, other := openSpread(t, o), openSpread(t, o)
+	awaitBeats(t, f)
+	raise(t, s, storage.Raise{Shard: 1, Epoch: 5})
+	f.exec(t, 0, `UPDATE SCHEMA.history SET beat = (1::bigint << 32) - 2`)
+	eventually(t, func() bool { return f.is(t, 0, `beat >> 32 = 1 FROM SCHEMA.history`) })
+	must(t, problem(t, s, "main"))
+	wantCommit(t, s, batch(1, 5, "k", "v"), storage.Done, nil)
+
+	f.exec(t, 0, `UPDATE SCHEMA.history SET lost = 'it was restored'`)
+	wantError(t, problem(t, other, "main"), postgres.ErrBackwards, "it was restored")
+	_, err := other.Accept(t.Context(), "main")
+	must(t, err)
+	must(t, problem(t, s, "main"))
+	wantCommit(t, s, batch(1, 5, "k", "based on a lost commit"), storage.Fenced, postgres.ErrBackwards)
+}
+
 // TestVerdictsOfEarlierRelease exchanges a loss and its acceptance with a member of release 0.3.0, in both
 // directions.
 func TestVerdictsOfEarlierRelease(t *testing.T) {

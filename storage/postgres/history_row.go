@@ -9,8 +9,8 @@ import (
 	"github.com/jackc/pgx/v5"
 )
 
-// A server's beat is a counter that the members increase about once a second. The bits above eraShift
-// count how often an operator has accepted that the server lost commits.
+// A server's beat is a counter that each member increases up to once a second. The bits above eraShift are its
+// era. A new era begins when an operator accepts that the server lost commits, or when the lower bits carry.
 const eraShift = 32
 
 // The server's row is in historyTable while the store has one server, and in serverTable afterwards. The
@@ -36,6 +36,9 @@ const (
 	confirmedKey = "confirmed "
 )
 
+// carryKey is the key of serverRow.seen whose value is the latest era that a carry has begun.
+const carryKey = "carried into"
+
 // errRowChanged means that another process has recorded a verdict first. The call is retried.
 var errRowChanged = errors.New("postgres: another node has just judged the server")
 
@@ -52,6 +55,12 @@ type serverRow struct {
 }
 
 func (r *serverRow) era() int64 { return r.beat >> eraShift }
+
+// continues reports whether the row has come from the given era without an accepted loss. No process misses two
+// carries, which are weeks apart even with a thousand members.
+func (r *serverRow) continues(era int64) bool {
+	return r.era() == era || (r.era() == era+1 && r.seen[carryKey] == r.era())
+}
 
 // nextEra returns the first beat of the era that follows a beat.
 func nextEra(beat int64) int64 { return (beat>>eraShift + 1) << eraShift }
@@ -158,9 +167,10 @@ func (s *Store) beat(ctx context.Context, seen map[string]int64) (beat int64) {
 		if s.inMemory(v.table) || !s.admitted(conn) || v.table != s.rowTable() {
 			return nil
 		}
-		statement := `UPDATE ` + v.table + ` SET beat = beat + 1, seen = seen || $1::text::jsonb, synchronous = ` + synchronous + `
+		statement := `UPDATE ` + v.table + ` SET beat = beat + 1, synchronous = ` + synchronous + `,
+	seen = seen || $1::text::jsonb || CASE WHEN (beat + 1) >> $3 = beat >> $3 THEN '{}' ELSE jsonb_build_object($4::text, (beat + 1) >> $3) END
 	WHERE beat >= $2 AND lost = '' RETURNING beat`
-		if err := conn.QueryRow(ctx, s.expand(statement), encode(seen), s.history.read.Load()).Scan(&beat); err != nil {
+		if err := conn.QueryRow(ctx, s.expand(statement), encode(seen), s.history.read.Load(), eraShift, carryKey).Scan(&beat); err != nil {
 			return err
 		}
 		s.history.own.Store(&ownBeat{table: v.table, timeline: timelineOf(conn), beat: beat})

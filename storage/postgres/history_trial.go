@@ -103,7 +103,7 @@ func (t *trial) read(ctx context.Context) (err error) {
 		era = h.read.Load() >> eraShift
 		t.known = max(t.known, era<<eraShift)
 	}
-	t.newEra = h.table != "" && t.row.era() > era
+	t.newEra = h.table != "" && t.row.era() > era && !t.row.continues(era)
 	t.accept = t.accept || others.accept
 	h.dismissed = others.doubt && (h.dismissed || t.accept || t.newEra)
 	t.lossReported = others.doubt && !h.dismissed
@@ -137,9 +137,9 @@ func (t *trial) recollect(ctx context.Context) (lost string, err error) {
 	switch end, ended := t.row.seen[endKey+t.own.timeline]; {
 	case t.inherited != "":
 		return t.inherited, nil
-	case h.unrecorded && last.timeline == t.timeline && last.era == t.row.era():
+	case h.unrecorded && last.timeline == t.timeline && t.row.continues(last.era):
 		return last.lost, nil
-	case ended && end < t.own.beat && end>>eraShift == t.row.era():
+	case ended && end < t.own.beat && t.row.continues(end>>eraShift):
 		return lostBeats, nil // other processes have continued the beat since the failover
 	case last.lost == "":
 		lost = succession(last.timeline, t.timeline, t.row.name != "")

@@ -67,7 +67,7 @@ func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
 		SELECT FROM pg_stat_progress_vacuum JOIN pg_stat_activity v USING (pid)
 		WHERE v.backend_xmin = a.backend_xmin AND v.application_name = a.application_name AND v.usesysid IS NOT DISTINCT FROM a.usesysid)
 	UNION ALL SELECT xmin FROM pg_replication_slots) AS held(x) WHERE x IS NOT NULL ORDER BY age(x) DESC LIMIT 1`
-	var horizon int64
+	var horizon int64 // transaction IDs wrap, so it is only compared for equality
 	var old bool
 	rows, _ := conn.Query(ctx, query, oldHorizon) // ForEachRow returns the error
 	_, err := pgx.ForEachRow(rows, []any{&horizon, &old}, func() error { return nil })
