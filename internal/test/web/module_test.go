@@ -42,6 +42,11 @@ func TestModuleWaits(t *testing.T) {
 	withModule(t).Run(t, "waits.js")
 }
 
+func TestModuleCursors(t *testing.T) {
+	t.Parallel()
+	withModule(t).Run(t, "cursors.js")
+}
+
 // TestModuleRefusals checks the statuses and the short errors with the current module and with a released one.
 func TestModuleRefusals(t *testing.T) {
 	t.Parallel()

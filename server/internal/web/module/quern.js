@@ -341,6 +341,9 @@ async function readResults(response, onResult, onPulse) {
 // Keys and values. JavaScript turns anything into a string and nearly anything into JSON, so a page's
 // mistake would reach a grain as a valid key or as zero.
 
+// seqOf returns the sequence number in the cursor of a feed, which an import can set above 2^53.
+const seqOf = (cursor) => BigInt(cursor.split("@")[0]);
+
 function pathOf(name, key, parameters) {
   const query = new URLSearchParams({ key: nameOf(key, "the key"), ...parameters });
   return `/${name.split("/").filter(Boolean).map(encodeURIComponent).join("/")}?${query}`;
@@ -563,7 +566,7 @@ class Views {
       return;
     }
     if (cursor !== undefined) {
-      if (parseInt(cursor) <= parseInt(view.cursor)) return;
+      if (view.cursor !== undefined && seqOf(cursor) <= seqOf(view.cursor)) return;
       view.cursor = cursor;
       if (entry !== undefined) notify(view.onValue, entry);
     } else if (reply !== undefined) {
