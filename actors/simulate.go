@@ -81,7 +81,7 @@ func (iw *idleWaiters) advance() {
 	next = host.Earlier(host.Earlier(next, s.tasks.nextDue()), s.waits.nextDue())
 	wait := time.Duration(0)
 	if next != 0 {
-		wait = time.Duration(next-s.now()) * time.Millisecond
+		wait = time.UnixMilli(next).Sub(time.UnixMilli(s.now())) // Sub stops at the longest Duration
 	}
 	iw.end(idleResult{next: wait})
 }

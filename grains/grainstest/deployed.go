@@ -42,6 +42,7 @@ type simulated interface {
 	HasGrains() bool
 	Now() time.Time
 	Advance(ctx context.Context, d time.Duration) error
+	CanAdvance(d time.Duration) bool
 	Crash()
 	CrashAt(commit int)
 	Close(ctx context.Context) error

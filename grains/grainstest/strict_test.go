@@ -137,6 +137,45 @@ func TestOtherWorldsLogStuckMessages(t *testing.T) {
 	}
 }
 
+// TestDistantReminder has a reminder that is further away than a time.Duration can express.
+func TestDistantReminder(t *testing.T) {
+	t.Parallel()
+	remind := grains.Write[int, int]("Calendar", "Remind")
+	var rang []int
+	calendar := grains.New("Calendar", grains.OnWrite(remind, func(_ *int, t *grains.Turn, year int) (int, error) {
+		if year == 0 {
+			rang = append(rang, t.Now().Year())
+		} else {
+			remind.Send(t, t.Key(), 0, grains.At(time.Date(year, 6, 1, 0, 0, 0, 0, time.UTC)))
+		}
+		return 0, nil
+	}))
+	w := grainstest.New(t, calendar)
+	w.SetTime(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC))
+	for _, year := range []int{9999, 2040} {
+		if _, err := remind.Call(t.Context(), w, fmt.Sprint(year), year); err != nil {
+			t.Fatal(err)
+		}
+		w.Advance(time.Hour)
+	}
+	w.SetTime(w.Now().AddDate(20, 0, 0))
+	if len(rang) != 1 || rang[0] != 2040 {
+		t.Errorf("reminders ran in the years %v, want only 2040", rang)
+	}
+}
+
+func TestClockDoesNotWrap(t *testing.T) {
+	t.Parallel()
+	v := &verdicts{TB: t}
+	w := grainstest.New(v, mailboxes())
+	w.SetTime(w.Now().AddDate(290, 0, 0))
+	before := w.Now()
+	w.SetTime(before.AddDate(3, 0, 0))
+	if !strings.Contains(v.errors, "292 years") || !w.Now().Equal(before) {
+		t.Errorf("the clock went from %v to %v, with the errors %q", before, w.Now(), v.errors)
+	}
+}
+
 func TestSetTime(t *testing.T) {
 	t.Parallel()
 	w := grainstest.Strict(t, mailboxes())

@@ -180,6 +180,10 @@ func (w *World) Advance(d time.Duration) {
 	if d < 0 {
 		w.tb.Fatalf("grainstest: Advance by %v: duration must not be negative", d)
 	}
+	if !w.node.Load().CanAdvance(d) {
+		w.tb.Errorf("grainstest: Advance by %v: the clock cannot be more than 292 years ahead", d)
+		return
+	}
 	if err := w.node.Load().Advance(w.tb.Context(), d); err != nil {
 		w.tb.Errorf("grainstest: grains are still busy: %v", err)
 	}

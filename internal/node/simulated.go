@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -103,6 +104,11 @@ func (s *Simulated) Advance(ctx context.Context, d time.Duration) error {
 		}
 		s.clock.ahead.Add(int64(next))
 	}
+}
+
+// CanAdvance reports whether the clock can move forward by d. Its distance from the real time is a time.Duration.
+func (s *Simulated) CanAdvance(d time.Duration) bool {
+	return d < time.Duration(math.MaxInt64-max(s.clock.ahead.Load(), 0))
 }
 
 // settle waits until no work is in progress. settle returns the time until the next timer is due,
