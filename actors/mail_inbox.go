@@ -19,7 +19,8 @@ type inbox struct {
 	messages []*message
 	schedule messaging.Schedule[*message]
 	changed  []*message // the messages that the next commit writes or deletes
-	// overtaken counts the ordered messages that have been removed since a message of the schedule last was.
+	// overtaken counts the ordered messages that have been removed since a message of the schedule last was,
+	// up to cycleMessages.
 	overtaken int
 	// bytes is the size of the messages, and replyBytes is the part of that size that is in the replies
 	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
@@ -118,7 +119,7 @@ func (ib *inbox) remove(g *grain, msg *message) {
 
 // dequeue removes a message from the field messages.
 func (ib *inbox) dequeue(msg *message) {
-	ib.overtaken++
+	ib.overtaken = min(ib.overtaken+1, cycleMessages)
 	at := slices.Index(ib.messages, msg)
 	if at == 0 && len(ib.messages) > cycleMessages { // do not move a long backlog
 		ib.messages[0] = nil

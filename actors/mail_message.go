@@ -37,7 +37,7 @@ type message struct {
 	reminder bool
 	// chain is the number of earlier messages in this message's chain, as far as this process
 	// knows. The field "rested" is set once a runaway chain has paused before this message. See
-	// mail_pace.go.
+	// mail_pace.go. If chain wraps, the runaway counts as a new chain, and is soon detected again.
 	chain  uint32
 	rested bool
 	marked bool // see crashes.Ledger.MarksSent
@@ -116,6 +116,9 @@ func (msg *message) awaitsMethod() bool {
 	return strings.HasPrefix(msg.GetFailure(), failure.UnknownMethod.String()+":")
 }
 
+// countFailure counts a failed run. The count stops at maxAttempts.
+func (msg *message) countFailure() { msg.Failures = min(msg.GetFailures(), maxAttempts-1) + 1 }
+
 // retryDelay returns the milliseconds between the message's last failure and its next attempt. The
 // nominal delay doubles with each failure. Jitter shortens the delay by up to half, so that
 // messages that failed together, as in a deadlock, do not collide again. The jitter is a hash of
@@ -125,9 +128,9 @@ func (msg *message) retryDelay(first time.Duration) int64 {
 }
 
 // delayAfter is like retryDelay, for the given number of failures. The first and the longest delay are
-// in milliseconds, and must fit into 32 bits.
+// in milliseconds. The longest must fit into 32 bits.
 func (msg *message) delayAfter(failures uint32, first, longest int64) int64 {
-	nominal := min(first<<min(failures-1, 31), longest)
+	nominal := min(min(first, longest)<<min(failures-1, 31), longest)
 	var jitter rand.PCG
 	jitter.Seed(msg.GetOriginNumber()*golden, uint64(msg.GetOriginShard())<<32|uint64(failures))
 	return nominal - int64(jitter.Uint64()>>1)%(nominal/2+1)

@@ -110,7 +110,7 @@ func (ml *mail) cycleIsOver(msg *message) bool {
 // isRunaway reports whether the message belongs to a runaway and is the last one of a burst of
 // runawayBurst messages.
 func (ml *mail) isRunaway(msg *message) bool {
-	return int(msg.chain) >= ml.shard.rt.cfg.Mail.Chain && msg.chain%runawayBurst == 0
+	return int64(msg.chain) >= int64(ml.shard.rt.cfg.Mail.Chain) && msg.chain%runawayBurst == 0
 }
 
 // reportRunaway records and logs that g is processing a message of a runaway. If the chain seems
@@ -122,7 +122,7 @@ func (ml *mail) reportRunaway(g *grain, msg *message) {
 		s.rt.log.Warn("runaway chain of messages: each one sends the next without a delay; check the period of the grain's reminder",
 			slog.String("kind", name), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.Any("messages", msg.chain))
 	}
-	if int(msg.chain)/endlessChain >= s.rt.cfg.Mail.Chain && s.idleWaiters.any() {
+	if int(msg.chain/endlessChain) >= s.rt.cfg.Mail.Chain && s.idleWaiters.any() {
 		s.idleWaiters.end(idleResult{err: fmt.Errorf("%s of %s/%s continues a chain of %d messages that were each sent without a delay", msg.GetMethod(), name, g.key, msg.chain)})
 	}
 }

@@ -96,7 +96,7 @@ func (ml *mail) beginTick(g *grain, msg *message) bool {
 	ticks, err := schedule.Parse(repeat.GetSchedule())
 	if err != nil {
 		err := failure.New(failure.Internal, "cannot use the schedule %q: %v", repeat.GetSchedule(), err)
-		msg.Failures++
+		msg.countFailure()
 		msg.Failure, msg.NextAtMs = record.FailureText(err), s.now()+scheduleRetry
 		ml.markChanged(g, msg)
 		ml.logFailure(g, msg, err)

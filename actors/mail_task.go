@@ -30,6 +30,9 @@ const (
 	// That turn needs the room because waiting results count toward mailLimit and no other turn can
 	// apply them.
 	resultHeadroom = 10
+	// maxAttempts is the number of a task's last attempt. The numbers fence the writes of earlier attempts,
+	// so they must not wrap, and programs get them as an int.
+	maxAttempts = 1<<31 - 1
 )
 
 // awaitsAttempt reports whether the message is a task that has not ended.
@@ -103,6 +106,13 @@ func (ml *mail) postponeTask(g *grain, msg *message, result admissionResult) {
 // cannot run now, beginTaskAttempt takes it out of the queue and returns nil.
 func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 	s, state := ml.shard, msg.GetTask()
+	if state.GetAttempt() >= maxAttempts {
+		err := failure.New(failure.Limit, "the task %s has reached the limit of %d attempts; start it again", msg.handler(), maxAttempts)
+		log := s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), taskpool.GaveUp)
+		log.Warn("task failed; it has no attempts left", slog.Any("err", err))
+		ml.endTask(g, msg, nil, err)
+		return nil
+	}
 	code := g.taskCode(msg)
 	if code == nil { // the node may run an older program
 		if !msg.awaitsMethod() {
@@ -170,9 +180,9 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, run *kind.TaskRun, reply 
 func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bool) {
 	s, state := ml.shard, msg.GetTask()
 	s.counts.attemptsFailed.Add(1)
-	msg.Failures++
+	msg.countFailure()
 	if excused && state.GetMaxAttempts() != 0 {
-		state.MaxAttempts++
+		state.MaxAttempts = min(state.GetMaxAttempts(), maxAttempts-1) + 1
 	}
 	log := func(why taskpool.LogTopic) *slog.Logger {
 		return s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why).With(slog.Any("err", e))

@@ -240,7 +240,7 @@ func (ml *mail) endTurn() {
 // in advance, because the handler may never return.
 func (ml *mail) beginRun(msg *message, c *call) openedMessage {
 	s := ml.shard
-	msg.Failures++
+	msg.countFailure()
 	msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry)
 	c.identity = msg.identity()
 	c.info = msg.callInfo()
@@ -389,6 +389,6 @@ func (ml *mail) endSlowRun(g *grain, c *call, err error) {
 		return
 	}
 	msg := c.slow.of.message
-	msg.Failures++
+	msg.countFailure()
 	ml.endRun(g, g.extra.inbox, msg, err)
 }

@@ -92,7 +92,7 @@ func (st *stream) encodePiece(p piece) {
 		}
 		c.state = commandSent
 		if p.call != nil {
-			p.call.tries++
+			p.call.tries = min(p.call.tries+1, maxCountedTries)
 			if p.call.tries > 1 {
 				e.stats.Retries++
 			}

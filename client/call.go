@@ -12,7 +12,7 @@ type call struct {
 	batch *batch // valid while the command is in flight as a single operation
 	next  *call  // the next call in a callList
 	err   error
-	// tries is the number of times that the command has been sent.
+	// tries is the number of times that the command has been sent, up to maxCountedTries.
 	tries int32
 	waits bool // the call may block on other operations
 	// maybeApplied is true if an earlier try may have been applied.

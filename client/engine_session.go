@@ -46,7 +46,7 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 	case err.Retryable() || (err.Outcome() == failure.Unknown && err.Reason != failure.Internal):
 		// If the shard did open a session, that session will expire unused.
 		s.state = sessionPaused
-		s.failures++
+		s.failures = min(s.failures+1, maxCountedTries)
 		pause := e.pause(err, s.failures)
 		s.remove(func(c *call) bool {
 			late := time.Now().Add(pause).After(c.of.retryUntil)

@@ -127,8 +127,11 @@ func (e *engine) after(pause time.Duration, c *call, f func()) {
 	e.timers[t] = c
 }
 
+// maxCountedTries is where the counts of tries stop. By then, the backoff has reached its maximum.
+const maxCountedTries = 16
+
 // jittered returns an exponential backoff for the given number of tries, randomized by ±50%.
 func jittered(tries int) time.Duration {
-	pause := min(minRetryPause<<min(tries-1, 16), maxRetryPause)
+	pause := min(minRetryPause<<min(tries-1, maxCountedTries), maxRetryPause)
 	return pause/2 + rand.N(pause)
 }

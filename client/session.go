@@ -7,7 +7,8 @@ const sessionWindow = 1024
 // write uses come first, so that they share a cache line.
 type session struct {
 	shard uint32
-	// generation changes each time the session is opened or lost.
+	// generation changes each time the session is opened or lost. It may wrap, because it is only
+	// compared for equality, and no call waits for 2^31 sessions.
 	generation uint32
 	state      sessionState
 	// waited is true if the session has ever been asked to number a blocking call.
@@ -18,7 +19,7 @@ type session struct {
 	id                 string
 	// opener is the stream on which the session was requested.
 	opener *stream
-	// failures is the number of consecutive failed attempts to open the session.
+	// failures is the number of consecutive failed attempts to open the session, up to maxCountedTries.
 	failures int
 }
 

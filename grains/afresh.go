@@ -43,7 +43,7 @@ func (a afresh) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 // countFresh returns the number of the run's next write through afresh.
-func (t *innerCalls) countFresh() int {
+func (t *innerCalls) countFresh() int64 {
 	t.naming.Lock()
 	defer t.naming.Unlock()
 	t.fresh++

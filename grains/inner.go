@@ -71,10 +71,10 @@ type innerCalls struct {
 	inherited *callinfo.Info
 	own       callinfo.Info
 
-	naming sync.Mutex     // guards the fields below
-	writes map[string]int // number of writes to each grain
-	failed []namedWrite   // writes without a definite result
-	fresh  int            // number of writes through Afresh
+	naming sync.Mutex       // guards the fields below
+	writes map[string]int64 // number of writes to each grain
+	failed []namedWrite     // writes without a definite result
+	fresh  int64            // number of writes through Afresh
 	homes  map[string]*snapshots
 	// refusal describes the latest refusal that later runs get as a replay, or is empty.
 	refusal string
@@ -277,7 +277,7 @@ func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 		}
 	}
 	if t.writes == nil {
-		t.writes = make(map[string]int)
+		t.writes = make(map[string]int64)
 	}
 	t.writes[w.grain]++
 	if op.Method.Many {
@@ -285,7 +285,7 @@ func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 		w.idempotencyKey += "*" // keeps a bulk write distinct from single writes to the same keys
 	}
 	if n := t.writes[w.grain]; n > 1 {
-		w.idempotencyKey += "-" + strconv.Itoa(n)
+		w.idempotencyKey += "-" + strconv.FormatInt(n, 10)
 	}
 	t.renameRepeated(&w)
 	return w

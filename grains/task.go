@@ -156,7 +156,7 @@ func (t *TaskTurn) ownID() string { return t.run.Identity.ID(t.attempt.Cluster, 
 
 // Attempt returns the number of this attempt. The numbers of a task's attempts start at 1 and
 // increase. No number is used twice, not even after a crash, but a crash may cause a number to be
-// skipped.
+// skipped. A task that needs more than 2^31 - 1 attempts ends with LIMIT.
 func (t *TaskTurn) Attempt() int { return int(t.attempt.Attempt) }
 
 // Began returns the time at which this attempt began, by the clock of [View.Now].

@@ -90,7 +90,7 @@ type waiting struct {
 	began time.Time
 	// maybeHeld is true if the owner may hold the lock or have a position in the queue.
 	maybeHeld bool
-	tries     int
+	doublings int // of the pause
 }
 
 func (w *waiting) run(ctx context.Context) (*Lease, error) {
@@ -126,12 +126,12 @@ func shouldRetry(err error) bool {
 // pause waits before the next try. It returns false if the caller's wait has expired or would
 // expire during the pause.
 func (w *waiting) pause(ctx context.Context, err error) bool {
-	d := min(minPause<<min(w.tries, 6), maxPause)
+	d := min(minPause<<w.doublings, maxPause)
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		d = max(d, min(e.RetryAfter, maxPause))
 	}
 	d = jitter(min(d, max(minPause, w.o.TTL/4)))
-	w.tries++
+	w.doublings = min(w.doublings+1, 6)
 	if w.o.remainingWait(ctx, w.began) <= d {
 		return false
 	}

@@ -121,7 +121,7 @@ func (r *turn) accept(in jobCheck) {
 	}
 	r.Queued = senderOf(r.t, doneMethod, in.ID, queuedTag)
 	r.Since, r.Requester = r.now(), r.t.Requester()
-	r.Signals = r.unread.Len(r.t) - maxSignals - 1 // if version 0.5.0 begins the run, it counts from 0 again
+	r.Signals = int64(r.unread.Len(r.t)) - maxSignals - 1 // if version 0.5.0 begins the run, it counts from 0 again
 	r.reconcileAfter(idleReconcileDelay)
 }
 
@@ -138,7 +138,7 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 	}
 	*r.state = initial
 	r.ID, r.Requester = r.t.ID(), r.t.Requester()
-	r.Signals = r.unread.Len(r.t)
+	r.Signals = int64(r.unread.Len(r.t))
 	r.enter(Running)
 	r.startClock()
 	r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.Since, Result: request})

@@ -143,7 +143,7 @@ func (r *turn) catchUp(name string) bool {
 	if !r.isUnfinished() || r.unread.Len(r.t) == 0 {
 		return false
 	}
-	if key, _, ok := firstEntry(r.unread.From(r.t, signalKey{name, math.MinInt})); !ok || key.Name != name {
+	if key, _, ok := firstEntry(r.unread.From(r.t, signalKey{name, math.MinInt64})); !ok || key.Name != name {
 		return false
 	}
 	r.wakeAfter(0)
@@ -197,7 +197,7 @@ func (x *execution) returnUnread() {
 func (r *turn) putBack(path string, wait *record, value json.RawMessage) {
 	r.Held = slices.DeleteFunc(r.Held, func(held string) bool { return held == path })
 	// Version 0.5.0 records no arrival, and looks for unread values only if Signals is not 0.
-	key := signalKey{string(wait.Kind), cmp.Or(wait.Arrival, math.MinInt32+wait.End)}
+	key := signalKey{string(wait.Kind), cmp.Or(wait.Arrival, math.MinInt32+int64(wait.End))}
 	r.Signals = max(r.Signals, 1)
 	for r.unread.Has(r.t, key) {
 		key.Number++
@@ -230,7 +230,7 @@ func (r *turn) takeUnread(x *execution) {
 	}
 	var matches []match
 	for _, op := range x.waits {
-		key, value, ok := firstEntry(r.unread.From(r.t, signalKey{string(op.Kind), math.MinInt}))
+		key, value, ok := firstEntry(r.unread.From(r.t, signalKey{string(op.Kind), math.MinInt64}))
 		if ok && op.End == 0 && key.Name == string(op.Kind) {
 			matches = append(matches, match{op, key, value})
 		}
@@ -262,7 +262,7 @@ func (e *engine) unreadNames(t *grains.View) (names []string) {
 		return nil
 	}
 	for last := ""; ; names = append(names, last) {
-		key, _, ok := firstEntry(e.unread.From(t, signalKey{last, math.MaxInt}))
+		key, _, ok := firstEntry(e.unread.From(t, signalKey{last, math.MaxInt64}))
 		if !ok {
 			return names
 		}
@@ -275,7 +275,7 @@ func (e *engine) unreadPage(s *state, t *grains.View, after string) []Record {
 	var from signalKey
 	if rest, ok := strings.CutPrefix(after, unreadPrefix); ok {
 		name, digits, _ := strings.Cut(rest, "/")
-		number, _ := strconv.Atoi(digits) // any other text is a position too
+		number, _ := strconv.ParseInt(digits, 10, 64) // any other text is a position too
 		from = signalKey{name, number + 1}
 	}
 	page, size := []Record{}, 0

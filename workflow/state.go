@@ -38,7 +38,7 @@ type state struct {
 	Backlog bool `json:"backlog,omitempty"`
 	// Waits maps the name of a signal to the path of its pending wait. Such a signal has no unread values; but see catchUp.
 	Waits   map[string]string `json:"waits,omitempty"`
-	Signals int               `json:"signals,omitempty"` // the number of the latest value
+	Signals int64             `json:"signals,omitempty"` // the number of the latest value
 	// Held has the paths of the waits that have taken a value which the function has not read.
 	Held []string `json:"held,omitempty"`
 	// Restart is true if the next valid evaluation must start the pending steps and calls again.
@@ -174,9 +174,9 @@ type record struct {
 	// messages between this run and the queue still have the plain ID.
 	InTenant bool `json:"inTenant,omitempty"`
 
-	Upgrades int `json:"upgrades,omitempty"` // the version of the request that Hash describes, minus 1
-	Arrival  int `json:"arrival,omitempty"`  // the number of a signal's value; see signalKey
-	Returned int `json:"returned,omitempty"` // the run's Seq when the wait gave its value back
+	Upgrades int   `json:"upgrades,omitempty"` // the version of the request that Hash describes, minus 1
+	Arrival  int64 `json:"arrival,omitempty"`  // the number of a signal's value; see signalKey
+	Returned int   `json:"returned,omitempty"` // the run's Seq when the wait gave its value back
 
 	Try      int  `json:"try,omitempty"`      // counts how often Retry has made the operation pending again
 	Bytes    int  `json:"bytes,omitempty"`    // the size of the pending task
@@ -220,7 +220,7 @@ func timeOf(millis int64) time.Time {
 // signalKey is the key of an unread value of a signal. The numbers give the order of arrival, across all signals.
 type signalKey struct {
 	Name   string
-	Number int
+	Number int64
 }
 
 // listing is the value of a run in the index of phases.

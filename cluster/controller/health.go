@@ -43,7 +43,7 @@ var errStuck = errors.New("controller: this node cannot release its locks or wri
 type health struct {
 	checkAt time.Duration // never while a check is in progress
 	// checks counts the checks, so that they take turns among the shards and among the peers.
-	checks int
+	checks uint
 	// sick is the result of the last check.
 	sick error
 	// waitingSince is when this node began to wait for a shard that no other node has locked.
@@ -159,7 +159,7 @@ func (c *core) unservedShard() (shard uint32, found bool) {
 	if len(all) == 0 {
 		return 0, false
 	}
-	return all[c.health.checks%len(all)], true
+	return all[c.health.checks%uint(len(all))], true
 }
 
 // rehearse makes the two writes that acquire a shard, with values that the authority and the store must
@@ -199,7 +199,7 @@ func (c *core) peerToAsk() (peer cluster.Member, found bool) {
 	}
 	at := slices.IndexFunc(ready, func(m cluster.Member) bool { return m.Incarnation == h.peer })
 	if at < 0 {
-		at = h.checks % len(ready)
+		at = int(h.checks % uint(len(ready)))
 	}
 	return ready[at], true
 }

@@ -4,8 +4,10 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
+	"math"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/internal/observe/problem"
 )
@@ -20,5 +22,17 @@ func TestFallbackToPlaintextIsReported(t *testing.T) {
 	d := &nodeDialer{network: hangsUp, tls: new(tls.Config), plaintext: true, log: log}
 	if _, err := d.connect(t.Context(), "n2:7411"); err != nil || len(problems.Current()) != 1 {
 		t.Errorf("got %v, with the problems %v", err, problems.Current())
+	}
+}
+
+func TestBackOffAfterCountlessFailures(t *testing.T) {
+	t.Parallel()
+	p := peer{failures: math.MaxInt - 1}
+	for range 3 {
+		began := time.Now()
+		p.backOff(false)
+		if delay := p.nextDial.Sub(began); delay < maxDialBackoff {
+			t.Errorf("the delay is %v, want %v", delay, maxDialBackoff)
+		}
 	}
 }

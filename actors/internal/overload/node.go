@@ -62,6 +62,7 @@ type Node struct {
 func (n *Node) Init(cfg Config) {
 	n.cfg = cfg
 	n.costs = make([]cost, cfg.Kinds)
+	n.numbers.Store(1<<32 - 16) // so that the numbers wrap in every test, and not only after weeks
 	n.Scheduler.Init(cfg.Go)
 }
 

@@ -80,7 +80,7 @@ func (e *timeoutEstimator) nearTimeout() bool {
 
 // tick ends a tick of e and of the losses of the same callers.
 func (e *timeoutEstimator) tick(of *losses, queued bool) {
-	e.gaveUpAge++
+	e.gaveUpAge = min(e.gaveUpAge+1, gaveUpTicks)
 	if e.left > 0 {
 		e.gaveUpAfter, e.gaveUpAge = e.longest, 0
 	}

@@ -43,7 +43,7 @@ type TopKeys struct {
 type countedKey struct {
 	id                keyID
 	weight, inherited float64
-	samples           int
+	samples           int // up to minSamples
 }
 
 // KeyRate is a key and the weight per second that was recently added to that key.
@@ -85,7 +85,7 @@ func (t *TopKeys) Add(kind, key string, weight float64, now time.Duration) {
 		t.index[k.id] = at
 	}
 	k.weight += weight
-	k.samples++
+	k.samples = min(k.samples+1, minSamples)
 }
 
 // Rate returns the weight per second that was recently added to all keys together.

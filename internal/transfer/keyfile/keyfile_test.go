@@ -295,6 +295,8 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 		head + `{"kind":"Account","key":"a","state":{},"state_version":4294967297}`:                      "state_version",
 		head + `{"kind":"lock","key":"a","permits":4294967297,"holders":[{"owner":"o"}]}`:                "permits",
 		head + `{"kind":"lock","key":"a","holders":[{"owner":"o","shraed":true}]}`:                       `holders: unknown field "shraed"`,
+		head + `{"kind":"Account","key":"a","messages":[{"failures":4294967296}]}`:                       "from 0 to 4294967295",
+		head + `{"kind":"Account","key":"a","messages":[{"encoding":4294967297}]}`:                       "from 0 to 4294967295",
 		head + `{"kind":"Account","key":"a","messages":[{"nextat":5}]}`:                                  `messages: unknown field "nextat"`,
 		head + `{"kind":"counter","key":"a"}`:                                                            "no value",
 		head + `{"kind":"map","key":"a"}`:                                                                "no value",

@@ -67,14 +67,14 @@ type messageLine struct {
 	// Request holds the request if the request is JSON. Any other request is in RequestBase64.
 	Request       json.RawMessage `json:"request,omitempty"`
 	RequestBase64 []byte          `json:"request_base64,omitempty"`
-	Encoding      number          `json:"encoding,omitempty"`
+	Encoding      count           `json:"encoding,omitempty"`
 	Name          string          `json:"name,omitempty"`
 	SentAt        timestamp       `json:"sent_at"`
 	DueAt         timestamp       `json:"due_at,omitempty"`
 	// NextAt is the time of the next delivery attempt. If the time is absent, the message is not
 	// retried until an operator acts.
 	NextAt   timestamp    `json:"next_at,omitempty"`
-	Failures number       `json:"failures,omitempty"`
+	Failures count        `json:"failures,omitempty"`
 	Failure  string       `json:"failure,omitempty"`
 	Refusal  *refusalLine `json:"refusal,omitempty"`
 	// These members are the message's quern.v1.CallInfo. Earlier readers ignore them.
@@ -144,8 +144,8 @@ func appendMore(b []byte, r *quernv1.KeyRecord) ([]byte, error) {
 		one := messageLine{
 			ID:   strconv.FormatUint(uint64(m.GetOriginShard()), 10) + "-" + strconv.FormatUint(m.GetOriginNumber(), 36),
 			From: m.GetFromKind() + "/" + m.GetFromKey(), To: m.GetKind() + "/" + m.GetKey(), Method: m.GetMethod(),
-			Encoding: number(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
-			NextAt: timestamp(m.GetNextAtMs()), Failures: number(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
+			Encoding: count(m.GetEncoding()), Name: m.GetName(), SentAt: timestamp(m.GetSentAtMs()), DueAt: timestamp(m.GetDueAtMs()),
+			NextAt: timestamp(m.GetNextAtMs()), Failures: count(m.GetFailures()), Failure: m.GetFailure(), Refusal: lineOf(m.GetRefusal()),
 			StoreID: m.GetStoreId(),
 		}
 		if info, invalid := callinfo.DecodeExtended(m.GetInfo()); invalid != nil {
@@ -271,9 +271,9 @@ func (m *messageLine) record() (*storev1.MessageRecord, error) {
 		request = appendCompact(nil, m.Request)
 	}
 	return &storev1.MessageRecord{
-		Kind: toKind, Key: toKey, Method: m.Method, Request: request, Encoding: uint32(m.Encoding), FromKind: fromKind, FromKey: fromKey, //nolint:gosec // checked where it is used
+		Kind: toKind, Key: toKey, Method: m.Method, Request: request, Encoding: uint32(m.Encoding), FromKind: fromKind, FromKey: fromKey,
 		OriginShard: uint32(shard), OriginNumber: origin, SentAtMs: int64(m.SentAt), DueAtMs: int64(m.DueAt), Name: m.Name,
-		Failures: uint32(m.Failures), Failure: m.Failure, NextAtMs: int64(m.NextAt), Refusal: m.Refusal.record(), //nolint:gosec // checked where it is used
+		Failures: uint32(m.Failures), Failure: m.Failure, NextAtMs: int64(m.NextAt), Refusal: m.Refusal.record(),
 		Task: m.Task.record(), Repeat: m.Repeat.record(), Info: info.AppendStored(nil), StoreId: m.StoreID,
 	}, nil
 }

@@ -43,7 +43,8 @@ func Source(id, instance string) string {
 // IsChain reports whether name has the form of the name of a chain.
 func IsChain(name string) bool { return chainPattern.MatchString(name) }
 
-// nextChain returns a new name for a chain that sorts after previous, which may be empty.
+// nextChain returns a new name for a chain that sorts after previous, which may be empty. The 32 bits
+// of the number last for 136 years even if every segment begins a chain; see shipEvery.
 func nextChain(source, previous string) string {
 	var number uint64
 	if previous != "" {

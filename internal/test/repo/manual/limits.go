@@ -40,6 +40,7 @@ var bounds = []struct {
 	{"[reminders and other scheduled messages](messages.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
 	{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
 	{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
+	{"attempts of one task, including those that return `Later`", "actors", "maxAttempts", count, "the task ends with `LIMIT`"},
 	{"running tasks per node (`--task-limit`)", "actors", "defaultTaskLimit", count, "further tasks wait"},
 	{"entries on their way to one subscriber of a feed", "actors", "defaultWindow", count, "later entries wait in the feed"},
 	{"entries that wait in a feed for one subscriber", "actors", "defaultLag", count, "the subscription ends"},
