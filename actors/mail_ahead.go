@@ -71,10 +71,7 @@ func (ml *mail) receiveAhead(from *shard, queue *messaging.OutboxQueue[*message]
 
 func (ml *mail) acceptsAhead(from *shard, queue *messaging.OutboxQueue[*message]) bool {
 	s := ml.shard
-	if s.crashes.Active() { // a message that ends the process can be parked only if it has been stored
-		return false
-	}
-	if !ml.mayJoin() || s.residents.overfull() || queue.Overtakes(s.outbox.From(from.id).Highest()) {
+	if !ml.mayJoin() || !s.admission.admitsUnstored() || s.residents.overfull() || queue.Overtakes(s.outbox.From(from.id).Highest()) {
 		return false
 	}
 	for _, e := range queue.Unstored() {
