@@ -17,7 +17,7 @@ if git show-ref --verify --quiet "refs/tags/$ref"; then
 	RELEASED_NAME=${ref//[^a-zA-Z0-9.]/-}
 fi
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-released.XXXXXX")
-export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer RELEASED_WORKS=$work/works
+export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer RELEASED_WORKS=$work/works RELEASED_POTTERY=$work/pottery
 
 # If the recording fails, the previous recording of the same release is restored.
 recording=$PWD/internal/test/compat/testdata/releases/$RELEASED_NAME
@@ -44,6 +44,9 @@ if [[ -d $RELEASED_TREE/workflow ]]; then # the fourth release has no workflows 
 	go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WORKS" "./$notes/works"
 	cp -R "$RELEASED_TREE/internal/test/declared" "$recording"
 	go run -C "$RELEASED_TREE" ./cmd/quern-generate -check "$recording/declared"
+fi
+if [[ -f $RELEASED_TREE/workflow/taken.go ]]; then # the fifth release has no options of jobs
+	go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_POTTERY" "./$notes/pottery"
 fi
 .tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "$recording/proto.binpb"
 

@@ -38,6 +38,7 @@
 //	backlog-STORE*           each store after kill -9, read-only, with runs, queues, joints and blocks
 //	continuous.*             a data directory with that work, its continuous backup, and a restored copy
 //	crashes.tar.gz           a data directory after a call, a task and two messages have crashed nodes
+//	kilns.*                  a data directory with floats in an index, a table that expires, and options of jobs and runs
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
@@ -45,8 +46,8 @@
 // a table, a feed with subscribers, tasks in every state and periodic reminders. The tests resume the
 // grains and check that each message, entry, task result and tick arrives once. From the fourth release
 // on, it contains indexes, tracked changes with their cursors, recorded types, a transaction's stored
-// result and a purged grain. The last three entries of the list begin with the fifth release, and have
-// only the kinds in testdata/notes/mill.
+// result and a purged grain. The backlogs, the continuous backup and the crashes begin with the fifth release,
+// and have only the kinds in testdata/notes/mill. The kilns begin with the sixth; see testdata/notes/kiln.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

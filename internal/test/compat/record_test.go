@@ -50,6 +50,8 @@ var (
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
 	// works is like the writer, but serves the kinds in package mill.
 	works = os.Getenv("RELEASED_WORKS")
+	// pottery is like the writer, but serves the kinds in package kiln.
+	pottery = os.Getenv("RELEASED_POTTERY")
 	// promised has the directories of promised.txt that programs could import from the release.
 	promised = strings.Fields(os.Getenv("RELEASED_PACKAGES"))
 )

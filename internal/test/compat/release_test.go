@@ -37,7 +37,8 @@ const (
 	third release = "30079193"
 	// fourth has no workflows, queues, joints, blocks, crash marks, continuous backups or generator of kinds.
 	fourth release = "87be9762"
-	// fifth stops handlers without evidence that they have crashed a node.
+	// fifth stops handlers without evidence that they have crashed a node. It has no floats in indexes, tables that
+	// expire, or options of jobs.
 	fifth release = "1a6863b3"
 )
 
@@ -49,6 +50,9 @@ func (r release) hasLedgers() bool { return !r.early() && r != third }
 
 // hasMills reports whether r is later than the fourth release.
 func (r release) hasMills() bool { return r.hasLedgers() && r != fourth }
+
+// hasKilns reports whether r is later than the fifth release.
+func (r release) hasKilns() bool { return r.hasMills() && r != fifth }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
