@@ -166,8 +166,9 @@ func (c *typeCheck) checkSample(ctx context.Context, k *shape.Kind, onlyWarn boo
 	if !ok || c.failed != nil {
 		return
 	}
+	dropped := c.history.Dropped(k.Name)
 	for _, s := range samples {
-		err := s.reread(ctx, declared, c.history.Dropped(k.Name))
+		err := s.reread(ctx, declared, dropped)
 		if err == nil {
 			continue
 		}

@@ -15,7 +15,15 @@ import (
 // the return must not round or shorten values.
 func (h History) Check(k Kind, stored func(*Value) bool) error {
 	h = h.of(k.Name)
-	return errors.Join(h.eachPlace(&k, stored, h.checkPlace), h.checkIndexes(&k, stored))
+	dropped := h.Dropped(k.Name)
+	returns := slices.ContainsFunc(h, func(old Kind) bool { return old.sameTypes(&k) })
+	check := func(k *Kind, place *Value) []string {
+		if k.find(place) == nil && (returns || h[len(h)-1].find(place) == nil) {
+			return nil
+		}
+		return h.checkPlace(k, place, dropped)
+	}
+	return errors.Join(h.eachPlace(&k, stored, check), h.checkIndexes(&k, stored))
 }
 
 // CheckRevived is like [History.Check], for the fields and collections that an earlier program has removed
@@ -32,13 +40,14 @@ func (h History) CheckRevived(k Kind, stored func(*Value) bool) error {
 // eachPlace runs a check on each place of the history, and returns the findings in the places that have data.
 func (h History) eachPlace(k *Kind, stored func(*Value) bool, check func(*Kind, *Value) []string) error {
 	var wrong []error
-	var checked Kind
+	checked := make(map[[2]string]bool)
 	for _, earlier := range h {
 		for _, place := range earlier.Values {
-			if checked.find(&place) != nil {
+			id := [2]string{string(place.Place), place.Name}
+			if checked[id] {
 				continue
 			}
-			checked.Values = append(checked.Values, place)
+			checked[id] = true
 			found := check(k, &place)
 			if len(found) > 0 && stored(&place) {
 				slices.Sort(found)
@@ -97,16 +106,9 @@ func (h History) stagesOf(place *Value, dropped []string) (past stages) {
 }
 
 // checkPlace describes the conflicts in one place that nobody has accepted. The history must have only
-// the shapes of the kind k.
-func (h History) checkPlace(k *Kind, place *Value) (found []string) {
+// the shapes of the kind k, and dropped is all that they have dropped.
+func (h History) checkPlace(k *Kind, place *Value, dropped []string) (found []string) {
 	now := k.find(place)
-	if now == nil {
-		returns := slices.ContainsFunc(h, func(old Kind) bool { return old.sameTypes(k) })
-		if returns || h[len(h)-1].find(place) == nil {
-			return nil
-		}
-	}
-	dropped := h.Dropped(k.Name)
 	past := h.stagesOf(place, dropped)
 	latest := past[len(past)-1].Value
 	released := latest // differs after a new build has returned to an earlier shape
@@ -181,13 +183,15 @@ func (h History) revivedIn(k *Kind, place *Value) (found []string) {
 		return []string{c.describe(k, place)}
 	case latest == nil: // messages have waited for their method
 		return nil
+	case sameValue(now, latest, true):
+		return nil
 	}
 	added := compare(now, latest)
 	for _, old := range h.stagesOf(place, nil) {
 		// A comparison reports a struct that occurs twice only once, so both are needed.
 		for _, c := range slices.Concat(added, compare(old.Value, latest)) {
-			lacks := (c.problem == removed || c.problem == vacated) && !latest.typeOf(c.version).reads(c.path)
-			if lacks && old.typeOf(c.version).reads(c.path) && now.typeOf(c.version).reads(c.path) {
+			has := (c.problem == removed || c.problem == vacated) && now.typeOf(c.version).reads(c.path)
+			if has && !latest.typeOf(c.version).reads(c.path) && old.typeOf(c.version).reads(c.path) {
 				c.problem = revived
 				found = append(found, c.describe(k, place))
 			}

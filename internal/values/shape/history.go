@@ -3,6 +3,7 @@ package shape
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 )
@@ -12,8 +13,13 @@ import (
 type History []Kind
 
 // of returns the shapes of one kind.
-func (h History) of(name string) History {
-	return slices.DeleteFunc(slices.Clone(h), func(k Kind) bool { return k.Name != name })
+func (h History) of(name string) (own History) {
+	for i := range h {
+		if h[i].Name == name {
+			own = append(own, h[i])
+		}
+	}
+	return own
 }
 
 // latest returns the last shape of a kind, which is empty if there is none.
@@ -42,11 +48,23 @@ func (k *Kind) displaces(name string) bool {
 }
 
 // Dropped returns all that the shapes of a kind have dropped.
-func (h History) Dropped(name string) (paths []string) {
+func (h History) Dropped(name string) []string {
+	paths := make(map[string]bool)
 	for _, k := range h.of(name) {
-		paths = append(paths, k.Dropped...)
+		for _, path := range k.Dropped {
+			paths[path] = true
+		}
 	}
-	return paths
+	return slices.Sorted(maps.Keys(paths))
+}
+
+// names returns the sorted names of all kinds.
+func (h History) names() (all []string) {
+	for i := range h {
+		all = append(all, h[i].Name)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
 }
 
 // Predates reports whether a release of Quern that recorded no details may have run the shape already.
@@ -70,8 +88,8 @@ func (h History) EndsWith(k Kind) bool {
 	if slices.ContainsFunc(h.since(k.Name), func(other Kind) bool { return other.displaces(k.Name) }) {
 		return false
 	}
-	for _, other := range h {
-		if k.displaces(other.Name) && !h.hasDisplaced(k.Name, other.Name) {
+	for _, other := range h.names() {
+		if k.displaces(other) && !h.hasDisplaced(k.Name, other) {
 			return false
 		}
 	}
@@ -80,7 +98,7 @@ func (h History) EndsWith(k Kind) bool {
 
 // hasDisplaced reports whether a kind has displaced another one, which has not returned since.
 func (h History) hasDisplaced(name, other string) bool {
-	return slices.ContainsFunc(h.since(other).of(name), func(k Kind) bool { return k.displaces(other) })
+	return slices.ContainsFunc(h.since(other), func(k Kind) bool { return k.Name == name && k.displaces(other) })
 }
 
 // Changed reports whether a place of k differs from that of the kind's latest shape, if there is one.
@@ -148,16 +166,21 @@ func (h History) CheckRetired(k Kind, stored func(*Value) bool) (wrong error) {
 // DroppedKind returns the element of Kind.Dropped that names another kind.
 func DroppedKind(name string) string { return "kind " + name }
 
-// Missing returns the sorted names of the recorded kinds that a program neither has nor drops.
-func (h History) Missing(program []Kind) (names []string) {
-	for _, old := range h {
-		mentions := func(k Kind) bool { return k.Name == old.Name || slices.Contains(k.Dropped, DroppedKind(old.Name)) }
-		if !slices.ContainsFunc(program, mentions) {
-			names = append(names, old.Name)
+// DroppedKinds returns the names of the other kinds that k drops.
+func (k *Kind) DroppedKinds() (names []string) {
+	for _, path := range k.Dropped {
+		if name, ok := strings.CutPrefix(path, DroppedKind("")); ok {
+			names = append(names, name)
 		}
 	}
-	slices.Sort(names)
-	return slices.Compact(names)
+	return names
+}
+
+// Missing returns the sorted names of the recorded kinds that a program neither has nor drops.
+func (h History) Missing(program []Kind) []string {
+	return slices.DeleteFunc(h.names(), func(name string) bool {
+		return slices.ContainsFunc(program, func(k Kind) bool { return k.Name == name || slices.Contains(k.Dropped, DroppedKind(name)) })
+	})
 }
 
 // CheckMissing returns an error if a program may have renamed a missing kind that has data. The new kind would

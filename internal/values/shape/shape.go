@@ -5,7 +5,7 @@
 // order of fields that are stored by name. The JSON of a [Kind] is a stored format, in stores and in the
 // files of users.
 //
-// Release 0.4.0 reads only the fields of an *outline*: see [Value.outline]. It recognizes its own shapes by
+// Release 0.4.0 reads only the fields of an *outline*: see [Value.sameOutline]. It recognizes its own shapes by
 // comparing outlines, so these must stay as they are. Everything else is a *detail*.
 //
 // The tests here cover comparisons. Those that need a kind or a store are in grains/shape_internal_test.go (random
@@ -14,7 +14,6 @@ package shape
 
 import (
 	"maps"
-	"reflect"
 	"slices"
 	"strings"
 )
@@ -73,9 +72,10 @@ type Value struct {
 	Retired uint32 `json:"retired,omitempty"`
 }
 
-// outline returns a copy of v without its details.
-func (v *Value) outline() *Value {
-	return &Value{Place: v.Place, Name: v.Name, Key: v.Key, Versions: v.Versions, Retired: v.Retired}
+// sameOutline reports whether two shapes are equal apart from their details.
+func (v *Value) sameOutline(o *Value) bool {
+	return v.Place == o.Place && v.Name == o.Name && v.Key == o.Key && v.Retired == o.Retired &&
+		maps.EqualFunc(v.Versions, o.Versions, maps.Equal)
 }
 
 // typeOf returns the most detailed type of a version, or nil if v lacks the version.
@@ -114,10 +114,13 @@ func (v *Value) HasMarshaler() bool {
 // sameValue reports whether two shapes of a place are equal. Either may be nil. If detailed is false, it
 // compares only their outlines.
 func sameValue(a, b *Value, detailed bool) bool {
-	if a == nil || b == nil || detailed {
-		return reflect.DeepEqual(a, b)
+	if a == nil || b == nil {
+		return a == b
 	}
-	return reflect.DeepEqual(a.outline(), b.outline())
+	if !a.sameOutline(b) {
+		return false
+	}
+	return !detailed || (slices.Equal(a.KeyFields, b.KeyFields) && maps.EqualFunc(a.Details, b.Details, maps.Equal))
 }
 
 // sameTypes reports whether two shapes of a kind are equal, as far as both tell.
@@ -234,8 +237,9 @@ func (t Type) resolve(path string) string {
 
 // fields returns the sorted names of the parts directly below a path, such as the fields of a struct.
 func (t Type) fields(of string) (names []string) {
+	prefix := of + "."
 	for path := range t {
-		if name, ok := strings.CutPrefix(path, of+"."); ok && !strings.Contains(name, ".") {
+		if name, ok := strings.CutPrefix(path, prefix); ok && !strings.Contains(name, ".") {
 			names = append(names, name)
 		}
 	}
