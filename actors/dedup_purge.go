@@ -250,7 +250,7 @@ func (repeatedPurge) turn(s *shard, _ *grain, c *call) {
 // setPurgePending makes the calls of a grain that has just been loaded wait for its purge.
 func (d *dedup) setPurgePending(g *grain) {
 	g.set(purgePending)
-	d.shard.queue(d.shard.rt.catalog.Index(g.kind.kind.Name()), g.key, repeatedPurge{}, nil)
+	d.shard.queue(d.shard.rt.catalog.StoredIndex(g.kind.kind.Name()), g.key, repeatedPurge{}, nil)
 }
 
 func (d *dedup) repeatPurge(g *grain, c *call) {

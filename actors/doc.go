@@ -315,6 +315,12 @@
 // timers; see internal/timers. Messages are interleaved with calls and commits; see mail_pace.go.
 // An inbox keeps its reminders apart from the messages that must stay in order; see internal/messaging.
 //
+// # Kinds that the node does not serve
+//
+// The records of an unknown kind stay as they are, because another program may serve it; see mail_unserved.go.
+// A kind that the program has dropped is in the table of kinds, without handlers (catalog.Dropped). Its results,
+// index entries, holds and purges therefore take the ordinary paths, and its inboxes end; see mail_dropped.go.
+//
 // # Tasks and periodic reminders
 //
 // Tasks and periodic reminders are reminders of a grain to itself; see mail_task.go and

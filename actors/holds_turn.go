@@ -42,7 +42,8 @@ func (r *Runtime) fillHold(op *Operation, in *quernv1.HoldRequest, index int) (*
 		return nil, failure.New(failure.InvalidField, "the request about a hold is malformed")
 	}
 	if in.GetOutcome() == nil && in.GetErase() == nil {
-		if index = r.catalog.Index(in.GetKind()); index < 0 {
+		index = r.catalog.KnownIndex(in.GetKind())
+		if index < 0 || (r.catalog.IsDropped(index) && in.GetFinish() == nil) {
 			return nil, r.catalog.Unknown(in.GetKind())
 		}
 		if k := &r.kinds[index]; !mayBeHeld(k.kind, k.userCode) {

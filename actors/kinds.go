@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/callinfo"
@@ -18,7 +19,7 @@ type kindInfo struct {
 	parks    bool // the kind's calls may wait for a wake-up
 	userCode bool // the kind's handlers are the user's code
 	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
-	keeps    bool // the kind declares collections
+	keeps    bool // the kind declares collections, or may have done so before it was dropped
 	tasks    bool // the kind has tasks
 
 	repeatable []string // the methods that are harmless to run twice
@@ -44,6 +45,7 @@ func newKindInfo(k Kind) kindInfo {
 		info.parks = len(waiter.Waiting()) > 0
 	}
 	_, info.userCode = state.(kind.Detacher)
+	_, info.keeps = k.(catalog.Dropped)
 	if keeper, ok := k.(kind.Keeper); ok {
 		info.keeps = len(keeper.Collections()) > 0
 	}
@@ -86,8 +88,8 @@ func methodName(procedure string, command proto.Message) string {
 	return procedure
 }
 
-// kindTable holds the kinds of the catalog, under the same indexes. Two internal kinds follow them, which no
-// operation can name.
+// kindTable holds the served and the dropped kinds of the catalog, under the same indexes. Two internal kinds follow
+// them, which no operation can name.
 type kindTable []kindInfo
 
 func newKindTable(kinds []Kind) (t kindTable) {

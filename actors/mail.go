@@ -65,6 +65,8 @@ type mail struct {
 	idleNext atomic.Int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
 	manyReminders bool
+	// droppedWorkEnds is when the resumable work of dropped kinds ends, or 0; see knowsEnded.
+	droppedWorkEnds int64
 }
 
 func (ml *mail) audit(a *audit) {
@@ -197,7 +199,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		msg.NextAtMs = sent.Due
 		ml.keep(g, ib, msg)
 		if sent.Due <= s.now() {
-			ml.scheduleTurn(s.rt.catalog.Index(msg.GetFromKind()), g)
+			ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 		}
 	}
 	s.gate.markDirty(g) // so that the reply waits until the messages are durable
@@ -264,7 +266,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 	msg.NextAtMs = max(s.now(), 1)
 	g := s.residents.find(index, holder)
 	ib := g.ownInbox()
-	if g.standsIn() {
+	if g.unserved() {
 		ml.keep(g, ib, msg)
 		ml.markUnserved(g, msg)
 		return

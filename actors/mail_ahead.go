@@ -91,7 +91,7 @@ func (ml *mail) readyFor(msg *message) bool {
 	}
 	index, key := s.rt.inboxHolder(msg.recipient())
 	g := s.residents.lookup(index, key)
-	if g == nil || g.standsIn() || !s.rt.overload.QuickMessages(index) {
+	if g == nil || g.unserved() || !s.rt.overload.QuickMessages(index) {
 		return false
 	}
 	ib := g.inbox()

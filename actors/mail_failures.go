@@ -21,6 +21,7 @@ func (r *Runtime) newMessageMonitor(shards int) *messaging.Monitor {
 	return messaging.NewMonitor(messaging.MonitorConfig{
 		Shards: shards, Paused: r.mail.startsPaused.Load, Log: r.log,
 		HasInboxes: r.kinds.hasUserCode(),
+		Dropped:    func(name string) bool { return r.catalog.IsDropped(r.catalog.KnownIndex(name)) },
 	})
 }
 

@@ -14,6 +14,7 @@ import (
 type inbox struct {
 	read   bool  // the stored messages have been loaded
 	called bool  // a call that processes messages is queued
+	ending bool  // the grain's kind was dropped, and its next turn must empty the inbox; see mail_dropped.go
 	caller *call // the latest call that was queued to process messages; supersedes earlier calls
 	// Each message is either in the schedule or in the field messages, which is ordered by number.
 	messages []*message
@@ -394,7 +395,6 @@ func (ml *mail) runEarlierFirst(g *grain, c *call) bool {
 // messages that only control subscriptions, because other grains wait for their effects. If ran is not 0, it
 // also keeps those with higher numbers, which have arrived since the handler began.
 func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
-	s := ml.shard
 	for _, msg := range slices.Collect(ib.all) {
 		if ran != 0 && msg.number > ran {
 			continue
@@ -402,12 +402,18 @@ func (ml *mail) purge(g *grain, ib *inbox, ran uint64) {
 		if msg.ofFeed() && msg.GetMethod() != fanout.MethodEntry {
 			continue
 		}
-		if msg.endsSubscription() { // the subscriber holds back its later entries until it gets this reply
-			h := msg.header()
-			h.Request, h.Seq = nil, max(h.GetSeq(), g.collections().Last(h.GetFeed()))
-			s.gate.requireAll()
-			ml.route(s.subscriptions.newMessage(g.address(), keyID{msg.GetKind(), msg.GetKey()}, fanout.MethodCancel, fanout.Encode(h)), nil)
-		}
-		ml.remove(g, ib, msg)
+		ml.discard(g, ib, msg)
 	}
+}
+
+// discard removes a message whose handler will never run.
+func (ml *mail) discard(g *grain, ib *inbox, msg *message) {
+	s := ml.shard
+	if msg.endsSubscription() { // the subscriber holds back its later entries until it gets this reply
+		h := msg.header()
+		h.Request, h.Seq = nil, max(h.GetSeq(), g.collections().Last(h.GetFeed()))
+		s.gate.requireAll()
+		ml.route(s.subscriptions.newMessage(g.address(), keyID{msg.GetKind(), msg.GetKey()}, fanout.MethodCancel, fanout.Encode(h)), nil)
+	}
+	ml.remove(g, ib, msg)
 }

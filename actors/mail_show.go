@@ -32,16 +32,17 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 	if command == nil || reply == nil {
 		return false, failure.New(failure.UnknownMethod, "%T is not a request about messages", c.command)
 	}
-	if g.standsIn() && ib.size() == 0 {
+	var id string
+	malformed := json.Unmarshal(command.GetRequest(), &id) != nil
+	if g.unserved() && !ml.mayAnswer(g, ib, id) {
 		return false, s.rt.catalog.Unknown(g.address().kind)
 	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
 	if command.GetMethod() == handles.GrainMessages {
-		reply.Reply, err = json.Marshal(ml.selectFromInbox(g, ib, command.GetRequest()))
+		reply.Reply, err = json.Marshal(ml.selectFromInbox(g, ib, id))
 		return false, err
 	}
-	var id string
-	if err := json.Unmarshal(command.GetRequest(), &id); err != nil {
+	if malformed {
 		return false, failure.New(failure.InvalidField, "the request must be a message ID in double quotes")
 	}
 	if id == crashes.CallsID && command.GetMethod() == handles.GrainRetry {
@@ -56,7 +57,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		if command.GetMethod() == handles.GrainDrop && msg.endsSubscription() {
 			return false, failure.New(failure.ConditionFailed, "message %s ends a subscription and cannot be dropped; if it fails, fix the OnRefusal handler", id)
 		}
-		if command.GetMethod() == handles.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.standsIn() {
+		if command.GetMethod() == handles.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.unserved() {
 			return false, failure.New(failure.ConditionFailed, "message %s expires a feed or a table, and cannot be dropped; to keep the entries, remove KeepFor", id)
 		}
 		if command.GetMethod() == handles.GrainDrop {
@@ -76,7 +77,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		err := ml.dropOutgoing(g, to, e)
 		return err == nil, err
 	}
-	if g.standsIn() { // the message may be stored under another name of its kind
+	if g.unserved() { // the message may be stored under another name of its kind
 		return false, s.rt.catalog.Unknown(g.address().kind)
 	}
 	return false, failure.New(failure.InvalidField, "no message %q is waiting at %s/%s; run quern grain show to list the messages", id, g.kind.kind.Name(), g.key)
@@ -228,11 +229,10 @@ func (ml *mail) describe(g *grain, msg *message) inspect.MessageInfo {
 	return one
 }
 
-// selectFromInbox describes the message in g's inbox whose ID is in the request. If the request has
-// no ID, the result lists the messages of the grain.
-func (ml *mail) selectFromInbox(g *grain, ib *inbox, request []byte) []inspect.MessageInfo {
-	var id string
-	if json.Unmarshal(request, &id) != nil || id == "" {
+// selectFromInbox describes the message in g's inbox that has an ID. If the ID is
+// empty, the result lists the messages of the grain.
+func (ml *mail) selectFromInbox(g *grain, ib *inbox, id string) []inspect.MessageInfo {
+	if id == "" {
 		return ml.describeInbox(g, ib)
 	}
 	if msg := ib.find(id); msg != nil {

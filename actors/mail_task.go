@@ -55,7 +55,7 @@ func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message)
 	msg.DueAtMs = max(sent.Due, now)
 	msg.NextAtMs = msg.GetDueAtMs()
 	ml.keep(g, ib, msg)
-	if sent.Due <= now {
+	if sent.Due <= now && !g.ofDroppedKind() { // a hold can start a task after its kind was dropped
 		ml.enqueueTask(g, msg)
 	}
 }
@@ -116,7 +116,7 @@ func (ml *mail) beginTaskAttempt(g *grain, msg *message) kind.Task {
 	code := g.taskCode(msg)
 	if code == nil { // the node may run an older program
 		if !msg.awaitsMethod() {
-			log := s.taskLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler())
+			log := s.taskLog(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g.key, msg.handler())
 			log.Warn("this node's program does not define the task; waiting for a node that does")
 			ml.notify(g, kind.Notice{Name: msg.GetName(), Failing: true})
 		}
@@ -163,7 +163,7 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, run *kind.TaskRun, reply 
 		ml.endTask(g, msg, reply, e)
 	case !failed, s.rt.stopsTasks(): // the attempt was interrupted
 		ml.delayTask(g, msg, s.now())
-		ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
+		ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 	case !asksForLater(e):
 		ml.failAttempt(g, msg, e, run.Excuses(e))
 	case g.taskCode(msg).Supervised():
@@ -185,7 +185,7 @@ func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bo
 		state.MaxAttempts = min(state.GetMaxAttempts(), maxAttempts-1) + 1
 	}
 	log := func(why taskpool.LogTopic) *slog.Logger {
-		return s.taskFailureLog(s.rt.catalog.Index(g.kind.kind.Name()), g.key, msg.handler(), why).With(slog.Any("err", e))
+		return s.taskFailureLog(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g.key, msg.handler(), why).With(slog.Any("err", e))
 	}
 	failures := slog.Any("failures", msg.GetFailures())
 	switch limit := state.GetMaxAttempts(); {
@@ -226,7 +226,7 @@ func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error
 	result.bytes = result.measure()
 	ml.remove(g, ib, msg)
 	ml.keep(g, ib, result)
-	ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
+	ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 }
 
 // taskResult returns the result that the message holds, or nil if the message is not a task.
@@ -259,7 +259,7 @@ func (ml *mail) notify(g *grain, n kind.Notice) {
 	msg := s.subscriptions.newMessage(g.address(), g.address(), method, request)
 	msg.NextAtMs = max(s.now(), 1)
 	ml.keep(g, g.ownInbox(), msg)
-	ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
+	ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 }
 
 // notifyDrop is called when an operator has dropped a message. Dropping a notice must not cause another.

@@ -27,7 +27,10 @@ type inboxTimer record.TimerKey
 
 func (*inboxTimer) needs() needs { return inboxTurn{}.needs() }
 
-func (t *inboxTimer) turn(s *shard, g *grain, c *call) { s.mail.turn(g, c, t.Due) }
+func (t *inboxTimer) turn(s *shard, g *grain, c *call) {
+	g.inbox().ending = g.ofDroppedKind()
+	s.mail.turn(g, c, t.Due)
+}
 
 // takesMessage reports whether the call processes a message that waits in an inbox.
 func (c *call) takesMessage() bool {
@@ -55,6 +58,8 @@ func (ml *mail) timerFired(t *record.TimerKey) {
 		if !ml.shard.failedMessages.Unserved(kind.Address{Kind: t.Kind, Key: t.Key}) { // every sweep finds this timer
 			s.queue(index, key, (*inboxTimer)(t), nil)
 		}
+	case rt.catalog.IsDropped(index) && s.now() < t.Due+droppedGrace:
+		s.timers.SweepAt(t.Due + droppedGrace)
 	case t.Kind != rt.kinds[index].kind.Name():
 		ml.moveInbox(*t)
 	default:
@@ -97,11 +102,13 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 		return
 	case ml.suspended():
 	case g.is(busy | held): // see resumeInbox
+	case ib.ending:
+		ml.endInbox(g, ib, c.kindIndex)
 	case msg == nil:
 		if ib.timerPassed(s.now()) {
 			s.gate.markDirty(g) // the commit reschedules the timer
 		}
-	case g.standsIn():
+	case g.unserved():
 		ml.standInTurn(g, ib)
 	case c.arrival.number == 0 && ml.postpone(ib, msg, c):
 		return
@@ -135,8 +142,8 @@ func (ml *mail) scheduleResidents() {
 	s := ml.shard
 	for g := range s.residents.all {
 		ib := g.inbox()
-		if ib != nil && !g.standsIn() && ib.next(s.now()) != nil {
-			ml.scheduleTurn(s.rt.catalog.Index(g.kind.kind.Name()), g)
+		if ib != nil && !g.unserved() && ib.next(s.now()) != nil {
+			ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 		}
 	}
 }
@@ -294,7 +301,7 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		}
 	case msg.isEntry() && msg.GetFailures() >= record.KeepsFailing && !isTemporary(err) && !isUnhandled(err) && s.subscriptions.overflows(ib):
 		s.subscriptions.refuseOverflow(g, ib, msg, err)
-	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.catalog.Index(msg.GetKind()) >= 0:
+	case msg.GetRefusal() != nil && isUnhandled(err) && s.rt.catalog.KnownIndex(msg.GetKind()) >= 0:
 		// The sender has no handler for the refusal, so the message waits for an operator. This
 		// case does not apply if the receiver's kind is unknown here, which means that this node
 		// runs an older program. The default case then retries the message, as for a missing

@@ -12,13 +12,15 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/shape"
 )
 
 // A shard can have messages for a kind that its node does not serve: the name is mistyped, the kind
 // was removed, or the node runs an older program. A stand-in grain then holds the inbox, so that
 // operators can list and drop the messages. The stand-in runs no message, and only marks the due ones
 // as stuck. Their times, their counts of failures and their timer stay as they are, so a node that
-// serves the kind runs them as soon as it takes over the shard.
+// serves the kind runs them as soon as it takes over the shard. A kind that the program has dropped
+// needs no stand-in; see mail_dropped.go.
 
 // markedAtOnce is the number of messages that one turn of a stand-in marks.
 const markedAtOnce = 1000
@@ -38,9 +40,21 @@ func (g *grain) standsIn() bool {
 	return ok
 }
 
+// unserved reports whether this node has no handlers for the grain's messages.
+func (g *grain) unserved() bool { return g.standsIn() || g.ofDroppedKind() }
+
+// mayAnswer reports whether an unserved grain can answer a request about the message with an ID, or about all its
+// messages if the ID is empty.
+func (ml *mail) mayAnswer(g *grain, ib *inbox, id string) bool {
+	if id == "" {
+		return ib.size() > 0
+	}
+	return ib.find(id) != nil || ml.knowsEnded(g, id)
+}
+
 // inboxHolder returns the kind index and the key of the grain that holds an inbox on this node.
 func (r *Runtime) inboxHolder(name, key string) (int, string) {
-	if index := r.catalog.Index(name); index >= 0 && r.kinds[index].userCode {
+	if index := r.catalog.KnownIndex(name); index >= 0 && r.kinds[index].userCode {
 		return index, key
 	}
 	return r.kinds.standInIndex(), strconv.Itoa(len(name)) + " " + name + key // an operation can name any kind, so no separator would be safe
@@ -57,17 +71,21 @@ func (g *grain) address() keyID {
 }
 
 // fillUnserved continues newCall for a kind that the node does not serve. It fails with UNKNOWN_KIND
-// unless the operation lists, retries or drops messages.
+// unless the operation lists, retries or drops messages, or purges a grain of a dropped kind.
 func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 	var method string
 	if command, ok := op.Command.(interface{ GetMethod() string }); ok {
 		method = command.GetMethod()
 	}
-	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop)
+	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop || method == kind.MethodPurge)
 	if (method != handles.GrainMessages && !changes) || len(op.Kind) > catalog.MaxName || op.Guard != nil {
 		return nil, r.catalog.Unknown(op.Kind)
 	}
 	index, key := r.inboxHolder(op.Kind, op.Key)
+	if method == kind.MethodPurge && !r.catalog.IsDropped(index) {
+		return nil, failure.New(failure.UnknownKind, "%s, or declare Drops(%q) to purge the grains of a removed kind",
+			asFailure(r.catalog.Unknown(op.Kind)).Message, shape.DroppedKind(op.Kind))
+	}
 	redirected := *op
 	redirected.Key = key
 	redirected.IdempotencyKey = "" // no node would ever remove the stored result

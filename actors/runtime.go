@@ -349,8 +349,12 @@ func New(cfg Config) (*Runtime, error) {
 	if err != nil {
 		return nil, err
 	}
-	r.kinds = newKindTable(cfg.Kinds)
-	r.methods.Init(slices.Concat(cfg.Kinds, []Kind{standIn{}, idempotency.SessionKind{}}), time.Since(clockOrigin))
+	kinds := slices.Clone(cfg.Kinds)
+	for _, k := range r.catalog.Dropped() {
+		kinds = append(kinds, k)
+	}
+	r.kinds = newKindTable(kinds)
+	r.methods.Init(slices.Concat(kinds, []Kind{standIn{}, idempotency.SessionKind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
 	r.crashes.Enabled = cfg.CountsCrashes && r.gated && r.kinds.hasUserCode()

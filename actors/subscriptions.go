@@ -146,7 +146,7 @@ func (sb *subscriptions) resumePublishers() {
 		if ib := g.inbox(); ib != nil && !g.is(dropped) {
 			for _, msg := range ib.messages {
 				if msg.publishes() && msg.GetFailures() == 0 {
-					s.mail.retry(g, ib, msg, s.rt.catalog.Index(g.kind.kind.Name()))
+					s.mail.retry(g, ib, msg, s.rt.catalog.StoredIndex(g.kind.kind.Name()))
 					resumed++
 				}
 			}

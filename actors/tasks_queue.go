@@ -73,7 +73,7 @@ func (msg *message) label() record.TaskLabel {
 // a slot and no earlier task of its subqueue is known to be waiting.
 func (ts *tasks) enqueue(g *grain, msg *message) {
 	s := ts.shard
-	kindIndex := s.rt.catalog.Index(g.kind.kind.Name())
+	kindIndex := s.rt.catalog.StoredIndex(g.kind.kind.Name())
 	slotQueue := s.rt.taskSlots.Find(kindIndex, msg.handler()).SlotQueue(msg.label().Retry)
 	if l := ts.queue.subqueue(slotQueue); l != nil && l.HasEntries() {
 		return
@@ -119,7 +119,7 @@ func (ts *tasks) encodeEntry(f *commit.Buffer, g *grain, msg *message) {
 // encodeLabel adds to the commit the records that move a task's label to the given ticket, which may be 0.
 func (ts *tasks) encodeLabel(f *commit.Buffer, g *grain, msg *message, ticket uint64) {
 	rt, label := ts.shard.rt, msg.label()
-	if !label.Retry && !rt.taskSlots.HasSeveral(rt.catalog.Index(g.kind.kind.Name())) {
+	if !label.Retry && !rt.taskSlots.HasSeveral(rt.catalog.StoredIndex(g.kind.kind.Name())) {
 		return // the entry finds its slot queue without a label
 	}
 	if start := len(f.Arena); msg.storedTicket != 0 {

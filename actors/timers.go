@@ -54,8 +54,8 @@ func (h timerHost) Fire(t *record.TimerKey) {
 		s.mail.timerFired(t)
 		return
 	}
-	// The timers of a kind that this node does not serve stay in the table.
-	index := s.rt.catalog.Index(t.Kind)
+	// The timers of a kind that this node neither serves nor has dropped stay in the table.
+	index := s.rt.catalog.StoredIndex(t.Kind)
 	if t.Kind == idempotency.SessionKindName {
 		index = s.rt.kinds.sessionIndex()
 	}

@@ -15,7 +15,7 @@ import (
 // edit replaces the state for an operator, if it still is the one that the operator has seen.
 func (s *state) edit(t *kind.Turn, q *command) (changed bool, err error) {
 	h := s.sharedState
-	if err := requireOperator(t, "edit"); err != nil {
+	if err := t.RequireOperator("edit"); err != nil {
 		return false, err
 	}
 	var in quernv1.MaintenanceServiceEditRequest
@@ -92,12 +92,4 @@ func (m *machine) parseState(t *kind.Turn, text string) (*state, error) {
 		return nil, failure.Wrap(err, failure.InvalidField, "the new state is not a valid %s: %s", typeName(m.form.goType), excerpt(err))
 	}
 	return s, nil
-}
-
-// requireOperator returns an error unless the turn was started by the given command of quern grain.
-func requireOperator(t *kind.Turn, command string) error {
-	if caller, _ := t.Info.Grain(); caller != kind.Operator || t.Message || t.ReadOnly {
-		return failure.New(failure.Denied, "only quern grain %s may call $%[1]s", command)
-	}
-	return nil
 }

@@ -316,7 +316,7 @@ func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed b
 
 // purge purges the grain for an operator, whether or not its state is readable.
 func (s *state) purge(t *kind.Turn) (changed bool, err error) {
-	if err := requireOperator(t, "purge"); err != nil {
+	if err := t.RequireOperator("purge"); err != nil {
 		return false, err
 	}
 	if err := s.sharedState.remember(s); err != nil {

@@ -161,6 +161,14 @@ const (
 	Operator    = "$operator"
 )
 
+// RequireOperator returns an error unless the turn was started by the given command of quern grain.
+func (t *Turn) RequireOperator(command string) error {
+	if caller, _ := t.Info.Grain(); caller != Operator || t.Message || t.ReadOnly {
+		return failure.New(failure.Denied, "only quern grain %s may call $%[1]s", command)
+	}
+	return nil
+}
+
 // ErrMail is returned by Apply for a command that concerns the grain's messages. The runtime,
 // instead of the kind, then handles the command.
 var ErrMail = errors.New("kind: the runtime must handle this command")

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"runtime"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
@@ -34,4 +35,25 @@ func CrashFilesIn(dir string) actors.CrashFiles {
 		return nil
 	}
 	return &crashFiles{dir: dir}
+}
+
+// AwaitSurveys waits until the shards have read their inboxes after a start.
+func (s *Simulated) AwaitSurveys(ctx context.Context) {
+	for s.runtime.Activity(ctx).GetUncountedShards() > 0 && ctx.Err() == nil {
+		runtime.Gosched()
+	}
+}
+
+// EachRecord visits the records of all shards.
+func (s *Simulated) EachRecord(ctx context.Context, visit func(key, value string)) error {
+	for shard := range s.info.Shards {
+		err := s.disk.Scan(ctx, shard, []byte{0}, []byte{255}, func(key, value []byte) bool {
+			visit(string(key), string(value))
+			return true
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -44,9 +44,10 @@ func (k *Kind) KeepsCollections() bool {
 // Catalog lists the kinds that a node serves. It never changes, so any goroutine may use it.
 type Catalog struct {
 	// names has the stored name of each kind, followed by its aliases.
-	names []named
-	kinds []Kind
-	node  string
+	names   []named
+	kinds   []Kind
+	dropped []Dropped
+	node    string
 }
 
 // named is the name or an alias of a kind.
@@ -57,14 +58,14 @@ type named struct {
 
 // New validates the names of the kinds. The node's name is for error messages, and may be empty.
 func New(node string, kinds []kind.Kind) (Catalog, error) {
-	c := Catalog{node: cmp.Or(node, "this node")}
+	c := Catalog{node: cmp.Or(node, "this node"), dropped: findDropped(kinds)}
 	for i, k := range kinds {
 		names := []string{k.Name()}
 		if a, ok := k.(kind.Aliased); ok {
 			names = append(names, a.Aliases()...)
 		}
 		for _, name := range names {
-			if c.Index(name) >= 0 || name == "" || len(name) > MaxName || name[0] == '$' {
+			if c.Index(name) >= 0 || !isValid(name) {
 				return Catalog{}, fmt.Errorf(
 					"actors: invalid kind name %q: it must be unique, have 1 to 200 bytes and not begin with $", name)
 			}
@@ -75,6 +76,8 @@ func New(node string, kinds []kind.Kind) (Catalog, error) {
 	}
 	return c, nil
 }
+
+func isValid(name string) bool { return name != "" && len(name) <= MaxName && name[0] != '$' }
 
 // All returns the kinds in their original order. The caller must not modify the slice.
 func (c *Catalog) All() []Kind { return c.kinds }
@@ -88,6 +91,32 @@ func (c *Catalog) Index(name string) int {
 		}
 	}
 	return -1
+}
+
+// Dropped returns the kinds that the program has dropped. Their indexes follow those of All. Only StoredIndex and
+// KnownIndex find them, because the node does not serve them. The caller must not modify the slice.
+func (c *Catalog) Dropped() []Dropped { return c.dropped }
+
+// IsDropped reports whether an index belongs to a dropped kind.
+func (c *Catalog) IsDropped(index int) bool {
+	return index >= len(c.kinds) && index < len(c.kinds)+len(c.dropped)
+}
+
+// StoredIndex returns the index of the served or dropped kind whose records have a name, or -1.
+func (c *Catalog) StoredIndex(name string) int {
+	if i := slices.Index(c.dropped, Dropped(name)); i >= 0 {
+		return len(c.kinds) + i
+	}
+	return c.Index(name)
+}
+
+// KnownIndex is like StoredIndex, for the name in a message or a request. The two differ if a served kind has taken
+// the name of a dropped one as its alias.
+func (c *Catalog) KnownIndex(name string) int {
+	if index := c.Index(name); index >= 0 {
+		return index
+	}
+	return c.StoredIndex(name)
 }
 
 // Find returns the kind that has a name or an alias. It fails with UNKNOWN_KIND.
@@ -148,6 +177,10 @@ func (c *Catalog) CurrentName(stored string) string {
 
 // Unknown returns an UNKNOWN_KIND error that lists the user-defined kinds that this node serves.
 func (c *Catalog) Unknown(name string) error {
+	if slices.Contains(c.dropped, Dropped(name)) {
+		return failure.New(failure.UnknownKind,
+			"%s does not serve kind %s, which its program has dropped; its grains can only be exported and purged", c.node, name)
+	}
 	var names []string
 	for _, n := range c.names {
 		if c.kinds[n.index].UserCode {

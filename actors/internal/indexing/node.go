@@ -49,10 +49,17 @@ func NewNode(cfg Config) *Node {
 	n := &Node{cfg: cfg, shards: make([]atomic.Pointer[Passes], cfg.Shards), slots: make(chan struct{}, nodePages)}
 	for i, k := range cfg.Kinds.All() {
 		if k, ok := k.Kind.(kind.Indexer); ok {
-			n.indexers = append(n.indexers, &indexer{kind: k, kindIndex: i, sample: sample{busy: make(chan struct{}, 1)}})
+			n.add(k, i)
 		}
 	}
+	for _, k := range cfg.Kinds.Dropped() {
+		n.add(k, cfg.Kinds.StoredIndex(k.Name()))
+	}
 	return n
+}
+
+func (n *Node) add(k kind.Indexer, kindIndex int) {
+	n.indexers = append(n.indexers, &indexer{kind: k, kindIndex: kindIndex, sample: sample{busy: make(chan struct{}, 1)}})
 }
 
 // Stuck describes a grain at which a pass keeps failing. It returns "" if there is none.

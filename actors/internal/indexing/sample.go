@@ -36,7 +36,7 @@ func (p *Passes) startSample(m *marker) {
 	complete := slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool {
 		return isDeclared(index.GetName()) && index.GetBuilt() != 0
 	})
-	if !complete || m.sample.started.Swap(true) {
+	if !complete || len(m.kind.Indexes()) == 0 || m.sample.started.Swap(true) {
 		return
 	}
 	p.goUntilSuccess(func(ctx context.Context) error {

@@ -66,7 +66,7 @@ func (ins *Inspector) prepareToShow(ctx context.Context, name, prefix string) (c
 		if time.Since(began) > repeatsTimeout {
 			t, _ := record.ParseTimerKey(mark)
 			return nil, failure.New(failure.StoreUnavailable,
-				"the purge of %s/%s has not been repeated since the restore; start a node with the program that has the kind", t.Kind, t.Key).After(time.Second)
+				"the purge of %s/%s has not been repeated since the restore; start a node with the program that has the kind, or drops it", t.Kind, t.Key).After(time.Second)
 		}
 		if !wake.After(deletionPoll, ctx.Done()) {
 			return nil, ctx.Err()

@@ -28,7 +28,9 @@ type fake struct {
 func newFake(t *testing.T) *fake {
 	t.Helper()
 	f := &fake{Shard: hosttest.New(t)}
-	f.node = NewMonitor(MonitorConfig{Shards: 1, HasInboxes: true, Paused: func() bool { return false }, Log: f.Log()})
+	f.node = NewMonitor(MonitorConfig{
+		Shards: 1, HasInboxes: true, Paused: func() bool { return false }, Dropped: func(string) bool { return false }, Log: f.Log(),
+	})
 	f.table.Init(f, f.node)
 	f.Go(f.node.Run)
 	return f

@@ -32,7 +32,9 @@ type MonitorConfig struct {
 	HasInboxes bool
 	// Paused reports whether the shards start with their grains paused. Any goroutine may call it.
 	Paused func() bool
-	Log    *slog.Logger
+	// Dropped reports whether the program has dropped a kind. Any goroutine may call it.
+	Dropped func(kind string) bool
+	Log     *slog.Logger
 }
 
 // Monitor holds the tables of all shards. Its methods may be called concurrently.

@@ -23,6 +23,8 @@ import (
 //
 // Release 0.2.0 could lose the timer of an inbox, whose messages then waited until the next one
 // arrived. So the survey also writes the timers of overdue inboxes again. A needless timer is harmless.
+//
+// Only a timer ends an inbox of a dropped kind. Queued tasks and kept refusals have none, so the survey writes one.
 
 const (
 	// pageRecords and pageBytes limit one scan.
@@ -83,6 +85,9 @@ func (t *FailedMessages) runSurvey(ctx context.Context, v *survey) (err error) {
 		if due := msg.GetNextAtMs(); scheduled && !queued && due < now-overdueAfter && len(overdue) < overdueLimit {
 			overdue[grain] = host.Earlier(overdue[grain], due)
 		}
+		if (queued || !scheduled) && len(overdue) < overdueLimit && t.node.cfg.Dropped(grain.Kind) {
+			overdue[grain] = host.Earlier(overdue[grain], now)
+		}
 		if paused && scheduled && record.FirstDue(msg) <= now {
 			t.node.logOverdue(ctx, grain, msg)
 		}
@@ -101,7 +106,6 @@ func (t *FailedMessages) runSurvey(ctx context.Context, v *survey) (err error) {
 			return err
 		}
 	}
-	t.surveyed(v, found)
 	if len(overdue) > 0 {
 		t.shard.Post(func() {
 			if t.shard.Serving() {
@@ -109,6 +113,7 @@ func (t *FailedMessages) runSurvey(ctx context.Context, v *survey) (err error) {
 			}
 		})
 	}
+	t.surveyed(v, found)
 	return nil
 }
 

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/ledger"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
@@ -37,6 +38,24 @@ func TestHolds(t *testing.T) {
 			execute(t, server.URL(), string(r.read(t, "holds-postgres.sql")))
 			withNode(t, quern.Config{Store: server.URL()}, checkHolds, checkHot)
 		})
+	})
+}
+
+// TestHoldsOfDroppedKind checks that the holds end without their kind, and that each transaction stays whole.
+func TestHoldsOfDroppedKind(t *testing.T) {
+	awaitEnd := func(t *testing.T, addr string) {
+		t.Helper()
+		c := dial(t, addr)
+		for _, key := range []string{decidedTo, undecidedTo} {
+			// The read waits for the end of the hold.
+			invoke(t, c, handles.GrainRead, "Ledger", key, handles.GrainMessages, `"0-0"`, nil)
+		}
+	}
+	eachRelease(t, ledgerReleases(t), func(t *testing.T, r release) {
+		t.Helper()
+		data := r.unpack(t, "holds-embedded.tar.gz")
+		withNode(t, quern.Config{DataDir: data, Kinds: append(notebook.Kinds(false), gazette.Kind(false).Drops("kind Ledger"))}, awaitEnd)
+		withNode(t, quern.Config{DataDir: data}, checkHolds)
 	})
 }
 
