@@ -214,8 +214,10 @@ func (r *turn) refused(m grains.Refused[grains.EncodedCall]) error {
 		if !overloaded || !in.Erase {
 			return err
 		}
+	case errors.Is(m.Why, failure.UnknownKind): // the recipient was dropped, and needs no result or cancellation
+		return nil
 	case !overloaded:
-		return m.Why // nothing refuses the other messages, so an operator should see it
+		return m.Why // nothing else refuses the other messages, so an operator should see it
 	}
 	method[json.RawMessage](m.In.Kind, m.In.Method).Send(r.t, m.To, m.In.Request, grains.After(resendDelay))
 	if r.Phase.Final() {

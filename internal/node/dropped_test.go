@@ -236,6 +236,33 @@ func TestMessagesToDroppedKindReturn(t *testing.T) {
 	r.wantNoRecords(pendingTables, "")
 }
 
+func TestRunsOutliveDroppedWorkflow(t *testing.T) {
+	t.Parallel()
+	top, bottom := workflow.New[string, string]("Top"), workflow.New[string, string]("Bottom")
+	parentOf := func(child workflow.Workflow[string, string]) func(*workflow.Run, string) (string, error) {
+		return func(w *workflow.Run, in string) (string, error) { return child.Do(w, w.Key(), in) }
+	}
+	middle := workflow.New[string, string]("Middle")
+	kept := []*grains.Kind{
+		top.Kind(parentOf(middle)),
+		bottom.Kind(func(w *workflow.Run, _ string) (string, error) { return "", w.Sleep("nap", time.Hour) }),
+	}
+	r := newRemoval(t)
+	r.deploy(append(kept, middle.Kind(parentOf(bottom)))...)
+	_, err := top.Start.Call(t.Context(), r, "ann", "")
+	r.check(err)
+	r.pass(0)
+	r.deploy(append(kept, keptShop().Drops("kind Middle"))...)
+	r.pass(3 * 24 * time.Hour)
+	if status, err := top.Status.Call(t.Context(), r, "ann", struct{}{}); status.Phase != workflow.Blocked {
+		t.Errorf("the parent has the status %+v, %v; want the phase blocked", status, err)
+	}
+	_, err = top.Cancel.Call(t.Context(), r, "ann", "")
+	r.check(err)
+	r.pass(10 * aWeek)
+	r.wantNoRecords(pendingTables, "")
+}
+
 func TestPurgeOfDroppedKind(t *testing.T) {
 	t.Parallel()
 	r := newRemoval(t)
