@@ -1,9 +1,9 @@
 package timers
 
 import (
+	"bytes"
 	"context"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/commit"
@@ -40,9 +40,9 @@ type Shard interface {
 type Table struct {
 	shard Shard
 	place *Place
-	// cursor is the key at which the sweep continues after a full page, even if nothing on that page
+	// cursor is the timer at which the sweep continues after a full page, even if nothing on that page
 	// could run. It is nil if there is no backlog.
-	cursor []byte
+	cursor *record.TimerKey
 	// next is a lower bound of the earliest due time, apart from the timers that have fired.
 	next atomic.Int64
 	// reading is set while a page is being read.
@@ -58,6 +58,13 @@ type Table struct {
 	// missed is the due time of the earliest timer that the current sweep may not see, because the timer
 	// reaches the store after its part of the table has been read.
 	missed int64
+
+	// Invariant: the due time of every stored timer is in one of these sets. A time enters uncommitted with
+	// Put, moves to committed with its commit, and moves to occupied when the next read starts. It leaves
+	// only if a read finds no such timer, so a read never removes the time of a timer that it could not see.
+	uncommitted, committed, occupied spans
+	// readAt is the time at which the latest read started.
+	readAt int64
 }
 
 // Init attaches the table to its activation, and to the shard's place in the backlog.
@@ -65,6 +72,7 @@ func (t *Table) Init(shard Shard, place *Place) {
 	t.shard = shard
 	t.place = place
 	place.table = t
+	t.committed.add(span{0, forever}, 0)
 }
 
 // Audit returns the name of a field whose invariant does not hold, or "". The argument reports whether
@@ -100,6 +108,8 @@ func (t *Table) BackingOff() bool { return t.refused }
 // Put adds a timer to the commit that is starting.
 func (t *Table) Put(b *commit.Buffer, timer record.TimerKey) {
 	add(b, timer, false)
+	due := max(timer.Due, 0)
+	t.uncommitted.add(span{due, due}, t.readAt)
 	t.committing = host.Earlier(t.committing, timer.Due)
 	t.SweepAt(timer.Due)
 }
@@ -114,7 +124,10 @@ func add(b *commit.Buffer, timer record.TimerKey, remove bool) {
 }
 
 // Committed records that the timers of the commit are now visible to reads.
-func (t *Table) Committed() { t.committing = 0 }
+func (t *Table) Committed() {
+	t.committing = 0
+	t.committed.take(&t.uncommitted, t.readAt)
+}
 
 // Rollback restarts the sweep, so that it finds the timers whose turns have been undone.
 func (t *Table) Rollback() {
@@ -125,6 +138,7 @@ func (t *Table) Rollback() {
 
 // Again makes the next sweep start from the beginning of the table, as soon as possible.
 func (t *Table) Again() {
+	t.committed.add(span{0, forever}, t.readAt)
 	t.cursor = nil
 	t.restart = t.reading
 	t.next.Store(immediately)
@@ -167,9 +181,11 @@ func (t *Table) startRead() {
 	t.missed = host.Earlier(t.missed, t.committing)
 	t.reading = true
 	now := s.Now()
-	from := t.cursor
+	t.readAt = now
+	t.occupied.take(&t.committed, now)
+	occupied, cursor := t.occupied, t.cursor // neither is modified during the read
 	s.Read(func(ctx context.Context) func() {
-		p, err := readPage(ctx, s, from, now)
+		p, err := readPage(ctx, s, occupied, cursor, now)
 		return func() { t.fire(p, err) }
 	})
 }
@@ -177,40 +193,60 @@ func (t *Table) startRead() {
 // page is the result of one read.
 type page struct {
 	due []record.TimerKey
-	// cursor is the first key of the next page, or nil if this is the last page.
-	cursor []byte
-	// next is the time of the first timer that is not due, or 0 if there is none.
+	// cursor is the first timer of the next page, or nil if this is the last page.
+	cursor *record.TimerKey
+	// next is a lower bound of the due times after this page, or 0 if no timer follows.
 	next int64
+	// occupied is Table.occupied without the times at which the read has found no timer.
+	occupied spans
 }
 
-// readPage returns at most one page of due timers, starting at the given key, or at the start of the
-// table if that key is nil.
-func readPage(ctx context.Context, s host.Shard, from []byte, now int64) (page, error) {
-	table := []byte{record.TableTimer}
-	limit := backlogPage
-	if from == nil {
-		from = table
-		limit = firstPage
-	}
+// readPage returns at most one page of due timers, starting at the cursor, or at the start of the
+// table if the cursor is nil. It reads only the occupied parts of the table.
+func readPage(ctx context.Context, s host.Shard, occupied spans, cursor *record.TimerKey, now int64) (page, error) {
 	var p page
-	err := host.Scan(ctx, s, from, record.PrefixEnd(table), func(key, _ []byte) bool {
+	var start []byte
+	limit := firstPage
+	if cursor != nil {
+		start = record.AppendTimerKey(nil, cursor.Due, cursor.Class, cursor.Kind, cursor.Key)
+		limit = backlogPage
+		p.occupied = occupied.clip(span{0, cursor.Due})
+		occupied = occupied.clip(span{cursor.Due, forever})
+	}
+	ended := false
+	visit := func(key, _ []byte) bool {
 		timer, err := record.ParseTimerKey(key)
 		switch {
 		case err != nil:
 			s.Log().ErrorContext(ctx, "timer record ignored", slog.Any("shard", s.ID()), slog.Any("err", err), host.Damaged)
-			return true
 		case timer.Due > now:
-			p.next = timer.Due
-			return false
+			p.next, ended = timer.Due, true
 		case len(p.due) == limit:
-			p.cursor = slices.Clone(key)
-			return false
+			p.cursor = new(timer)
+			p.next, ended = timer.Due, true
 		default:
 			p.due = append(p.due, timer)
-			return true
+			p.occupied.add(span{timer.Due, timer.Due}, now)
 		}
-	})
-	return p, err
+		return !ended
+	}
+	for _, part := range occupied.list {
+		from, to := part.keys()
+		if bytes.Compare(from, start) < 0 {
+			from = start
+		}
+		if part.first > now {
+			p.next, ended = part.first, true
+		} else if err := host.Scan(ctx, s, from, to, visit); err != nil {
+			return page{}, err
+		}
+		if ended {
+			unread := occupied.clip(span{p.next, forever})
+			p.occupied.take(&unread, now)
+			break
+		}
+	}
+	return p, nil
 }
 
 // fire handles a page that has been read.
@@ -230,6 +266,7 @@ func (t *Table) fire(p page, err error) {
 		p.cursor = nil
 		p.next = immediately
 	}
+	t.occupied = p.occupied
 	t.cursor = p.cursor
 	next := host.Earlier(p.next, t.missed)
 	if p.cursor != nil {

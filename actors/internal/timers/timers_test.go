@@ -292,6 +292,7 @@ func TestNoTimerIsMissed(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 0))
 			s := newShard(t, newBacklog(t))
+			unit := []time.Duration{time.Millisecond, 50 * time.Millisecond, time.Minute}[seed%3] // for few spans, or many
 			results := make(chan error)
 			s.Store.OnScan(func(scan faultstore.Scan) error {
 				if err := scan.Do(); err != nil {
@@ -354,7 +355,7 @@ func TestNoTimerIsMissed(t *testing.T) {
 						s.table.Delete(&buffer, timer)
 					}
 					for n := range []int{1, 1, 30}[random.IntN(3)] {
-						timer := s.timer(fmt.Sprint(i, "/", n), time.Duration(random.IntN(400)-300)*time.Millisecond)
+						timer := s.timer(fmt.Sprint(i, "/", n), time.Duration(random.IntN(400)-300)*unit)
 						s.table.Put(&buffer, timer)
 						added = append(added, timer)
 					}
@@ -368,14 +369,14 @@ func TestNoTimerIsMissed(t *testing.T) {
 				case action < 7:
 					endRead(nil)
 				default:
-					s.Advance(50 * time.Millisecond)
+					s.Advance(50 * unit)
 				}
 				afterEvent()
 			}
 			endCommit(true)
 			close(results)
 			for range 10 {
-				s.Advance(100 * time.Millisecond)
+				s.Advance(100 * unit)
 				s.sweep()
 				s.endBatch()
 				afterEvent()
@@ -385,4 +386,50 @@ func TestNoTimerIsMissed(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestSweepsLeaveDeletedTimersBehind runs a reminder between timers that have fired and timers that were canceled.
+// An earlier timer stays in the table all the time, and more are added with a due time in the distant past.
+func TestSweepsLeaveDeletedTimersBehind(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newShard(t, newBacklog(t))
+		write := func(change func(*commit.Buffer, record.TimerKey), all ...record.TimerKey) {
+			var b commit.Buffer
+			for _, timer := range all {
+				change(&b, timer)
+			}
+			s.Commit(b.Records...)
+			s.table.Committed()
+		}
+		stuck := s.timer("stuck", -time.Hour)
+		dead := []record.TimerKey{s.timer("fired", -time.Minute), s.timer("canceled", time.Hour)}
+		write(s.table.Put, stuck, dead[0], dead[1], s.timer("later", 2*time.Hour))
+		s.sweep()
+		write(s.table.Delete, dead...)
+		passed := 0
+		s.Store.OnScan(func(scan faultstore.Scan) error {
+			for _, d := range dead {
+				key := string(record.AppendTimerKey(nil, d.Due, d.Class, d.Kind, d.Key))
+				if string(scan.From) <= key && key < string(scan.To) {
+					passed++
+				}
+			}
+			return scan.Do()
+		})
+		for range 20 {
+			past, reminder := s.timer("past", -24*time.Hour), s.timer("reminder", 200*time.Millisecond)
+			write(s.table.Put, past, reminder)
+			s.Advance(200 * time.Millisecond)
+			s.fired = nil
+			s.sweep()
+			if want := []record.TimerKey{past, stuck, reminder}; !slices.Equal(s.fired, want) {
+				t.Fatalf("%v have fired, want %v", s.fired, want)
+			}
+			write(s.table.Delete, past, reminder)
+		}
+		if passed > len(dead) {
+			t.Errorf("%d deleted timers were passed %d times", len(dead), passed)
+		}
+	})
 }
