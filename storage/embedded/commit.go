@@ -41,7 +41,7 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 			break
 		}
 	}
-	g.freezeIfFull()
+	g.freezeAt(s.o.TailBytes)
 	s.space.KeepBallast()
 	s.metrics.commits.Inc()
 	return verdicts
@@ -177,11 +177,11 @@ func (s *Store) show(active *states.Tail, frame []byte) error {
 	return err
 }
 
-// freezeIfFull starts a checkpoint if the active tail is large enough. A failure does not affect
+// freezeAt starts a checkpoint if the active tail has the given size. A failure does not affect
 // the current caller; the method freeze saves the error, and makeRoom reports it later. s.write
 // must be held.
-func (g *generation) freezeIfFull() {
-	if g.Active().Bytes() >= g.s.o.TailBytes && !g.Frozen() && !g.Fence().Up() {
+func (g *generation) freezeAt(size int64) {
+	if g.Active().Bytes() >= size && !g.Frozen() && !g.Fence().Up() {
 		_ = g.freeze()
 	}
 }
@@ -208,7 +208,7 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 	}
 	switch {
 	case err == nil:
-		g.freezeIfFull()
+		g.freezeAt(s.o.TailBytes)
 		return raised, nil
 	case errors.Is(err, ErrGrow):
 		return nil, notGrown(err)

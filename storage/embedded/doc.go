@@ -31,7 +31,7 @@
 // fdatasync, after which the commit's records become visible. When the active tail holds TailBytes
 // of frames, that tail is frozen and a new journal file is started. A checkpoint then writes the
 // frozen tail into Pebble and deletes the older journal files. Package storage/internal/states
-// describes how tails are read and checkpointed.
+// describes how tails are read and checkpointed, and why deletions can cause a checkpoint sooner.
 //
 // Snapshots are taken by the goroutine that writes into Pebble. That goroutine waits until Pebble
 // has everything that was committed when the snapshot was requested. Before the goroutine writes

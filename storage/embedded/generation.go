@@ -47,7 +47,8 @@ func newGeneration(s *Store) *generation {
 			g.release(f.Log)
 			s.metrics.checkpoint.Update(took.Seconds())
 		},
-		Written: s.o.hooks.written,
+		Checkpoint: s.early,
+		Written:    s.o.hooks.written,
 	}
 	if s.o.hooks.dropBeforeFlush {
 		o.Begun = func(f *states.Frozen) {

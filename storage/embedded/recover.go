@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// supervise recovers the store whenever it breaks, and trims the kept log, until Close.
+// supervise recovers the store whenever it breaks, starts early checkpoints, and trims the kept log, until Close.
 func (s *Store) supervise() {
 	defer close(s.supervised)
 	var trim <-chan time.Time
@@ -23,9 +23,24 @@ func (s *Store) supervise() {
 			return
 		case <-s.broken:
 			s.recover()
+		case <-s.early:
+			s.freezeEarly()
 		case <-trim:
 			s.trimLog()
 		}
+	}
+}
+
+// freezeEarly starts a checkpoint of the active tail, unless that tail is empty.
+func (s *Store) freezeEarly() {
+	s.write <- struct{}{}
+	defer func() { <-s.write }()
+	s.mu.Lock()
+	g, phase := s.mu.gen, s.mu.phase
+	s.mu.Unlock()
+	if phase == phaseOpen {
+		g.freezeAt(1)
+		s.metrics.unflushed.Set(float64(g.Active().Bytes()))
 	}
 }
 

@@ -28,6 +28,7 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 		return fmt.Errorf("embedded: %w", err)
 	}
 	var all []*table // sorted by compareTables
+	var gaps rangeDeletions
 	advance := func(t *table) {
 		if !t.next() {
 			t.close()
@@ -50,15 +51,19 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 			bad(fmt.Errorf("%w: %s: %w", ErrCorrupt, fsys.PathJoin(dir, name), err))
 			continue
 		}
+		if err := gaps.read(ctx, t.reader); err != nil {
+			bad(fmt.Errorf("%w: %s: %w", ErrCorrupt, t.path, err))
+		}
 		advance(t)
 	}
+	slices.SortFunc(gaps.ahead, func(a, b rangeDeletion) int { return bytes.Compare(a.from, b.from) })
 	w := &salvager{ctx: ctx, into: into, rows: make([]payload.Row, into.Info().Shards)}
 	var last []byte
 	for len(all) > 0 {
 		t := all[len(all)-1]
 		if !bytes.Equal(last, t.key) { // skip older versions of the previous key
 			last = append(last[:0], t.key...)
-			if !t.deleted {
+			if !t.deleted && !gaps.hide(t.key, t.number) {
 				if err := w.add(t.key, t.value); err != nil {
 					return err
 				}
@@ -73,6 +78,42 @@ func Salvage(ctx context.Context, fsys vfs.FS, dir string, into storage.Store, b
 // compareTables orders tables so that the last one has the smallest current key, in its newest version.
 func compareTables(a, b *table) int {
 	return cmp.Or(bytes.Compare(b.key, a.key), cmp.Compare(a.number, b.number))
+}
+
+// rangeDeletion deletes the versions of the keys with from <= key < to whose sequence numbers are below its own.
+type rangeDeletion struct {
+	from, to []byte
+	number   uint64
+}
+
+// rangeDeletions is a cursor in the range deletions of all tables.
+type rangeDeletions struct {
+	ahead   []rangeDeletion // start after the current key; must be sorted before hide is called
+	current []rangeDeletion
+}
+
+// read adds the range deletions of a table.
+func (r *rangeDeletions) read(ctx context.Context, table *sstable.Reader) error {
+	it, err := table.NewRawRangeDelIter(ctx, sstable.NoFragmentTransforms, sstable.NoReadEnv)
+	if err != nil || it == nil {
+		return err
+	}
+	defer it.Close()
+	span, err := it.First()
+	for ; span != nil; span, err = it.Next() {
+		r.ahead = append(r.ahead, rangeDeletion{bytes.Clone(span.Start), bytes.Clone(span.End), uint64(span.LargestSeqNum())})
+	}
+	return err
+}
+
+// hide reports whether a version of a key is deleted. The keys of successive calls must ascend.
+func (r *rangeDeletions) hide(key []byte, number uint64) bool {
+	for len(r.ahead) > 0 && bytes.Compare(r.ahead[0].from, key) <= 0 {
+		r.current = append(r.current, r.ahead[0])
+		r.ahead = r.ahead[1:]
+	}
+	r.current = slices.DeleteFunc(r.current, func(d rangeDeletion) bool { return bytes.Compare(d.to, key) <= 0 })
+	return slices.ContainsFunc(r.current, func(d rangeDeletion) bool { return d.number > number })
 }
 
 // table is a cursor in one of Pebble's tables.

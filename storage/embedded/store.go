@@ -37,8 +37,8 @@ type Store struct {
 
 	kept keptLog
 
-	// The channel broken holds at most one signal for the supervisor.
-	broken chan struct{}
+	// The channels broken and early each hold at most one signal for the supervisor; see states.Options.Checkpoint.
+	broken, early chan struct{}
 	// closing is closed when Close is called, supervised when the supervisor exits, and done when
 	// the shutdown is complete.
 	closing, supervised, done chan struct{}
@@ -100,7 +100,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		space:   files.NewSpace(o.FS, o.Dir, o.MinFreeBytes, o.Logger),
 		metrics: newStoreMetrics(o.Metrics),
 		write:   make(chan struct{}, 1), broken: make(chan struct{}, 1), snapshots: make(chan struct{}, 1),
-		closing: make(chan struct{}), supervised: make(chan struct{}), done: make(chan struct{}),
+		closing: make(chan struct{}), supervised: make(chan struct{}), done: make(chan struct{}), early: make(chan struct{}, 1),
 	}
 	s.kept.busy = make(chan struct{}, 1)
 	s.mu.changed = make(chan struct{})

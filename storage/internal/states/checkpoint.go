@@ -1,9 +1,11 @@
 package states
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"log/slog"
+	"runtime/debug"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -15,6 +17,9 @@ import (
 
 // checkpointRetry is the delay before a failed checkpoint is retried.
 const checkpointRetry = 100 * time.Millisecond
+
+// statisticsRetry is the delay after Pebble has failed to read the statistics of a table.
+const statisticsRetry = time.Second
 
 // checkpointer writes frozen tails into Pebble until the DB ends.
 func (d *DB) checkpointer() {
@@ -63,7 +68,8 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if d.o.Begun != nil {
 		d.o.Begun(f)
 	}
-	if err := d.writeStates(f); err != nil {
+	frees, _ := d.weigh(f.Tail)
+	if err := d.writeStates(f, d.garbage+frees); err != nil {
 		return err
 	}
 	if d.o.Written != nil {
@@ -81,6 +87,9 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if d.Failure() != nil { // pebbleFS hides failures from Pebble, so a finished flush may not be durable
 		return files.ErrStopped
 	}
+	d.garbage += frees
+	d.bridges = 0
+	d.tablesChanged.Store(true)
 	d.tails.Store(&tails{active: d.tails.Load().active})
 	d.o.Flushed(f, time.Since(start))
 	d.caughtUp()
@@ -102,7 +111,7 @@ func (d *DB) awaitCompactions() error {
 // writeStates writes f into Pebble's memtables, ordered by shard and key. The last batch carries
 // the rows and the position. So if only some of the batches survive a crash, Pebble still has the
 // old position, and the journal is replayed from that position.
-func (d *DB) writeStates(f *Frozen) error {
+func (d *DB) writeStates(f *Frozen, garbage int64) error {
 	w := stateWriter{d: d, batch: d.pebble.NewBatch()}
 	defer func() { _ = w.batch.Close() }()
 	for shard := range f.shards {
@@ -122,6 +131,9 @@ func (d *DB) writeStates(f *Frozen) error {
 		if err := w.batch.Set(rowKey(uint32(shard)), buf, nil); err != nil {
 			return err
 		}
+	}
+	if err := w.batch.Set(metaGarbage, encodeGarbage(garbage), nil); err != nil {
+		return err
 	}
 	if err := w.batch.Set(metaPosition, encodePosition(d.o.Cluster, f.Position), nil); err != nil {
 		return err
@@ -165,7 +177,17 @@ func (w *stateWriter) flush() error {
 
 // backgroundError is called by Pebble, under its locks, for every failed flush or compaction.
 // Pebble retries failed flushes and compactions.
+//
+// Pebble also calls it, without a lock, if it cannot read the statistics of a table. That prevents no checkpoint,
+// but Pebble retries at once and forever [source: table_stats.go]. Only the stack tells the callers apart.
 func (d *DB) backgroundError(err error) {
+	if bytes.Contains(debug.Stack(), []byte(".collectTableStats(")) {
+		d.o.Logger.Debug("cannot read the statistics of a table", causeOf(err))
+		if !wake.After(statisticsRetry, d.stop) {
+			wake.After(time.Millisecond, nil) // until Pebble is closed
+		}
+		return
+	}
 	d.ReportCheckpointError(err)
 	wake.Signal(d.backgroundFailed)
 }
@@ -198,7 +220,9 @@ func (d *DB) dataCorruption(i pebble.DataCorruptionInfo) {
 	if d.Failure() != nil { // not corruption: the next generation has deleted the file
 		return
 	}
-	d.o.Logger.Error("state database is corrupt", slog.String("path", i.Path), causeOf(i.Details))
+	if _, logged := d.corrupt.LoadOrStore(i.Path, nil); !logged {
+		d.o.Logger.Error("state database is corrupt", slog.String("path", i.Path), causeOf(i.Details))
+	}
 	if d.o.Damaged != nil {
 		d.o.Damaged(fmt.Errorf("%w: %s", files.ErrCorrupt, i.Path))
 	}

@@ -61,6 +61,10 @@ func (d *DB) AwaitCheckpoint(ctx context.Context) error {
 // Compact rewrites Pebble's tables until they hold no key or value that was deleted or overwritten in
 // Pebble before the call. It returns the names of the current MANIFESTs, for Tidy.
 func (d *DB) Compact(ctx context.Context) (manifests []string, err error) {
+	// The ends of reported gaps and of range deletions may be keys that must be erased.
+	d.compacting.Add(1)
+	defer d.compacting.Add(-1)
+	defer d.gaps.take()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
@@ -80,6 +84,9 @@ func (d *DB) Compact(ctx context.Context) (manifests []string, err error) {
 // compact moves all old records to the bottom level. A table of that level can still hold deleted data
 // if Pebble has moved it there without rewriting it, or while a View was open.
 func (d *DB) compact(ctx context.Context) error {
+	if err := d.betweenCheckpoints(ctx, func() error { return d.flushBridges(ctx) }); err != nil {
+		return err
+	}
 	var newest pebble.SeqNum
 	retries := 0
 	for pass := 0; ; pass++ {
@@ -115,21 +122,48 @@ func (d *DB) compact(ctx context.Context) error {
 	}
 }
 
-// compactRanges compacts all keys, in one range for each table of the bottom level.
-func (d *DB) compactRanges(ctx context.Context, bottom []pebble.SSTableInfo, stale func(pebble.SSTableInfo) bool) error {
-	from, last := []byte{0}, []byte{0xff} // outside the range of all keys
+// flushBridges moves any range deletions from the memtable into a table. d.writing must be held.
+func (d *DB) flushBridges(ctx context.Context) error {
+	flushed, err := d.pebble.AsyncFlush()
+	if err != nil {
+		return err
+	}
+	return d.unlessFailing(ctx, func(ctx context.Context) error {
+		select {
+		case <-flushed:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	})
+}
+
+// rangesOf divides all keys into one range for each table of the bottom level, and one for the rest.
+func rangesOf(bottom []pebble.SSTableInfo) (ranges []keyRange) {
+	from, last := "\x00", "\xff" // outside the range of all keys
 	for _, t := range bottom {
-		var rewritten []byte
-		if stale(t) {
-			rewritten = t.Smallest.UserKey
+		to := string(t.Largest.UserKey)
+		if !t.Largest.IsExclusiveSentinel() { // which ends a range deletion
+			to += "\x00"
 		}
-		to := append(slices.Clone(t.Largest.UserKey), 0)
-		if err := d.compactRange(ctx, from, to, rewritten); err != nil {
-			return err
-		}
+		ranges = append(ranges, keyRange{from, to})
 		from = to
 	}
-	return d.compactRange(ctx, from, last, nil)
+	return append(ranges, keyRange{from, last})
+}
+
+// compactRanges compacts all keys.
+func (d *DB) compactRanges(ctx context.Context, bottom []pebble.SSTableInfo, stale func(pebble.SSTableInfo) bool) error {
+	for i, r := range rangesOf(bottom) {
+		var rewritten []byte
+		if i < len(bottom) && stale(bottom[i]) {
+			rewritten = bottom[i].Smallest.UserKey
+		}
+		if err := d.compactRange(ctx, []byte(r.from), []byte(r.to), rewritten); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // compactRange compacts one range between two checkpoints. Pebble prefers its own compactions to a requested
@@ -138,18 +172,37 @@ func (d *DB) compactRanges(ctx context.Context, bottom []pebble.SSTableInfo, sta
 // Pebble rewrites a table of the bottom level only to merge a newer one into it. To cause that, the key
 // rewritten is first written again, unless it is nil.
 func (d *DB) compactRange(ctx context.Context, from, to, rewritten []byte) error {
-	select {
-	case d.writing <- struct{}{}:
-		defer func() { <-d.writing }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if rewritten != nil {
-		if err := d.rewrite(rewritten); err != nil {
+	return d.betweenCheckpoints(ctx, func() error {
+		if rewritten != nil {
+			if err := d.rewrite(rewritten); err != nil {
+				return err
+			}
+		}
+		return d.unlessFailing(ctx, func(ctx context.Context) error { return d.pebble.Compact(ctx, from, to, false) })
+	})
+}
+
+// unlessFailing calls a function that waits for Pebble. It gives up if Pebble's own work still fails after
+// fullPatience, because Pebble repeats that work forever, and starts nothing else meanwhile.
+func (d *DB) unlessFailing(ctx context.Context, wait func(context.Context) error) error {
+	for {
+		limited, cancel := context.WithTimeout(ctx, fullPatience)
+		err := wait(limited)
+		cancel()
+		if ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
+			return err
+		}
+		select {
+		case <-d.backgroundFailed: // possibly from long ago
+		default:
+		}
+		if err := pause(ctx, fullRetryDelay); err != nil {
+			return err
+		}
+		if err := d.lastCheckpointError(); err != nil && len(d.backgroundFailed) > 0 {
 			return err
 		}
 	}
-	return d.pebble.Compact(ctx, from, to, false)
 }
 
 // rewrite writes a key's value or absence again.

@@ -46,6 +46,9 @@ type Options struct {
 	// Flushed is called when a frozen tail has become durable, with the duration of the
 	// checkpoint.
 	Flushed func(f *Frozen, took time.Duration)
+	// Checkpoint, if not nil, is signaled when the store should freeze the active tail although that tail is not
+	// full. The store may ignore a signal, which is then repeated.
+	Checkpoint chan<- struct{}
 
 	// Begun and Written are nil except in tests. A checkpoint calls Begun first, and Written before
 	// it flushes.
@@ -74,13 +77,31 @@ type DB struct {
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
-	views atomic.Int32 // the number of open Views
+	views      atomic.Int32 // the number of open Views
+	compacting atomic.Int32 // the number of running calls of Compact
+
+	// upkeep counts the goroutines that deal with deleted data.
+	upkeep sync.WaitGroup
+	gaps   *gapReports
+	// reclaim buffers the estimate of garbage for which a search should start. It is empty unless reclaiming is set.
+	reclaim chan int64
+	// tablesChanged is set if the next two fields are out of date.
+	tablesChanged atomic.Bool
+	tableBytes    atomic.Int64
+	// largeFilters is set if the tables' Bloom filters exceed the cache.
+	largeFilters atomic.Bool
+	// corrupt holds the paths of the tables whose corruption has been logged.
+	corrupt sync.Map
 
 	// kick wakes the checkpointer. The channel checkpointed is closed when the checkpointer exits.
 	kick         chan struct{}
 	checkpointed chan struct{}
-	// writing is full while a checkpoint or a requested compaction runs.
-	writing chan struct{}
+	// writing is a lock that is acquired by sending a value. After Start, it must be held to write to Pebble. It
+	// also guards the next three fields.
+	writing    chan struct{}
+	garbage    int64 // an estimate of the bytes that were deleted from Pebble since the last search
+	reclaiming bool  // a search for garbage has been requested, and has not ended
+	bridges    int   // the number of range deletions in the memtable
 	// started is closed when Pebble may begin to compact; see awaitStart.
 	started chan struct{}
 	// stop is closed when the DB fails or is halted.
@@ -139,6 +160,7 @@ func New(o Options) *DB {
 		o: o, fence: files.NewFence(), started: make(chan struct{}),
 		kick: make(chan struct{}, 1), checkpointed: make(chan struct{}), writing: make(chan struct{}, 1),
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
+		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1),
 	}
 	d.mu.room = make(chan struct{})
 	return d
@@ -150,6 +172,7 @@ func (d *DB) Start(t *Tail) {
 	d.tails.Store(&tails{active: t})
 	close(d.started)
 	go d.checkpointer()
+	d.startUpkeep()
 }
 
 // Resume is like Start, but takes over the tails of a failed DB. Pebble contains none of the
@@ -161,6 +184,7 @@ func (d *DB) Resume(old *DB) {
 	close(d.started)
 	wake.Signal(d.kick)
 	go d.checkpointer()
+	d.startUpkeep()
 }
 
 // awaitStart delays a compaction until the store has opened all its files. On a full disk, the compaction
@@ -277,6 +301,7 @@ func (d *DB) Close() error {
 	if d.tails.Load() != nil { // the checkpointer was started
 		<-d.checkpointed
 	}
+	d.upkeep.Wait()
 	if d.pebble == nil {
 		return nil
 	}

@@ -13,6 +13,21 @@
 // notifies the store, which no longer needs its log up to that position. Pebble's own write-ahead
 // log is disabled.
 //
+// # Deleted data
+//
+// A deletion is a record too. It slows down the scans that pass it, and the old value keeps its space until a
+// compaction merges the two. Checkpoints and most of Pebble's compactions follow only the bytes written, and
+// deletions are small. A DB therefore measures both costs, and spends work in proportion to them.
+//
+// Time (gaps.go): each scan counts the deleted keys that it passes. Once those in the active tail have cost as much
+// as a checkpoint, or sooner if the tail is quiet, the DB asks the store for a checkpoint. A run of dead entries in
+// Pebble is a gap. The DB bridges a reported gap with a range deletion, which later scans cross with one seek.
+//
+// Space (garbage.go): a sample of each tail's keys is looked up in Pebble, to estimate the bytes that the tail
+// deletes. The sum is stored with each checkpoint. When it reaches a fifth of the tables, the DB asks for a
+// checkpoint, compares each range's live records with the size of its tables, and compacts the ranges that differ.
+// An estimate that is too high therefore costs reads, but rewrites nothing.
+//
 // # Failure modes
 //
 //   - A flush or compaction fails: Pebble retries the operation, at most every 50 ms. [DB.Room]

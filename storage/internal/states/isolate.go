@@ -1,10 +1,8 @@
 package states
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -50,7 +48,8 @@ func (d *DB) isolate() (*DB, error) {
 	t.active.applying.Lock()
 	defer t.active.applying.Unlock()
 	t.active.isolated.Add(1)
-	past := &DB{base: it}
+	past := &DB{base: it, gaps: d.gaps}
+	past.largeFilters.Store(d.largeFilters.Load())
 	past.tails.Store(&tails{active: t.active, frozen: t.frozen, limit: t.active.applied + 1})
 	return past, nil
 }
@@ -61,23 +60,6 @@ func (d *DB) newIter(o *pebble.IterOptions) (*pebble.Iterator, error) {
 		return d.base.Clone(pebble.CloneOptions{IterOptions: o})
 	}
 	return d.pebble.NewIter(o)
-}
-
-// getIsolated is DB.get for the result of isolate.
-func (d *DB) getIsolated(key []byte, i int, found func(i int, value []byte)) (err error) {
-	it, err := d.newIter(nil)
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, it.Close()) }()
-	if !it.SeekPrefixGE(key) || !bytes.Equal(it.Key(), key) {
-		return nil
-	}
-	value, err := it.ValueAndErr()
-	if err == nil {
-		found(i, value)
-	}
-	return err
 }
 
 // noLimit is the limit of a reader that sees the latest records.

@@ -48,7 +48,7 @@ func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
 	for _, shard := range shards {
 		s.copyActive(t.active, shard, t.limit)
 		for i := range s.ranges {
-			if err := s.scanRange(ctx, t, it, shard, i); err != nil {
+			if err := s.scanRange(ctx, d, t, it, shard, i); err != nil {
 				return err
 			}
 		}
@@ -70,7 +70,7 @@ func (d *DB) sources() (*tails, *pebble.Iterator, error) {
 	}
 }
 
-func (s *keyScan) scanRange(ctx context.Context, t *tails, it *pebble.Iterator, shard uint32, i int) error {
+func (s *keyScan) scanRange(ctx context.Context, d *DB, t *tails, it *pebble.Iterator, shard uint32, i int) error {
 	r := Range{Shard: shard, From: s.ranges[i].From, To: s.ranges[i].To}
 	if bytes.Compare(r.From, r.To) >= 0 {
 		return nil
@@ -81,7 +81,7 @@ func (s *keyScan) scanRange(ctx context.Context, t *tails, it *pebble.Iterator, 
 		frozen = newRun(t.frozen.Tail, r, firstItems, noLimit)
 		defer frozen.end()
 	}
-	return r.merge(ctx, &run{items: s.active[i]}, frozen, it, func(key, _ []byte) bool {
+	return d.merge(ctx, &r, &run{tail: t.active, items: s.active[i]}, frozen, it, func(key, _ []byte) bool {
 		s.begun = true
 		s.found(i, key)
 		return true

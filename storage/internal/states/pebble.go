@@ -24,6 +24,8 @@ const (
 	// Pebble does not change the format.
 	pebbleFormat = pebble.FormatValueSeparation
 
+	// filterBits is the size of the Bloom filters, for each key.
+	filterBits = 10
 	// memTableChunks is the largest size of a memtable, measured in tail chunks.
 	memTableChunks = 8
 	// checkpointBatch is the size of the batches that a checkpoint writes.
@@ -45,6 +47,7 @@ const (
 var (
 	metaPosition = []byte{kindMeta, 'p'} // value: cluster id, sequence number and note
 	metaOpened   = []byte{kindMeta, 'o'} // value: how many times the database has been opened
+	metaGarbage  = []byte{kindMeta, 'g'} // value: DB.garbage
 )
 
 func appendStateKey(b []byte, shard uint32, key []byte) []byte {
@@ -94,26 +97,29 @@ func (d *DB) Open() error {
 		L0StopWritesThreshold:       1 << 20,
 		L0CompactionThreshold:       4,
 		LBaseMaxBytes:               d.o.baseBytes(),
-		DisableTableStats:           true,
 		Logger:                      &pebbleLogger{d: d},
 		EventListener: &pebble.EventListener{
 			BackgroundError: d.backgroundError,
-			CompactionEnd:   func(pebble.CompactionInfo) { wake.Signal(d.compacted) },
-			DataCorruption:  d.dataCorruption,
+			CompactionEnd: func(pebble.CompactionInfo) {
+				d.tablesChanged.Store(true)
+				wake.Signal(d.compacted)
+			},
+			TableStatsLoaded: func(pebble.TableStatsInfo) { d.tablesChanged.Store(true) },
+			DataCorruption:   d.dataCorruption,
 		},
 	}
 	if d.o.Archive {
 		o.L0CompactionThreshold, o.Experimental.ReadSamplingMultiplier = 2*archiveSublevels, -1 // Pebble compacts at half the threshold
+		o.Experimental.TombstoneDenseCompactionThreshold = -1
 	}
 	for i := range o.Levels {
-		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBits)
 	}
 	if err := removeLogs(o.FS, d.o.Dir); err != nil {
 		return err
 	}
 	// The default scheduler leaks a goroutine if Open fails. The scheduler used here has no
-	// goroutine. It starts compactions whenever a flush or compaction ends, which is the only time
-	// that a new compaction can become possible.
+	// goroutine. Pebble consults it whenever a flush or compaction ends, or new statistics show deleted data.
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	var err error
 	d.pebble, err = isolated(func() (*pebble.DB, error) { return pebble.Open(d.o.Dir, o) })
@@ -184,7 +190,7 @@ func (d *DB) Load(rows []payload.Row) (p Position, err error) {
 		return p, files.Corrupt(d.o.Dir, 0, "the state database belongs to cluster %x, but the directory belongs to %x", value[:min(16, len(value))], d.o.Cluster)
 	}
 	p = Position{Seq: binary.LittleEndian.Uint64(value[16:]), Note: bytes.Clone(value[24:])}
-	return p, d.loadRows(rows)
+	return p, errors.Join(d.loadGarbage(), d.loadRows(rows))
 }
 
 func (d *DB) loadRows(rows []payload.Row) (err error) {

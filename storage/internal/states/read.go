@@ -3,7 +3,6 @@ package states
 import (
 	"bytes"
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 
@@ -19,16 +18,12 @@ func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) 
 	t := d.tails.Load()
 	get := d.get
 	if len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare) {
-		var c cursor
-		c.Iterator, err = d.newIter(&pebble.IterOptions{
-			LowerBound: appendStateKey(nil, shard, keys[0]),
-			UpperBound: append(appendStateKey(nil, shard, keys[len(keys)-1]), 0),
-		})
+		c := cursor{gaps: d.gaps, end: append(appendStateKey(nil, shard, keys[len(keys)-1]), 0)}
+		c.Iterator, err = d.newIter(&pebble.IterOptions{LowerBound: appendStateKey(nil, shard, keys[0]), UpperBound: c.end})
 		if err != nil {
 			return 0, fmt.Errorf("read shard %d: %w", shard, err)
 		}
 		defer func() { err = cmp.Or(err, c.Close()) }()
-		c.First()
 		get = c.get
 	}
 	var buf []byte
@@ -53,15 +48,45 @@ const manyKeys = 16
 
 // cursor looks up keys in ascending order, as an import does. A missing key usually costs only one
 // comparison.
-type cursor struct{ *pebble.Iterator }
+type cursor struct {
+	*pebble.Iterator
 
-func (c cursor) get(key []byte, i int, found func(i int, value []byte)) error {
-	behind := func() bool { return c.Valid() && bytes.Compare(c.Key(), key) < 0 }
-	if behind() {
-		c.Next() // suffices for neighbours, as in a pass over a kind, and is cheaper than a seek
+	gaps   *gapReports
+	end    []byte // the iterator's upper bound
+	from   []byte // where the latest move has started
+	passed int64  // see entriesPassed
+	begun  bool
+}
+
+// behind reports whether the cursor must move to reach the key.
+func (c *cursor) behind(key []byte) bool {
+	return !c.begun || (c.Valid() && bytes.Compare(c.Key(), key) < 0)
+}
+
+// report notes a gap if the cursor has passed many entries since it was at c.from.
+func (c *cursor) report() {
+	before := c.passed
+	c.passed = entriesPassed(c.Iterator)
+	switch {
+	case c.passed-before <= minGap:
+	case c.Valid():
+		c.gaps.add(c.from, c.Key())
+	default:
+		c.gaps.add(c.from, c.end)
 	}
-	if behind() {
+}
+
+func (c *cursor) get(key []byte, i int, found func(i int, value []byte)) error {
+	if c.begun && c.behind(key) {
+		c.from = append(c.from[:0], c.Key()...)
+		c.Next() // suffices for neighbours, as in a pass over a kind, and is cheaper than a seek
+		c.report()
+	}
+	if c.behind(key) {
+		c.begun = true
+		c.from = append(c.from[:0], key...)
 		c.SeekGE(key)
+		c.report()
 	}
 	if !c.Valid() || !bytes.Equal(c.Key(), key) {
 		return c.Error()
@@ -97,17 +122,20 @@ func (t *tails) get(shard uint32, key []byte) (value []byte, deleted, ok bool) {
 	return value, deleted, ok
 }
 
-func (d *DB) get(key []byte, i int, found func(i int, value []byte)) error {
-	if d.base != nil {
-		return d.getIsolated(key, i, found)
-	}
-	value, closer, err := d.pebble.Get(key)
-	if errors.Is(err, pebble.ErrNotFound) {
-		return nil
-	}
+// get looks up a key in Pebble. It uses an iterator, because Pebble's Get ignores the filters of the bottom level,
+// which has most of the data. A filter is far larger than a block of records, so it only helps if it stays cached.
+func (d *DB) get(key []byte, i int, found func(i int, value []byte)) (err error) {
+	it, err := d.newIter(&pebble.IterOptions{UseL6Filters: !d.largeFilters.Load()})
 	if err != nil {
 		return err
 	}
-	found(i, value)
-	return closer.Close()
+	defer func() { err = cmp.Or(err, it.Close()) }()
+	if !it.SeekPrefixGE(key) || !bytes.Equal(it.Key(), key) {
+		return nil // Close returns any error
+	}
+	value, err := it.ValueAndErr()
+	if err == nil {
+		found(i, value)
+	}
+	return err
 }

@@ -27,7 +27,7 @@ func OpenReadOnly(fsys vfs.FS, dir string) (*ReadOnly, error) {
 		EventListener: &pebble.EventListener{DataCorruption: func(pebble.DataCorruptionInfo) {}}, // the read fails
 	}
 	for i := range o.Levels {
-		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
+		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBits)
 	}
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest() // see DB.Open
 	db, err := isolated(func() (*pebble.DB, error) { return pebble.Open(dir, o) })

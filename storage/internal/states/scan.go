@@ -73,7 +73,7 @@ func (d *DB) Scan(ctx context.Context, r Range, yield func(key, value []byte) bo
 		return fmt.Errorf("scan shard %d: %w", r.Shard, err)
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
-	return t.scan(ctx, it, r, firstItems, yield)
+	return d.scan(ctx, t, it, r, firstItems, yield)
 }
 
 func upperBound(shard uint32, to []byte) []byte {
@@ -153,8 +153,14 @@ func (r *run) next() Item {
 
 // merge yields the records of three sources in the order of r. If a key is in several sources, the
 // active tail takes precedence over the frozen tail, and the frozen tail over Pebble.
-func (r *Range) merge(ctx context.Context, active, frozen *run, it *pebble.Iterator, yield func(key, value []byte) bool) error {
+func (d *DB) merge(ctx context.Context, r *Range, active, frozen *run, it *pebble.Iterator, yield func(key, value []byte) bool) error {
 	const prefix = 5
+	var cost scanCost
+	before := entriesPassed(it)
+	defer func() {
+		cost.entries = entriesPassed(it) - before
+		d.gaps.report(cost, active.tail, r, it)
+	}()
 	start, advance := it.First, it.Next
 	if r.Backward {
 		start, advance = it.Last, it.Prev
@@ -182,16 +188,23 @@ func (r *Range) merge(ctx context.Context, active, frozen *run, it *pebble.Itera
 		}
 		if stored {
 			value = it.Value()
+			cost.stored++
 		}
 		deleted := false
 		for _, t := range tails {
 			if t.is(key) {
 				one := t.next()
 				value, deleted = one.Value, one.Deleted
+				if deleted && t == active {
+					cost.deletions++
+				}
 			}
 		}
-		if !deleted && !yield(key, value) {
-			return nil
+		if !deleted {
+			cost.yielded++
+			if !yield(key, value) {
+				return nil
+			}
 		}
 		if stored {
 			valid = advance()

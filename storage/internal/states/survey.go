@@ -69,7 +69,7 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 			lower = appendStateKey(lower[:0], p.Shard, keys.From)
 			upper = appendStateKey(upper[:0], p.Shard, keys.To)
 			it.SetBounds(lower, upper) // copies the bounds
-			if err := t.scan(ctx, it, keys, min(p.Limit, firstItems), s.yield); err != nil {
+			if err := d.scan(ctx, t, it, keys, min(p.Limit, firstItems), s.yield); err != nil {
 				return err
 			}
 		}
@@ -92,7 +92,7 @@ func (s *survey) yield(key, value []byte) bool {
 
 // scan yields the records of a range from the tails and from an iterator that has the range's bounds. It first
 // fetches the given number of records from each tail.
-func (t *tails) scan(ctx context.Context, it *pebble.Iterator, r Range, first int, yield func(key, value []byte) bool) error {
+func (d *DB) scan(ctx context.Context, t *tails, it *pebble.Iterator, r Range, first int, yield func(key, value []byte) bool) error {
 	active := newRun(t.active, r, first, t.limit)
 	defer active.end()
 	frozen := &noRun
@@ -100,5 +100,5 @@ func (t *tails) scan(ctx context.Context, it *pebble.Iterator, r Range, first in
 		frozen = newRun(t.frozen.Tail, r, first, noLimit)
 		defer frozen.end()
 	}
-	return r.merge(ctx, active, frozen, it, yield)
+	return d.merge(ctx, &r, active, frozen, it, yield)
 }

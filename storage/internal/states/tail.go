@@ -39,8 +39,8 @@ type Tail struct {
 	chunkBytes int
 	// used is the number of accepted bytes in the last chunk. Writer only.
 	used int
-	// bytes is the total number of accepted bytes. Writer only.
-	bytes int64
+	// bytes is the total number of accepted bytes.
+	bytes atomic.Int64
 	// applier is reused by Apply to avoid an allocation. Writer only.
 	applier applier
 	// batches holds the batches of the payload that Apply is spreading, and indexing is the loop over them.
@@ -54,6 +54,11 @@ type Tail struct {
 	applied  uint64
 	// isolated counts the readers that have a limit; see isolate.go. It rises only while applying is held.
 	isolated atomic.Int32
+
+	// passed counts the deletions that slow scans have passed while the tail was active.
+	passed atomic.Int64
+	// weight is replaced as a whole, because a failed DB shares its tails with its successor.
+	weight atomic.Pointer[weight]
 }
 
 // shardTail is one shard's hash table. It uses open addressing with linear probing and is at most
@@ -84,6 +89,7 @@ func NewTail(shards int) *Tail {
 	t := &Tail{shards: make([]shardTail, shards), chunkBytes: ChunkSize, hasBatch: make([]bool, shards)}
 	t.indexing.Body = t.applyBatch
 	t.chunks.Store(&[][]byte{})
+	t.weight.Store(&weight{})
 	return t
 }
 
@@ -111,7 +117,7 @@ func (t *Tail) addChunk(b []byte) {
 func (t *Tail) Accept(n int) uint64 {
 	ref := uint64(len(*t.chunks.Load())-1)<<chunkShift | uint64(t.used)
 	t.used += n
-	t.bytes += int64(n)
+	t.bytes.Add(int64(n))
 	return ref
 }
 
@@ -123,8 +129,8 @@ func (t *Tail) Adopt(file []byte) uint64 {
 	return uint64(len(*t.chunks.Load())-1) << chunkShift
 }
 
-// Bytes returns the total number of accepted bytes. Only the writer may call Bytes.
-func (t *Tail) Bytes() int64 { return t.bytes }
+// Bytes returns the total number of accepted bytes.
+func (t *Tail) Bytes() int64 { return t.bytes.Load() }
 
 // at returns the bytes from the location ref to the end of that location's chunk.
 func at(chunks [][]byte, ref uint64) []byte {
