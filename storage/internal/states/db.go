@@ -88,7 +88,7 @@ type DB struct {
 	// tablesChanged is set if the next two fields are out of date.
 	tablesChanged atomic.Bool
 	tableBytes    atomic.Int64
-	// largeFilters is set if the tables' Bloom filters exceed the cache.
+	// largeFilters is set if the tables' Bloom filters exceed half of the cache.
 	largeFilters atomic.Bool
 	// corrupt holds the paths of the tables whose corruption has been logged.
 	corrupt sync.Map

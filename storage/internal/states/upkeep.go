@@ -114,6 +114,6 @@ func (d *DB) sizeTables() error {
 		entries += t.TableStats.NumEntries
 	}
 	d.tableBytes.Store(int64(size))
-	d.largeFilters.Store(int64(entries*filterBits/8) > d.o.CacheBytes)
+	d.largeFilters.Store(int64(entries*filterBits/8) > d.o.pebbleBytes()/2)
 	return nil
 }
