@@ -219,6 +219,9 @@ func (ctl *Controller) watchSkew(ctx context.Context) {
 			failures = 0
 			continue
 		}
+		if ctl.cfg.Failing != nil && ctl.cfg.Failing() != nil { // the replica reports the cause, such as a copy in progress
+			continue
+		}
 		failures++
 		if failures == skewFailures && ctx.Err() == nil {
 			ctl.cfg.Logger.WarnContext(ctx, "cannot measure this node's clock skew", slog.Any("err", err),

@@ -152,6 +152,7 @@ func (n *Node) storeFacts() health.StoreFacts {
 		why := n.member.replica.Failing()
 		facts.Away = why != nil
 		facts.Stalled = errors.Is(why, storage.ErrFull)
+		facts.CatchingUp, facts.Obstacle = n.member.replica.Progress()
 		facts.ReplicasAway = n.member.replica.OthersAway()
 	}
 	return facts

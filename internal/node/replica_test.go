@@ -1,7 +1,9 @@
 package node_test
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -37,6 +39,7 @@ type replicas struct {
 	network  *memnet.Network
 	operator *memnet.Host
 	disk     vfs.FS
+	ownDisks map[string]vfs.FS // for the nodes that do not use the common disk
 	began    time.Time
 	machines atomic.Int32 // the number of addresses that nodes have taken
 
@@ -61,6 +64,9 @@ type panickingFS struct {
 func (f *panickingFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	if f.armed.Swap(false) {
 		panic("planted")
+	}
+	if small, ok := f.FS.(*faultfs.SmallDisk); ok {
+		return small.GetDiskUsage("")
 	}
 	return vfs.DiskUsage{AvailBytes: 1 << 40, TotalBytes: 1 << 40}, nil
 }
@@ -108,7 +114,7 @@ func (w *replicas) config(name string) node.Config {
 func (w *replicas) try(cfg node.Config) error {
 	ctx, cancel := context.WithTimeout(w.Context(), replicasPatience)
 	defer cancel()
-	fs := &panickingFS{FS: w.disk}
+	fs := &panickingFS{FS: cmp.Or(w.ownDisks[cfg.Node], w.disk)}
 	ip, _, _ := strings.Cut(cfg.Listen, ":")
 	host := w.network.Host(ip)
 	n, err := node.OpenIn(ctx, cfg, node.Environment{
@@ -236,6 +242,56 @@ func testReplicaRevived(t *testing.T) {
 		}
 	}
 	w.ready("n3")
+}
+
+// TestReplicaOnHalfFullDisk brings back a node that needs a snapshot, and has no room for two copies. It must
+// keep its old copy and say why, until the other two nodes can do without it.
+func TestReplicaOnHalfFullDisk(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, testReplicaOnHalfFullDisk)
+}
+
+func testReplicaOnHalfFullDisk(t *testing.T) {
+	w := newReplicas(t)
+	small := faultfs.NewSmallDisk(64 << 20)
+	w.ownDisks = map[string]vfs.FS{"n3": small}
+	w.open("n1", "n2", "n3")
+	n1, old := w.nodes["n1"], w.nodes["n3"].Replica().Member()
+	write := func(key int) {
+		var err error
+		for i := 0; i < 8 && err == nil; i++ {
+			value := make([]byte, 64<<10)
+			_, _ = rand.Read(value)
+			_, err = handles.NewMapEntry(n1, fmt.Sprintf("{a}%02d-%d", key, i)).Put(t.Context(), value, handles.PutOptions{})
+		}
+		for _, n := range w.nodes {
+			err = errors.Join(err, n.Replica().Compact(t.Context())) // drops the log
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	for key := range 4 {
+		write(key)
+	}
+	w.close("n3")
+	small.Leave(1500 << 10)
+	write(0)
+	w.close("n2")
+	opened := make(chan error, 1)
+	go func() { opened <- w.try(w.config("n3")) }()
+	w.until("the obstacle is reported", func() bool {
+		activity, _ := n1.Activity(t.Context(), nil)
+		return strings.Contains(fmt.Sprint(activity.GetFindings()), "the old data is kept until a majority")
+	})
+	w.open("n2")
+	if err := <-opened; err != nil {
+		t.Fatal(err)
+	}
+	w.ready("n3")
+	if w.nodes["n3"].Replica().Member() == old {
+		t.Error("the new copy has the vote of the old one")
+	}
 }
 
 // TestReplicaCopied starts nodes on copies of another node's directory. It also starts a node

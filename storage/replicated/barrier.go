@@ -25,7 +25,7 @@ type barriers struct {
 	asked   []*barrier
 	// question is the id of the request in flight, which serves the barriers in the field named
 	// "asked". The id starts at a random value, so that responses meant for an earlier process are
-	// ignored.
+	// ignored. It may wrap, because it is only compared for equality.
 	question   uint64
 	idleTicks  int // ticks since the request was sent
 	catchingUp []applyWait

@@ -45,7 +45,7 @@ type bundles struct {
 	// core.endWait if the bundle with this number is still waiting after bundleWait.
 	waiting bool
 	number  uint64
-	began   int // the core's age when the last bundle was appended
+	began   int64 // the core's age when the last bundle was appended
 }
 
 // arrived records that a replica has a proposal for the next bundle.
@@ -126,7 +126,7 @@ func (c *core) appendBundle() {
 }
 
 // begin forgets the proposals of a bundle that was appended, and decides whom the next bundle waits for.
-func (r *bundles) begin(age int) {
+func (r *bundles) begin(age int64) {
 	r.awaited = r.awaited[:0]
 	for _, member := range r.busy {
 		if r.backoff[member] == nil {

@@ -71,7 +71,7 @@ func (d *dirDisk) eraseLog(ctx context.Context) error {
 		if flushed, err = d.checkpoint(ctx); err != nil {
 			break
 		}
-		l.drop(l.unneeded(flushed), 0)
+		l.drop(l.unneeded(flushed), retention{})
 		if l.firstFile() >= number {
 			return l.directory.Erase(number)
 		}

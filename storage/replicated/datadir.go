@@ -106,6 +106,11 @@ type dirDisk struct {
 	saving chan struct{}
 	// The mutex arriving is held while a snapshot is being received.
 	arriving sync.Mutex
+	received atomic.Int64 // see Received
+	// flushed is the position of the last checkpoint that this process has completed. The channel trim asks
+	// for a call of trimLog, so that the space of a hold returns without another checkpoint.
+	flushed atomic.Uint64
+	trim    chan struct{}
 
 	broken, closing, supervised chan struct{}
 	// early is states.Options.Checkpoint.
@@ -222,7 +227,7 @@ func openDir(o dirOptions) (_ *dirDisk, err error) {
 	}
 	d := &dirDisk{
 		o: o, lock: lock, space: files.NewSpace(o.fs, o.dir, o.minFreeBytes, o.log),
-		asking: make(chan struct{}, 1), saving: make(chan struct{}, 1),
+		asking: make(chan struct{}, 1), saving: make(chan struct{}, 1), trim: make(chan struct{}, 1),
 		broken: make(chan struct{}, 1), closing: make(chan struct{}), supervised: make(chan struct{}), damaged: make(chan error, 1),
 		early: make(chan struct{}, 1),
 	}
@@ -340,6 +345,13 @@ func (d *dirDisk) Save(hard *raftpb.HardState, entries []*raftpb.Entry, sync boo
 	d.saving <- struct{}{}
 	defer func() { <-d.saving }()
 	return d.log.save(h, entries, sync)
+}
+
+// Backlogged implements disk.
+func (d *dirDisk) Backlogged() bool {
+	d.log.mu.Lock()
+	defer d.log.mu.Unlock()
+	return d.log.recentSize > d.o.logs.recentBytes+2*d.o.tailBytes
 }
 
 // Room returns an error if this replica should accept no more commits, because its disk is nearly

@@ -116,16 +116,25 @@
 // recovers from lost messages: a replica that lacks entries gets an append for each heartbeat that
 // it responds to. Reads of old entries are rationed, so that those reads do not delay heartbeats.
 //
-// A replica that needs entries that the log no longer has is sent a snapshot of the whole state
-// over a separate connection, while commits continue. The receiving replica stores the snapshot
-// next to its current state. The replica passes the complete snapshot to raft only after applying
-// all membership changes that raft has handed out. The leader keeps the log entries after the
-// snapshot for another 30 s. After a failed transfer, the leader backs off for between 0.5 s and
-// 16 s.
-//
 // When a leader's process ends, the leader's connections close, and the followers immediately take
 // turns to campaign. A leader that merely goes silent is detected later, by the election timeout.
 // That timeout is suspended while a replica waits for its own sync.
+//
+// # Snapshots
+//
+// A replica that needs entries that the log no longer has is sent a snapshot of the whole state
+// over a separate connection, while commits continue. The receiving replica stores the snapshot
+// next to its current state. The replica passes the complete snapshot to raft only after applying
+// all membership changes that raft has handed out. Progress describes these steps.
+//
+// No limit on this path depends on the size of the data. A transfer outlasts broken connections and
+// elections, and the log after the snapshot is kept until the replica has caught up; see holds.go. The
+// sender gives up after two minutes without progress, or before its own disk is full; see space.go. It then
+// backs off for between 0.5 s and 16 s, and tells the receiver the reason with the next try.
+//
+// If the snapshot fits only in place of the current state, and the leader can commit without the replica,
+// the replica stops with ErrCrowded. Renew then checks the majority again, and replaces the data and the id
+// in one step. No replica therefore votes without the entries that it has acknowledged.
 //
 // # Failure modes
 //

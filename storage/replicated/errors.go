@@ -39,6 +39,9 @@ var (
 	// never vote again. The replica must be replaced by a new replica, which gets its data from
 	// the rest of the group.
 	ErrOldFolder = errors.New("replicated: the data directory is an old copy that lacks log entries that this replica has already acknowledged")
+	// ErrCrowded is the reason for ErrStopped if the replica needs a snapshot that fits on the disk only in place
+	// of the replica's data. That data is intact, so the replica should be reopened if Renew fails.
+	ErrCrowded = errors.New("replicated: the disk has no room for a snapshot next to the old data")
 	// ErrCorrupt is the reason for ErrStopped if the data is corrupt. The message names the file.
 	ErrCorrupt = files.ErrCorrupt
 

@@ -1,31 +1,45 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
+	"math/rand/v2"
 	"time"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
 
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
-// Timing of snapshot transfers.
+// This file sends snapshots, and reception.go receives them.
 
 const (
 	// The delay after a failed transfer doubles from minFillPause to maxFillPause, because each
 	// try costs the leader a checkpoint.
 	minFillPause, maxFillPause = 500 * time.Millisecond, 16 * time.Second
-	// durableTimeout is how long a replica may take to make a snapshot durable after receiving the
-	// whole snapshot.
-	durableTimeout = time.Minute
-	// catchUpTime is how long the log entries after a snapshot are kept once the snapshot has been
-	// delivered.
-	catchUpTime = 30 * time.Second
+	// fillPatience is how long a transfer may make no progress. Its whole duration has no limit.
+	fillPatience = 2 * time.Minute
+	// fillCheck is the interval at which the sender checks whether a transfer should go on.
+	fillCheck = 100 * time.Millisecond
 )
+
+var (
+	errStalled  = fmt.Errorf("replicated: the snapshot has made no progress for %v", fillPatience)
+	errNeedless = errors.New("replicated: the replica no longer needs this snapshot")
+	errRefused  = errors.New("replicated: the replica has refused the snapshot")
+)
+
+// failedFill is the outcome of a transfer that has failed, and the delay that followed it.
+type failedFill struct {
+	reason string
+	pause  time.Duration
+}
 
 // fill sends a snapshot to a replica that needs entries that the log no longer has. Each replica
 // gets at most one transfer at a time.
@@ -37,39 +51,57 @@ func (t *transport) fill(m *raftpb.Message) {
 		return
 	}
 	t.filling[to] = true
+	last := t.failedFills[to]
 	t.running.Go(func() {
 		t.log.Info("sending snapshot to replica", slog.Uint64("member", to))
-		status := raft.SnapshotFinish
-		err := t.sendImage(m)
-		if err != nil {
-			status = raft.SnapshotFailure
-			t.log.Info("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
+		status := raft.SnapshotFailure
+		failed := failedFill{pause: min(max(2*last.pause, minFillPause), maxFillPause)}
+		switch err := t.sendImage(m, last.reason); {
+		case err == nil:
+			status, failed = raft.SnapshotFinish, failedFill{}
+		case errors.Is(err, errNeedless), t.stopped():
+			failed = failedFill{}
+		case errors.Is(err, errArriving), errors.Is(err, errUnreached): // the log stays held for an earlier snapshot
+			t.log.Info("snapshot postponed", slog.Uint64("member", to), slog.Any("err", err))
+		default:
+			t.log.Warn("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
+			t.group.do(func(c *core) { delete(c.holds.of, to) })
+			failed.reason = err.Error()
 		}
-		wake.After(t.nextFillPause(to, err), t.group.quit) // sleeping here delays the next try, because raft waits for ReportSnapshot
+		wake.After(failed.pause, t.group.quit) // sleeping here delays the next try, because raft waits for ReportSnapshot
 		t.mu.Lock()
 		delete(t.filling, to)
+		t.failedFills[to] = failed
 		t.mu.Unlock()
 		t.group.do(func(c *core) { c.raw.ReportSnapshot(to, status) })
 	})
 }
 
-// nextFillPause returns how long to wait after a transfer to a replica ended with err.
-func (t *transport) nextFillPause(member uint64, err error) time.Duration {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if err == nil {
-		delete(t.fillPause, member)
-		return 0
-	}
-	t.fillPause[member] = min(max(2*t.fillPause[member], minFillPause), maxFillPause)
-	return t.fillPause[member]
+// A transfer is the sender's side of one snapshot, which may take several connections. It belongs to one goroutine.
+type transfer struct {
+	t       *transport
+	message *raftpb.Message
+	offer   offer
+	image   image
+
+	// confirmed counts the chunks that the receiver has. The window has the later ones that were read from
+	// the image, which are at most windowChunks.
+	confirmed uint64
+	window    [][]byte
+
+	// abort ends the transfer for good. The timer stalled calls it unless the transfer makes progress.
+	abort   context.CancelCauseFunc
+	stalled *time.Timer
 }
 
-// sendImage sends a snapshot and waits until the replica has accepted the snapshot.
-func (t *transport) sendImage(m *raftpb.Message) error {
-	f, err := t.open(context.Background(), connKey{m.GetTo(), carriesImage})
+// sendImage sends a snapshot and waits until the replica has accepted the snapshot. If the previous try has
+// failed, obstacle is the reason.
+func (t *transport) sendImage(m *raftpb.Message, obstacle string) error {
+	ctx, abort := context.WithCancelCause(context.Background())
+	defer abort(nil)
+	f, err := t.open(ctx, connKey{m.GetTo(), carriesImage})
 	if err != nil {
-		return err
+		return fmt.Errorf("%w: %w", errUnreached, err)
 	}
 	defer t.close(f.conn)
 	i, err := t.disk.Image()
@@ -77,70 +109,174 @@ func (t *transport) sendImage(m *raftpb.Message) error {
 		return err
 	}
 	defer func() { _ = i.Close() }()
-	if err := writeImage(f, m, i); err != nil {
-		return err
+	o, _ := ask(t.group, func(c *core) *offer { return c.offer(m) })
+	if o == nil {
+		return errNeedless
 	}
-	if err := f.conn.SetReadDeadline(time.Now().Add(durableTimeout)); err != nil {
-		return err
-	}
-	if _, err := f.r.ReadByte(); err != nil {
-		return err
-	}
-	release := t.disk.Hold(i.Meta().GetIndex())
-	t.running.Go(func() {
-		defer release()
-		wake.After(catchUpTime, t.group.quit)
-	})
-	return nil
+	o.ID, o.Bytes = rand.Uint64(), i.Bytes()
+	o.Obstacle = cmp.Or(o.Obstacle, obstacle)
+	x := &transfer{t: t, offer: *o, image: i, abort: abort}
+	// The image reflects the current state, which may be newer than the snapshot that raft asked for.
+	x.message = &raftpb.Message{Type: m.Type, From: m.From, To: m.To, Term: m.Term, Snapshot: &raftpb.Snapshot{Metadata: i.Meta()}}
+	x.stalled = time.AfterFunc(fillPatience, func() { abort(errStalled) })
+	defer x.stalled.Stop()
+	t.running.Go(func() { abort(t.watchFill(ctx, m.GetTo(), i)) })
+	return x.run(ctx, f)
 }
 
-// writeImage writes the raft message m, followed by the snapshot that m announces.
-func writeImage(f *frames, m *raftpb.Message, i image) error {
-	// The image reflects the current state, which may be newer than the snapshot that raft asked
-	// for.
-	announced := &raftpb.Message{
-		Type: m.Type, From: m.From, To: m.To, Term: m.Term, Snapshot: &raftpb.Snapshot{Metadata: i.Meta()},
+// offer returns the leader's part of the offer for an image that is already open. The result is nil if the term
+// of m has ended, because the image may then have commits of a later term; see core.readdress.
+func (c *core) offer(m *raftpb.Message) *offer {
+	if c.raw.BasicStatus().GetTerm() != m.GetTerm() {
+		return nil
 	}
-	if err := f.writeMessage(announced); err != nil {
-		return err
+	o := &offer{Needed: !c.commitsWithout(m.GetTo())}
+	o.First, _ = c.disk.FirstIndex()
+	if h := c.holds.of[m.GetTo()]; h != nil && h.index+1 < o.First {
+		o.Obstacle = errTooOld.Error()
 	}
-	chunk := make([]byte, chunkBytes)
-	for {
-		n, err := io.ReadFull(i, chunk)
-		if n > 0 {
-			if err := f.write(chunk[:n]); err != nil {
-				return err
-			}
+	return o
+}
+
+// commitsWithout reports whether this replica leads a majority of voters that take its entries and have room
+// for more, not counting the given replica.
+func (c *core) commitsWithout(member uint64) bool {
+	now := c.raw.Status()
+	able := 0
+	for id := range now.Config.Voters[0] {
+		if id != member && now.Progress[id].State == tracker.StateReplicate && c.silence(id) <= electionTicks && !c.room.short[id] {
+			able++
 		}
-		if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-			break
-		} else if err != nil {
+	}
+	return able > len(now.Config.Voters[0])/2 && len(now.Config.Voters[1]) == 0
+}
+
+// watchFill returns the reason for giving up an image, even while the transfer is blocked.
+func (t *transport) watchFill(ctx context.Context, member uint64, i image) error {
+	for wake.After(fillCheck, ctx.Done()) {
+		wanted, _ := ask(t.group, func(c *core) bool {
+			p, found := c.progress(member)
+			return c.leader != c.self || (found && p.State != tracker.StateReplicate)
+		})
+		if !wanted {
+			return errNeedless
+		}
+		if err := i.Err(); err != nil {
 			return err
 		}
 	}
-	if err := f.write(nil); err != nil {
-		return err
-	}
-	return f.w.Flush()
+	return nil
 }
 
-// takeImage receives a snapshot, and passes the snapshot to raft once all of it has arrived.
-func (t *transport) takeImage(f *frames, from uint64) error {
-	m, err := f.readMessage()
-	if err != nil {
+// run sends the image, and connects again whenever the connection breaks. That takes no fault of the network:
+// the kernel also ends a connection if the receiver reads nothing for a few seconds, as during a slow sync.
+func (x *transfer) run(ctx context.Context, f *frames) error {
+	key := connKey{x.message.GetTo(), carriesImage}
+	for {
+		err := x.send(ctx, f)
+		if err == nil {
+			return nil
+		}
+		if ctx.Err() != nil || !f.resumes {
+			return cmp.Or(context.Cause(ctx), err)
+		}
+		x.t.log.InfoContext(ctx, "snapshot interrupted, reconnecting", slog.Uint64("member", key.member), slog.Any("err", err))
+		for err != nil {
+			if !wake.After(reconnectPause, ctx.Done()) {
+				return context.Cause(ctx)
+			}
+			f, err = x.t.open(ctx, key)
+		}
+		if !f.resumes {
+			x.t.close(f.conn)
+			return errForgotten
+		}
+	}
+}
+
+// send sends the rest of the image over one connection, and closes the connection.
+func (x *transfer) send(ctx context.Context, f *frames) error {
+	defer x.t.close(f.conn)
+	defer context.AfterFunc(ctx, func() { x.t.close(f.conn) })()
+	if err := f.writeMessage(x.message); err != nil {
 		return err
 	}
-	if m.GetType() != raftpb.MsgSnap || m.GetFrom() != from || m.GetTo() != t.id.member {
+	if f.resumes {
+		if err := f.writeJSON(x.offer); err != nil {
+			return err
+		}
+	}
+	for {
+		r, err := x.readReceipt(f)
+		if err != nil || r.Done {
+			return err
+		}
+		if err := x.confirm(r); err != nil {
+			x.abort(err)
+			return err
+		}
+		if err := x.writeWindow(f); err != nil {
+			return err
+		}
+	}
+}
+
+// readReceipt waits for the next receipt. A receiver that cannot resume confirms only the whole image.
+func (x *transfer) readReceipt(f *frames) (r receipt, err error) {
+	if f.resumes {
+		err = f.readJSON(&r)
+		return r, err
+	}
+	n := len(x.window)
+	if n == 0 || len(x.window[n-1]) > 0 {
+		return receipt{Chunks: x.confirmed + uint64(n)}, nil
+	}
+	_, err = f.r.ReadByte()
+	return receipt{Done: true}, err
+}
+
+// confirm forgets the chunks that the receiver has, or returns the reason why the receiver takes no more.
+func (x *transfer) confirm(r receipt) error {
+	switch {
+	case r.Busy:
+		return errArriving
+	case r.Refusal != "":
+		return fmt.Errorf("%w: %s", errRefused, r.Refusal)
+	case r.Chunks < x.confirmed || r.Chunks-x.confirmed > uint64(len(x.window)):
 		return errFrame
+	case r.Chunks > x.confirmed:
+		x.stalled.Reset(fillPatience)
 	}
-	t.log.Info("receiving snapshot", slog.Uint64("member", from))
-	image, err := t.disk.Receive(context.Background(), m.GetSnapshot().GetMetadata(), &content{frames: f})
-	if err != nil {
-		return err
+	x.window = x.window[r.Chunks-x.confirmed:]
+	x.confirmed = r.Chunks
+	if !x.offer.Resumed {
+		x.offer.Resumed = true
+		ask(x.t.group, func(c *core) bool { // waits, so that the image cannot be closed first
+			c.hold(x.message.GetTo(), x.image.Meta().GetIndex())
+			return true
+		})
 	}
-	if !t.group.do(func(c *core) { c.install(m, image) }) {
-		return errors.Join(ErrClosed, image.Close())
+	return nil
+}
+
+// writeWindow writes the unconfirmed chunks, up to the one after which the next receipt is due.
+func (x *transfer) writeWindow(f *frames) error {
+	for i := range windowChunks {
+		if i == len(x.window) {
+			chunk, err := io.ReadAll(io.LimitReader(x.image, chunkBytes))
+			if err != nil {
+				x.abort(err)
+				return err
+			}
+			x.window = append(x.window, chunk)
+			x.stalled.Reset(fillPatience)
+		}
+		if err := f.write(x.window[i]); err != nil {
+			return err
+		}
+		if len(x.window[i]) == 0 {
+			break
+		}
 	}
-	_, err = f.conn.Write([]byte{1})
-	return err
+	return f.w.Flush()
 }

@@ -115,7 +115,7 @@ func TestLogKeptAfterImage(t *testing.T) {
 			t.Errorf("the member needed %d images: %v", p.images.Load(), err)
 		}
 
-		pass(catchUpTime)
+		pass(time.Second)
 		g.write(leader, 10)
 		if n := outrun(2 * kept); n == 2*kept {
 			t.Error("the log is still held")

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quern-io/quern/internal/sys/atomicfile"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
 	"github.com/quern-io/quern/storage/internal/states"
@@ -30,7 +31,9 @@ var (
 	errPiece    = errors.New("replicated: snapshot is corrupt or incomplete")
 	errArriving = errors.New("replicated: another snapshot is being received")
 	errReplaced = errors.New("replicated: a snapshot has replaced the state database")
-	errTooOld   = errors.New("replicated: the log entries after the snapshot have been deleted")
+	errNoRoom   = errors.New("replicated: the disk has no room for a snapshot")
+	errTight    = errors.New("replicated: the leader's disk has no room for the writes that arrive during the copy")
+	errTooOld   = errors.New("replicated: the leader has deleted the log after the snapshot, because its disk is short of room or the store was compacted")
 )
 
 // dirImage is an image of a dirDisk.
@@ -39,6 +42,9 @@ type dirImage struct {
 	db   *states.DB
 	view *states.View
 	meta *raftpb.SnapshotMetadata
+	// floor is the room on the disk below which the image must be given up, because its view keeps overwritten
+	// records. A disk that is tight from the start may still use half of its room.
+	floor float64
 
 	buf, rest []byte // rest is the unread part of the piece in buf
 	ended     bool
@@ -56,13 +62,15 @@ func (d *dirDisk) Image() (image, error) {
 	if err := taken.Wait(context.Background()); err != nil {
 		return nil, fmt.Errorf("replicated: image: %w", errors.Join(err, i.Close()))
 	}
+	i.floor = min(d.margin(), d.space.Room()/2)
 	return i, nil
 }
 
 // Hold implements disk.
-func (d *dirDisk) Hold(index uint64) (release func()) {
-	d.log.pin(index)
-	return func() { d.log.unpin(index) }
+func (d *dirDisk) Hold(index uint64) {
+	if d.log.held.Swap(index) > 0 {
+		wake.Signal(d.trim)
+	}
 }
 
 // askImage starts a checkpoint of all applied entries and requests a view of the result.
@@ -95,6 +103,20 @@ func (d *dirDisk) freezeAll() error {
 // Meta implements image.
 func (i *dirImage) Meta() *raftpb.SnapshotMetadata { return i.meta }
 
+// Bytes implements image.
+func (i *dirImage) Bytes() int64 { return i.view.TableBytes() }
+
+// Err implements image.
+func (i *dirImage) Err() error {
+	switch {
+	case i.d.space.Room() < i.floor:
+		return errTight
+	case i.d.log.firstIndex() > i.meta.GetIndex()+1:
+		return errTooOld
+	}
+	return nil
+}
+
 // Read implements io.Reader.
 func (i *dirImage) Read(p []byte) (int, error) {
 	if len(i.rest) == 0 {
@@ -111,9 +133,6 @@ func (i *dirImage) Read(p []byte) (int, error) {
 }
 
 func (i *dirImage) next() error {
-	if i.d.log.firstIndex() > i.meta.GetIndex()+1 {
-		return errTooOld
-	}
 	piece, err := i.view.Next(append(i.buf[:0], make([]byte, pieceHeader)...))
 	if errors.Is(err, io.EOF) {
 		i.ended = true
@@ -121,6 +140,9 @@ func (i *dirImage) next() error {
 	}
 	if err != nil {
 		return err
+	}
+	if len(piece)-pieceHeader > maxPiece {
+		return fmt.Errorf("a record is too large: %d bytes, limit %d", len(piece)-pieceHeader, maxPiece)
 	}
 	binary.LittleEndian.PutUint32(piece, uint32(len(piece)-pieceHeader))
 	binary.LittleEndian.PutUint32(piece[4:], crc32.Checksum(piece[pieceHeader:], castagnoli))
@@ -134,6 +156,7 @@ func (i *dirImage) Close() (err error) {
 		err = i.view.Close()
 		i.d.log.unpin(i.meta.GetIndex())
 		i.db.Release()
+		wake.Signal(i.d.trim)
 	})
 	return err
 }
@@ -162,6 +185,9 @@ func (r *dirReceived) Close() (err error) {
 	return err
 }
 
+// Received implements disk.
+func (d *dirDisk) Received() int64 { return d.received.Load() }
+
 // Receive implements disk.
 func (d *dirDisk) Receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) (received, error) {
 	if !d.arriving.TryLock() {
@@ -175,6 +201,7 @@ func (d *dirDisk) Receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r 
 }
 
 func (d *dirDisk) receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) error {
+	d.received.Store(0)
 	dir := d.o.path(arrivingDir)
 	if err := errors.Join(d.o.fs.RemoveAll(dir), d.o.fs.MkdirAll(dir, 0o750)); err != nil {
 		return err
@@ -185,13 +212,13 @@ func (d *dirDisk) receive(ctx context.Context, meta *raftpb.SnapshotMetadata, r 
 	if err != nil {
 		return err
 	}
-	if err := receivePieces(ctx, r, b); err != nil {
+	if err := d.receivePieces(ctx, r, b); err != nil {
 		return errors.Join(err, b.Cancel())
 	}
 	return b.Finish(position(entryID{meta.GetIndex(), meta.GetTerm()}, meta.GetConfState()))
 }
 
-func receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
+func (d *dirDisk) receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
 	var header [pieceHeader]byte
 	var buf bytes.Buffer
 	for ctx.Err() == nil {
@@ -218,6 +245,7 @@ func receivePieces(ctx context.Context, r io.Reader, b *states.Builder) error {
 		if err := b.Add(piece); err != nil {
 			return err
 		}
+		d.received.Store(b.TableBytes())
 	}
 	return ctx.Err()
 }

@@ -38,7 +38,7 @@ func (c *core) lead(term, leader uint64) {
 		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts another election
 	}
 	c.bundles.reset()
-	c.heard, c.since = map[uint64]int{}, c.age
+	c.heard, c.since = map[uint64]int64{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
 	c.room.full.Store(false)
 	if leader == c.self {
@@ -54,6 +54,7 @@ func (c *core) lead(term, leader uint64) {
 		}
 	}
 	c.term, c.leader = term, leader
+	c.holds.lead(c)
 }
 
 // Leader returns the ID of the replica that leads as far as this one knows, or 0. It does not block.
@@ -122,7 +123,7 @@ func (c *core) resignTo(suits func(id uint64, p tracker.Progress) bool) bool {
 }
 
 // silence returns the number of ticks since this leader last heard from a replica.
-func (c *core) silence(member uint64) int {
+func (c *core) silence(member uint64) int64 {
 	if member == c.self {
 		return 0
 	}
@@ -131,8 +132,8 @@ func (c *core) silence(member uint64) int {
 
 // majoritySilence returns the number of ticks since this leader last heard from a majority of the
 // voters.
-func (c *core) majoritySilence() int {
-	var all []int
+func (c *core) majoritySilence() int64 {
+	var all []int64
 	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, _ tracker.Progress) {
 		if kind == raft.ProgressTypePeer {
 			all = append(all, c.silence(id))

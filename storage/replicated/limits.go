@@ -20,7 +20,7 @@ type Limits struct {
 	// defaults are 256 and 64 MiB.
 	InflightMessages, InflightBytes uint32
 	// AppendBytes limits the size of an append with more than one entry. The default is 1 MiB. The
-	// value is capped at InflightBytes.
+	// value is capped at InflightBytes and at 16 MiB.
 	AppendBytes uint32
 	// ApplyBytes limits the total size of the entries that are applied together, unless a single
 	// entry is larger. The default is 16 MiB.
@@ -38,7 +38,7 @@ const (
 func (l Limits) withDefaults() Limits {
 	l.InflightMessages = cmp.Or(l.InflightMessages, maxInflightMessages)
 	l.InflightBytes = cmp.Or(l.InflightBytes, maxInflightBytes)
-	l.AppendBytes = min(cmp.Or(l.AppendBytes, messageBytes), l.InflightBytes)
+	l.AppendBytes = min(cmp.Or(l.AppendBytes, messageBytes), l.InflightBytes, maxEntryBytes)
 	l.ApplyBytes = cmp.Or(l.ApplyBytes, maxApplyBytes)
 	return l
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"go.etcd.io/raft/v3/raftpb"
 
@@ -52,6 +53,9 @@ type entryLog struct {
 	journal *journal.Journal
 	buf     []byte
 
+	// held is the argument of disk.Hold.
+	held atomic.Uint64
+
 	mu sync.Mutex
 	// hard is the latest hard state. That state has been saved, or will be saved with the next entries.
 	hard hardState
@@ -76,10 +80,9 @@ type entryLog struct {
 	applied uint64
 	// pinned lists the indexes of open snapshots; the entries after those indexes are kept.
 	pinned []uint64
-	// If keeps is set, the entries after kept are kept too; see Store.KeepLog. That does not
-	// apply while tight is set, which means that the disk is close to its reserve.
-	kept         uint64
-	keeps, tight bool
+	// If keeps is set, the entries after kept are kept too; see Store.KeepLog.
+	kept  uint64
+	keeps bool
 }
 
 // logFile is one file of the log. Its field named "last" identifies the entry that precedes the
@@ -395,8 +398,7 @@ func (l *entryLog) renew() error {
 	return nil
 }
 
-// pin keeps the entries after index until unpin is called, unless the log grows beyond the size
-// pinnedFactor * keepBytes.
+// pin keeps the entries after index until unpin is called, within retention.forReplica.
 func (l *entryLog) pin(index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -411,12 +413,28 @@ func (l *entryLog) unpin(index uint64) {
 	}
 }
 
-const pinnedFactor = 4
+// bytes returns the size of the log.
+func (l *entryLog) bytes() int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.bytesAfter(0)
+}
 
-// drop deletes the oldest files until the log's size is within the limit in the argument "keep".
+// bytesAfter returns the size of the files that have the entries after index. l.mu must be held.
+func (l *entryLog) bytesAfter(index uint64) (total int64) {
+	for _, f := range slices.Backward(l.files) {
+		total += f.size
+		if f.last.index < index {
+			break
+		}
+	}
+	return total
+}
+
+// drop deletes the oldest files until the log's size is within the given limits.
 // The method deletes only files whose entries are durable in the state database. The argument
 // "flushed" is the index of the last such entry.
-func (l *entryLog) drop(flushed uint64, keep int64) {
+func (l *entryLog) drop(flushed uint64, keep retention) {
 	if first := l.cut(flushed, keep); first > 0 {
 		l.directory.Drop(first)
 	}
@@ -424,22 +442,22 @@ func (l *entryLog) drop(flushed uint64, keep int64) {
 
 // cut forgets the files that entryLog.drop should delete. The result is the number of the first
 // remaining file, or 0 if there is nothing to delete.
-func (l *entryLog) cut(flushed uint64, keep int64) uint64 {
+func (l *entryLog) cut(flushed uint64, keep retention) uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	flushed = min(flushed, l.applied)
-	total := int64(0)
-	for _, f := range l.files {
-		total += f.size
-	}
-	if total <= pinnedFactor*l.o.keepBytes && keep > 0 {
-		flushed = min(flushed, slices.Min(append(l.pinned, flushed)))
-		if l.keeps && !l.tight {
-			flushed = min(flushed, l.kept)
+	for _, index := range append(l.pinned, l.held.Load()) {
+		// A replica has no use for the rest of the log once an entry is missing.
+		if index > 0 && index >= l.base.index && l.bytesAfter(index) <= keep.forReplica {
+			flushed = min(flushed, index)
 		}
 	}
+	if l.keeps && l.bytesAfter(l.kept) <= keep.forReader {
+		flushed = min(flushed, l.kept)
+	}
+	total := l.bytesAfter(0)
 	n := 0
-	for ; n+1 < len(l.files) && l.files[n+1].last.index <= flushed && total > keep; n++ {
+	for ; n+1 < len(l.files) && l.files[n+1].last.index <= flushed && total > keep.always; n++ {
 		total -= l.files[n].size
 	}
 	if n == 0 {

@@ -87,7 +87,7 @@ func (r *logRig) step() error {
 			r.flushed += r.rng.Uint64N(r.committed-r.flushed) + 1
 			r.log.setApplied(r.flushed)
 		}
-		r.log.drop(r.flushed, smallLog.keepBytes)
+		r.log.drop(r.flushed, retention{always: smallLog.keepBytes})
 		return nil
 	case 1:
 		return r.compare(r.log)

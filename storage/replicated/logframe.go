@@ -43,7 +43,8 @@ func appendHard(b []byte, kind byte, h hardState) []byte {
 	return binary.LittleEndian.AppendUint64(b, h.commit)
 }
 
-// entryID identifies a log entry by its index and term.
+// entryID identifies a log entry by its index and term. Neither can wrap: a century of a billion entries a
+// second stays below 2⁶². The same holds for the numbers of proposals, bundles, frames, files and chunks.
 type entryID struct{ index, term uint64 }
 
 func appendFileFrame(b []byte, h hardState, last entryID) []byte {

@@ -21,12 +21,8 @@ import (
 
 var _ storage.Logged = (*Store)(nil)
 
-const (
-	// readBytes is the size of the entries that ReadLog fetches at a time.
-	readBytes = 1 << 20
-	// spareTails is the free space beyond the reserve, in tails, below which KeepLog has no effect.
-	spareTails = 4
-)
+// readBytes is the size of the entries that ReadLog fetches at a time.
+const readBytes = 1 << 20
 
 // place is the decoded form of a storage.Position. Its note is the entry's term, followed by the
 // difference between each shard's epoch and that of the shard before it, all as varints.
@@ -148,27 +144,13 @@ func (p *place) read(d disk, last uint64, yield func(uint64, []byte) bool) error
 	return nil
 }
 
-// KeepLog implements storage.Logged. The limit is that for the entries after an open image.
+// KeepLog implements storage.Logged. For the limit, see dirDisk.trimLog.
 func (s *Store) KeepLog(after uint64) {
 	if d, ok := s.disk.(*dirDisk); ok {
 		d.log.mu.Lock()
 		defer d.log.mu.Unlock()
 		d.log.kept, d.log.keeps = after, true
 	}
-}
-
-// dropLog is like entryLog.drop, but keeps nothing for the reader of the log if the next checkpoints may need
-// the space.
-func (d *dirDisk) dropLog(flushed uint64, keep int64) {
-	l := d.log
-	l.mu.Lock()
-	keeps := l.keeps
-	l.mu.Unlock()
-	tight := keeps && d.space.Room() < float64(spareTails*d.o.tailBytes)
-	l.mu.Lock()
-	l.tight = tight
-	l.mu.Unlock()
-	l.drop(flushed, keep)
 }
 
 // unneeded returns the highest index up to the given one that the reader of the log no longer needs.

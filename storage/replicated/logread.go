@@ -3,6 +3,7 @@ package replicated
 import (
 	"log/slog"
 	"slices"
+	"sort"
 
 	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
@@ -94,10 +95,11 @@ type search struct {
 
 // find prepares a search. l.mu must be held.
 func (l *entryLog) find(lo, hi uint64) search {
-	i := len(l.marks) - 1
-	for ; l.marks[i].index > lo; i-- {
-		if l.marks[i].file != l.marks[i-1].file {
-			hi = min(hi, l.marks[i].index)
+	i := sort.Search(len(l.marks), func(i int) bool { return l.marks[i].index > lo }) - 1
+	for _, m := range l.marks[i:] {
+		if m.file != l.marks[i].file {
+			hi = min(hi, m.index)
+			break
 		}
 	}
 	return search{lo: lo, hi: hi, mark: l.marks[i], file: l.marks[i].file.File, terms: slices.Clone(l.terms), base: l.base}

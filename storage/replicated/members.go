@@ -22,9 +22,9 @@ type membership struct {
 	// wanted lists the replicas that belong to the cluster. The list is nil until SetMembers is called.
 	wanted []uint64
 	// lostTicks is how long a voter may be unreachable before its vote goes to another replica.
-	lostTicks int
+	lostTicks int64
 
-	ticks     int
+	ticks     int64
 	committed uint64 // the commit index at the previous review
 }
 

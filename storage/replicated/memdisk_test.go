@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/gob"
 	"errors"
@@ -38,8 +39,9 @@ type memDisk struct {
 	// This optional hook is called before each Save and Apply.
 	fail func() error
 	// If set, the first channel blocks each Save, and the second blocks each Apply.
-	hang, stall atomic.Pointer[chan struct{}]
-	full        atomic.Bool
+	hang, stall      atomic.Pointer[chan struct{}]
+	full, backlogged atomic.Bool
+	held             atomic.Uint64
 	// syncTime is how long a sync takes, as a time.Duration.
 	syncTime atomic.Int64
 	// This is the number of syncs so far.
@@ -112,7 +114,7 @@ func (d *memDisk) checkpoint(keep uint64) {
 	defer d.mu.Unlock()
 	d.kept = d.states.clone()
 	for _, l := range []*memLog{&d.log, &d.synced} {
-		if upTo := min(d.kept.Index, d.released, l.last()); upTo > l.index+keep {
+		if upTo := min(d.kept.Index, d.released, cmp.Or(d.held.Load(), d.released), l.last()); upTo > l.index+keep {
 			n := upTo - keep - l.index
 			l.index, l.term = upTo-keep, l.entries[n-1].GetTerm()
 			l.entries = slices.Clone(l.entries[n:])
@@ -361,6 +363,8 @@ type memImage struct {
 }
 
 func (i *memImage) Meta() *raftpb.SnapshotMetadata { return i.states.meta() }
+func (i *memImage) Bytes() int64                   { return 0 }
+func (i *memImage) Err() error                     { return nil }
 func (i *memImage) Close() error                   { return nil }
 
 func (d *memDisk) Image() (image, error) {
@@ -376,8 +380,10 @@ func (d *memDisk) Image() (image, error) {
 	return &memImage{&b, d.states}, nil
 }
 
-// Hold does nothing, because tests control the log's length by calling checkpoint.
-func (*memDisk) Hold(uint64) (release func()) { return func() {} }
+func (d *memDisk) Hold(index uint64) { d.held.Store(index) }
+func (d *memDisk) Backlogged() bool  { return d.backlogged.Load() }
+func (*memDisk) Fit(int64) error     { return nil }
+func (*memDisk) Received() int64     { return 0 }
 
 func (d *memDisk) Receive(_ context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) (received, error) {
 	content, err := io.ReadAll(r)

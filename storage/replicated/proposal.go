@@ -73,7 +73,7 @@ type proposals struct {
 	sent []*proposal
 
 	// stream is the id of this term's stream, and position is the position of the last proposal in
-	// that stream.
+	// that stream. The id starts at a random value and may wrap, because it is only compared for equality.
 	stream, position uint64
 	term             uint64
 	// idleTicks counts the ticks in which no proposal of the stream was applied. The proposals are

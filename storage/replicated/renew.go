@@ -11,8 +11,8 @@ import (
 )
 
 // Stopped returns a channel that is closed when the replica has stopped; Failing gives the reason.
-// After ErrOldFolder or ErrCorrupt, only Renew helps. After any other ErrStopped, Reopen may be
-// enough.
+// After ErrOldFolder or ErrCorrupt, only Renew helps, and ErrCrowded asks for it too. After any other
+// ErrStopped, Reopen may be enough.
 func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
 
 // stopped returns a Store that has already stopped, for a replica that cannot start from its

@@ -1,6 +1,7 @@
 package replicated
 
 import (
+	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
 
 	"github.com/quern-io/quern/internal/observe/invariants"
@@ -77,6 +78,25 @@ func appendEntries(all, more []*raftpb.Entry) []*raftpb.Entry {
 		kept--
 	}
 	return append(all[:kept], more...)
+}
+
+// maySave reports whether the next save may start. The argument is set while entries are being applied.
+//
+// A replica that catches up may save entries faster than it applies them, and has them in memory until then. It
+// slows the leader down by delaying a save whose entries the others have already committed.
+func (c *core) maySave(applying bool) bool {
+	if c.saving || len(c.saves) == 0 {
+		return false
+	}
+	if !applying && len(c.applies) == 0 {
+		return true
+	}
+	s := c.saves[0]
+	if s.image != nil {
+		return false
+	}
+	committed := len(s.entries) > 0 && c.last <= c.announced
+	return !committed || c.leader == raft.None || c.applyStalled || !c.disk.Backlogged()
 }
 
 // nextSave removes the next save from the queue and marks the disk as busy.

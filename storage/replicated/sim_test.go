@@ -142,6 +142,10 @@ func (s *sim) start(m *simMember) {
 		s.fail("start: %v", err)
 		return
 	}
+	if s.plant == sound {
+		c.age = int64(s.origins%2) * (math.MaxInt32 - 20)
+		m.disk.backlogged.Store(s.origins%3 == 0)
+	}
 	m.core = c
 	m.saving = nil
 	m.apply = nil
@@ -213,6 +217,7 @@ func (s *sim) send(m *simMember, out *raftpb.Message) {
 			Type: out.Type, From: out.From, To: out.To, Term: out.Term, Snapshot: &raftpb.Snapshot{Metadata: i.Meta()},
 		}
 		flying.image, _ = io.ReadAll(i)
+		m.core.hold(out.GetTo(), i.Meta().GetIndex())
 	}
 	b, err := proto.Marshal(out)
 	flying.Message = &raftpb.Message{}
@@ -245,6 +250,12 @@ func (s *sim) deliver(loss int) {
 	if s.rng.IntN(50) > 0 { // one message in 50 stays in flight, so that it arrives twice
 		s.flying = slices.Delete(s.flying, i, i+1)
 	}
+	if f.GetType() == raftpb.MsgSnap && s.plant == sound && loss > 0 && s.rng.IntN(20) > 0 { // a transfer may outlast its term
+		if !slices.Contains(s.flying, f) {
+			s.flying = append(s.flying, f)
+		}
+		return
+	}
 	m := s.member(f.GetTo())
 	lost := m == nil || m.core == nil || s.apart[f.GetTo()] != s.apart[f.GetFrom()] || s.rng.IntN(100) < loss
 	if from := s.member(f.GetFrom()); f.GetType() == raftpb.MsgSnap && from != nil && from.core != nil {
@@ -258,7 +269,7 @@ func (s *sim) deliver(loss int) {
 			s.fail("receive: %v", err)
 			return
 		}
-		m.core.install(f.Message, image)
+		m.core.install(m.core.readdress(f.Message), image)
 		s.flush(m)
 	default:
 		if s.plant == takenTwice {
@@ -294,7 +305,7 @@ func (s *sim) work(m *simMember) {
 		c.appliedAll(a)
 		s.flush(m)
 		s.checkConfiguration(m)
-	case m.saving == nil && len(c.saves) > 0 && (c.saves[0].image == nil || len(c.applies) == 0):
+	case c.maySave(false):
 		m.saving = c.nextSave()
 	case len(c.applies) > 0:
 		m.apply, c.applies = c.applies[0], c.applies[1:]

@@ -44,8 +44,10 @@ type transport struct {
 	ended  bool
 	// filling marks the replicas to which a snapshot is being sent.
 	filling map[uint64]bool
-	// fillPause holds the latest backoff for each replica whose last snapshot transfer failed.
-	fillPause map[uint64]time.Duration
+	// failedFills describes the last transfer to each replica, if it has failed.
+	failedFills map[uint64]failedFill
+	// reception is the latest snapshot that was sent to this replica, or nil.
+	reception *reception
 	running   sync.WaitGroup
 }
 
@@ -59,7 +61,7 @@ func newTransport(id identity, d disk, o *Options) *transport {
 	return &transport{
 		id: id, disk: d, dial: o.Dial, log: o.Logger, now: o.TimeOfDay,
 		queues: map[connKey]chan *raftpb.Message{}, conns: map[net.Conn]struct{}{},
-		filling: map[uint64]bool{}, fillPause: map[uint64]time.Duration{},
+		filling: map[uint64]bool{}, failedFills: map[uint64]failedFill{},
 	}
 }
 
@@ -185,14 +187,7 @@ func (t *transport) pause(queue chan *raftpb.Message) {
 	}
 }
 
-func (t *transport) stopped() bool {
-	select {
-	case <-t.group.quit:
-		return true
-	default:
-		return false
-	}
-}
+func (t *transport) stopped() bool { return isClosed(t.group.quit) }
 
 // open connects to a replica and verifies the replica's identity.
 func (t *transport) open(ctx context.Context, key connKey) (*frames, error) {
@@ -221,7 +216,7 @@ func (t *transport) greet(f *frames, key connKey) error {
 		return err
 	}
 	began := time.Now()
-	own := greeting{key.carries, t.id.cluster, t.id.member, key.member, t.group.origin, t.now()}
+	own := greeting{key.carries, t.id.cluster, t.id.member, key.member, t.group.origin, t.now(), true}
 	if err := own.write(f.conn); err != nil {
 		return err
 	}
@@ -233,7 +228,7 @@ func (t *transport) greet(f *frames, key connKey) error {
 	if err := theirs.check(t.id.cluster, key.member); err != nil {
 		return err
 	}
-	f.process = theirs.process
+	f.process, f.resumes = theirs.process, theirs.resumes
 	return f.conn.SetDeadline(time.Time{})
 }
 
@@ -285,7 +280,7 @@ func (t *transport) serve(conn net.Conn) error {
 	if err != nil {
 		return err
 	}
-	own := greeting{theirs.carries, t.id.cluster, theirs.from, t.id.member, t.group.origin, t.now()}
+	own := greeting{theirs.carries, t.id.cluster, theirs.from, t.id.member, t.group.origin, t.now(), true}
 	if err := own.write(conn); err != nil {
 		return err
 	}
@@ -297,6 +292,7 @@ func (t *transport) serve(conn net.Conn) error {
 	}
 	switch theirs.carries {
 	case carriesImage:
+		f.resumes = theirs.resumes
 		return t.takeImage(f, theirs.from)
 	case carriesBarrier:
 		return t.proveMajority(f)

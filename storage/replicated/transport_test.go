@@ -86,7 +86,8 @@ func FuzzFrames(f *testing.F) {
 	f.Fuzz(func(_ *testing.T, b []byte) {
 		in := newFrames(bytesConn{nil, bytes.NewReader(b)}, 0)
 		_, _ = in.readMessage()
-		_, _ = io.Copy(io.Discard, &content{frames: in})
+		_ = in.readJSON(new(offer))
+		_, _ = io.Copy(io.Discard, &reception{current: &feed{frames: in}})
 	})
 }
 

@@ -18,7 +18,7 @@ type vacancy struct {
 	// learner a voter. The leader tells a learner that it will not become a voter only after the count
 	// reaches electionTicks, because the leader may not have heard yet from another replica that was
 	// just added.
-	spare map[uint64]int
+	spare map[uint64]int64
 	// decided is set once this replica is a voter or has been told that it will not become a voter. The
 	// flag stays set, so that a replica is not taken out of service when the group later needs another
 	// voter. The flag is atomic because callers' goroutines read it.
@@ -55,7 +55,7 @@ func (v *vacancy) tick(c *core) {
 	if c.leader != c.self {
 		return
 	}
-	v.spare = map[uint64]int{}
+	v.spare = map[uint64]int64{}
 	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, _ tracker.Progress) {
 		if kind == raft.ProgressTypeLearner && !c.wouldVote(id) {
 			v.spare[id] = before[id] + 1

@@ -3,6 +3,7 @@ package replicated
 import (
 	"bufio"
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"hash/crc32"
@@ -22,12 +23,13 @@ import (
 //	 8  1  version, 1
 //	 9  1  content: 'U' urgent messages, 'L' log messages, 'I' an image, 'B' a barrier
 //	10  1  the newest entry format that the sender can read, 1
-//	11  5  zero
+//	11  1  1 if the sender can resume an image, as every release after 0.6.0 can
+//	12  4  zero
 //	16 16  cluster id
 //	32  8  id of the replica that opened the connection
 //	40  8  id of the replica that the connection is meant for
 //	48  8  a random number that identifies the sending process
-//	56  8  the sender's time of day, in Unix nanoseconds
+//	56  8  the sender's time of day, in Unix nanoseconds, which last until the year 2262
 //
 // The peer replies with a greeting of the same form, which holds the peer's cluster id and, at
 // offset 40, the peer's replica id. If the peer is not the intended replica, it closes the
@@ -38,8 +40,11 @@ import (
 //
 //   - A message is one frame. The frame has three pieces: a length (4 bytes), the raft message of
 //     that length without its entries, and the entries in the format of the log.
-//   - An image consists of the raft message that announces the image, frames with the image's
-//     content, and an empty frame. The peer replies with one byte when it has accepted the image.
+//   - An image consists of the raft message that announces the image, a frame with an offer, and chunks,
+//     which are frames with the image's content. The last chunk is empty. The peer sends a frame with a
+//     receipt after the offer, after every windowChunks chunks of the connection, and at the end. The
+//     sender waits for each receipt. Unless both sides can resume, there are no offers and receipts, and the
+//     peer replies with one byte when it has accepted the image.
 //   - A barrier has no frames. The peer replies with one byte when it has passed the barrier.
 const (
 	greetingMagic   = "\x89QRAFT\r\n"
@@ -51,9 +56,36 @@ const (
 
 	frameHeaderSize = 8
 	// maxFrame is large enough for a message with the largest entry.
-	maxFrame   = maxEntryBytes + 1<<20
-	chunkBytes = 256 << 10
+	maxFrame     = maxEntryBytes + 1<<20
+	chunkBytes   = 256 << 10
+	windowChunks = 32
 )
+
+// An offer begins or resumes the transfer of an image.
+type offer struct {
+	// ID is random, and the same on all connections of a transfer. Resumed is set after the first receipt.
+	ID      uint64 `json:"id"`
+	Resumed bool   `json:"resumed"`
+	// Bytes estimates the size of the image on a disk.
+	Bytes int64 `json:"bytes"`
+	// First is the first index in the sender's log.
+	First uint64 `json:"first"`
+	// Needed means that no majority can commit without the receiver.
+	Needed bool `json:"needed"`
+	// Obstacle is the reason why the previous image was of no use, if there was one.
+	Obstacle string `json:"obstacle"`
+}
+
+// A receipt asks for more of an image, or ends the transfer.
+type receipt struct {
+	// Chunks counts the chunks that have arrived over all connections.
+	Chunks uint64 `json:"chunks"`
+	// Done means that the image is durable and has been passed to raft.
+	Done bool `json:"done"`
+	// Refusal is the reason why the transfer has failed. Busy is set if another image takes precedence.
+	Refusal string `json:"refusal"`
+	Busy    bool   `json:"busy"`
+}
 
 // The classes of traffic that a connection can carry. Appends and proposals share one connection,
 // which keeps those messages in order. Responses and heartbeats use a second connection, so that
@@ -80,12 +112,16 @@ type greeting struct {
 	from, to uint64
 	process  uint64
 	time     time.Time
+	resumes  bool
 }
 
 func (g *greeting) write(w io.Writer) error {
 	b := make([]byte, greetingSize)
 	copy(b, greetingMagic)
 	b[8], b[9], b[10] = greetingVersion, g.carries, readsEntries
+	if g.resumes {
+		b[11] = 1
+	}
 	copy(b[16:], g.cluster[:])
 	binary.LittleEndian.PutUint64(b[32:], g.from)
 	binary.LittleEndian.PutUint64(b[40:], g.to)
@@ -103,7 +139,7 @@ func readGreeting(r io.Reader) (g greeting, err error) {
 	if string(b[:8]) != greetingMagic || b[8] != greetingVersion {
 		return g, fmt.Errorf("%w: it does not speak this protocol", ErrPeer)
 	}
-	g.carries = b[9]
+	g.carries, g.resumes = b[9], b[11] == 1
 	copy(g.cluster[:], b[16:32])
 	g.from = binary.LittleEndian.Uint64(b[32:])
 	g.to = binary.LittleEndian.Uint64(b[40:])
@@ -129,7 +165,7 @@ type frames struct {
 	conn net.Conn
 	r    *bufio.Reader
 	w    *bufio.Writer
-	// timeout limits the write of each frame, and the read of each frame of an image.
+	// timeout limits each write of up to chunkBytes, and the read of each frame of an image.
 	timeout time.Duration
 	out     []byte
 	pieces  [][]byte
@@ -137,21 +173,43 @@ type frames struct {
 	// the local clock.
 	process uint64
 	ahead   time.Duration
+	// resumes is set if the peer can resume an image.
+	resumes bool
 }
 
 func newFrames(conn net.Conn, timeout time.Duration) *frames {
-	return &frames{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), w: bufio.NewWriterSize(conn, 64<<10), timeout: timeout}
+	return &frames{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), w: bufio.NewWriterSize(patientWriter{conn, timeout}, 64<<10), timeout: timeout}
+}
+
+// A patientWriter fails if its connection makes no progress, however long a large write takes.
+type patientWriter struct {
+	conn    net.Conn
+	timeout time.Duration
+}
+
+func (w patientWriter) Write(b []byte) (written int, _ error) {
+	for chunk := range slices.Chunk(b, chunkBytes) {
+		if err := w.conn.SetWriteDeadline(time.Now().Add(w.timeout)); err != nil {
+			return written, err
+		}
+		n, err := w.conn.Write(chunk)
+		written += n
+		if err != nil {
+			return written, err
+		}
+	}
+	return written, nil
 }
 
 // write writes one frame whose content is the concatenation of pieces.
 func (f *frames) write(pieces ...[]byte) error {
-	if err := f.conn.SetWriteDeadline(time.Now().Add(f.timeout)); err != nil {
-		return err
-	}
 	size, sum := 0, uint32(0)
 	for _, b := range pieces {
 		size += len(b)
 		sum = crc32.Update(sum, castagnoli, b)
+	}
+	if size > maxFrame {
+		return fmt.Errorf("%w: %d bytes, limit %d", errFrame, size, maxFrame)
 	}
 	var header [frameHeaderSize]byte
 	binary.LittleEndian.PutUint32(header[:], uint32(size))
@@ -233,31 +291,30 @@ func (f *frames) readMessage() (*raftpb.Message, error) {
 	return m, nil
 }
 
-// content reads the frames of an image, up to the empty frame that ends the image.
-type content struct {
-	*frames
-	rest  []byte
-	ended bool
+// readSoon is like read, but with a timeout.
+func (f *frames) readSoon() ([]byte, error) {
+	if err := f.conn.SetReadDeadline(time.Now().Add(f.timeout)); err != nil {
+		return nil, err
+	}
+	return f.read()
 }
 
-func (c *content) Read(p []byte) (int, error) {
-	for len(c.rest) == 0 && !c.ended {
-		if err := c.conn.SetReadDeadline(time.Now().Add(c.timeout)); err != nil {
-			return 0, err
-		}
-		var err error
-		if c.rest, err = c.read(); err != nil {
-			if errors.Is(err, io.EOF) {
-				err = io.ErrUnexpectedEOF // only an empty frame may end the image
-			}
-			return 0, err
-		}
-		c.ended = len(c.rest) == 0
+// writeJSON sends an offer or a receipt at once.
+func (f *frames) writeJSON(v any) error {
+	b, err := json.Marshal(v)
+	if err != nil {
+		return err
 	}
-	if c.ended {
-		return 0, io.EOF
+	if err := f.write(b); err != nil {
+		return err
 	}
-	n := copy(p, c.rest)
-	c.rest = c.rest[n:]
-	return n, nil
+	return f.w.Flush()
+}
+
+func (f *frames) readJSON(v any) error {
+	b, err := f.readSoon()
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(b, v)
 }

@@ -67,6 +67,9 @@ type StoreFacts struct {
 	ReplicasAway int      // the number of replicas whose nodes are not running
 	Warnings     []string // the checks that the store cannot make
 
+	CatchingUp string // the progress of a replica that is catching up
+	Obstacle   error  // what hinders that replica
+
 	HasDisk       bool    // the store is on the node's disk, so that the next two fields apply
 	Room          float64 // the bytes that can be written before the disk counts as full, or NaN if unknown
 	ReservesSpace bool    // the store is set to keep some of the disk free
@@ -163,6 +166,10 @@ func (f *Facts) findStore(found *findings) {
 		found.add(problem.FreeSpaceUnknown, "the file system does not report its free space: the node cannot keep the disk from filling up")
 	}
 	switch {
+	case s.Obstacle != nil:
+		found.add(problem.ReplicaHindered, "the replica has trouble catching up (%s): %v", s.CatchingUp, s.Obstacle)
+	case s.CatchingUp != "":
+		found.add(problem.ReplicaCatchingUp, "the replica is catching up: %s", s.CatchingUp)
 	case s.Away && s.Postgres:
 		found.add(problem.PostgresAway, "the store is unreachable, is read-only or may have lost commits: calls fail")
 	case s.Away && !s.Stalled:

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,7 +50,9 @@ func (r *Replica) fill(ctx context.Context, starting bool) error {
 			if err := r.checkTwin(); err != nil && starting {
 				return err
 			}
-			r.logWaiting(ctx, r.missing())
+			if !r.logProgress(ctx) {
+				r.logWaiting(ctx, r.missing())
+			}
 		}
 	}
 }
@@ -70,6 +73,7 @@ func (r *Replica) refill(ctx context.Context) {
 			if err := r.Failing(); errors.Is(err, replicated.ErrVotersGone) {
 				r.logWaiting(ctx, err.Error())
 			}
+			r.logProgress(ctx)
 		case <-ctx.Done():
 			return
 		}
@@ -77,8 +81,8 @@ func (r *Replica) refill(ctx context.Context) {
 }
 
 // revive replaces a replica that has stopped. Normally revive reopens the replica's directory, as
-// a restart of the process would. If the directory is damaged or is an outdated copy, or if a
-// recent reopening did not help, revive instead rebuilds the replica from an empty directory. A
+// a restart of the process would. If the directory is damaged, is an outdated copy or has no room for a snapshot,
+// or if a recent reopening did not help, revive instead rebuilds the replica from an empty directory. A
 // rebuild requires that the other nodes form a majority. If revive cannot replace the replica yet,
 // it pauses briefly and returns.
 func (r *Replica) revive(ctx context.Context, old *replicated.Store) {
@@ -87,10 +91,14 @@ func (r *Replica) revive(ctx context.Context, old *replicated.Store) {
 		s   *replicated.Store
 		err error
 	)
-	if errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt) || time.Since(r.reopened) < reopenProbation {
+	crowded := errors.Is(why, replicated.ErrCrowded)
+	if crowded || errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt) || time.Since(r.reopened) < reopenProbation {
 		if s, err = old.Renew(ctx, uint64(newID()), r.others()); err == nil {
 			log.WarnContext(ctx, "rebuilding this node's replica", slog.Any("reason", why))
 			r.reopened = time.Time{}
+		} else if crowded && ctx.Err() == nil { // the data is intact, and the others may need its vote
+			log.WarnContext(ctx, "keeping this node's old replica", slog.Any("err", err))
+			s, err = old.Reopen(ctx)
 		}
 	} else if s, err = old.Reopen(ctx); err == nil {
 		log.WarnContext(ctx, "this node's replica was reopened", slog.Any("reason", why))
@@ -171,8 +179,52 @@ func (r *Replica) logWaiting(ctx context.Context, missing string) {
 	}
 }
 
+// Progress describes the current step of a replica that is catching up, and what hinders it, if anything does.
+// The step is empty if the replica is up to date, or has no leader to catch up with. Progress does not block.
+func (r *Replica) Progress() (step string, obstacle error) {
+	r.mu.Lock()
+	s, ready := r.store.Load(), r.ready
+	r.mu.Unlock()
+	p, why := s.Progress(), s.Failing()
+	switch {
+	case s.Leader() == 0 || (why != nil && !errors.Is(why, replicated.ErrDisk)):
+		return "", nil
+	case p.Copying && p.Size > 0:
+		step = fmt.Sprintf("%d of about %d MB are copied", p.Copied/1e6, max(p.Size, p.Copied, 1e6)/1e6)
+	case p.Copying:
+		step = fmt.Sprintf("%d MB are copied", p.Copied/1e6)
+	case ready:
+		return "", nil
+	case p.Behind > 0:
+		step = fmt.Sprintf("%d commits remain to be applied", p.Behind)
+	default:
+		step = "waiting for data from the leader"
+	}
+	return step, cmp.Or(p.Obstacle, why)
+}
+
+// logProgress logs the result of Progress, and reports whether there was one.
+func (r *Replica) logProgress(ctx context.Context) bool {
+	step, obstacle := r.Progress()
+	if step == "" {
+		return false
+	}
+	r.cfg.Logger.InfoContext(ctx, "this node's replica is catching up", slog.String("progress", step))
+	if obstacle != nil {
+		r.logWaiting(ctx, obstacle.Error())
+	}
+	return true
+}
+
 // missing describes why the store is not ready.
 func (r *Replica) missing() string {
+	step, obstacle := r.Progress()
+	if obstacle != nil {
+		return obstacle.Error()
+	}
+	if step != "" {
+		return step
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	data := r.file.Filled

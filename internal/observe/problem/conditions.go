@@ -98,6 +98,15 @@ var (
 				"then recovers automatically, and no acknowledged write is lost.",
 		},
 	})
+	ReplicaCatchingUp = StoreAway.variant(Condition{
+		Remedy: "Wait, and keep the other nodes running. If the remaining commits keep growing, reduce the writes. If nothing changes, read the " +
+			"log of the store's leader.",
+	})
+	ReplicaHindered = StoreAway.variant(Condition{
+		Urgent: true,
+		Remedy: "The node keeps trying. If a disk lacks room, free up space on it; for the leader's disk, fewer writes help too. Bring back any " +
+			"node that is down.",
+	})
 	PostgresAway = StoreAway.variant(Condition{
 		Urgent: true,
 		Remedy: `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,

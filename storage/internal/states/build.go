@@ -67,6 +67,9 @@ func (b *Builder) Add(content []byte) error {
 	return b.err
 }
 
+// TableBytes returns the size of the tables that have been written so far.
+func (b *Builder) TableBytes() int64 { return b.d.TableBytes() }
+
 // Finish records the position p, makes everything durable, and closes the database.
 func (b *Builder) Finish(p Position) error {
 	err := b.batch.Set(metaPosition, encodePosition(b.d.o.Cluster, p), nil)

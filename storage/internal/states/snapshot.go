@@ -35,6 +35,7 @@ func (d *DB) AskView(position uint64) (*View, Snapshot) {
 	v := &View{}
 	return v, d.ask(position, func() error {
 		v.snapshot, v.open = d.pebble.NewSnapshot(), &d.views
+		v.bytes = d.TableBytes()
 		d.views.Add(1)
 		return nil
 	})

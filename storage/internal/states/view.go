@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -18,21 +19,51 @@ type View struct {
 	snapshot *pebble.Snapshot
 	it       *pebble.Iterator
 	open     *atomic.Int32 // DB.views
+	bytes    int64
+	pieces   uint64 // the number of calls of Next
 }
 
 // viewBytes is the size of a piece, unless a single record is larger.
 const viewBytes = 256 << 10
 
+// iteratorPieces is the number of pieces that one iterator reads. An iterator keeps every table that a
+// compaction replaces, which could double the database. The snapshot keeps only the overwritten records.
+const iteratorPieces = 32
+
+// TableBytes returns the size of the current tables on disk.
+func (d *DB) TableBytes() int64 { return d.pebble.Metrics().Total().TablesSize }
+
+// TableBytes returns the size of the database's tables when the view was taken.
+func (v *View) TableBytes() int64 { return v.bytes }
+
+// renewIterator continues with an iterator over the current tables.
+func (v *View) renewIterator() error {
+	o := &pebble.IterOptions{LowerBound: []byte{kindRow}, UpperBound: []byte{kindState + 1}}
+	old := v.it
+	if old != nil {
+		o.LowerBound = slices.Clone(old.Key())
+	}
+	it, err := v.snapshot.NewIter(o)
+	if err != nil {
+		return err
+	}
+	v.it = it
+	v.it.First()
+	if old != nil {
+		return old.Close()
+	}
+	return nil
+}
+
 // Next appends the next piece to b, encoded as a payload. The rows come first, followed by the
 // records of each shard in key order, in batches whose epoch and time are zero. Next returns
 // io.EOF after the last piece.
-func (v *View) Next(b []byte) (_ []byte, err error) {
-	if v.it == nil {
-		o := &pebble.IterOptions{LowerBound: []byte{kindRow}, UpperBound: []byte{kindState + 1}}
-		if v.it, err = v.snapshot.NewIter(o); err != nil {
+func (v *View) Next(b []byte) ([]byte, error) {
+	v.pieces++
+	if v.it == nil || (v.pieces%iteratorPieces == 0 && v.it.Valid()) {
+		if err := v.renewIterator(); err != nil {
 			return b, err
 		}
-		v.it.First()
 	}
 	if !v.it.Valid() {
 		if err := v.it.Error(); err != nil {

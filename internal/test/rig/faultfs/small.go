@@ -30,7 +30,10 @@ func NewSmallDisk(size int64) *SmallDisk {
 }
 
 // Fill lets another program take all space that is free.
-func (d *SmallDisk) Fill() { d.taken.Add(max(0, d.free())) }
+func (d *SmallDisk) Fill() { d.Leave(0) }
+
+// Leave is like Fill, but leaves the given number of bytes.
+func (d *SmallDisk) Leave(bytes int64) { d.taken.Add(max(0, d.free()-bytes)) }
 
 func (d *SmallDisk) free() int64 { return d.size - d.taken.Load() - d.used("/") }
 
