@@ -61,11 +61,13 @@ const (
 	suspected
 	// purgePending means that a purge from before a restore must be repeated first; see dedup_purge.go.
 	purgePending
+	// recordless means that the latest commit of the grain's state has deleted its record.
+	recordless
 )
 
 // readyFlags are the flags that do not delay a turn. Any other flag sends a grain's calls through
 // shard.dispatch, instead of a batch or the fast path.
-const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | keeps | mayHaveLocals | listed
+const readyFlags = dirty | committing | touched | watched | mailOnly | awaited | keeps | mayHaveLocals | listed | recordless
 
 // extra holds the fields that few grains use.
 type extra struct {

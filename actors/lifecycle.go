@@ -141,6 +141,9 @@ func (s *shard) tick(now time.Time) {
 	if a.mail.idleDue() {
 		a.post(a.mail.evictIdle)
 	}
+	if s.clock.reached(a.residents.deletedDue()) {
+		a.post(a.residents.evictDeleted)
+	}
 	if s.overBudget() {
 		a.post(a.residents.trim)
 	}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/bits"
 	"strings"
+	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/idempotency"
@@ -26,6 +27,9 @@ import (
 type residents struct {
 	part
 	load loadQueue
+	// deleted holds the grains that were deleted recently. deletedAt is the time for evictDeleted, or 0.
+	deleted   map[*grain]struct{}
+	deletedAt atomic.Int64
 	// Invariant: each grain is at its ringIndex and in kinds. The ring is empty unless the shard is active.
 	ring   []*grain
 	hand   int
@@ -113,6 +117,7 @@ func (r *residents) reset() {
 		r.kinds[i].grains.Clear()
 	}
 	r.ring, r.bytes.total = nil, 0
+	r.deleted = nil
 	r.publishBytes(0)
 	s.counts.resident.Store(0)
 }
@@ -244,14 +249,61 @@ func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 		r.hand++
 		return 0
 	}
-	r.drop(g)
+	r.evictOne(g)
 	// The last grain of the ring has taken g's position. Skip that grain, because the hand may have
 	// only just cleared its touched flag.
 	r.hand++
+	return 1
+}
+
+// evictOne drops a grain that is evictable.
+func (r *residents) evictOne(g *grain) {
+	r.drop(g)
 	if ses := g.session(); ses != nil {
 		*ses = idempotency.Session{} // free the results, because a handles.Memo may still refer to the grain
 	}
-	return 1
+}
+
+// deletedIdleTime is the least time in milliseconds for which a deleted grain stays in memory after its last use.
+// Some keys are deleted and created again all the time.
+const deletedIdleTime = 2000
+
+// noteDeleted schedules the eviction of a grain whose record is being deleted.
+func (r *residents) noteDeleted(g *grain) {
+	if r.deleted == nil {
+		r.deleted = make(map[*grain]struct{})
+		r.deletedAt.Store(r.shard.now() + deletedIdleTime)
+	}
+	r.deleted[g] = struct{}{}
+	g.set(recordless | touched)
+}
+
+// deletedDue returns the time at which evictDeleted should be called, or 0. Any goroutine may call it.
+func (r *residents) deletedDue() int64 { return r.deletedAt.Load() }
+
+// evictDeleted evicts the deleted grains that have not been used since its last call. Otherwise they would fill
+// the memory budget, however few grains exist.
+func (r *residents) evictDeleted() {
+	now := r.shard.now()
+	if now < r.deletedAt.Load() { // the event was posted twice
+		return
+	}
+	for g := range r.deleted {
+		switch {
+		case g.is(dropped) || !g.is(recordless):
+		case g.is(touched | dirty | committing):
+			g.clear(touched)
+			continue
+		case g.evictable(now, false):
+			r.evictOne(g)
+		}
+		delete(r.deleted, g)
+	}
+	r.deletedAt.Store(now + deletedIdleTime)
+	if len(r.deleted) == 0 {
+		r.deleted = nil
+		r.deletedAt.Store(0)
+	}
 }
 
 // drop evicts a grain. The last grain of the ring moves to the evicted grain's index.
@@ -288,6 +340,10 @@ func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeade
 	r.shard.meter.counts.AddState(g.kind.firstSize, len(encoded)-len(f.Arena))
 	f.Arena = encoded
 	f.Add(start, middle, middle == len(f.Arena))
+	g.clear(recordless)
+	if middle == len(f.Arena) {
+		r.noteDeleted(g)
+	}
 	return nil
 }
 
