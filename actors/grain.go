@@ -61,7 +61,7 @@ const (
 	suspected
 	// purgePending means that a purge from before a restore must be repeated first; see dedup_purge.go.
 	purgePending
-	// recordless means that the latest commit of the grain's state has deleted its record.
+	// recordless means that the grain's state had no record when it was last loaded or committed.
 	recordless
 )
 

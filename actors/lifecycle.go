@@ -598,6 +598,8 @@ func (s *shard) installGrain(w *wanted) error {
 			if err != nil {
 				return undecodable(g, err)
 			}
+		} else {
+			g.set(recordless)
 		}
 		if err := s.collections.install(g, w.heads); err != nil {
 			return err

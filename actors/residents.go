@@ -268,7 +268,7 @@ func (r *residents) evictOne(g *grain) {
 // Some keys are deleted and created again all the time.
 const deletedIdleTime = 2000
 
-// noteDeleted schedules the eviction of a grain whose record is being deleted.
+// noteDeleted schedules the eviction of a grain that has no record any more.
 func (r *residents) noteDeleted(g *grain) {
 	if r.deleted == nil {
 		r.deleted = make(map[*grain]struct{})

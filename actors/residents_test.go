@@ -219,3 +219,29 @@ func TestBadRecordFailsItsGrainAlone(t *testing.T) {
 		t.Errorf("good: %+v", got)
 	}
 }
+
+// TestDeletedGrainsLeaveMemory also lets the kept result of a deleted grain expire, which loads that grain again.
+func TestDeletedGrainsLeaveMemory(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, newFaultStoreOf(1), withMaps, func(c *actors.Config) { c.Dedup.Retention = time.Minute })
+		put := func(key string, ttl time.Duration) error {
+			_, err := r.entry(key).Put(t.Context(), []byte("value"), handles.PutOptions{TTL: ttl})
+			return err
+		}
+		remove := func(key string) error {
+			_, err := r.entry(key).IdempotencyKey("id").Delete(t.Context())
+			return err
+		}
+		if err := errors.Join(put("expired", time.Second), put("deleted", 0), remove("deleted"), put("back", 0), remove("back"), put("back", 0)); err != nil {
+			t.Fatal(err)
+		}
+		for _, wait := range []time.Duration{10 * time.Second, 2 * time.Minute} {
+			time.Sleep(wait)
+			synctest.Wait()
+			if grains := r.RingAt(0); grains != 1 {
+				t.Errorf("%d grains are in memory after %v, want 1", grains, wait)
+			}
+		}
+	})
+}

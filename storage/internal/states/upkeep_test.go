@@ -332,6 +332,11 @@ func TestSpaceIsFreedWithoutWrites(t *testing.T) {
 				s.shut()
 				s.open()
 				s.start()
+				s.writing <- struct{}{}
+				if s.garbage < int64(full)/2 {
+					t.Errorf("%s: the garbage is estimated at %d of %d bytes", how, s.garbage, full)
+				}
+				<-s.writing
 			}
 			s.idle(10 * time.Second)
 			left, names := s.tables()
