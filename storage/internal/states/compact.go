@@ -100,9 +100,7 @@ func (d *DB) compact(ctx context.Context) error {
 			}
 		}
 		old := func(t pebble.SSTableInfo) bool { return t.SmallestSeqNum <= newest }
-		stale := func(t pebble.SSTableInfo) bool {
-			return old(t) && (t.Properties.NumDeletions > 0 || t.Properties.SnapshotPinnedKeys > 0)
-		}
+		stale := func(t pebble.SSTableInfo) bool { return old(t) && hasDeadEntries(t) }
 		bottom := levels[len(levels)-1]
 		switch above := slices.Concat(levels[:len(levels)-1]...); {
 		case !slices.ContainsFunc(above, old) && !slices.ContainsFunc(bottom, stale):
@@ -120,6 +118,11 @@ func (d *DB) compact(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// hasDeadEntries reports whether a table has deletions, or old values that were kept for a View.
+func hasDeadEntries(t pebble.SSTableInfo) bool {
+	return t.Properties.NumDeletions > 0 || t.Properties.SnapshotPinnedKeys > 0
 }
 
 // flushBridges moves any range deletions from the memtable into a table. d.writing must be held.

@@ -109,7 +109,7 @@ func (s *sample) add(r placedRef) {
 }
 
 // freedBy estimates the number of bytes by which the records of a sample shrink the data in Pebble. A deletion
-// is garbage itself, even if it deletes nothing.
+// is garbage itself, even if it deletes nothing. So is every old value that compactions must keep for a View.
 func (d *DB) freedBy(chunks [][]byte, s *sample) int64 {
 	var freed int64
 	var key []byte
@@ -119,8 +119,12 @@ func (d *DB) freedBy(chunks [][]byte, s *sample) int64 {
 		if item.Deleted {
 			freed += int64(len(key))
 		}
+		replaced := len(item.Value)
+		if d.views.Load() > 0 {
+			replaced = 0
+		}
 		// An unreadable table must not stop checkpoints, and no compaction could free its space.
-		_ = d.get(key, 0, func(_ int, old []byte) { freed += int64(max(0, len(old)-len(item.Value))) })
+		_ = d.get(key, 0, func(_ int, old []byte) { freed += int64(max(0, len(old)-replaced)) })
 	}
 	return freed * int64(s.count) / int64(max(1, len(s.kept)))
 }
@@ -202,7 +206,7 @@ func (d *DB) reclaimRange(ctx context.Context, from, to []byte) error {
 		return err
 	}
 	tables := slices.Concat(levels...)
-	if len(tables) == len(levels[len(levels)-1]) { // Pebble itself rewrites a bottom table that has many deletions
+	if len(tables) == len(levels[len(levels)-1]) && !slices.ContainsFunc(tables, hasDeadEntries) {
 		return nil
 	}
 	var size int64 // without compression
@@ -213,7 +217,25 @@ func (d *DB) reclaimRange(ctx context.Context, from, to []byte) error {
 	if full, err := d.holds(ctx, from, to, size-max(size/rangeShare, minRangeGarbage)); full || err != nil {
 		return err
 	}
+	if err := d.betweenCheckpoints(ctx, func() error { return d.touchBottom(from, to) }); err != nil {
+		return err
+	}
 	return d.pebble.Compact(ctx, from, to, false)
+}
+
+// touchBottom makes the next compaction of a range rewrite the bottom tables that have dead entries; see
+// compactRange. d.writing must be held, so that no key is written again after Compact has erased it.
+func (d *DB) touchBottom(from, to []byte) error {
+	levels, err := d.pebble.SSTables(pebble.WithKeyRangeFilter(from, to), pebble.WithProperties())
+	if err != nil || d.compacting.Load() > 0 {
+		return err
+	}
+	for _, t := range levels[len(levels)-1] {
+		if hasDeadEntries(t) {
+			err = errors.Join(err, d.rewrite(t.Smallest.UserKey))
+		}
+	}
+	return err
 }
 
 // holds reports whether the live records of a range have at least the given size.

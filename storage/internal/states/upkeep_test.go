@@ -352,6 +352,29 @@ func TestSpaceIsFreedWithoutWrites(t *testing.T) {
 	}
 }
 
+// TestSpaceIsFreedAfterAView lets old values reach the bottom level together with the records that replace them.
+func TestSpaceIsFreedAfterAView(t *testing.T) {
+	t.Parallel()
+	const large, count = 100_000, 20
+	for _, size := range []int{deletion, 1, large} {
+		withStore(t, func(s *testStore) {
+			s.write(0, 100*count, 1, 1)
+			s.write(0, 100*count, 100, large)
+			s.sink()
+			view, taken := s.AskView(0)
+			s.check(taken.Wait(s.tb.Context()))
+			s.write(0, 100*count, 100, size)
+			s.save()
+			s.check(s.pebble.Compact(s.tb.Context(), []byte{0}, []byte{0xff}, false))
+			s.check(view.Close())
+			s.idle(time.Minute)
+			if left, _ := s.tables(); int(left) > count*size+3*large {
+				t.Errorf("%d bytes are left for %d values of size %d", left, count, size)
+			}
+		})
+	}
+}
+
 func TestSearchLeavesLiveDataAlone(t *testing.T) {
 	t.Parallel()
 	withStore(t, func(s *testStore) {
