@@ -111,6 +111,8 @@ type dirDisk struct {
 	// for a call of trimLog, so that the space of a hold returns without another checkpoint.
 	flushed atomic.Uint64
 	trim    chan struct{}
+	// openedAt is the position that Pebble had when the directory was opened.
+	openedAt uint64
 
 	broken, closing, supervised chan struct{}
 	// early is states.Options.Checkpoint.
@@ -263,7 +265,7 @@ func (d *dirDisk) open() error {
 		db.End(err)
 		return errors.Join(err, db.Close())
 	}
-	d.db = db
+	d.db, d.openedAt = db, d.applied.index
 	db.Start(states.NewTail(len(d.rows)))
 	return nil
 }

@@ -65,7 +65,7 @@ func (t *transport) fill(m *raftpb.Message) {
 			t.log.Info("snapshot postponed", slog.Uint64("member", to), slog.Any("err", err))
 		default:
 			t.log.Warn("sending snapshot failed", slog.Uint64("member", to), slog.Any("err", err))
-			t.group.do(func(c *core) { delete(c.holds.of, to) })
+			t.group.do(func(c *core) { c.endHold(to) })
 			failed.reason = err.Error()
 		}
 		wake.After(failed.pause, t.group.quit) // sleeping here delays the next try, because raft waits for ReportSnapshot
@@ -124,10 +124,10 @@ func (t *transport) sendImage(m *raftpb.Message, obstacle string) error {
 	return x.run(ctx, f)
 }
 
-// offer returns the leader's part of the offer for an image that is already open. The result is nil if the term
-// of m has ended, because the image may then have commits of a later term; see core.readdress.
+// offer returns the leader's part of the offer for an image that is already open. The result is nil if the image
+// is needless, or if the term of m has ended, because it may then have commits of a later term; see core.readdress.
 func (c *core) offer(m *raftpb.Message) *offer {
-	if c.raw.BasicStatus().GetTerm() != m.GetTerm() {
+	if c.raw.BasicStatus().GetTerm() != m.GetTerm() || !c.needsImage(m.GetTo()) {
 		return nil
 	}
 	o := &offer{Needed: !c.commitsWithout(m.GetTo())}
@@ -136,6 +136,13 @@ func (c *core) offer(m *raftpb.Message) *offer {
 		o.Obstacle = errTooOld.Error()
 	}
 	return o
+}
+
+// needsImage reports whether a replica may still need a snapshot. It can have installed an earlier one since raft
+// asked for this one, and its hold then belongs to the earlier one.
+func (c *core) needsImage(member uint64) bool {
+	p, found := c.progress(member)
+	return c.leader != c.self || (found && p.State != tracker.StateReplicate)
 }
 
 // commitsWithout reports whether this replica leads a majority of voters that take its entries and have room
@@ -154,11 +161,7 @@ func (c *core) commitsWithout(member uint64) bool {
 // watchFill returns the reason for giving up an image, even while the transfer is blocked.
 func (t *transport) watchFill(ctx context.Context, member uint64, i image) error {
 	for wake.After(fillCheck, ctx.Done()) {
-		wanted, _ := ask(t.group, func(c *core) bool {
-			p, found := c.progress(member)
-			return c.leader != c.self || (found && p.State != tracker.StateReplicate)
-		})
-		if !wanted {
+		if wanted, _ := ask(t.group, func(c *core) bool { return c.needsImage(member) }); !wanted {
 			return errNeedless
 		}
 		if err := i.Err(); err != nil {

@@ -32,10 +32,17 @@ type hold struct {
 
 // hold is called when a replica begins to receive the snapshot with the given index.
 func (c *core) hold(member, index uint64) {
-	if c.leader == c.self {
+	if c.leader == c.self && c.needsImage(member) {
 		c.holds.of[member] = &hold{index, c.age}
 		c.holds.include(index)
 		c.disk.Hold(c.holds.index)
+	}
+}
+
+// endHold is called when the transfer of a snapshot has failed.
+func (c *core) endHold(member uint64) {
+	if c.needsImage(member) {
+		delete(c.holds.of, member)
 	}
 }
 

@@ -433,3 +433,57 @@ func TestRenewCutOff(t *testing.T) {
 		_ = d.Close()
 	}
 }
+
+// TestLateSnapshotKeepsTheHold starts a transfer that raft has asked for before an earlier snapshot was installed.
+func TestLateSnapshotKeepsTheHold(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startRebuild(t, 20, roomy)
+		g.rate.Store(128 << 10)
+		g.reconnect()
+		first := g.receiving()
+		g.traffic(200, 0)
+		for g.stores[laggard].disk.Applied() <= first.index() {
+			pass(time.Second)
+		}
+		leader := g.leader()
+		g.stores[leader].others.fill(first.message)
+		pass(500 * time.Millisecond)
+		if kept, last := g.log(leader).firstIndex(), g.log(laggard).lastIndex(); kept > last+1 {
+			t.Errorf("the leader's log starts at %d, but the replica's ends at %d", kept, last)
+		}
+		g.finish(func() {})
+		if g.receiving() != first {
+			t.Error("the copy has started over")
+		}
+	})
+}
+
+// TestRestartEndsTheHold checks that a held log shrinks after a restart, without further writes.
+func TestRestartEndsTheHold(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := startRebuild(t, 20, roomy)
+		g.blocked.Store(true)
+		g.reconnect()
+		g.traffic(100, 0)
+		g.network.cut(laggard+1, true)
+		for i := range laggard {
+			if _, err := g.stores[i].disk.(*dirDisk).checkpoint(t.Context()); err != nil { // so that none follows the restart
+				t.Fatal(err)
+			}
+			s, err := g.stores[i].Reopen(t.Context())
+			if err != nil {
+				t.Fatal(err)
+			}
+			g.network.add(s)
+			g.stores[i] = s
+		}
+		pass(fillPatience + time.Second)
+		for i := range laggard {
+			if size := g.log(i).bytes(); size > readerFactor*rebuildKeep || size < 2*rebuildKeep {
+				t.Errorf("replica %d has %d bytes of log, want what a reader of the log may need", i, size)
+			}
+		}
+	})
+}

@@ -44,8 +44,12 @@ func (d *dirDisk) trimLog() {
 	case math.IsNaN(room):
 		r.forReplica = r.forReader
 	}
+	flushed := d.flushed.Load()
+	if flushed == 0 { // the reader may not have said yet what it needs
+		flushed, r.always = d.openedAt, max(r.always, r.forReader)
+	}
 	before := d.log.firstIndex()
-	d.log.drop(d.flushed.Load(), r)
+	d.log.drop(flushed, r)
 	if held := d.log.held.Load(); held > 0 && before <= held+1 && held+1 < d.log.firstIndex() {
 		d.o.log.Warn("no room for the log that another replica needs to catch up", slog.String("dir", d.o.dir))
 	}
