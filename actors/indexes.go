@@ -109,6 +109,7 @@ func (r *Runtime) newPasses(shards int) *indexing.Node {
 		Calls:          r.activity.Samples,
 		ChangedIndexes: r.ChangedIndexes,
 		KeptIndexes:    r.KeptIndexes,
+		DroppedGrace:   r.drops.remaining,
 	})
 }
 

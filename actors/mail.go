@@ -65,8 +65,6 @@ type mail struct {
 	idleNext atomic.Int64
 	// manyReminders is set once the cluster has allowed featureManyReminders.
 	manyReminders bool
-	// droppedWorkEnds is when the resumable work of dropped kinds ends, or 0; see knowsEnded.
-	droppedWorkEnds int64
 }
 
 func (ml *mail) audit(a *audit) {

@@ -1,25 +1,69 @@
 package actors
 
 import (
-	"cmp"
 	"log/slog"
 	"math"
 	"slices"
-	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/catalog"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/kind"
 )
 
-// The inbox of a dropped kind first waits like that of a stand-in, because other nodes may still serve the kind, and
-// the deployment may be rolled back. Once its timer has been due for droppedGrace, the inbox ends. The grain's own work
-// is then canceled, as if the grain had been deleted. The messages of other grains return to their senders as refusals,
-// so that none is lost.
+// A dropped kind first waits like an unknown one, because other nodes may still serve it, and the deployment may be
+// rolled back. The kind ends once this process has run for droppedGrace, and no other node may have served it meanwhile.
+//
+// An inbox of such a kind ends once its timer has been due for droppedGrace, too. The grain's own work is then canceled,
+// as if the grain had been deleted. The messages of other grains return to their senders as refusals, so that none is lost.
 
-// droppedGrace is how long the work of a dropped kind waits for that kind to return, in milliseconds.
-const droppedGrace = int64(24 * time.Hour / time.Millisecond)
+// droppedGrace is how long the work of a dropped kind waits for that kind to return.
+const droppedGrace = 24 * time.Hour
+
+// dropClock tells when the dropped kinds end. Any goroutine may use it.
+type dropClock struct {
+	now        func() time.Time
+	lacksKinds func() bool
+	// since is the latest time at which a node may have served a dropped kind, in Unix milliseconds.
+	since atomic.Int64
+}
+
+func (d *dropClock) init(cfg *Config) {
+	d.now, d.lacksKinds = cfg.Now, cfg.LacksKinds
+	if d.now == nil {
+		d.now = cfg.TimeOfDay
+	}
+	d.since.Store(d.now().UnixMilli())
+}
+
+// watch starts the grace again if another node may serve a dropped kind. It runs in each sweep.
+func (d *dropClock) watch() {
+	if d.lacksKinds != nil && d.lacksKinds() {
+		d.since.Store(d.now().UnixMilli())
+	}
+}
+
+// remaining returns the least time until the dropped kinds end, or 0 if they have ended.
+func (d *dropClock) remaining() time.Duration {
+	passed := func() time.Duration { return time.Duration(d.now().UnixMilli()-d.since.Load()) * time.Millisecond }
+	if left := droppedGrace - passed(); left > 0 {
+		return left
+	}
+	d.watch() // the clock may have jumped since the last sweep
+	return max(droppedGrace-passed(), 0)
+}
+
+// droppedTimerFired queues the turn that ends an inbox of a dropped kind, unless it is too early for that.
+func (ml *mail) droppedTimerFired(kindIndex int, t *record.TimerKey) {
+	s := ml.shard
+	end := max(t.Due+droppedGrace.Milliseconds(), s.now()+s.rt.drops.remaining().Milliseconds())
+	if end > s.now() {
+		s.timers.SweepAt(end)
+		return
+	}
+	s.queue(kindIndex, t.Key, (*inboxTimer)(t), nil)
+}
 
 func (g *grain) ofDroppedKind() bool {
 	_, ok := g.kind.kind.(catalog.Dropped)
@@ -78,19 +122,4 @@ func (ml *mail) endMessage(g *grain, ib *inbox, msg *message) {
 		ml.remove(g, ib, msg)
 		ml.sendBack(msg.forward(), why)
 	}
-}
-
-// knowsEnded reports whether a grain whose kind the node does not serve may say that the message or the resumable work
-// with an ID has ended, if its inbox lacks that ID. Other grains then delete the results of its calls. Only the kind
-// could find resumable work in a state, so such work ends droppedGrace after the activation was first asked about any.
-func (ml *mail) knowsEnded(g *grain, id string) bool {
-	if !g.ofDroppedKind() {
-		return false
-	}
-	if !strings.HasPrefix(id, kind.TaskPrefix) || g.size() == 0 {
-		return true
-	}
-	now := ml.shard.now()
-	ml.droppedWorkEnds = cmp.Or(ml.droppedWorkEnds, now+droppedGrace)
-	return now >= ml.droppedWorkEnds
 }

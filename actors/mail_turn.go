@@ -58,8 +58,8 @@ func (ml *mail) timerFired(t *record.TimerKey) {
 		if !ml.shard.failedMessages.Unserved(kind.Address{Kind: t.Kind, Key: t.Key}) { // every sweep finds this timer
 			s.queue(index, key, (*inboxTimer)(t), nil)
 		}
-	case rt.catalog.IsDropped(index) && s.now() < t.Due+droppedGrace:
-		s.timers.SweepAt(t.Due + droppedGrace)
+	case rt.catalog.IsDropped(index):
+		ml.droppedTimerFired(index, t)
 	case t.Kind != rt.kinds[index].kind.Name():
 		ml.moveInbox(*t)
 	default:

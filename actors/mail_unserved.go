@@ -44,12 +44,13 @@ func (g *grain) standsIn() bool {
 func (g *grain) unserved() bool { return g.standsIn() || g.ofDroppedKind() }
 
 // mayAnswer reports whether an unserved grain can answer a request about the message with an ID, or about all its
-// messages if the ID is empty.
+// messages if the ID is empty. If it denies having an ID, other grains delete the results of that work's calls. Only the
+// kind could find resumable work in a state, so the grain denies nothing until its kind has ended.
 func (ml *mail) mayAnswer(g *grain, ib *inbox, id string) bool {
 	if id == "" {
 		return ib.size() > 0
 	}
-	return ib.find(id) != nil || ml.knowsEnded(g, id)
+	return ib.find(id) != nil || (g.ofDroppedKind() && ml.shard.rt.drops.remaining() == 0)
 }
 
 // inboxHolder returns the kind index and the key of the grain that holds an inbox on this node.

@@ -173,6 +173,9 @@ type Config struct {
 	// LacksFeature reports whether a member lacks a feature. Unlike UseFeature, it does not make the cluster
 	// record the feature. It must not block, and is nil if no member lacks any.
 	LacksFeature func(name string) bool
+	// LacksKinds reports whether another node may serve a kind that this one does not. No dropped kind ends
+	// meanwhile. It must not block, and may be nil if there are no other nodes.
+	LacksKinds func() bool
 	// RestrictsImport reports whether only operators may make an import. The node that has received the
 	// import cannot know that if it lacks the kind. RestrictsImport may be nil.
 	RestrictsImport func(request proto.Message) bool
@@ -254,6 +257,7 @@ type Runtime struct {
 	shards        []*shard
 	kinds         kindTable
 	catalog       catalog.Catalog
+	drops         dropClock
 	process       string // random prefix for generated identities; see numbers.newIdentity
 	gated         bool   // replies wait for their commit
 	joins         bool   // transactions may join the commits of shards; see transactions_joint.go
@@ -354,6 +358,7 @@ func New(cfg Config) (*Runtime, error) {
 		kinds = append(kinds, k)
 	}
 	r.kinds = newKindTable(kinds)
+	r.drops.init(&cfg)
 	r.methods.Init(slices.Concat(kinds, []Kind{standIn{}, idempotency.SessionKind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
@@ -524,6 +529,9 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		now := time.Now()
 		r.sweeper.ticks.Add(1)
 		r.followTimeOfDay()
+		if len(r.catalog.Dropped()) > 0 {
+			r.drops.watch()
+		}
 		if r.cfg.Witness != nil && now.Sub(checked) >= checkEvery {
 			checked = now
 			r.confirmIdle()

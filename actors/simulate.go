@@ -73,6 +73,10 @@ func (iw *idleWaiters) advance() {
 		s.activation.post(s.waits.endOverdue)
 		return
 	}
+	if s.clock.reached(s.passes.RetryAt()) {
+		s.activation.post(s.indexes.retry)
+		return
+	}
 	next := s.timers.Next()
 	if next != 0 && next <= s.now() {
 		s.timers.Sweep()

@@ -17,8 +17,9 @@ import (
 // The node's error gives the path to pass, such as "state.Email" or "kind Account". The data stays in the
 // store. The declaration can be deleted once the program has been rolled out everywhere, unless it names a kind.
 //
-// Dropping a kind ends it. Its stored results expire, and "quern grain purge" erases its grains. Once work has waited
-// at a grain for a day, the grain's reminders and tasks are canceled, and the messages to it are refused.
+// Dropping a kind ends it. Its stored results expire, and "quern grain purge" erases its grains. Once no node has served
+// the kind for a day, and work has waited at a grain for as long, the grain's reminders and tasks are canceled, and the
+// messages to it are refused.
 func (k *Kind) Drops(paths ...string) *Kind {
 	return k.change(func() { k.dropped = append(k.dropped, paths...) })
 }

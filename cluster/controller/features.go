@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -59,6 +60,25 @@ func (ctl *Controller) Lacks(name string) bool {
 func (v *View) Supports(name string) bool {
 	nodes := v.Nodes()
 	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(m cluster.Member) bool { return !m.Features.Has(name) })
+}
+
+// ServesOnly reports whether the nodes serve no other kinds than the given ones. The result is false until the members
+// have been read, and while a node that has a replica is not running.
+func (v *View) ServesOnly(kinds []string) bool {
+	nodes := v.Nodes()
+	for name := range v.Replicas {
+		if !slices.ContainsFunc(nodes, func(m cluster.Member) bool { return m.Name == name }) {
+			return false
+		}
+	}
+	for _, m := range nodes {
+		for name := range strings.SplitSeq(m.Kinds, ",") {
+			if name != "" && !slices.Contains(kinds, name) {
+				return false
+			}
+		}
+	}
+	return len(nodes) > 0
 }
 
 // allHave returns nil if every node in the view supports the given features. It also checks nodes

@@ -281,3 +281,20 @@ func TestMemberWithoutFeatureGetsNoShards(t *testing.T) {
 		w.settle(0, a)
 	})
 }
+
+func TestServesOnly(t *testing.T) {
+	t.Parallel()
+	var v controller.View
+	both := []string{"Cart", "Shop"}
+	if v.ServesOnly(both) {
+		t.Error("the kinds are known before the members")
+	}
+	v.Members = []cluster.Member{{Name: "a", Kinds: "Shop"}, {Name: "b", Kinds: "Shop,Cart"}, {Name: "c"}}
+	if !v.ServesOnly(both) || v.ServesOnly([]string{"Shop"}) {
+		t.Errorf("want exactly the kinds %q", both)
+	}
+	v.Replicas = map[string]cluster.Replica{"stopped": {}}
+	if v.ServesOnly(both) {
+		t.Error("the kinds of a stopped node are known")
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -319,4 +320,46 @@ func TestAbsentKindLosesNothing(t *testing.T) {
 			r.wantNotes(shopNotes, "main", "job", "step")
 		})
 	}
+}
+
+func TestRollbackOfDropKeepsOverdueWork(t *testing.T) {
+	t.Parallel()
+	r := newRemoval(t)
+	r.do(trialDo, "ann", "remind")
+	r.deploy(keptShop())
+	r.pass(aWeek)
+	r.deploy(droppingShop())
+	r.pass(23 * time.Hour)
+	r.deploy(wholeProgram()...)
+	r.pass(0)
+	r.wantNotes(trialNotes, "ann", "remind", "rung")
+}
+
+func TestKindThatOthersServeDoesNotEnd(t *testing.T) {
+	t.Parallel()
+	r := newRemoval(t)
+	r.startRunAndJob()
+	r.do(trialDo, "ann", "remind")
+	r.check(r.Close(t.Context()))
+	var served atomic.Bool
+	served.Store(true)
+	next, err := r.ReopenAmong(t.Context(), removalConfig([]*grains.Kind{droppingShop()}), served.Load)
+	r.check(err)
+	r.Simulated = next
+	r.do(shopDo, "main", "send")
+	r.pass(aWeek)
+	served.Store(false) // the other nodes restart
+	r.pass(time.Minute)
+
+	indexed := false
+	r.check(r.EachRecord(t.Context(), func(key, _ string) {
+		indexed = indexed || (key[0] == 'i' && strings.Contains(key, "remind"))
+	}))
+	if !indexed {
+		t.Error("the index has lost its entry")
+	}
+	r.deploy(wholeProgram()...)
+	r.pass(24 * time.Hour)
+	r.wantNotes(trialNotes, "ann", "paid", "remind", "rung")
+	r.wantNotes(shopNotes, "main", "job", "step")
 }

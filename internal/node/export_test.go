@@ -44,6 +44,14 @@ func (s *Simulated) AwaitSurveys(ctx context.Context) {
 	}
 }
 
+// ReopenAmong is like Reopen, for a node whose peers serve other kinds while lacksKinds returns true.
+func (s *Simulated) ReopenAmong(ctx context.Context, cfg Config, lacksKinds func() bool) (*Simulated, error) {
+	cfg.Store = StoreMemory
+	adjust := func(c *actors.Config) { c.LacksKinds = lacksKinds }
+	n, err := OpenIn(ctx, cfg, Environment{Now: s.clock.now, Store: &s.disk, Runtime: adjust})
+	return &Simulated{Node: n, simulatedMachine: s.simulatedMachine}, err
+}
+
 // EachRecord visits the records of all shards.
 func (s *Simulated) EachRecord(ctx context.Context, visit func(key, value string)) error {
 	for shard := range s.info.Shards {

@@ -69,6 +69,12 @@ func (n *Node) lacksFeature(name string) bool {
 	return ctl == nil || ctl.Lacks(name)
 }
 
+// lacksKinds implements actors.Config.LacksKinds. Members do not announce the stored names of their kinds, so any
+// kind that this node lacks may be one that it drops.
+func (n *Node) lacksKinds() bool {
+	return n.member != nil && !n.member.seen().ServesOnly(n.cfg.kindNames())
+}
+
 // recordingTimeout is how long operations wait for the cluster to record a feature. It is shorter
 // than the time for which the router holds an operation, so that callers learn the real cause.
 const recordingTimeout = 3 * time.Second

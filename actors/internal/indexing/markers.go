@@ -27,6 +27,8 @@ type marker struct {
 	committing bool
 	spans      spans
 	rebuild    rebuildState
+	// spared is set while the kind is dropped, but has not ended. Its indexes and its pass then stay as they are.
+	spared bool
 	// paging is set while a page of the pass is in progress.
 	paging bool
 	// resumeAt is the time on the shard's clock before which no page starts, and delay is the last pause.
@@ -63,9 +65,14 @@ func (p *Passes) advance() {
 			declared = nil
 			p.retryAfter(featurePoll)
 		}
-		m.declare(withHeld(declared))
-		m.rebuildChanged()
-		p.resolveUpgrade(m)
+		if p.node.cfg.Kinds.IsDropped(m.kindIndex) {
+			p.spare(m)
+		}
+		if !m.spared {
+			m.declare(withHeld(declared))
+			m.rebuildChanged()
+			p.resolveUpgrade(m)
+		}
 		p.updateEpoch(m)
 		p.commitDue = p.commitDue || m.unstored
 		p.continuePass(m)
@@ -75,6 +82,15 @@ func (p *Passes) advance() {
 		}
 	}
 	p.stuck.Store(stuck)
+}
+
+// spare decides whether the marker of a dropped kind must wait. Other nodes may still query its indexes.
+func (p *Passes) spare(m *marker) {
+	grace := p.node.cfg.DroppedGrace()
+	m.spared = grace > 0
+	if m.spared {
+		p.retryAfter(grace)
+	}
 }
 
 // declare replaces the marker's indexes, and starts the pass again if they differ.

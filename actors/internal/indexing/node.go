@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/internal/kind"
@@ -21,7 +22,9 @@ type Config struct {
 	ChangedIndexes func(context.Context, kind.Indexer) ([]string, error)
 	// KeptIndexes maps the indexes of a kind that an upgrade has not changed to their earlier version.
 	KeptIndexes func(context.Context, kind.Indexer) (map[kind.Index]uint32, error)
-	Log         *slog.Logger
+	// DroppedGrace returns for how much longer the indexes of dropped kinds must stay, at least.
+	DroppedGrace func() time.Duration
+	Log          *slog.Logger
 }
 
 // Node holds the state that the passes of all shards share. Its methods may be called concurrently.

@@ -59,7 +59,7 @@ type visit struct {
 // continuePass starts the next page of a marker's pass, if one is due.
 func (p *Passes) continuePass(m *marker) {
 	s := p.shard
-	if m.GetPass() == nil || m.paging || m.unstored || m.committing || m.awaitsComparison() || s.Stopping() {
+	if m.GetPass() == nil || m.spared || m.paging || m.unstored || m.committing || m.awaitsComparison() || s.Stopping() {
 		return
 	}
 	if wait := m.resumeAt - s.Now(); wait > 0 {

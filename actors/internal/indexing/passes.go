@@ -189,7 +189,7 @@ func (p *Passes) Reset() { p.runWaiting() }
 
 // Busy reports whether a pass or the commit of a marker is in progress.
 func (p *Passes) Busy() bool {
-	return p.commitDue || slices.ContainsFunc(p.markers, func(m *marker) bool { return m.paging || m.awaitsComparison() })
+	return p.commitDue || slices.ContainsFunc(p.markers, func(m *marker) bool { return m.paging || (m.awaitsComparison() && !m.spared) })
 }
 
 func (p *Passes) retryAfter(pause time.Duration) {

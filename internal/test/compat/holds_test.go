@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
@@ -48,7 +49,10 @@ func TestHoldsOfDroppedKind(t *testing.T) {
 		c := dial(t, addr)
 		for _, key := range []string{decidedTo, undecidedTo} {
 			// The read waits for the end of the hold.
-			invoke(t, c, handles.GrainRead, "Ledger", key, handles.GrainMessages, `"0-0"`, nil)
+			_, err := invokeJSON(t.Context(), c, handles.GrainRead, "Ledger", key, handles.GrainMessages, `"0-0"`)
+			if !errors.Is(err, failure.UnknownKind) {
+				t.Fatalf("the read has returned %v, want UNKNOWN_KIND", err)
+			}
 		}
 	}
 	eachRelease(t, ledgerReleases(t), func(t *testing.T, r release) {
