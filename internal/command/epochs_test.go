@@ -85,7 +85,8 @@ func TestImportsBetweenStores(t *testing.T) {
 		}
 		from, to = to, from
 	}
-	if ahead := time.Until(time.Unix(int64(epochOf(t, from)), 0)); ahead > 25*time.Hour {
+	// The first import leads by a day. Each later one skips 49 minutes, into which an earlier release may have counted.
+	if ahead := time.Until(time.Unix(int64(epochOf(t, from)), 0)); ahead > 27*time.Hour {
 		t.Errorf("the epoch is %v ahead of this node's clock", ahead)
 	}
 }

@@ -51,7 +51,7 @@ func (b *rollback) restart() (visits int64) {
 func (b *rollback) write() {
 	b.t.Helper()
 	b.stop()
-	const epoch = 1 << 62
+	const epoch = 1 << 31
 	if _, err := b.store.Raise(b.t.Context(), []storage.Raise{{Epoch: epoch}}); err != nil {
 		b.t.Fatal(err)
 	}
