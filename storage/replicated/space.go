@@ -64,7 +64,7 @@ func (d *dirDisk) Fit(size int64) error {
 	d.space.DropBallast()
 	usage, err := d.o.fs.GetDiskUsage(d.o.dir)
 	if err != nil {
-		return nil //nolint:nilerr // only a try can tell
+		return nil // only a try can tell
 	}
 	db := d.acquire()
 	defer db.Release()

@@ -688,7 +688,8 @@ var _ func(r grains.Requester) grains.SendOption = grains.OnBehalfOf
 func _[S any, K comparable]() {
 	var _ func(ix grains.Index[S, K], values func(state *S) []K) grains.Part[S] = grains.OnIndex[S, K]
 }
-func _[S any, Q interface{ isNotice() }]() {
+func _[S any]() {
+	type Q = grains.Notice
 	var _ func(m grains.WriteMethod[Q, struct{}], handle func(state *S, t *grains.Turn, in Q) (struct{}, error)) grains.Part[S] = grains.OnNotice[S, Q]
 }
 func _[S any, Q any, A any]() {
