@@ -1,3 +1,7 @@
+//go:build !race || system
+
+// These tests take minutes with the race detector, so only the long tier runs them with it.
+
 package replicated
 
 import (
