@@ -29,7 +29,7 @@ const (
 	sampledPuts, sampledDeletions = 64, 1024
 )
 
-// weight is what is known about the garbage that the checkpoint of a tail will leave in Pebble.
+// weight estimates the garbage that the checkpoint of a tail will leave in Pebble.
 type weight struct {
 	frees int64 // the estimate, in bytes
 	// The estimate covers the records up to ref, with which the tail had the given size.
