@@ -44,10 +44,12 @@ const (
 	kindState = 's' // followed by the shard, big endian, and the record's key
 )
 
+// metaOpened sorts before every key that a checkpoint writes. Otherwise the table of an opening would overlap
+// that of the next checkpoint, and Pebble would compact data that has not changed.
 var (
 	metaPosition = []byte{kindMeta, 'p'} // value: cluster id, sequence number and note
 	metaOpened   = []byte{kindMeta, 'o'} // value: how many times the database has been opened
-	metaGarbage  = []byte{kindMeta, 'g'} // value: DB.garbage
+	metaGarbage  = []byte{kindMeta, 'w'} // value: DB.garbage
 )
 
 func appendStateKey(b []byte, shard uint32, key []byte) []byte {
