@@ -218,6 +218,8 @@ func (r *responses) Pong(n uint64) error {
 	return nil
 }
 
+func (r *responses) Ready(ready bool) { r.m.Ready = &ready }
+
 func streamError(e *failure.Error) *quernv1.StreamError {
 	if e == nil {
 		return nil

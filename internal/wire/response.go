@@ -21,6 +21,7 @@ const (
 	responsePong     = 5
 	responseColumns  = 6
 	responseBatches  = 7
+	responseReady    = 8
 )
 
 // The fields of StreamReply and StreamOrigin.
@@ -111,6 +112,12 @@ func NewStreamError(e *failure.Error) *quernv1.StreamError {
 // AppendPong appends the response to a ping.
 func AppendPong(b []byte, n uint64) []byte { return appendUint(b, responsePong, n) }
 
+// AppendReady appends the node's readiness.
+func AppendReady(b []byte, ready bool) []byte {
+	b = protowire.AppendTag(b, responseReady, protowire.VarintType)
+	return protowire.AppendVarint(b, protowire.EncodeBool(ready))
+}
+
 // notText replaces an error message that is not valid UTF-8.
 const notText = "(not UTF-8)"
 
@@ -186,6 +193,12 @@ type PersonalVisitor interface {
 	Personal(id uint64)
 }
 
+// ReadyVisitor is a ResponseVisitor that can choose between nodes.
+type ReadyVisitor interface {
+	// Ready is called if the node's readiness has changed.
+	Ready(ready bool)
+}
+
 // ReadResponse decodes a node's frame and passes its fields to v in the order in which they appear.
 func ReadResponse(b []byte, v ResponseVisitor) error {
 	c := cursor{rest: b}
@@ -207,6 +220,10 @@ func ReadResponse(b []byte, v ResponseVisitor) error {
 			err = v.Batch(c.value)
 		case responsePong<<3 | varint:
 			err = v.Pong(c.number)
+		case responseReady<<3 | varint:
+			if r, ok := v.(ReadyVisitor); ok {
+				r.Ready(c.number != 0)
+			}
 		}
 		if err != nil {
 			return err

@@ -1964,11 +1964,15 @@ type GrainServiceStreamResponse struct {
 	// reply and whenever it changes.
 	Origins []*StreamOrigin `protobuf:"bytes,2,rep,name=origins,proto3" json:"origins,omitempty"`
 	// Sessions that were opened or closed.
-	Sessions      []*StreamSession     `protobuf:"bytes,3,rep,name=sessions,proto3" json:"sessions,omitempty"`
-	Replies       []*StreamReply       `protobuf:"bytes,4,rep,name=replies,proto3" json:"replies,omitempty"`
-	Pong          uint64               `protobuf:"varint,5,opt,name=pong,proto3" json:"pong,omitempty"`
-	Columns       []*StreamColumnReply `protobuf:"bytes,6,rep,name=columns,proto3" json:"columns,omitempty"`
-	Batches       []*StreamBatchReply  `protobuf:"bytes,7,rep,name=batches,proto3" json:"batches,omitempty"`
+	Sessions []*StreamSession     `protobuf:"bytes,3,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	Replies  []*StreamReply       `protobuf:"bytes,4,rep,name=replies,proto3" json:"replies,omitempty"`
+	Pong     uint64               `protobuf:"varint,5,opt,name=pong,proto3" json:"pong,omitempty"`
+	Columns  []*StreamColumnReply `protobuf:"bytes,6,rep,name=columns,proto3" json:"columns,omitempty"`
+	Batches  []*StreamBatchReply  `protobuf:"bytes,7,rep,name=batches,proto3" json:"batches,omitempty"`
+	// Set if the readiness of a cluster's node has changed. A node counts as ready until it says
+	// otherwise, which it may do in the frame of its hello. A node that is not ready still accepts
+	// operations, but may be unable to finish them, so the client should prefer any other node.
+	Ready         *bool `protobuf:"varint,8,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2050,6 +2054,13 @@ func (x *GrainServiceStreamResponse) GetBatches() []*StreamBatchReply {
 		return x.Batches
 	}
 	return nil
+}
+
+func (x *GrainServiceStreamResponse) GetReady() bool {
+	if x != nil && x.Ready != nil {
+		return *x.Ready
+	}
+	return false
 }
 
 // StreamHello describes the node and its limits to the client.
@@ -2891,7 +2902,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"StreamPuts\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\x04R\bversions\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x18\n" +
-	"\acreated\x18\x03 \x03(\rR\acreated\"\xe2\x02\n" +
+	"\acreated\x18\x03 \x03(\rR\acreated\"\x87\x03\n" +
 	"\x1aGrainServiceStreamResponse\x12+\n" +
 	"\x05hello\x18\x01 \x01(\v2\x15.quern.v1.StreamHelloR\x05hello\x120\n" +
 	"\aorigins\x18\x02 \x03(\v2\x16.quern.v1.StreamOriginR\aorigins\x123\n" +
@@ -2899,7 +2910,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\areplies\x18\x04 \x03(\v2\x15.quern.v1.StreamReplyR\areplies\x12\x12\n" +
 	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
-	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\"\xe6\x02\n" +
+	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\x12\x19\n" +
+	"\x05ready\x18\b \x01(\bH\x00R\x05ready\x88\x01\x01B\b\n" +
+	"\x06_ready\"\xe6\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -3084,6 +3097,7 @@ func file_quern_v1_grain_proto_init() {
 	}
 	file_quern_v1_counter_proto_init()
 	file_quern_v1_guard_proto_init()
+	file_quern_v1_grain_proto_msgTypes[20].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
