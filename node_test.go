@@ -3,10 +3,13 @@ package quern_test
 import (
 	"context"
 	"errors"
+	"io"
+	"log/slog"
 	"net"
 	"runtime"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.uber.org/goleak"
@@ -17,6 +20,27 @@ import (
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+func TestBlockedLoggerStopsNothing(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		unread, out := io.Pipe()
+		defer unread.Close()
+		n, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(out, nil))})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _, err := n.Counter("c").Add(t.Context(), 1); err != nil {
+			t.Error(err)
+		}
+		if err := n.Close(t.Context()); err != nil {
+			t.Error(err)
+		}
+		if _, err := unread.Read(make([]byte, 1)); err != nil {
+			t.Errorf("the node has logged nothing: %v", err)
+		}
+	})
+}
 
 func TestBadConfigIsRefused(t *testing.T) {
 	t.Parallel()

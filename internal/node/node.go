@@ -25,6 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/node/contents"
 	"github.com/quern-io/quern/internal/node/health"
 	"github.com/quern-io/quern/internal/node/history"
+	"github.com/quern-io/quern/internal/observe/logqueue"
 	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/security/access"
@@ -67,7 +68,8 @@ type Node struct {
 	recordings   recordings
 	monitor      health.Monitor
 	census       *health.Census
-	problems     *problem.List // collects from cfg.Logger
+	problems     *problem.List   // collects from cfg.Logger
+	lines        *logqueue.Queue // nil unless the node has put a queue before its logger
 
 	sourceMu sync.Mutex
 	source   string // caches backupSource for the embedded store
@@ -81,7 +83,17 @@ type Node struct {
 const undoTimeout = 10 * time.Second
 
 // Open starts a node; see quern.Open.
-func Open(ctx context.Context, cfg Config) (*Node, error) { return OpenIn(ctx, cfg, Environment{}) }
+func Open(ctx context.Context, cfg Config) (*Node, error) {
+	var lines *logqueue.Queue
+	cfg.Logger, lines = logqueue.ToLogger(cfg.Logger)
+	n, err := OpenIn(ctx, cfg, Environment{})
+	if err != nil {
+		_ = lines.Flush(ctx) // the cause of the failed start matters more
+		return nil, err
+	}
+	n.lines = lines
+	return n, nil
+}
 
 // OpenIn starts a node in the given environment.
 func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed error) {
@@ -337,6 +349,7 @@ func (n *Node) Close(ctx context.Context) error {
 		n.eachDeclarer(kind.Declarer.Thaw)
 		n.access.Close()
 		n.certs.Close()
+		n.err = errors.Join(n.err, n.lines.Flush(ctx))
 	})
 	return n.err
 }

@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/command/job"
+	"github.com/quern-io/quern/internal/observe/logqueue"
 	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/text/secret"
@@ -98,8 +99,8 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	if err := k.check(); err != nil {
 		return err
 	}
-	log, flushLog := queuedLogger(parsed.Stderr, k.logHandler)
-	defer flushLog()
+	log, lines := logqueue.ToWriter(parsed.Stderr, k.logHandler)
+	defer func() { _ = lines.Flush(context.WithoutCancel(ctx)) }() // which only the end of its context can fail
 	k.ignoreClientCA(ctx, log, parsed)
 	for _, name := range unknownVariables(command, os.Environ()) {
 		about := []any{slog.String("name", name)}

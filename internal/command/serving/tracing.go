@@ -25,7 +25,7 @@ import (
 )
 
 const (
-	// flushTimeout limits the time that a stopping node spends on sending its last spans, or its last log lines.
+	// flushTimeout limits the time that a stopping node spends on sending its last spans.
 	flushTimeout = 2 * time.Second
 	// exportErrorEvery is the minimum interval between log lines about lost spans.
 	exportErrorEvery = time.Minute
@@ -101,7 +101,7 @@ func newProvider(ctx context.Context, log *slog.Logger, program string) (*sdktra
 	if err != nil { // the resource still has its valid attributes
 		otel.Handle(err)
 	}
-	return sdktrace.NewTracerProvider(sdktrace.WithBatcher(exporter), sdktrace.WithResource(service)), nil
+	return sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(newSpanQueue(exporter, log)), sdktrace.WithResource(service)), nil
 }
 
 // withoutValues logs the SDK's messages without their attributes, because the SDK attaches the values

@@ -738,7 +738,13 @@ var (
 		Remedy: "Restart the node without --accept-types once the store is reachable.",
 	}
 	DroppedLog = &Condition{
-		Remedy: "Repair whatever reads the node's standard error, such as a log collector, or the disk of its log file.",
+		Remedy: "Repair whatever reads the node's log, such as a log collector, or the disk of its log file.",
+	}
+	DroppedSpans = &Condition{
+		Remedy: "Repair the collector of traces, or record fewer of them with OTEL_TRACES_SAMPLER.",
+	}
+	DroppedEvidence = &Condition{
+		Remedy: "Repair the node's local disk. Until then, a handler that crashes the process is only delayed, and not stopped.",
 	}
 	UnknownVariable = &Condition{
 		Remedy: `Correct or remove the variable, and restart the node. "quern help configuration" lists the settings.`,

@@ -121,6 +121,12 @@ func Watched(log *slog.Logger) (*slog.Logger, *List) {
 	return l.Watch(log), l
 }
 
+// IsWatched reports whether a logger is a result of [List.Watch].
+func IsWatched(log *slog.Logger) bool {
+	_, ok := log.Handler().(watched)
+	return ok
+}
+
 // Current returns the problems that have not ended.
 func (l *List) Current() (all []Problem) {
 	l.mu.Lock()

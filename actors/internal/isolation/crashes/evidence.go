@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -54,6 +55,7 @@ func (n *Node) Open() {
 	n.added = make(chan struct{}, 1)
 	n.sampler.seed = maphash.MakeSeed()
 	n.opened = time.Now()
+	n.traces.dropped = problem.DroppedEvidence.Tally(n.Log, "handlers ran without evidence of crashes, because the disk is too slow")
 	if n.Files == nil {
 		return
 	}
@@ -144,6 +146,9 @@ func (n *Node) Leave() {
 // Close leaves the remaining reports to the node's next process. There are some if the node stops without its store.
 func (n *Node) Close() {
 	n.Leave()
+	if n.traces.dropped != nil {
+		n.traces.dropped.Flush()
+	}
 	if reports := n.pendingReports(); len(reports) > 0 && n.Files != nil {
 		data, _ := json.Marshal(reports) // strings, numbers and flags cannot fail
 		n.traces.mu.Lock()               // a late write may still be in progress
@@ -170,7 +175,7 @@ func (n *Node) Tick() {
 
 // Traces reports whether the handler of the current turn must be traced.
 func (l *Ledger) Traces(method string) bool {
-	if l.node.Files == nil || (l.current == nil && len(l.losses) == 0) || l.node.traces.paused() {
+	if l.node.Files == nil || (l.current == nil && len(l.losses) == 0) {
 		return false
 	}
 	s := &l.node.sampler
@@ -180,6 +185,10 @@ func (l *Ledger) Traces(method string) bool {
 	}
 	count.Add(1)
 	s.used.Store(true)
+	if l.node.traces.paused() {
+		l.node.traces.dropped.Add(1)
+		return false
+	}
 	return true
 }
 
@@ -215,6 +224,7 @@ func (t *Trace) Do(handler func()) {
 		if n.useDisk(func() { slot <- n.traces.begin(t) }) {
 			defer n.useDisk(end)
 		} else {
+			n.traces.dropped.Add(1)
 			defer func() { go end() }()
 		}
 		handler()
@@ -243,9 +253,7 @@ func (n *Node) useDisk(operation func()) bool {
 	if late := wake.After(writePatience, done); !late {
 		return true
 	}
-	if f.late.Add(1) == 1 {
-		n.Log.Warn("the disk is too slow for the evidence of crashes; a handler that crashes the process is only delayed")
-	}
+	f.late.Add(1)
 	go func() {
 		<-done
 		f.resumeAt.Store(new(time.Now().Add(latePause)))
@@ -256,6 +264,7 @@ func (n *Node) useDisk(operation func()) bool {
 
 // traceFile is the file of traces. A failed write only loses evidence.
 type traceFile struct {
+	dropped  *problem.Tally // nil before Node.Open
 	begun    atomic.Uint64
 	late     atomic.Int32              // the operations in progress that have exceeded writePatience
 	resumeAt atomic.Pointer[time.Time] // nil unless an operation has been late

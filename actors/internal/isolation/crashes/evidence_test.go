@@ -3,9 +3,12 @@ package crashes
 import (
 	"fmt"
 	"log/slog"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/quern-io/quern/internal/observe/problem"
 )
 
 // remains holds the files of a process that has ended.
@@ -65,7 +68,8 @@ func TestHandlersDoNotWaitForAStalledDisk(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		disk := make(stalledFiles)
-		n := &Node{Log: slog.New(slog.DiscardHandler), Files: disk}
+		log, problems := problem.Watched(slog.New(slog.DiscardHandler))
+		n := &Node{Log: log, Files: disk}
 		n.Open()
 		l := Ledger{node: n, losses: make([]loss, 1)}
 		began := time.Now()
@@ -82,6 +86,9 @@ func TestHandlersDoNotWaitForAStalledDisk(t *testing.T) {
 		time.Sleep(latePause)
 		if !l.Traces("m") {
 			t.Error("runs are not traced after the stall")
+		}
+		if got := problems.Current(); len(got) != 1 || !strings.Contains(got[0].What, "(total: 2)") {
+			t.Errorf("the problems are %v", got)
 		}
 	})
 }
