@@ -4,6 +4,7 @@ package compat
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"go/constant"
 	"go/format"
@@ -146,9 +147,13 @@ func (a *api) declare(as string, of ...any) {
 		// in the release.
 		var params []string
 		for p := range a.generic.TypeParams() {
-			params = append(params, p.String()+" "+spell(p.Constraint()))
+			if t := sealedBy(p); t != nil {
+				text = fmt.Sprintf("type %s = %s; %s", p, spell(t), text)
+			} else {
+				params = append(params, p.String()+" "+spell(p.Constraint()))
+			}
 		}
-		text = fmt.Sprintf("func _[%s]() { %s }", strings.Join(params, ", "), text)
+		text = fmt.Sprintf("func _[%s]() { %s }", cmp.Or(strings.Join(params, ", "), "_ any"), text)
 	}
 	for path := range imports {
 		if strings.Contains(path, "/internal/") {
@@ -160,6 +165,27 @@ func (a *api) declare(as string, of ...any) {
 	}
 	maps.Copy(a.imports, imports)
 	a.text.WriteString(text + "\n")
+}
+
+// sealedBy returns an exported type for a parameter whose constraint has an unexported method, and so cannot be
+// repeated in another package. For any other parameter it returns nil.
+func sealedBy(p *types.TypeParam) types.Type {
+	constraint, ok := p.Constraint().(*types.Interface)
+	if !ok {
+		return nil
+	}
+	for m := range constraint.ExplicitMethods() {
+		if m.Exported() {
+			continue
+		}
+		scope := m.Pkg().Scope()
+		for _, name := range scope.Names() {
+			if t, ok := scope.Lookup(name).(*types.TypeName); ok && t.Exported() && types.Satisfies(t.Type(), constraint) {
+				return t.Type()
+			}
+		}
+	}
+	return nil
 }
 
 // instantiate instantiates a generic type or function with its own type parameters, and returns
