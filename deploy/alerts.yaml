@@ -357,7 +357,7 @@ groups:
         for: 1m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }} is much slower than its peers, or cannot acquire shards"
+          summary: "{{ $labels.instance }} has a bad link, is much slower than its peers, or cannot acquire shards"
           description: >-
             The node leaves its shards to healthy nodes, if there are any, and returns by itself once it is repaired.
             "quern top" gives the cause and the remedy.

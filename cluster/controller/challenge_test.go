@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -39,6 +41,17 @@ func (w *testCluster) listener(addr string) *node {
 		}
 	}
 	return nil
+}
+
+// errCutOff is an error of dials that makes a node a suspect.
+var errCutOff = errors.New("cut off")
+
+// suspects implements controller.Config.Suspects.
+func (n *node) suspects() []cluster.Member {
+	return slices.DeleteFunc(n.controller.View().Nodes(), func(m cluster.Member) bool {
+		other := n.w.listener(m.Addr)
+		return other == nil || other == n || !errors.Is(other.fault(&other.dialErr), errCutOff)
+	})
 }
 
 func (n *node) failDials(err error) {
@@ -147,6 +160,33 @@ func TestRunningNodeKeepsItsShards(t *testing.T) {
 				if gap, now := w.gap(), w.owners(); gap > 0 || !maps.Equal(now, owners) {
 					w.Errorf("the pause is %v and the owners are %v, want no pause and %v", gap, now, owners)
 				}
+			})
+		})
+	}
+}
+
+// TestSuspect checks that a node that its peers cannot reach soon loses its shards if it cannot reach the authority's
+// servers either, although its health check keeps passing.
+func TestSuspect(t *testing.T) {
+	t.Parallel()
+	for victim, name := range []string{"leader", "other node"} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			bubble(t, 1, 8, true, func(w *testCluster) {
+				w.confirms = true
+				w.checkTTL = time.Hour
+				nodes := w.startMonitored()
+				n := nodes[victim]
+				n.failDials(errCutOff)
+				w.stays(10*time.Second, nodes...)
+				n.client.Stall()
+				w.run(8 * time.Second)
+				if v := nodes[2].controller.View(); slices.ContainsFunc(v.Shards, func(r controller.Route) bool { return r.Member == n.member.Incarnation }) {
+					w.Errorf("the node still owns shards: %v", v.Owned())
+				}
+				n.failDials(nil)
+				n.client.Resume()
+				w.settle(15*time.Second, nodes...)
 			})
 		})
 	}

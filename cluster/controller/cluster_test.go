@@ -24,6 +24,9 @@ const clusterName = "c"
 type testCluster struct {
 	*testing.T
 
+	// checkTTL is how long the authority takes to notice a failed health check. Zero means the default.
+	checkTTL time.Duration
+
 	consul *clustertest.FakeConsul
 	rng    *rand.Rand
 	seed   uint64
@@ -122,7 +125,7 @@ func (w *testCluster) boot(name string) *node { w.Helper(); return w.bootAt(name
 // bootAt is like boot, with the address that the node advertises.
 func (w *testCluster) bootAt(name, addr string) *node {
 	w.Helper()
-	n := &node{w: w, client: w.consul.Connect(clusterName, 0), store: w.store, member: cluster.Member{
+	n := &node{w: w, client: w.consul.Connect(clusterName, w.checkTTL), store: w.store, member: cluster.Member{
 		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features, OnLeader: w.onLeader,
 		Answers: !w.earlier,
 	}}
@@ -136,12 +139,13 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	cfg := controller.Config{
 		Authority: readOnly{n.client, n}, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol, Features: w.recorded},
 		Store: ownStore{n.store, n}, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
-		Copies:  copies{n},
-		Filling: w.filling,
-		Seed:    w.seed<<16 + w.boots.Add(1),
-		Failing: func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
-		Sick:    func() error { return n.fault(&n.sick) },
-		Well:    peers{n}.well,
+		Copies:   copies{n},
+		Filling:  w.filling,
+		Seed:     w.seed<<16 + w.boots.Add(1),
+		Failing:  func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
+		Suspects: n.suspects,
+		Sick:     func() error { return n.fault(&n.sick) },
+		Well:     peers{n}.well,
 		Skew: func(context.Context) (time.Duration, error) {
 			n.mu.Lock()
 			defer n.mu.Unlock()

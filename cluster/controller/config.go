@@ -38,6 +38,10 @@ var (
 // listen on one address.
 var ErrReplaced = errors.New("controller: a different process of the same node now responds at the member's address")
 
+// ErrBadLink is a result of Config.Sick for which a node steps aside without asking Config.Well, because it may
+// be unable to reach any member. Config.Sick must have ruled out a problem that all nodes share.
+var ErrBadLink = errors.New("the node has a bad link")
+
 // Config configures a Controller.
 type Config struct {
 	// Authority stores the members, the locks and the placement.
@@ -78,6 +82,9 @@ type Config struct {
 	// node steps aside only for a member that is well. Both functions may be nil.
 	Sick func() error
 	Well func(ctx context.Context, peer cluster.Member) bool
+	// Suspects returns the members whose shards this node has been unable to use for seconds. They are challenged.
+	// Suspects must not block. It may be nil, and is used only if Network is.
+	Suspects func() []cluster.Member
 	// Skew returns how far this node's clock is ahead of the clock of the store or the peers. Skew
 	// itself is nil if the skew cannot be measured.
 	Skew func(context.Context) (time.Duration, error)

@@ -124,6 +124,10 @@
 // keeps its shards, and serves them without leases until it has its locks again. For that reason,
 // challenges need Config.Witness.
 //
+// A member is also challenged while another cannot use it (Config.Suspects), and then has a second to answer. That
+// removes a node whose Consul agent still gossips but cannot reach Consul's leader, so that its health check keeps
+// passing. If the challenge stands for a check TTL after the end of the session, the leader moves the shards.
+//
 // A cluster has one challenge at a time. If several processes exit together, all but one keep their
 // sessions until their health checks fail.
 //
@@ -168,12 +172,15 @@
 // # Sick nodes
 //
 // A node that steps aside announces that it is joining, so the leader assigns its shards to other nodes.
-// It moves them in one wave. If the store is shared, it releases a shard whose drain is aborted twice. If it
-// can neither release its locks nor write the placement, it ends its session. A node steps aside in two cases:
+// It moves them in one wave. If the store is shared, it releases a shard even if the offer fails, or if the drain is
+// aborted twice (once, with a bad link). If it can neither release its locks nor write the placement, it ends its
+// session. A node steps aside in these cases:
 //
 //   - It may not acquire shards, for example because of its clock, and lacks one that is assigned to it.
 //   - It is sick, and a ready member has been well for 5 s (Config.Well). A problem that all nodes share
 //     therefore moves no shard. If the store is not shared, the node must also serve no shard.
+//   - It is sick with [ErrBadLink]. It then asks no member, and waits only for the outcome of a challenge.
+//   - It has lost its session and its placement within a minute of its last return, which counts as a relapse.
 //
 // A node is sick if Config.Sick says so, or if it cannot acquire shards for any reason. To find that out, a
 // node that has waited too long for a shard rehearses an acquisition every second, with values that change

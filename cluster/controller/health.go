@@ -26,6 +26,8 @@ const (
 	forgetAfter  = 10 * time.Minute
 	minProbation = 15 * time.Second
 	maxProbation = 4 * time.Minute
+	// A node flaps if it drops out of the cluster within flapWithin of its return.
+	flapWithin = time.Minute
 	// stuckAfter is how long a node that has stepped aside may keep other nodes from taking its shards.
 	stuckAfter = 5 * time.Second
 )
@@ -34,6 +36,7 @@ const (
 var (
 	errSkewed  = errors.New("controller: the clock is off")
 	errUnready = errors.New("controller: the node cannot acquire its shards yet")
+	errFlaps   = errors.New("the node has dropped out of the cluster repeatedly")
 )
 
 // errStuck ends the session of a node that is unable to hand over its shards.
@@ -59,6 +62,13 @@ type health struct {
 	ailedAt, probation time.Duration
 	returnedAt         time.Duration
 	stuckSince         time.Duration
+
+	// sessionlessAt is when this node last had no session, and displacedAt is when it saw that the placement no longer
+	// gives it any shard. It has dropped out if both happen together, which an outage of the whole cluster does not cause.
+	sessionlessAt, displacedAt time.Duration
+	// rejoining is set from then until it has a session again, which was last the case at rejoinedAt.
+	rejoining  bool
+	rejoinedAt time.Duration
 }
 
 // since returns the time since which a condition has held, given the previous result.
@@ -90,6 +100,9 @@ func (c *core) checkHealth(ctx context.Context) {
 	if !c.fresh || c.status.filling {
 		h.checkAt = now + checkEvery
 		h.forgetPeer()
+		if h.aside == nil && errors.Is(h.sick, ErrBadLink) { // it would take effect as soon as the authority is back
+			h.sick, c.dirty = nil, true
+		}
 		return
 	}
 	h.checkAt = never
@@ -99,13 +112,13 @@ func (c *core) checkHealth(ctx context.Context) {
 	session, timeout := c.session, c.lockTimeout()
 	ctl.running.Go(func() {
 		var sick error
-		if rehearses {
-			sick = ctl.rehearse(ctx, session, shard, timeout)
-		}
-		if sick == nil && ctl.cfg.Sick != nil {
+		if ctl.cfg.Sick != nil {
 			sick = ctl.cfg.Sick()
 		}
-		well := sick != nil && asks && ctl.isWell(ctx, peer)
+		if rehearses && !errors.Is(sick, ErrBadLink) {
+			sick = cmp.Or(ctl.rehearse(ctx, session, shard, timeout), sick)
+		}
+		well := sick != nil && asks && !errors.Is(sick, ErrBadLink) && ctl.isWell(ctx, peer)
 		ctl.events.post(func(c *core) { c.checked(sick, peer.Incarnation, well) })
 	})
 }
@@ -212,13 +225,16 @@ func (ctl *Controller) isWell(ctx context.Context, peer cluster.Member) bool {
 
 // obstructs reports whether the other nodes have to wait for a write that only this node's session can make.
 func (c *core) obstructs() bool {
-	if c.placement.leader && c.othersReady() && c.hasAssigned(func(int) bool { return true }) {
+	if c.placement.leader && c.othersReady() && c.isPlaced() {
 		return true
 	}
 	return c.shardsServed() == 0 && slices.ContainsFunc(c.table.Locks, func(l cluster.ShardLock) bool {
 		return l.Holder == c.session && int(l.Shard) < len(c.want) && !c.want[l.Shard]
 	})
 }
+
+// isPlaced reports whether the placement gives this node any shard.
+func (c *core) isPlaced() bool { return c.hasAssigned(func(int) bool { return true }) }
 
 // hasAssigned reports whether the placement gives this node a shard that matches.
 func (c *core) hasAssigned(matches func(shard int) bool) bool {
@@ -248,12 +264,20 @@ func (c *core) ailment() error {
 func (c *core) stepAside() {
 	h, now, why := &c.health, c.now(), c.ailment()
 	log, node := c.ctl.cfg.Logger, slog.String("node", c.ctl.cfg.Member.Name)
-	if why != nil {
+	flaps := c.noteDropout()
+	if why != nil || flaps || c.session == "" {
 		h.ailedAt = now
 	}
 	switch {
+	case h.aside == nil && flaps && c.othersSuffice():
+		if now-h.returnedAt > flapWithin {
+			h.probation = 0
+		}
+		h.prolongProbation()
+		log.Warn("stepping aside; other nodes keep this node's shards", node, slog.Any("err", errFlaps))
+		c.setAside(errFlaps)
 	case h.aside == nil && why != nil && c.mayStepAside():
-		h.probation = min(max(2*h.probation, minProbation), maxProbation)
+		h.prolongProbation()
 		if h.returnedAt == 0 || now-h.returnedAt > forgetAfter {
 			h.probation = 0
 		}
@@ -270,6 +294,42 @@ func (c *core) stepAside() {
 	}
 }
 
+func (h *health) prolongProbation() {
+	h.probation = min(max(2*h.probation, minProbation), maxProbation)
+}
+
+// noteDropout reports whether this node has just found that it has dropped out, soon after its last return.
+func (c *core) noteDropout() (flaps bool) {
+	h := &c.health
+	if h.sessionlessAt != 0 && c.session == "" {
+		h.sessionlessAt = c.now()
+	}
+	if h.sessionlessAt != 0 && h.displacedAt != 0 && (h.sessionlessAt-h.displacedAt).Abs() < cluster.SessionTTL {
+		back := max(h.rejoinedAt, h.returnedAt)
+		flaps = back != 0 && c.now()-back < flapWithin
+		h.sessionlessAt, h.displacedAt = 0, 0
+		h.rejoining = true
+	}
+	if h.rejoining && c.session != "" {
+		h.rejoining, h.rejoinedAt = false, c.now()
+	}
+	return flaps
+}
+
+// othersSuffice reports whether the other members that can take shards are at least half of the running ones.
+func (c *core) othersSuffice() bool {
+	running, ready := 1, 0
+	for _, m := range c.members.List {
+		if m.Passing && m.Name != c.ctl.cfg.Member.Name {
+			running++
+		}
+		if c.takesShards(&m) {
+			ready++
+		}
+	}
+	return 2*ready >= running
+}
+
 // mayStepAside reports whether an ailing node's shards are better off on other nodes. A node that may
 // not acquire shards serves those that it has as well as any other node, so it waits until it lacks one.
 func (c *core) mayStepAside() bool {
@@ -278,7 +338,8 @@ func (c *core) mayStepAside() bool {
 		return c.status.state() == cluster.Cordoned && c.othersReady() && c.hasAssigned(unwanted)
 	}
 	risksStates := !c.ctl.cfg.Shared && c.shardsServed() > 0 // a move that fails halfway would lose them
-	return c.health.peerFor >= asideAfter && c.othersReady() && !risksStates
+	cutOff := errors.Is(c.health.sick, ErrBadLink) && c.fresh && !c.awaitsAnswer()
+	return (cutOff || c.health.peerFor >= asideAfter) && c.othersReady() && !risksStates
 }
 
 // isNeeded reports whether this node may acquire shards, and no other node accepts them.

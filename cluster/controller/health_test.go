@@ -129,6 +129,35 @@ func TestSickNode(t *testing.T) {
 	})
 }
 
+// TestBadLink checks that a node with a bad link gives up its shards quickly, although it reaches no other node.
+func TestBadLink(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		a.failDials(errCutOff)
+		b.failDials(errCutOff)
+		c.plant(&c.sick, controller.ErrBadLink)
+		w.settle(5*time.Second, a, b)
+	})
+}
+
+// TestFlappingNode checks that a node that keeps dropping out gets its shards back only the first time, and after its probation.
+func TestFlappingNode(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		for i := range 4 {
+			c.client.Stall()
+			w.run(6 * time.Second)
+			c.client.Resume()
+			if i == 0 {
+				w.settle(6*time.Second, a, b, c)
+			} else {
+				w.stays(10*time.Second, a, b)
+			}
+		}
+		w.settle(10*time.Second, a, b, c)
+	})
+}
+
 // TestAllNodesSick checks that a problem moves no shard if all nodes have it, even if they notice its
 // beginning and its end at different times.
 func TestAllNodesSick(t *testing.T) {

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"time"
 
@@ -165,7 +166,7 @@ func (c *core) moveShards(ctx context.Context) {
 		batches[to.Incarnation] = append(batches[to.Incarnation], c.takeCopy(moving{shard: shard, epoch: epoch, handoff: cluster.HandoffID(uuid.New())}))
 	}
 	for id, batch := range batches {
-		must := m.leaving != nil || m.failures >= maxOfferFailures
+		must := m.leaving != nil || c.status.aside || m.failures >= maxOfferFailures
 		if c.ctl.cfg.Copies != nil { // releasing a shard without an offer would lose the shard's states, so skip the offer only as a last resort
 			must = m.leaving != nil && m.failures >= maxOfferFailures
 		}
@@ -355,7 +356,7 @@ func (c *core) takenBack(to cluster.Member, m moving, why error) bool {
 	if c.moves.leaving != nil && (nobody || b.times >= maxSetbacks) {
 		return false
 	}
-	if c.status.aside && c.ctl.cfg.Shared && b.times > 0 { // this node's store may never finish the drain
+	if c.status.aside && c.ctl.cfg.Shared && (b.times > 0 || errors.Is(c.health.aside, ErrBadLink)) { // this node's store may never finish the drain
 		return false
 	}
 	delete(c.moves.inProgress, m.shard)

@@ -121,7 +121,13 @@ func (p *placementState) read(c *core, read cluster.Placement) {
 }
 
 func (p *placementState) adopt(c *core, r *placement.Record) {
+	wasPlaced := c.isPlaced()
 	p.known, p.present = r, true
+	if c.isPlaced() {
+		c.health.displacedAt = 0
+	} else if wasPlaced {
+		c.health.displacedAt = c.now()
+	}
 	p.reapply, c.moves.pending = true, true
 	p.missing.scheduleProbe(c.now())
 	c.measureCluster()
@@ -422,7 +428,7 @@ func (c *core) candidates() []placement.Member {
 	members := []placement.Member{candidate(self)}
 	for _, m := range c.members.List {
 		since, sessionless := p.sessionless[m.Incarnation]
-		ended := sessionless && c.now()-since > cluster.SessionTTL/2+c.ctl.cfg.CheckTTL
+		ended := sessionless && c.now()-since > c.rejoinTime(m.Incarnation)
 		if m.Passing && m.Incarnation != self.Incarnation && !ended && !c.replaced(&m) && c.admits(&m) {
 			of := candidate(m)
 			of.Cordoned = of.Cordoned || sessionless
@@ -441,6 +447,15 @@ func (c *core) candidates() []placement.Member {
 		}
 	})
 	return members
+}
+
+// rejoinTime returns how long a member without a session keeps its shards. A member that leaves a challenge unanswered
+// cannot reach the authority's servers, so they may never learn that its health check has failed.
+func (c *core) rejoinTime(member cluster.Incarnation) time.Duration {
+	if c.table.Challenge.Member == member {
+		return c.ctl.cfg.CheckTTL
+	}
+	return cluster.SessionTTL/2 + c.ctl.cfg.CheckTTL
 }
 
 // candidate converts a member for package placement. A joining member cannot serve shards yet, so

@@ -71,7 +71,7 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 		case <-ctx.Done():
 			return nil
 		case <-check:
-			if why := ctl.cfg.Failing(); why != nil && !ctl.filling.Load() && ctl.answered() {
+			if why := ctl.cfg.Failing(); why != nil && !ctl.filling.Load() && ctl.Answered() {
 				return why
 			}
 		case gone := <-ctl.lostSessions:
@@ -140,6 +140,7 @@ func (c *core) sessionLost(s cluster.Session) {
 func (c *core) endSession() {
 	c.session = ""
 	c.health.stuckSince = 0
+	c.health.sessionlessAt = c.now()
 	c.ctl.stuck.Store(false)
 	c.placement.resetMissing(c)
 	c.do(c.m.SessionLost(c.now()))

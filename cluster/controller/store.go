@@ -28,9 +28,9 @@ func (ctl *Controller) Filled(ctx context.Context) {
 	})
 }
 
-// answered reports whether the authority has responded recently. While the authority is
+// Answered reports whether the authority has responded recently. While the authority is
 // unavailable, no other node could take over this node's shards.
-func (ctl *Controller) answered() bool {
+func (ctl *Controller) Answered() bool {
 	return !ctl.unanswered.Load() && ctl.cfg.Clock() <= time.Duration(ctl.lastAnswer.Load())+ctl.record.LockDelay
 }
 

@@ -40,6 +40,7 @@ func TestStoreFails(t *testing.T) {
 				}
 				nodes[which].fail(nil)
 				w.settle(5*time.Second, nodes...)
+				w.run(time.Minute) // an earlier failure would put the node on probation
 				// The authority recovers before the store does.
 				nodes[which].client.Stall()
 				nodes[which].fail(errors.New("no majority"))
@@ -49,6 +50,7 @@ func TestStoreFails(t *testing.T) {
 				w.settle(0, append(nodes[:which:which], nodes[which+1:]...)...)
 				nodes[which].fail(nil)
 				w.settle(5*time.Second, nodes...)
+				w.run(time.Minute)
 				// If all stores fail at the same time, no node can take over. All nodes serve
 				// again after the recovery.
 				for _, n := range nodes {

@@ -109,6 +109,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 	}
 	if n.member != nil {
 		facts.View = n.member.seen()
+		facts.BadLinks = n.member.prober.Troubles()
 	}
 	out.Findings = facts.Findings()
 	if after != math.MaxInt64 { // a peer that only asks about this node's health must not wait for other shards

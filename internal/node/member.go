@@ -50,12 +50,12 @@ type member struct {
 	replica   *replica.Replica // nil unless the store is replicated
 	// skew measures how far this node's clock is ahead of the store's. It is nil if the store has no clock.
 	skew func(context.Context) (time.Duration, error)
-	// speedometer runs once the node has joined.
-	speedometer health.Speedometer
+	// prober runs once the node has joined.
+	prober health.Prober
 	// controller is nil until the listeners are open, because the controller announces the
 	// listeners' addresses.
 	controller atomic.Pointer[controller.Controller]
-	watching   sync.WaitGroup // tracks the goroutines that watch Consul's certificates, the store's replacement and the speed
+	watching   sync.WaitGroup // tracks the goroutines that watch Consul's certificates, the store's replacement and the links
 	unwatch    func()         // stops those goroutines; nil until they have started
 }
 
@@ -191,7 +191,7 @@ func (m *member) start(ctx context.Context) error {
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well, Network: m.router,
 		StoreLeader: leader, Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
-		NextEpoch: n.nextEpoch,
+		NextEpoch: n.nextEpoch, Suspects: m.prober.Suspects,
 	})
 	if err != nil {
 		return err
@@ -216,7 +216,7 @@ func (m *member) start(ctx context.Context) error {
 	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	m.watching.Go(func() { m.authority.Watch(watching) })
 	m.watching.Go(func() { m.closeIfReplaced(watching, ctl) })
-	m.watching.Go(func() { m.measureSpeed(watching) })
+	m.watching.Go(func() { m.probeLinks(watching) })
 	m.unwatch = cancel
 	return nil
 }

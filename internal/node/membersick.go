@@ -9,15 +9,21 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/internal/node/health"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 var errStoreAway = errors.New("the node cannot use the store")
 
 // sick implements controller.Config.Sick.
 func (m *member) sick() error {
-	return cmp.Or(m.sickStore(), m.node.runtime.RaiseFailure(), m.speedometer.Slow())
+	probed := m.prober.Sick()
+	if errors.Is(probed, controller.ErrBadLink) { // it may be the cause of the other problems
+		return probed
+	}
+	return cmp.Or(m.sickStore(), m.node.runtime.RaiseFailure(), probed)
 }
 
 // sickStore omits a replica that cannot commit at all, which controller.Config.Failing reports.
@@ -37,38 +43,47 @@ func (m *member) well(ctx context.Context, peer cluster.Member) bool {
 	return err == nil && health.CanTakeShards(answer.GetActivity())
 }
 
-// measureSpeed runs the speedometer until ctx ends.
-func (m *member) measureSpeed(ctx context.Context) {
-	s := &m.speedometer
-	s.Peers = m.neighbors
-	s.Usage = m.node.env.Usage
-	s.Ask = func(ctx context.Context, peer cluster.Member) (*quernv1.PeerSpeed, error) {
-		return m.router.AskSpeed(ctx, peer.Name, peer.Addr)
+// stranded returns an error if this node should step aside because of a link, but cannot say so in Consul.
+func (m *member) stranded() error {
+	if err := m.prober.Sick(); errors.Is(err, controller.ErrBadLink) && !m.controller.Load().Answered() {
+		return err
 	}
-	if database, ok := m.node.store.(timeSource); ok && m.replica == nil {
-		s.Database = func(ctx context.Context) error {
-			_, err := database.Clock(ctx)
-			return err
-		}
-	}
-	s.Run(ctx)
+	return nil
 }
 
-// neighbors returns the other members that accept shards, in the order of their names. The list begins after
-// this node's name, so that the nodes do not all probe the same ones.
-func (m *member) neighbors() []cluster.Member {
-	var before, after []cluster.Member
-	byName := func(a, b cluster.Member) int { return strings.Compare(a.Name, b.Name) }
-	for _, peer := range slices.SortedFunc(slices.Values(m.seen().Members), byName) {
-		if !peer.Passing || peer.State != cluster.Ready {
-			continue
-		}
-		switch strings.Compare(peer.Name, m.node.cfg.Node) {
-		case -1:
-			before = append(before, peer)
-		case 1:
-			after = append(after, peer)
+// echoer is a store on a database server.
+type echoer interface {
+	Echo(ctx context.Context, data []byte) error
+}
+
+// probeLinks runs the prober until ctx ends.
+func (m *member) probeLinks(ctx context.Context) {
+	p, padding := &m.prober, make([]byte, replicated.PaddingBytes)
+	p.Nodes = m.runningNodes
+	p.Usage = m.node.env.Usage
+	p.Ask = func(ctx context.Context, peer cluster.Member) (*quernv1.PeerServiceDescribeResponse, error) {
+		return m.router.Probe(ctx, peer.Name, peer.Addr, padding)
+	}
+	p.Lacks = func() (consul, store bool) {
+		return !m.controller.Load().Answered(), m.replica != nil && m.replica.Failing() != nil
+	}
+	if database, ok := m.node.store.(echoer); ok {
+		p.Database = func(ctx context.Context) error { return database.Echo(ctx, padding) }
+	}
+	p.Run(ctx)
+}
+
+// runningNodes implements health.Prober.Nodes.
+func (m *member) runningNodes() (self health.Node, others []health.Node) {
+	v := m.seen()
+	self.Member = v.Self
+	for i, owned := range v.Owned() {
+		if of := v.Members[i]; of.Incarnation == self.Incarnation {
+			self.Owns = owned > 0
+		} else if of.Passing {
+			others = append(others, health.Node{Member: of, Owns: owned > 0})
 		}
 	}
-	return append(after, before...)
+	slices.SortFunc(others, func(a, b health.Node) int { return strings.Compare(a.Name, b.Name) })
+	return self, others
 }

@@ -145,6 +145,6 @@ func (m *member) ready() error {
 	case v.Self.State == cluster.Joining:
 		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.Ready())
 	default:
-		return m.replica.Ready()
+		return errors.Join(m.replica.Ready(), m.stranded())
 	}
 }

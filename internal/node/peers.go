@@ -86,7 +86,7 @@ func (b memberBackend) Highest(_ context.Context, in *quernv1.PeerServiceHighest
 // Describe implements server.Peer.
 func (b memberBackend) Describe(ctx context.Context, in *quernv1.PeerServiceDescribeRequest) (*quernv1.PeerServiceDescribeResponse, error) {
 	if in.GetOnlySpeed() {
-		return &quernv1.PeerServiceDescribeResponse{Speed: b.member.speedometer.Speed()}, nil
+		return b.member.prober.Answer(), nil
 	}
 	self := &quernv1.ClusterNode{Node: b.member.node.cfg.Node}
 	b.member.node.describeSelf(self)
@@ -117,11 +117,15 @@ func (b memberBackend) Notices(ctx context.Context, in *quernv1.PeerServiceNotic
 	return b.member.node.runtime.Notices(ctx, in)
 }
 
-// noticeSources implements actors.Config.OtherNodes.
+// noticeSources implements actors.Config.OtherNodes. It omits the nodes that have no shards and will get none,
+// because every query would wait for their answers.
 func (m *member) noticeSources() map[string]actors.FetchNotices {
 	others := make(map[string]actors.FetchNotices)
-	for _, other := range m.seen().Members {
-		if other.Incarnation == m.node.incarnation {
+	v := m.seen()
+	for i, owned := range v.Owned() {
+		other := v.Members[i]
+		aside := owned == 0 && (!other.Passing || other.State == cluster.Joining)
+		if aside || other.Incarnation == m.node.incarnation {
 			continue
 		}
 		others[string(other.Incarnation[:])] = func(ctx context.Context, in *quernv1.PeerServiceNoticesRequest) (*quernv1.PeerServiceNoticesResponse, error) {

@@ -146,6 +146,9 @@ func (t *transport) carryAll(key connKey, queue chan *raftpb.Message, m *raftpb.
 		return 0, fmt.Errorf("%w: %w", errUnreached, err)
 	}
 	defer t.close(f.conn)
+	if key.carries == carriesUrgent {
+		f.padAt = time.Now()
+	}
 	// The peer sends nothing, so this read returns only when the connection has ended.
 	ended := make(chan struct{})
 	t.running.Go(func() {

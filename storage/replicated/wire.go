@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -39,7 +40,8 @@ import (
 // and then its content.
 //
 //   - A message is one frame. The frame has three pieces: a length (4 bytes), the raft message of
-//     that length without its entries, and the entries in the format of the log.
+//     that length without its entries, and the entries in the format of the log. The raft message may
+//     end with padding, in a field that raft does not know.
 //   - An image consists of the raft message that announces the image, a frame with an offer, and chunks,
 //     which are frames with the image's content. The last chunk is empty. The peer sends a frame with a
 //     receipt after the offer, after every windowChunks chunks of the connection, and at the end. The
@@ -59,6 +61,16 @@ const (
 	maxFrame     = maxEntryBytes + 1<<20
 	chunkBytes   = 256 << 10
 	windowChunks = 32
+)
+
+// PaddingBytes is the size of a message that needs a packet of the largest size, even with jumbo frames.
+const PaddingBytes = 9216
+
+// The first urgent message of a connection is padded, and then one in each period of padEvery. A link that loses large
+// packets therefore stops the heartbeats too, which would otherwise keep a leader in office that cannot commit.
+const (
+	padEvery     = time.Second
+	paddingField = 1000
 )
 
 // An offer begins or resumes the transfer of an image.
@@ -175,6 +187,8 @@ type frames struct {
 	ahead   time.Duration
 	// resumes is set if the peer can resume an image.
 	resumes bool
+	// padAt is the time from which the next message is padded, or zero if none is.
+	padAt time.Time
 }
 
 func newFrames(conn net.Conn, timeout time.Duration) *frames {
@@ -235,6 +249,11 @@ func (f *frames) writeMessage(m *raftpb.Message) (err error) {
 	if err != nil {
 		return err
 	}
+	if !f.padAt.IsZero() && time.Until(f.padAt) <= 0 {
+		f.padAt = time.Now().Add(padEvery)
+		f.out = protowire.AppendTag(f.out, paddingField, protowire.BytesType)
+		f.out = protowire.AppendBytes(f.out, make([]byte, PaddingBytes))
+	}
 	binary.LittleEndian.PutUint32(f.out, uint32(len(f.out)-4))
 	// The entries' data is not copied. The entries' headers share one buffer, which is grown first
 	// so that later appends do not reallocate the buffer.
@@ -281,7 +300,7 @@ func (f *frames) readMessage() (*raftpb.Message, error) {
 		return nil, errFrame
 	}
 	end := 4 + int(binary.LittleEndian.Uint32(b))
-	err = proto.Unmarshal(b[4:end], m)
+	err = proto.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(b[4:end], m)
 	if err == nil {
 		m.Entries, err = decodeEntries(b[end:], m.GetIndex()+1)
 	}

@@ -95,6 +95,7 @@ func (m *Monitor) Activity(ctx context.Context) *quernv1.MaintenanceServiceActiv
 	m.answer.Points = m.hour(time.Now())
 	m.answer.Methods = sumMethods(nodes)
 	sumTroubles(m.answer)
+	excuseHandlers(m.answer.GetFindings())
 	sortLists(m.answer)
 	m.showLocks(ctx, m.answer.GetWaits())
 	m.until = time.Now().Add(activityKept + time.Duration(len(nodes))*activityKeptNode)

@@ -41,6 +41,7 @@ type Facts struct {
 
 	Activity     *quernv1.NodeActivity
 	View         *controller.View // nil for a standalone node
+	BadLinks     []string         // see Prober.Troubles
 	Store        StoreFacts
 	Shards       int // the number of shards that the node serves
 	PausedShards int

@@ -3,8 +3,10 @@ package health
 import (
 	"errors"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/internal/observe/problem"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/replicated"
@@ -19,11 +21,17 @@ func CanTakeShards(node *quernv1.NodeActivity) bool {
 	})
 }
 
-// findSickness reports a wrong clock, and why the node should leave its shards to other nodes.
+// namedLinks is the most links that a node names.
+const namedLinks = 3
+
+// findSickness reports bad links, a wrong clock, and why the node should leave its shards to other nodes.
 func (f *Facts) findSickness(found *findings) {
 	v := f.View
 	if v == nil {
 		return
+	}
+	if len(f.BadLinks) > 0 && !errors.Is(v.Sick, controller.ErrBadLink) {
+		found.add(problem.LinkBad, "%s", firstOf(f.BadLinks, namedLinks))
 	}
 	if v.Skewed {
 		effect := "keeps its shards but acquires no new ones"
@@ -40,6 +48,8 @@ func (f *Facts) findSickness(found *findings) {
 	switch {
 	case errors.Is(v.Sick, replicated.ErrSlowDisk):
 		cause = problem.DiskSlow
+	case errors.Is(v.Sick, controller.ErrBadLink):
+		cause = problem.NodeCutOff
 	case errors.Is(v.Sick, ErrSlowNode):
 		cause = problem.NodeSlow
 	case errors.Is(v.Sick, cluster.ErrDenied):
@@ -53,4 +63,26 @@ func (f *Facts) findSickness(found *findings) {
 	one := found.add(cause, "the node is sick: %v", v.Sick)
 	one.Remedy += " It gives up its shards as soon as a healthy node can take them."
 	one.Urgent = true
+}
+
+// outageRemedy replaces the advice to change a handler, while handlers cannot reach some grains.
+const outageRemedy = "First repair the node or the link that another problem names, because it can cause this one."
+
+// excuseHandlers keeps the findings of a cluster from blaming handlers for the effects of a bad node or link.
+func excuseHandlers(found []*quernv1.Finding) {
+	is := func(conditions ...*problem.Condition) func(*quernv1.Finding) bool {
+		return func(f *quernv1.Finding) bool { // several conditions share an alert, or have none
+			return slices.ContainsFunc(conditions, func(c *problem.Condition) bool { return strings.HasPrefix(f.GetRemedy(), c.Remedy) })
+		}
+	}
+	isCause := is(problem.LinkBad, problem.NodeCutOff, problem.PeerUnreachable, problem.NodeSlow, problem.NodeDown, problem.StoreAway, problem.PostgresAway)
+	if !slices.ContainsFunc(found, isCause) {
+		return
+	}
+	isEffect := is(problem.MethodFails, problem.MessagesFail, problem.GrainBacklog)
+	for _, f := range found {
+		if isEffect(f) {
+			f.Remedy = outageRemedy
+		}
+	}
 }

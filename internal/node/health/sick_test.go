@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -26,6 +27,7 @@ func TestSickness(t *testing.T) {
 		"well":      {want: `^$`, takes: true},
 		"slow disk": {view: controller.View{Sick: replicated.ErrSlowDisk, Aside: true}, want: `^QuernNodeSick: the node has left.*slower.*replace the disk.*\n$`},
 		"slow node": {view: controller.View{Sick: ErrSlowNode, Aside: true}, want: `^QuernNodeSick: the node has left.*slower.*CPU quota.*\n$`},
+		"bad link":  {view: controller.View{Sick: controller.ErrBadLink, Aside: true}, want: `^QuernNodeSick: the node has left.*bad link.*MTU.*\n$`},
 		"denied":    {view: controller.View{Sick: cluster.ErrDenied}, want: `^QuernNodeSick: the node is sick.*Consul token.*\n$`},
 		"cut off":   {view: controller.View{Sick: lost, Aside: true}, away: true, want: `^QuernNodeSick: .*no route.*\nQuernStoreAway: .*\n$`},
 		"outage":    {view: controller.View{Sick: lost}, away: true, want: `^QuernStoreAway: .*\n$`},
@@ -50,5 +52,21 @@ func TestSickness(t *testing.T) {
 	}
 	if CanTakeShards(nil) {
 		t.Error("a node that reports nothing can take shards")
+	}
+}
+
+// TestBadLinkExcusesHandlers checks that the healthy end of a bad link names it, and that no handler is blamed meanwhile.
+func TestBadLinkExcusesHandlers(t *testing.T) {
+	t.Parallel()
+	for _, links := range [][]string{nil, {"the link from a to b is slow"}} {
+		facts := Facts{View: &controller.View{Fresh: true}, BadLinks: links, Activity: &quernv1.NodeActivity{
+			FailingGrains: 1, Methods: []*quernv1.MethodActivity{{Rate: 4, FailedRate: 1}},
+		}}
+		found := facts.Findings()
+		excuseHandlers(found)
+		text, bad := fmt.Sprint(found), links != nil
+		if strings.Contains(text, "handler") == bad || strings.Contains(text, "from a to b") != bad || !CanTakeShards(&quernv1.NodeActivity{Findings: found}) {
+			t.Errorf("with the bad links %q, the findings are %s", links, text)
+		}
 	}
 }

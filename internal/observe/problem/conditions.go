@@ -53,6 +53,8 @@ func (c *Condition) variant(v Condition) *Condition {
 const crashRemedy = "Unless somebody has killed the nodes, the cause is at the end of their logs, or in the kernel's log. If it is a handler, run " +
 	`"quern grain block KIND/METHOD" until you have fixed it.`
 
+const linkRemedy = "Check the routes, the firewalls and the MTU between the two machines, and the load on both."
+
 // The conditions that have both findings and an alert. Run "make docs" after a change.
 var (
 	NodeDown = alerting(Condition{
@@ -523,7 +525,7 @@ var (
 			Note:    "QuernStoreAway reports a node that cannot use the store.",
 			Expr:    "quern_lease_sick == 1 unless quern_store_open == 0",
 			For:     "1m",
-			Summary: "{{ $labels.instance }} is much slower than its peers, or cannot acquire shards",
+			Summary: "{{ $labels.instance }} has a bad link, is much slower than its peers, or cannot acquire shards",
 			Description: `The node leaves its shards to healthy nodes, if there are any, and returns by itself once it is repaired. "quern top" gives the ` +
 				"cause and the remedy.",
 		},
@@ -533,6 +535,9 @@ var (
 	})
 	NodeSlow = NodeSick.variant(Condition{
 		Remedy: "Check the node's network and its CPU quota, and stop the other programs that use its processors.",
+	})
+	NodeCutOff = NodeSick.variant(Condition{
+		Remedy: linkRemedy,
 	})
 	NodeDenied = NodeSick.variant(Condition{
 		Remedy: "Give the node's Consul token the permission that the error names.",
@@ -656,6 +661,9 @@ var (
 	PeerUnreachable = &Condition{
 		Urgent: true,
 		Remedy: "Check the network between the two nodes, and the load on the node that is not responding.",
+	}
+	LinkBad = &Condition{
+		Remedy: linkRemedy,
 	}
 	PlacementDiffers = &Condition{
 		Remedy: "Start all nodes with the same --placement.",

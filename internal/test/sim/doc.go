@@ -97,7 +97,10 @@
 // after the other faults. The shards on the other servers must then recover, and survive the loss of a
 // node. A slow server must not delay their writes either.
 //
-// In a quarter of the other plans, one disk becomes slow after the faults. Within 30 s, its node must delay no
+// In every second plan, one link or all links of a node go bad after the faults: they are cut in one direction or both,
+// refuse connections or lose large frames. From 15 s on, while that lasts, all nodes but one must be ready and reach every shard.
+//
+// In a quarter of the plans with replicas, one disk becomes slow after the faults. Within 30 s, its node must delay no
 // write and must not lead, and after the repair it must return.
 //
 // If the seed leaves a remainder of 7 or more when divided by 11, the replicated store has its shards on the leader.

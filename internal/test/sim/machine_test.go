@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
 )
@@ -53,19 +54,20 @@ type machine struct {
 type process struct {
 	*machine
 
-	life   int    // counts the machine's processes from 1
-	seed   uint64 // for the node's random pauses
-	host   *memnet.Host
-	consul *clustertest.Client
-	files  *mount
-	log    *slog.Logger
-	node   atomic.Pointer[node.Node] // nil until the node has started
-	ready  time.Time                 // when it had started; set before node
-	cancel context.CancelFunc        // aborts the startup
-	opened chan struct{}             // closed when the startup has succeeded or failed
-	dead   atomic.Bool
-	paused atomic.Int32
-	closed atomic.Bool // set when close begins
+	life    int    // counts the machine's processes from 1
+	seed    uint64 // for the node's random pauses
+	host    *memnet.Host
+	consul  *clustertest.Client
+	files   *mount
+	log     *slog.Logger
+	node    atomic.Pointer[node.Node] // nil until the node has started
+	ready   time.Time                 // when it had started; set before node
+	backend server.Backend            // set before node
+	cancel  context.CancelFunc        // aborts the startup
+	opened  chan struct{}             // closed when the startup has succeeded or failed
+	dead    atomic.Bool
+	paused  atomic.Int32
+	closed  atomic.Bool // set when close begins
 
 	attaching sync.Mutex // orders attach and crash
 	telemetry *telemetry
@@ -236,6 +238,7 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 			c.CountsCrashes = true
 			p.watchJoints(c)
 		},
+		Server: func(c *server.Config) { p.backend = c.Backend },
 		Replica: func(o *replicated.Options) {
 			o.Limits = w.replica
 			o.LostAfter = w.lostAfter

@@ -41,6 +41,8 @@ type plan struct {
 	wrongClocks bool
 	// slowsNode is true if one node becomes slow after the other faults; see world.checkSlowNode.
 	slowsNode bool
+	// breaksLinks is true if links stay bad for a while after the other faults; see world.checkBadLinks.
+	breaksLinks bool
 	// challenges is true if world.checkTakeover runs even in a small cluster.
 	challenges bool
 	// onLeader is true if nearly all processes want the shards on the Raft leader.
@@ -176,6 +178,12 @@ func drawPlan(seed uint64) plan {
 	p.slowsNode = seed%4 == 2 && !laned
 	if p.slowsNode && p.replica.InflightMessages == 1 {
 		p.replica.AppendBytes = 0 // over slow links, one small append for each round trip never catches up with the load
+	}
+	p.breaksLinks = seed%2 == 1
+	if links := newDice(seed, 30); links.oneIn(3) {
+		p.schedule = append(p.schedule, event{
+			at: links.upTo(stormTime), lasts: links.upTo(stormTime / 2), kind: &badLinks, node: links.IntN(60), other: links.IntN(60), variant: links.IntN(1 << 10),
+		})
 	}
 	p.onLeader = seed%11 >= 7 && !laned
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned

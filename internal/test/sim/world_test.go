@@ -171,6 +171,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.endTargetOutage() &&
 		w.checkSlowServer(l) &&
 		w.checkSlowNode(l) &&
+		w.checkBadLinks() &&
 		w.checkTakeover() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&

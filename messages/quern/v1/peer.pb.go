@@ -862,8 +862,10 @@ type PeerServiceDescribeRequest struct {
 	AfterMs int64 `protobuf:"varint,2,opt,name=after_ms,json=afterMs,proto3" json:"after_ms,omitempty"`
 	// Whether to include `stuck` in the response.
 	Stuck bool `protobuf:"varint,3,opt,name=stuck,proto3" json:"stuck,omitempty"`
-	// Whether the response needs no field but `speed`, because the sender times the call.
-	OnlySpeed     bool `protobuf:"varint,4,opt,name=only_speed,json=onlySpeed,proto3" json:"only_speed,omitempty"`
+	// Whether the response needs no fields but `speed` and `links`, because the sender times the call.
+	OnlySpeed bool `protobuf:"varint,4,opt,name=only_speed,json=onlySpeed,proto3" json:"only_speed,omitempty"`
+	// Ignored. It makes the call fail on a link that loses large packets.
+	Padding       []byte `protobuf:"bytes,5,opt,name=padding,proto3" json:"padding,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -926,6 +928,13 @@ func (x *PeerServiceDescribeRequest) GetOnlySpeed() bool {
 	return false
 }
 
+func (x *PeerServiceDescribeRequest) GetPadding() []byte {
+	if x != nil {
+		return x.Padding
+	}
+	return nil
+}
+
 type PeerServiceDescribeResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Node     *ClusterNode           `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -934,7 +943,9 @@ type PeerServiceDescribeResponse struct {
 	// shard that has too many of them is omitted.
 	Stuck []*StuckInboxes `protobuf:"bytes,3,rep,name=stuck,proto3" json:"stuck,omitempty"`
 	// Set for `only_speed`, once the receiver has measured its speed.
-	Speed         *PeerSpeed `protobuf:"bytes,4,opt,name=speed,proto3" json:"speed,omitempty"`
+	Speed *PeerSpeed `protobuf:"bytes,4,opt,name=speed,proto3" json:"speed,omitempty"`
+	// Set for `only_speed`, except by release 0.6.0 and earlier ones.
+	Links         *PeerLinks `protobuf:"bytes,5,opt,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -997,7 +1008,149 @@ func (x *PeerServiceDescribeResponse) GetSpeed() *PeerSpeed {
 	return nil
 }
 
-// PeerSpeed says how fast a node has been for the last 15 seconds.
+func (x *PeerServiceDescribeResponse) GetLinks() *PeerLinks {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+// PeerLinks says what a node can reach.
+type PeerLinks struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The links that the node has just probed.
+	Links []*PeerLink `protobuf:"bytes,1,rep,name=links,proto3" json:"links,omitempty"`
+	// Whether the node is unable to use Consul, and to use the store.
+	LacksConsul   bool `protobuf:"varint,2,opt,name=lacks_consul,json=lacksConsul,proto3" json:"lacks_consul,omitempty"`
+	LacksStore    bool `protobuf:"varint,3,opt,name=lacks_store,json=lacksStore,proto3" json:"lacks_store,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerLinks) Reset() {
+	*x = PeerLinks{}
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerLinks) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerLinks) ProtoMessage() {}
+
+func (x *PeerLinks) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerLinks.ProtoReflect.Descriptor instead.
+func (*PeerLinks) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+}
+
+func (x *PeerLinks) GetLinks() []*PeerLink {
+	if x != nil {
+		return x.Links
+	}
+	return nil
+}
+
+func (x *PeerLinks) GetLacksConsul() bool {
+	if x != nil {
+		return x.LacksConsul
+	}
+	return false
+}
+
+func (x *PeerLinks) GetLacksStore() bool {
+	if x != nil {
+		return x.LacksStore
+	}
+	return false
+}
+
+// PeerLink describes the recent probes of another node.
+type PeerLink struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Node  string                 `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// A bit for each of the last 32 probes, which is set if the probe has failed. Bit 0 is the latest.
+	Failures uint32 `protobuf:"varint,2,opt,name=failures,proto3" json:"failures,omitempty"`
+	// The median time of the last answers.
+	RoundTripUs int64 `protobuf:"varint,3,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"`
+	// Whether the other node has answered that it lacks Consul or the store.
+	Unfit         bool `protobuf:"varint,4,opt,name=unfit,proto3" json:"unfit,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PeerLink) Reset() {
+	*x = PeerLink{}
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PeerLink) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PeerLink) ProtoMessage() {}
+
+func (x *PeerLink) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PeerLink.ProtoReflect.Descriptor instead.
+func (*PeerLink) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+}
+
+func (x *PeerLink) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *PeerLink) GetFailures() uint32 {
+	if x != nil {
+		return x.Failures
+	}
+	return 0
+}
+
+func (x *PeerLink) GetRoundTripUs() int64 {
+	if x != nil {
+		return x.RoundTripUs
+	}
+	return 0
+}
+
+func (x *PeerLink) GetUnfit() bool {
+	if x != nil {
+		return x.Unfit
+	}
+	return false
+}
+
+// PeerSpeed says how fast a node has recently been.
 type PeerSpeed struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The median time in which the node got an answer from another node and from its database.
@@ -1010,7 +1163,7 @@ type PeerSpeed struct {
 
 func (x *PeerSpeed) Reset() {
 	*x = PeerSpeed{}
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1022,7 +1175,7 @@ func (x *PeerSpeed) String() string {
 func (*PeerSpeed) ProtoMessage() {}
 
 func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[13]
+	mi := &file_quern_v1_peer_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1035,7 +1188,7 @@ func (x *PeerSpeed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerSpeed.ProtoReflect.Descriptor instead.
 func (*PeerSpeed) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *PeerSpeed) GetRoundTripUs() int64 {
@@ -1064,7 +1217,7 @@ type StuckInboxes struct {
 
 func (x *StuckInboxes) Reset() {
 	*x = StuckInboxes{}
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1076,7 +1229,7 @@ func (x *StuckInboxes) String() string {
 func (*StuckInboxes) ProtoMessage() {}
 
 func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[14]
+	mi := &file_quern_v1_peer_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1089,7 +1242,7 @@ func (x *StuckInboxes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StuckInboxes.ProtoReflect.Descriptor instead.
 func (*StuckInboxes) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *StuckInboxes) GetShard() uint32 {
@@ -1119,7 +1272,7 @@ type PeerServiceOfferRequest struct {
 
 func (x *PeerServiceOfferRequest) Reset() {
 	*x = PeerServiceOfferRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1131,7 +1284,7 @@ func (x *PeerServiceOfferRequest) String() string {
 func (*PeerServiceOfferRequest) ProtoMessage() {}
 
 func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[15]
+	mi := &file_quern_v1_peer_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1144,7 +1297,7 @@ func (x *PeerServiceOfferRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *PeerServiceOfferRequest) GetFrom() []byte {
@@ -1190,7 +1343,7 @@ type ShardOffer struct {
 
 func (x *ShardOffer) Reset() {
 	*x = ShardOffer{}
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1202,7 +1355,7 @@ func (x *ShardOffer) String() string {
 func (*ShardOffer) ProtoMessage() {}
 
 func (x *ShardOffer) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[16]
+	mi := &file_quern_v1_peer_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1215,7 +1368,7 @@ func (x *ShardOffer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ShardOffer.ProtoReflect.Descriptor instead.
 func (*ShardOffer) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *ShardOffer) GetShard() uint32 {
@@ -1268,7 +1421,7 @@ type PeerServiceOfferResponse struct {
 
 func (x *PeerServiceOfferResponse) Reset() {
 	*x = PeerServiceOfferResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1280,7 +1433,7 @@ func (x *PeerServiceOfferResponse) String() string {
 func (*PeerServiceOfferResponse) ProtoMessage() {}
 
 func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[17]
+	mi := &file_quern_v1_peer_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1293,7 +1446,7 @@ func (x *PeerServiceOfferResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceOfferResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceOfferResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
 }
 
 type PeerServiceHighestRequest struct {
@@ -1310,7 +1463,7 @@ type PeerServiceHighestRequest struct {
 
 func (x *PeerServiceHighestRequest) Reset() {
 	*x = PeerServiceHighestRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1322,7 +1475,7 @@ func (x *PeerServiceHighestRequest) String() string {
 func (*PeerServiceHighestRequest) ProtoMessage() {}
 
 func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[18]
+	mi := &file_quern_v1_peer_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1335,7 +1488,7 @@ func (x *PeerServiceHighestRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *PeerServiceHighestRequest) GetTo() []byte {
@@ -1369,7 +1522,7 @@ type PeerServiceHighestResponse struct {
 
 func (x *PeerServiceHighestResponse) Reset() {
 	*x = PeerServiceHighestResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1381,7 +1534,7 @@ func (x *PeerServiceHighestResponse) String() string {
 func (*PeerServiceHighestResponse) ProtoMessage() {}
 
 func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[19]
+	mi := &file_quern_v1_peer_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1394,7 +1547,7 @@ func (x *PeerServiceHighestResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceHighestResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceHighestResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *PeerServiceHighestResponse) GetEpochs() []uint64 {
@@ -1428,7 +1581,7 @@ type PeerServiceCopyRequest struct {
 
 func (x *PeerServiceCopyRequest) Reset() {
 	*x = PeerServiceCopyRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1440,7 +1593,7 @@ func (x *PeerServiceCopyRequest) String() string {
 func (*PeerServiceCopyRequest) ProtoMessage() {}
 
 func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[20]
+	mi := &file_quern_v1_peer_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1453,7 +1606,7 @@ func (x *PeerServiceCopyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *PeerServiceCopyRequest) GetFrom() []byte {
@@ -1524,7 +1677,7 @@ type CopiedRecord struct {
 
 func (x *CopiedRecord) Reset() {
 	*x = CopiedRecord{}
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1536,7 +1689,7 @@ func (x *CopiedRecord) String() string {
 func (*CopiedRecord) ProtoMessage() {}
 
 func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[21]
+	mi := &file_quern_v1_peer_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1549,7 +1702,7 @@ func (x *CopiedRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CopiedRecord.ProtoReflect.Descriptor instead.
 func (*CopiedRecord) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *CopiedRecord) GetKey() []byte {
@@ -1581,7 +1734,7 @@ type PeerServiceCopyResponse struct {
 
 func (x *PeerServiceCopyResponse) Reset() {
 	*x = PeerServiceCopyResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[22]
+	mi := &file_quern_v1_peer_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1593,7 +1746,7 @@ func (x *PeerServiceCopyResponse) String() string {
 func (*PeerServiceCopyResponse) ProtoMessage() {}
 
 func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[22]
+	mi := &file_quern_v1_peer_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1606,7 +1759,7 @@ func (x *PeerServiceCopyResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceCopyResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceCopyResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{24}
 }
 
 type PeerServiceDeliverRequest struct {
@@ -1625,7 +1778,7 @@ type PeerServiceDeliverRequest struct {
 
 func (x *PeerServiceDeliverRequest) Reset() {
 	*x = PeerServiceDeliverRequest{}
-	mi := &file_quern_v1_peer_proto_msgTypes[23]
+	mi := &file_quern_v1_peer_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1637,7 +1790,7 @@ func (x *PeerServiceDeliverRequest) String() string {
 func (*PeerServiceDeliverRequest) ProtoMessage() {}
 
 func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[23]
+	mi := &file_quern_v1_peer_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1650,7 +1803,7 @@ func (x *PeerServiceDeliverRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverRequest.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *PeerServiceDeliverRequest) GetShard() uint32 {
@@ -1704,7 +1857,7 @@ type PeerServiceDeliverResponse struct {
 
 func (x *PeerServiceDeliverResponse) Reset() {
 	*x = PeerServiceDeliverResponse{}
-	mi := &file_quern_v1_peer_proto_msgTypes[24]
+	mi := &file_quern_v1_peer_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1716,7 +1869,7 @@ func (x *PeerServiceDeliverResponse) String() string {
 func (*PeerServiceDeliverResponse) ProtoMessage() {}
 
 func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[24]
+	mi := &file_quern_v1_peer_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1729,7 +1882,7 @@ func (x *PeerServiceDeliverResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerServiceDeliverResponse.ProtoReflect.Descriptor instead.
 func (*PeerServiceDeliverResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{24}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *PeerServiceDeliverResponse) GetTakesMore() bool {
@@ -1767,7 +1920,7 @@ type PeerBacklog struct {
 
 func (x *PeerBacklog) Reset() {
 	*x = PeerBacklog{}
-	mi := &file_quern_v1_peer_proto_msgTypes[25]
+	mi := &file_quern_v1_peer_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1779,7 +1932,7 @@ func (x *PeerBacklog) String() string {
 func (*PeerBacklog) ProtoMessage() {}
 
 func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_peer_proto_msgTypes[25]
+	mi := &file_quern_v1_peer_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1792,7 +1945,7 @@ func (x *PeerBacklog) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PeerBacklog.ProtoReflect.Descriptor instead.
 func (*PeerBacklog) Descriptor() ([]byte, []int) {
-	return file_quern_v1_peer_proto_rawDescGZIP(), []int{25}
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *PeerBacklog) GetShard() uint32 {
@@ -1885,18 +2038,30 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x1dPeerServicePauseShardsRequest\x12\x16\n" +
 	"\x06resume\x18\x01 \x01(\bR\x06resume\"8\n" +
 	"\x1ePeerServicePauseShardsResponse\x12\x16\n" +
-	"\x06shards\x18\x01 \x03(\rR\x06shards\"\x88\x01\n" +
+	"\x06shards\x18\x01 \x03(\rR\x06shards\"\xa2\x01\n" +
 	"\x1aPeerServiceDescribeRequest\x12\x1a\n" +
 	"\bactivity\x18\x01 \x01(\bR\bactivity\x12\x19\n" +
 	"\bafter_ms\x18\x02 \x01(\x03R\aafterMs\x12\x14\n" +
 	"\x05stuck\x18\x03 \x01(\bR\x05stuck\x12\x1d\n" +
 	"\n" +
-	"only_speed\x18\x04 \x01(\bR\tonlySpeed\"\xd5\x01\n" +
+	"only_speed\x18\x04 \x01(\bR\tonlySpeed\x12\x18\n" +
+	"\apadding\x18\x05 \x01(\fR\apadding\"\x80\x02\n" +
 	"\x1bPeerServiceDescribeResponse\x12)\n" +
 	"\x04node\x18\x01 \x01(\v2\x15.quern.v1.ClusterNodeR\x04node\x122\n" +
 	"\bactivity\x18\x02 \x01(\v2\x16.quern.v1.NodeActivityR\bactivity\x12,\n" +
 	"\x05stuck\x18\x03 \x03(\v2\x16.quern.v1.StuckInboxesR\x05stuck\x12)\n" +
-	"\x05speed\x18\x04 \x01(\v2\x13.quern.v1.PeerSpeedR\x05speed\"X\n" +
+	"\x05speed\x18\x04 \x01(\v2\x13.quern.v1.PeerSpeedR\x05speed\x12)\n" +
+	"\x05links\x18\x05 \x01(\v2\x13.quern.v1.PeerLinksR\x05links\"y\n" +
+	"\tPeerLinks\x12(\n" +
+	"\x05links\x18\x01 \x03(\v2\x12.quern.v1.PeerLinkR\x05links\x12!\n" +
+	"\flacks_consul\x18\x02 \x01(\bR\vlacksConsul\x12\x1f\n" +
+	"\vlacks_store\x18\x03 \x01(\bR\n" +
+	"lacksStore\"t\n" +
+	"\bPeerLink\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1a\n" +
+	"\bfailures\x18\x02 \x01(\rR\bfailures\x12\"\n" +
+	"\rround_trip_us\x18\x03 \x01(\x03R\vroundTripUs\x12\x14\n" +
+	"\x05unfit\x18\x04 \x01(\bR\x05unfit\"X\n" +
 	"\tPeerSpeed\x12\"\n" +
 	"\rround_trip_us\x18\x01 \x01(\x03R\vroundTripUs\x12'\n" +
 	"\x0fidle_processors\x18\x02 \x01(\x01R\x0eidleProcessors\"@\n" +
@@ -1981,7 +2146,7 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceNoticesRequest)(nil),      // 0: quern.v1.PeerServiceNoticesRequest
 	(*PeerServiceNoticesResponse)(nil),     // 1: quern.v1.PeerServiceNoticesResponse
@@ -1996,66 +2161,70 @@ var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServicePauseShardsResponse)(nil), // 10: quern.v1.PeerServicePauseShardsResponse
 	(*PeerServiceDescribeRequest)(nil),     // 11: quern.v1.PeerServiceDescribeRequest
 	(*PeerServiceDescribeResponse)(nil),    // 12: quern.v1.PeerServiceDescribeResponse
-	(*PeerSpeed)(nil),                      // 13: quern.v1.PeerSpeed
-	(*StuckInboxes)(nil),                   // 14: quern.v1.StuckInboxes
-	(*PeerServiceOfferRequest)(nil),        // 15: quern.v1.PeerServiceOfferRequest
-	(*ShardOffer)(nil),                     // 16: quern.v1.ShardOffer
-	(*PeerServiceOfferResponse)(nil),       // 17: quern.v1.PeerServiceOfferResponse
-	(*PeerServiceHighestRequest)(nil),      // 18: quern.v1.PeerServiceHighestRequest
-	(*PeerServiceHighestResponse)(nil),     // 19: quern.v1.PeerServiceHighestResponse
-	(*PeerServiceCopyRequest)(nil),         // 20: quern.v1.PeerServiceCopyRequest
-	(*CopiedRecord)(nil),                   // 21: quern.v1.CopiedRecord
-	(*PeerServiceCopyResponse)(nil),        // 22: quern.v1.PeerServiceCopyResponse
-	(*PeerServiceDeliverRequest)(nil),      // 23: quern.v1.PeerServiceDeliverRequest
-	(*PeerServiceDeliverResponse)(nil),     // 24: quern.v1.PeerServiceDeliverResponse
-	(*PeerBacklog)(nil),                    // 25: quern.v1.PeerBacklog
-	nil,                                    // 26: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 27: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*KeyServiceTotalRequest)(nil),         // 28: quern.v1.KeyServiceTotalRequest
-	(*ClusterNode)(nil),                    // 29: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 30: quern.v1.NodeActivity
+	(*PeerLinks)(nil),                      // 13: quern.v1.PeerLinks
+	(*PeerLink)(nil),                       // 14: quern.v1.PeerLink
+	(*PeerSpeed)(nil),                      // 15: quern.v1.PeerSpeed
+	(*StuckInboxes)(nil),                   // 16: quern.v1.StuckInboxes
+	(*PeerServiceOfferRequest)(nil),        // 17: quern.v1.PeerServiceOfferRequest
+	(*ShardOffer)(nil),                     // 18: quern.v1.ShardOffer
+	(*PeerServiceOfferResponse)(nil),       // 19: quern.v1.PeerServiceOfferResponse
+	(*PeerServiceHighestRequest)(nil),      // 20: quern.v1.PeerServiceHighestRequest
+	(*PeerServiceHighestResponse)(nil),     // 21: quern.v1.PeerServiceHighestResponse
+	(*PeerServiceCopyRequest)(nil),         // 22: quern.v1.PeerServiceCopyRequest
+	(*CopiedRecord)(nil),                   // 23: quern.v1.CopiedRecord
+	(*PeerServiceCopyResponse)(nil),        // 24: quern.v1.PeerServiceCopyResponse
+	(*PeerServiceDeliverRequest)(nil),      // 25: quern.v1.PeerServiceDeliverRequest
+	(*PeerServiceDeliverResponse)(nil),     // 26: quern.v1.PeerServiceDeliverResponse
+	(*PeerBacklog)(nil),                    // 27: quern.v1.PeerBacklog
+	nil,                                    // 28: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 29: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*KeyServiceTotalRequest)(nil),         // 30: quern.v1.KeyServiceTotalRequest
+	(*ClusterNode)(nil),                    // 31: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 32: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
 	3,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
 	5,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	28, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
-	21, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	26, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	30, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
+	23, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
+	28, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
 	7,  // 5: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
 	8,  // 6: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
-	29, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	30, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
-	14, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
-	13, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
-	16, // 11: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
-	21, // 12: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
-	23, // 13: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	27, // 14: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	25, // 15: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	6,  // 16: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	15, // 17: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	18, // 18: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	20, // 19: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	23, // 20: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	11, // 21: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	9,  // 22: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	5,  // 23: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	2,  // 24: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	0,  // 25: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
-	17, // 26: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	19, // 27: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	22, // 28: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	24, // 29: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	12, // 30: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	10, // 31: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	6,  // 32: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	4,  // 33: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	1,  // 34: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
-	26, // [26:35] is the sub-list for method output_type
-	17, // [17:26] is the sub-list for method input_type
-	17, // [17:17] is the sub-list for extension type_name
-	17, // [17:17] is the sub-list for extension extendee
-	0,  // [0:17] is the sub-list for field type_name
+	31, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	32, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	16, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
+	15, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
+	13, // 11: quern.v1.PeerServiceDescribeResponse.links:type_name -> quern.v1.PeerLinks
+	14, // 12: quern.v1.PeerLinks.links:type_name -> quern.v1.PeerLink
+	18, // 13: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
+	23, // 14: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
+	25, // 15: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
+	29, // 16: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	27, // 17: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
+	6,  // 18: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	17, // 19: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	20, // 20: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	22, // 21: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	25, // 22: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	11, // 23: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	9,  // 24: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	5,  // 25: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	2,  // 26: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	0,  // 27: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
+	19, // 28: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	21, // 29: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	24, // 30: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	26, // 31: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	12, // 32: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	10, // 33: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	6,  // 34: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	4,  // 35: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	1,  // 36: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
+	28, // [28:37] is the sub-list for method output_type
+	19, // [19:28] is the sub-list for method input_type
+	19, // [19:19] is the sub-list for extension type_name
+	19, // [19:19] is the sub-list for extension extendee
+	0,  // [0:19] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -2074,14 +2243,14 @@ func file_quern_v1_peer_proto_init() {
 		(*PeerServiceMaintainRequest_ReadOnly)(nil),
 		(*PeerServiceMaintainRequest_ChangeBlock)(nil),
 	}
-	file_quern_v1_peer_proto_msgTypes[20].OneofWrappers = []any{}
+	file_quern_v1_peer_proto_msgTypes[22].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   28,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

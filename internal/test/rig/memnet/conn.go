@@ -28,6 +28,7 @@ type conn struct {
 type segment struct {
 	data    []byte
 	arrives time.Time
+	lost    bool // it was too large for the link when it was written
 }
 
 func newConn(h *Host, addr *net.TCPAddr) *conn {
@@ -98,6 +99,8 @@ func (c *conn) tryRead(p []byte) (n int, again time.Time, err error) {
 	for n < len(p) && len(c.incoming) > 0 && c.hears() {
 		s := &c.incoming[0]
 		switch {
+		case s.lost && c.host.network.loses(link{c.peer.host.ip, c.host.ip}, s.data):
+			return n, c.readBy, nil
 		case s.arrives.After(now) && (c.readBy.IsZero() || s.arrives.Before(c.readBy)):
 			return n, s.arrives, nil
 		case s.arrives.After(now), s.data == nil && n > 0:
@@ -135,9 +138,20 @@ func (c *conn) Write(p []byte) (int, error) {
 // send queues a segment for the peer and returns the segment's arrival time. The caller holds the
 // mutex.
 func (c *conn) send(data []byte) time.Time {
-	arrives := time.Now().Add(c.host.network.transit(link{c.host.ip, c.peer.host.ip}))
+	n, l := c.host.network, link{c.host.ip, c.peer.host.ip}
+	arrives, lost := time.Now().Add(n.transit(l)), n.loses(l, data)
+	if lost {
+		time.AfterFunc(KeepAlive, func() {
+			n.change(func() {
+				if n.loses(l, data) {
+					c.reset()
+					c.peer.reset()
+				}
+			})
+		})
+	}
 	if to := c.peer; !to.closed {
-		to.incoming = append(to.incoming, segment{data, arrives})
+		to.incoming = append(to.incoming, segment{data, arrives, lost})
 		if len(to.incoming) == 1 {
 			to.signal()
 		}

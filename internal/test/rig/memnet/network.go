@@ -10,6 +10,7 @@ package memnet
 
 import (
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"time"
 )
@@ -30,6 +31,7 @@ type Network struct {
 	cuts      map[link]int         // the number of active calls to Cut
 	rejects   map[link]int         // the number of active calls to Reject
 	delays    map[link]time.Duration
+	limits    map[link][]int // the sizes of the active calls to LoseLarge
 	lastPort  int
 	changed   chan struct{} // closed and replaced when a fault begins or ends
 }
@@ -43,7 +45,7 @@ func New(seed uint64, latency time.Duration) *Network {
 	return &Network{
 		latency: latency, random: rand.New(rand.NewPCG(seed, 0)), changed: make(chan struct{}),
 		listeners: make(map[string]*listener), conns: make(map[*conn]bool), cuts: make(map[link]int), delays: make(map[link]time.Duration),
-		rejects: make(map[link]int),
+		rejects: make(map[link]int), limits: make(map[link][]int),
 	}
 }
 
@@ -90,6 +92,24 @@ func (n *Network) Reject(from, to string) (heal func()) {
 		}
 	})
 	return func() { n.change(func() { n.rejects[l]-- }) }
+}
+
+// LoseLarge withholds each write of more than size bytes from one machine to another, as a wrong MTU does, until the
+// returned function is called. The connection's later writes wait behind it, and the connection breaks after [KeepAlive].
+func (n *Network) LoseLarge(from, to string, size int) (heal func()) {
+	l := link{from, to}
+	n.change(func() { n.limits[l] = append(n.limits[l], size) })
+	return func() {
+		n.change(func() {
+			at := slices.Index(n.limits[l], size)
+			n.limits[l] = slices.Delete(n.limits[l], at, at+1)
+		})
+	}
+}
+
+// loses reports whether a write is too large for a link. The caller holds mu.
+func (n *Network) loses(l link, data []byte) bool {
+	return len(n.limits[l]) > 0 && len(data) > slices.Min(n.limits[l])
 }
 
 // Delay adds d to the latency from one machine to another until the returned function is called.
