@@ -59,9 +59,10 @@ type Config struct {
 	// snapshot, without their clocks counting the time that has passed.
 	Reads string
 	// Placement selects which nodes own the shards. With [PlacementSpread], the default, each node has an
-	// equal share. With [PlacementLeader], which requires the replicated store, the Raft leader has all of
-	// them. Writes and transactions then cost less, but one machine runs all handlers and holds all
-	// resident grains. The shards stay spread while any running node lacks that setting.
+	// equal share. With [PlacementLeader], which requires a durable store, one node has all of them: the
+	// Raft leader of the replicated store, or any healthy node on PostgreSQL. Writes and transactions then
+	// cost less, but one machine runs all handlers and holds all resident grains.
+	// The shards stay spread while any running node lacks that setting.
 	Placement string
 	// Listen is the HOST:PORT of the gRPC listener, to which package client connects. By default a
 	// standalone node has no gRPC listener, and a node with Consul listens on 127.0.0.1:0. Port 0

@@ -47,8 +47,8 @@ type Member struct {
 	Kinds string
 	// Features are the features that the member's release supports.
 	Features Features
-	// OnLeader is set if the member wants all shards on the node that leads the replicated store. Release 0.4.0
-	// neither sets nor reads it.
+	// OnLeader is set if the member wants all shards on one node, which is the leader of the store if it has
+	// one. Release 0.4.0 neither sets nor reads it.
 	OnLeader bool
 	// Answers is set if the member answers a Challenge. Release 0.5.0 does not.
 	Answers bool

@@ -70,7 +70,7 @@ spec:
   # No node is ready without a majority, so pods must start without waiting for each other.
   # Updates still replace one pod at a time.
   podManagementPolicy: Parallel
-  # Time for a new pod to get its shards and its vote in Consul back, before the next one stops.
+  # Time for a new pod to get its vote in Consul and any shards back, before the next one stops.
   # Kubernetes 1.33 ignores this setting for parallel pods.
   minReadySeconds: 20
   selector:
@@ -119,6 +119,9 @@ spec:
             - {name: QUERN_LISTEN, value: ":7411"}
             - {name: QUERN_HTTP, value: ":7412"}
             - {name: QUERN_CLUSTER, value: quern}
+            # One pod runs all grains, so that transactions take one commit, and the others stand by.
+            # If you outgrow one machine, choose "spread"; see "quern help production".
+            - {name: QUERN_PLACEMENT, value: leader}
             # If each machine already has a Consul agent, delete initContainers and the volume claim "consul",
             # choose a cluster name that is unique in that Consul, and replace the last variable with these two:
             #   - {name: HOST_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}

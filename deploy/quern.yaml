@@ -12,6 +12,8 @@ data: /var/lib/quern
 #consul: 127.0.0.1:8500
 #cluster: polls
 #advertise: 10.0.0.1:7411
+# One member runs all grains, and the others stand by; see "quern help production".
+#placement: leader
 
 # Backups that can restore any time of the last two days; see "quern help backup".
 # For a directory outside /var/lib/quern, add ReadWritePaths= to the service.

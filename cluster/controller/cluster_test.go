@@ -52,6 +52,7 @@ type testCluster struct {
 	alike bool
 	// If this flag is set, nodes that boot from now on want all shards on the node that storeLeader names.
 	onLeader    bool
+	leaderless  bool // no node leads the store
 	storeLeader atomic.Pointer[string]
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
@@ -159,7 +160,7 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	if w.servers != nil {
 		cfg.Servers = func() []int { return w.servers(name) }
 	}
-	if w.onLeader {
+	if w.onLeader && !w.leaderless {
 		cfg.StoreLeader = w.leadsStore
 	}
 	if w.monitors {

@@ -93,7 +93,7 @@ type Config struct {
 	// modify a slice that it has returned. Servers itself is nil if the store has no such servers.
 	Servers func() []int
 	// StoreLeader returns the name of the node that leads the replicated store, or "" if none is known. It must
-	// not block. It is required if Member.OnLeader is set.
+	// not block. StoreLeader is nil if no node leads the store.
 	StoreLeader func() string
 	// Clock reads CLOCK_BOOTTIME. If Clock is nil, the machine's clock is used.
 	Clock func() time.Duration
@@ -228,8 +228,6 @@ func (c *Config) validate() error {
 		return errors.New("controller: Config.Authority, Store and Shards must be set")
 	case c.Member.Name == "" || c.Member.Incarnation == cluster.Incarnation{}:
 		return errors.New("controller: Config.Member must have a name and an incarnation")
-	case c.Member.OnLeader && c.StoreLeader == nil:
-		return errors.New("controller: Config.Member.OnLeader needs Config.StoreLeader")
 	case c.CheckTTL < 0:
 		return fmt.Errorf("controller: Config.CheckTTL is negative: %v", c.CheckTTL)
 	}

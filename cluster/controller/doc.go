@@ -67,8 +67,9 @@
 // knowledge leaves a balanced placement as it is, so leaders do not undo each other's work.
 //
 // If all running nodes ask for it (cluster.Member.OnLeader), the leader instead gives all shards to the node
-// that leads the store. While that node accepts no shards, or none is known, they stay together on another
-// node. Any leader is itself a running node, so one that lacks the setting agrees with the others to spread them.
+// that leads the store. If there is none, as on PostgreSQL, or it accepts no shards, they go to the ready node
+// that has most of them, and so stay there until that node fails, leaves or steps aside.
+// Any leader is itself a running node, so one that lacks the setting agrees with the others to spread them.
 //
 // A missing member is treated more leniently after the authority itself was unavailable or has
 // lost data. For one lock-delay plus two check TTLs, members that have not come back keep their

@@ -25,19 +25,18 @@ func (ctl *Controller) layout() (l layout) {
 	if ctl.cfg.Servers != nil {
 		l.servers = ctl.cfg.Servers()
 	}
-	if ctl.cfg.Member.OnLeader {
+	if ctl.cfg.Member.OnLeader && ctl.cfg.StoreLeader != nil {
 		l.leader = ctl.cfg.StoreLeader()
 	}
 	return l
 }
 
-// followsStoreLeader reports whether all running nodes want the shards on the store's leader.
-func (c *core) followsStoreLeader() bool {
+// keepsTogether reports whether all running nodes want the shards on one node.
+func (c *core) keepsTogether() bool {
 	return c.ctl.cfg.Member.OnLeader && len(dissenters(c.members.List)) == 0
 }
 
-// Dissenters returns the running nodes that keep the shards spread, although this node wants them on the
-// store's leader.
+// Dissenters returns the running nodes that keep the shards spread, although this node wants them on one node.
 func (v *View) Dissenters() []string {
 	if !v.Self.OnLeader {
 		return nil

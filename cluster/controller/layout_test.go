@@ -130,6 +130,42 @@ func TestStoreLeaderCannotAcquire(t *testing.T) {
 	})
 }
 
+// TestShardsStayTogetherWithoutStoreLeader gives the setting to one node after another, on a store like PostgreSQL.
+// From then on, the shards move only if their node cannot keep them.
+func TestShardsStayTogetherWithoutStoreLeader(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		restart := func(n *node) *node {
+			t.Helper()
+			if err := n.leave(w.Context()); err != nil {
+				t.Fatal(err)
+			}
+			w.run(3 * time.Second)
+			n = w.start(n.member.Name)
+			w.run(3 * time.Second)
+			return n
+		}
+		w.onLeader, w.leaderless = true, true
+		a = restart(a)
+		b = restart(b)
+		w.stays(3*time.Second, a, b, c)
+		c = restart(c)
+		w.stays(3*time.Second, a)
+
+		a.plant(&a.sick, errPlanted)
+		w.settle(8*time.Second, b)
+		a.plant(&a.sick, nil)
+		w.stays(10*time.Second, b)
+		b = restart(b)
+		w.stays(3*time.Second, a)
+		w.wantNoOutage()
+
+		b.plant(&b.writeErr, cluster.ErrDenied) // the next in line cannot take over
+		a.kill()
+		w.settle(25*time.Second, c)
+	})
+}
+
 // TestNodesDisagreeAboutThePlacement restarts each node with the setting, and then without it. A node without
 // the setting behaves like one of an earlier release. Each restart may change who writes the placement.
 func TestNodesDisagreeAboutThePlacement(t *testing.T) {

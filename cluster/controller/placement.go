@@ -324,7 +324,7 @@ func (c *core) computePlacement(ctx context.Context) {
 func (c *core) nextPlacement() *placement.Record {
 	p := &c.placement
 	p.layout = c.ctl.layout()
-	if c.followsStoreLeader() {
+	if c.keepsTogether() {
 		return p.known.NextOnOne(c.candidates(), p.layout.leader)
 	}
 	return p.known.NextByServer(c.candidates(), p.layout.servers)

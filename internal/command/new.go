@@ -32,6 +32,16 @@ type newCommand struct {
 	From   string `placeholder:"SOURCE" help:"A checkout of Quern or its git URL, from which the last commit is copied into the project. By default, Go downloads Quern."`
 }
 
+// nextSteps is the format of the instructions for a new project. Its argument is the directory.
+const nextSteps = `Created %s. In that directory, run:
+
+    go test
+    quern dev
+
+Then open http://localhost:8080.
+In a cluster, start each node with --placement leader, as kubernetes.yaml does; see "quern help production".
+`
+
 // ownCopy is the directory of a project's copy of Quern.
 const ownCopy = "third_party/quern"
 
@@ -62,7 +72,7 @@ func (k *newCommand) Run(ctx context.Context, a *app) error {
 		}
 		return errors.Join(err, removeProject(dir, created))
 	}
-	fmt.Fprintf(a.stdout, "Created %s. In that directory, run:\n\n    go test\n    quern dev\n\nThen open http://localhost:8080.\n", k.Dir)
+	fmt.Fprintf(a.stdout, nextSteps, k.Dir)
 	return nil
 }
 

@@ -42,6 +42,7 @@ func TestTheImageFitsTheProject(t *testing.T) {
 		{"Containerfile", "1777 /image/tmp"},
 		{"main.go", `_ "time/tzdata"`},
 		{"kubernetes.yaml", "kind: StatefulSet"},
+		{"kubernetes.yaml", "{name: QUERN_PLACEMENT, value: leader}"},
 	} {
 		if text, err := os.ReadFile(filepath.Join(dir, want[0])); err != nil || !strings.Contains(string(text), want[1]) {
 			t.Errorf("%s lacks %s: %v", want[0], want[1], err)

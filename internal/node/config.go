@@ -221,8 +221,8 @@ func (c Config) validateCluster() error {
 	switch {
 	case c.Placement != "" && c.Placement != PlacementSpread && c.Placement != PlacementLeader:
 		return fmt.Errorf("invalid placement %q: must be %s or %s", c.Placement, PlacementSpread, PlacementLeader)
-	case c.Placement == PlacementLeader && c.Store != StoreReplicated:
-		return errors.New("the placement leader needs the replicated store, because no other store has a Raft leader")
+	case c.Placement == PlacementLeader && c.Store == StoreMemory:
+		return errors.New("the placement leader needs a durable store: with the memory store, the loss of one node would lose all data")
 	case !c.clustered() && c.Store == StoreReplicated:
 		return errors.New("the replicated store requires a cluster: set Consul and Cluster, or use the embedded store")
 	case !c.clustered():

@@ -59,7 +59,7 @@ func TestShardsOnTheRaftLeader(t *testing.T) {
 
 func TestInvalidPlacement(t *testing.T) {
 	t.Parallel()
-	for placement, want := range map[string]string{"leaders": "must be spread or leader", quern.PlacementLeader: "needs the replicated store"} {
+	for placement, want := range map[string]string{"leaders": "must be spread or leader", quern.PlacementLeader: "needs a durable store"} {
 		_, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Placement: placement})
 		if !errors.Is(err, quern.ErrConfig) || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v", placement, err)

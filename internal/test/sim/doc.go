@@ -108,6 +108,9 @@
 // In all these plans, some faults wait for a joint. They raise the epoch of one of its shards just before the commit, or
 // strike its node just afterwards.
 //
+// A shared store has all shards on one node if that remainder is 9 or 10. With 9, it has only one server, and favors
+// joints too. After the faults, that node crashes. One other node must serve all shards within seconds, and keep them.
+//
 // If the seed leaves a remainder of 1 when divided by 3, the faults include an overload. A crowd calls a few grains
 // whose handlers take long, so that most calls are shed or withdrawn. Each must be applied as its outcome says.
 //

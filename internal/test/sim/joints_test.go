@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// This file aims faults at the joints of the replicated store. A joint is in flight for only a few milliseconds, and
+// This file aims faults at joints. A joint is in flight for only a few milliseconds, and
 // can be torn only if something happens to some of its shards during that time.
 
 const (
@@ -25,7 +25,7 @@ var (
 )
 
 // withJointFaults returns the plan with faults that wait for a joint in its first phase, which has the given length.
-// If the shards are on the leader, each loss also changes the leader.
+// If one node has all shards, each loss strikes that node.
 func (p plan) withJointFaults(length time.Duration) plan {
 	d := newDice(p.seed, 20)
 	for _, kind := range []*fault{&stealEpoch, &stealEpoch, &stealEpoch, &loseJoiner, &loseJoiner} {
@@ -38,9 +38,20 @@ func (p plan) withJointFaults(length time.Duration) plan {
 
 // A startingJoint is a joint whose commit waits until the channel proceed is closed.
 type startingJoint struct {
-	store   *jointStore
+	process *process
+	store   storage.Store
 	batches []storage.Batch
 	proceed chan struct{}
+}
+
+// offerJoint hands a joint to a fault, if one is waiting, and returns when the commit may proceed.
+func (p *process) offerJoint(store storage.Store, batches []storage.Batch) {
+	j := startingJoint{p, store, batches, make(chan struct{})}
+	select {
+	case p.world.joints <- j:
+		<-j.proceed
+	default:
+	}
 }
 
 // replicaStore is all that the runtime uses of the replicated store.
@@ -80,12 +91,7 @@ func (s *jointStore) Commit(ctx context.Context, batches []storage.Batch) []stor
 		return s.replicaStore.Commit(ctx, batches)
 	}
 	end := storage.JointEnd(batches, first)
-	j := startingJoint{s, batches[first:end], make(chan struct{})}
-	select {
-	case w.joints <- j:
-		<-j.proceed
-	default:
-	}
+	s.process.offerJoint(s, batches[first:end])
 	if w.tearsJoints {
 		batches = slices.Clone(batches)
 		for i := range batches {
@@ -132,7 +138,7 @@ func (s strike) stealEpoch() bool {
 	return err == nil && raised[0].OK
 }
 
-// loseJoiner strikes a node while its joint is on the way to the replicas, or the verdict on the way back.
+// loseJoiner strikes a node while its joint is on the way to the store, or the verdict on the way back.
 func (s strike) loseJoiner() bool {
 	j, ok := s.awaitJoint()
 	if !ok {
@@ -141,7 +147,7 @@ func (s strike) loseJoiner() bool {
 	close(j.proceed)
 	d := newDice(uint64(s.variant), 20)
 	pass(time.Duration(d.Int64N(int64(2 * (s.latency + s.syncTime)))))
-	s.victim = j.store.process.machine
+	s.victim = j.process.machine
 	s.take(struckJoint)
 	return oneOf(d, strike.cutPower, strike.isolate, strike.pause)(s)
 }

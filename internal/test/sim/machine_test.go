@@ -179,7 +179,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
 	}
-	if w.onLeader && p.seed%16 != 0 {
+	if w.onLeader && !p.dissents() {
 		cfg.Placement = node.PlacementLeader
 	}
 	if w.intercepts && p.seed%3 != 0 {

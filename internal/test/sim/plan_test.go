@@ -45,7 +45,7 @@ type plan struct {
 	breaksLinks bool
 	// challenges is true if world.checkTakeover runs even in a small cluster.
 	challenges bool
-	// onLeader is true if nearly all processes want the shards on the Raft leader.
+	// onLeader is true if nearly all processes want the shards on one node.
 	onLeader bool
 	// favorsJoints is true if neither a lack of memory nor a handler that hangs makes transactions use holds.
 	favorsJoints bool
@@ -134,6 +134,9 @@ func drawPlan(seed uint64) plan {
 	faults := families
 	if laned {
 		p.lanes = 2 + own.IntN(3)
+		if seed%11 == 9 {
+			p.lanes = 1
+		}
 		faults = slices.Clone(families)
 		faults[diskFamily] = serverFaults
 	}
@@ -162,7 +165,7 @@ func drawPlan(seed uint64) plan {
 		p.budget = 1 << 30
 		p.dedup.FilterBytes = 0
 	}
-	p.favorsJoints = slices.Contains([]uint64{6, 8, 9}, seed%11) && !laned
+	p.favorsJoints = slices.Contains([]uint64{6, 8, 9}, seed%11) && p.lanes <= 1
 	if p.favorsJoints {
 		p.resident = 100_000
 		p.budget = 1 << 30
@@ -185,12 +188,12 @@ func drawPlan(seed uint64) plan {
 			at: links.upTo(stormTime), lasts: links.upTo(stormTime / 2), kind: &badLinks, node: links.IntN(60), other: links.IntN(60), variant: links.IntN(1 << 10),
 		})
 	}
-	p.onLeader = seed%11 >= 7 && !laned
+	p.onLeader = seed%11 >= 9 || (seed%11 >= 7 && !laned)
 	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
 	if laned {
 		p.schedule = append(p.schedule, drawServerFaults(own)...)
 	}
-	if laned && p.idleFrom == 0 { // The checks during the outage make calls.
+	if p.lanes > 1 && p.idleFrom == 0 { // The checks during the outage make calls.
 		p.lastingOutage = &plannedOutage{at: stormTime - own.upTo(stormTime/2), lane: own.IntN(p.lanes), hangs: own.oneIn(2), emptiesConsul: own.oneIn(2)}
 	}
 	if large {

@@ -272,8 +272,10 @@ func (c *serversClient) commit(call faultstore.Commit) []storage.Verdict {
 		if dividesJoint(batches, part) { // a shard has just moved
 			return slices.Repeat([]storage.Verdict{{Status: storage.Refused, Err: storage.ErrJoint}}, len(part))
 		}
-		if slices.ContainsFunc(part, func(b storage.Batch) bool { return b.Joint != 0 }) {
+		first := slices.IndexFunc(part, func(b storage.Batch) bool { return b.Joint != 0 })
+		if first >= 0 && !c.process.dead.Load() {
 			c.world.take(jointCommit)
+			c.process.offerJoint(c, part[first:storage.JointEnd(part, first)])
 		}
 		if err := c.reach(ctx, lane); err != nil {
 			c.world.take(refusedCommit)

@@ -173,6 +173,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.checkSlowNode(l) &&
 		w.checkBadLinks() &&
 		w.checkTakeover() &&
+		w.checkSoleOwner() &&
 		w.operator.finishUpgrade() &&
 		l.check() &&
 		l.checkPast() &&
