@@ -76,6 +76,22 @@ func (a *measurements) ran(g *grain, operations float64, write bool) {
 	a.AddKey(time.Since(clockOrigin), g.kind.kind.Name(), g.key, operations, write)
 }
 
+// released records the end of a grain's hold, which began at the given time since clockOrigin.
+func (a *measurements) released(g *grain, began time.Duration) {
+	now := time.Since(clockOrigin)
+	a.AddHold(now, g.kind.kind.Name(), g.key, now-began)
+}
+
+// HoldLoad describes how much transactions have recently held the grains of a node.
+type HoldLoad = telemetry.HoldLoad
+
+// HoldLoad returns the averages of this node's recent holds.
+func (r *Runtime) HoldLoad() HoldLoad {
+	load := r.activity.HoldLoad(time.Since(clockOrigin))
+	load.Most.Kind = r.catalog.CurrentName(load.Most.Kind)
+	return load
+}
+
 func (r *Runtime) totals() (sum telemetry.Totals) {
 	for _, s := range r.shards {
 		c := &s.counts

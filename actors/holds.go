@@ -63,6 +63,7 @@ type hold struct {
 
 	state State // the state after a commit, or nil if it does not change
 	index int
+	began time.Duration // when the hold was made or loaded, since clockOrigin
 	// askAt is when to ask the home about the outcome, as the time since clockOrigin.
 	askAt  int64
 	asking bool
@@ -105,6 +106,7 @@ func (hs *holds) install(g *grain, stored []byte) error {
 
 func (hs *holds) add(g *grain, h *hold) {
 	h.index = len(hs.grains)
+	h.began = time.Since(clockOrigin)
 	hs.grains = append(hs.grains, g)
 	hs.n.Store(int32(len(hs.grains)))
 	g.extras().hold = h
@@ -114,6 +116,7 @@ func (hs *holds) add(g *grain, h *hold) {
 // release ends a hold in memory. The calls that have waited for the grain run before any others.
 func (hs *holds) release(g *grain) {
 	h := g.extra.hold
+	hs.shard.rt.activity.released(g, h.began)
 	last := len(hs.grains) - 1
 	moved := hs.grains[last]
 	hs.grains[h.index], moved.extra.hold.index = moved, h.index

@@ -102,6 +102,7 @@ func (n *Node) activityHere(ctx context.Context, after int64) *quernv1.NodeActiv
 		ClockLead: n.runtime.ClockLead(), Logged: n.problems.Current(),
 	}
 	facts.Shards = len(n.servedShards())
+	facts.HoldLoad = n.runtime.HoldLoad()
 	facts.Containment = n.runtime.Containment()
 	facts.Backlogs, facts.TaskBacklogs = n.runtime.Backlogs(health.NamedBacklogs)
 	if m := n.clientMemory; m != nil {

@@ -34,6 +34,7 @@ type Recorder struct {
 	hot          TopKeys // ranked by operations
 	written      TopKeys // ranked by writes
 	waits        TopKeys // ranked by the time that calls waited for a wake-up
+	held         TopKeys // ranked by the time for which transactions held them
 	now          period
 	recentPoints recentPoints
 }

@@ -47,6 +47,7 @@ type Facts struct {
 	PausedShards int
 	Runaways     []actors.Runaway
 	OldestHold   kind.Hold
+	HoldLoad     actors.HoldLoad
 	StuckPass    string        // see actors.Runtime.StuckPass
 	ClockLead    time.Duration // see actors.Runtime.ClockLead
 	Backlogs     []actors.Backlog
@@ -124,10 +125,8 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		}
 		found.add(problem.GrainsPaused, "%s", what)
 	}
-	if h := f.OldestHold; h.Seconds > problem.GrainHeld.Limit {
-		held := found.add(problem.GrainHeld, "a transaction has held %s/%s for %.0f s; its home is %q in shard %d", h.Kind, h.Key, h.Seconds, h.Home, h.Shard)
-		held.Kind, held.Key = h.Kind, h.Key
-	}
+	f.findLongHold(&found)
+	f.findFrequentHolds(&found)
 	if f.StuckPass != "" {
 		found.add(problem.PassStuck, "%s", f.StuckPass)
 	}

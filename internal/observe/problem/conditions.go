@@ -665,6 +665,15 @@ var (
 	LinkBad = &Condition{
 		Remedy: linkRemedy,
 	}
+	GrainOftenHeld = &Condition{
+		Remedy: "Make that grain the home of its transactions, or give the keys of a transaction the same tag, as in {acme}:stock.",
+		Share:  0.3, // of the time
+	}
+	ManyGrainsHeld = &Condition{
+		Remedy: "Give the keys of a transaction the same tag, as in {acme}:stock.",
+		Limit:  2,   // held grains, on average
+		Share:  0.1, // of the operations in progress
+	}
 	PlacementDiffers = &Condition{
 		Remedy: "Start all nodes with the same --placement.",
 	}
