@@ -14,6 +14,9 @@ import (
 // Ready returns what /readyz reports for a member.
 func (n *Node) Ready() error { return n.member.ready() }
 
+// NoticeSources returns the number of other nodes for which a member's watched queries wait.
+func (n *Node) NoticeSources() int { return len(n.member.noticeSources()) }
+
 // OfRuntime returns the controller's adapters for a runtime whose store is shared.
 func OfRuntime(r *actors.Runtime) (controller.Store, controller.Shards) {
 	return epochs{runtime: r}, leased{r}

@@ -22,6 +22,9 @@ func TestClock(t *testing.T) {
 	if after := time.Now(); err != nil || at.Before(before.Add(-slack)) || at.After(after.Add(slack)) {
 		t.Errorf("the server's clock shows %v, this one %v to %v; %v", at, before, after, err)
 	}
+	if err := s.Echo(t.Context(), make([]byte, 10_000)); err != nil {
+		t.Errorf("echo: %v", err)
+	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if at, err := s.Clock(ctx); !errors.Is(err, context.Canceled) {

@@ -59,6 +59,34 @@ func TestGreetings(t *testing.T) {
 	}
 }
 
+// TestPaddedHeartbeats checks that one heartbeat a second needs a large packet, beginning with the first.
+func TestPaddedHeartbeats(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		o := Options{Dial: func(context.Context, uint64) (net.Conn, error) { return near, nil }}.withDefaults()
+		id := identity{[16]byte{1}, 2, 8}
+		sender := newTransport(id, newMemDisk(id), &o)
+		sender.group = &group{quit: make(chan struct{})}
+		defer sender.end()
+		defer close(sender.group.quit)
+		beat := func() { sender.send(&raftpb.Message{Type: raftpb.MsgHeartbeat.Enum(), To: new(uint64(1))}) }
+		beat()
+		theirs, err := readGreeting(far)
+		if err := errors.Join(err, theirs.write(far)); err != nil {
+			t.Fatal(err)
+		}
+		f := newFrames(far, stuckTimeout)
+		for i := range 9 {
+			if frame, err := f.read(); err != nil || (len(frame) > 9000) != (i%4 == 0) {
+				t.Errorf("heartbeat %d has %d bytes: %v", i, len(frame), err)
+			}
+			time.Sleep(padEvery / 4)
+			beat()
+		}
+	})
+}
+
 // bytesConn is a connection that reads from a fixed source.
 type bytesConn struct {
 	net.Conn

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math/bits"
@@ -225,11 +226,8 @@ func (n *network) doubtful(peers []*peer) map[string]bool {
 
 // sickness returns the reason why this node should step aside, or nil.
 func (p *Prober) sickness(n *network, used, idle float64) error {
-	blamed := n.blame(func(l link) bool { return l.failures.cut() })
-	hasStore := slices.ContainsFunc(n.active, func(to *peer) bool { return to.answer.GetLinks() != nil && !to.unfit() })
-	if blamed == nil && hasStore && p.database.failures.cut() {
-		blamed = fmt.Errorf("%w: %v", controller.ErrBadLink, link{from: n.self.Name, to: "the store", failures: p.database.failures})
-	}
+	storeCut, storeFlaps := p.blameStoreLink(n)
+	blamed := cmp.Or(n.blame(func(l link) bool { return l.failures.cut() }), storeCut)
 	rounds := doubtRounds
 	if blamed != nil && used < idle {
 		rounds = cutRounds
@@ -240,7 +238,7 @@ func (p *Prober) sickness(n *network, used, idle float64) error {
 		slow = p.slowness(n)
 	}
 	if blamed == nil && slow == nil && room {
-		blamed = n.blame(n.bad)
+		blamed = cmp.Or(n.blame(n.bad), storeFlaps)
 	}
 	if blamed == nil {
 		p.blamedFor = 0
@@ -251,6 +249,25 @@ func (p *Prober) sickness(n *network, used, idle float64) error {
 		return slow
 	}
 	return blamed
+}
+
+// blameStoreLink returns errors if this node's link to the database is cut or flaps, while a peer's link works.
+func (p *Prober) blameStoreLink(n *network) (cut, flaps error) {
+	blame := func(f failures) error {
+		return fmt.Errorf("%w: %v", controller.ErrBadLink, link{from: n.self.Name, to: "the store", failures: f})
+	}
+	p.failedAlone <<= 1
+	if !slices.ContainsFunc(n.active, func(to *peer) bool { return to.answer.GetLinks() != nil && !to.unfit() }) {
+		return nil, nil
+	}
+	p.failedAlone |= p.database.failures >> 2 & 1 // the answers are up to two rounds behind
+	if p.database.failures.cut() {
+		cut = blame(p.database.failures)
+	}
+	if p.failedAlone.flaps() {
+		flaps = blame(p.failedAlone)
+	}
+	return cut, flaps
 }
 
 // slowness returns an ErrSlowNode if this node waits too long for a processor or for the database.

@@ -176,6 +176,8 @@ func TestWhoStepsAside(t *testing.T) {
 		"all are distant":           {scene: scene{delays: delays{"**": 300 * ms}}},
 		"cut from the store":        {scene{delays: delays{"a$": never}}, "a", 7 * s},
 		"a slow link to the store":  {scene{nodes: 2, delays: delays{"a$": 300 * ms}}, "a", 6 * s},
+		"the store's link flaps":    {scene{delays: delays{"a$": never}, lasts: 3 * s, period: 7 * s}, "a", 25 * s},
+		"the store flaps":           {scene: scene{delays: delays{"*$": never}, lasts: 3 * s, period: 9 * s}},
 		"the store restarts":        {scene: scene{delays: delays{"*$": never}, lasts: 10 * s, period: 23 * s}},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -56,6 +56,7 @@ type Prober struct {
 	rounds         int
 	peers          map[cluster.Incarnation]*peer
 	database       history
+	failedAlone    failures   // the probes of the database that failed while a peer's did not
 	databaseResult chan error // not nil while a probe is in progress
 	waits, fastest durations  // of each round: the wait for a processor, and the shortest round trip to a peer
 	usage          []usage
