@@ -10,8 +10,10 @@ type call struct {
 	of    *round
 	index int    // the command's index in its round
 	batch *batch // valid while the command is in flight as a single operation
-	next  *call  // the next call in a callList
 	err   error
+	// list is the list in which the call waits, or nil. prev and next are its neighbors there.
+	list       *callList
+	prev, next *call
 	// tries is the number of times that the command has been sent, up to maxCountedTries.
 	tries int32
 	waits bool // the call may block on other operations
@@ -29,7 +31,7 @@ func (c *call) resent() bool {
 type callList struct{ first, last *call }
 
 func (l *callList) push(c *call) {
-	c.next = nil
+	c.list, c.prev = l, l.last
 	if l.last == nil {
 		l.first = c
 	} else {
@@ -40,15 +42,26 @@ func (l *callList) push(c *call) {
 
 func (l *callList) pop() *call {
 	c := l.first
-	if c == nil {
-		return nil
+	if c != nil {
+		l.unlink(c)
 	}
-	l.first = c.next
-	if l.first == nil {
-		l.last = nil
-	}
-	c.next = nil
 	return c
+}
+
+// unlink removes a call that is in the list.
+func (l *callList) unlink(c *call) {
+	if c.prev == nil {
+		l.first = c.next
+	} else {
+		c.prev.next = c.next
+	}
+	if c.next == nil {
+		l.last = c.prev
+	} else {
+		c.next.prev = c.prev
+	}
+	c.list = nil
+	c.prev, c.next = nil, nil
 }
 
 // remove removes the calls for which the callback returns true.

@@ -138,7 +138,7 @@ func (e *engine) abandonRound(r *round, err error) {
 			e.abandon(r.call(i), err)
 		}
 	}
-	e.removeWaiting(r)
+	r.removeWaiting()
 	for i := range r.commands {
 		if state := r.commands[i].state; state != commandAnswered && state != commandAbandoned {
 			e.abandon(r.call(i), err)
@@ -198,19 +198,10 @@ func (e *engine) abandon(c *call, err error) {
 }
 
 // removeWaiting removes the calls of a round from the lists in which they wait.
-func (e *engine) removeWaiting(r *round) {
-	if len(r.calls) == 0 {
-		return
-	}
-	own := func(c *call) bool { return c.of == r }
-	e.queue.remove(own)
-	seen := make(map[*session]struct{})
-	for i := range r.commands {
-		c := &r.commands[i]
-		s := e.sessions[e.shard(c)]
-		if _, done := seen[s]; c.state == commandNeedsNumber && !done {
-			s.remove(own)
-			seen[s] = struct{}{}
+func (r *round) removeWaiting() {
+	for i := range r.calls {
+		if c := &r.calls[i]; c.list != nil {
+			c.list.unlink(c)
 		}
 	}
 }
