@@ -33,12 +33,15 @@
 //	   └─────────────────► forwarded ─────────┴──────────────────┘
 //	                        frame, owner's answer
 //
-// While no node serves an operation's shard, the operation waits in the retry queue for at most 5
-// s, and never past its deadline. The operation is routed again as soon as the table changes. An
+// While no node serves an operation's shard, the operation waits in the retry queue for up to 5
+// s, or until its deadline. The operation is routed again as soon as the table changes. An
 // operation whose time runs out fails with MOVING, which means that it was not applied. An
 // operation that has been out of the queue for more than a second, for example while waiting for a
 // lock, gets another 5 s. But if an operation returns to the queue because its stream broke, the
 // operation gets more time only if its method is one that may wait, such as acquiring a lock.
+//
+// If more than eight operations wait for one shard, they back off together, for up to 200 ms, and
+// may fail that much later. While the owner refuses them, only one of them tries each time.
 //
 // When the stream to an owner breaks, operations that had not been written to the stream are
 // routed again. Operations that had been written may have been applied. Such an operation is sent

@@ -131,6 +131,9 @@ func (j *job) finish(epoch uint64, err error) {
 	if j.canceler != nil && !j.canceler.finish() {
 		return
 	}
+	if j.tries > 0 && err == nil {
+		j.router.retryQueue.noteServed(j.shard)
+	}
 	switch j.kind {
 	case jobOpen:
 		j.opened(j.session, epoch, err)
@@ -396,18 +399,4 @@ func (l *jobList) pop() *job {
 	l.n--
 	l.bytes -= j.bytes
 	return j
-}
-
-// remove removes and returns the jobs for which the given function returns true, in order.
-func (l *jobList) remove(drop func(*job) bool) (out []*job) {
-	all := *l
-	*l = jobList{}
-	for j := all.pop(); j != nil; j = all.pop() {
-		if drop(j) {
-			out = append(out, j)
-		} else {
-			l.push(j)
-		}
-	}
-	return out
 }

@@ -2,6 +2,9 @@ package routing
 
 import (
 	"cmp"
+	"container/list"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -25,9 +28,11 @@ const (
 type retryQueue struct {
 	wake chan struct{} // capacity 1
 
-	mu     sync.Mutex // guards the fields below
-	jobs   jobList
-	closed bool
+	mu       sync.Mutex             // guards the fields below
+	backlogs map[uint32]*backlog    // by shard
+	places   map[*job]*list.Element // of all jobs in the backlogs
+	bytes    int                    // the sum of their sizes
+	closed   bool
 }
 
 // signal makes runRetries check the queue.
@@ -47,24 +52,43 @@ func (h *retryQueue) add(j *job) bool {
 	if j.kind == jobOperation && j.op.Method == handles.GrainPoll {
 		share = pollShare
 	}
-	if h.closed || h.jobs.n >= maxRetryJobs/share || h.jobs.bytes+j.bytes > maxRetryBytes/share {
+	if h.closed || len(h.places) >= maxRetryJobs/share || h.bytes+j.bytes > maxRetryBytes/share {
 		return false
 	}
-	h.jobs.push(j)
-	if h.jobs.n == 1 {
+	if len(h.places) == 0 {
+		h.backlogs = make(map[uint32]*backlog)
+		h.places = make(map[*job]*list.Element)
 		h.signal()
 	}
+	if h.backlogs[j.shard] == nil {
+		h.backlogs[j.shard] = new(backlog)
+	}
+	h.places[j] = h.backlogs[j.shard].push(j)
+	h.bytes += j.bytes
 	return true
 }
 
-// take removes and returns the jobs for which the given function returns true.
-func (h *retryQueue) take(want func(*job) bool) []*job {
+// takeDue removes and returns the jobs that should be routed now, and those whose time has run out.
+func (h *retryQueue) takeDue(destinationOf func(shard uint32) destination, now time.Time) (ready, late []*job) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.jobs.n == 0 {
-		return nil
+	for shard, b := range h.backlogs {
+		moreReady, moreLate := b.check(destinationOf(shard), now)
+		ready = append(ready, moreReady...)
+		late = append(late, moreLate...)
 	}
-	return h.jobs.remove(want)
+	h.unlink(ready...)
+	h.unlink(late...)
+	return ready, late
+}
+
+// takeAll removes and returns all jobs.
+func (h *retryQueue) takeAll() []*job {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	all := slices.Collect(maps.Keys(h.places))
+	h.unlink(all...)
+	return all
 }
 
 // drain closes the queue and returns its jobs.
@@ -72,18 +96,47 @@ func (h *retryQueue) drain() []*job {
 	h.mu.Lock()
 	h.closed = true
 	h.mu.Unlock()
-	return h.take(func(*job) bool { return true })
+	return h.takeAll()
 }
 
 // remove removes a job and reports whether it was in the queue.
 func (h *retryQueue) remove(j *job) bool {
-	return len(h.take(func(other *job) bool { return other == j })) > 0
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.places[j] == nil {
+		return false
+	}
+	h.unlink(j)
+	return true
+}
+
+// unlink removes jobs that are in the queue. h.mu must be held.
+func (h *retryQueue) unlink(jobs ...*job) {
+	for _, j := range jobs {
+		b := h.backlogs[j.shard]
+		b.jobs.Remove(h.places[j])
+		if b.jobs.Len() == 0 {
+			delete(h.backlogs, j.shard)
+		}
+		delete(h.places, j)
+		h.bytes -= j.bytes
+	}
+}
+
+// noteServed lets a shard's backlog follow a job that has succeeded after a refusal.
+func (h *retryQueue) noteServed(shard uint32) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if b := h.backlogs[shard]; b != nil && !b.refusesUntil.IsZero() {
+		b.refusesUntil = time.Time{}
+		b.hurry()
+	}
 }
 
 func (h *retryQueue) count() int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.jobs.n
+	return len(h.places)
 }
 
 // requeue adds a job to the retry queue. It fails the job instead if the job was canceled or
@@ -166,11 +219,11 @@ func (r *Router) runRetries() {
 			return
 		}
 		now := time.Now()
-		for _, j := range r.retryQueue.take(func(j *job) bool { return !now.Before(j.retryUntil) || r.ready(j, now) }) {
-			if !now.Before(j.retryUntil) && !r.ready(j, now) {
-				r.reject(j)
-				continue
-			}
+		ready, late := r.retryQueue.takeDue(r.destinationOf, now)
+		for _, j := range late {
+			r.reject(j)
+		}
+		for _, j := range ready {
 			j.dequeuedAt = now
 			r.route(j)
 		}
@@ -182,23 +235,20 @@ func (r *Router) runRetries() {
 	}
 }
 
-// ready reports whether a queued job can be routed now. It does not block.
-func (r *Router) ready(j *job, now time.Time) bool {
-	if j.canceled() {
-		return true
+// destinationOf returns the node that should serve a shard, if this node can reach it. It does not block.
+func (r *Router) destinationOf(shard uint32) destination {
+	if epoch, ok := r.local.Serving(shard); ok {
+		return destination{r.self, epoch}
 	}
-	if epoch, ok := r.local.Serving(j.shard); ok {
-		return j.refusedBy != r.self || epoch != j.refusedEpoch || !now.Before(j.retryAt)
-	}
-	to := r.table.at(j.shard)
+	to := r.table.at(shard)
 	if to.peer == nil {
-		return false
+		return destination{}
 	}
 	if to.peer.link.Load() == nil {
 		to.peer.connect()
-		return false
+		return destination{}
 	}
-	return j.refusedBy != to.peer.addr || to.owner.Epoch != j.refusedEpoch || !now.Before(j.retryAt)
+	return destination{to.peer.addr, to.owner.Epoch}
 }
 
 // route runs a job locally or forwards it to the owner of its shard.

@@ -391,7 +391,7 @@ func (r *Router) EndWaits() {
 			l.endWaits()
 		}
 	}
-	for _, j := range r.retryQueue.take(func(*job) bool { return true }) {
+	for _, j := range r.retryQueue.takeAll() {
 		j.finish(0, j.localError(r.stopping()))
 	}
 }
