@@ -75,9 +75,11 @@ func (s gcState) percentSince(before gcState) int {
 	}
 	garbage := (s.allocated - before.allocated) / cycles
 	cost := (s.marking - before.marking) / working
-	percent := 100 * max(garbage*cost/gcCost, minGarbage) / s.live
-	// One slow collection must not let the heap grow at once to its largest size.
-	percent = min(percent, 1.5*float64(s.percent), maxGCPercent)
+	wanted := garbage * cost / gcCost
+	// One collection must not let the heap grow at once to its largest size. It may have been slow, or may have
+	// found the data of a burst of calls, which is garbage a moment later. So the previous live data sets the limit.
+	limit := before.live * min(1.5*float64(s.percent), maxGCPercent) / 100
+	percent := min(100*max(min(wanted, limit), minGarbage)/s.live, maxGCPercent)
 	return max(int(percent), minGCPercent)
 }
 

@@ -38,6 +38,27 @@ func TestGarbageFollowsTheCostOfCollecting(t *testing.T) {
 	}
 }
 
+// TestBurstOfCallsDoesNotMultiplyTheHeap lets collections find all the calls that an overloaded node admits.
+func TestBurstOfCallsDoesNotMultiplyTheHeap(t *testing.T) {
+	const mib = 1 << 20
+	s := gcState{percent: maxGCPercent, live: 64 * mib}
+	for i, step := range []struct{ live, garbage float64 }{
+		{64, 256}, {256, 256}, {64, 256}, // a burst
+		{256, 256}, {256, 384}, {256, 576}, // data that stays
+	} {
+		before := s
+		s.allocated += s.live * float64(s.percent) / 100
+		s.live = step.live * mib
+		s.working++
+		s.marking++
+		s.cycles++
+		s.percent = s.percentSince(before)
+		if got := step.live * float64(s.percent) / 100; got != step.garbage {
+			t.Errorf("collection %d finds %v MiB and allows %v MiB of garbage, want %v", i, step.live, got, step.garbage)
+		}
+	}
+}
+
 func TestCollectionsLowerThePercentageBesideALargeBuffer(t *testing.T) {
 	t.Setenv("GOMEMLIMIT", "off")
 	t.Setenv("GOGC", "")

@@ -45,7 +45,7 @@ func serveCollector(tb testing.TB, store string) *served {
 	tb.Helper()
 	data := tb.TempDir()
 	cmd := exec.CommandContext(tb.Context(), os.Args[0], "--data", data, "--store", store, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
-	cmd.Env = append(os.Environ(), collectorEnv+"=1")
+	cmd.Env = append(os.Environ(), collectorEnv+"=1", "GOGC=") // the node tunes its collector, as in production
 	p, err := nodeproc.Run(cmd, data)
 	if err != nil {
 		tb.Fatal(err)

@@ -44,13 +44,14 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 		return adds, each, (cpu(t, l.node.Client) - began) / adds
 	}
 	_, best, bestSeconds := work(saturating, 10*time.Second, nil)
+	var sizes []int
+	sample := func() { sizes = append(sizes, rss(t, l.node.Process.PID())) }
 	// The heap takes several collections to reach its size, so the warm-up is measured in adds.
 	for adds := 0.0; adds < 8*overloading && l.failed.Load() == 0; {
-		adds += l.run(t.Context(), overloading, 15*time.Second, nil)
+		adds += l.run(t.Context(), overloading, 15*time.Second, sample)
 	}
-	before := l.overloaded.Load()
-	var sizes []int
-	adds, each, seconds := work(overloading, time.Minute, func() { sizes = append(sizes, rss(t, l.node.Process.PID())) })
+	before, warm := l.overloaded.Load(), len(sizes)
+	adds, each, seconds := work(overloading, time.Minute, sample)
 	refused := l.overloaded.Load() - before
 	t.Logf("%.0f adds and %d rejections; %.1f allocations per call, %.1f at the peak; MiB over time %v", adds, refused, each, best, sizes)
 	if refused == 0 {
@@ -71,10 +72,11 @@ func TestTwiceTheSaturatingLoad(t *testing.T) {
 	t.Logf("an add costs %.1f µs of CPU time under twice the load, and %.1f and %.1f µs at the peak", seconds*1e6, bestSeconds*1e6, laterSeconds*1e6)
 	figure.AtMost(t, "overloaded/peak", seconds/max(bestSeconds, laterSeconds), 1.25)
 	// The resident memory rises and falls with each collection, so only its peaks can be compared.
-	// On a busy machine, half of the run may be too short to contain a peak.
-	early, late := slices.Max(sizes[:len(sizes)/2]), slices.Max(sizes[len(sizes)/2:])
+	// A busy machine makes few collections, so the warm-up counts as early.
+	middle := (warm + len(sizes)) / 2
+	early, late := slices.Max(sizes[:middle]), slices.Max(sizes[middle:])
 	figure.AtMost(t, "late-MiB", float64(late), float64(early*5/4+64))
-	if late > 2048 {
+	if late > early*3/2+64 || late > 2048 {
 		t.Errorf("memory went from %d to %d MiB", early, late)
 	}
 	fallsBack(t, l.node, idle+(128<<20)) // half of the margin is for the commits that the store buffers
