@@ -63,7 +63,7 @@ func (p *prompter) hear(message string) {
 // appear in the source. Without this test, rewording a log message would silently weaken the
 // simulation.
 func TestCuesAndDefectsAreLogged(t *testing.T) {
-	missing := slices.Concat(cues, defects)
+	missing := slices.Concat(cues, defects, []string{suspectLogged})
 	for _, dir := range []string{"actors", "cluster", "storage", "internal/node"} {
 		err := filepath.WalkDir(filepath.Join("../../..", dir), func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {

@@ -133,7 +133,7 @@ func (m *machine) start() {
 	w := m.world
 	m.lives++
 	p := &process{machine: m, life: m.lives, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
-	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p})
+	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p, nil})
 	p.telemetry, p.seed = newTelemetry(), xxhash.Sum64String(fmt.Sprint(w.seed, m.name, m.lives))
 	if w.target != nil {
 		w.target.mount(p)
@@ -378,6 +378,7 @@ type watchedLog struct {
 	slog.Handler
 
 	process *process
+	attrs   []slog.Attr // from WithAttrs
 }
 
 // These log messages indicate a bug, no matter which faults were injected.
@@ -393,7 +394,7 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 	l.process.world.prompter.hear(r.Message)
 	l.process.world.stops.hear(r.Message)
 	if r.Message == suspectLogged {
-		l.process.world.anySuspect.Store(true)
+		l.process.world.suspects.add(l.process, l.attrs)
 	}
 	if slices.Contains(defects, r.Message) {
 		text := r.Message
@@ -407,5 +408,5 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 }
 
 func (l watchedLog) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return watchedLog{l.Handler.WithAttrs(attrs), l.process}
+	return watchedLog{l.Handler.WithAttrs(attrs), l.process, slices.Concat(l.attrs, attrs)}
 }

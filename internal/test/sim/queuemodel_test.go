@@ -1,6 +1,10 @@
 package sim_test
 
-import "strings"
+import (
+	"slices"
+	"strings"
+	"testing"
+)
 
 // This file has the sequential models of the workload queues.
 
@@ -55,6 +59,35 @@ func (q queueState) applyInOrder(e lockEvent) (queueState, bool) {
 		return q, matches && q.queue == e.queue
 	default: // every caller must learn its outcome
 		return q, false
+	}
+}
+
+// inOrderExcept returns a model like applyInOrder, in which the excused owners may have any position, or none.
+func inOrderExcept(excused []string) func(queueState, lockEvent) (queueState, bool) {
+	isExcused := func(owner string) bool { return slices.Contains(excused, owner) }
+	others := func(queue string) []string { return slices.DeleteFunc(strings.Fields(queue), isExcused) }
+	return func(q queueState, e lockEvent) (queueState, bool) {
+		switch {
+		case e.what == joined && isExcused(e.owner): // the checker can place this event just before the owner's turn
+			q.queue = strings.TrimSpace(e.owner + " " + q.queue)
+			return q.promote(), true
+		case e.what == looked && slices.Equal(others(e.queue), others(q.queue)):
+			e.queue = q.queue
+		}
+		return q.applyInOrder(e)
+	}
+}
+
+func TestWaiterExcusesOnlyItself(t *testing.T) {
+	model := inOrderExcept([]string{"x"})
+	var q queueState
+	for _, owner := range []string{"holder", "a", "x", "b"} {
+		q, _ = model(q, lockEvent{what: joined, owner: owner})
+	}
+	for queue, want := range map[string]bool{"a x b": true, "a b x": true, "a b": true, "b x a": false, "x b": false} {
+		if _, got := model(q, lockEvent{what: looked, owner: "holder", token: 1, queue: queue}); got != want {
+			t.Errorf("a read of the queue %q is possible: %t, want %t", queue, got, want)
+		}
 	}
 }
 

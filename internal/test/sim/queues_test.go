@@ -17,7 +17,8 @@ import (
 const endlessLease = 24 * time.Hour
 
 // queues is the workload for locks with waiters. It checks that each lock's history is linearizable.
-// If the streams are reliable, no waiter loses its position, so the order of the waiters is checked too.
+// If the streams are reliable, the order of the waiters is checked too. A waiter may then lose its position only
+// if it has waited through a restart, and a long read-only period may have kept it from repeating its request.
 //
 // A caller that gives up relies on its session to keep its request from arriving after its release. The
 // workload therefore needs a plan that keeps all sessions. Callers give up only if their client has one
@@ -25,8 +26,9 @@ const endlessLease = 24 * time.Hour
 type queues struct {
 	world *world
 
-	mu        sync.Mutex // guards histories
-	histories [2]history[lockEvent]
+	mu          sync.Mutex // guards the fields below
+	histories   [2]history[lockEvent]
+	interrupted []string // the owners whose long wait has included a restart
 }
 
 // A waiter is a worker during one use of a lock.
@@ -89,6 +91,8 @@ func (u waiter) acquire(ctx context.Context) (token uint64, acquired bool) {
 		o.Wait = -1
 	}
 	called := u.now()
+	machine := u.queues.world.machines[0]
+	began, first := time.Now(), machine.last()
 	g, err := u.lock.Grant(ctx, o)
 	for err != nil && ctx.Err() == nil {
 		pass(20 * time.Millisecond)
@@ -100,6 +104,11 @@ func (u waiter) acquire(ctx context.Context) (token uint64, acquired bool) {
 		u.insistOnRelease(0)
 		u.record(called, lockEvent{what: maybeGranted, owner: u.owner}, lockEvent{what: left, owner: u.owner})
 	case g.Held:
+		if machine.last() != first && time.Since(began) > longestDowntime {
+			u.queues.mu.Lock()
+			u.queues.interrupted = append(u.queues.interrupted, u.owner)
+			u.queues.mu.Unlock()
+		}
 		u.record(called, lockEvent{what: joined, owner: u.owner}, lockEvent{what: granted, owner: u.owner, token: g.Token})
 	case o.Wait < 0:
 		u.record(called, lockEvent{what: busy})
@@ -170,11 +179,15 @@ func (u waiter) look(ctx context.Context) {
 
 func (q *queues) check(*client.Client) bool {
 	w := q.world
+	var excused []string
+	if w.longReadOnly.Load() {
+		excused = q.interrupted
+	}
 	for i, h := range q.histories {
-		if w.standalone.rough || w.longReadOnly.Load() {
+		if w.standalone.rough {
 			checkHistory(w, queueKey(i), h, lease.applyInAnyOrder)
 		} else {
-			checkHistory(w, queueKey(i), h, queueState.applyInOrder)
+			checkHistory(w, queueKey(i), h, inOrderExcept(excused))
 		}
 	}
 	return !w.failed()

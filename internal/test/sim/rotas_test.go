@@ -27,9 +27,6 @@ type rota struct {
 	Overtaken time.Time
 }
 
-// suspectLogged is the log message of a handler that is delayed. Later reminders may overtake such a tick.
-const suspectLogged = "delaying a handler that was running when processes were lost"
-
 var (
 	setRota   = grains.Write[int, none]("Rota", "Set")
 	tickRota  = grains.Write[int, none]("Rota", "Tick")
@@ -103,7 +100,9 @@ func (l *rotas) check(c *client.Client) bool {
 			if r.Wrong != "" {
 				l.world.violate("%s: %s", key, r.Wrong)
 			}
-			if !r.Overtaken.IsZero() && !l.world.anySuspect.Load() {
+			// Later reminders may overtake a tick that is delayed as a suspect.
+			delayed := l.world.suspects.mayInclude(suspect{key, "Rota/Tick"})
+			if !r.Overtaken.IsZero() && !delayed {
 				l.world.violate("%s: the overdue tick of %v was skipped", key, r.Overtaken)
 			}
 		}

@@ -49,6 +49,7 @@ type world struct {
 	mills    mills
 	trips    trips
 	past     past
+	suspects *suspects
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
 	clock      atomic.Int64
@@ -61,8 +62,6 @@ type world struct {
 	readOnlySince atomic.Pointer[time.Time]
 	// longReadOnly is set if that period may have kept a lock's waiter from reclaiming its position after a restart.
 	longReadOnly atomic.Bool
-
-	anySuspect atomic.Bool // some node has logged suspectLogged
 
 	mu         sync.Mutex // guards the fields below
 	injected   map[string]int
@@ -82,6 +81,7 @@ func simulate(p plan, output io.Writer) report {
 	w.replies.encoded = make(map[handles.Session]string)
 	w.clocks = newClaim()
 	w.joints = make(chan startingJoint)
+	w.suspects = newSuspects(p.shards)
 	w.modems.world = w
 	w.chores.world = w
 	w.depots.world = w
