@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,17 +41,21 @@ func TestARushCostsLittleMore(t *testing.T) {
 func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 	t.Helper()
 	const transactions, keys = 3000, 20
+	// On a busy machine, a transaction can run out of time before it gets its grains. But a rush that
+	// collapses commits almost nothing in that time, and so uses up these tries.
+	const tries = 3
+	var retries atomic.Int64
 	commit := func(i int) error {
 		at := rand.Perm(keys)[:parties]
-		for {
+		for try := 1; ; try++ {
 			txn := handles.NewTxn(nodes[i%len(nodes)], strconv.Itoa(at[0])).IdempotencyKey(randomID())
 			for _, key := range at {
 				arenaPay.In(txn, strconv.Itoa(key), 1)
 			}
-			// On a busy machine, a transaction can run out of time before it gets its grains.
-			if err := txn.Commit(t.Context()); figure.Measuring() || !errors.Is(err, failure.Overloaded) {
+			if err := txn.Commit(t.Context()); try == tries || !errors.Is(err, failure.Overloaded) {
 				return err
 			}
+			retries.Add(1)
 		}
 	}
 	measure := func(atOnce int) time.Duration {
@@ -61,6 +66,10 @@ func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 	}
 	calm, rush := measure(16), measure(transactions)
 	figure.AtMost(t, "rush/calm", float64(rush)/float64(calm), 3)
+	figure.AtMost(t, "retries", float64(retries.Load()), 0)
+	if rush > 6*calm { // a busy machine changes CPU times by much less than this margin
+		t.Errorf("a transaction takes %v of CPU time in a rush, and otherwise %v", rush, calm)
+	}
 	total := int64(0)
 	for key := range keys {
 		cents, err := arenaPay.Call(t.Context(), nodes[0], strconv.Itoa(key), 0)
