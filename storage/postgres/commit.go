@@ -117,11 +117,15 @@ func (s *Store) parts(items []*item) int {
 	for _, it := range items {
 		records += len(it.sets) + len(it.removes)
 	}
-	if records < 2*partRecords || !parallel.Enabled() {
+	worth := records / partRecords
+	if parallel.Randomized() {
+		worth = len(items)
+	}
+	if worth < 2 || !parallel.Enabled() {
 		return 1
 	}
 	idle := int(s.pool.current.Load().Stat().IdleConns())
-	return min(records/partRecords, idle, maxParts)
+	return min(worth, idle, maxParts)
 }
 
 // commitInParts is like commit, but uses up to n concurrent transactions. They lock different rows.
@@ -131,6 +135,9 @@ func (s *Store) commitInParts(ctx context.Context, items []*item, n int) {
 		return
 	}
 	first, second := halve(items)
+	if len(second) > 0 {
+		parallel.Took(parallel.DividedCommit)
+	}
 	var other sync.WaitGroup
 	other.Go(func() { s.commitInParts(ctx, second, n/2) })
 	s.commitInParts(ctx, first, n/2)

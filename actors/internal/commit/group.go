@@ -69,6 +69,7 @@ func (g *group) collect(limit int) (postponed bool) {
 	g.now = k.now()
 	g.stats.spread = g.collecting.Run(n)
 	if g.stats.spread {
+		parallel.Took(parallel.SpreadCollect)
 		g.stats.inSources = k.now() - g.now
 	}
 	clear(g.asked)

@@ -46,6 +46,7 @@ func (k *Committer) overlap(ctx context.Context, current, other *group) groupSta
 		k.lanes.cfg.Go(prepareOther)
 		current.write(ctx)
 		if <-collected {
+			parallel.Took(parallel.OverlappedWrite)
 			other.seal()
 		}
 		current, other = other, current

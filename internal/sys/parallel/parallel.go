@@ -28,7 +28,7 @@ func Enabled() bool { return runtime.GOMAXPROCS(0) >= minProcessors || Randomize
 
 var randomized atomic.Bool
 
-// Randomize is for tests, in whose virtual time no loop is worth spreading. While it is on, all loops of the
+// Randomize is for tests, in which no loop may be worth spreading. While it is on, all loops of the
 // process use a random number of workers, which interleave even on one processor. It returns the previous setting.
 func Randomize(on bool) (was bool) { return randomized.Swap(on) }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/examples/bank/bankv1"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/manycores"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -86,8 +87,9 @@ func (accounts) Get(a *bankv1.AccountState, _ *grains.View, _ *bankv1.GetRequest
 	return &bankv1.Balance{Cents: a.GetCents()}, nil
 }
 
-// bankMain is the node's main function, written as a user would write it.
+// bankMain is the node's main function.
 func bankMain() {
+	manycores.Force()
 	program.Main(bankv1.NewAccountKind(accounts{}), grains.New("Purse",
 		grains.OnWrite(putIn, (*purse).PutIn), grains.OnWrite(takeOut, (*purse).TakeOut), grains.OnRead(look, (*purse).Look)), wallets())
 }
@@ -140,7 +142,7 @@ func readCents(c *client.Client) reading {
 // TestKillKinds repeatedly kills a node with user-defined kinds, and sometimes the node's
 // PostgreSQL server, while client processes make payments. Every acknowledged payment must be
 // applied exactly once. A payment with an idempotency key must always get the same result, even if
-// that result is a refusal.
+// that result is a refusal. The node commits on the parallel paths.
 func TestKillKinds(t *testing.T) {
 	t.Parallel()
 	for _, store := range []string{"embedded", "postgres"} {
@@ -171,6 +173,7 @@ func killKinds(t *testing.T, store string) { //nolint:thelper // this is the bod
 	c := dial(t, args[1])
 	orders := startOrders(t, chance.Uint64(), c, dial(t, args[1]))
 	for kill := range kills {
+		manycores.Await(t, store, node.PID(), node.Stderr)
 		payers.wait(1 + chance.Int64N(300))
 		if kill%4 == 1 {
 			if err := restart(); err != nil {
