@@ -44,7 +44,7 @@ var programs = []struct {
 	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
 	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
-	{presentBank, testdata + "/bank", "", []string{"TestKilledNode", "TestRollingUpgrade", "TestPayments", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
+	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,
@@ -55,7 +55,7 @@ func build(folder string) (err error) {
 	defer cancel()
 	built = folder
 	if !tier.Long {
-		return buildProgram(ctx, presentBank, testdata+"/bank", "")
+		return nil // the test binary is also the node
 	}
 	if binary = os.Getenv(binaryEnv); binary == "" {
 		if binary, err = nodeproc.Build(ctx, folder, true); err != nil {

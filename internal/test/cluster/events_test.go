@@ -149,6 +149,6 @@ func (w *testCluster) leaderless(node int) (longest time.Duration) {
 func BenchmarkLimits(b *testing.B) {
 	figure.Measure(b, "TestShared", "TestReplicated", "TestTakeover", "TestMemory", "TestMemoryHandedOver", "TestThreeServers", "TestLoneNode",
 		"TestClocksApart", "TestFailoverOfOneServer", "TestSeveralServers", "TestJoinBesideAMillionCounters", "TestManyNodes",
-		"TestManyMixedNodes", "TestRestartedNodeIsReachedWhileConsulIsFrozen", "TestRestartAfterConsulWasRestored",
+		"TestManyMixedNodes", "TestSaturation", "TestRestartedNodeIsReachedWhileConsulIsFrozen", "TestRestartAfterConsulWasRestored",
 		"TestSlowDisk", "TestSlowDiskInUpgrade", "TestStarvedNode", "TestWrongClockStrandsNoShard", "TestCutOffFromPostgres")
 }

@@ -10,18 +10,18 @@ import (
 
 // TestKilledNode kills one of three nodes in the middle of its commits, while clients add to counters,
 // take locks, and make payments that travel as messages. On PostgreSQL, the server then fails over.
-// Every acknowledged write must be applied exactly once.
+// Every acknowledged write must be applied exactly once. The nodes commit on the parallel paths.
 func TestKilledNode(t *testing.T) {
 	t.Parallel()
 	const rate, bound = 150, 4 * takeover
 	t.Run("postgres", func(t *testing.T) {
 		t.Parallel()
-		b := newBank(t, setting{postgres: true, standby: true, rate: rate}, presentBank)
+		b := newBank(t, setting{postgres: true, standby: true, rate: rate}, parallelBank)
 		b.survive(event{"kill -9", bound, killDuringCommits}, event{"failover", bound, failOver})
 	})
 	t.Run("replicated", func(t *testing.T) {
 		t.Parallel()
-		b := newBank(t, setting{replicated: true, rate: rate}, presentBank)
+		b := newBank(t, setting{replicated: true, rate: rate}, parallelBank)
 		b.survive(event{"kill -9", bound, killDuringCommits})
 	})
 }
@@ -47,6 +47,7 @@ func (b *bank) survive(events ...event) {
 // retries. The others wait behind them and are lost, so they must not have been acknowledged.
 func killDuringCommits(w *testCluster, o *observed) {
 	node := w.placer()
+	w.awaitParallel(node)
 	resume := w.stallCommits(node)
 	hold(w.t, time.Second)
 	w.cluster.Node(node).Kill()

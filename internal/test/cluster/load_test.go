@@ -17,7 +17,6 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
-	"github.com/quern-io/quern/internal/test/rig/figure"
 )
 
 // A load controls the loaders of all sides. It is not safe for concurrent use.
@@ -44,15 +43,10 @@ func startLoad(t *testing.T, network clusterproc.Network, sides, rate int, folde
 	for side := range sides {
 		all = append(all, network.Advertise(side+1))
 	}
-	// On a busy machine, the retries of a large backlog would keep the nodes from ever catching up.
-	outstanding := int64(900 / max(sides, 3))
-	if figure.Measuring() {
-		outstanding = 8000 // a skipped operation could hide a pause
-	}
 	for side := 1; side <= sides; side++ {
 		config, err := json.Marshal(loaderConfig{
 			Side: uint8(side), Own: network.Listen(side), All: strings.Join(slices.Concat(all[side-1:], all[:side-1]), ","),
-			Rate: rate / sides, Seed: random.Uint64(), Outstanding: outstanding,
+			Rate: rate / sides, Seed: random.Uint64(),
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -32,6 +32,9 @@ const (
 	lockTTL = 3 * time.Second
 	// grace is how long the operations in flight may continue after a window of load ends.
 	grace = time.Second
+	// maxOutstanding limits a loader's operations in flight. At the limit, the loader skips
+	// operations that become due.
+	maxOutstanding = 8000
 )
 
 // opTimeout is the timeout of an operation. It must outlast a takeover, also on a busy machine,
@@ -48,8 +51,6 @@ type loaderConfig struct {
 	All  string `json:"all"` // the addresses of all nodes, comma-separated
 	Rate int    `json:"rate"`
 	Seed uint64 `json:"seed"`
-	// Outstanding limits the operations in flight. At the limit, the loader skips operations that become due.
-	Outstanding int64 `json:"outstanding"`
 }
 
 // A loader runs the two clients of one side. One client knows only the node on that side, and the
@@ -93,6 +94,7 @@ func loaderMain(config string) int {
 // follow executes commands until stdin is closed.
 func (l *loader) follow() error {
 	var stop func() error
+	var ebb func() string
 	commands := bufio.NewScanner(os.Stdin)
 	for commands.Scan() {
 		word, rest, _ := strings.Cut(commands.Text(), " ")
@@ -104,6 +106,10 @@ func (l *loader) follow() error {
 			if err := stop(); err != nil {
 				return err
 			}
+		case "flood":
+			ebb = flood(l.clients[1])
+		case "ebb":
+			answer = ebb()
 		case "seen":
 			answer = ""
 			for node := range l.seen {
@@ -162,7 +168,7 @@ func (l *loader) run(quit <-chan struct{}) {
 	due := clusterproc.Now()
 	for {
 		for ; due <= clusterproc.Now(); due += int64(every) {
-			if l.under.Load() > l.config.Outstanding {
+			if l.under.Load() > maxOutstanding {
 				continue
 			}
 			op := clusterproc.Op{Side: l.config.Side, Due: due, Key: random.Uint32N(keys)}

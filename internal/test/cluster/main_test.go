@@ -49,6 +49,12 @@ func TestMain(m *testing.M) {
 	if v := os.Getenv(versionEnv); v != "" {
 		shopMain(v)
 	}
+	if os.Getenv(millEnv) != "" {
+		millMain()
+	}
+	if os.Getenv(parallelEnv) != "" {
+		parallelBankMain()
+	}
 	if os.Getenv(faultyEnv) != "" {
 		fmt.Fprintln(os.Stderr, faultyMain(os.Args[1:]))
 		os.Exit(1)

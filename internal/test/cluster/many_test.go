@@ -72,11 +72,7 @@ func TestManyNodes(t *testing.T) {
 // TestManyMixedNodes runs a large cluster under load in which every other node is of the last
 // release.
 func TestManyMixedNodes(t *testing.T) {
-	rate := 100 // so many processes have little CPU time to spare on a busy machine
-	if figure.Measuring() {
-		rate = 600
-	}
-	w := newTestCluster(t, setting{nodes: 10, consul: true, rate: rate, program: func(side int, args []string) *exec.Cmd {
+	w := newTestCluster(t, setting{nodes: 10, consul: true, rate: 600, program: func(side int, args []string) *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), filepath.Join(built, []string{presentBank, releasedBank}[side%2]), args[1:]...) // the program has no subcommand "serve"
 		cmd.Env = clusterproc.Environ()
 		return cmd

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -275,8 +276,12 @@ func newBank(t *testing.T, s setting, program string) *bank {
 		b.beginLife(clusterproc.Name(node))
 		// Drop "serve", because the program has no subcommands. Use few shards, so that each shard
 		// carries many messages.
-		cmd := exec.CommandContext(t.Context(), filepath.Join(built, b.programs[node]), append(args[1:], "--shards", strconv.Itoa(bankShards))...)
-		cmd.Env = clusterproc.Environ()
+		path, env := filepath.Join(built, b.programs[node]), clusterproc.Environ()
+		if b.programs[node] == parallelBank {
+			path, env = os.Args[0], append(env, parallelEnv+"=1")
+		}
+		cmd := exec.CommandContext(t.Context(), path, append(args[1:], "--shards", strconv.Itoa(bankShards))...)
+		cmd.Env = env
 		return cmd
 	}
 	b.testCluster = newTestCluster(t, s)

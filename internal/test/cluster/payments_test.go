@@ -12,13 +12,13 @@ import (
 var paymentsFor = flag.Duration("payments", time.Minute, "for how long TestPayments disturbs the cluster on each store")
 
 // TestPayments drains, uncordons and kills nodes at random while accounts pay each other with
-// messages. Every acknowledged payment must arrive once and in order.
+// messages. Every acknowledged payment must arrive once and in order. The nodes commit on the parallel paths.
 func TestPayments(t *testing.T) {
 	t.Parallel()
 	for name, s := range map[string]setting{"replicated": {replicated: true}, "postgres": {postgres: true}} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			b := newBank(t, s, presentBank)
+			b := newBank(t, s, parallelBank)
 			var drains, kills int
 			for end := time.Now().Add(*paymentsFor); time.Now().Before(end) || kills == 0; {
 				b.awaitPayments(100)
@@ -29,7 +29,9 @@ func TestPayments(t *testing.T) {
 					b.drainAndUncordon(b.any())
 					drains++
 				} else {
-					b.crash(b.any())
+					node := b.any()
+					b.awaitParallel(node)
+					b.crash(node)
 					kills++
 				}
 			}

@@ -90,6 +90,9 @@ func (w *testCluster) isAside(node int) bool {
 func (w *testCluster) awaitAside(node int, says string) {
 	w.t.Helper()
 	poll.Within(w.t, patience, "the node has stepped aside", func() bool { return w.isAside(node) })
+	if w.stepsAside() == 0 {
+		w.t.Error("no node has logged that it steps aside")
+	}
 	top := exec.Command(binary, "top", "--check")
 	top.Env = append(clusterproc.Environ(), "QUERN_ADDR="+w.network.Advertise(node%w.nodes+1))
 	out, err := top.CombinedOutput()
