@@ -105,6 +105,10 @@ test-race: ## Run the engine's first tier with the race detector
 test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
 	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
+.PHONY: limits
+limits: $(if $(LIST),,services) ## Check the manual's limits on real processes; needs an idle machine (ONLY=PATTERN LIST=1 LANES=… TESTFLAGS=…)
+	@$(QUICK) scripts/limits.sh $(if $(LIST),-n) '$(value ONLY)' $(TESTFLAGS)
+
 .PHONY: sim
 sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)
 	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)

@@ -2,6 +2,7 @@
 //
 // A test must pass on a busy machine, so it only logs the figures that it passes to [AtMost]. A benchmark
 // that calls [Measure] runs the same test alone, reports its figures, and fails if one exceeds its limit.
+// The target "make limits" checks all tests that are passed to Measure, and all benchmarks that have figures.
 package figure
 
 import (
@@ -47,6 +48,7 @@ func Within(tb testing.TB, name string, took, limit time.Duration) bool {
 // AtLeast reports a figure of a benchmark, which fails below the limit.
 func AtLeast(b *testing.B, unit string, got, limit float64) {
 	b.Helper()
+	b.Logf("%s%.5g %s (at least %.5g)", marker, got, unit, limit)
 	b.ReportMetric(got, unit)
 	if got < limit {
 		b.Errorf("%.5g %s is below the limit of %.5g", got, unit, limit)
