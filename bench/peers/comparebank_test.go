@@ -155,14 +155,7 @@ func startBankNode(t *testing.T, store string) quernBank {
 // startBankCluster starts three nodes, under a name of their own in Consul.
 func startBankCluster(t *testing.T, consul, store, placement string) (b quernBank) {
 	t.Helper()
-	self, err := os.Executable()
-	must(t, err)
-	owners := uint32(3)
-	if placement == quern.PlacementLeader {
-		owners = 1
-	}
-	cluster := fmt.Sprintf("bank-%d", rand.Uint32())
-	b.client, b.nodes = startCluster(t, self, owners, "--store", store, "--placement", placement, "--consul", consul, "--cluster", cluster)
+	b.client, b.nodes = loopback.startCluster(t, consul, store, placement)
 	return b
 }
 

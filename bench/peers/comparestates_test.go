@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/bench/peers/tpcc"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -26,7 +27,8 @@ const serveArgument = "serve"
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == serveArgument {
 		os.Args = slices.Delete(os.Args, 1, 2)
-		quernserve.Main(slices.Concat(workloadKinds(), []*grains.Kind{shelfKind(), accountKind()})...)
+		delaySyncs()
+		quernserve.Main(slices.Concat(workloadKinds(), tpcc.Kinds(), []*grains.Kind{shelfKind(), accountKind()})...)
 	}
 	if len(os.Args) == 4 && os.Args[1] == embedArgument {
 		embedNode(os.Args[2], os.Args[3] == "true")

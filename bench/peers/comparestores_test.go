@@ -98,18 +98,23 @@ func TestCompareEtcd(t *testing.T) {
 // threeNodes starts a cluster of three nodes with the shards spread evenly. It returns a client and the nodes' processes.
 func threeNodes(t *testing.T, binary, consul, cluster, store string) (*client.Client, []*nodeproc.Process) {
 	t.Helper()
-	return startCluster(t, binary, 3, "--store", store, "--consul", consul, "--cluster", cluster)
-}
-
-// startCluster starts three nodes with the same flags, and waits until the given number of them have equal
-// shares of all shards.
-func startCluster(t *testing.T, binary string, owners uint32, flags ...string) (*client.Client, []*nodeproc.Process) {
-	t.Helper()
 	var nodes []*nodeproc.Process
 	for _, node := range []string{"n1", "n2", "n3"} {
-		nodes = append(nodes, serve(t, binary, t.TempDir(), append([]string{"--node", node}, flags...)...))
+		nodes = append(nodes, serve(t, binary, t.TempDir(), "--node", node, "--store", store, "--consul", consul, "--cluster", cluster))
 	}
 	c := connect(t, addrOf(t, nodes[0])+","+addrOf(t, nodes[1])+","+addrOf(t, nodes[2]), client.Options{})
+	awaitPlacement(t, c, quern.PlacementSpread)
+	return c, nodes
+}
+
+// awaitPlacement waits until the shards of three nodes are in their places, and all replicas vote.
+func awaitPlacement(t *testing.T, c *client.Client, placement string) {
+	t.Helper()
+	const nodes = 3
+	owners := uint32(nodes)
+	if placement == quern.PlacementLeader {
+		owners = 1
+	}
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	again := time.NewTicker(100 * time.Millisecond)
@@ -117,14 +122,17 @@ func startCluster(t *testing.T, binary string, owners uint32, flags ...string) (
 	for ; ; <-again.C {
 		s, err := c.Status(ctx)
 		must(t, err)
-		var full uint32
+		var full, settled uint32
 		for _, n := range s.GetNodes() {
 			if n.GetShards() >= s.GetShardsTotal()/owners {
 				full++
 			}
+			if n.GetReplica() == "" || n.GetReplica() == "votes" {
+				settled++
+			}
 		}
-		if len(s.GetNodes()) == len(nodes) && full == owners {
-			return c, nodes
+		if settled == nodes && full == owners {
+			return
 		}
 	}
 }

@@ -30,12 +30,22 @@ type cost struct {
 // meter returns a contender that measures the CPU time of the given servers and of their client.
 // The client must run in this process, or in a child process that exits before run returns.
 func meter(name string, servers []*nodeproc.Process, run func(context.Context, time.Duration) (float64, error)) *measured {
-	used := func() (server, client time.Duration) {
-		for _, p := range servers {
-			server += cpuTime(p.PID())
+	return meterCPU(name, cpuOf(servers), run)
+}
+
+// cpuOf returns a function that adds up the CPU time of some processes.
+func cpuOf(processes []*nodeproc.Process) func() time.Duration {
+	return func() (sum time.Duration) {
+		for _, p := range processes {
+			sum += cpuTime(p.PID())
 		}
-		return server, cpuTime(os.Getpid())
+		return sum
 	}
+}
+
+// meterCPU is like meter, but gets the CPU time of the servers from a function.
+func meterCPU(name string, servers func() time.Duration, run func(context.Context, time.Duration) (float64, error)) *measured {
+	used := func() (server, client time.Duration) { return servers(), cpuTime(os.Getpid()) }
 	m := new(measured)
 	m.Contender = Contender{name, func(ctx context.Context, d time.Duration) (float64, error) {
 		serverBefore, clientBefore := used()

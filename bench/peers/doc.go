@@ -6,6 +6,9 @@
 // The same bank runs on Quern, PostgreSQL, workerd, Restate and Proto.Actor's cluster. The programs for
 // workerd and Restate are in testdata, and "make alternatives" fetches those systems.
 //
+// The load of package tpcc, and transfers with Zipf's skew, run on Quern and on PostgreSQL. Both run over
+// loopback, and with the delays of three zones.
+//
 // In process, Quern is compared with a map protected by sharded mutexes, which is the upper bound
 // for a single node. Quern is also compared with two ways of using Proto.Actor: an actor that
 // replies through a Future, and a grain of Proto.Actor's cluster package. User-defined kinds are

@@ -99,7 +99,7 @@ var confined = []struct {
 	{"go.etcd.io/raft", []string{"storage/replicated"}, "other code must use the storage.Store interface"},
 	{"internal/node/s3", []string{"internal/node", "internal/test"}, "only backups use buckets, and a client must stay small"},
 	{"github.com/minio/minio-go", []string{"internal/node/s3", "internal/test"}, "only package s3 keeps access keys out of errors"},
-	{"github.com/jackc/pgx", []string{"storage/postgres", "examples/reports"}, "other code must use the storage.Store interface"},
+	{"github.com/jackc/pgx", []string{"storage/postgres", "examples/reports", "bench/peers/tpcc"}, "other code must use the storage.Store interface"},
 	{"database/sql", []string{"storage/postgres"}, "other code must use the storage.Store interface"},
 	{"google.golang.org/grpc", []string{"messages", "server", "client", "cluster", "internal/wire", "bench/peers"}, "handles and kinds must not depend on a transport"},
 	{"connectrpc.com/connect", []string{"messages", "server", "internal/wire", "cmd", "internal/command"}, "handles and kinds must not depend on a transport"},

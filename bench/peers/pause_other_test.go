@@ -1,0 +1,10 @@
+//go:build long && !linux
+
+package peers
+
+import "time"
+
+func pause(d time.Duration) error {
+	time.Sleep(d)
+	return nil
+}
