@@ -140,13 +140,14 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	cfg := controller.Config{
 		Authority: readOnly{n.client, n}, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol, Features: w.recorded},
 		Store: ownStore{n.store, n}, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
-		Copies:   copies{n},
-		Filling:  w.filling,
-		Seed:     w.seed<<16 + w.boots.Add(1),
-		Failing:  func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
-		Suspects: n.suspects,
-		Sick:     func() error { return n.fault(&n.sick) },
-		Well:     peers{n}.well,
+		Copies:     copies{n},
+		Filling:    w.filling,
+		Seed:       w.seed<<16 + w.boots.Add(1),
+		Failing:    func() error { n.mu.Lock(); defer n.mu.Unlock(); return n.failing },
+		LeftBehind: func() bool { return errors.Is(n.fault(&n.failing), errCutOff) },
+		Suspects:   n.suspects,
+		Sick:       func() error { return n.fault(&n.sick) },
+		Well:       peers{n}.well,
 		Skew: func(context.Context) (time.Duration, error) {
 			n.mu.Lock()
 			defer n.mu.Unlock()

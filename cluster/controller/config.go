@@ -77,6 +77,9 @@ type Config struct {
 	// if the store can commit. A node with a failing store releases its shards to other nodes.
 	// Failing itself is nil if the store cannot report such failures.
 	Failing func() error
+	// LeftBehind reports whether another member has the authority and the store, while this node's store is failing.
+	// The node then stops its shards even if it cannot reach the authority. LeftBehind must not block, and may be nil.
+	LeftBehind func() bool
 	// Sick returns the reason why this node serves its shards much worse than it should, or nil. Sick must
 	// not block. Well reports whether another member has no such problem, and can use the store. A sick
 	// node steps aside only for a member that is well. Both functions may be nil.

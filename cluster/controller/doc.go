@@ -182,6 +182,7 @@
 //     therefore moves no shard. If the store is not shared, the node must also serve no shard.
 //   - It is sick with [ErrBadLink]. It then asks no member, and waits only for the outcome of a challenge.
 //   - It has lost its session and its placement within a minute of its last return, which counts as a relapse.
+//     That probation ends if another member drops out too.
 //
 // A node is sick if Config.Sick says so, or if it cannot acquire shards for any reason. To find that out, a
 // node that has waited too long for a shard rehearses an acquisition every second, with values that change

@@ -69,6 +69,9 @@ type health struct {
 	// rejoining is set from then until it has a session again, which was last the case at rejoinedAt.
 	rejoining  bool
 	rejoinedAt time.Duration
+	// running counts the other running members, and shrankAt is when that number last fell.
+	running  int
+	shrankAt time.Duration
 }
 
 // since returns the time since which a condition has held, given the previous result.
@@ -96,7 +99,7 @@ func (c *core) checkHealth(ctx context.Context) {
 	h.checks++
 	h.waitingSince = since(c.fresh && c.awaitsShard(), h.waitingSince, now)
 	h.stuckSince = since(c.fresh && h.aside != nil && c.obstructs(), h.stuckSince, now)
-	ctl.stuck.Store(c.lasted(h.stuckSince, stuckAfter))
+	ctl.stuck.Store(c.isStuck())
 	if !c.fresh || c.status.filling {
 		h.checkAt = now + checkEvery
 		h.forgetPeer()
@@ -223,12 +226,23 @@ func (ctl *Controller) isWell(ctx context.Context, peer cluster.Member) bool {
 	return ctl.cfg.Well(ctx, peer)
 }
 
+// isStuck reports whether this node must end its session to free its shards. With a bad link it hardly waits, because
+// calls are failing, and the link to the authority may have the same fault.
+func (c *core) isStuck() bool {
+	h := &c.health
+	if errors.Is(h.aside, ErrBadLink) {
+		return (c.fresh && c.shardsConfirmed() > 0) || c.lasted(h.stuckSince, checkEvery)
+	}
+	return c.lasted(h.stuckSince, stuckAfter)
+}
+
 // obstructs reports whether the other nodes have to wait for a write that only this node's session can make.
 func (c *core) obstructs() bool {
 	if c.placement.leader && c.othersReady() && c.isPlaced() {
 		return true
 	}
-	return c.shardsServed() == 0 && slices.ContainsFunc(c.table.Locks, func(l cluster.ShardLock) bool {
+	// A shard without a lease cannot be handed over.
+	return c.shardsServed() == c.shardsConfirmed() && slices.ContainsFunc(c.table.Locks, func(l cluster.ShardLock) bool {
 		return l.Holder == c.session && int(l.Shard) < len(c.want) && !c.want[l.Shard]
 	})
 }
@@ -264,12 +278,12 @@ func (c *core) ailment() error {
 func (c *core) stepAside() {
 	h, now, why := &c.health, c.now(), c.ailment()
 	log, node := c.ctl.cfg.Logger, slog.String("node", c.ctl.cfg.Member.Name)
-	flaps := c.noteDropout()
+	flaps, spared := c.noteDropout(), c.noteOthers()
 	if why != nil || flaps || c.session == "" {
 		h.ailedAt = now
 	}
 	switch {
-	case h.aside == nil && flaps && c.othersSuffice():
+	case h.aside == nil && flaps && spared:
 		if now-h.returnedAt > flapWithin {
 			h.probation = 0
 		}
@@ -283,7 +297,8 @@ func (c *core) stepAside() {
 		}
 		log.Warn("stepping aside; other nodes take this node's shards", node, slog.Any("err", why))
 		c.setAside(why)
-	case h.aside != nil && why == nil && now-h.ailedAt >= h.probation:
+		c.ctl.stuck.Store(c.isStuck())
+	case h.aside != nil && why == nil && (now-h.ailedAt >= h.probation || (errors.Is(h.aside, errFlaps) && !spared)):
 		log.Info("this node is well again, and accepts shards", node)
 		c.setAside(nil)
 	case h.aside != nil && c.isNeeded():
@@ -316,18 +331,25 @@ func (c *core) noteDropout() (flaps bool) {
 	return flaps
 }
 
-// othersSuffice reports whether the other members that can take shards are at least half of the running ones.
-func (c *core) othersSuffice() bool {
-	running, ready := 1, 0
-	for _, m := range c.members.List {
+// noteOthers reports whether the other members can do without a node that flaps. At least half of all must take
+// shards. None may have just dropped out too, because that member may be the cause, as a leader of the store can be.
+func (c *core) noteOthers() (spared bool) {
+	h := &c.health
+	running, ready := 0, 0
+	for i := range c.members.List {
+		m := &c.members.List[i]
 		if m.Passing && m.Name != c.ctl.cfg.Member.Name {
 			running++
 		}
-		if c.takesShards(&m) {
+		if c.takesShards(m) {
 			ready++
 		}
 	}
-	return 2*ready >= running
+	if running < h.running {
+		h.shrankAt = c.now()
+	}
+	h.running = running
+	return 2*ready > running && (h.shrankAt == 0 || c.lasted(h.shrankAt, cluster.SessionTTL))
 }
 
 // mayStepAside reports whether an ailing node's shards are better off on other nodes. A node that may

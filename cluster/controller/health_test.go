@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -140,6 +141,35 @@ func TestBadLink(t *testing.T) {
 	})
 }
 
+// lostRenewals is an authority that one node's renewals of leases do not reach, as if they were too large.
+type lostRenewals struct {
+	cluster.Authority
+
+	of *atomic.Pointer[node]
+}
+
+func (a lostRenewals) CheckHeld(ctx context.Context, s cluster.Session, shards []uint32) ([]cluster.Result, error) {
+	if n := a.of.Load(); n != nil && a.Authority == cluster.Authority(n.client) {
+		return slices.Repeat([]cluster.Result{{Verdict: cluster.Unknown}}, len(shards)), cluster.ErrUnreachable
+	}
+	return a.Authority.CheckHeld(ctx, s, shards)
+}
+
+// TestBadLinkWithoutLeases checks that a node with a bad link frees the shards that it cannot hand over.
+func TestBadLinkWithoutLeases(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 8, true, func(w *testCluster) {
+		var victim atomic.Pointer[node]
+		w.confirms = true
+		w.authority = func(a cluster.Authority) cluster.Authority { return lostRenewals{a, &victim} }
+		nodes := w.startMonitored()
+		victim.Store(nodes[2])
+		w.run(5 * time.Second)
+		nodes[2].plant(&nodes[2].sick, controller.ErrBadLink)
+		w.settle(5*time.Second, nodes[:2]...)
+	})
+}
+
 // TestFlappingNode checks that a node that keeps dropping out gets its shards back only the first time, and after its probation.
 func TestFlappingNode(t *testing.T) {
 	t.Parallel()
@@ -155,6 +185,22 @@ func TestFlappingNode(t *testing.T) {
 			}
 		}
 		w.settle(10*time.Second, a, b, c)
+	})
+}
+
+// TestProbationEndsWithAnotherLoss checks that a node on probation returns as soon as another one drops out.
+func TestProbationEndsWithAnotherLoss(t *testing.T) {
+	t.Parallel()
+	withTrio(t, func(w *testCluster, a, b, c *node) {
+		for range 2 {
+			c.client.Stall()
+			w.run(6 * time.Second)
+			c.client.Resume()
+			w.run(5 * time.Second)
+		}
+		w.settle(-1, a, b)
+		b.kill()
+		w.settle(7*time.Second, a, c)
 	})
 }
 

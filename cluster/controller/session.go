@@ -71,7 +71,7 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 		case <-ctx.Done():
 			return nil
 		case <-check:
-			if why := ctl.cfg.Failing(); why != nil && !ctl.filling.Load() && ctl.Answered() {
+			if why := ctl.cfg.Failing(); why != nil && !ctl.filling.Load() && ctl.othersCanTakeOver() {
 				return why
 			}
 		case gone := <-ctl.lostSessions:

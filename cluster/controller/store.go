@@ -28,10 +28,14 @@ func (ctl *Controller) Filled(ctx context.Context) {
 	})
 }
 
-// Answered reports whether the authority has responded recently. While the authority is
-// unavailable, no other node could take over this node's shards.
+// Answered reports whether the authority has responded recently.
 func (ctl *Controller) Answered() bool {
 	return !ctl.unanswered.Load() && ctl.cfg.Clock() <= time.Duration(ctl.lastAnswer.Load())+ctl.record.LockDelay
+}
+
+// othersCanTakeOver reports whether the authority is available, at least to the other members.
+func (ctl *Controller) othersCanTakeOver() bool {
+	return ctl.Answered() || (ctl.cfg.LeftBehind != nil && ctl.cfg.LeftBehind())
 }
 
 // leaveShards removes this node from the cluster, so that other nodes take over its shards.

@@ -3,10 +3,12 @@ package controller_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/cluster/controller"
 )
 
 // fail makes a node's store fail with the given error. A nil error makes the store recover.
@@ -50,7 +52,6 @@ func TestStoreFails(t *testing.T) {
 				w.settle(0, append(nodes[:which:which], nodes[which+1:]...)...)
 				nodes[which].fail(nil)
 				w.settle(5*time.Second, nodes...)
-				w.run(time.Minute)
 				// If all stores fail at the same time, no node can take over. All nodes serve
 				// again after the recovery.
 				for _, n := range nodes {
@@ -64,6 +65,26 @@ func TestStoreFails(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestLeftBehind checks that a node without the store and the authority stops its shards once it knows that the others have both.
+func TestLeftBehind(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 8, true, func(w *testCluster) {
+		w.confirms = true
+		w.checkTTL = time.Hour
+		n := w.startMonitored()[1]
+		n.client.Stall()
+		w.run(3 * time.Second)
+		for _, why := range []error{errPlanted, errCutOff} {
+			n.fail(why)
+			w.run(4 * time.Second)
+			owns := slices.ContainsFunc(n.controller.View().Shards, func(r controller.Route) bool { return r.Member == n.member.Incarnation })
+			if owns != errors.Is(why, errPlanted) {
+				t.Errorf("with the error %q, it owns shards: %t", why, owns)
+			}
+		}
+	})
 }
 
 // TestFilling checks that a node whose replica is catching up is a member but has no shards. Once

@@ -201,6 +201,11 @@ func (p *Prober) judge(self Node, peers []*peer) *verdict {
 			v.troubles = append(v.troubles, l.String())
 		}
 	}
+	p.behindFor++
+	if !store || !slices.ContainsFunc(n.active, (*peer).fit) {
+		p.behindFor = 0
+	}
+	v.behind = p.behindFor >= cutRounds
 	p.doubtful = n.doubtful(peers)
 	v.sick = p.sickness(n, used, idle)
 	return v
@@ -248,6 +253,9 @@ func (p *Prober) sickness(n *network, used, idle float64) error {
 	if p.blamedFor < rounds && !n.self.aside() {
 		return slow
 	}
+	if wait := p.waits.median(); wait >= slowWait { // to its peers, a starved node looks like a bad link
+		return fmt.Errorf("%w; %w: it waits %d ms for a processor", blamed, ErrSlowNode, wait.Milliseconds())
+	}
 	return blamed
 }
 
@@ -257,7 +265,7 @@ func (p *Prober) blameStoreLink(n *network) (cut, flaps error) {
 		return fmt.Errorf("%w: %v", controller.ErrBadLink, link{from: n.self.Name, to: "the store", failures: f})
 	}
 	p.failedAlone <<= 1
-	if !slices.ContainsFunc(n.active, func(to *peer) bool { return to.answer.GetLinks() != nil && !to.unfit() }) {
+	if !slices.ContainsFunc(n.active, (*peer).fit) {
 		return nil, nil
 	}
 	p.failedAlone |= p.database.failures >> 2 & 1 // the answers are up to two rounds behind

@@ -62,6 +62,7 @@ type Prober struct {
 	usage          []usage
 	doubtful       map[string]bool
 	blamedFor      int // the number of rounds in a row that have blamed this node for a link
+	behindFor      int // likewise, those in which this node has lacked the store and a peer has lacked nothing
 	running        sync.WaitGroup
 }
 
@@ -116,6 +117,9 @@ func (p *peer) unfit() bool {
 	return p.answer.GetLinks().GetLacksConsul() || p.answer.GetLinks().GetLacksStore()
 }
 
+// fit reports whether the peer says that it could take over shards.
+func (p *peer) fit() bool { return p.answer.GetLinks() != nil && !p.unfit() }
+
 type usage struct {
 	at  time.Time
 	cpu time.Duration
@@ -129,6 +133,7 @@ type verdict struct {
 	suspects []cluster.Member
 	troubles []string
 	sick     error
+	behind   bool
 }
 
 // Answer returns the response to a peer's probe. It must not be modified.
@@ -157,6 +162,12 @@ func (p *Prober) Suspects() []cluster.Member {
 		return v.suspects
 	}
 	return nil
+}
+
+// LeftBehind implements controller.Config.LeftBehind.
+func (p *Prober) LeftBehind() bool {
+	v := p.verdict.Load()
+	return v != nil && v.behind
 }
 
 // Troubles describes this node's bad links to other nodes, whichever end is to blame.

@@ -48,10 +48,10 @@ func (f *Facts) findSickness(found *findings) {
 	switch {
 	case errors.Is(v.Sick, replicated.ErrSlowDisk):
 		cause = problem.DiskSlow
-	case errors.Is(v.Sick, controller.ErrBadLink):
-		cause = problem.NodeCutOff
 	case errors.Is(v.Sick, ErrSlowNode):
 		cause = problem.NodeSlow
+	case errors.Is(v.Sick, controller.ErrBadLink):
+		cause = problem.NodeCutOff
 	case errors.Is(v.Sick, cluster.ErrDenied):
 		cause = problem.NodeDenied
 	}
