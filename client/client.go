@@ -11,12 +11,8 @@ import (
 	"time"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/grpc/keepalive"
-	"google.golang.org/grpc/resolver"
-	"google.golang.org/grpc/resolver/manual"
 	"google.golang.org/grpc/status"
 
 	"github.com/quern-io/quern/failure"
@@ -35,9 +31,6 @@ const (
 	maxBackoff   = time.Second
 )
 
-// serviceConfig makes gRPC try the addresses in order and never retry a call.
-const serviceConfig = `{"loadBalancingConfig":[{"pick_first":{}}]}`
-
 // ErrUnreachable is wrapped by the error of a call that was not sent because no node could be
 // reached. The call changed nothing and can be retried.
 var ErrUnreachable = errors.New("client: no node can be reached")
@@ -48,15 +41,16 @@ var errNoNode = errors.New("no Quern node responded; is this the gRPC port?")
 // [Client.Close]. Its methods are safe for concurrent use, so a program needs only one client per
 // cluster.
 type Client struct {
-	options Options
-	tokens  *tokens
-	conns   []*grpc.ClientConn
-	conn    *grpc.ClientConn // conns[0]
-	dialers []*dialer        // one for each of conns
-	cluster quernv1.ClusterServiceClient
-	addrs   string   // the addresses, for error messages
-	targets []string // the addresses to dial
-	dials   dialErrors
+	options    Options
+	tokens     *tokens
+	channels   []*channel
+	conn       *grpc.ClientConn // of channels[0]
+	cluster    quernv1.ClusterServiceClient
+	addrs      string   // the addresses, for error messages
+	targets    []string // the addresses passed to Dial
+	preference atomic.Pointer[preference]
+	doubts     chan struct{} // capacity 1; wakes followReadiness
+	dials      dialErrors
 	// engine is nil if Options.Unary is set.
 	engine   *engine
 	cancel   context.CancelFunc
@@ -75,7 +69,8 @@ var (
 // Dial connects to a node and returns once the connection is established. target is the HOST:PORT
 // of the node's gRPC listener, or a comma-separated list of such addresses in one cluster. The
 // client uses the first address that responds, and fails over to another address if it loses the
-// connection to that node. Unless [Options.Unary] is set, it never uses a node of another cluster.
+// connection to that node, or if that node is not ready. Unless [Options.Unary] is set, it never uses
+// a node of another cluster.
 //
 // Dial retries until ctx is done. The error that Dial then returns names the addresses and wraps
 // both ctx's error and [ErrUnreachable].
@@ -93,17 +88,16 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 	if _, err := all.get(); err != nil {
 		return nil, err
 	}
-	c := &Client{options: o.withDefaults(), tokens: all, addrs: strings.Join(addrs, ", "), targets: addrs, cancel: func() {}}
+	c := &Client{options: o.withDefaults(), tokens: all, addrs: strings.Join(addrs, ", "), targets: addrs, doubts: make(chan struct{}, 1)}
+	c.preference.Store(newPreference(addrs))
 	for range c.options.Connections {
-		d := &dialer{options: &c.options, errors: &c.dials, conns: make(map[string]net.Conn)}
-		c.dialers = append(c.dialers, d)
-		conn, err := grpc.NewClient("quern:///"+addrs[0], c.dialOptions(addrs, d)...)
+		ch, err := c.newChannel(addrs)
 		if err != nil {
-			return nil, errors.Join(fmt.Errorf("client: dial %s: %w", c.addrs, err), c.closeConns())
+			return nil, errors.Join(err, c.closeConns())
 		}
-		c.conns = append(c.conns, conn)
+		c.channels = append(c.channels, ch)
 	}
-	c.conn = c.conns[0]
+	c.conn = c.channels[0].ClientConn
 	c.cluster = quernv1.NewClusterServiceClient(c.conn)
 	if err := c.start(ctx); err != nil {
 		return nil, errors.Join(err, c.closeConns())
@@ -116,7 +110,7 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 //
 // Deprecated: only the engine needs it. Use [Options.Dial] for a connection of your own.
 func Over(ctx context.Context, open func(context.Context) (wire.Stream, error), o Options) (*Client, error) {
-	c := &Client{options: o.withDefaults(), tokens: &tokens{ask: o.Token}, addrs: "its streams", cancel: func() {}}
+	c := &Client{options: o.withDefaults(), tokens: &tokens{ask: o.Token}, addrs: "its streams"}
 	if err := c.stream(ctx, func(int) opener { return open }); err != nil {
 		return nil, err
 	}
@@ -126,11 +120,20 @@ func Over(ctx context.Context, open func(context.Context) (wire.Stream, error), 
 // start connects to a node and opens the first stream.
 func (c *Client) start(ctx context.Context) error {
 	if c.options.Unary || c.options.GRPC {
-		if err := c.connect(ctx, c.options.FailFast); err != nil || c.options.Unary {
+		if err := c.connect(ctx, c.options.FailFast); err != nil {
 			return err
 		}
 	}
-	return c.stream(ctx, c.opener)
+	if !c.options.Unary {
+		return c.stream(ctx, c.opener)
+	}
+	if len(c.targets) > 1 { // the first call may be the only one
+		c.leaveUnready(ctx)
+	}
+	life, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	c.cancel = cancel
+	c.upkeep.Go(func() { c.followReadiness(life) })
+	return nil
 }
 
 // stream opens the first stream, and starts the goroutines that keep all streams open.
@@ -157,11 +160,15 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 	c.cancel = cancel
 	c.engine = newEngine(c.options)
 	c.engine.tokens = c.tokens
+	c.engine.doubts = c.doubts
 	c.engine.shards, c.engine.cluster = first.hello.GetShards(), first.hello.GetClusterId()
 	c.engine.sessions = make([]*session, c.engine.shards)
 	c.engine.owners.last = make([]*handles.Origin, c.engine.shards)
 	c.engine.streams, c.engine.ownStreams = make([]*stream, c.options.Connections), c.options.Connections
 	c.register()
+	if c.conn != nil && len(c.engine.cluster) > 0 {
+		c.upkeep.Go(func() { c.followReadiness(life) })
+	}
 	if c.cluster != nil && !c.options.GRPC && !c.options.OneNode {
 		c.upkeep.Go(func() { c.followRoutes(life) })
 	}
@@ -193,44 +200,6 @@ func parseTarget(target string) ([]string, error) {
 		addrs = append(addrs, a)
 	}
 	return addrs, nil
-}
-
-func (c *Client) dialOptions(addrs []string, d *dialer) []grpc.DialOption {
-	o := c.options
-	nodes := manual.NewBuilderWithScheme("quern")
-	var state resolver.State
-	for _, a := range addrs {
-		one := resolver.Address{Addr: a}
-		if o.TLS != nil {
-			one.ServerName = a // for the TLS handshake
-		}
-		state.Endpoints = append(state.Endpoints, resolver.Endpoint{Addresses: []resolver.Address{one}})
-	}
-	nodes.InitialState(state)
-	options := []grpc.DialOption{
-		grpc.WithResolvers(nodes),
-		grpc.WithTransportCredentials(c.credentials()),
-		grpc.WithContextDialer(d.dial),
-		grpc.WithNoProxy(),
-		grpc.WithDefaultServiceConfig(serviceConfig),
-		grpc.WithDefaultCallOptions(grpc.MaxCallRecvMsgSize(o.MaxMessageBytes)), // a call could not raise a limit in the service config
-		grpc.WithDisableServiceConfig(),
-		grpc.WithDisableRetry(),
-		grpc.WithIdleTimeout(0),
-		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: minBackoff, Multiplier: 1.6, Jitter: 0.2, MaxDelay: maxBackoff},
-			MinConnectTimeout: dialTimeout,
-		}),
-	}
-	if o.Token != nil {
-		options = append(options, grpc.WithPerRPCCredentials(callToken{c.tokens}))
-	}
-	if o.KeepAlive >= 0 {
-		options = append(options, grpc.WithKeepaliveParams(keepalive.ClientParameters{
-			Time: max(o.KeepAlive, minKeepAlive), Timeout: pingTimeout, PermitWithoutStream: true,
-		}))
-	}
-	return options
 }
 
 // connect waits until the gRPC connection is ready.
@@ -282,7 +251,7 @@ func (c *Client) Close() error {
 }
 
 func (c *Client) closeConns() error {
-	for _, conn := range c.conns {
+	for _, conn := range c.channels {
 		if err := conn.Close(); err != nil {
 			return fmt.Errorf("client: close: %w", err)
 		}
@@ -310,58 +279,3 @@ func (c *Client) Txn(key string) *handles.Txn { return handles.NewTxn(c, key) }
 
 // Map returns a handle to the map entry with the given key. It does no I/O.
 func (c *Client) Map(key string) handles.MapEntry { return handles.NewMapEntry(c, key) }
-
-// dialErrors records why the last connection attempt failed.
-type dialErrors struct {
-	mu  sync.Mutex
-	err error // guarded by mu; nil after a success
-}
-
-// dialer opens the network connections of one grpc.ClientConn.
-type dialer struct {
-	options *Options
-	errors  *dialErrors
-	mu      sync.Mutex
-	// conns holds the latest connection to each address, because gRPC may try several at once and keep any
-	// one of them. It is guarded by mu.
-	conns map[string]net.Conn
-}
-
-func (d *dialer) dial(ctx context.Context, addr string) (net.Conn, error) {
-	c, err := d.options.Dial(ctx, addr)
-	if err == nil {
-		err = d.options.checkPlaintext(c)
-	}
-	if err != nil || d.options.TLS == nil { // with TLS, success is not known until the first read
-		d.errors.note(err)
-	}
-	if err != nil {
-		return nil, err
-	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.conns[addr] = c
-	return c, nil
-}
-
-// closeConn closes the connection, so that the next stream uses a new connection.
-func (d *dialer) closeConn() {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, conn := range d.conns {
-		_ = conn.Close()
-	}
-	clear(d.conns)
-}
-
-func (d *dialErrors) note(err error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	d.err = err
-}
-
-func (d *dialErrors) last() error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.err
-}

@@ -24,9 +24,10 @@ type opener func(ctx context.Context) (wire.Stream, error)
 
 // dialled is the result of an attempt to open a stream.
 type dialled struct {
-	frames wire.Stream
-	hello  *quernv1.StreamHello
-	err    error
+	frames  wire.Stream
+	hello   *quernv1.StreamHello
+	unready bool // the node has said so with its hello
+	err     error
 }
 
 // dial opens a stream and reads the node's hello message.
@@ -36,13 +37,13 @@ func (o opener) dial(ctx context.Context) dialled {
 		return dialled{err: err}
 	}
 	late := time.AfterFunc(helloTimeout, f.Close)
-	hello, err := greet(f)
+	first, err := greet(f)
 	late.Stop()
 	if err != nil {
 		f.Close()
 		return dialled{err: err}
 	}
-	return dialled{frames: f, hello: hello}
+	return dialled{frames: f, hello: first.GetHello(), unready: first.Ready != nil && !first.GetReady()}
 }
 
 // maintain keeps the stream with the given index open until ctx is done. d is the result of the
@@ -56,6 +57,8 @@ func (e *engine) maintain(ctx context.Context, index int, open opener, d dialled
 			if time.Since(began) > maxBackoff { // keep backing off if the stream broke immediately
 				pause = minBackoff
 			}
+		} else {
+			e.noteStranded(index)
 		}
 		e.expireWaiting()
 		e.onDialError(d.err)
@@ -71,11 +74,13 @@ func (e *engine) maintain(ctx context.Context, index int, open opener, d dialled
 func (e *engine) runStream(ctx context.Context, index int, d dialled) error {
 	if err := e.verifyCluster(d.hello); err != nil {
 		d.frames.Close()
+		e.noteStranded(index)
 		return err
 	}
 	st := newStream(e, index, d.frames, d.hello)
 	st.sendToken()
 	e.mu.Lock()
+	st.Ready(!d.unready)
 	e.onConnect(st)
 	e.mu.Unlock()
 	if hook := e.options.Hooks.Connected; hook != nil {
@@ -196,18 +201,18 @@ func (e *engine) expireWaiting() {
 var streamDesc = grpc.StreamDesc{StreamName: "Stream", ServerStreams: true, ClientStreams: true}
 
 // opener returns the function that opens the stream with the given index. That stream leads to one
-// of the addresses passed to Dial. The stream uses a plain TCP connection, or gRPC if Options.GRPC
+// of the preferred addresses. The stream uses a plain TCP connection, or gRPC if Options.GRPC
 // is set or the node does not support the framed protocol.
 func (c *Client) opener(index int) opener {
 	return func(ctx context.Context) (wire.Stream, error) {
 		if c.options.GRPC {
-			return c.openStream(ctx, c.conns[index], c.dialers[index])
+			return c.openStream(ctx, c.channels[index])
 		}
-		f, err := c.openFramed(ctx, c.targets...)
+		f, err := c.openFramed(ctx, c.preference.Load().addrs...)
 		if !errors.Is(err, wire.ErrUnsupported) {
 			return f, err
 		}
-		f, failed := c.openStream(ctx, c.conns[index], c.dialers[index])
+		f, failed := c.openStream(ctx, c.channels[index])
 		if failed != nil {
 			return nil, fmt.Errorf("%w (%w; %w)", errNoNode, failed, err)
 		}
@@ -215,10 +220,10 @@ func (c *Client) opener(index int) opener {
 	}
 }
 
-func (c *Client) openStream(ctx context.Context, conn *grpc.ClientConn, d *dialer) (wire.Stream, error) {
+func (c *Client) openStream(ctx context.Context, ch *channel) (wire.Stream, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	conn.Connect()
-	stream, err := conn.NewStream(ctx, &streamDesc, quernv1.GrainService_Stream_FullMethodName,
+	ch.Connect()
+	stream, err := ch.NewStream(ctx, &streamDesc, quernv1.GrainService_Stream_FullMethodName,
 		grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(c.options.MaxMessageBytes))
 	if err != nil {
 		cancel()
@@ -227,7 +232,7 @@ func (c *Client) openStream(ctx context.Context, conn *grpc.ClientConn, d *diale
 		}
 		return nil, fmt.Errorf("client: open a stream to %s: %w", c.addrs, err)
 	}
-	return &grpcFrames{stream: stream, cancel: cancel, dialer: d}, nil
+	return &grpcFrames{stream: stream, cancel: cancel, dialer: ch.dialer}, nil
 }
 
 // grpcFrames is a stream over gRPC.

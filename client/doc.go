@@ -69,4 +69,8 @@
 // is outstanding, the client pings the node. The client drops the connection unless the node
 // responds within 2 s. The client sends operations only to nodes of the cluster that it first
 // connected to.
+//
+// If a node is not ready, for example because it is cut off from its cluster, the client moves its calls and
+// watches to a node that is. It tries the addresses passed to Dial, and then the cluster's other members unless
+// Options.OneNode is set. While no node is ready, the client stays where it is.
 package client

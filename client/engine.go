@@ -26,6 +26,7 @@ type engine struct {
 	shards  uint32 // set before the first operation
 	cluster []byte // the cluster's id, empty for a standalone node; set before the first operation
 	rounds  roundPool
+	doubts  chan struct{} // Client.doubts
 
 	mu sync.Mutex // guards the fields below
 	// streams holds nil for a stream that is down. The slice starts with the client's own streams,
@@ -44,6 +45,7 @@ type engine struct {
 	spareBatches []*batch
 	spare        [][]byte // reusable frame buffers
 	closed       bool
+	stranded     bool  // none of the client's own streams is open, and an attempt to open one has failed
 	withdrawing  bool  // a timer will make the streams send withdrawals
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
@@ -303,7 +305,7 @@ func (e *engine) nextTurn() uint {
 
 // streamFor returns a stream with room for command i of a round, or nil if there is none. It
 // prefers the stream to the shard's owner, and then the stream that nextTurn selected for the
-// round. It returns a stream to a stopping node only if there is no alternative.
+// round. It returns a stream that is not usable only if no stream is.
 func (e *engine) streamFor(r *round, i int) *stream {
 	if st := e.owner(e.shard(&r.commands[i])); st != nil {
 		return st
@@ -316,26 +318,28 @@ func (e *engine) streamFor(r *round, i int) *stream {
 		}
 		switch st := e.streams[at]; {
 		case st == nil || st.full():
-		case !st.stopping:
+		case st.usable():
 			return st
 		case last == nil:
 			last = st
 		}
 	}
+	if e.hasOtherNode() {
+		return nil
+	}
 	return last
 }
 
-// hasOtherNode reports whether there is a stream to a node that is not stopping.
+// hasOtherNode reports whether any stream is usable.
 func (e *engine) hasOtherNode() bool {
-	return slices.ContainsFunc(e.streams, func(st *stream) bool { return st != nil && !st.stopping })
+	return slices.ContainsFunc(e.streams, (*stream).usable)
 }
 
-// anyStream returns an open stream, preferably to a node that is not stopping. It returns nil if
-// no stream is open.
+// anyStream returns an open stream, preferably a usable one. It returns nil if no stream is open.
 func (e *engine) anyStream() *stream {
 	var last *stream
 	for _, st := range e.streams {
-		if st != nil && !st.stopping {
+		if st.usable() {
 			return st
 		}
 		if last == nil {

@@ -36,11 +36,13 @@ func (e *engine) onDisconnect(st *stream, err error) {
 			}
 		}
 	}
+	e.drainQueue() // this may have been the last usable stream
 }
 
 // onConnect adds a new stream.
 func (e *engine) onConnect(st *stream) {
 	e.streams[st.index], e.dialErr = st, nil
+	e.stranded = e.stranded && st.index >= e.ownStreams
 	e.stats.Connects++
 	for _, s := range e.sessions {
 		if s != nil && s.wanted() {

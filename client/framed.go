@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"time"
 
@@ -57,18 +58,16 @@ func (f *framed) Close() {
 }
 
 // dialResult is the result of dialing an address.
-type dialResult struct {
-	conn net.Conn
+type dialResult[C io.Closer] struct {
+	conn C
 	err  error
 }
 
-type dialFunc func(ctx context.Context, addr string) (net.Conn, error)
-
 // connectFirst connects to the first address that responds.
-func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn, error) {
+func connectFirst[C io.Closer](ctx context.Context, addrs []string, dial func(ctx context.Context, addr string) (C, error)) (C, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	results := make(chan dialResult, len(addrs))
+	results := make(chan dialResult[C], len(addrs))
 	next := time.NewTimer(0)
 	defer next.Stop()
 	var failed []error
@@ -78,7 +77,7 @@ func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn,
 			if started < len(addrs) {
 				go func(addr string) {
 					conn, err := dial(ctx, addr)
-					results <- dialResult{conn: conn, err: err}
+					results <- dialResult[C]{conn: conn, err: err}
 				}(addrs[started])
 				started++
 				next.Reset(headStart)
@@ -98,7 +97,8 @@ func connectFirst(ctx context.Context, addrs []string, dial dialFunc) (net.Conn,
 			return r.conn, nil
 		}
 	}
-	return nil, errors.Join(failed...)
+	var none C
+	return none, errors.Join(failed...)
 }
 
 func dialTCP(ctx context.Context, addr string) (net.Conn, error) {

@@ -167,6 +167,9 @@ func (st *stream) onFailure(c *call, err *failure.Error) {
 		err = wire.NoPolls(st.hello.GetNode())
 	}
 	st.engine.updateOwner(err.Owner)
+	if st.index >= st.engine.ownStreams && (err.Reason == failure.Moving || err.Reason == failure.StoreUnavailable) {
+		st.engine.refreshRoutes() // an owner that is cut off cannot name its successor
+	}
 	st.stopping = st.stopping || err.Reason == failure.Stopping
 	st.engine.onError(c, err)
 }

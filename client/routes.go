@@ -2,6 +2,8 @@ package client
 
 import (
 	"context"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -28,6 +30,7 @@ type routes struct {
 	shards  []route               // by shard; empty until the first table is fetched
 	nodes   map[string]*ownerNode // by name
 	spare   []int                 // free indexes in engine.streams
+	members []string              // the addresses of all members
 	version uint64
 	// stale signals that the table needs an update. The channel has a capacity of one.
 	stale chan struct{}
@@ -57,7 +60,7 @@ func (e *engine) owner(shard uint32) *stream {
 	if p == nil {
 		return nil
 	}
-	if st := e.streams[p.index]; st != nil && !st.full() && !st.stopping {
+	if st := e.streams[p.index]; st.usable() && !st.full() {
 		return st
 	}
 	return nil
@@ -134,6 +137,9 @@ func (c *Client) fetchRoutes(ctx context.Context) bool {
 	if err != nil {
 		return false
 	}
+	if table.GetUnchanged() { // the node may be cut off from the news
+		c.doubt()
+	}
 	if table.GetUnchanged() || table.GetShardsTotal() != e.shards {
 		return true
 	}
@@ -161,6 +167,7 @@ func (e *engine) updateRoutes(ctx context.Context, table *quernv1.ClusterService
 	}
 	r.version = table.GetVersion()
 	addrs := wire.Addresses(table.GetMembers())
+	r.members = without(slices.Sorted(maps.Values(addrs)), "")
 	var fresh []newOwner
 	used := make(map[*ownerNode]bool)
 	for _, of := range table.GetRoutes() {

@@ -2,22 +2,18 @@ package client
 
 import (
 	"context"
+	"errors"
 	"sync/atomic"
 	"time"
 
 	"google.golang.org/grpc/connectivity"
-	"google.golang.org/protobuf/types/known/emptypb"
 )
 
 // The keep-alive pings of gRPC take 13 s to notice a node that hangs. So a unary read that has no reply yet
 // asks whether its node is alive, at the pace at which a stream does.
 
-// healthCheck needs no rights. Any reply will do, even from a proxy that does not know the method.
-const healthCheck = "/grpc.health.v1.Health/Check"
-
-// watchSilence closes the gRPC connection if its node falls silent before stop is called. The calls on that
-// connection then fail, and the next one goes to the first address that responds.
-func (c *Client) watchSilence() (stop func()) {
+// whileWaiting calls do about once a second until stop is called, unless pings are turned off.
+func (c *Client) whileWaiting(do func()) (stop func()) {
 	if c.options.KeepAlive < 0 {
 		return func() {}
 	}
@@ -25,7 +21,7 @@ func (c *Client) watchSilence() (stop func()) {
 	var check func()
 	check = func() {
 		if !stopped.Load() {
-			c.checkNode()
+			do()
 			time.AfterFunc(busySilence, check)
 		}
 	}
@@ -36,7 +32,9 @@ func (c *Client) watchSilence() (stop func()) {
 	}
 }
 
-// checkNode closes the gRPC connection unless its node responds in time. It does nothing during another check.
+// checkNode closes the gRPC connection unless its node responds in time. The calls on that connection then
+// fail, and the next one goes to the first address that responds. Any response will do, even from a proxy that does
+// not know the method. checkNode does nothing during another check.
 func (c *Client) checkNode() {
 	if c.conn.GetState() != connectivity.Ready || c.checking.Swap(true) {
 		return
@@ -45,9 +43,11 @@ func (c *Client) checkNode() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	late := time.AfterFunc(pongTimeout, func() {
-		c.dialers[0].closeConn()
+		c.channels[0].dialer.closeConn()
 		cancel()
 	})
 	defer late.Stop()
-	_ = c.conn.Invoke(ctx, healthCheck, new(emptypb.Empty), new(emptypb.Empty))
+	if errors.Is(askReady(ctx, c.conn), errUnready) {
+		c.doubt()
+	}
 }

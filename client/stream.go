@@ -36,10 +36,13 @@ type stream struct {
 	lastFrame atomic.Int64 // when the last frame arrived, in Unix nanoseconds
 	wake      chan struct{}
 
-	token      string   // the token last sent to the node
-	index      int      // index in engine.streams
-	stopping   bool     // the node has reported that it is stopping
-	announced  shardSet // shards whose current session has been sent to the node
+	token      string    // the token last sent to the node
+	index      int       // index in engine.streams
+	stopping   bool      // the node has reported that it is stopping
+	unready    bool      // the node has reported that it is not ready
+	unreadyAt  time.Time // when it last did so
+	replaced   bool      // the node is not ready, and a new stream would lead to one that is
+	announced  shardSet  // shards whose current session has been sent to the node
 	owners     streamOwners
 	refs       map[*handles.Method]uint16
 	lastMethod *handles.Method // the method that was last looked up in refs
@@ -89,8 +92,8 @@ const (
 // errHello is the error of a stream that does not start with a valid hello.
 var errHello = errors.New("client: the node did not send a valid hello")
 
-// greet reads the node's hello.
-func greet(f wire.Stream) (*quernv1.StreamHello, error) {
+// greet reads the frame with the node's hello.
+func greet(f wire.Stream) (*quernv1.GrainServiceStreamResponse, error) {
 	b, err := f.Recv()
 	if err != nil {
 		return nil, err
@@ -100,7 +103,7 @@ func greet(f wire.Stream) (*quernv1.StreamHello, error) {
 		return nil, fmt.Errorf("%w: %w", errHello, err)
 	}
 	if h := r.GetHello(); keyspace.ValidShards(h.GetShards()) && h.GetWindow() > 0 && h.GetMaxFrameBytes() > 0 {
-		return h, nil
+		return &r, nil
 	}
 	return nil, errHello
 }
@@ -295,7 +298,7 @@ func (st *stream) getBuffer() []byte {
 	return b
 }
 
-// monitor ends a stream whose node stays silent after a ping.
+// monitor ends a stream whose node stays silent after a ping, or is not ready.
 func (st *stream) monitor() error {
 	ticker := time.NewTicker(watchEvery)
 	defer ticker.Stop()
@@ -306,6 +309,9 @@ func (st *stream) monitor() error {
 			return nil
 		}
 		st.sendToken()
+		if err := st.checkReady(time.Now()); err != nil {
+			return err
+		}
 		if err := st.checkSilence(time.Now()); err != nil {
 			return err
 		}

@@ -23,6 +23,23 @@ import (
 
 // unary sends an operation as a separate gRPC call.
 func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
+	if op.Method.Write {
+		defer c.whileWaiting(c.doubt)()
+		return c.unaryOnce(ctx, op)
+	}
+	defer c.whileWaiting(c.checkNode)()
+	for { // a read moves with the client
+		try, done := c.untilMove(ctx)
+		err := c.unaryOnce(try, op)
+		moved := errors.Is(context.Cause(try), errUnready)
+		done()
+		if err == nil || !moved || ctx.Err() != nil {
+			return readFailure(err)
+		}
+	}
+}
+
+func (c *Client) unaryOnce(ctx context.Context, op *handles.Operation) error {
 	if info := unaryClaims(ctx); info != nil {
 		if err := info.Err(); err != nil {
 			return err
@@ -34,9 +51,6 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	if op.Method.Kind == handles.KindKey { // the JSON of a page can be much larger than its stored states
 		options = append(options, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	}
-	if !op.Method.Write {
-		defer c.watchSilence()()
-	}
 	err := c.conn.Invoke(c.toCluster(ctx), op.Method.Procedure, op.Request, op.Reply, options...)
 	header, sent := f.header, f.node.Addr != nil
 	f.header, f.node = nil, peer.Peer{}
@@ -44,9 +58,7 @@ func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	op.Origin = origin(header)
 	if err != nil {
 		err = c.failure(ctx, err, sent, op.Method.Write)
-	}
-	if !op.Method.Write {
-		return readFailure(err)
+		c.doubtAfter(err)
 	}
 	return err
 }
@@ -278,10 +290,12 @@ func (c *Client) ask(ctx context.Context, procedure string, in, out proto.Messag
 	if c.conn == nil {
 		return errNoCalls
 	}
-	defer c.watchSilence()()
+	defer c.whileWaiting(c.checkNode)()
 	var node peer.Peer
 	if err := c.conn.Invoke(c.toCluster(ctx), procedure, in, out, append(options, grpc.Peer(&node))...); err != nil {
-		return c.failure(ctx, err, node.Addr != nil, false)
+		failed := c.failure(ctx, err, node.Addr != nil, false)
+		c.doubtAfter(failed)
+		return failed
 	}
 	return nil
 }

@@ -43,6 +43,7 @@ func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 func (c *Client) watchKnown(ctx context.Context, w *handles.Watch) error {
 	before, _ := c.tokens.get()
 	err := c.watchOnce(ctx, w)
+	c.doubtAfter(err)
 	if errors.Is(err, failure.Unauthenticated) {
 		if now, _ := c.tokens.get(); now != before {
 			return failure.Wrap(err, failure.Unreachable, "the token was replaced")
@@ -53,6 +54,8 @@ func (c *Client) watchKnown(ctx context.Context, w *handles.Watch) error {
 
 // watchOnce runs a watch on one gRPC stream until that stream ends.
 func (c *Client) watchOnce(ctx context.Context, w *handles.Watch) error {
+	ctx, done := c.untilMove(ctx)
+	defer done()
 	ctx, cancel := context.WithCancelCause(ctx)
 	silence := time.AfterFunc(silentWatch, func() { cancel(errSilentWatch) })
 	var reader sync.WaitGroup

@@ -65,6 +65,8 @@ type Config struct {
 	// Admin serves the administrative calls. If Admin is nil, they fail with the error of
 	// Backend.Ready, or with UNKNOWN_METHOD if the backend is ready.
 	Admin Admin
+	// Handlers, if not nil, has further watches that the server ends while a cluster's node is not ready.
+	Handlers *Handlers
 	// Listen is the HOST:PORT of the gRPC listener, and HTTP is the HOST:PORT of the HTTP
 	// listener. Port 0 picks a free port. An empty address disables that listener.
 	Listen, HTTP string

@@ -25,7 +25,8 @@ func (c *core) newRoutes() *web.Routes {
 		Command: func(ctx context.Context, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
 			return submit(ctx, c, e, in)
 		},
-		APIs: c.cfg.APIs, Watches: c.cfg.Watches, TimedCursors: c.cfg.TimedCursors,
+		Unready: func() bool { return c.peers != nil && c.cfg.Backend.Ready() != nil },
+		APIs:    c.cfg.APIs, Watches: c.cfg.Watches, TimedCursors: c.cfg.TimedCursors,
 		Closed: c.cfg.Closed, MaxMessageBytes: c.cfg.MaxMessageBytes, Heartbeat: c.cfg.Heartbeat, WriteTimeout: c.cfg.WriteTimeout,
 	})
 	for _, m := range liveMethods {
@@ -54,6 +55,9 @@ func (s *Server) newHTTP(bound string, origins []string) *http.Server {
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			s.handlers.Add(1) // Stop waits for the handlers, which http.Server does not
 			defer s.handlers.Done()
+			if s.streams.Unready() { // a load balancer may choose another node only for a new connection
+				w.Header().Set("Connection", "close")
+			}
 			site.ServeHTTP(w, r)
 		}),
 		Protocols:         &protocols,

@@ -35,7 +35,7 @@ type Server struct {
 	stopped  chan struct{} // closed when the first call to Stop has finished
 	stopErr  error         // set before stopped is closed
 
-	serving     sync.WaitGroup // the accept loops
+	serving     sync.WaitGroup // the accept loops and followReadiness
 	handlers    sync.WaitGroup // the HTTP handlers and the calls of ServeStream
 	framed      sync.WaitGroup // the streams on dedicated connections
 	framedConns atomic.Int64   // the number of those streams
@@ -140,6 +140,9 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 	if httpLis != nil {
 		s.serveHTTP(ctx, httpLis, origins)
+	}
+	if s.peers != nil {
+		s.serving.Go(s.followReadiness)
 	}
 	return nil
 }
@@ -274,8 +277,8 @@ func (s *Server) closeAll(ctx context.Context) {
 	}
 	closing.Wait()
 	s.handlers.Wait()
-	s.streams.Wait()
 	s.serving.Wait()
+	s.streams.Wait()
 }
 
 // await returns when wait has returned. If ctx ends first, it calls force, which must make wait return.

@@ -90,7 +90,8 @@ type Router struct {
 	cancel       context.CancelFunc
 	group        sync.WaitGroup
 	noWaits      atomic.Bool
-	startRetries sync.Once // starts runRetries
+	unanswered   atomic.Int64 // the number of consecutive polls by askPeers that no node has answered
+	startRetries sync.Once    // starts runRetries
 
 	mu      sync.Mutex // guards the fields below
 	started bool

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/internal/wire"
@@ -114,10 +115,32 @@ func (r *Router) askPeers() {
 			clear(versions)
 			disputed = r.settle(v, disputed, &probes)
 			turns = nil
+			r.unanswered.Store(0)
 			continue
 		}
-		r.ask(turns.next(v, r.self), versions)
+		if r.ask(turns.next(v, r.self), versions) {
+			r.unanswered.Store(0)
+		} else {
+			r.unanswered.Add(1)
+		}
 	}
+}
+
+// isolatedAfter is the number of unanswered polls after which a node is isolated.
+const isolatedAfter = 2
+
+// Isolated reports whether this node lacks a shard, and reaches neither the authority nor another node. It does
+// not block.
+func (r *Router) Isolated() bool {
+	if r.unanswered.Load() < isolatedAfter {
+		return false
+	}
+	for shard := range r.shards {
+		if !r.Serving(shard) {
+			return true
+		}
+	}
+	return false
 }
 
 // A rota holds the members that have not been polled yet in the current cycle, in random order.
@@ -136,13 +159,15 @@ func (q *rota) next(v View, self string) []Member {
 	return due
 }
 
-// ask fetches the tables of the given nodes concurrently and applies those tables.
-func (r *Router) ask(members []Member, versions map[string]uint64) {
+// ask fetches the tables of the given nodes concurrently and applies those tables. It reports whether any
+// node has answered.
+func (r *Router) ask(members []Member, versions map[string]uint64) bool {
 	ctx, cancel := context.WithTimeout(r.ctx, askTimeout)
 	defer cancel()
 	var (
-		all sync.WaitGroup
-		mu  sync.Mutex // guards versions
+		all      sync.WaitGroup
+		mu       sync.Mutex // guards versions
+		answered atomic.Bool
 	)
 	r.counts.polls.Add(len(members))
 	for _, m := range members {
@@ -151,7 +176,11 @@ func (r *Router) ask(members []Member, versions map[string]uint64) {
 		mu.Unlock()
 		all.Go(func() {
 			out, err := r.routesOf(ctx, peerKey{m.Node, m.Addr}, version)
-			if err != nil || out.GetUnchanged() {
+			if err != nil {
+				return
+			}
+			answered.Store(true)
+			if out.GetUnchanged() {
 				return
 			}
 			r.applyRoutes(out)
@@ -161,6 +190,7 @@ func (r *Router) ask(members []Member, versions map[string]uint64) {
 		})
 	}
 	all.Wait()
+	return answered.Load()
 }
 
 // applyRoutes merges another node's table into this node's table.

@@ -144,6 +144,8 @@ func (m *member) ready() error {
 		return fmt.Errorf("quern: the node has left its shards to other nodes: %w", v.Sick)
 	case v.Self.State == cluster.Joining:
 		return errors.Join(errors.New("quern: the node has not joined the cluster yet"), m.replica.Ready())
+	case m.replica == nil && m.router.Isolated(): // a replica knows by itself
+		return errors.New("quern: the node can reach neither Consul nor any other node")
 	default:
 		return errors.Join(m.replica.Ready(), m.stranded())
 	}

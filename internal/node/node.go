@@ -274,6 +274,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 		Access: n.access, Reads: n.reads, Waits: n.waits(), TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer, Memory: n.clientMemory,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(), Incomplete: n.incomplete,
+		Handlers: n.handlers,
 	}
 	if n.env.Server != nil {
 		n.env.Server(&cfg)

@@ -10,6 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -28,6 +29,8 @@ type Watches struct {
 type openWatch struct {
 	conn string
 	end  context.CancelCauseFunc
+	// holdsLock is set if ending the watch would release a lock.
+	holdsLock bool
 	// ofClient is set if conn is a result of Control.ClientOf.
 	ofClient bool
 	// claimed, if not empty, replaces conn while the table is less than half full. Forged names therefore
@@ -92,6 +95,20 @@ func (t *Watches) Close() {
 	}
 }
 
+// ErrUnready ends the watches of a node that is not ready. Clients resume a watch after STOPPING.
+var ErrUnready = failure.New(failure.Stopping, "this node is not ready, and may miss changes; try another one")
+
+// Dismiss ends the open watches with ErrUnready. It spares the holders of locks, whose leases tell them of a failure.
+func (t *Watches) Dismiss() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for w := range t.open {
+		if !w.holdsLock {
+			w.end(ErrUnready)
+		}
+	}
+}
+
 // Count returns the number of open watches.
 func (t *Watches) Count() int {
 	t.mu.Lock()
@@ -129,7 +146,7 @@ func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, 
 	if begin, ok := ctx.Value(beginKey{}).(func(context.Context)); ok {
 		begin(ctx)
 	}
-	open := &openWatch{conn: conn, end: cancel}
+	open := &openWatch{conn: conn, end: cancel, holdsLock: e.Method == handles.LockHolding.Method}
 	if clientOf := e.control.ClientOf; clientOf != nil {
 		open.ofClient = true
 		open.conn, open.claimed = clientOf(ctx, conn)

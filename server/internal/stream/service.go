@@ -80,6 +80,9 @@ type Service struct {
 	sessions sessionRefs
 	hosts    hostWatch
 	batches  sync.Pool // holds *batch values
+
+	announcing sync.Mutex  // held while unready changes, and while a stream is added to open
+	unready    atomic.Bool // what the streams in open have been told
 }
 
 // New returns a service without streams.
@@ -110,7 +113,7 @@ func (g *Service) Serve(f wire.Stream) error {
 	if err := s.hello(); err != nil {
 		return err
 	}
-	g.open.Store(s, nil)
+	g.register(s)
 	defer g.open.Delete(s)
 
 	g.running.Add(1)

@@ -183,7 +183,6 @@ func (s *stream) hello() error {
 		Columns: true, ColumnPuts: s.service.takesPuts(), ClusterId: cluster, StoreCopy: storeCopy, Polls: true,
 		Batches: batches, WideBatches: batches, BatchInfos: s.service.commands != nil,
 	})
-	s.wakeWriter()
 	return err
 }
 

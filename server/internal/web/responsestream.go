@@ -54,6 +54,9 @@ type responseStream struct {
 // no limit. The caller must call finish before its handler returns.
 func (rt *Routes) streamResponse(w http.ResponseWriter, r *http.Request, timeout time.Duration) (context.Context, *responseStream) {
 	forbidBuffering(w.Header())
+	if rt.cfg.Unready() { // the stream will end soon, and the next one should pass the load balancer
+		w.Header().Set("Connection", "close")
+	}
 	ctx, release := r.Context(), func() {}
 	if logins := rt.cfg.Control.Logins; logins != nil {
 		ctx, release = logins.Begin(ctx, rt.cfg.Closed || hasLogin(r))

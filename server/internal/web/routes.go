@@ -42,6 +42,8 @@ const compressFrom = 1024
 // Config configures Routes. The fields without a comment are those of server.Config, with the defaults
 // applied.
 type Config struct {
+	// Unready reports whether clients should prefer another node.
+	Unready func() bool
 	// Control admits the requests.
 	Control *admit.Control
 	// Invoker runs the reads behind server-sent events.

@@ -52,8 +52,8 @@ func (rt *Routes) serveViews(e *admit.Endpoint, w http.ResponseWriter, r *http.R
 	response.begin(ctx)
 	ctx = admit.OnWatch(ctx, func(watch context.Context) {
 		context.AfterFunc(watch, func() {
-			if errors.Is(context.Cause(watch), admit.ErrStopping) { // must also end a write that is blocked
-				response.cancel(admit.ErrStopping)
+			if why := context.Cause(watch); isLeaving(why) { // must also end a write that is blocked
+				response.cancel(why)
 			}
 		})
 	})
@@ -69,6 +69,11 @@ func (rt *Routes) serveViews(e *admit.Endpoint, w http.ResponseWriter, r *http.R
 		running.Go(func() { s.serve(ctx, rt, e.Over(s), r.RemoteAddr) })
 	}
 	running.Wait()
+}
+
+// isLeaving reports whether a view has ended because its client should use another node.
+func isLeaving(why error) bool {
+	return errors.Is(why, admit.ErrStopping) || errors.Is(why, admit.ErrUnready)
 }
 
 func readViews(r *http.Request) ([]view, *connect.Error) {
@@ -165,7 +170,7 @@ func (s *viewStream) serve(ctx context.Context, rt *Routes, e *admit.Endpoint, c
 		if !ok || ctx.Err() != nil {
 			return
 		}
-		if errors.Is(why, admit.ErrStopping) || errors.Is(why, admit.ErrLoginDue) { // the client must send a new request
+		if isLeaving(why) || errors.Is(why, admit.ErrLoginDue) { // the client must send a new request
 			s.shared.w.cancel(why)
 			return
 		}
