@@ -32,23 +32,24 @@ const sharedRate = 400
 // testCluster is a cluster under load, into which a test injects faults. A testCluster is not safe
 // for concurrent use.
 type testCluster struct {
-	t       *testing.T // the test or subtest that is running
-	chance  *rand.Rand
-	folder  string
-	network clusterproc.Network
-	cluster *clusterproc.Cluster
-	consul  *clusterproc.Consul
-	servers *clusterproc.Servers
-	pg      *pgproc.Server
-	standby *pgproc.Server
-	primary atomic.Pointer[pgproc.Server] // the server that the nodes' new connections reach
-	load    *load
-	witness clusterproc.Witness
-	nodes   int
-	rate    int // see setting.rate
-	away    int // the node that is down, or 0
-	store   string
-	readers []*client.Client // indexed by node-1
+	t        *testing.T // the test or subtest that is running
+	chance   *rand.Rand
+	folder   string
+	network  clusterproc.Network
+	cluster  *clusterproc.Cluster
+	consul   *clusterproc.Consul
+	servers  *clusterproc.Servers
+	pg       *pgproc.Server
+	standby  *pgproc.Server
+	primary  atomic.Pointer[pgproc.Server] // the server that the nodes' new connections reach
+	load     *load
+	witness  clusterproc.Witness
+	nodes    int
+	rate     int // see setting.rate
+	away     int // the node that is down, or 0
+	store    string
+	onLeader bool             // see setting.onLeader
+	readers  []*client.Client // indexed by node-1
 }
 
 // A setting describes a testCluster.
@@ -57,6 +58,8 @@ type setting struct {
 	postgres   bool
 	standby    bool // give PostgreSQL a synchronous standby
 	replicated bool // use the replicated store
+	onLeader   bool // place all shards on the leader of the replicated store
+	routed     bool // use a clusterproc.Router
 	consul     bool // run one Consul server outside all sides
 	servers    bool // run one Consul server on each side
 	rate       int  // total operations per second, or 0 for no load; see sharedRate
@@ -74,10 +77,15 @@ const manyConns = "limits { http_max_conns_per_client = 2000 }"
 // newTestCluster starts the services, the nodes and the loaders.
 func newTestCluster(t *testing.T, s setting) *testCluster {
 	t.Helper()
-	w := &testCluster{t: t, chance: chance(t), nodes: s.nodes, rate: s.rate, store: "memory"}
+	w := &testCluster{t: t, chance: chance(t), nodes: s.nodes, rate: s.rate, store: "memory", onLeader: s.onLeader}
 	w.folder = scratch(t)
 	var err error
-	if w.network, err = clusterproc.New(s.nodes); err != nil {
+	if s.routed {
+		w.network, err = clusterproc.NewRouter(s.nodes)
+	} else {
+		w.network, err = clusterproc.New(s.nodes)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(w.network.Close)
@@ -85,6 +93,9 @@ func newTestCluster(t *testing.T, s setting) *testCluster {
 	config := clusterproc.Config{Network: w.network, Nodes: s.nodes, Binary: binary, Command: s.program, Folder: w.folder, Replicated: s.replicated, Args: s.args}
 	if s.replicated {
 		w.store = "replicated"
+	}
+	if s.onLeader {
+		config.Args = append(config.Args, "--placement", "leader")
 	}
 	if s.consul {
 		data := filepath.Join(w.folder, "consul")
@@ -223,7 +234,7 @@ func (w *testCluster) ready(node int) {
 
 func (w *testCluster) dial(node int) *client.Client {
 	w.t.Helper()
-	c, err := client.Dial(soon(w.t), w.network.Advertise(node))
+	c, err := client.DialWith(soon(w.t), w.network.Advertise(node), client.Options{OneNode: true})
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -241,7 +252,7 @@ func (w *testCluster) addresses() string {
 }
 
 // settle waits until every shard has an owner and the shards are balanced, which means that
-// the running nodes' shard counts differ by at most one.
+// the running nodes' shard counts differ by at most one, or that one node has all if w.onLeader is set.
 func (w *testCluster) settle() {
 	w.t.Helper()
 	var last *quernv1.ClusterServiceStatusResponse
@@ -282,7 +293,11 @@ func (w *testCluster) settled(status *quernv1.ClusterServiceStatusResponse) bool
 		least, most = min(least, n), max(most, n)
 	}
 	owned := min(sum, status.GetShardsOwned())
-	return len(shards) == running && most-least <= 1 && owned == status.GetShardsTotal()
+	placed := most-least <= 1
+	if w.onLeader {
+		placed = most == sum
+	}
+	return len(shards) == running && placed && owned == status.GetShardsTotal()
 }
 
 func (w *testCluster) check(err error) {

@@ -55,6 +55,9 @@ func TestMain(m *testing.M) {
 	if os.Getenv(parallelEnv) != "" {
 		parallelBankMain()
 	}
+	if os.Getenv(drillEnv) != "" {
+		drillMain()
+	}
 	if os.Getenv(faultyEnv) != "" {
 		fmt.Fprintln(os.Stderr, faultyMain(os.Args[1:]))
 		os.Exit(1)

@@ -13,6 +13,7 @@
 // program must run as root in its own network namespace, which [Enter] arranges. The namespaces
 // are anonymous, so they disappear when the process exits, even if the process is killed.
 // [Loopback] needs no privileges, and implements the links as proxies in the calling process.
+// [NewRouter] passes each packet between the namespaces through the calling process, which can lose or delay it.
 //
 // The authority and the store are outside all sides. A cut therefore separates a node from its
 // Consul agent, while the agent stays connected to Consul.

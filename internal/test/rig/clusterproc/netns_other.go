@@ -17,3 +17,6 @@ func Begin() error { return errNamespaces }
 
 // Namespaces is not supported on this platform.
 func Namespaces(int) (Network, error) { return nil, errNamespaces }
+
+// NewRouter is not supported on this platform.
+func NewRouter(int) (Router, error) { return nil, errNamespaces }

@@ -3,6 +3,7 @@ package clusterproc
 import (
 	"fmt"
 	"strings"
+	"time"
 )
 
 // Link is a set of the links that connect a node's side to the rest of the network.
@@ -61,3 +62,30 @@ func New(sides int) (Network, error) {
 	}
 	return Loopback(sides)
 }
+
+// Router is a network that can lose or delay single packets. Its cuts spare the clients on side 0.
+type Router interface {
+	Network
+	// SetFault applies a fault to all later packets. A nil fault repairs the network.
+	SetFault(f Fault)
+}
+
+// A Fault returns the delay of a packet, or [Lost]. It must not block.
+type Fault func(Packet) time.Duration
+
+// Lost is the delay of a packet that never arrives.
+const Lost time.Duration = -1
+
+// Packet describes an IP packet between two sides.
+type Packet struct {
+	From, To int
+	// Link is 0 between a node and a client on side 0.
+	Link Link
+	// ToNode is true if the destination is the address on which a node listens.
+	ToNode bool
+	// Size is in bytes, and at most 1,500.
+	Size int
+}
+
+// Touches reports whether the packet comes from the side or goes to it.
+func (p Packet) Touches(side int) bool { return p.From == side || p.To == side }
