@@ -144,7 +144,7 @@
 //
 // A drain that takes more than half a second is aborted. The shard continues to serve with all its
 // waiting calls intact, and the move is retried with exponential backoff. From the third try, the limit
-// grows to at most 2 s. Leave moves all shards in this way, but releases a shard anyway after several
+// grows to 1.5 s by default. Leave moves all shards in this way, but releases a shard anyway after several
 // aborted drains.
 //
 // Writes take up most of the time between the old owner's last reply and the new owner's first

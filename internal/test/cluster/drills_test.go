@@ -3,7 +3,6 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
 	"flag"
 	"fmt"
@@ -25,7 +24,7 @@ import (
 // the role of the node that has it, and the layout, as in cut-follower+postgres+consul.
 
 var (
-	drillNames = flag.String("drills", `^(isolated-leader\+consul|vanish-leader\+consul|cut-follower|mtu-leader\+onleader|deaf-follower\+postgres|distant)$`,
+	drillNames = flag.String("drills", `^(isolated-leader\+consul|vanish-follower\+consul|cut-follower|mtu-leader\+onleader|deaf-follower\+postgres|distant)$`,
 		"a regular expression that selects the drills of TestDrills")
 	faultTime = flag.Duration("drills.time", 45*time.Second, "how long the fault of a drill lasts")
 )
@@ -38,7 +37,9 @@ const (
 	prompt      = time.Second
 	longestWait = 15 * time.Second
 	// lostMachine limits the wait of the Go client if a node is isolated or has vanished.
-	lostMachine = 6 * time.Second
+	lostMachine = takeover + time.Second
+	// fastElection is added to that if the machine has the leading Consul server.
+	fastElection = 4 * time.Second
 	// afterRepair limits the further wait of the messages that are waiting when the fault ends.
 	afterRepair = 3 * time.Second
 )
@@ -196,9 +197,16 @@ func (w *testCluster) drill(fault drillFault, hitsLeader bool) {
 	repaired := time.Now()
 	hold(w.t, 10*time.Second)
 
-	w.judgeWaits(fault, load.finish(), began, repaired)
+	clientLimit := longestWait
+	if fault.total {
+		clientLimit = lostMachine
+		if hitsLeader && w.servers != nil {
+			clientLimit += fastElection
+		}
+	}
+	w.judgeWaits(load.finish(), began, repaired, clientLimit)
 	if fault.harmless {
-		figure.AtMost(w.t, "stepped-aside", float64(w.logged("stepping aside")), 0)
+		figure.AtMost(w.t, "stepped-aside", float64(w.stepsAside()), 0)
 	}
 }
 
@@ -229,18 +237,8 @@ func (w *testCluster) checkTop(node int, fault drillFault, victim int) {
 	}
 }
 
-// logged counts the occurrences of a text in the nodes' logs.
-func (w *testCluster) logged(text string) (n int) {
-	for node := 1; node <= w.nodes; node++ {
-		log, err := os.ReadFile(w.cluster.LogFile(node))
-		w.check(err)
-		n += bytes.Count(log, []byte(text))
-	}
-	return n
-}
-
 // judgeWaits requires progress during the fault, and reports the figures of a drill.
-func (w *testCluster) judgeWaits(fault drillFault, waits map[string][]wait, began, repaired time.Time) {
+func (w *testCluster) judgeWaits(waits map[string][]wait, began, repaired time.Time, clientLimit time.Duration) {
 	settled := repaired.Add(-settledTime)
 	var all, late float64
 	var overdue time.Duration
@@ -274,8 +272,8 @@ func (w *testCluster) judgeWaits(fault drillFault, waits map[string][]wait, bega
 			w.t.Errorf("%s: %d waits have lasted until the repair", way, stuck)
 		}
 		limit := longestWait
-		if way == byClient && fault.total {
-			limit = lostMachine
+		if way == byClient {
+			limit = clientLimit
 		}
 		figure.Within(w.t, way+"-wait", longest, limit)
 		row += fmt.Sprintf(" %s=%.1fs@%.0f", way, longest.Seconds(), longestFrom.Sub(began).Seconds())

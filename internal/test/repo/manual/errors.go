@@ -32,7 +32,7 @@ var reasons = []reasonText{
 	{failure.StoreUnavailable, "The disk or PostgreSQL is not responding.", "Retry. If the error persists, [repair the store](operations.md#troubleshooting)."},
 	{failure.Moving, "The key's shard is moving to another node, which takes up to 5 s.", "Retry."},
 	{failure.NotOwner, "This node does not serve the key.", "Retry on the node that the error names, or on any other node."},
-	{failure.Stopping, "The node is shutting down.", "Retry on another node, or on this node after it has restarted."},
+	{failure.Stopping, "The node is shutting down, or has ended a watch because it is not ready.", "Retry on another node, or on this node after it has restarted."},
 	{failure.Unreachable, "The client could not reach any node and sent nothing, or the reply to a read was lost.", "Check the address and that the node is running, then retry."},
 	{failure.StateTooNew, "A newer version of your program stored this grain, or a node lacks a [feature](upgrade.md#features) that the write needs.", "Retry, and [upgrade](upgrade.md) the remaining nodes."},
 
