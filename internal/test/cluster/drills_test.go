@@ -224,7 +224,7 @@ func (w *testCluster) checkTop(node int, fault drillFault, victim int) {
 	}
 	var says string
 	for _, f := range activity.GetFindings() {
-		if !strings.HasPrefix(f.GetWhat(), "p99") { // any node may have this symptom
+		if !strings.Contains(f.GetWhat(), "p99") { // a busy machine raises the latencies of every node and handler
 			says += fmt.Sprintf("\n%v %s", f.GetNodes(), f.GetWhat())
 		}
 	}
