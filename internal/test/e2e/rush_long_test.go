@@ -41,9 +41,10 @@ func TestARushCostsLittleMore(t *testing.T) {
 func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 	t.Helper()
 	const transactions, keys = 3000, 20
-	// On a busy machine, a transaction can run out of time before it gets its grains. But a rush that
-	// collapses commits almost nothing in that time, and so uses up these tries.
+	// On a busy machine, a transaction can run out of time before it gets its grains. It gets a few tries,
+	// and more until the rush has lasted three times as long as the calm run. A rush that collapses takes longer.
 	const tries = 3
+	var retryUntil time.Time
 	var retries atomic.Int64
 	commit := func(i int) error {
 		at := rand.Perm(keys)[:parties]
@@ -52,7 +53,8 @@ func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 			for _, key := range at {
 				arenaPay.In(txn, strconv.Itoa(key), 1)
 			}
-			if err := txn.Commit(t.Context()); try == tries || !errors.Is(err, failure.Overloaded) {
+			err := txn.Commit(t.Context())
+			if !errors.Is(err, failure.Overloaded) || (try >= tries && time.Now().After(retryUntil)) {
 				return err
 			}
 			retries.Add(1)
@@ -64,7 +66,10 @@ func compareRush(t *testing.T, parties int, nodes ...*quern.Node) {
 		t.Logf("%d at a time: %v of CPU time each, %v in all", atOnce, cpu, time.Since(began))
 		return cpu
 	}
-	calm, rush := measure(16), measure(transactions)
+	began := time.Now()
+	calm := measure(16)
+	retryUntil = time.Now().Add(3 * time.Since(began))
+	rush := measure(transactions)
 	figure.AtMost(t, "rush/calm", float64(rush)/float64(calm), 3)
 	figure.AtMost(t, "retries", float64(retries.Load()), 0)
 	if rush > 6*calm { // a busy machine changes CPU times by much less than this margin
