@@ -41,6 +41,8 @@ const (
 	atJoint
 	// atJointGrain is like atJoint for one grain (kindIndex, and call if one can wait).
 	atJointGrain
+	// atBorrowed: a transaction with costly handlers has got the shards for which it has waited (call).
+	atBorrowed
 	// atSteps: the steps of a transaction, of a hold or of an import are about to run (call, steps).
 	atSteps
 	// atUserCode: shard.runHandler is about to call a user-defined kind (grain, call, command).

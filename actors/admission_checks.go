@@ -52,9 +52,12 @@ func isWrite(g *grain, c *call) bool {
 	return !declares || !names || !k.Reads(q.GetMethod())
 }
 
-// longHandler is the mean duration of a kind's handlers from which its transactions use holds, because a handler in
-// a deciding turn blocks all borrowed shards.
-const longHandler = time.Millisecond
+// A deciding turn blocks all its shards, and any handler delays the commits that are joined with its shard's. That does
+// more harm than a hold if a kind's handlers take longHandler on average, or those of one transaction take longTurn.
+const (
+	longHandler = 10 * time.Millisecond
+	longTurn    = 100 * time.Millisecond
+)
 
 // checkOverload makes the handlers of costly kinds wait for a processor; see internal/overload. Tasks need no
 // check, because that package's scheduler starts all their attempts.
@@ -66,8 +69,13 @@ func (ad *admission) checkOverload(r *admissionRequest) (result admissionResult)
 	case atFastPath:
 		result.wait = s.rt.overload.Costly(r.kindIndex)
 	case atJoint:
-		if s.processors.Busy() {
+		if s.processors.Busy() && s.rt.hasLongHandlers() {
 			result.refusal = errNoJoint
+		}
+	case atBorrowed:
+		c := (*queuedCall)(r.call)
+		if !s.rt.overload.Admits(time.Since(clockOrigin), c.txn.waitingSince, c.Deadline(), c.Gone()) {
+			result.refusal = overload.ErrShed
 		}
 	case atJointGrain:
 		if s.rt.overload.Cost(r.kindIndex) >= longHandler {

@@ -35,6 +35,9 @@ func (cs *collections) audit(a *audit) {
 type sharedEntries struct {
 	cache collection.Cache
 	reads chan struct{} // see collection.Config.Reads
+	// fetches is a semaphore for the fetches of transactions. A rush waits here, so that it does not delay other
+	// reads, and so that its later fetches find the pages of the earlier ones.
+	fetches chan struct{}
 }
 
 // limitEntryCache divides the budget between the grains and the cached entries, according to their
@@ -242,7 +245,15 @@ type dryRuns struct {
 }
 
 // missedKey reports whether the latest turn on the shard has missed a key that could be fetched.
-func (cs *collections) missedKey() bool { return cs.own.Missed() != nil }
+func (cs *collections) missedKey() bool { return cs.own.MissedKey() != nil }
+
+// miss returns the place at which the latest turn, which must be one of g, has found no page, or nil.
+func (cs *collections) miss(g *grain) *collection.Miss {
+	if !g.is(keeps) {
+		return nil
+	}
+	return cs.own.Missed(g.collections())
+}
 
 // dryRun runs and undoes a call that is about to wait for its busy grain, if that may find a new key.
 // The call must have the same method as the running write, because only that method is known to use a
@@ -270,7 +281,7 @@ func (cs *collections) dryRun(g *grain, c *call) {
 	t.running = false
 	s.effects.apply(s, g, false, before)
 	c.rewind(s.rt)
-	t.missed = cs.own.Missed()
+	t.missed = cs.own.MissedKey()
 	if t.missed != nil {
 		t.missed.Want()
 	}

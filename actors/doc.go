@@ -24,7 +24,7 @@
 //	        common case, and rejects any grain flag or request field that is not on its lists.
 //	run     shard.runHandler runs the handler, recovers from its panic, and undoes it if it fails. Handlers
 //	        run elsewhere only on private copies of states: for lists and exports (internal/query), and for
-//	        a transaction that runs again after a miss (transactions_offshard.go).
+//	        a hold whose steps run again after a miss (transactions_offshard.go).
 //	keep    sessions.keep or dedup.keep stores the encoded result for retries. A message is removed
 //	        from its inbox instead.
 //	apply   effects.apply adds the handler's effects to the next commit. A transaction encodes them first,

@@ -61,6 +61,8 @@ type mailbox struct {
 	// shard. Any goroutine may use noBorrowUntil.
 	borrower      func() bool
 	noBorrowUntil atomic.Int64
+	// costlyBorrower has a value while a costly transaction waits for the shard. Any goroutine may use it.
+	costlyBorrower chan struct{}
 	// successor is another shard of which the runner has become the runner during the current batch; see visitNext.
 	// A successor is accepted only while wantsSuccessor is set.
 	successor      *mailbox
@@ -74,7 +76,7 @@ type mailbox struct {
 const inlineCalls = 256
 
 func newMailbox(limit int, calls *callPool) *mailbox {
-	return &mailbox{limit: int32(limit), calls: calls}
+	return &mailbox{limit: int32(limit), calls: calls, costlyBorrower: make(chan struct{}, 1)}
 }
 
 // submit runs a call if the shard is idle, and queues the call otherwise. If the stack is already

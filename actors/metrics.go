@@ -78,6 +78,7 @@ func (r *Runtime) register(set *metrics.Set) error {
 	r.mail.delay = histogram.Seconds(set, metricPrefix+"message_delay_seconds")
 	sum("transactions_total", func(c *shardCounts) uint64 { return c.transactions.Load() })
 	sum("transactions_with_holds_total", func(c *shardCounts) uint64 { return c.decided.Load() })
+	sum("transaction_fetches_total", func(c *shardCounts) uint64 { return c.fetches.Load() })
 	sum("transaction_retries_total", func(c *shardCounts) uint64 { return c.retried.Load() })
 	sum("drains_total", func(c *shardCounts) uint64 { return c.drains.Load() })
 	sum("resident_sessions", func(c *shardCounts) uint64 { return uint64(max(0, c.sessions.Load())) })

@@ -68,6 +68,36 @@ func (h processorHost) cost(c *call) (cost time.Duration) {
 	return node.Cost(c.kindIndex)
 }
 
+// turnCost returns the estimated time of a transaction's costly handlers together.
+func (r *Runtime) turnCost(t *transaction) (cost time.Duration) {
+	if !r.overload.Active() {
+		return 0
+	}
+	for i := range t.participants {
+		p := &t.participants[i]
+		cost += time.Duration(len(p.steps)) * r.overload.Cost(p.kindIndex)
+	}
+	return cost
+}
+
+func (r *Runtime) hasLongHandlers() bool { return r.overload.MaxCost() >= longHandler }
+
+// awaitBacklog waits behind the other costly transactions that want to borrow the shard, and returns overload.ErrShed
+// if that has taken too long. Either way, leaveBacklog must follow. The caller must not be running any shard.
+func (s *shard) awaitBacklog(since, deadline time.Duration) error {
+	s.rt.overload.AddWaiting(1)
+	s.box.costlyBorrower <- struct{}{}
+	if !s.rt.overload.Keeps(time.Since(clockOrigin), since, deadline) {
+		return overload.ErrShed
+	}
+	return nil
+}
+
+func (s *shard) leaveBacklog() {
+	<-s.box.costlyBorrower
+	s.rt.overload.AddWaiting(-1)
+}
+
 func classOf(c *call) overload.Class {
 	_, prepares := c.work.(*holdCall)
 	_, visits := c.command.(*kind.Visit)

@@ -289,7 +289,7 @@ type Runtime struct {
 	loader        workers.Queue
 	sweeper       sweeper
 	workers       workers.Pool
-	borrower      chan struct{} // has a value while a goroutine waits for shards; see detour.gather
+	borrower      chan struct{} // has a value while a goroutine waits for shards; see queueForAll
 	watchNotifier live.Notifier
 	polls         *live.Hub
 	queries       *live.Queries
@@ -368,6 +368,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.crashes.Log = r.log
 	r.budget.Init(cfg.ResidentLimit, cfg.MemoryBudget, shards)
 	r.entries.reads = make(chan struct{}, loaderWorkers)
+	r.entries.fetches = make(chan struct{}, loaderWorkers)
 	r.leases = epochs.LeaseRules{Clock: cfg.Clock, ConfirmAll: cfg.ConfirmAll}
 	r.limitEntryCache()
 	r.notices = live.NewRing(cfg.NoticeBytes)

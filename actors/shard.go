@@ -72,6 +72,7 @@ type shardCounts struct {
 	subscribed, subscriptionsEnded, entriesDelivered       atomic.Uint64 // subscriptions to feeds
 	attempts, attemptsFailed, abandoned, tasksEnded, ticks atomic.Uint64 // tasks and periodic reminders
 	transactions, decided, retried                         atomic.Uint64 // committed, committed with holds, and further attempts
+	fetches                                                atomic.Uint64 // see transactions_fetch.go
 	outgoing                                               atomic.Int64  // messages in the outbox
 	paused                                                 atomic.Int64  // 1 if the grains are paused
 	watchers                                               atomic.Int64

@@ -31,6 +31,7 @@ import (
 //
 //   - transactions_turn.go decides it, in one turn of its home, which is the shard of its key.
 //   - transactions_capture.go runs its steps on copies of the states.
+//   - transactions_fetch.go reads the entries that they have missed.
 //   - transactions_joint.go and transactions_borrow.go include other shards of this node in that turn.
 //   - transactions_attempt.go and holds.go reach all other grains, by two-phase commit.
 
@@ -57,6 +58,10 @@ type transactions struct {
 	attempts map[uint64]*transaction
 	// unmatchedReceipts counts the receipts that purges have followed to this shard without finding a result.
 	unmatchedReceipts uint64
+	// lent is the estimated time of the costly turns for which the shard has been lent in the mailbox's cycle
+	// lentCycle; see mayLend.
+	lent      time.Duration
+	lentCycle uint64
 	// loadWaiters contains the calls that need the stored decisions.
 	// Invariant: empty once those are loaded.
 	loadWaiters waitQueue
@@ -487,7 +492,7 @@ func (tx *transactions) keepReceipts(c *call, refused bool) {
 			continue
 		}
 		if refused || slices.ContainsFunc(p.steps, func(i uint32) bool { return hasData(c.steps[i]) }) {
-			p.shard.dedup.keepReceipt(grainOf(&c.steps[p.steps[0]]), &receipt, c.keptFor)
+			p.shard.dedup.keepReceipt(p.grain(c), &receipt, c.keptFor)
 			s.gate.requireAll()
 		}
 	}

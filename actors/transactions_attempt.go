@@ -63,7 +63,7 @@ type transaction struct {
 	began    int64         // when the first turn ran, by the shard's clock
 	deadline int64         // as the time since clockOrigin
 	// attempt is the number of the running attempt, or 0. suspended is set while the call is in none of the shard's
-	// queues, because the attempt waits for replies, for shards or for the end of its backoff.
+	// queues, because the attempt waits for replies, for shards, for entries or for the end of its backoff.
 	attempt       uint64
 	suspended     bool
 	conflictScore int
@@ -75,11 +75,14 @@ type transaction struct {
 	unmatchedReceipts uint64
 	// purgesAwaited is set once a retry has waited for the purges of the participants, and may get the stored result.
 	purgesAwaited bool
+	fetches       fetches
 
 	// borrowedShards are the shards that the running turn has borrowed; see transactions_joint.go.
 	borrowedShards []*shard
 	borrowedBuffer [2]*shard
 	borrowWaits    int
+	waitingSince   time.Duration // when the first of those waits began, as the time since clockOrigin
+	joined         bool          // the running turn has joined the commits of its shards
 }
 
 // participant is one grain of a transaction.
@@ -91,6 +94,7 @@ type participant struct {
 	// borrowed is set if the deciding turn borrows the grain's shard. Invariant: no participant prepares then.
 	borrowed bool
 	sends    bool // the steps on a borrowed grain need its inbox
+	missed   bool // the steps have missed entries in the last deciding turn
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
 	// contended is set if the grain has been found held or busy, so that attempts queue for it. Invariant: an attempt
@@ -140,6 +144,9 @@ func (t *transaction) elsewhere(step int) bool {
 
 func (p *participant) elsewhere() bool { return p.prepares || p.borrowed }
 
+// grain returns the participant's grain in the running turn of c, or nil if the participant prepares.
+func (p *participant) grain(c *call) *grain { return grainOf(&c.steps[p.steps[0]]) }
+
 // nextToPrepare returns the participants whose holds the attempt should ask for next.
 func (t *transaction) nextToPrepare() (participants []*participant) {
 	if p := t.nextInOrder(); p != nil {
@@ -181,12 +188,12 @@ func (t *transaction) describe() *storev1.Attempt {
 // conflicts reports whether a grain of the home is held or busy. If so, the call waits or starts again.
 func (tx *transactions) conflicts(c *call) bool {
 	s, t := tx.shard, c.txn
-	at := slices.IndexFunc(t.participants, func(p participant) bool { return !p.elsewhere() && grainOf(&c.steps[p.steps[0]]).is(held|busy) })
+	at := slices.IndexFunc(t.participants, func(p participant) bool { return !p.elsewhere() && p.grain(c).is(held|busy) })
 	if at < 0 {
 		return false
 	}
 	p := &t.participants[at]
-	g := grainOf(&c.steps[p.steps[0]])
+	g := p.grain(c)
 	// A conflict with another transaction of this home scores low. Otherwise a few holds on a hot grain would make all
 	// its transactions use holds.
 	otherHome := g.is(held) && keyspace.Shard(s.holds.attemptOf(g).GetHome(), uint32(len(s.rt.shards))) != s.id

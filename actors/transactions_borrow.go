@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -18,14 +19,18 @@ import (
 //
 // Either way, the goroutine that has the shards gives the call its next turn itself. If a wait fails, the
 // transaction uses holds, which also report the error.
+//
+// Costly handlers keep a shard busy for much longer. So while the node has any, a transaction first waits for the busy
+// shard alone, which delays no transaction of other shards. Those that are costly themselves do so one at a time, so
+// that the shard's other calls pass their backlog. That backlog is shed like a queue for a processor.
 
 const (
 	// maxBorrowWaits is the number of waits, beyond one for each grain, after which a transaction uses holds.
 	maxBorrowWaits = 16
 	// borrowTimeout limits the wait for the busy shards of one transaction, because others wait behind it. The
-	// second limit applies while some handlers are known to take long.
-	borrowTimeout       = 200 * time.Millisecond
-	costlyBorrowTimeout = 5 * time.Millisecond
+	// second limit applies while the handlers of some kind take longHandler.
+	borrowTimeout      = 200 * time.Millisecond
+	shortBorrowTimeout = 5 * time.Millisecond
 )
 
 // tables says what must be loaded with a borrowed grain.
@@ -52,18 +57,28 @@ func (needed tables) missing(s *shard, g *grain) bool {
 type borrowWait struct {
 	txn     *transaction
 	attempt uint64
+	// cost is the estimated time of the deciding turn, or 0 if it has no costly handler. The wait is then never shed.
+	cost time.Duration
+	// since and deadline are times since clockOrigin. The deadline is the caller's, or 0.
+	since, deadline time.Duration
 
 	// These fields describe the wait for a grain.
-	needed   tables
-	queueAs  *storev1.Attempt // decides the position in the grain's lock queue
-	limit    int64            // the transaction's deadline
-	borrowed bool             // the wait has ended by borrowing the grain's shard
+	needed  tables
+	queueAs *storev1.Attempt // decides the position in the grain's lock queue
+	limit   int64            // the transaction's deadline
+	ready   bool             // the wait has found the grain ready
 }
 
 func (tx *transactions) beginBorrowWait(t *transaction) *borrowWait {
+	if t.waitingSince == 0 {
+		t.waitingSince = time.Since(clockOrigin)
+	}
 	t.borrowWaits++
 	tx.beginAttempt(t)
-	return &borrowWait{txn: t, attempt: t.suspend(), limit: t.deadline}
+	return &borrowWait{
+		txn: t, attempt: t.suspend(), limit: t.deadline,
+		cost: tx.shard.rt.turnCost(t), since: t.waitingSince, deadline: time.Duration(t.call.deadline),
+	}
 }
 
 // awaitShards gives a call its next turn once all its shards have been borrowed, beginning with a busy one.
@@ -74,7 +89,7 @@ func (tx *transactions) awaitShards(c *call, busy *shard) {
 
 // borrowAll waits for all shards of the transaction, and then continues it.
 func (w *borrowWait) borrowAll(first *shard) {
-	rt, t := first.rt, w.txn
+	t := w.txn
 	wanted := []*shard{first}
 	if first != t.homeShard {
 		wanted = append(wanted, t.homeShard)
@@ -84,27 +99,64 @@ func (w *borrowWait) borrowAll(first *shard) {
 			wanted = append(wanted, o)
 		}
 	}
-	timeout := borrowTimeout
-	if rt.overload.Active() {
-		timeout = costlyBorrowTimeout
-	}
-
-	rt.borrower <- struct{}{}
-	until := time.Now().Add(timeout)
-	got := 0
-	for got < len(wanted) && wanted[got].box.borrow(until, rt.life.ctx.Done()) {
-		got++
-	}
-	<-rt.borrower
-
-	if got == len(wanted) {
-		w.resume(wanted)
+	if err := w.acquire(wanted); err != nil {
+		w.fail(err)
 		return
 	}
-	for _, o := range wanted[:got] {
+	w.resume(wanted)
+}
+
+// acquire borrows all or none of some shards, of which the first is busy. Its error is errNoJoint or overload.ErrShed.
+func (w *borrowWait) acquire(wanted []*shard) error {
+	rt, first := wanted[0].rt, wanted[0].box
+	if w.cost > 0 {
+		defer wanted[0].leaveBacklog()
+		if err := wanted[0].awaitBacklog(w.since, w.deadline); err != nil {
+			return err
+		}
+	}
+	if rt.overload.Active() {
+		if !first.borrow(time.Now().Add(borrowTimeout), rt.life.ctx.Done()) {
+			return errNoJoint
+		}
+		got := 1
+		for got < len(wanted) && wanted[got].box.enter() {
+			got++
+		}
+		if got == len(wanted) {
+			return nil
+		}
+		giveBackAll(wanted[:got])
+	}
+	return rt.queueForAll(wanted)
+}
+
+// queueForAll waits for some shards one after another. After a timeout, it gives them back and returns errNoJoint.
+func (r *Runtime) queueForAll(wanted []*shard) error {
+	timeout := borrowTimeout
+	if r.hasLongHandlers() {
+		timeout = shortBorrowTimeout
+	}
+
+	r.borrower <- struct{}{}
+	until := time.Now().Add(timeout)
+	got := 0
+	for got < len(wanted) && wanted[got].box.borrow(until, r.life.ctx.Done()) {
+		got++
+	}
+	<-r.borrower
+
+	if got < len(wanted) {
+		giveBackAll(wanted[:got])
+		return errNoJoint
+	}
+	return nil
+}
+
+func giveBackAll(shards []*shard) {
+	for _, o := range shards {
 		o.giveBack()
 	}
-	w.fail()
 }
 
 // awaitGrain gives a call its next turn once the grain of a participant is ready. That grain's shard must be borrowed.
@@ -134,8 +186,19 @@ func (w *borrowWait) turn(s *shard, _ *grain, c *call) {
 		if s.holds.age(g) >= txn.MinLockTimeout || !s.holds.contend(g, c, w.queueAs, limit, true) {
 			c.complete(nil)
 		}
-	case c.arrival.number == 0 || !s.mail.runEarlierFirst(g, c):
-		w.borrowed = true
+	case s.waits.runsSlowHandler(g):
+		c.complete(nil)
+	case g.is(busy): // a write is reading its entries
+		if !s.holds.contend(g, c, w.queueAs, w.limit, true) {
+			c.complete(nil)
+		}
+	case c.arrival.number != 0 && s.mail.runEarlierFirst(g, c): // c is queued
+	case !s.transactions.mayLend(w.cost):
+		w.ready = true
+		s.rt.workers.Schedule(func() { w.borrowAll(s) })
+		c.complete(nil)
+	default:
+		w.ready = true
 		s.box.lend(func() bool {
 			s.rt.workers.Schedule(func() { w.grainReady(s) })
 			return true
@@ -144,10 +207,24 @@ func (w *borrowWait) turn(s *shard, _ *grain, c *call) {
 	}
 }
 
-// Completed implements Completer. The wait has failed unless it has borrowed the grain's shard.
+// mayLend reports whether a turn with the given cost may precede the calls in the mailbox, and counts it if so. Many
+// waits can end at once, and would otherwise block the shard for all their turns.
+func (tx *transactions) mayLend(cost time.Duration) bool {
+	if cycle := tx.shard.box.cycle; cycle != tx.lentCycle {
+		tx.lentCycle = cycle
+		tx.lent = 0
+	}
+	if cost > 0 && tx.lent >= longHandler {
+		return false
+	}
+	tx.lent += cost
+	return true
+}
+
+// Completed implements Completer. The wait has failed unless it has found the grain ready.
 func (w *borrowWait) Completed(uint64, error) {
-	if !w.borrowed {
-		w.fail()
+	if !w.ready {
+		w.fail(errNoJoint)
 	}
 }
 
@@ -166,9 +243,7 @@ func (w *borrowWait) grainReady(o *shard) {
 func (w *borrowWait) resume(shards []*shard) {
 	t, home := w.txn, w.txn.homeShard
 	if t.attempt != w.attempt { // the call has failed, or belongs to another activation
-		for _, o := range shards {
-			o.giveBack()
-		}
+		giveBackAll(shards)
 		return
 	}
 	t.abort()
@@ -180,19 +255,29 @@ func (w *borrowWait) resume(shards []*shard) {
 	finished := false
 	defer home.box.unwind(&finished)
 	home.clock.begin()
-	t.call.granted = true // if it waited for a processor again, it would lose the borrowed shards
-	t.withBorrowed(home, func() { home.handle(t.call) })
+	t.withBorrowed(home, func() {
+		c := t.call
+		if w.cost > 0 && !home.admission.admitCall(&admissionRequest{at: atBorrowed, call: c}) {
+			return
+		}
+		c.granted = true // if it waited for a processor again, it would lose the borrowed shards
+		home.handle(c)
+	})
 	finished = true
 	home.giveBack()
 }
 
-// fail makes the transaction fall back to holds. Any goroutine may call it.
-func (w *borrowWait) fail() {
+// fail makes the transaction use holds if err is errNoJoint, and fails it otherwise. Any goroutine may call it.
+func (w *borrowWait) fail(err error) {
 	t, home := w.txn, w.txn.homeShard
 	home.box.post(func() {
-		if t.attempt == w.attempt {
+		switch {
+		case t.attempt != w.attempt:
+		case errors.Is(err, errNoJoint):
 			t.abort()
 			home.transactions.retryWithHolds(t.call)
+		default:
+			t.call.complete(err)
 		}
 	})
 }

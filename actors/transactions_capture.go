@@ -6,6 +6,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/codec"
@@ -43,6 +44,8 @@ type capture struct {
 	err    error
 	// transient is set if err must not be stored for retries, because a later attempt of a task may succeed.
 	transient bool
+	// miss is set if the step has failed because a page was not cached.
+	miss *collection.Miss
 }
 
 // introduce gives a Turn the identity of the ith step, and says whether that step only reads.
@@ -103,6 +106,9 @@ func (tx *transactions) capture(g *grain, c *call, k *capture) {
 		changed, err := s.runHandler(k.copy, c, st.Command, st.Reply)
 		tx.running = nil
 		k.ran(i, changed, err)
+	}
+	if k.missed() {
+		k.miss = s.collections.miss(g)
 	}
 	tx.endCapture(g, k, &s.effects)
 }

@@ -53,10 +53,11 @@ func (tx *transactions) retryWithHolds(c *call) {
 	q.resumeFirst()
 }
 
-// borrow enters the other shards of a transaction, finds their grains, and joins the next commits. It reports whether
+// borrow enters the other shards of a transaction, and finds their grains. It reports whether
 // the deciding turn can follow. If not, it has arranged for another turn. It must run within transaction.withBorrowed.
 func (tx *transactions) borrow(c *call) bool {
 	s, t := tx.shard, c.txn
+	t.joined = false
 	if c.rollbacks > 0 || t.borrowWaits > maxBorrowWaits+len(t.participants) { // holds find out which shard has failed, and cannot starve
 		tx.retryWithHolds(c)
 		return false
@@ -78,8 +79,10 @@ func (tx *transactions) borrow(c *call) bool {
 		tx.retryWithHolds(c)
 	case awaited != nil:
 		tx.awaitGrain(c, awaited)
-	default:
+	case s.gate.joined() || slices.ContainsFunc(t.borrowedShards, func(o *shard) bool { return o.gate.joined() }):
 		return tx.join(c)
+	default:
+		return true
 	}
 	return false
 }
@@ -98,7 +101,7 @@ func (t *transaction) addBorrowed(o *shard) {
 // ready, or nil. The second result is false if the transaction should use holds.
 func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bool) {
 	t := c.txn
-	if !tx.mayJoin() {
+	if !tx.mayJoin() || tx.shard.rt.turnCost(t) >= longTurn {
 		return nil, false
 	}
 	for _, o := range t.borrowedShards {
@@ -129,8 +132,10 @@ func (tx *transactions) findBorrowed(c *call) (awaited *participant, suitable bo
 		switch {
 		case tablesOf(c, p).missing(o, g) || g.is(held) || o.gate.full() || result.wait:
 			awaited = p
-		case g.is(busy):
+		case o.waits.runsSlowHandler(g):
 			return nil, false
+		case g.is(busy):
+			awaited = p
 		}
 	}
 	return awaited, true
@@ -144,7 +149,10 @@ func (tx *transactions) mayJoin() bool {
 	return serves && admitted && s.gate.mayJoin()
 }
 
-// join is the last stage of borrow. It precedes the handlers, so that they never run in vain.
+// join joins the next commits of the transaction's shards, or arranges for another turn and returns false.
+//
+// If a shard is already in a joint, join precedes the handlers, because that joint could be closed while they run.
+// Otherwise it follows them, so that a turn that misses entries causes no commit.
 func (tx *transactions) join(c *call) bool {
 	s, t := tx.shard, c.txn
 	result := s.gate.join(t.borrowedShards)
@@ -162,7 +170,8 @@ func (tx *transactions) join(c *call) bool {
 		c.client = nil
 		s.gate.stall(c)
 	}
-	return result == commit.Joined
+	t.joined = result == commit.Joined
+	return t.joined
 }
 
 // withBorrowed runs a function in the home, and then gives back the shards that have been borrowed by then.

@@ -7,7 +7,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// offShard repeats a capture whose handler needed an entry of a collection that was not cached. It runs like any
+// offShard repeats a hold's capture whose handler needed an entry that was not cached. It runs like any
 // other kind.Rerun: off the shard, while its grain is busy, and with entries that are read from the store. It
 // shares nothing with the shard's turns.
 type offShard struct {

@@ -61,7 +61,11 @@ func (tx *transactions) turn(own *grain, c *call) {
 			return
 		}
 		tx.decidingTurn(own, c)
-		s.crashes.End()
+		if t.suspended { // the handlers have yet to show that they can reach their ends
+			s.crashes.Retry()
+		} else {
+			s.crashes.End()
+		}
 	})
 }
 
@@ -93,38 +97,17 @@ func (tx *transactions) begin(c *call) {
 func (tx *transactions) decidingTurn(own *grain, c *call) {
 	s, t := tx.shard, c.txn
 	captures := make([]capture, len(t.participants))
-	first := capture{err: t.refusal, stepIndexes: []uint32{t.refusedStep}} // the earliest step that has failed
-	for i := range t.participants {
-		p, k := &t.participants[i], &captures[i]
-		g := grainOf(&c.steps[p.steps[0]])
-		if p.prepares || (first.err != nil && (p.steps[0] > first.failedStep() || g.is(held|busy))) {
-			continue
-		}
-		k.id = t.id
-		k.stepIndexes = p.steps
-		k.steps = k.firstStep[:0]
-		for _, step := range p.steps {
-			k.steps = append(k.steps, &c.steps[step])
-		}
-		p.shard.transactions.capture(g, c, k)
-		switch {
-		case k.err == nil:
-		case first.err != nil && (k.missed() || k.failedStep() > first.failedStep()):
-		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare
-			tx.awaitInbox(c, p, g)
-			return
-		case k.missed(): // the entries are read while the grain prepares
-			p.prepares = true
-			c.rewind(s.rt)
-			tx.retryWithHolds(c)
-			return
-		default:
-			first.err, first.stepIndexes[0], first.transient = k.err, k.failedStep(), k.transient
-		}
+	first, complete := tx.captureAll(c, captures)
+	if !complete {
+		return
+	}
+	if t.borrows() && !t.joined && !tx.join(c) {
+		c.rewind(s.rt)
+		return
 	}
 	var err error
 	if first.err != nil {
-		err = blame(c.steps, int(first.failedStep()), first.err)
+		err = blame(c.steps, int(first.step), first.err)
 	} else {
 		size := effectBytes(captures)
 		if size > maxEffectBytes && t.borrows() { // each hold has a limit of its own
@@ -152,6 +135,61 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	}
 	t.abort()
 	s.gate.answer(own, flags|tx.stepFlags(c), c, err)
+}
+
+// stepError is the failure of one step. The zero value means that no step has failed.
+type stepError struct {
+	step      uint32 // the index among all steps
+	err       error
+	transient bool // see capture.transient
+}
+
+// captureAll runs the steps of the participants that do not prepare, and returns the earliest failure. If a step
+// needs data from the store, it arranges for another turn, and returns false.
+func (tx *transactions) captureAll(c *call, captures []capture) (first stepError, complete bool) {
+	t := c.txn
+	first = stepError{step: t.refusedStep, err: t.refusal}
+	if first.err == nil && t.missesAgain(c, captures) {
+		tx.awaitEntries(c, captures)
+		return first, false
+	}
+	for i := range t.participants {
+		p, k := &t.participants[i], &captures[i]
+		if p.prepares || (first.err != nil && (p.steps[0] > first.step || p.grain(c).is(held|busy))) {
+			continue
+		}
+		p.captureOnce(c, k)
+		switch {
+		case k.err == nil:
+		case first.err != nil && (k.missed() || k.failedStep() > first.step):
+		case k.err == errInboxUnread: //nolint:errorlint // refuseSend returns it bare
+			tx.awaitInbox(c, p, p.grain(c))
+			return first, false
+		case k.missed():
+			if k.miss != nil {
+				t.findMisses(c, captures)
+			}
+			tx.awaitEntries(c, captures)
+			return first, false
+		default:
+			first = stepError{step: k.failedStep(), err: k.err, transient: k.transient}
+		}
+	}
+	return first, true
+}
+
+// captureOnce runs the participant's steps, unless they have already run in this turn.
+func (p *participant) captureOnce(c *call, k *capture) {
+	if k.stepIndexes != nil {
+		return
+	}
+	k.id = c.txn.id
+	k.stepIndexes = p.steps
+	k.steps = k.firstStep[:0]
+	for _, step := range p.steps {
+		k.steps = append(k.steps, &c.steps[step])
+	}
+	p.shard.transactions.capture(p.grain(c), c, k)
 }
 
 // awaitInbox gives a call another turn once the inbox of a participant's grain has been read.

@@ -1,6 +1,7 @@
 package collection
 
 import (
+	"bytes"
 	"context"
 	"slices"
 	"sync"
@@ -14,18 +15,61 @@ const (
 	fetchKeys = 16
 )
 
-// A Miss is a key of a large table that a turn has not found in the cache.
+// A Miss is a place at which a turn has found no page in the cache.
 type Miss struct {
 	run     *run
 	key     []byte
+	to      side
+	single  bool // the turn has looked up a key of a large table
 	fetched atomic.Bool
 }
 
-// Fetched reports whether Tx.Fetch has read the key.
+// Fetched reports whether Tx.Fetch has read the key, or Tx.Fill has cached its page.
 func (m *Miss) Fetched() bool { return m.fetched.Load() }
 
-// Missed returns the Miss that ended the latest turn, or nil if that turn ended for another reason.
-func (tx *Tx) Missed() *Miss { return tx.missed }
+// Repeats reports whether two misses are at the same place, even if the grain was loaded again in between.
+func (m *Miss) Repeats(other *Miss) bool {
+	return m.to == other.to && bytes.Equal(m.key, other.key) && bytes.Equal(m.run.prefix, other.run.prefix)
+}
+
+// Missed returns the Miss that ended the latest turn, if that was a turn of g. Otherwise it returns nil.
+func (tx *Tx) Missed(g *Grain) *Miss {
+	if tx.grain != g {
+		return nil
+	}
+	return tx.missed
+}
+
+// MissedKey returns the Miss that ended the latest turn, if Tx.Fetch can read it. Otherwise it returns nil.
+func (tx *Tx) MissedKey() *Miss {
+	if tx.missed == nil || !tx.missed.single {
+		return nil
+	}
+	return tx.missed
+}
+
+// Fill reads the page for a miss, and caches it unless it may be stale. The Tx must be a fork that began directly
+// after the miss, and has no other use. Fill returns no entries, so turns may change the grain meanwhile.
+func (tx *Tx) Fill(ctx context.Context, m *Miss) error {
+	tx.lock()
+	defer tx.unlock()
+	if err := tx.usable(); err != nil {
+		return err
+	}
+	tx.fork.ctx = ctx
+	for _, v := range tx.views {
+		if v.run != m.run {
+			continue
+		}
+		p, _, err := v.pageAt(m.key, m.to)
+		if err != nil {
+			return err
+		}
+		p.touched = true // the turn that needs it is yet to come
+		m.fetched.Store(p.charged != 0)
+	}
+	return nil
+}
 
 // Want adds the key to the next Tx.Fetch of its grain.
 func (m *Miss) Want() {

@@ -62,9 +62,7 @@ func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 		v.lastPage.touched = true
 		return v.lastPage, false, nil
 	case v.tx.fork == nil:
-		if to == around && v.large() {
-			v.tx.missed = &Miss{run: v.run, key: bytes.Clone(key)}
-		}
+		v.tx.missed = &Miss{run: v.run, key: bytes.Clone(key), to: to, single: to == around && v.large()}
 		return nil, false, kind.ErrMiss
 	}
 	v.lastPage, err = v.load(key, to)

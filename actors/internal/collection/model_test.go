@@ -252,7 +252,7 @@ func (w *world) fetch() {
 		w.own.Begin(w.grain, "Kind", "key")
 		table, _ := w.own.Table(aTable)
 		_, _, _ = table.Get([]byte(w.key(w.random)))
-		if m := w.own.Missed(); m != nil {
+		if m := w.own.MissedKey(); m != nil {
 			m.Want()
 		}
 	}
@@ -264,8 +264,26 @@ func (w *world) fetch() {
 	tx.Close()
 }
 
+// fillGap reads the page of any miss while other turns may change it.
+func (w *world) fillGap() {
+	w.own.Begin(w.grain, "Kind", "key")
+	_ = w.check(w.own, w.want, w.random, 200) // only its miss matters
+	m := w.own.Missed(w.grain)
+	if m == nil {
+		return
+	}
+	tx := w.grain.Fork(w.t.Context(), false)
+	defer tx.Close()
+	w.turn()
+	w.intrude = true
+	if err := tx.Fill(w.t.Context(), m); err != nil {
+		w.t.Fatalf("fill: %v", err)
+	}
+	w.intrude = false
+}
+
 func (w *world) step() {
-	switch op := w.random.IntN(20); {
+	switch op := w.random.IntN(22); {
 	case op < 7:
 		w.turn()
 	case op < 10:
@@ -278,6 +296,8 @@ func (w *world) step() {
 		w.snapshots = append(w.snapshots, snapshot{w.grain.Fork(w.t.Context(), true), w.want})
 	case op == 19:
 		w.fetch()
+	case op > 19:
+		w.fillGap()
 	case len(w.snapshots) == 0:
 	case op < 16:
 		w.snapshots[0].tx.Close()

@@ -188,7 +188,7 @@ func (s *Shard) forgetChanges() {
 
 // Fork returns a Tx for a handler that runs off the shard. The Tx can read the store until ctx
 // ends. If readOnly is set, the Tx is a snapshot. Otherwise no other Tx of the grain may be
-// applied until the fork is closed.
+// applied until the fork is closed, unless the fork is only for Tx.Fill.
 func (g *Grain) Fork(ctx context.Context, readOnly bool) *Tx {
 	s := g.shard
 	tx := &Tx{shard: s, grain: g, overhead: overhead(g.kind, g.key), fork: &fork{ctx: ctx, readOnly: readOnly, number: s.Next()}}

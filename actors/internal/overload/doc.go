@@ -29,5 +29,5 @@
 // calls as they arrive, for as long as it has enough others to keep the processors busy.
 //
 // Only the time in the queue counts, not a wait for a commit, a load, a lock or a hold. Messages and tasks
-// are never shed.
+// are never shed. For a transaction that borrows shards, the wait for those and their grains counts too; see backlog.go.
 package overload

@@ -77,6 +77,17 @@ func (n *Node) Cost(kindIndex int) time.Duration {
 	return time.Duration(n.costs[kindIndex].mean.Load())
 }
 
+// MaxCost returns the highest Cost of any kind.
+func (n *Node) MaxCost() (highest time.Duration) {
+	if !n.Active() {
+		return 0
+	}
+	for i := range n.costs {
+		highest = max(highest, n.Cost(i))
+	}
+	return highest
+}
+
 // MeanRun returns the mean time of the recent runs of all kinds. It approaches 0 on an idle node.
 func (n *Node) MeanRun() time.Duration {
 	var runs, seconds float64

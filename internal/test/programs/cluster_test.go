@@ -55,6 +55,8 @@ type cluster struct {
 	closing *sync.WaitGroup
 	// hops counts the messages that have run ahead in the processes that have ended.
 	hops *atomic.Int64
+	// fetches is like hops for the fetches of transactions.
+	fetches *atomic.Int64
 }
 
 // A process is one run of a node.
@@ -109,6 +111,9 @@ func (c *cluster) start(i int) error {
 		env.EntryCacheBytes = 1
 		env.Runtime = func(cfg *actors.Config) { cfg.NoticeBytes = 256 }
 	}
+	if c.smallCache {
+		env.EntryCacheBytes = 600
+	}
 	if c.nodes > 1 {
 		cfg.Store = sharedStore
 		cfg.Consul = "consul.invalid:8500"
@@ -126,10 +131,12 @@ func (c *cluster) start(i int) error {
 	}
 	p.Node = n
 	ahead := n.Metrics().GetOrCreateGauge("quern_shard_messages_ahead_total", nil)
+	fetches := n.Metrics().GetOrCreateGauge("quern_shard_transaction_fetches_total", nil)
 	c.processes[i].Store(p)
 	c.closing.Go(func() {
 		<-life.Done()
 		c.hops.Add(int64(ahead.Get()))
+		c.fetches.Add(int64(fetches.Get()))
 		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
 		defer cancel()
 		_ = n.Close(ctx) // it only ends the goroutines, because the process is cut off from everything

@@ -100,6 +100,7 @@ func (r *runner) open(s setup, st *store) error {
 		listens: r.listens,
 		closing: &r.goroutines,
 		hops:    &r.hops,
+		fetches: &r.fetches,
 	}
 	r.cluster.Store(c)
 	if err := c.startMissing(); err != nil {

@@ -47,6 +47,12 @@ const (
 
 const ranAhead = "ran ahead"
 
+// The sizes of the cache of entries. Without a cache, fetches are in vain, and a hold follows them.
+const (
+	noCache   = "no cache"
+	someCache = "cache"
+)
+
 // The states of holds during a disturbance.
 const (
 	noHold    = "no hold"
@@ -79,8 +85,9 @@ var (
 	whileHeld  = &table{title: "while held", rows: texts([]verb{send, ask, wait, check}), columns: placements}
 	mishaps    = &table{title: "fault of a commit", rows: texts(harms), columns: placements}
 	deliveries = &table{title: "message", rows: []string{ranAhead}, columns: []string{manyShards, threeNodes}}
+	fetched    = &table{title: "fetch", rows: []string{noCache, someCache}, columns: []string{manyShards, threeNodes}}
 
-	tables = []*table{actionsByPath, pathsByPlace, disturbed, whileHeld, mishaps, deliveries}
+	tables = []*table{actionsByPath, pathsByPlace, disturbed, whileHeld, mishaps, deliveries, fetched}
 )
 
 func texts[T ~string](list []T) (all []string) {
@@ -106,6 +113,13 @@ func (s setup) placement() string {
 	default:
 		return oneShard
 	}
+}
+
+func (s setup) cacheSize() string {
+	if s.cramped && !s.smallCache {
+		return noCache
+	}
+	return someCache
 }
 
 func (c coverage) add(t *table, row, column string) { c[combination{t, row, column}]++ }

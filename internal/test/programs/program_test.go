@@ -22,6 +22,8 @@ type setup struct {
 	shards uint32
 	// cramped leaves room in memory for one grain of each shard, for no entry of a collection, and for few notices.
 	cramped bool
+	// smallCache leaves room for one or two pages of entries, even if cramped is set, so that fetches can succeed.
+	smallCache bool
 	// lanes lets each shard commit by itself, as if it had a database server of its own.
 	lanes bool
 	// watched has query methods watched throughout the program.
@@ -82,6 +84,9 @@ type command struct {
 
 func (s setup) String() string {
 	text := fmt.Sprintf("%d nodes, %d shards", s.nodes, s.shards)
+	if s.smallCache {
+		text += ", small cache"
+	}
 	if s.cramped {
 		text += ", cramped"
 	}

@@ -45,6 +45,7 @@ type runner struct {
 	follower chan *follower
 	reached  coverage
 	hops     atomic.Int64 // see cluster.hops
+	fetches  atomic.Int64 // see cluster.fetches
 	// watched has the latest reply of each view. It is nil unless the program is watched.
 	watched []atomic.Value
 	// downUntil is a Unix time in nanoseconds before which no node runs, so that watchers need not retry.
@@ -96,6 +97,7 @@ func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err erro
 		r.cluster.Load().destroy()
 		r.goroutines.Wait()
 		reached[combination{deliveries, ranAhead, p.placement()}] = int(r.hops.Load())
+		reached[combination{fetched, p.cacheSize(), p.placement()}] = int(r.fetches.Load())
 		time.Sleep(patience) // for the timers of abandoned work
 	})
 	return reached, err

@@ -27,6 +27,7 @@ func shrink(p *program, fails func() bool) {
 			simplify(s, &p.shards, 1)
 		}
 		simplify(s, &p.cramped, false)
+		simplify(s, &p.smallCache, false)
 		simplify(s, &p.lanes, false)
 		simplify(s, &p.lagging, false)
 		simplify(s, &p.watched, false)

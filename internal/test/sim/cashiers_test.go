@@ -10,8 +10,8 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// cashiers is the workload for joints. Unlike the vaults of the tellers, its purses have no entries, messages or slow
-// handlers, so a transaction needs no holds if one node has all its purses.
+// cashiers is the workload for joints. Unlike the vaults of the tellers, its purses have no messages or slow
+// handlers, and use entries only if the cache can keep them. So a transaction within a node needs no holds.
 type cashiers struct {
 	world *world
 	// Each round has its own keys, because a restore undoes transfers.
@@ -31,11 +31,19 @@ const (
 
 type balances [purses]int64
 
-type purse struct{ Balance int64 }
+type purse struct {
+	Balance int64
+	// Stamps is a copy of the table purseStamps.
+	Stamps [4]int64
+}
 
 var (
 	addToPurse = grains.Write[int64, int64]("Purse", "Add")
 	readPurse  = grains.Read[none, int64]("Purse", "Read")
+	// stampPurse counts a stamp in an entry. If that entry is out of date, money disappears.
+	stampPurse = grains.Write[int, none]("Purse", "Stamp")
+
+	purseStamps = grains.NewTable[int, int64]("Purse", "stamps")
 )
 
 func purseKind() *grains.Kind {
@@ -47,7 +55,16 @@ func purseKind() *grains.Kind {
 			}
 			return p.Balance, nil
 		}),
-		grains.OnRead(readPurse, func(p *purse, _ *grains.View, _ none) (int64, error) { return p.Balance, nil }))
+		grains.OnWrite(stampPurse, func(p *purse, t *grains.Turn, id int) (none, error) {
+			key := id % len(p.Stamps)
+			count, _ := purseStamps.Get(t, key)
+			p.Balance += count - p.Stamps[key]
+			p.Stamps[key]++
+			purseStamps.Put(t, key, count+1)
+			return none{}, nil
+		}),
+		grains.OnRead(readPurse, func(p *purse, _ *grains.View, _ none) (int64, error) { return p.Balance, nil }),
+	).Keeps(purseStamps)
 }
 
 func purseKey(round, n int) string { return fmt.Sprint("purse-", round, "-", n) }
@@ -76,12 +93,17 @@ func (l *cashiers) transfer(k *worker) {
 	from, to := order[0], order[1:oneOf(k.dice, 2, 2, 3)]
 	paid := amount * int64(len(to))
 	id := k.newID()
+	stamps := l.world.entryCache != 1 && k.oneIn(3)
 	r := k.insist(fmt.Sprint("cash-", id), func(ctx context.Context, key string) error {
 		txn := handles.NewTxn(k.client, purseKey(l.rounds, to[0])).IdempotencyKey(key)
 		for _, n := range to {
 			addToPurse.In(txn, purseKey(l.rounds, n), amount)
 		}
 		addToPurse.In(txn, purseKey(l.rounds, from), -paid)
+		if stamps {
+			stampPurse.In(txn, purseKey(l.rounds, from), id)
+			stampPurse.In(txn, purseKey(l.rounds, to[0]), id)
+		}
 		return txn.Commit(ctx)
 	})
 	l.world.checkWritable(id, r)

@@ -27,8 +27,8 @@
 //
 // Tellers move money among vaults in transactions, which also change tables and send messages. A
 // transaction that only reads audits the total, also after a restore or an import. Tellers also shift money
-// between counters, which takes a joint if one node has both. Cashiers move money among purses, which never need
-// holds within a node. Each purse must end with exactly what the acknowledged transfers have given it.
+// between counters, which takes a joint if one node has both. Cashiers move money among purses, which need no
+// holds within a node, even for cold entries. Each purse must end with exactly what the acknowledged transfers have given it.
 //
 // Stations pass numbered batons along a chain of messages, which run ahead if their shards share a node. Each
 // station must get every baton once and in order, and must never have one that its predecessor lacks.
@@ -113,6 +113,7 @@
 //
 // If the seed leaves a remainder of 1 when divided by 3, the faults include an overload. A crowd calls a few grains
 // whose handlers take long, so that most calls are shed or withdrawn. Each must be applied as its outcome says.
+// In the plans that favor joints, those calls are transactions.
 //
 // If the seed is a multiple of 17, the cluster starts with eight or nine nodes, so the nodes read
 // excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.

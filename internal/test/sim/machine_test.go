@@ -351,7 +351,7 @@ func (p *process) close(limit time.Duration) {
 	if n := p.node.Load(); n != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
-		p.world.countMessagesAhead(n)
+		p.world.countNodePaths(n)
 		err := n.Close(ctx)
 		p.log.Info("stopped", "err", err)
 		if err != nil && p.world.standalone != nil && !p.dead.Load() {

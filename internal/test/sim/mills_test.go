@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 )
 
 // mills is the workload of the fault overload. A crowd calls a few grains whose handlers take long, and most of
@@ -26,14 +27,20 @@ const (
 	millKeys  = 2
 	millCrowd = 40
 	grindTime = 20 * time.Millisecond
+	// crushTime is costly too, but short enough for a transaction to borrow the mill's shard.
+	crushTime = 8 * time.Millisecond
 )
 
-const shedCall path = "call that was shed"
+const (
+	shedCall          path = "call that was shed"
+	costlyTransaction path = "transaction with a costly handler"
+)
 
 var (
 	overload = fault{"overload", func(s strike) bool { return s.mills.overload(s) }}
 
 	grind    = grains.Write[int, none]("Mill", "Grind")
+	crush    = grains.Write[int, none]("Mill", "Crush")
 	showMill = grains.Read[none, []int]("Mill", "Show")
 )
 
@@ -41,12 +48,16 @@ var (
 type mill struct{ IDs []int }
 
 func millKind() *grains.Kind {
-	return grains.New("Mill",
-		grains.OnWrite(grind, func(m *mill, _ *grains.Turn, id int) (none, error) {
-			pass(grindTime)
+	taking := func(d time.Duration) func(*mill, *grains.Turn, int) (none, error) {
+		return func(m *mill, _ *grains.Turn, id int) (none, error) {
+			pass(d)
 			m.IDs = append(m.IDs, id)
 			return none{}, nil
-		}),
+		}
+	}
+	return grains.New("Mill",
+		grains.OnWrite(grind, taking(grindTime)),
+		grains.OnWrite(crush, taking(crushTime)),
 		grains.OnRead(showMill, func(m *mill, _ *grains.View, _ none) ([]int, error) { return m.IDs, nil }))
 }
 
@@ -73,11 +84,20 @@ func (*mills) begin() int { return 0 }
 
 func (l *mills) operate(k *worker) {
 	id := k.newID()
+	inTransaction := l.world.favorsJoints
 	k.abandonNext(400 * time.Millisecond)
 	r := k.try(func(ctx context.Context) error {
+		if inTransaction {
+			txn := handles.NewTxn(k.client, millKey(id+1))
+			crush.In(txn, millKey(id), id)
+			return txn.Commit(ctx)
+		}
 		_, err := grind.Call(ctx, k.client, millKey(id), id)
 		return err
 	})
+	if inTransaction && r.err == nil {
+		l.world.take(costlyTransaction)
+	}
 	if errors.Is(r.err, failure.Overloaded) && strings.Contains(r.err.Error(), "for a processor") {
 		l.world.take(shedCall)
 	}

@@ -6,7 +6,6 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/node"
 )
 
 const messageAhead path = "message that ran ahead"
@@ -98,12 +97,4 @@ func (l *relays) check(c *client.Client) bool {
 		}
 		return err
 	})
-}
-
-// countMessagesAhead must be called once for each node, when it stops or when the run ends.
-func (w *world) countMessagesAhead(n *node.Node) {
-	ahead := n.Metrics().GetOrCreateGauge("quern_shard_messages_ahead_total", nil).Get()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.taken[messageAhead] += int(ahead)
 }

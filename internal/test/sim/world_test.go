@@ -102,7 +102,7 @@ func simulate(p plan, output io.Writer) report {
 	}
 	for _, m := range w.machines {
 		if p := m.last(); p != nil && !p.closed.Load() && p.node.Load() != nil {
-			w.countMessagesAhead(p.node.Load())
+			w.countNodePaths(p.node.Load())
 		}
 	}
 	w.mu.Lock()

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -16,16 +17,16 @@ import (
 )
 
 // kill replaces the node by one whose shards have lost their owner.
-func (r *rig) kill() {
+func (r *rig) kill(kinds ...*grains.Kind) {
 	r.t.Helper()
 	r.env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
-	r.deploy()
+	r.deploy(kinds...)
 	for shard := range uint32(shards) {
 		r.want(balance, map[string]int{keyIn(shard, 0): 0})
 	}
 	pass(time.Second)
 	r.store.OnCommit(faultstore.Refuse)
-	r.deploy()
+	r.deploy(kinds...)
 	pass(time.Second)
 }
 

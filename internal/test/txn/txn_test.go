@@ -27,6 +27,13 @@ func atHomeAndAway(t *testing.T, test func(r *rig, key string), kinds ...*grains
 	for name, key := range map[string]string{"home": amy, "away": bob} {
 		t.Run(name, func(t *testing.T) { inBubble(t, func(_ *testing.T, r *rig) { test(r, key) }, kinds...) })
 	}
+	t.Run("home without a cache", func(t *testing.T) { // a step that needs entries is held
+		inBubble(t, func(_ *testing.T, r *rig) {
+			r.env.EntryCacheBytes = 1
+			r.deploy(kinds...)
+			test(r, amy)
+		}, kinds...)
+	})
 	t.Run("borrowed", func(t *testing.T) { withJoints(t, func(r *rig) { test(r, bob) }, kinds...) })
 }
 

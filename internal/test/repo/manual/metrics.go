@@ -104,6 +104,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_failing_grains", "", "grains with a message that has failed at least three times"},
 	{"quern_shard_transactions_total", "", "[transactions](../guide/transactions.md) that have committed, counted at their homes"},
 	{"quern_shard_transactions_with_holds_total", "", "those of them that have held grains"},
+	{"quern_shard_transaction_fetches_total", "", "times that a transaction has waited for entries from the store, and has then run its handlers again"},
 	{"quern_shard_transaction_retries_total", "", "tries of transactions that found a grain taken, or could not reach a grain"},
 	{"quern_shard_held_grains", "", "grains in memory that a transaction holds"},
 	{"quern_shard_oldest_hold_seconds", "", "the age of the oldest of those holds"},
