@@ -18,11 +18,20 @@ func (ins *Inspector) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServi
 	if err != nil {
 		return nil, err
 	}
+	limited, cancel := context.WithTimeout(ctx, host.ReadTimeout)
+	defer cancel()
+	records, err := ins.scanner.ReadEverywhere(limited, []byte{record.TableBlocks})
+	if err != nil {
+		return nil, scanError(ctx, err)
+	}
 	found := make(map[record.Block]*quernv1.ListedBlock)
-	for shard := range ins.shards {
-		stored, err := ins.readBlocks(ctx, shard)
+	for shard, value := range records {
+		if value == nil {
+			continue
+		}
+		stored, err := record.DecodeBlocks(value)
 		if err != nil {
-			return nil, scanError(ctx, err)
+			return nil, failure.Wrap(err, failure.Internal, "the record of the blocks of shard %d is damaged; see quern top", shard)
 		}
 		delete(stored, record.ReadOnly)
 		delete(stored, record.Unknown)
@@ -45,17 +54,4 @@ func (ins *Inspector) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServi
 		return cmp.Or(cmp.Compare(a.GetKind(), b.GetKind()), cmp.Compare(a.GetKey(), b.GetKey()), cmp.Compare(a.GetMethod(), b.GetMethod()))
 	})
 	return &quernv1.MaintenanceServiceListBlocksResponse{Blocks: sorted}, nil
-}
-
-func (ins *Inspector) readBlocks(ctx context.Context, shard uint32) (stored record.Blocks, err error) {
-	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
-	defer cancel()
-	var broken error
-	err = ins.scanner.Records.Read(ctx, shard, [][]byte{{record.TableBlocks}}, func(_ int, value []byte) {
-		stored, broken = record.DecodeBlocks(value)
-	})
-	if err == nil && broken != nil {
-		err = failure.Wrap(broken, failure.Internal, "the record of the blocks of shard %d is damaged; see quern top", shard)
-	}
-	return stored, err
 }

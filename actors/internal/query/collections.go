@@ -31,57 +31,46 @@ func (s *Scanner) readHeads(ctx context.Context, shard uint32, name, key string)
 }
 
 // HasCollections reports whether any grain in a store has a collection.
-func HasCollections(ctx context.Context, store storage.Reader, shards uint32) (found bool, err error) {
-	for shard := uint32(0); shard < shards && !found && err == nil; shard++ {
-		err = store.Scan(ctx, shard, []byte{record.TableHeads}, []byte{record.TableHeads + 1}, func(_, _ []byte) bool {
-			found = true
-			return false
-		})
-	}
-	return found, err
+func HasCollections(ctx context.Context, store storage.Reader, shards uint32) (bool, error) {
+	s := &Scanner{Records: store, Shards: int(shards)}
+	heads := storage.KeyRange{From: []byte{record.TableHeads}, To: []byte{record.TableHeads + 1}}
+	counts, err := s.countUpTo(ctx, s.allShards(), heads, 1)
+	return slices.Contains(counts, 1), err
 }
 
 // Describe adds a description of its collections to each of the keys, which must be of the kind k.
 // The description includes no entries, and is omitted if the collections cannot be decoded.
 func (s *Scanner) Describe(ctx context.Context, k Kind, keys []*quernv1.ListedKey) error {
-	byShard := make([][]*quernv1.ListedKey, s.Shards)
-	for _, one := range keys {
-		shard := keyspace.Shard(one.GetKey(), uint32(s.Shards))
-		byShard[shard] = append(byShard[shard], one)
-	}
-	return s.eachShard(func(shard uint32) error { return s.describeShard(ctx, shard, k.Name(), byShard[shard]) })
-}
-
-// describeShard is like Describe for the keys of one shard.
-func (s *Scanner) describeShard(ctx context.Context, shard uint32, name string, keys []*quernv1.ListedKey) error {
-	if len(keys) == 0 {
-		return nil
-	}
-	records := make([][]byte, len(keys))
+	shardOf := func(one *quernv1.ListedKey) uint32 { return keyspace.Shard(one.GetKey(), uint32(s.Shards)) }
+	keys = slices.Clone(keys)
+	slices.SortStableFunc(keys, func(a, b *quernv1.ListedKey) int { return cmp.Compare(shardOf(a), shardOf(b)) })
+	probes := make([]storage.Probe, len(keys))
 	for i, one := range keys {
-		records[i] = record.AppendHeadsKey(nil, name, one.GetKey())
+		probes[i] = storage.Probe{Shard: shardOf(one), From: record.AppendHeadsKey(nil, k.Name(), one.GetKey())}
 	}
-	// A deleted grain keeps the sequence numbers of its feeds, so a grain without entries is
-	// described only if it has a state.
-	var states [][]byte
-	var empty []int
 	heads := make([][]record.Head, len(keys))
+	if err := s.survey(ctx, probes, func(i int, _, value []byte) { heads[i], _ = record.DecodeHeads(value) }); err != nil {
+		return err
+	}
 	describe := func(i int) {
 		for _, h := range heads[i] {
 			keys[i].Collections = append(keys[i].Collections, &quernv1.ListedCollection{Name: h.Name, KeyType: string(h.KeyType), Len: h.Len, Last: h.Last})
 		}
 	}
-	err := s.Records.Read(ctx, shard, records, func(i int, value []byte) {
-		if heads[i], _ = record.DecodeHeads(value); record.HasEntries(heads[i]) {
+
+	// A deleted grain keeps the sequence numbers of its feeds, so a grain without entries is
+	// described only if it has a state.
+	var states []storage.Probe
+	var empty []int
+	for i, one := range keys {
+		if record.HasEntries(heads[i]) {
 			describe(i)
-		} else {
-			empty, states = append(empty, i), append(states, record.AppendStateKey(nil, name, keys[i].GetKey()))
+		} else if len(heads[i]) > 0 {
+			empty = append(empty, i)
+			states = append(states, storage.Probe{Shard: shardOf(one), From: record.AppendStateKey(nil, k.Name(), one.GetKey())})
 		}
-	})
-	if err != nil || states == nil {
-		return err
 	}
-	return s.Records.Read(ctx, shard, states, func(n int, state []byte) {
+	return s.survey(ctx, states, func(n int, _, state []byte) {
 		if len(record.WithoutHeader(state)) > 0 {
 			describe(empty[n])
 		}

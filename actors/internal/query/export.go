@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // Export returns one page of an export, without the epoch. It fails with UNKNOWN_KIND if the kind
@@ -162,16 +163,24 @@ func (p *exporter) keys(ctx context.Context) (next string, err error) {
 func (s *Scanner) countKeys(ctx context.Context, name, prefix string) (uint64, error) {
 	const enough = 10_000
 	from := record.AppendStateKey(nil, name, prefix)
+	keys := storage.KeyRange{From: from, To: record.PrefixEnd(from)}
+	counts, err := s.countUpTo(ctx, s.allShards(), keys, fewKeys)
+	if err != nil {
+		return 0, err
+	}
 	shards, n := 0, 0
-	for shards < s.Shards && n < enough {
-		err := s.Records.Scan(ctx, uint32(shards), from, record.PrefixEnd(from), func([]byte, []byte) bool {
+	for ; shards < s.Shards && n < enough; shards++ {
+		if counts[shards] < fewKeys {
+			n += counts[shards]
+			continue
+		}
+		err := s.Records.Scan(ctx, uint32(shards), keys.From, keys.To, func([]byte, []byte) bool {
 			n++
 			return true
 		})
 		if err != nil {
 			return 0, err
 		}
-		shards++
 	}
 	return uint64(n * s.Shards / max(shards, 1)), nil
 }

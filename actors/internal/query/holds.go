@@ -108,12 +108,12 @@ func (p *exporter) awaitHeldMessages(ctx context.Context) error {
 	s := p.s
 	read := func(shard uint32, key []byte) ([]byte, error) { return s.readRecord(ctx, shard, key) }
 	exported := func(m *storev1.SentMessage) bool { return !m.GetCancel() && p.asksFor(s.storedName(m.GetKind())) }
+	decisions, err := s.ReadEverywhere(ctx, []byte{record.TableDecisions})
+	if err != nil {
+		return err
+	}
 	return s.eachShard(func(home uint32) error {
-		decisions, err := read(home, []byte{record.TableDecisions})
-		if err != nil {
-			return err
-		}
-		return s.EachCommittedHold(decisions, read, func(h CommittedHold) (err error) {
+		return s.EachCommittedHold(decisions[home], read, func(h CommittedHold) (err error) {
 			if slices.ContainsFunc(h.Effects.GetMessages(), exported) {
 				_, _, err = s.readUnheld(ctx, h.Shard, h.Kind, h.Key, h.record)
 			}

@@ -3,6 +3,7 @@ package query
 import (
 	"context"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -74,29 +75,38 @@ func isolated(ctx context.Context) bool { return storage.SnapshotOf(ctx) != nil 
 
 // decideHolds gives each held hit the record that follows from the decisions in the snapshot.
 func (s *Scanner) decideHolds(ctx context.Context, name string, hits []*hit) error {
-	homes := make(map[uint32][]*storev1.Decision)
+	type heldHit struct {
+		*hit
+
+		hold *storev1.Hold
+	}
+	byHome := make(map[uint32][]heldHit)
 	for _, h := range hits {
 		hold, err := record.HoldOf(h.state)
 		if err != nil {
 			return unreadableState(name, h.key, err)
 		}
-		if hold == nil {
-			continue
+		if hold != nil {
+			home := keyspace.Shard(hold.GetAttempt().GetHome(), uint32(s.Shards))
+			byHome[home] = append(byHome[home], heldHit{h, hold})
 		}
-		home := keyspace.Shard(hold.GetAttempt().GetHome(), uint32(s.Shards))
-		if _, read := homes[home]; !read {
-			stored, err := s.readRecord(ctx, home, []byte{record.TableDecisions})
-			if err != nil {
-				return err
-			}
-			if homes[home], err = record.DecodeDecisions(stored); err != nil {
-				return err
-			}
+	}
+	homes := slices.Sorted(maps.Keys(byHome))
+	stored, err := s.readInShards(ctx, homes, []byte{record.TableDecisions})
+	if err != nil {
+		return err
+	}
+	for i, home := range homes {
+		decisions, err := record.DecodeDecisions(stored[i])
+		if err != nil {
+			return err
 		}
-		named := record.HoldName(name, h.key, hold)
-		commits := func(d *storev1.Decision) bool { return record.Commits(d, hold.GetAttempt().GetNumber(), named) }
-		if slices.ContainsFunc(homes[home], commits) {
-			h.state = record.EndHold(h.state, hold.GetEffects())
+		for _, h := range byHome[home] {
+			named := record.HoldName(name, h.key, h.hold)
+			commits := func(d *storev1.Decision) bool { return record.Commits(d, h.hold.GetAttempt().GetNumber(), named) }
+			if slices.ContainsFunc(decisions, commits) {
+				h.state = record.EndHold(h.state, h.hold.GetEffects())
+			}
 		}
 	}
 	return nil

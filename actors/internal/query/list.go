@@ -31,7 +31,7 @@ func (s *Scanner) List(ctx context.Context, k Kind, q *Query, found func(key str
 		p = &page{chunks: make([]chunk, s.Shards)}
 	}
 	defer s.pages.Put(p)
-	err = s.eachShard(func(shard uint32) error { return s.readStates(ctx, shard, k.Name(), q, &p.chunks[shard]) })
+	err = s.readAllStates(ctx, k.Name(), q, p.chunks)
 	if err := cmp.Or(ctx.Err(), err); err != nil {
 		return "", err
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/storage"
 )
 
 const (
@@ -74,16 +75,70 @@ func (p *chunk) at(i int) entry {
 	return entry{p.keys[start.key:end.key], p.states[start.state:end.state:end.state], p.more}
 }
 
-// readStates reads one shard's states for a page into p.
-func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *Query, p *chunk) error {
+// surveyedStates limits the states that one survey reads, because their sizes are not known in advance.
+const surveyedStates = 512
+
+// A stateScan passes the states that one shard has for a page to yield, in order, until that returns false.
+type stateScan func(yield func(key, value []byte) bool) error
+
+// stateKeys returns the range of the states that a page can have.
+func stateKeys(name string, q *Query) (from, to []byte) {
 	prefix := record.AppendStateKey(nil, name, q.Prefix)
-	from, to := prefix, record.PrefixEnd(prefix)
+	from, to = prefix, record.PrefixEnd(prefix)
 	if q.After != "" {
 		if start := append(record.AppendStateKey(nil, name, q.After), 0); bytes.Compare(start, from) > 0 {
 			from = start
 		}
 	}
-	named := len(prefix) - len(q.Prefix)
+	return from, to
+}
+
+// readStates reads one shard's states for a page into p.
+func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *Query, p *chunk) error {
+	from, to := stateKeys(name, q)
+	return s.fillChunk(ctx, shard, name, q, p, func(yield func(key, value []byte) bool) error {
+		return s.Records.Scan(ctx, shard, from, to, yield)
+	})
+}
+
+// readAllStates is like readStates for all shards, each of which has one chunk.
+func (s *Scanner) readAllStates(ctx context.Context, name string, q *Query, chunks []chunk) error {
+	limit := recordsPerShard(q.Most, s.Shards) + 1 // the last one shows that the chunk is truncated
+	if !s.distant() || surveyedStates/limit <= remoteReaders {
+		return s.eachShard(func(shard uint32) error { return s.readStates(ctx, shard, name, q, &chunks[shard]) })
+	}
+	from, to := stateKeys(name, q)
+	for shards := range slices.Chunk(s.allShards(), surveyedStates/limit) {
+		found := make([][]storage.Record, len(shards))
+		probes := inShards(shards, storage.Probe{From: from, To: to, Limit: limit, Values: true})
+		err := s.survey(ctx, probes, func(i int, key, value []byte) { found[i] = append(found[i], cloneRecord(key, value)) })
+		if err != nil {
+			return err
+		}
+		err = s.each(len(shards), func(i int) error {
+			return s.fillChunk(ctx, shards[i], name, q, &chunks[shards[i]], scanOf(found[i]))
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func scanOf(records []storage.Record) stateScan {
+	return func(yield func(key, value []byte) bool) error {
+		for _, r := range records {
+			if !yield(r.Key, r.Value) {
+				break
+			}
+		}
+		return nil
+	}
+}
+
+// fillChunk puts one shard's states for a page into p.
+func (s *Scanner) fillChunk(ctx context.Context, shard uint32, name string, q *Query, p *chunk, scan stateScan) error {
+	named := len(record.AppendStateKey(nil, name, ""))
 	most, mostBytes := recordsPerShard(q.Most, s.Shards), pageBytes/s.Shards
 	keys := slices.Grow(p.buffer[:0], most*(len(q.Prefix)+typicalSuffix))
 	p.states = p.states[:0]
@@ -91,7 +146,7 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 	p.truncated = false
 	p.stillHeld = nil
 	var held []*heldKey
-	err := s.Records.Scan(ctx, shard, from, to, func(key, value []byte) bool {
+	err := scan(func(key, value []byte) bool {
 		p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes))
 		if p.truncated {
 			return false

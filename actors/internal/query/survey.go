@@ -8,6 +8,9 @@ import (
 
 // survey is like storage.Survey, but reads several shards at a time from a store that is not a Surveyor.
 func (s *Scanner) survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	if len(probes) == 0 {
+		return nil
+	}
 	if all, ok := s.Records.(storage.Surveyor); ok {
 		return all.Survey(ctx, probes, found)
 	}
@@ -22,4 +25,46 @@ func (s *Scanner) survey(ctx context.Context, probes []storage.Probe, found func
 		first := starts[n]
 		return storage.Survey(ctx, s.Records, probes[first:starts[n+1]], func(i int, key, value []byte) { found(first+i, key, value) })
 	})
+}
+
+// distant reports whether the records are in another process, and a survey therefore saves round trips.
+func (s *Scanner) distant() bool {
+	_, surveys := s.Records.(storage.Surveyor)
+	_, replica := s.Records.(storage.Lagging)
+	return s.Remote && surveys && !replica
+}
+
+// inShards returns a copy of a probe for each of some shards.
+func inShards(shards []uint32, p storage.Probe) []storage.Probe {
+	probes := make([]storage.Probe, len(shards))
+	for i, shard := range shards {
+		p.Shard = shard
+		probes[i] = p
+	}
+	return probes
+}
+
+// readInShards returns the value that a key has in each of some shards, or nil.
+func (s *Scanner) readInShards(ctx context.Context, shards []uint32, key []byte) ([][]byte, error) {
+	values := make([][]byte, len(shards))
+	err := s.survey(ctx, inShards(shards, storage.Probe{From: key}), func(i int, _, value []byte) {
+		values[i] = append([]byte{}, value...)
+	})
+	return values, err
+}
+
+// ReadEverywhere returns the value that a key has in each shard, or nil.
+func (s *Scanner) ReadEverywhere(ctx context.Context, key []byte) ([][]byte, error) {
+	return s.readInShards(ctx, s.allShards(), key)
+}
+
+// fewKeys is the number of keys in a range below which a shard is not worth a round trip of its own.
+const fewKeys = 64
+
+// countUpTo returns the number of keys that each of some shards has in a range, but at most limit.
+func (s *Scanner) countUpTo(ctx context.Context, shards []uint32, keys storage.KeyRange, limit int) ([]int, error) {
+	counts := make([]int, len(shards))
+	probes := inShards(shards, storage.Probe{From: keys.From, To: keys.To, Limit: limit})
+	err := s.survey(ctx, probes, func(i int, _, _ []byte) { counts[i]++ })
+	return counts, err
 }

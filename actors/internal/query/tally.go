@@ -156,12 +156,18 @@ func (t *Tally) setSum(field string) error {
 	return nil
 }
 
+// entryKeys returns the prefix of the index's keys, and the range of those that can match.
+func (t *Tally) entryKeys() (prefix []byte, keys storage.KeyRange) {
+	prefix = record.AppendIndexPrefix(nil, t.request.GetKind(), t.request.GetIndex())
+	keys.From, keys.To = t.criteria.Range(prefix)
+	return prefix, keys
+}
+
 // Scan adds the entries of some shards, except for those of held grains; see [Tally.TakeHeld].
 func (t *Tally) Scan(ctx context.Context, store storage.Reader, shards []uint32) error {
 	holds := record.AppendIndexPrefix(nil, t.request.GetKind(), kind.Held)
-	prefix := record.AppendIndexPrefix(nil, t.request.GetKind(), t.request.GetIndex())
-	from, to := t.criteria.Range(prefix)
-	ranges := []storage.KeyRange{{From: holds, To: record.PrefixEnd(holds)}, {From: from, To: to}}
+	prefix, entries := t.entryKeys()
+	ranges := []storage.KeyRange{{From: holds, To: record.PrefixEnd(holds)}, entries}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var failed error

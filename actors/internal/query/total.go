@@ -78,15 +78,26 @@ func (s *Scanner) total(
 		return building, err
 	}
 	size := max(1, s.Shards/totalParts)
+	merges := s.distant()
 	if _, scattered := s.Records.(tallier); scattered && t.split != nil { // an owner adds up all shards of a request
 		size = 1
+		merges = false
 	}
-	for part := range slices.Chunk(shards, size) {
-		if err := s.tallyPart(ctx, t, part); err != nil {
+	parts := slices.Collect(slices.Chunk(shards, size))
+	for i := 0; i < len(parts); i++ {
+		if err := s.tallyPart(ctx, t, parts[i]); err != nil {
 			return false, err
 		}
 		if err := s.addHeld(ctx, name, t); err != nil {
 			return false, err
+		}
+		// Merging takes a round trip too, so it pays only if many parts are left, and the first was small.
+		if i == 0 && merges && len(parts) > 3 && t.Examined() < int64(size*fewKeys/2) {
+			rest, err := s.mergeSmallShards(ctx, t, shards[size:], size)
+			if err != nil {
+				return false, err
+			}
+			parts = append(parts[:1], rest...)
 		}
 	}
 	after, err := s.readMarkers(ctx, name, complete.shards)
@@ -95,6 +106,28 @@ func (s *Scanner) total(
 	}
 	err = complete.confirm(after)
 	return err != nil, err
+}
+
+// mergeSmallShards returns one part with all shards that have few entries, and parts of the given size with the others.
+// It looks at every shard, because tags can give a few of them more entries than one part can read in time.
+func (s *Scanner) mergeSmallShards(ctx context.Context, t *Tally, shards []uint32, size int) (parts [][]uint32, _ error) {
+	_, entries := t.entryKeys()
+	counts, err := s.countUpTo(ctx, shards, entries, fewKeys)
+	if err != nil {
+		return nil, err
+	}
+	var small, large []uint32
+	for i, shard := range shards {
+		if counts[i] < fewKeys {
+			small = append(small, shard)
+		} else {
+			large = append(large, shard)
+		}
+	}
+	if small != nil {
+		parts = append(parts, small)
+	}
+	return slices.AppendSeq(parts, slices.Chunk(large, size)), nil
 }
 
 // addHeld adds the grains that a tally has left out, with the entries that they have once their holds have ended.
