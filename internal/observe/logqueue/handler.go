@@ -3,6 +3,7 @@ package logqueue
 import (
 	"context"
 	"log/slog"
+	"reflect"
 	"slices"
 	"time"
 
@@ -53,9 +54,31 @@ func (e *extent) resolve(a slog.Attr) slog.Attr {
 	case []slog.Attr:
 		a.Value = slog.GroupValue(e.resolveAll(v)...)
 	default:
-		e.borrowed = e.borrowed || a.Value.Kind() == slog.KindAny
+		if a.Value.Kind() == slog.KindAny {
+			e.measure(reflect.ValueOf(v))
+		}
 	}
 	return a
+}
+
+// measure adds a value of any type to e. The record has its own copy of a value that has no references.
+func (e *extent) measure(v reflect.Value) {
+	switch kind := v.Kind(); {
+	case kind == reflect.String:
+		e.bytes += v.Len()
+	case kind == reflect.Bool, v.CanInt(), v.CanUint(), v.CanFloat(), v.Type() == reflect.TypeFor[time.Time]():
+		e.bytes += int(v.Type().Size())
+	case kind == reflect.Array:
+		for i := range v.Len() {
+			e.measure(v.Index(i))
+		}
+	case kind == reflect.Struct:
+		for _, field := range v.Fields() {
+			e.measure(field)
+		}
+	default:
+		e.borrowed = true
+	}
 }
 
 func (e *extent) resolveAll(attrs []slog.Attr) []slog.Attr {

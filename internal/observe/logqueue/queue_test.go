@@ -116,3 +116,22 @@ func TestValueThatChanges(t *testing.T) {
 		}
 	})
 }
+
+func TestValueWithoutReferencesIsQueued(t *testing.T) {
+	t.Parallel()
+	type status string
+	type order struct {
+		ID     [2]byte
+		Status status
+		At     time.Time
+	}
+	withEachQueue(t, func(t *testing.T, out *blockedOutput, log *slog.Logger, _ *Queue) {
+		log.Info("first", slog.Any("status", status("paid")))
+		log.Info("second", slog.Any("order", order{Status: "paid", At: time.Now()}))
+		close(out.repaired)
+		synctest.Wait()
+		if text := out.text.String(); strings.Count(text, "paid") != 2 {
+			t.Errorf("the log is:\n%s", text)
+		}
+	})
+}
