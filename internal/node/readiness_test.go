@@ -162,6 +162,27 @@ func TestClientStaysWhileNoNodeIsReady(t *testing.T) {
 	})
 }
 
+// TestClientWritesRightAfterAnOutage checks that refused requests for sessions do not use up a stream's limit.
+func TestClientWritesRightAfterAnOutage(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		const outage = 35 * time.Second
+		all := w.openAll("", "", "")
+		c := w.dialClient(allAddrs, client.Options{OneNode: true, Patience: outage + 15*time.Second})
+		time.AfterFunc(outage, w.isolate(all[0], 1))
+		time.AfterFunc(outage, w.isolate(all[1], 2))
+		var calling sync.WaitGroup
+		for i := range 16 {
+			calling.Go(func() {
+				if _, err := c.Counter(fmt.Sprint("key", i)).Add(w.Context(), 1); err != nil {
+					w.Error(err)
+				}
+			})
+		}
+		calling.Wait()
+	})
+}
+
 func TestIsolatedNodeEndsItsWatches(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {

@@ -2,7 +2,9 @@ package stream
 
 import (
 	"errors"
+	"net/http"
 	"runtime"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -87,20 +89,26 @@ func (s *stream) Open(shard uint32) error {
 
 // openSession opens a session, unless the client has exceeded its rate limit.
 func (s *stream) openSession(shard uint32) {
-	if since := s.now.Sub(s.opensFrom); since > time.Minute {
-		s.opens, s.opensFrom = 0, s.now
+	if s.opens == nil || s.now.Sub(s.opensFrom) > time.Minute {
+		s.opens, s.opensFrom = new(atomic.Int64), s.now
 	}
 	open, limit := s.service.backend.OpenSession, uint32(streamOpens)
 	if s.betweenNodes() {
 		open, limit = s.service.cfg.Peer.OpenSessionHere, peerOpens
 	}
-	s.opens++
-	if s.opens > limit*s.service.backend.Shards() {
+	opens := s.opens
+	if opens.Load() >= int64(limit*s.service.backend.Shards()) {
 		s.refused++
 		s.sessionDone(shard, "", false, errManySessions)
 		return
 	}
-	open(shard, func(id string, _ uint64, err error) { s.sessionDone(shard, id, false, err) })
+	opens.Add(1)
+	open(shard, func(id string, _ uint64, err error) {
+		if e, ok := errors.AsType[*failure.Error](err); ok && e.Reason.HTTP() == http.StatusServiceUnavailable {
+			opens.Add(-1) // or the client's retries would lock it out after the repair
+		}
+		s.sessionDone(shard, id, false, err)
+	})
 }
 
 // yield lets other goroutines run from time to time. The argument is the number of operations

@@ -76,8 +76,9 @@ type stream struct {
 	mayWait      bool          // the stream has registered a method that may wait
 	empty, burst frameCount
 	endings      endings
-	// opens counts the sessions requested since opensFrom.
-	opens     uint32
+	// opens counts the sessions requested since opensFrom, except those that an outage has refused. Each period
+	// has its own counter, because a refusal may arrive after the period's end.
+	opens     *atomic.Int64
 	opensFrom time.Time
 	credit    credit
 	incoming  *wire.Batch // the batch that is being decoded; nil while the stream is idle
