@@ -80,6 +80,9 @@ type Config struct {
 	// LeftBehind reports whether another member has the authority and the store, while this node's store is failing.
 	// The node then stops its shards even if it cannot reach the authority. LeftBehind must not block, and may be nil.
 	LeftBehind func() bool
+	// Crowds reports whether this node, by staying aside, keeps another member from stepping aside. That ends its
+	// probation. Crowds must not block, and may be nil.
+	Crowds func() bool
 	// Sick returns the reason why this node serves its shards much worse than it should, or nil. Sick must
 	// not block. Well reports whether another member has no such problem, and can use the store. A sick
 	// node steps aside only for a member that is well. Both functions may be nil.

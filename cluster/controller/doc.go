@@ -189,7 +189,7 @@
 // nothing. The rehearsals go on while the node is sick, so it notices its recovery without risking a shard.
 //
 // A node returns as soon as it is well. After a relapse, it must first be well for a time that doubles with
-// each relapse. A sick node also returns if no other member accepts shards.
+// each relapse, unless Config.Crowds ends that time. A sick node also returns if no other member accepts shards.
 //
 // # Features
 //

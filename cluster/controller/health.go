@@ -298,7 +298,7 @@ func (c *core) stepAside() {
 		log.Warn("stepping aside; other nodes take this node's shards", node, slog.Any("err", why))
 		c.setAside(why)
 		c.ctl.stuck.Store(c.isStuck())
-	case h.aside != nil && why == nil && (now-h.ailedAt >= h.probation || (errors.Is(h.aside, errFlaps) && !spared)):
+	case h.aside != nil && why == nil && c.probationEnds(spared):
 		log.Info("this node is well again, and accepts shards", node)
 		c.setAside(nil)
 	case h.aside != nil && c.isNeeded():
@@ -307,6 +307,12 @@ func (c *core) stepAside() {
 	case h.aside != nil && why != nil:
 		h.aside = why
 	}
+}
+
+// probationEnds reports whether a node that is well has waited long enough, or the others cannot wait for it.
+func (c *core) probationEnds(spared bool) bool {
+	h, crowds := &c.health, c.ctl.cfg.Crowds
+	return c.now()-h.ailedAt >= h.probation || (errors.Is(h.aside, errFlaps) && !spared) || (crowds != nil && crowds())
 }
 
 func (h *health) prolongProbation() {

@@ -191,7 +191,7 @@ func (m *member) start(ctx context.Context) error {
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well, Network: m.router,
 		StoreLeader: leader, Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
-		NextEpoch: n.nextEpoch, Suspects: m.prober.Suspects, LeftBehind: m.prober.LeftBehind,
+		NextEpoch: n.nextEpoch, Suspects: m.prober.Suspects, LeftBehind: m.prober.LeftBehind, Crowds: m.prober.Crowds,
 	})
 	if err != nil {
 		return err

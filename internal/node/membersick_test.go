@@ -51,3 +51,24 @@ func TestCannotReloadShards(t *testing.T) {
 		w.wantCount(sick, 3)
 	})
 }
+
+// TestProbationYieldsToABadLink cuts the link between two nodes while the third is well, but on probation.
+func TestProbationYieldsToABadLink(t *testing.T) {
+	t.Parallel()
+	inMembers(t, databaseURL, func(w *members) {
+		w.shared = newDatabase()
+		all := w.openAll("", "", "")
+		for _, wellFor := range []time.Duration{10 * time.Second, 25 * time.Second, 5 * time.Second} {
+			heal := w.network.Cut("10.0.0.2", "10.0.0.3", true)
+			w.pass(12 * time.Second)
+			heal()
+			w.pass(wellFor)
+		}
+		if all[2].Ready() == nil {
+			w.Fatal("n3 is not on probation")
+		}
+		w.network.Cut("10.0.0.1", "10.0.0.2", true)
+		w.pass(15 * time.Second)
+		w.wantCount(all[0], 1)
+	})
+}

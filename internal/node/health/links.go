@@ -175,6 +175,18 @@ func canBeSpared(self Node, others []Node) bool {
 	return 2*aside <= 1+len(others)
 }
 
+// crowded reports whether a link between two active peers is bad, but too many of all nodes are aside for one of its
+// ends to follow them.
+func (n *network) crowded(nodes int) bool {
+	if aside := nodes - len(n.active); !n.self.aside() || 2*(aside+1) <= nodes {
+		return false
+	}
+	active := func(name string) bool {
+		return slices.ContainsFunc(n.active, func(to *peer) bool { return to.Name == name })
+	}
+	return slices.ContainsFunc(n.links, func(l link) bool { return n.bad(l) && active(l.from) && active(l.to) })
+}
+
 // judge evaluates a round.
 func (p *Prober) judge(self Node, peers []*peer) *verdict {
 	speed, used, idle := p.measure(peers)
@@ -206,6 +218,7 @@ func (p *Prober) judge(self Node, peers []*peer) *verdict {
 		p.behindFor = 0
 	}
 	v.behind = p.behindFor >= cutRounds
+	v.crowds = n.crowded(1 + len(peers))
 	p.doubtful = n.doubtful(peers)
 	v.sick = p.sickness(n, used, idle)
 	return v

@@ -134,6 +134,7 @@ type verdict struct {
 	troubles []string
 	sick     error
 	behind   bool
+	crowds   bool
 }
 
 // Answer returns the response to a peer's probe. It must not be modified.
@@ -168,6 +169,12 @@ func (p *Prober) Suspects() []cluster.Member {
 func (p *Prober) LeftBehind() bool {
 	v := p.verdict.Load()
 	return v != nil && v.behind
+}
+
+// Crowds implements controller.Config.Crowds.
+func (p *Prober) Crowds() bool {
+	v := p.verdict.Load()
+	return v != nil && v.crowds
 }
 
 // Troubles describes this node's bad links to other nodes, whichever end is to blame.
