@@ -47,6 +47,7 @@ func withEachQueue(t *testing.T, test func(*testing.T, *blockedOutput, *slog.Log
 func TestBlockedLog(t *testing.T) {
 	t.Parallel()
 	withEachQueue(t, func(t *testing.T, out *blockedOutput, log *slog.Logger, q *Queue) {
+		t.Helper()
 		const lines = 3000
 		began := time.Now()
 		for range lines {
@@ -85,6 +86,7 @@ func TestBlockedLog(t *testing.T) {
 func TestExitWithABlockedLog(t *testing.T) {
 	t.Parallel()
 	withEachQueue(t, func(t *testing.T, out *blockedOutput, log *slog.Logger, q *Queue) {
+		t.Helper()
 		defer close(out.repaired)
 		log.Info("ordinary")
 		began := time.Now()
@@ -99,6 +101,7 @@ func TestExitWithABlockedLog(t *testing.T) {
 func TestValueThatChanges(t *testing.T) {
 	t.Parallel()
 	withEachQueue(t, func(t *testing.T, out *blockedOutput, log *slog.Logger, q *Queue) {
+		t.Helper()
 		log.Info("late")
 		state := map[string]string{"k": "before"}
 		log.Info("blocked", slog.Group("grain", slog.Any("state", state)))
@@ -126,6 +129,7 @@ func TestValueWithoutReferencesIsQueued(t *testing.T) {
 		At     time.Time
 	}
 	withEachQueue(t, func(t *testing.T, out *blockedOutput, log *slog.Logger, _ *Queue) {
+		t.Helper()
 		log.Info("first", slog.Any("status", status("paid")))
 		log.Info("second", slog.Any("order", order{Status: "paid", At: time.Now()}))
 		close(out.repaired)
