@@ -32,6 +32,7 @@ type engine interface {
 	Shards() uint32
 	Metrics() *metrics.Set
 	Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error)
+	Activity(ctx context.Context, in *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error)
 	Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error)
 
 	PauseGrains(ctx context.Context) error

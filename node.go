@@ -131,6 +131,12 @@ func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusRespons
 	return n.engine.Status(ctx)
 }
 
+// Activity reports the problems and the recent load of all nodes, as "quern top" shows them. The response
+// can be about 2 s old. It is shared with other callers, and must not be modified.
+func (n *Node) Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error) {
+	return n.engine.Activity(ctx, new(quernv1.MaintenanceServiceActivityRequest))
+}
+
 // Where returns the shard of a key and the node that owns the shard. Where fails with INVALID_KEY
 // if the key is invalid, and with NOT_OWNER or MOVING while no node owns the shard.
 func (n *Node) Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {

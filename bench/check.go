@@ -88,8 +88,8 @@ func (g *generator) report(state func() Progress) (stop func()) {
 // prepare reads every key, and initializes the keys that need a value.
 func (g *generator) prepare(ctx context.Context) error {
 	switch {
-	case g.cfg.call != nil:
-		return g.tryCall(ctx)
+	case g.cfg.mix != nil:
+		return g.tryCalls(ctx)
 	case g.entries != nil:
 		return g.prepareEntries(ctx)
 	case g.locks != nil:

@@ -57,14 +57,17 @@ type Config struct {
 	// TargetName, Store and Connections describe the target, and are copied into the result.
 	TargetName, Store string
 	Connections       int
-	// Workload is one of [Workloads]. Either this field or Call is required.
+	// Workload is one of [Workloads]. Either this field or Calls is required.
 	Workload string
-	// Call is a method of a user-defined kind, as KIND/METHOD. The load calls that method on the
-	// grains with the run's keys.
-	Call string
-	// Request is the request of Call as JSON, and may contain [Placeholders]. A request has at most
-	// 1 MiB. The default is an empty request.
-	Request string
+	// Calls is a mix of up to 32 calls to user-defined kinds. Each operation makes one of them, on the
+	// grain with one of the run's keys.
+	Calls []Call
+	// Call and Request are short for one more element of Calls.
+	Call, Request string
+	// IdempotencyKeys gives each write of Calls a new idempotency key.
+	IdempotencyKeys bool
+	// Limits are checked after the load; see Result.Exceeded.
+	Limits Limits
 	// Duration is how long the load runs. The default is [DefaultDuration].
 	Duration time.Duration
 	// Warmup is how long the same load runs before the measurement starts. The default is no
@@ -102,7 +105,7 @@ type Config struct {
 	Progress func(Progress)
 
 	workload *workload
-	call     *methodCall // nil unless Call is set
+	mix      *mix // nil for a built-in workload
 	pace     func(d time.Duration, stop <-chan struct{})
 }
 
@@ -121,11 +124,14 @@ func (c *Config) complete() error {
 	if c.Target == nil {
 		return fmt.Errorf("%w: no target", ErrConfig)
 	}
+	if c.Call != "" {
+		c.Calls = append([]Call{{Method: c.Call, Request: c.Request}}, c.Calls...)
+	}
 	w, ok := workloads[c.Workload]
 	switch {
-	case c.Call != "" && c.Workload != "":
-		return fmt.Errorf("%w: workload %s and call %s cannot be combined", ErrConfig, c.Workload, c.Call)
-	case c.Call != "":
+	case len(c.Calls) > 0 && c.Workload != "":
+		return fmt.Errorf("%w: workload %s and call %s cannot be combined", ErrConfig, c.Workload, c.Calls[0].Method)
+	case len(c.Calls) > 0:
 		c.Workload, w = callWorkload, &workload{keys: defaultKeys, flight: callMethod}
 	case !ok:
 		return fmt.Errorf("%w: unknown workload %q, want one of %v", ErrConfig, c.Workload, Workloads())
@@ -160,7 +166,10 @@ func (c *Config) complete() error {
 	if err := c.validateRounds(); err != nil {
 		return err
 	}
-	return c.completeCall()
+	if err := c.Limits.validate(); err != nil {
+		return err
+	}
+	return c.completeCalls()
 }
 
 func (c *Config) validatePayload() error {

@@ -16,7 +16,7 @@
 // operation that the stall delayed. Measuring from the scheduled time avoids what Gil Tene calls
 // coordinated omission. There is no queue. The backlog is the difference between the number of
 // operations scheduled and the number sent, and any backlog that remains at the end is reported
-// instead of sent.
+// instead of sent. Its operations are timed as if they had ended with the load.
 //
 // Latency is recorded in nanoseconds, for successful operations and for operations with an unknown
 // outcome. Each operation has the latency of its round. Refused operations (errors) are counted
@@ -60,11 +60,12 @@
 // After the check, the run removes the keys that it created. A key stays if it had a value before
 // the run, if it failed the check, or if another client has changed it since the check.
 //
-// # Calls to a user's method
+// # Calls to a user's methods
 //
-// If Config.Call is set, each operation calls that method with a new request, in which the
-// [Placeholders] have been replaced. Requests are sent as JSON, also to protobuf kinds. One call
-// before the load shows whether the node accepts the request. A call that the handler refuses is
-// counted and timed like a successful call. The package cannot know what the method does, so it
-// checks nothing and removes no grains.
+// If Config.Calls is set, each operation makes one of those calls, chosen at random by their weights,
+// with a new request in which the [Placeholders] have been replaced. Requests are sent as JSON, also to
+// protobuf kinds. Each call is made once before the load, which shows whether the node accepts its request.
+// A call that the handler refuses is counted and timed like a successful call. The package cannot know what
+// the methods do, so it checks nothing and removes no grains. It does note reads of grains that do not exist,
+// and messages and tasks that keep running after the load.
 package bench

@@ -2,6 +2,7 @@ package bench
 
 import (
 	"context"
+	"errors"
 	"math"
 
 	"github.com/quern-io/quern/failure"
@@ -24,9 +25,10 @@ type flight struct {
 	// operations.
 	value []byte
 	stamp stamp
-	// The field request points to the request of a call to a user's method. It is nil for other
-	// operations.
-	request *[]byte
+	// command is the request of a call to a user's method, and part is that call's index in the mix.
+	// The command is nil for other operations.
+	command *quernv1.GrainCommand
+	part    int
 	// check validates and records the reply. It sets op.Err if the reply cannot be decoded.
 	check func(w *worker, f *flight)
 	// The field "other", if not nil, is sent instead of this flight in some rounds.
@@ -37,7 +39,7 @@ type flight struct {
 // once. The operations run concurrently, so each operation is checked only against replies from
 // before the round.
 func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
-	w.failures = w.failures[:0]
+	w.failures, w.outcomes = w.failures[:0], w.outcomes[:0]
 	w.rounds++
 	n := 0
 	for ; n < len(w.flights); n++ {
@@ -57,8 +59,8 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 			f.stamp = w.entries.next()
 			f.stamp.put(f.value)
 		}
-		if f.request != nil {
-			w.calls.fill(f)
+		if f.command != nil {
+			g.cfg.mix.fill(f, g.cfg.mix.pick(w.random), w.draw)
 		}
 	}
 	if w.rounds%checkedRounds == 1 {
@@ -77,7 +79,11 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 			f.check(w, f)
 		}
 		err := f.op.Err
-		if err == nil || w.calls.refused(err) {
+		if f.command != nil {
+			w.outcomes = append(w.outcomes, callOutcome{f.part, err})
+		}
+		// A handler that refuses has run, and the refusal is one of its results.
+		if err == nil || (f.command != nil && errors.Is(err, failure.Refused)) {
 			done++
 			continue
 		}

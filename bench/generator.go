@@ -96,8 +96,8 @@ func (g *generator) addWorkers() {
 		if cfg.workload.entries != noEntries {
 			w.entries = g.newEntries(i)
 		}
-		if cfg.call != nil {
-			w.calls = g.newCalls(w)
+		if cfg.mix != nil {
+			w.draw = g.newDraw(w)
 		}
 		if cfg.workload.locks {
 			w.ownerPrefix = g.ownerPrefix() + strconv.Itoa(i) + ":"
@@ -117,13 +117,11 @@ func (g *generator) plan(d time.Duration) {
 	g.series = newSeries(d)
 	g.recorders = nil
 	for range min(len(g.workers), runtime.GOMAXPROCS(0)) {
-		g.recorders = append(g.recorders, newRecorder(g.series))
+		g.recorders = append(g.recorders, newRecorder(g.series, len(g.cfg.Calls)))
 	}
 	for i, w := range g.workers {
 		w.recorder = g.recorders[i%len(g.recorders)]
-		if w.calls != nil {
-			w.calls.refusals, w.calls.refusal = 0, nil
-		}
+		w.busy, w.delay = 0, 0
 	}
 	if g.cfg.Rate > 0 {
 		g.schedule = newSchedule(g.cfg.Rate/float64(g.cfg.Pipeline), d, g.cfg.pace, g.stop)
@@ -197,7 +195,7 @@ func (g *generator) closed(ctx context.Context, w *worker) {
 			return
 		}
 		now := g.now()
-		wait := w.record(now, now-start, done, w.failures)
+		wait := w.record(now, now-start, done, w.failures, w.outcomes)
 		if start = now; wait > 0 {
 			g.cfg.pace(min(wait, time.Duration(max(0, end-now))), g.stop)
 			start = g.now()
@@ -217,12 +215,15 @@ func (g *generator) open(ctx context.Context, w *worker) {
 		if !ok {
 			return
 		}
+		sent := g.now()
 		done, ok := send(ctx, w)
 		if !ok {
 			return
 		}
 		now := g.now()
-		w.record(now, now-due, done, w.failures)
+		w.busy += float64(now - sent)
+		w.delay += float64(sent - due)
+		w.record(now, now-due, done, w.failures, w.outcomes)
 	}
 }
 

@@ -47,7 +47,7 @@ func benchmarkGenerator(b *testing.B, name string, dist Dist, pipeline int) {
 	for sent, start := 0, g.now(); sent < b.N; sent += pipeline {
 		done, _ := send(b.Context(), w)
 		now := g.now()
-		w.record(now, now-start, done, w.failures)
+		w.record(now, now-start, done, w.failures, w.outcomes)
 		start = now
 	}
 }

@@ -56,6 +56,28 @@ type window struct {
 
 func newWindow(digits int) *window { return &window{latency: newHistogram(digits)} }
 
+// time records the latency of n operations.
+func (w *window) time(latency, n int64) {
+	if n > 0 {
+		latency = min(max(latency, 0), maxLatency)
+		w.max = max(w.max, latency)
+		_ = w.latency.RecordValues(latency, n) // latency is within the histogram's bounds
+	}
+}
+
+func (w *window) merge(other *window) {
+	w.ops += other.ops
+	w.errors += other.errors
+	w.unknown += other.unknown
+	w.max = max(w.max, other.max)
+	w.latency.Merge(other.latency) // all histograms have the same bounds, so a merge drops nothing
+}
+
+func (w *window) latencies() Latency {
+	at := func(q float64) float64 { return float64(min(w.latency.ValueAtQuantile(q), w.max)) / 1e3 }
+	return Latency{P50: at(50), P90: at(90), P99: at(99), P999: at(99.9), Max: float64(w.max) / 1e3}
+}
+
 func newSeries(d time.Duration) *series {
 	interval := time.Second
 	if d > maxPoints*interval {
@@ -71,12 +93,7 @@ func (s *series) add(i int64, w *window) {
 	for int64(len(s.points)) <= i {
 		s.points = append(s.points, newWindow(intervalDigits))
 	}
-	p := s.points[i]
-	p.ops += w.ops
-	p.errors += w.errors
-	p.unknown += w.unknown
-	p.max = max(p.max, w.max)
-	p.latency.Merge(w.latency) // the histograms have the same bounds, so these merges drop nothing
+	s.points[i].merge(w)
 	s.latency.Merge(w.latency)
 }
 
@@ -118,20 +135,25 @@ type recorder struct {
 	index   int64 // the index of the current interval
 	end     int64 // the end of the current interval, in nanoseconds since the start
 	reasons map[string]int64
+	calls   []callCounts // one for each part of the mix
 }
 
-func newRecorder(s *series) *recorder {
-	return &recorder{
+func newRecorder(s *series, calls int) *recorder {
+	r := &recorder{
 		series:  s,
 		now:     newWindow(runDigits),
 		end:     int64(s.interval),
 		reasons: make(map[string]int64),
 	}
+	for range calls {
+		r.calls = append(r.calls, callCounts{window: newWindow(runDigits)})
+	}
+	return r
 }
 
 // record records a round, given its end time and its latency in nanoseconds. The result is how
 // long the worker should back off, or 0 if no operation failed.
-func (r *recorder) record(now, latency, done int64, failed []error) (wait time.Duration) {
+func (r *recorder) record(now, latency, done int64, failed []error, calls []callOutcome) (wait time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now >= r.end {
@@ -149,10 +171,9 @@ func (r *recorder) record(now, latency, done int64, failed []error) (wait time.D
 		r.now.unknown++
 		timed++
 	}
-	if timed > 0 {
-		latency = min(max(latency, 0), maxLatency)
-		r.now.max = max(r.now.max, latency)
-		_ = r.now.latency.RecordValues(latency, timed) // latency is within the histogram's bounds
+	r.now.time(latency, timed)
+	for _, c := range calls {
+		r.calls[c.part].record(latency, c.err)
 	}
 	return wait
 }

@@ -116,6 +116,9 @@ func (r *Result) rows() []reportRow {
 		{"p99.9", formatMicros(l.P999), ""},
 		{"max", formatMicros(l.Max), ""},
 	}
+	for _, c := range r.Calls {
+		rows = append(rows, reportRow{c.Method, c.Summary(), "weight " + strconv.Itoa(c.Weight)})
+	}
 	for _, s := range r.Sides() {
 		rows = append(rows, reportRow{"CPU and memory of the " + s.Name, s.String(), ""})
 	}

@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"fmt"
 	"time"
 
 	"github.com/HdrHistogram/hdrhistogram-go"
@@ -11,12 +12,15 @@ type Result struct {
 	Target   string `json:"target"`
 	Workload string `json:"workload"`
 	Store    string `json:"store"`
-	// Call and Request are set if the load called a user's method. Workload is then "call", and the
-	// fields that describe the check are 0. Refused is the number of calls that the method's handler
-	// refused. Those calls are included in Ops.
+	// Call lists the user's methods that the load has called, if any. Workload is then "call", and the
+	// fields that describe the check are 0. Request is set if there is only one call. Refused is the
+	// number of calls that the handlers refused. Those calls are included in Ops.
 	Call    string `json:"call,omitempty"`
 	Request string `json:"request,omitempty"`
 	Refused int64  `json:"refused,omitempty"`
+	// Calls has the figures of each call, in the order of Config.Calls.
+	Calls           []CallResult `json:"calls,omitempty"`
+	IdempotencyKeys bool         `json:"idempotency_keys,omitempty"`
 	// DurationS is how long the load took, in seconds.
 	DurationS float64 `json:"duration_s"`
 	// WarmupS is how long the load ran before it was measured, in seconds.
@@ -42,7 +46,7 @@ type Result struct {
 	Errors    int64   `json:"errors"`
 	Unknown   int64   `json:"unknown"`
 	OpsPerSec float64 `json:"ops_per_sec"`
-	// LatencyUS covers the operations that the fields Ops and Unknown count, in microseconds.
+	// LatencyUS covers the operations that the fields Ops, Unknown and Backlog count, in microseconds.
 	LatencyUS Latency `json:"latency_us"`
 	// Acked is the number of acknowledged adds, and Applied is the total change of the keys. For
 	// the map-put workload, both fields count puts, and the last put of a key stands for all
@@ -56,10 +60,14 @@ type Result struct {
 	// embedded.
 	CPUSeconds float64 `json:"cpu_s"`
 	RSSBytes   int64   `json:"rss_bytes"`
-	// TargetCPUSeconds and TargetRSSBytes are the same figures for the node that was called. Both
+	// TargetCPUSeconds and TargetRSSBytes are the same figures for all of TargetNodes together. Both
 	// fields are 0 if the node is embedded or does not report its resource usage.
 	TargetCPUSeconds float64 `json:"target_cpu_s"`
 	TargetRSSBytes   int64   `json:"target_rss_bytes"`
+	// TargetNodes names the nodes whose usage is counted. UncountedNodes names those that have joined, left,
+	// restarted or not answered.
+	TargetNodes    []string `json:"target_nodes,omitempty"`
+	UncountedNodes []string `json:"uncounted_nodes,omitempty"`
 
 	Run    string `json:"run"`
 	Prefix string `json:"prefix"`
@@ -81,9 +89,13 @@ type Result struct {
 	Interrupted bool `json:"interrupted"`
 	// Notes holds human-readable remarks about anything else that the run noticed.
 	Notes []string `json:"notes"`
+	// Exceeded describes how the run has failed Config.Limits, if it has.
+	Exceeded []string `json:"exceeded,omitempty"`
 
 	// Started is when the load began.
 	Started time.Time `json:"started"`
+	// Cores is set by a caller that repeats a run on several numbers of cores.
+	Cores int `json:"cores,omitempty"`
 	// Series has one point per second. A long run uses longer intervals, so that the series has at
 	// most 600 points.
 	Series []Point `json:"-"`
@@ -113,7 +125,7 @@ func (g *generator) result(started time.Time) *Result {
 		Target: c.TargetName, Workload: c.Workload, Store: c.Store,
 		DurationS: g.elapsed.Seconds(), Concurrency: c.Concurrency, Pipeline: c.Pipeline, Keys: g.used(), Payload: c.Payload,
 		WarmupS: c.Warmup.Seconds(), Clients: len(c.Clients), Connections: c.Connections, Processes: 1, ErrorsByReason: map[string]int64{},
-		Run: c.Run, Prefix: c.Prefix, Dist: c.Dist, Seed: c.Seed, Rate: c.Rate,
+		Run: c.Run, Prefix: c.Prefix, Dist: c.Dist, Seed: c.Seed, Rate: c.Rate, IdempotencyKeys: c.IdempotencyKeys,
 		Examples:    []string{},
 		Notes:       []string{},
 		Interrupted: g.stopped.Load(),
@@ -133,15 +145,44 @@ func (g *generator) result(started time.Time) *Result {
 			r.ErrorsByReason[reason] += n
 		}
 	}
-	if g.schedule != nil && !g.exhausted() {
-		r.Backlog = g.schedule.backlog(g.elapsed) * int64(c.Pipeline)
+	r.Backlog = g.backlog() * int64(c.Pipeline)
+	r.OpsPerSec = r.perSecond(r.Ops)
+	all := &window{max: longest, latency: r.Histogram}
+	g.timeBacklog(all, 1)
+	r.LatencyUS = all.latencies()
+	if c.mix != nil {
+		g.describeCalls(r)
 	}
-	r.OpsPerSec = float64(r.Ops) / max(r.DurationS, 1e-9)
-	r.LatencyUS = latencies(r.Histogram, longest)
+	g.noteBusyWorkers(r)
+	r.Exceeded = c.Limits.exceeded(r)
 	return r
 }
 
-func latencies(h *hdrhistogram.Histogram, longest int64) Latency {
-	at := func(q float64) float64 { return float64(min(h.ValueAtQuantile(q), longest)) / 1e3 }
-	return Latency{P50: at(50), P90: at(90), P99: at(99), P999: at(99.9), Max: float64(longest) / 1e3}
+func (r *Result) perSecond(n int64) float64 { return float64(n) / max(r.DurationS, 1e-9) }
+
+func (r *Result) note(format string, args ...any) {
+	r.Notes = append(r.Notes, fmt.Sprintf(format, args...))
+}
+
+// backlog returns the number of rounds that were scheduled but never sent.
+func (g *generator) backlog() int64 {
+	if g.schedule == nil || g.exhausted() {
+		return 0
+	}
+	return g.schedule.backlog(g.elapsed)
+}
+
+// backlogSteps limits the number of different latencies with which a backlog is recorded.
+const backlogSteps = 10_000
+
+// timeBacklog records a share of the operations that were never sent, with the time that they had waited
+// when the load ended. Otherwise, a stall at the end would delay only the few operations in flight.
+func (g *generator) timeBacklog(w *window, share float64) {
+	rounds := g.backlog()
+	operations := func(rounds int64) int64 { return int64(float64(rounds) * float64(g.cfg.Pipeline) * share) }
+	step := rounds/backlogSteps + 1
+	for i := int64(0); i < rounds; i += step {
+		due := g.schedule.due(g.schedule.next.Load() + i)
+		w.time(int64(g.elapsed)-due, operations(min(i+step, rounds))-operations(i))
+	}
 }

@@ -2,7 +2,7 @@ package bench
 
 import (
 	"context"
-	"fmt"
+	"runtime"
 	"time"
 
 	"github.com/quern-io/quern/internal/sys/machine"
@@ -10,7 +10,7 @@ import (
 
 // Run generates load on cfg.Target and checks the results. It returns an error only if the load
 // could not start: an error that wraps [ErrConfig] or [ErrKeysUsed], or the target's error if the
-// keys could not be read or the first call of Config.Call failed. Later problems are reported in the result; see [Result.OK].
+// keys could not be read or the first try of one of Config.Calls failed. Later problems are reported in the result; see [Result.OK].
 //
 // Canceling ctx ends the load early. The operations in flight and the check still run to
 // completion.
@@ -23,6 +23,7 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 		return nil, err
 	}
 	g.addWorkers()
+	noteBackground := cfg.watchBackground(ctx)
 	if cfg.Warmup > 0 {
 		g.load(ctx, "warm-up", cfg.Warmup)
 	}
@@ -34,8 +35,10 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	r := g.result(started)
 	r.CPUSeconds, r.RSSBytes = cpu.Seconds(), int64(memory)
 	r.target(before, after)
-	if cfg.call != nil {
-		g.describeCalls(r)
+	r.noteProcessors(runtime.GOMAXPROCS(0))
+	if cfg.mix != nil {
+		noteBackground(r)
+		g.noteEmptyGrains(ctx, r)
 		return r, nil
 	}
 
@@ -45,12 +48,12 @@ func Run(ctx context.Context, cfg Config) (*Result, error) {
 	r.Unread = unread
 	r.Violations, r.Examples = g.broken.count, append(r.Examples, g.broken.examples...)
 	if err != nil {
-		r.Notes = append(r.Notes, fmt.Sprintf("%d keys could not be read back, so no keys were removed: %v", unread, err))
+		r.note("%d keys could not be read back, so no keys were removed: %v", unread, err)
 	} else if err := g.remove(ctx); err != nil {
-		r.Notes = append(r.Notes, fmt.Sprintf("some keys that start with %q were not removed: %v", cfg.Prefix, err))
+		r.note("some keys that start with %q were not removed: %v", cfg.Prefix, err)
 	}
 	if cfg.workload.oneKey && !g.checkedAll {
-		r.Notes = append(r.Notes, "there were too many replies to check all of them for duplicates")
+		r.note("there were too many replies to check all of them for duplicates")
 	}
 	return r, nil
 }

@@ -19,6 +19,11 @@ func (r *Result) WriteSummary(w io.Writer) error {
 	fmt.Fprintf(t, "latency\tp50 %s  p90 %s  p99 %s  p99.9 %s  max %s\n",
 		formatMicros(l.P50), formatMicros(l.P90), formatMicros(l.P99), formatMicros(l.P999), formatMicros(l.Max))
 	fmt.Fprintf(t, "workload\t%s: %s\n", r.Workload, r.describe())
+	if len(r.Calls) > 1 {
+		for _, c := range r.Calls {
+			fmt.Fprintf(t, "\t%s\t%s\n", c.Method, c.Summary())
+		}
+	}
 	fmt.Fprintf(t, "target\t%s, store %s\n", r.Target, r.Store)
 	fmt.Fprintf(t, "load\t%s\n", r.load())
 	fmt.Fprintf(t, "done\t%s operations in %s\n", formatCount(float64(r.Ops)), formatMicros(r.DurationS*1e6))
@@ -30,13 +35,16 @@ func (r *Result) WriteSummary(w io.Writer) error {
 		fmt.Fprintf(t, "\t%s %d\n", reason, r.ErrorsByReason[reason])
 	}
 	if r.Backlog > 0 {
-		fmt.Fprintf(t, "backlog\t%d operations were scheduled but never sent, because the target cannot keep up with the rate\n", r.Backlog)
+		fmt.Fprintf(t, "backlog\t%d operations were scheduled but never sent, and the latency includes their wait until the end\n", r.Backlog)
 	}
 	if r.Interrupted {
 		fmt.Fprintf(t, "ended\tearly, by a signal\n")
 	}
 	for _, note := range r.Notes {
 		fmt.Fprintf(t, "note\t%s\n", note)
+	}
+	for _, limit := range r.Exceeded {
+		fmt.Fprintf(t, "failed\t%s\n", limit)
 	}
 	if r.Violations > 0 {
 		fmt.Fprintf(t, "wrong\t%d replies were incorrect, for example:\n", r.Violations)
@@ -45,6 +53,12 @@ func (r *Result) WriteSummary(w io.Writer) error {
 		fmt.Fprintf(t, "\t%s\n", example)
 	}
 	return t.Flush()
+}
+
+// Summary returns the figures of a call as one line.
+func (c *CallResult) Summary() string {
+	return fmt.Sprintf("%s per second, p50 %s, p99 %s, %d refused, %d not done",
+		formatCount(c.OpsPerSec), formatMicros(c.LatencyUS.P50), formatMicros(c.LatencyUS.P99), c.Refused, c.Errors+c.Unknown)
 }
 
 // Verdict returns the outcome of the check as one line. Scripts parse the line of the built-in
@@ -74,6 +88,9 @@ func (r *Result) load() string {
 	loop := "closed loop"
 	if r.Rate > 0 {
 		loop = strconv.FormatFloat(r.Rate, 'f', -1, 64) + " scheduled per second"
+	}
+	if r.IdempotencyKeys {
+		loop += ", idempotency keys"
 	}
 	return fmt.Sprintf("%s, %d keys, %s, %s", r.Spread(), r.Keys, r.Dist, loop)
 }

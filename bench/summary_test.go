@@ -1,6 +1,7 @@
 package bench
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -77,6 +78,37 @@ func TestReadResultRejectsOtherFiles(t *testing.T) {
 		}
 		if _, err := ReadResult(file); err == nil || !strings.Contains(err.Error(), file+" is not the result of a run") {
 			t.Errorf("%q: got %v", text, err)
+		}
+	}
+}
+
+func TestCompareSeveralCoresAndCalls(t *testing.T) {
+	t.Parallel()
+	file := func(rate int, cores ...int) string {
+		const row = `{"workload":"call","duration_s":5,"cores":%d,"backlog":7,"calls":[{"method":"A/B"},{"method":"A/C","ops_per_sec":%d}]}` + "\n"
+		var text []byte
+		for _, n := range cores {
+			text = fmt.Appendf(text, row, n, n*rate)
+		}
+		path := filepath.Join(t.TempDir(), "cores.json")
+		if err := os.WriteFile(path, text, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	var table strings.Builder
+	c, err := CompareFiles(file(100, 1, 2, 4), file(50, 1, 2))
+	if err != nil || c.Write(&table) != nil {
+		t.Fatal(err)
+	}
+	for _, want := range []string{"cores 2: A/C per second 200 100 -50.0 %", "never sent 7 7", "are left out"} {
+		if !strings.Contains(strings.Join(strings.Fields(table.String()), " "), want) {
+			t.Errorf("the table lacks %q:\n%s", want, &table)
+		}
+	}
+	for _, cores := range [][]int{{0}, {0, 0}, {1, 2, 1, 2}} {
+		if _, err := CompareFiles(file(1, 1, 2), file(1, cores...)); err == nil {
+			t.Errorf("the results for the cores %v were accepted", cores)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"unicode/utf8"
 )
 
-// Placeholders describes the placeholders of Config.Request, one on each line.
+// Placeholders describes the placeholders of Call.Request, one on each line.
 const Placeholders = `{{int MIN MAX}}    a random integer from MIN to MAX
 {{float MIN MAX}}  a random number from MIN to MAX
 {{seq}}            a positive integer that no other request of the run has

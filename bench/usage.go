@@ -3,6 +3,9 @@ package bench
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"time"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -21,14 +24,28 @@ type statusReporter interface {
 	Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error)
 }
 
-// usage is the CPU time and memory of the node that responded.
-type usage struct {
-	node   string // empty if the usage is unknown
-	cpu    float64
-	memory uint64
+// usage holds the CPU time and the memory of each node, by its name. A CPU time of 0 is unknown.
+type usage map[string]*quernv1.ClusterNode
+
+func usageOf(s *quernv1.ClusterServiceStatusResponse) usage {
+	u := make(usage)
+	for _, n := range s.GetNodes() {
+		u[n.GetNode()] = n
+	}
+	return u
 }
 
-// targetUsage asks the target for its resource usage. The result is the zero value if the target
+// precedes reports whether any node had used less CPU time in u than in another sample.
+func (u usage) precedes(other usage) bool {
+	for name, n := range u {
+		if n.GetCpuSeconds() > 0 && n.GetCpuSeconds() < other[name].GetCpuSeconds() {
+			return true
+		}
+	}
+	return false
+}
+
+// targetUsage asks the target for its resource usage. The result is empty if the target
 // does not report its usage.
 func (c *Config) targetUsage(ctx context.Context) usage {
 	to, ok := c.Target.(statusReporter)
@@ -41,21 +58,36 @@ func (c *Config) targetUsage(ctx context.Context) usage {
 	if err != nil {
 		return usage{}
 	}
-	for _, n := range s.GetNodes() {
-		if n.GetCpuSeconds() > 0 {
-			return usage{node: n.GetNode(), cpu: n.GetCpuSeconds(), memory: n.GetMemoryBytes()}
-		}
-	}
-	return usage{}
+	return usageOf(s)
 }
 
-// target records the target's resource usage between two samples. The method ignores samples from
-// different nodes, or from a node that restarted in between.
+// target records the resource usage of the target's nodes between two samples.
 func (r *Result) target(before, after usage) {
-	if after.node == "" || before.node != after.node || after.cpu < before.cpu {
-		return
+	all := maps.Clone(before)
+	maps.Copy(all, after)
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		from, to := before[name].GetCpuSeconds(), after[name].GetCpuSeconds()
+		if from == 0 || to < from {
+			r.UncountedNodes = append(r.UncountedNodes, name)
+			continue
+		}
+		r.TargetNodes = append(r.TargetNodes, name)
+		r.TargetCPUSeconds += to - from
+		r.TargetRSSBytes += int64(after[name].GetMemoryBytes())
 	}
-	r.TargetCPUSeconds, r.TargetRSSBytes = after.cpu-before.cpu, int64(after.memory)
+}
+
+// targetScope says whose CPU time and memory count as the target's.
+func (r *Result) targetScope() string {
+	scope := strings.Join(r.TargetNodes, " + ")
+	missing := slices.Clone(r.UncountedNodes)
+	if r.Store == "postgres" {
+		missing = append(missing, "PostgreSQL")
+	}
+	if len(missing) > 0 {
+		scope += ", without " + strings.Join(missing, ", ")
+	}
+	return scope
 }
 
 // Side is the CPU time and memory of one side of the load: the generator or the target.
@@ -65,6 +97,8 @@ type Side struct {
 	// PerOp is the CPU time per successful operation, in microseconds.
 	PerOp    float64
 	RSSBytes int64
+	// Scope names the processes that are counted.
+	Scope string
 	// Note, if not empty, is shown instead of the numbers.
 	Note string
 }
@@ -74,18 +108,18 @@ func (s Side) String() string {
 	if s.Note != "" {
 		return s.Note
 	}
-	return fmt.Sprintf("%s of CPU, %s per operation, %d MiB", formatMicros(s.CPUSeconds*1e6), formatMicros(s.PerOp), s.RSSBytes>>20)
+	return fmt.Sprintf("%s of CPU, %s per operation, %d MiB (%s)", formatMicros(s.CPUSeconds*1e6), formatMicros(s.PerOp), s.RSSBytes>>20, s.Scope)
 }
 
 // Sides returns the resource usage of the generator and the target.
 func (r *Result) Sides() []Side {
 	perOp := func(seconds float64) float64 { return seconds * 1e6 / float64(max(r.Ops, 1)) }
-	generator := Side{Name: "generator", CPUSeconds: r.CPUSeconds, PerOp: perOp(r.CPUSeconds), RSSBytes: r.RSSBytes}
-	target := Side{Name: "target", CPUSeconds: r.TargetCPUSeconds, PerOp: perOp(r.TargetCPUSeconds), RSSBytes: r.TargetRSSBytes}
+	generator := Side{Name: "generator", Scope: "this process", CPUSeconds: r.CPUSeconds, PerOp: perOp(r.CPUSeconds), RSSBytes: r.RSSBytes}
+	target := Side{Name: "target", Scope: r.targetScope(), CPUSeconds: r.TargetCPUSeconds, PerOp: perOp(r.TargetCPUSeconds), RSSBytes: r.TargetRSSBytes}
 	switch {
 	case r.Target == Embedded:
 		target.Note = "same process: the generator's CPU and memory include the target's"
-	case r.TargetRSSBytes == 0:
+	case r.TargetRSSBytes == 0 && r.TargetCPUSeconds == 0:
 		target.Note = "the target does not report its resource usage"
 	}
 	return []Side{generator, target}

@@ -32,7 +32,7 @@ func TestWhatTheTargetUsed(t *testing.T) {
 		cpu    float64
 		says   string
 	}{
-		"one node":       {"x", []*quernv1.ClusterNode{a, b}, 2.5, "2.50 s of CPU, 2.50 ms per operation, 7 MiB"},
+		"one node":       {"x", []*quernv1.ClusterNode{a, b}, 2.5, "2.50 s of CPU, 2.50 ms per operation, 7 MiB (a, without other)"},
 		"embedded":       {Embedded, []*quernv1.ClusterNode{a, b}, 0, "same process"},
 		"another node":   {"x", []*quernv1.ClusterNode{a, {Node: "b", CpuSeconds: 9}}, 0, "does not report"},
 		"started again":  {"x", []*quernv1.ClusterNode{b, a}, 0, "does not report"},
@@ -49,5 +49,14 @@ func TestWhatTheTargetUsed(t *testing.T) {
 		if s := r.Sides(); r.TargetCPUSeconds != tt.cpu || (r.TargetRSSBytes != 0) != (tt.cpu != 0) || !strings.Contains(s[1].String(), tt.says) || s[0].RSSBytes == 0 {
 			t.Errorf("%s: %v s, %d bytes, %v", name, r.TargetCPUSeconds, r.TargetRSSBytes, s)
 		}
+	}
+}
+
+func TestUsageOfACluster(t *testing.T) {
+	r := Result{Ops: 1000, Store: "postgres"}
+	r.target(usage{"a": {CpuSeconds: 1}, "b": {CpuSeconds: 2}, "gone": {CpuSeconds: 1}},
+		usage{"a": {CpuSeconds: 2, MemoryBytes: 1 << 20}, "b": {CpuSeconds: 4, MemoryBytes: 1 << 20}, "new": {CpuSeconds: 9}})
+	if got := r.Sides()[1].String(); got != "3.00 s of CPU, 3.00 ms per operation, 2 MiB (a + b, without gone, new, PostgreSQL)" {
+		t.Error(got)
 	}
 }

@@ -26,12 +26,17 @@ type worker struct {
 	different *keySet              // set if the keys of a round must be distinct
 	entries   *entries
 	locks     *lockLedger
-	calls     *calls
+	draw      *draw // nil for a built-in workload
 	// owners counts the lock owner names that the worker has used.
 	owners      int64
 	ownerPrefix string
 	// failures holds the errors of the last round.
 	failures []error
+	// outcomes holds the ends of the last round's calls to a user's methods.
+	outcomes []callOutcome
+	// In an open loop, busy is the time for which the worker has waited for replies, and delay is the sum
+	// of the times by which its rounds were sent late. Both are in nanoseconds.
+	busy, delay float64
 }
 
 const (

@@ -9,13 +9,17 @@ import (
 	"regexp"
 	"runtime/pprof"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
+
+	"github.com/alecthomas/kong"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/bench"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
 )
@@ -27,26 +31,27 @@ type benchCommands struct {
 }
 
 type benchRunCommand struct {
-	Target      string        `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"ADDR|embedded" help:"Address of the node to measure. The special value 'embedded' runs a node in this process."`
-	Store       string        `placeholder:"STORE" suggest:"memory,embedded" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
-	Workload    string        `placeholder:"NAME" suggest:"${workloads}" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn (default counter-add)."`
-	Call        string        `type:"name" placeholder:"KIND/METHOD" help:"Call this method of one of your own kinds, instead of running a workload."`
-	Request     string        `placeholder:"JSON" help:"Request for --call. It may contain placeholders for random values (default: an empty request)."`
-	Duration    time.Duration `default:"10s" placeholder:"D" help:"How long to generate load."`
-	Warmup      time.Duration `placeholder:"D" help:"How long to generate load before the measurement starts (default: no warm-up)."`
-	Concurrency int           `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
-	Pipeline    *int          `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call. The default is 1, or 1000 for counter-columns."`
-	Clients     int           `default:"1" placeholder:"N" help:"Number of separate clients over which the workers are spread. Like separate programs, clients share no connections, frames or sessions."`
-	Connections int           `default:"1" placeholder:"N" help:"Number of connections from each client to the target."`
-	Processes   int           `default:"1" placeholder:"N" help:"Open N times as many connections as --connections specifies. Despite its name, this flag starts no processes."`
-	Keys        *int          `placeholder:"N" help:"Number of keys (default 10000; 1 for counter-hot; 1000000 for spawn)."`
-	Payload     *int          `placeholder:"BYTES" help:"Size of each value in bytes, for the workloads map-put and map-get (default 100)."`
-	Dist        string        `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"Key distribution: uniform, or zipf with exponent 0.99."`
-	Rate        *float64      `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time. By default, operations are sent as fast as replies arrive."`
-	Prefix      string        `type:"name" placeholder:"P" help:"Prefix of the generated keys (default bench:RUN:, where RUN identifies the run). Each key is the prefix followed by a number."`
-	Out         string        `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
-	CPUProfile  string        `name:"cpu-profile" placeholder:"FILE" local:"" help:"Write a CPU profile of this process to FILE, for 'go tool pprof'."`
-	Timeout     time.Duration `default:"10s" placeholder:"D" help:"Timeout for connecting."`
+	Target   string `default:"127.0.0.1:7411" env:"QUERN_ADDR" placeholder:"ADDR|embedded" help:"Address of the node to measure. The special value 'embedded' runs a node with this program's kinds in this process."`
+	Store    string `placeholder:"STORE" suggest:"memory,embedded" help:"Store to use with --target embedded: 'memory', or 'embedded' for a store in a temporary directory (default memory)."`
+	Workload string `placeholder:"NAME" suggest:"${workloads}" help:"Workload to run: counter-add, counter-get, counter-mixed, counter-hot, counter-columns, grain, lock-cycle, lock-contended, map-put, map-get or spawn (default counter-add)."`
+	mixFlags
+	Duration    time.Duration  `default:"10s" placeholder:"D" help:"How long to generate load."`
+	Warmup      time.Duration  `placeholder:"D" help:"How long to generate load before the measurement starts (default: no warm-up)."`
+	Concurrency int            `default:"64" placeholder:"N" help:"Number of workers. Each one waits for its replies before it sends again."`
+	Pipeline    *int           `placeholder:"N" help:"Number of operations that a worker sends at once. For the workload counter-columns, it is the number of keys per call. The default is 1, or 1000 for counter-columns."`
+	Clients     int            `default:"1" placeholder:"N" help:"Number of separate clients over which the workers are spread. Like separate programs, clients share no connections, frames or sessions."`
+	Connections int            `default:"1" placeholder:"N" help:"Number of connections from each client to the target."`
+	Processes   int            `default:"1" placeholder:"N" help:"Open N times as many connections as --connections specifies. Despite its name, this flag starts no processes."`
+	Keys        *int           `placeholder:"N" help:"Number of keys (default 10000; 1 for counter-hot; 1000000 for spawn)."`
+	Payload     *int           `placeholder:"BYTES" help:"Size of each value in bytes, for the workloads map-put and map-get (default 100)."`
+	Dist        string         `default:"uniform" enum:"uniform,zipf" placeholder:"NAME" help:"Key distribution: uniform, or zipf with exponent 0.99."`
+	Rate        *float64       `placeholder:"OPS" help:"Target rate in operations per second. Latency is measured from each operation's scheduled time. By default, operations are sent as fast as replies arrive."`
+	Prefix      string         `type:"name" placeholder:"P" help:"Prefix of the generated keys (default bench:RUN:, where RUN identifies the run). Each key is the prefix followed by a number."`
+	MaxP99      *time.Duration `name:"max-p99" placeholder:"D" help:"Fail if the p99 of the workload, or of any --call, is longer."`
+	MaxErrors   string         `placeholder:"PERCENT" help:"Fail if a larger share of the workload, or of any --call, ends with an error, such as 0.1% or 0. A handler's refusal is no error."`
+	Out         string         `placeholder:"DIR" local:"" help:"Directory in which to write result.json, the latency histogram, the time series and report.html."`
+	CPUProfile  string         `name:"cpu-profile" placeholder:"FILE" local:"" help:"Write a CPU profile of this process to FILE, for 'go tool pprof'."`
+	Timeout     time.Duration  `default:"10s" placeholder:"D" help:"Timeout for connecting."`
 	format
 	identity
 }
@@ -66,11 +71,18 @@ func (k *benchRunCommand) Help() string {
 }
 
 // Run runs the benchmark and reports its result.
-func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
-	if k.Call == "" {
+func (k *benchRunCommand) Run(ctx context.Context, a *app, parsed *kong.Context) (err error) {
+	if err := k.parseMix(parsed, k.Workload); err != nil {
+		return err
+	}
+	if len(k.calls) == 0 {
 		k.Workload = cmp.Or(k.Workload, "counter-add")
 	}
 	if err := k.check(); err != nil {
+		return err
+	}
+	limits, err := k.limits()
+	if err != nil {
 		return err
 	}
 	ctx, release := untilSignal(ctx) // a signal ends the load early
@@ -90,7 +102,8 @@ func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
 	bar := newProgress(a.stderr)
 	cfg := bench.Config{
 		Target: clients[0], Clients: clients, TargetName: k.Target, Store: store, Connections: k.allConnections(),
-		Workload: k.Workload, Call: k.Call, Request: k.Request, Duration: k.Duration, Warmup: k.Warmup, Concurrency: k.Concurrency,
+		Workload: k.Workload, Calls: k.calls, IdempotencyKeys: k.IdempotencyKeys, Limits: limits,
+		Duration: k.Duration, Warmup: k.Warmup, Concurrency: k.Concurrency,
 		Dist: bench.Dist(k.Dist), Prefix: k.Prefix, Progress: bar.show,
 		Pipeline: valueOf(k.Pipeline), Keys: valueOf(k.Keys), Payload: valueOf(k.Payload), Rate: valueOf(k.Rate),
 	}
@@ -100,6 +113,21 @@ func (k *benchRunCommand) Run(ctx context.Context, a *app) (err error) {
 		return err
 	}
 	return errors.Join(err, k.report(a, r))
+}
+
+// limits requires a percent sign, because a bare number could also be a count or a fraction.
+func (k *benchRunCommand) limits() (bench.Limits, error) {
+	limits := bench.Limits{P99: valueOf(k.MaxP99)}
+	if k.MaxErrors == "" {
+		return limits, nil
+	}
+	number, hasSign := strings.CutSuffix(k.MaxErrors, "%")
+	percent, err := strconv.ParseFloat(strings.TrimSpace(number), 64)
+	if err != nil || (!hasSign && percent != 0) {
+		return limits, cli.Usagef("--max-errors %q: must be 0 or a percentage, such as 0.1%%", k.MaxErrors)
+	}
+	limits.ErrorPercent = &percent
+	return limits, nil
 }
 
 // profileCPU starts to write a CPU profile of this process. The caller must call finish.
@@ -118,7 +146,7 @@ func profileCPU(path string) (finish func() error, err error) {
 }
 
 func (k *benchRunCommand) check() error {
-	if err := checkLoad(k.Workload, k.Duration, k.Concurrency); err != nil {
+	if err := checkLoad(k.Workload, k.Duration, k.Concurrency, k.Keys); err != nil {
 		return err
 	}
 	switch {
@@ -126,16 +154,12 @@ func (k *benchRunCommand) check() error {
 		return cli.Usagef("--store %s: requires --target embedded", k.Store)
 	case k.Store != "" && k.Store != quern.StoreMemory && k.Store != quern.StoreEmbedded:
 		return cli.Usagef("--store %q: must be memory or embedded", k.Store)
-	case k.Call != "" && k.Workload != "":
-		return cli.Usagef("--workload %s: cannot be combined with --call", k.Workload)
-	case k.Call == "" && k.Request != "":
-		return cli.Usagef("--request: requires --call")
+	case k.MaxP99 != nil && *k.MaxP99 <= 0:
+		return cli.Usagef("--max-p99 %v: must be greater than 0", *k.MaxP99)
 	case k.Warmup < 0:
 		return cli.Usagef("--warmup %v: must not be negative", k.Warmup)
 	case k.Pipeline != nil && (*k.Pipeline <= 0 || *k.Pipeline > bench.MaxPipeline):
 		return cli.Usagef("--pipeline %d: must be between 1 and %d", *k.Pipeline, bench.MaxPipeline)
-	case k.Keys != nil && *k.Keys <= 0:
-		return cli.Usagef("--keys %d: must be greater than 0", *k.Keys)
 	case k.Payload != nil && (*k.Payload < bench.MinPayload || *k.Payload > bench.MaxPayload):
 		return cli.Usagef("--payload %d: must be between %d and %d bytes", *k.Payload, bench.MinPayload, bench.MaxPayload)
 	case k.Rate != nil && !(*k.Rate > 0):
@@ -161,7 +185,7 @@ func (k *benchRunCommand) check() error {
 }
 
 // checkLoad checks the flags that "bench run" and "bench cores" share.
-func checkLoad(workload string, length time.Duration, concurrency int) error {
+func checkLoad(workload string, length time.Duration, concurrency int, keys *int) error {
 	switch {
 	case workload != "" && !slices.Contains(bench.Workloads(), workload):
 		return cli.Usagef("--workload %q: must be one of %s", workload, strings.Join(bench.Workloads(), ", "))
@@ -169,6 +193,8 @@ func checkLoad(workload string, length time.Duration, concurrency int) error {
 		return cli.Usagef("--duration %v: must be greater than 0", length)
 	case concurrency <= 0:
 		return cli.Usagef("--concurrency %d: must be greater than 0", concurrency)
+	case keys != nil && *keys <= 0:
+		return cli.Usagef("--keys %d: must be greater than 0", *keys)
 	}
 	return nil
 }
@@ -186,7 +212,7 @@ func (k *benchRunCommand) allConnections() int { return k.Clients * k.Processes 
 // returned function stop afterwards.
 func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoker, store string, stop func() error, err error) {
 	if k.Target == bench.Embedded {
-		return openEmbedded(ctx, k.Store)
+		return a.openEmbedded(ctx, k.Store, k.calls)
 	}
 	ctx, cancel := context.WithTimeout(ctx, k.Timeout)
 	defer cancel()
@@ -212,8 +238,18 @@ func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoke
 }
 
 // openEmbedded starts a node in this process. Unless another store is wanted, it uses the memory store.
-func openEmbedded(ctx context.Context, wanted string) (to []handles.Invoker, store string, stop func() error, err error) {
+// For a mix of calls, the node has the program's kinds and interceptors.
+func (a *app) openEmbedded(ctx context.Context, wanted string, calls []bench.Call) (to []handles.Invoker, store string, stop func() error, err error) {
 	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds()}
+	if len(calls) > 0 && len(a.serve.Kinds) > 0 {
+		cfg.Kinds, cfg.Interceptors = a.serve.Kinds, a.serve.Interceptors
+	}
+	for _, c := range calls {
+		serves := func(k *grains.Kind) bool { return strings.HasPrefix(c.Method, string(k.Name())+"/") }
+		if len(a.serve.Kinds) == 0 && !slices.ContainsFunc(cfg.Kinds, serves) {
+			return nil, "", nil, cli.Usagef("--call %s: %s cannot embed your kinds; run this command with a program that passes them to serve.Main", c.Method, a.name())
+		}
+	}
 	clean := func() error { return nil }
 	if wanted == quern.StoreEmbedded {
 		dir, err := os.MkdirTemp("", "quern-bench-")
@@ -237,7 +273,7 @@ func (k *benchRunCommand) report(a *app, r *bench.Result) error {
 	if k.Out != "" {
 		b := thisBuild()
 		about := bench.About{
-			Command: "quern " + strings.Join(k.command(), " "),
+			Command: a.name() + " " + strings.Join(k.command(), " "),
 			Version: fmt.Sprintf("%s %s", b.Version, b.Commit), Go: b.Go, Platform: b.Platform,
 		}
 		if err := r.WriteDir(k.Out, about); err != nil {
@@ -253,7 +289,7 @@ func (k *benchRunCommand) report(a *app, r *bench.Result) error {
 		}
 		fmt.Fprintln(a.stdout, r.Verdict())
 	}
-	if !r.OK() || r.Ops == 0 {
+	if !r.OK() || r.Ops == 0 || len(r.Exceeded) > 0 {
 		return errReported
 	}
 	return nil
@@ -265,7 +301,7 @@ func (k *benchRunCommand) command() []string {
 		"bench", "run", "--target", k.Target, "--duration", k.Duration.String(),
 		"--concurrency", fmt.Sprint(k.Concurrency), "--dist", k.Dist,
 	}
-	for _, flag := range [][2]string{{"--workload", k.Workload}, {"--call", k.Call}, {"--request", k.Request}, {"--store", k.Store}, {"--prefix", k.Prefix}} {
+	for _, flag := range [][2]string{{"--workload", k.Workload}, {"--max-errors", k.MaxErrors}, {"--store", k.Store}, {"--prefix", k.Prefix}} {
 		if flag[1] != "" {
 			out = append(out, flag[0], shellWord(flag[1]))
 		}
@@ -283,7 +319,8 @@ func (k *benchRunCommand) command() []string {
 	add("--keys", valueOf(k.Keys), 0)
 	add("--payload", valueOf(k.Payload), 0)
 	add("--rate", valueOf(k.Rate), 0.0)
-	return out
+	add("--max-p99", valueOf(k.MaxP99), time.Duration(0))
+	return append(out, k.mixWords()...)
 }
 
 var plainWord = regexp.MustCompile(`^[\w./:-]+$`)
@@ -297,22 +334,18 @@ func shellWord(text string) string {
 }
 
 type benchCompareCommand struct {
-	Before string `arg:"" local:"" help:"The first run: a directory from 'bench run --out', or a file with the output of 'bench run --json'."`
+	Before string `arg:"" local:"" help:"The first run: a directory from 'bench run --out', or a file with the output of 'bench run --json' or 'bench cores --json'."`
 	After  string `arg:"" local:"" help:"The second run."`
 	format
 }
 
 // Run prints the figures of both runs side by side.
 func (k *benchCompareCommand) Run(a *app) error {
-	before, err := bench.ReadResult(k.Before)
+	c, err := bench.CompareFiles(k.Before, k.After)
 	if err != nil {
 		return err
 	}
-	after, err := bench.ReadResult(k.After)
-	if err != nil {
-		return err
-	}
-	if c := bench.Compare(before, after); k.JSON {
+	if k.JSON {
 		a.printJSON(c)
 	} else {
 		_ = c.Write(a.stdout) // a.out records the error

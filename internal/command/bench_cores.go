@@ -1,34 +1,38 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"runtime"
 	"time"
 
+	"github.com/alecthomas/kong"
+
 	"github.com/quern-io/quern/bench"
 	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 type benchCoresCommand struct {
-	Store       string        `default:"embedded" enum:"embedded,memory" placeholder:"STORE" help:"Store to use: 'embedded' for a store in a temporary directory, or 'memory'."`
-	Workload    string        `default:"grain" placeholder:"NAME" suggest:"${workloads}" help:"Workload to run, as for 'bench run'."`
+	Store    string `default:"embedded" enum:"embedded,memory" placeholder:"STORE" help:"Store to use: 'embedded' for a store in a temporary directory, or 'memory'."`
+	Workload string `placeholder:"NAME" suggest:"${workloads}" help:"Workload to run, as for 'bench run' (default grain)."`
+	mixFlags
+	Keys        *int          `placeholder:"N" help:"Number of keys, as for 'bench run'."`
 	Duration    time.Duration `default:"5s" placeholder:"D" help:"How long to measure each number of cores, after a warm-up of a fifth of that time."`
 	Concurrency int           `default:"1000" placeholder:"N" help:"Number of workers. Each one waits for its reply before it sends again."`
 	format
 }
 
-// coresRow is the result for one number of cores.
-type coresRow struct {
-	*bench.Result
-
-	Cores int `json:"cores"`
-}
-
 // Run measures a new node for each number of cores, and prints each result at once.
-func (k *benchCoresCommand) Run(ctx context.Context, a *app) error {
-	if err := checkLoad(k.Workload, k.Duration, k.Concurrency); err != nil {
+func (k *benchCoresCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
+	if err := k.parseMix(parsed, k.Workload); err != nil {
+		return err
+	}
+	if len(k.calls) == 0 {
+		k.Workload = cmp.Or(k.Workload, "grain")
+	}
+	if err := checkLoad(k.Workload, k.Duration, k.Concurrency, k.Keys); err != nil {
 		return err
 	}
 	ctx, release := untilSignal(ctx)
@@ -44,7 +48,8 @@ func (k *benchCoresCommand) Run(ctx context.Context, a *app) error {
 			return fmt.Errorf("with GOMAXPROCS=%d, %w", cores, err)
 		}
 		if k.JSON {
-			a.printJSON(coresRow{r, cores})
+			r.Cores = cores
+			a.printJSON(r)
 			continue
 		}
 		if cores == 1 {
@@ -53,6 +58,12 @@ func (k *benchCoresCommand) Run(ctx context.Context, a *app) error {
 		}
 		fmt.Fprintf(a.stdout, "%-5d  %10.0f  %7.2f  %10.1f  %7.2f ms\n",
 			cores, r.OpsPerSec, r.OpsPerSec/oneCore, r.CPUSeconds/r.DurationS, r.LatencyUS.P99/1000)
+		for _, c := range r.Calls {
+			fmt.Fprintf(a.stdout, "       %s: %s\n", c.Method, c.Summary())
+		}
+		for _, note := range r.Notes {
+			fmt.Fprintf(a.stdout, "       note: %s\n", note)
+		}
 	}
 	return nil
 }
@@ -72,7 +83,7 @@ func (k *benchCoresCommand) measure(ctx context.Context, a *app, cores int) (*be
 	runtime.GC() // the previous node's garbage must not count against this one
 	previous := runtime.GOMAXPROCS(cores)
 	defer runtime.GOMAXPROCS(previous)
-	to, store, stop, err := openEmbedded(ctx, k.Store)
+	to, store, stop, err := a.openEmbedded(ctx, k.Store, k.calls)
 	if err != nil {
 		return nil, err
 	}
@@ -80,6 +91,7 @@ func (k *benchCoresCommand) measure(ctx context.Context, a *app, cores int) (*be
 	defer bar.clear()
 	r, err := bench.Run(ctx, bench.Config{
 		Target: to[0], TargetName: bench.Embedded, Store: store, Workload: k.Workload,
+		Calls: k.calls, IdempotencyKeys: k.IdempotencyKeys, Keys: valueOf(k.Keys),
 		Duration: k.Duration, Warmup: k.Duration / 5, Concurrency: k.Concurrency, Progress: bar.show,
 	})
 	return r, errors.Join(err, stop())

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/bench"
+	"github.com/quern-io/quern/internal/command/serving"
 )
 
 // TestBenchOfAMethod calls methods of a struct kind and of a protobuf kind on a real node.
@@ -31,8 +32,8 @@ func TestBenchOfAMethod(t *testing.T) {
 		code          int
 		says          string
 	}{
-		{"Bench/Add", `"{{int 1 9}}"`, exitDone, "0 errors, 0 unknown"},
-		{"Purse/Get", `{}`, exitDone, "0 errors, 0 unknown\nnot checked"},
+		{"Bench/Get", `"{{int 1 9}}"`, exitDone, "0 errors, 0 unknown"},
+		{"Purse/Get", `{}`, exitDone, "0 errors, 0 unknown"},
 		{"Purse/Pay", `{"To": "{{anykey}}", "Cent": 1}`, exitFailed, `"Cent"`},
 		{"Bench/Add", `"{{text 20}}"`, exitFailed, "INVALID_FIELD: the request of Bench/Add"},
 		{"Purse/Steal", `{}`, exitFailed, "UNKNOWN_METHOD"},
@@ -42,5 +43,21 @@ func TestBenchOfAMethod(t *testing.T) {
 		if code != c.code || !strings.Contains(output, c.says) || strings.HasPrefix(output, "rate ") != (code == exitDone) {
 			t.Errorf("%s %s: want exit code %d and %q, got %d:\n%s", c.call, c.request, c.code, c.says, code, output)
 		}
+	}
+}
+
+// TestBenchOfAMixInAProgram uses a protobuf kind, and a limit that no run can keep.
+func TestBenchOfAMixInAProgram(t *testing.T) {
+	var out strings.Builder
+	args := strings.Fields(`shop bench run --target embedded --duration 10ms --keys 1 --concurrency 1 --pipeline 500 --json --max-p99 1ns
+		--idempotency-keys --call Bench/Get --weight 3 --request "0" --call Bench/Add --request "2"`)
+	code := RunProgram(t.Context(), &serving.Command{Kinds: bench.Kinds()}, args, &out, &out)
+	var r bench.Result
+	if err := json.Unmarshal([]byte(out.String()), &r); err != nil || code != exitFailed || len(r.Calls) != 2 || len(r.Exceeded) != 2 {
+		t.Fatalf("exit code %d: %s", code, &out)
+	}
+	get, add := r.Calls[0], r.Calls[1]
+	if get.Weight != 3 || add.Request != `"2"` || add.Ops == 0 || get.Ops < add.Ops || r.Errors+r.Unknown > 0 {
+		t.Error(&out)
 	}
 }
