@@ -38,6 +38,9 @@ const (
 // ErrConfig is wrapped by the error that [Open] returns for an invalid Config.
 var ErrConfig = node.ErrConfig
 
+// ErrTypes is wrapped, together with [ErrConfig], if the types of Config.Kinds do not fit the stored data.
+var ErrTypes = node.ErrTypes
+
 // Config configures a node. The embedded store requires DataDir. For every other field, the zero
 // value selects a sensible default.
 type Config struct {

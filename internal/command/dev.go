@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/command/job"
+	"github.com/quern-io/quern/internal/command/serving"
 )
 
 type devCommand struct {
@@ -19,8 +20,9 @@ type devCommand struct {
 }
 
 const (
-	// devPoll is the interval at which the sources are checked.
-	devPoll = 250 * time.Millisecond
+	// devSettle is how long the sources must stay unchanged before a build. One save can be several writes,
+	// such as those of an editor and a formatter.
+	devSettle = 200 * time.Millisecond
 	// devPatience is how long the program gets to stop. A kill loses nothing that was acknowledged.
 	devPatience = 3 * time.Second
 )
@@ -39,64 +41,106 @@ func (k *devCommand) Run(ctx context.Context, a *app) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer job.OnStop(cancel, func() {})()
-	var running *devProcess
-	defer func() { running.stop() }()
-	fmt.Fprintln(a.stderr, "quern dev: building; the first build can take a few minutes")
-	var files *sources
+	s := &devSession{devCommand: k, app: a, binary: filepath.Join(dir, "program"), reportFile: filepath.Join(dir, "report.json")}
+	defer func() { s.running.stop() }()
+	s.say("building; the first build can take a few minutes")
 	for {
-		switch listed, err := listSources(ctx, k.Package); {
-		case err == nil:
-			files = listed
-		case ctx.Err() != nil:
-			return nil
-		case files == nil: // later, an error such as a typo in go.mod leaves the earlier list
+		if err := s.update(ctx); err != nil && ctx.Err() == nil {
 			return err
 		}
-		before := files.fingerprint() // before the build, so that a change during it is noticed
-		binary := filepath.Join(dir, "program")
-		switch version, err := k.build(ctx, a, files, binary); {
-		case ctx.Err() != nil:
-		case err != nil:
-			fmt.Fprintln(a.stderr, "quern dev: the build has failed; waiting for a change")
-		case running == nil || running.version != version || running.hasExited():
-			running.stop()
-			if running, err = k.start(a, binary, version); err != nil {
-				return err
-			}
-		}
-		if !awaitChange(ctx, files, before) {
+		if !s.await(ctx) {
 			return nil
 		}
-		fmt.Fprintln(a.stderr, "quern dev: the sources have changed; building")
 	}
 }
 
-// awaitChange returns false if ctx ends first.
-func awaitChange(ctx context.Context, files *sources, before string) bool {
+// devSession is the state of the command. Only the goroutine of Run changes it.
+type devSession struct {
+	*devCommand
+
+	app                *app
+	binary, reportFile string
+	files              *sources
+	watch              *sourceWatch
+	running            *devProcess // nil before the first start
+	// exited is that of running, until its exit has been handled.
+	exited <-chan struct{}
+	// obstacles holds the paths that the command has offered to delete.
+	obstacles []string
+	answers   <-chan string // the lines of the input; nil before the first offer
+}
+
+func (s *devSession) say(format string, args ...any) {
+	fmt.Fprintf(s.app.stderr, "quern dev: %s\n", fmt.Sprintf(format, args...))
+}
+
+// update generates, builds and restarts the program. A mistake in the sources is not an error.
+func (s *devSession) update(ctx context.Context) error {
+	switch listed, err := listSources(ctx, s.Package); {
+	case err == nil:
+		s.files = listed
+	case s.files == nil: // later, an error such as a typo in go.mod leaves the earlier list
+		return err
+	}
+	s.obstacles = nil
+	s.watch = watchSources(s.files.scan) // before the build, so that a change during it is noticed
+	changed, obsolete, err := s.files.generate(s.app.stderr)
+	s.watch.accept(changed)
+	var version [sha256.Size]byte
+	if err != nil {
+		fmt.Fprintln(s.app.stderr, err)
+	} else {
+		version, err = buildProgram(ctx, s.app.stderr, s.Package, s.files.total, s.binary)
+	}
+	switch {
+	case ctx.Err() != nil:
+		return ctx.Err()
+	case err != nil:
+		s.say("the build has failed; waiting for a change")
+		if len(obsolete) > 0 {
+			s.offerAfresh(ctx, obsolete...)
+		}
+	case s.running == nil || s.running.version != version || s.running.hasExited():
+		s.running.stop()
+		return s.start(version)
+	default:
+		s.say("the program is unchanged")
+	}
+	return nil
+}
+
+// await waits for a reason to update the program. It returns false if ctx ends first.
+func (s *devSession) await(ctx context.Context) bool {
 	poll := time.NewTicker(devPoll)
 	defer poll.Stop()
-	for ctx.Err() == nil && files.fingerprint() == before {
+	for changing := false; ctx.Err() == nil; {
 		select {
-		case <-poll.C:
 		case <-ctx.Done():
+		case <-s.exited:
+			s.exited = nil
+			if len(s.obstacles) == 0 && s.lastReport().Conflict {
+				s.offerAfresh(ctx)
+			}
+		case line := <-s.answers:
+			if s.answer(line) {
+				s.say("starting afresh")
+				return true
+			}
+		case <-poll.C:
+			switch {
+			case s.obstaclesAreGone():
+				s.say("starting afresh")
+				return true
+			case changing && !s.watch.rescan():
+				s.say("the sources have changed; building")
+				return true
+			case changing || s.watch.poll():
+				changing = true
+				poll.Reset(devSettle)
+			}
 		}
 	}
-	return ctx.Err() == nil
-}
-
-// build updates the generated code, builds the program, and returns the hash of the binary.
-func (k *devCommand) build(ctx context.Context, a *app, files *sources, binary string) (version [sha256.Size]byte, err error) {
-	if err := files.generate(a.stderr); err != nil {
-		fmt.Fprintln(a.stderr, err)
-		return version, err
-	}
-	cmd := exec.CommandContext(ctx, "go", "build", "-buildvcs=false", "-o", binary, "--", k.Package)
-	cmd.Stderr = a.stderr
-	if err := cmd.Run(); err != nil {
-		return version, err
-	}
-	content, err := os.ReadFile(binary)
-	return sha256.Sum256(content), err
+	return false
 }
 
 // devProcess is a started version of the program.
@@ -106,20 +150,25 @@ type devProcess struct {
 	exited  chan struct{}
 }
 
-func (k *devCommand) start(a *app, binary string, version [sha256.Size]byte) (*devProcess, error) {
-	cmd := exec.Command(binary, k.Flags...) //nolint:noctx // the user's own program, which stop ends
-	cmd.Stdout, cmd.Stderr = a.out.Writer, a.stderr
+func (s *devSession) start(version [sha256.Size]byte) error {
+	if err := os.RemoveAll(s.reportFile); err != nil {
+		return err
+	}
+	cmd := exec.Command(s.binary, s.Flags...) //nolint:noctx // the user's own program, which stop ends
+	cmd.Stdout, cmd.Stderr = s.app.out.Writer, s.app.stderr
+	cmd.Env = append(os.Environ(), serving.DevVariable+"="+s.reportFile)
 	if err := cmd.Start(); err != nil {
-		return nil, err
+		return err
 	}
 	p := &devProcess{version: version, process: cmd.Process, exited: make(chan struct{})}
 	go func() {
 		defer close(p.exited)
 		if err := cmd.Wait(); err != nil {
-			fmt.Fprintf(a.stderr, "quern dev: the program has ended: %v\n", err)
+			s.say("the program has ended: %v", err)
 		}
 	}()
-	return p, nil
+	s.running, s.exited = p, p.exited
+	return nil
 }
 
 func (p *devProcess) hasExited() bool {

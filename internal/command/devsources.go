@@ -11,17 +11,21 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/internal/generate"
 )
 
-// sources holds the places from which a program is built, except those in downloaded modules. It names
-// directories and patterns instead of files, so that it also covers the files that do not exist yet.
+// sources holds the places from which a program is built, except those in downloaded modules and in the
+// project's copy of Quern. It names directories and patterns instead of files, so that it also covers
+// the files that do not exist yet.
 type sources struct {
 	modules  []listedModule
 	packages []listedPackage
+	// total counts all packages of the program, wherever they are.
+	total int
 }
 
 // listedPackage and listedModule hold the output of go list.
@@ -54,6 +58,7 @@ func listSources(ctx context.Context, main string) (*sources, error) {
 		if err := all.Decode(&p); err != nil {
 			return nil, fmt.Errorf("reading the output of go list: %w", err)
 		}
+		s.total++
 		switch {
 		case p.Standard:
 		case p.Module == nil:
@@ -72,6 +77,9 @@ func listSources(ctx context.Context, main string) (*sources, error) {
 }
 
 func (s *sources) add(p listedPackage) {
+	if !p.Module.Main && strings.HasSuffix(filepath.ToSlash(p.Module.Dir), "/"+ownCopy) {
+		return
+	}
 	s.packages = append(s.packages, p)
 	if !slices.ContainsFunc(s.modules, func(m listedModule) bool { return m.Path == p.Module.Path }) {
 		s.modules = append(s.modules, *p.Module)
@@ -87,53 +95,73 @@ func (s *sources) expect(path string) {
 	}
 }
 
-// generate updates the generated code of the packages in the program's own modules.
-func (s *sources) generate(warnings io.Writer) error {
-	var problems []error
+// generate updates the generated code of the packages in the program's own modules. It returns the files that
+// it has changed, and the generated files that record a kind that is gone.
+func (s *sources) generate(warnings io.Writer) (changed, obsolete []string, problems error) {
 	for _, p := range s.packages {
-		if p.Module != nil && p.Module.Main {
-			problems = append(problems, generate.Refresh(warnings, p.Dir))
+		if p.Module == nil || !p.Module.Main {
+			continue
 		}
+		paths, err := generate.Refresh(warnings, p.Dir)
+		changed = append(changed, paths...)
+		if errors.As(err, new(generate.LostKindError)) {
+			obsolete = append(obsolete, filepath.Join(p.Dir, generate.File))
+		}
+		problems = errors.Join(problems, err)
 	}
-	return errors.Join(problems...)
+	return changed, obsolete, problems
 }
 
 // compiledExtensions are the extensions of the files that the go command compiles.
 var compiledExtensions = []string{".go", ".s", ".c", ".h", ".cc", ".cpp", ".syso"}
 
-// fingerprint returns a text that changes with any of the sources. A file that cannot be read counts as absent.
-func (s *sources) fingerprint() string {
-	var b strings.Builder
+func isCompiled(name string) bool {
+	ignored := name[0] == '.' || name[0] == '_' || strings.HasSuffix(name, "_test.go")
+	return !ignored && slices.Contains(compiledExtensions, filepath.Ext(name))
+}
+
+// scratchFile matches the files that editors and file managers write although the user has saved nothing.
+var scratchFile = regexp.MustCompile(`^(\.DS_Store|\.?#.*|\..*\.sw.|.*~)$`)
+
+// scan returns the stamps of all sources. It stamps a directory before it reads it, so that the stamp
+// misses no new file.
+func (s *sources) scan() stamps {
+	all := make(stamps)
 	for _, m := range s.modules {
-		describeFile(&b, m.GoMod)
-		describeFile(&b, filepath.Join(m.Dir, "go.sum"))
+		all.add(m.GoMod)
+		all.add(filepath.Join(m.Dir, "go.sum"))
 	}
 	for _, p := range s.packages {
+		all.add(p.Dir)
 		files, _ := os.ReadDir(p.Dir)
 		for _, f := range files {
-			if slices.Contains(compiledExtensions, filepath.Ext(f.Name())) && !strings.HasSuffix(f.Name(), "_test.go") {
-				describeFile(&b, filepath.Join(p.Dir, f.Name()))
+			if isCompiled(f.Name()) {
+				all.add(filepath.Join(p.Dir, f.Name()))
 			}
 		}
 		for _, pattern := range p.EmbedPatterns {
-			describeEmbedded(&b, p.Dir, strings.TrimPrefix(pattern, "all:"))
+			all.addEmbedded(p.Dir, strings.TrimPrefix(pattern, "all:"))
 		}
 	}
-	return b.String()
+	return all
 }
 
-func describeEmbedded(to io.Writer, dir, pattern string) {
-	matches, _ := fs.Glob(os.DirFS(dir), pattern) // the build reports an invalid pattern
+// addEmbedded adds all that a pattern of go:embed matches, and the directories in which a match can appear.
+func (s stamps) addEmbedded(dir, pattern string) {
+	var matches []string
+	elements := strings.Split(pattern, "/")
+	for i := range elements {
+		for _, parent := range matches {
+			s.add(filepath.Join(dir, parent))
+		}
+		matches, _ = fs.Glob(os.DirFS(dir), strings.Join(elements[:i+1], "/")) // the build reports an invalid pattern
+	}
 	for _, match := range matches {
 		_ = filepath.WalkDir(filepath.Join(dir, match), func(path string, _ fs.DirEntry, _ error) error {
-			describeFile(to, path)
+			if !scratchFile.MatchString(filepath.Base(path)) {
+				s.add(path)
+			}
 			return nil
 		})
-	}
-}
-
-func describeFile(to io.Writer, path string) {
-	if info, err := os.Stat(path); err == nil && !info.IsDir() {
-		fmt.Fprintln(to, path, info.Size(), info.ModTime().UnixNano())
 	}
 }

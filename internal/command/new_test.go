@@ -6,28 +6,18 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
-)
 
-// writeFiles creates files with their directories. A name that ends with a slash is an empty directory.
-func writeFiles(t *testing.T, dir string, files map[string]string) {
-	t.Helper()
-	for name, text := range files {
-		parent, file := filepath.Split(name)
-		err := os.MkdirAll(filepath.Join(dir, parent), 0o700)
-		if err == nil && file != "" {
-			err = os.WriteFile(filepath.Join(dir, name), []byte(text), 0o700)
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
-}
+	"github.com/quern-io/quern/internal/generate"
+)
 
 func TestTheImageFitsTheProject(t *testing.T) {
 	tools, dir := t.TempDir(), filepath.Join(t.TempDir(), "app")
@@ -61,36 +51,84 @@ func TestDevSeesTheFirstFileOfADirectory(t *testing.T) {
 			var files embed.FS
 			func main() { style, _ := files.ReadFile("page/css/style.css"); println(words.Hello, string(style)) }`,
 	})
-	t.Chdir(dir)
-	output, input, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer output.Close()
-	ctx, stop := context.WithTimeout(t.Context(), 5*time.Minute)
-	var dev sync.WaitGroup
-	defer dev.Wait()
-	defer stop()
-	dev.Go(func() {
-		defer input.Close()
-		Run(ctx, []string{"dev"}, input, input)
-	})
-	lines := bufio.NewScanner(output)
-	await := func(text string) {
-		t.Helper()
-		for lines.Scan() {
-			if strings.Contains(lines.Text(), text) {
-				return
-			}
-		}
-		t.Fatalf("the output lacks %q", text)
-	}
-	if !lines.Scan() || !strings.Contains(lines.Text(), "building") {
-		t.Errorf("the first line is %q", lines.Text())
-	}
+	await, _ := startDev(t, dir)
 	await("the build has failed")
 	writeFiles(t, dir, map[string]string{"words/words.go": "package words\nconst Hello = `hello`"})
 	await("hello")
 	writeFiles(t, dir, map[string]string{"page/css/style.css": "bold"})
 	await("hello bold")
+}
+
+// TestDevOffersToStartAfresh runs a program that refuses to start while its data directory exists.
+func TestDevOffersToStartAfresh(t *testing.T) {
+	dir := t.TempDir()
+	const main = `package main
+		import "os"
+		func main() {
+			if os.Mkdir("data", 0o700) != nil {
+				os.WriteFile(os.Getenv("QUERNDEV"), []byte("{\"Data\": \"data\", \"Conflict\": true}"), 0o600)
+				os.Exit(2)
+			}
+			println("started empty")
+		}`
+	writeFiles(t, dir, map[string]string{
+		"go.mod": "module app\n\ngo 1.26\n", "main.go": main, "data/": "",
+		"poll.go": "package main\nimport \"github.com/quern-io/quern/grains\"\n//quern:kind\ntype Poll struct{}\nfunc (*Poll) Vote(*grains.Turn) {}\n",
+	})
+	if err := errors.Join(generate.Write(io.Discard, dir), os.Remove(filepath.Join(dir, "poll.go"))); err != nil {
+		t.Fatal(err)
+	}
+	await, keyboard := startDev(t, dir)
+	await("which deletes")
+	fmt.Fprintln(keyboard, afresh)
+	await("which deletes data")
+	fmt.Fprintln(keyboard, "y")
+	await("nothing was deleted")
+	fmt.Fprintln(keyboard, afresh)
+	await("started empty")
+	writeFiles(t, dir, map[string]string{"main.go": main + "\nfunc init() { println() }"})
+	await("which deletes data")
+	if err := os.Remove("data"); err != nil {
+		t.Fatal(err)
+	}
+	await("started empty")
+}
+
+// startDev runs the command until the test ends. The function await reads its output up to a text.
+func startDev(t *testing.T, dir string) (await func(text string), keyboard io.Writer) {
+	t.Helper()
+	t.Chdir(dir)
+	output, input, err := os.Pipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	a := newApp(input, input)
+	typed, keys := io.Pipe()
+	a.stdin = typed
+	var dev sync.WaitGroup
+	t.Cleanup(func() {
+		dev.Wait()
+		keys.Close()
+		output.Close()
+	})
+	dev.Go(func() {
+		defer input.Close()
+		ctx, stop := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer stop()
+		a.run(ctx, []string{"dev"})
+	})
+	lines := bufio.NewScanner(output)
+	if !lines.Scan() || !strings.Contains(lines.Text(), "building") {
+		t.Errorf("the first line is %q", lines.Text())
+	}
+	return func(text string) {
+		t.Helper()
+		for lines.Scan() {
+			t.Log(lines.Text())
+			if strings.Contains(lines.Text(), text) {
+				return
+			}
+		}
+		t.Fatalf("the output lacks %q", text)
+	}, keys
 }

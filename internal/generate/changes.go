@@ -66,6 +66,7 @@ func (s *source) checkLost(previous []byte) {
 		kindName, methodName, _ := strings.Cut(name, "/")
 		i := slices.IndexFunc(s.kinds, func(k *kind) bool { return k.name == kindName })
 		if i < 0 {
+			s.lostKind = true
 			s.report(token.NoPos, "the kind %s is gone, so its grains would be out of reach. If you have renamed its struct, put //quern:name %[1]s above it. %s", kindName, otherwise)
 			continue
 		}

@@ -44,10 +44,15 @@ func Check(warnings io.Writer, patterns ...string) error {
 	return generator{warnings, goList, refuse}.each(patterns)
 }
 
-// Refresh is like [Write] for one directory, which need not have any kinds.
-func Refresh(warnings io.Writer, dir string) error {
-	_, err := generator{warnings, goList, write}.update(dir)
-	return err
+// Refresh is like [Write] for one directory, which need not have any kinds. It returns the paths of the files
+// that it has written or removed.
+func Refresh(warnings io.Writer, dir string) (changed []string, err error) {
+	apply := func(path string, content []byte) error {
+		changed = append(changed, path)
+		return write(path, content)
+	}
+	_, err = generator{warnings, goList, apply}.update(dir)
+	return changed, err
 }
 
 // Stale returns an error if the directory has a generated file that would behave differently if it were
@@ -181,6 +186,9 @@ type output struct {
 	previous, content []byte
 }
 
+// LostKindError holds the problems of a package that lacks a kind of its previous generated file.
+type LostKindError struct{ error }
+
 // replace returns the file that follows the previous one, or nil if the package has no kinds.
 func (s *source) replace(previous []byte) (content []byte, err error) {
 	if err := s.err(); err != nil {
@@ -193,6 +201,9 @@ func (s *source) replace(previous []byte) (content []byte, err error) {
 	}
 	if !bytes.Equal(content, previous) {
 		s.checkChanges(previous, content)
+	}
+	if s.lostKind {
+		return nil, LostKindError{s.err()}
 	}
 	return content, s.err()
 }

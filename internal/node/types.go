@@ -2,12 +2,16 @@ package node
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 
 	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/sys/machine"
 )
+
+// ErrTypes means that a node has not started because its kinds do not fit the store's data.
+var ErrTypes = errors.New("the program's types would misread or lose stored data")
 
 // checkTypes fails if the node's kinds would misread or lose stored data, or if the store does not let it
 // tell. It must be called when the store is readable, and before the node may own a shard.
@@ -25,7 +29,7 @@ func (n *Node) checkTypes(ctx context.Context) error {
 		n.cfg.Logger.WarnContext(ctx, "starting without checking the types", slog.Any("err", err),
 			problem.TypesUnchecked.Lasting())
 	case conflicts != nil && !n.cfg.AcceptTypes:
-		return fmt.Errorf("%w: the program's types would misread or lose stored data: %w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, conflicts)
+		return fmt.Errorf("%w: %w: %w\nif the data is not affected, start with --accept-types (Config.AcceptTypes)", ErrConfig, ErrTypes, conflicts)
 	case conflicts != nil:
 		n.cfg.Logger.WarnContext(ctx, "accepting types that may misread or lose stored data", slog.Any("err", conflicts),
 			problem.TypesAccepted.Lasting())

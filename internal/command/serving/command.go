@@ -99,6 +99,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	if err := k.check(); err != nil {
 		return err
 	}
+	k.keepDevHistory()
 	log, lines := logqueue.ToWriter(parsed.Stderr, k.logHandler)
 	defer func() { _ = lines.Flush(context.WithoutCancel(ctx)) }() // which only the end of its context can fail
 	k.ignoreClientCA(ctx, log, parsed)
@@ -133,6 +134,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	provider, flushSpans := startTracing(ctx, log, parsed.Model.Name)
 	defer flushSpans()
 	n, err := k.open(ctx, log, provider)
+	_ = k.reportToDev(err) // without a report, "quern dev" only makes no offer
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 			return nil // the node was told to stop during startup
