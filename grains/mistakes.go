@@ -27,6 +27,7 @@ const (
 	callOptions mistake = "a message of %s ignores IdempotencyKey and Guarded, so each Send is applied; " +
 		"put the ID or the token into the request, and check it in the handler"
 	afterDelete mistake = "Put has added an entry to %s after t.Delete(), which removes it when the turn ends; to start over, use Clear"
+	lostTask    mistake = "the task %s never runs, because the turn that starts it also deletes its grain; delete the grain when the task's result arrives"
 	twoNames    mistake = "a message or task of %s has two options Named, and only the last name can cancel or replace it"
 )
 
@@ -98,6 +99,16 @@ func (v *View) assumesUniqueTime(c *collection, key unsafe.Pointer) bool {
 	}
 	at := (*time.Time)(unsafe.Add(key, c.keys[len(c.keys)-1].offset))
 	return told && at.Equal(time.UnixMilli(now))
+}
+
+// checkLostTasks reports the tasks that a turn has started although it deletes its grain.
+func (m *machine) checkLostTasks(t *kind.Turn, sent []kind.Message) error {
+	for i := range sent {
+		if sent[i].Timeout != 0 {
+			return m.suspect(t.Log(), t.Key(), lostTask, m.findTask(sent[i].Method))
+		}
+	}
+	return nil
 }
 
 // checkNames reports options that give a message or a task two names.

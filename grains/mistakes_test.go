@@ -19,6 +19,7 @@ var (
 	jotFast  = grains.Write[int, int]("Pad", "Fast")
 	jotSlow  = grains.Write[int, int]("Pad", "Slow")
 	jotLines = grains.Write[[]int, int]("Pad", "Lines")
+	padErase = grains.NewTask[int, int]("Pad", "Erase")
 	padLines = grains.NewIndex[[]int, int]("Pad", "lines")
 	padTimes = grains.NewTable[time.Time, int]("Pad", "times")
 	padFeed  = grains.NewFeed[int]("Pad", "feed")
@@ -34,6 +35,8 @@ func pads(do func(grains.AnyTurn)) *grains.Kind {
 			*s = append(*s, lines...)
 			return 0, nil
 		}),
+		grains.OnTask(padErase, func(*grains.TaskTurn, int) (int, error) { return 0, nil },
+			func(*[]int, *grains.Turn, grains.Result[int, int]) error { return nil }),
 		grains.OnIndex(padLines, func(s *[]int) []int { return *s }),
 	).Keeps(padTimes, padFeed)
 }
@@ -46,6 +49,7 @@ func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
 	}{
 		{"ends with t.Now()", func(t grains.AnyTurn) { padTimes.Put(t, t.Now().UTC(), 1) }},
 		{"after t.Delete()", func(t grains.AnyTurn) { t.Delete(); padTimes.Put(t, time.Time{}, 1) }},
+		{"Pad/Erase never runs", func(t grains.AnyTurn) { padErase.Start(t, 0); t.Delete() }},
 		{"one collection for each period", func(t grains.AnyTurn) { padBrief.Append(t, 1) }},
 		{"ignores IdempotencyKey", func(t grains.AnyTurn) { jotLines.IdempotencyKey("id").Send(t, "b", nil) }},
 		{"two options Named", func(t grains.AnyTurn) { jotLines.Send(t, "b", nil, grains.Named("a"), grains.Named("b")) }},

@@ -346,6 +346,9 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 		return false, failure.New(failure.HandlerFailed, "%v; the change was undone", e.wrong)
 	}
 	if e.deleted {
+		if err := s.sharedState.checkLostTasks(t, e.sent); err != nil {
+			return false, err
+		}
 		s.clear()
 		if t.Entries != nil {
 			t.Entries.ClearAll(!e.purged)

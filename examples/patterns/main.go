@@ -1,5 +1,5 @@
 // Command patterns is a node with the small kinds that the guide shows: accounts, periodic work, data that
-// expires, timelines that subscribe to authors, windows of time, a ranking, and a workflow.
+// expires, timelines that subscribe to authors, windows of time, a ranking, rules across grains, and a workflow.
 package main
 
 import (
@@ -19,6 +19,7 @@ func kinds(cards Cards) []*grains.Kind {
 	return []*grains.Kind{
 		NewAccountKind(cards), NewSubscriptionKind(cards), NewBuyerKind(),
 		NewLoginKind(), NewMeterKind(), NewAuthorKind(), NewTimelineKind(), NewTrafficKind(), NewBoardKind(),
+		NewMemberKind(), NewNicknameKind(), NewArticleKind(), NewCommentKind(),
 		NewPurchaseKind(cards), NewChargesKind(cards, chargeLimits), // a workflow and a queue
 	}
 }

@@ -28,7 +28,8 @@ var AccountMethods = struct {
 	// Transfer stores the debit and the message in one commit.
 	Transfer grains.WriteMethod[Payment, struct{}]
 	// TopUp charges the customer's card and pays the shop a fee of 1%.
-	TopUp grains.WriteMethod[int64, struct{}]
+	TopUp  grains.WriteMethod[int64, struct{}]
+	Expect grains.ReadMethod[int64, struct{}]
 }{
 	grains.Write[int64, int64](AccountKind, "Withdraw").
 		Refuses(BadAmount, NoFunds).
@@ -42,6 +43,7 @@ var AccountMethods = struct {
 		Describe("Transfer stores the debit and the message in one commit."),
 	grains.Write[int64, struct{}](AccountKind, "TopUp").
 		Describe("TopUp charges the customer's card and pays the shop a fee of 1%."),
+	grains.Read[int64, struct{}](AccountKind, "Expect"),
 }
 
 // NewAccountKind returns the kind, with the methods of Account as its handlers.
@@ -70,11 +72,14 @@ func NewAccountKind(cards Cards, more ...grains.Part[Account]) *grains.Kind {
 		grains.OnWrite(AccountMethods.TopUp, func(state *Account, t *grains.SlowTurn, in int64) (struct{}, error) {
 			return struct{}{}, state.TopUp(cards, t, in)
 		}),
+		grains.OnRead(AccountMethods.Expect, func(state *Account, t *grains.View, in int64) (struct{}, error) {
+			return struct{}{}, state.Expect(t, in)
+		}),
 		grains.DescribeType[Account, Payment]("Payment is the request of Transfer.", nil),
 	}
 	k := grains.New(AccountKind, append(parts, more...)...)
 	k.Describe("Account is the state of one account. The grain's key is the customer's name.")
-	return k.Invalid(generated.Check[Account]("Withdraw", "Balance", "Close", "Deposit", "Transfer", "DepositRefused", "TopUp"))
+	return k.Invalid(generated.Check[Account]("Withdraw", "Balance", "Close", "Deposit", "Transfer", "DepositRefused", "TopUp", "Expect"))
 }
 
 var _ func(*Account, *grains.Turn) = (*Account).Close
@@ -175,6 +180,16 @@ func (h AccountHandle) TopUp(ctx context.Context, cents int64) error {
 	return err
 }
 
+func (h AccountHandle) Expect(ctx context.Context, cents int64) error {
+	_, err := AccountMethods.Expect.Call(ctx, h.to, h.key, cents)
+	return err
+}
+
+// WatchExpect yields the reply of Expect, and then a new reply after each change that alters it.
+func (h AccountHandle) WatchExpect(ctx context.Context, cents int64) iter.Seq2[struct{}, error] {
+	return AccountMethods.Expect.Watch(ctx, h.to, h.key, cents)
+}
+
 // AccountSender sends messages to one grain of Account.
 type AccountSender struct {
 	turn grains.AnyTurn
@@ -240,6 +255,10 @@ func (h AccountTxn) Transfer(p Payment) grains.Reply[struct{}] {
 	return AccountMethods.Transfer.In(h.txn, h.key, p)
 }
 
+func (h AccountTxn) Expect(cents int64) grains.Reply[struct{}] {
+	return AccountMethods.Expect.In(h.txn, h.key, cents)
+}
+
 // AccountCaller calls one grain of Account from a workflow.
 type AccountCaller struct {
 	turn *workflow.Run
@@ -277,6 +296,387 @@ func (h AccountCaller) Transfer(p Payment) error {
 // TopUp charges the customer's card and pays the shop a fee of 1%.
 func (h AccountCaller) TopUp(cents int64) error {
 	_, err := workflow.Call(h.turn, AccountMethods.TopUp, h.key, cents)
+	return err
+}
+
+func (h AccountCaller) Expect(cents int64) error {
+	_, err := workflow.Read(h.turn, AccountMethods.Expect, h.key, cents)
+	return err
+}
+
+// ArticleKind is the kind's name.
+const ArticleKind grains.Name = "Article"
+
+// ArticleMethods are the methods of Article.
+var ArticleMethods = struct {
+	// Publish refuses while the comments of an earlier article with this key are being deleted.
+	Publish grains.WriteMethod[struct{}, struct{}]
+	// AddComment returns the key of the new comment.
+	AddComment grains.WriteMethod[string, string]
+	Remove     grains.WriteMethod[struct{}, struct{}]
+	// sweep deletes 100 comments in each turn, and the article last.
+	sweep grains.WriteMethod[struct{}, struct{}]
+}{
+	grains.Write[struct{}, struct{}](ArticleKind, "Publish").
+		Describe("Publish refuses while the comments of an earlier article with this key are being deleted."),
+	grains.Write[string, string](ArticleKind, "AddComment").
+		Describe("AddComment returns the key of the new comment."),
+	grains.Write[struct{}, struct{}](ArticleKind, "Remove"),
+	grains.Write[struct{}, struct{}](ArticleKind, "Sweep"),
+}
+
+// NewArticleKind returns the kind, with the methods of Article as its handlers.
+func NewArticleKind(more ...grains.Part[Article]) *grains.Kind {
+	parts := []grains.Part[Article]{
+		grains.OnWrite(ArticleMethods.Publish, func(state *Article, t *grains.Turn, in struct{}) (struct{}, error) {
+			return struct{}{}, state.Publish(t)
+		}),
+		grains.OnWrite(ArticleMethods.AddComment, func(state *Article, t *grains.Turn, in string) (string, error) {
+			return state.AddComment(t, in)
+		}),
+		grains.OnWrite(ArticleMethods.Remove, func(state *Article, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.Remove(t)
+			return struct{}{}, nil
+		}),
+		grains.OnWrite(ArticleMethods.sweep, func(state *Article, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.sweep(t)
+			return struct{}{}, nil
+		}).Internal(),
+	}
+	k := grains.New(ArticleKind, append(parts, more...)...)
+	k.Keeps(Comments)
+	k.Describe("Article owns its comments.")
+	return k.Invalid(generated.Check[Article]("Publish", "AddComment", "Remove"))
+}
+
+var _ func(*Article, *grains.Turn) = (*Article).Remove
+var _ func(*Article, *grains.Turn) = (*Article).sweep
+
+// This function stops compiling if Article gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ publishRefused, PublishRefused, addCommentRefused, AddCommentRefused, removeRefused, RemoveRefused, sweepRefused, SweepRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Article
+		absent3
+	}
+	_ = []runQuernGenerate{has.publishRefused, has.PublishRefused, has.addCommentRefused, has.AddCommentRefused, has.removeRefused, has.RemoveRefused, has.sweepRefused, has.SweepRefused}
+}
+
+// ArticleHandle calls one grain of Article.
+type ArticleHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// ArticleAt returns a handle for the grain with the given key.
+func ArticleAt(to handles.Invoker, key string) ArticleHandle { return ArticleHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h ArticleHandle) IdempotencyKey(id string) ArticleHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h ArticleHandle) Once(id string) ArticleHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h ArticleHandle) Guarded(g handles.Guard) ArticleHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+// Publish refuses while the comments of an earlier article with this key are being deleted.
+func (h ArticleHandle) Publish(ctx context.Context) error {
+	m := ArticleMethods.Publish.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// AddComment returns the key of the new comment.
+func (h ArticleHandle) AddComment(ctx context.Context, text string) (string, error) {
+	m := ArticleMethods.AddComment.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, text)
+}
+
+func (h ArticleHandle) Remove(ctx context.Context) error {
+	m := ArticleMethods.Remove.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// sweep deletes 100 comments in each turn, and the article last.
+func (h ArticleHandle) sweep(ctx context.Context) error {
+	m := ArticleMethods.sweep.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// ArticleSender sends messages to one grain of Article.
+type ArticleSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToArticle returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToArticle(t grains.AnyTurn, key string) ArticleSender { return ArticleSender{t, key} }
+
+// Publish refuses while the comments of an earlier article with this key are being deleted.
+func (h ArticleSender) Publish(options ...grains.SendOption) {
+	ArticleMethods.Publish.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// AddComment returns the key of the new comment.
+func (h ArticleSender) AddComment(text string, options ...grains.SendOption) {
+	ArticleMethods.AddComment.Send(h.turn, h.key, text, options...)
+}
+
+func (h ArticleSender) Remove(options ...grains.SendOption) {
+	ArticleMethods.Remove.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// sweep deletes 100 comments in each turn, and the article last.
+func (h ArticleSender) sweep(options ...grains.SendOption) {
+	ArticleMethods.sweep.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// ArticleTxn adds calls of one grain of Article to a transaction.
+type ArticleTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// ArticleIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func ArticleIn(txn *handles.Txn, key string) ArticleTxn { return ArticleTxn{txn, key} }
+
+// Publish refuses while the comments of an earlier article with this key are being deleted.
+func (h ArticleTxn) Publish() grains.Reply[struct{}] {
+	return ArticleMethods.Publish.In(h.txn, h.key, struct{}{})
+}
+
+// AddComment returns the key of the new comment.
+func (h ArticleTxn) AddComment(text string) grains.Reply[string] {
+	return ArticleMethods.AddComment.In(h.txn, h.key, text)
+}
+
+func (h ArticleTxn) Remove() grains.Reply[struct{}] {
+	return ArticleMethods.Remove.In(h.txn, h.key, struct{}{})
+}
+
+// sweep deletes 100 comments in each turn, and the article last.
+func (h ArticleTxn) sweep() grains.Reply[struct{}] {
+	return ArticleMethods.sweep.In(h.txn, h.key, struct{}{})
+}
+
+// ArticleCaller calls one grain of Article from a workflow.
+type ArticleCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// ArticleFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func ArticleFrom(w *workflow.Run, key string) ArticleCaller { return ArticleCaller{w, key} }
+
+// Publish refuses while the comments of an earlier article with this key are being deleted.
+func (h ArticleCaller) Publish() error {
+	_, err := workflow.Call(h.turn, ArticleMethods.Publish, h.key, struct{}{})
+	return err
+}
+
+// AddComment returns the key of the new comment.
+func (h ArticleCaller) AddComment(text string) (string, error) {
+	return workflow.Call(h.turn, ArticleMethods.AddComment, h.key, text)
+}
+
+func (h ArticleCaller) Remove() error {
+	_, err := workflow.Call(h.turn, ArticleMethods.Remove, h.key, struct{}{})
+	return err
+}
+
+// sweep deletes 100 comments in each turn, and the article last.
+func (h ArticleCaller) sweep() error {
+	_, err := workflow.Call(h.turn, ArticleMethods.sweep, h.key, struct{}{})
+	return err
+}
+
+// CommentKind is the kind's name.
+const CommentKind grains.Name = "Comment"
+
+// CommentMethods are the methods of Comment.
+var CommentMethods = struct {
+	Read   grains.ReadMethod[struct{}, string]
+	create grains.WriteMethod[string, struct{}]
+	remove grains.WriteMethod[struct{}, struct{}]
+}{
+	grains.Read[struct{}, string](CommentKind, "Read"),
+	grains.Write[string, struct{}](CommentKind, "Create"),
+	grains.Write[struct{}, struct{}](CommentKind, "Remove"),
+}
+
+// NewCommentKind returns the kind, with the methods of Comment as its handlers.
+func NewCommentKind(more ...grains.Part[Comment]) *grains.Kind {
+	parts := []grains.Part[Comment]{
+		grains.OnRead(CommentMethods.Read, func(state *Comment, t *grains.View, in struct{}) (string, error) {
+			return state.Read(t), nil
+		}),
+		grains.OnWrite(CommentMethods.create, func(state *Comment, t *grains.Turn, in string) (struct{}, error) {
+			state.create(t, in)
+			return struct{}{}, nil
+		}).Internal(),
+		grains.OnWrite(CommentMethods.remove, func(state *Comment, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.remove(t)
+			return struct{}{}, nil
+		}).Internal(),
+	}
+	k := grains.New(CommentKind, append(parts, more...)...)
+	k.Describe("Comment is created and deleted by its article.")
+	return k.Invalid(generated.Check[Comment]("Read"))
+}
+
+var _ func(*Comment, *grains.Turn, string) = (*Comment).create
+var _ func(*Comment, *grains.Turn) = (*Comment).remove
+
+// This function stops compiling if Comment gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ createRefused, CreateRefused, removeRefused, RemoveRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Comment
+		absent3
+	}
+	_ = []runQuernGenerate{has.createRefused, has.CreateRefused, has.removeRefused, has.RemoveRefused}
+}
+
+// CommentHandle calls one grain of Comment.
+type CommentHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// CommentAt returns a handle for the grain with the given key.
+func CommentAt(to handles.Invoker, key string) CommentHandle { return CommentHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h CommentHandle) IdempotencyKey(id string) CommentHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h CommentHandle) Once(id string) CommentHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h CommentHandle) Guarded(g handles.Guard) CommentHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+func (h CommentHandle) Read(ctx context.Context) (string, error) {
+	return CommentMethods.Read.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchRead yields the reply of Read, and then a new reply after each change that alters it.
+func (h CommentHandle) WatchRead(ctx context.Context) iter.Seq2[string, error] {
+	return CommentMethods.Read.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+func (h CommentHandle) create(ctx context.Context, text string) error {
+	m := CommentMethods.create.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, text)
+	return err
+}
+
+func (h CommentHandle) remove(ctx context.Context) error {
+	m := CommentMethods.remove.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// CommentSender sends messages to one grain of Comment.
+type CommentSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToComment returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToComment(t grains.AnyTurn, key string) CommentSender { return CommentSender{t, key} }
+
+func (h CommentSender) create(text string, options ...grains.SendOption) {
+	CommentMethods.create.Send(h.turn, h.key, text, options...)
+}
+
+func (h CommentSender) remove(options ...grains.SendOption) {
+	CommentMethods.remove.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// CommentTxn adds calls of one grain of Comment to a transaction.
+type CommentTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// CommentIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func CommentIn(txn *handles.Txn, key string) CommentTxn { return CommentTxn{txn, key} }
+
+func (h CommentTxn) Read() grains.Reply[string] {
+	return CommentMethods.Read.In(h.txn, h.key, struct{}{})
+}
+
+func (h CommentTxn) create(text string) grains.Reply[struct{}] {
+	return CommentMethods.create.In(h.txn, h.key, text)
+}
+
+func (h CommentTxn) remove() grains.Reply[struct{}] {
+	return CommentMethods.remove.In(h.txn, h.key, struct{}{})
+}
+
+// CommentCaller calls one grain of Comment from a workflow.
+type CommentCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// CommentFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func CommentFrom(w *workflow.Run, key string) CommentCaller { return CommentCaller{w, key} }
+
+func (h CommentCaller) Read() (string, error) {
+	return workflow.Read(h.turn, CommentMethods.Read, h.key, struct{}{})
+}
+
+func (h CommentCaller) create(text string) error {
+	_, err := workflow.Call(h.turn, CommentMethods.create, h.key, text)
+	return err
+}
+
+func (h CommentCaller) remove() error {
+	_, err := workflow.Call(h.turn, CommentMethods.remove, h.key, struct{}{})
 	return err
 }
 
@@ -666,6 +1066,260 @@ func (h MeterCaller) Sizes() ([2]int, error) {
 // Report stores a reading under its own time, so a retry does no harm, however late it is.
 func (h MeterCaller) Report(r Reading) error {
 	_, err := workflow.Call(h.turn, MeterMethods.Report, h.key, r)
+	return err
+}
+
+// MemberKind is the kind's name.
+const MemberKind grains.Name = "Member"
+
+// MemberMethods are the methods of Member.
+var MemberMethods = struct {
+	SetName grains.WriteMethod[string, struct{}]
+}{
+	grains.Write[string, struct{}](MemberKind, "SetName"),
+}
+
+// NewMemberKind returns the kind, with the methods of Member as its handlers.
+func NewMemberKind(more ...grains.Part[Member]) *grains.Kind {
+	parts := []grains.Part[Member]{
+		grains.OnWrite(MemberMethods.SetName, func(state *Member, t *grains.Turn, in string) (struct{}, error) {
+			state.SetName(t, in)
+			return struct{}{}, nil
+		}),
+	}
+	k := grains.New(MemberKind, append(parts, more...)...)
+	k.Describe("Member is a user, whose key never changes.")
+	return k.Invalid(generated.Check[Member]("SetName"))
+}
+
+var _ func(*Member, *grains.Turn, string) = (*Member).SetName
+
+// This function stops compiling if Member gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ setNameRefused, SetNameRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Member
+		absent3
+	}
+	_ = []runQuernGenerate{has.setNameRefused, has.SetNameRefused}
+}
+
+// MemberHandle calls one grain of Member.
+type MemberHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// MemberAt returns a handle for the grain with the given key.
+func MemberAt(to handles.Invoker, key string) MemberHandle { return MemberHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h MemberHandle) IdempotencyKey(id string) MemberHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h MemberHandle) Once(id string) MemberHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h MemberHandle) Guarded(g handles.Guard) MemberHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+func (h MemberHandle) SetName(ctx context.Context, name string) error {
+	m := MemberMethods.SetName.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, name)
+	return err
+}
+
+// MemberSender sends messages to one grain of Member.
+type MemberSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToMember returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToMember(t grains.AnyTurn, key string) MemberSender { return MemberSender{t, key} }
+
+func (h MemberSender) SetName(name string, options ...grains.SendOption) {
+	MemberMethods.SetName.Send(h.turn, h.key, name, options...)
+}
+
+// MemberTxn adds calls of one grain of Member to a transaction.
+type MemberTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// MemberIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func MemberIn(txn *handles.Txn, key string) MemberTxn { return MemberTxn{txn, key} }
+
+func (h MemberTxn) SetName(name string) grains.Reply[struct{}] {
+	return MemberMethods.SetName.In(h.txn, h.key, name)
+}
+
+// MemberCaller calls one grain of Member from a workflow.
+type MemberCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// MemberFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func MemberFrom(w *workflow.Run, key string) MemberCaller { return MemberCaller{w, key} }
+
+func (h MemberCaller) SetName(name string) error {
+	_, err := workflow.Call(h.turn, MemberMethods.SetName, h.key, name)
+	return err
+}
+
+// NicknameKind is the kind's name.
+const NicknameKind grains.Name = "Nickname"
+
+// NicknameMethods are the methods of Nickname.
+var NicknameMethods = struct {
+	Claim   grains.WriteMethod[string, struct{}]
+	release grains.WriteMethod[struct{}, struct{}]
+}{
+	grains.Write[string, struct{}](NicknameKind, "Claim"),
+	grains.Write[struct{}, struct{}](NicknameKind, "Release"),
+}
+
+// NewNicknameKind returns the kind, with the methods of Nickname as its handlers.
+func NewNicknameKind(more ...grains.Part[Nickname]) *grains.Kind {
+	parts := []grains.Part[Nickname]{
+		grains.OnWrite(NicknameMethods.Claim, func(state *Nickname, t *grains.Turn, in string) (struct{}, error) {
+			return struct{}{}, state.Claim(t, in)
+		}),
+		grains.OnWrite(NicknameMethods.release, func(state *Nickname, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.release(t)
+			return struct{}{}, nil
+		}).Internal(),
+	}
+	k := grains.New(NicknameKind, append(parts, more...)...)
+	return k.Invalid(generated.Check[Nickname]("Claim"))
+}
+
+var _ func(*Nickname, *grains.Turn) = (*Nickname).release
+
+// This function stops compiling if Nickname gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ claimRefused, ClaimRefused, releaseRefused, ReleaseRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Nickname
+		absent3
+	}
+	_ = []runQuernGenerate{has.claimRefused, has.ClaimRefused, has.releaseRefused, has.ReleaseRefused}
+}
+
+// NicknameHandle calls one grain of Nickname.
+type NicknameHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// NicknameAt returns a handle for the grain with the given key.
+func NicknameAt(to handles.Invoker, key string) NicknameHandle {
+	return NicknameHandle{to: to, key: key}
+}
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h NicknameHandle) IdempotencyKey(id string) NicknameHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+func (h NicknameHandle) Once(id string) NicknameHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h NicknameHandle) Guarded(g handles.Guard) NicknameHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+func (h NicknameHandle) Claim(ctx context.Context, member string) error {
+	m := NicknameMethods.Claim.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, member)
+	return err
+}
+
+func (h NicknameHandle) release(ctx context.Context) error {
+	m := NicknameMethods.release.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// NicknameSender sends messages to one grain of Nickname.
+type NicknameSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToNickname returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToNickname(t grains.AnyTurn, key string) NicknameSender { return NicknameSender{t, key} }
+
+func (h NicknameSender) Claim(member string, options ...grains.SendOption) {
+	NicknameMethods.Claim.Send(h.turn, h.key, member, options...)
+}
+
+func (h NicknameSender) release(options ...grains.SendOption) {
+	NicknameMethods.release.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// NicknameTxn adds calls of one grain of Nickname to a transaction.
+type NicknameTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// NicknameIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func NicknameIn(txn *handles.Txn, key string) NicknameTxn { return NicknameTxn{txn, key} }
+
+func (h NicknameTxn) Claim(member string) grains.Reply[struct{}] {
+	return NicknameMethods.Claim.In(h.txn, h.key, member)
+}
+
+func (h NicknameTxn) release() grains.Reply[struct{}] {
+	return NicknameMethods.release.In(h.txn, h.key, struct{}{})
+}
+
+// NicknameCaller calls one grain of Nickname from a workflow.
+type NicknameCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// NicknameFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func NicknameFrom(w *workflow.Run, key string) NicknameCaller { return NicknameCaller{w, key} }
+
+func (h NicknameCaller) Claim(member string) error {
+	_, err := workflow.Call(h.turn, NicknameMethods.Claim, h.key, member)
+	return err
+}
+
+func (h NicknameCaller) release() error {
+	_, err := workflow.Call(h.turn, NicknameMethods.release, h.key, struct{}{})
 	return err
 }
 
@@ -2183,22 +2837,33 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Account/Balance
 //quern:serves Account/Close
 //quern:serves Account/Deposit
+//quern:serves Account/Expect
 //quern:serves Account/TopUp
 //quern:serves Account/Transfer
 //quern:serves Account/Withdraw
+//quern:serves Article/AddComment
+//quern:serves Article/Publish
+//quern:serves Article/Remove
+//quern:serves Article/Sweep
 //quern:serves Author/AddFollower
 //quern:serves Author/Publish
 //quern:serves Board/Add
 //quern:serves Board/Top
 //quern:serves Buyer/Buy
 //quern:serves Charges/Add
+//quern:serves Comment/Create
+//quern:serves Comment/Read
+//quern:serves Comment/Remove
 //quern:serves Login/Expire
 //quern:serves Login/Extend
 //quern:serves Login/Who
+//quern:serves Member/SetName
 //quern:serves Meter/History
 //quern:serves Meter/Record
 //quern:serves Meter/Report
 //quern:serves Meter/Sizes
+//quern:serves Nickname/Claim
+//quern:serves Nickname/Release
 //quern:serves Purchase/Accept
 //quern:serves Purchase/Refund
 //quern:serves Purchase/Start
@@ -2210,4 +2875,4 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Timeline/Latest
 //quern:serves Traffic/Recent
 //quern:serves Traffic/Visit
-//quern:sum 91fdbc46949c0766
+//quern:sum ed7e965985263f5d
