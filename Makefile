@@ -3,6 +3,7 @@
 # Tool versions are pinned in tools/go.mod and in this file. Nothing is installed on the system:
 # tools that a target fetches or builds go into .tools/.
 
+# The make of macOS ignores .SHELLFLAGS, so a recipe must not rely on them to notice a failure.
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
@@ -94,7 +95,7 @@ test-all: test test-system test-race ## Run test, test-system and test-race
 
 .PHONY: test-system
 test-system: services ## Run the system tier: failovers, other services and the manual's listings (PKG=… RUN=… RACE=1)
-	@selection=$$(scripts/tagged.sh system $(PKG)); \
+	@selection=$$(scripts/tagged.sh system $(PKG)) && \
 	  $(TEST) -tags=system $(INVARIANTS) $$selection $(if $(RUN),-run='$(value RUN)') $(TESTFLAGS)
 
 .PHONY: test-race
@@ -135,7 +136,7 @@ lint: lint-go lint-proto ## Run lint-go and lint-proto
 lint-go: linter ## Check the Go code, its layering, the documents and the shell scripts
 	$(QUICK) scripts/lint.sh $(LINTER)
 	$(QUICK) go test -vet=off ./internal/test/repo/arch ./internal/test/repo/docscheck
-	for f in scripts/*.sh .ci/run; do bash -n "$$f"; done
+	for f in scripts/*.sh .ci/run; do bash -n "$$f" || exit; done
 
 .PHONY: lint-proto
 lint-proto: buf ## Check the style and formatting of the protobuf files
@@ -166,7 +167,7 @@ check-generated: buf plugins ## Check that the generated Go code is up to date
 .PHONY: check-tidy
 check-tidy: ## Check that go.mod is tidy and that the downloaded modules are unmodified
 	go mod tidy -diff
-	for dir in $(EXAMPLE_MODULES); do go -C $$dir mod tidy -diff; done
+	for dir in $(EXAMPLE_MODULES); do go -C $$dir mod tidy -diff || exit; done
 	go mod verify
 
 .PHONY: vuln

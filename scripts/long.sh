@@ -77,7 +77,7 @@ run() {
 	race/*) "${test[@]}" -race -tags=system -parallel=2 "./$name" ;;
 	newest)
 		GOTOOLCHAIN=$newest "${test[@]}" . ./client ./grains/... ./server/... ./workflow \
-			./internal/{command,generate,values/...,wire} ./server/internal/openapi
+			./internal/{command,generate,sys/crashoutput,values/...,wire} ./server/internal/openapi
 		;;
 	build/*) # The rigs of the tests need Linux. Nothing runs this code, so it need not be optimized.
 		go list ./... | grep -Ev '/(internal/test|bench/peers)(/|$)' |

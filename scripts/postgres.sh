@@ -4,6 +4,8 @@
 set -uo pipefail
 . "$(dirname "$0")/debian.sh"
 
+[[ $(uname -s) == Linux ]] || unavailable postgresql "the tests can start private servers only on Linux"
+
 version=15
 unpacked=$PWD/.tools/postgresql/usr/lib/postgresql/$version/bin
 

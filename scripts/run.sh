@@ -37,8 +37,9 @@ trap 'exit 129' HUP
 trap 'exit 130' INT
 trap 'exit 143' TERM
 
-# If setpriv is available, the node stops even if this script is killed.
-tie=()
+# If setpriv is available, the node stops even if this script is killed. The default is not empty,
+# because bash 3.2 takes an empty array for an unset variable.
+tie=(env)
 if command -v setpriv >/dev/null && setpriv --pdeathsig TERM true 2>/dev/null; then
 	tie=(setpriv --pdeathsig TERM)
 fi

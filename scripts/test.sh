@@ -25,7 +25,10 @@ if [[ " $* " == *" -race "* ]]; then
 	# and the nodes that a test starts still use all CPUs.
 	set -- -cpu=1 "$@"
 fi
-if [[ " $* " =~ \ -tags=(smoke|system|long) ]]; then
+tier=
+tagged=' -tags=(smoke|system|long)'
+if [[ " $* " =~ $tagged ]]; then
+	tier=${BASH_REMATCH[1]}
 	# Several packages run the binary, so build it once for all of them. It is linked again only if
 	# it has changed.
 	export QUERN_TEST_BINARY=$PWD/bin/test$race/quern
@@ -42,4 +45,5 @@ if [[ -s $QUERN_SERVICES_REPORT ]]; then
 else
 	echo "  these tests needed none"
 fi
+scripts/linuxonly.sh "$tier"
 exit "$code"

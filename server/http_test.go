@@ -99,7 +99,7 @@ func TestHTTPOtherRequests(t *testing.T) {
 		{"GET", "/healthz", "", 200, "ok\n"},
 		{"GET", "/readyz", "", 200, "ok\n"},
 		{"GET", "/metrics", "", 200, "quern_server_calls_in_flight 0\n"},
-		{"GET", "/metrics", "", 200, "process_resident_memory_bytes"},
+		{"GET", "/metrics", "", 200, "process_cpu_seconds_total"},
 		{"GET", "/metrics", "", 200, `quern_server_connections{transport="grpc"} 0`},
 		{"POST", "/metrics", "", 405, ""},
 		{"GET", addPath, "", 405, ""},

@@ -4,12 +4,12 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
 	"github.com/quern-io/quern/storage"
@@ -106,7 +106,7 @@ func BenchmarkCommitSync(b *testing.B) {
 // BenchmarkBareSync appends 4 KiB to a file and calls fdatasync, which gives a lower bound for a
 // commit on this disk.
 func BenchmarkBareSync(b *testing.B) {
-	f, err := os.Create(filepath.Join(b.TempDir(), "bare"))
+	f, err := vfs.Default.Create(filepath.Join(b.TempDir(), "bare"), vfs.WriteCategoryUnspecified)
 	if err != nil {
 		b.Fatal(err)
 	}
@@ -118,7 +118,7 @@ func BenchmarkBareSync(b *testing.B) {
 		if _, err := f.Write(block); err != nil {
 			b.Fatal(err)
 		}
-		if err := unix.Fdatasync(int(f.Fd())); err != nil {
+		if err := f.SyncData(); err != nil {
 			b.Fatal(err)
 		}
 		took = append(took, time.Since(start))

@@ -4,7 +4,6 @@ package postgres_test
 
 import (
 	"context"
-	"errors"
 	"sync"
 	"testing"
 
@@ -25,11 +24,7 @@ var startCommon = sync.OnceValues(func() (*pgproc.Server, error) {
 func commonServer(t *testing.T) *pgproc.Server {
 	t.Helper()
 	server, err := startCommon()
-	if errors.Is(err, pgproc.ErrMissing) {
-		testservice.Lacking(t, "postgresql", err.Error())
-	}
-	must(t, err)
-	testservice.Used(t, "postgresql", server.Version())
+	testservice.UsePostgres(t, server, err)
 	return server
 }
 

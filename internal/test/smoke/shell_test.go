@@ -119,7 +119,13 @@ record() {
 }
 quern() { record quern "$@"; }
 shop() { record shop "$@"; }
-trap 'env -0 >"$smoke_dir/variables"' EXIT
+variables() {
+	local IFS=$'\n' smoke_name
+	for smoke_name in $(compgen -e); do
+		printf '%s=%s\0' "$smoke_name" "${!smoke_name-}"
+	done
+}
+trap 'variables >"$smoke_dir/variables"' EXIT
 : >"$smoke_dir/succeeded"
 set -aeu -o pipefail
 `

@@ -5,6 +5,7 @@ package pgproc
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 )
 
@@ -14,7 +15,7 @@ const Role = "quern"
 // Server is a stub, because private servers are supported only on Linux.
 type Server struct{}
 
-var errSystem = errors.New("pgproc: private servers require Linux")
+var errSystem = fmt.Errorf("pgproc: private servers require Linux: %w", errors.ErrUnsupported)
 
 // Start is not supported on this platform.
 func Start(context.Context, ...string) (*Server, error) { return nil, errSystem }

@@ -15,13 +15,7 @@ import (
 func Postgres(tb testing.TB, settings ...string) *pgproc.Server {
 	tb.Helper()
 	server, err := pgproc.Start(tb.Context(), settings...)
-	if errors.Is(err, pgproc.ErrMissing) {
-		Lacking(tb, "postgresql", err.Error())
-	}
-	if err != nil {
-		tb.Fatal(err)
-	}
-	Used(tb, "postgresql", server.Version())
+	UsePostgres(tb, server, err)
 	log := filepath.Join(os.TempDir(), "quern-postgres-"+rand.Text()[:8]+".log")
 	tb.Logf("if the test fails, PostgreSQL's log is written to %s", log)
 	tb.Cleanup(func() {
@@ -35,4 +29,18 @@ func Postgres(tb testing.TB, settings ...string) *pgproc.Server {
 		}
 	})
 	return server
+}
+
+// UsePostgres takes the results of pgproc.Start. It records the server, or ends the test if there is none.
+func UsePostgres(tb testing.TB, server *pgproc.Server, err error) {
+	tb.Helper()
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		Impossible(tb, "postgresql", err.Error())
+	case errors.Is(err, pgproc.ErrMissing):
+		Lacking(tb, "postgresql", err.Error())
+	case err != nil:
+		tb.Fatal(err)
+	}
+	Used(tb, "postgresql", server.Version())
 }
