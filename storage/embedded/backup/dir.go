@@ -43,7 +43,7 @@ var ErrBusy = errors.New("backup: another process is writing a backup")
 
 // lockDir keeps other writers out of a directory of backups. It returns ErrBusy if there is one already.
 func lockDir(fsys vfs.FS, dir string) (io.Closer, error) {
-	lock, err := fsys.Lock(fsys.PathJoin(dir, lockFile))
+	lock, err := files.Lock(fsys, fsys.PathJoin(dir, lockFile))
 	if err == nil {
 		return lock, nil
 	}

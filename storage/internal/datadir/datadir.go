@@ -162,11 +162,11 @@ func NotOurs(dir string, names []string) error {
 	return fmt.Errorf("%w: %s contains %s but no %s file: use an empty directory or a Quern data directory", ErrForeign, dir, names[i], FormatFile)
 }
 
-// Lock locks the directory for this process. It waits briefly for a previous holder that is
+// Lock locks the directory. It waits briefly for a previous holder that is
 // exiting. Lock fails with ErrLocked or ErrUnwritable.
 func Lock(fsys vfs.FS, dir string) (io.Closer, error) {
 	path := fsys.PathJoin(dir, lockFile)
-	lock, err := machine.TakeOver(func() (io.Closer, error) { return fsys.Lock(path) }, syscall.EAGAIN)
+	lock, err := machine.TakeOver(func() (io.Closer, error) { return files.Lock(fsys, path) }, syscall.EAGAIN)
 	if err == nil {
 		return lock, nil
 	}
@@ -178,8 +178,8 @@ func Lock(fsys vfs.FS, dir string) (io.Closer, error) {
 }
 
 // Make creates the directory if it is missing, and returns its path. On the operating system's
-// file system, the path is absolute and has no symbolic links, because a second attempt to lock
-// the directory within one process is detected only by comparing paths.
+// file system, the path is absolute and has no symbolic links, so that it keeps its meaning if the
+// process changes its working directory, or a link gets another target.
 func Make(fs vfs.FS, dir string) (string, error) {
 	if err := ensure(fs, dir); err != nil || fs != vfs.Default {
 		return dir, err

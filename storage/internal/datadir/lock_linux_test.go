@@ -9,6 +9,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
+
+	"github.com/quern-io/quern/storage/internal/files"
 )
 
 // TestLockOfAnEndingProcess checks that Lock waits for an exiting process. Under load, the kernel
@@ -43,4 +45,36 @@ func TestLockOfAnEndingProcess(t *testing.T) {
 			t.Errorf("beside one that ends: %v", err)
 		}
 	})
+}
+
+func TestLockSurvivesAReadOfItsFile(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	lock, err := Lock(vfs.Default, dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer lock.Close()
+	path := filepath.Join(dir, lockFile)
+	if _, err := os.ReadFile(path); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := vfs.Default.Lock(path); !errors.Is(err, unix.EAGAIN) {
+		t.Errorf("the lock of release 0.6.0: got %v, want the kernel's refusal", err)
+	}
+}
+
+func TestLockOfAnEarlierRelease(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, lockFile)
+	earlier, err := vfs.Default.Lock(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer earlier.Close()
+	// Lock would retry, and its first attempt ends a POSIX lock of the same process.
+	if _, err := files.Lock(vfs.Default, path); !errors.Is(err, unix.EAGAIN) {
+		t.Errorf("got %v, want the kernel's refusal", err)
+	}
 }
