@@ -50,7 +50,8 @@ type Config struct {
 	Processors int
 	// Now measures quarantines and containment. Nil means time.Now, which always measures runs.
 	Now func() time.Time
-	// Stacks returns the stacks of all goroutines, in the format of runtime.Stack. Nil means the real ones.
+	// Stacks returns the stacks of all goroutines, in the format of runtime.Stack, or nil if there are too many.
+	// The default returns the real ones.
 	Stacks func() []byte
 }
 
@@ -106,7 +107,7 @@ func New(cfg Config) *Node {
 		cfg.Now = time.Now
 	}
 	if cfg.Stacks == nil {
-		cfg.Stacks = allStacks
+		cfg.Stacks = stacksIfFew
 	}
 	return &Node{cfg: cfg, handlers: make(map[Handler]*handlerState), timed: make(map[*Run]struct{}), examined: make(map[int]bool)}
 }

@@ -143,10 +143,8 @@ func (n *Node) Abandon(r *Run, h Hang) {
 		return
 	}
 	attrs := []any{slog.String("kind", h.Kind), slog.String("method", h.String()), slog.String("key", h.Key), slog.Duration("after", h.After)}
-	if bits.OnesCount(uint(hangs)) == 1 { // reading the stacks stops all goroutines, so it must become rare
-		stack := n.findStack(n.cfg.Stacks(), h)
-		attrs = append(attrs, slog.String("stack", stack))
-		n.classify(of, r, stack)
+	if bits.OnesCount(uint(hangs)) == 1 { // reading the stacks is costly, so it must become rare
+		attrs = append(attrs, slog.String("stack", n.inspect(of, r, h)))
 	}
 	n.cfg.Log.Error(h.describe(), attrs...) //nolint:sloglint // says what to look for
 }
@@ -222,6 +220,17 @@ func (n *Node) contain(of *handlerState, r *Run, h Hang) {
 	}
 }
 
+// inspect returns the stack of an abandoned run, and notes whether its handler spins.
+func (n *Node) inspect(of *handlerState, r *Run, h Hang) string {
+	all := n.cfg.Stacks()
+	if all == nil {
+		return n.inspectProfile(of, r, h)
+	}
+	stack := n.findStack(all, h)
+	n.classify(of, r, stack)
+	return stack
+}
+
 // classify notes whether a handler spins, given the stack of an abandoned run.
 func (n *Node) classify(of *handlerState, r *Run, stack string) {
 	header, _, _ := strings.Cut(stack, "\n")
@@ -232,7 +241,11 @@ func (n *Node) classify(of *handlerState, r *Run, stack string) {
 	}
 }
 
-const notFound = "not found"
+const (
+	notFound = "not found"
+	// tracer is a function that only waits for a handler on another goroutine.
+	tracer = "crashes.(*Trace).Do"
+)
 
 // findStack returns the stack of a run. Earlier runs that were abandoned on the same shard match too, so
 // findStack prefers a goroutine that it has not returned before.
@@ -240,7 +253,7 @@ func (n *Node) findStack(all []byte, h Hang) string {
 	frame := fmt.Appendf(nil, "%s(%p", h.Func, h.Receiver)
 	found := notFound
 	for one := range bytes.SplitSeq(all, []byte("\n\n")) {
-		if !bytes.Contains(one, frame) || bytes.Contains(one, []byte("crashes.(*Trace).Do(")) { // the latter only waits for the handler
+		if !bytes.Contains(one, frame) || bytes.Contains(one, []byte(tracer+"(")) {
 			continue
 		}
 		found = string(one)

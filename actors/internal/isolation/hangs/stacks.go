@@ -7,15 +7,28 @@ import (
 	"strings"
 )
 
-// maxStacks limits the size of the dump of all goroutines.
-const maxStacks = 64 << 20
+const (
+	// maxDumped is the largest number of goroutines whose stacks are dumped after a hang. A dump stops the whole
+	// process, for about a microsecond for each frame.
+	maxDumped = 2_000
+	// A dump has room for stackBytes for each goroutine, and for between minStacks and maxStacks in all.
+	stackBytes = 16 << 10
+	minStacks  = 1 << 20
+	maxStacks  = 64 << 20
+)
 
-func allStacks() (all []byte) {
-	for size := 1 << 20; len(all) == cap(all) && size <= maxStacks; size *= 2 {
-		all = make([]byte, size)
-		all = all[:runtime.Stack(all, true)]
+// allStacks stops all goroutines once, and returns their stacks.
+func allStacks() []byte {
+	all := make([]byte, max(minStacks, min(runtime.NumGoroutine(), maxStacks/stackBytes)*stackBytes))
+	return all[:runtime.Stack(all, true)]
+}
+
+// stacksIfFew is the default of Config.Stacks.
+func stacksIfFew() []byte {
+	if runtime.NumGoroutine() > maxDumped {
+		return nil
 	}
-	return all
+	return allStacks()
 }
 
 // waitingHeader matches the start of the stack of a goroutine that waits for the program or for the outside
@@ -27,7 +40,7 @@ var waitingHeader = regexp.MustCompile(`^goroutine [^[]*\[(chan |select|sleep|sy
 type Waiting map[string]bool
 
 // WaitingIn returns the receivers for which a goroutine waits inside a method. The method is named like [Hang.Func].
-// WaitingIn stops all goroutines for a moment.
+// WaitingIn stops all goroutines for a moment, so it is only for test worlds.
 func WaitingIn(method string) Waiting {
 	found := make(Waiting)
 	frame := regexp.MustCompile(regexp.QuoteMeta(method) + `\((0x[0-9a-f]+)`)
