@@ -4,7 +4,8 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"runtime/debug"
+
+	"github.com/quern-io/quern/internal/sys/crashoutput"
 )
 
 // crashFiles implements actors.CrashFiles with a directory, which exists only while it has files.
@@ -25,6 +26,7 @@ func newCrashFiles(cfg *Config) *crashFiles {
 
 func (c *crashFiles) Take(name string) []byte {
 	if f := c.open[name]; f != nil {
+		crashoutput.Return(f)
 		_ = f.Close() // the file is about to be removed
 		delete(c.open, name)
 	}
@@ -37,33 +39,38 @@ func (c *crashFiles) Take(name string) []byte {
 	return data
 }
 
-func (c *crashFiles) create(name string) (*os.File, error) {
+// file returns a file, which it creates on first use and keeps open until Take.
+func (c *crashFiles) file(name string) (*os.File, error) {
+	if f := c.open[name]; f != nil {
+		return f, nil
+	}
 	if err := os.MkdirAll(c.dir, 0o750); err != nil {
 		return nil, err
 	}
-	return os.OpenFile(filepath.Join(c.dir, c.prefix+name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	f, err := os.OpenFile(filepath.Join(c.dir, c.prefix+name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if c.open == nil {
+		c.open = make(map[string]*os.File)
+	}
+	c.open[name] = f
+	return f, nil
 }
 
 func (c *crashFiles) WriteAt(name string, data []byte, offset int64) error {
-	if c.open[name] == nil {
-		f, err := c.create(name)
-		if err != nil {
-			return err
-		}
-		if c.open == nil {
-			c.open = make(map[string]*os.File)
-		}
-		c.open[name] = f
+	f, err := c.file(name)
+	if err != nil {
+		return err
 	}
-	_, err := c.open[name].WriteAt(data, offset)
+	_, err = f.WriteAt(data, offset)
 	return err
 }
 
 func (c *crashFiles) SetCrashOutput(name string) error {
-	f, err := c.create(name)
+	f, err := c.file(name)
 	if err != nil {
 		return err
 	}
-	defer f.Close()
-	return debug.SetCrashOutput(f, debug.CrashOptions{})
+	return crashoutput.Borrow(f)
 }

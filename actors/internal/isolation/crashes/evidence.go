@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"hash/maphash"
 	"log/slog"
+	"regexp"
 	"runtime"
 	"slices"
 	"strings"
@@ -27,7 +28,8 @@ type Files interface {
 	Take(name string) []byte
 	// WriteAt writes to a file, which it creates if necessary.
 	WriteAt(name string, data []byte, offset int64) error
-	// SetCrashOutput makes Go write its crash output to a new file.
+	// SetCrashOutput makes Go write its crash output to a new file, until that file is taken. It fails if the program
+	// has its own crash output.
 	SetCrashOutput(name string) error
 }
 
@@ -114,6 +116,9 @@ func (n *Node) findCause(traces []Trace, output string) (_ *Trace, evidence stri
 	return nil, ""
 }
 
+// fatalHead matches the text before the stack of a fatal error. Go 1.26 writes the message only to standard error.
+var fatalHead = regexp.MustCompile(`^(\s*fatal error: .*)*\s*$`)
+
 // parseCrash returns what has ended a process, the goroutine that has caused it, and that goroutine's parent. The
 // evidence is empty if any goroutine could have been hit, as by a signal or by a lack of memory.
 func parseCrash(output string) (evidence string, goroutine, parent uint64) {
@@ -131,7 +136,7 @@ func parseCrash(output string) (evidence string, goroutine, parent uint64) {
 		evidence = "a panic"
 	case strings.Contains(head, "\nruntime.newstack(") && !strings.Contains(head, "\nruntime.copystack("):
 		evidence = "a stack overflow"
-	case strings.TrimSpace(head) == "" && strings.Contains(stack, ".fatal("):
+	case fatalHead.MatchString(head) && strings.Contains(stack, ".fatal("):
 		evidence = "a fatal error"
 	}
 	return evidence, goroutine, parent
@@ -271,7 +276,7 @@ type traceFile struct {
 
 	mu     sync.Mutex // guards the fields below
 	opened bool
-	files  Files // nil before the first trace, after a failure to open it, and after Node.Leave
+	files  Files // nil before the first trace, and after Node.Leave
 	size   int64
 	free   []int64 // the offsets of the slots whose handlers have returned, oldest first
 }
@@ -294,8 +299,7 @@ func (f *traceFile) begin(t *Trace) (offset int64) {
 	if !f.opened {
 		f.opened = true
 		f.files = t.node.Files
-		if err := f.files.SetCrashOutput(outputName); err != nil {
-			f.files = nil
+		if err := f.files.SetCrashOutput(outputName); err != nil { // the traces still name the interrupted calls
 			t.node.Log.Info("cannot keep the evidence of crashes; a handler that crashes the process is only delayed", slog.Any("err", err))
 		}
 	}

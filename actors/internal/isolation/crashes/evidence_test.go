@@ -20,6 +20,26 @@ type remains struct {
 
 func (r remains) Take(name string) []byte { return r.contents[name] }
 
+func TestFatalErrorWithItsMessage(t *testing.T) {
+	t.Parallel()
+	const (
+		message = "fatal error: concurrent map writes\n"
+		stack   = "\ngoroutine 7 [running]:\ninternal/runtime/maps.fatal({0x1, 0x2})\n"
+	)
+	for output, want := range map[string]string{
+		stack:                     "a fatal error",
+		message + stack:           "a fatal error",
+		message + message + stack: "a fatal error",
+		"SIGQUIT: quit\n" + stack: "",
+
+		"fatal error: out of memory\n\ngoroutine 7 [running]:\nruntime.throw({0x1, 0x2})\n": "",
+	} {
+		if got, _, _ := parseCrash(output); got != want {
+			t.Errorf("%q: got %q, want %q", output, got, want)
+		}
+	}
+}
+
 func TestReportsAfterAPanic(t *testing.T) {
 	t.Parallel()
 	const (
