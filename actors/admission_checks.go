@@ -31,7 +31,8 @@ func (ad *admission) checkReadOnly(r *admissionRequest) (result admissionResult)
 	case atFastPath, atDryRun, atInboxes:
 		result.wait = s.errReadOnly != nil
 	case atOperation:
-		if s.errReadOnly != nil && isWrite(r.grain, r.call) {
+		_, visits := r.call.command.(*kind.Visit)
+		if s.errReadOnly != nil && !visits && !s.isRead(r.call) {
 			result.refusal = s.errReadOnly
 		}
 	case atTransaction, atJoint, atSteps:
@@ -39,17 +40,6 @@ func (ad *admission) checkReadOnly(r *admissionRequest) (result admissionResult)
 	default:
 	}
 	return result
-}
-
-// isWrite reports whether read-only mode applies to an operation. It asks the kind, because the command line and
-// the HTTP routes send even a method that only reads as a write.
-func isWrite(g *grain, c *call) bool {
-	if _, visit := c.command.(*kind.Visit); visit || c.readOnly {
-		return false
-	}
-	k, declares := g.kind.kind.(kind.Reader)
-	q, names := c.command.(interface{ GetMethod() string })
-	return !declares || !names || !k.Reads(q.GetMethod())
 }
 
 // A deciding turn blocks all its shards, and any handler delays the commits that are joined with its shard's. That does

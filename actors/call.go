@@ -74,7 +74,7 @@ type common struct {
 	runsAny   bool            // the submitting goroutine may run any handler
 	finished  bool            // the call's slow handler has finished; see rare.slow
 	numbered  bool            // the call's result was stored in its session, or replayed from the session
-	readOnly  bool            // the call must not change any state
+	readOnly  bool            // the caller forbids changes; see shard.isRead
 	rollbacks uint8           // how often the call ran on a state that was then rolled back
 	granted   bool            // the call has waited for a processor, and has got one
 	place     overload.Number // in the queues for processors

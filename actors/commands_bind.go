@@ -44,6 +44,7 @@ type boundMethod struct {
 	names, options string
 	kind           int // index in Runtime.kinds
 	replyVersion   uint32
+	repeatable     bool // see kindInfo.isRepeatable
 	code           kind.Bound
 	messages       *messageMethod
 }
@@ -119,6 +120,7 @@ func (p *procedure) bind(kindName string, request proto.Message) *boundMethod {
 	messages := &messageMethod{request: codec.NewRequest(request), reply: reply, blank: codec.NewBlank(reply)}
 	messages.command, _ = request.(*quernv1.GrainCommand)
 	m := &boundMethod{of: p, kind: index, replyVersion: p.rt.replyVersion(index, request), code: messages, messages: messages}
+	m.repeatable = p.rt.kinds[index].isRepeatable(request)
 	if binder, ok := p.rt.kinds[index].kind.(kind.Binder); ok {
 		m.code = cmp.Or(binder.Bind(request), m.code)
 	}

@@ -26,7 +26,7 @@ type boundCall struct {
 	body        []byte       // the request that the method's kind.Bound takes
 	id          string       // the idempotency key, or ""
 	hash        kind.Hash    // the hash of the request, if a result is stored under id
-	skipsResult bool         // see kindInfo.skipsResult
+	skipsResult bool         // see kindInfo.isRepeatable
 }
 
 // resolve fills in b.calls, which must be zero.
@@ -116,7 +116,7 @@ func (c *boundCall) identify(m *boundMethod, cmd *op.Command) bool {
 	if m.of.rt.decodesLate(&operation, nil) {
 		return false
 	}
-	c.skipsResult = m.of.rt.kinds[m.kind].skipsResult(m.messages.request.Message, cmd.Info)
+	c.skipsResult = m.repeatable && !cmd.Info.FromGrain()
 	if c.skipsResult {
 		return true
 	}

@@ -350,8 +350,8 @@ func (hs *holds) recallOutcome(h *hold) {
 }
 
 // servesRead reports whether a call reads a held grain whose outcome is known, and which is not about to be purged.
-func (*holds) servesRead(g *grain, c *call) bool {
-	return g.extra.hold.decided && c.readOnly && !g.is(purgePending)
+func (hs *holds) servesRead(g *grain, c *call) bool {
+	return g.extra.hold.decided && hs.shard.isRead(c) && !g.is(purgePending)
 }
 
 // acceptRead reports whether a call is a read that need not wait for the hold of its grain. If so, the

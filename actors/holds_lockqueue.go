@@ -66,7 +66,7 @@ func (hs *holds) resumeWaiters(g *grain, calls *waitQueue) {
 	const maxWriteDelay = time.Second
 	hasPriority := hs.lockQueues.HasPriority(lockQueueOf(g))
 	later := calls.extract(func(c *call) bool {
-		return hasPriority && !c.readOnly && len(c.callers()) == 0 &&
+		return hasPriority && !hs.shard.isRead(c) && len(c.callers()) == 0 &&
 			time.Duration(c.waitUntil)-time.Since(clockOrigin) > holdWaitTimeout-maxWriteDelay
 	})
 	// Each of these lines adds to the front of the shard's ready calls, so they take effect in reverse order.

@@ -9,7 +9,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // kindInfo is a kind together with the properties that the runtime needs.
@@ -22,12 +21,13 @@ type kindInfo struct {
 	keeps    bool // the kind declares collections, or may have done so before it was dropped
 	tasks    bool // the kind has tasks
 
-	repeatable []string // the methods that are harmless to run twice
+	repeatable []string // the write methods that are harmless to run twice
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
 	composer   Composer
 	hasher     kind.Hasher
+	reader     kind.Reader
 	replayer   kind.Replayer
 	restricter kind.Restricter
 	indexer    kind.Indexer
@@ -37,6 +37,7 @@ func newKindInfo(k Kind) kindInfo {
 	info, state := kindInfo{kind: k}, k.New()
 	info.composer, _ = k.(Composer)
 	info.hasher, _ = k.(kind.Hasher)
+	info.reader, _ = k.(kind.Reader)
 	info.replayer, _ = k.(kind.Replayer)
 	info.restricter, _ = k.(kind.Restricter)
 	info.indexer, _ = k.(kind.Indexer)
@@ -61,14 +62,27 @@ func newKindInfo(k Kind) kindInfo {
 	return info
 }
 
-// skipsResult reports whether a call stores no result under its idempotency key, so that a retry runs again. The
-// calls of grains always store theirs, because a slow handler, a task or a workflow relies on getting the same one.
-func (k *kindInfo) skipsResult(command proto.Message, from *callinfo.Info) bool {
-	if len(k.repeatable) == 0 || from.FromGrain() {
+// reads reports whether a command names a read method.
+func (k *kindInfo) reads(command proto.Message) bool {
+	q, ok := command.(interface{ GetMethod() string })
+	return ok && k.reader != nil && k.reader.Reads(q.GetMethod())
+}
+
+// isRead reports whether a call is an operation that changes nothing. The kind decides that, because a client
+// that does not know a method sends it as a write. Calls that meet no obstacle need not ask.
+func (s *shard) isRead(c *call) bool {
+	return c.readOnly || (c.work == nil && s.rt.kinds[c.kindIndex].reads(c.command))
+}
+
+// isRepeatable reports whether a command is harmless to run twice, as every read is. It then stores no result under
+// its idempotency key, so that a retry runs again. Only the calls of grains always store theirs, because a slow
+// handler, a task or a workflow relies on getting the same one.
+func (k *kindInfo) isRepeatable(command proto.Message) bool {
+	if !k.userCode {
 		return false
 	}
 	q, ok := command.(interface{ GetMethod() string })
-	return ok && slices.Contains(k.repeatable, q.GetMethod())
+	return ok && (slices.Contains(k.repeatable, q.GetMethod()) || k.reads(command))
 }
 
 // hasUserCode reports whether any of the kinds is user-defined.

@@ -46,7 +46,7 @@ type Operation struct {
 	// Guard is the lock under which the operation writes, or nil. The operation fails with
 	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
 	Guard *handles.Guard
-	// ReadOnly forbids the command to change any state.
+	// ReadOnly forbids the command to change any state. A read method is a read even without it.
 	ReadOnly bool
 	// Short marks an operation that must finish quickly, because the operation occupies capacity
 	// that other operations need. Such an operation fails with SLOW if its method has a slow
@@ -177,7 +177,7 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		steps    []Step
 		decoding *lateDecoding
 	)
-	keyed := op.IdempotencyKey != "" && !r.kinds[index].skipsResult(op.Command, op.Info)
+	keyed := op.IdempotencyKey != "" && (op.Info.FromGrain() || !r.kinds[index].isRepeatable(op.Command))
 	if keyed || r.kinds[index].composer != nil {
 		var err error
 		if hash, steps, decoding, err = r.inspect(op, index); err != nil {
@@ -210,7 +210,10 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 		c.identity = kind.Identity{Of: op.IdempotencyKey, Grain: true}
 	}
 	c.keptFor = op.KeptFor
-	c.guard, c.short = op.Guard, op.Short
+	c.short = op.Short
+	if op.Guard != nil && !r.kinds[index].reads(op.Command) { // storing the token would be a write
+		c.guard = op.Guard
+	}
 	c.draw(&r.activity.Recorder)
 	return c, nil
 }

@@ -45,7 +45,6 @@ func (s *shard) attachQuery(g *grain, c *call, q kind.Query) {
 	read, _ := c.done.(*live.Read)
 	_, method, _ := strings.Cut(c.runningMethod(), "/")
 	q.Attach(s.rt.queries.Host(g.kind.kind.Name(), g.key, method, read))
-	c.readOnly = true // the commands and the HTTP routes send even a read as a write
 	c.plain = false
 	g.extras().pins++ // an eviction would make the call start again
 	c.pins = append(c.pins, g)

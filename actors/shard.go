@@ -267,7 +267,7 @@ func (s *shard) dispatch(g *grain, c *call) {
 	if g.is(held) && !s.holds.accept(g, c) {
 		return
 	}
-	if g.is(busy) && c.work == nil && !c.readOnly && !c.finished && !s.mail.dropsAtOnce(g, c) {
+	if g.is(busy) && c.work == nil && !c.finished && !s.isRead(c) && !s.mail.dropsAtOnce(g, c) {
 		c.noteWait()
 		s.waits.awaitSlow(g, c)
 		return

@@ -30,22 +30,26 @@ func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCo
 // submitCommand runs a grain command through Backend.Submit instead of Invoke, so that the call can
 // return when ctx ends even if the handler never finishes.
 func submitCommand(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
-	e = e.Reading(in).Waiting(in)
-	s := &submitted{core: c, ended: make(chan struct{})}
+	s := &submitted{core: c, endpoint: e.For(in), ended: make(chan struct{})}
+	e = &s.endpoint
+	if !e.Method.Write {
+		in.IdempotencyKey = "" // an owner with release 0.6.0 would store the reply
+	}
 	s.op = handles.Operation{Method: e.Method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: &s.reply}
 	return &s.reply, e.Run(ctx, in, &s.origin, s)
 }
 
 // submitted implements admit.OperationWork with Backend.Submit. The reply must not be read after an error.
 type submitted struct {
-	core   *core
-	op     handles.Operation
-	reply  quernv1.GrainReply
-	origin handles.Origin // set when the operation completes
-	ended  chan struct{}
-	gone   atomic.Bool
-	epoch  uint64
-	err    error
+	core     *core
+	endpoint admit.Endpoint
+	op       handles.Operation
+	reply    quernv1.GrainReply
+	origin   handles.Origin // set when the operation completes
+	ended    chan struct{}
+	gone     atomic.Bool
+	epoch    uint64
+	err      error
 }
 
 // Completed implements op.Completer.

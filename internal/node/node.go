@@ -312,7 +312,7 @@ func (n *Node) incomplete(ctx context.Context, kindName string) (map[string]stri
 // reads reports whether a method of a user-defined kind is known to be read-only.
 func (n *Node) reads(kindName, method string) bool {
 	for i, k := range n.cfg.Kinds {
-		if string(k.Name()) == kindName {
+		if string(k.Name()) == kindName || n.kinds[i].Name() == kindName {
 			r, ok := n.kinds[i].(kind.Reader)
 			return ok && r.Reads(method)
 		}

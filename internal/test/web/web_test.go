@@ -179,7 +179,7 @@ func TestAReadDoesNotKeepItsIdempotencyKey(t *testing.T) {
 	t.Parallel()
 	s := newSite(t)
 	call := func(method, body string) string {
-		return s.answer("/Board/"+method+"?key=ann&keyed=writes", body, "User", "ann", "Idempotency-Key", "one")
+		return s.answer("/Board/"+method+"?key=ann", body, "User", "ann", "Idempotency-Key", "one")
 	}
 	got := []string{call("Total", "{}"), call("Add", `{"By":1}`), call("Add", `{"By":1}`), call("Total", "{}")}
 	if !slices.Equal(got, []string{"200 0", "200 1", "200 1", "200 1"}) {

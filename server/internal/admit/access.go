@@ -15,7 +15,6 @@ import (
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -95,18 +94,6 @@ func WhyEnded(ctx context.Context, err error) error {
 		return e
 	}
 	return err
-}
-
-// Reading returns the endpoint with which to run a command of a user-defined kind. A client may
-// send any command as a write. If this node knows that the method is read-only, the node runs the
-// command as a read, for which read permission is enough.
-func (e *Endpoint) Reading(in *quernv1.GrainCommand) *Endpoint {
-	if e.control.Access == nil || e.control.Reads == nil || e.Method != handles.GrainWrite || !e.control.Reads(in.GetKind(), in.GetMethod()) {
-		return e
-	}
-	as := *e
-	as.Method, as.need = handles.GrainRead, access.NeedOf(handles.GrainRead.Procedure)
-	return &as
 }
 
 // authorize authorizes a call. A poll or a call that waits for a lock is canceled if its caller

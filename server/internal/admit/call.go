@@ -64,28 +64,35 @@ type Endpoint struct {
 	control *Control
 	need    *access.Need
 	metrics *Metrics
-	// waiting has the metrics of handles.GrainWriteSlow if the method is handles.GrainWrite.
-	waiting *Metrics
+	// reading and waiting are the endpoints to which For can pass a command, or nil.
+	reading, waiting *Endpoint
 }
 
 // Endpoint returns the endpoint of a method on a transport, which has the given label in the metrics.
 func (c *Control) Endpoint(m *handles.Method, t Transport, label string) *Endpoint {
 	e := &Endpoint{Method: m, Transport: t, control: c, need: access.NeedOf(m.Procedure), metrics: NewMetrics(c.Metrics, label, m)}
+	if c.Reads != nil && (m == handles.GrainWrite || m == handles.GrainWriteSlow) {
+		e.reading = c.Endpoint(handles.GrainRead, t, label)
+	}
 	if m == handles.GrainWrite {
-		e.waiting = NewMetrics(c.Metrics, label, handles.GrainWriteSlow)
+		e.waiting = c.Endpoint(handles.GrainWriteSlow, t, label)
 	}
 	return e
 }
 
-// Waiting returns the endpoint with which to run a command that a client has sent as a write. If this node
-// knows that the method may wait, the call counts neither as in flight nor in the latency of writes.
-func (e *Endpoint) Waiting(in *quernv1.GrainCommand) *Endpoint {
-	if e.Method != handles.GrainWrite || !e.control.MayWait(in.GetKind(), in.GetMethod()) {
-		return e
-	}
+// For returns the endpoint that a client would have chosen for a command if it knew the method as this node does.
+// A read needs only the right to read, and is repeated if its owner is lost. A call that may wait counts neither
+// as in flight nor in the latency of writes. How the command runs is decided by the grain's owner.
+func (e *Endpoint) For(in *quernv1.GrainCommand) Endpoint {
 	as := *e
-	as.Method, as.metrics = handles.GrainWriteSlow, e.waiting
-	return &as
+	switch {
+	case e.reading != nil && e.control.Reads(in.GetKind(), in.GetMethod()):
+		as = *e.reading
+	case e.waiting != nil && e.control.MayWait(in.GetKind(), in.GetMethod()):
+		as = *e.waiting
+	}
+	as.Transport = e.Transport
+	return as
 }
 
 // Over returns a copy of the endpoint that responds through t.

@@ -85,16 +85,12 @@ func (c *ownCalls) answer(ctx context.Context, in *rawMessage) (*rawMessage, err
 
 // run admits and runs a call, whether it has come alone or in a batch.
 func (c *ownCalls) run(ctx context.Context, e *admit.Endpoint, to *calledGrain, in *rawMessage) (reply []byte, _ error) {
-	cfg := &c.routes.cfg
 	command := &quernv1.GrainCommand{Key: to.key, IdempotencyKey: to.once, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
 	command.Kind, command.Method, _ = wire.OwnKind(to.procedure)
-	if reads := cfg.Control.Reads; to.keyedIfWrite && reads != nil && reads(command.GetKind(), command.GetMethod()) {
-		command.IdempotencyKey = ""
-	}
 	if in.json {
 		command.Encoding, command.Strict = quernv1.Encoding_ENCODING_JSON, true
 	}
-	out, err := cfg.Command(ctx, e, command)
+	out, err := c.routes.cfg.Command(ctx, e, command)
 	if err != nil {
 		return nil, err
 	}
@@ -125,17 +121,13 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 // calledGrain holds the target of a call, parsed from the request's URL and headers.
 type calledGrain struct {
 	procedure, key, once string
-	// keyedIfWrite is set by a client that cannot tell reads from writes, and gives every call an idempotency
-	// key. A read that kept its key would have to store its reply.
-	keyedIfWrite bool
-	hasJSON      bool // the headers announce plain JSON that is not empty
-	err          *failure.Error
-	writer       preparedWriter // zero unless the call is in plain JSON
+	hasJSON              bool // the headers announce plain JSON that is not empty
+	err                  *failure.Error
+	writer               preparedWriter // zero unless the call is in plain JSON
 }
 
 func grainOf(r *http.Request) *calledGrain {
 	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header.Values(wire.HeaderIdempotencyKey), ",")}
-	to.keyedIfWrite = hasParameter(r, "keyed=writes")
 	to.hasJSON = r.ContentLength > 0 && r.Header.Get("Content-Encoding") == "" && strings.HasPrefix(r.Header.Get("Content-Type"), jsonType)
 	encoded := r.Header.Values(wire.HeaderKey + "-bin")
 	for i, name := range encoded {

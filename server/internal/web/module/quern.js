@@ -46,6 +46,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     send: (login, body, signal) => send(new URL("views", root), headersOf(login, { Accept: "text/event-stream; pulse=1" }), body, signal),
   });
 
+  // Without keyed=writes, release 0.6.0 would store the reply of a read.
   const batches = new Batches((path, login, body, signal) =>
     send(`${path}?keyed=writes&pulse=1`, headersOf(login, { "Content-Type": "application/vnd.quern.batch+json" }), body, signal));
 
