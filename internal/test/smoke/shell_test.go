@@ -120,7 +120,6 @@ record() {
 quern() { record quern "$@"; }
 shop() { record shop "$@"; }
 variables() {
-	local IFS=$'\n' smoke_name
 	for smoke_name in $(compgen -e); do
 		printf '%s=%s\0' "$smoke_name" "${!smoke_name-}"
 	done
