@@ -226,7 +226,7 @@ func (p *pool) init(of *method, withRoom func() *call) {
 		p.op = handles.GrainWrite
 	}
 	in, out := of.request.plan.Flat(), of.reply.plan.Flat()
-	if in != nil && out != nil {
+	if in != nil && out != nil && of.request.message == of.reply.message {
 		p.in, p.out = in, out
 	}
 }

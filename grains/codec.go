@@ -2,7 +2,6 @@ package grains
 
 import (
 	"bytes"
-	"encoding/json"
 	"errors"
 	"reflect"
 	"unsafe"
@@ -32,18 +31,6 @@ func encodeMessage(m proto.Message) ([]byte, error) {
 	return proto.MarshalOptions{Deterministic: true}.MarshalAppend(nil, m)
 }
 
-// appendMessageJSON appends m as ProtoJSON, without the white space that protojson inserts at
-// random.
-func appendMessageJSON(b []byte, m proto.Message) ([]byte, error) {
-	raw, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(m)
-	if err != nil {
-		return nil, err
-	}
-	out := bytes.NewBuffer(b)
-	err = json.Compact(out, raw)
-	return out.Bytes(), err
-}
-
 func decodeMessageJSON(b []byte, m proto.Message, strict bool) error {
 	if len(bytes.TrimSpace(b)) == 0 {
 		proto.Reset(m)
@@ -56,7 +43,7 @@ func decodeMessageJSON(b []byte, m proto.Message, strict bool) error {
 // values by their addresses; see erase.go.
 type coder struct {
 	goType  reflect.Type
-	message bool // the type is a pointer to a protobuf message
+	message bool // the type is a pointer to a protobuf message, and the coder is not a result of onlyJSON
 	// required is set if strict JSON must not be empty; see WriteMethod.NeedsRequest.
 	required bool
 	// plan describes the type or, for a message, the struct that the type points to.
@@ -91,7 +78,7 @@ func newCoder[T any]() *coder {
 func (c *coder) init(t reflect.Type) {
 	none := reflect.Zero(t).Interface()
 	c.goType = t
-	c.message = t.Kind() == reflect.Pointer && t.Implements(aMessage)
+	c.message = plan.IsMessagePointer(t)
 	if !c.message {
 		c.plan = plan.Of(t)
 		return
@@ -106,6 +93,19 @@ func (c *coder) init(t reflect.Type) {
 	}
 	if _, ok := none.(ownCodec); ok {
 		c.generated = c.plan.Flat()
+	}
+}
+
+// onlyJSON returns a coder that treats a pointer to a message as a plain Go value, whose JSON is ProtoJSON.
+func (c *coder) onlyJSON() *coder {
+	if !c.message {
+		return c
+	}
+	return &coder{
+		goType: c.goType,
+		plan:   plan.Of(c.goType),
+		empty:  func() unsafe.Pointer { return unsafe.Pointer(new(unsafe.Pointer)) },
+		box:    func(at unsafe.Pointer) any { return c.box(*(*unsafe.Pointer)(at)) },
 	}
 }
 
@@ -170,7 +170,7 @@ func (c *coder) append(b []byte, at unsafe.Pointer, as encoding) ([]byte, error)
 		if _, err := c.plan.Check(at); err != nil { // protojson does not detect cycles
 			return b, describeInvalid(err)
 		}
-		return appendMessageJSON(b, c.asMessage(at))
+		return plan.AppendProtoJSON(b, c.asMessage(at))
 	case c.generated == nil:
 		b, err := c.plan.AppendMessage(b, at)
 		return b, describeInvalid(err)

@@ -88,7 +88,7 @@ func (c *collection) init(name string, keys reflect.Type, values *coder) {
 		c.timed = len(c.keys) > 0 && c.keys[len(c.keys)-1].typ == kind.KeyTime
 	}
 	c.values = &valueForm{versions: newVersions(values, valueTerms)}
-	c.problems = append(c.problems, problemsOf(values.goType)...)
+	c.problems = append(c.problems, stateProblems(values.goType)...)
 }
 
 func (c *collection) String() string { return string(c.of) + "/" + c.Name }

@@ -74,9 +74,8 @@
 //
 // # States
 //
-// A state is either a Go struct, which is stored as JSON, or a protobuf message. If the state is a
-// protobuf message, the kind's requests and replies must be protobuf messages too. If the state is
-// a Go struct, the requests and replies must be plain Go types. A state can be up to
+// A state is either a Go struct, which is stored as JSON, or a protobuf message.
+// Requests and replies can have either form, whichever the state has. A state can be up to
 // [MaxStateBytes] in size, and is stored until [Turn.Delete]. If you define a kind as a service
 // in a proto file, protoc-gen-quern generates the methods, an interface for the handlers and a
 // typed handle.

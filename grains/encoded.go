@@ -19,9 +19,10 @@ type EncodedCall struct {
 	Method  string
 	Key     string
 	Request json.RawMessage
-	// Binary is set if the method takes protobuf messages. The JSON of its request and of its reply is then
-	// the message in base64.
+	// Binary is set if the method takes a protobuf message. The JSON of its request and of its reply is then
+	// the message in base64. PlainReply is set if such a method replies with JSON instead.
 	Binary         bool           `json:",omitempty"`
+	PlainReply     bool           `json:",omitempty"`
 	Read           bool           `json:",omitempty"`
 	IdempotencyKey string         `json:",omitempty"`
 	Guard          *handles.Guard `json:",omitempty"`
@@ -57,11 +58,17 @@ func (m *method) encodeCall(c *EncodedCall, in unsafe.Pointer) error {
 		return failure.Wrap(err, failure.InvalidField, "cannot send the request of %s: %v", m, err)
 	}
 	c.Kind, c.Method = m.kind, m.name
-	c.Binary = m.request.message
 	c.Strict = m.featureOf(in) != ""
+	m.setRequest(c, request)
+	return nil
+}
+
+// setRequest gives a call a request of the method's current type.
+func (m *method) setRequest(c *EncodedCall, request []byte) {
+	c.Binary = m.request.message
+	c.PlainReply = c.Binary && !m.reply.message
 	c.Version = int(m.requests.version)
 	c.Request = wrapInJSON(request, c.Binary)
-	return nil
 }
 
 // UpgradeCall converts the request of a call to the method's current type; see [WriteMethod.UpgradeRequest]. If the
@@ -81,8 +88,7 @@ func (m *method) upgradeCall(c EncodedCall) (EncodedCall, error) {
 	if err != nil {
 		return c, m.requests.unreadable(m, err)
 	}
-	c.Binary, c.Version = m.request.message, int(m.requests.version)
-	c.Request = wrapInJSON(request, c.Binary)
+	m.setRequest(&c, request)
 	return c, nil
 }
 
@@ -108,7 +114,7 @@ func (c EncodedCall) Call(ctx context.Context, to handles.Invoker) (json.RawMess
 	if err := to.Invoke(ctx, op); err != nil {
 		return nil, err
 	}
-	return wrapInJSON(a.GetReply(), c.Binary), nil
+	return wrapInJSON(a.GetReply(), c.Binary && !c.PlainReply), nil
 }
 
 // DecodeReply decodes a result of [EncodedCall.Call], which an earlier version of the program may have stored.
@@ -142,7 +148,7 @@ func (c *coder) decodeUnlessRenamed(b []byte) (unsafe.Pointer, error) {
 		return at, err
 	}
 	if unknown, missing := c.plan.Renamed(b); unknown != "" {
-		return nil, fmt.Errorf("it has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag", unknown, missing)
+		return nil, fmt.Errorf("it has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag, or in the json_name of a protobuf field", unknown, missing)
 	}
 	return at, nil
 }

@@ -255,7 +255,7 @@ func (m *method) checkMembers(q *command) error {
 		return nil
 	}
 	if unknown, missing := m.request.plan.Renamed(q.GetRequest()); unknown != "" {
-		return failure.New(failure.HandlerFailed, "the request of %s has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag",
+		return failure.New(failure.HandlerFailed, "the request of %s has the unknown field %.100s and lacks %s; if the field was renamed, keep its old name in a json tag, or in the json_name of a protobuf field",
 			m, unknown, missing)
 	}
 	return nil

@@ -110,7 +110,7 @@ func (s *fieldSearch) text(t reflect.Type, text []byte) {
 
 func (s *fieldSearch) value(t reflect.Type, value any) {
 	t = pointee(t)
-	if reflect.PointerTo(t).Implements(reflect.TypeFor[json.Unmarshaler]()) {
+	if methods := reflect.PointerTo(t); methods.Implements(reflect.TypeFor[json.Unmarshaler]()) || methods.Implements(aMessage) {
 		return // the type's unmarshaler decides which members it accepts
 	}
 	object, _ := value.(map[string]any)

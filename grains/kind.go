@@ -310,10 +310,6 @@ func (m *machine) checkHandler(h *handler, site string, report func(site, format
 		report(site, "%s handles %s, which was declared at %s for another kind", m.name, h, h.site)
 	case h.name == "" || strings.ContainsFunc(h.name, func(r rune) bool { return !wordRune(r) }):
 		report(h.site, "method name %q must contain only letters, digits and underscores", h.name)
-	case h.request.message && !m.form.message:
-		report(site, "%s: the method uses protobuf messages, but the kind's state is a plain Go type; a kind cannot mix the two", h)
-	case !h.request.message && m.form.message:
-		report(site, "%s: the method uses plain Go types, but the kind's state is a protobuf message; a kind cannot mix the two", h)
 	}
 }
 

@@ -127,14 +127,6 @@ func TestDeclarations(t *testing.T) {
 			[]*grains.Kind{grains.New("Account", grains.OnWrite(grains.Write[int64, int64]("Account", "pay in"), (*account).Deposit))},
 			`method name "pay in" must contain only letters, digits and underscores`,
 		},
-		"structs and messages": {
-			[]*grains.Kind{grains.New("Account", grains.OnWrite(tell, echo[account, *grains.Turn, *quernv1.StreamOrigin]))},
-			`Account/Tell: the method uses protobuf messages, but the kind's state is a plain Go type; a kind cannot mix the two`,
-		},
-		"messages and structs": {
-			[]*grains.Kind{grains.New("Account", grains.OnWrite(deposit, echo[storev1.MapState, *grains.Turn, int64]))},
-			`Account/Deposit: the method uses plain Go types, but the kind's state is a protobuf message; a kind cannot mix the two`,
-		},
 		"another kind's method": {
 			[]*grains.Kind{grains.New("Cart", grains.OnWrite(deposit, (*account).Deposit))},
 			`Cart handles Account/Deposit, which was declared at grains/kind_test\.go:\d+ for another kind`,

@@ -246,7 +246,6 @@ func TestTheTypeCheckCoversDeclaredValues(t *testing.T) {
 		}
 	}
 	wantInvalidKind(t, storing[struct{ hidden int }]("Quote"), "is not exported")
-	wantInvalidKind(t, storing[*wrapperspb.Int64Value]("Quote"), "use a plain Go type")
 	wantInvalidKind(t, storing[int]("a.b"), "only letters")
 }
 

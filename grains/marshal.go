@@ -15,9 +15,10 @@ import (
 
 // valueType describes a type for Marshal, Unmarshal, Hash and Stores.
 type valueType struct {
-	*coder
+	*coder // see coder.onlyJSON
 
-	invalid error // why the type cannot be encoded, or nil
+	hashed  *coder // differs for a protobuf message
+	invalid error  // why the type cannot be encoded, or nil
 }
 
 var valueTypes sync.Map // maps a reflect.Type to its *valueType
@@ -32,7 +33,7 @@ func valueTypeOf[V any]() *valueType {
 }
 
 func addValueType(c *coder) any {
-	of := &valueType{coder: c}
+	of := &valueType{coder: c.onlyJSON(), hashed: c}
 	if problems := problemsOf(c.goType); len(problems) > 0 {
 		of.invalid = errors.New(strings.Join(problems, "; "))
 	}
@@ -40,23 +41,15 @@ func addValueType(c *coder) any {
 	return known
 }
 
-// checkPlain returns an error unless the type is a valid plain Go type.
-func (of *valueType) checkPlain() error {
-	if of.message {
-		return fmt.Errorf("%v is a protobuf message; use a plain Go type", of.goType)
-	}
-	return of.invalid
-}
-
-// Marshal returns the JSON that a state would have for a value. V must be a plain Go type that follows the
-// rules for states. Unlike json.Marshal, it fails if a part of the value would be lost.
+// Marshal returns the JSON of a value. V is a type that a request can have. Unlike json.Marshal, it fails if a part
+// of the value would be lost. A protobuf message becomes ProtoJSON, which lacks the message's unknown fields.
 func Marshal[V any](value V) (json.RawMessage, error) {
 	return valueTypeOf[V]().marshal(unsafe.Pointer(&value))
 }
 
 func (of *valueType) marshal(value unsafe.Pointer) ([]byte, error) {
-	if err := of.checkPlain(); err != nil {
-		return nil, err
+	if of.invalid != nil {
+		return nil, of.invalid
 	}
 	b, err := of.appendChecked(nil, value)
 	if err != nil {
@@ -68,7 +61,7 @@ func (of *valueType) marshal(value unsafe.Pointer) ([]byte, error) {
 // Unmarshal decodes a result of [Marshal] like a stored state. Empty data is the zero value.
 func Unmarshal[V any](data json.RawMessage) (value V, err error) {
 	of := valueTypeOf[V]()
-	if err = of.checkPlain(); err == nil {
+	if err = of.invalid; err == nil && len(data) > 0 {
 		_, err = of.decodeStored(data, unsafe.Pointer(&value))
 	}
 	return value, err
@@ -79,15 +72,15 @@ func Unmarshal[V any](data json.RawMessage) (value V, err error) {
 // can have.
 func Hash[V any](value V) (uint64, error) {
 	of := valueTypeOf[V]()
-	return of.hashValue(place(of.coder, value, nil))
+	return of.hashValue(place(of.hashed, value, nil))
 }
 
 func (of *valueType) hashValue(value unsafe.Pointer) (uint64, error) {
 	if of.invalid != nil {
 		return 0, of.invalid
 	}
-	if of.message {
-		text, err := of.append(nil, value, asProto)
+	if of.hashed.message {
+		text, err := of.hashed.append(nil, value, asProto)
 		return digest(text), err
 	}
 	text, _, err := of.plan.AppendCanonical(nil, value)
@@ -117,7 +110,7 @@ type storedValue struct {
 }
 
 func (m *machine) addValue(v *storedValue, site string, report func(site, format string, args ...any)) {
-	switch err := v.of.checkPlain(); {
+	switch err := v.of.invalid; {
 	case err != nil:
 		report(site, "the value %s of %s: %v", v.name, m.name, err)
 	case v.name == "" || strings.ContainsFunc(v.name, func(r rune) bool { return !wordRune(r) }):

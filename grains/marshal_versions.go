@@ -28,7 +28,7 @@ func (c Codec[V]) Upgrade(upgrades ...ValueUpgrade[V]) Codec[V] {
 	c.versions.upgrades = maps.Clone(c.versions.upgrades)
 	for _, u := range upgrades {
 		c.problems = slices.Concat(c.problems, u.upgrade.problems)
-		if err := c.versions.add(&u.upgrade, "the value"); err != nil {
+		if err := c.versions.add(new(u.upgrade.onlyJSON()), "the value"); err != nil {
 			c.problems = append(c.problems, err.Error())
 		}
 	}

@@ -18,8 +18,8 @@ import (
 type Name string
 
 // WriteMethod is a method that may change its grain. Q is its request type and A is its reply
-// type. Q and A are either plain Go types, which are sent as JSON, or pointers to protobuf
-// messages. A program that only calls the method does not need the method's handler.
+// type. Each is a plain Go type, which is sent as JSON, or a pointer to a protobuf message.
+// A program that only calls the method does not need the method's handler.
 //
 // Describe, Refuses, Repeatable, Waits, UpgradeRequest and UpgradeReply change the declaration for all copies of the
 // method. They panic if they would change a method that a node or a test world is using.
@@ -118,12 +118,11 @@ func newMethod[Q, A any](kind Name, name string, write bool, site string) *metho
 }
 
 func (m *method) init(withRoom func() *call) {
+	if !m.request.message { // the request decides the encoding of a call
+		m.reply = m.reply.onlyJSON()
+	}
 	m.requests, m.replies = newVersions(m.request, requestTerms), newVersions(m.reply, replyTerms)
 	m.problems = append(problemsOf(m.request.goType), problemsOf(m.reply.goType)...)
-	if m.request.message != m.reply.message {
-		m.problems = append(m.problems, fmt.Sprintf("the method takes %v and returns %v, but only one of them is a protobuf message; use messages for both or for neither",
-			m.request.goType, m.reply.goType))
-	}
 	m.gated = gatedFieldsOf(m.request.goType)
 	m.calls.init(m, withRoom)
 }

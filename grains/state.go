@@ -56,7 +56,7 @@ func newStateForm(of stateType) stateForm {
 			f.typ = typeHash(m.ProtoReflect().Descriptor().FullName())
 		}
 	} else {
-		f.problems = problemsOf(t)
+		f.problems = stateProblems(t)
 	}
 	return f
 }
@@ -437,7 +437,7 @@ func (s *state) show(t *kind.Turn, a *answer) (err error) {
 		}
 		a.Reply, err = showRecord(s.rare().record)
 	case h.form.message:
-		a.Reply, err = appendMessageJSON(nil, s.message())
+		a.Reply, err = plan.AppendProtoJSON(nil, s.message())
 	default:
 		a.Reply, _, err = s.write(nil)
 	}

@@ -23,7 +23,7 @@ import (
 // its inbox refuses the entry with OVERLOADED. A refusal also runs the
 // [OnRefusal] handler for m, if the feed's kind has one.
 //
-// Protobuf kinds cannot take an [Entry] as a request, and use [SubscribeValues] instead.
+// For a feed of protobuf messages, use [SubscribeValues] instead.
 func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {
 	subscribe(t, f.of, m.to, subscriber, false)
 }
@@ -50,6 +50,9 @@ func subscribe(t AnyTurn, feed *collection, m *method, key string, values bool) 
 	manage(t, feed, m, key, func(p *fanout.Publisher, to fanout.Subscriber) error {
 		if own := t.ownKind(); own.isNamed(m.kind) && own.find(m.name) == nil {
 			return failure.New(failure.HandlerFailed, "%s cannot subscribe to %s: %s has not bound that method with OnWrite", m, feed, own.name)
+		}
+		if !values && feed.values.coder.message {
+			return failure.New(failure.HandlerFailed, "%s cannot subscribe to the entries of %s, which holds protobuf messages; use SubscribeValues", m, feed)
 		}
 		return p.Subscribe(to, values)
 	})

@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/plan"
 )
 
 // This file applies the rules of versions.go to the requests and the replies of methods and tasks.
@@ -44,6 +45,9 @@ func addUpgrades[V any](m *method, option string, to *versions, upgrades []Value
 }
 
 func (m *method) addUpgrade(option string, to *versions, u upgrade) {
+	if !to.coder.message && plan.IsMessagePointer(to.coder.goType) {
+		u = u.onlyJSON()
+	}
 	isRetired := func() bool { return u.retires && u.from >= 1 && u.from <= int(to.retired) }
 	m.change(m, option, isRetired, func() {
 		m.problems = append(m.problems, u.problems...)

@@ -21,6 +21,18 @@ func problemsOf(t reflect.Type) []string {
 	return append(decodingProblems(t), fieldsBesideMessage(t)...)
 }
 
+// stateProblems is like problemsOf for a state or the values of a collection. Those must not have a message inside
+// a plain Go type, because a program that stores them again would lose the fields that it does not know.
+func stateProblems(t reflect.Type) []string {
+	problems := problemsOf(t)
+	if len(problems) > 0 || plan.IsMessagePointer(t) {
+		return problems
+	}
+	var v validator
+	v.check(t, typeName(t), nil)
+	return v.problems
+}
+
 // fieldsBesideMessage returns a validation error for each field that a struct has in addition to an
 // embedded protobuf message. Such a struct is encoded as that message. t may point to the struct.
 func fieldsBesideMessage(t reflect.Type) (problems []string) {
@@ -51,15 +63,15 @@ func indirectMessage(t reflect.Type, kinds ...reflect.Kind) []string {
 // decodingProblems is like problemsOf for a type that is never encoded, such as the old type of an
 // upgrade.
 func decodingProblems(t reflect.Type) []string {
-	if t.Kind() == reflect.Pointer && t.Implements(aMessage) {
+	if plan.IsMessagePointer(t) {
 		return indirectMessage(t.Elem(), reflect.Interface)
 	}
 	if reflect.PointerTo(t).Implements(aMessage) {
 		return []string{fmt.Sprintf("%v is a protobuf message, which must not be copied; use *%v", t, t)}
 	}
-	var found []string
-	validateType(t, typeName(t), nil, func(problem string) { found = append(found, problem) })
-	return found
+	v := validator{allowsMessages: true}
+	v.check(t, typeName(t), nil)
+	return v.problems
 }
 
 var (
@@ -68,41 +80,56 @@ var (
 	decoders = []reflect.Type{reflect.TypeFor[json.Unmarshaler](), reflect.TypeFor[text.TextUnmarshaler]()}
 )
 
-// validateType validates t recursively. The argument "seen" lists the enclosing types.
-func validateType(t reflect.Type, name string, seen []reflect.Type, report func(string)) {
+// validator collects the problems of a plain Go type.
+type validator struct {
+	allowsMessages bool
+	problems       []string
+}
+
+func (v *validator) report(problem string) { v.problems = append(v.problems, problem) }
+
+// check validates t recursively. The argument "seen" lists the enclosing types.
+func (v *validator) check(t reflect.Type, name string, seen []reflect.Type) {
 	if slices.Contains(seen, t) {
 		return
 	}
 	seen = append(slices.Clip(seen), t)
 	if k := t.Kind(); k != reflect.Pointer && k != reflect.Interface && slices.ContainsFunc(encoders, reflect.PointerTo(t).Implements) {
 		if !slices.ContainsFunc(decoders, reflect.PointerTo(t).Implements) {
-			report(fmt.Sprintf("%s has a custom marshaler but no unmarshaler; add an UnmarshalJSON method to %s", name, typeName(t)))
+			v.report(fmt.Sprintf("%s has a custom marshaler but no unmarshaler; add an UnmarshalJSON method to %s", name, typeName(t)))
 		}
 		return
 	}
-	if (t.Kind() != reflect.Interface && t.Implements(aMessage)) || reflect.PointerTo(t).Implements(aMessage) {
-		report(fmt.Sprintf("%s is a protobuf message inside a plain Go type and cannot be encoded as JSON; store its fields instead, or make the outer type a message", name))
+	switch isMessage := plan.IsMessagePointer(t); {
+	case isMessage && v.allowsMessages:
+		v.problems = append(v.problems, problemsOf(t)...)
+		return
+	case isMessage:
+		v.report(name + " is a protobuf message inside a plain Go type, which a state or a collection cannot hold; store its fields instead, or make the outer type a message")
+		return
+	case reflect.PointerTo(t).Implements(aMessage), t.Kind() == reflect.Pointer && plan.IsMessagePointer(t.Elem()):
+		v.report(fmt.Sprintf("%s has a protobuf message as a %v; use *%v", name, t, pointee(t)))
 		return
 	}
 	switch t.Kind() {
 	case reflect.Chan, reflect.Func, reflect.Complex64, reflect.Complex128, reflect.UnsafePointer, reflect.Uintptr:
-		report(fmt.Sprintf("%s is a %v, which cannot be encoded as JSON", name, t.Kind()))
+		v.report(fmt.Sprintf("%s is a %v, which cannot be encoded as JSON", name, t.Kind()))
 	case reflect.Interface:
-		report(fmt.Sprintf("%s is an interface, which cannot be decoded from JSON; use a concrete type", name))
+		v.report(fmt.Sprintf("%s is an interface, which cannot be decoded from JSON; use a concrete type", name))
 	case reflect.Pointer, reflect.Slice, reflect.Array:
-		validateType(t.Elem(), name, seen, report)
+		v.check(t.Elem(), name, seen)
 	case reflect.Map:
 		if k := t.Key().Kind(); k != reflect.String && (k < reflect.Int || k > reflect.Uint64) && !t.Key().Implements(encoders[1]) {
-			report(fmt.Sprintf("%s is a map with %v keys, which cannot be encoded as JSON; use string or integer keys", name, t.Key()))
+			v.report(fmt.Sprintf("%s is a map with %v keys, which cannot be encoded as JSON; use string or integer keys", name, t.Key()))
 		}
-		validateType(t.Elem(), name, seen, report)
+		v.check(t.Elem(), name, seen)
 	case reflect.Struct:
-		validateFields(t, name, seen, report)
+		v.checkFields(t, name, seen)
 	default:
 	}
 }
 
-func validateFields(t reflect.Type, name string, seen []reflect.Type, report func(string)) {
+func (v *validator) checkFields(t reflect.Type, name string, seen []reflect.Type) {
 	names := make(map[string]string)
 	for f := range t.Fields() {
 		within := name + "." + f.Name
@@ -112,18 +139,18 @@ func validateFields(t reflect.Type, name string, seen []reflect.Type, report fun
 		case f.Tag.Get("json") == "-", f.Name == "_":
 			continue
 		case promoted && !f.IsExported() && f.Type.Kind() == reflect.Pointer:
-			report(within + " is an embedded pointer to an unexported type, which cannot be decoded from JSON; embed the type by value")
+			v.report(within + " is an embedded pointer to an unexported type, which cannot be decoded from JSON; embed the type by value")
 			continue
 		case !f.IsExported() && (!f.Anonymous || f.Type.Kind() != reflect.Struct):
-			report(within + ` is not exported and would be lost; export it, or tag it json:"-"`)
+			v.report(within + ` is not exported and would be lost; export it, or tag it json:"-"`)
 			continue
 		case !promoted:
 			inJSON = cmp.Or(inJSON, f.Name)
 			if other := names[inJSON]; other != "" {
-				report(fmt.Sprintf("%s has the same JSON name as %s (%s) and would be lost; give it a unique name", within, other, inJSON))
+				v.report(fmt.Sprintf("%s has the same JSON name as %s (%s) and would be lost; give it a unique name", within, other, inJSON))
 			}
 			names[inJSON] = within
 		}
-		validateType(f.Type, within, seen, report)
+		v.check(f.Type, within, seen)
 	}
 }

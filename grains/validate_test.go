@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// TestMessagesByValue checks that a protobuf request is rejected if it is passed by value or
-// nested in a plain Go type.
+// TestMessagesByValue checks that a protobuf request is rejected if it is passed by value, also
+// inside a plain Go type.
 func TestMessagesByValue(t *testing.T) {
 	t.Parallel()
 
@@ -23,8 +23,8 @@ func TestMessagesByValue(t *testing.T) {
 			_, err := grains.Write[durationpb.Duration, int]("Test", "Value").Call(t.Context(), nil, "k", durationpb.Duration{})
 			return err
 		},
-		"[]*durationpb.Duration is a protobuf message inside a plain Go type": func() error {
-			_, err := grains.Write[[]*durationpb.Duration, int]("Test", "List").Call(t.Context(), nil, "k", nil)
+		"[]durationpb.Duration has a protobuf message as a durationpb.Duration; use *durationpb.Duration": func() error {
+			_, err := grains.Write[[]durationpb.Duration, int]("Test", "List").Call(t.Context(), nil, "k", nil)
 			return err
 		},
 	} {

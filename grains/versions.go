@@ -49,6 +49,19 @@ type upgrade struct {
 	problems []string // validation errors for the old type and for the function
 }
 
+// onlyJSON returns the upgrade for old values that were stored as JSON; see coder.onlyJSON.
+func (u upgrade) onlyJSON() upgrade {
+	if u.old.coder == nil || !u.old.coder.message {
+		return u
+	}
+	convert := u.convert
+	u.old = newStoredType(u.old.coder.onlyJSON())
+	u.convert = func(old, room unsafe.Pointer, to *coder) (unsafe.Pointer, error) {
+		return convert(*(*unsafe.Pointer)(old), room, to)
+	}
+	return u
+}
+
 // storedType is the type of one version.
 type storedType struct {
 	coder *coder
@@ -161,7 +174,7 @@ func (v *versions) present(e kind.Entry, as encoding) ([]byte, error) {
 		return nil, err
 	}
 	b, err := v.coder.append(nil, value, as)
-	if err != nil || as == asJSON || v.fits(b) {
+	if err != nil || as == asJSON || !v.coder.message || v.fits(b) {
 		return b, err
 	}
 	known := v.coder.newMessage()
@@ -190,7 +203,7 @@ func (v *versions) toJSON(e kind.Entry) (kind.Entry, bool) {
 	if proto.Unmarshal(e.Value, stored) != nil {
 		return e, false
 	}
-	text, err := appendMessageJSON(nil, stored)
+	text, err := plan.AppendProtoJSON(nil, stored)
 	if err != nil {
 		return e, false
 	}

@@ -278,6 +278,8 @@ func (e *engine) operationsPage(s *state, t *grains.View, after string) ([]Recor
 		}
 		if r.Type == typeCall && r.Kind == handles.KindTransaction {
 			one.Result = describeResults(r.Result)
+		} else if r.Type == typeCall {
+			one.Result = describeReply(r.Kind, path, r.Result)
 		}
 		return one, r.isOperation()
 	})

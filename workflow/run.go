@@ -1,7 +1,6 @@
 package workflow
 
 import (
-	"encoding/json"
 	"fmt"
 	"reflect"
 	"slices"
@@ -55,11 +54,12 @@ func (w *Run) Scope(key any) *Run {
 	return &Run{branch: w.branch, scope: w.scope + name + ":"}
 }
 
-// Report sets Status.Progress to a value's JSON. The last call before the function is suspended counts.
+// Report sets Status.Progress to a value's JSON, or to a protobuf message's ProtoJSON.
+// The last call before the function is suspended counts.
 func (w *Run) Report(progress any) {
 	b := w.enter()
 	x, at := b.of, b.moment()
-	encoded, err := json.Marshal(progress)
+	encoded, err := encodeProgress(progress)
 	switch {
 	case x.canceled && (err != nil || len(encoded) > maxProgressBytes): // it must not keep the run from ending
 	case err != nil:

@@ -181,7 +181,7 @@ func (w *tsWriter) method(k *kind, name, about string, as role, request, reply t
 		shape = "write"
 	}
 	fmt.Fprintf(&w.paths, "%s%s: %s<%s, %s, %s>;\n", tsComment(about), tsString("/"+k.name+"/"+name), shape,
-		w.body(request, inRequest), w.body(reply, inReply), w.refusalNames(refusals))
+		w.value(request, inRequest), w.value(reply, inReply), w.refusalNames(refusals))
 }
 
 // builtInMethods writes the rows of builtIn, whose variables it declares in a package of their own.
@@ -229,7 +229,7 @@ func (w *tsWriter) feed(k *kind, c collection) {
 		w.wantImportsOf(w.pkg)
 		w.report(w.at, "TypeScript needs the name of the feed %s; make the name a constant", c.variable)
 	}
-	value := w.body(orInvalid(w.evaluate(w.pkg, c.entries[0]).Type), inReply)
+	value := w.value(orInvalid(w.evaluate(w.pkg, c.entries[0]).Type), inReply)
 	fmt.Fprintf(&w.paths, "%s: { get: object };\n", tsString("/"+k.name+"/"+name))
 	fmt.Fprintf(&w.entries, "%s: { Seq: number; Time: string; Value: %s };\n", tsString(k.name+"."+name+".Entry"), value)
 }

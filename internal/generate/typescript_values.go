@@ -38,15 +38,6 @@ const (
 	maxTypeText = 4096 // the length of a type with its arguments, in bytes
 )
 
-// body returns the type of a whole request, reply or entry. Only there is a protobuf message sent as ProtoJSON.
-func (w *tsWriter) body(t types.Type, d direction) string {
-	if pointer, ok := types.Unalias(t).(*types.Pointer); ok && methodOf(pointer.Elem(), "ProtoReflect") != nil {
-		w.warn(w.at, "%s is a protobuf message, so its type in TypeScript is unknown; openapi.json describes it", w.spell(t))
-		return "unknown"
-	}
-	return w.value(t, d)
-}
-
 func (w *tsWriter) value(t types.Type, d direction) string { return union(w.alternatives(t, d)...) }
 
 // alternatives returns the members of the union that describes a type.
@@ -99,6 +90,10 @@ func (w *tsWriter) refuse(t types.Type) []string {
 
 // special returns the alternatives of a type whose JSON does not follow from its structure, and otherwise nil.
 func (w *tsWriter) special(t types.Type, d direction) []string {
+	if pointer, ok := types.Unalias(t).(*types.Pointer); ok && methodOf(pointer.Elem(), "ProtoReflect") != nil {
+		w.warn(w.at, "%s is a protobuf message, so its type in TypeScript is unknown; openapi.json describes it", w.spell(t))
+		return []string{"unknown"}
+	}
 	if u, ok := t.Underlying().(*types.Struct); ok {
 		w.properties(u) // reads the packages from which t may get methods
 	}

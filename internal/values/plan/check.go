@@ -101,6 +101,10 @@ func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 		return c.reference(n, p, old, ref)
 	case kindMarshaler:
 		return c.marshaler(n, p, old, ref)
+	case kindProtoJSON:
+		encoded, err := c.protoJSON(nil, n, p)
+		c.growth += len(encoded) + delimiters
+		return err
 	case kindUnsupported:
 		return unsupported(n)
 	}

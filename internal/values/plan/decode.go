@@ -23,6 +23,9 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	if len(b) == 0 || b[0] != '{' || b[len(b)-1] != '}' {
 		b = bytes.TrimSpace(b)
 	}
+	if p.root.kind == kindProtoJSON {
+		return decodeProtoJSON(b, p.root.value(value), strict)
+	}
 	if len(b) == 0 {
 		return true, nil
 	}
@@ -30,26 +33,30 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	if d.value(p.root, value) && d.at == len(b) {
 		return !d.uncertain, nil
 	}
-	return false, p.read(b, value, strict, false)
+	return false, p.read(b, value, readOptions{strict: strict})
 }
 
 // DecodeRequest is like [Plan.DecodeJSON], but also accepts a string such as "30s" for a time.Duration. It
 // has no fast path.
 func (p *Plan) DecodeRequest(b []byte, value unsafe.Pointer, strict bool) error {
-	return p.read(bytes.TrimSpace(b), value, strict, true)
+	return p.read(bytes.TrimSpace(b), value, readOptions{strict: strict, durations: true})
 }
 
-// read decodes with a reader, which gets the last two arguments.
-func (p *Plan) read(b []byte, value unsafe.Pointer, strict, durations bool) error {
+// DecodeBare is like [Plan.DecodeRequest], but takes protobuf messages for ordinary structs, as encoding/json does.
+func (p *Plan) DecodeBare(b []byte, value unsafe.Pointer, strict bool) error {
+	return p.read(bytes.TrimSpace(b), value, readOptions{strict: strict, durations: true, bareMessages: true})
+}
+
+// read decodes with a reader.
+func (p *Plan) read(b []byte, value unsafe.Pointer, options readOptions) error {
 	p.root.value(value).SetZero()
 	if !utf8.Valid(b) {
 		return errNotUTF8
 	}
-	r, err := newReader(b, strict)
+	r, err := newReader(b, options)
 	if err != nil {
 		return err
 	}
-	r.durations = durations
 	return r.read(p.root.value(value), true)
 }
 
@@ -127,6 +134,10 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 		token := d.token()
 		d.uncertain = d.uncertain || (n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{")))
 		return n.marshaler.decodes && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
+	case kindProtoJSON:
+		token := d.token()
+		complete, _ := decodeProtoJSON(token, n.value(p), true) // a reader reports the error
+		return complete && len(token) > 0
 	default:
 		d.depth++
 		if d.depth > usualDepth {

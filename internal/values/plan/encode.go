@@ -89,6 +89,8 @@ func (e *encoder) value(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 			return e.canonicalMarshaler(b, n, p)
 		}
 		return e.appendMarshaler(b, n, p)
+	case kindProtoJSON:
+		return e.protoJSON(b, n, p)
 	default:
 		return nil, unsupported(n)
 	}

@@ -179,6 +179,8 @@ func (s *gapSearch) value(n *node, b, was []byte) {
 	switch {
 	case n.kind == kindMarshaler:
 		s.marshaler(n, b, was)
+	case n.kind == kindProtoJSON:
+		s.message(n.descriptor(), b, was)
 	case isNull(b) && (n.kind == kindPointer || n.kind == kindSlice || n.kind == kindMap || n.kind == kindUnsupported):
 	case n.kind == kindStruct && len(n.members) == 0: // it has only one value
 	case isNull(b) && n.isNumber():

@@ -154,7 +154,7 @@ func (n *node) unmarshal(b []byte, p unsafe.Pointer) (err error) {
 		return nil
 	}
 	defer n.recoverFrom("read back", &err)
-	r, err := newReader(b, false)
+	r, err := newReader(b, readOptions{})
 	if err != nil {
 		return n.cannotBe("read back", err)
 	}

@@ -82,6 +82,7 @@ const (
 	kindMap
 	kindOneof
 	kindMarshaler
+	kindProtoJSON // a pointer to a protobuf message in JSON
 	kindUnsupported
 )
 
@@ -174,6 +175,8 @@ type compiler struct {
 	// complete.
 	later  []func()
 	losses []string
+	// bareMessages makes protobuf messages in JSON count as ordinary structs, as they do for encoding/json.
+	bareMessages bool
 }
 
 // complete returns the node of a type, after compiling all the nodes that this node refers to.
@@ -202,6 +205,8 @@ func (c *compiler) compile(t reflect.Type, m mode) *node {
 	switch {
 	case t == timeType:
 		n.kind, n.plain = kindTime, true
+	case m&inJSON != 0 && IsMessagePointer(t) && !c.bareMessages:
+		n.kind = kindProtoJSON
 	case m&inJSON != 0 && hasMarshaler(t):
 		c.compileMarshaler(n)
 	case m == inMessage && isMessage(t):

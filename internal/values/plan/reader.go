@@ -20,20 +20,25 @@ import (
 // misread its output, and the meaning of stored data would depend on the compiler.
 type reader struct {
 	decoder
+	readOptions
 
-	strict    bool // an unknown member is an error
-	durations bool // a time.Duration may be a string
 	// object and path say which field is being decoded, for error messages.
 	object reflect.Type
 	path   []string
 }
 
+type readOptions struct {
+	strict       bool // an unknown member is an error
+	durations    bool // a time.Duration may be a string
+	bareMessages bool // see compiler.bareMessages
+}
+
 // newReader returns a reader for a copy of b, because an unmarshaler might keep its argument.
-func newReader(b []byte, strict bool) (*reader, error) {
+func newReader(b []byte, options readOptions) (*reader, error) {
 	if !json.Valid(b) {
 		return nil, syntaxError(b)
 	}
-	return &reader{decoder: decoder{text: bytes.Clone(b)}, strict: strict}, nil
+	return &reader{decoder: decoder{text: bytes.Clone(b)}, readOptions: options}, nil
 }
 
 // syntaxError says why b is not JSON.
@@ -109,6 +114,10 @@ func destination(v reflect.Value, isTarget, null bool) (_ reflect.Value, methods
 // read decodes the next value. isTarget is true if the caller has reached v through a pointer.
 func (r *reader) read(v reflect.Value, isTarget bool) error {
 	first := r.peek()
+	if first != 'n' && IsMessagePointer(v.Type()) && !r.bareMessages {
+		_, err := decodeProtoJSON(r.next(), v, r.strict)
+		return err
+	}
 	if first != '{' && first != '[' {
 		return r.literal(r.next(), v, isTarget)
 	}

@@ -23,7 +23,7 @@ type describer struct {
 }
 
 func (d describer) value(n *node) *schema.Schema {
-	if n.kind == kindPointer || n.kind == kindSlice || n.kind == kindMap {
+	if n.kind == kindPointer || n.kind == kindSlice || n.kind == kindMap || n.kind == kindProtoJSON {
 		return d.nonNil(n).OrNull()
 	}
 	return d.nonNil(n)
@@ -42,6 +42,8 @@ func (d describer) nonNil(n *node) *schema.Schema {
 		return scalarSchema(n)
 	case kindTime:
 		return schema.Time()
+	case kindProtoJSON:
+		return d.set.Message(n.descriptor(), d.direction)
 	case kindMarshaler:
 		if n.marshaler.regular != nil && n.typ != numberType {
 			return d.value(n.marshaler.regular)

@@ -35,7 +35,7 @@ func declarer(t reflect.Type, name string) reflect.Type {
 
 func (p *Plan) describe(detailed bool) *shaper {
 	s := &shaper{t: make(shape.Type), goNames: make(map[string]string), seen: make(map[reflect.Type]string), detailed: detailed}
-	s.inner.nodes = make(map[use]*node)
+	s.inner = compiler{nodes: make(map[use]*node), bareMessages: true}
 	s.add(shape.Root, p.root)
 	return s
 }
@@ -59,6 +59,8 @@ func (s *shaper) add(path string, n *node) {
 		return
 	}
 	switch {
+	case n.kind == kindProtoJSON:
+		s.t.AddProtoJSON(path, n.descriptor())
 	case !s.detailed || n.kind != kindMarshaler || n.typ == numberType || n.typ == rawType:
 		s.addParts(path, n)
 	case n.marshaler.regular != nil: // it must be able to read what is written without its methods

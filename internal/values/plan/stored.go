@@ -71,7 +71,7 @@ func hideUnknown(n *node, b []byte, depth int) {
 
 // Fits reports whether valid JSON has exactly the members that [Plan.AppendJSON] writes, in the same
 // order. It does not check the types of scalars, allocate, or run a marshaler. It assumes that the object
-// of a struct with a marshaler fits, so the second result is true only if b fits and has no such object.
+// of a message or a marshaler fits, so the second result is true only if b fits and has no such object.
 func (p *Plan) Fits(b []byte) (fits, certain bool) {
 	m := matcher{rest: b}
 	fits = m.value(p.root, 0) && len(m.rest) == 0
@@ -96,6 +96,10 @@ func (m *matcher) value(n *node, depth int) bool {
 	switch {
 	case depth > usualDepth || len(m.rest) == 0:
 		return false
+	case n.kind == kindProtoJSON:
+		end, _ := valueEnd(m.rest, 0)
+		m.rest, m.uncertain = m.rest[end:], true
+		return end > 0
 	case m.take("null"):
 		return n.kind == kindPointer || n.kind == kindSlice || n.kind == kindMap || n.kind == kindMarshaler
 	case n.kind == kindPointer:

@@ -281,6 +281,10 @@ func (p *Plan) renamed(n *node, b []byte, depth int) (unknown, missing string) {
 		if unknown == "" {
 			return mismatch(all, strangers, n.members)
 		}
+	case kindProtoJSON:
+		var s strangers
+		s.message(n.descriptor(), b, depth)
+		return s.unknown, s.missing
 	case kindMarshaler:
 		if ignored := p.ignoredMembers(n, b); ignored != nil {
 			var wanted []member

@@ -97,9 +97,9 @@ func (c *comparison) parts(at position) {
 		c.report(retyped, at.name, c.old[at.from], c.now[at.to])
 	case was == Struct:
 		c.structs(at)
-	case was == message:
+	case was == message, was == jsonMessage:
 		c.messages(at)
-	case was == enum && is == enum:
+	case was == enum && is == enum, was == jsonEnum:
 		c.enums(at)
 	case c.old[at.from+Elements] != "":
 		if was == Map && c.now[at.to+Keys] != "string" { // JSON stores every key as a string
@@ -131,7 +131,8 @@ func (c *comparison) structs(at position) {
 	}
 }
 
-// messages matches fields by their numbers. A field may be removed, because a rename looks different.
+// messages matches fields by their numbers. A field may be removed, because a rename looks different. In JSON,
+// a field must also keep its name.
 func (c *comparison) messages(at position) {
 	now := c.now.fields(at.to)
 	sources := make(map[string]string) // each oneof can take only one earlier field or oneof
@@ -142,6 +143,10 @@ func (c *comparison) messages(at position) {
 		numbered := indexOfNumber(now, field)
 		if named >= 0 && named != numbered {
 			c.report(retyped, path, field, now[named])
+			continue
+		}
+		if named < 0 && c.old[at.from] == jsonMessage {
+			c.report(removed, path, name, jsonMessage)
 			continue
 		}
 		if numbered < 0 {
@@ -159,6 +164,7 @@ func (c *comparison) messages(at position) {
 }
 
 // enums checks that every number keeps its name. A number may lose its name, because it then means nothing else.
+// In JSON, it may not.
 func (c *comparison) enums(at position) {
 	now := c.now.fields(at.to)
 	for _, name := range c.old.fields(at.from) {
@@ -172,6 +178,8 @@ func (c *comparison) enums(at position) {
 		case own == number:
 		case own != "":
 			c.report(retyped, path, number, heir)
+		case c.old[at.from] == jsonEnum:
+			c.report(removed, path, name, jsonEnum)
 		case i >= 0:
 			c.report(replaced, path, number, heir)
 		}

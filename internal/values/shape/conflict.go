@@ -83,6 +83,10 @@ func (c *conflict) describe(k *Kind, of *Value) string {
 		return fmt.Sprintf("the collection %s is gone; pass it to Keeps, or declare Drops(%q)", name, name)
 	case c.problem == removed && c.path == Root:
 		return fmt.Sprintf("%s is gone, but messages or tasks wait for it; keep it until they are gone, or declare Drops(%q)", of.Name, name)
+	case c.problem == removed && c.is == jsonMessage:
+		return fmt.Sprintf("%s is gone, and is stored by its name; if you renamed it, give it [json_name = %q]; if you removed it, reserve its name and declare Drops(%[1]q); otherwise %[3]s", name, c.was, convert)
+	case c.problem == removed && c.is == jsonEnum:
+		return fmt.Sprintf("%s is gone, and is stored by its name; if you renamed it, keep the old name as an alias; if you removed it, reserve its name and declare Drops(%[1]q); otherwise %s", name, convert)
 	case c.problem == removed:
 		return fmt.Sprintf(`%s is gone; if you renamed it, tag it json:%q; if you removed it, declare Drops(%q); otherwise %s`, name, c.was, name, convert)
 	case c.problem == replaced:

@@ -15,10 +15,35 @@ func OfMessage(m protoreflect.MessageDescriptor, detailed bool) Type {
 	return d.t
 }
 
+// AddProtoJSON adds a protobuf message that is stored as ProtoJSON.
+func (t Type) AddProtoJSON(path string, m protoreflect.MessageDescriptor) {
+	d := messageDescriber{t: t, seen: make(map[protoreflect.FullName]string), detailed: true, json: true}
+	d.addMessage(path, m)
+}
+
+// HasOwnJSON reports whether the ProtoJSON of a message is something else than an object of its fields.
+func HasOwnJSON(m protoreflect.MessageDescriptor) bool {
+	switch strings.TrimPrefix(m.ParentFile().Path(), "google/protobuf/") {
+	case "any.proto", "duration.proto", "field_mask.proto", "struct.proto", "timestamp.proto", "wrappers.proto":
+		return m.FullName().Parent() == "google.protobuf"
+	default:
+		return false
+	}
+}
+
 type messageDescriber struct {
 	t        Type
 	seen     map[protoreflect.FullName]string // the path of each first occurrence
 	detailed bool
+	json     bool
+}
+
+// pick returns the argument for the describer's encoding.
+func (d *messageDescriber) pick(binary, json string) string {
+	if d.json {
+		return json
+	}
+	return binary
 }
 
 // add adds a message or an enum, and reports whether this is its first occurrence.
@@ -33,14 +58,23 @@ func (d *messageDescriber) add(path string, name protoreflect.FullName, form str
 }
 
 func (d *messageDescriber) addMessage(path string, m protoreflect.MessageDescriptor) {
-	if !d.add(path, m.FullName(), message) {
+	if d.json && HasOwnJSON(m) {
+		d.t[path] = string(m.FullName())
+		return
+	}
+	if !d.add(path, m.FullName(), d.pick(message, jsonMessage)) {
 		return
 	}
 	for i := range m.Fields().Len() {
 		f := m.Fields().Get(i)
-		at := fmt.Sprintf("%s.%s#%d", path, f.Name(), f.Number())
+		at := fmt.Sprintf("%s#%d", Field(path, d.pick(string(f.Name()), f.JSONName())), f.Number())
 		if oneof := f.ContainingOneof(); oneof != nil && !oneof.IsSynthetic() {
 			d.t[oneofOf+at] = string(oneof.Name())
+		}
+		if d.json && f.IsMap() {
+			d.t[at], d.t[at+Keys] = Map, f.MapKey().Kind().String()
+			at += Elements
+			f = f.MapValue()
 		}
 		if f.Cardinality() == protoreflect.Repeated {
 			d.t[at] = List
@@ -51,6 +85,8 @@ func (d *messageDescriber) addMessage(path string, m protoreflect.MessageDescrip
 			d.addMessage(at, f.Message())
 		case f.Enum() != nil:
 			d.addEnum(at, f.Enum())
+		case d.json && f.Kind() == protoreflect.BytesKind:
+			d.t[at] = "base64"
 		default:
 			d.t[at] = f.Kind().String()
 		}
@@ -62,7 +98,7 @@ func (d *messageDescriber) addEnum(path string, e protoreflect.EnumDescriptor) {
 		d.t[path] = protoreflect.Int32Kind.String()
 		return
 	}
-	if !d.add(path, e.FullName(), enum) {
+	if !d.add(path, e.FullName(), d.pick(enum, jsonEnum)) {
 		return
 	}
 	for i := range e.Values().Len() {

@@ -207,6 +207,10 @@ const (
 	Custom = "custom"  // the type decodes itself, and nothing else is known
 	// The fields of a message have names such as cents#1.
 	message = "message"
+	// jsonMessage and jsonEnum are like message and enum in ProtoJSON, which stores names. The numbers count too,
+	// because hashes depend on them.
+	jsonMessage = "message in JSON"
+	jsonEnum    = "enum in JSON"
 
 	// The remaining forms occur only in details.
 

@@ -107,10 +107,10 @@ func unreadable(err error) *failure.Error {
 func decodeValue(text []byte, into any, strict bool) *failure.Error {
 	target := reflect.ValueOf(into)
 	p := plan.Of(target.Type().Elem())
-	err := p.DecodeRequest(text, target.UnsafePointer(), strict)
+	err := p.DecodeBare(text, target.UnsafePointer(), strict)
 	if err != nil {
 		if plain, changed := jsonvalue.Integers(text); changed {
-			err = p.DecodeRequest(plain, target.UnsafePointer(), strict)
+			err = p.DecodeBare(plain, target.UnsafePointer(), strict)
 		}
 	}
 	if err != nil {

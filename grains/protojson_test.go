@@ -1,0 +1,108 @@
+package grains_test
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/descriptorpb"
+	"google.golang.org/protobuf/types/known/structpb"
+	"google.golang.org/protobuf/types/known/timestamppb"
+	"google.golang.org/protobuf/types/known/typepb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/handles"
+)
+
+func TestMessagesInPlainValues(t *testing.T) {
+	t.Parallel()
+	type value struct {
+		At     *timestamppb.Timestamp
+		Counts []*wrapperspb.Int64Value
+		Files  map[string]*descriptorpb.FileOptions
+	}
+	const text = `{"At":"1970-01-01T00:00:01Z","Counts":["5",null],"Files":{"a":{"goPackage":"p","uninterpretedOption":[]}}}`
+	for _, given := range []string{text, `{"Later":1, ` + text[1:], strings.Replace(text, `"goPackage"`, `"later":1,"go_package"`, 1)} {
+		v, err := grains.Unmarshal[value]([]byte(given))
+		again, _ := grains.Marshal(v)
+		if err != nil || string(again) != text {
+			t.Errorf("%s becomes %s, %v", given, again, err)
+		}
+	}
+	cycle := &structpb.ListValue{}
+	cycle.Values = append(cycle.Values, structpb.NewListValue(cycle))
+	_, endless := grains.Marshal(cycle)
+	_, unhashed := grains.Hash([]*structpb.ListValue{cycle})
+	_, notText := grains.Marshal(wrapperspb.String("\xff"))
+	if endless == nil || unhashed == nil || notText == nil {
+		t.Error(endless, unhashed, notText)
+	}
+}
+
+func TestUnknownNamesInStoredMessages(t *testing.T) {
+	t.Parallel()
+	var types grains.Codec[[]*typepb.Type]
+	for text, want := range map[string]string{
+		`[{"fields":[{"kind":"TYPE_LATER"}]}]`: `has no value "TYPE_LATER"`,
+		`[{"sourceContext":{"path":"a"}}]`:     `unknown field "path" and lacks "fileName"`,
+	} {
+		if err := types.Check([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %s", text, err, want)
+		}
+	}
+	added := types.Check([]byte(`[{"sourceContext":{"fileName":"a","line":1}}]`))
+	reserved := grains.Codec[*descriptorpb.FileOptions]{}.Check([]byte(`{"phpGenericServices":true}`))
+	if added != nil || reserved != nil {
+		t.Error(added, reserved)
+	}
+}
+
+func TestMethodsMixMessagesAndPlainValues(t *testing.T) {
+	t.Parallel()
+	five, six := wrapperspb.Int64(5), wrapperspb.Int64(6)
+	useMixed(t, five, six, 7, func(n int) bool { return n == 7 })
+	useMixed(t, 1, 2, five, func(m *wrapperspb.Int64Value) bool { return proto.Equal(m, five) })
+	useMixed(t, []*wrapperspb.Int64Value{five}, []*wrapperspb.Int64Value{six}, nil, func(m *typepb.Type) bool { return m != nil })
+}
+
+// useMixed gets the reply of a method in each way, including a retry after an upgrade of the reply.
+func useMixed[Q, A any](t *testing.T, in, other Q, out A, isRight func(A) bool) {
+	t.Helper()
+	want := func(got A, err error) {
+		t.Helper()
+		if err != nil || !isRight(got) {
+			t.Errorf("a method that takes %T returns %v, %v", in, got, err)
+		}
+	}
+	m, slow := grains.Write[Q, A]("Mixed", "Do"), grains.Write[Q, A]("Mixed", "Slow")
+	kind := func() *grains.Kind {
+		return grains.New("Mixed",
+			grains.OnWrite(m, func(*int, *grains.Turn, Q) (A, error) { return out, nil }),
+			grains.OnWrite(slow, func(*int, *grains.SlowTurn, Q) (A, error) { return out, nil }))
+	}
+	ctx, w := t.Context(), grainstest.Strict(t, kind())
+	for range 2 {
+		want(m.Once("1").Call(ctx, w, "a", in))
+		want(slow.Once("2").Call(ctx, w, "a", in))
+	}
+	if _, err := m.Once("1").Call(ctx, w, "a", other); !errors.Is(err, failure.IDReused) {
+		t.Errorf("another request of type %T: %v", in, err)
+	}
+	txn, batch := handles.NewTxn(w, "a"), handles.NewBatch(w)
+	committed, batched := m.In(txn, "a", in), m.Batch(batch, "a", in)
+	if err := errors.Join(txn.Commit(ctx), batch.Do(ctx)); err != nil {
+		t.Fatal(err)
+	}
+	want(committed.Value())
+	want(batched.Value())
+
+	m = grains.Write[Q, A]("Mixed", "Do").UpgradeReply(grains.UpgradeValue(1, func(old A) (A, error) { return old, nil }))
+	if err := w.Deploy(kind()); err != nil {
+		t.Fatal(err)
+	}
+	want(m.Once("1").Call(ctx, w, "a", in))
+}
