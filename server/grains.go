@@ -8,8 +8,6 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
-	"google.golang.org/protobuf/reflect/protoreflect"
-	"google.golang.org/protobuf/reflect/protoregistry"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/conceal"
@@ -117,7 +115,7 @@ func (s *submitted) awaitWithdrawal(ctx context.Context) error {
 // serveOwnKind serves the gRPC calls of unknown services as methods of user-defined kinds. The procedure
 // is /Kind/Method, and the grain's key is in the metadata. Only the shard's owner needs to know the kind,
 // so the request stays encoded, and is submitted as a write.
-func (c *core) serveOwnKind(write *admit.Endpoint, stream grpc.ServerStream) error {
+func (c *core) serveOwnKind(write, watch *admit.Endpoint, stream grpc.ServerStream) error {
 	ctx := stream.Context()
 	procedure, _ := grpc.MethodFromServerStream(stream)
 	kind, method, ok := wire.OwnKind(procedure)
@@ -137,6 +135,10 @@ func (c *core) serveOwnKind(write *admit.Endpoint, stream grpc.ServerStream) err
 	key, err := wire.OnlyKey(md.Get(wire.HeaderKey), md.Get(wire.HeaderKey+"-bin"))
 	if err != nil {
 		return write.Transport.Fail(ctx, err)
+	}
+	if read := c.watchRPCs[procedure]; read != "" {
+		q := &quernv1.GrainServiceWatchRequest{Key: key, Kind: kind, Method: read, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
+		return c.watchReplies(ctx, watch, remoteAddr(ctx), q, func(reply []byte) error { return stream.SendMsg(&rawMessage{reply}) })
 	}
 	out, failed := submit(ctx, c, write, &quernv1.GrainCommand{
 		Key: key, IdempotencyKey: strings.Join(md.Get(wire.HeaderIdempotencyKey), ","),
@@ -160,8 +162,7 @@ type reflected struct {
 func (r reflected) GetServiceInfo() map[string]grpc.ServiceInfo {
 	all := r.Server.GetServiceInfo()
 	for _, name := range r.kinds {
-		d, err := protoregistry.GlobalFiles.FindDescriptorByName(protoreflect.FullName(name))
-		if _, ok := d.(protoreflect.ServiceDescriptor); ok && err == nil {
+		if d := serviceOf(name); d != nil {
 			all[name] = grpc.ServiceInfo{Metadata: d.ParentFile().Path()}
 		}
 	}

@@ -47,7 +47,8 @@ const (
 func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	cfg := &s.cfg
 	transport := newGRPCTransport()
-	write := s.control.Endpoint(handles.GrainWrite, transport, "grpc")
+	write := s.control.Endpoint(handles.GrainWrite, stubTransport{transport}, "grpc")
+	watch := s.control.Endpoint(watchRead, stubTransport{transport}, "grpc")
 	options := []grpc.ServerOption{
 		grpc.Creds(lis.Sniff(listen.Handlers{Stream: s.takeConn, Store: cfg.Store, FromNode: s.control.FromNode})),
 		grpc.InTapHandle(s.screenCall),
@@ -64,7 +65,7 @@ func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 		grpc.KeepaliveParams(keepalive.ServerParameters{Time: cfg.KeepAlive, Timeout: cfg.KeepAlive}),
 		grpc.WaitForHandlers(true),
 		grpc.NumStreamWorkers(streamWorkers),
-		grpc.UnknownServiceHandler(func(_ any, call grpc.ServerStream) error { return s.serveOwnKind(write, call) }),
+		grpc.UnknownServiceHandler(func(_ any, call grpc.ServerStream) error { return s.serveOwnKind(write, watch, call) }),
 	}
 	if cfg.Access != nil {
 		options = append(options, grpc.StreamInterceptor(s.onlyKnown))
@@ -185,7 +186,10 @@ func (f *grpcTransport) Answered(ctx context.Context, o handles.Origin) {
 	_ = grpc.SendHeader(ctx, h.md)
 }
 
-func (f *grpcTransport) Fail(_ context.Context, e *failure.Error) error {
+func (f *grpcTransport) Fail(ctx context.Context, e *failure.Error) error {
+	if name, ok := wire.RefusalTrailer(e); ok {
+		_ = grpc.SetTrailer(ctx, metadata.MD{wire.HeaderCode: {name}}) // fails only if the call has ended
+	}
 	switch e {
 	case admit.ErrStopping:
 		return f.stopping
@@ -194,6 +198,18 @@ func (f *grpcTransport) Fail(_ context.Context, e *failure.Error) error {
 	default:
 		return wire.Status(e).Err()
 	}
+}
+
+// stubTransport serves the stubs of a program's own services. Most of them show only the message of a status, so
+// a refusal without a message gets its name as one.
+type stubTransport struct{ *grpcTransport }
+
+func (f stubTransport) Fail(ctx context.Context, e *failure.Error) error {
+	if e.Message == "" {
+		e = new(*e)
+		e.Message = string(e.Refusal())
+	}
+	return f.grpcTransport.Fail(ctx, e)
 }
 
 // screenCall rejects a plaintext call if the node requires TLS, and a call from a client of another cluster.

@@ -32,6 +32,9 @@ func (c *core) newRoutes() *web.Routes {
 	for _, m := range liveMethods {
 		m.http(c, routes)
 	}
+	for procedure, read := range c.watchRPCs {
+		routes.WatchRPC(watchRead, procedure, read, c.watchReplies)
+	}
 	return routes
 }
 

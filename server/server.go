@@ -66,6 +66,7 @@ type core struct {
 	peers     Peer   // cfg.Backend if this node belongs to a cluster, and nil otherwise
 	control   *admit.Control
 	submitter *web.Submitter
+	watchRPCs map[string]string // see findWatchRPCs
 }
 
 func newCore(cfg Config) *core {
@@ -79,7 +80,7 @@ func newCore(cfg Config) *core {
 	if cfg.TLS != nil {
 		control.NodeName, control.Plaintext = cfg.NodeName, cfg.AllowPlaintext
 	}
-	return &core{cfg: cfg, peers: peers, control: control, submitter: web.NewSubmitter(cfg.Backend, control)}
+	return &core{cfg: cfg, peers: peers, control: control, submitter: web.NewSubmitter(cfg.Backend, control), watchRPCs: findWatchRPCs(cfg.Kinds)}
 }
 
 // CanListen checks whether Start could bind both addresses now, skipping an address that is empty.

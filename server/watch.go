@@ -49,29 +49,31 @@ type watchFunc[Q any] = func(ctx context.Context, c *core, in *Q, to *watcher) e
 
 // watching returns the binding for a method that replies with a stream of events.
 func watching[Q any, PQ watchRequest[Q]](m *handles.Method, serve watchFunc[Q]) binding {
-	mayBeForwarded := m.Kind != handles.KindGrain && m != handles.LockHolding.Method
-	run := func(c *core) web.WatchFunc[Q] {
-		return func(ctx context.Context, e *admit.Endpoint, conn string, in *Q, send func(any) error) error {
-			if refused := c.verifyTarget(ctx); refused != nil {
-				return e.Refuse(ctx, refused)
-			}
-			work := func(ctx context.Context) error {
-				return serve(ctx, c, in, &watcher{transport: e.Transport, write: send})
-			}
-			if mayBeForwarded && c.control.Forwarded(ctx) { // the other node has intercepted the watch
-				return e.RunWatch(ctx, conn, PQ(in), work)
-			}
-			return e.RunWatch(ctx, conn, PQ(in), func(ctx context.Context) error {
-				return c.control.AroundWatch(ctx, admit.WatchTarget(m, PQ(in)), work)
-			})
-		}
-	}
 	return binding{
 		method: m,
 		grpc: func(c *core, e *admit.Endpoint, into *grpc.ServiceDesc) {
-			into.Streams = append(into.Streams, grpcWatch[Q, PQ](c, e, run(c)))
+			into.Streams = append(into.Streams, grpcWatch[Q, PQ](c, e, admitWatch[Q, PQ](c, m, serve)))
 		},
-		http: func(c *core, into *web.Routes) { web.Watch[Q, PQ](into, m, run(c)) },
+		http: func(c *core, into *web.Routes) { web.Watch[Q, PQ](into, m, admitWatch[Q, PQ](c, m, serve)) },
+	}
+}
+
+// admitWatch returns a function that admits a watch, and then serves it.
+func admitWatch[Q any, PQ watchRequest[Q]](c *core, m *handles.Method, serve watchFunc[Q]) web.WatchFunc[Q] {
+	mayBeForwarded := m.Kind != handles.KindGrain && m != handles.LockHolding.Method
+	return func(ctx context.Context, e *admit.Endpoint, conn string, in *Q, send func(any) error) error {
+		if refused := c.verifyTarget(ctx); refused != nil {
+			return e.Refuse(ctx, refused)
+		}
+		work := func(ctx context.Context) error {
+			return serve(ctx, c, in, &watcher{transport: e.Transport, write: send})
+		}
+		if mayBeForwarded && c.control.Forwarded(ctx) { // the other node has intercepted the watch
+			return e.RunWatch(ctx, conn, PQ(in), work)
+		}
+		return e.RunWatch(ctx, conn, PQ(in), func(ctx context.Context) error {
+			return c.control.AroundWatch(ctx, admit.WatchTarget(m, PQ(in)), work)
+		})
 	}
 }
 
@@ -85,13 +87,17 @@ func grpcWatch[Q any, PQ watchRequest[Q]](c *core, e *admit.Endpoint, run web.Wa
 			if err != nil {
 				return err
 			}
-			conn := ""
-			if p, ok := peer.FromContext(call.Context()); ok {
-				conn = p.Addr.String()
-			}
-			return run(call.Context(), e, conn, in, call.SendMsg)
+			return run(call.Context(), e, remoteAddr(call.Context()), in, call.SendMsg)
 		},
 	}
+}
+
+// remoteAddr returns the address of a gRPC call's client.
+func remoteAddr(ctx context.Context) string {
+	if p, ok := peer.FromContext(ctx); ok {
+		return p.Addr.String()
+	}
+	return ""
 }
 
 // serveEvents returns a function that sends the events of a key of a built-in kind.
@@ -123,8 +129,10 @@ type sharedMessage struct {
 // continues when its grain moves to another node.
 var liveMethods = []binding{
 	watching(&handles.Method{Kind: "grain", Name: "Follow", Procedure: quernv1.GrainService_Follow_FullMethodName}, serveFollow),
-	watching(&handles.Method{Kind: "grain", Name: "Watch", Procedure: quernv1.GrainService_Watch_FullMethodName}, serveWatchRead),
+	watching(watchRead, serveWatchRead),
 }
+
+var watchRead = &handles.Method{Kind: "grain", Name: "Watch", Procedure: quernv1.GrainService_Watch_FullMethodName}
 
 func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
 	return handles.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *handles.Update) error {

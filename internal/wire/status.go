@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"strings"
 	"time"
 
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
@@ -32,8 +33,7 @@ const (
 	HeaderHops = "quern-hops"
 	// HeaderReason is a failure's reason. This header is sent only over HTTP.
 	HeaderReason = "quern-reason"
-	// HeaderCode is the refusal code with which a kind has refused a command. This header is sent
-	// only over HTTP.
+	// HeaderCode is the refusal code with which a kind has refused a command. Over gRPC, it is a trailer.
 	HeaderCode = "quern-code"
 	// HeaderKey is the grain's key in a call made through the stubs of a user-defined service. A
 	// non-ASCII key is sent under the same name with the suffix -bin.
@@ -56,6 +56,12 @@ const metadataOutcome = "outcome"
 
 // Code returns the failure's canonical status code.
 func Code(e *failure.Error) codes.Code { return codes.Code(e.Reason.Code()) }
+
+// RefusalTrailer returns the value of HeaderCode for gRPC, whose metadata can hold only printable ASCII.
+func RefusalTrailer(e *failure.Error) (name string, ok bool) {
+	name = string(e.Refusal())
+	return name, name != "" && !strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r > '~' })
+}
 
 // Details returns the status details for a failure. The details carry everything except the
 // failure's code and message.

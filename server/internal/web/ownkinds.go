@@ -39,13 +39,18 @@ type ownCalls struct {
 	connect http.Handler // passes a request to answer
 }
 
-func (rt *Routes) newOwnCalls() *ownCalls {
+// rawOptions returns the options of a handler that takes and returns a rawMessage.
+func (rt *Routes) rawOptions() []connect.HandlerOption {
 	options := slices.Clone(rt.options)
 	for _, name := range append([]string{"proto"}, jsonNames...) {
 		options = append(options, connect.WithCodec(rawCodec(name)))
 	}
+	return options
+}
+
+func (rt *Routes) newOwnCalls() *ownCalls {
 	c := &ownCalls{routes: rt, write: rt.endpoint(handles.GrainWrite)}
-	c.connect = typed(connect.NewUnaryHandlerSimple("", c.answer, options...))
+	c.connect = typed(connect.NewUnaryHandlerSimple("", c.answer, rt.rawOptions()...))
 	return c
 }
 
@@ -110,6 +115,8 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 		case r.Method != http.MethodPost:
 			w.Header().Set("Allow", rt.allowedMethods(r.URL.Path))
 			rt.calls.connect.ServeHTTP(w, r) // refuses the request
+		case rt.watches[r.URL.Path] != nil && !isPlainJSON(r):
+			rt.watches[r.URL.Path].ServeHTTP(w, r)
 		case rt.needsPulse(r):
 			rt.serveWithPulse(w, r, rt.calls.serve)
 		default:

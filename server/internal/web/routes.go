@@ -66,11 +66,12 @@ type Routes struct {
 	mux     *http.ServeMux
 	options []connect.HandlerOption
 	calls   *ownCalls
+	watches map[string]http.Handler // by procedure; see WatchRPC
 }
 
 // New returns the routes of the user-defined kinds.
 func New(cfg Config) *Routes {
-	rt := &Routes{cfg: cfg, mux: http.NewServeMux()}
+	rt := &Routes{cfg: cfg, mux: http.NewServeMux(), watches: make(map[string]http.Handler)}
 	rt.options = []connect.HandlerOption{boundedGzip(cfg.MaxMessageBytes), connect.WithCompressMinBytes(compressFrom)}
 	for _, name := range jsonNames {
 		rt.options = append(rt.options, connect.WithCodec(jsonCodec{name}))
@@ -171,6 +172,9 @@ func setOrigin(h http.Header, o handles.Origin) {
 func (connectTransport) Fail(ctx context.Context, e *failure.Error) error {
 	if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
 		setFailure(info.ResponseHeader(), e)
+		if name, ok := wire.RefusalTrailer(e); ok && info.Peer().Protocol == connect.ProtocolGRPC {
+			info.ResponseTrailer().Set(httpCode, name)
+		}
 	}
 	if !wantsShortErrors(ctx) && prepareBody(ctx, e) {
 		return connectError(e, nil)

@@ -9,12 +9,15 @@ import (
 	"mime"
 	"net/http"
 	"slices"
+	"strings"
 
 	"connectrpc.com/connect"
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )
 
@@ -51,6 +54,31 @@ func Watch[Q any, PQ interface {
 		}
 		lines.end(err)
 	})))
+}
+
+// RepliesFunc is like a WatchFunc that sends the encoded replies of a read method. send may keep its argument.
+type RepliesFunc = func(ctx context.Context, e *admit.Endpoint, conn string, in *quernv1.GrainServiceWatchRequest, send func(reply []byte) error) error
+
+// WatchRPC adds a streaming rpc of a user-defined kind, which watches one of its read methods. The rpc is admitted as m.
+func (rt *Routes) WatchRPC(m *handles.Method, procedure, read string, watch RepliesFunc) {
+	e := rt.endpoint(m)
+	kind, _, _ := wire.OwnKind(procedure)
+	next := connect.NewServerStreamHandlerSimple(procedure, func(ctx context.Context, in *rawMessage, out *connect.ServerStream[rawMessage]) error {
+		to, _ := ctx.Value(calledGrain{}).(*calledGrain)
+		if to.err != nil {
+			return e.Transport.Fail(ctx, to.err)
+		}
+		q := &quernv1.GrainServiceWatchRequest{Key: to.key, Kind: kind, Method: read, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
+		if strings.Contains(out.Conn().RequestHeader().Get("Content-Type"), "+json") { // no codec sees an empty request
+			q.Encoding, q.Strict = quernv1.Encoding_ENCODING_JSON, true
+		}
+		return watch(ctx, e, out.Conn().Peer().Addr, q, func(reply []byte) error { return out.Send(&rawMessage{bytes: reply}) })
+	}, rt.rawOptions()...)
+	rt.watches[procedure] = typed(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		ctx, stream := rt.streamResponse(w, r, rt.cfg.WriteTimeout)
+		defer stream.finish()
+		next.ServeHTTP(stream, r.WithContext(context.WithValue(ctx, calledGrain{}, grainOf(r))))
+	}))
 }
 
 func isPlainJSON(r *http.Request) bool {
