@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,7 +51,7 @@ func generateKind(g *protogen.GeneratedFile, k grain) {
 	g.P("// ", name, "Grain is implemented by the handlers of ", full, ".")
 	k.document(g)
 	g.P("type ", name, "Grain interface {")
-	for _, m := range k.Methods {
+	for _, m := range k.methods {
 		documentMethod(g, m)
 		g.P(m.GoName, "(state *", state, ", t *", grainsPackage.Ident(turn(m)),
 			", in *", m.Input.GoIdent, ") (*", m.Output.GoIdent, ", error)")
@@ -60,14 +61,14 @@ func generateKind(g *protogen.GeneratedFile, k grain) {
 	g.P()
 	g.P("// ", name, "Methods are the rpcs of ", full, ".")
 	g.P("var ", name, "Methods = struct {")
-	for _, m := range k.Methods {
+	for _, m := range k.methods {
 		documentMethod(g, m)
 		g.P(m.GoName, " ", grainsPackage.Ident(pick(m, "ReadMethod", "WriteMethod")), "[*", m.Input.GoIdent, ", *", m.Output.GoIdent, "]")
 	}
 	g.P("}{")
-	for _, m := range k.Methods {
+	for _, m := range k.methods {
 		g.P(grainsPackage.Ident(pick(m, "Read", "Write")), "[*", m.Input.GoIdent, ", *", m.Output.GoIdent, "](",
-			name, "Kind, ", strconv.Quote(string(m.Desc.Name())), ")", describe(unmarked(m)), ",")
+			name, "Kind, ", strconv.Quote(string(m.Desc.Name())), ")", m.options(g), describe(m.comment), ",")
 	}
 	g.P("}")
 
@@ -76,12 +77,12 @@ func generateKind(g *protogen.GeneratedFile, k grain) {
 	k.deprecate(g)
 	g.P("func New", name, "Kind(g ", name, "Grain, more ...", part, ") *", grainsPackage.Ident("Kind"), " {")
 	g.P("return ", grainsPackage.Ident("New"), "(", name, "Kind, append([]", part, "{")
-	for _, m := range k.Methods {
+	for _, m := range k.methods {
 		end := "),"
-		if marked(m, internalMark) {
+		if m.internal {
 			end = ").Internal(),"
 		}
-		g.P(grainsPackage.Ident(pick(m, "OnRead", "OnWrite")), "(", name, "Methods.", m.GoName, ", g.", m.GoName, end)
+		g.P(grainsPackage.Ident(binder(m)), "(", name, "Methods.", m.GoName, ", g.", m.GoName, end)
 	}
 	g.P("}, more...)...)", describe(k.Comments.Leading))
 	g.P("}")
@@ -135,13 +136,13 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 	g.P("// Guarded returns a handle whose writes carry the fencing token in g.")
 	g.P("func (h ", handle, ") Guarded(g ", guard, ") ", handle, " { h.guard = &g; return h }")
 
-	for _, m := range k.Methods {
+	for _, m := range k.methods {
 		g.P()
 		documentMethod(g, m)
 		g.P("func (h ", handle, ") ", handleMethod(m), "(ctx ", contextPackage.Ident("Context"),
 			", in *", m.Input.GoIdent, ") (*", m.Output.GoIdent, ", error) {")
 		method := name + "Methods." + m.GoName
-		if !reads(m) {
+		if !m.reads() {
 			g.P("m := ", method, ".Once(h.once)")
 			g.P("if h.guard != nil {")
 			g.P("m = m.Guarded(*h.guard)")
@@ -156,9 +157,9 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 
 // generateWatch writes a handle's Watch method for an rpc that has no side effects. It writes
 // nothing if another rpc already has the name that this method would get.
-func generateWatch(g *protogen.GeneratedFile, k grain, m *protogen.Method) {
+func generateWatch(g *protogen.GeneratedFile, k grain, m *method) {
 	name := "Watch" + m.GoName
-	if !reads(m) || k.has(name) {
+	if !m.reads() || k.has(name) {
 		return
 	}
 	g.P()
@@ -173,14 +174,14 @@ func generateWatch(g *protogen.GeneratedFile, k grain, m *protogen.Method) {
 	g.P("}")
 }
 
-// The method named "has" reports whether the service has an rpc with the given Go name.
+// The method named "has" reports whether the service has a unary rpc with the given Go name.
 func (k grain) has(name string) bool {
-	return slices.ContainsFunc(k.Methods, func(m *protogen.Method) bool { return m.GoName == name })
+	return slices.ContainsFunc(k.methods, func(m *method) bool { return m.GoName == name })
 }
 
 // handleMethod returns the name of m in a handle. An underscore is appended if the name collides
 // with one of the handle's own methods.
-func handleMethod(m *protogen.Method) string {
+func handleMethod(m *method) string {
 	switch m.GoName {
 	case "Once", "Guarded":
 		return m.GoName + "_"
@@ -188,50 +189,51 @@ func handleMethod(m *protogen.Method) string {
 	return m.GoName
 }
 
-// reads reports whether an rpc is declared to have no side effects.
-func reads(m *protogen.Method) bool {
-	return methodOptions(m).GetIdempotencyLevel() == descriptorpb.MethodOptions_NO_SIDE_EFFECTS
-}
-
-// These lines in the comment of an rpc are marks.
-const (
-	slowMark     = "quern:slow"     // the rpc has a slow handler
-	internalMark = "quern:internal" // only grains may call the rpc
-)
-
-// unmarked returns the comment of an rpc without its marks.
-func unmarked(m *protogen.Method) protogen.Comments {
-	var text strings.Builder
-	for line := range strings.Lines(string(m.Comments.Leading)) {
-		if word := strings.TrimSpace(line); word != slowMark && word != internalMark {
-			text.WriteString(line)
-		}
-	}
-	return protogen.Comments(text.String())
-}
-
-// marked reports whether the comment of an rpc has the given mark.
-func marked(m *protogen.Method, mark string) bool {
-	for line := range strings.Lines(string(m.Comments.Leading)) {
-		if strings.TrimSpace(line) == mark {
-			return true
-		}
-	}
-	return false
-}
-
 // turn returns the name of the turn type that the handler of an rpc receives.
-func turn(m *protogen.Method) string {
-	if marked(m, slowMark) {
+func turn(m *method) string {
+	switch {
+	case m.slow:
 		return "SlowTurn"
+	case m.query:
+		return "Query"
+	default:
+		return pick(m, "View", "Turn")
 	}
-	return pick(m, "View", "Turn")
+}
+
+// binder returns the name of the function that binds an rpc to its handler.
+func binder(m *method) string {
+	if m.query {
+		return "OnQuery"
+	}
+	return pick(m, "OnRead", "OnWrite")
+}
+
+// options returns the calls that apply the marks of an rpc to its declaration.
+func (m *method) options(g *protogen.GeneratedFile) string {
+	var calls strings.Builder
+	if m.repeatable {
+		calls.WriteString(".Repeatable()")
+	}
+	if m.waits {
+		calls.WriteString(".Waits()")
+	}
+	if m.needsRequest {
+		calls.WriteString(".NeedsRequest()")
+	}
+	if len(m.refusals) > 0 {
+		fmt.Fprintf(&calls, `.Refuses("%s")`, strings.Join(m.refusals, `", "`))
+	}
+	for _, getters := range m.reaches {
+		fmt.Fprintf(&calls, ".Reaches(func(in *%s) string { return in.%s })", g.QualifiedGoIdent(m.Input.GoIdent), getters)
+	}
+	return calls.String()
 }
 
 // pick returns the argument named read if the rpc has no side effects, and the argument named
 // write otherwise.
-func pick(m *protogen.Method, read, write string) string {
-	if reads(m) {
+func pick(m *method, read, write string) string {
+	if m.reads() {
 		return read
 	}
 	return write
@@ -255,8 +257,8 @@ func (k grain) deprecate(g *protogen.GeneratedFile) {
 	}
 }
 
-func documentMethod(g *protogen.GeneratedFile, m *protogen.Method) {
-	text := strings.TrimSpace(unmarked(m).String())
+func documentMethod(g *protogen.GeneratedFile, m *method) {
+	text := strings.TrimSpace(m.comment.String())
 	if text != "" {
 		g.P(text)
 	}
@@ -269,7 +271,7 @@ func documentMethod(g *protogen.GeneratedFile, m *protogen.Method) {
 	g.P(deprecated)
 }
 
-func methodOptions(m *protogen.Method) *descriptorpb.MethodOptions {
+func methodOptions(m *method) *descriptorpb.MethodOptions {
 	options, _ := m.Desc.Options().(*descriptorpb.MethodOptions)
 	return options
 }

@@ -13,14 +13,17 @@ import (
 // A grain is a service together with its state message.
 type grain struct {
 	*protogen.Service
-	state  protogen.GoIdent
-	owners map[string]protoreflect.FullName // see source.owners
+	methods []*method // the unary rpcs
+	state   protogen.GoIdent
+	owners  map[string]protoreflect.FullName // see source.owners
 }
 
-// source holds the input from protoc and the list of services to skip.
+// source holds the input from protoc and the parameters.
 type source struct {
 	*protogen.Plugin
-	skip []string
+	skip        []string
+	onlyOptions bool                       // the parameter marks=options
+	markOptions []protoreflect.FieldNumber // see findMarkOptions
 }
 
 // grains returns the grains of a file, and all of their validation errors.
@@ -33,20 +36,22 @@ func (s *source) grains(file *protogen.File) ([]grain, error) {
 		if err != nil {
 			wrong = append(wrong, err)
 		}
-		all = append(all, grain{service, state, owners})
+		methods, err := s.methods(service)
+		all = append(all, grain{service, methods, state, owners})
 		wrong = append(wrong, checkNames(service, owners)...)
-		wrong = append(wrong, checkMethods(service)...)
+		wrong = append(wrong, err)
 	}
+	wrong = append(wrong, s.checkComments(file)...)
 	return all, errors.Join(wrong...)
 }
 
 func (s *source) services(file *protogen.File) []*protogen.Service {
-	return slices.DeleteFunc(slices.Clone(file.Services), func(service *protogen.Service) bool {
-		name := string(service.Desc.FullName())
-		return slices.ContainsFunc(s.skip, func(skip string) bool {
-			return name == skip || strings.HasPrefix(name, skip+".")
-		})
-	})
+	return slices.DeleteFunc(slices.Clone(file.Services), func(service *protogen.Service) bool { return s.skips(service.Desc) })
+}
+
+// skips reports whether the parameter skip excludes a service, or the package of a file.
+func (s *source) skips(d protoreflect.Descriptor) bool {
+	return slices.ContainsFunc(s.skip, func(skip string) bool { return strings.HasPrefix(string(d.FullName())+".", skip+".") })
 }
 
 // state finds a service's state message, which may be declared in another file.
@@ -64,31 +69,49 @@ func (s *source) state(service *protogen.Service) (protogen.GoIdent, error) {
 		service.Desc.Name(), name.Name(), service.Desc.FullName())
 }
 
-func checkMethods(service *protogen.Service) []error {
+// methods returns the unary rpcs of a service, and the validation errors of all its rpcs.
+func (s *source) methods(service *protogen.Service) (unary []*method, _ error) {
+	var streams []*method
 	var wrong []error
 	taken := make(map[string]protoreflect.Name)
-	for _, m := range service.Methods {
-		if m.Desc.IsStreamingClient() || m.Desc.IsStreamingServer() {
-			wrong = append(wrong, refuse(m.Desc,
-				"%s.%s is a streaming rpc, but grains support only unary calls: move it to a service that is not a grain",
-				service.Desc.Name(), m.Desc.Name()))
-		}
-		if marked(m, slowMark) && reads(m) {
-			wrong = append(wrong, refuse(m.Desc, "%s.%s has %s and NO_SIDE_EFFECTS, but only a write can have a slow handler: remove one of the two",
-				service.Desc.Name(), m.Desc.Name(), slowMark))
-		}
-		if !marked(m, internalMark) && strings.Contains(string(m.Comments.Leading+m.Comments.Trailing), internalMark) {
-			wrong = append(wrong, refuse(m.Desc, "%s.%s would be public, because %s is not on a line of its own in the comment above the rpc: move it there",
-				service.Desc.Name(), m.Desc.Name(), internalMark))
+	for _, rpc := range service.Methods {
+		m, err := s.method(rpc)
+		wrong = append(wrong, err)
+		if m.streams() {
+			streams = append(streams, m)
+			continue
 		}
 		name := handleMethod(m)
 		if other, ok := taken[name]; ok {
-			wrong = append(wrong, refuse(m.Desc, "%s.%s gets the Go name %s, which %s also gets: rename one of them",
-				service.Desc.Name(), m.Desc.Name(), name, other))
+			wrong = append(wrong, m.refuse("gets the Go name %s, which %s also gets: rename one of them", name, other))
 		}
 		taken[name] = m.Desc.Name()
+		unary = append(unary, m)
 	}
-	return wrong
+	for _, m := range streams {
+		wrong = append(wrong, checkWatch(m, unary))
+	}
+	return unary, errors.Join(wrong...)
+}
+
+// checkWatch returns an error unless a streaming rpc watches a read. Such an rpc needs no code, because a node finds
+// it in the service's descriptor.
+func checkWatch(m *method, unary []*method) error {
+	i := slices.IndexFunc(unary, func(read *method) bool { return "Watch"+read.Desc.Name() == m.Desc.Name() })
+	if i < 0 || m.Desc.IsStreamingClient() {
+		return m.refuse("is a streaming rpc, but a grain can stream only the replies of a read, as WatchGet does for Get: " +
+			"declare it in that way, or move it to a service that is not a grain")
+	}
+	switch read := unary[i]; {
+	case !read.reads():
+		return m.refuse("watches %s, which is a write: give that the option idempotency_level = NO_SIDE_EFFECTS", read.Desc.Name())
+	case read.internal:
+		return m.refuse("watches %s, which is internal, so no client could call it: remove it", read.Desc.Name())
+	case read.Input != m.Input || read.Output != m.Output:
+		return m.refuse("watches %s, so it must take %s and return a stream of %s", read.Desc.Name(), read.Input.Desc.Name(), read.Output.Desc.Name())
+	default:
+		return nil
+	}
 }
 
 // checkNames rejects a grain whose generated names already exist in the grain's Go package. The
@@ -163,6 +186,9 @@ func addTypes(owners map[string]protoreflect.FullName, messages []*protogen.Mess
 
 // refuse returns an error that starts with the position of d, in protoc's format.
 func refuse(d protoreflect.Descriptor, format string, args ...any) error {
-	at := d.ParentFile().SourceLocations().ByDescriptor(d)
-	return fmt.Errorf("%s:%d:%d: %s", d.ParentFile().Path(), at.StartLine+1, at.StartColumn+1, fmt.Sprintf(format, args...))
+	return refuseAt(d.ParentFile(), d.ParentFile().SourceLocations().ByDescriptor(d), format, args...)
+}
+
+func refuseAt(file protoreflect.FileDescriptor, at protoreflect.SourceLocation, format string, args ...any) error {
+	return fmt.Errorf("%s:%d:%d: %s", file.Path(), at.StartLine+1, at.StartColumn+1, fmt.Sprintf(format, args...))
 }

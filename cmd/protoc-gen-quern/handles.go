@@ -49,8 +49,8 @@ func generateSender(g *protogen.GeneratedFile, k grain) {
 	k.deprecate(g)
 	g.P("func ", function, "(t ", turn, ", key string) ", handle, " { return ", handle, "{t: t, key: key} }")
 
-	for _, m := range k.Methods {
-		if reads(m) {
+	for _, m := range k.methods {
+		if m.reads() {
 			continue
 		}
 		g.P()
@@ -82,8 +82,8 @@ func generateTxn(g *protogen.GeneratedFile, k grain) {
 	k.deprecate(g)
 	g.P("func ", function, "(txn *", txn, ", key string) ", handle, " { return ", handle, "{txn: txn, key: key} }")
 
-	for _, m := range k.Methods {
-		if marked(m, slowMark) {
+	for _, m := range k.methods {
+		if m.slow || m.query {
 			continue
 		}
 		g.P()

@@ -10,9 +10,7 @@
 // Each service defines a kind of grain, and the service's rpcs are the kind's methods. The state
 // is the message that is named after the service with the suffix State. An rpc with the option
 // idempotency_level = NO_SIDE_EFFECTS only reads the state; all other rpcs may change the state.
-// An rpc whose comment contains the line "quern:slow" gets a slow handler, which may wait for I/O
-// and for other grains. An rpc whose comment contains the line "quern:internal" can be called only
-// by grains; see grains.Part.Internal. For a service Account, bank_quern.pb.go declares:
+// A streaming rpc such as WatchGet watches the read Get. For a service Account, bank_quern.pb.go declares:
 //
 //	AccountKind     the name of the kind
 //	AccountGrain    the interface that the handlers implement
@@ -28,6 +26,20 @@
 //
 // The comments of services and rpcs become their descriptions in OpenAPI.
 //
+// # Marks
+//
+// A mark is a line in the comment directly above an rpc:
+//
+//	quern:internal          only grains may call the rpc
+//	quern:slow              its handler may wait for I/O and for other grains
+//	quern:query             it only reads, and may query indexes and other grains
+//	quern:repeatable        running it twice is harmless
+//	quern:refuses NO_FUNDS  it may refuse a call with these names
+//	quern:with Waits()      it has this option; also NeedsRequest() and Reaches(field)
+//
+// An unknown or misplaced mark is an error. So is a file that has lost its comments, unless the parameter
+// marks=options says that all marks are values of the option quern_mark; see docs/reference/protobuf.md.
+//
 // # Services that are not grains
 //
 // A service without a state message is an error. Such a service is not skipped silently, because
@@ -37,7 +49,7 @@
 //
 //	--quern_opt=skip=bank.v1.Reports,skip=google
 //
-// Streaming rpcs are also errors, as are other generated names that already exist in the Go package.
+// Other streaming rpcs are also errors, as are generated names that already exist in the Go package.
 // Each error includes the file, line and column.
 package main
 
@@ -60,7 +72,8 @@ const usage = `protoc-gen-quern generates the Go code of grains. It is run by pr
   protoc --go_out=. --quern_out=. bank.proto
 
 Parameters (--quern_opt): skip=SERVICE or skip=PACKAGE excludes services that
-are not grains; paths, module and M work as they do in protoc-gen-go.
+are not grains; marks=options takes marks only from the option quern_mark, for
+builds without comments; paths, module and M work as they do in protoc-gen-go.
 `
 
 func main() {
@@ -134,20 +147,25 @@ func respond(request []byte) ([]byte, error) {
 
 // set handles a parameter that protogen does not know.
 func (s *source) set(name, value string) error {
-	if name != "skip" {
-		return fmt.Errorf("unknown parameter %q: must be skip, paths, module or M", name)
-	}
-	if value == "" {
+	switch {
+	case name == "skip" && value == "":
 		return errors.New("parameter skip: name a service or a package, such as skip=bank.v1.Reports")
+	case name == "skip":
+		s.skip = append(s.skip, value)
+	case name == "marks" && value != "options":
+		return fmt.Errorf("parameter marks: the value is %q, must be options", value)
+	case name == "marks":
+		s.onlyOptions = true
+	default:
+		return fmt.Errorf("unknown parameter %q: must be skip, marks, paths, module or M", name)
 	}
-	s.skip = append(s.skip, value)
 	return nil
 }
 
 // generate writes all files. If any file is invalid, generate returns all errors, and the response
 // contains no files.
 func (s *source) generate() error {
-	var wrong []error
+	wrong := s.findMarkOptions()
 	for _, file := range s.Files {
 		if !file.Generate {
 			continue

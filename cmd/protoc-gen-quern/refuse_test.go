@@ -24,18 +24,11 @@ func TestRefusals(t *testing.T) {
 			want: "bank.proto:6:1: Audit has no state: declare a message AuditState here or in an imported file, or, " +
 				"if the service is not a grain, exclude it with the parameter skip=bank.v1.Audit",
 		},
-		"streams": {
-			proto: "service Account {\n  rpc Up(stream Q) returns (Q);\n  rpc Down(Q) returns (stream Q);\n}",
-			want: "bank.proto:7:3: Account.Up is a streaming rpc, but grains support only unary calls: move it to a service that is not a grain\n" +
-				"bank.proto:8:3: Account.Down is a streaming rpc, but grains support only unary calls: move it to a service that is not a grain",
-		},
-		"a read that waits": {
-			proto: "service Account {\n  // quern:slow\n  rpc Get(Q) returns (Q) { option idempotency_level = NO_SIDE_EFFECTS; }\n}",
-			want:  "bank.proto:8:3: Account.Get has quern:slow and NO_SIDE_EFFECTS, but only a write can have a slow handler: remove one of the two",
-		},
-		"a misplaced mark for an internal method": {
-			proto: "service Account {\n  rpc Credit(Q) returns (Q); // quern:internal\n}",
-			want:  "bank.proto:7:3: Account.Credit would be public, because quern:internal is not on a line of its own in the comment above the rpc: move it there",
+		"two invalid marks": {
+			proto: "service Account {\n  // quern:slow now\n  rpc Credit(Q) returns (Q); // quern:internal\n}",
+			want: `bank.proto:8:3: Account.Credit cannot have the mark "quern:slow now": nothing may follow slow` + "\n" +
+				`bank.proto:8:3: the comment "quern:internal" would have no effect: write a mark like quern:internal, ` +
+				"on a line of its own directly above an rpc, or reword the comment",
 		},
 		"a message with a name of the kind": {
 			proto: "service Account {}\nmessage AccountKind {}",

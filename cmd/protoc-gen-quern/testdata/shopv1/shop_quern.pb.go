@@ -222,8 +222,8 @@ var StockRoomMethods = struct {
 	// Deprecated: Do not use.
 	Range grains.ReadMethod[*Item, *Item]
 }{
-	grains.Write[*Item, *Item](StockRoomKind, "Once"),
-	grains.Write[*Item, *Item](StockRoomKind, "Guarded"),
+	grains.Write[*Item, *Item](StockRoomKind, "Once").Repeatable().Refuses("FULL", "CLOSED"),
+	grains.Write[*Item, *Item](StockRoomKind, "Guarded").Waits().NeedsRequest().Reaches(func(in *Item) string { return in.GetName() }),
 	grains.Write[*Item, *Item](StockRoomKind, "type"),
 	grains.Read[*Item, *Item](StockRoomKind, "range"),
 }
