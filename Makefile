@@ -159,6 +159,8 @@ check-generated: buf plugins ## Check that the generated Go code is up to date
 	diff -ru messages .tools/gen/messages
 	cd examples/bank && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
 	diff -ru examples/bank/bankv1 .tools/gen/bankv1
+	cd examples/depot && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
+	diff -ru examples/depot/depotv1 .tools/gen/depotv1
 	cd bench/peers/statesv1 && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
 	diff -u bench/peers/statesv1/states.pb.go .tools/gen/states.pb.go
 	cd internal/test/sim/racksv1 && $(WITH_PLUGINS) buf generate -o $(ROOT)/.tools/gen
@@ -230,7 +232,7 @@ pgbouncer: ## Find or fetch PgBouncer, for the tests of the PostgreSQL store
 	@scripts/pgbouncer.sh
 
 .PHONY: grpcio
-grpcio: ## Find or fetch Python's gRPC tools, for the test of examples/bank
+grpcio: ## Find or fetch Python's gRPC tools, for the tests of examples/bank and examples/depot
 	@scripts/grpcio.sh
 
 .PHONY: prometheus
@@ -261,6 +263,7 @@ generate: buf plugins ## Generate Go code from the protobuf files and from the s
 	$(BUF) format --write
 	$(BUF) generate
 	cd examples/bank && $(WITH_PLUGINS) buf generate
+	cd examples/depot && $(WITH_PLUGINS) buf generate
 	cd bench/peers/statesv1 && $(WITH_PLUGINS) buf generate
 	cd internal/test/sim/racksv1 && $(WITH_PLUGINS) buf generate
 

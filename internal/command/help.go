@@ -16,7 +16,7 @@ import (
 // topics lists the topics of the manual in reading order.
 var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
-	"invariants", "recipes", "web", "login", "tenants", "go", "http", "testing", "types", "erasure", "production", "history", "alternatives",
+	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "embedding", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"kubernetes", "replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }

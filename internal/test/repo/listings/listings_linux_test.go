@@ -129,7 +129,7 @@ func TestListings(t *testing.T) {
 							if !exemplified(t, text) {
 								s.program(t, text)
 							}
-						case "js", "ts", "python":
+						case "js", "ts", "python", "proto", "yaml":
 							if !exemplified(t, text) {
 								t.Errorf("no example contains this listing:\n%s", text)
 							}
@@ -362,7 +362,7 @@ func made(t *testing.T, name string) bool {
 func exemplified(t *testing.T, text string) bool {
 	t.Helper()
 	var files []string
-	for _, pattern := range []string{"examples/*/*.go", "examples/*/page/*.js", "examples/*/*.ts", "examples/*/*.py", "example*_test.go", "*/example*_test.go", "*/*/example*_test.go"} {
+	for _, pattern := range []string{"examples/*/*.go", "examples/*/page/*.js", "examples/*/*.ts", "examples/*/*.py", "examples/*/*.proto", "examples/*/*.yaml", "example*_test.go", "*/example*_test.go", "*/*/example*_test.go"} {
 		found, err := filepath.Glob(filepath.Join(root, pattern))
 		if err != nil {
 			t.Fatal(err)
