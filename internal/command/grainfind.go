@@ -26,7 +26,7 @@ type grainFindCommand struct {
 	To      *string `placeholder:"VALUE" help:"The highest value to find."`
 	Reverse bool    `help:"Start with the highest value."`
 	Tag     string  `type:"name" placeholder:"TAG" help:"Find only the grains whose keys have this tag."`
-	After   string  `type:"name" placeholder:"CURSOR" help:"Continue after the grain that was printed with this cursor."`
+	After   string  `type:"cursor" placeholder:"CURSOR" help:"Continue after the grain that was printed with this cursor."`
 	Limit   int     `placeholder:"N" help:"Print at most N grains, or all grains if N is 0 (default: all)."`
 
 	Prefix   *string  `placeholder:"FIELDS" help:"Find only the values that have these leading fields, such as acme,unpaid. Each field must be equal; for the beginning of a string, use --where."`
@@ -118,7 +118,7 @@ func boundOf(value *string) string {
 type grainChangesCommand struct {
 	remote
 	Kind     string `arg:"" type:"name" help:"A kind that tracks its changes, such as Order."`
-	After    string `type:"name" placeholder:"CURSOR" help:"Continue after the line with this cursor (default: start with all grains)."`
+	After    string `type:"cursor" placeholder:"CURSOR" help:"Continue after the line with this cursor (default: start with all grains)."`
 	NoFollow bool   `help:"Exit after catching up, instead of waiting for further changes."`
 }
 

@@ -44,6 +44,14 @@ func SetName(ctx *kong.DecodeContext, target reflect.Value) error {
 	return CheckName(reflect.Indirect(target).String())
 }
 
+// setCursor is like SetName, but also accepts a value that looks like a flag, because a cursor may begin with a hyphen.
+func setCursor(ctx *kong.DecodeContext, target reflect.Value) error {
+	if !ctx.Scan.Peek().IsEOL() {
+		ctx.Scan.PushTyped(ctx.Scan.Pop().Value, kong.FlagValueToken)
+	}
+	return SetName(ctx, target)
+}
+
 // setDuration is a kong mapper that parses the next command-line value as a duration, which may
 // include days.
 func setDuration(ctx *kong.DecodeContext, target reflect.Value) error {
@@ -84,5 +92,6 @@ func Options(stdout, stderr io.Writer) []kong.Option {
 		kong.KindMapper(reflect.String, kong.MapperFunc(SetText)),
 		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(setDuration)),
 		kong.NamedMapper("name", kong.MapperFunc(SetName)),
+		kong.NamedMapper("cursor", kong.MapperFunc(setCursor)),
 	}
 }
