@@ -1,7 +1,6 @@
 package collection
 
 import (
-	"bytes"
 	"slices"
 
 	"github.com/RaduBerinde/btreemap"
@@ -36,6 +35,8 @@ func (v *view) changes() *storev1.CollectionChange {
 	if v.overlay == nil {
 		return c
 	}
+	entries := make([]storev1.EntryChange, v.overlay.Len())
+	c.Entries = make([]*storev1.EntryChange, 0, len(entries))
 	v.overlay.AscendFunc(btreemap.Min[[]byte](), btreemap.Max[[]byte](), func(key []byte, o override) bool {
 		if !o.exists && !o.was.exists {
 			return true
@@ -43,7 +44,12 @@ func (v *view) changes() *storev1.CollectionChange {
 		if v.run != nil && !v.cleared && !h.IsFeed() {
 			v.tx.grain.preserve(v.run, key, o.was)
 		}
-		c.Entries = append(c.Entries, &storev1.EntryChange{Key: bytes.Clone(key), Value: bytes.Clone(o.value), Deleted: !o.exists})
+		both := slices.Concat(key, o.value)
+		e := &entries[len(c.GetEntries())]
+		e.Key = slices.Clip(both[:len(key)])
+		e.Value = both[len(key):]
+		e.Deleted = !o.exists
+		c.Entries = append(c.Entries, e)
 		return true
 	})
 	return c

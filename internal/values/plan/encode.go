@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"bytes"
 	"encoding/base64"
 	"encoding/binary"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 	"unicode/utf8"
 	"unsafe"
@@ -18,10 +20,32 @@ import (
 // AppendJSON appends the JSON of a Go value. It returns an [*Error] if the value cannot be encoded,
 // or if its encoding would lose data.
 func (p *Plan) AppendJSON(b []byte, value unsafe.Pointer) ([]byte, error) {
+	if cap(b) == 0 {
+		return p.newJSON(value)
+	}
 	e := encoder{plan: p}
 	b, err := e.value(b, p.root, value)
 	e.release()
 	return b, err
+}
+
+// A draft is the memory in which a new text begins, so that a short one is allocated only once.
+type draft [4 << 10]byte
+
+var drafts sync.Pool
+
+// newJSON is like AppendJSON without a buffer.
+func (p *Plan) newJSON(value unsafe.Pointer) ([]byte, error) {
+	d, ok := drafts.Get().(*draft)
+	if !ok {
+		d = new(draft)
+	}
+	text, err := p.AppendJSON(d[:0], value)
+	if cap(text) <= len(d) {
+		text = bytes.Clone(text)
+	}
+	drafts.Put(d)
+	return text, err
 }
 
 // encoder holds the state of one walk through a value.
