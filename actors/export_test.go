@@ -230,7 +230,7 @@ func (r *Runtime) SetParallelism(n int) {
 func (r *Runtime) GroupsOf(deliveries, bytes int) (groups []int) {
 	k := r.manualDispatcher()
 	for range deliveries {
-		k.enqueue(0, &delivery{messages: []message{{bytes: bytes}}})
+		k.enqueue(0, &delivery{messages: []*message{{bytes: bytes}}})
 	}
 	for len(k.waiting) > 0 {
 		n := 0

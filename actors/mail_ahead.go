@@ -59,7 +59,7 @@ func (ml *mail) receiveAhead(from *shard, queue *messaging.OutboxQueue[*message]
 	for _, e := range queue.Unstored() {
 		from.gate.charge(-e.Bytes)
 		from.counts.ahead.Add(1)
-		ml.deliver(e.Message.forward(), nil)
+		ml.deliver(ml.forward(e.Message), nil)
 	}
 	queue.Withdraw()
 	from.counts.deliveries.Add(1)

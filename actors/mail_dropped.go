@@ -120,6 +120,6 @@ func (ml *mail) endMessage(g *grain, ib *inbox, msg *message) {
 		ml.discard(g, ib, msg)
 	default:
 		ml.remove(g, ib, msg)
-		ml.sendBack(msg.forward(), why)
+		ml.sendBack(ml.forward(msg), why)
 	}
 }

@@ -60,7 +60,7 @@ func (p *messagePool) get() *message {
 	return new(message)
 }
 
-// put recycles a message that has been applied, unless a commit still has to delete the message's
+// put recycles a message that has been applied or sent, unless a commit still has to delete the message's
 // record.
 func (p *messagePool) put(msg *message) {
 	if msg.stored {
@@ -149,9 +149,10 @@ func messageBytes(request int, to, from string) int {
 	return request + len(to) + len(from) + recordOverhead
 }
 
-// copyTo copies the message's content so that the copy can be forwarded. The message's number, its
+// forward returns a copy of the message's content, which can be sent on. The message's number, its
 // failures, and the records of a task or a periodic reminder are not copied.
-func (msg *message) copyTo(to *message) {
+func (ml *mail) forward(msg *message) *message {
+	to := ml.shard.rt.pools.messages.get()
 	to.Kind = msg.GetKind()
 	to.Key = msg.GetKey()
 	to.Method = msg.GetMethod()
@@ -167,13 +168,7 @@ func (msg *message) copyTo(to *message) {
 	to.Info = msg.GetInfo()
 	to.info = msg.info
 	to.StoreId = msg.GetStoreId()
-}
-
-// forward returns a copy of the message that can be forwarded from an inbox.
-func (msg *message) forward() *message {
-	next := new(message)
-	msg.copyTo(next)
-	return next
+	return to
 }
 
 // encode appends the message's record to b.

@@ -29,12 +29,12 @@ type outgoing = messaging.OutboxEntry[*message]
 type delivery struct {
 	origin   uint32
 	queue    *messaging.OutboxQueue[*message] // takes the result; nil if the sender is on another node
-	messages []message
+	messages []*message                       // the receiving shard takes them, and leaves nil
 }
 
 func (d *delivery) bytes() (n int) {
-	for i := range d.messages {
-		n += d.messages[i].bytes
+	for _, msg := range d.messages {
+		n += msg.bytes
 	}
 	return n
 }
@@ -53,20 +53,21 @@ func (outboxHost) Decode(b []byte) (*message, int, error) {
 
 func (h outboxHost) Send(queue *messaging.OutboxQueue[*message], batch []outgoing) {
 	s := h.owner
-	d := &delivery{origin: s.id, queue: queue, messages: make([]message, len(batch))}
+	d := &delivery{origin: s.id, queue: queue, messages: make([]*message, len(batch))}
 	for i, e := range batch {
-		e.Message.copyTo(&d.messages[i])
+		d.messages[i] = s.mail.forward(e.Message)
 		d.messages[i].number = e.Number
 	}
 	s.counts.deliveries.Add(1)
 	s.rt.mail.dispatcher.enqueue(queue.To(), d)
 }
 
-func (outboxHost) Released(entries []outgoing) {
+func (h outboxHost) Released(entries []outgoing) {
 	for _, e := range entries {
 		if sender := e.Message.sender; sender != nil {
 			sender.away--
 		}
+		h.owner.rt.pools.messages.put(e.Message)
 	}
 }
 
@@ -223,8 +224,8 @@ func (ml *mail) endDelivery(c *call, flags grainFlags) {
 // the commits for which the acknowledgment must wait.
 func (ml *mail) receive(d *delivery, c *call) grainFlags {
 	from := ml.shard.outbox.From(d.origin)
-	for i := range d.messages {
-		msg := &d.messages[i]
+	for i, msg := range d.messages {
+		d.messages[i] = nil
 		if from.Accept(msg.number) { // before the delivery, because the handler may never return
 			ml.deliver(msg, c)
 		}

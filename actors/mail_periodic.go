@@ -126,7 +126,7 @@ func (ml *mail) endTick(g *grain, ib *inbox, msg *message, refused *failure.Erro
 	if due <= msg.GetDueAtMs() || due > kind.MaxDue {
 		return // the schedule has no further tick
 	}
-	next := msg.forward()
+	next := ml.forward(msg)
 	next.Repeat = &storev1.RepeatRecord{Schedule: msg.GetRepeat().GetSchedule()}
 	next.StoreId = nil // even if the reminder was imported, its next tick belongs to this store
 	next.DueAtMs, next.NextAtMs = due, due

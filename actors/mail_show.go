@@ -133,7 +133,7 @@ func (ml *mail) retry(g *grain, ib *inbox, msg *message, index int) {
 	if msg.GetRefusal() != nil && !msg.ofFeed() {
 		ml.remove(g, ib, msg)
 		msg.Refusal = nil
-		ml.route(msg.forward(), ib)
+		ml.route(ml.forward(msg), ib)
 		return
 	}
 	ml.makeDue(g, msg, index)

@@ -341,7 +341,7 @@ func (ml *mail) moveInbox(t record.TimerKey) {
 				if key := record.AppendMailKey(nil, t.Kind, t.Key, msg.number); !moves.taken[string(key)] {
 					moves.taken[string(key)] = true
 					s.gate.deleteRecord(key)
-					ml.deliver(msg.forward(), nil)
+					ml.deliver(ml.forward(msg), nil)
 				}
 			}
 		}

@@ -217,7 +217,7 @@ func (ml *mail) taskRetryDelay(msg *message, e *failure.Error) int64 {
 
 // endTask replaces a task with a message that holds its result.
 func (ml *mail) endTask(g *grain, msg *message, reply []byte, err *failure.Error) {
-	s, ib, result := ml.shard, g.inbox(), msg.forward()
+	s, ib, result := ml.shard, g.inbox(), ml.forward(msg)
 	s.counts.tasksEnded.Add(1)
 	result.Task = record.EndedTask(msg.GetTask(), reply, err)
 	result.DueAtMs = s.now()

@@ -119,7 +119,7 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 		ml.scheduleNext(g, ib, c)
 	case msg.GetRefusal() == nil && (msg.GetKey() != g.key || s.rt.catalog.Index(msg.GetKind()) != c.kindIndex):
 		ml.remove(g, ib, msg)
-		ml.route(msg.forward(), ib) // a reminder for another grain is now due
+		ml.route(ml.forward(msg), ib) // a reminder for another grain is now due
 		ml.scheduleNext(g, ib, c)
 	default:
 		if !ml.take(g, ib, msg, c) {
@@ -224,7 +224,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	if opened.value != nil {
 		opened.value.Close()
 	}
-	if err == nil && s.rt.mail.local { // without local delivery, msg may be an element of a delivery batch's slice, and must not be pooled
+	if err == nil {
 		s.rt.pools.messages.put(msg)
 	}
 	return true
@@ -297,7 +297,7 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		if msg.GetRepeat() != nil {
 			ml.endTick(g, ib, msg, refused)
 		} else if refused != nil {
-			ml.sendBack(msg.forward(), refused)
+			ml.sendBack(ml.forward(msg), refused)
 		}
 	case msg.isEntry() && msg.GetFailures() >= record.KeepsFailing && !isTemporary(err) && !isUnhandled(err) && s.subscriptions.overflows(ib):
 		s.subscriptions.refuseOverflow(g, ib, msg, err)

@@ -88,8 +88,8 @@ func (sb *subscriptions) awaitSubscribers(c *call, t *deliveryTurn) bool {
 	}
 	waits := false
 	for _, d := range t.deliveries {
-		for i := range d.messages {
-			if msg := &d.messages[i]; msg.isEnvelope() && sb.loadSubscribers(msg) {
+		for _, msg := range d.messages {
+			if msg.isEnvelope() && sb.loadSubscribers(msg) {
 				waits = true
 			}
 		}
@@ -223,9 +223,6 @@ func (sb *subscriptions) run(index int, g *grain, n int, by *call) {
 		if msg == nil || !msg.ofFeed() || !s.mail.take(g, ib, msg, by) {
 			return
 		}
-		if !s.rt.mail.local && msg.gone { // with local delivery, take has recycled the message
-			s.rt.pools.messages.put(msg)
-		}
 	}
 }
 
@@ -299,7 +296,7 @@ func (sb *subscriptions) sendAcks() {
 func (sb *subscriptions) refused(g *grain, msg *message, why *failure.Error) {
 	s := sb.shard
 	s.gate.requireAll() // the marker must be committed together with the refusal
-	s.mail.sendBack(msg.forward(), why)
+	s.mail.sendBack(s.mail.forward(msg), why)
 	h := msg.header()
 	h.Request = nil
 	msg.Method = fanout.MethodRefused

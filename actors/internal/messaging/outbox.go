@@ -8,7 +8,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/storage"
 )
 
 // MaxOutboxMessages and MaxOutboxBytes limit the outbox of a shard; see [Outbox.Full].
@@ -49,6 +48,12 @@ type OutboxEntry[M any] struct {
 	Bytes int
 }
 
+// entryID names a message of the outbox.
+type entryID[M any] struct {
+	queue  *OutboxQueue[M]
+	number uint64
+}
+
 // OutboxQueue contains the messages to one shard.
 type OutboxQueue[M any] struct {
 	outbox *Outbox[M]
@@ -83,14 +88,14 @@ type Outbox[M any] struct {
 	// Invariant: empty unless a commit is in flight.
 	committing []*OutboxQueue[M]
 	ready      []*OutboxQueue[M] // the queues that may have messages to send
-	// deletions has the keys of delivered messages, which the next commit deletes. deletionsCommitting has those
+	// deletions lists the delivered messages, which the next commit deletes. deletionsCommitting has those
 	// that the commit in flight deletes.
-	deletions, deletionsCommitting [][]byte
+	deletions, deletionsCommitting []entryID[M]
 	hurried                        bool // deletions is a reason for a commit
 	// dropped lists the messages that the next commit deletes for an operator, and droppedCommitting lists
 	// those of the commit in flight. They stay in their queues until the deletion is durable.
 	// Invariant: the outbox is paused while either list has an element.
-	dropped, droppedCommitting []drop[M]
+	dropped, droppedCommitting []entryID[M]
 
 	origins origins
 	pause   pause
@@ -238,9 +243,7 @@ func (o *Outbox[M]) HurryDeletions() (pending Pending) {
 // Encode adds the changes since the last commit to the commit that is starting. If it fails, the shard must
 // roll back.
 func (o *Outbox[M]) Encode(b *commit.Buffer) error {
-	for _, key := range o.deletions {
-		b.Records = append(b.Records, storage.Record{Key: key, Delete: true})
-	}
+	encodeDeletions(b, o.deletions)
 	o.deletionsCommitting = o.deletions
 	o.deletions = nil
 	o.hurried = false
@@ -255,13 +258,19 @@ func (o *Outbox[M]) Encode(b *commit.Buffer) error {
 		o.committing = append(o.committing, q)
 	}
 	o.changed = o.changed[:0]
-	for _, d := range o.dropped {
-		b.Records = append(b.Records, storage.Record{Key: record.AppendOutboxKey(nil, d.queue.to, d.number), Delete: true})
-	}
+	encodeDeletions(b, o.dropped)
 	o.droppedCommitting, o.dropped = o.dropped, nil
 	o.origins.encode(b)
 	o.pause.encode(b)
 	return nil
+}
+
+func encodeDeletions[M any](b *commit.Buffer, entries []entryID[M]) {
+	for _, e := range entries {
+		start := len(b.Arena)
+		b.Arena = record.AppendOutboxKey(b.Arena, e.queue.to, e.number)
+		b.Add(start, len(b.Arena), true)
+	}
 }
 
 func (o *Outbox[M]) encodeQueue(b *commit.Buffer, q *OutboxQueue[M]) error {

@@ -11,7 +11,7 @@ func TestAuditNotices(t *testing.T) {
 	}{
 		{"", func(*Outbox[string], *OutboxQueue[string]) {}},
 		{"outbox.committing", func(o *Outbox[string], q *OutboxQueue[string]) { o.committing = append(o.committing, q) }},
-		{"outbox.dropped", func(o *Outbox[string], q *OutboxQueue[string]) { o.dropped = []drop[string]{{queue: q, number: 1}} }},
+		{"outbox.dropped", func(o *Outbox[string], q *OutboxQueue[string]) { o.dropped = []entryID[string]{{queue: q, number: 1}} }},
 		{"outbox.queues", func(o *Outbox[string], _ *OutboxQueue[string]) { o.Add(7, OutboxEntry[string]{Number: 1}) }},
 		{"outbox.queues", func(_ *Outbox[string], q *OutboxQueue[string]) { q.committed = 1 }},
 		{"outbox.queues", func(_ *Outbox[string], q *OutboxQueue[string]) { q.sending = 1 }},

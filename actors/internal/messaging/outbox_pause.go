@@ -89,12 +89,6 @@ var (
 	ErrInFlight  = errors.New("outbox: the message is being sent, or a commit has yet to end")
 )
 
-// drop names a message that an operator has dropped.
-type drop[M any] struct {
-	queue  *OutboxQueue[M]
-	number uint64
-}
-
 // Drop makes the next commit delete a message that All has yielded. The caller must ask for that commit.
 // Drop returns [ErrNotPaused], or [ErrInFlight] if it may succeed a moment later.
 //
@@ -109,7 +103,7 @@ func (o *Outbox[M]) Drop(to uint32, number uint64) error {
 	if !pauseIsFirm || q.sending > 0 || q.index(number) >= q.encoded {
 		return ErrInFlight
 	}
-	d := drop[M]{queue: q, number: number}
+	d := entryID[M]{queue: q, number: number}
 	if !slices.Contains(o.dropped, d) && !slices.Contains(o.droppedCommitting, d) {
 		o.dropped = append(o.dropped, d)
 	}

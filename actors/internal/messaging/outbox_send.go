@@ -2,11 +2,11 @@ package messaging
 
 import (
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/record"
 )
 
 // BatchBytes limits the size of a batch, unless its first message is larger.
@@ -118,8 +118,9 @@ func (o *Outbox[M]) takeResults() {
 // delivered removes the first n messages of a queue.
 func (o *Outbox[M]) delivered(q *OutboxQueue[M], n int) {
 	q.failures = 0
+	o.deletions = slices.Grow(o.deletions, n)
 	for _, e := range q.entries[:min(n, q.encoded)] { // the others have no record
-		o.deletions = append(o.deletions, record.AppendOutboxKey(nil, q.to, e.Number))
+		o.deletions = append(o.deletions, entryID[M]{q, e.Number})
 	}
 	o.remove(q, 0, n)
 	o.markReady(q)
