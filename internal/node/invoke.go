@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/sys/stack"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
@@ -19,6 +20,7 @@ import (
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether the shard is
 // on this node or on another. Programs call Invoke indirectly, through handles and grain methods.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
+	stack.Reserve[[4 << 10]byte]() // the caller usually runs the handler
 	info := callinfo.From(ctx)
 	if info == nil && op.Info == nil && n.tracer == nil {
 		return n.route(ctx, op)

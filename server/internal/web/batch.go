@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/stack"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
@@ -152,18 +153,9 @@ func (b *batcher) serverOf(batch *http.Request) func(*result, *call) {
 		}
 	}
 	return func(out *result, c *call) {
-		growStack(0)
+		stack.Reserve[[8 << 10]byte]() // for middleware and rules
 		b.next.ServeHTTP(out, c.request(batch))
 	}
-}
-
-// growStack gives a new goroutine the 16 KiB of stack that middleware and rules need. Growing a stack that already has
-// their frames takes nearly a third of a call's CPU time. The argument and the result keep the array from being optimized away.
-//
-//go:noinline
-func growStack(index int) byte {
-	var frame [8 << 10]byte
-	return frame[index]
 }
 
 // bytesOfCall returns the memory that each call of a batch takes. The call has two copies of the query.
