@@ -27,6 +27,20 @@ func (ctl *Controller) noteLeader(call string, err error) {
 	}
 }
 
+// pollLeader calls the authority's leader while this node has no shards, until ctx is done. Other nodes notice an
+// election when they renew their leases.
+func (ctl *Controller) pollLeader(ctx context.Context) {
+	for wake.After(ctl.stretch(ctl.record.LockDelay/4), ctx.Done()) {
+		if ctl.View().ownsAny() {
+			continue
+		}
+		try, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
+		_, err := ctl.cfg.Authority.Excerpt(try, nil)
+		cancel()
+		ctl.noteCall("excerpt", err)
+	}
+}
+
 // takeSignal empties a channel of capacity one, and reports whether the channel was signaled.
 func takeSignal(c <-chan struct{}) bool {
 	select {

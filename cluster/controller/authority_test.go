@@ -76,24 +76,84 @@ func (m *moving) CheckHeld(ctx context.Context, s cluster.Session, shards []uint
 	return m.Authority.CheckHeld(ctx, s, shards)
 }
 
+// reach returns an error for a call that begins during an election. Such a call hangs on the former leader too.
+func (m *moving) reach(ctx context.Context) error {
+	m.mu.Lock()
+	wait := time.Until(m.leads)
+	m.mu.Unlock()
+	if wait <= 0 {
+		return nil
+	}
+	<-ctx.Done()
+	return fmt.Errorf("%w: %w", cluster.ErrUnreachable, ctx.Err())
+}
+
+func (m *moving) Excerpt(ctx context.Context, shards []uint32) (cluster.Table, error) {
+	if err := m.reach(ctx); err != nil {
+		return cluster.Table{}, err
+	}
+	return m.Authority.Excerpt(ctx, shards)
+}
+
+func (m *moving) Sessions(ctx context.Context) (map[cluster.Incarnation]bool, error) {
+	if err := m.reach(ctx); err != nil {
+		return nil, err
+	}
+	return m.Authority.Sessions(ctx)
+}
+
+// withElections gives the nodes a moving authority, and returns a function that starts an election of a second.
+func (w *testCluster) withElections() (elect func()) {
+	var all []*moving
+	w.authority = func(a cluster.Authority) cluster.Authority {
+		m := &moving{Authority: a, moved: make(chan struct{})}
+		all = append(all, m)
+		return m
+	}
+	return func() {
+		for _, m := range all {
+			m.elect(time.Second)
+		}
+	}
+}
+
+// TestLostWatchesWithoutShards loses the node with all shards during an election, which the others have no lease to notice.
+func TestLostWatchesWithoutShards(t *testing.T) {
+	t.Parallel()
+	for i, name := range []string{"a", "b"} { // the first also writes the placement
+		bubble(t, 1, 16, true, func(w *testCluster) {
+			w.lookEvery = 50 * time.Millisecond
+			w.onLeader = true
+			elect := w.withElections()
+			a := w.start("a")
+			w.settle(10*time.Second, a)
+			nodes := []*node{a, w.start("b"), w.start("c")}
+			w.elect(name)
+			w.run(12 * time.Second)
+			w.settle(time.Second, nodes[i])
+			w.gap()
+			elect()
+			nodes[i].kill()
+			w.elect("c")
+			w.settle(20*time.Second, nodes[2])
+			if gap := w.gap(); gap > 5*time.Second {
+				t.Errorf("after the loss of %s, a shard was without an owner for %v", name, gap)
+			}
+		})
+	}
+}
+
 // TestLostWatches checks that nodes see changes promptly after the authority elects a new leader,
 // although their blocking reads hang on the former leader.
 func TestLostWatches(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 64, true, func(w *testCluster) {
-		var all []*moving
-		w.authority = func(a cluster.Authority) cluster.Authority {
-			m := &moving{Authority: a, moved: make(chan struct{})}
-			all = append(all, m)
-			return m
-		}
+		elect := w.withElections()
 		nodes := []*node{w.start("a"), w.start("b"), w.start("c")}
 		w.settle(10*time.Second, nodes...)
 		w.run(20 * time.Second)
 		w.gap()
-		for _, m := range all {
-			m.elect(time.Second)
-		}
+		elect()
 		nodes[2].kill()
 		w.run(20 * time.Second)
 		w.settle(time.Second, nodes[:2]...)

@@ -132,8 +132,10 @@ func (c *core) call(ctx context.Context, k callKind, timeout time.Duration, ask 
 
 // lockTimeout returns the timeout for calls that concern locks. A lease is measured from the start
 // of the call, so a response that arrives after this timeout would grant a lease that has already
-// expired.
-func (c *core) lockTimeout() time.Duration { return min(c.delay()*9/10, callTimeout) }
+// expired. It also limits the other calls for which a takeover waits, because they may hang on a former leader.
+func (ctl *Controller) lockTimeout() time.Duration {
+	return min(ctl.record.LockDelay*9/10, callTimeout)
+}
 
 func (c *core) sendWrites(ctx context.Context, k callKind) {
 	waiting := c.pending.writes[k]
@@ -144,7 +146,7 @@ func (c *core) sendWrites(ctx context.Context, k callKind) {
 	writes := waiting[:n:n]
 	c.pending.writes[k] = waiting[n:]
 	ctl := c.ctl
-	c.call(ctx, k, c.lockTimeout(), func(ctx context.Context) func(*core) {
+	c.call(ctx, k, ctl.lockTimeout(), func(ctx context.Context) func(*core) {
 		session, locks := writes[0].session, make([]cluster.LockWrite, len(writes))
 		for i := range writes {
 			locks[i] = writes[i].lock
@@ -212,7 +214,7 @@ func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 			ctl.stats.renewalsFailed.Inc()
 			continue
 		}
-		c.call(ctx, renewing, c.lockTimeout(), func(ctx context.Context) func(*core) {
+		c.call(ctx, renewing, ctl.lockTimeout(), func(ctx context.Context) func(*core) {
 			shards := make([]uint32, len(locks))
 			for i, h := range locks {
 				shards[i] = h.Shard

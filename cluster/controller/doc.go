@@ -23,7 +23,7 @@
 // lease machine needs frequent reads while waiting for a free lock. After an error, or after a
 // lock or session was lost, the next read starts without an index. An unanswered call may mean that
 // Consul has a new leader, and that blocking reads are stuck on the old one. Both watches therefore
-// restart after the next successful call.
+// restart after the next successful call. A node without shards renews no leases, so it polls Consul instead.
 //
 // # Invariants
 //
@@ -128,6 +128,7 @@
 // A member is also challenged while another cannot use it (Config.Suspects), and then has a second to answer. That
 // removes a node whose Consul agent still gossips but cannot reach Consul's leader, so that its health check keeps
 // passing. If the challenge stands for a check TTL after the end of the session, the leader moves the shards.
+// No node suspects a majority.
 //
 // A cluster has one challenge at a time. If several processes exit together, all but one keep their
 // sessions until their health checks fail.

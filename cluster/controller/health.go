@@ -112,14 +112,14 @@ func (c *core) checkHealth(ctx context.Context) {
 	shard, found := c.unservedShard()
 	rehearses := found && (h.sick != nil || h.aside != nil || c.lasted(h.waitingSince, c.delay()+checkEvery))
 	peer, asks := c.peerToAsk()
-	session, timeout := c.session, c.lockTimeout()
+	session := c.session
 	ctl.running.Go(func() {
 		var sick error
 		if ctl.cfg.Sick != nil {
 			sick = ctl.cfg.Sick()
 		}
 		if rehearses && !errors.Is(sick, ErrBadLink) {
-			sick = cmp.Or(ctl.rehearse(ctx, session, shard, timeout), sick)
+			sick = cmp.Or(ctl.rehearse(ctx, session, shard), sick)
 		}
 		well := sick != nil && asks && !errors.Is(sick, ErrBadLink) && ctl.isWell(ctx, peer)
 		ctl.events.post(func(c *core) { c.checked(sick, peer.Incarnation, well) })
@@ -180,8 +180,8 @@ func (c *core) unservedShard() (shard uint32, found bool) {
 
 // rehearse makes the two writes that acquire a shard, with values that the authority and the store must
 // refuse. It returns an error if either of them does not get that far.
-func (ctl *Controller) rehearse(ctx context.Context, session cluster.Session, shard uint32, lockTimeout time.Duration) error {
-	try, cancel := context.WithTimeout(ctx, lockTimeout)
+func (ctl *Controller) rehearse(ctx context.Context, session cluster.Session, shard uint32) error {
+	try, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
 	defer cancel()
 	self := ctl.cfg.Member.Incarnation
 	lock := cluster.LockWrite{Shard: shard, Index: math.MaxInt64, Value: cluster.LockValue{Owner: self}}

@@ -63,8 +63,13 @@ func (v *View) Yields() bool {
 	case !v.Self.OnLeader || v.Self.State == cluster.Ready:
 		return false
 	case v.Self.State == cluster.Cordoned:
-		return !slices.ContainsFunc(v.Shards, func(r Route) bool { return r.Member == v.Self.Incarnation })
+		return !v.ownsAny()
 	default:
 		return true
 	}
+}
+
+// ownsAny reports whether this node owns a shard.
+func (v *View) ownsAny() bool {
+	return slices.ContainsFunc(v.Shards, func(r Route) bool { return r.Member == v.Self.Incarnation })
 }

@@ -278,7 +278,7 @@ func (c *core) campaign(ctx context.Context) {
 	ctl, session := c.ctl, c.session
 	c.placement.campaigning = true
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
 		leads, err := ctl.cfg.Authority.Lead(ctx, session)
 		cancel()
 		ctl.noteCall("lead", err)
@@ -343,7 +343,7 @@ func (c *core) askSessions(ctx context.Context) {
 	ctl := c.ctl
 	c.placement.writing = true
 	ctl.running.Go(func() {
-		try, cancel := context.WithTimeout(ctx, callTimeout)
+		try, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
 		alive, err := ctl.cfg.Authority.Sessions(try)
 		cancel()
 		ctl.noteCall("sessions", err)
@@ -470,7 +470,7 @@ func (c *core) writePlacement(ctx context.Context, next *placement.Record, value
 	ctl, session, index := c.ctl, c.session, c.placement.index
 	c.placement.writing = true
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
 		wrote, err := ctl.cfg.Authority.PutPlacement(ctx, session, index, value)
 		cancel()
 		ctl.noteCall("place", err)
