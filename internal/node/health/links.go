@@ -207,6 +207,9 @@ func (p *Prober) judge(self Node, peers []*peer) *verdict {
 			n.add(to.Name, to.answer.GetSpeed(), to.answer.GetLinks().GetLinks())
 		}
 	}
+	if 2*len(v.suspects) > 1+len(peers) { // the fault is more likely on this machine, even if it has Consul's leader
+		v.suspects = nil
+	}
 	n.add(self.Name, speed, v.links)
 	for _, l := range n.links {
 		if l.from == self.Name && n.bad(l) {

@@ -215,3 +215,17 @@ func TestMajorityReturns(t *testing.T) {
 		}
 	}
 }
+
+// TestNoNodeSuspectsAMajority covers a machine with bad links that leads Consul. Its healthy peers could not answer a challenge.
+func TestNoNodeSuspectsAMajority(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := &stage{scene: scene{nodes: 3, delays: delays{"a*": never, "*a": never}, withoutConsul: "bc"}}
+		s.play(t.Context())
+		for name, want := range map[string]int{"a": 0, "b": 1, "c": 1} {
+			if got := s.probers[name].Suspects(); len(got) != want {
+				t.Errorf("%s suspects %d nodes, want %d", name, len(got), want)
+			}
+		}
+	})
+}
