@@ -9,7 +9,7 @@ import (
 )
 
 // ratioRows are the systems that the README shows, by their names in the benchmarks.
-var ratioRows = []string{"Quern, one node", "Quern, three replicated nodes", "workerd", "Restate"}
+var ratioRows = []string{"Quern, one node", "Quern, three replicated nodes", "Quern, three replicated nodes, all shards on the leader", "workerd", "Restate"}
 
 // median matches the bold figure of a cell in the benchmarks.
 var median = regexp.MustCompile(`\*\*([\d.]+)\*\*`)
