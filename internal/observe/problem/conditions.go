@@ -179,7 +179,7 @@ var (
 
 	ConsulAway = alerting(Condition{
 		Urgent: true,
-		Remedy: `Bring Consul back, or check that it has a leader with "consul operator raft list-peers".`,
+		Remedy: `Bring Consul back, or check that it has a leader with "consul operator raft list-peers". If the leader's machine has bad links, stop that server.`,
 		Alert: Alert{
 			Name:    "QuernConsulAway",
 			Expr:    "sum by (job, instance) (rate(quern_authority_errors_total[1m])) > 1",

@@ -24,7 +24,7 @@ import (
 // the role of the node that has it, and the layout, as in cut-follower+postgres+consul.
 
 var (
-	drillNames = flag.String("drills", `^(isolated-leader\+consul|vanish-follower\+consul|cut-follower|mtu-leader\+onleader|deaf-follower\+postgres|distant)$`,
+	drillNames = flag.String("drills", `^(isolated-leader\+consul|vanish-leader\+onleader\+consul|vanish-follower\+consul|cut-follower|mtu-leader\+onleader|deaf-follower\+postgres|distant)$`,
 		"a regular expression that selects the drills of TestDrills")
 	faultTime = flag.Duration("drills.time", 45*time.Second, "how long the fault of a drill lasts")
 )
@@ -138,6 +138,9 @@ func newDrillCluster(t *testing.T, s setting) *testCluster {
 		return cmd
 	}
 	w := newTestCluster(t, s)
+	if s.servers { // as the manual recommends for Consul's servers
+		w.check(w.network.(clusterproc.Router).ProbeMTU())
+	}
 	if s.replicated {
 		w.votes()
 	}

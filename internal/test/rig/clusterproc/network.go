@@ -68,6 +68,8 @@ type Router interface {
 	Network
 	// SetFault applies a fault to all later packets. A nil fault repairs the network.
 	SetFault(f Fault)
+	// ProbeMTU makes TCP on the sides of the nodes try smaller packets when large ones are lost.
+	ProbeMTU() error
 }
 
 // A Fault returns the delay of a packet, or [Lost]. It must not block.

@@ -79,6 +79,14 @@ func (r *routed) plug(side int) error {
 	return errors.Join(here.set("lo", true), here.address(name, r.host(side)), here.set(name, true))
 }
 
+// ProbeMTU implements Router.
+func (r *routed) ProbeMTU() (err error) {
+	for _, s := range r.sides {
+		s.do(func() { err = errors.Join(err, os.WriteFile("/proc/sys/net/ipv4/tcp_mtu_probing", []byte("1"), 0)) })
+	}
+	return err
+}
+
 // delayed is a packet on its way.
 type delayed struct {
 	bytes []byte
