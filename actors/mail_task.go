@@ -166,6 +166,8 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, run *kind.TaskRun, reply 
 		ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 	case !asksForLater(e):
 		ml.failAttempt(g, msg, e, run.Excuses(e))
+	case kind.IsStuckLater(e):
+		ml.failAttempt(g, msg, e, true)
 	case g.taskCode(msg).Supervised():
 		state.Excused = true
 		ml.endTask(g, msg, nil, e)
@@ -207,9 +209,12 @@ func (ml *mail) failAttempt(g *grain, msg *message, e *failure.Error, excused bo
 	}
 }
 
-// taskRetryDelay returns the delay, in milliseconds, after an attempt has failed with e. The error can
-// only lengthen the delay, because it may come from a call whose advice ignores the earlier failures.
+// taskRetryDelay returns the delay, in milliseconds, after an attempt has failed with e. Unless it is grains.Later, the
+// error can only lengthen the delay, because it may come from a call whose advice ignores the earlier failures.
 func (ml *mail) taskRetryDelay(msg *message, e *failure.Error) int64 {
+	if asksForLater(e) {
+		return e.RetryAfter.Milliseconds()
+	}
 	first := cmp.Or(int64(msg.GetTask().GetFirstRetryMs()), ml.shard.rt.cfg.Mail.FirstRetry.Milliseconds())
 	longest := cmp.Or(int64(msg.GetTask().GetLastRetryMs()), lastRetry)
 	return max(msg.delayAfter(msg.GetFailures(), first, longest), e.RetryAfter.Milliseconds())

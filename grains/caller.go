@@ -49,8 +49,18 @@ func WithUser(ctx context.Context, user string) context.Context {
 	return callinfo.With(ctx, &info)
 }
 
-// UserFrom returns the user that [WithUser] has put into a context, or an empty string.
-func UserFrom(ctx context.Context) string { return callinfo.From(ctx).UserName() }
+// UserFrom returns the user that [WithUser] has put into a context, or an empty string. For the context of a handler,
+// such as a [Query], that is by default the user of its Caller.
+func UserFrom(ctx context.Context) string {
+	info := callinfo.From(ctx)
+	if info != nil && (info.User != "" || info.Personal) {
+		return info.User
+	}
+	if q, ok := ctx.Value(queryKey{}).(*Query); ok {
+		return q.Caller().User
+	}
+	return ""
+}
 
 // WithMeta returns a context whose calls carry an entry of metadata, such as a request ID or a
 // language, in addition to the entries in ctx. Handlers read it with [View.Meta]. Metadata travels on

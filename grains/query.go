@@ -52,8 +52,16 @@ func (q *Query) Done() <-chan struct{} { return q.ctx.Done() }
 // Err implements context.Context.
 func (q *Query) Err() error { return q.ctx.Err() }
 
+// queryKey is the context key for a *Query. Its context holds no user, because watchers share a run until it asks for one.
+type queryKey struct{}
+
 // Value implements context.Context.
-func (q *Query) Value(key any) any { return q.ctx.Value(key) }
+func (q *Query) Value(key any) any {
+	if key == (queryKey{}) {
+		return q
+	}
+	return q.ctx.Value(key)
+}
 
 // Key returns the grain's key. Rules and rights check only this key, so take the tenant from it, never from the request.
 func (q *Query) Key() string { return q.view.Key() }

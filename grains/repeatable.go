@@ -66,6 +66,7 @@ func (r *repeatChecker) run(s *state, t *Turn, in, room unsafe.Pointer) (unsafe.
 	if err != nil || t.turn.Message || t.info.FromGrain() {
 		return r.code(s, t, in, room)
 	}
+	t.clock.readTimed = true // a repeat replaces its entries on purpose, and growsWithTime finds the keys that come from Now
 	before := t.machine.stateJSON(s)
 	out, err := r.code(s, t, in, room)
 	if err != nil || t.deleted || t.wrong != nil {
@@ -161,7 +162,7 @@ func (r *repeatChecker) runAgain(t *Turn, before []byte, c *checkedCall, now int
 	again := new(Turn)
 	m.enter(again, t.turn)
 	again.id, again.info = c.id, c.info
-	again.clock.now = now
+	again.clock.now, again.clock.readTimed = now, true
 	entries := &repeatEntries{Entries: t.access.entries, access: &again.access}
 	if entries.Entries != nil {
 		again.access.entries = entries

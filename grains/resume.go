@@ -3,6 +3,7 @@ package grains
 import (
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -102,7 +103,7 @@ func (t *innerCalls) nameRefused(err error) error {
 	t.naming.Lock()
 	defer t.naming.Unlock()
 	e, ok := err.(*failure.Error)
-	if !ok || t.last == nil || t.last.many {
+	if !ok || errors.Is(e, kind.ErrLater) || t.last == nil || t.last.many {
 		return err
 	}
 	if e.Reason != failure.Refused && !strings.Contains(e.Message, t.lastWhy.Error()) {

@@ -2,6 +2,7 @@ package grains
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"time"
 
@@ -72,6 +73,9 @@ func (task Task[Q, A]) Supervised() Task[Q, A] {
 //
 // The attempt has not failed, so it does not count toward the limit on attempts, and is not reported. The delay
 // is at most 30 days. One of less than a millisecond means a second. The error may be wrapped.
+//
+// The next attempt gets a replay of this attempt's writes, so poll a grain through [TaskTurn.Afresh]. If any other write
+// was refused, the error counts as a result of [Later.Stuck].
 type Later time.Duration
 
 func (l Later) Error() string { return "try again in " + l.delay().String() }
@@ -83,7 +87,25 @@ func (l Later) delay() time.Duration {
 	return min(time.Duration(l), maxRetryDelay)
 }
 
-// forRuntime returns l as an error of kind.Task.Run.
-func (l Later) forRuntime() *failure.Error {
-	return failure.Wrap(kind.ErrLater, failure.Overloaded, "%v", l).After(l.delay())
+// Stuck returns an error that is like l, except that the work may need an operator. The node logs the reason, and lists
+// the task as stuck, or the job as failing.
+func (l Later) Stuck(reason string) error { return stuckLater{l, reason} }
+
+type stuckLater struct {
+	later  Later
+	reason string
+}
+
+func (s stuckLater) Error() string { return s.later.Error() + kind.StuckNote + ": " + s.reason }
+func (s stuckLater) Unwrap() error { return s.later }
+
+// forRuntime returns an error that wraps l as an error of kind.Task.Run. The remark is from innerCalls.replayRemark.
+func (l Later) forRuntime(err error, remark string) *failure.Error {
+	text := l.Error()
+	if stuck, ok := errors.AsType[stuckLater](err); ok {
+		text = excerpt(stuck)
+	} else if remark != "" {
+		text += kind.StuckNote
+	}
+	return failure.Wrap(kind.ErrLater, failure.Overloaded, "%s%s", text, remark).After(l.delay())
 }

@@ -108,6 +108,8 @@ type Result[Q, A any] struct {
 	Err error
 	// Excused is set if the attempt of a [Task.Supervised] task does not count as failed; see [Attempts].
 	Excused bool
+	// Stuck is set if such an attempt should be reported nevertheless; see [Later.Stuck].
+	Stuck bool
 	// Refused names the task's last write if the refusal of that write has caused Err; see [TaskTurn.Repeat].
 	Refused string
 }
@@ -210,7 +212,7 @@ func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error)
 	bound.done = func(s *state, t *Turn, r erasedResult) error {
 		return done((*S)(s.value()), t, Result[Q, A]{
 			Name: r.Name, ID: r.ID, Request: load[Q](m.request, r.Request), Reply: load[A](m.reply, r.Reply),
-			Err: r.Err, Excused: r.Excused, Refused: r.Refused,
+			Err: r.Err, Excused: r.Excused, Stuck: r.Stuck, Refused: r.Refused,
 		})
 	}
 	return Part[S]{part: part{task: bound, site: caller()}}
@@ -241,6 +243,7 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 	}
 	if ended.Err != nil {
 		r.Err = ended.Err
+		r.Stuck = kind.IsStuckLater(ended.Err)
 	}
 	t.begin() // an upgrade is the user's code
 	if work := task.workOf(r.Request); work != "" {
@@ -303,7 +306,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	defer func() { run.Remark = t.replayRemark() }() // in case of a panic
 	out, err := task.attempt(t, in)
 	if err != nil {
-		return nil, t.nameRefused(t.explainReplay(attemptError(m, err)))
+		return nil, t.nameRefused(t.explainReplay(t.attemptError(m, err)))
 	}
 	reply, err := m.reply.append(kind.AppendVersion(nil, m.replies.version), out, as)
 	switch {
@@ -316,12 +319,12 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 }
 
 // attemptError converts the error of an attempt into the error for the runtime; see kind.Task.
-func attemptError(m *method, err error) error {
+func (t *TaskTurn) attemptError(m *method, err error) error {
 	if e := refusalIn(err); e != nil {
 		return checkRefusal(m, e, failure.Limit)
 	}
 	if later, ok := errors.AsType[Later](err); ok {
-		return later.forRuntime()
+		return later.forRuntime(err, t.replayRemark())
 	}
 	return failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err)).After(longestDelay(err))
 }

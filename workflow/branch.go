@@ -18,6 +18,7 @@ type branch struct {
 	moments   int     // counts its calls of Go, Undo and Report
 	clock     int     // the End of the latest record that the branch has waited for
 	now       int64   // the time of that record
+	ahead     bool    // now is from a wait that has ended in the past, so later records can have earlier times
 	started   []*operation
 	raced     map[*operation]bool // the operations that the branch has passed to First
 	held      []*operation        // its waits for signals whose values it may not have read
@@ -59,9 +60,13 @@ func (m moment) compare(other moment) int {
 
 // observe advances the branch's time to the end of a record.
 func (b *branch) observe(r *record) {
-	if r.End > b.clock {
-		b.clock, b.now = r.End, r.Ended
-		b.calledNow = false
+	if r.End <= b.clock {
+		return
+	}
+	b.clock = r.End
+	b.calledNow = false
+	if !b.ahead || r.Ended > b.now {
+		b.now, b.ahead = r.Ended, r.End < r.Start
 	}
 }
 
@@ -74,7 +79,7 @@ func (b *branch) fork(path string, code body) *operation {
 	x.claim(path)
 	x.count()
 	child := &branch{of: x, parent: b, prefix: path + "/", position: b.moment().position, clock: b.clock, now: b.now}
-	child.calledNow = b.calledNow
+	child.calledNow, child.ahead = b.calledNow, b.ahead
 	child.canceled = b.canceled || x.names[child.prefix+cancelName]
 	op := &operation{path: path, branch: child}
 	b.started = append(b.started, op)

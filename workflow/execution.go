@@ -40,6 +40,8 @@ type runInfo struct {
 	accepted   string         // the problem that the run had when an operator retried it
 	unread     []string       // the names of the signals that have unread values
 	held       []string       // see state.Held
+	hasValues  bool           // see turn.hasValues
+	strict     bool           // the run is in a strict test world
 	program    []*grains.Kind // tells which kinds have been renamed
 	confirming *confirmation  // nil unless the evaluation only confirms a pending call
 }
@@ -176,7 +178,7 @@ func (x *execution) startUndo() {
 	x.undos = x.undos[1:]
 	x.operations = 0 // a run that is within the limit must be able to undo everything
 	prefix := undoPrefix + u.path + "/"
-	x.top = &branch{of: x, prefix: prefix, clock: last.clock, now: last.now}
+	x.top = &branch{of: x, prefix: prefix, clock: last.clock, now: last.now, ahead: last.ahead}
 	x.reported = moment{} // whatever the undo function reports is later
 	var f *Fault
 	code := func(w *Run) bool {

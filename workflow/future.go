@@ -3,6 +3,7 @@ package workflow
 import (
 	"encoding/json"
 	"math"
+	"slices"
 
 	"github.com/quern-io/quern/grains"
 )
@@ -86,6 +87,7 @@ func All[A any](w *Run, futures ...Future[A]) (all []A, first error) {
 
 // First waits until a future has ended, and returns the position of the one that ended first. The others
 // continue until they are canceled, or the function returns. If the first one waits for a signal, its value counts as read.
+// A wait for a value that had already arrived competes with the moment of that arrival.
 func First(w *Run, futures ...AnyFuture) int {
 	b := w.enter()
 	if len(futures) == 0 {
@@ -108,9 +110,26 @@ func First(w *Run, futures ...AnyFuture) int {
 		if first < 0 {
 			return 1
 		}
+		if b.mayFindEarlier(futures) {
+			b.of.stale = true
+			return 1
+		}
 		return 0
 	})
+	for _, f := range futures {
+		f.future().beaten = f.future().End == 0
+	}
 	b.observe(&futures[first].future().record)
 	b.of.noteRead(futures[first].future())
 	return first
+}
+
+// mayFindEarlier reports whether First must let the turn give the run's values to new waits before it chooses. If the
+// branch has further records, it has already chosen without those waits.
+func (b *branch) mayFindEarlier(futures []AnyFuture) bool {
+	if !b.of.hasValues || !slices.ContainsFunc(futures, func(f AnyFuture) bool { return f.future().isNewWait() }) {
+		return false
+	}
+	b.flush()
+	return !b.of.hasUnreached(b.prefix)
 }

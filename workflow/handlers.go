@@ -139,6 +139,9 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 	*r.state = initial
 	r.ID, r.Requester = r.t.ID(), r.t.Requester()
 	r.Signals = int64(r.unread.Len(r.t))
+	if r.Signals > 0 {
+		r.Placed = -maxSignals
+	}
 	r.enter(Running)
 	r.startClock()
 	r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.Since, Result: request})

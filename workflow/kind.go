@@ -43,7 +43,7 @@ func IfEnded(choice IfTaken) Part {
 	}}
 }
 
-// engine is a workflow with its code, and with its types erased. Only knownDepths, attempts and cache change after Kind has returned.
+// engine is a workflow with its code, and with its types erased. Only knownDepths, attempts, mistakes and cache change after Kind has returned.
 type engine struct {
 	name         grains.Name
 	code         func(w *Run, request json.RawMessage) outcome
@@ -62,10 +62,12 @@ type engine struct {
 	calls    grains.Task[taskRequest, ending]
 	pages    grains.ReadMethod[pageRequest, page]
 	pending  grains.ReadMethod[string, bool] // for tasks; takes a path
+	lingers  grains.ReadMethod[string, bool] // likewise
 	confirms grains.ReadMethod[taskRequest, confirmedCall]
 
 	knownDepths [64]atomic.Uintptr // see branch.checkGoroutine
 	attempts    attempts
+	mistakes    mistakes
 	cache       cache
 	cachedFrom  int // the weight of the lightest execution that is parked
 }
@@ -86,6 +88,7 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		unread:   grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
 		pages:    grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
 		pending:  grains.Read[string, bool](f.name, "workflow_pending"),
+		lingers:  grains.Read[string, bool](f.name, "workflow_lingers"),
 		confirms: grains.Read[taskRequest, confirmedCall](f.name, "workflow_confirm"),
 
 		instance:     rand.Text()[:12],
@@ -113,6 +116,7 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		grains.OnRead(f.History, e.history),
 		grains.OnRead(e.pages, e.page),
 		grains.OnRead(e.pending, e.isPending).Internal(),
+		grains.OnRead(e.lingers, e.isLingering).Internal(),
 		grains.OnRead(e.confirms, e.evaluateCall).Internal(),
 		grains.OnRead(grains.Read[string, record](f.name, "workflow_request").Refuses(NotFound), e.request),
 		onCommand(e, method[assignment](f.name, beginMethod), (*turn).begin).Internal(),
@@ -210,7 +214,8 @@ func (e *engine) bindTask(name string, attempt attemptFunc) grains.Task[taskRequ
 			t.Context = context.WithValue(t.Context, pendingChildrenKey{}, &pendingChildren{e, q.Children})
 		}
 		t.Repeat(strings.Fields(q.Repeats)...)
-		return attempt(t, q.ID, t.Attempt(), q.Request)
+		result, err := attempt(t, q.ID, t.Attempt(), q.Request)
+		return result, e.reportLingering(t, q.Path, err)
 	}
 	ended := func(s *state, t *grains.Turn, result grains.Result[taskRequest, ending]) error {
 		r, path := e.turn(s, t), result.Request.Path

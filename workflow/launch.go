@@ -71,6 +71,9 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		op.Bytes = size
 		r.startTask(op, spec)
 	case op.isDelegated():
+		if spec.named {
+			r.mistakes.warn(r.t, idOfRunsJob)
+		}
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		spec.job.ID, spec.job.Tag = r.idOf(op.path), op.path
 		job := assignment{rawJob: spec.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}

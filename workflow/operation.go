@@ -19,6 +19,7 @@ type operation struct {
 	// interruptible is true for work that a cancellation ends at once.
 	interruptible bool
 	read          bool // Wait has returned the signal's value, or First has chosen it
+	beaten        bool // First has chosen another future while this one was pending
 }
 
 func (op *operation) hasEnded() bool {
@@ -48,6 +49,7 @@ type launchSpec struct {
 	children []child // see taskRequest
 	timer    timer
 	upgraded bool // see callRequest
+	named    bool // see idOfRunsJob
 }
 
 // timer says when a sleep or a wait for a signal ends. The zero value means never.
@@ -261,6 +263,10 @@ func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q
 	name := w.nameOf(kind, "")
 	want := signature{opType: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
 	op := w.begin(name, want, func(spec *launchSpec) {
+		spec.named = j.ID != "" || j.Reply != "" || j.Tag != ""
+		if x := w.branch.of; j.IfTaken != "" || (spec.named && x.strict) {
+			x.block("%s: %s", w.path(name), idOfRunsJob)
+		}
 		spec.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
 		encode(w, name, spec.job)
 		spec.job.Request = types.requests.Wrap(encode(w, name, j.Request))

@@ -67,7 +67,8 @@ func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
 	return add.NeedsRequest()
 }
 
-// Go adds a job on behalf of a run, and ignores j.ID, j.IfTaken, j.Reply and j.Tag. The operation's name is the queue's kind.
+// Go adds a job on behalf of a run. The operation's name is the queue's kind. The job belongs to the run, so j.ID,
+// j.Reply and j.Tag must be empty; a node ignores them with a warning. Setting j.IfTaken blocks the run.
 func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
 	return delegate(w, typeJob, q.name, key, j, codecs[Q, A]{requests: q.requests})
 }

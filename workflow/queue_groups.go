@@ -146,6 +146,18 @@ func (q *queueTurn) leaveRotation(g *groupState) {
 	}
 }
 
+// restoreTurn moves a group back to its former place in the rotation, if it has left and joined again in this turn.
+func (q *queueTurn) restoreTurn(name string, former rank) {
+	g := q.group(name)
+	if former.Seq == 0 || g.Place.Seq <= former.Seq || g.Place.Urgency != former.Urgency {
+		return
+	}
+	q.leaveRotation(&g)
+	g.Place = former
+	q.rotation.Put(q.t, former, name)
+	q.groups.Put(q.t, name, g)
+}
+
 // sweep reviews some of the groups that were placed by other rules.
 func (q *queueTurn) sweep() {
 	from := q.s.Sweep

@@ -77,6 +77,11 @@ func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
 	if err := q.checkJob(in, body.To); err != nil {
 		return err
 	}
+	if q.ignoresRetries {
+		if err := q.mistakes.report(q.t, retriesOfRuns); err != nil {
+			return err
+		}
+	}
 	j.ID, j.Replies = cmp.Or(j.ID, in.ID), body.To != nil
 	j.Group, j.Priority = in.Group, in.Priority
 	j.IfTaken, j.Interruptible = in.IfTaken, in.Interruptible
@@ -93,10 +98,12 @@ func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
 	return nil
 }
 
-// admit stores a new job, whose ID is free.
+// admit stores a new job, whose ID is free. Unless it has a place, it goes to the end of its group.
 func (q *queueTurn) admit(j *jobState, body jobBody) {
 	q.bodies.Put(q.t, j.ID, body)
-	j.Seq = q.nextSeq()
+	if j.Seq == 0 {
+		j.Seq = q.nextSeq()
+	}
 	q.setTimer(&j.Expiry, j.Deadline, queueTimer{Of: timerExpiry, Name: j.ID})
 	at := max(j.Due, q.now)
 	if j.Follows != "" {
@@ -145,15 +152,16 @@ func (q *queueTurn) checkJob(in rawJob, to *address) error {
 	}
 }
 
-// enqueue makes a job wait. It is due at the given time.
+// enqueue makes a job wait. It is due at the given time. If it is due now, it keeps an age that it has inherited.
 func (q *queueTurn) enqueue(j *jobState, at int64) {
 	if at > q.now {
+		j.Since = 0
 		q.setTimer(&j.Timer, at, queueTimer{Of: timerDelay, Name: j.ID})
 		q.waiting.Put(q.t, j.ID, *j)
 		return
 	}
 	j.Timer = queueTimerKey{}
-	j.Since = max(1, at/1000)
+	j.Since = cmp.Or(j.Since, max(1, at/1000))
 	q.waiting.Put(q.t, j.ID, *j)
 	q.line.Put(q.t, j.place(), j.ID)
 	q.countAge(j.Since, 1)
@@ -277,6 +285,18 @@ func (q *queueTurn) excuse(j *jobState, f *Fault, delay time.Duration) {
 func (q *queueTurn) postpone(j *jobState, delay time.Duration) {
 	q.release(j)
 	q.requeue(j, delay)
+}
+
+// tryLater postpones a job whose attempt has asked for that. If the job may never end, it is reported as failing.
+func (q *queueTurn) tryLater(j *jobState, delay time.Duration, stuck *Fault) {
+	if stuck == nil && j.Lingers {
+		stuck = faultOf(grains.Later(delay).Stuck(lingeringText))
+	}
+	if stuck != nil {
+		j.noteFault(stuck)
+		q.s.Failing = j.ID
+	}
+	q.postpone(j, delay)
 }
 
 // backOff makes a job wait after its nth failure or skip, and at least for delay.
@@ -414,6 +434,9 @@ func (q *queueTurn) forget(j *jobState, reply json.RawMessage, f *Fault) {
 		q.review(j.Group, q.group(j.Group))
 	}
 	if follower, ok := q.followerOf(j); ok {
+		if q.limits.Ordered && (f != nil || j.Withdrawn) { // the later jobs of the group wait for the correction
+			follower.inheritPlace(j)
+		}
 		q.promote(follower)
 	}
 }

@@ -21,19 +21,21 @@ func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grain
 }
 
 // KindFor serves each job with one run of a workflow, whose key is the job's ID. The limits then apply to
-// whole runs. l.Retries is ignored. Behind a [grains.Rule], an ID must have the tenant of the queue's key.
+// whole runs. l.Retries must be zero. Behind a [grains.Rule], an ID must have the tenant of the queue's key.
 func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 	queuesOfRuns.Store(q.name, none{})
-	l.Retries = Retries{}
+	k := &queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap}
+	k.ignoresRetries = l.Retries != Retries{}
+	k.limits.Retries = Retries{}
 	q.Add = declareAdd[Q](q.name).Reaches(func(j Job[Q]) string { return j.ID }) // leaves the caller's declaration unchanged
 	q.Add = q.Add.UpgradeRequest(q.addUpgrades...)
-	return q.bind(&queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap})
+	return q.bind(k)
 }
 
 // queuesOfRuns has the names of the queues for which this process has called KindFor.
 var queuesOfRuns sync.Map
 
-// queueKind is what the queues of a kind share. Only its attempts change after Queue.bind.
+// queueKind is what the queues of a kind share. Only its attempts and mistakes change after Queue.bind.
 type queueKind struct {
 	queueTables
 
@@ -48,6 +50,9 @@ type queueKind struct {
 	// These add and remove the versions of the workflow's types. They are nil without a workflow.
 	toRun   func(request json.RawMessage) json.RawMessage
 	fromRun func(reply json.RawMessage) (json.RawMessage, error)
+
+	mistakes       mistakes
+	ignoresRetries bool // see retriesOfRuns
 
 	tick    grains.WriteMethod[none, none]
 	task    grains.Task[jobTask, jobEnding]

@@ -92,8 +92,11 @@ func (q *queueTurn) withdraw(key string) error {
 	if !ok {
 		return nil
 	}
-	if j, _ := q.find(q.t, id); !j.hasBegun() || j.Run != "" || j.Interruptible {
+	if j, table := q.find(q.t, id); !j.hasBegun() || j.Run != "" || j.Interruptible {
 		q.stop(j)
+	} else {
+		j.Lingers = true
+		table.Put(q.t, id, *j)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 
 // TestQueueModel makes random calls, crashes and deployments, and compares the queue with a list of jobs. No
 // limit may be exceeded, no job may wait without a reason, groups take turns, and each job ends exactly once.
-// A job whose ID is taken is refused, or replaces or follows the other. No job outlives its deadline.
+// A job whose ID is taken is refused, or replaces or follows the other, without losing its place. No job outlives its deadline.
 func TestQueueModel(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, tier.Size(4, 100)) {
@@ -41,6 +41,7 @@ type modelJob struct {
 	textJob
 
 	due                time.Time
+	place              int // in its group
 	lease              *textLease
 	attempts, failures int
 	dead               bool
@@ -57,7 +58,7 @@ type queueModel struct {
 	limits    workflow.Limits
 	overrides map[string]workflow.Limit
 	paused    bool
-	jobs      []*modelJob // in the order in which they were added or retried
+	jobs      []*modelJob
 	added     int
 	stale     []string          // tokens
 	ended     map[string]string // the reply or the refusal that the boss must hear for each request
@@ -129,6 +130,7 @@ func (m *queueModel) head(group string) (best *modelJob) {
 	if m.limits.Ordered && m.running(group) > 0 {
 		return nil
 	}
+	slices.SortFunc(m.jobs, func(a, b *modelJob) int { return a.place - b.place })
 	for _, j := range m.jobs {
 		if current := m.current[group]; current != nil && current != j {
 			continue
@@ -190,7 +192,7 @@ func (j *modelJob) hasExpired(now time.Time) bool {
 
 func (m *queueModel) addJob() {
 	m.added++
-	j := &modelJob{due: m.Now()}
+	j := &modelJob{due: m.Now(), place: m.added}
 	j.ID = fmt.Sprint(m.added)
 	j.Request, j.Tag = j.ID, j.ID
 	j.Group = modelGroups[min(m.rng.IntN(6), 3)]
@@ -234,13 +236,28 @@ func (m *queueModel) repeat(holder *modelJob) {
 func (m *queueModel) supersede(holder, j *modelJob) {
 	j.ID = holder.ID
 	j.IfTaken = []workflow.IfTaken{workflow.Replace, workflow.Follow}[m.rng.IntN(2)]
+	if m.rng.IntN(2) == 0 {
+		j.Group = holder.Group
+	}
 	if holder.follower != nil {
+		j.takePlace(holder.follower)
 		m.remove(holder.follower, string(workflow.Canceled))
 	}
 	holder.follower = j
 	holder.replaced = holder.replaced || j.IfTaken == workflow.Replace
 	if holder.dead || holder.attempts == 0 || (holder.replaced && holder.lease == nil) {
+		j.takePlace(holder)
+		turn := m.rivals[j.Group]
 		m.end(holder, string(workflow.Canceled))
+		if turn != nil {
+			m.rivals[j.Group] = turn
+		}
+	}
+}
+
+func (j *modelJob) takePlace(old *modelJob) {
+	if j.Group == old.Group {
+		j.place = old.place
 	}
 }
 
@@ -384,6 +401,9 @@ func (m *queueModel) remove(j *modelJob, heard string) {
 		delete(m.current, j.Group)
 	}
 	if j.follower != nil {
+		if m.limits.Ordered && (j.replaced || heard != "did "+j.Request) {
+			j.follower.takePlace(j)
+		}
 		m.jobs = append(m.jobs, j.follower)
 	}
 }
@@ -429,7 +449,11 @@ func (m *queueModel) repair() {
 		return
 	}
 	queueDo(m.queueRig, chores.Retry, j.ID)
-	j = &modelJob{textJob: j.textJob, due: m.Now(), attempts: j.attempts, deadlineTimer: m.newTimer()}
+	j = &modelJob{textJob: j.textJob, due: m.Now(), place: j.place, attempts: j.attempts, deadlineTimer: m.newTimer()}
+	if !m.limits.Ordered {
+		m.added++
+		j.place = m.added
+	}
 	if j.hasExpired(m.Now()) {
 		j.Deadline = time.Time{}
 	}

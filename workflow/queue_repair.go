@@ -41,7 +41,9 @@ func (q *queueTurn) retry(id string) error {
 	j.Failures, j.Skips = 0, 0
 	j.Fault, j.Refused = nil, ""
 	j.Withdrawn = false
-	j.Seq = q.nextSeq()
+	if !q.limits.Ordered {
+		j.Seq = q.nextSeq()
+	}
 	q.enqueue(j, q.now)
 	if q.workflow != "" {
 		q.announce(id)

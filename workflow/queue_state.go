@@ -23,7 +23,7 @@ type queueState struct {
 	Wake   int64   `json:",omitempty"` // when the reminder is due, or 0; no timer is earlier
 	Rules  Limit   `json:",omitzero"`  // the groupRules of the program that has made the latest change
 	Sweep  *string `json:",omitempty"` // the first group that has not been reviewed under Rules
-	// Failing is the ID of the latest job that has failed several times or has replaced a failed one, until that job ends.
+	// Failing is the ID of the latest job that has failed several times, has replaced a failed one or may never end, until that job ends.
 	Failing string `json:",omitempty"`
 
 	Begun    pace  `json:",omitempty"` // of the runs that have really begun; see queue_rates.go
@@ -100,6 +100,7 @@ type jobState struct {
 	Held          *heldEnding   `json:",omitempty"` // see awaitOrphans
 	Pinging       bool          `json:",omitempty"` // the job counts as running, but has yet to begin its run; see pingRun
 	Heir          bool          `json:",omitempty"` // the job has replaced a failed one; see inheritFault
+	Lingers       bool          `json:",omitempty"` // the job's run has canceled it after it had begun; 0.6.0 drops this too
 }
 
 // heldEnding is the result of a job that has ended at the given time.

@@ -75,22 +75,27 @@ func (q *queueTurn) errTaken(j *jobState, detail string) error {
 	return Taken.Refuse("%s/%s already has a job %q, %s", q.name, q.t.Key(), j.ID, detail)
 }
 
-// supersede lets j take the ID of the holder, either at once or as its follower.
+var jobReplaced = faultOf(Canceled.Refuse("a later job has replaced the job"))
+
+// supersede lets j take the ID of the holder, either at once or as its follower. It takes the place of the job that it
+// replaces, or a job that is added again and again would never reach the head of a long line.
 func (q *queueTurn) supersede(holder *jobState, table *jobTable, j *jobState, body jobBody) {
-	replaced := faultOf(Canceled.Refuse("a later job has replaced the job"))
 	if earlier, ok := jobIn(q.t, q.waiting, holder.followerID()); ok {
+		j.inheritPlace(earlier)
 		q.remove(earlier)
-		q.forget(earlier, nil, replaced)
+		q.forget(earlier, nil, jobReplaced)
 	}
 	if earlier, ok := jobIn(q.t, q.dead, holder.followerID()); ok { // its deadline has passed
+		j.inheritPlace(earlier)
 		q.discardDead(earlier)
 	}
 	switch {
 	case table == &q.dead:
+		j.inheritPlace(holder)
 		q.discardDead(holder)
+		q.admit(j, body)
 	case table == &q.waiting && (j.IfTaken == Replace || !holder.hasBegun()):
-		q.remove(holder)
-		q.forget(holder, nil, replaced)
+		q.replaceWaiting(holder, j, body)
 	default:
 		holder.Followed = true
 		table.Put(q.t, holder.ID, *holder)
@@ -98,11 +103,42 @@ func (q *queueTurn) supersede(holder *jobState, table *jobTable, j *jobState, bo
 			q.stop(holder)
 		}
 		j.Follows, j.ID = j.ID, holder.followerID()
+		q.admit(j, body)
 	}
-	q.admit(j, body)
 	if j.Follows == "" && (table == &q.dead || holder.Heir) {
 		q.inheritFault(holder)
 	}
+}
+
+// inheritPlace gives j the place and the age of a job that is about to go, if both belong to one group.
+func (j *jobState) inheritPlace(old *jobState) {
+	if j.Group == old.Group {
+		j.Seq, j.Since = old.Seq, old.Since
+	}
+}
+
+// replaceWaiting puts j in the place of a job that waits.
+func (q *queueTurn) replaceWaiting(old, j *jobState, body jobBody) {
+	turn := q.group(j.Group).Place
+	j.inheritPlace(old)
+	if q.keepsRun(old, j, body) {
+		q.review(old.Group, q.dequeue(old))
+	} else {
+		q.remove(old)
+	}
+	q.forget(old, nil, jobReplaced)
+	q.admit(j, body)
+	q.restoreTurn(j.Group, turn)
+}
+
+// keepsRun reports whether j takes over the queued run of the job that it replaces, with the signals that the run has
+// got. The run learns that when j is announced or started; see turn.makeRoom.
+func (q *queueTurn) keepsRun(old, j *jobState, body jobBody) bool {
+	if q.workflow == "" || old.hasBegun() || q.hasExpired(j) {
+		return false
+	}
+	held, _ := q.bodies.Get(q.t, old.ID)
+	return q.sameRequest(held.Request, body.Request)
 }
 
 // inheritFault reports the job that has just taken the ID of a failed one as failing, until it ends. The failed job
@@ -124,7 +160,7 @@ func (q *queueTurn) discardDead(j *jobState) {
 		q.t.Log().Warn("a later job replaces one that has failed", slog.String("job", j.ID), slog.Any("err", j.Fault.Err()))
 	}
 	q.dead.Delete(q.t, j.ID)
-	q.forget(j, nil, nil)
+	q.forget(j, nil, j.Fault)
 }
 
 // promote gives a follower its own ID, which has become free.

@@ -224,3 +224,35 @@ func TestFailureIsReportedUntilALaterJobSucceeds(t *testing.T) {
 		}
 	}
 }
+
+func TestReplacementKeepsItsPlaceItsTurnAndItsAge(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, forWorkers(workflow.Limits{}))
+	r.add("a1")
+	oldest := queueRead(r, chores.Describe, none{}).Oldest
+	r.Advance(time.Minute)
+	r.add("b1", "b2")
+	for _, id := range []string{"b1", "a1"} {
+		queueDo(r, chores.Add, textJob{ID: id, Request: "new " + id, Group: id[:1], IfTaken: workflow.Follow})
+	}
+	if got := queueRead(r, chores.Describe, none{}).Oldest; !got.Equal(oldest) {
+		t.Errorf("the oldest job is from %v, want %v", got, oldest)
+	}
+	r.take("new a1", "new b1", "b2")
+}
+
+func TestEqualJobKeepsTheSignalsOfItsQueuedRun(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+	queueDo(r, chores.Pause, true)
+	for _, id := range []string{"same", "other"} {
+		r.add(id)
+		queueTell(r, errandEnds.WriteMethod, id, "well")
+		queueDo(r, chores.Add, textJob{ID: id, Request: "same", IfTaken: workflow.Follow})
+	}
+	queueDo(r, chores.Pause, false)
+	if s := status(t, r, errand, "same"); s.Phase != workflow.Succeeded {
+		t.Errorf("the run has not read its signal: %+v", s)
+	}
+	r.runIs(errand, "other", workflow.Running, "")
+}

@@ -207,8 +207,10 @@ func (q *queueTurn) taskEnded(r grains.Result[jobTask, jobEnding]) error {
 	case e.Reason == failure.Limit: // for example, the job keeps crashing the node
 		q.release(j)
 		q.end(j, nil, faultOf(e))
+	case r.Stuck:
+		q.tryLater(j, e.RetryAfter, faultOf(e))
 	case r.Excused && e.Reason == failure.Overloaded: // grains.Later
-		q.postpone(j, e.RetryAfter)
+		q.tryLater(j, e.RetryAfter, nil)
 	case r.Excused:
 		q.excuse(j, faultOf(e), e.RetryAfter)
 	default:

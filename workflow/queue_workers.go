@@ -166,7 +166,7 @@ func finishLease[A any](q *queueTurn, o Outcome[A]) error {
 		return Invalid.Refuse(`invalid Later %v: must be between "1ms" and 30 days`, o.Later)
 	case o.Later != 0:
 		j.noteFault(faultOf(o.Fault.Err()))
-		q.postpone(j, o.Later)
+		q.tryLater(j, o.Later, nil)
 		return nil
 	case o.Fault != nil:
 		q.finish(j, nil, faultOf(o.Fault.Err()), 0)

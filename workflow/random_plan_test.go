@@ -224,7 +224,7 @@ func (p *planner) operation(verb string, depth int, signals []string) *clause {
 		c.body = p.sequence(depth-1, signals)
 	case "first", "all":
 		if verb == "first" {
-			p.maybe(c, 3, "keeps losers")
+			p.maybe(c, 3, "keeps losers", "busy") // a busy function begins its waits long after their rivals
 		}
 		for range 2 + p.IntN(2) {
 			var own []string // only one future at a time may wait for a signal

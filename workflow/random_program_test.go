@@ -50,6 +50,7 @@ var (
 const (
 	sagaDeadline = time.Second            // of a job that has one
 	sagaGap      = 500 * time.Millisecond // between the starts of a queue that has a rate
+	sagaBusy     = 4 * time.Second        // longer than any timer
 )
 
 // An edition is a version of the program.
@@ -383,10 +384,14 @@ func sagaFutureOf[A any](w *workflow.Run, f workflow.Future[A]) sagaFuture {
 	}}
 }
 
+func labelOf(w *workflow.Run, run slip, c *clause) string {
+	return fmt.Sprintf("%s.%d%s", run.Label, c.line, "''"[:w.Round()])
+}
+
 // begin starts an operation, and tells the judge what the function asks for and what it gets.
 func (p *sagaProgram[Q, L]) begin(w *workflow.Run, run slip, c *clause) sagaFuture {
 	w = w.Scope(c.line)
-	in := slip{Label: fmt.Sprintf("%s.%d%s", run.Label, c.line, "''"[:w.Round()]), Line: c.line, Digest: run.Digest}
+	in := slip{Label: labelOf(w, run, c), Line: c.line, Digest: run.Digest}
 	round, began := w.Round(), w.Now()
 	p.tell(func(j *judge) { j.asked(in, run.Label, round, began) })
 	if c.is("undone") {
@@ -459,16 +464,28 @@ func (p *sagaProgram[Q, L]) launch(w *workflow.Run, run slip, c *clause, in slip
 
 // race starts several operations, and waits for the first or for all.
 func (p *sagaProgram[Q, L]) race(w *workflow.Run, run slip, c *clause) (results string, err error) {
-	var all []sagaFuture
-	var futures []workflow.AnyFuture
-	for _, inner := range c.body {
-		f := p.begin(w, run, inner)
-		all, futures = append(all, f), append(futures, f.future)
+	all, futures := make([]sagaFuture, len(c.body)), make([]workflow.AnyFuture, len(c.body))
+	began := w.Now()
+	for _, late := range []bool{false, true} {
+		if late && c.is("busy") {
+			if err := w.Sleep("busy", sagaBusy); err != nil {
+				return "", err
+			}
+		}
+		for i, inner := range c.body {
+			if late == (c.is("busy") && inner.verb == "wait") {
+				all[i] = p.begin(w, run, inner)
+				futures[i] = all[i].future
+			}
+		}
 	}
 	if c.verb == "first" && len(all) > 0 {
 		winner := workflow.First(w, futures...)
 		results, err = all[winner].wait()
 		for i, f := range all {
+			if won := c.body[winner]; won.verb == "sleep" && err == nil {
+				p.tell(func(j *judge) { j.ops[labelOf(w, run, c.body[i])].lostAt = began.Add(won.time) })
+			}
 			if i == winner || c.is("keeps losers") {
 				continue
 			}

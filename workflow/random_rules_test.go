@@ -53,6 +53,7 @@ type judgedOp struct {
 	run       string
 	round     int
 	began     time.Time // as Run.Now has it
+	lostAt    time.Time // when the timer was due to which it has lost a race
 	late      bool      // the run had been canceled before its function got here
 
 	id                       string // see Attempt.ID
@@ -190,7 +191,7 @@ func (j *judge) attemptBegins(in slip, id string) {
 			j.broken(ruleUndone, "%s has already begun", label)
 		}
 	}
-	expired := op.is("deadline") && op.dead // perhaps before it began, in which case it has lost its place
+	expired := op.is("deadline") && op.dead // perhaps before it began, in which case it holds up nothing
 	if j.root.is("ordered") && op.place == "Jobs/" && !expired {
 		for _, later := range j.jobs[slices.Index(j.jobs, op)+1:] {
 			if later.place == op.place && later.begun > 0 {
@@ -386,7 +387,10 @@ func (j *judge) checkSignals(r *judgedRun, ops []*judgedOp, records []workflow.R
 		last := ""
 		for _, op := range ops {
 			switch {
-			case op.verb != "wait" || op.object != name || op.result == "":
+			case op.verb != "wait" || op.object != name:
+			case len(unread) > 0 && unread[0].precedes(op.lostAt):
+				j.broken(ruleKept, "%s has lost to a timer, although %s had arrived", op.request.Label, unread[0].value.Label)
+			case op.result == "":
 			case op.err == nil && len(unread) > 0 && op.result == fmt.Sprint(unread[0].value):
 				last, unread = op.result, unread[1:]
 			case op.result == last && j.mistaken && j.removals: // a removed wait may have read it only while the run was blocked

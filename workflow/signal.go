@@ -120,7 +120,7 @@ func (r *turn) signal(name string, value json.RawMessage) (waited bool, err erro
 	case len(value) > maxValueBytes:
 		return false, TooLarge.Refuse("%s", errLimit("the signal", len(value)).Message)
 	}
-	r.Signals++
+	r.numberValue()
 	if path, waiting := r.Waits[name]; waiting && !r.catchUp(name) {
 		if wait, ok := r.awaited(path, r.idOf(path)); ok {
 			r.t.Cancel(r.idOf(path))
@@ -135,6 +135,26 @@ func (r *turn) signal(name string, value json.RawMessage) (waited bool, err erro
 	}
 	r.unread.Put(r.t, signalKey{name, r.Signals}, value)
 	return false, nil
+}
+
+// numberValue gives a new value of a signal its number, which says after which operations it has arrived. The values of
+// a queued run have negative numbers, and so precede all operations.
+func (r *turn) numberValue() {
+	r.Signals++
+	if r.isUnfinished() {
+		r.Seq = max(r.Seq+1, int(r.Signals))
+		r.Signals = int64(r.Seq)
+		r.Placed = cmp.Or(r.Placed, r.Signals)
+	}
+}
+
+// hasValues reports whether the run has values of signals that its function has not read.
+func (r *turn) hasValues() bool { return len(r.Held) > 0 || r.unread.Len(r.t) > 0 }
+
+// isNewWait reports whether the operation waits for a signal, and has neither been stored nor lost a race. Only such a
+// wait may end in the past, because that changes no choice that the function has made.
+func (op *operation) isNewWait() bool {
+	return op.Type == typeSignal && op.Start == 0 && op.End == 0 && !op.beaten
 }
 
 // catchUp reports whether the pending wait for a signal has overlooked a value, and then wakes the run. Version 0.5.0
@@ -236,7 +256,9 @@ func (r *turn) takeUnread(x *execution) {
 		}
 	}
 	slices.SortFunc(matches, func(a, b match) int { return cmp.Compare(a.key.Number, b.key.Number) })
+	backdates := r.Placed != 0 // stays false once it is, so that no value overtakes an earlier one
 	for _, m := range matches {
+		backdates = backdates && m.op.isNewWait() && m.key.Number >= r.Placed && m.key.Number != 0
 		if r.spent > maxTurnBytes {
 			return
 		}
@@ -249,6 +271,9 @@ func (r *turn) takeUnread(x *execution) {
 		r.Held = append(r.Held, m.op.path)
 		m.op.Arrival = m.key.Number
 		m.op.finish(r.Seq, r.now(), m.value, nil)
+		if backdates {
+			m.op.End = min(r.Seq, int(m.key.Number)) // version 0.6.0 sets Seq back in each round
+		}
 		r.put(m.op.path, m.op.record)
 		r.spent += len(m.value)
 		x.results += len(m.value)

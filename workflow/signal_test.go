@@ -218,3 +218,54 @@ func TestQueuedRun(t *testing.T) {
 		t.Errorf("the attempts are %q", got)
 	}
 }
+
+func TestValueRacesWithTheMomentOfItsArrival(t *testing.T) {
+	t.Parallel()
+	for _, rounds := range []int{0, 1} {
+		replayedAndParked(t, func(w *workflow.Run, _ int) (votes string, _ error) {
+			if w.Round() < rounds {
+				sleeping(2 * time.Second)(w)
+				return "", order.Again(0)
+			}
+			closing := w.Timer("closing", 5*time.Second)
+			sleeping(10 * time.Second)(w)
+			for i := 0; ; i++ {
+				next := note.Go(w.Scope(i), 0)
+				if workflow.First(w, closing, next) == 0 {
+					return "[" + votes + "]", w.Sleep("count", time.Second)
+				}
+				vote, _ := next.Wait(w)
+				votes += vote
+			}
+		}, func(t *testing.T, w clocked) {
+			t.Helper()
+			for _, vote := range []string{"a", "b", "late"} {
+				do(t, w, note.WriteMethod, "o", vote)
+				w.Advance(4 * time.Second)
+			}
+			w.Advance(5 * time.Second)
+			wantRun(t, w, workflow.Succeeded, "[ab]")
+		})
+	}
+}
+
+func TestNewWaitChangesNoEarlierChoice(t *testing.T) {
+	t.Parallel()
+	racing := func(withNote bool) code {
+		return func(w *workflow.Run, _ int) (string, error) {
+			futures := []workflow.AnyFuture{w.Timer("closing", time.Second)}
+			sleeping(time.Minute)(w)
+			if withNote {
+				futures = append(futures, note.Go(w, 0))
+			}
+			winner := workflow.First(w, futures...)
+			return fmt.Sprint(winner), errors.Join(w.Sleep("count", time.Hour), w.Sleep("recount", time.Hour))
+		}
+	}
+	w := begun(t, racing(false))
+	do(t, w, note.WriteMethod, "o", "")
+	w.Advance(2 * time.Minute)
+	deploy(t, w, accounts, ships(), newBank().orders(racing(true)))
+	w.Advance(2 * time.Hour)
+	wantRun(t, w, workflow.Succeeded, "0")
+}

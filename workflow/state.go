@@ -25,7 +25,7 @@ type state struct {
 	Parent    *address         `json:"parent,omitempty"`
 	Round     int              `json:"round,omitempty"`    // counts the returns of Again
 	Retries   int              `json:"retries,omitempty"`  // counts the calls of Retry that have changed records
-	Seq       int              `json:"seq,omitempty"`      // the highest Start or End of a record
+	Seq       int              `json:"seq,omitempty"`      // the highest position of a record or of a signal's value
 	Survey    int64            `json:"survey,omitempty"`   // when the latest reminder for reconcileMethod is due
 	Deadline  int64            `json:"deadline,omitempty"` // see Timeout
 	// Queued is the queue whose job has yet to begin the run. Phase and Parent are empty meanwhile, so that
@@ -39,6 +39,9 @@ type state struct {
 	// Waits maps the name of a signal to the path of its pending wait. Such a signal has no unread values; but see catchUp.
 	Waits   map[string]string `json:"waits,omitempty"`
 	Signals int64             `json:"signals,omitempty"` // the number of the latest value
+	// Placed is the number from which on the numbers of values are also positions in the order of Seq, or 0 if none is.
+	// Versions up to 0.6.0 only count the values.
+	Placed int64 `json:"placed,omitempty"`
 	// Held has the paths of the waits that have taken a value which the function has not read.
 	Held []string `json:"held,omitempty"`
 	// Restart is true if the next valid evaluation must start the pending steps and calls again.
@@ -156,7 +159,8 @@ type record struct {
 	// Kind and Key name the grain of a call, a job or a child. For a signal, Kind is the signal's name.
 	Kind grains.Name `json:"kind,omitempty"`
 	Key  string      `json:"key,omitempty"`
-	// Start and End order all beginnings and ends of the round. End is 0 while the operation is pending.
+	// Start and End order all beginnings and ends of the round. End is 0 while the operation is pending. A wait
+	// whose value had already arrived can have the position of that arrival as its End, which is before its Start.
 	Start  int             `json:"start,omitempty"`
 	End    int             `json:"end,omitempty"`
 	Began  int64           `json:"began,omitempty"`

@@ -116,3 +116,23 @@ func OnStep[Q, A any](s Step[Q, A], attempt func(*Attempt, Q) (A, error)) Part {
 			grains.StoresWith[state]("result_"+s.name, s.types.replies))
 	}}
 }
+
+const lingeringText = "its run has canceled it, but must wait for its result; make it Interruptible, or abort the run"
+
+// reportLingering returns the error of an attempt. If a canceled step asks to be tried later, it is listed as stuck,
+// because no timeout can end it, and it may poll for something that nobody is going to do.
+func (e *engine) reportLingering(t *grains.TaskTurn, path string, err error) error {
+	later, ok := errors.AsType[grains.Later](err)
+	if !ok {
+		return err
+	}
+	if lingers, _ := e.lingers.Call(t, t, t.Key(), path); !lingers { // after an error, the next attempt asks again
+		return err
+	}
+	return errors.Join(err, later.Stuck(lingeringText))
+}
+
+func (e *engine) isLingering(_ *state, t *grains.View, path string) (bool, error) {
+	op, _ := e.records.Get(t, path)
+	return op.Canceled, nil
+}

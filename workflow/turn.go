@@ -160,6 +160,7 @@ func (r *turn) advance(x *execution) {
 	if x == nil {
 		x = r.replay()
 	} else {
+		x.hasValues = r.hasValues()
 		x.evaluate(r.now(), r.Seq)
 	}
 	defer r.release(x)
@@ -198,7 +199,8 @@ func (r *turn) replay() *execution {
 	}
 	of := runInfo{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
 	of.program, of.unread = r.t.Kinds(), r.unreadNames(&r.t.View)
-	of.held = r.Held
+	of.held, of.hasValues = r.Held, r.hasValues()
+	of.strict = strict
 	if r.retried {
 		of.accepted = r.Problem
 	}
@@ -276,8 +278,12 @@ func (r *turn) conclude(x *execution) {
 		r.records.Clear(r.t)
 		r.records.Put(r.t, requestPath, record{Type: markRequest, Began: r.now(), Result: o.next, Former: r.formerAfter(x)})
 		r.Round++
-		r.Seq, r.Held = 0, nil
-		r.wakeAfter(0) // in another turn, so that rounds without operations cannot keep the shard busy
+		r.Held = nil
+		if !r.hasValues() {
+			r.Signals, r.Placed = 0, 0
+		}
+		r.Seq = int(r.Signals) // the unread values precede the round's operations
+		r.wakeAfter(0)         // in another turn, so that rounds without operations cannot keep the shard busy
 	case o.fault != nil:
 		r.end(Failed, nil, o.fault)
 	default:

@@ -85,6 +85,21 @@ func TestWorldRepeatsCalls(t *testing.T) {
 	}
 }
 
+func TestRepeatableRequestMayHaveTheWorldsTime(t *testing.T) {
+	t.Parallel()
+	report := grains.Write[time.Time, time.Time]("Gauge", "ReportAt").Repeatable()
+	w := grainstest.Strict(t, gauges(raise, grains.OnWrite(report, func(_ *gauge, t *grains.Turn, at time.Time) (time.Time, error) {
+		now := t.Now()
+		levelsAt.Put(t, at, 1)
+		return now, nil
+	})))
+	for range 2 {
+		if _, err := report.Call(t.Context(), w, "a", w.Now()); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
 func TestOnlyClientsRepeatCalls(t *testing.T) {
 	t.Parallel()
 	relay := grains.Write[int, int]("Gauge", "Relay")

@@ -1,0 +1,35 @@
+package workflow
+
+import (
+	"errors"
+	"log/slog"
+	"sync"
+
+	"github.com/quern-io/quern/grains"
+)
+
+// These options have no effect. As in package grains, a strict test world refuses them, and a node only warns,
+// because a program that is in production may set them.
+const (
+	retriesOfRuns = "a queue from KindFor ignores Limits.Retries; set the retries of the workflow's steps, or its Timeout"
+	idOfRunsJob   = "a job that a run awaits cannot have an ID, IfTaken, Reply or Tag; to add such a job, use workflow.Call with the queue's Add"
+)
+
+// mistakes remembers the mistakes of a kind that have been logged.
+type mistakes struct{ logged sync.Map }
+
+// report returns an error in a strict world. Anywhere else, it warns.
+func (m *mistakes) report(t *grains.Turn, text string) error {
+	if _, strict := t.Testing(); strict {
+		return errors.New(text)
+	}
+	m.warn(t, text)
+	return nil
+}
+
+// warn logs a mistake once.
+func (m *mistakes) warn(t *grains.Turn, text string) {
+	if _, again := m.logged.LoadOrStore(text, true); !again {
+		t.Log().Warn("the program probably gets a wrong result", slog.String("err", text))
+	}
+}
