@@ -42,6 +42,7 @@ func Ask[Q, A any](m ReadMethod[Q, A], admits func(reply A) bool) Rule {
 // that [WriteMethod.Reaches] other grains also needs a rule from Ask, or one that sees its request.
 //
 // The read and the call are separate turns, so a call that has just been admitted may run after a change of the answer.
+// A watch or a feed passes the rule again for each update, after that update was read.
 func AskCalled[Q, A any](m ReadMethod[Q, A], admits func(reply A) bool) Rule {
 	return newRule(&kind.Ask{Site: caller(), Called: true}, m, admits)
 }

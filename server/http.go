@@ -166,6 +166,11 @@ func (h *Handlers) New(cfg Config) http.Handler {
 // OwnRoute is a program's own handler behind its rules.
 type OwnRoute = web.OwnRoute
 
+// CheckingUpdates lets an [Interceptor] check each update of a watch or a feed, after it was read. An error ends the stream.
+func CheckingUpdates(ctx context.Context, check func(context.Context) error) context.Context {
+	return web.CheckingUpdates(ctx, check)
+}
+
 // Conceal returns an error of the engine as the whole web may see it, and logs a cause that it has left out.
 func Conceal(ctx context.Context, log *slog.Logger, source string, e *failure.Error) *failure.Error {
 	return web.Conceal(ctx, log, source, e)

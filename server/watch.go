@@ -135,14 +135,14 @@ var liveMethods = []binding{
 var watchRead = &handles.Method{Kind: "grain", Name: "Watch", Procedure: quernv1.GrainService_Watch_FullMethodName}
 
 func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
-	return handles.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *handles.Update) error {
+	return handles.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *handles.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(&quernv1.GrainServiceWatchResponse{Reply: u.Reply, Heartbeat: u.Heartbeat})
 	}))
 }
 
 func serveFollow(ctx context.Context, c *core, in *quernv1.GrainServiceFollowRequest, to *watcher) error {
-	return handles.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Concealing(ctx, func(u *handles.Update) error {
+	return handles.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *handles.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(followResponse(u))
 	}))

@@ -77,7 +77,7 @@ func parseSecureURL(text string) (*url.URL, error) {
 func (l *login) wrap(site http.Handler) http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET /login", l.begin)
-	mux.HandleFunc("GET /login/callback", l.finish)
+	mux.Handle("GET /login/callback", l.identify(http.HandlerFunc(l.finish)))
 	mux.Handle("/logout", quern.JSON(l.logOut))
 	mux.Handle("/me", l.identify(quern.JSON(me)))
 	mux.Handle("/", l.identify(site))
@@ -99,6 +99,10 @@ func (l *login) begin(w http.ResponseWriter, r *http.Request) {
 // finish receives the browser from the provider, and replaces its session with a new one.
 func (l *login) finish(w http.ResponseWriter, r *http.Request) {
 	user, err := l.authenticate(w, r)
+	if errors.Is(err, errNoAttempt) && grains.UserFrom(r.Context()) != "" { // the user has gone back after logging in
+		http.Redirect(w, r, "/", http.StatusSeeOther)
+		return
+	}
 	if err != nil {
 		l.fail(w, r, http.StatusForbidden, err)
 		return
@@ -116,13 +120,15 @@ func (l *login) finish(w http.ResponseWriter, r *http.Request) {
 	http.Redirect(w, r, "/", http.StatusSeeOther)
 }
 
+var errNoAttempt = errors.New("the browser has no cookie for this login, which has ended, or did not begin at SITE_URL")
+
 // authenticate ends the browser's attempt, and returns its user.
 func (l *login) authenticate(w http.ResponseWriter, r *http.Request) (string, error) {
 	query := r.URL.Query()
 	a := attempt{state: query.Get("state")}
 	a.nonce, a.verifier, _ = strings.Cut(l.cookie(r, attemptCookie+a.state), ".")
 	if a.nonce == "" || a.verifier == "" {
-		return "", errors.New("the browser has no cookie for this login, which has ended, or did not begin at SITE_URL")
+		return "", errNoAttempt
 	}
 	l.deleteCookie(w, attemptCookie+a.state)
 	if query.Has("error") {

@@ -120,7 +120,7 @@ func TestBadCallbacks(t *testing.T) {
 	b.finish(query, http.StatusSeeOther)
 	ann := b.user()
 	s.wantRefusal(earlier, query, "invalid_grant")
-	b.finish(query, http.StatusForbidden)
+	b.finish(query, http.StatusSeeOther)
 	b.wantUser(ann)
 }
 

@@ -5,7 +5,7 @@ import { type QuernError, type Read, type ReplyOf, type RequestOf, connect } fro
 
 export const api = connect<paths, components>("/api");
 
-/** Returns the current reply of a read method, or the error that has ended the watch. At first, it has neither. */
+/** Returns the current reply of a read method, or its current error. At first, it has neither. */
 export function useWatch<M extends Read<paths>>(method: M, key: string, request: RequestOf<paths[M]>) {
   type Result = { reply?: ReplyOf<paths[M]>; error?: QuernError };
   // The request may be a new object in each render, so its JSON identifies the watch.

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -18,6 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/server"
 )
 
 const (
@@ -76,6 +78,31 @@ func (a *asker) check(ctx context.Context, rules []*kind.Ask, key string) *failu
 		}
 	}
 	return nil
+}
+
+// isUnanswered reports whether a rule has failed because its grain is unavailable, so that the client will retry.
+func isUnanswered(ctx context.Context, err error) bool {
+	e, _ := errors.AsType[*failure.Error](err)
+	return e == errRuleLater && ctx.Err() == nil
+}
+
+// guardStream runs a watch, a feed or a poll, and asks the rules again before the client gets anything that was read.
+// The same write can change an update and end the access, so the order of two separate watches would prove nothing.
+func (a *asker) guardStream(ctx context.Context, rules []*kind.Ask, key string, next func(context.Context) error) error {
+	if len(rules) == 0 {
+		return next(ctx)
+	}
+	check := func(ctx context.Context) error {
+		if refused := a.check(ctx, rules, key); refused != nil {
+			return cmp.Or[error](ctx.Err(), refused)
+		}
+		return nil
+	}
+	err := next(server.CheckingUpdates(ctx, check))
+	if err == nil || errors.Is(err, failure.Refused) { // the reply of a poll and a refusal describe the state too
+		return cmp.Or(check(ctx), err)
+	}
+	return err
 }
 
 func (a *asker) ask(ctx context.Context, rule *kind.Ask, key string) (admitted bool, err error) {
@@ -140,20 +167,35 @@ func (q *question) Completed(_ uint64, err error) { q.result <- err }
 // guard returns a function that passes a request to a program's own handler, or returns the reason why not.
 func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http.Request) *failure.Error {
 	return func(response http.ResponseWriter, r *http.Request) *failure.Error {
-		if user := grains.UserFrom(r.Context()); user != "" { // the rules turn all others away
+		user, key := grains.UserFrom(r.Context()), r.PathValue(keyWildcard)
+		if user != "" { // the rules turn all others away
 			if refused := w.limiter.take(r.Context(), g.limits, user); refused != nil {
 				return refused
 			}
 		}
-		check := w.pathCheck(g, r.PathValue(tenantWildcard), r.PathValue(keyWildcard))
+		check := w.pathCheck(g, r.PathValue(tenantWildcard), key)
 		if refused := check(r.Context()); refused != nil {
+			if isUnanswered(r.Context(), refused) {
+				w.limiter.giveBack(r.Context(), g.limits, user)
+			}
 			return refused
 		}
 		ctx, cancel := context.WithCancelCause(r.Context())
 		defer cancel(nil)
 		later := time.AfterFunc(askAgainEvery, func() { cancel(awaitLoss(ctx, check)) })
 		defer later.Stop()
-		next.ServeHTTP(response, r.WithContext(ctx))
+		if len(g.limits)+len(g.calledAsks) == 0 {
+			next.ServeHTTP(response, r.WithContext(ctx))
+			return nil
+		}
+
+		counting := callinfo.CountWrites(ctx)
+		guarded := &routeResponse{ResponseWriter: response, cancel: cancel}
+		guarded.check = func() *failure.Error { return w.asker.check(context.WithoutCancel(ctx), g.calledAsks, key) }
+		next.ServeHTTP(guarded, r.WithContext(counting))
+		if calls := callinfo.From(counting); guarded.failed && isOutage(calls.LastError()) && !calls.MayHaveWritten() {
+			w.limiter.giveBack(ctx, g.limits, user)
+		}
 		return nil
 	}
 }

@@ -82,6 +82,8 @@ type route struct {
 	shown reflect.Type
 	// ofTenant is set if a rule takes the route's own kind for that of tenants, whose only keys are then the names of tenants.
 	ofTenant bool
+	// streamAsks are the rules that ask the called grain itself. They must hold for each update of a stream.
+	streamAsks []*kind.Ask
 	// writes and reaches describe the method. They are zero unless the route has tenantAsks.
 	writes  bool
 	reaches []kind.Reaches
@@ -175,9 +177,14 @@ func (w *web) addMethod(r kind.Route, g guards) error {
 		return fmt.Errorf("a request of %s/%s names other grains, which AskCalled does not check; "+
 			"add a rule from Ask, or one that sees the request", r.Kind, r.Method)
 	}
-	added := route{guards: g, bind: r.Bind, shown: bound.Reply}
+	added := route{guards: g, bind: r.Bind, shown: bound.Reply, streamAsks: slices.Clip(g.calledAsks)}
+	for _, ask := range g.tenantAsks {
+		if w.node.currentName(ask.Kind) == name.kind {
+			added.ofTenant = true
+			added.streamAsks = append(added.streamAsks, ask)
+		}
+	}
 	if len(g.tenantAsks) > 0 {
-		added.ofTenant = slices.ContainsFunc(g.tenantAsks, func(a *kind.Ask) bool { return w.node.currentName(a.Kind) == name.kind })
 		added.writes = bound.Write
 		added.reaches = takeReaches(bound.Reacher, r.Reacher)
 	}
@@ -297,14 +304,11 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 	}
 	var failed error // the error of the call itself, which the interceptors see whole
 	rules := func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
-		if to.Watch && len(r.limits) > 0 {
-			if err := w.admitWatch(ctx, call, r, checks, w.limiter.watchOf(ctx, call.Caller.User, to)); err != nil {
-				return err
-			}
-			return next(ctx)
-		}
-		if err := w.admit(ctx, call, r, checks); err != nil {
+		if err := w.admit(ctx, call, r, checks, to); err != nil {
 			return err
+		}
+		if call.Watch {
+			return w.asker.guardStream(ctx, r.streamAsks, call.Key, next)
 		}
 		err := next(ctx)
 		if isOutage(err) { // the client will retry
@@ -346,31 +350,35 @@ func (r route) decode(to server.Target) (checks requestChecks, err error) {
 
 // admit returns nil if the limits and the rules of a route admit a call. A user's limits come first, so that they also
 // limit the reads of the rules. An anonymous caller causes no reads, and must be told to log in instead of to wait.
-func (w *web) admit(ctx context.Context, call grains.Call, r route, checks requestChecks) error {
-	if user := call.Caller.User; user != "" {
-		if refused := w.limiter.take(ctx, r.limits, user); refused != nil {
-			return refused
+func (w *web) admit(ctx context.Context, call grains.Call, r route, checks requestChecks, to server.Target) error {
+	user := call.Caller.User
+	if user == "" {
+		if err := w.applyRules(ctx, call, r, checks); err != nil {
+			return err
 		}
-		return w.applyRules(ctx, call, r, checks)
+		return w.count(ctx, r.limits, user, to)
 	}
-	if err := w.applyRules(ctx, call, r, checks); err != nil {
+	if err := w.count(ctx, r.limits, user, to); err != nil {
 		return err
 	}
-	if refused := w.limiter.take(ctx, r.limits, ""); refused != nil {
-		return refused
+	err := w.applyRules(ctx, call, r, checks)
+	if !to.Watch && isUnanswered(ctx, err) {
+		w.limiter.giveBack(ctx, r.limits, user)
 	}
-	return nil
+	return err
 }
 
-// admitWatch is like admit for a watch on a route that has limits.
-func (w *web) admitWatch(ctx context.Context, call grains.Call, r route, checks requestChecks, id watchID) error {
-	if w.limiter.tryRestart(id) {
-		return w.applyRules(ctx, call, r, checks)
+// count counts a request against limits, unless it only restarts a watch. A page also restarts the watches that were denied.
+func (w *web) count(ctx context.Context, limits []*rateLimit, user string, to server.Target) error {
+	if len(limits) == 0 || (to.Watch && w.limiter.tryRestart(w.limiter.watchOf(ctx, user, to))) {
+		return nil
 	}
-	if err := w.admit(ctx, call, r, checks); err != nil {
-		return err
+	if refused := w.limiter.take(ctx, limits, user); refused != nil {
+		return refused
 	}
-	w.limiter.remember(id)
+	if to.Watch {
+		w.limiter.remember(w.limiter.watchOf(ctx, user, to))
+	}
 	return nil
 }
 

@@ -358,7 +358,7 @@ func TestViewsOutlastAProxysErrors(t *testing.T) {
 	fail := func(status int32) {
 		s.refused.Store(0)
 		s.status.Store(status)
-		s.Run(`() => { api.watch("/Clock/Who", "c", {}, () => {}, { onError() {} }); }`) // makes the page reconnect
+		s.Run(`() => { api.watch("/Clock/Who", String(Math.random()), {}, () => {}, { onError() {} }); }`) // makes the page reconnect
 		s.until(fmt.Sprint("the status ", status), func() bool { return s.refused.Load() > 0 })
 		s.Shows("#status", "reconnecting")
 	}

@@ -42,6 +42,11 @@ func TestModuleWaits(t *testing.T) {
 	withModule(t).Run(t, "waits.js")
 }
 
+func TestModuleWatches(t *testing.T) {
+	t.Parallel()
+	withModule(t).Run(t, "watches.js")
+}
+
 func TestModuleCursors(t *testing.T) {
 	t.Parallel()
 	withModule(t).Run(t, "cursors.js")

@@ -131,7 +131,8 @@ func TestOnlyTheSameWatchRestarts(t *testing.T) {
 			{"ann", "member", "acme/2", "too many calls"},
 			{"ann", "", "acme", "DENIED"},
 			{"eve", "", "acme", "DENIED"},
-			{"eve", "", "acme", "too many calls"},
+			{"eve", "", "acme", "DENIED"}, // her page keeps trying, which must not lock her out
+			{"eve", "", "acme/2", "too many calls"},
 		} {
 			give(t, node, "acme", step.user, step.role)
 			watch := protocol{method: http.MethodGet, path: "/Board/Total?key=" + step.key}
@@ -152,6 +153,27 @@ func TestAnOutageUsesUpNoCalls(t *testing.T) {
 				t.Fatal(err)
 			}
 			if got := statusOf(t, api, "ann", "", "/Board/Wipe?key=ann"); !strings.HasPrefix(got, want) {
+				t.Errorf("call %d: got %s, want %s", i, got, want)
+			}
+		}
+	})
+}
+
+func TestAPagesRetriesUseUpNoCalls(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		node := openTenants(t, quiet, nil)
+		give(t, node, "acme", "ann", "member")
+		own := quern.Route("/wipe/{tenant}", quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (none, error) {
+			return wipe.Call(r.Context(), node, "acme", none{})
+		}))
+		api := node.Web(member.Allow(own, total).Limit(2, time.Hour))
+		for i, want := range []string{"503", "503", "200", "429"} {
+			serveStream(api, protocols["watch events"].request(t, "ann")) // is denied, and counts once
+			if err := node.SetReadOnly(t.Context(), want == "503"); err != nil {
+				t.Fatal(err)
+			}
+			if got := statusOf(t, api, "ann", "", "/wipe/acme"); !strings.HasPrefix(got, want) {
 				t.Errorf("call %d: got %s, want %s", i, got, want)
 			}
 		}

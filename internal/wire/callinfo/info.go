@@ -48,7 +48,7 @@ type Info struct {
 	// observed, if not nil, is set by Observe.
 	observed *atomic.Bool
 	// writes, if not nil, counts the writes that may have been applied; see CountWrites.
-	writes *atomic.Int64
+	writes *writeCount
 }
 
 // Anonymous describes a client that has not authenticated, although the node or the program knows

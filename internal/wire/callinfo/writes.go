@@ -7,11 +7,21 @@ import (
 	"github.com/quern-io/quern/failure"
 )
 
+// writeCount describes the calls of a context.
+type writeCount struct {
+	atomic.Int64
+
+	failed atomic.Pointer[error] // the error of the latest call that has failed
+}
+
 // CountWrites returns a context whose Info counts the writes that are made with it, or with a context
-// derived from it; see [Info.MayHaveWritten].
+// derived from it; see [Info.MayHaveWritten]. A context that already counts goes on with its count.
 func CountWrites(ctx context.Context) context.Context {
+	if From(ctx).CountsWrites() {
+		return ctx
+	}
 	info := From(ctx).Copy()
-	info.writes = new(atomic.Int64)
+	info.writes = new(writeCount)
 	return With(ctx, &info)
 }
 
@@ -27,10 +37,22 @@ func (i *Info) BeginCall(write bool) {
 
 // EndCall takes a write out of the count again if its error proves that it has changed nothing.
 func (i *Info) EndCall(write bool, err error) {
-	if i.CountsWrites() && write && err != nil && failure.OutcomeOf(err) == failure.NotDone {
+	if !i.CountsWrites() || err == nil {
+		return
+	}
+	i.writes.failed.Store(new(err))
+	if write && failure.OutcomeOf(err) == failure.NotDone {
 		i.writes.Add(-1)
 	}
 }
 
 // MayHaveWritten reports whether a counted write has been applied, has an unknown outcome, or is running.
 func (i *Info) MayHaveWritten() bool { return i.CountsWrites() && i.writes.Load() > 0 }
+
+// LastError returns the latest error that EndCall has seen, or nil. i must count writes.
+func (i *Info) LastError() error {
+	if err := i.writes.failed.Load(); err != nil {
+		return *err
+	}
+	return nil
+}

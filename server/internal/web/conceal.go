@@ -3,12 +3,9 @@ package web
 import (
 	"context"
 	"log/slog"
-	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/security/conceal"
 )
 
 const (
@@ -42,20 +39,4 @@ func Conceal(ctx context.Context, log *slog.Logger, source string, e *failure.Er
 		return e
 	}
 	return &shown
-}
-
-// Concealing returns a function that passes updates to send as the client of ctx may see them; see package conceal.
-func Concealing(ctx context.Context, send func(*handles.Update) error) func(*handles.Update) error {
-	if !conceal.Applies(ctx) {
-		return send
-	}
-	return func(u *handles.Update) error {
-		shown := *u
-		shown.Reply = conceal.For(ctx, u.Reply)
-		shown.Entries = slices.Clone(u.Entries)
-		for i, e := range u.Entries {
-			shown.Entries[i].Value = conceal.For(ctx, e.Value)
-		}
-		return send(&shown)
-	}
 }

@@ -93,6 +93,8 @@ type eventsRequest struct {
 	watch  *quernv1.GrainServiceWatchRequest
 	// timedIDs is set if the client wants the time in the ID of each event.
 	timedIDs bool
+	// onBehind is nil unless the client must learn quickly that its view is not current; see lagMonitor.
+	onBehind func()
 }
 
 // parseEventsRequest parses GET /Kind/name?key=KEY, with the optional parameter "after" for a feed
@@ -190,23 +192,37 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 	var noFeed *failure.Error
 	if q.follow != nil && (q.watch == nil || rt.cfg.Watches == nil || !rt.cfg.Watches(q.watch.GetKind(), q.watch.GetMethod())) {
 		err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
-			ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
-			defer stop()
-			return admit.WhyEnded(ctx, handles.FollowFeed(ctx, rt.cfg.Invoker, q.follow, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendEntries))))
+			return q.poll(ctx, rt.cfg.Heartbeat, to.sendEntries, func(ctx context.Context, idle time.Duration, each sendUpdate) error {
+				return handles.FollowFeed(ctx, rt.cfg.Invoker, q.follow, idle, each)
+			})
 		})
 		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.hasBegun() {
 			return err
 		}
 	}
 	err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
-		ctx, alive, stop := untilSilent(ctx, rt.cfg.Heartbeat)
-		defer stop()
-		return admit.WhyEnded(ctx, handles.WatchRead(ctx, rt.cfg.Invoker, q.watch, rt.cfg.Heartbeat, alive(Concealing(ctx, to.sendReply))))
+		return q.poll(ctx, rt.cfg.Heartbeat, to.sendReply, func(ctx context.Context, idle time.Duration, each sendUpdate) error {
+			return handles.WatchRead(ctx, rt.cfg.Invoker, q.watch, idle, each)
+		})
 	})
 	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {
 		return failure.New(failure.UnknownMethod, "%s, and %s", noFeed.Message, noMethod.Message)
 	}
 	return err
+}
+
+// poll runs a watch or a feed, and passes its updates to send.
+func (q *eventsRequest) poll(ctx context.Context, heartbeat time.Duration, send sendUpdate, run func(context.Context, time.Duration, sendUpdate) error) error {
+	ctx, alive, stop := untilSilent(ctx, heartbeat)
+	defer stop()
+	send = Delivering(ctx, send)
+	if q.onBehind != nil {
+		m := &lagMonitor{send: send, onBehind: q.onBehind, heartbeat: heartbeat}
+		defer m.stop()
+		send = m.update
+		heartbeat = min(cmp.Or(heartbeat, confirmEvery), confirmEvery)
+	}
+	return admit.WhyEnded(ctx, run(ctx, heartbeat, alive(send)))
 }
 
 // unknownName returns err if its reason is UNKNOWN_METHOD, and nil otherwise.

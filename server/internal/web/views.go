@@ -59,8 +59,8 @@ func (rt *Routes) serveViews(e *admit.Endpoint, w http.ResponseWriter, r *http.R
 	})
 	w.Header().Set("Content-Type", eventsType)
 	w.Header().Set("X-Content-Type-Options", "nosniff")
-	shared := &sharedStream{w: response}
-	if wantsPulse(r) {
+	shared := &sharedStream{w: response, hasPulse: wantsPulse(r)}
+	if shared.hasPulse {
 		defer shared.startPulse()()
 	}
 	var running sync.WaitGroup
@@ -102,6 +102,8 @@ func readViews(r *http.Request) ([]view, *connect.Error) {
 
 // sharedStream is the response to which all views of a request write.
 type sharedStream struct {
+	hasPulse bool
+
 	mu sync.Mutex
 	w  *responseStream
 }
@@ -192,6 +194,9 @@ func (s *viewStream) serveOnce(ctx context.Context, rt *Routes, e *admit.Endpoin
 	q, wrong := parseEventsRequest(&http.Request{Method: http.MethodGet, URL: at}, s.Cursor)
 	if wrong != nil {
 		return e.Refuse(ctx, wrong)
+	}
+	if s.shared.hasPulse {
+		q.onBehind = func() { _ = s.sendFailure(failureOf(errBehind)) } // a failed write ends the response
 	}
 	s.sent = false
 	return e.RunWatch(ctx, conn, q.grain(), func(ctx context.Context) error { return q.serve(ctx, rt, s) })

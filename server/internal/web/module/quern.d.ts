@@ -26,8 +26,8 @@ export interface Options {
   batch?: boolean;
   /** Decodes replies and entries. The default is like JSON.parse, but returns a bigint for an integer from 2^53 to 2^64, unless it is whole millions, and for a larger one whose digits would change. */
   parse?: (text: string) => unknown;
-  /** Is told "live" while no watch or feed is more than 5 s behind the node. It is not "live" after an error has
-   * ended the last of them, or one that has no onError. */
+  /** Is told "live" while no watch or feed is more than 5 s behind its grain. It is not "live" while all of them have
+   * failed, or one that has no onError. */
   onStatus?: (status: "live" | "reconnecting") => void;
 }
 
@@ -39,7 +39,7 @@ export interface CallOptions {
 }
 
 export interface ViewOptions {
-  /** Gets the error that has ended the watch or feed, such as DENIED or CURSOR_TRIMMED. */
+  /** Gets an error such as DENIED or CURSOR_TRIMMED. It ends a feed. A watch keeps trying until it is stopped, and its next reply replaces the error. */
   onError?: (error: QuernError) => void;
 }
 
@@ -63,7 +63,7 @@ export interface Client<Paths = any, Components = any> {
   attempt<M extends Method<Paths>>(method: M, key: string, request: RequestOf<Paths[M]>, options?: CallOptions): Promise<Result<ReplyOf<Paths[M]>, RefusalOf<Paths[M]>>>;
   /** Is like call for any route, whose path is relative to the base. The route must be safe to repeat. */
   post(path: string, request?: unknown, options?: CallOptions): Promise<unknown>;
-  /** Passes on the reply of a read method, and then each new reply. */
+  /** Passes on the reply of a read method, and then each new reply. Equal watches share their replies. */
   watch<M extends Read<Paths>>(method: M, key: string, request: RequestOf<Paths[M]>, onReply: (reply: ReplyOf<Paths[M]>) => void, options?: ViewOptions): Stop;
   /** Passes on each entry of a feed once, in order. */
   follow<F extends Feed<Paths>>(feed: F, key: string, onEntry: (entry: EntryOf<Components, F>) => void, options?: FeedOptions): Stop;

@@ -28,8 +28,13 @@ export class QuernError extends Error {
   }
 }
 
-export function connect(base = new URL(".", import.meta.url), { headers = {}, credentials, parse = parseExactly, timeout, batch = true, onStatus } = {}) {
-  const root = String(new URL(base, globalThis.location?.href)).replace(/\/?$/, "/");
+const moduleURL = import.meta.url; // a bundler would take new URL(".", import.meta.url) for the import of a file
+
+export function connect(base = new URL(".", moduleURL), { headers = {}, credentials, parse = parseExactly, timeout, batch = true, onStatus } = {}) {
+  // A server that renders pages loads their code too, and has no location. So a relative base fails only when it is used.
+  const page = globalThis.location?.href;
+  let resolved;
+  const root = () => (resolved ??= String(new URL(base, page)).replace(/\/?$/, "/"));
 
   // A page may change its headers at any time, and with them its user. So each call and each connection
   // keeps a copy, which is a string that can be compared.
@@ -42,8 +47,8 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
   const send = (url, all, body, signal) => fetch(url, { method: "POST", headers: all, credentials, body, signal });
 
   const views = new Views({
-    site: `${root} ${credentials}`, currentLogin, parse, onStatus,
-    send: (login, body, signal) => send(new URL("views", root), headersOf(login, { Accept: "text/event-stream; pulse=1" }), body, signal),
+    site: () => `${root()} ${credentials}`, currentLogin, parse, onStatus,
+    send: (login, body, signal) => send(new URL("views", root()), headersOf(login, { Accept: "text/event-stream; pulse=1" }), body, signal),
   });
 
   // Without keyed=writes, release 0.6.0 would store the reply of a read.
@@ -54,7 +59,7 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
   async function exchange(path, isMethod, args) {
     const [request, { idempotencyKey = randomID(), signal } = {}] = args;
     // Invalid arguments must throw here, or they would be retried like a lost connection.
-    const url = new URL(path, root);
+    const url = new URL(path, root());
     const body = args.length === 0 ? undefined : stringifyExactly(request);
     const login = currentLogin();
     const all = headersOf(login, { "Idempotency-Key": nameOf(idempotencyKey, "the idempotency key") });
@@ -152,9 +157,9 @@ export function connect(base = new URL(".", import.meta.url), { headers = {}, cr
     call, attempt,
     post: (path, ...args) => exchange(path, false, args),
     watch: (method, key, request, onReply, { onError } = {}) =>
-      views.open(pathOf(method, key, { request: stringifyExactly(request) }), onReply, onError),
+      views.open(pathOf(method, key, { request: stringifyExactly(request) }), true, onReply, onError),
     follow: (feed, key, onEntry, { after = 0, onError } = {}) =>
-      views.open(pathOf(feed, key, { after: after.Seq ? `${after.Seq}@${after.Time}` : after }), onEntry, onError),
+      views.open(pathOf(feed, key, { after: after.Seq ? `${after.Seq}@${after.Time}` : after }), false, onEntry, onError),
   };
 }
 
@@ -454,12 +459,18 @@ const pause = (failures, signal, least = 0) => new Promise((resolve) => {
 
 const isRecent = (time, limit) => Math.abs(Date.now() - time) < limit;
 
-// Views holds the views of one page, and reports their status.
+// Views holds the views of one page, and reports their status. Each call of watch or follow is a listener of a view, and
+// equal watches share theirs.
+//
+// An error ends a feed, but only makes a watch failed. The failed watches are tried again in short requests of their own,
+// because each new request for the other views would repeat all their replies.
 class Views {
   #views = new Map(); // by ID
-  #unnoticed = new Set(); // the IDs of the views that have failed for good, and had no onError
-  #tab; // undefined while the page has no views or is asleep
-  #login; // the headers with which #tab was created
+  #watches = new Map(); // the views that are watches, by path
+  #unnoticed = new Set(); // the listeners that have failed, and have no onError
+  #tab; // undefined while the page has no working views or is asleep
+  #retries; // the Stream of the failed watches; likewise
+  #login; // the headers with which those two were created
   #asleep = false;
   #hasWorked = false;
   #updating = false;
@@ -470,25 +481,50 @@ class Views {
     Object.assign(this, options);
   }
 
-  open(path, onValue, onError) {
-    const view = { id: randomID(), path, onValue, onError, asOf: Date.now() };
-    if (this.#views.size < maxViews) {
+  open(path, isWatch, onValue, onError) {
+    this.site(); // throws if the base is invalid
+    const view = this.#watches.get(path) ?? { id: randomID(), path, listeners: new Set(), asOf: Date.now() };
+    const listener = { onValue, onError };
+    view.listeners.add(listener);
+    if (this.#views.has(view.id) || this.#views.size < maxViews) {
       this.#views.set(view.id, view);
+      if (isWatch) this.#watches.set(path, view);
+      this.#revive(view);
       this.#updateSoon();
+      queueMicrotask(() => view.away || this.#show(view, [listener])); // after the update, which notices a new login
     } else {
       queueMicrotask(() => this.#fail(view, { reason: "LIMIT", message: `too many watches and feeds: limit ${maxViews}` }));
     }
     return () => {
-      this.#views.delete(view.id);
-      this.#unnoticed.delete(view.id);
+      view.listeners.delete(listener);
+      this.#unnoticed.delete(listener);
+      if (view.listeners.size === 0 && this.#views.delete(view.id)) this.#watches.delete(path);
       this.#updateSoon();
     };
   }
 
   // reconnect drops everything that was requested under the present login.
   reconnect() {
+    this.#disconnect();
+    this.#updateSoon();
+  }
+
+  #disconnect() {
     this.#tab?.close();
-    this.#tab = undefined;
+    this.#retries?.close();
+    this.#tab = this.#retries = undefined;
+    for (const view of this.#watches.values()) {
+      view.reply = undefined;
+      this.#revive(view);
+    }
+  }
+
+  // revive returns a failed watch to the page's connection. Its new ID makes that connection ask for it anew.
+  #revive(view) {
+    if (!view.failed) return;
+    this.#views.delete(view.id);
+    Object.assign(view, { id: randomID(), failed: false, answered: false, away: false, asOf: Date.now() });
+    this.#views.set(view.id, view);
     this.#updateSoon();
   }
 
@@ -520,28 +556,31 @@ class Views {
     if (idle) this.#asleep = false; // the page would miss the event that wakes it
 
     const login = this.currentLogin();
-    if (idle || this.#asleep || login !== this.#login) {
-      this.#tab?.close();
-      this.#tab = undefined;
-    }
-    if (!idle && !this.#asleep) {
-      this.#login = login;
-      this.#tab ??= new Tab({
-        name: channelName(this.site, login),
-        send: (body, signal) => this.send(login, body, signal),
-        wanted: () => [...this.#views.values()].map(({ id, path, cursor }) => ({ id, path, cursor })),
-        receive: (events) => this.#receive(events),
-      });
-      this.#tab.update();
-    }
+    if (idle || this.#asleep || login !== this.#login) this.#disconnect();
+    this.#login = login;
+    if (!idle && !this.#asleep) this.#connect(login);
     this.#report();
   }
 
+  #connect(login) {
+    const send = (body, signal) => this.send(login, body, signal);
+    const wanted = (failed) => [...this.#views.values()].filter((view) => Boolean(view.failed) === failed).map(({ id, path, cursor }) => ({ id, path, cursor }));
+    if (wanted(false).length > 0) {
+      this.#tab ??= new Tab({ name: channelName(this.site(), login), send, wanted: () => wanted(false), receive: (events) => this.#receive(events) });
+      this.#tab.update();
+    } else {
+      this.#tab?.close();
+      this.#tab = undefined;
+    }
+    this.#retries ??= new Stream({ send, patient: true, deliver: (_, events) => this.#receive(events), onProgress() {}, onBreak() {} });
+    this.#retries.update("", wanted(true));
+  }
+
   #receive(events) {
-    const tab = this.#tab;
+    const retries = this.#retries;
     for (const { id, text, cursor, failure, asOf } of events) {
       if (this.currentLogin() !== this.#login) this.reconnect();
-      if (this.#tab !== tab) break;
+      if (this.#retries !== retries) break; // the page has disconnected
       const view = this.#views.get(id);
       if (!view) continue;
       if (!failure) {
@@ -549,6 +588,7 @@ class Views {
         Object.assign(view, { asOf, away: false, answered: true });
         if (text) this.#take(view, text, cursor);
       } else if (failure.retry || (failure.doubtful && this.#hasWorked)) {
+        this.#revive(view);
         view.away = true;
       } else {
         this.#fail(view, failure);
@@ -569,26 +609,44 @@ class Views {
     if (cursor !== undefined) {
       if (view.cursor !== undefined && seqOf(cursor) <= seqOf(view.cursor)) return;
       view.cursor = cursor;
-      if (entry !== undefined) notify(view.onValue, entry);
-    } else if (reply !== undefined) {
-      const withoutIndex = text.slice(text.indexOf(","));
-      if (withoutIndex === view.reply) return;
-      view.reply = withoutIndex;
-      notify(view.onValue, reply);
+      if (entry !== undefined) for (const { onValue } of view.listeners) notify(onValue, entry);
+      return;
+    }
+    if (reply !== undefined) {
+      view.reply = `{${text.slice(text.indexOf(",") + 1)}`; // without the index, which depends on the connection
+      this.#revive(view);
+    }
+    this.#show(view, [...view.listeners], reply);
+  }
+
+  // show passes the reply of a watch to those listeners that lack it. Each gets its own copy, which it may change.
+  #show(view, listeners, parsed) {
+    for (const listener of listeners) {
+      if (view.reply === undefined || listener.last === view.reply || !view.listeners.has(listener)) continue;
+      listener.last = view.reply;
+      this.#unnoticed.delete(listener);
+      notify(listener.onValue, parsed ?? this.parse(view.reply).reply);
+      parsed = undefined;
     }
   }
 
   #fail(view, failure) {
-    this.#views.delete(view.id);
+    Object.assign(view, { failed: true, reply: undefined });
+    if (this.#watches.get(view.path) !== view) this.#views.delete(view.id);
     this.#updateSoon();
-    if (!view.onError) this.#unnoticed.add(view.id);
-    if (this.#views.size === 0) this.#setStatus("reconnecting");
-    notify(view.onError ?? console.error, new QuernError(failure, failure.status));
+    if ([...this.#views.values()].every(({ failed }) => failed)) this.#setStatus("reconnecting");
+    const summary = JSON.stringify([failure.reason, failure.refusal, failure.message]);
+    for (const listener of [...view.listeners]) {
+      if (listener.last === summary || !view.listeners.has(listener)) continue;
+      listener.last = summary;
+      if (!listener.onError) this.#unnoticed.add(listener);
+      notify(listener.onError ?? console.error, new QuernError(failure, failure.status));
+    }
   }
 
   #report() {
     clearTimeout(this.#timer);
-    const views = [...this.#views.values()];
+    const views = [...this.#views.values()].filter(({ failed }) => !failed);
     if (this.#unnoticed.size > 0 || views.some(({ away, asOf }) => away || !isRecent(asOf, staleLimit))) {
       this.#setStatus("reconnecting");
     } else if (views.length > 0) {
@@ -746,6 +804,7 @@ class Tab {
 
 // Stream is one connection that carries a changing set of views. It reconnects whenever the set changes or
 // the connection ends. It passes the events to deliver, together with the tab that has asked for them.
+// A patient stream expects its views to fail, and pauses for longer before each request.
 class Stream {
   #views = new Map(); // by tab and ID
   #connection = new AbortController();
@@ -800,7 +859,9 @@ class Stream {
 
   async #run(signal) {
     let failures = 0;
-    while (!signal.aborted && this.#views.size > 0) {
+    for (let tries = 0; !signal.aborted && this.#views.size > 0; tries++) {
+      if (this.patient) await pause(tries + 2, signal);
+      if (signal.aborted) return;
       const attempt = { views: [...this.#views.values()], answered: new Set(), began: Date.now(), worked: false };
       this.#starting = true;
       const starting = setTimeout(() => signal.aborted || this.#started(), pulse);
@@ -816,6 +877,7 @@ class Stream {
       }
       if (signal.aborted) return;
       this.#started();
+      if (this.patient) continue;
       if (!attempt.worked || isRecent(attempt.began, pulse)) await pause(Math.max(failures - 1, 0), signal);
     }
   }

@@ -50,8 +50,8 @@ same(towns, ["Oslo\n\ndata: x", "Rome", "Kiel"]);
 
 // The watch that exceeds the limit fails alone.
 const stops: (() => void)[] = [];
-const watchOnce = () => new Promise<string>((done) => {
-  stops.push(api.watch("/Depot/Count", key, {}, () => done("reply"), { onError: (error) => done(error.reason) }));
+const watchOnce = (_: unknown, i: number) => new Promise<string>((done) => {
+  stops.push(api.watch("/Depot/Count", key + i, {}, () => done("reply"), { onError: (error) => done(error.reason) }));
 });
 const outcomes = await Promise.all(Array.from({ length: 257 }, watchOnce));
 same([outcomes.indexOf("LIMIT"), outcomes.lastIndexOf("reply")], [256, 255]);
