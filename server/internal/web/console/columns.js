@@ -32,13 +32,26 @@ function named(id, fields) {
   return stateColumn(path.map((field) => field.replace(/\\(.)/gs, "$1")));
 }
 
+const secretPart = /passw(or)?d|passphrase|secret|credential|(api|private|access|signing|session|encryption) ?key|(recovery|backup|reset) code|card number/;
+const secretWord = /\b(pass|pwd?|hash(e[sd])?|salt|token|jwt|bearer|cookie|[th]?otp|pin|cv[cv]|ssn)\b/;
+
+// looksSecret reports whether the name of a field, such as PasswordHash or api_key, suggests a secret.
+function looksSecret(field) {
+  const words = field.replace(/(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])|[^A-Za-z]+/g, " ").toLowerCase();
+  return secretPart.test(words) || secretWord.test(words);
+}
+
+const holdsSecret = (value) => !isScalar(value) && Object.entries(value).some(([field, part]) => looksSecret(field) || holdsSecret(part));
+
 // usualColumns returns the fields of the index, followed by the first fields of the state that hold single values.
+// It leaves out secrets, because a list is often on a screen that others see.
 function usualColumns(ofState, fields, rows) {
+  const isPlain = (column) => !looksSecret(column.title) && !rows.some((row) => holdsSecret(column.of(row)));
   const twin = (field) => ofState.find(({ title }) => title.toLowerCase() === field.title.toLowerCase());
   const isSingle = (column) => rows.every((row) => isScalar(column.of(row))) && rows.some((row) => (column.of(row) ?? "") !== "");
   const single = ofState.filter(isSingle);
   const all = [...fields.map((field, i) => twin(field) ?? indexColumn(field, i)), ...(single.length > 0 ? single : ofState)];
-  return [...new Set(all)].slice(0, usual);
+  return [...new Set(all)].filter(isPlain).slice(0, usual);
 }
 
 // columnsOf returns the columns that are chosen, and all that can be chosen. choice is null if the user has made none.

@@ -5,6 +5,8 @@ import { name, plural } from "./format.js";
 
 const shown = 100; // maximum number of fields of one value
 const longest = 200; // characters of a value in a table
+const widest = 20; // characters of a text that is never cut to fit its column
+const widestUnfolded = 40; // characters
 const longestField = 2000; // characters of a value that has a line of its own
 
 // parse returns the value of a JSON text. It returns the text itself if the browser would round a number in it.
@@ -50,6 +52,19 @@ export function cell(value, most = longest) {
   if (typeof value === "string" && time.test(value)) return h("time", { title: value }, text);
   return h("span", {}, shorten(text, most));
 }
+
+// oneLine keeps content with the given text on one line of a table. A long text gets the room that the other columns leave.
+export const oneLine = (content, text) =>
+  text.length > widest ? h("span", { class: "line cut", title: text.slice(0, longestField) }, content) : h("span", { class: "line" }, content);
+
+const isAtomic = (value) => isNumber(value) || (typeof value === "string" && time.test(value));
+
+// lineCell is like cell, but takes one line. It cuts no number and no time.
+export const lineCell = (value) => (isAtomic(value) ? cell(value) : oneLine(cell(value), words(value)));
+
+// foldedCell is like lineCell for a value that no other page shows. The user can unfold a long one.
+export const foldedCell = (value) => (isAtomic(value) || words(value).length <= widestUnfolded ? cell(value) :
+  h("details", { class: "folded" }, h("summary", {}, lineCell(value)), cell(value, Infinity)));
 
 // wholeCell is like cell, but also offers the JSON of a value that does not fit.
 export const wholeCell = (value) => [cell(value), words(value).length > longest && source(JSON.stringify(value, null, 2))];

@@ -8,7 +8,7 @@ import { answered, isDenied, signedIn } from "./api.js";
 import { columnsOf, picker } from "./columns.js";
 import { choice, conditionOf, controls, entered, fieldOf, fieldsOf, textBox } from "./conditions.js";
 import { h, noCard, submitted, table } from "./dom.js";
-import { cell, isNumber, parse } from "./fields.js";
+import { cell, isNumber, lineCell, oneLine, parse } from "./fields.js";
 import { keyLink, listHash, name, plural } from "./format.js";
 import { historyLink } from "./history.js";
 import { kindLink } from "./library.js";
@@ -184,8 +184,8 @@ function list(of, fields, hasHistory, show) {
   const headings = columns.chosen.map((column) => ({ title: column.title, number: rows.some((row) => isNumber(column.of(row))) }));
   const order = of.get("index") ? "A grain is listed and counted once for each value that it has in the index. " : "";
   const cells = (row) => [
-    [keyLink(kind, row.key), row.state === undefined && h("span", { class: "bad" }, " (no readable state)")],
-    ...columns.chosen.map((column) => cell(column.of(row))),
+    [oneLine(keyLink(kind, row.key), row.key), row.state === undefined && h("span", { class: "bad" }, " (no readable state)")],
+    ...columns.chosen.map((column) => lineCell(column.of(row))),
     hasHistory && historyLink({ kind, key: row.key }, "History"),
   ];
   return h("section", {}, picker(columns, choose),

@@ -1,7 +1,7 @@
 // The view of one queue and its jobs. In the address, dead and pending are the IDs after which the two lists begin.
-import { exact, grain } from "./api.js";
+import { call, exact, grain } from "./api.js";
 import { ask, h, noCard, numeric, table } from "./dom.js";
-import { shorten, wholeCell } from "./fields.js";
+import { foldedCell, oneLine, parse, shorten } from "./fields.js";
 import { count, hashOf, name, took } from "./format.js";
 import { fault, unversioned } from "./library.js";
 import { amount, badge, empty, facts, pager } from "./parts.js";
@@ -17,9 +17,26 @@ export async function read({ kind, key }, state, of) {
   const [info, dead, pending] = await Promise.all([
     grain(kind, "Describe", key),
     queue.Dead > 0 ? deadJobs(kind, key, of.get("dead") ?? "") : [],
-    queue.Waiting + queue.Running > 0 ? grain(kind, "Pending", key, of.get("pending") ?? "") : [],
+    queue.Waiting + queue.Running > 0 ? pendingJobs(kind, key, of.get("pending") ?? "") : [],
   ]);
-  return { ...queue, kind, key, info, dead, pending: pending.filter(({ ID }) => ID !== of.get("pending")) };
+  return { ...queue, kind, key, info, dead, pending };
+}
+
+// pendingJobs returns the jobs that wait or run, with the requests of those that fit on a page. The method Pending has no
+// requests, so they come from the queue's table, in which dead jobs can lie between these.
+async function pendingJobs(kind, key, after) {
+  const jobs = (await grain(kind, "Pending", key, after)).filter(({ ID }) => ID !== after);
+  const bodies = new Map();
+  for (const [i, job] of [...jobs.slice(0, shown).entries()].reverse()) {
+    if (!bodies.has(job.ID)) {
+      const upToJob = { collection: "bodies", after: JSON.stringify(`${job.ID}\0`), backward: true, limit: i + 1 };
+      const page = await call("KeyService/Get", { kind, keys: [key], entries: upToJob }).catch(() => undefined);
+      if (!page) break;
+      for (const entry of page.entries.entries) bodies.set(parse(entry.key), parse(entry.value));
+    }
+    job.Request = bodies.get(job.ID)?.Request;
+  }
+  return jobs;
 }
 
 // deadJobs returns more jobs than fit on a page, if there are that many. Large requests make the node's pages short.
@@ -78,7 +95,7 @@ export function cards(queue, { of, act }) {
   const list = (id, title, columns, cells) => {
     const jobs = queue[id];
     if (jobs.length === 0 && !of.get(id)) return noCard();
-    const rows = jobs.slice(0, shown).map((job) => [name(job.ID), job.Group && name(job.Group), ...cells(job)]);
+    const rows = jobs.slice(0, shown).map((job) => [oneLine(name(job.ID), job.ID), job.Group && name(job.Group), ...cells(job)]);
     return h("section", {}, h("h2", {}, title),
       rows.length > 0 ? table(id, "", ["Job", "Group", ...columns, ...numeric("Actions")], rows) : h("p", {}, "There are no more jobs."),
       pager(jobs.length > shown && hashOf("/key", { kind, key, [id]: jobs[shown - 1].ID }), of.get(id) && hashOf("/key", { kind, key })));
@@ -89,8 +106,8 @@ export function cards(queue, { of, act }) {
       empty("No jobs", "Jobs appear here while they wait or run, and if they have failed for good.") :
       facts(["Waiting", amount(queue.Waiting)], ["Running", amount(queue.Running)], ["Dead", amount(queue.Dead, "bad")], ["Longest wait", longestWait([queue])])),
     list("dead", "Dead jobs", ["Request", "Error"], (job) => [request(job), error(job), [button("Retry", job.ID), button("Drop", job.ID)]]),
-    list("pending", "Waiting and running jobs", ["Status", ...numeric("Attempts"), "Last error"], (job) => [
-      job.Running ? badge("busy", "Running") : badge("dim", "Waiting"), job.Attempts > 0 && count(job.Attempts), error(job),
+    list("pending", "Waiting and running jobs", ["Status", "Request", ...numeric("Attempts"), "Last error"], (job) => [
+      job.Running ? badge("busy", "Running") : badge("dim", "Waiting"), request(job), job.Attempts > 0 && count(job.Attempts), error(job),
       button(job.Running ? "Interrupt" : "Drop", job.ID),
     ]),
     settings(queue.info),
@@ -100,5 +117,5 @@ export function cards(queue, { of, act }) {
 function request({ Request, Unreadable, Done }) {
   if (Unreadable) return ["Unreadable: ", shorten(Unreadable)];
   if (Done) return "The job has ended, but its result was refused. A retry only sends the result again.";
-  return unversioned(Request) !== undefined && wholeCell(Request);
+  return unversioned(Request) !== undefined && foldedCell(unversioned(Request));
 }

@@ -1,7 +1,7 @@
 // The views for finding a key, showing its state and owner, and changing it.
 import { answered, call, change, exact, grain } from "./api.js";
 import { ask, h, noCard, numeric, submitted, table } from "./dom.js";
-import { cell, fieldList, isRecord, member, namesOf, parse, pretty, source } from "./fields.js";
+import { cell, fieldList, foldedCell, isRecord, member, namesOf, parse, pretty, source } from "./fields.js";
 import { hashOf, keyLink, lasted, listHash, moment, name, plural, seconds } from "./format.js";
 import { historyLink } from "./history.js";
 import * as jobs from "./jobs.js";
@@ -232,7 +232,7 @@ function entryTable(entries, backward) {
   return table("entries", `Entries in ${backward ? "descending" : "ascending"} order`,
     ["Key", ...(timed ? ["Time"] : []), ...paths.map(([field]) => field ?? "Value")],
     entries.map(({ key, atMs }, i) =>
-      [cell(parse(key), Infinity), ...(timed ? [moment(Number(atMs))] : []), ...paths.map((path) => cell(member(values[i], path), Infinity))]));
+      [cell(parse(key), Infinity), ...(timed ? [moment(Number(atMs))] : []), ...paths.map((path) => foldedCell(member(values[i], path)))]));
 }
 
 function entryPage(of, { collection, after, backward }, { error, entries, next }) {

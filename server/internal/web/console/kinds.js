@@ -43,12 +43,27 @@ const columns = [
 ];
 
 const counted = 10000; // the most keys that one request lists
+const countedPages = 30; // a count reads all keys, so a kind that needs more requests has none
 
-// countGrains returns the number of stored grains of each kind that the user may list, as text.
-export async function countGrains(declared) {
-  const sizes = await Promise.all(declared.map(({ name: kind }) => call("KeyService/List", { kind, limit: counted })
-    .then(({ keys, next }) => [kind, `${next ? "over " : ""}${count(keys.length)}`], () => [kind, undefined])));
-  return new Map(sizes);
+// countGrains returns the number of a kind's stored grains, or undefined if there are too many, if the user may not
+// list them, or if the count is no longer wanted.
+async function countGrains(kind, isWanted) {
+  for (let pages = 0, total = 0, after = ""; pages < countedPages && isWanted(); pages++) {
+    const page = await call("KeyService/List", { kind, after, limit: counted }).catch(() => undefined);
+    if (!page) break;
+    total += page.keys.length;
+    after = page.next;
+    if (!after) return total;
+  }
+  return undefined;
+}
+
+// countKinds fills a map with the number of grains of each kind, as text. It sends one request at a time.
+export async function countKinds(declared, sizes, isWanted, show) {
+  for (const { name: kind } of declared) {
+    sizes.set(kind, (await countGrains(kind, isWanted))?.toLocaleString("en"));
+    if (isWanted()) show();
+  }
 }
 
 // totalsOf returns each kind with its methods that have run, in the order of the names. sum adds up a field of those.

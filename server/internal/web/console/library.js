@@ -28,6 +28,7 @@ const internalMethods = new Map(Object.entries({
   workflow_confirm: "Confirm a call",
   workflow_done: "Receive a result",
   workflow_inquire: "Check a job or a child",
+  workflow_lingers: "Check a canceled step",
   workflow_pending: "Check an operation",
   workflow_records: "Read the operations",
   workflow_request: "Read the request",

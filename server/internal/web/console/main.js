@@ -6,7 +6,7 @@ import { dateText, hashOf, name } from "./format.js";
 import { directory, grains, successor } from "./grains.js";
 import * as past from "./history.js";
 import * as keys from "./keys.js";
-import { countGrains, kinds } from "./kinds.js";
+import { countKinds, kinds } from "./kinds.js";
 import { kindNamed, namesOfType, typeOf } from "./library.js";
 import * as messages from "./messages.js";
 import * as nodes from "./nodes.js";
@@ -178,7 +178,10 @@ async function fetchActivity(learn) {
   learn(await readReport());
   if (route().path !== "/kinds" || known.sizes || known.denied) return;
   await listed;
-  if (known.declared) learn({ sizes: await countGrains(known.declared) });
+  if (!known.declared) return;
+  const sizes = new Map();
+  learn({ sizes });
+  countKinds(known.declared, sizes, () => known.sizes === sizes, show); // the view keeps refreshing meanwhile
 }
 
 // fetchData passes the data that a view lacks to learn. The lists of grains, runs and queues send their own requests.

@@ -31,7 +31,7 @@ export function nodes({ status, nodes: activities, asked }, act, show) {
     h("section", {},
       many && field(`Showing ${listed.length} of ${plural(status.nodes.length, "node")}, starting with those that are not ready. Filter by name `, "node", show),
       table("nodes", "",
-        ["Node", "State", "Release", ...numeric("Shards", "Operations/s", "p99", "CPU cores", "Memory", "Free disk", "Grains in memory", "Actions")],
+        ["Node", "State", "Release", ...numeric("Shards", "Operations/s", "p99", "CPU use", "Memory", "Free disk", "Grains in memory", "Actions")],
         steady("nodes", listed, ({ node }) => node).map((node) => {
           const activity = doing.get(node.node);
           if (node.state === "unreachable") return [page(activity), state(node), "", count(node.shards)];
@@ -65,7 +65,7 @@ function processorUse(nodes, now) {
       shares.set(node, last.share);
       continue;
     }
-    const share = last && cpuSeconds >= last.cpuSeconds ? count((1000 * (cpuSeconds - last.cpuSeconds)) / (now - last.now)) : undefined;
+    const share = last && cpuSeconds >= last.cpuSeconds ? `${count(Math.round((100_000 * (cpuSeconds - last.cpuSeconds)) / (now - last.now)))}%` : undefined;
     used.set(node, { cpuSeconds, now, share });
     shares.set(node, share);
   }

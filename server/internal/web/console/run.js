@@ -77,6 +77,6 @@ export function cards(run, { of, messages }) {
       run.cancel && run.cancel.Message !== run.fault?.Message && notice("dim", "Why it was canceled", fault(run.cancel, Infinity))),
     timeline(run, messages, Number(of.get("before"))),
     h("div", { id: "values", class: "cards" }, valueCard("Request", run.request),
-      run.phase === "succeeded" ? valueCard("Result", run.result) : valueCard("Progress", run.progress)),
+      run.phase === "succeeded" ? valueCard("Result", run.result) : valueCard(ended ? "Last progress" : "Progress", run.progress)),
   ];
 }
