@@ -23,7 +23,7 @@ import (
 const page = `<!doctype html><link rel="icon" href="data:,"><button>Add</button><p id="status"></p><p id="seen"></p>
 <script type="module">
 import { connect } from "/api/quern.js";
-const api = connect(undefined, { onStatus: (status) => (document.querySelector("#status").textContent = status) });
+const api = connect(undefined, { batch: false, onStatus: (status) => (document.querySelector("#status").textContent = status) });
 const seen = [[], [], [], []];
 const show = (i, value) => {
   seen[i].push(value);
