@@ -80,7 +80,9 @@ type MaintenanceServiceActivityResponse struct {
 	TroubledGrains uint64 `protobuf:"varint,9,opt,name=troubled_grains,json=troubledGrains,proto3" json:"troubled_grains,omitempty"`
 	// The methods and tasks of user-defined kinds that have run, summed over the nodes that
 	// responded. The list is sorted by kind, method and source.
-	Methods       []*MethodActivity `protobuf:"bytes,10,rep,name=methods,proto3" json:"methods,omitempty"`
+	Methods []*MethodActivity `protobuf:"bytes,10,rep,name=methods,proto3" json:"methods,omitempty"`
+	// Like `methods`, for the indexes that have been queried. Those that take the most time come first.
+	Indexes       []*IndexActivity `protobuf:"bytes,11,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -181,6 +183,13 @@ func (x *MaintenanceServiceActivityResponse) GetTroubledGrains() uint64 {
 func (x *MaintenanceServiceActivityResponse) GetMethods() []*MethodActivity {
 	if x != nil {
 		return x.Methods
+	}
+	return nil
+}
+
+func (x *MaintenanceServiceActivityResponse) GetIndexes() []*IndexActivity {
+	if x != nil {
+		return x.Indexes
 	}
 	return nil
 }
@@ -320,7 +329,8 @@ type NodeActivity struct {
 	UncountedShards uint32            `protobuf:"varint,19,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
 	Methods         []*MethodActivity `protobuf:"bytes,20,rep,name=methods,proto3" json:"methods,omitempty"`
 	// Absent unless query methods are being watched.
-	Queries       *QueryActivity `protobuf:"bytes,21,opt,name=queries,proto3" json:"queries,omitempty"`
+	Queries       *QueryActivity   `protobuf:"bytes,21,opt,name=queries,proto3" json:"queries,omitempty"`
+	Indexes       []*IndexActivity `protobuf:"bytes,22,rep,name=indexes,proto3" json:"indexes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -502,6 +512,119 @@ func (x *NodeActivity) GetQueries() *QueryActivity {
 	return nil
 }
 
+func (x *NodeActivity) GetIndexes() []*IndexActivity {
+	if x != nil {
+		return x.Indexes
+	}
+	return nil
+}
+
+// IndexActivity describes the queries of one index that have the same operation. Rates and times cover
+// the last 30 to 60 seconds.
+type IndexActivity struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Kind  string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`
+	// The name of the index, or "$key" for the index of the keys.
+	Index string `protobuf:"bytes,2,opt,name=index,proto3" json:"index,omitempty"`
+	// "page", "total", or "watch" for the reads that keep either of them current.
+	Operation string `protobuf:"bytes,3,opt,name=operation,proto3" json:"operation,omitempty"`
+	// Queries per second, and their time.
+	Rate float64  `protobuf:"fixed64,4,opt,name=rate,proto3" json:"rate,omitempty"`
+	Took *Latency `protobuf:"bytes,5,opt,name=took,proto3" json:"took,omitempty"`
+	// Since the nodes started: the queries, the entries that they have read, and their rows or groups.
+	Queries       uint64 `protobuf:"varint,6,opt,name=queries,proto3" json:"queries,omitempty"`
+	Entries       uint64 `protobuf:"varint,7,opt,name=entries,proto3" json:"entries,omitempty"`
+	Results       uint64 `protobuf:"varint,8,opt,name=results,proto3" json:"results,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *IndexActivity) Reset() {
+	*x = IndexActivity{}
+	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *IndexActivity) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*IndexActivity) ProtoMessage() {}
+
+func (x *IndexActivity) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use IndexActivity.ProtoReflect.Descriptor instead.
+func (*IndexActivity) Descriptor() ([]byte, []int) {
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *IndexActivity) GetKind() string {
+	if x != nil {
+		return x.Kind
+	}
+	return ""
+}
+
+func (x *IndexActivity) GetIndex() string {
+	if x != nil {
+		return x.Index
+	}
+	return ""
+}
+
+func (x *IndexActivity) GetOperation() string {
+	if x != nil {
+		return x.Operation
+	}
+	return ""
+}
+
+func (x *IndexActivity) GetRate() float64 {
+	if x != nil {
+		return x.Rate
+	}
+	return 0
+}
+
+func (x *IndexActivity) GetTook() *Latency {
+	if x != nil {
+		return x.Took
+	}
+	return nil
+}
+
+func (x *IndexActivity) GetQueries() uint64 {
+	if x != nil {
+		return x.Queries
+	}
+	return 0
+}
+
+func (x *IndexActivity) GetEntries() uint64 {
+	if x != nil {
+		return x.Entries
+	}
+	return 0
+}
+
+func (x *IndexActivity) GetResults() uint64 {
+	if x != nil {
+		return x.Results
+	}
+	return 0
+}
+
 // QueryActivity describes the watched query methods of a node.
 type QueryActivity struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -518,7 +641,7 @@ type QueryActivity struct {
 
 func (x *QueryActivity) Reset() {
 	*x = QueryActivity{}
-	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	mi := &file_quern_v1_activity_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -530,7 +653,7 @@ func (x *QueryActivity) String() string {
 func (*QueryActivity) ProtoMessage() {}
 
 func (x *QueryActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[4]
+	mi := &file_quern_v1_activity_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -543,7 +666,7 @@ func (x *QueryActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use QueryActivity.ProtoReflect.Descriptor instead.
 func (*QueryActivity) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{4}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *QueryActivity) GetWindows() uint64 {
@@ -608,7 +731,7 @@ type MethodActivity struct {
 
 func (x *MethodActivity) Reset() {
 	*x = MethodActivity{}
-	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	mi := &file_quern_v1_activity_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -620,7 +743,7 @@ func (x *MethodActivity) String() string {
 func (*MethodActivity) ProtoMessage() {}
 
 func (x *MethodActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[5]
+	mi := &file_quern_v1_activity_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -633,7 +756,7 @@ func (x *MethodActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MethodActivity.ProtoReflect.Descriptor instead.
 func (*MethodActivity) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{5}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *MethodActivity) GetKind() string {
@@ -743,7 +866,7 @@ type Latency struct {
 
 func (x *Latency) Reset() {
 	*x = Latency{}
-	mi := &file_quern_v1_activity_proto_msgTypes[6]
+	mi := &file_quern_v1_activity_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -755,7 +878,7 @@ func (x *Latency) String() string {
 func (*Latency) ProtoMessage() {}
 
 func (x *Latency) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[6]
+	mi := &file_quern_v1_activity_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -768,7 +891,7 @@ func (x *Latency) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Latency.ProtoReflect.Descriptor instead.
 func (*Latency) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{6}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Latency) GetMedian() float64 {
@@ -813,7 +936,7 @@ type KeyActivity struct {
 
 func (x *KeyActivity) Reset() {
 	*x = KeyActivity{}
-	mi := &file_quern_v1_activity_proto_msgTypes[7]
+	mi := &file_quern_v1_activity_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -825,7 +948,7 @@ func (x *KeyActivity) String() string {
 func (*KeyActivity) ProtoMessage() {}
 
 func (x *KeyActivity) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[7]
+	mi := &file_quern_v1_activity_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -838,7 +961,7 @@ func (x *KeyActivity) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyActivity.ProtoReflect.Descriptor instead.
 func (*KeyActivity) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KeyActivity) GetKind() string {
@@ -888,7 +1011,7 @@ type KeyWaits struct {
 
 func (x *KeyWaits) Reset() {
 	*x = KeyWaits{}
-	mi := &file_quern_v1_activity_proto_msgTypes[8]
+	mi := &file_quern_v1_activity_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -900,7 +1023,7 @@ func (x *KeyWaits) String() string {
 func (*KeyWaits) ProtoMessage() {}
 
 func (x *KeyWaits) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[8]
+	mi := &file_quern_v1_activity_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -913,7 +1036,7 @@ func (x *KeyWaits) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyWaits.ProtoReflect.Descriptor instead.
 func (*KeyWaits) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeyWaits) GetKind() string {
@@ -984,7 +1107,7 @@ type MessageTrouble struct {
 
 func (x *MessageTrouble) Reset() {
 	*x = MessageTrouble{}
-	mi := &file_quern_v1_activity_proto_msgTypes[9]
+	mi := &file_quern_v1_activity_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -996,7 +1119,7 @@ func (x *MessageTrouble) String() string {
 func (*MessageTrouble) ProtoMessage() {}
 
 func (x *MessageTrouble) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[9]
+	mi := &file_quern_v1_activity_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1009,7 +1132,7 @@ func (x *MessageTrouble) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MessageTrouble.ProtoReflect.Descriptor instead.
 func (*MessageTrouble) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *MessageTrouble) GetKind() string {
@@ -1082,7 +1205,7 @@ type ActivityPoint struct {
 
 func (x *ActivityPoint) Reset() {
 	*x = ActivityPoint{}
-	mi := &file_quern_v1_activity_proto_msgTypes[10]
+	mi := &file_quern_v1_activity_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1217,7 @@ func (x *ActivityPoint) String() string {
 func (*ActivityPoint) ProtoMessage() {}
 
 func (x *ActivityPoint) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_activity_proto_msgTypes[10]
+	mi := &file_quern_v1_activity_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1230,7 @@ func (x *ActivityPoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ActivityPoint.ProtoReflect.Descriptor instead.
 func (*ActivityPoint) Descriptor() ([]byte, []int) {
-	return file_quern_v1_activity_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_activity_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ActivityPoint) GetAtMs() int64 {
@@ -1185,7 +1308,7 @@ var File_quern_v1_activity_proto protoreflect.FileDescriptor
 const file_quern_v1_activity_proto_rawDesc = "" +
 	"\n" +
 	"\x17quern/v1/activity.proto\x12\bquern.v1\x1a\x16quern/v1/cluster.proto\x1a\x13quern/v1/lock.proto\"#\n" +
-	"!MaintenanceServiceActivityRequest\"\x89\x04\n" +
+	"!MaintenanceServiceActivityRequest\"\xbc\x04\n" +
 	"\"MaintenanceServiceActivityResponse\x12-\n" +
 	"\bfindings\x18\x01 \x03(\v2\x11.quern.v1.FindingR\bfindings\x12>\n" +
 	"\x06status\x18\x02 \x01(\v2&.quern.v1.ClusterServiceStatusResponseR\x06status\x12,\n" +
@@ -1197,7 +1320,8 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\awritten\x18\b \x03(\v2\x15.quern.v1.KeyActivityR\awritten\x12'\n" +
 	"\x0ftroubled_grains\x18\t \x01(\x04R\x0etroubledGrains\x122\n" +
 	"\amethods\x18\n" +
-	" \x03(\v2\x18.quern.v1.MethodActivityR\amethods\"\x9f\x01\n" +
+	" \x03(\v2\x18.quern.v1.MethodActivityR\amethods\x121\n" +
+	"\aindexes\x18\v \x03(\v2\x17.quern.v1.IndexActivityR\aindexes\"\x9f\x01\n" +
 	"\aFinding\x12\x14\n" +
 	"\x05alert\x18\x01 \x01(\tR\x05alert\x12\x16\n" +
 	"\x06urgent\x18\x02 \x01(\bR\x06urgent\x12\x14\n" +
@@ -1205,7 +1329,7 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x12\n" +
 	"\x04kind\x18\x06 \x01(\tR\x04kind\x12\x10\n" +
-	"\x03key\x18\a \x01(\tR\x03key\"\x91\x06\n" +
+	"\x03key\x18\a \x01(\tR\x03key\"\xc4\x06\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
@@ -1230,7 +1354,17 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x0efailing_grains\x18\x12 \x01(\x04R\rfailingGrains\x12)\n" +
 	"\x10uncounted_shards\x18\x13 \x01(\rR\x0funcountedShards\x122\n" +
 	"\amethods\x18\x14 \x03(\v2\x18.quern.v1.MethodActivityR\amethods\x121\n" +
-	"\aqueries\x18\x15 \x01(\v2\x17.quern.v1.QueryActivityR\aqueries\"k\n" +
+	"\aqueries\x18\x15 \x01(\v2\x17.quern.v1.QueryActivityR\aqueries\x121\n" +
+	"\aindexes\x18\x16 \x03(\v2\x17.quern.v1.IndexActivityR\aindexes\"\xe0\x01\n" +
+	"\rIndexActivity\x12\x12\n" +
+	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\tR\x05index\x12\x1c\n" +
+	"\toperation\x18\x03 \x01(\tR\toperation\x12\x12\n" +
+	"\x04rate\x18\x04 \x01(\x01R\x04rate\x12%\n" +
+	"\x04took\x18\x05 \x01(\v2\x11.quern.v1.LatencyR\x04took\x12\x18\n" +
+	"\aqueries\x18\x06 \x01(\x04R\aqueries\x12\x18\n" +
+	"\aentries\x18\a \x01(\x04R\aentries\x12\x18\n" +
+	"\aresults\x18\b \x01(\x04R\aresults\"k\n" +
 	"\rQueryActivity\x12\x18\n" +
 	"\awindows\x18\x01 \x01(\x04R\awindows\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x04R\x05bytes\x12\x12\n" +
@@ -1310,50 +1444,54 @@ func file_quern_v1_activity_proto_rawDescGZIP() []byte {
 	return file_quern_v1_activity_proto_rawDescData
 }
 
-var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_quern_v1_activity_proto_goTypes = []any{
 	(*MaintenanceServiceActivityRequest)(nil),  // 0: quern.v1.MaintenanceServiceActivityRequest
 	(*MaintenanceServiceActivityResponse)(nil), // 1: quern.v1.MaintenanceServiceActivityResponse
 	(*Finding)(nil),                      // 2: quern.v1.Finding
 	(*NodeActivity)(nil),                 // 3: quern.v1.NodeActivity
-	(*QueryActivity)(nil),                // 4: quern.v1.QueryActivity
-	(*MethodActivity)(nil),               // 5: quern.v1.MethodActivity
-	(*Latency)(nil),                      // 6: quern.v1.Latency
-	(*KeyActivity)(nil),                  // 7: quern.v1.KeyActivity
-	(*KeyWaits)(nil),                     // 8: quern.v1.KeyWaits
-	(*MessageTrouble)(nil),               // 9: quern.v1.MessageTrouble
-	(*ActivityPoint)(nil),                // 10: quern.v1.ActivityPoint
-	nil,                                  // 11: quern.v1.ActivityPoint.FailedEntry
-	(*ClusterServiceStatusResponse)(nil), // 12: quern.v1.ClusterServiceStatusResponse
-	(*LockServiceGetResponse)(nil),       // 13: quern.v1.LockServiceGetResponse
+	(*IndexActivity)(nil),                // 4: quern.v1.IndexActivity
+	(*QueryActivity)(nil),                // 5: quern.v1.QueryActivity
+	(*MethodActivity)(nil),               // 6: quern.v1.MethodActivity
+	(*Latency)(nil),                      // 7: quern.v1.Latency
+	(*KeyActivity)(nil),                  // 8: quern.v1.KeyActivity
+	(*KeyWaits)(nil),                     // 9: quern.v1.KeyWaits
+	(*MessageTrouble)(nil),               // 10: quern.v1.MessageTrouble
+	(*ActivityPoint)(nil),                // 11: quern.v1.ActivityPoint
+	nil,                                  // 12: quern.v1.ActivityPoint.FailedEntry
+	(*ClusterServiceStatusResponse)(nil), // 13: quern.v1.ClusterServiceStatusResponse
+	(*LockServiceGetResponse)(nil),       // 14: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_activity_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.MaintenanceServiceActivityResponse.findings:type_name -> quern.v1.Finding
-	12, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
+	13, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
 	3,  // 2: quern.v1.MaintenanceServiceActivityResponse.nodes:type_name -> quern.v1.NodeActivity
-	7,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
-	8,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
-	9,  // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
-	10, // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
-	7,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
-	5,  // 8: quern.v1.MaintenanceServiceActivityResponse.methods:type_name -> quern.v1.MethodActivity
-	2,  // 9: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
-	7,  // 10: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
-	8,  // 11: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
-	9,  // 12: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
-	10, // 13: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
-	7,  // 14: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
-	5,  // 15: quern.v1.NodeActivity.methods:type_name -> quern.v1.MethodActivity
-	4,  // 16: quern.v1.NodeActivity.queries:type_name -> quern.v1.QueryActivity
-	6,  // 17: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
-	6,  // 18: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
-	13, // 19: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
-	11, // 20: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
-	21, // [21:21] is the sub-list for method output_type
-	21, // [21:21] is the sub-list for method input_type
-	21, // [21:21] is the sub-list for extension type_name
-	21, // [21:21] is the sub-list for extension extendee
-	0,  // [0:21] is the sub-list for field type_name
+	8,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
+	9,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
+	10, // 5: quern.v1.MaintenanceServiceActivityResponse.troubles:type_name -> quern.v1.MessageTrouble
+	11, // 6: quern.v1.MaintenanceServiceActivityResponse.points:type_name -> quern.v1.ActivityPoint
+	8,  // 7: quern.v1.MaintenanceServiceActivityResponse.written:type_name -> quern.v1.KeyActivity
+	6,  // 8: quern.v1.MaintenanceServiceActivityResponse.methods:type_name -> quern.v1.MethodActivity
+	4,  // 9: quern.v1.MaintenanceServiceActivityResponse.indexes:type_name -> quern.v1.IndexActivity
+	2,  // 10: quern.v1.NodeActivity.findings:type_name -> quern.v1.Finding
+	8,  // 11: quern.v1.NodeActivity.hot:type_name -> quern.v1.KeyActivity
+	9,  // 12: quern.v1.NodeActivity.waits:type_name -> quern.v1.KeyWaits
+	10, // 13: quern.v1.NodeActivity.troubles:type_name -> quern.v1.MessageTrouble
+	11, // 14: quern.v1.NodeActivity.points:type_name -> quern.v1.ActivityPoint
+	8,  // 15: quern.v1.NodeActivity.written:type_name -> quern.v1.KeyActivity
+	6,  // 16: quern.v1.NodeActivity.methods:type_name -> quern.v1.MethodActivity
+	5,  // 17: quern.v1.NodeActivity.queries:type_name -> quern.v1.QueryActivity
+	4,  // 18: quern.v1.NodeActivity.indexes:type_name -> quern.v1.IndexActivity
+	7,  // 19: quern.v1.IndexActivity.took:type_name -> quern.v1.Latency
+	7,  // 20: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
+	7,  // 21: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
+	14, // 22: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
+	12, // 23: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
+	24, // [24:24] is the sub-list for method output_type
+	24, // [24:24] is the sub-list for method input_type
+	24, // [24:24] is the sub-list for extension type_name
+	24, // [24:24] is the sub-list for extension extendee
+	0,  // [0:24] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_activity_proto_init() }
@@ -1369,7 +1507,7 @@ func file_quern_v1_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_activity_proto_rawDesc), len(file_quern_v1_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -185,6 +185,12 @@ type IndexCondition struct {
 	// only one field.
 	Field string `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
 	// One of =, !=, <, <=, >, >=, and ^= for a string that starts with the constant. Empty means =.
+	//
+	// The operator `in` takes an array of up to 10,000 constants. If all earlier fields have `=` or `in`,
+	// the field does not count for the order, so the matches of all constants are merged.
+	//
+	// The operator `skip` takes no field, and omits the given number of matches after the cursor. Only
+	// FindWhere accepts it. Nodes of 0.6.0 refuse both operators with INVALID_FIELD.
 	Operator string `protobuf:"bytes,2,opt,name=operator,proto3" json:"operator,omitempty"`
 	// The constant, as JSON. The quotes may be omitted, and a date stands for its start in UTC.
 	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`

@@ -190,7 +190,10 @@ type Pass struct {
 	// versions, so that a program with other versions does not continue the migration.
 	MigratesTo string `protobuf:"bytes,5,opt,name=migrates_to,json=migratesTo,proto3" json:"migrates_to,omitempty"`
 	// Whether the indexes have changed. If not, only the grains that have earlier versions are visited.
-	Reindexes     bool `protobuf:"varint,6,opt,name=reindexes,proto3" json:"reindexes,omitempty"`
+	Reindexes bool `protobuf:"varint,6,opt,name=reindexes,proto3" json:"reindexes,omitempty"`
+	// If a visit has failed, the names of the indexes that have the entries of all visited grains anyway.
+	// Earlier releases drop the list when they continue the pass.
+	Unaffected    []string `protobuf:"bytes,7,rep,name=unaffected,proto3" json:"unaffected,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -267,6 +270,13 @@ func (x *Pass) GetReindexes() bool {
 	return false
 }
 
+func (x *Pass) GetUnaffected() []string {
+	if x != nil {
+		return x.Unaffected
+	}
+	return nil
+}
+
 var File_quern_store_v1_indexes_proto protoreflect.FileDescriptor
 
 const file_quern_store_v1_indexes_proto_rawDesc = "" +
@@ -283,7 +293,7 @@ const file_quern_store_v1_indexes_proto_rawDesc = "" +
 	"\aversion\x18\x03 \x01(\rR\aversion\x12\x14\n" +
 	"\x05built\x18\x04 \x01(\x04R\x05built\x12#\n" +
 	"\rupgraded_from\x18\x05 \x01(\rR\fupgradedFrom\x12\x17\n" +
-	"\asame_as\x18\x06 \x01(\rR\x06sameAs\"\xac\x01\n" +
+	"\asame_as\x18\x06 \x01(\rR\x06sameAs\"\xcc\x01\n" +
 	"\x04Pass\x12\x12\n" +
 	"\x04next\x18\x01 \x01(\fR\x04next\x12\x18\n" +
 	"\avisited\x18\x02 \x01(\x04R\avisited\x12\x1d\n" +
@@ -292,7 +302,10 @@ const file_quern_store_v1_indexes_proto_rawDesc = "" +
 	"\afailure\x18\x04 \x01(\tR\afailure\x12\x1f\n" +
 	"\vmigrates_to\x18\x05 \x01(\tR\n" +
 	"migratesTo\x12\x1c\n" +
-	"\treindexes\x18\x06 \x01(\bR\treindexesB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"
+	"\treindexes\x18\x06 \x01(\bR\treindexes\x12\x1e\n" +
+	"\n" +
+	"unaffected\x18\a \x03(\tR\n" +
+	"unaffectedB;Z9github.com/quern-io/quern/messages/quern/store/v1;storev1b\x06proto3"
 
 var (
 	file_quern_store_v1_indexes_proto_rawDescOnce sync.Once
