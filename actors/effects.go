@@ -125,13 +125,16 @@ func (e *effects) run(g *grain, command, reply proto.Message, lists bool) (chang
 // list runs the index functions after a handler has succeeded, if the handler has changed the state or
 // the turn is a visit. If list fails, so does the turn.
 func (e *effects) list(g *grain, command proto.Message, changed bool) error {
-	_, visit := command.(*kind.Visit)
+	v, visit := command.(*kind.Visit)
 	state, ok := g.state.(kind.Indexed)
 	if !ok || (!changed && !visit) {
 		return nil
 	}
 	found, err := state.List(e.turn, e.indexEntries.found.Entries[:0])
-	if err != nil {
+	if found.Partial && visit && !v.State && !v.Entries { // the other indexes can be completed
+		v.ListError, v.Failed = err, found.Failed
+		found.Entries = g.indexEntries().AppendOf(found.Entries, found.Failed)
+	} else if err != nil {
 		return err
 	}
 	e.indexEntries = pendingIndexEntries{computed: true, changed: changed, found: found}

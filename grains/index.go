@@ -187,24 +187,43 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 	}
 	count := 0
 	for _, b := range m.indexes {
-		first, n, err := b.run(t, s)
-		for i := 0; i < n && err == nil; i++ {
-			before := len(l.Entries)
-			l.Entries, err = b.add(l.Entries, unsafe.Add(first, uintptr(i)*b.size))
-			if len(l.Entries) > before {
-				count++
-			} else if err == nil {
-				m.noteEqualValues(t, b.index)
-			}
-			if count > MaxIndexValues {
-				err = failure.New(failure.Limit, "too many index values: at least %d, limit %d", count, MaxIndexValues)
-			}
+		entries, n, failed := b.list(t, s, l.Entries)
+		if failed == nil {
+			l.Entries = entries
+			count += n
+			failed = checkValueCount(count) // no single index is to blame
+		} else {
+			l.Failed = append(l.Failed, b.Name)
 		}
-		if e, ok := err.(*failure.Error); ok {
-			return l, failure.New(e.Reason, "cannot add %s/%s to the index %s: %s; the change was undone", m.name, t.Key(), b.Name, e.Message)
+		if e, ok := failed.(*failure.Error); ok && err == nil {
+			l.Partial = true
+			err = failure.New(e.Reason, "cannot add %s/%s to the index %s: %s; the change was undone", m.name, t.Key(), b.Name, e.Message)
 		}
 	}
-	return l, nil
+	return l, err
+}
+
+func checkValueCount(count int) error {
+	if count > MaxIndexValues {
+		return failure.New(failure.Limit, "too many index values: at least %d, limit %d", count, MaxIndexValues)
+	}
+	return nil
+}
+
+// list adds the entries of a state to a list, and returns their number.
+func (b *boundIndex) list(t *kind.Turn, s *state, entries kind.IndexEntries) (_ kind.IndexEntries, count int, _ error) {
+	first, n, err := b.run(t, s)
+	for i := 0; i < n && err == nil; i++ {
+		before := len(entries)
+		entries, err = b.add(entries, unsafe.Add(first, uintptr(i)*b.size))
+		if len(entries) > before {
+			count++
+			err = checkValueCount(count)
+		} else if err == nil {
+			s.sharedState.noteEqualValues(t, b.index)
+		}
+	}
+	return entries, count, err
 }
 
 // run calls the user's function, under the same time limit as a handler.

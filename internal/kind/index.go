@@ -74,6 +74,10 @@ type Listing struct {
 	Entries IndexEntries
 	// Empty is true if the state has no record, and Tracked is true if its kind tracks changes.
 	Empty, Tracked bool
+	// Partial is true if List has failed only because of the functions or the limits of indexes. Entries is then
+	// right for all indexes but those in Failed, of which it has nothing.
+	Partial bool
+	Failed  []string
 }
 
 // IndexEntries lists the index entries of one grain. Each is a length, followed by the length of the
@@ -128,4 +132,9 @@ type Visit struct {
 	// State and Entries say what to rewrite in the current version.
 	State, Entries bool
 	Position       []byte
+
+	// A visit that rewrites nothing succeeds despite a partial [Listing]. The runtime then sets ListError to the error
+	// of List, and Failed to that field of the listing.
+	ListError error
+	Failed    []string
 }

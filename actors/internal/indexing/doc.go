@@ -21,7 +21,8 @@
 // visits of a page are durable, so the next activation repeats at most one page.
 //
 // A grain whose visit fails does not stop the pass, but keeps it from completing. The pass returns to that
-// grain at the end, and repeats the visit with growing pauses.
+// grain at the end, and repeats the visit with growing pauses. The indexes that no failure has affected are
+// complete from then on.
 //
 // # Entries
 //

@@ -60,6 +60,16 @@ func (l *Entries) Expires() int64 {
 // StoredChange returns the number of the latest change whose commit has started. l must not be nil.
 func (l *Entries) StoredChange() uint64 { return l.stored.Change }
 
+// AppendOf adds the grain's entries in some indexes to a list.
+func (l *Entries) AppendOf(list kind.IndexEntries, indexes []string) kind.IndexEntries {
+	for entry := range l.current().Entries.All() {
+		if name, _, _ := record.CutName(entry); slices.Contains(indexes, string(name)) {
+			list = list.With(entry)
+		}
+	}
+	return list
+}
+
 // WithHold returns the header for a grain that has a hold, with the entries that the grain has if the hold commits. The arguments
 // are the hold and its encoded form, or nil if the hold has ended.
 func (l *Entries) WithHold(hold *storev1.Hold, encoded []byte) record.StateHeader {

@@ -1,6 +1,7 @@
 package indexing
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -55,6 +56,9 @@ type visit struct {
 	loaded  bool // the grain was loaded for the visit
 	err     error
 }
+
+// failure returns the error of a visit that has failed in whole or in part, or nil.
+func (v *visit) failure() error { return cmp.Or(v.err, v.command.ListError) }
 
 // continuePass starts the next page of a marker's pass, if one is due.
 func (p *Passes) continuePass(m *marker) {
@@ -208,7 +212,7 @@ func (p *Passes) endPage(pg *page) {
 		}
 		if v.err != nil && !blamesGrain(v.err) {
 			pg.err = v.err
-		} else if v.err != nil && failed == nil {
+		} else if v.failure() != nil && failed == nil {
 			failed = v
 		}
 	}
@@ -244,12 +248,17 @@ func (p *Passes) progress(m *marker, pg *page, failed *visit) {
 	case was.GetFailedKey() != "" && !pg.repeatsFailure():
 		pass.FailedKey = was.GetFailedKey()
 		pass.Failure = was.GetFailure()
+		pass.Unaffected = slices.Clone(was.GetUnaffected())
 	case failed != nil:
 		pass.FailedKey = failed.key
-		pass.Failure = record.ShortReason(record.FailureText(failed.err))
+		pass.Failure = record.ShortReason(record.FailureText(failed.failure()))
+		for _, index := range m.GetIndexes() {
+			pass.Unaffected = append(pass.Unaffected, index.GetName())
+		}
 		p.shard.Log().Error("cannot index or migrate a grain; retrying",
-			slog.String("kind", m.kind.Name()), slog.String("key", failed.key), slog.Any("err", failed.err))
+			slog.String("kind", m.kind.Name()), slog.String("key", failed.key), slog.Any("err", failed.failure()))
 	}
+	pass.Unaffected = slices.DeleteFunc(pass.Unaffected, pg.affects)
 	m.Pass = pass
 	m.unstored = true
 	m.delay = 0
@@ -258,14 +267,19 @@ func (p *Passes) progress(m *marker, pg *page, failed *visit) {
 	}
 	if pass.GetFailedKey() != "" {
 		pass.Next = []byte(pass.GetFailedKey())
-		return
+	} else {
+		m.Pass = nil
 	}
-	m.Pass = nil
 	for _, index := range m.GetIndexes() {
-		if index.GetBuilt() == 0 {
+		if index.GetBuilt() == 0 && (m.Pass == nil || slices.Contains(pass.GetUnaffected(), index.GetName())) {
 			index.Built = p.shard.Next()
 		}
 	}
+}
+
+// affects reports whether a failure has left one of the page's grains without its entries in an index.
+func (pg *page) affects(index string) bool {
+	return slices.ContainsFunc(pg.visits, func(v *visit) bool { return v.err != nil || slices.Contains(v.command.Failed, index) })
 }
 
 // blamesGrain reports whether a visit has failed because of its grain, and not because of the node's load,

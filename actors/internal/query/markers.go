@@ -149,7 +149,7 @@ func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck b
 			continue
 		}
 		pass := ms[shard].GetPass()
-		if pass.GetFailedKey() != "" {
+		if pass.GetFailedKey() != "" && !slices.Contains(pass.GetUnaffected(), index.Name) {
 			return true, failure.New(failure.IndexNotReady, "the index %s of %s is incomplete, because %s/%s cannot be indexed: %s; correct the program or the grain",
 				index.Name, name, name, pass.GetFailedKey(), pass.GetFailure()).After(readyRetryAfter)
 		}

@@ -39,9 +39,9 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 	}
 	var changed sync.Map // the goroutine of eachState may outlive this call
 	err = s.eachState(ctx, k.Name(), hits, func(h *hit) error {
-		entries, ok := entriesOf(k, h)
+		l, ok := listingOf(k, h)
 		for _, name := range complete[h.shard] {
-			if ok && (lacksEntry(entries, h.header.Entries, name) || lacksEntry(h.header.Entries, entries, name)) {
+			if ok && !slices.Contains(l.Failed, name) && entriesDiffer(l.Entries, h.header.Entries, name) {
 				changed.Store(name, true)
 			}
 		}
@@ -96,16 +96,20 @@ func (s *Scanner) readSample(ctx context.Context, name string, complete [][]stri
 	return hits, err
 }
 
-// entriesOf computes the entries of a grain. It returns false if the program cannot read or index the state,
+// listingOf computes the entries of a grain. It returns false if the program cannot read the state,
 // which the grain's calls report.
-func entriesOf(k kind.Indexer, h *hit) (kind.IndexEntries, bool) {
+func listingOf(k kind.Indexer, h *hit) (kind.Listing, bool) {
 	state := k.New()
 	indexed, ok := state.(kind.Indexed)
 	if !ok || record.DecodeState(state, h.state) != nil {
-		return nil, false
+		return kind.Listing{}, false
 	}
 	listing, err := indexed.List(kind.TurnAt(h.key, 0), nil)
-	return listing.Entries, err == nil
+	return listing, err == nil || listing.Partial
+}
+
+func entriesDiffer(a, b kind.IndexEntries, index string) bool {
+	return lacksEntry(a, b, index) || lacksEntry(b, a, index)
 }
 
 // lacksEntry reports whether a list lacks an entry of the named index that another list has.

@@ -162,15 +162,15 @@ func (c *upgradeComparison) compare(h *hit) error {
 		return nil
 	}
 	state, _ := kind.CutMark(rest)
-	entries, ok := entriesOf(c.kind, &hit{key: h.key, state: state})
+	l, ok := listingOf(c.kind, &hit{key: h.key, state: state})
 	if !ok {
 		return kind.ErrUnreadable
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for index, earlier := range c.kept {
-		differs := lacksEntry(entries, header.Entries, index.Name) || lacksEntry(header.Entries, entries, index.Name)
-		c.evident[index] = c.evident[index] || lacksEntry(nil, entries, index.Name)
+		differs := slices.Contains(l.Failed, index.Name) || entriesDiffer(l.Entries, header.Entries, index.Name)
+		c.evident[index] = c.evident[index] || lacksEntry(nil, l.Entries, index.Name)
 		if differs || (earlier == 0 && c.evident[index]) {
 			delete(c.kept, index)
 		}

@@ -195,8 +195,9 @@ func TestGrainThatCannotBeIndexed(t *testing.T) {
 		for _, key := range []string{"b", "d"} {
 			_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
 			wantError(t, err, failure.IndexNotReady, "Order/"+key+" cannot be indexed")
-			_, err = r.changes("", 0)
-			wantError(t, err, failure.IndexNotReady, "Order/"+key+" cannot be indexed")
+			if page, err := r.changes("", 0); len(page.GetChanges()) != 4 {
+				t.Errorf("got the changes %v, %v; want all grains", page, err)
+			}
 			r.set(key, order{City: "Oslo"})
 			pass(61 * time.Second)
 		}

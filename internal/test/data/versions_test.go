@@ -209,6 +209,43 @@ func TestUpgradeIsComparedForEachIndex(t *testing.T) {
 	})
 }
 
+func TestAFailingIndexLeavesTheOthersInUse(t *testing.T) {
+	t.Parallel()
+	for cause, values := range map[string]func(*order) []string{
+		"panicked": func(o *order) []string { return o.Labels[:1] },
+		"too long": func(o *order) []string { return []string{strings.Repeat(o.City, 300)} },
+		"too many": func(*order) (all []string) {
+			for i := range 71 {
+				all = append(all, strings.Repeat("x", i))
+			}
+			return all
+		},
+	} {
+		for _, upgrade := range []grains.Part[order]{renamed(), renamed().KeepsIndexes()} {
+			inBubble(t, 1, func(t *testing.T, r *rig) {
+				r.deploy(orders(cities, debts))
+				r.set("a", order{City: "Christiania"})
+				pass(time.Second)
+				r.deploy(orders(cities, debts))
+				pass(time.Second)
+				owner := &rig{t: t, store: r.store, env: r.env}
+				owner.deploy(orders(grains.OnIndex(byLabel, values), cities, debts, ranks, upgrade))
+				defer owner.stop()
+				pass(5 * time.Second)
+				owner.wantIn("Oslo", "a")
+				if n, err := byDebt.Count(t.Context(), r); n != 1 || err != nil {
+					t.Errorf("%s: on the old node, the unchanged index has %d entries, %v", cause, n, err)
+				}
+				if n, err := byRank.Count(t.Context(), owner); n != 1 || err != nil {
+					t.Errorf("%s: the other new index has %d entries, %v", cause, n, err)
+				}
+				_, err := byLabel.Count(t.Context(), owner)
+				wantError(t, err, failure.IndexNotReady, cause)
+			})
+		}
+	}
+}
+
 func TestSampleCorrectsKeepsIndexes(t *testing.T) {
 	t.Parallel()
 	inBubble(t, 1, func(_ *testing.T, r *rig) {
