@@ -4,10 +4,13 @@ import (
 	"cmp"
 	"context"
 	"iter"
+	"slices"
+	"strconv"
 	"unsafe"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -26,8 +29,11 @@ type Range[K comparable] struct {
 	// After continues an earlier query after one of its matches. The query must have had the same direction,
 	// conditions and tag, and the match must not lie beyond the end of the range. A bound on a time may move.
 	After Cursor
-	// KeysOnly leaves the State of each match nil, so that no state is decoded or sent.
+	// KeysOnly leaves the State of each match nil. On a store with snapshots, a declared index then reads no states.
 	KeysOnly bool
+	// Skip omits this number of matches, for numbered pages. It counts from After, so reset it when you continue with a
+	// cursor. The node reads the entries that it skips, but their states only for [ByKey].
+	Skip int
 }
 
 // Match is a grain that a query has found.
@@ -99,6 +105,9 @@ func (ix Index[S, K]) scan(ctx context.Context, to handles.Invoker, r Range[K], 
 		if r.Tag != "" {
 			q.selection = q.withTag(r.Tag)
 		}
+		if r.Skip != 0 {
+			q.where = append(slices.Clip(q.where), &quernv1.IndexCondition{Operator: kind.OperatorSkip, Value: strconv.Itoa(r.Skip)})
+		}
 		var m Match[S, K]
 		err := q.run(ctx, to, unsafe.Pointer(&m.Value), func(found *quernv1.FoundGrain, state unsafe.Pointer) bool {
 			m.Key = found.GetKey()
@@ -116,6 +125,21 @@ func (ix Index[S, K]) scan(ctx context.Context, to handles.Invoker, r Range[K], 
 // the state. All is the [Index.Scan] of [ByKey].
 func All[S any](ctx context.Context, to handles.Invoker, kind Name, r Range[string]) iter.Seq2[Match[S, string], error] {
 	return ByKey[S](kind).Scan(ctx, to, r)
+}
+
+// States returns the states of the grains with the given keys, and omits the grains that do not exist. It makes one query
+// of [ByKey] for each [MaxSetValues] keys, so it calls no method, and returns the same errors as [Index.Scan].
+func States[S any](ctx context.Context, to handles.Invoker, kind Name, keys []string) (map[string]*S, error) {
+	states := make(map[string]*S, len(keys))
+	for some := range slices.Chunk(keys, MaxSetValues) {
+		for m, err := range ByKey[S](kind).Where("", "in", some).scan(ctx, to, Range[string]{}, len(some)) {
+			if err != nil {
+				return nil, err
+			}
+			states[m.Key] = m.State
+		}
+	}
+	return states, nil
 }
 
 // query is a query or a total of an Index, with its types erased.

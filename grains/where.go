@@ -14,6 +14,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
+// MaxSetValues is the maximum number of values for the operator "in" of [Index.Where].
+const MaxSetValues = kind.MaxSetValues
+
 // selection is the part of an index that Where and WithTag have selected. The zero value selects everything.
 type selection struct {
 	where []*quernv1.IndexCondition // shared between copies, and never modified
@@ -26,6 +29,9 @@ type selection struct {
 //
 // The field is named as in the struct K, or is "" if K is not a struct. The operator is =, !=, <, <=, >, >=, or ^=
 // for a string that starts with the value. If the arguments do not fit K, each query fails with INVALID_FIELD.
+//
+// The operator "in" takes a slice of up to [MaxSetValues] values, and an empty slice selects nothing. If all earlier fields
+// have = or "in", the matches of all values are merged: they are ordered by the following fields, and then by key.
 //
 // Conditions that fix the leading fields, and those on the next field, narrow the entries that a query reads. The
 // node tests any other condition on each of those entries, without reading its state.
@@ -54,7 +60,11 @@ func (s selection) with(ix *index, field, operator string, value any) selection 
 	if err != nil {
 		return selection{err: err}
 	}
-	constant, problem := constantJSON(ix.values[i].typ, reflect.ValueOf(value))
+	toJSON := constantJSON
+	if operator == kind.OperatorIn {
+		toJSON = setJSON
+	}
+	constant, problem := toJSON(ix.values[i].typ, reflect.ValueOf(value))
 	if problem != "" {
 		return selection{err: failure.New(failure.InvalidField, "%s: the condition on the field %q %s", ix, field, problem)}
 	}
@@ -102,6 +112,24 @@ func (ix *index) field(name string) (int, error) {
 		return 0, failure.New(failure.InvalidField, "the values of %s have no field %q; they have %s", ix, name, strings.Join(names, ", "))
 	}
 	return i, nil
+}
+
+// setJSON is like constantJSON for a slice or an array of constants.
+func setJSON(fieldType string, v reflect.Value) (text, problem string) {
+	if v.Kind() != reflect.Slice && v.Kind() != reflect.Array {
+		return "", `needs a slice for the operator "in"`
+	}
+	members := make([]string, v.Len())
+	for i := range members {
+		member := v.Index(i)
+		if member.Kind() == reflect.Interface {
+			member = member.Elem()
+		}
+		if members[i], problem = constantJSON(fieldType, member); problem != "" {
+			return "", problem
+		}
+	}
+	return "[" + strings.Join(members, ",") + "]", ""
 }
 
 // constantJSON returns the JSON of a constant for a field of the given type, or else a problem without a subject.

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"slices"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -33,8 +34,8 @@ var (
 // first matches.
 const firstFound = 100
 
-// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. The limit of the
-// request applies only to the first page. An error ends the iteration.
+// FindGrains yields the matches of a query, from all its pages; see KeyService.Find. The limit and the offset of
+// the request apply only to the first page. An error ends the iteration.
 //
 // Deprecated: only the engine needs it. Use grains.Index.
 func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindRequest) iter.Seq2[*quernv1.FoundGrain, error] {
@@ -48,6 +49,9 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.FoundGrain, string, error) {
 			q, out := proto.CloneOf(in), new(quernv1.KeyServiceFindResponse)
 			q.After, q.Limit = cmp.Or(after, in.GetAfter()), limit
+			if after != "" {
+				q.Where = slices.DeleteFunc(q.Where, func(c *quernv1.IndexCondition) bool { return c.GetOperator() == "skip" })
+			}
 			switch err := to.Invoke(ctx, &Operation{Method: method, Request: q, Reply: out}); {
 			case outlastsRetries(err):
 				lasting = err

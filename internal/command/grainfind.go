@@ -27,10 +27,11 @@ type grainFindCommand struct {
 	Reverse bool    `help:"Start with the highest value."`
 	Tag     string  `type:"name" placeholder:"TAG" help:"Find only the grains whose keys have this tag."`
 	After   string  `type:"cursor" placeholder:"CURSOR" help:"Continue after the grain that was printed with this cursor."`
+	Skip    uint    `placeholder:"N" help:"Omit the first N grains."`
 	Limit   int     `placeholder:"N" help:"Print at most N grains, or all grains if N is 0 (default: all)."`
 
 	Prefix   *string  `placeholder:"FIELDS" help:"Find only the values that have these leading fields, such as acme,unpaid. Each field must be equal; for the beginning of a string, use --where."`
-	Where    []string `sep:"none" placeholder:"CONDITION" help:"Find only the values that meet a condition, such as Cents>=100. The operators are =, !=, <, <=, >, >=, and ^= for the beginning of a string. Omit the field if the values are not structs. May be repeated."`
+	Where    []string `sep:"none" placeholder:"CONDITION" help:"Find only the values that meet a condition, such as Cents>=100. The operators are =, !=, <, <=, >, >=, ^= for the beginning of a string, and in for a list, as in 'Status in paid,sent'. Omit the field if the values are not structs. May be repeated."`
 	KeysOnly bool     `help:"Print no states."`
 	Count    bool     `help:"Print the number of values instead of the grains."`
 	Sum      string   `type:"name" placeholder:"FIELD" help:"Like --count, and also add up this field, given by its name or by its position from 1."`
@@ -46,8 +47,8 @@ func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("a value cannot be combined with --from or --to")
 	case len(k.By) > 0 && !k.totals():
 		return cli.Usagef("--by needs --count or --sum")
-	case k.totals() && (k.Reverse || k.KeysOnly || k.After != "" || k.Limit != 0):
-		return cli.Usagef("--count and --sum cannot be combined with --reverse, --keys-only, --after or --limit")
+	case k.totals() && (k.Reverse || k.KeysOnly || k.After != "" || k.Skip != 0 || k.Limit != 0):
+		return cli.Usagef("--count and --sum cannot be combined with --reverse, --keys-only, --after, --skip or --limit")
 	}
 	where, err := k.conditions()
 	if err != nil {
@@ -73,6 +74,9 @@ func (k *grainFindCommand) Run(ctx context.Context, a *app) error {
 		return k.printTotals(ctx, a, timedCalls{c, k.Timeout}, in)
 	}
 	noteLiterals(a, where)
+	if k.Skip > 0 {
+		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: kind.OperatorSkip, Value: fmt.Sprint(k.Skip)})
+	}
 	shown := 0
 	for g, err := range handles.FindGrains(ctx, timedCalls{c, k.Timeout}, in) {
 		if err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -19,7 +20,7 @@ import (
 // This file has the conditions and the totals of quern grain find.
 
 // conditionPattern matches a field, an operator and a constant.
-var conditionPattern = regexp.MustCompile(`(?s)^\s*([^=!<>^\s]*)\s*([!<>^]=|[=<>])\s*(.*)$`)
+var conditionPattern = regexp.MustCompile(`(?s)^\s*([^=!<>^\s]*)\s*([!<>^]=|[=<>]|\bin\b)\s*(.*)$`)
 
 // mistakePattern matches a constant that probably has the rest of an unknown operator, or a second condition.
 var mistakePattern = regexp.MustCompile(`^[=!<>~]|^[^"].*(,|&&|\s(?i:and|or)\s)\s*\w+\s*([!^]=|[=<>])|^[^"].*(\s(AND|OR)\s|\|\|)`)
@@ -34,6 +35,7 @@ func noteLiterals(a *app, where []*quernv1.IndexCondition) {
 		_, notDate := time.Parse(time.DateOnly, value)
 		isList := c.GetField() != "" && strings.Contains(value, ",") && !strings.HasPrefix(value, `"`)
 		switch {
+		case c.GetOperator() == kind.OperatorIn:
 		case isList || wildcardPattern.MatchString(value):
 			fmt.Fprintf(a.stderr, "note: %q is compared as one literal text; put it in double quotes if you mean that, or use ^= for a prefix\n", value)
 		case notDate == nil && slices.Contains([]string{"=", "!=", "<=", ">"}, c.GetOperator()):

@@ -34,7 +34,7 @@ func (s *Scanner) readHeads(ctx context.Context, shard uint32, name, key string)
 func HasCollections(ctx context.Context, store storage.Reader, shards uint32) (bool, error) {
 	s := &Scanner{Records: store, Shards: int(shards)}
 	heads := storage.KeyRange{From: []byte{record.TableHeads}, To: []byte{record.TableHeads + 1}}
-	counts, err := s.countUpTo(ctx, s.allShards(), heads, 1)
+	counts, err := s.countUpTo(ctx, s.allShards(), 1, heads)
 	return slices.Contains(counts, 1), err
 }
 

@@ -40,6 +40,7 @@ type Criteria struct {
 	tests    []test
 	// conditions is the result of Conditions.
 	conditions []string
+	merge      merge
 
 	// position is the last argument of Match. Its field i is position[starts[i]:starts[i+1]].
 	position []byte
@@ -54,6 +55,8 @@ type test struct {
 	equal, negated bool
 	// bound is true for <, <=, > and >=. mayBeNow is true if the constant is a time, in any usual form.
 	bound, mayBeNow bool
+	// set is nil unless the operator is "in". The encoding must then also be one of its members.
+	set *valueSet
 }
 
 // timePattern matches a constant that begins with a date, or is large enough for a Unix time.
@@ -81,9 +84,11 @@ func NewCriteria(index kind.Index, where []*quernv1.IndexCondition, tag string) 
 			c.conditions = append(c.conditions, t.identity())
 		}
 	}
-	c.plan()
+	if err := c.planMerge(c.plan()); err != nil {
+		return nil, err
+	}
 	for _, t := range c.tests {
-		if t.bound && !t.mayBeNow {
+		if t.bound && !t.mayBeNow && !c.merge.narrows(&t) {
 			c.conditions = append(c.conditions, t.identity())
 		}
 	}
@@ -92,7 +97,17 @@ func NewCriteria(index kind.Index, where []*quernv1.IndexCondition, tag string) 
 	return c, nil
 }
 
+// clone returns a copy for another goroutine.
+func (c *Criteria) clone() *Criteria {
+	other := *c
+	other.starts = slices.Clone(c.starts)
+	return &other
+}
+
 func (t *test) identity() string {
+	if t.set != nil {
+		return fmt.Sprintf("%d in %x", t.first, fingerprint(t.set.sorted...))
+	}
 	return fmt.Sprintf("%d %d %x %x %t", t.first, t.end, t.low, t.high, t.negated)
 }
 
@@ -130,6 +145,9 @@ func (c *Criteria) newTest(condition *quernv1.IndexCondition) (t test, err error
 		}
 		types = types[t.first : t.first+1]
 	}
+	if condition.GetOperator() == kind.OperatorIn {
+		return c.newSetTest(t.first, types, condition.GetValue())
+	}
 	constant, fields, err := encode(types, condition.GetValue(), c.index.Name != "")
 	if err != nil {
 		return t, failure.Wrap(err, failure.InvalidField, "invalid condition on %s: %v", c.Name(t.first), err)
@@ -164,7 +182,7 @@ func (c *Criteria) newTest(condition *quernv1.IndexCondition) (t test, err error
 		}
 		t.low, t.high = constant, prefixEnd(constant)
 	default:
-		return t, failure.New(failure.InvalidField, "unknown operator %.20q; use =, !=, <, <=, >, >= or ^=", operator)
+		return t, failure.New(failure.InvalidField, "unknown operator %.20q; use =, !=, <, <=, >, >=, ^= or in", operator)
 	}
 	return t, nil
 }
@@ -180,10 +198,9 @@ func prefixEnd(prefix []byte) []byte {
 	return kind.KeyEnd
 }
 
-// plan sets the range, and removes the tests that it implies.
-func (c *Criteria) plan() {
-	var fixed []byte // the leading fields, on which all matches agree
-	next := 0        // the field after them
+// plan sets the range, and removes the tests that it implies. It returns the leading fields, on which all matches
+// agree, and the index of the field after them.
+func (c *Criteria) plan() (fixed []byte, next int) {
 	for {
 		at := slices.IndexFunc(c.tests, func(t test) bool { return t.equal && t.first == next && t.end < len(c.types) })
 		if at < 0 {
@@ -200,6 +217,9 @@ func (c *Criteria) plan() {
 			others = append(others, t)
 			continue
 		}
+		if t.set != nil {
+			others = append(others, t)
+		}
 		if from := slices.Concat(fixed, t.low); bytes.Compare(from, c.from) > 0 {
 			c.from = from
 		}
@@ -208,6 +228,7 @@ func (c *Criteria) plan() {
 		}
 	}
 	c.tests = others
+	return fixed, next
 }
 
 // Range returns the keys that can match, given the prefix of the index: from <= key < to.
@@ -231,13 +252,23 @@ func (c *Criteria) Match(position []byte) (bool, error) {
 	for i := range c.tests {
 		t := &c.tests[i]
 		fields := position[c.starts[t.first]:c.starts[t.end]]
-		inside := bytes.Compare(t.low, fields) <= 0 && bytes.Compare(fields, t.high) < 0
-		if inside == t.negated {
+		if !t.holds(fields) {
 			return false, nil
 		}
 	}
 	return c.tag == "" || keyspace.Tag(string(c.Key())) == c.tag, nil
 }
+
+func (t *test) holds(fields []byte) bool {
+	if t.set != nil {
+		return t.set.has[string(fields)]
+	}
+	inside := bytes.Compare(t.low, fields) <= 0 && bytes.Compare(fields, t.high) < 0
+	return inside != t.negated
+}
+
+// filters reports whether Match can exclude a position in the range.
+func (c *Criteria) filters() bool { return len(c.tests) > 0 || c.tag != "" }
 
 // split finds the fields of a position, and reports whether it has them all.
 func (c *Criteria) split(position []byte) bool {

@@ -15,7 +15,11 @@
 //
 // A page of an index is merged in the same way. A shard's marker says which of its indexes are complete. A query
 // reads it before its entries, and again with the states, so it fails instead of missing a grain while the index is
-// built or removed. It drops an entry that the state's header does not list any more.
+// built or removed. It drops an entry that the state's header does not list any more. A query that needs no
+// states reads the index kind.Held instead, as a total does.
+//
+// A page takes one or more rounds, each of which reads the next entries of all shards into a ranking. A round that finds too
+// few matches makes the next one read deeper.
 //
 // # Snapshots and windows
 //
@@ -54,7 +58,7 @@
 //
 // The encoding of a value keeps the order of each field, so a condition is an interval of bytes. The conditions that
 // fix the leading fields, and those on the field after them, become one range of keys. The others are tested on each
-// entry in that range.
+// entry in that range. A set of values in a leading field makes one range for each value; see criteria_sets.go and sweep.go.
 //
 // # Totals
 //

@@ -164,7 +164,7 @@ func (s *Scanner) countKeys(ctx context.Context, name, prefix string) (uint64, e
 	const enough = 10_000
 	from := record.AppendStateKey(nil, name, prefix)
 	keys := storage.KeyRange{From: from, To: record.PrefixEnd(from)}
-	counts, err := s.countUpTo(ctx, s.allShards(), keys, fewKeys)
+	counts, err := s.countUpTo(ctx, s.allShards(), fewKeys, keys)
 	if err != nil {
 		return 0, err
 	}

@@ -13,7 +13,6 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/storage"
 )
 
 // query is one request for a page of an index. A query without an index reads the states themselves, as an
@@ -29,6 +28,14 @@ type query struct {
 	shards  []uint32
 	// prefix is common to the keys of the entries. from and to bound the keys that are still to be read.
 	prefix, from, to []byte
+	// after is the position that a merge has passed, if any. Any other query narrows from or to instead.
+	after sortKey
+	// skip is the number of matches that are still to be skipped.
+	skip int64
+	// depth adds up the depths of the rounds that skip nothing, and doublings increases that of the next one.
+	depth, doublings int
+	// examined counts the entries that have been read.
+	examined int64
 	// held, if not nil, receives the key and the shard of each grain that was read with an undecided hold.
 	held map[string]uint32
 	// mixed is set if the shards have different versions of the index, so that it can be used only while it is empty.
@@ -45,7 +52,9 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	var hits []*hit
 	var next []byte
 	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
-		hits, next, building, err = s.findPage(ctx, *q)
+		rest := *q
+		hits, next, building, err = s.findPage(ctx, &rest)
+		q.examined = rest.examined
 		return err
 	})
 	if err != nil { // an outdated marker may be the cause
@@ -56,21 +65,21 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	return out, false, err
 }
 
-// pageScans limits the calls of findSome for one page, whose conditions may exclude nearly all entries.
-const pageScans = 256
+// A page ends after it has read pageEffort times as deep as usual, because its conditions may exclude nearly all entries.
+const pageEffort = 256
 
-// findPage is like findSome. With a snapshot, it continues until the page is full, because the caller's next request
-// would get another snapshot.
-func (s *Scanner) findPage(ctx context.Context, rest query) (hits []*hit, next []byte, building bool, err error) {
+// findPage is like findSome, but skips all that it must. With a snapshot, it continues until the page is full, because
+// the caller's next request would get another snapshot.
+func (s *Scanner) findPage(ctx context.Context, rest *query) (hits []*hit, next []byte, building bool, err error) {
 	limit := int(rest.GetLimit())
-	for range pageScans {
+	for rest.depth < pageEffort*recordsPerShard(limit, len(rest.shards)) {
 		var some []*hit
-		some, next, building, err = s.findSome(ctx, &rest, limit-len(hits))
+		some, next, building, err = s.findSome(ctx, rest, limit-len(hits))
 		if err != nil {
 			return nil, nil, building, err
 		}
 		hits = append(hits, some...)
-		if next == nil || len(hits) == limit || !isolated(ctx) || sizeOfHits(hits) >= hitBytes {
+		if next == nil || len(hits) == limit || (!isolated(ctx) && rest.skip == 0) || sizeOfHits(hits) >= hitBytes {
 			break
 		}
 		rest.skipPast(next)
@@ -93,8 +102,8 @@ func sizeOfHits(hits []*hit) (size int) {
 	return size
 }
 
-// findSome scans each shard once, and returns at most limit matches with their stored states. next is the position
-// after which the query continues, or nil.
+// findSome runs one round, and returns at most limit matches, with their stored states if the query needs them. next is
+// the position after which the query continues, or nil.
 func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, next []byte, building bool, err error) {
 	k := q.kind
 	var complete completeness
@@ -107,12 +116,26 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 		q.mixed = true
 		return nil, nil, false, nil
 	}
-	hits, next, err := s.findHits(ctx, q)
+	if q.skip > roundSkips {
+		if err := s.keepSnapshot(ctx); err != nil {
+			return nil, nil, false, err
+		}
+	}
+	// Only a held grain has entries that its state lacks. But without a snapshot, a hold can come and go unnoticed.
+	stateless := q.GetKeysOnly() && isolated(ctx)
+	readsHolds := (stateless || q.skip > 0) && complete.include(kind.Index{Name: kind.Held}, q.shards)
+	stateless = stateless && readsHolds
+	hits, next, err := s.findHits(ctx, q, limit, readsHolds)
 	if err != nil {
 		return nil, nil, false, err
 	}
 	after := make(markers, s.Shards)
-	read, err := s.readHits(ctx, k.Name(), hits[:min(len(hits), limit)], complete.shards, after)
+	read := hits[:min(len(hits), limit)]
+	if stateless {
+		after, err = s.readMarkers(ctx, k.Name(), complete.shards)
+	} else {
+		read, err = s.readHits(ctx, k.Name(), read, complete.shards, after)
+	}
 	if err != nil {
 		return nil, nil, false, err
 	}
@@ -122,12 +145,20 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 	if err := complete.confirm(after); err != nil {
 		return nil, nil, true, err
 	}
+	if !stateless {
+		q.noteHolds(read)
+		read = slices.DeleteFunc(read, q.outdated)
+	}
+	return read, next, false, nil
+}
+
+// noteHolds adds to q.held.
+func (q *query) noteHolds(read []*hit) {
 	for _, h := range read {
 		if q.held != nil && h.header.Hold != nil {
 			q.held[h.key] = h.shard
 		}
 	}
-	return slices.DeleteFunc(read, q.outdated), next, false, nil
 }
 
 // respond is like query.response for hits that have their stored states.
@@ -147,7 +178,11 @@ func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_
 	if q.index, q.shards, err = s.sourceOf(k, in); err != nil {
 		return nil, err
 	}
-	if q.where, err = NewCriteria(q.index, in.GetWhere(), in.GetTag()); err != nil {
+	where, err := q.cutSkip()
+	if err != nil {
+		return nil, err
+	}
+	if q.where, err = NewCriteria(q.index, where, in.GetTag()); err != nil {
 		return nil, err
 	}
 	q.prefix = record.AppendStateKey(nil, k.Name(), "")
@@ -161,6 +196,24 @@ func (s *Scanner) newQuery(k kind.Indexer, in *quernv1.KeyServiceFindRequest) (_
 		return nil, err
 	}
 	return q, q.skipToCursor()
+}
+
+// cutSkip sets q.skip, and returns the request's other conditions.
+func (q *query) cutSkip() (others []*quernv1.IndexCondition, err error) {
+	for i, c := range q.GetWhere() {
+		if c.GetOperator() != kind.OperatorSkip {
+			others = append(others, c)
+			continue
+		}
+		if c.GetField() != "" || len(others) < i {
+			return nil, failure.New(failure.InvalidField, "the operator skip takes no field, and cannot be repeated")
+		}
+		q.skip, err = strconv.ParseInt(c.GetValue(), 10, 64)
+		if err != nil || q.skip < 0 {
+			return nil, failure.New(failure.InvalidField, "the number of matches to skip must be 0 or more, not %.30q", c.GetValue())
+		}
+	}
+	return others, nil
 }
 
 // indexRequest is a request of KeyService.Find or KeyService.Total.
@@ -240,9 +293,9 @@ func (q *query) setBounds() error {
 
 // startAt and endAt narrow the range. Nothing may widen it, because a program relies on its conditions to confine a
 // cursor that comes from a user.
-func (q *query) startAt(key []byte) { q.from = slices.MaxFunc([][]byte{q.from, key}, bytes.Compare) }
+func (q *query) startAt(key []byte) { q.from = higher(q.from, key) }
 
-func (q *query) endAt(key []byte) { q.to = slices.MinFunc([][]byte{q.to, key}, bytes.Compare) }
+func (q *query) endAt(key []byte) { q.to = lower(q.to, key) }
 
 // skipToCursor narrows the range to the keys that follow the cursor.
 func (q *query) skipToCursor() error {
@@ -266,21 +319,30 @@ func (q *query) skipToCursor() error {
 	return nil
 }
 
-// skipPast narrows the range to the keys that follow a position.
+// skipPast narrows the query to the entries that follow a position.
 func (q *query) skipPast(position []byte) {
-	if q.GetBackward() {
+	switch {
+	case q.where.merges():
+		q.after = q.sortKeyOf(position)
+	case q.GetBackward():
 		q.endAt(slices.Concat(q.prefix, position))
-	} else {
+	default:
 		q.startAt(slices.Concat(q.prefix, position, []byte{0}))
 	}
 }
 
-// order compares two positions in the query's direction.
+func (q *query) sortKeyOf(position []byte) sortKey {
+	return sortKey{position, q.where.headSize(position)}
+}
+
+// passed reports whether skipPast has excluded a position that is still in the range.
+func (q *query) passed(p sortKey) bool {
+	return q.after.position != nil && p.compare(q.after, q.GetBackward()) <= 0
+}
+
+// order compares two positions in the query's order.
 func (q *query) order(a, b []byte) int {
-	if q.GetBackward() {
-		return bytes.Compare(b, a)
-	}
-	return bytes.Compare(a, b)
+	return q.sortKeyOf(a).compare(q.sortKeyOf(b), q.GetBackward())
 }
 
 // cursorAt returns the cursor that continues after a position.
@@ -294,52 +356,13 @@ func (q *query) cursorAt(position []byte) string {
 
 // endsBefore reports whether the query ends before it reaches a key.
 func (q *query) endsBefore(key []byte) bool {
+	if q.where.merges() { // its order is not that of the keys
+		return false
+	}
 	if q.GetBackward() {
 		return bytes.Compare(key, q.from) < 0
 	}
 	return bytes.Compare(key, q.to) >= 0
-}
-
-// findHits reads each shard's next entries. It returns those that meet the conditions in order, up to the position
-// end, beyond which a shard may have more. end is nil if no shard has any more.
-func (s *Scanner) findHits(ctx context.Context, q *query) (hits []*hit, end []byte, err error) {
-	limit := recordsPerShard(int(q.GetLimit()), len(q.shards))
-	probes := make([]storage.Probe, len(q.shards))
-	for i, shard := range q.shards {
-		probes[i] = storage.Probe{Shard: shard, From: q.from, To: q.to, Limit: limit, Backward: q.GetBackward()}
-	}
-	found, positions := make([][]hit, len(probes)), make([][]byte, len(probes))
-	err = s.survey(ctx, probes, func(i int, key, _ []byte) {
-		if len(found[i]) == 1 { // most shards have no entry or one, or else many
-			found[i], positions[i] = slices.Grow(found[i], limit-1), make([]byte, 0, limit*min(len(key), 64))
-		}
-		start := len(positions[i])
-		positions[i] = append(positions[i], key[len(q.prefix):]...)
-		found[i] = append(found[i], hit{shard: probes[i].Shard, position: slices.Clip(positions[i][start:])})
-	})
-	if err != nil {
-		return nil, nil, err
-	}
-	for _, some := range found {
-		if len(some) == limit && (end == nil || q.order(some[limit-1].position, end) < 0) {
-			end = some[limit-1].position
-		}
-	}
-	for _, some := range found {
-		for i := 0; i < len(some) && (end == nil || q.order(some[i].position, end) <= 0); i++ {
-			h := &some[i]
-			matches, err := q.where.Match(h.position)
-			if err != nil {
-				return nil, nil, err
-			}
-			if matches {
-				h.key = string(q.where.Key())
-				hits = append(hits, h)
-			}
-		}
-	}
-	slices.SortFunc(hits, func(a, b *hit) int { return q.order(a.position, b.position) })
-	return hits, end, nil
 }
 
 // valueJSON appends the JSON of the value in a position to text.

@@ -123,6 +123,15 @@ func (s *Scanner) requireComplete(
 	return c, false, nil
 }
 
+// include extends the proof to another index, and reports whether it could.
+func (c *completeness) include(index kind.Index, shards []uint32) bool {
+	if c.before == nil || !c.before.complete(index, shards) {
+		return false
+	}
+	c.indexes = append(c.indexes, index)
+	return true
+}
+
 // confirm fails with INDEX_NOT_READY if a program without an index has taken over a shard during the scan, and may
 // have removed entries.
 func (c *completeness) confirm(after markers) error {

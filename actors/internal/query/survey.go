@@ -61,10 +61,15 @@ func (s *Scanner) ReadEverywhere(ctx context.Context, key []byte) ([][]byte, err
 // fewKeys is the number of keys in a range below which a shard is not worth a round trip of its own.
 const fewKeys = 64
 
-// countUpTo returns the number of keys that each of some shards has in a range, but at most limit.
-func (s *Scanner) countUpTo(ctx context.Context, shards []uint32, keys storage.KeyRange, limit int) ([]int, error) {
+// countUpTo returns the number of keys that each of some shards has in some ranges, but at most limit for each range.
+func (s *Scanner) countUpTo(ctx context.Context, shards []uint32, limit int, ranges ...storage.KeyRange) ([]int, error) {
 	counts := make([]int, len(shards))
-	probes := inShards(shards, storage.Probe{From: keys.From, To: keys.To, Limit: limit})
-	err := s.survey(ctx, probes, func(i int, _, _ []byte) { counts[i]++ })
+	probes := make([]storage.Probe, 0, len(shards)*len(ranges))
+	for _, shard := range shards {
+		for _, keys := range ranges {
+			probes = append(probes, storage.Probe{Shard: shard, From: keys.From, To: keys.To, Limit: limit})
+		}
+	}
+	err := s.survey(ctx, probes, func(i int, _, _ []byte) { counts[i/len(ranges)]++ })
 	return counts, err
 }

@@ -28,6 +28,17 @@ const (
 // holdNumberBytes is the size of a value in the index kind.Held.
 const holdNumberBytes = 8
 
+// heldKeys returns the range of a kind's index kind.Held.
+func heldKeys(name string) storage.KeyRange {
+	prefix := record.AppendIndexPrefix(nil, name, kind.Held)
+	return storage.KeyRange{From: prefix, To: record.PrefixEnd(prefix)}
+}
+
+// heldGrain returns the grain that a key in that range names.
+func heldGrain(holds storage.KeyRange, key []byte) string {
+	return string(key[min(len(key), len(holds.From)+holdNumberBytes):])
+}
+
 // Tally is a total in progress. It must not be used concurrently.
 type Tally struct {
 	// request has the kind's stored name, and needs no names of fields.
@@ -37,6 +48,12 @@ type Tally struct {
 	sumType  string // the type of that field
 	by       []int
 	byType   kind.KeyType
+	// prefix is common to the keys of the index, and ranges has those that can match, in ascending order.
+	prefix []byte
+	ranges []storage.KeyRange
+
+	// sweeps is the result of sweepPays, once sampled is set.
+	sampled, sweeps bool
 
 	groups     map[string]*group
 	groupBytes int
@@ -126,6 +143,12 @@ func NewTally(name string, index kind.Index, in *quernv1.KeyServiceTotalRequest)
 		t.request.By[n] = strconv.Itoa(i + 1)
 	}
 	t.byType = kind.KeyType(strings.Join(types, ","))
+	t.prefix = record.AppendIndexPrefix(nil, name, in.GetIndex())
+	from, to := c.Range(t.prefix)
+	t.ranges = []storage.KeyRange{{From: from, To: to}}
+	if c.merges() {
+		t.ranges = c.merge.ranges(t.prefix, t.ranges[0])
+	}
 	return t.emptyCopy(), nil
 }
 
@@ -133,7 +156,7 @@ func NewTally(name string, index kind.Index, in *quernv1.KeyServiceTotalRequest)
 func (t *Tally) emptyCopy() *Tally {
 	empty := &Tally{
 		request: t.request, criteria: t.criteria, summed: t.summed, sumType: t.sumType, by: t.by, byType: t.byType,
-		groups: make(map[string]*group), held: make(map[string]bool),
+		prefix: t.prefix, ranges: t.ranges, groups: make(map[string]*group), held: make(map[string]bool),
 	}
 	if len(t.by) == 0 {
 		empty.last = new(group)
@@ -156,26 +179,39 @@ func (t *Tally) setSum(field string) error {
 	return nil
 }
 
-// entryKeys returns the prefix of the index's keys, and the range of those that can match.
-func (t *Tally) entryKeys() (prefix []byte, keys storage.KeyRange) {
-	prefix = record.AppendIndexPrefix(nil, t.request.GetKind(), t.request.GetIndex())
-	keys.From, keys.To = t.criteria.Range(prefix)
-	return prefix, keys
-}
-
 // Scan adds the entries of some shards, except for those of held grains; see [Tally.TakeHeld].
 func (t *Tally) Scan(ctx context.Context, store storage.Reader, shards []uint32) error {
-	holds := record.AppendIndexPrefix(nil, t.request.GetKind(), kind.Held)
-	prefix, entries := t.entryKeys()
-	ranges := []storage.KeyRange{{From: holds, To: record.PrefixEnd(holds)}, entries}
+	if len(shards) == 0 {
+		return nil
+	}
+	if !t.sampled {
+		sweeps, entries, err := sweepPays(ctx, store, shards[0], t.ranges)
+		if err != nil {
+			return err
+		}
+		t.sampled, t.sweeps = true, sweeps
+		t.examined += int64(entries)
+	}
+	if !t.sweeps {
+		return t.scanRanges(ctx, store, shards, t.ranges...)
+	}
+	before := t.examined
+	err := t.scanRanges(ctx, store, shards, span(t.ranges))
+	t.sweeps = (t.examined-before)/int64(len(shards)) < 2*seekCost*int64(len(t.ranges)) // the sample may have misled
+	return err
+}
+
+func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []uint32, entries ...storage.KeyRange) error {
+	holds := heldKeys(t.request.GetKind())
+	ranges := append([]storage.KeyRange{holds}, entries...)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var failed error
 	err := storage.ScanKeys(ctx, store, shards, ranges, func(inRange int, key []byte) {
 		if inRange == 0 {
-			t.held[string(key[min(len(key), len(holds)+holdNumberBytes):])] = true
+			t.held[heldGrain(holds, key)] = true
 		} else if failed == nil {
-			failed = t.add(key[len(prefix):])
+			failed = t.add(key[len(t.prefix):])
 		}
 		if failed != nil {
 			stop()
@@ -193,6 +229,10 @@ func (t *Tally) Examined() int64 { return t.examined }
 // add adds the entry at a position in the range.
 func (t *Tally) add(position []byte) error {
 	t.examined++
+	if t.summed < 0 && len(t.by) == 0 && len(t.held) == 0 && t.split == nil && !t.criteria.filters() {
+		t.last.count++
+		return nil
+	}
 	matches, err := t.criteria.Match(position)
 	if !matches || (len(t.held) > 0 && t.held[string(t.criteria.Key())]) {
 		return err

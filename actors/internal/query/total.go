@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // totalParts is the number of parts in which a total reads the shards of a store. Other reads can pass between the
@@ -29,7 +30,7 @@ func (s *Scanner) Total(
 	}
 	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
 		if t.Examined() > 0 { // the total starts again
-			t, _ = NewTally(k.Name(), index, in) // has succeeded before
+			t = t.emptyCopy()
 		}
 		building, err = s.total(ctx, k.Name(), index, shards, t)
 		return err
@@ -111,8 +112,11 @@ func (s *Scanner) total(
 // mergeSmallShards returns one part with all shards that have few entries, and parts of the given size with the others.
 // It looks at every shard, because tags can give a few of them more entries than one part can read in time.
 func (s *Scanner) mergeSmallShards(ctx context.Context, t *Tally, shards []uint32, size int) (parts [][]uint32, _ error) {
-	_, entries := t.entryKeys()
-	counts, err := s.countUpTo(ctx, shards, entries, fewKeys)
+	ranges := t.ranges
+	if len(ranges) > fewRanges {
+		ranges = []storage.KeyRange{span(ranges)}
+	}
+	counts, err := s.countUpTo(ctx, shards, fewKeys, ranges...)
 	if err != nil {
 		return nil, err
 	}

@@ -92,8 +92,8 @@ func (s *Scanner) NewWindow(
 		return nil, err
 	}
 	w.From, w.To = w.query.from, w.query.to
-	w.where, err = NewCriteria(w.query.index, w.query.GetWhere(), w.query.GetTag())
-	return w, err
+	w.where = w.query.where.clone()
+	return w, nil
 }
 
 // Notice reports whether the window needs a refresh because a commit has touched a key in its range. The argument moved

@@ -15,8 +15,10 @@ import (
 type pageContents struct {
 	*Window
 
-	// Invariant: rows has every match up to the position end, in the query's order.
+	// Invariant: rows has every match from the position start up to the position end, in the query's order.
 	rows []row
+	// start is nil if the query skips nothing, or everything. Only a refresh changes it.
+	start []byte
 	// end is nil if there are no further matches. Only a refresh changes it.
 	end []byte
 	// shown and next are the reply.
@@ -39,6 +41,10 @@ func (c *pageContents) limit() int { return int(c.query.GetLimit()) }
 // capacity returns the number of rows to keep.
 func (c *pageContents) capacity() int { return c.limit() + c.limit()/4 + 8 }
 
+func (c *pageContents) skips(position []byte) bool {
+	return c.query.skip > 0 && (c.start == nil || c.query.order(position, c.start) < 0)
+}
+
 func (c *pageContents) beyondEnd(position []byte) bool {
 	return c.end != nil && c.query.order(position, c.end) > 0
 }
@@ -46,6 +52,13 @@ func (c *pageContents) beyondEnd(position []byte) bool {
 func (c *pageContents) notice(p *pending, shard uint32, position, key []byte, moved bool) bool {
 	if (!moved && c.query.GetKeysOnly()) || (!c.refreshing && c.beyondEnd(position)) {
 		return false
+	}
+	if c.query.passed(c.query.sortKeyOf(position)) || (!moved && !c.refreshing && c.skips(position)) {
+		return false
+	}
+	if moved && c.query.skip > 0 { // all rows may shift
+		p.all = true
+		return true
 	}
 	p.grains[string(key)] = shard
 	p.all = len(p.grains) > 4*c.capacity() // a scan is then cheaper
@@ -66,6 +79,7 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 		c.rows, c.shown = nil, nil
 		return held, err
 	}
+	held.all = held.all || (c.query.skip > 0 && len(held.grains) > 0)
 	for i, kept := range c.rows {
 		if i == c.capacity() || r.Bytes >= pageBytes {
 			c.end = c.rows[i-1].position
@@ -74,6 +88,7 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 		}
 		r.Bytes += kept.size()
 	}
+	r.Bytes += c.query.where.setBytes()
 	r.Changed = c.show()
 	return held, nil
 }
@@ -82,7 +97,7 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 func (c *pageContents) load(ctx context.Context, held *pending) error {
 	rest := *c.query
 	rest.held = held.grains
-	c.rows = nil
+	c.rows, c.start = nil, nil
 	for size := 0; ; {
 		hits, next, _, err := c.scanner.findSome(ctx, &rest, c.capacity()-len(c.rows))
 		if err != nil {
@@ -91,6 +106,9 @@ func (c *pageContents) load(ctx context.Context, held *pending) error {
 		held.all = rest.mixed // update does not check the markers
 		if err := c.insert(ctx, hits); err != nil {
 			return err
+		}
+		if c.query.skip > 0 && len(c.rows) > 0 {
+			c.start = c.rows[0].position
 		}
 		size += sizeOfHits(hits)
 		c.end = bytes.Clone(next)
@@ -157,6 +175,9 @@ func (q *query) positionsOf(h *hit) (positions [][]byte) {
 func (c *pageContents) covers(position []byte) bool {
 	key := slices.Concat(c.query.prefix, position)
 	if bytes.Compare(key, c.From) < 0 || bytes.Compare(key, c.To) >= 0 || c.beyondEnd(position) {
+		return false
+	}
+	if c.skips(position) || c.query.passed(c.query.sortKeyOf(position)) {
 		return false
 	}
 	matches, _ := c.query.where.Match(position) // a change of the index's type resets the window

@@ -60,7 +60,7 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	}
 	t.split = nil
 	const parsedBytes, partBytes, groupBytes, floatBytes = 1024, 24, 48, 112
-	r.Bytes += parsedBytes
+	r.Bytes += parsedBytes + 3*q.where.setBytes()
 	for _, part := range c.parts {
 		r.Bytes += partBytes
 		for _, g := range part {

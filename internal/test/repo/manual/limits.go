@@ -35,6 +35,7 @@ var bounds = []struct {
 	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
 	{"[indexes](../guide/queries.md) of one kind", "grains", "MaxIndexes", count, "the node does not start"},
 	{"index values of one grain", "grains", "MaxIndexValues", count, "`LIMIT`"},
+	{"values of a condition with `in`", "internal/kind", "MaxSetValues", count, "`LIMIT`"},
 	{"groups in one [total](queries.md#totals)", "actors/internal/query", "maxGroups", count, "`LIMIT`"},
 	{"conditions of one query", "actors/internal/query", "maxConditions", count, "`INVALID_FIELD`"},
 	{"[reminders and other scheduled messages](messages.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
