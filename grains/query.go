@@ -20,6 +20,9 @@ import (
 // method is an ordinary read. Its watchers get a new reply whenever anything that the handler has read changes, so a
 // list or a total stays current.
 //
+// All queries of one run show the same moment, on the same stores as [Index.Count]. If a query cannot, it returns an
+// error, and the handler runs again, whatever it returns. A call of another grain sees that grain's latest state.
+//
 // The handler runs outside the shard on a copy of the state, and delays no write. It must not change that copy. One run
 // may take 10 s, make 256 queries and reads, and get 10,000 rows or groups. A query method cannot be a step of a
 // transaction, or the method of a [Rule].
@@ -144,8 +147,14 @@ func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) erro
 	if as != h.request.own() {
 		a.Encoding = as
 	}
-	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context) ([]byte, error) {
-		q.ctx = ctx
+	used := false
+	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context) (_ []byte, err error) {
+		if !used {
+			q.ctx = ctx
+			used = true
+		} else if in, _, err = h.decode(request, nil); err != nil { // the handler may have changed its request
+			return nil, err
+		}
 		out, err := h.query(s, q, in)
 		if !isNil(err) {
 			return nil, h.queryFailed(err)

@@ -20,7 +20,7 @@ type Query interface {
 // QueryHost is the runtime's side of one [Query].
 type QueryHost interface {
 	// Evaluate returns the encoded reply of handle. It may instead return an earlier reply, if neither the encoded
-	// state nor anything that handle has read has changed since.
+	// state nor anything that handle has read has changed since. It may also call handle more than once.
 	Evaluate(ctx context.Context, state func([]byte) ([]byte, error), handle func(context.Context) ([]byte, error)) ([]byte, error)
 
 	// The other methods are for handle, and may be called concurrently.

@@ -75,12 +75,13 @@ func (ins *Inspector) query(
 	if deadline, ok := ctx.Deadline(); ok && time.Until(deadline) < 2*buildTimeout { // the caller should learn the cause
 		end = time.Now().Add(time.Until(deadline) / 2)
 	}
+	reading := query.Reading{
+		Subject: query.Subject{Kind: k.Name(), Indexed: index != ""},
+		CatchUp: func(ctx context.Context) (context.Context, error) { return ins.prepareToShow(ctx, k.Name(), "") },
+		Read:    read,
+	}
 	for pause := buildPoll; ; pause *= 2 {
-		reads, err := ins.prepareToShow(ctx, k.Name(), "")
-		if err != nil {
-			return err
-		}
-		building, err := read(reads)
+		building, err := ins.scanner.Read(ctx, reading)
 		if !building || time.Now().After(end) {
 			return scanError(ctx, err)
 		}

@@ -78,7 +78,7 @@ func New(cfg Config) *Inspector {
 	ins.scanner = &query.Scanner{
 		Records: cfg.Store, Shards: int(info.Shards), Store: info.ClusterID,
 		Remote: shared || ins.scattered, Exclusive: info.Exclusive,
-		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold,
+		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold, Purging: ins.Repeats.Possible,
 		Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
 	}
 	ins.Repeats.over.Store(!info.Durable)

@@ -46,8 +46,10 @@
 //
 //  1. It collects the notices of all commits that any node has begun. A shard counts as changed throughout if it has a new
 //     epoch, if its node has dropped notices, or if no node proves that it owns the shard.
-//  2. It refreshes the windows of the previous run, and reuses that reply if neither a source nor the state has changed.
+//  2. It refreshes the windows of the previous run together, and reuses that reply if neither a source nor the state has changed.
 //  3. Otherwise it runs the handler. It becomes a reader of each source before it reads that source.
+//  4. A further window is read together with the others. If that changes a result which the handler has, the handler runs
+//     again, and then queries one snapshot without windows, as it does for a call.
 //
 // The reads of query methods wait in one queue, which has a budget, as a topic does.
 //

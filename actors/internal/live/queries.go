@@ -58,8 +58,6 @@ type QueriesConfig struct {
 	CPUTime func() time.Duration
 	// Processors returns how many processors the process can get. It may read files, and is not called concurrently.
 	Processors func() float64
-	// Go runs a function on another goroutine, whose stack has usually grown already.
-	Go  func(func())
 	Log *slog.Logger
 }
 

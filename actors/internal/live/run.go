@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -13,6 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	scan "github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -61,6 +63,10 @@ type run struct {
 	ctx   context.Context
 	abort context.CancelCauseFunc
 
+	// moment serves the queries that use no windows. restarted is set once the handler has had to run again.
+	moment    *scan.Moment
+	restarted atomic.Bool
+
 	reads, rows atomic.Int64
 	// fullPages has as its keys the cursors that follow the run's full pages.
 	fullPages sync.Map
@@ -70,6 +76,7 @@ type run struct {
 	*reader
 	// since is Queries.clock after the run has collected the notices.
 	since uint64
+	results results
 	// volatile is set if the reply depends on more than the state and the sources.
 	volatile atomic.Bool
 }
@@ -100,8 +107,9 @@ func (r *run) Evaluate(
 ) (reply []byte, err error) {
 	r.ctx, r.abort = context.WithCancelCause(ctx)
 	defer r.abort(nil)
+	r.moment = scan.NewMoment(r.ctx)
 	if r.read == nil {
-		reply, err = handle(r.ctx)
+		reply, err = r.runHandler(handle)
 	} else {
 		reply, err = r.evaluateWatched(state, handle)
 	}
@@ -137,7 +145,7 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 		return nil, errRunEnded
 	}
 	qs.runs.Add(1)
-	reply, err := handle(r.ctx)
+	reply, err := r.runHandler(handle)
 
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
@@ -146,6 +154,10 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 	}
 	qs.release(r.watch.last)
 	r.watch.last, r.watch.running = r.reader, nil
+	if r.restarted.Load() { // the snapshot may be older than some windows, which have then missed notices
+		r.volatile.Store(true)
+		qs.wake(r.watch)
+	}
 	// A query that callers share must not keep a reply that suits only one of them.
 	r.reusable = err == nil && r.ctx.Err() == nil && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
 	if r.reusable {
@@ -155,45 +167,41 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 	return reply, err
 }
 
-// reuse returns the reply of the previous run, unless anything that it depends on has changed. It refreshes all windows of
-// that run concurrently, because the handler will probably need them again.
+// runHandler runs the handler until its queries have shown one moment.
+func (r *run) runHandler(handle func(context.Context) ([]byte, error)) ([]byte, error) {
+	for {
+		reply, err := handle(r.ctx)
+		if again := r.moment.End(); !again || r.ctx.Err() != nil {
+			return reply, err
+		}
+		r.restarted.Store(true)
+		r.reads.Store(0)
+		r.rows.Store(0)
+	}
+}
+
+// reuse returns the reply of the previous run, unless anything that it depends on has changed. It reads all windows of
+// that run together, because the handler will probably need them again.
 func (r *run) reuse() (reply []byte, ok bool) {
 	var sources map[*source]uint64
 	r.qs.mu.Lock()
-	if w := r.qs.watches[r.read.query.queryKey]; w != nil && w.last != nil && w.last.reusable && w.last.state == r.state {
+	if w := r.qs.watches[r.read.query.queryKey]; w != nil && w.last != nil {
 		sources, reply = maps.Clone(w.last.sources), w.last.reply
+		ok = w.last.reusable && w.last.state == r.state
 		w.used = time.Now()
 	}
 	r.qs.mu.Unlock()
-	var failed atomic.Bool
-	var all sync.WaitGroup
-	for s := range sources {
-		if s.window == nil {
-			continue
-		}
-		all.Add(1)
-		refresh := func() {
-			defer all.Done()
-			if _, err := r.qs.readWindow(r.ctx, s, r.since, nil); err != nil {
-				failed.Store(true)
-			}
-		}
-		if len(sources) == 1 {
-			refresh()
-		} else {
-			r.qs.cfg.Go(refresh)
-		}
-	}
-	all.Wait()
+	windows := slices.DeleteFunc(slices.Collect(maps.Keys(sources)), func(s *source) bool { return s.window == nil })
+	r.results = newResults(r.qs.readWindows(r.ctx, windows, r.since))
 	for s, version := range sources {
-		if s.version.Load() != version {
+		if s.version.Load() != version || r.results.of[s].err != nil {
 			return nil, false
 		}
 		if s.id.grain != "" && r.read.joined { // the grain's method may depend on the time, or may have been blocked
 			return nil, false
 		}
 	}
-	return reply, sources != nil && !failed.Load()
+	return reply, ok
 }
 
 // begin makes r the running run of its watch, unless its context has ended.
@@ -315,6 +323,12 @@ func (r *run) Invoke(ctx context.Context, op *handles.Operation) error {
 	if r.ctx.Err() != nil {
 		return errRunEnded
 	}
+	if err := r.moment.Err(); err != nil {
+		return err
+	}
+	if op.Method.Kind == handles.KindKey {
+		ctx = r.moment.Join(ctx)
+	}
 	stored, err := r.check(op)
 	if err != nil {
 		return err
@@ -382,7 +396,7 @@ func (r *run) check(op *handles.Operation) (stored string, _ error) {
 
 func (r *run) invokeWatched(ctx context.Context, op *handles.Operation, stored string) (err error) {
 	if op.Method.Kind == handles.KindKey {
-		err = r.queryWindow(op, stored)
+		err = r.queryWindow(ctx, op, stored)
 	} else {
 		err = r.readGrain(ctx, op, stored)
 	}
@@ -406,8 +420,8 @@ func (r *run) invokeWatched(ctx context.Context, op *handles.Operation, stored s
 	return err
 }
 
-// queryWindow uses the run's context, so that a page which the handler has prefetched and dropped is read only once.
-func (r *run) queryWindow(op *handles.Operation, stored string) error {
+// queryWindow reads a window with the run's context, so that a page which the handler has prefetched and dropped is read only once.
+func (r *run) queryWindow(ctx context.Context, op *handles.Operation, stored string) error {
 	request, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte(op.Method.Name+" "), op.Request)
 	if err != nil {
 		return failure.Wrap(err, failure.InvalidField, "invalid query: %v", err)
@@ -419,9 +433,15 @@ func (r *run) queryWindow(op *handles.Operation, stored string) error {
 	if err != nil {
 		return err
 	}
-	version, err := r.qs.readWindow(r.ctx, s, r.since, op.Reply)
-	r.saw(s, version)
-	return err
+	if r.restarted.Load() { // the window is for the next run
+		return r.qs.cfg.Invoker.Invoke(ctx, op)
+	}
+	found := r.resultOf(s)
+	if found.err == nil {
+		r.saw(s, found.version)
+		found.fill(op.Reply)
+	}
+	return found.err
 }
 
 func (r *run) readGrain(ctx context.Context, op *handles.Operation, stored string) error {

@@ -2,17 +2,11 @@ package live
 
 import (
 	"bytes"
-	"context"
-	"errors"
 	"slices"
 	"sync/atomic"
 
-	"google.golang.org/protobuf/proto"
-
-	"github.com/quern-io/quern/actors/internal/host"
 	scan "github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/failure"
 )
 
 // sourceBytes estimates the memory of a source, apart from its ID and the contents of its window.
@@ -34,9 +28,12 @@ type source struct {
 	// version rises whenever the result may have changed.
 	version atomic.Uint64
 
-	// reading is the lock of the window and of refreshed, which is Queries.clock before the latest successful refresh.
-	reading   chan struct{}
-	refreshed uint64
+	// reading is the lock of the window and of the fields below. Such locks are taken in the order of their numbers.
+	reading chan struct{}
+	number  uint64
+	// began and ended are readings of Queries.clock around the latest refresh. began is 0 unless that has succeeded.
+	began, ended uint64
+	isolated     bool // as in scan.Refreshed
 
 	// Queries.mu guards these. Invariant: a source is in Queries.sources exactly while it has readers.
 	readers map[*reader]bool
@@ -75,6 +72,7 @@ func (qs *Queries) addSource(s *source) {
 	if s.window != nil {
 		prefix := s.prefix()
 		s.reading = make(chan struct{}, 1)
+		s.number = qs.clock.Add(1)
 		qs.windows[prefix] = append(qs.windows[prefix], s)
 		qs.prefixLengths[len(prefix)]++
 	}
@@ -160,38 +158,3 @@ func (qs *Queries) reset(shards []uint32, kind string, stale func(*source)) {
 	}
 }
 
-// readWindow makes a window reflect the notices that were delivered before a reading of qs.clock. It returns the window's
-// version, and fills in the reply unless that is nil.
-func (qs *Queries) readWindow(ctx context.Context, s *source, since uint64, reply proto.Message) (version uint64, _ error) {
-	select {
-	case s.reading <- struct{}{}:
-		defer func() { <-s.reading }()
-	case <-ctx.Done():
-		return 0, ctx.Err()
-	}
-	if s.refreshed < since && s.window.Stale() {
-		if err := qs.refresh(ctx, s); err != nil {
-			return 0, err
-		}
-	}
-	s.window.Reply(reply)
-	return s.version.Load(), nil
-}
-
-func (qs *Queries) refresh(ctx context.Context, s *source) error {
-	began := qs.clock.Add(1)
-	s.refreshed = 0
-	result, err := s.window.Refresh(ctx, qs.collect)
-	if result.Changed {
-		s.version.Add(1)
-	}
-	qs.mu.Lock()
-	qs.resize(s, result.Bytes)
-	qs.mu.Unlock()
-	if err == nil {
-		s.refreshed = began
-	} else if _, described := errors.AsType[*failure.Error](err); !described {
-		return host.Unreadable(err)
-	}
-	return err
-}

@@ -51,12 +51,12 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	}
 	var hits []*hit
 	var next []byte
-	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
+	err = s.isolate(ctx, func(ctx context.Context) (err error) {
 		rest := *q
 		hits, next, building, err = s.findPage(ctx, &rest)
 		q.examined = rest.examined
 		return err
-	})
+	}, k.Name())
 	if err != nil { // an outdated marker may be the cause
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"sync"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/keyspace"
@@ -18,10 +19,13 @@ import (
 
 // isolation is the state of a call of Scanner.isolate.
 type isolation struct {
-	// markers were known before the snapshot. Later ones may describe an index that is incomplete in the snapshot.
-	markers markers
-	// long is set while the query has a place in Scanner.totalLimiter.snapshots.
-	long bool
+	// markers has those of some kinds that were known before the snapshot. Later ones may describe an index that is
+	// incomplete in the snapshot.
+	markers map[string]markers
+
+	mu sync.Mutex
+	// long is set if the reads may take long, and counted if they have a place in totalLimiter.snapshots for that.
+	long, counted bool
 }
 
 type isolationKey struct{}
@@ -32,42 +36,58 @@ func isolationOf(ctx context.Context) *isolation {
 	return of
 }
 
-var errLongTotal = errors.New("query: the total must wait for other long ones")
+var errLongRead = errors.New("query: the read must wait for other long ones")
 
-// isolate runs the reads of a page or a total on one snapshot, if the store has snapshots. If read returns errLongTotal,
-// isolate waits without a snapshot, and calls it again.
-func (s *Scanner) isolate(ctx context.Context, name string, read func(context.Context) error) error {
-	own := &isolation{markers: s.memoOf(name).lastMarkers()}
-	defer func() {
-		if own.long {
-			<-s.totalLimiter.snapshots
-		}
-	}()
-	ctx = context.WithValue(ctx, isolationKey{}, own)
-	if err := storage.Isolate(ctx, s.Records, read); !errors.Is(err, errLongTotal) {
+// isolate runs reads of some kinds on one snapshot, if the store has snapshots. If read returns errLongRead, isolate waits
+// without a snapshot, and calls it again. Within a [Moment], isolate only calls read.
+func (s *Scanner) isolate(ctx context.Context, read func(context.Context) error, kinds ...string) error {
+	if isolationOf(ctx) != nil {
+		return read(ctx)
+	}
+	if err := s.isolateOnce(ctx, false, read, kinds...); !errors.Is(err, errLongRead) {
 		return err
 	}
-	select {
-	case s.totalLimiter.snapshots <- struct{}{}:
-		own.long = true
-		return storage.Isolate(ctx, s.Records, read)
-	case <-ctx.Done():
-		return ctx.Err()
-	}
+	return s.isolateOnce(ctx, true, read, kinds...)
 }
 
-// keepSnapshot lets a long total go on, or fails with errLongTotal.
+// isolateOnce takes one snapshot. If long is set, it first waits for a place among the long reads.
+func (s *Scanner) isolateOnce(ctx context.Context, long bool, read func(context.Context) error, kinds ...string) error {
+	if long {
+		select {
+		case s.limiter().snapshots <- struct{}{}:
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	own := &isolation{markers: make(map[string]markers), long: long, counted: long}
+	defer func() {
+		if own.counted {
+			<-s.limiter().snapshots
+		}
+	}()
+	for _, name := range kinds {
+		own.markers[name] = s.memoOf(name).lastMarkers()
+	}
+	return storage.Isolate(context.WithValue(ctx, isolationKey{}, own), s.Records, read)
+}
+
+// keepSnapshot lets a long read go on, or fails with errLongRead.
 func (s *Scanner) keepSnapshot(ctx context.Context) error {
+	if !isolated(ctx) {
+		return nil
+	}
 	own := isolationOf(ctx)
-	if !isolated(ctx) || own.long {
+	own.mu.Lock()
+	defer own.mu.Unlock()
+	if own.long {
 		return nil
 	}
 	select {
-	case s.totalLimiter.snapshots <- struct{}{}:
-		own.long = true
+	case s.limiter().snapshots <- struct{}{}:
+		own.long, own.counted = true, true
 		return nil
 	default:
-		return errLongTotal
+		return errLongRead
 	}
 }
 

@@ -97,12 +97,12 @@ func (s *Scanner) requireComplete(
 	memo := s.memoOf(name)
 	var known markers
 	if of := isolationOf(ctx); of != nil {
-		known = of.markers
+		known = of.markers[name]
 	} else {
 		known = memo.lastMarkers()
 	}
 	c = completeness{name: name, indexes: indexes, before: known, shards: shards}
-	if slices.ContainsFunc(indexes, func(index kind.Index) bool { return !c.before.complete(index, shards) }) {
+	if known == nil || slices.ContainsFunc(indexes, func(index kind.Index) bool { return !c.before.complete(index, shards) }) {
 		if c.before, err = s.readMarkers(ctx, name, shards); err != nil {
 			return c, false, err
 		}

@@ -37,6 +37,8 @@ type Scanner struct {
 	// Resolve ends a hold if its transaction has been decided. If the store refuses that, Resolve returns the
 	// outcome and the store's error.
 	Resolve func(ctx context.Context, kind, key string, hold *storev1.Hold) (commits bool, refused error)
+	// Purging reports whether the store may still have data whose purge a restore has undone.
+	Purging func() bool
 	// Now returns the time at which expiries are evaluated. If Now is nil, time.Now is used.
 	Now func() time.Time
 	// DecodeTimeout is how long List waits for a program's code to decode one state.
@@ -74,6 +76,9 @@ func (s *Scanner) eachShard(read func(shard uint32) error) error {
 // each calls the given function for the numbers from 0 to n-1, several at a time, and
 // returns the first error. It starts the calls in order.
 func (s *Scanner) each(n int, read func(i int) error) error {
+	if n == 1 {
+		return read(0)
+	}
 	var next atomic.Int64
 	var failed atomic.Pointer[error]
 	var readers sync.WaitGroup

@@ -28,13 +28,13 @@ func (s *Scanner) Total(
 	if err != nil {
 		return nil, false, err
 	}
-	err = s.isolate(ctx, k.Name(), func(ctx context.Context) (err error) {
+	err = s.isolate(ctx, func(ctx context.Context) (err error) {
 		if t.Examined() > 0 { // the total starts again
 			t = t.emptyCopy()
 		}
 		building, err = s.total(ctx, k.Name(), index, shards, t)
 		return err
-	})
+	}, k.Name())
 	if err != nil { // an outdated marker may be the cause
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err

@@ -18,31 +18,35 @@ const remoteSnapshots = 2
 type totalLimiter struct {
 	once        sync.Once
 	short, long chan struct{}
-	// snapshots limits the long totals that have a snapshot, which keeps memory or a connection from other queries.
+	// snapshots limits the long totals, offsets and moments that have a snapshot, which keeps memory or a connection from other queries.
 	snapshots chan struct{}
+}
+
+func (s *Scanner) limiter() *totalLimiter {
+	l := &s.totalLimiter
+	l.once.Do(func() {
+		width := max(1, runtime.GOMAXPROCS(0)/2)
+		if _, scattered := s.Records.(tallier); scattered { // a part mostly waits for another node
+			width = remoteReaders
+		}
+		l.short = make(chan struct{}, width)
+		l.long = make(chan struct{}, width)
+		if s.Remote {
+			width = min(width, remoteSnapshots)
+		}
+		l.snapshots = make(chan struct{}, width)
+	})
+	return l
 }
 
 // tallyPart adds the entries of some shards to a total, once its queue has room.
 func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32) error {
-	owners, scattered := s.Records.(tallier)
-	s.totalLimiter.once.Do(func() {
-		width := max(1, runtime.GOMAXPROCS(0)/2)
-		if scattered { // a part mostly waits for another node
-			width = remoteReaders
-		}
-		s.totalLimiter.short = make(chan struct{}, width)
-		s.totalLimiter.long = make(chan struct{}, width)
-		if s.Remote {
-			width = min(width, remoteSnapshots)
-		}
-		s.totalLimiter.snapshots = make(chan struct{}, width)
-	})
-	semaphore := s.totalLimiter.short
+	semaphore := s.limiter().short
 	if t.Examined() >= shortTotal {
 		if err := s.keepSnapshot(ctx); err != nil {
 			return err
 		}
-		semaphore = s.totalLimiter.long
+		semaphore = s.limiter().long
 	}
 	select {
 	case semaphore <- struct{}{}:
@@ -50,7 +54,7 @@ func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32) erro
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if scattered {
+	if owners, scattered := s.Records.(tallier); scattered {
 		return owners.Tally(ctx, t, shards)
 	}
 	return t.Scan(ctx, s.Records, shards)

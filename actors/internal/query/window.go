@@ -15,7 +15,7 @@ import (
 // Window is the result of a page or a total, which reads again only what commits have touched. It learns about commits
 // through notices. A notice says only where to look, so one that is late or repeated does no harm.
 //
-// Notice, Reset and Stale may be called at any time. The other methods must not be called concurrently.
+// Notice, Reset and Stale may be called at any time. Reply and [Refresh] must not be called concurrently.
 type Window struct {
 	// From and To bound the keys of the records that concern the window: From <= key < To.
 	From, To []byte
@@ -24,6 +24,7 @@ type Window struct {
 	query    *query
 	catchUp  func(context.Context) (context.Context, error)
 	contents contents
+	bytes    int // as in Refreshed
 
 	mu      sync.Mutex
 	where   *Criteria // for notices; reads use that of the query
@@ -40,7 +41,7 @@ type contents interface {
 	// read brings the contents up to date. It returns what it must read again next time, because a transaction can be
 	// acknowledged before its holds end, and therefore without a notice.
 	read(ctx context.Context, p pending, r *Refreshed) (held pending, err error)
-	reply(out proto.Message)
+	reply() func(out proto.Message)
 }
 
 // pending lists what a window has to read again.
@@ -60,13 +61,7 @@ func (p *pending) add(other pending) {
 	maps.Copy(p.grains, other.grains)
 }
 
-// Refreshed describes a call of [Window.Refresh].
-type Refreshed struct {
-	// Changed is set if the reply may differ from the previous one.
-	Changed bool
-	// Bytes estimates the window's memory.
-	Bytes int
-}
+func (p *pending) empty() bool { return !p.all && len(p.shards) == 0 && len(p.grains) == 0 }
 
 // NewWindow returns a stale window for a request of Find or Total, which it keeps. It does no I/O. The function catchUp
 // returns a context for reads that see every acknowledged commit.
@@ -127,42 +122,7 @@ func (w *Window) Reset(shards []uint32) (stale bool) {
 func (w *Window) Stale() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.pending.all || len(w.pending.shards) > 0 || len(w.pending.grains) > 0
-}
-
-// Refresh reads what is pending. The function collect must deliver the notices of all commits that have begun. After an
-// error, the window has no reply until a refresh succeeds.
-func (w *Window) Refresh(ctx context.Context, collect func(context.Context) error) (r Refreshed, err error) {
-	// The notices must be taken before the replica catches up. Otherwise the read could precede the commit of one.
-	taken := w.take()
-	reads, err := w.catchUp(ctx)
-	var again pending
-	if err == nil {
-		err = w.scanner.isolate(reads, w.query.kind.Name(), func(reads context.Context) (err error) {
-			// The snapshot may have further commits, and the window must not show only a part of one. Their notices
-			// stay pending, because they may also be from commits after the snapshot.
-			if isolated(reads) && !taken.all {
-				if err := collect(ctx); err != nil {
-					return err
-				}
-				w.mu.Lock()
-				taken.add(w.pending)
-				w.mu.Unlock()
-			}
-			again, err = w.contents.read(reads, taken, &r)
-			return err
-		})
-	}
-	if err != nil {
-		w.scanner.memoOf(w.query.kind.Name()).forgetMarkers() // an outdated marker may be the cause
-		again.all = true
-		r.Changed = true
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.pending.add(again)
-	w.refreshing = false
-	return r, err
+	return !w.pending.empty()
 }
 
 // take begins a refresh, and returns what is pending.
@@ -175,5 +135,6 @@ func (w *Window) take() pending {
 	return taken
 }
 
-// Reply fills in the response to the window's request. The elements of the response must not be modified.
-func (w *Window) Reply(out proto.Message) { w.contents.reply(out) }
+// Reply returns a function that fills in the present response to the window's request, even after a later refresh. The
+// elements of the response must not be modified.
+func (w *Window) Reply() func(out proto.Message) { return w.contents.reply() }

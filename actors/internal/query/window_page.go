@@ -77,6 +77,8 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 	}
 	if err != nil {
 		c.rows, c.shown = nil, nil
+		held.all = true
+		r.Changed = true
 		return held, err
 	}
 	held.all = held.all || (c.query.skip > 0 && len(held.grains) > 0)
@@ -219,8 +221,11 @@ func sameRow(a, b *quernv1.FoundGrain) bool {
 	return a.GetCursor() == b.GetCursor() && a.GetState() == b.GetState() && bytes.Equal(a.GetBinaryState(), b.GetBinaryState())
 }
 
-func (c *pageContents) reply(out proto.Message) {
-	if page, ok := out.(*quernv1.KeyServiceFindResponse); ok {
-		page.Grains, page.Next = c.shown, c.next
+func (c *pageContents) reply() func(proto.Message) {
+	shown, next := c.shown, c.next
+	return func(out proto.Message) {
+		if page, ok := out.(*quernv1.KeyServiceFindResponse); ok {
+			page.Grains, page.Next = shown, next
+		}
 	}
 }

@@ -85,9 +85,12 @@ func sameTotal(a, b *quernv1.IndexTotal) bool {
 	return a.GetValue() == b.GetValue() && a.GetCount() == b.GetCount() && a.GetSum() == b.GetSum() && a.GetFloatSum() == b.GetFloatSum()
 }
 
-func (c *totalContents) reply(out proto.Message) {
-	if total, ok := out.(*quernv1.KeyServiceTotalResponse); ok {
-		total.Totals = c.totals
+func (c *totalContents) reply() func(proto.Message) {
+	totals := c.totals
+	return func(out proto.Message) {
+		if total, ok := out.(*quernv1.KeyServiceTotalResponse); ok {
+			total.Totals = totals
+		}
 	}
 }
 
