@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/actors/internal/telemetry"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -82,6 +83,12 @@ func (a *measurements) released(g *grain, began time.Duration) {
 	a.AddHold(now, g.kind.kind.Name(), g.key, now-began)
 }
 
+// measureQuery implements query.Scanner.Measure.
+func (r *Runtime) measureQuery(c query.Cost) {
+	of := telemetry.IndexSeries{Kind: r.catalog.CurrentName(c.Kind), Index: c.Index, Operation: c.Operation}
+	r.indexCosts.Add(of, c.Took, c.Entries, c.Results)
+}
+
 // HoldLoad describes how much transactions have recently held the grains of a node.
 type HoldLoad = telemetry.HoldLoad
 
@@ -117,6 +124,7 @@ func (r *Runtime) Activity(ctx context.Context) *quernv1.NodeActivity {
 		out.Messages += uint64(max(0, s.counts.outgoing.Load()))
 	}
 	out.Methods = r.methods.Activity(time.Since(clockOrigin))
+	out.Indexes = r.indexCosts.Activity(time.Since(clockOrigin))
 	r.messageMonitor.Report(ctx, out)
 	out.Queries = r.queries.Activity()
 	out.Waits = r.waitsNow(ctx)

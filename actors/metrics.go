@@ -137,7 +137,7 @@ func (r *Runtime) registerGauges(set *metrics.Set) {
 	set.NewGauge(metricPrefix+"commits_not_done_total", func() float64 { return float64(r.lanes.Failed()) })
 }
 
-// registerMethods adds the metrics of handlers. A set cannot remove a writer, so the writer refers to
+// registerMethods adds the metrics of handlers and indexes. A set cannot remove a writer, so the writer refers to
 // the runtime only until the runtime stops.
 func (r *Runtime) registerMethods(set *metrics.Set) {
 	running := new(atomic.Pointer[Runtime])
@@ -146,6 +146,7 @@ func (r *Runtime) registerMethods(set *metrics.Set) {
 	set.RegisterMetricsWriter(func(w io.Writer) {
 		if r := running.Load(); r != nil {
 			r.methods.WriteMetrics(w)
+			r.indexCosts.WriteMetrics(w)
 		}
 	})
 }

@@ -299,6 +299,7 @@ type Runtime struct {
 	activity    measurements
 	commits     commitHistograms
 	methods     telemetry.Methods
+	indexCosts  telemetry.Indexes
 	localCounts locals.Counts
 }
 
@@ -359,6 +360,7 @@ func New(cfg Config) (*Runtime, error) {
 	}
 	r.kinds = newKindTable(kinds)
 	r.drops.init(&cfg)
+	r.indexCosts.Init(time.Since(clockOrigin))
 	r.methods.Init(slices.Concat(kinds, []Kind{standIn{}, idempotency.SessionKind{}}), time.Since(clockOrigin))
 	shards := int(info.Shards)
 	r.process, r.mail.fanout = rand.Text(), r.newFanout(info.Shards)
@@ -545,6 +547,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.workers.Trim()
 		r.limitEntryCache()
 		r.activity.Adapt(now.Sub(clockOrigin))
+		r.indexCosts.Tick(now.Sub(clockOrigin))
 		r.methods.Tick(now.Sub(clockOrigin))
 		r.overload.Tick()
 		r.mail.dispatcher.adapt()

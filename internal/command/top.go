@@ -47,6 +47,19 @@ type topResult struct {
 	BackupLag *float64 `json:"backup_lag,omitempty"`
 	// Queries has an element for each node at which query methods are watched.
 	Queries []topQueries `json:"queries,omitempty"`
+	// Indexes has the indexes that have recently been queried. Those that take the most time come first.
+	Indexes []topIndex `json:"indexes,omitempty"`
+}
+
+type topIndex struct {
+	Kind      string  `json:"kind"`
+	Index     string  `json:"index"`
+	Operation string  `json:"operation"`
+	Queries   float64 `json:"queries_per_second"`
+	Median    float64 `json:"median"`
+	Slowest   float64 `json:"slowest"`
+	// Entries covers the time since the nodes started, and assumes at least one result for each query.
+	Entries float64 `json:"entries_per_result"`
 }
 
 type topQueries struct {
@@ -126,6 +139,15 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 			r.Queries = append(r.Queries, topQueries{n.GetNode(), q.GetWindows(), q.GetRuns(), q.GetOldest()})
 		}
 		r.Nodes = append(r.Nodes, topNode{n.GetNode(), n.GetOperations(), n.GetMedian(), n.GetSlowest(), n.GetWaiting(), n.GetGrains()})
+	}
+	for _, ix := range a.GetIndexes() {
+		if ix.GetRate() > 0 {
+			r.Indexes = append(r.Indexes, topIndex{
+				Kind: ix.GetKind(), Index: ix.GetIndex(), Operation: ix.GetOperation(), Queries: ix.GetRate(),
+				Median: ix.GetTook().GetMedian(), Slowest: ix.GetTook().GetSlowest(),
+				Entries: float64(ix.GetEntries()) / float64(max(1, ix.GetResults(), ix.GetQueries())),
+			})
+		}
 	}
 	hot := a.GetHot()
 	if k.Writes {
@@ -272,6 +294,13 @@ func (r topResult) write(w io.Writer, rows int) {
 	}
 	for _, k := range r.Hot[:min(len(r.Hot), rows)] {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%s\n", printable(shorten(k.Key)), printable(k.Kind), rate(k.Operations), printable(k.Node))
+	}
+	if len(r.Indexes) > 0 {
+		fmt.Fprintln(t, "\nINDEX\tQUERY\tPER SECOND\tP50\tP99\tENTRIES PER RESULT")
+	}
+	for _, ix := range r.Indexes[:min(len(r.Indexes), rows)] {
+		fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n", printable(ix.Kind+"/"+ix.Index), printable(ix.Operation),
+			rate(ix.Queries), seconds(ix.Median), seconds(ix.Slowest), rate(ix.Entries))
 	}
 	if len(r.Waits) > 0 {
 		fmt.Fprintln(t, "\nLOCK\tHELD BY\tFOR\tWAITING\tLONGEST")

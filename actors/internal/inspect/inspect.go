@@ -39,6 +39,8 @@ type Config struct {
 	Owners storage.Reader
 	// Unrecorded receives the records of a type check.
 	Unrecorded *Unrecorded
+	// Measure is as in [query.Scanner].
+	Measure func(query.Cost)
 	// Now returns the time of the grains. Nil means time.Now.
 	Now func() time.Time
 	// Retention is how long the result of an idempotency key is kept.
@@ -79,7 +81,7 @@ func New(cfg Config) *Inspector {
 		Records: cfg.Store, Shards: int(info.Shards), Store: info.ClusterID,
 		Remote: shared || ins.scattered, Exclusive: info.Exclusive,
 		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold, Purging: ins.Repeats.Possible,
-		Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
+		Measure: cfg.Measure, Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
 	}
 	ins.Repeats.over.Store(!info.Durable)
 	if ins.scattered {

@@ -58,7 +58,7 @@ type QueriesConfig struct {
 	CPUTime func() time.Duration
 	// Processors returns how many processors the process can get. It may read files, and is not called concurrently.
 	Processors func() float64
-	Log *slog.Logger
+	Log        *slog.Logger
 }
 
 // Queries runs the query methods of a node, and wakes their watchers. Its methods may be called concurrently.

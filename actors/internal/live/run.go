@@ -75,7 +75,7 @@ type run struct {
 	read *Read
 	*reader
 	// since is Queries.clock after the run has collected the notices.
-	since uint64
+	since   uint64
 	results results
 	// volatile is set if the reply depends on more than the state and the sources.
 	volatile atomic.Bool

@@ -157,4 +157,3 @@ func (qs *Queries) reset(shards []uint32, kind string, stale func(*source)) {
 		}
 	}
 }
-

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -49,18 +50,21 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	if err != nil {
 		return nil, false, err
 	}
+	cost := Cost{Kind: k.Name(), Index: q.index.Name, Operation: "page"}
+	defer s.measure(time.Now(), &cost)
 	var hits []*hit
 	var next []byte
 	err = s.isolate(ctx, func(ctx context.Context) (err error) {
 		rest := *q
 		hits, next, building, err = s.findPage(ctx, &rest)
-		q.examined = rest.examined
+		cost.Entries += rest.examined
 		return err
 	}, k.Name())
 	if err != nil { // an outdated marker may be the cause
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err
 	}
+	cost.Results = len(hits)
 	out, err := s.respond(ctx, q, hits, next)
 	return out, false, err
 }

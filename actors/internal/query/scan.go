@@ -37,6 +37,8 @@ type Scanner struct {
 	// Resolve ends a hold if its transaction has been decided. If the store refuses that, Resolve returns the
 	// outcome and the store's error.
 	Resolve func(ctx context.Context, kind, key string, hold *storev1.Hold) (commits bool, refused error)
+	// Measure, if not nil, gets the cost of each page, total and read of a window, even if that has failed.
+	Measure func(Cost)
 	// Purging reports whether the store may still have data whose purge a restore has undone.
 	Purging func() bool
 	// Now returns the time at which expiries are evaluated. If Now is nil, time.Now is used.

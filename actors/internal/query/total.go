@@ -3,6 +3,7 @@ package query
 import (
 	"context"
 	"slices"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
@@ -28,11 +29,14 @@ func (s *Scanner) Total(
 	if err != nil {
 		return nil, false, err
 	}
+	cost := Cost{Kind: k.Name(), Index: index.Name, Operation: "total"}
+	defer s.measure(time.Now(), &cost)
 	err = s.isolate(ctx, func(ctx context.Context) (err error) {
 		if t.Examined() > 0 { // the total starts again
 			t = t.emptyCopy()
 		}
 		building, err = s.total(ctx, k.Name(), index, shards, t)
+		cost.Entries += t.Examined()
 		return err
 	}, k.Name())
 	if err != nil { // an outdated marker may be the cause
@@ -43,6 +47,7 @@ func (s *Scanner) Total(
 	if err != nil {
 		return nil, false, err
 	}
+	cost.Results = len(totals)
 	return &quernv1.KeyServiceTotalResponse{Totals: totals}, false, nil
 }
 

@@ -24,7 +24,8 @@ type Window struct {
 	query    *query
 	catchUp  func(context.Context) (context.Context, error)
 	contents contents
-	bytes    int // as in Refreshed
+	bytes    int  // as in Refreshed
+	cost     Cost // of the read in progress
 
 	mu      sync.Mutex
 	where   *Criteria // for notices; reads use that of the query

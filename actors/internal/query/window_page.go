@@ -92,6 +92,7 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 	}
 	r.Bytes += c.query.where.setBytes()
 	r.Changed = c.show()
+	c.cost.Results = len(c.shown)
 	return held, nil
 }
 
@@ -99,6 +100,7 @@ func (c *pageContents) read(ctx context.Context, p pending, r *Refreshed) (held 
 func (c *pageContents) load(ctx context.Context, held *pending) error {
 	rest := *c.query
 	rest.held = held.grains
+	defer func() { c.cost.Entries += rest.examined }()
 	c.rows, c.start = nil, nil
 	for size := 0; ; {
 		hits, next, _, err := c.scanner.findSome(ctx, &rest, c.capacity()-len(c.rows))
@@ -128,6 +130,7 @@ func (c *pageContents) update(ctx context.Context, grains map[string]uint32, hel
 		_, changed := grains[old.grain.GetKey()]
 		return changed
 	})
+	c.cost.Entries += int64(len(grains))
 	unread := make([]*hit, 0, len(grains))
 	for key, shard := range grains {
 		unread = append(unread, &hit{shard: shard, key: key})

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"time"
 )
 
 // Refreshed describes what [Refresh] has done to a window.
@@ -92,6 +93,8 @@ func (s *Scanner) readWindows(ctx context.Context, all []*refresh) error {
 }
 
 func (r *refresh) read(ctx context.Context) error {
+	r.cost = Cost{Kind: r.query.kind.Name(), Index: r.query.index.Name, Operation: "watch"}
+	defer r.scanner.measure(time.Now(), &r.cost)
 	var did Refreshed
 	r.again, r.Err = r.contents.read(ctx, r.taken, &did)
 	r.Changed = r.Changed || did.Changed

@@ -45,6 +45,7 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	held = newPending()
 	t.split = &split{shards: uint32(s.Shards), parts: make(map[uint32]map[string]*group), held: held.shards}
 	_, err = s.total(ctx, q.kind.Name(), q.index, shards, t)
+	c.cost.Entries += t.Examined()
 	if err != nil {
 		return held, err
 	}
@@ -78,6 +79,7 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	totals, err := s.totalsOf(q.kind, t)
 	r.Changed = !slices.EqualFunc(totals, c.totals, sameTotal)
 	c.totals = totals
+	c.cost.Results = len(totals)
 	return held, err
 }
 

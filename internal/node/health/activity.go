@@ -94,6 +94,7 @@ func (m *Monitor) Activity(ctx context.Context) *quernv1.MaintenanceServiceActiv
 	m.answer.Findings = survey.explainAbsent(m.answer.GetFindings())
 	m.answer.Points = m.hour(time.Now())
 	m.answer.Methods = sumMethods(nodes)
+	m.answer.Indexes = sumIndexes(nodes)
 	sumTroubles(m.answer)
 	excuseHandlers(m.answer.GetFindings())
 	sortLists(m.answer)

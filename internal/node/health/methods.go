@@ -46,15 +46,19 @@ func sumMethods(nodes []*quernv1.NodeActivity) (sums []*quernv1.MethodActivity) 
 	}
 	for _, m := range sums {
 		m.StateBytes = stateBytes[m.GetKind()]
-		for _, l := range []*quernv1.Latency{m.GetHandler(), m.GetReply()} {
-			if l != nil {
-				l.Median = actors.Quantile(l.GetCounts(), 0.5)
-				l.Slowest = actors.Quantile(l.GetCounts(), 0.99)
-				l.Counts = nil
-			}
-		}
+		summarize(m.GetHandler())
+		summarize(m.GetReply())
 	}
 	return sums
+}
+
+// summarize replaces the counts of a latency, which may be nil, with its quantiles.
+func summarize(l *quernv1.Latency) {
+	if l != nil {
+		l.Median = actors.Quantile(l.GetCounts(), 0.5)
+		l.Slowest = actors.Quantile(l.GetCounts(), 0.99)
+		l.Counts = nil
+	}
 }
 
 func addMethod(sum, m *quernv1.MethodActivity) {

@@ -231,6 +231,9 @@ func TestConditions(t *testing.T) {
 	b.Open(console + "#/index?index=Invoice/byTown&from=O&to=P")
 	b.Shows("#outcome", `^50 grains`)
 
+	b.Open(console + "#/kinds")
+	b.Shows("#indexes", `Invoice\s+byTown\s+page\s+\d`)
+
 	b.Refusals = true
 	open("index=byDue&where=Town=Oslo")
 	b.Shows("#outcome .bad", `no field "Town"`)

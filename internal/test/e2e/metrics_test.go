@@ -154,7 +154,7 @@ func countedKinds() []*grains.Kind {
 }
 
 // unlisted matches the metrics of handlers, workflows and queues, which a set writes but does not list.
-var unlisted = regexp.MustCompile(`(?m)^(quern_(?:method|kind|workflow|queue)_\w+?)(?:_bucket|_sum|_count)?\{`)
+var unlisted = regexp.MustCompile(`(?m)^(quern_(?:method|kind|index|workflow|queue)_\w+?)(?:_bucket|_sum|_count)?\{`)
 
 // metricsPage maps each series, with its labels, to its value.
 type metricsPage map[string]float64

@@ -20,6 +20,9 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_method_handler_seconds", "kind, method, source, slow", "sampled histogram of the time in the handler; `slow` is `true` for slow handlers and attempts of tasks"},
 	{"quern_method_reply_seconds", "kind, method", "sampled histogram of the time that a call spends in its shard, including the wait for the commit"},
 	{"quern_kind_state_bytes", "kind", "histogram of the size of each state that is written to the store, without its tables and feeds"},
+	{"quern_index_query_seconds", "kind, index, operation", "histogram of the time of the [queries of an index](#indexes)"},
+	{"quern_index_entries_read_total", "kind, index, operation", "entries that those queries have read"},
+	{"quern_index_results_total", "kind, index, operation", "rows and groups that they have returned"},
 
 	{"quern_workflow_blocked_runs", "kind", "[blocked runs](workflows.md#operations) of the whole cluster, up to 10,000; only the owner of shard 0 has this metric and the next two"},
 	{"quern_queue_oldest_job_seconds", "kind", "how long the oldest job that is due has been waiting in any [queue](queues.md#operations) of the kind, or 0"},

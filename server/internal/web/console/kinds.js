@@ -2,6 +2,7 @@
 import { call } from "./api.js";
 import { h, noCard, numeric, steady, submitted, table } from "./dom.js";
 import { bytes, count, name, plural, rate, took } from "./format.js";
+import { indexesCard } from "./indexes.js";
 import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
 import { amount, cardTitle, empty, heading, meter } from "./parts.js";
 
@@ -118,7 +119,7 @@ function sortable([title], i, show) {
   } };
 }
 
-export function kinds({ methods = [] }, declared, sizes, show) {
+export function kinds({ methods = [], indexes = [] }, declared, sizes, show) {
   const all = ownMethods(methods, declared);
   const totals = totalsOf(all, declared);
   const names = totals.map(({ kind }) => kind);
@@ -140,6 +141,7 @@ export function kinds({ methods = [] }, declared, sizes, show) {
         steady("methods", rows.slice(0, shown), ({ kind, method, source }) => `${kind}/${method}/${source}`, `${chosen.column}/${chosen.reversed}`)
           .map((m) => columns.map(([, , cell]) => cell(m)))),
       rows.length > shown && h("p", {}, `Showing the first ${shown} of ${plural(rows.length, "row")}.`)),
+    indexesCard(indexes, declared),
     h("section", {}, h("h2", {}, "Call a method"),
       h("form", { onsubmit: submitted((form) => (location.hash = `#/key?${new URLSearchParams(form)}`)) },
         h("label", {}, "Kind ", h("select", { name: "kind" }, names.map((kind) => h("option", {}, kind)))),
