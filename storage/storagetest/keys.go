@@ -60,6 +60,20 @@ func testScanKeys(f *fixture) {
 				len(got), got[0], got[len(got)-1], len(want), want[len(want)-1])
 		}
 	}
+	var many []storage.KeyRange
+	for i := range 1100 {
+		many = append(many, storage.KeyRange{From: fmt.Appendf(nil, "b%04d", i), To: fmt.Appendf(nil, "b%04d", i+1)})
+	}
+	found := 0
+	err := store.ScanKeys(f.ctx, []uint32{1, 0}, many, func(inRange int, key []byte) {
+		found++
+		if !slices.Equal(key, many[inRange].From) {
+			f.Errorf("ScanKeys has found %q in range %d", key, inRange)
+		}
+	})
+	if want := len(many) + 2; found != want || err != nil {
+		f.Errorf("ScanKeys has found %d keys in many ranges, want %d: %v", found, want, err)
+	}
 	ended, cancel := context.WithCancel(f.ctx)
 	cancel()
 	if store.ScanKeys(ended, []uint32{0}, ranges, func(int, []byte) {}) == nil {

@@ -36,7 +36,9 @@ type keyScan struct {
 	begun  bool // found has been called
 	// active holds the sorted records of each range in the active tail.
 	active [][]Item
-	slots  []slot // a buffer
+	// These are buffers.
+	slots        []slot
+	lower, upper []byte
 }
 
 func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
@@ -75,7 +77,9 @@ func (s *keyScan) scanRange(ctx context.Context, d *DB, t *tails, it *pebble.Ite
 	if bytes.Compare(r.From, r.To) >= 0 {
 		return nil
 	}
-	it.SetBounds(appendStateKey(nil, shard, r.From), appendStateKey(nil, shard, r.To))
+	s.lower = appendStateKey(s.lower[:0], shard, r.From)
+	s.upper = appendStateKey(s.upper[:0], shard, r.To)
+	it.SetBounds(s.lower, s.upper) // copies the bounds
 	frozen := &noRun
 	if t.frozen != nil {
 		frozen = newRun(t.frozen.Tail, r, firstItems, noLimit)
@@ -90,7 +94,7 @@ func (s *keyScan) scanRange(ctx context.Context, d *DB, t *tails, it *pebble.Ite
 
 // copyActive sets s.active. It blocks the writer only to look up a few keys, or to copy the shard's hash table.
 func (s *keyScan) copyActive(t *Tail, shard uint32, limit uint64) {
-	if s.lookUpFew(t, &t.shards[shard], limit) {
+	if len(s.ranges) <= maxItems && s.lookUpFew(t, &t.shards[shard], limit) {
 		return
 	}
 	of := &t.shards[shard]
@@ -102,6 +106,10 @@ func (s *keyScan) copyActive(t *Tail, shard uint32, limit uint64) {
 	chunks := *t.chunks.Load()
 	of.mu.RUnlock()
 	s.slots = slices.DeleteFunc(s.slots, func(e slot) bool { return e.ref == 0 })
+	if len(s.ranges) > fewRanges {
+		s.distribute(chunks)
+		return
+	}
 	for i, keys := range s.ranges {
 		r := Range{From: keys.From, To: keys.To}
 		s.active[i] = s.active[i][:0]
@@ -111,6 +119,24 @@ func (s *keyScan) copyActive(t *Tail, shard uint32, limit uint64) {
 			}
 		}
 		sortItems(s.active[i])
+	}
+}
+
+// fewRanges is the number of passes over a tail's records that take about as long as sorting them.
+const fewRanges = 16
+
+// distribute sets s.active from s.slots, for many ranges.
+func (s *keyScan) distribute(chunks [][]byte) {
+	all := make([]Item, len(s.slots))
+	for i, e := range s.slots {
+		all[i] = itemAt(chunks, e.ref)
+	}
+	sortItems(all)
+	compare := func(item Item, key []byte) int { return bytes.Compare(item.Key, key) }
+	for i, keys := range s.ranges {
+		first, _ := slices.BinarySearchFunc(all, keys.From, compare)
+		n, _ := slices.BinarySearchFunc(all[first:], keys.To, compare)
+		s.active[i] = append(s.active[i][:0], all[first:first+n]...)
 	}
 }
 
