@@ -53,14 +53,20 @@ func pageOf[K comparable](index grains.Index[order, K], r grains.Range[K], size 
 var (
 	inRome    = byRank.Where("City", "=", "Rome")
 	romeViews = views{
-		"page":     pageOf(inRome, grains.Range[rank]{}, 2),
-		"backward": pageOf(byRank.Where("Cents", "<", 20), grains.Range[rank]{Backward: true}, 3),
-		"labels":   pageOf(byLabel, grains.Range[string]{KeysOnly: true}, 4),
-		"keys":     pageOf(grains.ByKey[order]("Order"), grains.Range[string]{}, 3),
-		"sum":      func(_ *order, q *grains.Query) (any, error) { return inRome.Sum(q, q, "Cents") },
-		"groups":   func(_ *order, q *grains.Query) (any, error) { return byRank.SumBy(q, q, "Cents", "City") },
-		"other":    func(_ *order, q *grains.Query) (any, error) { return get.Call(q, q, "k1", struct{}{}) },
-		"own":      func(o *order, _ *grains.Query) (any, error) { return *o, nil },
+		"page":      pageOf(inRome, grains.Range[rank]{}, 2),
+		"backward":  pageOf(byRank.Where("Cents", "<", 20), grains.Range[rank]{Backward: true}, 3),
+		"labels":    pageOf(byLabel, grains.Range[string]{KeysOnly: true}, 4),
+		"keys":      pageOf(grains.ByKey[order]("Order"), grains.Range[string]{}, 3),
+		"set":       pageOf(byRank.Where("City", "in", []string{"Rome", "Oslo"}), grains.Range[rank]{Backward: true}, 3),
+		"skip":      pageOf(inRome, grains.Range[rank]{Skip: 3}, 2),
+		"some keys": pageOf(grains.ByKey[order]("Order").Where("", "in", []string{"k1", "k12", "k3"}), grains.Range[string]{Skip: 1}, 2),
+		"set total": func(_ *order, q *grains.Query) (any, error) {
+			return byLabel.Where("", "in", []string{"k1", "k3"}).Count(q, q)
+		},
+		"sum":    func(_ *order, q *grains.Query) (any, error) { return inRome.Sum(q, q, "Cents") },
+		"groups": func(_ *order, q *grains.Query) (any, error) { return byRank.SumBy(q, q, "Cents", "City") },
+		"other":  func(_ *order, q *grains.Query) (any, error) { return get.Call(q, q, "k1", struct{}{}) },
+		"own":    func(o *order, _ *grains.Query) (any, error) { return *o, nil },
 	}
 )
 

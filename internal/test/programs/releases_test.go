@@ -126,6 +126,9 @@ func (r *release[S, V]) list(ctx context.Context, to handles.Invoker, q spec.Que
 	case spec.Totals:
 		return r.countEach(ctx, to)
 	case spec.Find:
+		if q.Value == 1 { // no grain has the other values
+			return r.collect(r.index.Where("", "in", []int{-1, 1, 3}).Scan(ctx, to, grains.Range[int]{}))
+		}
 		return r.collect(r.index.Find(ctx, to, q.Value))
 	default:
 		found := listing{}
@@ -177,10 +180,12 @@ func (r *release[S, V]) countEach(ctx context.Context, to handles.Invoker) (list
 // scanAndAddUp scans the index, and compares its totals with the states. No grain may change meanwhile.
 func (r *release[S, V]) scanAndAddUp(ctx context.Context, to handles.Invoker) (listing, error) {
 	want := make([]grains.Total[int], 3) // by value
+	var rows []string
 	found, err := r.collect(func(yield func(grains.Match[S, int], error) bool) {
 		for m, err := range r.index.Scan(ctx, to, grains.Range[int]{}) {
 			if err == nil && slices.Contains(spec.IndexValues(r.meaning(m.State)), m.Value) {
 				want[m.Value].Value = m.Value
+				rows = append(rows, fmt.Sprint(m.Key, " ", m.Value))
 				want[m.Value].Count++
 				want[m.Value].Sum += int64(m.Value)
 			}
@@ -191,6 +196,15 @@ func (r *release[S, V]) scanAndAddUp(ctx context.Context, to handles.Invoker) (l
 	})
 	if err != nil {
 		return nil, err
+	}
+	slices.Sort(rows) // a set is ordered by key
+	half := grains.Range[int]{Skip: len(rows) / 2, KeysOnly: true}
+	rest, _, err := r.index.Where("", "in", []int{2, 0, 1}).Page(ctx, to, half, 100)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.EqualFunc(rest, rows[half.Skip:], func(m grains.Match[S, int], row string) bool { return fmt.Sprint(m.Key, " ", m.Value) == row }) {
+		found[keys[0]] = spec.Reply(fmt.Sprint("the second half ", rest, " of ", rows))
 	}
 	want = slices.DeleteFunc(want, func(total grains.Total[int]) bool { return total.Count == 0 })
 	totals, err := r.index.SumBy(ctx, to, "", "")

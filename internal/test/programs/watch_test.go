@@ -14,7 +14,7 @@ import (
 // view is a query method. Its request is the name of one of views.
 var view = grains.Read[string, string](kindName, "View")
 
-var views = [...]struct{ name, user string }{{"list", ""}, {"total", ""}, {"grain", ""}, {"user", "ann"}, {"user", "bob"}}
+var views = [...]struct{ name, user string }{{"list", ""}, {"total", ""}, {"pair", ""}, {"grain", ""}, {"user", "ann"}, {"user", "bob"}}
 
 // asUser is like grains.WithUser, but the user may be empty.
 func asUser(ctx context.Context, user string) context.Context {
@@ -23,6 +23,9 @@ func asUser(ctx context.Context, user string) context.Context {
 	}
 	return grains.WithUser(ctx, user)
 }
+
+// twoMoments is the reply of a view whose queries disagree.
+const twoMoments = "a page that disagrees with its count"
 
 // viewKey is the grain that is watched. It never exists, so no transaction holds it.
 const viewKey = "screen"
@@ -39,6 +42,22 @@ func (p performer[S, V]) onView(_ *S, q *grains.Query, name string) (string, err
 	case "total":
 		totals, err := p.index.Where("", ">=", 1).SumBy(q, q, "", "")
 		return fmt.Sprint(totals), err
+	case "pair":
+		some := p.index.Where("", "in", []int{2, 1})
+		count, err := some.Count(q, q)
+		if err != nil {
+			return "", err
+		}
+		time.Sleep(commitTime)
+		matches, _, err := some.Page(q, q, grains.Range[int]{Skip: 1, KeysOnly: true}, 100)
+		if len(matches) != max(0, int(count)-1) {
+			return twoMoments, err
+		}
+		text := fmt.Sprint(count)
+		for _, m := range matches {
+			text += fmt.Sprint(" ", m.Key, m.Value)
+		}
+		return text, err
 	case "user":
 		time.Sleep(2 * time.Millisecond) // the other user arrives meanwhile
 		return q.Caller().User, nil
@@ -70,6 +89,9 @@ func (r *runner) watch(i int) {
 				if user := views[i].user; user != "" && reply != user { // a later reply would hide the mistake
 					return failure.New(failure.Internal, "%s got the reply for %s", user, reply)
 				}
+				if reply == twoMoments && !r.cluster.Load().lanes { // the store with lanes has no snapshots
+					return failure.New(failure.Internal, "got %s", reply)
+				}
 				r.watched[i].Store(reply)
 			}
 			return nil
@@ -94,7 +116,7 @@ func (r *runner) compareViews() {
 		for began := time.Now(); r.watched[i].Load() != want && time.Since(began) < calmAfterMove; {
 			pass(calm)
 		}
-		if got := r.watched[i].Load(); got != want || err != nil {
+		if got := r.watched[i].Load(); got != want || want == twoMoments || err != nil {
 			r.record(func(*spec.Model) error {
 				return errors.Join(fmt.Errorf("the watcher of the %s has %q, but a call gets %q", v.name, got, want), err)
 			})

@@ -12,6 +12,8 @@ type account struct{ Balance int }
 var (
 	add     = grains.Write[int, int]("Account", "Add")
 	balance = grains.Read[none, int]("Account", "Balance")
+	// overview queries a page and a total.
+	overview = grains.Read[none, int64]("Account", "Overview")
 	// book changes an entry of the table lines.
 	book = grains.Write[int, none]("Account", "Book")
 	// tell sends arrive to some accounts, and arrive reports to rig.arrivals.
@@ -47,6 +49,12 @@ func (r *rig) kinds() []*grains.Kind {
 		grains.OnWrite(arrive, func(*account, *grains.Turn, none) (none, error) {
 			r.arrivals <- none{}
 			return none{}, nil
+		}),
+		grains.OnQuery(overview, func(_ *account, q *grains.Query, _ none) (int64, error) {
+			if _, _, err := byBalance.Page(q, q, grains.Range[int]{}, 20); err != nil {
+				return 0, err
+			}
+			return byBalance.Count(q, q)
 		}),
 		grains.OnIndex(byBalance, func(a *account) []int { return []int{a.Balance} }),
 	).Keeps(lines)

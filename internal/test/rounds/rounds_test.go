@@ -79,6 +79,11 @@ func (r *rig) operations() []operation {
 			<-r.arrivals
 		}
 	}
+	amounts := make([]int, 1000)
+	for i := range amounts {
+		amounts[i] = i
+	}
+	inSet := byBalance.Where("", "in", amounts)
 	// Writes that wait before their turn have idempotency keys. A session would be committed during that wait, which
 	// can cost an idle shard one more commit.
 	return []operation{
@@ -120,6 +125,17 @@ func (r *rig) operations() []operation {
 			r.check(err)
 		}},
 		{"total", limits{{3, 0}, {3, 0}, {7, 0}}, func() { r.must(byBalance.Count(ctx, r)) }},
+		{"page with an offset", limits{{3, 0}, {3, 0}, {7, 0}}, func() { // the tags make the shards uneven, which takes a second round
+			_, _, err := byBalance.Page(ctx, r, grains.Range[int]{Skip: 500, KeysOnly: true}, 20)
+			r.check(err)
+		}},
+		{"page of a set", limits{{3, 0}, {3, 0}, {6, 0}}, func() {
+			_, _, err := inSet.Page(ctx, r, grains.Range[int]{}, 20)
+			r.check(err)
+		}},
+		{"total of a set", limits{{3, 0}, {3, 0}, {8, 0}}, func() { r.must(inSet.Count(ctx, r)) }},
+		{"states of 100 keys", limits{{3, 0}, {3, 0}, {4, 0}}, func() { r.must(grains.States[account](ctx, r, "Account", warm[:100])) }},
+		{"page and total in a query method", limits{{3, 0}, {3, 0}, {9, 0}}, func() { r.must(overview.Call(ctx, r, ann, none{})) }},
 		{"page of keys", limits{{5, 0}, {5, 0}, {6, 0}}, func() {
 			r.must(r.ListKeys(ctx, &quernv1.KeyServiceListRequest{Kind: "Account", Limit: 100, Values: true}))
 		}},

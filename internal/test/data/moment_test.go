@@ -1,0 +1,159 @@
+package data_test
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/storage"
+)
+
+// inBothCities counts the grains with a total and a page, and pauses between the two.
+func inBothCities(pause time.Duration, size int) func(*order, *grains.Query) (any, error) {
+	return func(_ *order, q *grains.Query) (any, error) {
+		n, err := inRome.Count(q, q)
+		time.Sleep(pause)
+		others, _, failed := byRank.Where("City", "in", []string{"Oslo"}).Page(q, q, grains.Range[rank]{KeysOnly: true}, size)
+		return int(n) + len(others), cmp.Or(err, failed)
+	}
+}
+
+// inSmallPages counts the grains with queries that depend on each other. It ignores errors.
+func inSmallPages(_ *order, q *grains.Query) (any, error) {
+	var in grains.Range[rank]
+	for n := 0; ; time.Sleep(2 * time.Millisecond) {
+		matches, next, _ := byRank.Page(q, q, in, 3)
+		n += len(matches)
+		if next == "" {
+			return n, nil
+		}
+		in.After = next
+	}
+}
+
+func TestOneReplyShowsOneMoment(t *testing.T) {
+	t.Parallel()
+	for seed := range seeds.Each(t, 2) {
+		inBubble(t, 4, func(t *testing.T, r *rig) {
+			r.store.OfferSnapshots(true)
+			r.store.OfferJoints(seed%2 == 0)
+			all := views{"quick": inBothCities(0, 20), "slow": inBothCities(9*time.Millisecond, 21), "pages": inSmallPages}
+			runs := r.deployViews(all)
+			for i := range 10 {
+				r.set(fmt.Sprint(i), order{City: "Rome"})
+			}
+			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				defer time.Sleep(3 * time.Millisecond) // readers see the commit before its notices
+				return c.Do()
+			})
+			var moves sync.WaitGroup
+			moves.Go(func() {
+				random := rand.New(rand.NewPCG(seed, 0))
+				state := func() order { return order{City: pick(random, "Rome", "Oslo"), Cents: random.Int64N(100)} }
+				for range 150 {
+					r.setBoth(fmt.Sprint(random.IntN(5)), fmt.Sprint(5+random.IntN(5)), state(), state())
+				}
+			})
+			names := []string{"quick", "slow", "pages"}
+			var watchers []*watcher
+			for _, name := range names {
+				watchers = append(watchers, r.watch(name, ""))
+			}
+			for i := range 30 {
+				if got, err := show.Call(t.Context(), r, "k0", names[i%3]); got != "10" || err != nil {
+					t.Errorf("a call of %s got %s, %v", names[i%3], got, err)
+				}
+			}
+			for _, w := range watchers {
+				if w.last() == "" {
+					t.Error("the writes keep a watcher from its first reply")
+				}
+			}
+			moves.Wait()
+			r.remove("0")
+			pass(5 * time.Second) // runs are paced by the real processor time
+			for _, w := range watchers {
+				w.want("10", "9")
+			}
+			before := runs.Load()
+			pass(time.Minute)
+			if n := runs.Load() - before; n != 0 {
+				t.Errorf("%d runs after the writes", n)
+			}
+		})
+	}
+}
+
+func TestARunOutlastsItsSnapshot(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.store.OfferSnapshots(true)
+		r.deployViews(views{"both": inBothCities(time.Second, 20)})
+		r.set("a", order{City: "Rome"})
+		var broken atomic.Value
+		r.store.OnScan(func(scan faultstore.Scan) error {
+			if snapshot := storage.SnapshotOf(scan.Context); snapshot != nil {
+				broken.CompareAndSwap(nil, snapshot)
+				if broken.Load() == snapshot {
+					return faultstore.ErrInjected
+				}
+			}
+			return scan.Do()
+		})
+		time.AfterFunc(time.Millisecond, func() { r.set("a", order{City: "Oslo"}) })
+		if got, err := show.Call(t.Context(), r, "k0", "both"); got != "1" || err != nil {
+			t.Errorf("got %s, %v", got, err)
+		}
+	})
+}
+
+// pooledStore has a few connections for snapshots, like PostgreSQL.
+type pooledStore struct {
+	faultstore.Witness
+
+	connections chan struct{}
+}
+
+func (s pooledStore) Survey(ctx context.Context, probes []storage.Probe, found func(int, []byte, []byte)) error {
+	return storage.Survey(ctx, s.Inner(), probes, found)
+}
+
+func (s pooledStore) Isolate(ctx context.Context, read func(context.Context) error) error {
+	s.connections <- struct{}{}
+	defer func() { <-s.connections }()
+	return storage.Isolate(ctx, s.Inner(), read)
+}
+
+func TestSlowQueryMethodsLeaveConnectionsToOthers(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.env.Store = pooledStore{faultstore.Witness{Store: r.store}, make(chan struct{}, 4)}
+		r.deployViews(views{"both": inBothCities(time.Second, 20)})
+		r.set("a", order{City: "Rome"})
+		var calls sync.WaitGroup
+		for _, key := range strings.Fields("k0 k1 k2 k3") {
+			calls.Go(func() {
+				if got, err := show.Call(t.Context(), r, key, "both"); got != "1" || err != nil {
+					t.Errorf("got %s, %v", got, err)
+				}
+			})
+		}
+		pass(300 * time.Millisecond)
+		began := time.Now()
+		r.must(inRome.Count(t.Context(), r))
+		if took := time.Since(began); took > 0 {
+			t.Errorf("a total has waited for %v", took)
+		}
+		r.set("a", order{City: "Oslo"})
+		calls.Wait()
+	})
+}
