@@ -76,7 +76,7 @@ func TestGrainFindAndChanges(t *testing.T) {
 		output string // a pattern
 	}{
 		{`find Guest/byTown Oslo --limit 1`, 0, `{"key":"ann","value":"Oslo","state":{"Town":"Oslo"},"cursor":"\S+"}\n`},
-		{`find Guest/byTown "Oslo" --after=CURSOR`, 0, `{"key":"cy",.*\n`},
+		{`find Guest/byTown "Oslo" --after CURSOR`, 0, `{"key":"cy",.*\n`},
 		{`find Guest/byTown 42`, 0, `{"key":"bob","value":"42",.*\n`},
 		{`find Guest/byTown `, 0, ``},
 		{`find Guest/byTown --to Oslo --reverse`, 0, `{"key":"cy",.*\n{"key":"ann",.*\n{"key":"bob",.*\n`},
@@ -111,7 +111,7 @@ func TestGrainFindAndChanges(t *testing.T) {
 		{`find Guest/byTown Oslo --from A`, 2, `(?s).*cannot be combined.*`},
 		{"find Guest/byTown \xff", 2, `(?s).*UTF-8.*`},
 		{`changes Guest --no-follow`, 0, `({"key":"\w+","version":"\d+","state":{"Town":"\w+"}}\n){3}{"key":"dan","version":"\d+","state":null}\n{"cursor":"\S+","caught_up":true}\n`},
-		{`changes Guest --no-follow --after=CURSOR`, 0, `{"cursor":"\S+","caught_up":true}\n`},
+		{`changes Guest --no-follow --after CURSOR`, 0, `{"cursor":"\S+","caught_up":true}\n`},
 		{`changes Guest --after x`, 1, `.*malformed.*\n`},
 	} {
 		code, output := run(strings.Split(strings.Replace(tt.args, "CURSOR", cursor, 1), " ")...)
