@@ -47,6 +47,11 @@ func (f failures) flaps() bool {
 	return f.count() >= flapProbes && outages.count() >= flapOutages
 }
 
+// anySteady reports whether one of a node's links has hardly ever failed.
+func anySteady(links []*quernv1.PeerLink) bool {
+	return slices.ContainsFunc(links, func(l *quernv1.PeerLink) bool { return failures(l.GetFailures()).count() <= 1 })
+}
+
 // A link is what one node has measured by probing another.
 type link struct {
 	from, to string
@@ -258,7 +263,9 @@ func (p *Prober) sickness(n *network, used, idle float64) error {
 	if room {
 		slow = p.slowness(n)
 	}
-	if blamed == nil && slow == nil && room {
+	// If all links fail now and then, other processes probably have the processors that seem idle.
+	steady := slices.ContainsFunc(n.active, func(to *peer) bool { return to.steady })
+	if blamed == nil && slow == nil && room && steady {
 		blamed = cmp.Or(n.blame(n.bad), storeFlaps)
 	}
 	if blamed == nil {

@@ -3,6 +3,7 @@ package health
 import (
 	"context"
 	"maps"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
@@ -28,6 +29,8 @@ type scene struct {
 	delays delays
 	// If lasts is set, the delays apply only for that part of each period.
 	lasts, period time.Duration
+	// If oneIn is set, they apply only to random probes.
+	oneIn int
 	// These fields list names.
 	busy, dead, released, withoutConsul, withoutShards string
 }
@@ -44,11 +47,25 @@ type stage struct {
 	mu     sync.Mutex
 	aside  map[string]bool
 	probes int
+	chance map[string]*rand.PCG // by link, so that the order of the probes does not matter
+}
+
+// hits reports whether the delays apply to a probe at the given time since faultsAt.
+func (s *stage) hits(from, to string, at time.Duration) bool {
+	if at < 0 || s.oneIn == 0 {
+		return at >= 0 && (s.lasts == 0 || at%s.period < s.lasts)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.chance[from+to] == nil {
+		s.chance[from+to] = rand.NewPCG(uint64(from[0]), uint64(to[0]))
+	}
+	return s.chance[from+to].Uint64()%uint64(s.oneIn) == 0
 }
 
 func (s *stage) travel(ctx context.Context, from, to string) error {
 	delay, at := time.Millisecond, time.Since(s.began)-faultsAt
-	if at >= 0 && (s.lasts == 0 || at%s.period < s.lasts) {
+	if s.hits(from, to, at) {
 		delay += s.delays[from+to] + s.delays["*"+to]
 		if to != "$" {
 			delay += s.delays[from+"*"] + s.delays["**"]
@@ -106,6 +123,7 @@ func (s *stage) newProber(name string) *Prober {
 // faults, and the time of the last such change.
 func (s *stage) play(ctx context.Context) (changes string, last time.Duration) {
 	s.began = time.Now()
+	s.chance = make(map[string]*rand.PCG)
 	s.probers, s.aside = make(map[string]*Prober), make(map[string]bool)
 	names := strings.Split("abcdefghijklmnopqrstuvwx"[:s.nodes], "")
 	for _, name := range names {
@@ -167,6 +185,8 @@ func TestWhoStepsAside(t *testing.T) {
 		"a brief cut":               {scene: scene{delays: cut, lasts: 3 * s, period: never}},
 		"a link that flaps":         {scene{delays: cut, lasts: 3 * s, period: 6 * s}, "b", 20 * s},
 		"a node that flaps":         {scene{delays: delays{"a*": never, "*a": never}, lasts: 3 * s, period: 6 * s}, "a", 20 * s},
+		"a lossy node":              {scene{delays: delays{"a*": never, "*a": never}, oneIn: 3}, "a", 40 * s},
+		"all machines are crowded":  {scene: scene{delays: delays{"**": never}, oneIn: 4}},
 		"a slow link":               {scene{delays: delays{"ab": 300 * ms, "ba": 300 * ms}}, "b", 10 * s},
 		"slow links":                {scene{delays: delays{"a*": 300 * ms, "*a": 300 * ms}}, "a", 10 * s},
 		"slow among old releases":   {scene{delays: delays{"a*": 300 * ms, "*a": 300 * ms}, released: "bc"}, "a", 10 * s},

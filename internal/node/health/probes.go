@@ -110,6 +110,7 @@ type peer struct {
 	// passive is set if the peer's last answer had no links, as in release 0.6.0. Such a peer never gives way.
 	passive bool
 	idle    float64 // the peer's idle processors, as of its last answer
+	steady  bool    // that answer had a steady link, or the peer is passive
 }
 
 // unfit reports whether the peer says that it could not take over shards.
@@ -241,6 +242,7 @@ func (p *Prober) probe(ctx context.Context, peers []*peer) {
 			if err == nil {
 				to.answer, to.passive = answer, answer.GetLinks() == nil
 				to.idle = answer.GetSpeed().GetIdleProcessors()
+				to.steady = to.passive || anySteady(answer.GetLinks().GetLinks())
 			}
 		})
 	}
