@@ -59,7 +59,8 @@ func (ad *admission) checkOverload(r *admissionRequest) (result admissionResult)
 	case atFastPath:
 		result.wait = s.rt.overload.Costly(r.kindIndex)
 	case atJoint:
-		if s.processors.Busy() && s.rt.hasLongHandlers() {
+		isLong := func(q *queuedCall) bool { return processorHost{s.activation}.cost((*call)(q)) >= longHandler }
+		if s.rt.hasLongHandlers() && s.processors.Contains(isLong) {
 			result.refusal = errNoJoint
 		}
 	case atBorrowed:

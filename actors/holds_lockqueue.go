@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/txn"
+	"github.com/quern-io/quern/internal/wire/op"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -69,6 +70,11 @@ func (hs *holds) resumeWaiters(g *grain, calls *waitQueue) {
 		return hasPriority && !hs.shard.isRead(c) && len(c.callers()) == 0 &&
 			time.Duration(c.waitUntil)-time.Since(clockOrigin) > holdWaitTimeout-maxWriteDelay
 	})
+	if hs.lockQueues.Has(lockQueueOf(g)) {
+		for c := range calls.all {
+			c.granted = !op.Gone(c.done) // if it waited for a processor again, the lock queue would overtake it
+		}
+	}
 	// Each of these lines adds to the front of the shard's ready calls, so they take effect in reverse order.
 	later.resumeFirst()
 	hs.advance(lockQueueOf(g))

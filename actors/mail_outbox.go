@@ -175,6 +175,7 @@ type deliveryTurn struct {
 	loads      uint8 // the number of loads of subscribers for which the turn has waited
 }
 
+// needs must not include needsRepeat, because a turn uses up its batches.
 func (*deliveryTurn) needs() needs { return needsWorker }
 
 func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {

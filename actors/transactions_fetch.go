@@ -96,7 +96,8 @@ func (tx *transactions) awaitEntries(c *call, captures []capture) {
 func (tx *transactions) mayFetch(t *transaction) bool {
 	s, f := tx.shard, &t.fetches
 	progresses := !f.failed && f.count < maxFetches && f.evictions <= maxEvictions
-	return progresses && t.fetchTimeout() > 0 && len(tx.attempts) < s.rt.cfg.WaitLimit && !s.ownership.stopping()
+	affordable := time.Duration(f.count)*s.rt.turnCost(t) < longTurn // each fetch repeats handlers
+	return progresses && affordable && t.fetchTimeout() > 0 && len(tx.attempts) < s.rt.cfg.WaitLimit && !s.ownership.stopping()
 }
 
 // fetchTimeout returns the time that is left for fetches.

@@ -54,6 +54,11 @@ func (s *Shard[C]) Calls() *Queue[C] { return &s.queues[Calls] }
 // Busy reports whether a call is queued.
 func (s *Shard[C]) Busy() bool { return s.queues[Calls].Len()+s.queues[Messages].Len() > 0 }
 
+// Contains reports whether a queued call matches.
+func (s *Shard[C]) Contains(match func(C) bool) bool {
+	return s.queues[Calls].Contains(match) || s.queues[Messages].Contains(match)
+}
+
 // Timers returns the number of queued calls that timers have caused.
 func (s *Shard[C]) Timers() int { return s.timers }
 

@@ -666,7 +666,7 @@ var (
 		Remedy: linkRemedy,
 	}
 	GrainOftenHeld = &Condition{
-		Remedy: "Make that grain the home of its transactions, or give the keys of a transaction the same tag, as in {acme}:stock.",
+		Remedy: "Make that grain the home of its transactions, or give the keys of a transaction the same tag, as in {acme}:stock. Handlers of 10 ms or more also cause holds.",
 		Share:  0.3, // of the time
 	}
 	ManyGrainsHeld = &Condition{

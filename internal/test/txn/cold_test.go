@@ -34,6 +34,8 @@ var (
 	clearRows = grains.Write[none, none]("Account", "ClearRows")
 	// bump adds 1 to some rows, and returns the sum of their counts.
 	bump = grains.Write[[]int, int]("Account", "Bump")
+	// ponder takes 50 ms, and then reads some rows.
+	ponder = grains.Write[[]int, none]("Account", "Ponder")
 	// sumRows returns the sum of the counts of the given number of rows.
 	sumRows = grains.Read[int, int]("Account", "SumRows")
 )
@@ -58,6 +60,13 @@ func warehouses() *grains.Kind {
 				sum += r.Count
 			}
 			return sum, nil
+		}),
+		grains.OnWrite(ponder, func(_ *account, t *grains.Turn, keys []int) (none, error) {
+			<-time.After(50 * time.Millisecond)
+			for _, key := range keys {
+				rows.Get(t, key)
+			}
+			return none{}, nil
 		}),
 		grains.OnRead(sumRows, func(_ *account, t *grains.View, n int) (sum int, _ error) {
 			for key, r := range rows.All(t) {
@@ -167,6 +176,24 @@ func TestGrainsShareAFetch(t *testing.T) {
 		r.commit(txn)
 		if n := r.metric("quern_shard_transaction_fetches_total"); n != 2 {
 			r.t.Errorf("got %v fetches, want 2", n)
+		}
+	})
+}
+
+func TestFetchesDoNotKeepRepeatingALongHandler(t *testing.T) {
+	withColdTables(t, 300<<10, func(r *rig) {
+		var scattered []int
+		for i := range 60 {
+			scattered = append(scattered, i*733%tableRows)
+			if _, err := ponder.Call(r.t.Context(), r, amy, nil); err != nil { // teaches the node its cost
+				r.t.Fatal(err)
+			}
+		}
+		txn := handles.NewTxn(r, amy)
+		ponder.In(txn, amy, scattered)
+		r.commit(txn)
+		if n := r.metric("quern_shard_transaction_fetches_total"); n > 4 {
+			r.t.Errorf("got %v fetches", n)
 		}
 	})
 }

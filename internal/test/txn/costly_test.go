@@ -15,17 +15,20 @@ import (
 
 // The transactions in this file have handlers that must wait for a processor.
 
-// grind blocks its shard for the given time.
-var grind = grains.Write[time.Duration, none]("Mill", "Grind")
+// grind and press block their shards for the given time.
+var (
+	grind = grains.Write[time.Duration, none]("Mill", "Grind")
+	press = grains.Write[time.Duration, none]("Press", "Press")
+)
 
 // withMills runs a test on a node that knows that grind takes the given time.
 func withMills(t *testing.T, took time.Duration, test func(*rig)) {
 	t.Helper()
-	mills := grains.New("Mill", grains.OnWrite(grind, func(runs *int, _ *grains.Turn, d time.Duration) (none, error) {
+	work := func(runs *int, _ *grains.Turn, d time.Duration) (none, error) {
 		<-time.After(d)
 		*runs++
 		return none{}, nil
-	}))
+	}
 	withJoints(t, func(r *rig) {
 		for range 300 * time.Millisecond / took {
 			if _, err := grind.Call(r.t.Context(), r, bob, took); err != nil {
@@ -34,7 +37,7 @@ func withMills(t *testing.T, took time.Duration, test func(*rig)) {
 		}
 		r.slowStore()
 		test(r)
-	}, accounts(), mills)
+	}, accounts(), grains.New("Mill", grains.OnWrite(grind, work)), grains.New("Press", grains.OnWrite(press, work)))
 }
 
 // wantFewHolds allows for the rare transaction that keeps losing its grains.
@@ -87,6 +90,56 @@ func TestLongHandlersBlockOnlyTheirOwnShard(t *testing.T) {
 			r.wantHolds(1)
 		})
 	}
+}
+
+// keepCalling makes some callers repeat a call for two seconds, with a pause of a millisecond. No call may take a second.
+func (r *rig) keepCalling(all *sync.WaitGroup, callers int, call func() error) {
+	until := time.Now().Add(2 * time.Second)
+	for range callers {
+		all.Go(func() {
+			for began := time.Now(); began.Before(until); began = <-time.After(time.Millisecond) {
+				if err := call(); err != nil || time.Since(began) > time.Second {
+					r.t.Errorf("a call has returned %v after %v", err, time.Since(began))
+				}
+			}
+		})
+	}
+}
+
+// keepGrinding loads bob with plain calls and with ann's transactions.
+func (r *rig) keepGrinding(all *sync.WaitGroup, took time.Duration) {
+	r.keepCalling(all, 4, func() error { return r.grinding(0, took).Commit(r.t.Context()) })
+	r.keepCalling(all, 2, func() error {
+		_, err := grind.Call(r.t.Context(), r, bob, took)
+		return err
+	})
+}
+
+func TestALongHandlerInAnotherShardCausesNoHolds(t *testing.T) {
+	const took = 2 * time.Millisecond
+	withMills(t, took, func(r *rig) {
+		var all sync.WaitGroup
+		r.keepGrinding(&all, took)
+		r.keepCalling(&all, 1, func() error {
+			<-time.After(100 * time.Millisecond)
+			_, err := press.Call(r.t.Context(), r, cat, 30*time.Millisecond)
+			return err
+		})
+		all.Wait()
+		r.wantFewHolds()
+	})
+}
+
+func TestHoldsDoNotStarveCostlyCalls(t *testing.T) {
+	const took = 15 * time.Millisecond
+	withMills(t, took, func(r *rig) {
+		var all sync.WaitGroup
+		r.keepGrinding(&all, took)
+		all.Wait()
+		if r.metric("quern_shard_transactions_with_holds_total") == 0 {
+			r.t.Error("no transaction has used holds")
+		}
+	})
 }
 
 // watchCheapCalls makes transactions without costly handlers in bob's shard, which must pass the others.
