@@ -51,7 +51,8 @@ func Refresh(ctx context.Context, windows []*Window, collect func(context.Contex
 				reads, kinds = append(reads, caughtUp), append(kinds, of.Kind)
 			}
 		}
-		if r.Err = failures[of]; r.Err == nil {
+		r.Err = failures[of]
+		if r.Err == nil {
 			ready = append(ready, r)
 		}
 	}
