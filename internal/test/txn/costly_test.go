@@ -106,9 +106,8 @@ func (r *rig) keepCalling(all *sync.WaitGroup, callers int, call func() error) {
 	}
 }
 
-// keepGrinding loads bob with plain calls and with ann's transactions.
+// keepGrinding loads bob with plain calls.
 func (r *rig) keepGrinding(all *sync.WaitGroup, took time.Duration) {
-	r.keepCalling(all, 4, func() error { return r.grinding(0, took).Commit(r.t.Context()) })
 	r.keepCalling(all, 2, func() error {
 		_, err := grind.Call(r.t.Context(), r, bob, took)
 		return err
@@ -120,6 +119,7 @@ func TestALongHandlerInAnotherShardCausesNoHolds(t *testing.T) {
 	withMills(t, took, func(r *rig) {
 		var all sync.WaitGroup
 		r.keepGrinding(&all, took)
+		r.keepCalling(&all, 4, func() error { return r.grinding(0, took).Commit(r.t.Context()) })
 		r.keepCalling(&all, 1, func() error {
 			<-time.After(100 * time.Millisecond)
 			_, err := press.Call(r.t.Context(), r, cat, 30*time.Millisecond)
@@ -134,6 +134,11 @@ func TestHoldsDoNotStarveCostlyCalls(t *testing.T) {
 	const took = 15 * time.Millisecond
 	withMills(t, took, func(r *rig) {
 		var all sync.WaitGroup
+		r.keepCalling(&all, 4, func() error {
+			txn := handles.NewTxn(r, ann)
+			grind.In(txn, bob, took)
+			return txn.Commit(r.t.Context())
+		})
 		r.keepGrinding(&all, took)
 		all.Wait()
 		if r.metric("quern_shard_transactions_with_holds_total") == 0 {
