@@ -271,9 +271,11 @@ func TestAWriteWhileTheReplicaCatchesUp(t *testing.T) {
 		r.deployViews(romeViews)
 		sum := r.watch("sum", "")
 		sum.want("0")
+		pass(time.Second) // a run delays the next one by the CPU time of the process, which has other tests
 		r.set("a", order{City: "Rome", Cents: 1})
 		pass(10 * time.Millisecond)
 		r.set("a", order{City: "Rome", Cents: 2})
+		pass(time.Second)
 		sum.want("1", "2")
 	})
 }
