@@ -31,7 +31,8 @@ var (
 		`^\W*quern\s*:\D`, // with spaces
 		`\bquern:+\pL`,    // within other text
 		`^\W*quern[\W_]+(internal|private|slow|query|repeatable|refuses (?-i:[A-Z_ ]+)|with \w+\(.*)\W*$`, // with another separator
-		`^\W*(go|grains?|\w*q\w*|\w*ern):\s*(internal|slow|query|repeatable|refuses|with)\b`,              // with another prefix
+		`^\W*(go|grains?|\w?q\w{0,5}|\w{0,3}ern):\s*(internal|slow|query|repeatable|refuses|with)\b`,      // with another prefix
+		`^\W*quern[\W_]+internal\s*[:;,(-]`, // with another separator and a remark
 		`^\W*(quern)?internal[\s*/]*$`,
 	}, "|"))
 )

@@ -39,6 +39,7 @@ func TestMarksAreBoundOrReported(t *testing.T) {
 		{"// quern:with Waits()\n// quern:with NeedsRequest()" + pay, ".Waits().NeedsRequest(),"},
 		{"// quern:with Reaches(next.payee_key)" + pay, ".Reaches(func(in *P) string { return in.GetNext().GetPayeeKey() })"},
 		{"// Query with filters, at quern:7411.\n// Quern refuses a second call." + pay, `.Describe("Query with`},
+		{"// Request: query text\n// Requires: internal token\n// Pattern: with retries" + pay, `.Describe("Request:`},
 		{get + watchGet, "func (h AccountHandle) WatchGet("},
 
 		{"// quern:interal" + pay, "the marks of an rpc are"},
@@ -81,7 +82,7 @@ func TestLookalikesAreReported(t *testing.T) {
 	for _, comment := range []string{
 		"quern: internal", "Quern:internal", "quern :internal", "quern::internal", "quern: interal", "quern internal", "quern-internal",
 		"qeurn:internal", "kern:internal", "grains:internal", "@quern:internal", "Pays. quern:internal", "Pays. quern:interal",
-		"quern with Reaches(payee_key)", "internal", "quern：internal", "quern.internal",
+		"quern with Reaches(payee_key)", "internal", "quern：internal", "quern.internal", "quern internal: for grains", "quern;internal (for grains)",
 	} {
 		files = append(files, account("// "+comment+pay))
 	}
