@@ -181,6 +181,16 @@ func (c *coder) append(b []byte, at unsafe.Pointer, as encoding) ([]byte, error)
 	return codec.Append(b, c.asMessage(at))
 }
 
+// appendSparse is like append for the type's own encoding, but omits the unset fields of the messages in a plain value.
+// A workflow compares the requests of a transaction without their types, so it could not tell that those are zero.
+func (c *coder) appendSparse(b []byte, at unsafe.Pointer) ([]byte, error) {
+	if c.message {
+		return c.append(b, at, asProto)
+	}
+	b, err := c.plan.AppendSparse(b, at)
+	return b, describeInvalid(err)
+}
+
 // appendChecked is like append for the type's own encoding. It makes sure that the value can be decoded again,
 // which encoding does not check for the output of a marshaler.
 func (c *coder) appendChecked(b []byte, at unsafe.Pointer) ([]byte, error) {

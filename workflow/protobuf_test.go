@@ -10,11 +10,13 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
 	"google.golang.org/protobuf/types/known/sourcecontextpb"
 	"google.golang.org/protobuf/types/known/typepb"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -135,5 +137,32 @@ func TestStoredMessagesAreCheckedAndUpgraded(t *testing.T) {
 	w.Advance(2 * time.Hour)
 	if got, err := upgraded.Wait(t.Context(), w, "r"); got != "a" {
 		t.Error(got, err)
+	}
+}
+
+// addInTransaction returns a queue, and a workflow that adds a job to it and then sleeps.
+func addInTransaction[Q any](flow workflow.Workflow[int, int], request Q) []*grains.Kind {
+	jobs := workflow.NewQueue[Q, int]("Jobs")
+	run := func(w *workflow.Run, in int) (int, error) {
+		err := workflow.Transact(w, "add", "q", func(txn *handles.Txn) { jobs.Add.In(txn, "q", workflow.Job[Q]{Request: request}) })
+		return in, errors.Join(err, w.Sleep("rest", time.Hour))
+	}
+	return []*grains.Kind{flow.Kind(run), jobs.Kind(workflow.Limits{}, nil)}
+}
+
+func TestMessageInATransactionCanGetFields(t *testing.T) {
+	t.Parallel()
+	flow := workflow.New[int, int]("Adder")
+	w := grainstest.Strict(t, addInTransaction(flow, new(emptypb.Empty))...)
+	if _, err := flow.Start.Call(t.Context(), w, "r", 7); err != nil {
+		t.Fatal(err)
+	}
+	w.Settle()
+	if err := w.Deploy(addInTransaction(flow, new(pbField))...); err != nil {
+		t.Fatal(err)
+	}
+	w.Advance(2 * time.Hour)
+	if s, err := flow.Status.Call(t.Context(), w, "r", struct{}{}); s.Result != 7 {
+		t.Errorf("the status is %+v, %v", s, err)
 	}
 }

@@ -55,6 +55,7 @@ type encoder struct {
 	depth   int
 	trail   trail
 	form    form
+	sparse  bool // see Plan.AppendSparse
 	// unpruned is set if the canonical form may differ from the pruned form. irregular is set if
 	// encoding/json may write the value differently, and so has to supply the pruned form.
 	unpruned, irregular bool

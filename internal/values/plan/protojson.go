@@ -29,7 +29,20 @@ func IsMessagePointer(t reflect.Type) bool {
 // AppendProtoJSON appends m as ProtoJSON, without the white space that protojson inserts at random. The message must
 // have no cycle.
 func AppendProtoJSON(b []byte, m proto.Message) ([]byte, error) {
-	raw, err := protojson.MarshalOptions{EmitDefaultValues: true}.Marshal(m)
+	return appendProtoJSON(b, m, false)
+}
+
+// AppendSparse is like [Plan.AppendJSON], but omits the unset fields of protobuf messages, so that the result stays
+// the same if a message gets a new field.
+func (p *Plan) AppendSparse(b []byte, value unsafe.Pointer) ([]byte, error) {
+	e := encoder{plan: p, sparse: true}
+	b, err := e.value(b, p.root, value)
+	e.release()
+	return b, err
+}
+
+func appendProtoJSON(b []byte, m proto.Message, sparse bool) ([]byte, error) {
+	raw, err := protojson.MarshalOptions{EmitDefaultValues: !sparse}.Marshal(m)
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +83,7 @@ func (e *encoder) protoJSON(b []byte, n *node, p unsafe.Pointer) ([]byte, error)
 	if err := checkNesting(trail{}, m.ProtoReflect()); err != nil {
 		return nil, err
 	}
-	all, err := AppendProtoJSON(b, m)
+	all, err := appendProtoJSON(b, m, e.sparse)
 	if err != nil {
 		return nil, n.messageError(err)
 	}
@@ -120,7 +133,7 @@ func (s *strangers) message(of protoreflect.MessageDescriptor, b []byte, depth i
 		if f != nil {
 			given[f.Index()] = true
 			s.field(f, m.value, depth+1)
-		} else if hasValue(m.value) && !isExtension(m.name) && !reserves(of, m.name) {
+		} else if isSet(m.value) && !isExtension(m.name) && !reserves(of, m.name) {
 			unknown = m.quoted
 		}
 	}
@@ -156,6 +169,11 @@ func (s *strangers) value(f protoreflect.FieldDescriptor, b []byte, depth int) {
 	if name := protoreflect.Name(text); isName && e.Values().ByName(name) == nil && !e.ReservedNames().Has(name) {
 		s.enum = fmt.Errorf("the enum %s has no value %.100q; if that was removed, reserve its name", e.FullName(), name)
 	}
+}
+
+// isSet is like hasValue, for an unknown field of a message. Only its conventional name identifies the zero of an enum.
+func isSet(value []byte) bool {
+	return hasValue(value) && !bytes.HasSuffix(value, []byte(`UNSPECIFIED"`))
 }
 
 func isExtension(member string) bool { return strings.HasPrefix(member, "[") }
