@@ -83,6 +83,23 @@ func TestBuildShowsProgressAndErrors(t *testing.T) {
 	})
 }
 
+func TestAfreshSparesTheDataOfARunningNode(t *testing.T) {
+	dir := t.TempDir()
+	data := filepath.Join(dir, "data")
+	writeFiles(t, dir, map[string]string{
+		"report":         fmt.Sprintf(`{"Data": %q}`, data),
+		"data/node.json": fmt.Sprintf(`{"pid": %d}`, os.Getpid()),
+	})
+	s := &devSession{app: newApp(io.Discard, io.Discard), reportFile: filepath.Join(dir, "report"), obstacles: []string{data}}
+	if s.answer(afresh) || s.obstaclesAreGone() {
+		t.Error("the data of a running node was deleted")
+	}
+	writeFiles(t, dir, map[string]string{"data/node.json": `{"pid": 2000000000}`})
+	if !s.answer(afresh) || !s.obstaclesAreGone() {
+		t.Error("the data of a killed node was kept")
+	}
+}
+
 // writeFiles creates files with their directories. A name that ends with a slash is an empty directory.
 func writeFiles(t *testing.T, dir string, files map[string]string) {
 	t.Helper()

@@ -59,6 +59,11 @@ func (s *devSession) answer(line string) bool {
 		return false
 	}
 	s.running.stop()
+	data := s.lastReport().Data
+	if pid, ok := serving.RunningIn(data); ok && data != "" {
+		s.say("nothing was deleted, because the process %d serves %s; stop it, and type %q again", pid, data, afresh)
+		return false
+	}
 	var err error
 	for _, path := range s.obstacles {
 		err = errors.Join(err, os.RemoveAll(path))

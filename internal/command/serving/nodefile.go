@@ -76,6 +76,17 @@ func (f nodeFile) remove(dir string) error {
 	return nil
 }
 
+// RunningIn returns the process that a data directory names as its node, if that process exists.
+func RunningIn(dir string) (pid int, ok bool) {
+	var there nodeFile
+	text, err := os.ReadFile(filepath.Join(dir, nodeFileName))
+	if err != nil || json.Unmarshal(text, &there) != nil || there.PID <= 0 {
+		return 0, false
+	}
+	process, err := os.FindProcess(there.PID)
+	return there.PID, err == nil && process.Signal(syscall.Signal(0)) == nil
+}
+
 // mirrorDir is the subdirectory in which a node keeps its copy of a PostgreSQL store for backups, and the
 // evidence of crashes.
 const mirrorDir = "backup.mirror"
