@@ -73,12 +73,22 @@ func (s *source) checkComments(file *protogen.File) (wrong []error) {
 		comments := slices.Concat(at.LeadingDetachedComments, []string{at.LeadingComments, at.TrailingComments})
 		for line := range strings.Lines(strings.Join(comments, "\n")) {
 			if text := strings.TrimSpace(line); misplaced.MatchString(text) || (inService && mistyped.MatchString(text)) {
-				wrong = append(wrong, refuseAt(file.Desc, at, "the comment %q would have no effect: "+
-					"write a mark like quern:internal, on a line of its own directly above an rpc, or reword the comment", text))
+				wrong = append(wrong, refuseComment(file.Desc, at, text))
 			}
 		}
 	}
+	if len(wrong) > 0 {
+		return wrong
+	}
+	for _, service := range s.services(file) {
+		wrong = append(wrong, checkDropped(service)...)
+	}
 	return wrong
+}
+
+func refuseComment(file protoreflect.FileDescriptor, at protoreflect.SourceLocation, text string) error {
+	return refuseAt(file, at, "the comment %q would have no effect: "+
+		"write a mark like quern:internal, on a line of its own directly above an rpc, or reword the comment", text)
 }
 
 // findMarkOptions notes the number of each declaration of markOption, and reports the options that only resemble it.
