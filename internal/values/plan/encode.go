@@ -20,11 +20,16 @@ import (
 // AppendJSON appends the JSON of a Go value. It returns an [*Error] if the value cannot be encoded,
 // or if its encoding would lose data.
 func (p *Plan) AppendJSON(b []byte, value unsafe.Pointer) ([]byte, error) {
-	if cap(b) == 0 {
-		return p.newJSON(value)
-	}
 	e := encoder{plan: p}
-	b, err := e.value(b, p.root, value)
+	return e.root(b, value)
+}
+
+// root appends the whole value, and releases the encoder.
+func (e *encoder) root(b []byte, value unsafe.Pointer) ([]byte, error) {
+	if cap(b) == 0 {
+		return e.newText(value)
+	}
+	b, err := e.value(b, e.plan.root, value)
 	e.release()
 	return b, err
 }
@@ -34,13 +39,13 @@ type draft [4 << 10]byte
 
 var drafts sync.Pool
 
-// newJSON is like AppendJSON without a buffer.
-func (p *Plan) newJSON(value unsafe.Pointer) ([]byte, error) {
+// newText is like root without a buffer.
+func (e *encoder) newText(value unsafe.Pointer) ([]byte, error) {
 	d, ok := drafts.Get().(*draft)
 	if !ok {
 		d = new(draft)
 	}
-	text, err := p.AppendJSON(d[:0], value)
+	text, err := e.root(d[:0], value)
 	if cap(text) <= len(d) {
 		text = bytes.Clone(text)
 	}

@@ -36,9 +36,7 @@ func AppendProtoJSON(b []byte, m proto.Message) ([]byte, error) {
 // the same if a message gets a new field.
 func (p *Plan) AppendSparse(b []byte, value unsafe.Pointer) ([]byte, error) {
 	e := encoder{plan: p, sparse: true}
-	b, err := e.value(b, p.root, value)
-	e.release()
-	return b, err
+	return e.root(b, value)
 }
 
 func appendProtoJSON(b []byte, m proto.Message, sparse bool) ([]byte, error) {
