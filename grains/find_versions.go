@@ -210,7 +210,7 @@ func (v *versions) receive(version uint32, b []byte, as encoding) (unsafe.Pointe
 }
 
 // run converts a value to a new one of the given type, and recovers from panics.
-func (u *upgrade) run(old unsafe.Pointer, to *coder) (value unsafe.Pointer, err error) {
+func (u upgrade) run(old unsafe.Pointer, to *coder) (value unsafe.Pointer, err error) {
 	err = catchPanic(func() (err error) {
 		value, err = u.convert(old, to.empty(), to)
 		return err

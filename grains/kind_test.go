@@ -8,16 +8,12 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // The account type has a value-receiver method in addition to its pointer-receiver methods.
 type account struct{ Balance int64 } //nolint:recvcheck // the mistake that is tested
 
-var (
-	deposit = grains.Write[int64, int64]("Account", "Deposit")
-	tell    = grains.Write[*quernv1.StreamOrigin, *quernv1.StreamOrigin]("Account", "Tell")
-)
+var deposit = grains.Write[int64, int64]("Account", "Deposit")
 
 func (a *account) Deposit(_ *grains.Turn, cents int64) (int64, error) {
 	a.Balance += cents

@@ -140,7 +140,7 @@ func TestSlowQueryMethodsLeaveConnectionsToOthers(t *testing.T) {
 		r.deployViews(views{"both": inBothCities(time.Second, 20)})
 		r.set("a", order{City: "Rome"})
 		var calls sync.WaitGroup
-		for _, key := range strings.Fields("k0 k1 k2 k3") {
+		for key := range strings.FieldsSeq("k0 k1 k2 k3") {
 			calls.Go(func() {
 				if got, err := show.Call(t.Context(), r, key, "both"); got != "1" || err != nil {
 					t.Errorf("got %s, %v", got, err)
