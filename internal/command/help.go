@@ -25,7 +25,7 @@ var topics = []string{
 // only one of the two. The text is empty if there is no such topic.
 func topicText(name string) string {
 	var pages []string
-	for _, folder := range []string{"guide/", "reference/", ""} {
+	for _, folder := range []string{"guide/", "reference/", "internals/", ""} {
 		if page, err := docs.Pages.ReadFile(folder + name + ".md"); err == nil {
 			pages = append(pages, string(page))
 		}

@@ -27,7 +27,7 @@ func TestHelpTopics(t *testing.T) {
 		t.Fatal(err)
 	}
 	list := newFake().try(t, "help").stdout
-	for _, path := range append(pages, "../../docs/architecture.md") {
+	for _, path := range append(pages, "../../docs/architecture.md", "../../docs/internals/verification.md") {
 		name := strings.TrimSuffix(filepath.Base(path), ".md")
 		page, err := os.ReadFile(path)
 		if err != nil {
