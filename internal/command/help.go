@@ -18,7 +18,8 @@ var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "embedding", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
-	"kubernetes", "replication", "servers", "backup", "overload", "crashes", "clocks", "upgrade", "formats", "benchmarks", "verification", "architecture",
+	"troubleshooting", "console", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
+	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have

@@ -20,7 +20,7 @@ import (
 )
 
 // reshard moves all keys to a new cluster with another number of shards, following the steps in
-// docs/reference/backup.md. It sends the same requests as quern export and quern import do for small keys.
+// docs/reference/moving.md. It sends the same requests as quern export and quern import do for small keys.
 func (o *operator) reshard(l *load) bool {
 	w := o.world
 	if !l.pauseUnderLoad() {
@@ -136,7 +136,7 @@ func exportKeys(ctx context.Context, c *client.Client) (export, error) {
 	return e, nil
 }
 
-// neededField matches a field of feeds that an import may lower; see docs/reference/backup.md.
+// neededField matches a field of feeds that an import may lower; see docs/reference/moving.md.
 var neededField = regexp.MustCompile(`"needed":\d+`)
 
 // compare succeeds if a cluster has exactly the keys of the export.

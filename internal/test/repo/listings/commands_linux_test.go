@@ -18,12 +18,12 @@ var commands = regexp.MustCompile(`(?m)^\|.*\| command \|\n\|[-|]+\|\n((?:\|.*\|
 // createDatabase creates the database that the listings use.
 const createDatabase = "CREATE ROLE quern LOGIN PASSWORD 'secret';\nCREATE DATABASE quern OWNER quern;\n"
 
-// TestCommands runs the commands in the tables of docs/reference/operations.md against a healthy node,
+// TestCommands runs the commands in the tables of docs/reference/troubleshooting.md against a healthy node,
 // Consul and PostgreSQL.
 func TestCommands(t *testing.T) {
 	needNetwork(t)
 	var all []string
-	for _, table := range commands.FindAllStringSubmatch(read(t, "docs/reference/operations.md"), -1) {
+	for _, table := range commands.FindAllStringSubmatch(read(t, "docs/reference/troubleshooting.md"), -1) {
 		for row := range strings.Lines(table[1]) {
 			cells := strings.Split(strings.TrimSuffix(strings.ReplaceAll(row, `\|`, "\x00"), " |\n"), " | ")
 			for _, m := range regexp.MustCompile("`([^`]+)`").FindAllStringSubmatch(cells[len(cells)-1], -1) {

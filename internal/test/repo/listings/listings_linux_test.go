@@ -103,7 +103,7 @@ func TestListings(t *testing.T) {
 		t.Run(doc, func(t *testing.T) {
 			database := sync.OnceValue(func() *pgx.Conn { return administrator(t) })
 			node := &sharedNode{t: t}
-			if doc == "docs/reference/backup.md" { // the page assumes an existing database
+			if doc == "docs/reference/backup.md" || doc == "docs/reference/moving.md" { // these pages assume an existing database
 				administer(t, database(), createDatabase)
 			}
 			for _, text := range heading.Split(read(t, doc), -1) {

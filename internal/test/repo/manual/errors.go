@@ -29,7 +29,7 @@ var reasons = []reasonText{
 	{failure.ReadOnly, "An operator has made the cluster read-only.", "Retry once the cluster accepts writes again."},
 	{failure.IndexNotReady, "An index is still being built in some shard, so the query could miss grains. The message shows the progress, or names a grain that cannot be indexed.", "Retry. See [Rules for queries](queries.md#building-an-index)."},
 	{failure.TooManyFollowers, "The node or the connection has reached its limit of followers and watchers.", "Retry after the delay that the error gives, or raise `--max-followers`."},
-	{failure.StoreUnavailable, "The disk or PostgreSQL is not responding.", "Retry. If the error persists, [repair the store](operations.md#troubleshooting)."},
+	{failure.StoreUnavailable, "The disk or PostgreSQL is not responding.", "Retry. If the error persists, [repair the store](troubleshooting.md)."},
 	{failure.Moving, "The key's shard is moving to another node, which takes up to 5 s.", "Retry."},
 	{failure.NotOwner, "This node does not serve the key.", "Retry on the node that the error names, or on any other node."},
 	{failure.Stopping, "The node is shutting down, or has ended a watch because it is not ready.", "Retry on another node, or on this node after it has restarted."},
