@@ -24,11 +24,11 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_index_entries_read_total", "kind, index, operation", "entries that those queries have read"},
 	{"quern_index_results_total", "kind, index, operation", "rows and groups that they have returned"},
 
-	{"quern_workflow_blocked_runs", "kind", "[blocked runs](workflows.md#operations) of the whole cluster, up to 10,000; only the owner of shard 0 has this metric and the next two"},
+	{"quern_workflow_blocked_runs", "kind", "[blocked runs](workflows.md#operations) of the whole cluster, up to 10,000; only the owner of shard 0 has this metric and the next four"},
 	{"quern_queue_oldest_job_seconds", "kind", "how long the oldest job that is due has been waiting in any [queue](queues.md#operations) of the kind, or 0"},
 	{"quern_queue_with_dead_jobs", "kind", "the queues of the kind that have dead jobs"},
 	{"quern_queue_with_failing_jobs", "kind", "the queues of the kind in which a job keeps failing"},
-	{"quern_kind_count_unknown", "kind", "1 while one of those two values cannot be read, and absent otherwise; that value is then absent or too low"},
+	{"quern_kind_count_unknown", "kind", "1 while one of those four values cannot be read, and absent otherwise; that value is then absent or too low"},
 
 	{"quern_access_refusals_total", "user, reason, enforced", "requests that lacked a permission; those with `enforced=\"false\"` were executed anyway"},
 	{"quern_access_remaining_seconds", "user", "time until a user's entry in the access file expires"},
