@@ -26,8 +26,6 @@ type branch struct {
 	canceled  bool
 	ended     bool
 
-	stackBase uintptr // see checkGoroutine
-
 	// missing returns the number of results that the branch needs at least before it can continue.
 	missing func() int
 	// suspended is true once the branch is being unwound. Its code may recover, but can do nothing more.
@@ -74,7 +72,7 @@ func (b *branch) observe(r *record) {
 func (b *branch) fork(path string, code body) *operation {
 	x := b.of
 	if _, ended := x.unreached[path+"/"+endName]; !ended {
-		b.checkGoroutine()
+		x.checkGoroutine()
 	}
 	x.claim(path)
 	x.count()
@@ -145,7 +143,6 @@ func (b *branch) run(code body, atEnd func()) {
 			x.problem, x.stack = fmt.Sprintf("the function panicked: %v%s", reason, callSite()), debug.Stack()
 		}
 	}()
-	b.stackBase = stackAddress()
 	w := &Run{branch: b}
 	succeeded := callBody(code, w)
 	w.enter()

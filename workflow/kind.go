@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -43,7 +42,7 @@ func IfEnded(choice IfTaken) Part {
 	}}
 }
 
-// engine is a workflow with its code, and with its types erased. Only knownDepths, attempts, mistakes and cache change after Kind has returned.
+// engine is a workflow with its code, and with its types erased. Only attempts, mistakes and cache change after Kind has returned.
 type engine struct {
 	name         grains.Name
 	code         func(w *Run, request json.RawMessage) outcome
@@ -65,11 +64,10 @@ type engine struct {
 	lingers  grains.ReadMethod[string, bool] // likewise
 	confirms grains.ReadMethod[taskRequest, confirmedCall]
 
-	knownDepths [64]atomic.Uintptr // see branch.checkGoroutine
-	attempts    attempts
-	mistakes    mistakes
-	cache       cache
-	cachedFrom  int // the weight of the lightest execution that is parked
+	attempts   attempts
+	mistakes   mistakes
+	cache      cache
+	cachedFrom int // the weight of the lightest execution that is parked
 }
 
 // Kind binds the workflow to its function. The parts list its steps and signals.

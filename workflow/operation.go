@@ -91,7 +91,7 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 	if recorded {
 		delete(x.unreached, path)
 	} else {
-		b.checkGoroutine()
+		x.checkGoroutine()
 	}
 	x.claim(path)
 	x.count()

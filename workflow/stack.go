@@ -8,7 +8,6 @@ import (
 	"runtime"
 	"slices"
 	"strings"
-	"unsafe"
 )
 
 // This file looks at the stack, to say where the program has made a mistake.
@@ -56,33 +55,6 @@ func callSite() string {
 		}
 	}
 	return ""
-}
-
-// stackAddress returns an address just below the frame of its caller. It is only compared, and never used as a pointer.
-//
-//go:noinline
-func stackAddress() uintptr {
-	var local byte
-	return uintptr(unsafe.Pointer(&local))
-}
-
-// maxKnownDepth is the size of the deepest stack, in bytes, that branch.checkGoroutine remembers.
-const maxKnownDepth = 16 << 10
-
-// checkGoroutine is like execution.checkGoroutine, but usually avoids walking the stack, which costs 7% of a step. The
-// same chain of calls always ends at the same distance from the branch's first frame, so the engine remembers the distances
-// that have passed. Another goroutine passes only if its stack happens to end at exactly such an address.
-func (b *branch) checkGoroutine() {
-	depths := &b.of.engine.knownDepths
-	depth := b.stackBase - stackAddress()
-	known := &depths[depth/8%uintptr(len(depths))]
-	if depth != 0 && known.Load() == depth {
-		return
-	}
-	b.of.checkGoroutine()
-	if depth < maxKnownDepth { // otherwise, the stack has probably moved
-		known.Store(depth)
-	}
 }
 
 // checkGoroutine blocks the run, and ends the calling goroutine, if the program has started that itself. Nothing
