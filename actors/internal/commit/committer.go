@@ -2,7 +2,6 @@ package commit
 
 import (
 	"context"
-	"math"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -111,22 +110,17 @@ func (k *Committer) now() time.Duration { return time.Since(k.lanes.cfg.Origin) 
 
 // run commits one group after another until ctx ends.
 func (k *Committer) run(ctx context.Context) {
-	g, spare := newGroup(k), newGroup(k)
-	var last groupStats
+	g := newGroup(k)
 	alone := false // the last commit served at most one call, and nothing arrived meanwhile
 	for k.await(ctx) {
 		if !alone { // each yield wakes another thread
 			k.gather()
 		}
-		if !k.lanes.paced && last.shards > 1 && last.outlasts(2) {
-			last = k.overlap(ctx, g, spare)
-			continue
-		}
-		postponed := g.collect(math.MaxInt)
+		postponed := g.collect()
 		g.seal()
 		g.write(ctx)
 		queued := k.queued()
-		last = g.deliver()
+		last := g.deliver()
 		if last.shards > 0 {
 			alone = last.calls <= 1 && k.queued() == 0
 			k.awaitAnswered(last, queued)

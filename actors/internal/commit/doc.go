@@ -23,9 +23,7 @@
 // # Processors
 //
 // Only the stage write is serial. Collect and deliver, which encode the states and send the replies, are spread
-// over idle processors if they take long enough; see package parallel. If they still take twice as long as the
-// write, the committer divides the sources into two groups. It then delivers and collects one group while the
-// store writes the other; see overlap.go.
+// over idle processors if they take long enough; see package parallel.
 //
 // # Joints
 //

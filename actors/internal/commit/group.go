@@ -2,7 +2,6 @@ package commit
 
 import (
 	"context"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -11,7 +10,7 @@ import (
 )
 
 // A group is the commits that one call of the store writes. Its stages are collect, seal, write and deliver, after
-// which it is empty and is used again. A group belongs to the goroutine that runs its current stage.
+// which it is empty and is used again. A group belongs to its committer's goroutine.
 //
 // Invariant: an empty group refers to no source and to no record. The slices are reused, and must not keep ended
 // activations in memory.
@@ -22,8 +21,6 @@ type group struct {
 	asked      []Source
 	collecting parallel.Loop // over asked
 	// buffers has a buffer for each worker that has ever collected.
-	// Invariant: only commits of this group refer to them, because no other group is sealed between this group's
-	// collect and its seal.
 	buffers [parallel.MaxWorkers]*Buffer
 	// busy and postponed are set if a source has given that response.
 	busy, postponed atomic.Bool
@@ -39,10 +36,7 @@ type group struct {
 // groupStats describes a group that has been delivered.
 type groupStats struct {
 	shards, calls int
-	// inSources is the duration of collect and deliver if spread is set, and inStore is the duration of write.
-	inSources, inStore time.Duration
-	// spread is set if idle processors have helped to collect the group.
-	spread bool
+	inStore       time.Duration // the duration of write
 }
 
 func newGroup(k *Committer) *group {
@@ -52,14 +46,12 @@ func newGroup(k *Committer) *group {
 	return g
 }
 
-// collect asks the sources that have announced changes for their commits. If there are more than limit, the
-// latest ones remain announced. It reports whether a source has postponed its commit.
-func (g *group) collect(limit int) (postponed bool) {
+// collect asks the sources that have announced changes for their commits. It reports whether a source has
+// postponed its commit.
+func (g *group) collect() (postponed bool) {
 	k := g.committer
 	k.mu.Lock()
-	n := min(limit, len(k.announced))
-	g.asked = append(g.asked[:0], k.announced[:n]...)
-	k.announced = slices.Delete(k.announced, 0, n)
+	g.asked, k.announced = k.announced, g.asked[:0]
 	anyRefused := len(k.refused) > 0
 	k.mu.Unlock()
 	if anyRefused {
@@ -67,10 +59,9 @@ func (g *group) collect(limit int) (postponed bool) {
 	}
 
 	g.now = k.now()
-	g.stats.spread = g.collecting.Run(n)
-	if g.stats.spread {
+	spread := g.collecting.Run(len(g.asked))
+	if spread {
 		parallel.Took(parallel.SpreadCollect)
-		g.stats.inSources = k.now() - g.now
 	}
 	clear(g.asked)
 	if g.busy.Swap(false) {
@@ -135,9 +126,6 @@ func (g *group) deliver() groupStats {
 	g.now = g.committer.now()
 	g.delivering.Run(len(g.commits))
 	stats := g.stats
-	if stats.spread {
-		stats.inSources += g.committer.now() - g.now
-	}
 	if k := g.committer; stats.shards > 0 {
 		k.recentCalls.Store(max(int64(stats.calls), k.recentCalls.Load()/2))
 	}

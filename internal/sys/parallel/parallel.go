@@ -3,7 +3,7 @@
 //
 // The package does not measure how busy the processors are. Instead, each worker that finds an iteration to run
 // starts two more workers. The Go scheduler moves those to other processors only if these have nothing else to
-// do. On a busy machine, the first worker therefore runs the whole loop, and nobody waits for the others.
+// do. On a busy machine, the caller therefore runs the whole loop, and nobody waits for the others.
 package parallel
 
 import (
@@ -60,9 +60,8 @@ func (l *Loop) Run(n int) (spread bool) {
 		l.cost = time.Since(began) / time.Duration(n)
 		return false
 	}
-	// The first worker takes over the caller's processor. A profile thus shows only serial work under the caller.
 	r := &run{body: l.Body, start: l.Go, n: int64(n), limit: int64(limit), done: make(chan struct{})}
-	r.addWorker()
+	r.work()
 	<-r.done
 	l.cost = time.Duration(r.took.Load() / r.n)
 	return r.joined.Load() > 1
@@ -97,9 +96,9 @@ type run struct {
 	done      chan struct{}
 }
 
-// addWorker starts a worker, unless the run has reached its limit.
+// addWorker starts a worker, unless the run has reached its limit, which includes the caller of Run.
 func (r *run) addWorker() {
-	if r.requested.Add(1) > r.limit {
+	if r.requested.Add(1) >= r.limit {
 		return
 	}
 	if r.start != nil {

@@ -6,9 +6,8 @@ type Path string
 
 // These are the paths that [Took] reports.
 const (
-	SpreadCollect   Path = "collected a group of commits with several workers"
-	OverlappedWrite Path = "written a group of commits while it prepared the next"
-	DividedCommit   Path = "divided a group of commits into concurrent transactions"
+	SpreadCollect Path = "collected a group of commits with several workers"
+	DividedCommit Path = "divided a group of commits into concurrent transactions"
 )
 
 var observer func(Path)

@@ -135,7 +135,7 @@
 // reminder may change an account. All other checks apply unchanged.
 //
 // If the seed leaves a remainder below 8 when divided by 13, the nodes commit as if they had many idle processors,
-// and so does a standalone node. Random numbers of workers encode, index and reply, and groups overlap at random.
+// and so does a standalone node. Random numbers of workers encode, index and reply.
 //
 // If the seed leaves a remainder below 9 when divided by 19, the nodes are old, and so is a standalone node. During the
 // faults, each shard skips to just below the limit of its epoch's numbers about twice a second. With a remainder below 3,

@@ -31,7 +31,7 @@ func report(pid int, path parallel.Path) string { return fmt.Sprintf("process %d
 // returns the output so far.
 func Await(t *testing.T, store string, pid int, stderr func() string) {
 	t.Helper()
-	paths := []parallel.Path{parallel.SpreadCollect, parallel.OverlappedWrite}
+	paths := []parallel.Path{parallel.SpreadCollect}
 	if store == "postgres" {
 		paths = append(paths, parallel.DividedCommit)
 	}

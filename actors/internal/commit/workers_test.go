@@ -17,34 +17,27 @@ import (
 
 // The tests in this file change settings of the process, so they are not parallel.
 
-// TestWorkIsSpreadAndOverlappedOnlyIfThatPays has 32 shards that always have changes.
-func TestWorkIsSpreadAndOverlappedOnlyIfThatPays(t *testing.T) {
+// TestWorkIsSpreadOnlyIfThatPays has 32 shards that always have changes.
+func TestWorkIsSpreadOnlyIfThatPays(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	for name, row := range map[string]struct {
 		processors   int
 		encode, sync time.Duration
 		workers      int
-		overlaps     bool
 	}{
 		"two processors": {processors: 2, encode: time.Millisecond, sync: time.Millisecond, workers: 1},
 		"little work":    {processors: 4, encode: time.Microsecond, sync: time.Microsecond, workers: 1},
-		"slow disk":      {processors: 4, encode: time.Millisecond, sync: 5 * time.Millisecond, workers: 4},
-		"fast disk":      {processors: 4, encode: time.Millisecond, sync: time.Millisecond, workers: 4, overlaps: true},
+		"much work":      {processors: 4, encode: time.Millisecond, sync: time.Millisecond, workers: 4},
 	} {
 		runtime.GOMAXPROCS(row.processors)
 		synctest.Test(t, func(t *testing.T) {
 			var (
 				mu                sync.Mutex
 				encoding, workers int
-				overlaps          bool
 			)
 			store := faultstore.Durable(1)
 			store.OnCommit(func(call faultstore.Commit) []storage.Verdict {
-				pass(row.sync / 2)
-				mu.Lock()
-				overlaps = overlaps || encoding > 0
-				mu.Unlock()
-				pass(row.sync / 2)
+				pass(row.sync)
 				return done(call.Batches)
 			})
 			encode := func() {
@@ -65,8 +58,8 @@ func TestWorkIsSpreadAndOverlappedOnlyIfThatPays(t *testing.T) {
 			}
 			sources.Wait()
 			want(t, lanes.Of(0).LightlyLoaded(), false)
-			if workers != row.workers || overlaps != row.overlaps {
-				t.Errorf("%s: %d workers, overlap %t; want %d, %t", name, workers, overlaps, row.workers, row.overlaps)
+			if workers != row.workers {
+				t.Errorf("%s: %d workers, want %d", name, workers, row.workers)
 			}
 		})
 	}
@@ -81,11 +74,7 @@ type hotShard struct {
 
 func (h *hotShard) Collect(_ time.Duration, k *commit.Committer, _ *commit.Buffer, _ int) commit.Response {
 	h.encode()
-	calls := 0
-	if h.commits <= 2 { // the load rises after any overlap has begun
-		calls = 100
-	}
-	k.Submit(commit.Commit{Source: h, Calls: calls})
+	k.Submit(commit.Commit{Source: h, Calls: 100})
 	return commit.Collected
 }
 
@@ -103,8 +92,8 @@ func TestEveryWriteOnceAndInOrderOnManyWorkers(t *testing.T) {
 	testEveryWriteOnceAndInOrder(t)
 }
 
-// TestOverlappingGroupsKeepJointsWhole also checks that the store has one call at a time.
-func TestOverlappingGroupsKeepJointsWhole(t *testing.T) {
+// TestManyWorkersKeepJointsWhole also checks that the store has one call at a time.
+func TestManyWorkersKeepJointsWhole(t *testing.T) {
 	defer parallel.Randomize(parallel.Randomize(true))
 	synctest.Test(t, func(t *testing.T) {
 		const members = 3
@@ -138,7 +127,7 @@ func TestOverlappingGroupsKeepJointsWhole(t *testing.T) {
 	})
 }
 
-// TestNobodyWaitsForWorkersWithoutAProcessor lets only the first worker of a loop run, until the loop has ended.
+// TestNobodyWaitsForWorkersWithoutAProcessor lets only the caller of a loop run, until the loop has ended.
 func TestNobodyWaitsForWorkersWithoutAProcessor(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(4))
 	synctest.Test(t, func(t *testing.T) {
@@ -149,19 +138,14 @@ func TestNobodyWaitsForWorkersWithoutAProcessor(t *testing.T) {
 				iterations++
 				pass(time.Millisecond)
 			},
-			Go: func(worker func()) {
-				workers = append(workers, worker)
-				if len(workers) == 1 {
-					go worker()
-				}
-			},
+			Go: func(worker func()) { workers = append(workers, worker) },
 		}
 		loop.Run(10) // measures the cost
 		want(t, loop.Run(10), false)
-		for _, late := range workers[1:] {
+		for _, late := range workers {
 			late()
 		}
-		want(t, len(workers), 3)
+		want(t, len(workers), 2)
 		want(t, iterations, 20)
 	})
 }
