@@ -25,7 +25,7 @@ func (r *Runtime) newQueries() *live.Queries {
 	cfg := live.QueriesConfig{
 		Kinds: &r.catalog, Invoker: r.cfg.Invoker, NewWindow: r.NewWindow,
 		MaxBytes: r.cfg.MemoryBudget / windowShare, Now: r.cfg.Now, CPUTime: machine.CPUTime, Log: r.log,
-		Processors: new(machine.Capacity).Processors,
+		Processors: machine.Processors(),
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now

@@ -72,7 +72,7 @@ func TestNoChangeGoesUnnoticed(t *testing.T) {
 				hub := New(Config{Shards: 1})
 				defer hub.Close(errRunEnded)
 				nodes := func() map[string]Fetch { return map[string]Fetch{"remote": node.fetch} }
-				qs := NewQueries(hub, QueriesConfig{Kinds: new(catalog.Catalog), Nodes: nodes})
+				qs := NewQueries(hub, QueriesConfig{Kinds: new(catalog.Catalog), Nodes: nodes, Processors: 1})
 				s := &source{id: sourceID{grain: string(record.AppendStateKey(nil, "Kind", "read"))}, kind: "Kind"}
 				qs.addSource(s)
 				changes := func() bool {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"log/slog"
 	"maps"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -32,10 +31,6 @@ const (
 	runWeight = 4
 	// maxCharge limits the pause that a single run can cause, because on a busy node, a run that waits is charged for that time.
 	maxCharge = 250 * time.Millisecond
-	// measureAfter is the cost of the runs and replies after which the processors are measured again.
-	measureAfter = 100 * time.Millisecond
-	// minProcessors keeps one bad measurement from delaying the next one for long.
-	minProcessors = 0.1
 	// watchKept is how long the sources of a request outlast its last watcher.
 	watchKept = 5 * time.Second
 	// sweepEvery is the interval at which watches are released, and at which shards that send no notices are read.
@@ -56,8 +51,8 @@ type QueriesConfig struct {
 	Now func() time.Time
 	// CPUTime returns the processor time that the process has used, or 0 if that is unknown.
 	CPUTime func() time.Duration
-	// Processors returns how many processors the process can get. It may read files, and is not called concurrently.
-	Processors func() float64
+	// Processors is how many processors the process may use. It must be positive.
+	Processors float64
 	Log        *slog.Logger
 }
 
@@ -101,9 +96,6 @@ type Queries struct {
 	stalled int
 	budget  budget
 	idle    broadcast
-	// processors is the latest result of cfg.Processors, and cost is what has been charged since then.
-	processors float64
-	cost       time.Duration
 	// chargedCPU is the reading of cfg.CPUTime up to which runs have been charged.
 	chargedCPU time.Duration
 
@@ -123,7 +115,7 @@ type queuedRead struct {
 // NewQueries makes a hub serve query methods. The hub must not have been used yet.
 func NewQueries(hub *Hub, cfg QueriesConfig) *Queries {
 	qs := &Queries{
-		cfg: cfg, hub: hub, processors: float64(runtime.GOMAXPROCS(0)),
+		cfg: cfg, hub: hub,
 		methods: make(map[methodKey]bool), collecting: make(chan struct{}, 1),
 		watches: make(map[queryKey]*watch), sources: make(map[sourceID]*source),
 		windows: make(map[string][]*source), prefixLengths: make(map[int]int),
@@ -261,8 +253,7 @@ func (qs *Queries) repeat(r *Read, pause time.Duration) {
 // charge takes the time of one processor from the budget. qs.mu must be held.
 func (qs *Queries) charge(cost time.Duration) {
 	if !qs.hub.cfg.Unpaced {
-		qs.cost += cost
-		qs.budget.spend(min(time.Duration(runWeight*float64(cost)/qs.processors), maxCharge))
+		qs.budget.spend(min(time.Duration(runWeight*float64(cost)/qs.cfg.Processors), maxCharge))
 	}
 }
 
@@ -272,7 +263,7 @@ func (qs *Queries) chargeRun(began time.Time, cpuBefore time.Duration) {
 	took, cpu := time.Since(began), qs.cfg.CPUTime()
 	qs.mu.Lock()
 	defer qs.mu.Unlock()
-	took = min(took, time.Duration(float64(maxCharge)*qs.processors/runWeight)) // leaves the rest to concurrent runs
+	took = min(took, time.Duration(float64(maxCharge)*qs.cfg.Processors/runWeight)) // leaves the rest to concurrent runs
 	if took > replyCost && cpuBefore > 0 {
 		qs.chargedCPU = max(qs.chargedCPU, cpuBefore)
 		took = max(0, min(took, cpu-qs.chargedCPU))
@@ -286,7 +277,6 @@ func (qs *Queries) Tick(now time.Time) {
 	if len(qs.methods) == 0 {
 		return
 	}
-	qs.measureProcessors()
 	qs.mu.Lock()
 	qs.removeAbsent()
 	for r, began := range qs.running {
@@ -316,22 +306,6 @@ func (qs *Queries) Tick(now time.Time) {
 	for _, w := range watches {
 		qs.releaseIfUnwatched(w, now)
 	}
-}
-
-// measureProcessors adapts the budget. With a CPU quota or on a busy machine, a quarter of GOMAXPROCS can be all that
-// the process gets.
-func (qs *Queries) measureProcessors() {
-	qs.mu.Lock()
-	due := qs.cost >= measureAfter
-	qs.mu.Unlock()
-	if !due {
-		return
-	}
-	processors := qs.cfg.Processors()
-	qs.mu.Lock()
-	defer qs.mu.Unlock()
-	qs.processors = max(processors, minProcessors)
-	qs.cost = 0
 }
 
 func (qs *Queries) releaseIfUnwatched(w *watch, now time.Time) {

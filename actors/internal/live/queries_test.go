@@ -13,9 +13,8 @@ func TestRunsAreChargedForWorkButNotForWaiting(t *testing.T) {
 	const handlers, each, before = 60, 10 * time.Millisecond, time.Hour
 	for used, want := range map[time.Duration]time.Duration{time.Millisecond: time.Millisecond, time.Minute: handlers * each} {
 		synctest.Test(t, func(t *testing.T) {
-			cfg := QueriesConfig{Kinds: new(catalog.Catalog), CPUTime: func() time.Duration { return before + used }}
+			cfg := QueriesConfig{Kinds: new(catalog.Catalog), Processors: runWeight, CPUTime: func() time.Duration { return before + used }}
 			qs := NewQueries(New(Config{Shards: 1}), cfg)
-			qs.processors = runWeight
 			for range handlers {
 				qs.chargeRun(time.Now().Add(-each), before)
 			}
@@ -29,13 +28,9 @@ func TestRunsAreChargedForWorkButNotForWaiting(t *testing.T) {
 func TestTheBudgetFollowsTheAvailableProcessors(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		qs := NewQueries(New(Config{Shards: 1}), QueriesConfig{Kinds: new(catalog.Catalog), Processors: func() float64 { return 0.5 }})
-		qs.methods[methodKey{}] = true
-		qs.charge(measureAfter)
-		qs.Tick(time.Now())
-		before := qs.budget.repaid
+		qs := NewQueries(New(Config{Shards: 1}), QueriesConfig{Kinds: new(catalog.Catalog), Processors: 0.5})
 		qs.charge(time.Millisecond)
-		if got := qs.budget.repaid.Sub(before); got != 8*time.Millisecond {
+		if got := time.Until(qs.budget.repaid); got != 8*time.Millisecond {
 			t.Errorf("on half a processor, a millisecond of work takes %v of the budget", got)
 		}
 	})

@@ -36,22 +36,3 @@ func TestQuota(t *testing.T) {
 		}
 	}
 }
-
-func TestCapacityFollowsTheWaitsOfThreads(t *testing.T) {
-	var c Capacity
-	for _, step := range []struct {
-		name, first, second string
-		denied              float64
-	}{
-		{"no statistics", "", "", 0},
-		{"a busy machine", "500000000 2000000000 7", "500000000 1000000000 7", 0.75},
-		{"too little demand", "500000001 2000000000 8", "500000000 1000000000 7", 0.75},
-		{"a thread has ended", "500000001 2000000000 8", "", 0.75},
-		{"an idle machine", "1500000000 2000000000 9", "", 0},
-	} {
-		c.update(fstest.MapFS{"1/schedstat": {Data: []byte(step.first)}, "2/schedstat": {Data: []byte(step.second)}})
-		if c.denied != step.denied {
-			t.Errorf("%s: got %v, want %v", step.name, c.denied, step.denied)
-		}
-	}
-}
