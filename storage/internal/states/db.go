@@ -29,6 +29,8 @@ type Options struct {
 	// TailBytes is the size at which the store freezes a tail, or zero. If TailBytes is below
 	// ChunkSize, tails and Pebble's memtables allocate less memory at a time.
 	TailBytes int64
+	// KeyCacheBytes is the size of the cache of keys. It should not exceed that of a full tail, whose memory it uses.
+	KeyCacheBytes int64
 	// Archive is set for a database that is only scanned and backed up. It is compacted rarely, because
 	// a backup has to copy every table that a compaction writes.
 	Archive bool
@@ -129,6 +131,8 @@ type tails struct {
 	active *Tail
 	// frozen is nil if no checkpoint is in progress.
 	frozen *Frozen
+	// keys is nil during a checkpoint. Only an iterator that was opened while these tails were current may fill it.
+	keys *keyCache
 	// limit is the first ref of the active tail that a reader must ignore, or noLimit.
 	limit uint64
 }
@@ -169,7 +173,7 @@ func New(o Options) *DB {
 // Start makes t the active tail and starts the checkpointer.
 func (d *DB) Start(t *Tail) {
 	t.chunkBytes = d.o.chunkBytes()
-	d.tails.Store(&tails{active: t})
+	d.tails.Store(&tails{active: t, keys: newKeyCache(&d.o)})
 	close(d.started)
 	go d.checkpointer()
 	d.startUpkeep()

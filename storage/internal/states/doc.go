@@ -13,6 +13,8 @@
 // notifies the store, which no longer needs its log up to that position. Pebble's own write-ahead
 // log is disabled.
 //
+// Between checkpoints, scans that need no values find recently read keys in a cache; see keycache.go.
+//
 // # Deleted data
 //
 // A deletion is a record too. It slows down the scans that pass it, and the old value keeps its space until a

@@ -68,7 +68,7 @@ func (g *gapReports) take() map[keyRange]struct{} {
 }
 
 // entriesPassed returns the number of entries that an iterator has visited, including the dead ones.
-func entriesPassed(it *pebble.Iterator) int64 { return int64(it.Stats().InternalStats.PointCount) }
+func entriesPassed(it iterator) int64 { return int64(it.Stats().InternalStats.PointCount) }
 
 // scanCost counts the work of one scan.
 type scanCost struct {
@@ -79,7 +79,7 @@ type scanCost struct {
 }
 
 // report notes a scan of r if most of its work was for deleted keys. The iterator is where the scan has left it.
-func (g *gapReports) report(c scanCost, active *Tail, r *Range, it *pebble.Iterator) {
+func (g *gapReports) report(c scanCost, active *Tail, r *Range, it iterator) {
 	if c.deletions >= minTailGap+c.yielded {
 		active.passed.Add(c.deletions)
 		wake.Signal(g.slowed)

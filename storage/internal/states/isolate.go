@@ -50,7 +50,7 @@ func (d *DB) isolate() (*DB, error) {
 	t.active.isolated.Add(1)
 	past := &DB{base: it, gaps: d.gaps}
 	past.largeFilters.Store(d.largeFilters.Load())
-	past.tails.Store(&tails{active: t.active, frozen: t.frozen, limit: t.active.applied + 1})
+	past.tails.Store(&tails{active: t.active, frozen: t.frozen, keys: t.keys, limit: t.active.applied + 1})
 	return past, nil
 }
 

@@ -36,6 +36,9 @@ type keyScan struct {
 	begun  bool // found has been called
 	// active holds the sorted records of each range in the active tail.
 	active [][]Item
+	// Each range of Pebble is read from cached if possible, and otherwise from recorder.
+	cached   listIterator
+	recorder keyRecorder
 	// These are buffers.
 	slots        []slot
 	lower, upper []byte
@@ -47,10 +50,12 @@ func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
 		return fmt.Errorf("scan keys: %w", err)
 	}
 	defer func() { err = errors.Join(err, it.Close()) }()
+	s.cached = listIterator{cache: t.keys}
+	s.recorder = keyRecorder{Iterator: it, most: t.keys.maxList()}
 	for _, shard := range shards {
 		s.copyActive(t.active, shard, t.limit)
 		for i := range s.ranges {
-			if err := s.scanRange(ctx, d, t, it, shard, i); err != nil {
+			if err := s.scanRange(ctx, d, t, shard, i); err != nil {
 				return err
 			}
 		}
@@ -72,24 +77,33 @@ func (d *DB) sources() (*tails, *pebble.Iterator, error) {
 	}
 }
 
-func (s *keyScan) scanRange(ctx context.Context, d *DB, t *tails, it *pebble.Iterator, shard uint32, i int) error {
+func (s *keyScan) scanRange(ctx context.Context, d *DB, t *tails, shard uint32, i int) error {
 	r := Range{Shard: shard, From: s.ranges[i].From, To: s.ranges[i].To}
 	if bytes.Compare(r.From, r.To) >= 0 {
 		return nil
 	}
 	s.lower = appendStateKey(s.lower[:0], shard, r.From)
 	s.upper = appendStateKey(s.upper[:0], shard, r.To)
-	it.SetBounds(s.lower, s.upper) // copies the bounds
 	frozen := &noRun
 	if t.frozen != nil {
 		frozen = newRun(t.frozen.Tail, r, firstItems, noLimit)
 		defer frozen.end()
 	}
-	return d.merge(ctx, &r, &run{tail: t.active, items: s.active[i]}, frozen, it, func(key, _ []byte) bool {
+	active := &run{tail: t.active, items: s.active[i]}
+	yield := func(key, _ []byte) bool {
 		s.begun = true
 		s.found(i, key)
 		return true
-	})
+	}
+	if s.cached.open(s.lower, s.upper) {
+		return d.merge(ctx, &r, active, frozen, &s.cached, yield)
+	}
+	s.recorder.reset(s.lower, s.upper)
+	if err := d.merge(ctx, &r, active, frozen, &s.recorder, yield); err != nil {
+		return err
+	}
+	t.keys.add(&s.recorder.list)
+	return nil
 }
 
 // copyActive sets s.active. It blocks the writer only to look up a few keys, or to copy the shard's hash table.

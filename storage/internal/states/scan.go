@@ -140,6 +140,11 @@ func (r *run) take() {
 // is reports whether the next record has the given key.
 func (r *run) is(key []byte) bool { return len(r.items) > 0 && bytes.Equal(r.items[0].Key, key) }
 
+// follows reports whether a scan reaches a key before any further record of the run.
+func (r *run) follows(scan *Range, key []byte) bool {
+	return len(r.items) == 0 || scan.precedes(key, r.items[0].Key)
+}
+
 // next returns the next record and advances past it.
 func (r *run) next() Item {
 	one := r.items[0]
@@ -151,9 +156,22 @@ func (r *run) next() Item {
 	return one
 }
 
+// iterator has the records of a range in Pebble. It is Pebble's own iterator, or one from keycache.go.
+type iterator interface {
+	First() bool
+	Last() bool
+	Next() bool
+	Prev() bool
+	Valid() bool
+	Key() []byte
+	Value() []byte
+	Error() error
+	Stats() pebble.IteratorStats
+}
+
 // merge yields the records of three sources in the order of r. If a key is in several sources, the
 // active tail takes precedence over the frozen tail, and the frozen tail over Pebble.
-func (d *DB) merge(ctx context.Context, r *Range, active, frozen *run, it *pebble.Iterator, yield func(key, value []byte) bool) error {
+func (d *DB) merge(ctx context.Context, r *Range, active, frozen *run, it iterator, yield func(key, value []byte) bool) error {
 	const prefix = 5
 	var cost scanCost
 	before := entriesPassed(it)
@@ -176,6 +194,15 @@ func (d *DB) merge(ctx context.Context, r *Range, active, frozen *run, it *pebbl
 			key = it.Key()[prefix:]
 		} else if err := it.Error(); err != nil {
 			return err
+		}
+		if valid && active.follows(r, key) && frozen.follows(r, key) { // the usual case
+			cost.stored++
+			cost.yielded++
+			if !yield(key, it.Value()) {
+				return nil
+			}
+			valid = advance()
+			continue
 		}
 		stored, found := valid, valid
 		for _, t := range tails {

@@ -6,8 +6,6 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/cockroachdb/pebble/v2"
-
 	"github.com/quern-io/quern/storage"
 )
 
@@ -58,6 +56,7 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 	if d.tails.Load() != t { // these tails might hide a part of a commit that the iterator has
 		return nil
 	}
+	cached := &listIterator{cache: t.keys}
 	var lower, upper []byte
 	for ; s.next < len(s.probes) && s.probes[s.next].Limit != 0; s.next++ {
 		p := &s.probes[s.next]
@@ -68,8 +67,12 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 		if bytes.Compare(keys.From, keys.To) < 0 {
 			lower = appendStateKey(lower[:0], p.Shard, keys.From)
 			upper = appendStateKey(upper[:0], p.Shard, keys.To)
-			it.SetBounds(lower, upper) // copies the bounds
-			if err := d.scan(ctx, t, it, keys, min(p.Limit, firstItems), s.yield); err != nil {
+			var stored iterator = cached
+			if p.Values || !cached.open(lower, upper) {
+				stored = it
+				it.SetBounds(lower, upper) // copies the bounds
+			}
+			if err := d.scan(ctx, t, stored, keys, min(p.Limit, firstItems), s.yield); err != nil {
 				return err
 			}
 		}
@@ -92,7 +95,7 @@ func (s *survey) yield(key, value []byte) bool {
 
 // scan yields the records of a range from the tails and from an iterator that has the range's bounds. It first
 // fetches the given number of records from each tail.
-func (d *DB) scan(ctx context.Context, t *tails, it *pebble.Iterator, r Range, first int, yield func(key, value []byte) bool) error {
+func (d *DB) scan(ctx context.Context, t *tails, it iterator, r Range, first int, yield func(key, value []byte) bool) error {
 	active := newRun(t.active, r, first, t.limit)
 	defer active.end()
 	frozen := &noRun
