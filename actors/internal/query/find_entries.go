@@ -29,6 +29,8 @@ type round struct {
 	depth int
 	// holds is the range of the index kind.Held, if the round reads it.
 	holds storage.KeyRange
+	// sieves has an element for each shard if the round sweeps. Each belongs to the probe of that sweep.
+	sieves []sieve
 
 	// The next survey has the probes, which ask for cost entries. roles has an element for each probe.
 	probes []storage.Probe
@@ -123,6 +125,9 @@ func (r *round) read(ctx context.Context) error {
 	if err != nil || len(ranges) == 0 {
 		return err
 	}
+	if sweeps {
+		r.sieves = slices.Repeat([]sieve{{ranges: ranges}}, r.scanner.Shards)
+	}
 	r.unswept = make(map[uint32][]byte)
 	r.probes = make([]storage.Probe, 0, (1+min(len(ranges), fewRanges))*len(q.shards))
 	for _, shard := range q.shards {
@@ -152,6 +157,7 @@ func (r *round) readKeys(ctx context.Context, ranges []storage.KeyRange) error {
 		switch {
 		case len(key) == 0:
 		case len(ranges) <= r.matches.most: // all states will be read, which shows whether they exist
+			r.query.examined++
 			r.offer(shard, r.query.sortKeyOf(key))
 		default:
 			byShard[shard] = append(byShard[shard], one)
@@ -194,10 +200,19 @@ func (r *round) survey(ctx context.Context) {
 		counts := make([]int, len(r.probes))
 		err := r.scanner.survey(ctx, r.probes, func(i int, key, _ []byte) {
 			counts[i]++
+			shard, last := r.probes[i].Shard, counts[i] == r.probes[i].Limit
+			if r.roles[i] == probeSweep && !last && !r.sieves[shard].passes(key) {
+				return
+			}
 			r.mu.Lock()
 			defer r.mu.Unlock()
-			r.found(r.roles[i], r.probes[i].Shard, key, counts[i] == r.probes[i].Limit)
+			r.found(r.roles[i], shard, key, last)
 		})
+		for i, n := range counts {
+			if r.roles[i] != probeHolds {
+				r.query.examined += int64(n)
+			}
+		}
 		r.err = cmp.Or(err, r.err)
 	}
 	r.probes, r.roles = r.probes[:0], r.roles[:0]
@@ -222,7 +237,6 @@ func (r *round) found(role probeRole, shard uint32, key []byte, last bool) {
 // offer ranks an entry if it matches.
 func (r *round) offer(shard uint32, p sortKey) {
 	q := r.query
-	q.examined++
 	if r.matches.beyondEnd(p) || q.passed(p) {
 		return
 	}

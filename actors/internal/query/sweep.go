@@ -1,7 +1,9 @@
 package query
 
 import (
+	"bytes"
 	"context"
+	"sort"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -31,4 +33,30 @@ func sweepPays(ctx context.Context, store storage.Reader, shard uint32, ranges [
 	sample := storage.Probe{Shard: shard, From: all.From, To: all.To, Limit: seekCost * len(ranges)}
 	err := storage.Survey(ctx, store, []storage.Probe{sample}, func(int, []byte, []byte) { entries++ })
 	return entries < sample.Limit, entries, err
+}
+
+// sieve finds the keys of a sweep that lie in some ascending ranges. If the keys ascend too, that takes a fraction of the time
+// of Criteria.Match.
+type sieve struct {
+	ranges []storage.KeyRange
+	at     int // the first range that ends after the previous key
+}
+
+func (s *sieve) passes(key []byte) bool {
+	endsAfter := func(i int) bool { return i == len(s.ranges) || bytes.Compare(key, s.ranges[i].To) < 0 }
+	switch {
+	case s.at > 0 && endsAfter(s.at-1):
+		s.at = sort.Search(s.at, endsAfter)
+	case s.at == len(s.ranges) || bytes.Compare(key, s.ranges[s.at].From) < 0:
+		return false
+	default:
+		const near = 4
+		for far := s.at + near; !endsAfter(s.at); s.at++ {
+			if s.at == far {
+				s.at = sort.Search(len(s.ranges), endsAfter)
+				break
+			}
+		}
+	}
+	return s.at < len(s.ranges) && bytes.Compare(s.ranges[s.at].From, key) <= 0
 }

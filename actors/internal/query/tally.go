@@ -207,10 +207,14 @@ func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []u
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var failed error
+	wanted := sieve{ranges: t.ranges}
 	err := storage.ScanKeys(ctx, store, shards, ranges, func(inRange int, key []byte) {
-		if inRange == 0 {
+		switch {
+		case inRange == 0:
 			t.held[heldGrain(holds, key)] = true
-		} else if failed == nil {
+		case t.sweeps && !wanted.passes(key):
+			t.examined++
+		case failed == nil:
 			failed = t.add(key[len(t.prefix):])
 		}
 		if failed != nil {
