@@ -3,92 +3,129 @@ package manual
 import (
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 )
 
-// This variable lists the limits that users can reach, each with the constant that defines it.
-var bounds = []struct {
+// A bound is a limit that users can reach, with the constant that defines it.
+type bound struct {
 	of, folder, name string
 	unit             func(int64) string
 	beyond           string
-}{
-	{"key", "keyspace", "MaxKeyBytes", size, "`INVALID_KEY`"},
-	{"idempotency key", "actors/internal/record", "MaxIdempotencyKeyBytes", size, "`INVALID_FIELD`"},
-	{"metadata of a call", "internal/wire/callinfo", "MaxMetaBytes", size, "`LIMIT`"},
-	{"entries in the metadata of a call", "internal/wire/callinfo", "MaxMetaEntries", count, "`LIMIT`"},
-	{"name of a user", "internal/wire/callinfo", "MaxUserBytes", size, "`LIMIT`"},
-	{"request", "server", "defaultMaxMessageBytes", size, "`LIMIT`"},
-	{"calls in one [batch over HTTP](http.md#batches)", "internal/wire", "MaxHTTPCalls", count, "`LIMIT`"},
-	{"value of a map entry", "grains", "MaxValueBytes", size, "`LIMIT`"},
-	{"state of a grain of your own kind", "grains", "MaxStateBytes", size, "`LIMIT`"},
-	{"key of a table's entry", "internal/kind", "MaxEntryKey", size, "`LIMIT`"},
-	{"value in a table or a feed", "internal/kind", "MaxEntryValue", size, "`LIMIT`"},
-	{"total size of the entries that one turn writes", "internal/kind", "MaxWritten", size, "`LIMIT`"},
-	{"reply to a read of your own kind", "grains", "maxReadBytes", size, "`LIMIT`"},
-	{"reply to a write of your own kind", "grains", "MaxReplyBytes", size, "`LIMIT`"},
-	{"refusal, including its text and details", "grains", "maxRefusalBytes", size, "`HANDLER_FAILED`"},
-	{"name of a kind", "grains", "maxNameBytes", size, "the node does not start"},
-	{"total size of the messages that one turn sends", "grains", "MaxSentBytes", size, "`HANDLER_FAILED`"},
-	{"messages that one call retries or drops", "internal/node/contents", "maxMessages", count, "`INVALID_FIELD`"},
-	{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
-	{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
-	{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
-	{"[indexes](../guide/queries.md) of one kind", "grains", "MaxIndexes", count, "the node does not start"},
-	{"index values of one grain", "grains", "MaxIndexValues", count, "`LIMIT`"},
-	{"values of a condition with `in`", "internal/kind", "MaxSetValues", count, "`LIMIT`"},
-	{"groups in one [total](queries.md#totals)", "actors/internal/query", "maxGroups", count, "`LIMIT`"},
-	{"conditions of one query", "actors/internal/query", "maxConditions", count, "`INVALID_FIELD`"},
-	{"[reminders and other scheduled messages](messages.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
-	{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
-	{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
-	{"attempts of one task, including those that return `Later`", "actors", "maxAttempts", count, "the task ends with `LIMIT`"},
-	{"running tasks per node (`--task-limit`)", "actors", "defaultTaskLimit", count, "further tasks wait"},
-	{"entries on their way to one subscriber of a feed", "actors", "defaultWindow", count, "later entries wait in the feed"},
-	{"entries that wait in a feed for one subscriber", "actors", "defaultLag", count, "the subscription ends"},
-	{"times that a subscriber leaves and returns while earlier entries wait for it", "internal/kind/fanout", "MaxGaps", count, "`LIMIT`"},
-	{"keys in one `AddMany`", "handles", "MaxManyKeys", count, "`INVALID_FIELD`"},
-	{"transaction", "grains", "MaxTransactionBytes", size, "`LIMIT`"},
-	{"conditions or operations per transaction", "grains", "MaxTransactionSteps", count, "`INVALID_FIELD`"},
-	{"time to live of a counter or an entry", "grains", "MaxTTL", duration, "`INVALID_FIELD`"},
-	{"lease or wait time of a lock", "grains", "MaxLease", duration, "`INVALID_FIELD`"},
-	{"holders per lock", "grains", "MaxLockHolders", count, "the next owner waits"},
-	{"waiters per lock", "grains", "MaxLockWaiters", count, "`OVERLOADED`"},
-	{"locks that guard a key within 7 days", "actors/internal/record", "MaxMarks", count, "`OVERLOADED`"},
-	{"calls in flight per node", "server", "defaultMaxInFlight", count, "`OVERLOADED`"},
-	{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},
-	{"such calls with large replies, or to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
-	{"calls waiting for locks or changes per node", "server/internal/admit", "waitingLimit", count, "`OVERLOADED`"},
-	{"queued calls per shard", "actors", "defaultQueueLimit", count, "`OVERLOADED`"},
-	{"Go client sessions per shard", "actors", "sessionLimit", count, "`OVERLOADED`"},
-	{"watches per key", "actors", "defaultWatchersPerKey", count, "`OVERLOADED`"},
-	{"watches per shard", "actors", "defaultWatchersPerShard", count, "`OVERLOADED`"},
-	{"watches per connection", "server", "defaultWatchesPerConn", count, "`OVERLOADED`"},
-	{"watches per node", "server", "defaultMaxWatches", count, "`OVERLOADED`"},
-	{"followers and watchers of your own kinds per node (`--max-followers`)", "actors", "defaultFollowerLimit", count, "`TOO_MANY_FOLLOWERS`"},
-	{"followers and watchers per connection of a Go client", "server/internal/stream", "streamPolls", count, "`TOO_MANY_FOLLOWERS`"},
-	{"followers and watchers per node that use unary calls", "server/internal/admit", "unaryPolls", count, "`TOO_MANY_FOLLOWERS`"},
-	{"request of a watched method", "actors/internal/live", "MaxRequestBytes", size, "`LIMIT`"},
-	{"frames without a call that a Go client sends per second", "server/internal/stream", "emptyPerSecond", count, "the client is throttled"},
-	{"connections per listener", "server", "defaultMaxConns", count, "new connections are closed"},
-	{"configuration, access, token or certificate file", "internal/text/textfile", "MaxFileBytes", size, "the file is refused"},
-	{"rights of all users in an access file", "internal/security/access", "maxRights", count, "the file is refused"},
-	{"one key's line in an import file", "internal/transfer/keyfile", "maxObject", size, "the file is refused"},
-	{"time to send a request's headers", "server", "defaultHandshakeTimeout", duration, "the connection is closed"},
-	{"time to send an HTTP request's body", "server", "defaultReadTimeout", duration, "the connection is closed"},
-	{"time that a client leaves replies unread", "server", "defaultWriteTimeout", duration, "the connection is closed"},
 }
 
-// limitTable returns a table of the limits and the effect of exceeding each limit.
+// limitSections lists the bounds by subject.
+var limitSections = []struct {
+	title  string
+	bounds []bound
+}{
+	{"Calls and states", []bound{
+		{"key", "keyspace", "MaxKeyBytes", size, "`INVALID_KEY`"},
+		{"state of a grain of your own kind", "grains", "MaxStateBytes", size, "`LIMIT`"},
+		{"request", "server", "defaultMaxMessageBytes", size, "`LIMIT`"},
+		{"reply to a read of your own kind", "grains", "maxReadBytes", size, "`LIMIT`"},
+		{"reply to a write of your own kind", "grains", "MaxReplyBytes", size, "`LIMIT`"},
+		{"refusal, including its text and details", "grains", "maxRefusalBytes", size, "`HANDLER_FAILED`"},
+		{"time of an ordinary handler", "actors/internal/isolation/hangs", "AbandonAfter", duration, "[it is abandoned](grains.md#handlers-that-hang)"},
+		{"time of a slow handler", "internal/kind", "SlowLimit", duration, "its context ends"},
+		{"idempotency key", "actors/internal/record", "MaxIdempotencyKeyBytes", size, "`INVALID_FIELD`"},
+		{"time for which an idempotency key is remembered (`--idempotency-retention`)", "actors", "defaultRetention", duration, "a retry is applied again"},
+		{"metadata of a call", "internal/wire/callinfo", "MaxMetaBytes", size, "`LIMIT`"},
+		{"entries in the metadata of a call", "internal/wire/callinfo", "MaxMetaEntries", count, "`LIMIT`"},
+		{"name of a user", "internal/wire/callinfo", "MaxUserBytes", size, "`LIMIT`"},
+		{"name of a kind", "grains", "maxNameBytes", size, "the node does not start"},
+		{"calls in one [batch over HTTP](http.md#batches)", "internal/wire", "MaxHTTPCalls", count, "`LIMIT`"},
+		{"transaction", "grains", "MaxTransactionBytes", size, "`LIMIT`"},
+		{"conditions or operations per transaction", "grains", "MaxTransactionSteps", count, "`INVALID_FIELD`"},
+		{"time for a transaction to get its grains", "actors", "transactionLimit", duration, "`OVERLOADED`"},
+	}},
+	{"Collections and queries", []bound{
+		{"key of a table's entry", "internal/kind", "MaxEntryKey", size, "`LIMIT`"},
+		{"value in a table or a feed", "internal/kind", "MaxEntryValue", size, "`LIMIT`"},
+		{"total size of the entries that one turn writes", "internal/kind", "MaxWritten", size, "`LIMIT`"},
+		{"[indexes](../guide/queries.md) of one kind", "grains", "MaxIndexes", count, "the node does not start"},
+		{"index values of one grain", "grains", "MaxIndexValues", count, "`LIMIT`"},
+		{"conditions of one query", "actors/internal/query", "maxConditions", count, "`INVALID_FIELD`"},
+		{"values of a condition with `in`", "internal/kind", "MaxSetValues", count, "`LIMIT`"},
+		{"groups in one [total](queries.md#totals)", "actors/internal/query", "maxGroups", count, "`LIMIT`"},
+		{"time of a query method", "internal/kind", "QueryLimit", duration, "`DEADLINE_EXCEEDED`"},
+		{"queries and reads in one run of a query method", "actors/internal/live", "maxRunReads", count, "`LIMIT`"},
+		{"rows and groups in one run of a query method", "actors/internal/live", "maxRunRows", count, "`LIMIT`"},
+	}},
+	{"Messages and subscriptions", []bound{
+		{"total size of the messages that one turn sends", "grains", "MaxSentBytes", size, "`HANDLER_FAILED`"},
+		{"waiting messages that one grain has sent", "actors", "mailLimit", count, "`OVERLOADED`"},
+		{"total size of a grain's waiting messages", "actors", "mailBytes", size, "`OVERLOADED`"},
+		{"[reminders and other scheduled messages](messages.md#many-reminders) of one grain", "actors", "scheduledLimit", count, "`OVERLOADED`"},
+		{"total size of a grain's scheduled messages", "actors", "scheduledBytes", size, "`OVERLOADED`"},
+		{"name of a message", "grains", "MaxMessageName", size, "`HANDLER_FAILED`"},
+		{"messages that one call retries or drops", "internal/node/contents", "maxMessages", count, "`INVALID_FIELD`"},
+		{"entries on their way to one subscriber of a feed", "actors", "defaultWindow", count, "later entries wait in the feed"},
+		{"entries that wait in a feed for one subscriber", "actors", "defaultLag", count, "the subscription ends"},
+		{"times that a subscriber leaves and returns while earlier entries wait for it", "internal/kind/fanout", "MaxGaps", count, "`LIMIT`"},
+	}},
+	{"Tasks and workflows", []bound{
+		{"time of one attempt (`grains.Timeout`)", "grains", "DefaultTaskTimeout", duration, "the attempt fails"},
+		{"reply of a task", "grains", "MaxTaskReplyBytes", size, "the task ends with `LIMIT`"},
+		{"running tasks per node (`--task-limit`)", "actors", "defaultTaskLimit", count, "further tasks wait"},
+		{"attempts of one task, including those that return `Later`", "actors", "maxAttempts", count, "the task ends with `LIMIT`"},
+		{"request or result of a run, a step or a job; value of a signal", "workflow", "maxValueBytes", size, "`LIMIT` or `TOO_LARGE`"},
+		{"operations of a run, in one round of `Again`", "workflow", "maxOperations", count, "the run is blocked"},
+		{"unread signals of a run", "workflow", "maxSignals", count, "`FULL`"},
+	}},
+	{"Watchers and followers", []bound{
+		{"followers and watchers of your own kinds per node (`--max-followers`); fewer below 2 GiB of memory", "actors", "defaultFollowerLimit", count, "`TOO_MANY_FOLLOWERS`"},
+		{"watches and feeds of one JavaScript client", "server/internal/web", "maxViews", count, "`LIMIT`"},
+		{"request of a watched method", "actors/internal/live", "MaxRequestBytes", size, "`LIMIT`"},
+		{"followers and watchers per connection of a Go client", "server/internal/stream", "streamPolls", count, "`TOO_MANY_FOLLOWERS`"},
+		{"followers and watchers per node that use unary calls", "server/internal/admit", "unaryPolls", count, "`TOO_MANY_FOLLOWERS`"},
+		{"watches over HTTP or gRPC at a node's own ports", "server", "defaultMaxWatches", count, "`OVERLOADED`"},
+		{"such watches per connection", "server", "defaultWatchesPerConn", count, "`OVERLOADED`"},
+	}},
+	{"Counters, map entries and locks", []bound{
+		{"value of a map entry", "grains", "MaxValueBytes", size, "`LIMIT`"},
+		{"keys in one `AddMany`", "handles", "MaxManyKeys", count, "`INVALID_FIELD`"},
+		{"time to live of a counter or an entry", "grains", "MaxTTL", duration, "`INVALID_FIELD`"},
+		{"lease or wait time of a lock", "grains", "MaxLease", duration, "`INVALID_FIELD`"},
+		{"holders per lock", "grains", "MaxLockHolders", count, "the next owner waits"},
+		{"waiters per lock", "grains", "MaxLockWaiters", count, "`OVERLOADED`"},
+		{"locks that guard a key within 7 days", "actors/internal/record", "MaxMarks", count, "`OVERLOADED`"},
+		{"watches per key", "actors", "defaultWatchersPerKey", count, "`OVERLOADED`"},
+		{"watches per shard", "actors", "defaultWatchersPerShard", count, "`OVERLOADED`"},
+	}},
+	{"Nodes and connections", []bound{
+		{"calls in flight per node", "server", "defaultMaxInFlight", count, "`OVERLOADED`"},
+		{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},
+		{"such calls with large replies, or to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
+		{"calls waiting for locks or changes per node", "server/internal/admit", "waitingLimit", count, "`OVERLOADED`"},
+		{"queued calls per shard", "actors", "defaultQueueLimit", count, "`OVERLOADED`"},
+		{"Go client sessions per shard", "actors", "sessionLimit", count, "`OVERLOADED`"},
+		{"frames without a call that a Go client sends per second", "server/internal/stream", "emptyPerSecond", count, "the client is throttled"},
+		{"connections per listener", "server", "defaultMaxConns", count, "new connections are closed"},
+		{"configuration, access, token or certificate file", "internal/text/textfile", "MaxFileBytes", size, "the file is refused"},
+		{"rights of all users in an access file", "internal/security/access", "maxRights", count, "the file is refused"},
+		{"one key's line in an import file", "internal/transfer/keyfile", "maxObject", size, "the file is refused"},
+		{"time to send a request's headers", "server", "defaultHandshakeTimeout", duration, "the connection is closed"},
+		{"time to send an HTTP request's body", "server", "defaultReadTimeout", duration, "the connection is closed"},
+		{"time that a client leaves replies unread", "server", "defaultWriteTimeout", duration, "the connection is closed"},
+	}},
+}
+
+// limitTable returns a section for each subject, with its limits and the effect of exceeding each.
 func limitTable(s *source) (string, error) {
-	rows := [][]string{{"", "limit", "if exceeded"}}
-	for _, b := range bounds {
-		n, err := s.number(b.folder, b.name)
-		if err != nil {
-			return "", err
+	sections := make([]string, 0, len(limitSections))
+	for _, section := range limitSections {
+		rows := [][]string{{"", "limit", "if exceeded"}}
+		for _, b := range section.bounds {
+			n, err := s.number(b.folder, b.name)
+			if err != nil {
+				return "", err
+			}
+			rows = append(rows, []string{b.of, b.unit(n), b.beyond})
 		}
-		rows = append(rows, []string{b.of, b.unit(n), b.beyond})
+		sections = append(sections, "## "+section.title+"\n\n"+table(rows...))
 	}
-	return table(rows...), nil
+	return strings.Join(sections, "\n"), nil
 }
 
 // size formats a number of bytes.
@@ -112,7 +149,7 @@ func count(n int64) string {
 }
 
 // duration formats a number of nanoseconds in days or hours if it is a whole number of days or
-// hours, and as a time.Duration otherwise.
+// hours, and in seconds otherwise.
 func duration(n int64) string {
 	const day = 24 * time.Hour
 	switch d := time.Duration(n); {
@@ -121,6 +158,6 @@ func duration(n int64) string {
 	case d > time.Hour && d%time.Hour == 0:
 		return fmt.Sprintf("%d hours", d/time.Hour)
 	default:
-		return d.String()
+		return fmt.Sprintf("%g s", d.Seconds())
 	}
 }
