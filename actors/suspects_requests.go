@@ -21,7 +21,8 @@ import (
 // lateDecoding is the state of a call whose requests have yet to be decoded. It belongs to the shard.
 type lateDecoding struct {
 	runsIn *activation // the activation that has begun to decode a transaction's requests, or nil
-	ended  bool        // hash and err are set
+	ended  bool        // the fields below are set
+	steps  []Step      // the copies that were checked
 	hash   kind.Hash
 	err    error
 }
@@ -65,6 +66,9 @@ func (sp *suspects) decodeSteps(c *call) bool {
 		c.complete(d.err)
 	case d.ended:
 		c.hash = d.hash
+		for i := range d.steps {
+			c.steps[i].Invalid = d.steps[i].Invalid
+		}
 		c.decoding = nil
 		return true
 	case sp.shard.ownership.stopping(): // an unmarshaler may hang, and must not delay the handover
@@ -112,7 +116,7 @@ func (sp *suspects) beginDecoding(c *call) {
 	d.runsIn = a
 	sp.await(c)
 	go func() {
-		result := lateDecoding{ended: true, err: failure.New(failure.HandlerFailed, "%s has not returned; nothing was done", run.Method)}
+		result := lateDecoding{ended: true, steps: steps, err: failure.New(failure.HandlerFailed, "%s has not returned; nothing was done", run.Method)}
 		defer a.post(func() {
 			*d = result
 			mark.End()

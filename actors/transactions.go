@@ -309,7 +309,8 @@ func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 func isCall(st Step) bool { return st.Call != nil }
 
 // refuseSteps returns an error if a client names an internal method. A stored result is returned without a
-// turn, in which the kind would refuse the caller. It also refuses the mistakes in a call's JSON text.
+// turn, in which the kind would refuse the caller. It also refuses the mistakes in a call's JSON text. For a strict
+// kind, it only sets Step.Invalid, because a node that is not strict may have applied an earlier try.
 func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 	for i := range steps {
 		st := &steps[i]
@@ -324,7 +325,10 @@ func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 		if command.GetEncoding() != quernv1.Encoding_ENCODING_JSON || command.GetStrict() {
 			continue
 		}
-		if err := restricter.RefuseJSON(command); err != nil {
+		err := restricter.RefuseJSON(command)
+		if kind.IsStrict(restricter) {
+			st.Invalid = err
+		} else if err != nil {
 			return blame(steps, i, err)
 		}
 	}

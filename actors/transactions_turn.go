@@ -33,6 +33,9 @@ func (tx *transactions) turn(own *grain, c *call) {
 		t.abort()
 		return
 	}
+	if tx.refuseInvalid(own, c) {
+		return
+	}
 	if s.checksActive() && !s.admission.admitCall(&admissionRequest{at: atTransaction, call: c}) {
 		return
 	}
@@ -67,6 +70,24 @@ func (tx *transactions) turn(own *grain, c *call) {
 			s.crashes.End()
 		}
 	})
+}
+
+// refuseInvalid ends a transaction in its first turn if a step is invalid, and reports whether it has. The error is not
+// stored, because the corrected request may have the same hash.
+func (tx *transactions) refuseInvalid(own *grain, c *call) bool {
+	for i := range c.steps {
+		if c.steps[i].Invalid == nil {
+			continue
+		}
+		err := blame(c.steps, i, c.steps[i].Invalid)
+		if own == nil {
+			c.complete(err)
+		} else { // only the shard's owner can tell that there is no stored result
+			tx.shard.gate.answer(own, 0, c, err)
+		}
+		return true
+	}
+	return false
 }
 
 // callsInHome reports whether a transaction that borrows no shard calls a user-defined grain of its home.

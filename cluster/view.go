@@ -52,6 +52,8 @@ type Member struct {
 	OnLeader bool
 	// Answers is set if the member answers a Challenge. Release 0.5.0 does not.
 	Answers bool
+	// Strict is set if the member has quern.Config.Strict. It is only reported to operators.
+	Strict bool
 	// State is the state that the member announces. Empty means Ready.
 	State State
 	// Passing reports whether the member's health check passed within its TTL. The field is set by

@@ -58,7 +58,9 @@ func (b *boundHandler) Apply(of kind.State, t *kind.Turn, request []byte, reply 
 		}
 		return err
 	})
-	if err == nil && h.write {
+	if !h.write {
+		s.endRead(t, h)
+	} else if err == nil {
 		return s.finish(t, &b.turn.effects)
 	}
 	if errors.Is(err, kind.ErrMiss) {

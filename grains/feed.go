@@ -65,6 +65,7 @@ func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 		suspectTurn(t, ownPeriod, f.of)
 	}
 	seq, expires := t.reader().append(f.of, placeValue(f.of, value))
+	t.more().noteEntry() // after Delete, the entry is a last one for the subscribers
 	if expires != 0 {
 		expiry{Feed: f.of.Name}.remind(t, expires)
 	}

@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"log/slog"
 	"reflect"
 	"slices"
@@ -182,9 +183,15 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 			return l, failure.Wrap(kind.ErrUnreadable, failure.Internal, "the state cannot be read: %s", excerpt(err))
 		}
 	}
-	if l.Empty {
+	if l.Empty || len(m.indexes) == 0 {
 		return l, nil
 	}
+	lost := s.readOnly(func() { err = m.listIndexes(t, s, &l) })
+	return l, cmp.Or(lost, err)
+}
+
+// listIndexes adds the entries of all indexes to the listing of a state.
+func (m *machine) listIndexes(t *kind.Turn, s *state, l *kind.Listing) (err error) {
 	count := 0
 	for _, b := range m.indexes {
 		entries, n, failed := b.list(t, s, l.Entries)
@@ -200,7 +207,7 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 			err = failure.New(e.Reason, "cannot add %s/%s to the index %s: %s; the change was undone", m.name, t.Key(), b.Name, e.Message)
 		}
 	}
-	return l, err
+	return err
 }
 
 func checkValueCount(count int) error {

@@ -9,13 +9,17 @@ import (
 	"github.com/quern-io/quern/internal/values/plan"
 )
 
-// RefuseJSON implements kind.Restricter. An unknown member may come from a later version of the client, so it is
-// refused only if it looks like a mistake.
+// RefuseJSON implements kind.Restricter. An unknown member may come from a later version of the client, so a kind
+// that is not strict refuses it only if it looks like a mistake.
 func (m *machine) RefuseJSON(request proto.Message) error {
 	q := encodedCommand(request)
 	h := m.find(q.GetMethod())
 	if h == nil {
 		return nil // the turn reports it
+	}
+	if m.strict {
+		_, _, err := h.decode(&command{Request: q.GetRequest(), Encoding: asJSON, Strict: true}, nil)
+		return err
 	}
 	err := catchPanic(func() error {
 		if _, err := h.request.decode(q.GetRequest(), asJSON, true); err == nil {

@@ -124,8 +124,8 @@ func OnWrite[S, Q, A any, T *Turn | *SlowTurn](m WriteMethod[Q, A], handle func(
 	return Part[S]{part: p}
 }
 
-// OnRead binds a read method to its handler. The handler must not change the state: such a change
-// is not rolled back, and would be stored with the next write.
+// OnRead binds a read method to its handler. If the handler changes the state, a test fails, and a
+// node undoes the change. Without quern.Config.Strict, the change stays, and is stored with the next write.
 func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q) (A, error)) Part[S] {
 	h := bind(m.to, handle, func(t *Turn) *View { return &t.View })
 	return Part[S]{part: part{handler: h, site: caller()}}
@@ -181,7 +181,7 @@ type machine struct {
 	form          stateForm
 	shared        sharedState // used by states that have not had a turn yet
 	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
-	// tested and strict are the results of Turn.Testing.
+	// tested is true in a test world, and strict is the result of Turn.Strict.
 	tested, strict bool
 	audits         *[]audit // guarded by declaring
 	// description and types are only for OpenAPI.

@@ -12,7 +12,7 @@ import (
 )
 
 // Some uses of this package are valid, but almost always give a result that the program does not intend. They
-// fail in a strict test world. A node only warns, because a program that is in production may depend on them.
+// fail under quern.Config.Strict. Any other node only warns, because a program that is in production may depend on them.
 
 // A mistake is the format of a message, whose argument is a declaration.
 type mistake string
@@ -29,9 +29,11 @@ const (
 	afterDelete mistake = "Put has added an entry to %s after t.Delete(), which removes it when the turn ends; to start over, use Clear"
 	lostTask    mistake = "the task %s never runs, because the turn that starts it also deletes its grain; delete the grain when the task's result arrives"
 	twoNames    mistake = "a message or task of %s has two options Named, and only the last name can cancel or replace it"
+	// This mistake fails no turn, because the node corrects it.
+	changingRead mistake = "the read %s has changed the state, and the change was undone; work on a copy, or make the method a write"
 )
 
-// suspect returns an error for a mistake in a strict world. Anywhere else, it warns.
+// suspect returns an error for a mistake if the kind is strict. Otherwise, it warns.
 func (m *machine) suspect(log *slog.Logger, key string, what mistake, of fmt.Stringer) error {
 	if m.strict {
 		return failure.New(failure.HandlerFailed, string(what), of)

@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -148,20 +149,26 @@ func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) erro
 		a.Encoding = as
 	}
 	used := false
-	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context) (_ []byte, err error) {
+	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context) (reply []byte, err error) {
 		if !used {
 			q.ctx = ctx
 			used = true
 		} else if in, _, err = h.decode(request, nil); err != nil { // the handler may have changed its request
 			return nil, err
 		}
-		out, err := h.query(s, q, in)
-		if !isNil(err) {
-			return nil, h.queryFailed(err)
-		}
-		return h.appendReply(nil, out, as)
+		lost := s.readOnly(func() { reply, err = h.evaluate(s, q, in, as) }) // the handler may run again on this copy
+		return reply, cmp.Or(lost, err)
 	})
 	return err
+}
+
+// evaluate calls the function of a query method, and encodes its reply.
+func (h *handler) evaluate(s *state, q *Query, in unsafe.Pointer, as encoding) ([]byte, error) {
+	out, err := h.query(s, q, in)
+	if !isNil(err) {
+		return nil, h.queryFailed(err)
+	}
+	return h.appendReply(nil, out, as)
 }
 
 // queryFailed is like refused, but keeps the reasons for which a query fails. They cannot mislead the caller, because a

@@ -72,13 +72,14 @@ func (s *state) divert(t *kind.Turn, err error, request proto.Message, m *method
 		if err := handle(own, t, q, a); err != nil || !writes || t.deleted {
 			return err
 		}
-		for _, index := range of.indexes {
-			_ = catchPanic(func() error { // the adopting turn reports a panic
-				index.compute(own.value())
-				return nil
-			})
-		}
-		return nil
+		return own.readOnly(func() {
+			for _, index := range of.indexes {
+				_ = catchPanic(func() error { // the adopting turn reports a panic
+					index.compute(own.value())
+					return nil
+				})
+			}
+		})
 	})
 }
 

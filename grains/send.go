@@ -34,6 +34,8 @@ const (
 // method belongs to the sender's own kind, which has not bound it. The turn also fails if the grain
 // already has 1,000 pending messages, or 1 MiB of pending messages. Messages that are scheduled for a
 // time have a separate limit of 150,000 messages or 32 MiB.
+//
+// A message has neither an idempotency key nor a guard. If m has one, the turn fails under quern.Config.Strict.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {
 	if m.once != "" || m.guard != nil {
 		suspectTurn(t, callOptions, m.to)

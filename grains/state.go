@@ -91,7 +91,7 @@ func (m *machine) absentState() *state {
 }
 
 // noRecord is shared by the states of all grains that do not exist, and must not be changed. A grain exists
-// from the first turn that leaves data in its state until it is deleted.
+// from the first turn that leaves data in its state, or that adds an entry if the kind is strict, until it is deleted.
 var noRecord more
 
 // absent reports whether the grain does not exist.
@@ -223,6 +223,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	} else {
 		err = seen.try(func() error { return m.run(s, seen, request, reply) })
 	}
+	if !m.write {
+		s.endRead(t, m)
+	}
 	if err == kind.ErrMiss { //nolint:errorlint // try returns it bare
 		return false, s.runAgain(t, request, m.write, m.encoded)
 	}
@@ -255,8 +258,11 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 			return err
 		}
 	}
-	if !m.write || m.slow != nil || t.Ended != nil {
+	if m.slow != nil || m.query != nil || t.Ended != nil { // these run on copies
 		return nil //nolint:nilerr // Ended is a slow run, not a failure
+	}
+	if !m.write && (!s.sharedState.undoesReads() || m == s.sharedState.pages) {
+		return nil
 	}
 	return s.sharedState.remember(s)
 }
@@ -336,7 +342,8 @@ func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 
 // finish applies the effects of a handler and checks the resulting state.
 func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
-	if e.wrong == nil && len(e.sent) == 0 && !e.deleted {
+	creates := e.added && !e.deleted && s.absent() && s.sharedState.strict
+	if e.wrong == nil && len(e.sent) == 0 && !e.deleted && !creates {
 		return s.sharedState.check(s, t)
 	}
 	if e.wrong == nil && len(e.sent) > 0 {
@@ -356,7 +363,11 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 		t.Sent = append(t.Sent, kind.Message{Cancel: true, Purge: e.purged})
 		e.sent = slices.DeleteFunc(e.sent, func(m kind.Message) bool { return m.Due != 0 })
 	}
-	if changed, err = s.sharedState.check(s, t); err != nil {
+	changed, err = s.sharedState.check(s, t)
+	if err == nil && creates && s.absent() {
+		changed, err = s.create(t)
+	}
+	if err != nil {
 		return false, err
 	}
 	t.Sent = append(t.Sent, e.sent...)

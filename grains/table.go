@@ -122,9 +122,10 @@ func (v *View) find(c *collection, key unsafe.Pointer) (record []byte, ok bool) 
 // fields that V lacks, such as those that a newer program has added.
 func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 	collided := t.reader().put(tb.of, unsafe.Pointer(&key), placeValue(tb.of, value))
+	deleted := t.more().noteEntry()
 	if collided {
 		suspectTurn(t, sameTime, tb.of)
-	} else if t.more().isDeleted() && tb.of != nil {
+	} else if deleted && tb.of != nil {
 		suspectTurn(t, afterDelete, tb.of)
 	}
 	if tb.expires && slices.Contains(t.ownKind().keptBare, tb.of) {

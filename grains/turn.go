@@ -124,6 +124,7 @@ type effects struct {
 	seq      uint64
 	deleted  bool
 	purged   bool // implies deleted
+	added    bool // the handler has added an entry to a table or a feed
 	sent     []kind.Message
 	bytes    int   // total size of the sent messages
 	wrong    error // the first error from Send
@@ -159,6 +160,7 @@ func (e *effects) begin(t *kind.Turn) {
 	e.identity = t.Identity
 	e.due = t.Due
 	e.seq = t.Seq
+	e.added = false
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.wrong = "", nil
@@ -172,15 +174,19 @@ func (e *effects) begin(t *kind.Turn) {
 // those feeds. It cancels all of the grain's tasks and reminders, including those that are already
 // due and those that this turn has set. Messages that were sent without [After] or [At] are still
 // delivered, and subscribers still receive all entries up to the end of this turn.
+//
+// Under quern.Config.Strict, the turn fails if it also starts a task, or calls [Table.Put] after Delete.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
 	e.deleted = true
 }
 
-func (e *effects) isDeleted() bool {
+// noteEntry records that the handler has added an entry, and reports whether it has deleted its grain before.
+func (e *effects) noteEntry() (deleted bool) {
 	e.lock()
-	deleted := e.deleted
+	e.added = true
+	deleted = e.deleted
 	e.unlock()
 	return deleted
 }

@@ -9,7 +9,9 @@ import (
 
 // Testing reports whether the turn runs in a world of package grainstest, and whether that world is strict. A
 // library can then make checks that would cost too much on a node.
-func (t *Turn) Testing() (world, strict bool) { return t.machine.tested, t.machine.strict }
+func (t *Turn) Testing() (world, strict bool) {
+	return t.machine.tested, t.machine.tested && t.machine.strict
+}
 
 // Audit adds a check that a strict world of package grainstest runs when its test ends, once the world is
 // idle. An error fails the test. Nodes never run the check. Audit returns k.
@@ -24,8 +26,8 @@ func (k *Kind) Audit(check func(ctx context.Context, to handles.Invoker) error) 
 type audit = func(context.Context, handles.Invoker) error
 
 // EnterWorld is for package grainstest, which calls it before the kind's first turn.
-func (m *machine) EnterWorld(strict bool) {
-	m.tested, m.strict = true, strict
+func (m *machine) EnterWorld() {
+	m.tested = true
 	for _, h := range m.handlers {
 		if h.repeatable {
 			h.checkRepeats()

@@ -34,6 +34,7 @@ const (
 	metaFeatures    = "features"
 	metaOnLeader    = "on-leader"
 	metaAnswers     = "answers"
+	metaStrict      = "strict"
 	metaKinds       = "kinds" // followed by the number of the chunk, starting at 0
 )
 
@@ -91,6 +92,9 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 	if m.Answers {
 		registration.Meta[metaAnswers] = "true"
 	}
+	if m.Strict {
+		registration.Meta[metaStrict] = "true"
+	}
 	if m.OnLeader {
 		registration.Meta[metaOnLeader] = "true"
 	}
@@ -147,6 +151,7 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 		Protocol: uint32(protocol), Kinds: kinds.String(), Features: cluster.Features(meta[metaFeatures]),
 		OnLeader: meta[metaOnLeader] == "true",
 		Answers:  meta[metaAnswers] == "true",
+		Strict:   meta[metaStrict] == "true",
 		State:    cluster.State(meta[metaState]),
 		Passing:  passing(entry),
 	}, true

@@ -81,4 +81,6 @@ func kind(c cards) *grains.Kind {
 	return bankv1.NewAccountKind(accounts{c}, grains.OnRefusal(bankv1.AccountMethods.Deposit, takeBack))
 }
 
-func main() { serve.Main(kind(cards(os.Getenv("CARDS_URL")))) }
+func main() {
+	serve.Program{Kinds: []*grains.Kind{kind(cards(os.Getenv("CARDS_URL")))}, Strict: true}.Main()
+}

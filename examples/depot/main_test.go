@@ -37,6 +37,7 @@ func open(t *testing.T, config quern.Config) *quern.Node {
 	config.Store = quern.StoreMemory
 	config.Listen, config.HTTP = "127.0.0.1:0", "127.0.0.1:0"
 	config.Kinds = []*grains.Kind{stockKind, NewRestockKind()}
+	config.Strict = true
 	node, err := quern.Open(t.Context(), config)
 	check(t, err)
 	t.Cleanup(func() { _ = node.Close(context.WithoutCancel(t.Context())) })

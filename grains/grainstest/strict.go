@@ -14,12 +14,13 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Strict is like [New], but the world fails the test if work is lost: if the handler of a message panics,
+// Strict is like [New], but the world has the rules of a node with quern.Config.Strict.
+//
+// It also fails the test if work is lost: if the handler of a message panics,
 // or if a message or the result of a task is stuck when the test ends.
 // A task that is being retried is not lost, and is only logged, unless its retries get a replay of a
 // refusal; see [grains.TaskTurn.Afresh]. A reminder is lost if its recipient's kind has not bound its method.
-// The world also runs the checks of [grains.Kind.Audit], and fails a call or a sum for which a node would log
-// that the program probably gets a wrong result.
+// When the test ends, the world runs the checks of [grains.Kind.Audit].
 // Use Strict unless a test is about stuck messages.
 func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()

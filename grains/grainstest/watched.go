@@ -36,7 +36,8 @@ type engine interface {
 	kind.Indexer
 	kind.SumChecker
 	kind.Waiter
-	EnterWorld(strict bool)
+	kind.Strict
+	EnterWorld()
 	Audit(ctx context.Context, to handles.Invoker) error
 }
 
@@ -56,7 +57,7 @@ func watch(tb testing.TB, k kind.Kind, strict *strictness) kind.Kind {
 	if !ok {
 		tb.Fatalf("grainstest: %T is not a kind created by package grains", k)
 	}
-	e.EnterWorld(strict != nil)
+	e.EnterWorld()
 	if strict != nil {
 		for _, name := range append(e.Aliases(), e.Name()) {
 			strict.kinds.Store(name, e)

@@ -127,7 +127,7 @@ func (w *World) configure(kinds []*grains.Kind) node.Config {
 			watched[i] = grains.Wrap(k, func(k kind.Kind) kind.Kind { return watch(tb, k, w.strict) })
 		}
 	}
-	return node.Config{Node: "grainstest", Kinds: watched, Logger: slog.New(slog.NewTextHandler(tb.Output(), nil))}
+	return node.Config{Node: "grainstest", Kinds: watched, Strict: w.strict != nil, Logger: slog.New(slog.NewTextHandler(tb.Output(), nil))}
 }
 
 func (w *World) close() {

@@ -17,7 +17,7 @@ import (
 var topics = []string{
 	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
-	"concepts", "generate", "declarations", "embedding", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
+	"concepts", "generate", "declarations", "embedding", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }

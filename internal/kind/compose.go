@@ -46,6 +46,8 @@ type Step struct {
 	Imported *quernv1.KeyRecord
 	// Err is the error of a [Gatherer]'s step that failed.
 	Err error
+	// Invalid is set by the runtime. It fails a transaction before any step runs, unless that has a stored result.
+	Invalid error
 
 	// KindIndex and Grain are reserved for the runtime, which looks up Kind and Key and stores the
 	// results in these two fields. Keeping the results in the Step saves an allocation per

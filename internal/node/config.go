@@ -17,7 +17,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/text/secret"
 	"github.com/quern-io/quern/keyspace"
@@ -76,6 +78,7 @@ type Config struct {
 	BackupKeep              int
 	BackupContinuous        bool
 	Kinds                   []*grains.Kind
+	Strict                  bool
 	Interceptors            []grains.Interceptor
 	Paused                  bool
 	AcceptTypes             bool
@@ -91,6 +94,17 @@ func (c Config) kindNames() []string {
 		names[i] = string(k.Name())
 	}
 	return names
+}
+
+func (c Config) accessDemand() access.Demand {
+	switch {
+	case c.Secure:
+		return access.MustEnforce
+	case c.Strict:
+		return access.MustStateEnforce
+	default:
+		return access.MayOmitEnforce
+	}
 }
 
 // withDefaults validates the configuration and returns a copy with defaults applied. withDefaults
@@ -109,6 +123,11 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	kinds, err := grains.Engines(c.Kinds)
 	if err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
+	for _, k := range kinds {
+		if s, ok := k.(kind.Strict); ok && c.Strict {
+			s.SetStrict()
+		}
 	}
 	if c.clustered() && c.Listen == "" {
 		c.Listen = "127.0.0.1:0"

@@ -167,6 +167,7 @@ func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagn
 	fmt.Fprintf(&b, "store %s\nreads %s\ndata %s\nconsul %s\ncluster %s\nnode %s\nshards %d\nresident-limit %d\n",
 		secret.Hide(c.Store), c.Reads, c.DataDir, secret.Hide(c.Consul), c.Cluster, c.Node, n.info.Shards, c.ResidentLimit)
 	fmt.Fprintf(&b, "memory-budget %d\nmax-followers %d\ntask-limit %d\nidempotency-retention %v\n", c.MemoryBudget, c.MaxFollowers, c.TaskLimit, c.IdempotencyRetention)
+	fmt.Fprintf(&b, "strict %t\n", c.Strict)
 	fmt.Fprintf(&b, "listen %s\nhttp %s\nadvertise %s\ntls %t\nallow-plaintext %t\naccess %t\n",
 		c.Listen, c.HTTP, c.Advertise, c.TLSCert != "", c.AllowPlaintext, c.Access != "")
 	fmt.Fprintf(&b, "backup-dir %s\nbackup-every %v\nbackup-keep %d\nbackup-continuous %t\n", n.backupTarget, c.BackupEvery, c.BackupKeep, c.BackupContinuous)

@@ -187,6 +187,7 @@ func (m *member) start(ctx context.Context) error {
 		Member: cluster.Member{
 			Name: n.cfg.Node, Incarnation: n.incarnation, Addr: n.advertised(), HTTP: n.HTTPAddr(), Protocol: n.protocol(),
 			Kinds: strings.Join(n.cfg.kindNames(), ","), Features: n.env.Features, OnLeader: n.cfg.Placement == PlacementLeader, Answers: true,
+			Strict: n.cfg.Strict,
 		},
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well, Network: m.router,

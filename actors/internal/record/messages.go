@@ -13,7 +13,8 @@ import (
 // KeepsFailing is the number of failures at which a message needs an operator's attention.
 const KeepsFailing = 3
 
-// OrderedFailures is the number of failures after which later messages of the same sender may overtake a message.
+// OrderedFailures is the number of failures after which later messages of the same sender may overtake a message,
+// unless the recipient's kind is strict.
 const OrderedFailures = 10
 
 // MessageID returns the ID under which operators see a message.

@@ -67,6 +67,31 @@ func TestServePrecedence(t *testing.T) {
 	}
 }
 
+func TestSettingsOverrideTheProgramsStrict(t *testing.T) {
+	clearEnv(t)
+	for _, tt := range []struct {
+		program, want bool
+		variable      string
+		args          []string
+	}{
+		{},
+		{program: true, want: true},
+		{args: []string{"--strict"}, want: true},
+		{variable: "true", want: true},
+		{args: []string{"--config", serveFile(t, "strict: true\n")}, want: true},
+		{program: true, args: []string{"--strict=false"}},
+		{program: true, variable: "false"},
+		{program: true, args: []string{"--config", serveFile(t, "strict: false\n")}},
+	} {
+		t.Setenv("QUERN_STRICT", tt.variable)
+		f := &fake{strict: tt.program}
+		got := f.try(t, append(tt.args, "--store", "memory")...)
+		if got.code != 0 || f.cfg.Strict != tt.want {
+			t.Errorf("%+v: got %t, %v", tt, f.cfg.Strict, got)
+		}
+	}
+}
+
 func TestServeRefusesWhatCannotWork(t *testing.T) {
 	clearEnv(t)
 	foreign := t.TempDir()

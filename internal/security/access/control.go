@@ -60,11 +60,20 @@ type state struct {
 	since   time.Time // when the state was created; the state is replaced if a user expires after this time
 }
 
+// A Demand is what a node requires of the field enforce in its access file.
+type Demand int
+
+// The demands, from the weakest to the strongest.
+const (
+	MayOmitEnforce Demand = iota
+	MustStateEnforce
+	MustEnforce
+)
+
 // Open reads an access file, and reloads the file whenever it changes, until Close is called. The
-// errors of Open name the file. If the bool argument is true, Open rejects a file that turns
-// enforcement off.
-func Open(path string, must bool, log *slog.Logger, set *metrics.Set) (*Control, error) {
-	c, err := load(path, must, log, set, time.Now())
+// errors of Open name the file. A file that does not meet the demand is invalid.
+func Open(path string, demand Demand, log *slog.Logger, set *metrics.Set) (*Control, error) {
+	c, err := load(path, demand, log, set, time.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -87,17 +96,17 @@ func Open(path string, must bool, log *slog.Logger, set *metrics.Set) (*Control,
 }
 
 // load is like Open, but does not start polling the file.
-func load(path string, must bool, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
+func load(path string, demand Demand, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
 	text, err := textfile.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("access file: %w", err)
 	}
-	policy, err := parse(text, must)
+	policy, err := parse(text, demand)
 	if err != nil {
 		return nil, fmt.Errorf("access file %s: %w", path, err)
 	}
 	c := &Control{log: log, set: set, done: make(chan struct{}), lasting: make(map[*Lasting]struct{})}
-	c.file = file{path: path, must: must, taken: string(text), last: string(text)}
+	c.file = file{path: path, demand: demand, taken: string(text), last: string(text)}
 	c.invalid = set.GetOrCreateGauge("quern_access_file_refused", nil)
 	c.adopt(policy, now)
 	return c, nil
@@ -144,7 +153,7 @@ var errEnforceMissing = errors.New("the field enforce is missing: write 'enforce
 // A file tracks the contents of the access file.
 type file struct {
 	path        string
-	must        bool   // reject a file that turns enforcement off
+	demand      Demand
 	taken, last string // the text that was last loaded or rejected, and the text from the last poll
 	missing     bool   // whether the file was unreadable at the last poll
 }
@@ -167,15 +176,20 @@ func (f *file) poll() (*Policy, error) {
 		return nil, nil
 	}
 	f.taken, f.missing = f.last, false
-	return parse(text, f.must)
+	return parse(text, f.demand)
 }
 
-func parse(text []byte, must bool) (*Policy, error) {
+func parse(text []byte, demand Demand) (*Policy, error) {
 	p, err := Parse(text)
-	if err == nil && must && !p.Enforce {
+	switch {
+	case err != nil:
+		return nil, err
+	case demand == MustStateEnforce && !p.statesEnforce:
+		return nil, errEnforceMissing
+	case demand == MustEnforce && !p.Enforce:
 		return nil, errors.New("secure mode requires the access file to be enforced: put 'enforce: true' in the file")
 	}
-	return p, err
+	return p, nil
 }
 
 func (p *Policy) endsBetween(from, to time.Time) bool {

@@ -1,0 +1,78 @@
+package grains
+
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/plan"
+)
+
+// This file has the rules of quern.Config.Strict for states. Those for the other effects of a turn are in mistakes.go.
+
+// Strict is for libraries. It reports whether the turn runs on a node with quern.Config.Strict, or in a world from
+// grainstest.Strict. The grain's next turn may get another result, so store whatever depends on it.
+func (t *Turn) Strict() bool { return t.machine.strict }
+
+// SetStrict implements kind.Strict.
+func (m *machine) SetStrict() { m.strict = true }
+
+// IsStrict implements kind.Strict.
+func (m *machine) IsStrict() bool { return m.strict }
+
+// undoesReads reports whether the changes that reads and index functions make to a state are undone. A test world
+// must see such a change, so that it can fail the test.
+func (m *machine) undoesReads() bool { return m.strict && !m.tested }
+
+// endRead undoes the change of a read handler, if prepare has taken a snapshot. The reply may share memory with the
+// state, so it must have been encoded or copied.
+func (s *state) endRead(t *kind.Turn, read *handler) {
+	h := s.sharedState
+	if !h.armed {
+		return
+	}
+	if s.differsFrom(h.snapshot) {
+		h.warn(t.Log(), t.Key(), changingRead, read)
+		s.Undo()
+	}
+	h.armed = false // otherwise a refusal would clear the fields that are not stored
+}
+
+// readOnly calls a function that runs the program's code on the state, and then undoes its change like endRead. It has
+// its own snapshot, so it works within a write and off the shard.
+func (s *state) readOnly(read func()) error {
+	m := s.sharedState.machine
+	if !m.undoesReads() {
+		read()
+		return nil
+	}
+	snapshot := m.borrowSnapshot()
+	defer m.snapshots.Put(snapshot)
+	err := snapshot.Save(s.value())
+	if err == nil {
+		read()
+		if s.differsFrom(snapshot) {
+			err = snapshot.Restore(s.value())
+			s.loseIf(err)
+		}
+	}
+	if err != nil {
+		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", m.name, err)
+	}
+	return nil
+}
+
+// differsFrom reports whether a stored field has changed since a snapshot was taken.
+func (s *state) differsFrom(snapshot *plan.Snapshot) bool {
+	growth, err := snapshot.Check(s.value())
+	return growth != 0 || err != nil
+}
+
+// create makes a grain exist although its state is zero, and reports whether it has. The state is then stored like any
+// other, so queries agree about the grain, whichever node runs them.
+func (s *state) create(t *kind.Turn) (created bool, err error) {
+	size, invalid := s.sharedState.form.plan.Check(s.value())
+	if invalid != nil {
+		return false, nil //nolint:nilerr // a zero value that cannot be encoded is stored as no record
+	}
+	s.more = nil
+	return true, s.grow(t, size)
+}
