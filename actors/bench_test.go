@@ -133,7 +133,7 @@ func BenchmarkMutexMap(b *testing.B) {
 }
 
 // BenchmarkLeasedAdd is BenchmarkAdd with leases on the system clock. It shows the cost of reading
-// that clock once per batch of turns.
+// that clock once per quantum.
 func BenchmarkLeasedAdd(b *testing.B) {
 	for _, size := range []struct{ callers, keys int }{{1, 1000}, {1000, 1000}, {1000, 1}} {
 		b.Run(strconv.Itoa(size.callers)+"callers/"+strconv.Itoa(size.keys)+"keys", func(b *testing.B) {

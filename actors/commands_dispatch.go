@@ -124,7 +124,7 @@ func (d *batchDispatch) Run() {
 				ran = p
 			}
 			if s.needsFlush || s.gate.mustCommit() {
-				s.endBatch()
+				s.endQuantum()
 			}
 			s.checkInvariants()
 			entered = nil

@@ -99,7 +99,7 @@
 // question that features answer. A new feature adds a line to some of them:
 //
 //	            events                                         questions
-//	activation  beginActivation, endBatch, tick,               quiet, inProgress
+//	activation  beginActivation, endQuantum, tick,             quiet, inProgress
 //	            nodeStopping, endActivation
 //	ownership   ownershipProven, ownershipInDoubt,             awaitsProof
 //	            handoverBegins
@@ -113,7 +113,7 @@
 //	call        proceed, rewind, complete
 //
 // A part states its invariants beside its fields, and checks them in a method named audit. If
-// invariants.Enabled is true, the shard calls those methods after each batch of turns, and a violation
+// invariants.Enabled is true, the shard calls those methods after each quantum of turns, and a violation
 // ends the process; see lifecycle_audit.go.
 //
 // # The shard's own work
@@ -198,7 +198,7 @@
 //   - Only a verdict releases the replies that wait for a commit in flight. The verdict is handled in
 //     the shard's turn, by the activation that started the commit, or else dropped.
 //   - A shard with changes has announced them, or does so when its commit in flight ends.
-//   - endBatch follows every verdict, but need not follow a plain turn or the start of a commit.
+//   - endQuantum follows every verdict, but need not follow a plain turn or the start of a commit.
 //   - The shard's own buffer is reused only after the verdict on the commit that is in it.
 //
 // If the store is not durable (the memory store), replies do not wait, and the shard commits every
@@ -374,8 +374,8 @@
 // call of Serve until the node stops serving the shard. A term starts with only the data that is in
 // the store, and no grain stays in memory after the term has ended.
 //
-// At the end of each batch of turns, the shard reads the clock once to check its lease. If the
-// lease is still valid, no other node can have owned the shard during the batch, so the turns read
+// At the end of each quantum, the shard reads the clock once to check its lease. If the
+// lease is still valid, no other node can have owned the shard during the quantum, so the turns read
 // current states, and the replies are sent. If the lease has expired, the replies are withheld:
 // writes get OUTCOME_UNKNOWN, and reads and new calls get NOT_OWNER until the lease is extended.
 // Watches also end, because a watcher could otherwise miss the latest event. Errors that reveal

@@ -224,9 +224,9 @@ func (r *Runtime) SetParallelism(n int) {
 	dp.parallelism = n
 }
 
-// GroupsOf queues the given number of delivery batches, each of the given size, for one shard,
-// faster than the batches are dispatched. It returns the size in bytes of each group that the
-// dispatcher forms from the batches.
+// GroupsOf queues the given number of deliveries, each of the given size, for one shard,
+// faster than the deliveries are dispatched. It returns the size in bytes of each group that the
+// dispatcher forms from the deliveries.
 func (r *Runtime) GroupsOf(deliveries, bytes int) (groups []int) {
 	k := r.manualDispatcher()
 	for range deliveries {

@@ -483,7 +483,7 @@ const (
 )
 
 // announce makes the committer ask for the next commit. Until then, turns may add further changes.
-// While a commit is in flight, the announcement is left to the batch that handles its verdict.
+// While a commit is in flight, the announcement is left to the quantum that handles its verdict.
 func (gt *gate) announce() {
 	if s := gt.shard; gt.request == notRequested && !gt.inFlight {
 		gt.request = requested
@@ -517,7 +517,7 @@ func (gt *gate) commitDue() bool {
 }
 
 // Collect implements commit.Source. The committer runs an idle shard itself, which is a shortcut for
-// activation.post that needs no call, no message to the actor and no endBatch.
+// activation.post that needs no call, no message to the actor and no endQuantum.
 func (gt *gate) Collect(now time.Duration, k *commit.Committer, shared *commit.Buffer, shards int) commit.Response {
 	s := gt.shard
 	response := commit.Collected
@@ -549,7 +549,7 @@ func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
 		}
 		s.clock.beginAt(now)
 		s.onVerdict(verdict)
-		s.endBatch()
+		s.endQuantum()
 		s.checkInvariants()
 	})
 	if !visited {
@@ -558,7 +558,7 @@ func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
 }
 
 // contribute responds to a committer that has come for the changes. A small commit goes into the
-// committer's buffer. Such a commit has delayed nothing, so endBatch can wait for its verdict.
+// committer's buffer. Such a commit has delayed nothing, so endQuantum can wait for its verdict.
 func (gt *gate) contribute(k *commit.Committer, shared *commit.Buffer) {
 	s := gt.shard
 	gt.request = asked
@@ -569,7 +569,7 @@ func (gt *gate) contribute(k *commit.Committer, shared *commit.Buffer) {
 			return
 		}
 	}
-	s.endBatch()
+	s.endQuantum()
 }
 
 // postpone reports whether the shard skips this commit to a store that is not durable. The argument is

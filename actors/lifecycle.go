@@ -46,16 +46,16 @@ func (s *shard) beginActivation(hasCommits bool) {
 	}
 }
 
-// endBatch starts the loads, commits and replies that the turns of a batch have requested. The
-// shard may skip endBatch if needsFlush is not set and the shard is not leased.
-func (s *shard) endBatch() {
+// endQuantum starts the loads, commits and replies that the turns of a quantum have requested. The
+// shard may skip endQuantum if needsFlush is not set and the shard is not leased.
+func (s *shard) endQuantum() {
 	s.residents.trim()
 	s.mail.runAhead()
 	s.gate.received() // after the next hop, which keeps the joint open
 	s.mail.publishOutbox()
 	if !s.ownership.is(serving) {
 		if s.ownership.turnless() {
-			s.endTurnlessBatch()
+			s.endTurnlessQuantum()
 		}
 		return
 	}
@@ -78,16 +78,16 @@ func (s *shard) endBatch() {
 	}
 	s.idleWaiters.advance()
 	// The next page of timers, a shutdown, RunUntilIdle and an import all wait for calls to finish. While
-	// any of them is waiting, endBatch must also run after the next batch.
+	// any of them is waiting, endQuantum must also run after the next quantum.
 	s.needsFlush = s.timers.HasBacklog() || s.ownership.stopping() || s.idleWaiters.any() || s.transitions.importWaits()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
 	}
 }
 
-// endTurnlessBatch commits the remaining changes of a frozen or draining shard, and sends the
+// endTurnlessQuantum commits the remaining changes of a frozen or draining shard, and sends the
 // remaining replies.
-func (s *shard) endTurnlessBatch() {
+func (s *shard) endTurnlessQuantum() {
 	s.watches.publishNoted()
 	s.startCommit()
 	if s.gate.busy() {
@@ -191,7 +191,7 @@ func (s *shard) quiet() bool {
 }
 
 // inProgress reports whether the shard has work that will continue without further calls. The
-// result is valid only after endBatch has started the requested commits and loads.
+// result is valid only after endQuantum has started the requested commits and loads.
 func (s *shard) inProgress() bool {
 	return !s.quiet() || !s.box.empty() || s.residents.busy() || s.dedup.busy() || s.timers.Busy() || s.outbox.Busy() || s.mail.busy() ||
 		s.tasks.busy() || s.sweep.Busy() || s.passes.Busy() || s.transactions.busy() || s.decisions.Busy() || s.holds.any()

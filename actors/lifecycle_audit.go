@@ -7,7 +7,7 @@ import (
 )
 
 // audit is one check of the invariants that the parts state beside their fields. They hold between
-// batches of turns. An audit changes nothing, and does not allocate.
+// quanta. An audit changes nothing, and does not allocate.
 type audit struct {
 	violated string // the first field whose invariant does not hold
 	// The parts add up these totals, which must equal the shard's own.

@@ -355,9 +355,9 @@ func (ml *mail) scheduleTurn(index int, g *grain) {
 }
 
 // MailLimits holds the limits for messages between grains. A simulation lowers the limits, so that
-// full delivery batches, backlogs and late retries become common. A zero field selects the default.
+// full deliveries, backlogs and late retries become common. A zero field selects the default.
 type MailLimits struct {
-	// Parcel is the maximum number of messages in a delivery batch to another shard. The default
+	// Parcel is the maximum number of messages in a delivery to another shard. The default
 	// is 1,000.
 	Parcel int
 	// Backlog is the number of messages that may wait for a failing handler. Further messages are

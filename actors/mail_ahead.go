@@ -6,10 +6,10 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 )
 
-// A message to another shard of the same node can run ahead of its sender's commit. At the end of a batch, the sending
+// A message to another shard of the same node can run ahead of its sender's commit. At the end of a quantum, the sending
 // shard enters the receiving one, puts the next commits of both into a joint, and moves the message from its outbox to
 // the receiver's inbox. From then on it is like a message within one shard: the receiving grain is dirty, so its
-// replies, slow handlers, tasks and outgoing batches wait for the joint, and a rollback of either shard undoes both.
+// replies, slow handlers, tasks and outgoing deliveries wait for the joint, and a rollback of either shard undoes both.
 //
 // Joined shards share delays and failures, so a message runs ahead only if its handler can start at once and is
 // likely to be quick. Otherwise it stays in the outbox. Package commit limits the length of a chain in one joint.
@@ -63,8 +63,8 @@ func (ml *mail) receiveAhead(from *shard, queue *messaging.OutboxQueue[*message]
 	}
 	queue.Withdraw()
 	from.counts.deliveries.Add(1)
-	if s.box.empty() { // the inboxes have returned all messages, so no batch follows
-		s.endBatch()
+	if s.box.empty() { // the inboxes have returned all messages, so no quantum follows
+		s.endQuantum()
 	}
 	s.checkInvariants()
 }

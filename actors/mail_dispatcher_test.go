@@ -23,7 +23,7 @@ import (
 )
 
 // TestLoadsFitIntoACommit checks that the dispatcher never gives a shard more messages at a time
-// than a store accepts in one commit, however many delivery batches are waiting.
+// than a store accepts in one commit, however many deliveries are waiting.
 func TestLoadsFitIntoACommit(t *testing.T) {
 	t.Parallel()
 	const parcels, bytes, most = 60, 900_000, 4 << 20

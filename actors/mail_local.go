@@ -40,10 +40,10 @@ type localQueue struct {
 	senders  callList // calls whose replies are delayed until the queue has caught up
 }
 
-// localBatch is the number of messages that a shard accepts at a time, before other calls get their
-// turns. If more than localBatch messages are pending for a shard, the reply to a call that sends
+// localDelivery is the number of messages that a shard accepts at a time, before other calls get their
+// turns. If more than localDelivery messages are pending for a shard, the reply to a call that sends
 // another message is delayed until the queue has caught up.
-const localBatch = 64
+const localDelivery = 64
 
 func (local *localQueues) init(dp *dispatcher) {
 	local.to = make([]localQueue, len(dp.rt.shards))
@@ -61,7 +61,7 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 	queue := &dp.local.to[to]
 	queue.mu.Lock()
 	queue.pending = append(queue.pending, msg)
-	if len(queue.pending) > localBatch {
+	if len(queue.pending) > localDelivery {
 		behind = queue
 	}
 	wasQueued := queue.queued
@@ -90,7 +90,7 @@ func (dp *dispatcher) delayReply(queue *localQueue, c *call) bool {
 	defer dp.mu.Unlock()
 	queue.mu.Lock()
 	defer queue.mu.Unlock()
-	if len(queue.pending) <= localBatch || queue.refused {
+	if len(queue.pending) <= localDelivery || queue.refused {
 		return false
 	}
 	queue.senders.push(c)
@@ -124,10 +124,10 @@ func (queue *localQueue) turn(s *shard, _ *grain, c *call) {
 	}
 }
 
-// arrive delivers up to localBatch messages, or messaging.BatchBytes. It runs in a turn of the receiving shard.
+// arrive delivers up to localDelivery messages, or messaging.DeliveryBytes. It runs in a turn of the receiving shard.
 func (queue *localQueue) arrive(s *shard, c *call) {
-	for range min(localBatch, len(queue.sent)-queue.arrived) {
-		if queue.bytes >= messaging.BatchBytes {
+	for range min(localDelivery, len(queue.sent)-queue.arrived) {
+		if queue.bytes >= messaging.DeliveryBytes {
 			return
 		}
 		msg := queue.sent[queue.arrived]
@@ -161,7 +161,7 @@ func (queue *localQueue) completed(err error) (senders callList, more bool) {
 	queue.mu.Lock()
 	defer queue.mu.Unlock()
 	queue.refused = err != nil
-	if queue.refused || len(queue.pending) <= localBatch {
+	if queue.refused || len(queue.pending) <= localDelivery {
 		senders = queue.senders.take()
 	}
 	queue.of.local.n.Add(-int64(queue.n))

@@ -25,7 +25,7 @@ type message struct {
 	// when it is first needed; see callInfo and encode.
 	info   *callinfo.Info
 	bytes  int    // approximate size in memory
-	number uint64 // orders the messages of an inbox or of a delivery batch
+	number uint64 // orders the messages of an inbox or of a delivery
 	// change is one more than the message's index in inbox.changed, or 0 if the message has not changed
 	// since the last commit started.
 	change   int

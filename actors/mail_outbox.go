@@ -12,9 +12,9 @@ import (
 )
 
 // A shard's outbox (messaging.Outbox) keeps its messages to other shards. This file connects the outbox to the
-// inboxes of the senders and to the dispatcher, and accepts the delivery batches in the receiving shard.
+// inboxes of the senders and to the dispatcher, and accepts the deliveries in the receiving shard.
 
-// Carrier takes delivery batches to shards on other nodes.
+// Carrier takes deliveries to shards on other nodes.
 type Carrier interface {
 	// Carry returns once the messages are durable at the destination shard. Each message is an
 	// encoded MessageRecord. Carry returns an error if it cannot confirm that the messages are
@@ -25,7 +25,7 @@ type Carrier interface {
 // outgoing is an entry of a shard's outbox.
 type outgoing = messaging.OutboxEntry[*message]
 
-// delivery is a delivery batch: copies of messages that are on their way to one shard.
+// delivery holds copies of messages that are on their way to one shard.
 type delivery struct {
 	origin   uint32
 	queue    *messaging.OutboxQueue[*message] // takes the result; nil if the sender is on another node
@@ -143,7 +143,7 @@ func (ml *mail) crowded() bool {
 	return n >= messaging.MaxOutboxMessages/4 || bytes >= messaging.MaxOutboxBytes/4
 }
 
-// sendOutbox starts the delivery batches that are ready.
+// sendOutbox starts the deliveries that are ready.
 func (ml *mail) sendOutbox() {
 	if s := ml.shard; s.outbox.Ready() && !s.ownership.leaseExpired() {
 		s.outbox.Send()
@@ -169,13 +169,13 @@ func (ml *mail) publishOutbox() {
 	publishCount(&s.counts.paused, paused)
 }
 
-// deliveryTurn is the work that accepts delivery batches from other shards.
+// deliveryTurn is the work that accepts deliveries from other shards.
 type deliveryTurn struct {
 	deliveries []*delivery
 	loads      uint8 // the number of loads of subscribers for which the turn has waited
 }
 
-// needs must not include needsRepeat, because a turn uses up its batches.
+// needs must not include needsRepeat, because a turn uses up its deliveries.
 func (*deliveryTurn) needs() needs { return needsWorker }
 
 func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
@@ -221,7 +221,7 @@ func (ml *mail) endDelivery(c *call, flags grainFlags) {
 	ml.shard.gate.answer(nil, flags, c, nil)
 }
 
-// receive delivers the messages of a batch that the shard has not accepted before. It returns the flags of
+// receive passes on those messages of a delivery that the shard has not accepted before. It returns the flags of
 // the commits for which the acknowledgment must wait.
 func (ml *mail) receive(d *delivery, c *call) grainFlags {
 	from := ml.shard.outbox.From(d.origin)

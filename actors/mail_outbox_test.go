@@ -79,8 +79,8 @@ func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) 
 // pass lets virtual time pass.
 func pass(d time.Duration) { time.Sleep(d) }
 
-// switchedCarrier rejects delivery batches until the test opens the carrier, and then records the
-// requests in the batches.
+// switchedCarrier rejects deliveries until the test opens the carrier, and then records the
+// requests in the deliveries.
 type switchedCarrier struct {
 	mu      sync.Mutex
 	open    bool
@@ -114,7 +114,7 @@ func (c *switchedCarrier) carry(messages [][]byte) error {
 }
 
 // TestShardReturnsToItsFormerOwner checks that a process keeps nothing of the outbox of a shard
-// that has moved away, even if a delivery batch was waiting for a retry at that time.
+// that has moved away, even if a delivery was waiting for a retry at that time.
 func TestShardReturnsToItsFormerOwner(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

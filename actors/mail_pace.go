@@ -37,7 +37,7 @@ type mailPace struct {
 	tick   uint64 // Runtime.sweeper.ticks at the cycle's first message
 	turns  int
 	newest uint64 // the last number that the shard had issued when the field turns reached cycleMessages
-	// deliveriesFrom is the first cycle in which delivery batches are accepted again.
+	// deliveriesFrom is the first cycle in which deliveries are accepted again.
 	deliveriesFrom uint64
 	// chain is the length of the chain that the running turn continues. The field is 0 outside of a
 	// message's turn.

@@ -16,7 +16,7 @@ import (
 // whole stack at once. After running a number of calls for other callers, the runner hands the
 // shard over to a worker goroutine.
 //
-// In this file, a batch is the series of calls that a runner handles before shard.endBatch, not a client's batch.
+// A quantum is the series of calls that a runner handles before shard.endQuantum.
 // User code is a handler of the user's program. It may never return, so no caller runs it for another caller.
 // A call is finished if it is returning from its slow handler.
 // System messages are Proto.Actor's, which start, suspend, restart and stop the shard.
@@ -57,13 +57,13 @@ type mailbox struct {
 	dead     func(*call)
 	// interrupted fails the call whose turn ended its goroutine.
 	interrupted func()
-	// borrower takes the shard after the current batch; see lend. Until noBorrowUntil, borrow does not wait for the
+	// borrower takes the shard after the current quantum; see lend. Until noBorrowUntil, borrow does not wait for the
 	// shard. Any goroutine may use noBorrowUntil.
 	borrower      func() bool
 	noBorrowUntil atomic.Int64
 	// costlyBorrower has a value while a costly transaction waits for the shard. Any goroutine may use it.
 	costlyBorrower chan struct{}
-	// successor is another shard of which the runner has become the runner during the current batch; see visitNext.
+	// successor is another shard of which the runner has become the runner during the current quantum; see visitNext.
 	// A successor is accepted only while wantsSuccessor is set.
 	successor      *mailbox
 	wantsSuccessor bool
@@ -145,7 +145,7 @@ func (m *mailbox) visit(event func()) (entered bool) {
 	return entered
 }
 
-// visitNext is like next.visit, for the runner of m at the end of a batch. If that runner is a worker and m has no
+// visitNext is like next.visit, for the runner of m at the end of a quantum. If that runner is a worker and m has no
 // further calls, it goes on to run the calls of next itself. So a chain of messages does not wake a thread for each hop.
 func (m *mailbox) visitNext(next *mailbox, event func()) {
 	if !m.wantsSuccessor || m.successor != nil {
@@ -177,7 +177,7 @@ func (m *mailbox) takeSuccessor() *mailbox {
 // of a fixed number of sources, or from a watcher that is ending.
 func (m *mailbox) post(event func()) { m.submit(m.calls.event(event, nil, false)) }
 
-// pop returns the next call of the batch, or nil if the batch has ended.
+// pop returns the next call of the quantum, or nil if the quantum has ended.
 func (m *mailbox) pop() *call {
 	if m.quota == 0 {
 		return nil
@@ -412,7 +412,7 @@ func (m *mailbox) UserMessageCount() int {
 
 // A runner can lend its shard to another goroutine, which then is the runner until it calls shard.giveBack.
 
-// lend ends the batch after the current call. Instead of running the next batch, the runner then calls borrower, which
+// lend ends the quantum after the current call. Instead of running the next quantum, the runner then calls borrower, which
 // reports whether it has taken the shard. Only a turn may call lend.
 func (m *mailbox) lend(borrower func() bool) {
 	m.borrower = borrower
@@ -462,12 +462,12 @@ func (m *mailbox) borrow(until time.Time, quit <-chan struct{}) bool {
 	return false
 }
 
-// giveBack ends the batch of a shard that the caller has entered or borrowed, and the caller's run. The calls that
+// giveBack ends the quantum of a shard that the caller has entered or borrowed, and the caller's run. The calls that
 // have arrived meanwhile are left to a worker.
 func (s *shard) giveBack() {
 	finished := false
 	defer s.box.unwind(&finished)
-	s.endBatch()
+	s.endQuantum()
 	s.checkInvariants()
 	finished = true
 	s.box.drive(0, nil)

@@ -8,14 +8,14 @@ import (
 	pactor "github.com/asynkron/protoactor-go/actor"
 )
 
-// batchFunc is an actor that runs a function for each batch.
-type batchFunc struct {
+// quantumFunc is an actor that runs a function for each quantum.
+type quantumFunc struct {
 	pactor.MessageInvoker
 
 	run func()
 }
 
-func (f batchFunc) InvokeUserMessage(any) { f.run() }
+func (f quantumFunc) InvokeUserMessage(any) { f.run() }
 
 // TestSuccessorOutlivesItsRunner ends a worker that has become the runner of a second shard. That shard is busy to
 // all other goroutines, so it would never run again.
@@ -27,7 +27,7 @@ func TestSuccessorOutlivesItsRunner(t *testing.T) {
 		m.schedule = func() { scheduled[m]++ }
 		m.interrupted = func() {}
 	}
-	first.invoker = batchFunc{run: func() {
+	first.invoker = quantumFunc{run: func() {
 		first.visitNext(next, func() { next.submit(new(call)) })
 		if scheduled[next] != 0 {
 			t.Error("the second shard has not become a successor")

@@ -312,7 +312,7 @@ func TestStopWhileDraining(t *testing.T) {
 	}
 }
 
-// TestTurnOutlivesTheLease checks that the lease is checked after the turns of a batch, not before
+// TestTurnOutlivesTheLease checks that the lease is checked after the turns of a quantum, not before
 // the turns.
 func TestTurnOutlivesTheLease(t *testing.T) {
 	t.Parallel()

@@ -217,7 +217,7 @@ func (r *Runtime) HasLease(shard uint32) bool {
 	return t != nil && t.Lasts(r.cfg.Clock())
 }
 
-// onLeaseExpired withholds the replies of the batch, and blocks turns until the lease is extended.
+// onLeaseExpired withholds the replies of the quantum, and blocks turns until the lease is extended.
 // The term continues, because the renewal may merely be late. The watches end, because their
 // topics may now have missed an event.
 func (o *ownership) onLeaseExpired() {

@@ -113,10 +113,10 @@ func TestLease(t *testing.T) {
 	}
 }
 
-// TestOneLookPerBatch checks that queued operations share their readings of the lease
+// TestOneLookPerQuantum checks that queued operations share their readings of the lease
 // clock. The clock is read once for every 64 turns, or once for the commit that releases the
 // operations' replies.
-func TestOneLookPerBatch(t *testing.T) {
+func TestOneLookPerQuantum(t *testing.T) {
 	t.Parallel()
 	bothStores(t, func(t *testing.T, store storage.Store) {
 		t.Helper()
@@ -132,7 +132,7 @@ func TestOneLookPerBatch(t *testing.T) {
 			}
 			looks.Store(0)
 			for range rounds {
-				synctest.Wait() // a runner that has used part of its quota would split a batch
+				synctest.Wait() // a runner that has used part of its quota would split a quantum
 				for _, done := range r.queueAdds("a", size, time.Time{}).ends {
 					if err := <-done; err != nil {
 						t.Fatal(err)

@@ -10,8 +10,8 @@ import (
 // ended.
 type replies struct {
 	part
-	// Invariant: empty between batches.
-	outgoing    callList      // sent at the end of the batch if the lease is valid
+	// Invariant: empty between quanta.
+	outgoing    callList      // sent at the end of the quantum if the lease is valid
 	unconfirmed []unconfirmed // waiting for the store to confirm the epoch; oldest first
 }
 
@@ -22,11 +22,11 @@ func (rs *replies) audit(a *audit) {
 	}
 }
 
-// empty reports whether no reply waits for the end of the batch.
+// empty reports whether no reply waits for the end of the quantum.
 func (rs *replies) empty() bool { return rs.outgoing.n == 0 }
 
 // reply sends a reply that need not wait for a commit. A leased shard sends the reply at the end of
-// the batch, if the lease is valid then.
+// the quantum, if the lease is valid then.
 func (o *ownership) reply(c *call, err error) {
 	switch {
 	case o.term != nil && !isNoAnswer(err):
@@ -39,9 +39,9 @@ func (o *ownership) reply(c *call, err error) {
 	}
 }
 
-// release sends the replies and events of a batch if the lease is still valid. One reading of the
-// clock is enough for the whole batch. If the lease is valid now, no other node can have owned the
-// shard during the batch, so the states that the turns read were current.
+// release sends the replies and events of a quantum if the lease is still valid. One reading of the
+// clock is enough for the whole quantum. If the lease is valid now, no other node can have owned the
+// shard during the quantum, so the states that the turns read were current.
 func (rs *replies) release() {
 	s := rs.shard
 	if rs.outgoing.n == 0 && !s.awaitsProof() {
@@ -92,7 +92,7 @@ func (rs *replies) awaitCheck() *unconfirmed {
 	return &rs.unconfirmed[len(rs.unconfirmed)-1]
 }
 
-// confirm delays the replies of a batch until the next check. The batch's events are published
+// confirm delays the replies of a quantum until the next check. The quantum's events are published
 // immediately, because the store has committed the states in those events under this epoch.
 func (rs *replies) confirm() {
 	s := rs.shard

@@ -30,7 +30,7 @@ type shard struct {
 	// waiting counts the admitted calls that wait for an epoch, a load or a commit.
 	// Config.WaitLimit bounds it.
 	waiting waitCount
-	// needsFlush is set if turns have left work for endBatch, such as a load. A dirty grain is no such work.
+	// needsFlush is set if turns have left work for endQuantum, such as a load. A dirty grain is no such work.
 	needsFlush bool
 	// restricted is set while the shard has blocks, is read-only, or knows of hangs or crashes; see checksActive.
 	restricted bool
@@ -78,9 +78,9 @@ type shardCounts struct {
 	watchers                                               atomic.Int64
 }
 
-// batchCalls is the maximum number of calls that the shard runs before starting the commits and
+// quantumCalls is the maximum number of calls that the shard runs before starting the commits and
 // loads that those calls need.
-const batchCalls = 64
+const quantumCalls = 64
 
 func newShard(rt *Runtime, id uint32) *shard {
 	s := &shard{id: id, rt: rt, box: newMailbox(rt.cfg.QueueLimit, &rt.pools.calls), polls: rt.polls.Table(id)}
@@ -134,11 +134,11 @@ func (s *shard) Receive(ctx pactor.Context) {
 	}
 }
 
-// run runs a batch of calls from the mailbox.
+// run runs one quantum of the calls in the mailbox.
 func (s *shard) run() {
 	s.clock.begin()
 	n := uint64(0)
-	for range batchCalls {
+	for range quantumCalls {
 		if s.gate.mustCommit() {
 			s.needsFlush = true // The flag may still be unset, because a dirty grain does not set it.
 			break
@@ -152,7 +152,7 @@ func (s *shard) run() {
 	}
 	s.counts.turns.Add(n)
 	if s.needsFlush || s.ownership.leased() {
-		s.endBatch()
+		s.endQuantum()
 	}
 	s.checkInvariants()
 }

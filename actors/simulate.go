@@ -48,7 +48,7 @@ type idleWaiters struct {
 
 func (iw *idleWaiters) any() bool { return len(iw.waiting) > 0 }
 
-// Parcels returns the number of delivery batches that shards have sent to other shards. If the
+// Parcels returns the number of deliveries that shards have sent to other shards. If the
 // number is unchanged after RunUntilIdle on every shard, no messages are in transit between shards
 // either.
 func (r *Runtime) Parcels() (n uint64) {
@@ -66,7 +66,7 @@ func (iw *idleWaiters) advance() {
 		return
 	}
 	if next := s.tasks.nextDue(); next != 0 && next <= s.now() {
-		s.activation.post(s.tasks.sweep) // as an event, so that another batch starts the work that the sweep finds
+		s.activation.post(s.tasks.sweep) // as an event, so that another quantum starts the work that the sweep finds
 		return
 	}
 	if s.clock.reached(s.waits.nextDue()) {

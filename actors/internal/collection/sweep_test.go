@@ -40,7 +40,7 @@ func (f *fake) Delete(found *Garbage) (changed, inUse bool) {
 	return true, false
 }
 
-// batch ends a batch of turns, and waits for its reads.
+// batch ends a quantum, and waits for its reads.
 func (f *fake) batch() {
 	f.sweep.Continue()
 	f.Run()

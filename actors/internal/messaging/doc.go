@@ -8,10 +8,10 @@
 // [Outbox] keeps a shard's messages to other shards until those shards have stored them.
 //
 // A message is committed together with the turn that sends it, and leaves only once it is durable. Each
-// pair of shards has at most one batch in flight, which contains the durable messages with the lowest
-// numbers. A batch that fails is repeated after a growing delay. The receiver records the highest number
+// pair of shards has at most one delivery in flight, which contains the durable messages with the lowest
+// numbers. A delivery that fails is repeated after a growing delay. The receiver records the highest number
 // that it has accepted, in the same commit that adds the messages to their inboxes. From then on, the
-// receiver skips all messages up to that number; see [Origin]. A batch may therefore be repeated at any
+// receiver skips all messages up to that number; see [Origin]. A delivery may therefore be repeated at any
 // later time, even by a later owner of the sending shard.
 //
 // The high bits of a number are the epoch, so a shard does not reuse a number even if its store has lost

@@ -25,7 +25,7 @@ type OutboxShard[M any] interface {
 	Decode(b []byte) (message M, bytes int, err error)
 	// Loaded reports the end of a load, and the messages that it has added. A load that has failed is retried.
 	Loaded(added []OutboxEntry[M], err error)
-	// Send starts to deliver a batch. The shard must call q.Finish once, when the delivery has ended.
+	// Send starts a delivery. The shard must call q.Finish once, when the delivery has ended.
 	Send(q *OutboxQueue[M], batch []OutboxEntry[M])
 	// Released reports that messages have left the outbox, because they were delivered, dropped or rolled back.
 	Released(entries []OutboxEntry[M])
@@ -35,8 +35,8 @@ type OutboxShard[M any] interface {
 type OutboxConfig struct {
 	// Durable is set if the store is durable, so that a message waits for its commit.
 	Durable bool
-	// Batch is the maximum number of messages in a batch.
-	Batch int
+	// MaxMessages is the maximum number of messages in a delivery.
+	MaxMessages int
 }
 
 // OutboxEntry is a message in the outbox.
@@ -64,15 +64,15 @@ type OutboxQueue[M any] struct {
 	// Invariant: the numbers increase, and 0 <= committed <= encoded <= len(entries).
 	entries            []OutboxEntry[M]
 	committed, encoded int
-	// sending is the number of entries, from the first one, in the batch in flight, or 0.
+	// sending is the number of entries, from the first one, in the delivery in flight, or 0.
 	// Invariant: only Finish removes those entries.
 	sending int
 
 	isChanged, isReady bool // the queue is in the outbox's list with that name
 
 	failures int   // in a row
-	retryAt  int64 // when a failed batch is repeated, as the time since origin, or 0
-	result   error // of the batch in flight; see Finish
+	retryAt  int64 // when a failed delivery is repeated, as the time since origin, or 0
+	result   error // of the delivery in flight; see Finish
 }
 
 // To returns the shard to which the messages go. Any goroutine may call it.
@@ -104,9 +104,9 @@ type Outbox[M any] struct {
 	cfg             OutboxConfig
 	loaded, loading bool
 	queues          map[uint32]*OutboxQueue[M]
-	inFlight        int // the number of batches
+	inFlight        int // the number of deliveries
 	results         results[M]
-	// retryAt is when a batch or the load is next retried, as the time since origin, or 0.
+	// retryAt is when a delivery or the load is next retried, as the time since origin, or 0.
 	retryAt atomic.Int64
 }
 

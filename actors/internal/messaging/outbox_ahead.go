@@ -1,7 +1,7 @@
 package messaging
 
 // lightLoad is the largest number of messages in an outbox whose shard takes part in run-ahead. With more messages,
-// each sync already serves many of them, and batches cost less than joints.
+// each sync already serves many of them, and deliveries cost less than joints.
 const lightLoad = 8
 
 // MayRunAhead reports whether messages may run ahead from or to the outbox's shard.

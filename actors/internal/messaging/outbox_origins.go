@@ -64,7 +64,7 @@ func (from *Origin) Accept(number uint64) bool {
 // Highest returns the highest number that has been accepted.
 func (from *Origin) Highest() uint64 { return from.highest }
 
-// Pending returns the commits for which the acknowledgment of a batch must wait, even if all its messages
+// Pending returns the commits for which the acknowledgment of a delivery must wait, even if all its messages
 // were repeated.
 func (from *Origin) Pending() Pending { return from.pending }
 

@@ -26,7 +26,7 @@ type model struct {
 	want [receivers][]uint64
 	// got contains the messages that the receivers have accepted.
 	got [receivers][]uint64
-	// highest is the highest number that has arrived in a batch.
+	// highest is the highest number that has arrived in a delivery.
 	highest [receivers]uint64
 }
 
@@ -39,7 +39,7 @@ type change struct {
 }
 
 // TestEveryDurableMessageArrivesOnceAndInOrder runs random histories with refused and unclear commits,
-// slow loads, lost batches, lost acknowledgments, pauses, drops, and messages that run ahead.
+// slow loads, lost deliveries, lost acknowledgments, pauses, drops, and messages that run ahead.
 func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 300) {
@@ -133,7 +133,7 @@ func (h *model) apply(c change) {
 	want := &h.want[c.to]
 	if !c.drops {
 		*want = append(*want, c.number)
-	} else if !slices.Contains(h.got[c.to], c.number) { // it may have arrived with a batch that was not acknowledged
+	} else if !slices.Contains(h.got[c.to], c.number) { // it may have arrived with a delivery that was not acknowledged
 		*want = slices.DeleteFunc(*want, func(number uint64) bool { return number == c.number })
 	}
 }
@@ -155,7 +155,7 @@ func (h *model) drop() {
 	}
 }
 
-// deliver ends a batch in flight. The receiver skips the numbers that are not above its highest one.
+// deliver ends a delivery in flight. The receiver skips the numbers that are not above its highest one.
 func (h *model) deliver(i int, arrives, acknowledged bool) {
 	b := h.batches[i]
 	to := b.queue.To()

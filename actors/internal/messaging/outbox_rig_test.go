@@ -20,7 +20,7 @@ type shard struct {
 	cfg      messaging.OutboxConfig
 	box      messaging.Outbox[string]
 	inFlight *commit.Buffer // the commit in flight, or nil
-	batches  []batch        // the batches in flight, oldest first
+	batches  []batch        // the deliveries in flight, oldest first
 	released []string
 	loads    []error
 }
@@ -30,7 +30,7 @@ type batch struct {
 	entries []messaging.OutboxEntry[string]
 }
 
-var durable = messaging.OutboxConfig{Durable: true, Batch: 3}
+var durable = messaging.OutboxConfig{Durable: true, MaxMessages: 3}
 
 // newShard returns a shard whose outbox is loaded.
 func newShard(t *testing.T, cfg messaging.OutboxConfig) *shard {
@@ -118,7 +118,7 @@ func (s *shard) rollback() {
 	s.box.Rollback()
 }
 
-// send does the work of the sweeper and of the end of a batch of turns. It describes the batches in flight.
+// send does the work of the sweeper and of the end of a quantum. It describes the deliveries in flight.
 func (s *shard) send() string {
 	if s.box.RetryDue(time.Now()) {
 		s.box.Retry()
@@ -140,7 +140,7 @@ func (s *shard) send() string {
 	return strings.Join(all, " ")
 }
 
-// expect checks the first letters of the messages in the batches that are in flight after a call of send.
+// expect checks the first letters of the messages in the deliveries that are in flight after a call of send.
 func (s *shard) expect(when, want string) {
 	s.t.Helper()
 	if got := s.send(); got != want {
@@ -148,7 +148,7 @@ func (s *shard) expect(when, want string) {
 	}
 }
 
-// finish ends the batch with the given index.
+// finish ends the delivery with the given index.
 func (s *shard) finish(i int, err error) {
 	s.batches[i].queue.Finish(err)
 	s.batches = slices.Delete(s.batches, i, i+1)

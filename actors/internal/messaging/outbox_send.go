@@ -9,10 +9,10 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 )
 
-// BatchBytes limits the size of a batch, unless its first message is larger.
-const BatchBytes = 1 << 20
+// DeliveryBytes limits the size of a delivery, unless its first message is larger.
+const DeliveryBytes = 1 << 20
 
-// The delay after a failed batch doubles from firstDelay to lastDelay.
+// The delay after a failed delivery doubles from firstDelay to lastDelay.
 const (
 	firstDelay = 50 * time.Millisecond
 	lastDelay  = 2 * time.Second
@@ -38,14 +38,14 @@ func (o *Outbox[M]) Waits() bool { return !o.loaded || o.Paused() }
 // Ready reports whether Send has work to do.
 func (o *Outbox[M]) Ready() bool { return len(o.ready) > 0 && !o.Waits() }
 
-// Send starts a batch for each queue that has messages to send. Ready must be true.
+// Send starts a delivery for each queue that has messages to send. Ready must be true.
 func (o *Outbox[M]) Send() {
 	for _, q := range o.ready {
 		q.isReady = false
 		if q.sending > 0 || q.retryAt != 0 {
 			continue
 		}
-		q.sending = q.nextBatch()
+		q.sending = q.nextDelivery()
 		if q.sending > 0 {
 			o.inFlight++
 			o.shard.Send(q, q.entries[:q.sending])
@@ -62,20 +62,20 @@ func (q *OutboxQueue[M]) sendable() int {
 	return len(q.entries)
 }
 
-// nextBatch returns the number of entries in the next batch.
-func (q *OutboxQueue[M]) nextBatch() int {
-	limit := min(q.sendable(), q.outbox.cfg.Batch)
+// nextDelivery returns the number of entries in the next delivery.
+func (q *OutboxQueue[M]) nextDelivery() int {
+	limit := min(q.sendable(), q.outbox.cfg.MaxMessages)
 	bytes := 0
 	for n, e := range q.entries[:limit] {
 		bytes += e.Bytes
-		if bytes > BatchBytes && n > 0 {
+		if bytes > DeliveryBytes && n > 0 {
 			return n
 		}
 	}
 	return limit
 }
 
-// results collects the queues whose batches have ended, so that one event handles many of them.
+// results collects the queues whose deliveries have ended, so that one event handles many of them.
 type results[M any] struct {
 	take func() // the event that is posted for the first result
 
@@ -83,7 +83,7 @@ type results[M any] struct {
 	queues []*OutboxQueue[M] // each queue at most once
 }
 
-// Finish reports the end of the queue's batch. A nil error means that the messages are durable in the
+// Finish reports the end of the queue's delivery. A nil error means that the messages are durable in the
 // receiving shard. Any goroutine may call Finish.
 func (q *OutboxQueue[M]) Finish(err error) {
 	r := &q.outbox.results
@@ -126,7 +126,7 @@ func (o *Outbox[M]) delivered(q *OutboxQueue[M], n int) {
 	o.markReady(q)
 }
 
-// failed schedules the retry of a queue's batch.
+// failed schedules the retry of a queue's delivery.
 func (o *Outbox[M]) failed(q *OutboxQueue[M], err error) {
 	delay := min(firstDelay<<min(q.failures, 20), lastDelay)
 	q.failures++
@@ -144,7 +144,7 @@ func (o *Outbox[M]) RetryDue(now time.Time) bool {
 	return at != 0 && at <= int64(now.Sub(origin))
 }
 
-// Retry makes the failed batches whose delay has passed ready again, and repeats a failed load.
+// Retry makes the failed deliveries whose delay has passed ready again, and repeats a failed load.
 func (o *Outbox[M]) Retry() {
 	o.Load()
 	now := int64(time.Since(origin))

@@ -18,7 +18,7 @@ func TestMessagesLeaveInOrderOnceTheyAreDurable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := newShard(t, durable)
 		s.add(1, "a", "b", "c", "d")
-		s.add(2, "x", "y"+strings.Repeat(".", messaging.BatchBytes))
+		s.add(2, "x", "y"+strings.Repeat(".", messaging.DeliveryBytes))
 		s.startCommit()
 		s.add(1, "e")
 		s.expect("during the commit", "")
@@ -86,7 +86,7 @@ func TestDeletionsOutlastARollback(t *testing.T) {
 func TestStoreThatIsNotDurable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		s := newShard(t, messaging.OutboxConfig{Batch: 1})
+		s := newShard(t, messaging.OutboxConfig{MaxMessages: 1})
 		s.add(1, "x")
 		s.expect("before a commit", "x")
 		s.finish(0, nil)
@@ -116,7 +116,7 @@ func TestStoreThatIsNotDurable(t *testing.T) {
 	})
 }
 
-func TestFailedBatchIsRepeatedAfterAGrowingDelay(t *testing.T) {
+func TestFailedDeliveryIsRepeatedAfterAGrowingDelay(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		s := newShard(t, durable)

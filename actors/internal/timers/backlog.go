@@ -73,7 +73,7 @@ func (p *Place) Init(b *Backlog, post func(event func())) {
 }
 
 // NextPage requests the next page once the turns of the previous page have run. The shard calls it after
-// each batch of turns. If calls keep the shard crowded, Sweep requests the page instead.
+// each quantum. If calls keep the shard crowded, Sweep requests the page instead.
 func (t *Table) NextPage() {
 	if t.cursor != nil || t.place.pageDone != nil {
 		t.endPage()

@@ -91,8 +91,8 @@ func (s *shard) sweep() {
 	s.Run()
 }
 
-// endBatch ends a batch of turns, and runs the page that follows, if there is one.
-func (s *shard) endBatch() {
+// endQuantum ends a quantum, and runs the page that follows, if there is one.
+func (s *shard) endQuantum() {
 	s.table.NextPage()
 	s.Run()
 }
@@ -114,11 +114,11 @@ func TestSweepFiresDueTimersInPages(t *testing.T) {
 		s.sweep()
 		counts := []int{len(s.fired)}
 		s.crowded = true
-		s.endBatch()
+		s.endQuantum()
 		counts = append(counts, len(s.fired))
 		s.crowded = false
 		for range 3 {
-			s.endBatch()
+			s.endQuantum()
 			counts = append(counts, len(s.fired))
 		}
 		if want := []int{16, 16, 144, 200, 200}; !slices.Equal(counts, want) || !slices.Equal(s.fired, due) {
@@ -152,7 +152,7 @@ func TestTimersStayInTheStoreWhileAPageWaitsForProcessors(t *testing.T) {
 		for _, want := range []int{0, 16} {
 			s.queued = 128
 			s.sweep()
-			s.endBatch()
+			s.endQuantum()
 			if len(s.fired) != want {
 				t.Fatalf("%d timers have fired, want %d", len(s.fired), want)
 			}
@@ -211,7 +211,7 @@ func TestAgainDuringARead(t *testing.T) {
 			<-release
 			return scan.Do()
 		})
-		s.endBatch()
+		s.endQuantum()
 		s.table.Again()
 		close(release)
 		s.Run()
@@ -252,10 +252,10 @@ func TestBacklogsAlternate(t *testing.T) {
 		for _, s := range []*shard{a, b} {
 			s.store(1000)
 			s.sweep()
-			s.endBatch()
+			s.endQuantum()
 		}
 		check("during a page of the first shard", 1, 0)
-		a.endBatch()
+		a.endQuantum()
 		check("after that page", 1, 1)
 		a.Advance(19 * time.Millisecond)
 		check("during a long page of the second shard", 1, 1)
@@ -274,7 +274,7 @@ func TestPlaceOutlivesActivations(t *testing.T) {
 		for range 3 {
 			s.activate()
 			s.sweep()
-			s.endBatch()
+			s.endQuantum()
 		}
 		go backlog.Run(t.Context())
 		s.Run()
@@ -363,7 +363,7 @@ func TestNoTimerIsMissed(t *testing.T) {
 					endCommit(random.IntN(8) > 0)
 				case action < 5:
 					s.sweep()
-					s.endBatch()
+					s.endQuantum()
 				case action < 7 && random.IntN(8) == 0:
 					endRead(faultstore.ErrInjected)
 				case action < 7:
@@ -378,7 +378,7 @@ func TestNoTimerIsMissed(t *testing.T) {
 			for range 10 {
 				s.Advance(100 * unit)
 				s.sweep()
-				s.endBatch()
+				s.endQuantum()
 				afterEvent()
 			}
 			if len(owed) > 0 {

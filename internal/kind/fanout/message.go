@@ -50,7 +50,7 @@ func Encode(m *storev1.FeedMessage) []byte {
 
 // deliveryBytes is what each message in an envelope adds to the envelope's weight, in addition to
 // its request. The runtime's limits on bytes thereby also limit the number of handlers that one
-// delivery batch runs.
+// delivery runs.
 const deliveryBytes = 512
 
 // Weight estimates the bytes that an encoded envelope occupies after it has been unpacked.

@@ -172,7 +172,7 @@ func TestPaymentsArriveOnce(t *testing.T) {
 }
 
 // TestMessagesBesideABrokenHandler checks that a message is retried if the message's handler calls
-// runtime.Goexit. The other messages in the same delivery batch must be applied once, even after a
+// runtime.Goexit. The other messages in the same delivery must be applied once, even after a
 // restart.
 func TestMessagesBesideABrokenHandler(t *testing.T) {
 	t.Parallel()
