@@ -38,7 +38,7 @@
 //	switch {
 //	case errors.Is(err, quern.Limit):
 //		// The operation was rejected and changed nothing.
-//	case quern.OutcomeOf(err) == quern.OutcomeUnknown:
+//	case quern.OutcomeOf(err) == quern.Unknown:
 //		// The operation may have been applied. Retry with the same idempotency key.
 //	}
 package quern

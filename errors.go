@@ -13,11 +13,16 @@ type Reason = failure.Reason
 type Outcome = failure.Outcome
 
 // The outcomes of a failed operation. NotDone means that the operation changed nothing, and
-// OutcomeUnknown means that the operation may have been applied.
+// Unknown means that the operation may have been applied.
 const (
-	NotDone        = failure.NotDone
-	OutcomeUnknown = failure.Unknown
+	NotDone = failure.NotDone
+	Unknown = failure.Unknown
 )
+
+// OutcomeUnknown is a synonym for the outcome Unknown. It is not the reason [failure.OutcomeUnknown].
+//
+// Deprecated: use [Unknown].
+const OutcomeUnknown = Unknown
 
 // The reasons that programs test for most often. Package failure defines and documents all
 // reasons.

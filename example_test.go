@@ -17,7 +17,7 @@ func sell(ctx context.Context, node *quern.Node, order string) (int64, error) {
 	switch {
 	case errors.Is(err, quern.Limit):
 		return 0, errors.New("sold out")
-	case quern.OutcomeOf(err) == quern.OutcomeUnknown:
+	case quern.OutcomeOf(err) == quern.Unknown:
 		return 0, fmt.Errorf("the sale may have happened; retry with the same order: %w", err)
 	}
 	return left.Value, err

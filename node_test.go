@@ -127,10 +127,10 @@ func TestSameHandleHereAndThere(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if got, err := node.Counter("k").Once("id").Add(t.Context(), 5); got != 5 || err != nil {
+	if got, err := node.Counter("k").IdempotencyKey("id").Add(t.Context(), 5); got != 5 || err != nil {
 		t.Errorf("here: %d, %v", got, err)
 	}
-	if got, err := c.Counter("k").Once("id").Add(t.Context(), 5); got != 5 || err != nil {
+	if got, err := c.Counter("k").IdempotencyKey("id").Add(t.Context(), 5); got != 5 || err != nil {
 		t.Errorf("there, again: %d, %v", got, err)
 	}
 	if _, err := c.Counter("").Get(t.Context()); !errors.Is(err, failure.InvalidKey) {

@@ -25,7 +25,7 @@ import (
 // wantOnce increments the counter "a" with an idempotency key, and checks the reply.
 func (r *rig) wantOnce(t *testing.T, id int, want int64) {
 	t.Helper()
-	if got, err := r.counter("a").Once(strconv.Itoa(id)).Add(t.Context(), 1); got != want || err != nil {
+	if got, err := r.counter("a").IdempotencyKey(strconv.Itoa(id)).Add(t.Context(), 1); got != want || err != nil {
 		t.Fatalf("key %d: got %d, %v; want %d", id, got, err, want)
 	}
 }
@@ -88,7 +88,7 @@ func TestKeyedCommandsShareResultsWithOperations(t *testing.T) {
 		t.Helper()
 		b := start()
 		for id := range lookupsBeforeAScan {
-			if _, err := b.counter("a").Once("warm"+strconv.Itoa(id)).Add(t.Context(), 0); err != nil {
+			if _, err := b.counter("a").IdempotencyKey("warm"+strconv.Itoa(id)).Add(t.Context(), 0); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -267,7 +267,7 @@ func TestLimitHoldsUntilAllNodesHaveTheFeature(t *testing.T) {
 		}
 		wantRefused := func(cause string) {
 			t.Helper()
-			if _, err := r.counter("a").Once("more").Add(t.Context(), 1); !errors.Is(err, failure.Overloaded) || !strings.Contains(err.Error(), cause) {
+			if _, err := r.counter("a").IdempotencyKey("more").Add(t.Context(), 1); !errors.Is(err, failure.Overloaded) || !strings.Contains(err.Error(), cause) {
 				t.Fatalf("a key beyond the limit got %v, want OVERLOADED about %q", err, cause)
 			}
 		}
@@ -309,7 +309,7 @@ func TestCallsContinueWhileTheFeatureIsRecorded(t *testing.T) {
 			r.wantOnce(t, id, int64(id))
 			time.Sleep(time.Minute)
 		}
-		if _, err := r.counter("a").Once("20").Add(t.Context(), 1); !errors.Is(err, failure.StoreUnavailable) {
+		if _, err := r.counter("a").IdempotencyKey("20").Add(t.Context(), 1); !errors.Is(err, failure.StoreUnavailable) {
 			t.Errorf("a key beyond the margin got %v, want STORE_UNAVAILABLE", err)
 		}
 		synctest.Wait()
@@ -455,7 +455,7 @@ func TestAGrainWarmsUpInProportionToItsUse(t *testing.T) {
 			t.Errorf("a warm grain has looked up %d of 20 new keys", reads)
 		}
 		for id := 1; id <= r.sent; id++ { // the filter has the keys from before and during the scan
-			if _, err := r.counter("a").Once(strconv.Itoa(id)).Add(t.Context(), 1); err != nil {
+			if _, err := r.counter("a").IdempotencyKey(strconv.Itoa(id)).Add(t.Context(), 1); err != nil {
 				t.Fatal(err)
 			}
 		}

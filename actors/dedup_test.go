@@ -22,18 +22,18 @@ func TestOnceCountsOnce(t *testing.T) {
 	store := newFaultStore()
 	first := newRig(t, store)
 	for range 3 {
-		if got, err := first.counter("a").Once("id").Add(t.Context(), 5); got != 5 || err != nil {
+		if got, err := first.counter("a").IdempotencyKey("id").Add(t.Context(), 5); got != 5 || err != nil {
 			t.Errorf("got %d, %v; want 5", got, err)
 		}
 	}
-	if _, err := first.counter("a").Once("id").Add(t.Context(), 6); !errors.Is(err, failure.IDReused) {
+	if _, err := first.counter("a").IdempotencyKey("id").Add(t.Context(), 6); !errors.Is(err, failure.IDReused) {
 		t.Errorf("another request under the id: %v", err)
 	}
-	if _, err := first.counter("a").Once("id").Set(t.Context(), 5); !errors.Is(err, failure.IDReused) {
+	if _, err := first.counter("a").IdempotencyKey("id").Set(t.Context(), 5); !errors.Is(err, failure.IDReused) {
 		t.Errorf("another method under the id: %v", err)
 	}
 	// An idempotency key is scoped to one grain.
-	if got, err := first.counter("b").Once("id").Add(t.Context(), 1); got != 1 || err != nil {
+	if got, err := first.counter("b").IdempotencyKey("id").Add(t.Context(), 1); got != 1 || err != nil {
 		t.Errorf("got %d, %v; want 1", got, err)
 	}
 	if got, err := first.counter("a").Get(t.Context()); got != 5 || err != nil {
@@ -43,7 +43,7 @@ func TestOnceCountsOnce(t *testing.T) {
 		t.Fatal(err)
 	}
 	second := newRig(t, store)
-	if got, err := second.counter("a").Once("id").Add(t.Context(), 5); got != 5 || err != nil {
+	if got, err := second.counter("a").IdempotencyKey("id").Add(t.Context(), 5); got != 5 || err != nil {
 		t.Errorf("after a restart: got %d, %v; want 5", got, err)
 	}
 }
@@ -56,7 +56,7 @@ func TestOnceKeepsRefusals(t *testing.T) {
 	r := newRig(t, store)
 	limit := int64(3)
 	refused := func(r *rig) error {
-		_, err := r.counter("a").Once("id").AddBounded(t.Context(), 10, handles.AddOptions{Max: &limit})
+		_, err := r.counter("a").IdempotencyKey("id").AddBounded(t.Context(), 10, handles.AddOptions{Max: &limit})
 		return err
 	}
 	before := refused(r)
@@ -78,13 +78,13 @@ func TestOnceInFlightWaitsForTheFirst(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	if _, err := r.counter("a").Once("other").Add(t.Context(), 1); err != nil {
+	if _, err := r.counter("a").IdempotencyKey("other").Add(t.Context(), 1); err != nil {
 		t.Fatal(err)
 	}
 	drainSignals(store.began)
 	hold := make(chan struct{})
 	store.set(func(f *faultStore) { f.hold = hold })
-	once := func() (int64, error) { return r.counter("a").Once("id").Add(context.Background(), 10) }
+	once := func() (int64, error) { return r.counter("a").IdempotencyKey("id").Add(context.Background(), 10) }
 	first := begin(once)
 	<-store.began
 	second := begin(once)
@@ -109,12 +109,12 @@ func TestOnceAfterAnUnclearCommit(t *testing.T) {
 			f.verdict = func(storage.Batch) storage.Status { return storage.Unclear }
 			f.land = func(storage.Batch, storage.Status) bool { return landed }
 		})
-		if _, err := r.counter("a").Once("id").Add(t.Context(), 10); failure.OutcomeOf(err) != failure.Unknown {
+		if _, err := r.counter("a").IdempotencyKey("id").Add(t.Context(), 10); failure.OutcomeOf(err) != failure.Unknown {
 			t.Fatal(err)
 		}
 		store.set(func(f *faultStore) { f.verdict = nil })
 		for range 2 {
-			if got, err := r.counter("a").Once("id").Add(t.Context(), 10); got != 10 || err != nil {
+			if got, err := r.counter("a").IdempotencyKey("id").Add(t.Context(), 10); got != 10 || err != nil {
 				t.Errorf("landed %v: got %d, %v; want 10", landed, got, err)
 			}
 		}
@@ -198,7 +198,7 @@ func TestOnceIDUsedAgainAfterItRanOut(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := smallStore()
 		r := newRig(t, store, actors.SweepSeldom)
-		once := func() (int64, error) { return r.counter("a").Once("id").Add(t.Context(), 1) }
+		once := func() (int64, error) { return r.counter("a").IdempotencyKey("id").Add(t.Context(), 1) }
 		time.Sleep(100 * time.Millisecond)
 		if got, err := once(); got != 1 || err != nil {
 			t.Fatal(got, err)
@@ -235,7 +235,7 @@ func TestManyKeptAnswersRunOut(t *testing.T) {
 		for k := range 4 {
 			for i := range 2000 {
 				key := "{same}" + strconv.Itoa(k)
-				if _, err := r.counter(key).Once(id+strconv.Itoa(i)).Add(t.Context(), 1); err != nil {
+				if _, err := r.counter(key).IdempotencyKey(id+strconv.Itoa(i)).Add(t.Context(), 1); err != nil {
 					t.Fatal(err)
 				}
 			}

@@ -94,7 +94,7 @@ func TestGuardOfARepeat(t *testing.T) {
 		return reply.GetValue(), err
 	}
 	for range 3 {
-		if got, err := k.Once("a").Guarded(under("l", 5)).Add(t.Context(), 1); got != 1 || err != nil {
+		if got, err := k.IdempotencyKey("a").Guarded(under("l", 5)).Add(t.Context(), 1); got != 1 || err != nil {
 			t.Errorf("%d, %v", got, err)
 		}
 		if got, err := numbered(1, 6); got != 2 || err != nil {
@@ -103,13 +103,13 @@ func TestGuardOfARepeat(t *testing.T) {
 		if _, err := numbered(2, 5); !errors.Is(err, failure.FencedToken) {
 			t.Error(err)
 		}
-		if err := second(k.Once("b").Guarded(under("l", 5)).Add(t.Context(), 1)); !errors.Is(err, failure.FencedToken) {
+		if err := second(k.IdempotencyKey("b").Guarded(under("l", 5)).Add(t.Context(), 1)); !errors.Is(err, failure.FencedToken) {
 			t.Error(err)
 		}
-		if err := second(k.Once("a").Guarded(under("l", 6)).Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {
+		if err := second(k.IdempotencyKey("a").Guarded(under("l", 6)).Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {
 			t.Error(err)
 		}
-		if err := second(k.Once("a").Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {
+		if err := second(k.IdempotencyKey("a").Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {
 			t.Error(err)
 		}
 		r.Crash(r.shardOf("k"))

@@ -204,7 +204,7 @@ func TestBadRecordFailsItsGrainAlone(t *testing.T) {
 	blocker := begin(get(r, "{x}blocker")) // holds up the loader, so that the other grains load together
 	await(r, "{x}", 1)
 	bad := begin(get(r, "{x}bad"))
-	worse := begin(func() (int64, error) { return r.counter("{x}worse").Once("id").Add(context.Background(), 1) })
+	worse := begin(func() (int64, error) { return r.counter("{x}worse").IdempotencyKey("id").Add(context.Background(), 1) })
 	good := begin(get(r, "{x}good"))
 	await(r, "{x}", 4)
 	close(hold)

@@ -81,7 +81,7 @@ func TestTransactions(t *testing.T) {
 				x.MapDelete("{x}m")
 				x.MapPut("{x}o", []byte("o"), handles.PutOptions{})
 				x.CounterSet("{x}new", 7)
-				x.MapPut("{x}m", []byte("w"), handles.PutOptions{IfVersion: version}) // the entry was deleted above
+				x.MapPut("{x}m", []byte("w"), handles.PutOptions{ExpectedVersion: &version}) // the entry was deleted above
 			}, failure.ConditionFailed, "operations[3]"},
 			{func(x *handles.Txn) {
 				x.CounterAdd("{x}n", 1)
@@ -324,7 +324,7 @@ func TestTransactionOnce(t *testing.T) {
 		}}}
 	}
 	for round := range 3 {
-		x := r.txn("x").Once("id")
+		x := r.txn("x").IdempotencyKey("id")
 		n := x.CounterAdd("{x}a", 5)
 		if err := x.Commit(t.Context()); err != nil {
 			t.Fatal(err)
@@ -332,12 +332,12 @@ func TestTransactionOnce(t *testing.T) {
 		if got, err := n.Value(); got != 5 || err != nil {
 			t.Errorf("round %d: %d, %v", round, got, err)
 		}
-		x = r.txn("x").Once("id")
+		x = r.txn("x").IdempotencyKey("id")
 		x.CounterAdd("{x}a", 6)
 		if err := x.Commit(t.Context()); !errors.Is(err, failure.IDReused) {
 			t.Error(err)
 		}
-		x = r.txn("x").Once("refused").IfPresent("{x}m")
+		x = r.txn("x").IdempotencyKey("refused").IfPresent("{x}m")
 		x.CounterAdd("{x}a", 1)
 		if err := x.Commit(t.Context()); !errors.Is(err, failure.ConditionFailed) {
 			t.Errorf("round %d: %v", round, err)
@@ -575,7 +575,7 @@ func TestKeptRepliesAreBounded(t *testing.T) {
 			}
 		}
 		commit := func(id int) error {
-			x := r.txn("x").Once(strconv.Itoa(id))
+			x := r.txn("x").IdempotencyKey(strconv.Itoa(id))
 			x.CounterAdd("{x}n", 1)
 			for i := range 15 {
 				x.MapGet("{x}" + strconv.Itoa(i))

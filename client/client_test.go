@@ -356,7 +356,7 @@ func TestRequestsThatCannotBeSent(t *testing.T) {
 	if _, err := c.Counter("\xff").Add(t.Context(), 1); !errors.Is(err, failure.InvalidKey) {
 		t.Errorf("got %v", err)
 	}
-	if _, err := c.Counter("k").Once("\xff").Add(t.Context(), 1); !errors.Is(err, failure.InvalidField) {
+	if _, err := c.Counter("k").IdempotencyKey("\xff").Add(t.Context(), 1); !errors.Is(err, failure.InvalidField) {
 		t.Errorf("got %v", err)
 	}
 	if _, err := c.Where(t.Context(), "\xff"); !errors.Is(err, failure.InvalidKey) {

@@ -87,7 +87,7 @@ var (
 	}
 	// privateOptions return a copy, or change a kind of which the node has a copy.
 	privateOptions = map[string]func(*specimen){
-		"WriteMethod.Once":           func(s *specimen) { s.write.Once("id") },
+		"WriteMethod.Once":           func(s *specimen) { s.write.IdempotencyKey("id") },
 		"WriteMethod.IdempotencyKey": func(s *specimen) { s.write.IdempotencyKey("id") },
 		"WriteMethod.Guarded":        func(s *specimen) { s.write.Guarded(handles.Guard{Lock: "a"}) },
 		"Task.With":                  func(s *specimen) { s.task.With(grains.Retries{Attempts: 1}) },

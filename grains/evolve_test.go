@@ -233,13 +233,13 @@ func TestStoredAs(t *testing.T) {
 	t.Parallel()
 	ctx, store := t.Context(), newStore()
 	r := swap(t, nil, store, accounts())
-	n, err := deposit.Once("one").Call(ctx, r, "alice", 5)
+	n, err := deposit.IdempotencyKey("one").Call(ctx, r, "alice", 5)
 	wantNumber(t, "deposit", n, 5, err)
 
 	renamed := grains.Write[int64, int64]("bank.Account", "Deposit")
 	r = swap(t, r, store, grains.New("bank.Account", grains.OnWrite(renamed, (*account).Deposit)).StoredAs("Account"))
 	for _, m := range []grains.WriteMethod[int64, int64]{deposit, renamed} {
-		n, err = m.Once("one").Call(ctx, r, "alice", 5)
+		n, err = m.IdempotencyKey("one").Call(ctx, r, "alice", 5)
 		wantNumber(t, "repeat", n, 5, err)
 	}
 	n, err = renamed.Call(ctx, r, "alice", 1)

@@ -122,11 +122,11 @@ func TestInnerCallsAreNotRepeated(t *testing.T) {
 		}
 		defer func() { _ = node.Close(context.WithoutCancel(t.Context())) }()
 		order = []string{"bob", "carol", "bob"}
-		if _, err := pay.Once("order-17").Call(t.Context(), node, "alice", ""); !errors.Is(err, failure.HandlerFailed) {
+		if _, err := pay.IdempotencyKey("order-17").Call(t.Context(), node, "alice", ""); !errors.Is(err, failure.HandlerFailed) {
 			t.Fatal(err)
 		}
 		order, failing = []string{"carol", "bob", "bob"}, false
-		if n, err := pay.Once("order-17").Call(t.Context(), node, "alice", ""); n != 1 || err != nil {
+		if n, err := pay.IdempotencyKey("order-17").Call(t.Context(), node, "alice", ""); n != 1 || err != nil {
 			t.Fatal(n, err)
 		}
 		for to, want := range map[string]int64{"bob": 10, "carol": 5} {
@@ -160,7 +160,7 @@ func TestHandlerThatBeginsAnewHasItsLock(t *testing.T) {
 		}
 		defer func() { _ = node.Close(context.WithoutCancel(t.Context())) }()
 		for range 2 {
-			_, err = enter.Once("visit").Call(t.Context(), node, "alice", "")
+			_, err = enter.IdempotencyKey("visit").Call(t.Context(), node, "alice", "")
 		}
 		if err != nil || len(tokens) != 2 || tokens[0] == 0 || tokens[0] != tokens[1] {
 			t.Errorf("tokens %v, %v", tokens, err)

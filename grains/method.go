@@ -48,12 +48,6 @@ func Read[Q, A any](kind Name, name string) ReadMethod[Q, A] {
 	return ReadMethod[Q, A]{to: newMethod[Q, A](kind, name, false, caller())}
 }
 
-// Once is a synonym for [WriteMethod.IdempotencyKey].
-func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
-	m.once = id
-	return m
-}
-
 // IdempotencyKey returns a copy of m whose calls carry the idempotency key id, which makes the
 // calls safe to retry. The key is 1 to 128 bytes long and identifies the call; an order number is a
 // typical choice. If the same call is repeated with the same id within the retention period (24
@@ -61,7 +55,15 @@ func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] {
 // if that result was a refusal. A different call with the same id fails with ID_REUSED, and so does
 // the same call by another user if the result can depend on its [Caller]. If id is empty, the calls
 // carry no key and are not safe to retry. A method that is [WriteMethod.Repeatable] runs again instead.
-func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] { return m.Once(id) }
+func (m WriteMethod[Q, A]) IdempotencyKey(id string) WriteMethod[Q, A] {
+	m.once = id
+	return m
+}
+
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use [WriteMethod.IdempotencyKey].
+func (m WriteMethod[Q, A]) Once(id string) WriteMethod[Q, A] { return m.IdempotencyKey(id) }
 
 // Guarded returns a copy of m whose calls carry the fencing token of a lock; see [handles.Guard].
 // A call has one guard. If m has the guard of another lock, the calls fail with INVALID_FIELD.

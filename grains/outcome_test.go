@@ -109,7 +109,7 @@ func TestOutcomeAfterInnerCalls(t *testing.T) {
 				if row.inner != nil {
 					d.instead = func(*handles.Operation, func() error) error { return row.inner }
 				}
-				_, err := play.Once("order-17").Call(t.Context(), d.rig, "alice", "")
+				_, err := play.IdempotencyKey("order-17").Call(t.Context(), d.rig, "alice", "")
 				unknown := errors.Is(row.want, failure.OutcomeUnknown)
 				if !errors.Is(err, row.want) || (failure.OutcomeOf(err) == failure.Unknown) != unknown {
 					t.Fatalf("got %v, want %v", err, row.want)
@@ -121,7 +121,7 @@ func TestOutcomeAfterInnerCalls(t *testing.T) {
 					t.Errorf("the error gives wrong advice: %v", err)
 				}
 				then, d.instead = succeed, nil
-				if _, err := play.Once("order-17").Call(t.Context(), d.rig, "alice", ""); err != nil {
+				if _, err := play.IdempotencyKey("order-17").Call(t.Context(), d.rig, "alice", ""); err != nil {
 					t.Errorf("the repeat: %v", err)
 				}
 				d.wantVisits("bob", 5)
@@ -142,7 +142,7 @@ func TestOutcomeOfARefusedCommit(t *testing.T) {
 			status = storage.Refused
 			return "", err
 		})
-		if _, err := play.Once("order-17").Call(t.Context(), d, "alice", ""); failure.OutcomeOf(err) != failure.Unknown {
+		if _, err := play.IdempotencyKey("order-17").Call(t.Context(), d, "alice", ""); failure.OutcomeOf(err) != failure.Unknown {
 			t.Error(err)
 		}
 		status = storage.Done
@@ -171,7 +171,7 @@ func TestOutcomeAfterAnEarlierRun(t *testing.T) {
 			return "", errors.New("no card")
 		})
 		ended := make(chan error)
-		go func() { _, err := play.Once("order-17").Call(t.Context(), d, "alice", ""); ended <- err }()
+		go func() { _, err := play.IdempotencyKey("order-17").Call(t.Context(), d, "alice", ""); ended <- err }()
 		synctest.Wait()
 		verdicts <- storage.Unclear // the shard reloads its states
 		_, _ = arrive.Call(t.Context(), d, "carol", 1)
@@ -221,9 +221,9 @@ func TestHandlerRetriesAnInnerWrite(t *testing.T) {
 				}
 				return failure.New(reason, "as the test says")
 			}
-			_, _ = play.Once("order-17").Call(t.Context(), d.rig, "alice", "")
+			_, _ = play.IdempotencyKey("order-17").Call(t.Context(), d.rig, "alice", "")
 			end = nil
-			if _, err := play.Once("order-17").Call(t.Context(), d.rig, "alice", ""); err != nil {
+			if _, err := play.IdempotencyKey("order-17").Call(t.Context(), d.rig, "alice", ""); err != nil {
 				t.Error(err)
 			}
 			d.wantVisits("bob", 5)
@@ -244,8 +244,8 @@ func TestChangedInnerRequest(t *testing.T) {
 			}
 			return "", errors.New("no card")
 		})
-		_, _ = play.Once("order-17").Call(t.Context(), d, "alice", "")
-		_, err := play.Once("order-17").Call(t.Context(), d, "alice", "")
+		_, _ = play.IdempotencyKey("order-17").Call(t.Context(), d, "alice", "")
+		_, err := play.IdempotencyKey("order-17").Call(t.Context(), d, "alice", "")
 		if failure.OutcomeOf(err) != failure.Unknown || !strings.Contains(err.Error(), "ID_REUSED: an earlier run of this handler") {
 			t.Error(err)
 		}

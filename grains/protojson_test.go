@@ -86,10 +86,10 @@ func useMixed[Q, A any](t *testing.T, in, other Q, out A, isRight func(A) bool) 
 	}
 	ctx, w := t.Context(), grainstest.Strict(t, kind())
 	for range 2 {
-		want(m.Once("1").Call(ctx, w, "a", in))
-		want(slow.Once("2").Call(ctx, w, "a", in))
+		want(m.IdempotencyKey("1").Call(ctx, w, "a", in))
+		want(slow.IdempotencyKey("2").Call(ctx, w, "a", in))
 	}
-	if _, err := m.Once("1").Call(ctx, w, "a", other); !errors.Is(err, failure.IDReused) {
+	if _, err := m.IdempotencyKey("1").Call(ctx, w, "a", other); !errors.Is(err, failure.IDReused) {
 		t.Errorf("another request of type %T: %v", in, err)
 	}
 	txn, batch := handles.NewTxn(w, "a"), handles.NewBatch(w)
@@ -104,5 +104,5 @@ func useMixed[Q, A any](t *testing.T, in, other Q, out A, isRight func(A) bool) 
 	if err := w.Deploy(kind()); err != nil {
 		t.Fatal(err)
 	}
-	want(m.Once("1").Call(ctx, w, "a", in))
+	want(m.IdempotencyKey("1").Call(ctx, w, "a", in))
 }

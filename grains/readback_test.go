@@ -155,7 +155,7 @@ func TestAddedFieldThatDoesNotReadBack(t *testing.T) {
 	old.stop()
 	b := newBox[member](t, old.store)
 	wantFailure(t, b.try(func(m *member) { m.Cents++ }), failure.HandlerFailed, "in Level")
-	_ = b.run(runInBox.Once("id"), func(*member, *grains.Turn) error { return noFunds })
+	_ = b.run(runInBox.IdempotencyKey("id"), func(*member, *grains.Turn) error { return noFunds })
 	b.restart()
 	b.write(func(m *member) { m.Level = 2 })
 	b.wantJSON(`{"Level":"gold","Cents":500}`)
@@ -236,7 +236,7 @@ func TestEscapeOfTheReplacementCharacter(t *testing.T) {
 		*s = append(*s, in)
 		return in, nil
 	}))
-	if got, err := keep.Once("id").Call(t.Context(), b, "k", []byte(`"\ufffd"`)); string(got) != `"\ufffd"` || err != nil {
+	if got, err := keep.IdempotencyKey("id").Call(t.Context(), b, "k", []byte(`"\ufffd"`)); string(got) != `"\ufffd"` || err != nil {
 		t.Errorf("%s, %v", got, err)
 	}
 	b.restart()
@@ -355,10 +355,10 @@ func TestPointerReceiversInCalls(t *testing.T) {
 	type order struct{ Price price }
 	pay := grains.Write[order, order]("Box", "Pay")
 	b := newBox(t, newStore(), grains.OnWrite(pay, echo[int, *grains.Turn, order]))
-	if got, err := pay.Once("id").Call(t.Context(), b, "k", order{price{500}}); got.Price.cents != 500 || err != nil {
+	if got, err := pay.IdempotencyKey("id").Call(t.Context(), b, "k", order{price{500}}); got.Price.cents != 500 || err != nil {
 		t.Error(got, err)
 	}
-	_, err := pay.Once("id").Call(t.Context(), b, "k", order{price{600}})
+	_, err := pay.IdempotencyKey("id").Call(t.Context(), b, "k", order{price{600}})
 	wantFailure(t, err, failure.IDReused, "different request")
 }
 

@@ -91,17 +91,17 @@ func guards() *grains.Kind {
 func everything(ctx context.Context, to handles.Invoker) string {
 	var b strings.Builder
 	say := func(answer any, err error) { fmt.Fprintf(&b, "%v, %v\n", answer, err) }
-	n, err := deposit.Once("in").Call(ctx, to, "alice", 100)
+	n, err := deposit.IdempotencyKey("in").Call(ctx, to, "alice", 100)
 	say(n, err)
-	n, err = withdraw.Once("out").Call(ctx, to, "alice", 130)
+	n, err = withdraw.IdempotencyKey("out").Call(ctx, to, "alice", 130)
 	say(n, err)
-	c, err := put.Once("apples").Call(ctx, to, "bob", item{"apple", 2})
+	c, err := put.IdempotencyKey("apples").Call(ctx, to, "bob", item{"apple", 2})
 	say(*c, err)
-	c, err = put.Once("pears").Call(ctx, to, "bob", item{"pear", 1})
+	c, err = put.IdempotencyKey("pears").Call(ctx, to, "bob", item{"pear", 1})
 	say(*c, err)
-	p, err := move.Once("there").Call(ctx, to, "carol", &quernv1.StreamOrigin{Shard: 7, Node: "n7"})
+	p, err := move.IdempotencyKey("there").Call(ctx, to, "carol", &quernv1.StreamOrigin{Shard: 7, Node: "n7"})
 	say([]any{p.GetShard(), p.GetNode(), p.GetEpoch()}, err)
-	g, err := guard.Once("mark").Call(ctx, to, "dave", &storev1.GuardMark{Lock: "l", Token: 300})
+	g, err := guard.IdempotencyKey("mark").Call(ctx, to, "dave", &storev1.GuardMark{Lock: "l", Token: 300})
 	say([]any{len(g.GetMarks()), g.GetMarks()[0].GetLock(), g.GetMarks()[0].GetToken()}, err)
 	return b.String()
 }

@@ -218,7 +218,7 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 			if i == 9_000 {
 				minutes.Store(11)
 			}
-			if _, err := arrive.Once(strconv.Itoa(i)).Call(t.Context(), d, "shop", 0); err != nil {
+			if _, err := arrive.IdempotencyKey(strconv.Itoa(i)).Call(t.Context(), d, "shop", 0); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -228,7 +228,7 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 		d.wantVisits("shop", 100)
 		minutes.Add(28 * 60)
 		letPass(5 * time.Second)
-		if _, err := arrive.Once(id).Call(t.Context(), d, "shop", 1); err != nil {
+		if _, err := arrive.IdempotencyKey(id).Call(t.Context(), d, "shop", 1); err != nil {
 			t.Errorf("the key is still in use: %v", err)
 		}
 	})

@@ -45,7 +45,7 @@ func TestUnreadableGrain(t *testing.T) {
 	const stored = `{"Level":"none","Cents":500}`
 	b := newBox[member](t, storeWith(t, stored))
 	set := func(m *member, _ *grains.Turn) error { m.Level = 1; return nil }
-	wantFailure(t, b.run(runInBox.Once("id"), set), failure.Internal, "Box/k cannot be read: there is no level none")
+	wantFailure(t, b.run(runInBox.IdempotencyKey("id"), set), failure.Internal, "Box/k cannot be read: there is no level none")
 	b.restart()
 	b.wantJSON(stored)
 	if got := b.list(); got != "k="+stored {
@@ -54,7 +54,7 @@ func TestUnreadableGrain(t *testing.T) {
 	if err := b.deleteBox(); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.run(runInBox.Once("id"), set); err != nil {
+	if err := b.run(runInBox.IdempotencyKey("id"), set); err != nil {
 		t.Error(err)
 	}
 	wantFailure(t, b.deleteBox(), failure.ConditionFailed, "is readable")

@@ -41,7 +41,7 @@ func TestOneAnswerForAllWays(t *testing.T) {
 		return a.Balance, nil
 	})))
 
-	n, err := buy.Once("id").Call(ctx, r, "alice", order{Item: "<tea>", Count: 1000, Tags: map[string]string{"b": "1", "a": "2"}, Lines: []item{{Name: "x"}}})
+	n, err := buy.IdempotencyKey("id").Call(ctx, r, "alice", order{Item: "<tea>", Count: 1000, Tags: map[string]string{"b": "1", "a": "2"}, Lines: []item{{Name: "x"}}})
 	wantNumber(t, "buy", n, -1000, err)
 	for _, request := range []string{
 		`{"item":"<tea>","count":1000,"tags":{"a":"2","b":"1"},"lines":[{"name":"x","count":0}],"gift":null}`,
@@ -56,10 +56,10 @@ func TestOneAnswerForAllWays(t *testing.T) {
 	}
 	_, err = r.raw("Account", "Buy", "alice", "id", asJSON, `{"item":"<tea>","count":1001}`)
 	wantFailure(t, err, failure.IDReused, "")
-	_, err = deposit.Once("id").Call(ctx, r, "alice", 1)
+	_, err = deposit.IdempotencyKey("id").Call(ctx, r, "alice", 1)
 	wantFailure(t, err, failure.IDReused, "")
 
-	if _, err := move.Once("id").Call(ctx, r, "here", &quernv1.StreamOrigin{Shard: 3, Node: "n"}); err != nil {
+	if _, err := move.IdempotencyKey("id").Call(ctx, r, "here", &quernv1.StreamOrigin{Shard: 3, Node: "n"}); err != nil {
 		t.Fatal(err)
 	}
 	for request, as := range map[string]quernv1.Encoding{
@@ -85,7 +85,7 @@ func TestOneAnswerForAllWays(t *testing.T) {
 	if _, err := r.raw("test.v1.Guards", "Add", "here", "id", asJSON, `{"token":"7","lock":"l"}`); err != nil {
 		t.Fatal(err)
 	}
-	got, err := guard.Once("id").Call(ctx, r, "here", &storev1.GuardMark{Lock: "l", Token: 7})
+	got, err := guard.IdempotencyKey("id").Call(ctx, r, "here", &storev1.GuardMark{Lock: "l", Token: 7})
 	if want := (&storev1.GuardRecord{Marks: []*storev1.GuardMark{{Lock: "l", Token: 7}}}); !proto.Equal(got, want) || err != nil {
 		t.Errorf("%v, %v; want %v", got, err, want)
 	}
@@ -189,15 +189,15 @@ func TestFailuresLeaveNothing(t *testing.T) {
 
 	spoilers := map[string]func(once, how string) error{
 		"Account/alice": func(once, how string) error {
-			_, err := spoil.Once(once).Call(t.Context(), r, "alice", how)
+			_, err := spoil.IdempotencyKey(once).Call(t.Context(), r, "alice", how)
 			return err
 		},
 		"test.v1.Place/carol": func(once, how string) error {
-			_, err := spoilPlace.Once(once).Call(t.Context(), r, "carol", &quernv1.StreamOrigin{Node: how})
+			_, err := spoilPlace.IdempotencyKey(once).Call(t.Context(), r, "carol", &quernv1.StreamOrigin{Node: how})
 			return err
 		},
 		"Cart/bob": func(once, how string) error {
-			_, err := spoilCart.Once(once).Call(t.Context(), r, "bob", how)
+			_, err := spoilCart.IdempotencyKey(once).Call(t.Context(), r, "bob", how)
 			return err
 		},
 	}

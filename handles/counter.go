@@ -63,18 +63,20 @@ func NewCounter(to Invoker, key string) Counter { return Counter{to: to, key: ke
 // Key returns the counter's key.
 func (c Counter) Key() string { return c.key }
 
-// Once is a synonym for [Counter.IdempotencyKey].
-func (c Counter) Once(id string) Counter {
-	c.once = id
-	return c
-}
-
 // IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
 // to retry. The id is 1 to 128 bytes long and identifies the write, as an order number does. If the
 // same write is repeated with the same id within the retention period (24 hours by default), the
 // repeated write changes nothing and returns the original result, even if that result was a
 // rejection. A different write with the same id fails with ID_REUSED.
-func (c Counter) IdempotencyKey(id string) Counter { return c.Once(id) }
+func (c Counter) IdempotencyKey(id string) Counter {
+	c.once = id
+	return c
+}
+
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use [Counter.IdempotencyKey].
+func (c Counter) Once(id string) Counter { return c.IdempotencyKey(id) }
 
 // Add adds delta and returns the new value. It fails with OVERFLOW if the result does not fit in
 // 64 bits.

@@ -57,15 +57,17 @@ func NewMapEntry(to Invoker, key string) MapEntry { return MapEntry{to: to, key:
 // Key returns the entry's key.
 func (m MapEntry) Key() string { return m.key }
 
-// Once is a synonym for [MapEntry.IdempotencyKey].
-func (m MapEntry) Once(id string) MapEntry {
+// IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
+// to retry; see [Counter.IdempotencyKey].
+func (m MapEntry) IdempotencyKey(id string) MapEntry {
 	m.once = id
 	return m
 }
 
-// IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
-// to retry; see [Counter.IdempotencyKey].
-func (m MapEntry) IdempotencyKey(id string) MapEntry { return m.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use [MapEntry.IdempotencyKey].
+func (m MapEntry) Once(id string) MapEntry { return m.IdempotencyKey(id) }
 
 // PutOptions set the conditions and expiry for [MapEntry.Put]. The zero value writes the entry
 // unconditionally and without an expiry.
@@ -80,6 +82,8 @@ type PutOptions struct {
 	ExpectedVersion *uint64
 	// IfVersion is like ExpectedVersion, except that 0 means no condition. ExpectedVersion takes
 	// precedence if both fields are set.
+	//
+	// Deprecated: use ExpectedVersion.
 	IfVersion uint64
 	// IfAbsent requires that the entry does not exist. IfAbsent cannot be combined with a nonzero
 	// version.

@@ -34,7 +34,7 @@ func TestMapEntry(t *testing.T) {
 		t.Errorf("absent: %+v, %v", v, err)
 	}
 	value := []byte("one")
-	if version, err := m.Once("id").Put(ctx, value, handles.PutOptions{IfAbsent: true, TTL: time.Minute}); err != nil || version != 1 || n.once != "id" {
+	if version, err := m.IdempotencyKey("id").Put(ctx, value, handles.PutOptions{IfAbsent: true, TTL: time.Minute}); err != nil || version != 1 || n.once != "id" {
 		t.Errorf("put: %d, %v, once %q", version, err, n.once)
 	}
 	value[0] = 'x'

@@ -13,6 +13,8 @@ import (
 type MapAnswer struct{ op *Operation }
 
 // MapResult is an alias for MapAnswer.
+//
+// Deprecated: use [MapAnswer].
 type MapResult = MapAnswer
 
 type (
@@ -64,17 +66,19 @@ func (s *batchedMapGet) release() bool {
 	return true
 }
 
-// Once is a synonym for [MapAnswer.IdempotencyKey].
-func (a MapAnswer) Once(id string) MapAnswer {
+// IdempotencyKey sets the idempotency key of a put in a batch; see [Counter.IdempotencyKey]. Call
+// this method before [Batch.Do].
+func (a MapAnswer) IdempotencyKey(id string) MapAnswer {
 	if q, ok := a.op.Request.(*quernv1.MapServicePutRequest); ok {
 		q.IdempotencyKey, a.op.IdempotencyKey = id, id
 	}
 	return a
 }
 
-// IdempotencyKey sets the idempotency key of a put in a batch; see [Counter.IdempotencyKey]. Call
-// this method before [Batch.Do].
-func (a MapAnswer) IdempotencyKey(id string) MapAnswer { return a.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use [MapAnswer.IdempotencyKey].
+func (a MapAnswer) Once(id string) MapAnswer { return a.IdempotencyKey(id) }
 
 // Version returns the entry's version, or the operation's error. The version is 0 if the entry
 // does not exist.

@@ -41,7 +41,7 @@ func TestBatchLeavesValuesOfFailedPutsAlone(t *testing.T) {
 		failed = op
 		return failure.New(failure.OutcomeUnknown, "lost")
 	}
-	put := b.MapPut("k", []byte("one")).Once("id")
+	put := b.MapPut("k", []byte("one")).IdempotencyKey("id")
 	if err := b.Do(t.Context()); !errors.Is(err, failure.OutcomeUnknown) || failed.IdempotencyKey != "id" {
 		t.Errorf("%v under %q", err, failed.IdempotencyKey)
 	}

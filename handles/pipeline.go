@@ -48,6 +48,8 @@ func NewBatch(to Invoker) *Batch { return &Batch{to: to} }
 type CounterAnswer struct{ op *Operation }
 
 // CounterResult is an alias for CounterAnswer.
+//
+// Deprecated: use [CounterAnswer].
 type CounterResult = CounterAnswer
 
 // errNotSent is the error that an operation reports until Do has sent the operation.
@@ -174,8 +176,9 @@ func reusable(op *Operation) bool {
 	return op.Err == nil || op.Err == error(errNotSent) //nolint:errorlint // compares identity, not the reason
 }
 
-// Once is a synonym for [CounterAnswer.IdempotencyKey].
-func (a CounterAnswer) Once(id string) CounterAnswer {
+// IdempotencyKey sets the idempotency key of a write in a batch; see [Counter.IdempotencyKey].
+// Call this method before [Batch.Do].
+func (a CounterAnswer) IdempotencyKey(id string) CounterAnswer {
 	switch q := a.op.Request.(type) {
 	case *quernv1.CounterServiceAddRequest:
 		q.IdempotencyKey, a.op.IdempotencyKey = id, id
@@ -185,9 +188,10 @@ func (a CounterAnswer) Once(id string) CounterAnswer {
 	return a
 }
 
-// IdempotencyKey sets the idempotency key of a write in a batch; see [Counter.IdempotencyKey].
-// Call this method before [Batch.Do].
-func (a CounterAnswer) IdempotencyKey(id string) CounterAnswer { return a.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use [CounterAnswer.IdempotencyKey].
+func (a CounterAnswer) Once(id string) CounterAnswer { return a.IdempotencyKey(id) }
 
 // Value returns the counter's value, or the operation's error.
 func (a CounterAnswer) Value() (int64, error) {

@@ -161,9 +161,9 @@ func TestBatchCarriesIdempotencyKeys(t *testing.T) {
 	}
 	b := handles.NewBatch(s)
 	for range 2 {
-		b.CounterAdd("a", 1).Once("one")
-		b.CounterSet("a", 1).Once("two")
-		b.CounterGet("a").Once("three")
+		b.CounterAdd("a", 1).IdempotencyKey("one")
+		b.CounterSet("a", 1).IdempotencyKey("two")
+		b.CounterGet("a").IdempotencyKey("three")
 		b.CounterAdd("a", 1)
 		if err := b.Do(t.Context()); err != nil {
 			t.Fatal(err)

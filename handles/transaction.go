@@ -58,16 +58,18 @@ func NewTxn(to Invoker, key string) *Txn {
 	return t
 }
 
-// Once is a synonym for [Txn.IdempotencyKey].
-func (t *Txn) Once(id string) *Txn {
+// IdempotencyKey sets the transaction's idempotency key; see [Counter.IdempotencyKey]. The
+// idempotency key is scoped to the key that was passed to NewTxn, so a retry must use both the
+// same key and the same idempotency key.
+func (t *Txn) IdempotencyKey(id string) *Txn {
 	t.request.IdempotencyKey = id
 	return t
 }
 
-// IdempotencyKey sets the transaction's idempotency key; see [Counter.IdempotencyKey]. The
-// idempotency key is scoped to the key that was passed to NewTxn, so a retry must use both the
-// same key and the same idempotency key.
-func (t *Txn) IdempotencyKey(id string) *Txn { return t.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use [Txn.IdempotencyKey].
+func (t *Txn) Once(id string) *Txn { return t.IdempotencyKey(id) }
 
 // Guarded attaches the guard g to all writes of the transaction.
 func (t *Txn) Guarded(g Guard) *Txn {

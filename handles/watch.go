@@ -255,6 +255,8 @@ func watch[M WatchMessage, E any](ctx context.Context, to Invoker, method *Watch
 type Place struct{ Epoch, Sequence uint64 }
 
 // Revision is an alias for Place.
+//
+// Deprecated: use [Place].
 type Revision = Place
 
 func placeOf(m WatchMessage) Place { return Place{m.GetEpoch(), m.GetSequence()} }

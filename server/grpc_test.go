@@ -53,7 +53,7 @@ func TestClientRunsEveryCounterMethod(t *testing.T) {
 		seen <- *op
 		return nil
 	}})
-	c := dial(t, s).Counter("k").Once("id")
+	c := dial(t, s).Counter("k").IdempotencyKey("id")
 	ctx := t.Context()
 	for _, call := range []struct {
 		method *handles.Method

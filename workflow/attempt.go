@@ -35,6 +35,8 @@ func (a *Attempt) Key() string { return a.task.Key() }
 func (a *Attempt) Attempt() int { return a.number }
 
 // Number is the same as Attempt.
+//
+// Deprecated: use [Attempt.Attempt].
 func (a *Attempt) Number() int { return a.number }
 
 // Log returns the node's logger.

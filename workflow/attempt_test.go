@@ -13,15 +13,15 @@ func TestBatchOfAStepIsAppliedOnce(t *testing.T) {
 	t.Parallel()
 	attempts := 0
 	step := func(a *workflow.Attempt, _ string) (string, error) {
-		attempts = a.Number()
+		attempts = a.Attempt()
 		batch := handles.NewBatch(a)
 		for delta := range int64(10) {
 			batch.CounterAdd("sum", delta)
 		}
 		if err := batch.Do(a); err != nil {
-			t.Errorf("attempt %d: %v", a.Number(), err)
+			t.Errorf("attempt %d: %v", a.Attempt(), err)
 		}
-		if a.Number() == 1 {
+		if a.Attempt() == 1 {
 			return "", errors.New("the first attempt fails after its writes")
 		}
 		return "", nil

@@ -88,7 +88,7 @@ func (r *queueRig) deploy(queue *grains.Kind) {
 func queueTry[Q, A any](r *queueRig, m grains.WriteMethod[Q, A], in Q) (A, error) {
 	r.calls++
 	for {
-		out, err := m.Once(fmt.Sprint(r.calls)).Call(r.t.Context(), r, "main", in)
+		out, err := m.IdempotencyKey(fmt.Sprint(r.calls)).Call(r.t.Context(), r, "main", in)
 		if !errors.Is(err, failure.OutcomeUnknown) {
 			r.Settle()
 			return out, err

@@ -27,7 +27,7 @@ func TestQueueCrashPoints(t *testing.T) {
 	large := strings.Repeat("x", 1000)
 	for commit := 1; commit <= 30; commit++ {
 		r := newQueueRig(t, chores.Kind(workflow.Limits{Total: workflow.Limit{Running: 1}}, func(a *workflow.Attempt, request string) (string, error) {
-			if _, err := tally.Call(a, a, "main", len(request)); err != nil || a.Number() > 1 {
+			if _, err := tally.Call(a, a, "main", len(request)); err != nil || a.Attempt() > 1 {
 				return "done", err
 			}
 			return "", io.ErrUnexpectedEOF
@@ -52,10 +52,10 @@ func TestQueueRemembersWrites(t *testing.T) {
 	limits := workflow.Limits{Retries: workflow.Retries{Attempts: 2, First: threeDays}}
 	r := newQueueRig(t, chores.Kind(limits, func(a *workflow.Attempt, _ string) (string, error) {
 		ids.Store(a.ID(), true)
-		if _, err := tally.Call(a, a, "main", 1); err != nil || a.Number() == 4 {
+		if _, err := tally.Call(a, a, "main", 1); err != nil || a.Attempt() == 4 {
 			return "", err
 		}
-		if a.Number() == 3 {
+		if a.Attempt() == 3 {
 			return "", unwanted
 		}
 		return "", io.ErrUnexpectedEOF
@@ -84,8 +84,8 @@ func TestQueueBacksOff(t *testing.T) {
 	var latest atomic.Int64
 	limits := workflow.Limits{Retries: workflow.Retries{Longest: 3 * time.Second}}
 	r := newQueueRig(t, chores.Kind(limits, func(a *workflow.Attempt, _ string) (string, error) {
-		latest.Store(int64(a.Number()))
-		if a.Number() == 4 {
+		latest.Store(int64(a.Attempt()))
+		if a.Attempt() == 4 {
 			return "", failure.New(failure.Overloaded, "not now").After(time.Minute)
 		}
 		return "", io.ErrUnexpectedEOF
@@ -114,7 +114,7 @@ func TestQueueWaitsForAnUnreadableRequest(t *testing.T) {
 	inBubble(t, func(t *testing.T, n *realNode) {
 		var number atomic.Int64
 		n.deploy(chores.Kind(workflow.Limits{Retries: workflow.Retries{Attempts: 1}}, func(a *workflow.Attempt, _ string) (string, error) {
-			number.Store(int64(a.Number()))
+			number.Store(int64(a.Attempt()))
 			return "", nil
 		}))
 		if _, err := n.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Chores", Method: "workflow_request"}); err != nil {

@@ -39,7 +39,7 @@ func TestEveryMethodIsPassedOn(t *testing.T) {
 				t.Errorf("Get: %d, %v", got, err)
 			}
 			for range 2 {
-				if got, err := counter.Once("id").Add(ctx, 1); err != nil || got != 7 {
+				if got, err := counter.IdempotencyKey("id").Add(ctx, 1); err != nil || got != 7 {
 					t.Errorf("Add under a key: %d, %v", got, err)
 				}
 			}

@@ -120,16 +120,21 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 	k.deprecate(g)
 	g.P("func ", name, "At(to ", invoker, ", key string) ", handle, " { return ", handle, "{to: to, key: key} }")
 
-	g.P()
-	g.P("// Once returns a handle whose writes carry the idempotency key id.")
-	g.P("func (h ", handle, ") Once(id string) ", handle, " { h.once = id; return h }")
-
 	// If the service has an rpc named IdempotencyKey, the handle's method of that name calls the
-	// rpc.
-	if !k.has("IdempotencyKey") {
+	// rpc, and only Once sets the key.
+	setKey := "IdempotencyKey"
+	if k.has(setKey) {
+		setKey = "Once"
+	}
+	g.P()
+	g.P("// ", setKey, " returns a handle whose writes carry the idempotency key id.")
+	g.P("func (h ", handle, ") ", setKey, "(id string) ", handle, " { h.once = id; return h }")
+	if setKey != "Once" {
 		g.P()
-		g.P("// IdempotencyKey is a synonym for Once.")
-		g.P("func (h ", handle, ") IdempotencyKey(id string) ", handle, " { return h.Once(id) }")
+		g.P("// Once is a synonym for IdempotencyKey.")
+		g.P("//")
+		g.P("// Deprecated: use IdempotencyKey.")
+		g.P("func (h ", handle, ") Once(id string) ", handle, " { return h.IdempotencyKey(id) }")
 	}
 
 	g.P()
@@ -143,7 +148,7 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 			", in *", m.Input.GoIdent, ") (*", m.Output.GoIdent, ", error) {")
 		method := name + "Methods." + m.GoName
 		if !m.reads() {
-			g.P("m := ", method, ".Once(h.once)")
+			g.P("m := ", method, ".IdempotencyKey(h.once)")
 			g.P("if h.guard != nil {")
 			g.P("m = m.Guarded(*h.guard)")
 			g.P("}")

@@ -79,7 +79,7 @@ func wantedWait(text string) (d time.Duration, wanted bool) {
 func (Answer) Think(m Model, a *workflow.Attempt, q Question) (string, error) {
 	emit := func(e Event) error {
 		// Each attempt writes different text, so none may get a replay of an earlier one's writes.
-		return ConversationAt(a.Afresh(), q.Conversation).Emit(a, Piece{Writer{q.Number, q.Waits, a.Number()}, e})
+		return ConversationAt(a.Afresh(), q.Conversation).Emit(a, Piece{Writer{q.Number, q.Waits, a.Attempt()}, e})
 	}
 	if err := emit(Event{Type: began}); err != nil {
 		return "", err

@@ -77,6 +77,8 @@ func AnswerAt(to handles.Invoker, key string) AnswerHandle { return AnswerHandle
 func (h AnswerHandle) IdempotencyKey(id string) AnswerHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h AnswerHandle) Once(id string) AnswerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -369,6 +371,8 @@ func ConversationAt(to handles.Invoker, key string) ConversationHandle {
 func (h ConversationHandle) IdempotencyKey(id string) ConversationHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h ConversationHandle) Once(id string) ConversationHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

@@ -35,7 +35,7 @@ func TestAccounts(t *testing.T) {
 	for key, to := range map[string]handles.Invoker{"alice": node, "bob": remote} {
 		account := bankv1.AccountAt(to, key)
 		for range 2 { // the second call is a retry
-			if _, err := account.Once("order-17").Deposit(t.Context(), &bankv1.DepositRequest{Cents: 100}); err != nil {
+			if _, err := account.IdempotencyKey("order-17").Deposit(t.Context(), &bankv1.DepositRequest{Cents: 100}); err != nil {
 				t.Error(err)
 			}
 		}

@@ -75,6 +75,8 @@ func RestockAt(to handles.Invoker, key string) RestockHandle { return RestockHan
 func (h RestockHandle) IdempotencyKey(id string) RestockHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h RestockHandle) Once(id string) RestockHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

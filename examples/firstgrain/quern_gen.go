@@ -62,6 +62,8 @@ func AccountAt(to handles.Invoker, key string) AccountHandle { return AccountHan
 func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

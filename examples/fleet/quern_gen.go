@@ -100,6 +100,8 @@ func CourierAt(to handles.Invoker, key string) CourierHandle { return CourierHan
 func (h CourierHandle) IdempotencyKey(id string) CourierHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h CourierHandle) Once(id string) CourierHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -258,6 +260,8 @@ func FleetAt(to handles.Invoker, key string) FleetHandle { return FleetHandle{to
 func (h FleetHandle) IdempotencyKey(id string) FleetHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h FleetHandle) Once(id string) FleetHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -416,6 +420,8 @@ func OrderAt(to handles.Invoker, key string) OrderHandle { return OrderHandle{to
 func (h OrderHandle) IdempotencyKey(id string) OrderHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h OrderHandle) Once(id string) OrderHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

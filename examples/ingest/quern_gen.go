@@ -112,6 +112,8 @@ func PartitionAt(to handles.Invoker, key string) PartitionHandle {
 func (h PartitionHandle) IdempotencyKey(id string) PartitionHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h PartitionHandle) Once(id string) PartitionHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -290,6 +292,8 @@ func MeterAt(to handles.Invoker, key string) MeterHandle { return MeterHandle{to
 func (h MeterHandle) IdempotencyKey(id string) MeterHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h MeterHandle) Once(id string) MeterHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

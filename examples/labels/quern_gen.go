@@ -45,6 +45,8 @@ func NoticesAt(to handles.Invoker, key string) NoticesHandle { return NoticesHan
 func (h NoticesHandle) IdempotencyKey(id string) NoticesHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h NoticesHandle) Once(id string) NoticesHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -291,6 +293,8 @@ func LabelsAt(to handles.Invoker, key string) LabelsHandle { return LabelsHandle
 func (h LabelsHandle) IdempotencyKey(id string) LabelsHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h LabelsHandle) Once(id string) LabelsHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -580,6 +584,8 @@ func ParcelAt(to handles.Invoker, key string) ParcelHandle { return ParcelHandle
 func (h ParcelHandle) IdempotencyKey(id string) ParcelHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h ParcelHandle) Once(id string) ParcelHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

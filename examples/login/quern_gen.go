@@ -76,6 +76,8 @@ func NoteAt(to handles.Invoker, key string) NoteHandle { return NoteHandle{to: t
 func (h NoteHandle) IdempotencyKey(id string) NoteHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h NoteHandle) Once(id string) NoteHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -226,6 +228,8 @@ func SessionAt(to handles.Invoker, key string) SessionHandle { return SessionHan
 func (h SessionHandle) IdempotencyKey(id string) SessionHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h SessionHandle) Once(id string) SessionHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

@@ -115,6 +115,8 @@ func AccountAt(to handles.Invoker, key string) AccountHandle { return AccountHan
 func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -382,6 +384,8 @@ func ArticleAt(to handles.Invoker, key string) ArticleHandle { return ArticleHan
 func (h ArticleHandle) IdempotencyKey(id string) ArticleHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h ArticleHandle) Once(id string) ArticleHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -583,6 +587,8 @@ func CommentAt(to handles.Invoker, key string) CommentHandle { return CommentHan
 func (h CommentHandle) IdempotencyKey(id string) CommentHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h CommentHandle) Once(id string) CommentHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -751,6 +757,8 @@ func LoginAt(to handles.Invoker, key string) LoginHandle { return LoginHandle{to
 func (h LoginHandle) IdempotencyKey(id string) LoginHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h LoginHandle) Once(id string) LoginHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -941,6 +949,8 @@ func MeterAt(to handles.Invoker, key string) MeterHandle { return MeterHandle{to
 func (h MeterHandle) IdempotencyKey(id string) MeterHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h MeterHandle) Once(id string) MeterHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1124,6 +1134,8 @@ func MemberAt(to handles.Invoker, key string) MemberHandle { return MemberHandle
 func (h MemberHandle) IdempotencyKey(id string) MemberHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h MemberHandle) Once(id string) MemberHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1243,6 +1255,8 @@ func NicknameAt(to handles.Invoker, key string) NicknameHandle {
 func (h NicknameHandle) IdempotencyKey(id string) NicknameHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h NicknameHandle) Once(id string) NicknameHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1414,6 +1428,8 @@ func SubscriptionAt(to handles.Invoker, key string) SubscriptionHandle {
 func (h SubscriptionHandle) IdempotencyKey(id string) SubscriptionHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h SubscriptionHandle) Once(id string) SubscriptionHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1600,6 +1616,8 @@ func PurchaseAt(to handles.Invoker, key string) PurchaseHandle {
 func (h PurchaseHandle) IdempotencyKey(id string) PurchaseHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h PurchaseHandle) Once(id string) PurchaseHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1847,6 +1865,8 @@ func ChargesAt(to handles.Invoker, key string) ChargesHandle { return ChargesHan
 func (h ChargesHandle) IdempotencyKey(id string) ChargesHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h ChargesHandle) Once(id string) ChargesHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -2175,6 +2195,8 @@ func BuyerAt(to handles.Invoker, key string) BuyerHandle { return BuyerHandle{to
 func (h BuyerHandle) IdempotencyKey(id string) BuyerHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h BuyerHandle) Once(id string) BuyerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -2303,6 +2325,8 @@ func BoardAt(to handles.Invoker, key string) BoardHandle { return BoardHandle{to
 func (h BoardHandle) IdempotencyKey(id string) BoardHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h BoardHandle) Once(id string) BoardHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -2452,6 +2476,8 @@ func AuthorAt(to handles.Invoker, key string) AuthorHandle { return AuthorHandle
 func (h AuthorHandle) IdempotencyKey(id string) AuthorHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h AuthorHandle) Once(id string) AuthorHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -2606,6 +2632,8 @@ func TimelineAt(to handles.Invoker, key string) TimelineHandle {
 func (h TimelineHandle) IdempotencyKey(id string) TimelineHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h TimelineHandle) Once(id string) TimelineHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -2750,6 +2778,8 @@ func TrafficAt(to handles.Invoker, key string) TrafficHandle { return TrafficHan
 func (h TrafficHandle) IdempotencyKey(id string) TrafficHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h TrafficHandle) Once(id string) TrafficHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

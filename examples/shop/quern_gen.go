@@ -165,6 +165,8 @@ func CustomerAt(to handles.Invoker, key string) CustomerHandle {
 func (h CustomerHandle) IdempotencyKey(id string) CustomerHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h CustomerHandle) Once(id string) CustomerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -527,6 +529,8 @@ func EventAt(to handles.Invoker, key string) EventHandle { return EventHandle{to
 func (h EventHandle) IdempotencyKey(id string) EventHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h EventHandle) Once(id string) EventHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -816,6 +820,8 @@ func OrderAt(to handles.Invoker, key string) OrderHandle { return OrderHandle{to
 func (h OrderHandle) IdempotencyKey(id string) OrderHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h OrderHandle) Once(id string) OrderHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -976,6 +982,8 @@ func CheckoutAt(to handles.Invoker, key string) CheckoutHandle {
 func (h CheckoutHandle) IdempotencyKey(id string) CheckoutHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h CheckoutHandle) Once(id string) CheckoutHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

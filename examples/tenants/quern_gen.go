@@ -80,6 +80,8 @@ func InvoiceAt(to handles.Invoker, key string) InvoiceHandle { return InvoiceHan
 func (h InvoiceHandle) IdempotencyKey(id string) InvoiceHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h InvoiceHandle) Once(id string) InvoiceHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -237,6 +239,8 @@ func OrgAt(to handles.Invoker, key string) OrgHandle { return OrgHandle{to: to, 
 func (h OrgHandle) IdempotencyKey(id string) OrgHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h OrgHandle) Once(id string) OrgHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

@@ -32,7 +32,7 @@ func TestAdvance(t *testing.T) {
 	}
 	visits, name := handles.NewCounter(w, "visits"), handles.NewMapEntry(w, "name")
 	began := now()
-	if _, err := visits.Once("first").Add(ctx, 5); err != nil {
+	if _, err := visits.IdempotencyKey("first").Add(ctx, 5); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := visits.Expire(ctx, 30*time.Hour); err != nil {
@@ -66,7 +66,7 @@ func TestAdvance(t *testing.T) {
 		}
 	}
 	// The result for the idempotency key "first" was kept for only a day.
-	if n, err := visits.Once("first").Add(ctx, 7); n != 7 || err != nil {
+	if n, err := visits.IdempotencyKey("first").Add(ctx, 7); n != 7 || err != nil {
 		t.Error(n, err)
 	}
 }

@@ -163,7 +163,7 @@ func TestIdempotencyKeyBelongsToItsUser(t *testing.T) {
 		{"bob", "three", "refuse", "", failure.IDReused},
 	} {
 		ctx := grains.WithMeta(grains.WithUser(t.Context(), step.user), "lang", fmt.Sprint(i))
-		if got, err := witnessSay.Once(step.id).Call(ctx, w, "a", step.what); got != step.reply || !errors.Is(err, step.err) {
+		if got, err := witnessSay.IdempotencyKey(step.id).Call(ctx, w, "a", step.what); got != step.reply || !errors.Is(err, step.err) {
 			t.Errorf("step %d: got %q, %v; want %q, %v", i, got, err, step.reply, step.err)
 		}
 		w.Crash()
@@ -179,12 +179,12 @@ func TestOnlyGrainsReachInternalMethods(t *testing.T) {
 			t.Errorf("%s: got %v, want DENIED", what, err)
 		}
 	}
-	reply, err := witnessNote.Once("id").Call(ctx, w, "b", "")
+	reply, err := witnessNote.IdempotencyKey("id").Call(ctx, w, "b", "")
 	denied("a write", reply, err)
-	if reply, err = witnessNote.Once("id").Call(ctx, grain, "b", ""); reply != "ann|Bank/x|de" || err != nil {
+	if reply, err = witnessNote.IdempotencyKey("id").Call(ctx, grain, "b", ""); reply != "ann|Bank/x|de" || err != nil {
 		t.Errorf("a grain got %q, %v", reply, err)
 	}
-	reply, err = witnessNote.Once("id").Call(ctx, w, "b", "")
+	reply, err = witnessNote.IdempotencyKey("id").Call(ctx, w, "b", "")
 	denied("a repeat of a grain's write", reply, err)
 	reply, err = witnessPeek.Call(ctx, w, "b", "")
 	denied("a read", reply, err)

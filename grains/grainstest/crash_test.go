@@ -58,7 +58,7 @@ func TestCrashUnderLoad(t *testing.T) {
 			all.Go(func() {
 				for i := range adds {
 					key := (caller + i) % keys
-					once := deposit.Once(fmt.Sprint(caller, "-", i))
+					once := deposit.IdempotencyKey(fmt.Sprint(caller, "-", i))
 					for _, err := once.Call(ctx, w, strconv.Itoa(key), 1000); err != nil; _, err = once.Call(ctx, w, strconv.Itoa(key), 1000) {
 						if !errors.Is(err, failure.OutcomeUnknown) {
 							t.Errorf("seed %d: %v", seed, err)
@@ -142,7 +142,7 @@ func TestCrashDuringAHandler(t *testing.T) {
 		a.Balance += cents
 		return a.Balance, nil
 	})))
-	once := charge.Once("order-17")
+	once := charge.IdempotencyKey("order-17")
 	if _, err := once.Call(t.Context(), w, "alice", 5); !errors.Is(err, failure.OutcomeUnknown) {
 		t.Errorf("the call that met the crash: %v", err)
 	}

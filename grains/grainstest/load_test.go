@@ -47,7 +47,7 @@ func TestPaymentsUnderLoad(t *testing.T) {
 					if to >= from {
 						to++
 					}
-					way := []grains.WriteMethod[payment, int64]{pay, later, through}[chance.IntN(3)].Once(fmt.Sprint(caller, "-", i))
+					way := []grains.WriteMethod[payment, int64]{pay, later, through}[chance.IntN(3)].IdempotencyKey(fmt.Sprint(caller, "-", i))
 					in := payment{key(to), chance.Int64N(100)}
 					_, err := way.Call(ctx, w, key(from), in)
 					for errors.Is(err, failure.OutcomeUnknown) || errors.Is(err, failure.HandlerFailed) {

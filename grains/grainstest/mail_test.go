@@ -96,7 +96,7 @@ func TestPaymentsSurviveEachCrash(t *testing.T) {
 		ctx, w := t.Context(), grainstest.New(t, purses(grains.OnRefusal(put, payBack)))
 		w.CrashAt(commit)
 		for i, to := range []string{"bob", "carol", "closed", "bob"} {
-			once := pay.Once(fmt.Sprint("order-", i))
+			once := pay.IdempotencyKey(fmt.Sprint("order-", i))
 			if _, err := once.Call(ctx, w, "alice", payment{to, 10}); err != nil {
 				if _, err := once.Call(ctx, w, "alice", payment{to, 10}); err != nil {
 					t.Errorf("crash at %d: %v", commit, err)
@@ -377,7 +377,7 @@ func TestMessageToSlowHandler(t *testing.T) {
 		ctx, w := t.Context(), grainstest.New(t, kind)
 		w.CrashAt(commit)
 		for i, cents := range []int64{5, 500, 7} {
-			once := order.Once(strconv.Itoa(i))
+			once := order.IdempotencyKey(strconv.Itoa(i))
 			if _, err := once.Call(ctx, w, "alice", cents); err != nil {
 				if _, err := once.Call(ctx, w, "alice", cents); err != nil {
 					t.Errorf("crash at %d: %v", commit, err)

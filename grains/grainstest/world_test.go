@@ -128,7 +128,7 @@ func TestWorld(t *testing.T) {
 		}
 	}
 	for range 2 {
-		if n, err := rename.Once("id").Call(ctx, w, "alice", []string{"Alice", "A."}); n != 2 || err != nil {
+		if n, err := rename.IdempotencyKey("id").Call(ctx, w, "alice", []string{"Alice", "A."}); n != 2 || err != nil {
 			t.Error(n, err)
 		}
 	}

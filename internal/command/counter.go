@@ -59,7 +59,7 @@ type writeKey struct {
 }
 
 func (k *writeKey) handle(c connection) handles.Counter {
-	counter := handles.NewCounter(c, k.Key).Once(k.ID)
+	counter := handles.NewCounter(c, k.Key).IdempotencyKey(k.ID)
 	if k.Guard != nil {
 		counter = counter.Guarded(handles.Guard(*k.Guard))
 	}

@@ -341,7 +341,7 @@ func (s *shop) wantLockHeld(t *testing.T, n *quern.Node) {
 	if next.Token <= token || err != nil {
 		t.Fatalf("token %d follows %d, %v", next.Token, token, err)
 	}
-	version, err := n.Map("entry").Guarded(handles.Guard{Lock: "held", Token: next.Token}).Put(t.Context(), nil, handles.PutOptions{IfVersion: s.tokens["entry"]})
+	version, err := n.Map("entry").Guarded(handles.Guard{Lock: "held", Token: next.Token}).Put(t.Context(), nil, handles.PutOptions{ExpectedVersion: new(s.tokens["entry"])})
 	if version <= s.tokens["entry"] || err != nil {
 		t.Errorf("version %d follows %d, %v", version, s.tokens["entry"], err)
 	}

@@ -80,7 +80,7 @@ func makeKeys(t *testing.T, n *quern.Node) {
 	txn.CounterAdd("{t/txn}", 1)
 	must(nil, txn.Commit(t.Context()))
 	for i := range 10 {
-		must(noteWrite.Once(fmt.Sprint(i)).Call(t.Context(), n, "t/large", (1<<20-100)*(i/9)))
+		must(noteWrite.IdempotencyKey(fmt.Sprint(i)).Call(t.Context(), n, "t/large", (1<<20-100)*(i/9)))
 	}
 	for i := range 40 {
 		to := fmt.Sprint("t/", (i+1)%40)
@@ -90,7 +90,7 @@ func makeKeys(t *testing.T, n *quern.Node) {
 		if i == 6 {
 			to = "later"
 		}
-		all.Go(func() { must(pursePay.Once("p").Call(t.Context(), n, fmt.Sprint("t/", i), pay{to, 10})) })
+		all.Go(func() { must(pursePay.IdempotencyKey("p").Call(t.Context(), n, fmt.Sprint("t/", i), pay{to, 10})) })
 	}
 }
 

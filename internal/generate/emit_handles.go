@@ -124,6 +124,8 @@ func %[1]sAt(to %[2]s.Invoker, key string) %[1]sHandle { return %[1]sHandle{to: 
 func (h %[1]sHandle) IdempotencyKey(id string) %[1]sHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h %[1]sHandle) Once(id string) %[1]sHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

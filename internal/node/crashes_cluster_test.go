@@ -198,7 +198,7 @@ func TestFaultsStopNoHarmlessHandler(t *testing.T) {
 							return
 						}
 						try, cancel := context.WithTimeout(ctx, 30*time.Second)
-						if _, err = detonateSlowly.Once("call").Call(try, s.live(), key, false); err == nil {
+						if _, err = detonateSlowly.IdempotencyKey("call").Call(try, s.live(), key, false); err == nil {
 							count, err = readMine.Call(try, s.live(), key, 0)
 						}
 						cancel()

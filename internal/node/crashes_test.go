@@ -350,7 +350,7 @@ func TestHandlerThatExitsIsOnlyDelayed(t *testing.T) {
 					detonate.In(txn, "culprit", true)
 					err = txn.Commit(ctx)
 				default:
-					_, err = layMine.Once("once").Call(ctx, m.n, "culprit", how)
+					_, err = layMine.IdempotencyKey("once").Call(ctx, m.n, "culprit", how)
 				}
 				ctx = callinfo.With(t.Context(), &callinfo.Info{Resent: true}) //nolint:fatcontext // it does not nest
 				m.restart(time.Second)
@@ -383,7 +383,7 @@ func TestMessagesWaitBehindASuspect(t *testing.T) {
 		m.exits = true
 		lay := func(id, how string) {
 			err := m.call(func(ctx context.Context, n *node.Node) error {
-				_, err := layMine.Once(id).Call(ctx, n, elsewhere, how)
+				_, err := layMine.IdempotencyKey(id).Call(ctx, n, elsewhere, how)
 				return err
 			})
 			if err != nil {

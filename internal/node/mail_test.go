@@ -79,7 +79,7 @@ func TestMessagesBetweenShards(t *testing.T) {
 			all.Go(func() {
 				for c := range calls {
 					o := order{To: key(i + c), Number: c}
-					once := tell.Once(fmt.Sprint(key(i), "-", c))
+					once := tell.IdempotencyKey(fmt.Sprint(key(i), "-", c))
 					for _, err := once.Call(t.Context(), n, key(i), o); err != nil; _, err = once.Call(t.Context(), n, key(i), o) {
 						if e, ok := err.(*failure.Error); !ok || e.Reason != failure.OutcomeUnknown && !e.Retryable() {
 							t.Errorf("seed %d: %v", seed, err)

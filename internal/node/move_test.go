@@ -52,7 +52,7 @@ func (m *mover) until(ctx context.Context, try func() error) time.Duration {
 // exactly that increment and all earlier increments.
 func (m *mover) add(ctx context.Context) {
 	for i, first := int64(1), int64(0); ctx.Err() == nil; i++ {
-		c := handles.NewCounter(m.w, m.key).Once(strconv.FormatInt(i, 10))
+		c := handles.NewCounter(m.w, m.key).IdempotencyKey(strconv.FormatInt(i, 10))
 		took := m.until(ctx, func() error {
 			ctx, cancel := context.WithTimeout(ctx, 5*time.Second) // the node may be frozen
 			defer cancel()

@@ -185,7 +185,7 @@ func TestCloseLetsHandlersFinish(t *testing.T) {
 			}
 			var all sync.WaitGroup
 			all.Go(func() {
-				if _, err := work.Once("order-17").Call(t.Context(), n, "alice", takes); !errors.Is(err, want) {
+				if _, err := work.IdempotencyKey("order-17").Call(t.Context(), n, "alice", takes); !errors.Is(err, want) {
 					t.Errorf("a handler of %s: %v", takes, err)
 				}
 			})

@@ -101,6 +101,8 @@ func DepotAt(to handles.Invoker, key string) DepotHandle { return DepotHandle{to
 func (h DepotHandle) IdempotencyKey(id string) DepotHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h DepotHandle) Once(id string) DepotHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -281,6 +283,8 @@ func WarehouseAt(to handles.Invoker, key string) WarehouseHandle {
 func (h WarehouseHandle) IdempotencyKey(id string) WarehouseHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h WarehouseHandle) Once(id string) WarehouseHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -515,6 +519,8 @@ func DistrictAt(to handles.Invoker, key string) DistrictHandle {
 func (h DistrictHandle) IdempotencyKey(id string) DistrictHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h DistrictHandle) Once(id string) DistrictHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

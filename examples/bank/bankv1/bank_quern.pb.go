@@ -80,18 +80,20 @@ type AccountHandle struct {
 // AccountAt returns a handle for the grain with the given key.
 func AccountAt(to handles.Invoker, key string) AccountHandle { return AccountHandle{to: to, key: key} }
 
-// Once returns a handle whose writes carry the idempotency key id.
-func (h AccountHandle) Once(id string) AccountHandle { h.once = id; return h }
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; return h }
 
-// IdempotencyKey is a synonym for Once.
-func (h AccountHandle) IdempotencyKey(id string) AccountHandle { return h.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h AccountHandle) Guarded(g handles.Guard) AccountHandle { h.guard = &g; return h }
 
 // Deposit adds money. It is refused with CLOSED if the account is closed.
 func (h AccountHandle) Deposit(ctx context.Context, in *DepositRequest) (*Balance, error) {
-	m := AccountMethods.Deposit.Once(h.once)
+	m := AccountMethods.Deposit.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -100,7 +102,7 @@ func (h AccountHandle) Deposit(ctx context.Context, in *DepositRequest) (*Balanc
 
 // Withdraw takes money out. It is refused with NO_FUNDS if the balance is too low.
 func (h AccountHandle) Withdraw(ctx context.Context, in *WithdrawRequest) (*Balance, error) {
-	m := AccountMethods.Withdraw.Once(h.once)
+	m := AccountMethods.Withdraw.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -119,7 +121,7 @@ func (h AccountHandle) WatchGet(ctx context.Context, in *GetRequest) iter.Seq2[*
 // Transfer sends money to another account as a Deposit, and refunds it if that account
 // refuses. Like Withdraw, it is refused with NO_FUNDS if the balance is too low.
 func (h AccountHandle) Transfer(ctx context.Context, in *TransferRequest) (*Balance, error) {
-	m := AccountMethods.Transfer.Once(h.once)
+	m := AccountMethods.Transfer.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -129,7 +131,7 @@ func (h AccountHandle) Transfer(ctx context.Context, in *TransferRequest) (*Bala
 // TopUp charges the customer's card. It is refused with DECLINED if the payment provider
 // declines the charge.
 func (h AccountHandle) TopUp(ctx context.Context, in *TopUpRequest) (*Balance, error) {
-	m := AccountMethods.TopUp.Once(h.once)
+	m := AccountMethods.TopUp.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -138,7 +140,7 @@ func (h AccountHandle) TopUp(ctx context.Context, in *TopUpRequest) (*Balance, e
 
 // Close stops the account from accepting deposits.
 func (h AccountHandle) Close(ctx context.Context, in *CloseRequest) (*Balance, error) {
-	m := AccountMethods.Close.Once(h.once)
+	m := AccountMethods.Close.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}

@@ -67,17 +67,19 @@ type StockHandle struct {
 // StockAt returns a handle for the grain with the given key.
 func StockAt(to handles.Invoker, key string) StockHandle { return StockHandle{to: to, key: key} }
 
-// Once returns a handle whose writes carry the idempotency key id.
-func (h StockHandle) Once(id string) StockHandle { h.once = id; return h }
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h StockHandle) IdempotencyKey(id string) StockHandle { h.once = id; return h }
 
-// IdempotencyKey is a synonym for Once.
-func (h StockHandle) IdempotencyKey(id string) StockHandle { return h.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h StockHandle) Once(id string) StockHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h StockHandle) Guarded(g handles.Guard) StockHandle { h.guard = &g; return h }
 
 func (h StockHandle) Add(ctx context.Context, in *Amount) (*Amount, error) {
-	m := StockMethods.Add.Once(h.once)
+	m := StockMethods.Add.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -85,7 +87,7 @@ func (h StockHandle) Add(ctx context.Context, in *Amount) (*Amount, error) {
 }
 
 func (h StockHandle) Take(ctx context.Context, in *Amount) (*Amount, error) {
-	m := StockMethods.Take.Once(h.once)
+	m := StockMethods.Take.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -103,7 +105,7 @@ func (h StockHandle) WatchGet(ctx context.Context, in *emptypb.Empty) iter.Seq2[
 
 // Reorder buys more units from the supplier.
 func (h StockHandle) Reorder(ctx context.Context, in *Amount) (*emptypb.Empty, error) {
-	m := StockMethods.Reorder.Once(h.once)
+	m := StockMethods.Reorder.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}

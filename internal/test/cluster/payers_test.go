@@ -141,7 +141,7 @@ func (b *bank) send(ctx context.Context, p pair, due int64) error {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	for {
-		number, err := ledger.Pay.Once(fmt.Sprint(p.to, "/", due)).Call(ctx, b, p.from, p.to)
+		number, err := ledger.Pay.IdempotencyKey(fmt.Sprint(p.to, "/", due)).Call(ctx, b, p.from, p.to)
 		if err == nil && number != due {
 			return fmt.Errorf("payment %d from %s to %s was acknowledged as number %d", due, p.from, p.to, number)
 		}

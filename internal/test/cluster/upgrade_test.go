@@ -89,17 +89,17 @@ type purchase struct {
 
 var purchases = []purchase{
 	{name: "thing", since: first, add: func(ctx context.Context, c *client.Client, key, id string) (added, error) {
-		return addThing.Once(id).Call(ctx, c, key, 1)
+		return addThing.IdempotencyKey(id).Call(ctx, c, key, 1)
 	}},
 	{name: "deposit", since: first, add: func(ctx context.Context, c *client.Client, key, id string) (added, error) {
-		b, err := bankv1.AccountAt(c, key).Once(id).Deposit(ctx, &bankv1.DepositRequest{Cents: 1})
+		b, err := bankv1.AccountAt(c, key).IdempotencyKey(id).Deposit(ctx, &bankv1.DepositRequest{Cents: 1})
 		return added{b.GetCents(), newer(b)}, err
 	}},
 	{name: "note", since: withMethod, early: failure.UnknownMethod, add: func(ctx context.Context, c *client.Client, key, id string) (added, error) {
-		return addNote.Once(id).Call(ctx, c, key, 1)
+		return addNote.IdempotencyKey(id).Call(ctx, c, key, 1)
 	}},
 	{name: "order", since: withKind, early: failure.UnknownKind, add: func(ctx context.Context, c *client.Client, key, id string) (added, error) {
-		return addOrder.Once(id).Call(ctx, c, key, 1)
+		return addOrder.IdempotencyKey(id).Call(ctx, c, key, 1)
 	}},
 }
 
@@ -274,10 +274,10 @@ func (s *shop) tooNew() {
 	waiting := 0
 	for key := range before {
 		ctx := soon(t)
-		_, err := addThing.Once("late-"+key).Call(ctx, impatient, key, 1)
+		_, err := addThing.IdempotencyKey("late-"+key).Call(ctx, impatient, key, 1)
 		for err != nil && !errors.Is(err, failure.StateTooNew) && ctx.Err() == nil { // the shard is still moving
 			hold(t, 5*time.Millisecond)
-			_, err = addThing.Once("late-"+key).Call(ctx, impatient, key, 1)
+			_, err = addThing.IdempotencyKey("late-"+key).Call(ctx, impatient, key, 1)
 		}
 		if err == nil {
 			continue
@@ -296,7 +296,7 @@ func (s *shop) tooNew() {
 	s.enter(1, withUpgrade)
 	s.leave(2)
 	for key, value := range before {
-		if got, err := addThing.Once("late-"+key).Call(soon(t), s.client, key, 1); err != nil || got.Value != value+1 {
+		if got, err := addThing.IdempotencyKey("late-"+key).Call(soon(t), s.client, key, 1); err != nil || got.Value != value+1 {
 			t.Errorf("cart %s: %+v, %v; want %d", key, got, err, value+1)
 		}
 	}

@@ -136,7 +136,7 @@ func showAll(t *testing.T, c *client.Client) map[string]shown {
 // handlers again would give different results.
 func repeatable(t *testing.T, c *client.Client) {
 	t.Helper()
-	if got, err := notebook.Add.Once("add").Call(t.Context(), c, "meter", wrapperspb.Int64(7)); err != nil || got.GetValue() != 7 {
+	if got, err := notebook.Add.IdempotencyKey("add").Call(t.Context(), c, "meter", wrapperspb.Int64(7)); err != nil || got.GetValue() != 7 {
 		t.Errorf("Meter/Add: %v, %v; want 7", got, err)
 	}
 	var meter string
@@ -144,7 +144,7 @@ func repeatable(t *testing.T, c *client.Client) {
 	if meter != "7" {
 		t.Errorf("the meter has %s, want 7", meter)
 	}
-	if _, err := notebook.Note.Once("note").Call(t.Context(), c, notebook.Closed, "a call"); !errors.Is(err, notebook.ErrClosed) {
+	if _, err := notebook.Note.IdempotencyKey("note").Call(t.Context(), c, notebook.Closed, "a call"); !errors.Is(err, notebook.ErrClosed) {
 		t.Errorf("Notebook/Note: %v, want the refusal %v", err, notebook.ErrClosed)
 	}
 }

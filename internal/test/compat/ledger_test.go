@@ -43,7 +43,7 @@ func opened(owner string) ledger.Ledger {
 // openLedger opens a ledger with an idempotency key.
 func openLedger(t *testing.T, c *client.Client, key string) error {
 	t.Helper()
-	_, err := ledger.Open.Once("open").Call(t.Context(), c, key, opened("owner of "+key))
+	_, err := ledger.Open.IdempotencyKey("open").Call(t.Context(), c, key, opened("owner of "+key))
 	return err
 }
 

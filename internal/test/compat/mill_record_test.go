@@ -214,7 +214,7 @@ func TestRecordCrashes(t *testing.T) {
 	data := filepath.Join(t.TempDir(), "data")
 	park := func(key string, trigger grains.WriteMethod[struct{}, struct{}]) {
 		crashUntil(t, data, func(ctx context.Context, c *client.Client) bool {
-			if _, err := trigger.Once("trigger").Call(ctx, c, key, struct{}{}); err != nil {
+			if _, err := trigger.IdempotencyKey("trigger").Call(ctx, c, key, struct{}{}); err != nil {
 				return false
 			}
 			_, err := findParked(ctx, c, key)

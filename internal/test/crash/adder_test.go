@@ -57,7 +57,7 @@ type adding func(ctx context.Context, c *client.Client, key, id string, delta in
 func addToCounter(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error) {
 	counter := c.Counter(key)
 	if id != "" {
-		counter = counter.Once(id)
+		counter = counter.IdempotencyKey(id)
 	}
 	return counter.Add(ctx, delta)
 }

@@ -178,7 +178,7 @@ func (*banking) start(ctx context.Context, t *testing.T, c *client.Client) {
 
 func (b *banking) play(ctx context.Context, t *testing.T, c *client.Client, id string, chance *rand.Rand) {
 	t.Helper()
-	account, cents, what := bankv1.AccountAt(c, customer(chance.Int())).Once(id), chance.Uint32N(100), chance.IntN(6)
+	account, cents, what := bankv1.AccountAt(c, customer(chance.Int())).IdempotencyKey(id), chance.Uint32N(100), chance.IntN(6)
 	err := answered(ctx, t, func(ctx context.Context) (err error) {
 		switch what {
 		case 0:
@@ -248,7 +248,7 @@ func (s *shopping) start(ctx context.Context, t *testing.T, c *client.Client) {
 	t.Helper()
 	for i := range articles {
 		_ = answered(ctx, t, func(ctx context.Context) error {
-			_, err := putStock.Once("delivery").Call(ctx, c, article(i), delivered)
+			_, err := putStock.IdempotencyKey("delivery").Call(ctx, c, article(i), delivered)
 			return err
 		})
 	}
@@ -259,14 +259,14 @@ func (s *shopping) play(ctx context.Context, t *testing.T, c *client.Client, id 
 	who, what := customer(chance.Int()), pieces{article(chance.Int()), chance.Uint32N(20)}
 	if chance.IntN(4) > 0 {
 		_ = answered(ctx, t, func(ctx context.Context) error {
-			_, err := addPieces.Once(id).Call(ctx, c, who, what)
+			_, err := addPieces.IdempotencyKey(id).Call(ctx, c, who, what)
 			return err
 		})
 		return
 	}
 	var bought map[string]uint32
 	_ = answered(ctx, t, func(ctx context.Context) (err error) {
-		bought, err = buyCart.Once(id).Call(ctx, c, who, struct{}{})
+		bought, err = buyCart.IdempotencyKey(id).Call(ctx, c, who, struct{}{})
 		return err
 	})
 	for _, n := range bought {

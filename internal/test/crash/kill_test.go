@@ -220,7 +220,7 @@ func addUntilAnswered(ctx context.Context, t *testing.T, c *client.Client, key, 
 	t.Helper()
 	for {
 		attempt, cancel := context.WithTimeout(ctx, 5*time.Second)
-		value, err := c.Counter(key).Once(id).Add(attempt, delta)
+		value, err := c.Counter(key).IdempotencyKey(id).Add(attempt, delta)
 		cancel()
 		if err == nil {
 			return value

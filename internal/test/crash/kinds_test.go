@@ -107,11 +107,11 @@ func ofPurse(key string) bool { return key[len(key)-1]%2 == 0 }
 
 // pay adds delta to a purse or an account. A negative delta is a withdrawal.
 func pay(ctx context.Context, c *client.Client, key, id string, delta int64) (int64, error) {
-	switch account := bankv1.AccountAt(c, key).Once(id); {
+	switch account := bankv1.AccountAt(c, key).IdempotencyKey(id); {
 	case ofPurse(key) && delta < 0:
-		return takeOut.Once(id).Call(ctx, c, key, -delta)
+		return takeOut.IdempotencyKey(id).Call(ctx, c, key, -delta)
 	case ofPurse(key):
-		return putIn.Once(id).Call(ctx, c, key, delta)
+		return putIn.IdempotencyKey(id).Call(ctx, c, key, delta)
 	case delta < 0:
 		balance, err := account.Withdraw(ctx, &bankv1.WithdrawRequest{Cents: uint32(-delta)})
 		return balance.GetCents(), err

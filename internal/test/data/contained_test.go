@@ -179,7 +179,7 @@ var ways = map[string]func(ctx context.Context, d *depot, key string) error{
 		return err
 	},
 	"idempotency key": func(ctx context.Context, d *depot, key string) error {
-		_, err := stamp.Once("once").Call(ctx, d, key, 1)
+		_, err := stamp.IdempotencyKey("once").Call(ctx, d, key, 1)
 		return err
 	},
 	"batch": func(ctx context.Context, d *depot, key string) error {

@@ -111,7 +111,7 @@ func TestPutBackRepeatsNoReminder(t *testing.T) {
 		pass(2 * time.Hour)
 		r.set("a", order{City: "Rome", Cents: 5})
 		r.must(chargeLater.Call(ctx, r, "a", -20))
-		r.must(charge.Once("tip").Call(ctx, r, "a", 1))
+		r.must(charge.IdempotencyKey("tip").Call(ctx, r, "a", 1))
 		cursor := wantChanges(t, r, "", "b a")
 
 		_, err := r.importFile(file, false)
@@ -122,7 +122,7 @@ func TestPutBackRepeatsNoReminder(t *testing.T) {
 		r.wantIn("Oslo", "a b")
 		r.wantIn("Rome", "")
 		wantChanges(t, r, cursor, "a")
-		if got, err := charge.Once("tip").Call(ctx, r, "a", 1); got != 6 || err != nil {
+		if got, err := charge.IdempotencyKey("tip").Call(ctx, r, "a", 1); got != 6 || err != nil {
 			t.Errorf("a retry got %d, %v; want its stored result", got, err)
 		}
 		pass(2 * time.Hour)
@@ -137,7 +137,7 @@ func TestImportRecognizesItsOwnWork(t *testing.T) {
 	inBubble(t, 1, func(t *testing.T, r *rig) {
 		r.deploy(chargedOrders())
 		r.must(chargeLater.Call(t.Context(), r, "a", -700))
-		r.must(charge.Once("nothing").Call(t.Context(), r, "b", 0))
+		r.must(charge.IdempotencyKey("nothing").Call(t.Context(), r, "b", 0))
 		file := r.export()
 		other := newRig(t, 2)
 		other.deploy(chargedOrders())
@@ -265,7 +265,7 @@ func TestPutBackExpectsAVersion(t *testing.T) {
 		}{
 			{"the state", func() { r.must(charge.Call(ctx, r, "a", 1)) }, true},
 			{"a feed", func() { r.must(addNote.Call(ctx, r, "a", "x")) }, true},
-			{"nothing", func() { r.must(charge.Once("k").Call(ctx, r, "a", 0)) }, false},
+			{"nothing", func() { r.must(charge.IdempotencyKey("k").Call(ctx, r, "a", 0)) }, false},
 		} {
 			compared, err := r.CompareKeys(ctx, &quernv1.TransferServiceCompareRequest{Kind: "Order", Keys: keys, StatesOnly: true})
 			r.must(nil, err)

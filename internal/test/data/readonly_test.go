@@ -34,7 +34,7 @@ func everyWrite(ctx context.Context, r *rig) map[string]func() error {
 		"a transaction in its home":      transaction(keyIn(0), keyIn(0)),
 
 		"a call":         func() error { return only(charge.Call(ctx, r, "a", 1)) },
-		"a keyed call":   func() error { return only(charge.Once("new").Call(ctx, r, "a", 1)) },
+		"a keyed call":   func() error { return only(charge.IdempotencyKey("new").Call(ctx, r, "a", 1)) },
 		"a slow handler": func() error { return only(chargeSlow.Call(ctx, r, "a", 1)) },
 		"a counter":      func() error { return only(handles.NewCounter(r, "c").Add(ctx, 1)) },
 		"a lock": func() error {
@@ -78,13 +78,13 @@ func TestReadOnlyServesReadsAndDelaysMessages(t *testing.T) {
 		ctx := t.Context()
 		r.deploy(chargedOrders())
 		r.set("a", order{City: "Oslo"})
-		r.must(charge.Once("first").Call(ctx, r, "a", 5))
+		r.must(charge.IdempotencyKey("first").Call(ctx, r, "a", 5))
 		r.must(chargeLater.Call(ctx, r, "a", 100))
 		r.setReadOnly(true)
 		pass(2 * time.Hour)
 		r.wantCents("a", 5)
 		r.wantIn("Oslo", "a")
-		if got, err := charge.Once("first").Call(ctx, r, "a", 5); got != 5 || err != nil {
+		if got, err := charge.IdempotencyKey("first").Call(ctx, r, "a", 5); got != 5 || err != nil {
 			t.Errorf("a retry got %d, %v; want its stored result", got, err)
 		}
 		read := &quernv1.GrainCommand{Kind: "Order", Key: "a", Method: "Get", Encoding: quernv1.Encoding_ENCODING_JSON}
@@ -114,7 +114,7 @@ func TestReadOnlyEndsWritesInProgress(t *testing.T) {
 		})
 		results := make(chan error, 2)
 		go func() {
-			_, err := chargeSlow.Once("slow").Call(ctx, r, "a", 1)
+			_, err := chargeSlow.IdempotencyKey("slow").Call(ctx, r, "a", 1)
 			results <- err
 		}()
 		pass(500 * time.Millisecond)

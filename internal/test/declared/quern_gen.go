@@ -218,6 +218,8 @@ func AccountAt(to handles.Invoker, key string) AccountHandle { return AccountHan
 func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -551,6 +553,8 @@ func DepotAt(to handles.Invoker, key string) DepotHandle { return DepotHandle{to
 func (h DepotHandle) IdempotencyKey(id string) DepotHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h DepotHandle) Once(id string) DepotHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -681,6 +685,8 @@ func ledgerAt(to handles.Invoker, key string) ledgerHandle { return ledgerHandle
 func (h ledgerHandle) IdempotencyKey(id string) ledgerHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h ledgerHandle) Once(id string) ledgerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -852,6 +858,8 @@ func LoanAt(to handles.Invoker, key string) LoanHandle { return LoanHandle{to: t
 func (h LoanHandle) IdempotencyKey(id string) LoanHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h LoanHandle) Once(id string) LoanHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1157,6 +1165,8 @@ func auditAt(to handles.Invoker, key string) auditHandle { return auditHandle{to
 func (h auditHandle) IdempotencyKey(id string) auditHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h auditHandle) Once(id string) auditHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1386,6 +1396,8 @@ func RatingsAt(to handles.Invoker, key string) RatingsHandle { return RatingsHan
 func (h RatingsHandle) IdempotencyKey(id string) RatingsHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h RatingsHandle) Once(id string) RatingsHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
@@ -1689,6 +1701,8 @@ func FeesAt(to handles.Invoker, key string) FeesHandle { return FeesHandle{to: t
 func (h FeesHandle) IdempotencyKey(id string) FeesHandle { h.once = id; return h }
 
 // Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
 func (h FeesHandle) Once(id string) FeesHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.

@@ -85,10 +85,10 @@ func witnesses() *grains.Kind {
 		grains.OnWrite(witnessSay, witnessSays), grains.OnWrite(witnessNote, witnessSays).Internal(), grains.OnWrite(witnessVia, witnessGoesVia),
 		grains.OnWrite(witnessOnce, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
 			ctx := grains.WithMeta(t, "step", "charge")
-			if _, err := handles.NewCounter(t, "c").Once("order").Add(t, 1); err != nil {
+			if _, err := handles.NewCounter(t, "c").IdempotencyKey("order").Add(t, 1); err != nil {
 				return nil, err
 			}
-			return witnessSay.Once("order").Call(ctx, t, to.GetValue(), new(text))
+			return witnessSay.IdempotencyKey("order").Call(ctx, t, to.GetValue(), new(text))
 		}),
 		grains.OnWrite(witnessAsk, func(_ *state, t *grains.SlowTurn, to *text) (*text, error) {
 			switch key, blind := strings.CutSuffix(to.GetValue(), "!"); {
@@ -223,7 +223,7 @@ func checkBatches(t *testing.T, ann, bob *client.Client) {
 			calls.Go(func() {
 				key, say := fmt.Sprint("batched", i%12), witnessSay
 				if i >= 12 {
-					say = say.Once(fmt.Sprint("id", round))
+					say = say.IdempotencyKey(fmt.Sprint("id", round))
 				}
 				if got, err := say.Call(t.Context(), ann, key, new(text)); got.GetValue() != "ann|/|" || err != nil {
 					t.Errorf("ann's write: got %v, %v", got, err)
@@ -275,7 +275,7 @@ func checkSharedResults(t *testing.T, ann, bob *client.Client, outer, inner stri
 		for i := range 12 {
 			calls.Go(func() {
 				for _, c := range []*client.Client{ann, bob} {
-					if got, err := deposit.Once(fmt.Sprint("id", round)).Call(t.Context(), c, fmt.Sprint(outer, "-", i), 1); got != round+1 || err != nil {
+					if got, err := deposit.IdempotencyKey(fmt.Sprint("id", round)).Call(t.Context(), c, fmt.Sprint(outer, "-", i), 1); got != round+1 || err != nil {
 						t.Errorf("deposit %d: got %v, %v", round, got, err)
 					}
 				}
@@ -284,8 +284,8 @@ func checkSharedResults(t *testing.T, ann, bob *client.Client, outer, inner stri
 		calls.Wait()
 	}
 	for to, want := range map[string]error{inner + "!": nil, inner: failure.IDReused} {
-		_, first := witnessAsk.Once(to).Call(t.Context(), ann, outer, &text{Value: to})
-		if got, err := witnessAsk.Once(to).Call(t.Context(), bob, outer, &text{Value: to}); first != nil || !errors.Is(err, want) {
+		_, first := witnessAsk.IdempotencyKey(to).Call(t.Context(), ann, outer, &text{Value: to})
+		if got, err := witnessAsk.IdempotencyKey(to).Call(t.Context(), bob, outer, &text{Value: to}); first != nil || !errors.Is(err, want) {
 			t.Errorf("asking %s: ann got %v, and bob's repeat %v, %v; want %v", to, first, got, err, want)
 		}
 	}
@@ -303,7 +303,7 @@ func checkIndirectResults(t *testing.T, n *quern.Node, ann, bob *client.Client, 
 	for _, invoker := range []string{"turn", name} {
 		for _, user := range []string{"same", "service", ""} {
 			how := &text{Value: invoker + "," + user + "," + inner}
-			via := witnessVia.Once(how.GetValue())
+			via := witnessVia.IdempotencyKey(how.GetValue())
 			_, first := via.Call(ctx, ann, outer, how)
 			if got, err := via.Call(ctx, bob, outer, how); first != nil || !errors.Is(err, failure.IDReused) {
 				t.Errorf("via %s: ann got %v, and bob's repeat %v, %v", how.GetValue(), first, got, err)
@@ -318,7 +318,7 @@ func TestInterceptedResultsBelongToTheirUsers(t *testing.T) {
 	cfg.Access, cfg.Interceptors = usersFile(t), []grains.Interceptor{passThrough}
 	n := openNode(t, cfg)
 	for _, unary := range []bool{false, true} {
-		once, o := deposit.Once(fmt.Sprint(unary)), client.Options{Unary: unary}
+		once, o := deposit.IdempotencyKey(fmt.Sprint(unary)), client.Options{Unary: unary}
 		_, first := once.Call(t.Context(), visitor{token: "ann"}.dial(t, n, o), "k", 1)
 		if _, other := once.Call(t.Context(), visitor{token: "bob"}.dial(t, n, o), "k", 1); first != nil || !errors.Is(other, failure.IDReused) {
 			t.Errorf("with unary=%v, ann got %v, and bob's repeat %v", unary, first, other)
@@ -331,7 +331,7 @@ func TestAnonymousClientsGetNoResultsOfUsers(t *testing.T) {
 	cfg := witnessConfig()
 	cfg.Access = usersFile(t)
 	n := openNode(t, cfg)
-	say := witnessSay.Once("id")
+	say := witnessSay.IdempotencyKey("id")
 	if _, err := say.Call(grains.WithUser(t.Context(), "ann"), n, "k", new(text)); err != nil {
 		t.Fatal(err)
 	}

@@ -116,7 +116,7 @@ func TestGuardsOnEveryWay(t *testing.T) {
 				return err
 			}},
 			{"once", func(g handles.Guard) error {
-				_, err := handles.NewCounter(to, "k").Once(name+strconv.FormatUint(g.Token, 10)).Guarded(g).Add(t.Context(), 1)
+				_, err := handles.NewCounter(to, "k").IdempotencyKey(name+strconv.FormatUint(g.Token, 10)).Guarded(g).Add(t.Context(), 1)
 				return err
 			}},
 			{"bulk", func(g handles.Guard) error { return bulkUnder(t, to, g, "") }},

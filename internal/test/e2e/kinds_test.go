@@ -134,11 +134,11 @@ func useKinds(t *testing.T, to handles.Invoker, key string, round int64) {
 	n, err := deposit.Call(ctx, to, key, 100)
 	want("deposit", n, 100*(round+1), err)
 	for range 2 {
-		n, err = deposit.Once("first").Call(ctx, to, key+"/once", 7)
+		n, err = deposit.IdempotencyKey("first").Call(ctx, to, key+"/once", 7)
 		want("deposit once", n, 7, err)
 	}
 	for range 2 {
-		_, err = withdraw.Once("much").Call(ctx, to, key, 1000)
+		_, err = withdraw.IdempotencyKey("much").Call(ctx, to, key, 1000)
 		var refused *failure.Error
 		if !errors.Is(err, noFunds) || !errors.As(err, &refused) || refused.Details()["missing"] != "some" {
 			t.Errorf("withdraw of %s: %v", key, err)

@@ -91,7 +91,7 @@ func payAround(t *testing.T, nodes []*quern.Node) {
 		all.Go(func() {
 			node := nodes[i%len(nodes)]
 			again(t, func() error {
-				_, err := purseDeposit.Once("start").Call(t.Context(), node, purseKey(i), purseStart)
+				_, err := purseDeposit.IdempotencyKey("start").Call(t.Context(), node, purseKey(i), purseStart)
 				return err
 			})
 			for n := range pursePayments + 1 {
@@ -100,7 +100,7 @@ func payAround(t *testing.T, nodes []*quern.Node) {
 					p = payment{"closed", 100}
 				}
 				again(t, func() error {
-					_, err := pursePay.Once(fmt.Sprint("payment-", n)).Call(t.Context(), node, purseKey(i), p)
+					_, err := pursePay.IdempotencyKey(fmt.Sprint("payment-", n)).Call(t.Context(), node, purseKey(i), p)
 					return err
 				})
 			}

@@ -310,9 +310,9 @@ func TestBatchForgetsIdempotencyKeys(t *testing.T) {
 		for round := range int64(3) {
 			add, set, put := b.CounterAdd("added", 1), b.CounterSet("set", round), b.MapPut("put", []byte{byte(round)})
 			if round == 0 {
-				add.Once("first")
-				set.Once("first")
-				put.Once("first")
+				add.IdempotencyKey("first")
+				set.IdempotencyKey("first")
+				put.IdempotencyKey("first")
 			}
 			err := b.Do(t.Context())
 			if n, _ := add.Value(); n != round+1 || err != nil {

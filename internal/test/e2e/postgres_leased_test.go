@@ -102,7 +102,7 @@ func TestOwnersOfOneShardOnPostgres(t *testing.T) {
 			for n := range adds {
 				once := string([]byte{byte('a' + id), byte('0' + n)})
 				for try := id; ; try++ {
-					_, err := handles.NewCounter(owners[try%3], "k").Once(once).Add(context.Background(), 1)
+					_, err := handles.NewCounter(owners[try%3], "k").IdempotencyKey(once).Add(context.Background(), 1)
 					if err == nil {
 						break
 					}

@@ -169,7 +169,7 @@ func TestTransactionsOnEveryWay(t *testing.T) {
 			}
 		}
 		once := func() (int64, error) {
-			x := handles.NewTxn(to, "sku").Once("id-" + name)
+			x := handles.NewTxn(to, "sku").IdempotencyKey("id-" + name)
 			add := x.CounterAdd("{sku}once", 1)
 			if err := x.Commit(t.Context()); err != nil {
 				return 0, err

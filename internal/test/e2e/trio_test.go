@@ -201,7 +201,7 @@ func (w *trio) addToAll(want int64) {
 	ctx, cancel := context.WithTimeout(w.Context(), clusterPatience)
 	defer cancel()
 	b := handles.NewBatch(w.dial())
-	answers := make([]handles.CounterResult, trioKeys)
+	answers := make([]handles.CounterAnswer, trioKeys)
 	for i := range answers {
 		answers[i] = b.CounterAdd(fmt.Sprint("key", i), 1)
 	}

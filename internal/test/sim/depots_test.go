@@ -77,7 +77,7 @@ func (d *depots) operate(k *worker) {
 		o.Cents, o.Times = -1, 1 // further messages would wait behind the failing one
 	}
 	k.insist(fmt.Sprint("op-", id), func(ctx context.Context, key string) error {
-		_, err := ship.Once(key).Call(sampled(ctx, int64(id)), k.client, prefix+"from", o)
+		_, err := ship.IdempotencyKey(key).Call(sampled(ctx, int64(id)), k.client, prefix+"from", o)
 		return err
 	})
 	var stuck []*quernv1.StuckMessage

@@ -167,9 +167,9 @@ func (w *world) attemptBooking(a *workflow.Attempt, e booking) (int64, error) {
 		return 0, err
 	case err != nil:
 		return 0, err
-	case e.Dies && a.Number() == 1:
+	case e.Dies && a.Attempt() == 1:
 		return 0, declined
-	case a.Number() <= e.Fails:
+	case a.Attempt() <= e.Fails:
 		return 0, errors.New("not yet")
 	default:
 		return w.clock.Add(1), nil

@@ -51,17 +51,19 @@ type LedgerHandle struct {
 // LedgerAt returns a handle for the grain with the given key.
 func LedgerAt(to handles.Invoker, key string) LedgerHandle { return LedgerHandle{to: to, key: key} }
 
-// Once returns a handle whose writes carry the idempotency key id.
-func (h LedgerHandle) Once(id string) LedgerHandle { h.once = id; return h }
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h LedgerHandle) IdempotencyKey(id string) LedgerHandle { h.once = id; return h }
 
-// IdempotencyKey is a synonym for Once.
-func (h LedgerHandle) IdempotencyKey(id string) LedgerHandle { return h.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h LedgerHandle) Once(id string) LedgerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h LedgerHandle) Guarded(g handles.Guard) LedgerHandle { h.guard = &g; return h }
 
 func (h LedgerHandle) Book(ctx context.Context, in *shopv1.Item) (*Entry, error) {
-	m := LedgerMethods.Book.Once(h.once)
+	m := LedgerMethods.Book.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}

@@ -50,17 +50,19 @@ type MeterHandle struct {
 // MeterAt returns a handle for the grain with the given key.
 func MeterAt(to handles.Invoker, key string) MeterHandle { return MeterHandle{to: to, key: key} }
 
-// Once returns a handle whose writes carry the idempotency key id.
-func (h MeterHandle) Once(id string) MeterHandle { h.once = id; return h }
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h MeterHandle) IdempotencyKey(id string) MeterHandle { h.once = id; return h }
 
-// IdempotencyKey is a synonym for Once.
-func (h MeterHandle) IdempotencyKey(id string) MeterHandle { return h.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h MeterHandle) Once(id string) MeterHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h MeterHandle) Guarded(g handles.Guard) MeterHandle { h.guard = &g; return h }
 
 func (h MeterHandle) Count(ctx context.Context, in *Reading) (*Reading, error) {
-	m := MeterMethods.Count.Once(h.once)
+	m := MeterMethods.Count.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}

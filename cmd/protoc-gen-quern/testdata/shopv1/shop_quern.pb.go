@@ -81,18 +81,20 @@ type CartHandle struct {
 // CartAt returns a handle for the grain with the given key.
 func CartAt(to handles.Invoker, key string) CartHandle { return CartHandle{to: to, key: key} }
 
-// Once returns a handle whose writes carry the idempotency key id.
-func (h CartHandle) Once(id string) CartHandle { h.once = id; return h }
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h CartHandle) IdempotencyKey(id string) CartHandle { h.once = id; return h }
 
-// IdempotencyKey is a synonym for Once.
-func (h CartHandle) IdempotencyKey(id string) CartHandle { return h.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h CartHandle) Once(id string) CartHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h CartHandle) Guarded(g handles.Guard) CartHandle { h.guard = &g; return h }
 
 // Put adds an item.
 func (h CartHandle) Put(ctx context.Context, in *Item) (*CartState, error) {
-	m := CartMethods.Put.Once(h.once)
+	m := CartMethods.Put.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -111,7 +113,7 @@ func (h CartHandle) WatchGet(ctx context.Context, in *emptypb.Empty) iter.Seq2[*
 
 // Clear removes all items.
 func (h CartHandle) Clear(ctx context.Context, in *emptypb.Empty) (*emptypb.Empty, error) {
-	m := CartMethods.Clear.Once(h.once)
+	m := CartMethods.Clear.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -120,7 +122,7 @@ func (h CartHandle) Clear(ctx context.Context, in *emptypb.Empty) (*emptypb.Empt
 
 // Pay buys all items, and returns them.
 func (h CartHandle) Pay(ctx context.Context, in *Item) (*CartState, error) {
-	m := CartMethods.Pay.Once(h.once)
+	m := CartMethods.Pay.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -131,7 +133,7 @@ func (h CartHandle) Pay(ctx context.Context, in *Item) (*CartState, error) {
 //
 // Deprecated: Do not use.
 func (h CartHandle) Empty(ctx context.Context, in *emptypb.Empty) (*emptypb.Empty, error) {
-	m := CartMethods.Empty.Once(h.once)
+	m := CartMethods.Empty.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -256,17 +258,19 @@ func StockRoomAt(to handles.Invoker, key string) StockRoomHandle {
 	return StockRoomHandle{to: to, key: key}
 }
 
-// Once returns a handle whose writes carry the idempotency key id.
-func (h StockRoomHandle) Once(id string) StockRoomHandle { h.once = id; return h }
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h StockRoomHandle) IdempotencyKey(id string) StockRoomHandle { h.once = id; return h }
 
-// IdempotencyKey is a synonym for Once.
-func (h StockRoomHandle) IdempotencyKey(id string) StockRoomHandle { return h.Once(id) }
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h StockRoomHandle) Once(id string) StockRoomHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
 func (h StockRoomHandle) Guarded(g handles.Guard) StockRoomHandle { h.guard = &g; return h }
 
 func (h StockRoomHandle) Once_(ctx context.Context, in *Item) (*Item, error) {
-	m := StockRoomMethods.Once.Once(h.once)
+	m := StockRoomMethods.Once.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -274,7 +278,7 @@ func (h StockRoomHandle) Once_(ctx context.Context, in *Item) (*Item, error) {
 }
 
 func (h StockRoomHandle) Guarded_(ctx context.Context, in *Item) (*Item, error) {
-	m := StockRoomMethods.Guarded.Once(h.once)
+	m := StockRoomMethods.Guarded.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
@@ -282,7 +286,7 @@ func (h StockRoomHandle) Guarded_(ctx context.Context, in *Item) (*Item, error) 
 }
 
 func (h StockRoomHandle) Type(ctx context.Context, in *Item) (*Item, error) {
-	m := StockRoomMethods.Type.Once(h.once)
+	m := StockRoomMethods.Type.IdempotencyKey(h.once)
 	if h.guard != nil {
 		m = m.Guarded(*h.guard)
 	}
