@@ -8,15 +8,23 @@ import (
 )
 
 // Backup describes a backup of a store.
+//
+// Audience: operators.
 type Backup = node.Backup
 
 // RestoreOptions configure how a backup is restored.
+//
+// Audience: operators.
 type RestoreOptions = node.RestoreOptions
 
 // RestoreHistory describes what a restore has done with the log of a continuous backup.
+//
+// Audience: operators.
 type RestoreHistory = backups.History
 
 // RestorePeriod is a range of times that can be restored, including both ends.
+//
+// Audience: operators.
 type RestorePeriod = backups.Period
 
 // Backup writes a backup of the node's store to a new subdirectory of dir while the node keeps
@@ -30,6 +38,8 @@ type RestorePeriod = backups.Period
 // backup, such as a scheduled one.
 //
 // If the store is PostgreSQL, Backup keeps a copy of the whole store in Config.DataDir.
+//
+// Audience: operators.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	return n.engine.Backup(ctx, dir)
 }
@@ -37,6 +47,8 @@ func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 // BackupData is like [Node.Backup], for the data directory of a node that is not running. If the
 // callback progress is not nil, it is called periodically with the number of bytes written so far
 // and the total.
+//
+// Audience: operators.
 func BackupData(ctx context.Context, data, dir string, progress func(done, total int64)) (Backup, error) {
 	made, err := backups.WriteOffline(ctx, data, dir, progress)
 	return Backup(made), err
@@ -58,6 +70,8 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 // To recover a cluster that has lost the majority of its replicas, set both path arguments to the
 // data directory of a surviving node. RestoreData then starts a new store from that node's
 // replica, which may lack the most recently acknowledged writes.
+//
+// Audience: operators.
 func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Backup, error) {
 	return node.RestoreData(ctx, from, data, o)
 }
@@ -67,6 +81,8 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 // URLs, and the shards are divided evenly among all servers. No server may have Quern's tables yet.
 // A dry run checks only the backup. After a restore, the cluster's keys in Consul must be deleted.
 // RestorePostgres needs space for the backup in the directory that [os.TempDir] returns.
+//
+// Audience: operators.
 func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (Backup, error) {
 	found, err := backups.RestorePostgres(ctx, from, store, others, backups.RestoreOptions(o))
 	return Backup(found), err
@@ -76,6 +92,8 @@ func RestorePostgres(ctx context.Context, from, store string, others map[string]
 // or another tool. RestoredPostgres checks the tables and, like [RestoreData], raises the epochs
 // and pauses messages and reminders. No node may be using the store. RestoredPostgres returns the
 // number of records in the store.
+//
+// Audience: operators.
 func RestoredPostgres(ctx context.Context, store string) (records int64, err error) {
 	return backups.RestoredPostgres(ctx, store)
 }

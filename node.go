@@ -59,22 +59,28 @@ func (n *Node) Lock(key string) Lock { return handles.NewLock(n.engine, key) }
 // Map returns a handle to the map entry with the given key. It does no I/O.
 func (n *Node) Map(key string) MapEntry { return handles.NewMapEntry(n.engine, key) }
 
-// Txn returns an empty transaction on the keys of one shard. The argument can be any key in that
-// shard, such as the tag that the transaction's keys share.
+// Txn returns an empty transaction, whose keys may be in any shards. The key selects the transaction's home; see
+// [handles.NewTxn].
 func (n *Node) Txn(key string) *Txn { return handles.NewTxn(n.engine, key) }
 
 // Invoke implements handles.Invoker. It runs an operation on the key's shard, whether this node or
 // another node owns that shard. Programs call Invoke indirectly, through handles and grain
 // methods.
+//
+// Audience: libraries.
 func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	return n.engine.Invoke(ctx, op)
 }
 
 // InvokeAll implements handles.Batcher.
+//
+// Audience: libraries.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) { n.engine.InvokeAll(ctx, ops) }
 
 // Watch implements handles.Watcher, which handles.Counter.Watch and similar methods use. A watch
 // ends with STOPPING when the node closes.
+//
+// Audience: libraries.
 func (n *Node) Watch(ctx context.Context, w *handles.Watch) error { return n.engine.Watch(ctx, w) }
 
 // Web returns an HTTP handler for browsers. It serves only the methods and feeds that have routes, and
@@ -127,18 +133,24 @@ func (n *Node) Shards() uint32 { return n.engine.Shards() }
 
 // Status lists the nodes of the cluster, with the kinds that each node serves and the number of
 // shards that each node owns. Status never fails.
+//
+// Audience: operators.
 func (n *Node) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	return n.engine.Status(ctx)
 }
 
 // Activity reports the problems and the recent load of all nodes, as "quern top" shows them. The response
 // can be about 2 s old. It is shared with other callers, and must not be modified.
+//
+// Audience: operators.
 func (n *Node) Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error) {
 	return n.engine.Activity(ctx, new(quernv1.MaintenanceServiceActivityRequest))
 }
 
 // Where returns the shard of a key and the node that owns the shard. Where fails with INVALID_KEY
 // if the key is invalid, and with NOT_OWNER or MOVING while no node owns the shard.
+//
+// Audience: operators.
 func (n *Node) Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {
 	return n.engine.Where(ctx, key)
 }
@@ -156,16 +168,22 @@ func (n *Node) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) (*
 // PauseGrains stops the delivery of messages and reminders on all nodes of the cluster until
 // ResumeGrains is called. The pause survives restarts and does not affect calls. PauseGrains
 // returns once the pause is durable.
+//
+// Audience: operators.
 func (n *Node) PauseGrains(ctx context.Context) error { return n.engine.PauseGrains(ctx) }
 
 // ResumeGrains resumes the delivery of messages and reminders after PauseGrains, a restore or an
 // import.
+//
+// Audience: operators.
 func (n *Node) ResumeGrains(ctx context.Context) error { return n.engine.ResumeGrains(ctx) }
 
 // SetReadOnly makes all nodes of the cluster refuse writes with READ_ONLY, or accept them again. Messages,
 // reminders and tasks wait meanwhile. The setting survives restarts, but not a restore. Once SetReadOnly
 // has succeeded, a backup has every write that the cluster has acknowledged. If it fails, some shards may
 // have the new setting, so repeat the call.
+//
+// Audience: operators.
 func (n *Node) SetReadOnly(ctx context.Context, readOnly bool) error {
 	return n.engine.SetReadOnly(ctx, readOnly)
 }

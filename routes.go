@@ -60,8 +60,9 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 	})
 }
 
-// Route lets [Node.Web] serve one of your own handlers behind a rule. The pattern is as for http.ServeMux,
-// relative to the result of Web, and its wildcard {tenant} names the grain that the rule asks:
+// Route makes a [grains.Route] from one of your own handlers, so that [Node.Web] can serve it behind a rule. The
+// pattern is as for http.ServeMux, relative to the result of Web, and its wildcard {tenant} names the grain that
+// the rule asks:
 //
 //	api := node.Web(Admin.Allow(Invite, quern.Route("/orgs/{tenant}/report", quern.JSON(report))))
 //

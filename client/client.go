@@ -273,8 +273,8 @@ func (c *Client) Counter(key string) handles.Counter { return handles.NewCounter
 // Lock returns a handle to the lock with the given key. It does no I/O.
 func (c *Client) Lock(key string) handles.Lock { return handles.NewLock(c, key) }
 
-// Txn returns an empty transaction on the keys of one shard. The argument can be any key in that
-// shard, such as the tag that the transaction's keys share.
+// Txn returns an empty transaction, whose keys may be in any shards. The key selects the transaction's home; see
+// [handles.NewTxn].
 func (c *Client) Txn(key string) *handles.Txn { return handles.NewTxn(c, key) }
 
 // Map returns a handle to the map entry with the given key. It does no I/O.

@@ -14,6 +14,8 @@ import (
 
 // Invoke implements handles.Invoker. In addition to the operation's own errors, it can return the
 // errors that the package documentation lists.
+//
+// Audience: libraries.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
 	info := callinfo.From(ctx)
 	write := op.Method.Write
@@ -56,6 +58,8 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 }
 
 // InvokeAll implements handles.Batcher.
+//
+// Audience: libraries.
 func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	if info := callinfo.From(ctx); info.CountsWrites() {
 		defer op.CountWrites(info, ops)()

@@ -112,6 +112,8 @@ func origin(header metadata.MD) handles.Origin {
 var errNoCalls = failure.New(failure.Unreachable, "this client supports only streams, not unary calls")
 
 // Status lists the nodes of the cluster, as seen by the node that the client is connected to.
+//
+// Audience: operators.
 func (c *Client) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
 	out := new(quernv1.ClusterServiceStatusResponse)
 	if err := c.read(ctx, quernv1.ClusterService_Status_FullMethodName, &quernv1.ClusterServiceStatusRequest{}, out); err != nil {
@@ -121,6 +123,8 @@ func (c *Client) Status(ctx context.Context) (*quernv1.ClusterServiceStatusRespo
 }
 
 // Where returns the shard of a key and the node that owns the shard.
+//
+// Audience: operators.
 func (c *Client) Where(ctx context.Context, key string) (*quernv1.ClusterServiceWhereResponse, error) {
 	if !utf8.ValidString(key) {
 		return nil, failure.New(failure.InvalidKey, "the key is not valid UTF-8")
@@ -135,6 +139,8 @@ func (c *Client) Where(ctx context.Context, key string) (*quernv1.ClusterService
 // SetNodeState changes the state of a node in the cluster. A "ready" node takes shards, a
 // "cordoned" node keeps its shards but takes no more, and a "draining" node hands its shards to
 // other nodes. SetNodeState returns once the node has started to act on the change.
+//
+// Audience: operators.
 func (c *Client) SetNodeState(ctx context.Context, node, state string) error {
 	return c.ask(ctx, quernv1.ClusterService_SetNodeState_FullMethodName, &quernv1.ClusterServiceSetNodeStateRequest{Node: node, State: state}, new(quernv1.ClusterServiceSetNodeStateResponse))
 }
@@ -153,6 +159,8 @@ func (c *Client) GetKeys(ctx context.Context, in *quernv1.KeyServiceGetRequest) 
 
 // ExportKeys returns a page of stored keys with all of their data. The command "quern export" uses
 // this method.
+//
+// Audience: operators.
 func (c *Client) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
 	out := new(quernv1.TransferServiceExportResponse)
 	return out, c.read(ctx, quernv1.TransferService_Export_FullMethodName, in, out, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
@@ -160,6 +168,8 @@ func (c *Client) ExportKeys(ctx context.Context, in *quernv1.TransferServiceExpo
 
 // CompareKeys reports what an import of the same keys would do. The command "quern import" uses
 // this method.
+//
+// Audience: operators.
 func (c *Client) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {
 	out := new(quernv1.TransferServiceCompareResponse)
 	return out, c.read(ctx, quernv1.TransferService_Compare_FullMethodName, in, out)
@@ -167,61 +177,83 @@ func (c *Client) CompareKeys(ctx context.Context, in *quernv1.TransferServiceCom
 
 // PauseGrains stops the delivery of messages and reminders on all nodes until ResumeGrains is
 // called. The pause survives restarts.
+//
+// Audience: operators.
 func (c *Client) PauseGrains(ctx context.Context) error {
 	return c.ask(ctx, quernv1.MaintenanceService_PauseGrains_FullMethodName, &quernv1.MaintenanceServicePauseGrainsRequest{}, new(quernv1.MaintenanceServicePauseGrainsResponse))
 }
 
 // ResumeGrains resumes the delivery of messages and reminders after PauseGrains, a restore or an
 // import.
+//
+// Audience: operators.
 func (c *Client) ResumeGrains(ctx context.Context) error {
 	return c.ask(ctx, quernv1.MaintenanceService_ResumeGrains_FullMethodName, &quernv1.MaintenanceServiceResumeGrainsRequest{}, new(quernv1.MaintenanceServiceResumeGrainsResponse))
 }
 
 // SetReadOnly makes all nodes refuse writes with READ_ONLY, or accept them again; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) SetReadOnly(ctx context.Context, readOnly bool) error {
 	in := &quernv1.MaintenanceServiceSetReadOnlyRequest{ReadOnly: &readOnly}
 	return c.ask(ctx, quernv1.MaintenanceService_SetReadOnly_FullMethodName, in, new(quernv1.MaintenanceServiceSetReadOnlyResponse))
 }
 
 // Purge erases a grain of a user-defined kind; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Purge(ctx context.Context, kind, key string) error {
 	return c.ask(ctx, quernv1.MaintenanceService_Purge_FullMethodName, &quernv1.MaintenanceServicePurgeRequest{Kind: kind, Key: key}, new(quernv1.MaintenanceServicePurgeResponse))
 }
 
 // Edit replaces the state of a grain of a user-defined kind; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditRequest) error {
 	return c.ask(ctx, quernv1.MaintenanceService_Edit_FullMethodName, in, new(quernv1.MaintenanceServiceEditResponse))
 }
 
 // CompactStore removes deleted data from the disks of all nodes; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) CompactStore(ctx context.Context, in *quernv1.MaintenanceServiceCompactRequest) (*quernv1.MaintenanceServiceCompactResponse, error) {
 	out := new(quernv1.MaintenanceServiceCompactResponse)
 	return out, c.ask(ctx, quernv1.MaintenanceService_Compact_FullMethodName, in, out)
 }
 
 // CountVersions returns one page of a count of a kind's stored values; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) CountVersions(ctx context.Context, in *quernv1.MaintenanceServiceCountVersionsRequest) (*quernv1.MaintenanceServiceCountVersionsResponse, error) {
 	out := new(quernv1.MaintenanceServiceCountVersionsResponse)
 	return out, c.read(ctx, quernv1.MaintenanceService_CountVersions_FullMethodName, in, out)
 }
 
 // Migrate starts the migration of a kind, or reports its progress; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Migrate(ctx context.Context, in *quernv1.MaintenanceServiceMigrateRequest) (*quernv1.MaintenanceServiceMigrateResponse, error) {
 	out := new(quernv1.MaintenanceServiceMigrateResponse)
 	return out, c.ask(ctx, quernv1.MaintenanceService_Migrate_FullMethodName, in, out)
 }
 
 // Block keeps the handlers of a grain, or one method of a kind, from running; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Block(ctx context.Context, in *quernv1.MaintenanceServiceBlockRequest) error {
 	return c.ask(ctx, quernv1.MaintenanceService_Block_FullMethodName, in, new(quernv1.MaintenanceServiceBlockResponse))
 }
 
 // Unblock removes a block, if it exists; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Unblock(ctx context.Context, in *quernv1.MaintenanceServiceUnblockRequest) error {
 	return c.ask(ctx, quernv1.MaintenanceService_Unblock_FullMethodName, in, new(quernv1.MaintenanceServiceUnblockResponse))
 }
 
 // ListBlocks returns all blocks; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServiceListBlocksResponse, error) {
 	out := new(quernv1.MaintenanceServiceListBlocksResponse)
 	return out, c.read(ctx, quernv1.MaintenanceService_ListBlocks_FullMethodName, new(quernv1.MaintenanceServiceListBlocksRequest), out)
@@ -229,18 +261,24 @@ func (c *Client) ListBlocks(ctx context.Context) (*quernv1.MaintenanceServiceLis
 
 // ListKinds returns the user-defined kinds of the connected node, with their methods; see
 // KindService.
+//
+// Audience: operators.
 func (c *Client) ListKinds(ctx context.Context) (*quernv1.KindServiceListResponse, error) {
 	out := new(quernv1.KindServiceListResponse)
 	return out, c.read(ctx, quernv1.KindService_List_FullMethodName, new(quernv1.KindServiceListRequest), out)
 }
 
 // ListStuck returns a page of the messages that were refused or keep failing; see MessageService.
+//
+// Audience: operators.
 func (c *Client) ListStuck(ctx context.Context, in *quernv1.MessageServiceListRequest) (*quernv1.MessageServiceListResponse, error) {
 	out := new(quernv1.MessageServiceListResponse)
 	return out, c.read(ctx, quernv1.MessageService_List_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // RetryMessages retries up to 1,000 pending messages; see MessageService.
+//
+// Audience: operators.
 func (c *Client) RetryMessages(ctx context.Context, messages []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
 	out := new(quernv1.MessageServiceRetryResponse)
 	err := c.ask(ctx, quernv1.MessageService_Retry_FullMethodName, &quernv1.MessageServiceRetryRequest{Messages: messages}, out)
@@ -248,6 +286,8 @@ func (c *Client) RetryMessages(ctx context.Context, messages []*quernv1.MessageR
 }
 
 // DropMessages deletes up to 1,000 pending messages; see MessageService.
+//
+// Audience: operators.
 func (c *Client) DropMessages(ctx context.Context, messages []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
 	out := new(quernv1.MessageServiceDropResponse)
 	err := c.ask(ctx, quernv1.MessageService_Drop_FullMethodName, &quernv1.MessageServiceDropRequest{Messages: messages}, out)
@@ -256,30 +296,40 @@ func (c *Client) DropMessages(ctx context.Context, messages []*quernv1.MessageRe
 
 // Backup starts a backup on the node, or polls a backup that is already running, and returns the
 // backup's progress; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Backup(ctx context.Context, in *quernv1.MaintenanceServiceBackupRequest) (*quernv1.MaintenanceServiceBackupResponse, error) {
 	out := new(quernv1.MaintenanceServiceBackupResponse)
 	return out, c.ask(ctx, quernv1.MaintenanceService_Backup_FullMethodName, in, out)
 }
 
 // StoreStatus lists the servers of a PostgreSQL store; see StoreService.
+//
+// Audience: operators.
 func (c *Client) StoreStatus(ctx context.Context) (*quernv1.StoreServiceStatusResponse, error) {
 	out := new(quernv1.StoreServiceStatusResponse)
 	return out, c.read(ctx, quernv1.StoreService_Status_FullMethodName, new(quernv1.StoreServiceStatusRequest), out)
 }
 
 // ChangeStore changes the servers of a PostgreSQL store; see StoreService.
+//
+// Audience: operators.
 func (c *Client) ChangeStore(ctx context.Context, in *quernv1.StoreServiceChangeRequest) (*quernv1.StoreServiceChangeResponse, error) {
 	out := new(quernv1.StoreServiceChangeResponse)
 	return out, c.ask(ctx, quernv1.StoreService_Change_FullMethodName, in, out)
 }
 
 // Diagnose returns troubleshooting data from the node; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
 	out := new(quernv1.MaintenanceServiceDiagnoseResponse)
 	return out, c.read(ctx, quernv1.MaintenanceService_Diagnose_FullMethodName, in, out, grpc.MaxCallRecvMsgSize(math.MaxInt32))
 }
 
 // Activity reports the load on the nodes and any problems; see MaintenanceService.
+//
+// Audience: operators.
 func (c *Client) Activity(ctx context.Context) (*quernv1.MaintenanceServiceActivityResponse, error) {
 	out := new(quernv1.MaintenanceServiceActivityResponse)
 	return out, c.read(ctx, quernv1.MaintenanceService_Activity_FullMethodName, new(quernv1.MaintenanceServiceActivityRequest), out, grpc.MaxCallRecvMsgSize(math.MaxInt32))

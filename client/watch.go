@@ -28,6 +28,8 @@ var (
 
 // Watch implements handles.Watcher. The watch survives broken connections and node restarts, and
 // continues until ctx is done.
+//
+// Audience: libraries.
 func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 	if !utf8.ValidString(w.Key) {
 		return failure.New(failure.InvalidKey, "the key is not valid UTF-8")

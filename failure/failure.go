@@ -22,13 +22,15 @@ import (
 	"time"
 )
 
-// Outcome indicates whether a failed operation may have changed anything.
+// Outcome indicates whether a failed operation may have changed anything. To ask a node what has become of an
+// earlier call, use the function handles.Outcome.
 type Outcome uint8
 
 const (
 	// NotDone means that this try changed nothing and never will.
 	NotDone Outcome = iota
-	// Unknown means that the operation may or may not have been applied.
+	// Unknown means that the operation may or may not have been applied. Several reasons have this
+	// outcome, of which [OutcomeUnknown] is only one.
 	Unknown
 )
 

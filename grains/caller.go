@@ -138,9 +138,10 @@ func runsHandlers(op *handles.Operation) bool {
 	return op.Method.Kind == handles.KindGrain || slices.ContainsFunc(q.GetOperations(), isCall)
 }
 
-// Internal marks the method of an [OnWrite] or [OnRead] part as internal, and returns the marked
-// part. Only grains can call an internal method or send messages to it. Any other caller fails with
-// DENIED, even in the node's own process.
+// Internal returns a copy of an [OnWrite] or [OnRead] part whose method is internal. Only grains can call an
+// internal method or send messages to it. Any other caller fails with DENIED, even in the node's own process.
+//
+// Audience: generated code.
 func (p Part[S]) Internal() Part[S] {
 	p.part.internal = true
 	return p

@@ -31,7 +31,7 @@ const (
 // Collection is a [Table] or a [Feed].
 type Collection interface{ asKept() kept }
 
-// Keeps declares the collections that each grain of the kind has. It returns k.
+// Keeps declares the collections that each grain of the kind has. It changes k, and returns it.
 func (k *Kind) Keeps(collections ...Collection) *Kind {
 	site := caller()
 	for _, c := range collections {

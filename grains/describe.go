@@ -10,12 +10,16 @@ import (
 
 // Describe sets the description of the method's operation in OpenAPI. It changes the declaration for all
 // copies of m, so call it where m is declared. It returns m.
+//
+// Audience: generated code.
 func (m WriteMethod[Q, A]) Describe(text string) WriteMethod[Q, A] {
 	m.to.setDescription(text)
 	return m
 }
 
-// Describe is like [WriteMethod.Describe].
+// Describe is like [WriteMethod.Describe]. It changes the declaration for all copies of m, and returns m.
+//
+// Audience: generated code.
 func (m ReadMethod[Q, A]) Describe(text string) ReadMethod[Q, A] {
 	m.to.setDescription(text)
 	return m
@@ -25,7 +29,9 @@ func (m *method) setDescription(text string) {
 	m.change(m, "Describe", func() bool { return m.description == text }, func() { m.description = text })
 }
 
-// Describe sets the description of the kind's tag in OpenAPI. It returns k.
+// Describe sets the description of the kind's tag in OpenAPI. It changes k, and returns it.
+//
+// Audience: generated code.
 func (k *Kind) Describe(text string) *Kind {
 	return k.change(func() { k.description = text })
 }
@@ -36,6 +42,8 @@ func (k *Kind) Describe(text string) *Kind {
 //
 // A document has the descriptions only if it lists the kind and needs T. If a kind describes a type twice,
 // the last description applies.
+//
+// Audience: generated code.
 func DescribeType[S, T any](text string, fields map[string]string) Part[S] {
 	d := &kind.TypeDescription{Type: reflect.TypeFor[T](), Text: text, Fields: maps.Clone(fields)}
 	return Part[S]{part: part{description: d, site: caller()}}

@@ -32,6 +32,8 @@ type EncodedCall struct {
 
 // Encode returns a call of the method, with the idempotency key and the guard of m. It fails with
 // INVALID_FIELD if the request cannot be encoded.
+//
+// Audience: libraries.
 func (m WriteMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
 	c := EncodedCall{Key: key, IdempotencyKey: m.once}
 	if m.guard != nil {
@@ -42,6 +44,8 @@ func (m WriteMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
 }
 
 // Encode is like [WriteMethod.Encode].
+//
+// Audience: libraries.
 func (m ReadMethod[Q, A]) Encode(key string, in Q) (EncodedCall, error) {
 	c := EncodedCall{Key: key, Read: true}
 	err := m.to.encodeCall(&c, place(m.to.request, in, nil))
@@ -73,6 +77,8 @@ func (m *method) setRequest(c *EncodedCall, request []byte) {
 
 // UpgradeCall converts the request of a call to the method's current type; see [WriteMethod.UpgradeRequest]. If the
 // call has already been made, the result does not count as its retry, and fails with ID_REUSED.
+//
+// Audience: libraries.
 func (m WriteMethod[Q, A]) UpgradeCall(c EncodedCall) (EncodedCall, error) {
 	return m.to.upgradeCall(c)
 }
@@ -93,6 +99,8 @@ func (m *method) upgradeCall(c EncodedCall) (EncodedCall, error) {
 }
 
 // Call is like [WriteMethod.Call]. [WriteMethod.DecodeReply] decodes its result.
+//
+// Audience: libraries.
 func (c EncodedCall) Call(ctx context.Context, to handles.Invoker) (json.RawMessage, error) {
 	request, err := unwrapJSON(c.Request, c.Binary)
 	if err != nil {
@@ -119,6 +127,8 @@ func (c EncodedCall) Call(ctx context.Context, to handles.Invoker) (json.RawMess
 
 // DecodeReply decodes a result of [EncodedCall.Call], which an earlier version of the program may have stored.
 // It fails if a field of the reply appears to have been renamed since.
+//
+// Audience: libraries.
 func (m WriteMethod[Q, A]) DecodeReply(reply json.RawMessage) (out A, err error) {
 	at, err := m.to.decodeStoredReply(reply)
 	if err != nil {
@@ -128,6 +138,8 @@ func (m WriteMethod[Q, A]) DecodeReply(reply json.RawMessage) (out A, err error)
 }
 
 // DecodeReply is like [WriteMethod.DecodeReply].
+//
+// Audience: libraries.
 func (m ReadMethod[Q, A]) DecodeReply(reply json.RawMessage) (A, error) {
 	return WriteMethod[Q, A]{to: m.to}.DecodeReply(reply)
 }
@@ -175,6 +187,8 @@ var anyMethod = method{kind: "*", name: "*", write: true}
 
 // OnAnyRefusal is like [OnRefusal], for each message that has no handler of its own. It does not receive the
 // entries of feeds. A request is as it was sent, even if its method has upgrades.
+//
+// Audience: generated code.
 func OnAnyRefusal[S any](handle func(state *S, t *Turn, r Refused[EncodedCall]) error) Part[S] {
 	bound := &refusal{handler: newHandler(&anyMethod, "OnAnyRefusal handler", handle, handle == nil)}
 	bound.code = func(s *state, t *Turn, r Refused[unsafe.Pointer]) error {

@@ -31,8 +31,9 @@ const (
 	expiryDeletes = 1024
 )
 
-// KeepFor makes the feed's entries expire, and returns f. Call it where the feed is declared. The period must
-// be at least a second. A feed has one period for all grains, so a second one makes the declaration invalid.
+// KeepFor makes the feed's entries expire. It changes the declaration for all copies of f, and returns f. Call it
+// where the feed is declared. The period must be at least a second. A feed has one period for all grains, so a
+// second one makes the declaration invalid.
 //
 // An entry expires once the period has passed since its Time. It is then removed as by [Feed.Trim]: never
 // earlier, and normally within a minute, even if nobody calls the grain. Until then, it can still be read.
@@ -44,9 +45,9 @@ func (f Feed[V]) KeepFor(period time.Duration) Feed[V] {
 	return f
 }
 
-// KeepFor makes the table's entries expire, and returns tb. K must be a time.Time, or a struct that begins with one.
-// An entry expires once the period has passed since that time, whenever it was put. Otherwise KeepFor works like
-// [Feed.KeepFor].
+// KeepFor makes the table's entries expire. It changes the declaration for all copies of tb, and returns tb. K must
+// be a time.Time, or a struct that begins with one. An entry expires once the period has passed since that time,
+// whenever it was put. Otherwise KeepFor works like [Feed.KeepFor].
 func (tb Table[K, V]) KeepFor(period time.Duration) Table[K, V] {
 	tb.of.keepFor(period)
 	tb.expires = true

@@ -16,6 +16,8 @@ const featureTag = "quernfeature"
 
 // HasFeature reports whether all nodes of the cluster support a feature, which is a form of stored data that
 // earlier releases cannot handle. It does not make the cluster record the feature.
+//
+// Audience: libraries.
 func (v *View) HasFeature(name string) bool { return v.turn.HasFeature(name) }
 
 // gatedField is a field of a request that has a featureTag.

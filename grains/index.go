@@ -23,9 +23,9 @@ const (
 	MaxIndexValueBytes = kind.MaxEntryKey
 )
 
-// Index finds the grains of a kind by values that are derived from their states. S is the type of the
-// state, and K is the type of the values. An Index is a declaration, and holds no data. [OnIndex] adds it
-// to its kind.
+// Index finds the grains of a kind by values that are derived from their states. S is the type of the state, and K
+// is the type of the values. An Index is a declaration, and holds no data. The generator declares one for each
+// method with the mark //quern:index, as in AccountIndexes.ByCents.
 type Index[S any, K comparable] struct {
 	_  [0]func(*S) K // prevents comparison, so that fields can be added later; see also erase.go
 	of *index
@@ -50,6 +50,8 @@ type index struct {
 //
 // K is a string, an integer, a float, a bool, a time.Time, or a struct of such fields. Values are ordered field by
 // field. Strings are compared byte by byte, and must be valid UTF-8. Floats must be finite, and -0 counts as 0.
+//
+// Audience: generated code.
 func NewIndex[S any, K comparable](kind Name, name string) Index[S, K] {
 	return Index[S, K]{of: newIndex(kind, name, caller(), reflect.TypeFor[K]())}
 }
@@ -80,6 +82,8 @@ type boundIndex struct {
 // The function runs at the end of each turn that changes the state, unless the turn deletes the grain. It
 // must depend only on the state, and must not change it. If the function panics, the turn fails, except
 // that a zero state then has no values.
+//
+// Audience: generated code.
 func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Part[S] {
 	b := &boundIndex{index: ix.of}
 	if values != nil {
@@ -99,13 +103,13 @@ func (p Part[S]) KeepsIndexes() Part[S] {
 	return p
 }
 
-// TrackChanges lets [Changes] follow the grains of the kind. It returns k.
+// TrackChanges lets [Changes] follow the grains of the kind. It changes k, and returns it.
 func (k *Kind) TrackChanges() *Kind {
 	return k.change(func() { k.tracked = true })
 }
 
-// PublicQueries lets the handlers of quern.Node.Handler serve the queries, the totals and the changes of the
-// kind. These return the whole state of any grain, so restrict them with an [Interceptor]. It returns k.
+// PublicQueries lets the handlers of quern.Node.Handler serve the queries, the totals and the changes of the kind.
+// These return the whole state of any grain, so restrict them with an [Interceptor]. It changes k, and returns it.
 func (k *Kind) PublicQueries() *Kind {
 	return k.change(func() { k.publicQueries = true })
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Kind is a type of grain: a state type and the handlers of its methods. Declare a kind with
-// [New], and serve it by passing it to quern.Config.Kinds or serve.Main.
+// Kind is a type of grain: a state type and the handlers of its methods. The generator writes a function such as
+// NewAccountKind that calls [New]. Serve its result by passing it to quern.Config.Kinds or serve.Main.
 //
 // The methods of a Kind change it. A node or a test world takes a copy when it starts, so later changes do
 // not affect it.
@@ -63,6 +63,8 @@ type part struct {
 // New declares a kind and its handlers. S is the type of a grain's state: either a struct, which
 // is stored as JSON, or a protobuf message. If the declaration is invalid, quern.Open returns an
 // error with the declaration's file and line.
+//
+// Audience: generated code.
 func New[S any](name Name, parts ...Part[S]) *Kind {
 	erased := make([]part, len(parts))
 	for i := range parts {
@@ -78,9 +80,9 @@ func newKind(name Name, site string, state stateType, parts []part) *Kind {
 	return k
 }
 
-// StoredAs declares that the kind was renamed. The argument is the old name, under which the
-// kind's grains are stored. The grains stay under that name, and callers can use either name.
-// If the kind was renamed twice, pass only its first name. StoredAs returns k.
+// StoredAs declares that the kind was renamed. The argument is the old name, under which the kind's grains are
+// stored. The grains stay under that name, and callers can use either name. If the kind was renamed twice, pass
+// only its first name. StoredAs changes k, and returns it.
 func (k *Kind) StoredAs(old Name) *Kind {
 	k.stateVersions.declare(old)
 	return k.change(func() {
@@ -92,7 +94,9 @@ func (k *Kind) StoredAs(old Name) *Kind {
 }
 
 // Invalid makes quern.Open fail with err, unless it is nil. A library can thus report a mistake in its arguments
-// like one in the declaration. Invalid returns k.
+// like one in the declaration. Invalid changes k, and returns it.
+//
+// Audience: libraries.
 func (k *Kind) Invalid(err error) *Kind {
 	if err == nil {
 		return k
@@ -104,6 +108,8 @@ func (k *Kind) Invalid(err error) *Kind {
 func (k *Kind) Name() Name { return k.name }
 
 // StoredName returns the argument of [Kind.StoredAs], or else the kind's name.
+//
+// Audience: libraries.
 func (k *Kind) StoredName() Name { return k.stored }
 
 // OnWrite binds a write method to its handler, which may change the state. A handler that needs to
@@ -113,6 +119,8 @@ func (k *Kind) StoredName() Name { return k.stored }
 // returned to the caller, and also to any retry with the same idempotency key. Any other error
 // fails the call with HANDLER_FAILED, and a retry runs the handler again. If a slow handler may
 // already have written to other grains, the call fails with OUTCOME_UNKNOWN instead.
+//
+// Audience: generated code.
 func OnWrite[S, Q, A any, T *Turn | *SlowTurn](m WriteMethod[Q, A], handle func(state *S, t T, in Q) (A, error)) Part[S] {
 	p := part{site: caller()}
 	switch handle := any(handle).(type) {
@@ -126,6 +134,8 @@ func OnWrite[S, Q, A any, T *Turn | *SlowTurn](m WriteMethod[Q, A], handle func(
 
 // OnRead binds a read method to its handler. If the handler changes the state, a test fails, and a
 // node undoes the change. Without quern.Config.Strict, the change stays, and is stored with the next write.
+//
+// Audience: generated code.
 func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q) (A, error)) Part[S] {
 	h := bind(m.to, handle, func(t *Turn) *View { return &t.View })
 	return Part[S]{part: part{handler: h, site: caller()}}
@@ -138,6 +148,8 @@ func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q
 //
 // A converted state is stored with the grain's next change. The convert function has the same time
 // limit as a handler. The function does not run for a grain that does not exist.
+//
+// Audience: generated code.
 func Upgrade[Old, S any](from int, convert func(old *Old, state *S) error) Part[S] {
 	u := &stateUpgrade{upgrade: upgrade{from: from}, of: stateTypeOf[Old]()}
 	u.convert = func(old, room unsafe.Pointer, _ *coder) (unsafe.Pointer, error) {

@@ -55,9 +55,9 @@ func (m *method) watch(ctx context.Context, to handles.Invoker, key string, in u
 	})
 }
 
-// Public marks the feed as public and returns f. Anyone who may read a grain can follow its public
-// feeds. Call Public where the feed is declared. Omitting Public does not keep a feed secret,
-// because the right to read a grain also allows exporting all of its collections.
+// Public marks the feed as public. It changes the declaration for all copies of f, and returns f. Anyone who may
+// read a grain can follow its public feeds. Call Public where the feed is declared. Omitting Public does not keep a
+// feed secret, because the right to read a grain also allows exporting all of its collections.
 func (f Feed[V]) Public() Feed[V] {
 	if c := f.of; c != nil {
 		c.change(c, "Public", func() bool { return c.public }, func() { c.public = true })

@@ -61,10 +61,9 @@ func NewLocal[T any](open func(ctx context.Context, key string) (T, error), clos
 	}}
 }
 
-// IdleFor returns a Local that refers to the same value, but closes it once the grain has been idle
-// for d. A grain is idle while it is not handling a call or message and none of its handlers or
-// tasks is using the value. Zero means the default of 2 minutes. If d is negative, the value stays
-// open in an idle grain.
+// IdleFor returns a copy of l that refers to the same value, but closes it once the grain has been idle for d. A
+// grain is idle while it is not handling a call or message and none of its handlers or tasks is using the value.
+// Zero means the default of 2 minutes. If d is negative, the value stays open in an idle grain.
 func (l Local[T]) IdleFor(d time.Duration) Local[T] {
 	l.idleFor = d
 	return l

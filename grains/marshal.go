@@ -43,6 +43,8 @@ func addValueType(c *coder) any {
 
 // Marshal returns the JSON of a value. V is a type that a request can have. Unlike json.Marshal, it fails if a part
 // of the value would be lost. A protobuf message becomes ProtoJSON, which lacks the message's unknown fields.
+//
+// Audience: libraries.
 func Marshal[V any](value V) (json.RawMessage, error) {
 	return valueTypeOf[V]().marshal(unsafe.Pointer(&value))
 }
@@ -59,6 +61,8 @@ func (of *valueType) marshal(value unsafe.Pointer) ([]byte, error) {
 }
 
 // Unmarshal decodes a result of [Marshal] like a stored state. Empty data is the zero value.
+//
+// Audience: libraries.
 func Unmarshal[V any](data json.RawMessage) (value V, err error) {
 	of := valueTypeOf[V]()
 	if err = of.invalid; err == nil && len(data) > 0 {
@@ -70,6 +74,8 @@ func Unmarshal[V any](data json.RawMessage) (value V, err error) {
 // Hash returns a hash of a value that can be stored. It is the same in all releases, and does not change if
 // the fields of a struct are reordered or a field with its zero value is added. V is a type that a request
 // can have.
+//
+// Audience: libraries.
 func Hash[V any](value V) (uint64, error) {
 	of := valueTypeOf[V]()
 	return of.hashValue(place(of.hashed, value, nil))
@@ -92,11 +98,15 @@ func (of *valueType) hashValue(value unsafe.Pointer) (uint64, error) {
 // digits and underscores. The path of a field for [Kind.Drops] is NAME.value.Field.
 //
 // A name may be removed at any time. For values that have upgrades, use [StoresWith].
+//
+// Audience: libraries.
 func Stores[S, V any](name string) Part[S] {
 	return Part[S]{part: part{value: Codec[V]{}.stored(name), site: caller()}}
 }
 
 // StoresWith is like [Stores], for the results of [Codec.Marshal].
+//
+// Audience: libraries.
 func StoresWith[S, V any](name string, c Codec[V]) Part[S] {
 	return Part[S]{part: part{value: c.stored(name), site: caller()}}
 }

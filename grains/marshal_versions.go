@@ -14,6 +14,8 @@ import (
 //
 // A value of version 1 is its plain JSON. A later one has the form ["$version",2,VALUE], which a program that
 // knows no versions fails to decode, where it would read an object as a zero value.
+//
+// Audience: libraries.
 type Codec[V any] struct {
 	_        [0]*V     // see erase.go
 	versions *versions // nil without upgrades; never changes

@@ -21,8 +21,8 @@ type Name string
 // type. Each is a plain Go type, which is sent as JSON, or a pointer to a protobuf message.
 // A program that only calls the method does not need the method's handler.
 //
-// Describe, Refuses, Repeatable, Waits, UpgradeRequest and UpgradeReply change the declaration for all copies of the
-// method. They panic if they would change a method that a node or a test world is using.
+// Describe, Refuses, Repeatable, Waits, NeedsRequest, UpgradeRequest and UpgradeReply change the declaration for all
+// copies of the method. They panic if they would change a method that a node or a test world is using.
 type WriteMethod[Q, A any] struct {
 	_     [0]func(Q) A // prevents comparison, so that fields can be added later; see also erase.go
 	to    *method
@@ -38,12 +38,16 @@ type ReadMethod[Q, A any] struct {
 
 // Write declares a method that may change its grain. The method's name consists of letters, digits
 // and underscores.
+//
+// Audience: generated code.
 func Write[Q, A any](kind Name, name string) WriteMethod[Q, A] {
 	return WriteMethod[Q, A]{to: newMethod[Q, A](kind, name, true, caller())}
 }
 
 // Read declares a method that does not change its grain. The method's name consists of letters,
 // digits and underscores.
+//
+// Audience: generated code.
 func Read[Q, A any](kind Name, name string) ReadMethod[Q, A] {
 	return ReadMethod[Q, A]{to: newMethod[Q, A](kind, name, false, caller())}
 }

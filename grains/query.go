@@ -27,6 +27,8 @@ import (
 // The handler runs outside the shard on a copy of the state, and delays no write. It must not change that copy. One run
 // may take 10 s, make 256 queries and reads, and get 10,000 rows or groups. A query method cannot be a step of a
 // transaction, or the method of a [Rule].
+//
+// Audience: generated code.
 func OnQuery[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, q *Query, in Q) (A, error)) Part[S] {
 	h := newHandler(m.to, "handler", handle, handle == nil)
 	h.query = func(s *state, q *Query, in unsafe.Pointer) (unsafe.Pointer, error) {

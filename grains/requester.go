@@ -8,6 +8,8 @@ import (
 
 // Requester is what the messages and tasks of a turn inherit from it: the user, the metadata, and the W3C
 // trace context. A grain can store a Requester, and act for it in a later turn; see [OnBehalfOf].
+//
+// Audience: libraries.
 type Requester struct {
 	User        string            `json:",omitempty"`
 	Meta        map[string]string `json:",omitempty"`
@@ -16,6 +18,8 @@ type Requester struct {
 }
 
 // Requester returns the requester of the call or the message.
+//
+// Audience: libraries.
 func (v *View) Requester() Requester {
 	v.info.Observe()
 	info := v.info.Copy()
@@ -28,6 +32,8 @@ func (v *View) Requester() Requester {
 
 // OnBehalfOf gives a message, a reminder or a task the requester r instead of the turn's own, even if r is the
 // zero value. The turn fails if r breaks the rules of [WithUser] or [WithMeta].
+//
+// Audience: libraries.
 func OnBehalfOf(r Requester) SendOption { return SendOption{is: optionRequester, requester: &r} }
 
 // encode returns the value of kind.Message.Info.

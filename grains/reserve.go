@@ -3,4 +3,6 @@ package grains
 // Reserve takes bytes from the node's memory budget, for what a library keeps in memory beside the states. All
 // reservations together get at most a quarter of the budget. Reserve returns nil if there is no room. Otherwise,
 // the caller must call release once, from any goroutine, even if the turn is undone.
+//
+// Audience: libraries.
 func (v *View) Reserve(bytes int) (release func()) { return v.turn.Reserve(int64(bytes)) }

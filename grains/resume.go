@@ -18,6 +18,8 @@ import (
 // needs no message, and a grain can have as much of it as its tables hold.
 
 // MaxWorkName is the maximum length of the name of a piece of work, in bytes; see [Resumable].
+//
+// Audience: libraries.
 const MaxWorkName = 512
 
 // Resumable lets a grain start a task several times for one piece of work, for example when an operator
@@ -31,6 +33,8 @@ const MaxWorkName = 512
 //
 // The results of the writes are kept for as long as the function "unfinished" returns true. It must do so from
 // the first start until the last task has ended. It runs like a read handler, whenever a result would expire.
+//
+// Audience: libraries.
 func Resumable[S, Q, A any](task Task[Q, A], work func(in Q) string, unfinished func(state *S, t *View, work string) bool) Part[S] {
 	r := &resumption{task: task.to}
 	if work != nil && unfinished != nil {
@@ -73,6 +77,8 @@ func (task *boundTask) workOf(in unsafe.Pointer) string {
 
 // KeepFor lets another grain decide how long the results of the attempt's writes are kept: for as long as that
 // grain calls the given work of its [Resumable] task unfinished. Call KeepFor before the first write.
+//
+// Audience: libraries.
 func (t *TaskTurn) KeepFor(of Name, key, task, work string) {
 	t.attempt.Message = kind.MessageName(string(of), key, listedWork(task, work))
 }
@@ -80,6 +86,8 @@ func (t *TaskTurn) KeepFor(of Name, key, task, work string) {
 // Repeat makes the attempt ask again for writes that earlier tasks of its work were refused. All other writes
 // still get a replay. The arguments are the [Result.Refused] of those tasks, oldest first, and every later task of
 // the work must pass them too. Call Repeat before the first write.
+//
+// Audience: libraries.
 func (t *TaskTurn) Repeat(refused ...string) { t.repeats = append(t.repeats, refused...) }
 
 // name returns the Result.Refused of a write. It is a stored format.

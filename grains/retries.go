@@ -15,13 +15,18 @@ const maxRetryDelay = 30 * 24 * time.Hour
 // Retries says how the attempts of a task, a step or a job are repeated; see [Timeout], [Attempts] and [Backoff].
 // Zero fields have the defaults: one minute for each attempt, no limit on attempts, and a delay that grows from
 // a second to five minutes.
+//
+// Declare the rules with a mark above the method, such as "//quern:retries attempts=5 timeout=30s", from which the
+// generator writes [Task.With]. The options of [Task.Start] override them for one start.
 type Retries struct {
 	Timeout        time.Duration `json:",omitempty"` // for a queue's worker, the length of its lease
 	Attempts       int           `json:",omitempty"`
 	First, Longest time.Duration `json:",omitempty"`
 }
 
-// WithDefaults returns r with all its durations set, or an error if no task can follow r.
+// WithDefaults returns a copy of r with all its durations set, or an error if no task can follow r.
+//
+// Audience: libraries.
 func (r Retries) WithDefaults() (Retries, error) {
 	r.Timeout = cmp.Or(r.Timeout, DefaultTaskTimeout)
 	r.Longest = cmp.Or(r.Longest, max(r.First, 5*time.Minute))
@@ -54,6 +59,8 @@ func (r Retries) apply(to *kind.Message) error {
 }
 
 // With returns a copy of the task whose [Task.Start] follows other rules. The options of Start override them.
+//
+// Audience: generated code.
 func (task Task[Q, A]) With(r Retries) Task[Q, A] {
 	task.retries = r
 	return task
@@ -62,6 +69,8 @@ func (task Task[Q, A]) With(r Retries) Task[Q, A] {
 // Supervised returns a copy of the task for a grain that does its own retrying. If [OnTask] binds that copy, the
 // task ends with its first attempt that returns or times out, and [Result.Excused] says whether the attempt counts.
 // After [Later], the result's error is OVERLOADED. A task that keeps crashing its node ends with LIMIT.
+//
+// Audience: libraries.
 func (task Task[Q, A]) Supervised() Task[Q, A] {
 	task.supervised = true
 	return task

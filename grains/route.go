@@ -9,7 +9,8 @@ import (
 )
 
 // Route opens methods or feeds to the web; see quern.Node.Web. Create routes with [WriteMethod.Allow],
-// [ReadMethod.Allow], [Feed.Allow] and [Rule.Allow].
+// [ReadMethod.Allow], [Feed.Allow] and [Rule.Allow]. The function quern.Route makes a Route from an HTTP handler of
+// your own.
 //
 // Its exported fields are deprecated, because only the engine needs them.
 type Route kind.SealedRoute
@@ -52,13 +53,13 @@ func routeTo[Q any](m *method, site string, rule func(user, key string, in Q) bo
 	return seal(kind.Route{Kind: string(m.kind), Method: m.name, Site: site, Bind: bind, Reacher: m})
 }
 
-// Limit returns a route like r on which each user may make the given number of calls at once, and regains them
-// evenly over the period:
+// Limit returns a copy of r on which each user may make the given number of calls at once, and regains them evenly
+// over the period:
 //
 //	RoomMethods.Post.Allow(grains.LoggedIn).Limit(30, time.Minute)
 //
-// A further call does not run, and fails with OVERLOADED, which has the status 429 and the header Retry-After. All
-// methods and feeds of r count together. Each call of a batch counts, and so does the start of a watch. Anonymous
+// A further call does not run. Its reason is OVERLOADED, not LIMIT, with the status 429 and the header Retry-After.
+// All methods and feeds of r count together. Each call of a batch counts, and so does the start of a watch. Anonymous
 // callers are told apart by their IP addresses. If a route has several limits, all apply.
 //
 // Each result of quern.Node.Web counts by itself, in memory, so keep a quota that must be exact in a grain. Web
@@ -81,12 +82,16 @@ func Owner[Q any](user, key string, _ Q) bool { return user != "" && user == key
 // Refuses declares the refusals with which the method may reject a call, so that OpenAPI lists them. A test
 // world reports any other refusal. Refuses changes the declaration for all copies of m, so call it where m
 // is declared. It returns m.
+//
+// Audience: generated code.
 func (m WriteMethod[Q, A]) Refuses(refusals ...failure.Refusal) WriteMethod[Q, A] {
 	m.to.addRefusals(refusals)
 	return m
 }
 
-// Refuses is like [WriteMethod.Refuses].
+// Refuses is like [WriteMethod.Refuses]. It changes the declaration for all copies of m, and returns m.
+//
+// Audience: generated code.
 func (m ReadMethod[Q, A]) Refuses(refusals ...failure.Refusal) ReadMethod[Q, A] {
 	m.to.addRefusals(refusals)
 	return m

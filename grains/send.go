@@ -202,6 +202,8 @@ type Refused[Q any] struct {
 // OnRefusal binds a handler that runs when the recipient refuses a message that the grain sent
 // with the method m. The handler can, for example, refund a payment. The handler runs in a turn of
 // the sending grain, and is retried if it returns an error.
+//
+// Audience: generated code.
 func OnRefusal[S, Q, A any](m WriteMethod[Q, A], handle func(state *S, t *Turn, r Refused[Q]) error) Part[S] {
 	bound := &refusal{handler: newHandler(m.to, "OnRefusal handler", handle, handle == nil)}
 	bound.code = func(s *state, t *Turn, r Refused[unsafe.Pointer]) error {

@@ -12,9 +12,9 @@ import (
 	"github.com/quern-io/quern/internal/values/shape"
 )
 
-// Drops declares that fields, collections, methods or other kinds were removed on purpose, and returns k.
-// Without it, a node refuses to start if stored data has lost its reader, which may only have been renamed.
-// The node's error gives the path to pass, such as "state.Email" or "kind Account". The data stays in the
+// Drops declares that fields, collections, methods or other kinds were removed on purpose. It changes k, and
+// returns it. Without Drops, a node refuses to start if stored data has lost its reader, which may only have been
+// renamed. The node's error gives the path to pass, such as "state.Email" or "kind Account". The data stays in the
 // store. The declaration can be deleted once the program has been rolled out everywhere, unless it names a kind.
 //
 // Dropping a kind ends it. Its stored results expire, and "quern grain purge" erases its grains. Once no node has served

@@ -10,6 +10,8 @@ import (
 
 // Strict is for libraries. It reports whether the turn runs on a node with quern.Config.Strict, or in a world from
 // grainstest.Strict. The grain's next turn may get another result, so store whatever depends on it.
+//
+// Audience: libraries.
 func (t *Turn) Strict() bool { return t.machine.strict }
 
 // SetStrict implements kind.Strict.

@@ -39,6 +39,8 @@ type Task[Q, A any] struct {
 
 // NewTask declares a task of a kind. The task's name consists of letters, digits and underscores,
 // and may equal the name of one of the kind's methods. Bind the task's code with [OnTask].
+//
+// Audience: generated code.
 func NewTask[Q, A any](kind Name, name string) Task[Q, A] {
 	return Task[Q, A]{to: newMethod[Q, A](kind, name, true, caller())}
 }
@@ -74,7 +76,8 @@ func (m *method) start(t AnyTurn, in unsafe.Pointer, r Retries, options []SendOp
 
 // Timeout limits each attempt of a task to d, which must be between 1 ms and [MaxTaskTimeout]. The
 // attempt's context ends after that time. An attempt that has not returned five seconds later is
-// abandoned, and counts as failed. The default is [DefaultTaskTimeout].
+// abandoned, and counts as failed. The default is [DefaultTaskTimeout]. In contrast, workflow.Timeout limits a
+// whole run.
 func Timeout(d time.Duration) SendOption { return SendOption{is: optionTimeout, duration: d} }
 
 // Attempts ends a task when n of its attempts have failed; n must be at least 1. The task's
@@ -199,6 +202,8 @@ func (t *TaskTurn) asCaller() *quernv1.GrainCaller {
 // The function "done" receives the task's result in a turn of the grain. If that function returns
 // an error, its changes are rolled back and it is retried like the handler of a message; the task
 // does not run again.
+//
+// Audience: generated code.
 func OnTask[S, Q, A any](task Task[Q, A], run func(t *TaskTurn, in Q) (A, error), done func(state *S, t *Turn, r Result[Q, A]) error) Part[S] {
 	m := task.to
 	bound := &boundTask{handler: newHandler(m, "handler", done, run == nil || done == nil), supervised: task.supervised}

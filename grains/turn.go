@@ -72,9 +72,13 @@ func (v *View) TraceContext() context.Context { return tracing.Context(v.info) }
 
 // Lifetime returns a context that is done once the node has stopped. Each node always returns the same one.
 // A library can use it to drop what it keeps in memory beside the states.
+//
+// Audience: libraries.
 func (v *View) Lifetime() context.Context { return v.turn.Lifetime() }
 
 // Kinds returns the kinds of the node's program. The caller must not change the slice.
+//
+// Audience: libraries.
 func (v *View) Kinds() []*Kind { return v.machine.program }
 
 // Turn is passed to a write handler, along with the state and the request. The Turn is valid until

@@ -20,19 +20,21 @@ func (m WriteMethod[Q, A]) UpgradeRequest(upgrades ...ValueUpgrade[Q]) WriteMeth
 }
 
 // UpgradeReply is like [WriteMethod.UpgradeRequest], for the replies that are stored for retries with an
-// idempotency key.
+// idempotency key. It changes the declaration for all copies of m, and returns m.
 func (m WriteMethod[Q, A]) UpgradeReply(upgrades ...ValueUpgrade[A]) WriteMethod[Q, A] {
 	addUpgrades(m.to, "UpgradeReply", &m.to.replies, upgrades)
 	return m
 }
 
-// UpgradeRequest is like [WriteMethod.UpgradeRequest], for the requests of unfinished tasks.
+// UpgradeRequest is like [WriteMethod.UpgradeRequest], for the requests of unfinished tasks. It changes the
+// declaration for all copies of the task, and returns the task.
 func (task Task[Q, A]) UpgradeRequest(upgrades ...ValueUpgrade[Q]) Task[Q, A] {
 	addUpgrades(task.to, "UpgradeRequest", &task.to.requests, upgrades)
 	return task
 }
 
-// UpgradeReply is like [WriteMethod.UpgradeRequest], for the replies that their grains have yet to receive.
+// UpgradeReply is like [WriteMethod.UpgradeRequest], for the replies that their grains have yet to receive. It
+// changes the declaration for all copies of the task, and returns the task.
 func (task Task[Q, A]) UpgradeReply(upgrades ...ValueUpgrade[A]) Task[Q, A] {
 	addUpgrades(task.to, "UpgradeReply", &task.to.replies, upgrades)
 	return task

@@ -24,8 +24,8 @@ type selection struct {
 	err   error // fails every query
 }
 
-// Where returns the part of the index whose values meet a condition, such as Where("Org", "=", "acme"). No query
-// of the result leaves that part, whatever its [Range] or its cursor.
+// Where returns a copy of ix for the part of the index whose values meet a condition, such as Where("Org", "=",
+// "acme"). No query of the result leaves that part, whatever its [Range] or its cursor.
 //
 // The field is named as in the struct K, or is "" if K is not a struct. The operator is =, !=, <, <=, >, >=, or ^=
 // for a string that starts with the value. If the arguments do not fit K, each query fails with INVALID_FIELD.
@@ -40,7 +40,8 @@ func (ix Index[S, K]) Where(field, operator string, value any) Index[S, K] {
 	return ix
 }
 
-// WithTag returns the part of the index whose grains have the given tag in their keys. Its queries read only one shard.
+// WithTag returns a copy of ix for the part of the index whose grains have the given tag in their keys. Its queries
+// read only one shard.
 func (ix Index[S, K]) WithTag(tag string) Index[S, K] {
 	ix.selection = ix.selection.withTag(tag)
 	return ix

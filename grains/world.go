@@ -9,12 +9,16 @@ import (
 
 // Testing reports whether the turn runs in a world of package grainstest, and whether that world is strict. A
 // library can then make checks that would cost too much on a node.
+//
+// Audience: libraries.
 func (t *Turn) Testing() (world, strict bool) {
 	return t.machine.tested, t.machine.tested && t.machine.strict
 }
 
-// Audit adds a check that a strict world of package grainstest runs when its test ends, once the world is
-// idle. An error fails the test. Nodes never run the check. Audit returns k.
+// Audit adds a check that a strict world of package grainstest runs when its test ends, once the world is idle. An
+// error fails the test. Nodes never run the check. Audit changes k, and returns it.
+//
+// Audience: libraries.
 func (k *Kind) Audit(check func(ctx context.Context, to handles.Invoker) error) *Kind {
 	if check == nil {
 		return k.Invalid(errors.New("the function passed to Audit is nil"))

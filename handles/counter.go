@@ -13,6 +13,8 @@ import (
 const KindCounter = "counter"
 
 // The methods of a counter, for use by implementations of [Invoker] such as test fakes.
+//
+// Audience: libraries.
 var (
 	CounterAdd           = counterMethod("Add", true)
 	CounterAddMany       = &Method{Kind: KindCounter, Name: "AddMany", Procedure: "/quern.v1.CounterService/AddMany", Write: true, Many: true}
@@ -63,11 +65,11 @@ func NewCounter(to Invoker, key string) Counter { return Counter{to: to, key: ke
 // Key returns the counter's key.
 func (c Counter) Key() string { return c.key }
 
-// IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
-// to retry. The id is 1 to 128 bytes long and identifies the write, as an order number does. If the
-// same write is repeated with the same id within the retention period (24 hours by default), the
-// repeated write changes nothing and returns the original result, even if that result was a
-// rejection. A different write with the same id fails with ID_REUSED.
+// IdempotencyKey returns a copy of the handle whose writes carry the idempotency key id, which makes them safe to
+// retry. The id is 1 to 128 bytes long and identifies the write, as an order number does. If the same write is
+// repeated with the same id within the retention period (24 hours by default), the repeated write changes nothing
+// and returns the original result, even if that result was a rejection. A different write with the same id fails
+// with ID_REUSED.
 func (c Counter) IdempotencyKey(id string) Counter {
 	c.once = id
 	return c

@@ -12,6 +12,8 @@ import (
 )
 
 // The watch methods, for use by implementations of [Watcher] such as test fakes.
+//
+// Audience: libraries.
 var (
 	CounterWatch = &WatchMethod{
 		Method:  counterMethod("Watch", false),

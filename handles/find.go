@@ -19,10 +19,14 @@ import (
 
 // KindKey is the Method.Kind of the methods that read the grains of all shards. The request names the
 // actual kind.
+//
+// Audience: libraries.
 const KindKey = "key"
 
 // The methods that carry queries, for use by implementations of [Invoker]. Their operations have no Key,
 // and any node can answer them. Programs use them through grains.Index, grains.All and grains.Changes.
+//
+// Audience: libraries.
 var (
 	KeyFind      = &Method{Kind: KindKey, Name: "Find", Procedure: quernv1.KeyService_Find_FullMethodName}
 	KeyFindWhere = &Method{Kind: KindKey, Name: "FindWhere", Procedure: quernv1.KeyService_FindWhere_FullMethodName}

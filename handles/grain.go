@@ -4,6 +4,8 @@ import quernv1 "github.com/quern-io/quern/messages/quern/v1"
 
 // KindGrain is the Method.Kind of calls to all user-defined kinds. The request names the actual
 // kind.
+//
+// Audience: libraries.
 const KindGrain = "grain"
 
 // KindMany is the kind that runs bulk operations for clients of earlier releases. Those clients
@@ -14,11 +16,15 @@ const KindMany = "many"
 
 // GrainState is a built-in method that reads a grain's state. Every user-defined kind has this
 // method.
+//
+// Audience: operators.
 const GrainState = "$state"
 
 // GrainDelete is a built-in method that deletes a grain whose state cannot be read. Every
 // user-defined kind has this method. It fails with CONDITION_FAILED for a grain whose state can be
 // read.
+//
+// Audience: operators.
 const GrainDelete = "$delete"
 
 // These built-in methods manage a grain's pending messages. Every user-defined kind has these
@@ -33,9 +39,13 @@ const (
 
 // GrainFollow is a built-in method that reads a page of a public feed. Every user-defined kind has
 // this method. Programs use it through [FollowFeed].
+//
+// Audience: libraries.
 const GrainFollow = "$follow"
 
 // The methods that carry calls to user-defined kinds, for use by implementations of [Invoker].
+//
+// Audience: libraries.
 var (
 	GrainWrite = &Method{Kind: KindGrain, Name: "Write", Procedure: quernv1.GrainService_Write_FullMethodName, Write: true}
 	// GrainWriteSlow is like GrainWrite, for methods with slow handlers.

@@ -72,24 +72,23 @@ func (locks twoGuards) Invoke(context.Context, *Operation) error {
 // Watch implements Watcher.
 func (locks twoGuards) Watch(ctx context.Context, _ *Watch) error { return locks.Invoke(ctx, nil) }
 
-// Guarded returns a handle whose writes carry the guard g.
+// Guarded returns a copy of the handle whose writes carry the guard g.
 func (c Counter) Guarded(g Guard) Counter {
 	c.to = checkGuards(c.to, c.guard.message(), g)
 	c.guard = &g
 	return c
 }
 
-// Guarded returns a handle whose writes carry the guard g.
+// Guarded returns a copy of the handle whose writes carry the guard g.
 func (m MapEntry) Guarded(g Guard) MapEntry {
 	m.to = checkGuards(m.to, m.guard.message(), g)
 	m.guard = &g
 	return m
 }
 
-// Guarded returns a handle whose writes carry the guard g, which refers to a different lock. If
-// Acquire has to wait, the guard is checked again before the lock is granted. The renewals of a
-// [Lease] also carry the guard, and the lease is lost with FENCED_TOKEN if the guard is rejected.
-// Releasing a lease needs no guard.
+// Guarded returns a copy of the handle whose writes carry the guard g, which refers to a different lock. If Acquire
+// has to wait, the guard is checked again before the lock is granted. The renewals of a [Lease] also carry the
+// guard, and the lease is lost with FENCED_TOKEN if the guard is rejected. Releasing a lease needs no guard.
 func (l Lock) Guarded(g Guard) Lock {
 	l.to = checkGuards(l.to, l.guard.message(), g)
 	l.guard = &g

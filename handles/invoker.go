@@ -21,6 +21,8 @@ type Invoker interface {
 }
 
 // Batcher is an [Invoker] that accepts many operations in one call.
+//
+// Audience: libraries.
 type Batcher interface {
 	Invoker
 	// InvokeAll runs ops concurrently, in no particular order. It returns once every operation has
@@ -31,6 +33,8 @@ type Batcher interface {
 
 // InvokeAll runs ops concurrently. It makes a single call if the Invoker is a [Batcher], and
 // otherwise starts one goroutine per operation.
+//
+// Audience: libraries.
 func InvokeAll(ctx context.Context, to Invoker, ops []*Operation) {
 	if b, ok := to.(Batcher); ok {
 		b.InvokeAll(ctx, ops)
@@ -44,6 +48,8 @@ func InvokeAll(ctx context.Context, to Invoker, ops []*Operation) {
 }
 
 // Method describes a method of a kind.
+//
+// Audience: libraries.
 type Method struct {
 	// Kind is the kind's name, such as counter.
 	Kind string
@@ -62,6 +68,8 @@ type Method struct {
 }
 
 // Operation is one call to one grain, in the form that an [Invoker] receives.
+//
+// Audience: libraries.
 type Operation struct {
 	// Method is the method to call. Invoke may replace it with the method that the grain's kind
 	// requires, for example GrainWrite with GrainWriteSlow.

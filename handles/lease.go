@@ -15,7 +15,8 @@ import (
 const maxLeaseMargin = 500 * time.Millisecond
 
 // Lease represents a held lock. It renews itself until it is released or lost. Always call
-// Release, even if the lease was lost. A Lease is safe for concurrent use.
+// Release, even if the lease was lost. A Lease is safe for concurrent use. A job that a queue's worker holds is a
+// workflow.Lease instead.
 //
 // Stop the work that the lock protects when the [Lease.Lost] channel is closed. A process that was
 // paused, for example by a debugger or because its virtual machine was suspended, notices the loss

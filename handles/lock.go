@@ -11,6 +11,8 @@ import (
 const KindLock = "lock"
 
 // The methods of a lock, for use by implementations of [Invoker] such as test fakes.
+//
+// Audience: libraries.
 var (
 	LockAcquire      = &Method{Kind: KindLock, Name: "Acquire", Procedure: "/quern.v1.LockService/Acquire", Write: true, Waits: true}
 	LockRenew        = lockMethod("Renew", true)
@@ -55,10 +57,9 @@ func NewLock(to Invoker, key string) Lock { return Lock{to: to, key: key} }
 // Key returns the lock's key.
 func (l Lock) Key() string { return l.key }
 
-// IdempotencyKey returns a handle whose calls of Renew, Release, ReleaseOwner and ForceRelease
-// carry the idempotency key id; see [Counter.IdempotencyKey]. Requests for the lock and the calls
-// of a [Lease] do not carry the idempotency key, because the owner that they name already makes
-// those calls safe to retry.
+// IdempotencyKey returns a copy of the handle whose calls of Renew, Release, ReleaseOwner and ForceRelease carry
+// the idempotency key id; see [Counter.IdempotencyKey]. Requests for the lock and the calls of a [Lease] do not
+// carry the idempotency key, because the owner that they name already makes those calls safe to retry.
 func (l Lock) IdempotencyKey(id string) Lock {
 	l.once = id
 	return l
@@ -179,6 +180,8 @@ func (l Lock) release(ctx context.Context, token uint64, owner string) error {
 // renewal; until then, only a [Guard] stops their writes. The reason must be 1 to 512 bytes long.
 // The node logs the reason if the request arrives over HTTP or as a unary gRPC call, as requests
 // from the quern command do.
+//
+// Audience: operators.
 func (l Lock) ForceRelease(ctx context.Context, reason string) (int, error) {
 	k := lockForces.get(l.key, l.once)
 	k.request.IdempotencyKey = l.once

@@ -14,6 +14,8 @@ import (
 const KindMap = "map"
 
 // The methods of a map entry, for use by implementations of [Invoker] such as test fakes.
+//
+// Audience: libraries.
 var (
 	MapPut            = mapMethod("Put", true)
 	MapGet            = mapMethod("Get", false)
@@ -57,8 +59,8 @@ func NewMapEntry(to Invoker, key string) MapEntry { return MapEntry{to: to, key:
 // Key returns the entry's key.
 func (m MapEntry) Key() string { return m.key }
 
-// IdempotencyKey returns a handle whose writes carry the idempotency key id, which makes them safe
-// to retry; see [Counter.IdempotencyKey].
+// IdempotencyKey returns a copy of the handle whose writes carry the idempotency key id, which makes them safe to
+// retry; see [Counter.IdempotencyKey].
 func (m MapEntry) IdempotencyKey(id string) MapEntry {
 	m.once = id
 	return m

@@ -67,7 +67,7 @@ func (s *batchedMapGet) release() bool {
 }
 
 // IdempotencyKey sets the idempotency key of a put in a batch; see [Counter.IdempotencyKey]. Call
-// this method before [Batch.Do].
+// this method before [Batch.Do]. It changes the operation, and returns a.
 func (a MapAnswer) IdempotencyKey(id string) MapAnswer {
 	if q, ok := a.op.Request.(*quernv1.MapServicePutRequest); ok {
 		q.IdempotencyKey, a.op.IdempotencyKey = id, id

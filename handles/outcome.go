@@ -36,7 +36,8 @@ type CallOutcome struct {
 }
 
 // Outcome asks a node or a client what has become of the call with an idempotency key, without applying
-// that call. For a transaction, pass [KindTransaction] and the key of its home.
+// that call. For a transaction, pass [KindTransaction] and the key of its home. To learn from an error whether its
+// call may have been applied, use failure.OutcomeOf instead.
 //
 // A call that is still on its way may be applied after Outcome has reported [CallNone]. So to make sure that
 // a call happens exactly once, repeat it with the same idempotency key.

@@ -177,7 +177,7 @@ func reusable(op *Operation) bool {
 }
 
 // IdempotencyKey sets the idempotency key of a write in a batch; see [Counter.IdempotencyKey].
-// Call this method before [Batch.Do].
+// Call this method before [Batch.Do]. It changes the operation, and returns a.
 func (a CounterAnswer) IdempotencyKey(id string) CounterAnswer {
 	switch q := a.op.Request.(type) {
 	case *quernv1.CounterServiceAddRequest:

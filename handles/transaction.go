@@ -16,6 +16,8 @@ const KindTransaction = "transaction"
 
 // TransactionCommit is the method that commits a transaction, for use by implementations of
 // [Invoker] such as test fakes.
+//
+// Audience: libraries.
 var TransactionCommit = &Method{
 	Kind: KindTransaction, Name: "Commit", Procedure: "/quern.v1.TransactionService/Commit", Write: true,
 }
@@ -60,7 +62,7 @@ func NewTxn(to Invoker, key string) *Txn {
 
 // IdempotencyKey sets the transaction's idempotency key; see [Counter.IdempotencyKey]. The
 // idempotency key is scoped to the key that was passed to NewTxn, so a retry must use both the
-// same key and the same idempotency key.
+// same key and the same idempotency key. It changes t, and returns it.
 func (t *Txn) IdempotencyKey(id string) *Txn {
 	t.request.IdempotencyKey = id
 	return t
@@ -71,7 +73,7 @@ func (t *Txn) IdempotencyKey(id string) *Txn {
 // Deprecated: use [Txn.IdempotencyKey].
 func (t *Txn) Once(id string) *Txn { return t.IdempotencyKey(id) }
 
-// Guarded attaches the guard g to all writes of the transaction.
+// Guarded attaches the guard g to all writes of the transaction. It changes t, and returns it.
 func (t *Txn) Guarded(g Guard) *Txn {
 	t.to = checkGuards(t.to, t.request.GetGuard(), g)
 	t.request.Guard = g.message()

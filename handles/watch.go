@@ -22,6 +22,8 @@ import (
 const WatchHeartbeat = 10 * time.Second
 
 // Watcher is an [Invoker] that can watch keys. Nodes and clients implement it.
+//
+// Audience: libraries.
 type Watcher interface {
 	// Watch calls w.Each with the key's current state and then with its changes, until ctx is done
 	// or w.Each returns an error. Watch restarts the watch after a temporary interruption. Watch
@@ -30,6 +32,8 @@ type Watcher interface {
 }
 
 // WatchMethod is a method that responds with a stream of events.
+//
+// Audience: libraries.
 type WatchMethod struct {
 	*Method
 	// Request returns the request to watch a key.
@@ -39,6 +43,8 @@ type WatchMethod struct {
 }
 
 // Watch is a watch on one key, in the form that a [Watcher] receives.
+//
+// Audience: libraries.
 type Watch struct {
 	Method *WatchMethod
 	Key    string
@@ -57,6 +63,8 @@ type Watch struct {
 }
 
 // WatchMessage is a response to a watch: either an event or a heartbeat.
+//
+// Audience: libraries.
 type WatchMessage interface {
 	proto.Message
 	// GetEpoch and GetSequence return the event's [Place].
@@ -66,6 +74,8 @@ type WatchMessage interface {
 
 // Event is for implementations of [Watcher]. It represents one change to a key and is shared by
 // all watchers of that key. An Event is immutable and safe for concurrent use.
+//
+// Audience: libraries.
 type Event struct {
 	message   WatchMessage
 	heartbeat func() *Event
@@ -75,6 +85,8 @@ type Event struct {
 }
 
 // NewEvent returns an event for message, which must not be modified afterwards.
+//
+// Audience: libraries.
 func NewEvent(message WatchMessage) *Event {
 	e := &Event{message: message}
 	e.heartbeat = sync.OnceValue(func() *Event { return NewEvent(heartbeatOf(message)) })

@@ -34,11 +34,15 @@ func engineOf(kind *grains.Kind) *engine {
 
 // Check evaluates the unfinished runs of a cluster with the code of kind, which must be a result of
 // [Workflow.Kind]. It changes nothing, and returns the Status.Problem of each key that would be blocked.
+//
+// Audience: operators.
 func Check(ctx context.Context, to handles.Invoker, kind *grains.Kind) (map[string]string, error) {
 	return CheckIn(ctx, to, kind, []*grains.Kind{kind})
 }
 
 // CheckIn is like [Check], but knows all kinds of the new program, and so which of them have been renamed.
+//
+// Audience: operators.
 func CheckIn(ctx context.Context, to handles.Invoker, kind *grains.Kind, program []*grains.Kind) (map[string]string, error) {
 	e := engineOf(kind)
 	if e == nil {

@@ -21,7 +21,8 @@ func Keep(d time.Duration) Part {
 }
 
 // Timeout limits each run that begins from now on to d, over all its rounds; 0 means no limit. A run that takes longer
-// is canceled, and so undone, and its fault is TimedOut. A failed run that is retried gets the time anew.
+// is canceled, and so undone, and its fault is TimedOut. A failed run that is retried gets the time anew. To limit
+// one attempt of a step, as [grains.Timeout] does for a task, set the Timeout of its [Retries].
 func Timeout(d time.Duration) Part {
 	return Part{bind: func(e *engine) {
 		e.timeout = d
@@ -75,6 +76,8 @@ type engine struct {
 // If the function returns an error, the run cancels what it has started, waits for it, runs the undo
 // functions, and fails. If the function panics, or does not match the run's records, the run is blocked.
 // A blocked run starts nothing, keeps what arrives for it, and continues once a deployment has fixed it.
+//
+// Audience: generated code.
 func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) *grains.Kind {
 	e := &engine{
 		name:     f.name,

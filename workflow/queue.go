@@ -40,6 +40,8 @@ type Queue[Q, A any] struct {
 }
 
 // NewQueue declares a queue.
+//
+// Audience: generated code.
 func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 	return Queue[Q, A]{
 		Add:       declareAdd[Q](kind),
@@ -77,7 +79,8 @@ func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
 func (q Queue[Q, A]) Do(w *Run, key string, j Job[Q]) (A, error) { return q.Go(w, key, j).Wait(w) }
 
 // Limit bounds the attempts of a queue or a group. Zero fields set no bound. Starts are spread evenly,
-// except that the starts of 200 ms may come together. Repeated attempts count too.
+// except that the starts of 200 ms may come together. Repeated attempts count too. A job beyond the limit waits,
+// and does not fail with the reason failure.Limit.
 type Limit struct {
 	Running int           `json:",omitempty"`
 	Starts  int           `json:",omitempty"`
@@ -105,7 +108,8 @@ type Take struct {
 	Wait time.Duration `json:",omitempty"`
 }
 
-// Lease is one attempt of a job that a worker has taken. ID is like Attempt.ID.
+// Lease is one attempt of a job that a worker has taken. ID is like Attempt.ID. Unlike the handles.Lease of a lock,
+// it does not renew itself; the worker calls the queue's Extend.
 type Lease[Q any] struct {
 	Token, ID, Group string
 	Attempt          int
@@ -113,7 +117,8 @@ type Lease[Q any] struct {
 	Until            time.Time
 }
 
-// Outcome ends a lease. A Fault with a Refusal ends the job. Any other fails only the attempt.
+// Outcome is the report with which a worker ends its [Lease], and is unrelated to failure.Outcome. A Fault with a
+// Refusal ends the job. Any other fails only the attempt.
 type Outcome[A any] struct {
 	Token string
 	Reply A      `json:",omitzero"`

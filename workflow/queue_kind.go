@@ -12,6 +12,8 @@ import (
 )
 
 // Kind serves the queue with a function. If that is nil, workers Take the jobs.
+//
+// Audience: generated code.
 func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grains.Kind {
 	k := &queueKind{limits: l}
 	if attempt != nil {

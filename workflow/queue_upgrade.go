@@ -37,8 +37,9 @@ func UpgradeJob[Old, Q any](from int, convert func(old Old) (Q, error)) JobUpgra
 	}
 }
 
-// UpgradeRequest returns a copy of q that converts the requests of earlier types in jobs, in messages to Add, and in
-// the stored replies of Take. It changes those two methods for all copies of q, so call it where q is declared.
+// UpgradeRequest returns a copy of q that converts the requests of earlier types in jobs, in messages to Add, and
+// in the stored replies of Take. It changes those two methods for all copies of q, so call it where q is declared,
+// and keep the result.
 func (q Queue[Q, A]) UpgradeRequest(upgrades ...JobUpgrade[Q]) Queue[Q, A] {
 	for _, u := range upgrades {
 		q.requests = q.requests.Upgrade(u.request)

@@ -29,6 +29,8 @@ type Signal[V any] struct {
 }
 
 // NewSignal declares a signal of the workflow with the given kind.
+//
+// Audience: generated code.
 func NewSignal[V any](kind grains.Name, name string) Signal[V] {
 	m := grains.Write[V, bool](kind, name).NeedsRequest().Refuses(NotFound, Ended, Full, TooLarge).Waits()
 	return Signal[V]{WriteMethod: m, kind: kind, name: name, declared: name}
@@ -42,7 +44,8 @@ func (s Signal[V]) StoredAs(old string) Signal[V] {
 }
 
 // Upgrade returns a copy of s that converts the values of earlier types that runs have stored; see
-// [grains.UpgradeValue]. It includes UpgradeRequest, so call it where s is declared.
+// [grains.UpgradeValue]. It also changes the declaration of the signal's method for all copies of s, so call it
+// where s is declared, and keep the result.
 func (s Signal[V]) Upgrade(upgrades ...grains.ValueUpgrade[V]) Signal[V] {
 	s.WriteMethod = s.UpgradeRequest(upgrades...)
 	s.upgrades = slices.Concat(s.upgrades, upgrades)
@@ -93,6 +96,8 @@ type boundSignal struct {
 }
 
 // OnSignal lets the workflow receive a signal.
+//
+// Audience: generated code.
 func OnSignal[V any](s Signal[V]) Part {
 	receive := onceStarted(func(r *turn, value V) (bool, error) {
 		encoded, err := s.codec.Marshal(value)

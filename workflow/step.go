@@ -19,6 +19,8 @@ type Step[Q, A any] struct {
 }
 
 // NewStep declares a step, which any number of workflows can bind. The name follows the rules for tasks.
+//
+// Audience: generated code.
 func NewStep[Q, A any](name string) Step[Q, A] { return Step[Q, A]{name: name} }
 
 // With returns a copy of s with other rules for its attempts.
@@ -95,6 +97,8 @@ type boundStep struct {
 
 // OnStep binds a step to the function that makes one attempt. A refusal ends the step. Any other error
 // fails only the attempt.
+//
+// Audience: generated code.
 func OnStep[Q, A any](s Step[Q, A], attempt func(*Attempt, Q) (A, error)) Part {
 	plain := attemptWith(attempt)
 	versioned := func(t *grains.TaskTurn, id string, number int, request json.RawMessage) (ending, error) {

@@ -91,6 +91,8 @@ type Workflow[Q, A any] struct {
 }
 
 // New declares a workflow. A program that only starts and watches runs needs nothing else.
+//
+// Audience: generated code.
 func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 	return Workflow[Q, A]{
 		Start:   grains.Write[Q, Phase](kind, "Start").NeedsRequest().Refuses(Exists, TooLarge),
@@ -105,7 +107,8 @@ func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 }
 
 // UpgradeRequest returns a copy of f that converts the requests of earlier types that runs have stored; see
-// [grains.UpgradeValue]. It includes Start.UpgradeRequest, so call it where f is declared.
+// [grains.UpgradeValue]. It also changes the declaration of Start for all copies of f, so call it where f is
+// declared, and keep the result.
 func (f Workflow[Q, A]) UpgradeRequest(upgrades ...grains.ValueUpgrade[Q]) Workflow[Q, A] {
 	f.Start = f.Start.UpgradeRequest(upgrades...)
 	f.types.requests = f.types.requests.Upgrade(upgrades...)
