@@ -120,3 +120,21 @@ func TestRemovedFastPathsAreRefused(t *testing.T) {
 	node.SubmitAdds(&handles.Adds{Done: done})
 	done.want(t, failure.UnknownMethod)
 }
+
+func TestOnceSetsTheIdempotencyKey(t *testing.T) {
+	t.Parallel()
+	node := openOneShard(t)
+	for range 2 {
+		_, err := node.Counter("hits").Once("call").Add(t.Context(), 1)
+		txn := node.Txn("hits").Once("transaction")
+		txn.CounterAdd("hits", 10)
+		batch := handles.NewBatch(node)
+		batch.CounterAdd("hits", 100).Once("batch")
+		if err := errors.Join(err, txn.Commit(t.Context()), batch.Do(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if sum, err := node.Counter("hits").Get(t.Context()); sum != 111 || err != nil {
+		t.Errorf("the sum is %d, %v; want 111", sum, err)
+	}
+}

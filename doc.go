@@ -3,42 +3,56 @@
 // define. Each key has one writer at a time, and a call returns once its change has been applied
 // exactly once and is on disk.
 //
-// A kind of grain is a struct and its methods:
+// Begin with package grains, which shows how to write the kind Account, and how "go generate" derives
+// NewAccountKind and AccountAt from it. This package runs such a kind:
 //
-//	//go:generate go run github.com/quern-io/quern/cmd/quern-generate
-//
-//	//quern:kind
-//	type Account struct{ Balance int64 }
-//
-//	func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
-//		a.Balance += cents
-//		return a.Balance
-//	}
-//
-// From these, "go generate" writes NewAccountKind and the handle AccountAt:
-//
-//	node, err := quern.Open(ctx, quern.Config{DataDir: "quern-data", Kinds: []*grains.Kind{NewAccountKind()}})
+//	node, err := quern.Open(ctx, quern.Config{
+//		DataDir: dir,
+//		Kinds:   []*grains.Kind{NewAccountKind()},
+//		Strict:  true,
+//	})
 //	if err != nil {
-//		return err
+//		log.Fatal(err)
 //	}
-//	defer node.Close(context.WithoutCancel(ctx)) // even if a signal has canceled ctx
+//	defer node.Close(context.WithoutCancel(ctx)) // even if ctx is canceled
 //
-//	balance, err := AccountAt(node, "alice").Deposit(ctx, 100)
-//	views, err := node.Counter("page:42").Add(ctx, 1)
+//	alice := AccountAt(node, "alice")
+//	cents, err := alice.IdempotencyKey("order-17").Deposit(ctx, 100)
 //
-// Package handles documents the values that [Node.Counter], [Node.Map], [Node.Lock] and [Node.Txn]
-// return. Package grains explains how to write your own grains. If Config.Listen is set, the node
-// also serves other programs, which connect with package client.
+// Set Config.Strict in every new program. The node then has the rules of a strict test world; see
+// docs/reference/strict.md.
+//
+// # The names that an application needs
+//
+//   - A node: [Open], [Config], [Node.Close].
+//   - Transactions: [Node.Txn].
+//   - The built-in kinds: [Node.Counter], [Node.Map], [Node.Lock].
+//   - Browsers and other HTTP clients: [Node.Web], [JSON], [Webhook].
+//   - Errors: [Error], [OutcomeOf].
+//
+// In all packages, you can skip each name whose comment ends with "Audience: operators",
+// "Audience: libraries" or "Audience: generated code".
+//
+// # The other packages
+//
+//   - grains defines kinds, with their messages, indexes, tasks and collections.
+//   - grains/grainstest tests them, with a virtual clock and power failures.
+//   - workflow adds workflows and queues.
+//   - serve makes a whole program from kinds, with flags and commands. It calls Open for you.
+//   - client connects to a node in another process; see Config.Listen.
+//   - handles has counters, map entries, locks, transactions and batches.
+//   - failure has the errors, and the refusals that handlers return.
 //
 // # Errors
 //
-// A failed operation returns an [*Error]. Use errors.Is to test for a reason, and [OutcomeOf] to
-// find out whether the operation may have been applied:
+// A failed operation returns an [*Error]. Use errors.Is to test for a handler's refusal, or for a reason
+// such as [Overloaded]. [OutcomeOf] reports whether the operation may have been applied, in which case
+// only a retry with the same idempotency key is safe:
 //
 //	switch {
-//	case errors.Is(err, quern.Limit):
-//		// The operation was rejected and changed nothing.
+//	case errors.Is(err, BadAmount):
+//		fmt.Println("refused, and nothing has changed")
 //	case quern.OutcomeOf(err) == quern.Unknown:
-//		// The operation may have been applied. Retry with the same idempotency key.
+//		fmt.Println("perhaps applied")
 //	}
 package quern

@@ -1,7 +1,7 @@
-// Package bench generates load on a Quern target, measures it, and checks the results for
-// correctness. The target is a handles.Invoker, so it can be an in-process node or a network
-// client. The package prints nothing: [Run] returns a [Result], and [Result.WriteDir] saves the
-// result with its histogram and a report.
+// Package bench generates load on a Quern target, measures it, and checks the results for correctness. Its API can
+// change in any release. The target is a handles.Invoker, so it can be an in-process node or a network client. The
+// package prints nothing: [Run] returns a [Result], and [Result.WriteDir] saves the result with its histogram and a
+// report.
 //
 // # Load
 //

@@ -10,7 +10,11 @@
 //
 //	views, err := c.Counter("page:42").Add(ctx, 1)
 //
-// Grain methods accept a client as well, as in Deposit.Call(ctx, c, "alice", 100).
+// The handles and indexes of your own kinds accept a client in place of a node, as in
+// AccountAt(c, "alice").Deposit(ctx, 100); see package grains.
+//
+// An application needs [Dial], [Client.Txn] and [Client.Close], and for TLS or a token also [DialWith] and
+// [Options]. Most other methods serve the commands of quern, and their comments end with "Audience: operators".
 //
 // # Retries
 //

@@ -1,4 +1,4 @@
-// Package docs holds the manual of this version.
+// Package docs holds the manual of this version. Its API can change in any release.
 package docs
 
 import "embed"

@@ -12,8 +12,12 @@
 //
 // An error that is not an [*Error] did not come from Quern.
 //
-// A user-defined kind declares a [Refusal] for each way in which it can reject a call, such as
-// insufficient funds.
+// An application needs three things from this package:
+//
+//   - A [Refusal] is an error with which your own handler rejects a call, such as insufficient funds.
+//   - A [Reason], such as [Overloaded], says why a call has failed. Test for both with errors.Is.
+//   - [OutcomeOf] says whether the call may have been applied. Compare its result with [Unknown].
+//     Testing for the reason [OutcomeUnknown] is not enough, because it misses timeouts, for example.
 package failure
 
 import (

@@ -1,50 +1,109 @@
 // Package grains lets you define your own grains. A grain is a durable virtual actor: a state that
 // is stored under a key, and handlers that read or change that state one call at a time. A kind is
-// a type of grain.
+// a type of grain. When a call succeeds, its change has been applied exactly once and is on disk.
+//
+// # Write a kind
+//
+// A kind is a struct with the mark //quern:kind, in a file that is not a test:
+//
+//	import (
+//		"github.com/quern-io/quern/failure"
+//		"github.com/quern-io/quern/grains"
+//	)
 //
 //	//go:generate go run github.com/quern-io/quern/cmd/quern-generate
 //
+//	// Account is the state. A grain that was never written has the zero value.
+//	//
 //	//quern:kind
-//	type Account struct{ Balance int64 }
+//	type Account struct{ Cents int64 }
 //
-//	func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
-//		a.Balance += cents
-//		return a.Balance
+//	// Payment is the request of Pay.
+//	type Payment struct {
+//		To    string
+//		Cents int64
 //	}
 //
-// From these methods, "go generate" writes the kind's declarations and handles; see
-// docs/reference/generate.md. Pass NewAccountKind() to serve.Main or to quern.Config.Kinds, and call
-// the kind through a node or a client:
+//	// BadAmount is a refusal. Any error undoes the handler's changes.
+//	const BadAmount = failure.Refusal("BAD_AMOUNT")
 //
-//	balance, err := AccountAt(node, "alice").Deposit(ctx, 100)
+//	// Deposit is a write, because it takes a Turn.
+//	func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
+//		a.Cents += cents
+//		return a.Cents
+//	}
 //
-// When a call succeeds, the change has been applied exactly once and is on disk. Use package
-// grainstest to run kinds in tests.
+//	// Pay sends a message, which runs Deposit on another grain.
+//	func (a *Account) Pay(t *grains.Turn, p Payment) error {
+//		if p.Cents <= 0 || p.Cents > a.Cents {
+//			return BadAmount
+//		}
+//		a.Cents -= p.Cents
+//		SendToAccount(t, p.To).Deposit(p.Cents)
+//		return nil
+//	}
+//
+//	// Balance is a read, because it takes a View.
+//	func (a *Account) Balance(*grains.View) int64 { return a.Cents }
+//
+//	// ByCents returns the grain's value in an index.
+//	//
+//	//quern:index
+//	func (a *Account) ByCents() int64 { return a.Cents }
+//
+// Run "go mod tidy" and then "go generate". Generate again whenever you change a method's signature or a
+// mark. The package need not compile yet. The result is the file quern_gen.go, which you commit. It has:
+//
+//   - NewAccountKind(), the [Kind] to pass to serve.Program, quern.Config or grainstest.Strict;
+//   - AccountAt(node, key), a handle that calls each method through a node, a client or a test world;
+//   - SendToAccount(t, key), a handle that sends each write as a message;
+//   - AccountIn(txn, key), a handle that adds calls to a transaction;
+//   - AccountIndexes, AccountMethods and AccountTasks, with a field for each [Index], method and [Task];
+//   - AccountKind, the kind's [Name].
+//
+// A call takes a context instead of the turn, and always returns an error too. The optional
+// idempotency key makes it safe to retry:
+//
+//	alice := AccountAt(node, "alice")
+//	cents, err := alice.IdempotencyKey("order-17").Deposit(ctx, 100)
+//
+// Package grains/grainstest shows a test of this kind, and package serve makes it a program. Set
+// Strict in serve.Program or quern.Config, as this documentation assumes. The node then undoes a read's
+// changes, keeps messages in order, and fails a turn that would lose a write.
+//
+// # The names that an application needs
+//
+//   - Handlers take a [Turn], [View], [SlowTurn], [TaskTurn] or [Query].
+//   - A Turn has [Turn.ID], [Turn.Delete] and the methods of a View: [View.Key], [View.Now], [View.Caller].
+//   - Messages: [After], [At], [Every], [Named], [Turn.Cancel], [Refused].
+//   - Indexes: [Index.Find], [Index.Where], [Index.Page], [Index.Count], [Range], [Match].
+//   - Data that keeps growing: [NewTable], [NewFeed].
+//   - Tasks: [Task.Start], [Result], [Retries].
+//   - Browsers: [WriteMethod.Allow], [Owner], [Ask], [WithUser].
+//
+// You can skip each name whose comment ends with an audience. "Audience: generated code" marks the calls
+// that the generator writes for you, with which you can also declare a kind by hand; see [New].
+// "Audience: libraries" marks the support for packages that build kinds, such as workflow.
 //
 // # Handlers
 //
-// One run of a handler is called a turn. A handler computes its result from the state and the
-// request, and returns. The handler must not do I/O, sleep or call another grain, because all
-// grains in the same shard have to wait until the handler returns. The node abandons a handler
-// that runs for more than 5 s. Handlers need not be deterministic, because Quern stores states and
-// does not replay calls. The request and the reply belong to the caller, so a handler must copy
-// any slice or map that it keeps in the state.
+// A handler is an exported method with the parameters (dependencies..., turn, request) and the results
+// (reply, error). All but the turn are optional. A dependency, such as the client of another service,
+// becomes a parameter of NewAccountKind. The type of the turn says what the method is:
 //
-// A handler that needs to block takes a [*SlowTurn], which is also a context for I/O. Such a slow
-// handler works on a copy of the state. Other writes to the same grain wait until the slow handler
-// returns, but reads and other grains do not wait.
+//   - [*Turn]: a write, which may change the state and send messages.
+//   - [*View]: a read, which must not change the state.
+//   - [*SlowTurn]: a write that may do I/O and call other grains. Only its own grain's writes wait for it.
+//   - [*TaskTurn]: a task, which does I/O in the background, without the state.
+//   - [*Query]: a query method, which is a read that may also query indexes and read other grains.
 //
-//	func (a *Account) TopUp(cards Cards, t *grains.SlowTurn, cents int64) (int64, error) {
-//		if err := cards.Charge(t, t.ID(), cents); err != nil {
-//			return 0, err
-//		}
-//		a.Balance += cents
-//		return a.Balance, nil
-//	}
+// A handler with a Turn or a View must not do I/O, sleep or call another grain, because all grains in
+// the same shard wait for it. The node abandons such a handler after 5 s. The other three turns are
+// contexts, and also take the place of the node, as in AccountAt(t, "bob").Balance(t).
 //
-// A slow handler can keep a connection or a similar resource between calls; see [Local].
-//
-// A call can also wait for a change of its grain, without occupying it; see [Turn.Wait].
+// Handlers need not be deterministic, because Quern stores states and does not replay calls. A handler
+// and its caller share no memory, so the state may keep a slice or a map of the request, and the reply may be
+// a part of the state.
 //
 // To reject a call, a handler returns a [failure.Refusal]. The state is left unchanged, and a
 // retry with the same idempotency key gets the same refusal. Any other error, or a panic, also
@@ -52,69 +111,73 @@
 //
 // # Messages
 //
-// A handler can send a message to another grain, or to its own grain, with [WriteMethod.Send]:
+// A message is committed together with the turn's state change, and is applied exactly once, however long
+// delivery takes; see [WriteMethod.Send]. Options follow the request: [After] or [At] schedules the message,
+// for example as a reminder to the grain's own key, and [Every] or [Cron] makes a [Named] reminder periodic.
 //
-//	func (a *Account) Pay(t *grains.Turn, p Payment) (int64, error) {
-//		a.Balance -= p.Cents
-//		SendToAccount(t, p.To).Deposit(p.Cents)
-//		return a.Balance, nil
+// If the recipient refuses a Deposit, the sender's method DepositRefused runs, with a Turn and a [Refused].
+// Mark a method //quern:internal if only grains may use it.
+//
+// # Indexes
+//
+// An index method returns a value, a value and whether there is one, or a slice of values. A value is a
+// string, a number, a bool, a time, or a struct of these. [Index.Find] yields the grains that have one
+// value. [Index.Where] sets a condition on a field of the struct, or on the whole value if the field is "":
+//
+//	rich := AccountIndexes.ByCents.Where("", ">=", 50)
+//	for match, err := range rich.Scan(ctx, node, grains.Range[int64]{}) {
+//		if err != nil {
+//			log.Fatal(err)
+//		}
+//		fmt.Println(match.Key, match.State.Cents)
 //	}
 //
-// The message is committed together with the turn's state change, and is applied exactly once,
-// however long delivery takes. If the recipient refuses the message, the sender's [OnRefusal]
-// handler runs. Use [After], [At] and [Named] to schedule a message for later, for example as a
-// reminder, and [Every] or [Cron] to make a reminder periodic.
+// A query sees every write that was acknowledged before it began.
+//
+// # Transactions
+//
+// The calls of a transaction take effect together or not at all, in any kinds and shards. With a test world,
+// begin one with [handles.NewTxn].
+//
+//	txn := node.Txn("alice")
+//	AccountIn(txn, "carol").Deposit(5)
+//	AccountIn(txn, "alice").Pay(Payment{To: "bob", Cents: 30})
+//	err := txn.Commit(ctx)
 //
 // # Tasks
 //
-// A [Task] does I/O in the background, while its grain keeps taking calls. A task runs once the
-// turn that started it is durable. Failed attempts are retried. When the task ends, the grain
-// receives the [Result] in another turn; see [OnTask]. With [Resumable], a later task can continue
-// the work of one that has ended.
-//
-// # States
-//
-// A state is either a Go struct, which is stored as JSON, or a protobuf message.
-// Requests and replies can have either form, whichever the state has. A state can be up to
-// [MaxStateBytes] in size, and is stored until [Turn.Delete]. If you define a kind as a service
-// in a proto file, protoc-gen-quern generates the methods, an interface for the handlers and a
-// typed handle.
-//
-// A write handler modifies the state in memory. The engine takes a snapshot first and restores the
-// snapshot if the handler fails. If the handler succeeds, the engine checks that the changed parts
-// can be encoded and decoded again. The engine encodes the whole state once per commit. Fields
-// tagged json:"-" are not stored. A rollback restores such a field if the field holds only
-// numbers, strings and times. A rollback sets any other such field to its zero value.
+// If Charge is a method with a TaskTurn and an unnamed receiver, a handler starts it with
+// AccountTasks.Charge.Start(t, request). The task runs once that turn is durable, and failed attempts are
+// retried. When it ends, the method ChargeDone runs, with a Turn and a [Result]. For work with several
+// steps, use package workflow.
 //
 // # Collections
 //
-// A state is stored whole. Data that keeps growing belongs in a [Table], which is an ordered map,
-// or in a [Feed], which is an append-only log. The entries of tables and feeds are stored
-// separately from the state, and are committed together with the turn. Declare tables and feeds
-// with [NewTable] and [NewFeed], and pass them to [Kind.Keeps]. A handler that uses a collection
-// may run more than once; only the last run counts.
+// A state is stored whole, and can have up to [MaxStateBytes]. Data that keeps growing belongs in a [Table],
+// which is an ordered map, or in a [Feed], which is an append-only log. Declare each as a package-level
+// variable, as in grains.NewFeed[Payment](AccountKind, "payments"), and generate again. Each grain has its own
+// entries, which are committed together with the turn. A handler that uses a collection may run more than
+// once; only the last run counts.
 //
-// # Live updates
+// # Live updates and browsers
 //
-// A client can receive changes as they become durable. [ReadMethod.Watch] yields the reply of a read
-// whenever that reply changes, and [Feed.Follow] yields each entry of a public feed. With
-// [Feed.Subscribe], other grains receive each entry of a feed as a message.
+// For each read, the handle has a method such as WatchBalance, which yields the reply whenever it changes.
+// [Feed.Follow] yields each entry of a public feed, and [Feed.Subscribe] sends each entry to another grain.
 //
-// # Adding a field
+// Browsers can use only the methods that you open with a rule, as in
+// node.Web(AccountMethods.Balance.Allow(grains.Owner)). For a rule that depends on a state, see [Ask].
 //
-// You can add a field to the state at any time. The field has its zero value in states that were
-// stored earlier. Nodes that still run the older program preserve the fields that they do not
-// know. If you change the type or the meaning of a field, use [Upgrade] to convert the stored
-// states. A node refuses to start if its types would misread or lose stored data; see [Kind.Drops].
+// # States
 //
-// # Names that most programs can skip
+// A state is stored as JSON, so export its fields. It stays until [Turn.Delete]. Fields tagged json:"-" are
+// not stored. A rollback restores such a field if it holds only numbers, strings and times, and otherwise
+// sets it to its zero value. States, requests and replies can also be protobuf messages, and
+// protoc-gen-quern generates a kind from a service in a proto file.
 //
-// Generated code calls [New], [Write], [Read], [NewTask], [NewIndex], [OnWrite], [OnRead], [OnTask],
-// [OnIndex], [OnRefusal], [Upgrade] and [DescribeType]. Use them to declare a kind by hand.
+// You can add a field at any time. It has its zero value in states that were stored earlier, and nodes
+// that still run the older program preserve it. If you change the type or the meaning of a field, convert
+// the stored states in a method with the mark "//quern:upgrade 1", which takes a pointer to the old state;
+// see [Upgrade]. A node refuses to start if its types would misread or lose stored data; see [Kind.Drops].
 //
-// Libraries that declare kinds, such as package workflow, use [Marshal], [Unmarshal], [Stores], [Hash],
-// [EncodedCall], [OnAnyRefusal], [Requester], [OnBehalfOf], [Resumable], [Kind.Invalid], [Kind.Audit],
-// [View.Reserve], [View.Lifetime], [Turn.Testing] and [TaskTurn.KeepFor].
-//
-// The other subpackages of grains implement the built-in kinds, and support generated code.
+// The page docs/reference/generate.md lists all marks.
 package grains

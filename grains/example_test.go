@@ -39,7 +39,8 @@ var accountKind = grains.New("Account",
 	grains.OnWrite(Deposit, (*Account).Deposit),
 	grains.OnWrite(Withdraw, (*Account).Withdraw))
 
-func Example() {
+// This example declares a kind by hand, without the generator.
+func ExampleNew() {
 	ctx := context.Background()
 	node, err := quern.Open(ctx, quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{accountKind}})
 	if err != nil {

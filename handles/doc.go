@@ -5,6 +5,9 @@
 //	entry, err := node.Map("config:theme").Get(ctx)
 //	lease, err := node.Lock("nightly").Acquire(ctx, handles.LockOptions{})
 //
+// A program that has only its own kinds needs few of these names: [Invoker] is the type for "a node, a client
+// or a test world", [NewTxn] and [Txn.Commit] make calls atomic, and [NewBatch] and [Batch.Do] send many at once.
+//
 // An embedded node and a network client both implement [Invoker] and return the same handles. A
 // function that takes an Invoker or a handle therefore works with both a node and a client, and a
 // test can pass the function a fake.
@@ -19,7 +22,7 @@
 //
 // # Names that most programs can skip
 //
-// Only a fake or a wrapper of an [Invoker] needs [Operation], [Method], [Batcher], [Watcher], [Watch],
-// [Event], and the variables that name methods, such as [CounterAdd] and [GrainWrite]. The fields Placed,
-// Session, Memo, Passage, KeptFor and Info of an Operation belong to the engine; pass them on unchanged.
+// Only a fake or a wrapper of an [Invoker] needs the names whose comments end with "Audience: libraries", such
+// as [Operation]. The fields Placed, Session, Memo, Passage, KeptFor and Info of an Operation belong to the
+// engine; pass them on unchanged.
 package handles

@@ -1,13 +1,3 @@
-// Package serve turns your own kinds of grains into a program that runs a node:
-//
-//	func main() { serve.Main(accounts) }
-//
-// The program accepts the same flags, environment variables and settings file as "quern serve";
-// --help lists the flags. By default the node listens on 127.0.0.1:7411 for gRPC and on
-// 127.0.0.1:7412 for HTTP, and keeps its data in ./quern-data.
-//
-// The program also has all other commands of quern, as in "bank grain show Account alice", so one binary
-// is enough for a team. To add HTTP routes or start-up code, use a [Program].
 package serve
 
 import (

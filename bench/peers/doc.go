@@ -1,7 +1,7 @@
-// Package peers compares Quern's performance with that of other systems. Each system does the same
-// work, in alternating rounds of one run, so that any other load on the machine affects all
-// systems alike. The meaningful result is the throughput ratio of two systems within a round,
-// because absolute figures vary between machines and over time.
+// Package peers compares Quern's performance with that of other systems. Its API can change in any release. Each
+// system does the same work, in alternating rounds of one run, so that any other load on the machine affects all
+// systems alike. The meaningful result is the throughput ratio of two systems within a round, because absolute
+// figures vary between machines and over time.
 //
 // The same bank runs on Quern, PostgreSQL, workerd, Restate and Proto.Actor's cluster. The programs for
 // workerd and Restate are in testdata, and "make alternatives" fetches those systems.

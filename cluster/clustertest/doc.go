@@ -1,5 +1,5 @@
-// Package clustertest provides the conformance suite for cluster.Authority, and an in-memory
-// Consul that passes the suite.
+// Package clustertest provides the conformance suite for cluster.Authority, and an in-memory Consul that passes the
+// suite. Its API can change in any release.
 //
 // [Run] runs the suite. The suite covers every behavior that Quern relies on, including Consul's
 // own, so a failing test means that an assumption of the design no longer holds. [History] makes

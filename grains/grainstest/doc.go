@@ -1,0 +1,91 @@
+// Package grainstest runs kinds of grains in memory, for use in tests. A [World] takes the place of a
+// node in every call and query. This test is for the kind that the overview of package grains defines:
+//
+//	func TestPay(t *testing.T) {
+//		ctx := t.Context()
+//		w := grainstest.Strict(t, NewAccountKind())
+//		alice := AccountAt(w, "alice")
+//		if _, err := alice.Deposit(ctx, 100); err != nil {
+//			t.Fatal(err)
+//		}
+//		if err := alice.Pay(ctx, Payment{To: "bob", Cents: 30}); err != nil {
+//			t.Fatal(err)
+//		}
+//		w.Crash()  // the power fails
+//		w.Settle() // the message arrives
+//
+//		if n, err := AccountAt(w, "bob").Balance(ctx); n != 30 || err != nil {
+//			t.Errorf("bob has %d cents, %v", n, err)
+//		}
+//		if n, err := AccountIndexes.ByCents.Count(ctx, w); n != 2 || err != nil {
+//			t.Errorf("there are %d accounts, %v", n, err)
+//		}
+//	}
+//
+// Run "go generate" before "go test". Test for a refusal with errors.Is(err, BadAmount).
+//
+// # The names that a test needs
+//
+//   - [Strict] returns a world. Pass all kinds that the test reaches, including the recipients of messages.
+//     Set Strict in serve.Program or quern.Config too, so that your nodes have the same rules.
+//   - [World.Settle] waits for messages and tasks, which a call does not do.
+//   - [World.Advance] moves the clock, for reminders, timers and retries.
+//   - [World.Crash] simulates a power failure.
+//   - [World.As] calls as a user or a grain, and [World.Web] serves routes.
+//   - [World.Deploy] and [CheckTypes] test a new version of the kinds against old data.
+//
+// # What a world checks
+//
+// A [World] uses the same engine as a real node but is stricter, so that bugs show up in the first
+// test:
+//
+//   - After each call the state is encoded and decoded again, so any data that would not
+//     survive a restart is lost immediately.
+//   - Each request is overwritten after the call, which exposes a handler that keeps a reference
+//     to one of the request's slices or maps somewhere outside the state.
+//   - A read that changes the state fails the test. So does a refused or failed write whose
+//     change is not rolled back, which can happen if a marshaler has hidden state.
+//   - Requests and replies are encoded, as they would be between two machines.
+//   - A slow handler runs twice with the same [grains.Turn.ID], and the first result is
+//     discarded, as if the power had failed just as the handler finished. An external call
+//     that does not use the ID as an idempotency key therefore takes effect twice. A handler
+//     that returns an error is not run again.
+//   - The first successful attempt of a task is discarded, and the task runs again with the same
+//     [grains.TaskTurn.ID] and the next attempt number. The discarded attempt does not count
+//     toward [grains.Attempts].
+//   - The handler of a [grains.WriteMethod.Repeatable] method runs twice, and the call fails if
+//     the second run has an effect.
+//   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
+//     that point and runs again, as if the entries had not been in memory.
+//
+// A world from [Strict] also fails the test if a message is lost.
+//
+// # Callers
+//
+// [grains.WithUser] and [grains.WithMeta] work as they do on a node. [World.As] calls internal methods,
+// [World.Intercepted] tests interceptors, and [World.Handler] tests a service's HTTP routes.
+//
+// # Time
+//
+// [World.Now] reads the time of grains, and [World.SetTime] sets it. It stands still until you call
+// [World.Advance]. Advance runs everything that
+// becomes due, in order and without real delay, with the clock set to each event's due time. The
+// events include scheduled messages, the closing of idle local values, and the expiry of counters,
+// map entries and lock leases. A call that blocks, such as one that waits for a lock, does not time
+// out until another goroutine advances the time.
+//
+// The ticks of periodic reminders, and the retries and timeouts of tasks, follow the same clock.
+// Advance and Settle wait until the running attempts of tasks have returned. If an attempt is
+// blocked after two seconds of real time, they assume that it is waiting for the test or for its
+// timeout, and continue without it. An attempt whose own goroutine computes, or waits for a processor,
+// gets up to 30 seconds or half of its timeout.
+//
+// Inside a testing/synctest bubble, grains also follow the bubble's clock. Advance has no effect
+// on contexts or on the test's own code.
+//
+// # Power failures
+//
+// [World.Crash] and [World.CrashAt] simulate a power failure. Every acknowledged write survives
+// the failure. A call that was in progress may or may not have been applied, and fails with
+// failure.OutcomeUnknown. The caller should retry such a call with the same idempotency key.
+package grainstest
