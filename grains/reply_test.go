@@ -57,3 +57,29 @@ func TestAHandlerMayKeepItsMessages(t *testing.T) {
 		}
 	}
 }
+
+// TestAStateMayKeepItsRequest changes each request and reply after the call, which must not reach the state.
+func TestAStateMayKeepItsRequest(t *testing.T) {
+	t.Parallel()
+	type list struct{ Rows [][]int }
+	add := grains.Write[[]int, [][]int]("List", "Add")
+	r := newRig(t, newStore(), grains.New("List",
+		grains.OnWrite(add, func(s *list, _ *grains.Turn, row []int) ([][]int, error) {
+			s.Rows = append(s.Rows, row)
+			return s.Rows, nil
+		})))
+	for n := range 3 {
+		row := []int{n}
+		rows, err := add.Call(t.Context(), r, "k", row)
+		if err != nil || len(rows) != n+1 {
+			t.Fatalf("call %d returned %v, %v", n, rows, err)
+		}
+		for i := range rows {
+			if rows[i][0] != i {
+				t.Fatalf("call %d returned %v", n, rows)
+			}
+			rows[i][0] = -1
+		}
+		row[0] = -2
+	}
+}
