@@ -117,6 +117,7 @@ func generate(seed uint64) *program {
 	}
 	p.timeless = g.oneIn(8) || (p.shards == 1 && g.oneIn(3))
 	p.watched = seed%2 == 0
+	p.strict = seed%3 == 0
 	p.lagging = seed%4 == 0
 	p.smallCache = g.oneIn(3)
 	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
@@ -276,7 +277,11 @@ func (g *generator) clientCall() *spec.Call {
 	if g.oneIn(50) {
 		method = spec.Internal
 	}
-	return g.identify(&spec.Call{Steps: []spec.Step{g.step(oneOf(g, g.keys...), method)}})
+	step := g.step(oneOf(g, g.keys...), method)
+	if g.strict && method == spec.Write && step.Script.ID%8 == 0 {
+		step.Script.Actions = slices.Insert(step.Script.Actions, 0, spec.Action{Op: spec.Delete})
+	}
+	return g.identify(&spec.Call{Steps: []spec.Step{step}})
 }
 
 // waitingCalls returns a call or a transaction that needs a number, and a call that may provide it.
@@ -348,6 +353,9 @@ func (g *generator) step(to string, method spec.Method) spec.Step {
 	switch method {
 	case spec.Read:
 		s.Script = g.script(to, readOps)
+		if g.strict && s.Script.ID%2 == 0 {
+			s.Script.Actions = append(s.Script.Actions, spec.Action{Op: spec.Add, N: 1}, spec.Action{Op: spec.Note})
+		}
 		s.Script.Actions = append(s.Script.Actions, spec.Action{Op: spec.Look})
 	case spec.Slow:
 		// A slow handler writes only to grains with later keys, so that no handlers wait for each other.
@@ -374,6 +382,9 @@ func (g *generator) script(key string, allowed []spec.Op) *spec.Script {
 	s := g.newScript()
 	for range oneOf(g, 1, 1, 2, 2, 3, 4) {
 		s.Actions = append(s.Actions, g.action(key, g.ops.choose(g, allowed)))
+	}
+	if g.strict && s.LosesWork() { // a message or a task would fail forever, so only clientCall makes this mistake
+		s.Actions = slices.DeleteFunc(s.Actions, func(a spec.Action) bool { return a.Op == spec.Delete || a.Op == spec.Purge })
 	}
 	// The reply of a message is discarded, so only a note shows what its handler has seen.
 	sees := s.Has(spec.Look) || s.Has(spec.Get) || s.Has(spec.Who)

@@ -228,7 +228,11 @@ func (p performer[S, V]) perform(s *S, t viewer, script *spec.Script, seen []str
 		case spec.RemoveFirst:
 			seen = append(seen, spec.SawRemoved(p.table.DeleteBefore(writer, a.Value, a.N)))
 		case spec.Measure:
-			p.readings.Put(writer, origin.Add(time.Duration(hourOf(t.Now())+a.N)*time.Hour), true)
+			at := origin.Add(time.Duration(hourOf(t.Now())+a.N) * time.Hour)
+			if at.Equal(t.Now()) {
+				p.readings.Has(t, at) // the entry is replaced on purpose
+			}
+			p.readings.Put(writer, at, true)
 		case spec.Note:
 			_ = p.note(s, string(spec.Saw(seen)))
 		default:
@@ -434,7 +438,7 @@ func replyOf(out answer, err error) spec.Reply {
 		return spec.Refused
 	case strings.Contains(err.Error(), errAfterWrite.Error()) && failure.OutcomeOf(err) != failure.Unknown:
 		return spec.Reply("not done, although " + err.Error())
-	case isPlanned(err):
+	case isPlanned(err), isLostWork(err):
 		return spec.Failed
 	}
 	known := []failure.Reason{failure.Denied, failure.Purged, failure.IDReused, failure.InvalidField, failure.StateTooNew}
@@ -444,4 +448,10 @@ func replyOf(out answer, err error) spec.Reply {
 		}
 	}
 	return spec.Reply(err.Error())
+}
+
+// isLostWork reports whether a strict node has failed a turn for the reason of spec.Script.LosesWork.
+func isLostWork(err error) bool {
+	text := err.Error()
+	return errors.Is(err, failure.HandlerFailed) && (strings.Contains(text, "after t.Delete()") || strings.Contains(text, "never runs"))
 }

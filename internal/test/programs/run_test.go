@@ -86,6 +86,7 @@ func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err erro
 		}
 		r.waits = anyCommand(p.commands, (*command).mayWait)
 		r.periods = p.periods
+		r.model.SetStrict(p.strict)
 		r.model.KeepFor(p.periods)
 		r.release.Store(1)
 		r.follower <- newFollower()

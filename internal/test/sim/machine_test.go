@@ -176,6 +176,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.tasks, Kinds: kinds, Logger: p.log,
 		TracerProvider: p.telemetry.provider(),
 	}
+	cfg.Strict = w.strict && !p.dissents()
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
 	}

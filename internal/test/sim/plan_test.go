@@ -78,6 +78,7 @@ type settings struct {
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
 	scheduled  bool // the nodes write scheduled backups, each to its own disk
+	strict     bool // nearly all processes are strict
 	intercepts bool // most processes have an interceptor
 	mail       actors.MailLimits
 	dedup      actors.DedupLimits // the field Retention is either zero or briefRetention
@@ -175,6 +176,7 @@ func drawPlan(seed uint64) plan {
 		crowd := newDice(seed, 11)
 		p.schedule = append(p.schedule, event{at: crowd.upTo(stormTime / 3), lasts: 4 * time.Second, kind: &overload, variant: crowd.IntN(1 << 10)})
 	}
+	p.strict = seed%13%2 == 1
 	p.intercepts = seed%7 == 2
 	p.faultyRelease = seed%4 == 3
 	p.challenges = seed%6 == 3

@@ -185,7 +185,11 @@ func (w *world) invoke(in invocation) Reply {
 			drafts = append(drafts, w.draft(s.To))
 		}
 		t := turn{id: fmt.Sprint(in.id, "/", i), caller: in.caller, now: w.hour, due: w.hour}
-		reply, ok := t.run(drafts[at], s.Script)
+		d := drafts[at]
+		if w.strict && s.Method == Read { // only the read itself sees its changes
+			d = &draft{grain: d.clone(), world: w, key: s.To}
+		}
+		reply, ok := t.run(d, s.Script)
 		if !ok {
 			failures = append(failures, failure{s.To, reply})
 		}

@@ -57,6 +57,8 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		return Failed, false
 	case refuses:
 		return Refused, false
+	case d.world.strict && s.LosesWork():
+		return Failed, false
 	}
 
 	// Delete and Purge take effect when the turn ends, so they also remove what the turn has added later.
@@ -65,6 +67,8 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		d.purge()
 	case s.Has(Delete):
 		d.delete()
+	case d.world.strict && (s.Has(Put) || s.Has(Measure) || s.Has(Append)):
+		d.exists = true
 	default:
 		d.noteExistence()
 	}
@@ -74,6 +78,16 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 // failsAt reports whether a script ends with an error or a panic, which mean the same.
 func (s *Script) failsAt(hour int) bool {
 	return slices.ContainsFunc(s.Actions, func(a Action) bool { return (a.Op == Fail || a.Op == Panic) && hour < a.N })
+}
+
+// LosesWork reports whether a script deletes its grain, and also starts a task or later puts a row.
+func (s *Script) LosesWork() bool {
+	at := slices.IndexFunc(s.Actions, func(a Action) bool { return a.Op == Delete || a.Op == Purge })
+	if at < 0 {
+		return false
+	}
+	rest := Script{Actions: s.Actions[at:]}
+	return s.Has(Start) || rest.Has(Put) || rest.Has(Measure)
 }
 
 // perform performs one action, which sees all earlier ones. id identifies whatever the action creates.
