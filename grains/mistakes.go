@@ -53,7 +53,7 @@ func (m *machine) warn(log *slog.Logger, key string, what mistake, of fmt.String
 // suspectTurn is like machine.suspect, but fails the turn. The caller must not hold the lock of the effects.
 func suspectTurn(t AnyTurn, what mistake, of fmt.Stringer) {
 	if err := t.ownKind().suspect(t.reader().turn.Log(), t.Key(), what, of); err != nil {
-		t.more().fail(err)
+		t.more().fail(fmt.Errorf(string(what), of)) // the end of the turn adds the reason
 	}
 }
 

@@ -47,6 +47,10 @@ func shapeOf(t types.Type) reflect.Type {
 			}
 		case *types.Slice:
 			to.Type = reflect.TypeFor[[]string]()
+		case *types.Pointer:
+			if types.Identical(of.Elem(), types.Typ[types.Bool]) {
+				to.Type = reflect.TypeFor[bool]()
+			}
 		case *types.Basic:
 			if of.Kind() == types.Bool {
 				to.Type = reflect.TypeFor[bool]()
