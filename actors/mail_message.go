@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -128,9 +129,9 @@ func (msg *message) retryDelay(first time.Duration) int64 {
 }
 
 // delayAfter is like retryDelay, for the given number of failures. The first and the longest delay are
-// in milliseconds. The longest must fit into 32 bits.
+// in milliseconds.
 func (msg *message) delayAfter(failures uint32, first, longest int64) int64 {
-	nominal := min(min(first, longest)<<min(failures-1, 31), longest)
+	nominal := backoff.Delay(failures-1, first, longest)
 	var jitter rand.PCG
 	jitter.Seed(msg.GetOriginNumber()*golden, uint64(msg.GetOriginShard())<<32|uint64(failures))
 	return nominal - int64(jitter.Uint64()>>1)%(nominal/2+1)

@@ -3,6 +3,7 @@ package actors
 import (
 	"context"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -11,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/isolation/hangs"
 	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -150,7 +152,7 @@ func (r *Runtime) commitShards(ctx context.Context, shards ...*shard) error {
 		case <-committed:
 			left--
 		case <-again: // a shard that was busy has missed the commit
-			pause *= 2
+			pause = backoff.Grow(pause, firstHurry, math.MaxInt64)
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-r.life.ctx.Done():

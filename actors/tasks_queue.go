@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // Each shard stores a queue with one entry for each task that is waiting for a slot or running. An
@@ -225,7 +226,7 @@ func (ts *tasks) rescan() {
 	if q.rescanAt != 0 || !s.rt.kinds.hasTasks() {
 		return
 	}
-	q.rescanDelay = min(2*q.rescanDelay, lastRescanDelay)
+	q.rescanDelay = backoff.Grow(q.rescanDelay, taskRetry, lastRescanDelay)
 	if s.now()-q.rescanned > lastRescanDelay {
 		q.rescanDelay = taskRetry
 	}

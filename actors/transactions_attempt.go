@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -447,7 +448,7 @@ func (tx *transactions) backOff(c *call, awaited *participant) {
 		p := &t.participants[i]
 		p.contended = p == awaited && p.prepares
 	}
-	t.backoff = min(max(2*t.backoff, firstBackoff), maxBackoff)
+	t.backoff = backoff.Grow(t.backoff, firstBackoff, maxBackoff)
 	if int64(time.Since(clockOrigin)+t.backoff) >= t.deadline {
 		c.complete(failure.New(failure.Overloaded, "the transaction could not get %s/%s in time; nothing was done", awaited.id.Kind, awaited.id.Key).After(time.Second))
 		return

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -195,20 +196,21 @@ func readKey[V any](ctx context.Context, key string, timeout time.Duration, get 
 
 // retry calls f until it succeeds, fails permanently, or timeout has passed.
 func retry(ctx context.Context, timeout time.Duration, f func(context.Context) error) error {
-	end, backoff := time.Now().Add(timeout), firstBackoff
+	end := time.Now().Add(timeout)
+	pauses := backoff.New(firstBackoff, lastBackoff)
 	for {
 		err := attempt(ctx, f)
+		pause := pauses.Next()
 		var refused *failure.Error
 		switch {
-		case err == nil, ctx.Err() != nil, time.Now().Add(backoff).After(end):
+		case err == nil, ctx.Err() != nil, time.Now().Add(pause).After(end):
 			return err
 		case errors.As(err, &refused) && refused.Outcome() == failure.NotDone && !refused.Retryable():
 			return err
 		}
-		if !wake.After(backoff, ctx.Done()) {
+		if !wake.After(pause, ctx.Done()) {
 			return err
 		}
-		backoff = min(2*backoff, lastBackoff)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -143,7 +143,8 @@ func (c *Client) stream(ctx context.Context, open func(index int) opener) error 
 	// attempt to open it.
 	stop := context.AfterFunc(ctx, cancel)
 	first := open(0).dial(life)
-	for pause := minBackoff; c.again(first.err) && wake.After(pause, life.Done()); pause = min(2*pause, maxBackoff) {
+	pauses := backoff.New(minBackoff, maxBackoff)
+	for c.again(first.err) && pauses.Wait(life.Done()) {
 		d := open(0).dial(life)
 		if d.err != nil && life.Err() != nil {
 			break // the previous try's error is more informative

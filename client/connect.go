@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/grpc"
 
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -49,23 +50,22 @@ func (o opener) dial(ctx context.Context) dialled {
 // maintain keeps the stream with the given index open until ctx is done. d is the result of the
 // first attempt to open that stream.
 func (e *engine) maintain(ctx context.Context, index int, open opener, d dialled) {
-	pause := minBackoff
+	pauses := backoff.New(minBackoff, maxBackoff)
 	for ctx.Err() == nil {
 		if d.err == nil {
 			began := time.Now()
 			d.err = e.runStream(ctx, index, d)
 			if time.Since(began) > maxBackoff { // keep backing off if the stream broke immediately
-				pause = minBackoff
+				pauses.Reset()
 			}
 		} else {
 			e.noteStranded(index)
 		}
 		e.expireWaiting()
 		e.onDialError(d.err)
-		if !e.waitRetry(ctx, pause) {
+		if !e.waitRetry(ctx, pauses.Next()) {
 			return
 		}
-		pause = min(2*pause, maxBackoff)
 		d = e.redial(ctx, open)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -75,8 +76,9 @@ func (c *Client) followReadiness(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for pause := minSearchPause; !c.leaveUnready(ctx); pause = min(2*pause, maxSearchPause) {
-			if !wake.After(pause, ctx.Done()) {
+		pauses := backoff.New(minSearchPause, maxSearchPause)
+		for !c.leaveUnready(ctx) {
+			if !pauses.Wait(ctx.Done()) {
 				return
 			}
 		}

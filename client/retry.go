@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
 )
 
@@ -132,6 +133,5 @@ const maxCountedTries = 16
 
 // jittered returns an exponential backoff for the given number of tries, randomized by ±50%.
 func jittered(tries int) time.Duration {
-	pause := min(minRetryPause<<min(tries-1, maxCountedTries), maxRetryPause)
-	return pause/2 + rand.N(pause)
+	return backoff.Jitter(backoff.Delay(tries-1, minRetryPause, maxRetryPause))
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -114,8 +115,9 @@ func (c *Client) followRoutes(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for pause := minRoutesPause; !c.fetchRoutes(ctx); pause = min(2*pause, maxRoutesPause) {
-			if !wake.After(pause, ctx.Done()) {
+		pauses := backoff.New(minRoutesPause, maxRoutesPause)
+		for !c.fetchRoutes(ctx) {
+			if !pauses.Wait(ctx.Done()) {
 				return
 			}
 		}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -90,7 +91,7 @@ type waiting struct {
 	began time.Time
 	// maybeHeld is true if the owner may hold the lock or have a position in the queue.
 	maybeHeld bool
-	doublings int // of the pause
+	lastPause time.Duration // before RetryAfter and jitter
 }
 
 func (w *waiting) run(ctx context.Context) (*Lease, error) {
@@ -126,12 +127,12 @@ func shouldRetry(err error) bool {
 // pause waits before the next try. It returns false if the caller's wait has expired or would
 // expire during the pause.
 func (w *waiting) pause(ctx context.Context, err error) bool {
-	d := min(minPause<<w.doublings, maxPause)
+	w.lastPause = backoff.Grow(w.lastPause, minPause, maxPause)
+	d := w.lastPause
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		d = max(d, min(e.RetryAfter, maxPause))
 	}
 	d = jitter(min(d, max(minPause, w.o.TTL/4)))
-	w.doublings = min(w.doublings+1, 6)
 	if w.o.remainingWait(ctx, w.began) <= d {
 		return false
 	}

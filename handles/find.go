@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/paging"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -149,7 +150,7 @@ func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChange
 				yield(nil, followerEnded(ctx, retried))
 				return
 			}
-			pause = min(2*pause, lastPause)
+			pause = backoff.Grow(pause, firstPause, lastPause)
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -173,7 +174,8 @@ func (p *poller) run(ctx context.Context, advance func(*quernv1.GrainServicePoll
 
 // poll sends p.next, and sends it again after a temporary failure.
 func (p *poller) poll(ctx context.Context) (*quernv1.GrainServicePollResponse, error) {
-	for pause := minWatchPause; ctx.Err() == nil; pause = min(2*pause, maxWatchPause) {
+	pauses := backoff.New(minWatchPause, maxWatchPause)
+	for ctx.Err() == nil {
 		c := new(struct { // a failed operation must not be reused
 			op  Operation
 			in  quernv1.GrainServicePollRequest
@@ -196,7 +198,7 @@ func (p *poller) poll(ctx context.Context) (*quernv1.GrainServicePollResponse, e
 			// report another node's stop with a different reason.
 			return nil, err
 		default:
-			backOff(ctx, pause, err)
+			backOff(ctx, pauses.Next(), err)
 		}
 	}
 	return nil, WatchEnded(ctx)

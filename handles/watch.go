@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"iter"
-	"math/rand/v2"
 	"sync"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -168,10 +168,10 @@ const (
 func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) error, final func(error) bool) error {
 	var last *Event
 	var eachErr error // the error that Each returned
-	pause := minWatchPause
+	pauses := backoff.New(minWatchPause, maxWatchPause)
 	inner := *w
 	inner.Each = func(e *Event) error {
-		pause = minWatchPause
+		pauses.Reset()
 		if !e.After(last) {
 			return nil
 		}
@@ -188,10 +188,9 @@ func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) e
 		if ctx.Err() != nil || final(err) || !shouldRewatch(err, last != nil) {
 			return err
 		}
-		if !backOff(ctx, pause, err) {
+		if !backOff(ctx, pauses.Next(), err) {
 			return WatchEnded(ctx)
 		}
-		pause = min(2*pause, maxWatchPause)
 	}
 }
 
@@ -219,7 +218,7 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxWatchPause))
 	}
-	return wake.After(pause/2+rand.N(pause), ctx.Done())
+	return wake.After(backoff.Jitter(pause), ctx.Done())
 }
 
 // WatchEnded returns the error for a watch whose context is done. If the context's cause is a

@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/consul/api"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -153,7 +154,8 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 		NodeChecks: []string{agentCheck}, ServiceChecks: []api.ServiceCheck{{ID: checkID(id), Namespace: a.scope.namespace}},
 	}
 	var at []string // the agents at which the member was registered before the last try
-	for wait := joinFirst; ; wait = min(2*wait, joinLast) {
+	pauses := backoff.New(joinFirst, joinLast)
+	for {
 		session, _, err := a.api.Session().Create(entry, write(ctx))
 		if err == nil {
 			return cluster.Session(session), nil
@@ -164,6 +166,7 @@ func (a *Authority) openSession(ctx context.Context, id string, lockDelay time.D
 		if !contains(err, msgCheckMissing) && !contains(err, msgCheckCritical) {
 			return "", classify("open a session", needsSessions, err)
 		}
+		wait := pauses.Next()
 		if !wake.After(wait, ctx.Done()) {
 			return "", classify("open a session", needsSessions, fmt.Errorf("%w: %w", ctx.Err(), err))
 		}

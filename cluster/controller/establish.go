@@ -24,7 +24,7 @@ func Establish(ctx context.Context, a cluster.Authority, want cluster.Record, se
 func establish(ctx context.Context, a cluster.Authority, want cluster.Record, j *jitter, log *slog.Logger, asked func(error)) (cluster.Record, error) {
 	want.Base = cluster.BaseEpoch(clock.TimeOfDay(time.Now()), want.Base)
 	said := ""
-	for again := (backoff{}); ; {
+	for again := (retryPause{}); ; {
 		try, cancel := context.WithTimeout(ctx, callTimeout)
 		var record cluster.Record
 		err := replaceRecord(try, a, want, log)

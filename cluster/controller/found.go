@@ -37,7 +37,7 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 		defer cancel()
 		_ = a.Withdraw(ctx, f.session) // if the withdrawal fails, the registration expires by itself
 	}()
-	for again := (backoff{}); ; {
+	for again := (retryPause{}); ; {
 		there, err := f.await(ctx)
 		switch {
 		case there:
@@ -46,7 +46,7 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 			f.session = "" // stay registered until the session expires, so that the conflicting candidate also gets this error
 			return cluster.Record{}, err
 		case err == nil:
-			again = backoff{}
+			again = retryPause{}
 			continue
 		}
 		f.index = 0

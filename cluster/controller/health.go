@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // This file decides when a node steps aside, and when it returns; see "Sick nodes" in doc.go.
@@ -316,7 +317,7 @@ func (c *core) probationEnds(spared bool) bool {
 }
 
 func (h *health) prolongProbation() {
-	h.probation = min(max(2*h.probation, minProbation), maxProbation)
+	h.probation = backoff.Grow(h.probation, minProbation, maxProbation)
 }
 
 // noteDropout reports whether this node has just found that it has dropped out, soon after its last return.

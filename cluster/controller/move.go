@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/lease"
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 const (
@@ -182,12 +183,11 @@ func (c *core) drainLimit(batch []moving, urgent bool) time.Duration {
 	if urgent {
 		return longest
 	}
-	const maxDoublings = 2
 	doublings := 0
 	for _, m := range batch {
 		doublings = max(doublings, c.moves.setbacks[m.shard].times-1)
 	}
-	return max(drainTime, min(drainTime<<min(doublings, maxDoublings), longest))
+	return max(drainTime, backoff.Delay(doublings, drainTime, min(4*drainTime, longest)))
 }
 
 // holdTasks returns the shards that are due to move, but have to wait for their tasks. It asks the
@@ -362,7 +362,7 @@ func (c *core) takenBack(to cluster.Member, m moving, why error) bool {
 	delete(c.moves.inProgress, m.shard)
 	c.moves.pending = true
 	if c.serving[m.shard] != 0 {
-		pause := min(setbackPause<<min(b.times, 8), maxSetbackPause)
+		pause := backoff.Delay(b.times, setbackPause, maxSetbackPause)
 		c.moves.setbacks[m.shard] = setback{to: to.Name, times: b.times + 1, why: why.Error(), until: c.now() + pause}
 	}
 	return true

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -29,17 +30,17 @@ const (
 	pausePerNode = 8 * time.Millisecond
 )
 
-// backoff is a pause that doubles each time. Each pause is shortened by up to half at random, so
+// retryPause is a pause that doubles each time. Each pause is shortened by up to half at random, so
 // that nodes whose calls failed together do not retry together.
-type backoff struct{ next time.Duration }
+type retryPause struct{ last time.Duration }
 
 // wait pauses. It returns false if ctx has ended.
-func (p *backoff) wait(ctx context.Context, j *jitter) bool { return p.waitOr(ctx, j, nil) }
+func (p *retryPause) wait(ctx context.Context, j *jitter) bool { return p.waitOr(ctx, j, nil) }
 
 // waitOr is like wait, but returns early if the given channel is signaled. The channel may be nil.
-func (p *backoff) waitOr(ctx context.Context, j *jitter, now <-chan struct{}) bool {
-	p.next = min(max(2*p.next, minBackoff), maxBackoff)
-	return wake.AfterOrSignal(j.between(p.next/2, p.next), now, ctx.Done())
+func (p *retryPause) waitOr(ctx context.Context, j *jitter, now <-chan struct{}) bool {
+	p.last = backoff.Grow(p.last, minBackoff, maxBackoff)
+	return wake.AfterOrSignal(j.between(p.last/2, p.last), now, ctx.Done())
 }
 
 // jitter is the source of all random pauses. It is safe for concurrent use.
@@ -109,7 +110,7 @@ func (ctl *Controller) campaignPause() time.Duration {
 
 // joinBackoff is the pause between attempts to join.
 type joinBackoff struct {
-	backoff
+	retryPause
 
 	overloaded time.Duration // the upper limit of the last pause after a timeout
 }
@@ -123,7 +124,7 @@ func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) boo
 	if !ctl.large() || !errors.Is(err, context.DeadlineExceeded) || ctl.unanswered.Load() {
 		return p.wait(ctx, ctl.jitter)
 	}
-	p.overloaded = min(max(2*p.overloaded, ctl.stretch(maxBackoff)), maxJoinPause)
+	p.overloaded = backoff.Grow(p.overloaded, ctl.stretch(maxBackoff), maxJoinPause)
 	return wake.After(ctl.jitter.between(0, p.overloaded), ctx.Done())
 }
 

@@ -30,7 +30,7 @@ type rival struct {
 // running.
 func (r *rivals) await(ctx context.Context) error {
 	var watch cluster.Watch
-	for again := (backoff{}); ; {
+	for again := (retryPause{}); ; {
 		other, index, err := r.find(ctx, watch)
 		switch {
 		case err != nil:
@@ -76,7 +76,7 @@ func (r *rivals) find(ctx context.Context, w cluster.Watch) (other *cluster.Memb
 
 // findNow is like find without a watch, but retries until the read succeeds or ctx is done.
 func (r *rivals) findNow(ctx context.Context) (*cluster.Member, error) {
-	for again := (backoff{}); ; {
+	for again := (retryPause{}); ; {
 		other, _, err := r.find(ctx, cluster.Watch{})
 		if err == nil {
 			return other, nil

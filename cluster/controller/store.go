@@ -46,7 +46,7 @@ func (ctl *Controller) leaveShards(ctx context.Context, session cluster.Session)
 			c.endSession()
 		}
 	})
-	for again := (backoff{}); ; {
+	for again := (retryPause{}); ; {
 		try, cancel := context.WithTimeout(ctx, callTimeout)
 		err := ctl.cfg.Authority.Leave(try, session)
 		cancel()

@@ -71,7 +71,7 @@ type tableWatch struct {
 // watchTable reads the table repeatedly until ctx is done.
 func (ctl *Controller) watchTable(ctx context.Context) {
 	w := tableWatch{ctl: ctl}
-	for again := (backoff{}); ctx.Err() == nil; {
+	for again := (retryPause{}); ctx.Err() == nil; {
 		large := ctl.large() && w.last.Record != nil
 		next := w.nextTable
 		if large {
@@ -81,7 +81,7 @@ func (ctl *Controller) watchTable(ctx context.Context) {
 		w.blocks = err == nil
 		switch {
 		case err == nil:
-			again = backoff{}
+			again = retryPause{}
 			w.deliver(ctx, large)
 		case !cut:
 			ctl.events.post(func(c *core) { c.tableFailed("table", err) })

@@ -157,7 +157,7 @@ func (c *core) tableFailed(call string, err error) {
 func (ctl *Controller) watchMembers(ctx context.Context) {
 	var (
 		index uint64
-		again backoff
+		again retryPause
 	)
 	for ctx.Err() == nil {
 		read, cancel := context.WithTimeout(ctx, maxWait+maxWait/16+callTimeout)
@@ -168,7 +168,7 @@ func (ctl *Controller) watchMembers(ctx context.Context) {
 		switch {
 		case err == nil:
 			ctl.noteCall("members", nil)
-			index, again = m.Index, backoff{}
+			index, again = m.Index, retryPause{}
 			ctl.events.post(func(c *core) { c.readMembers(m) })
 			if !ctl.leads.Load() {
 				wake.After(ctl.readPause(), ctx.Done())

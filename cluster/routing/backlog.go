@@ -3,6 +3,8 @@ package routing
 import (
 	"container/list"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // largeBacklog is the number of jobs above which a backlog backs off as a whole.
@@ -50,7 +52,7 @@ func (b *backlog) check(to destination, now time.Time) (ready, late []*job) {
 	if now.Before(b.examineAt) {
 		return nil, nil
 	}
-	b.pause = min(max(2*b.pause, retryPoll), maxRetryDelay)
+	b.pause = backoff.Grow(b.pause, retryPoll, maxRetryDelay)
 	b.examineAt = now.Add(b.pause)
 
 	repeats := b.jobs.Len() // the number of jobs that may return to a destination that has refused them

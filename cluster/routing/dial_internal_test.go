@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
-	"math"
 	"net"
 	"testing"
 	"time"
@@ -27,7 +26,10 @@ func TestFallbackToPlaintextIsReported(t *testing.T) {
 
 func TestBackOffAfterCountlessFailures(t *testing.T) {
 	t.Parallel()
-	p := peer{failures: math.MaxInt - 1}
+	p := new(peer)
+	for range 100 {
+		p.backOff(false)
+	}
 	for range 3 {
 		began := time.Now()
 		p.backOff(false)

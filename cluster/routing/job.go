@@ -2,7 +2,6 @@ package routing
 
 import (
 	"errors"
-	"math/rand/v2"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/op"
@@ -206,11 +206,11 @@ func (j *job) noteRefusal(r *Router, who string, err error) {
 	}
 	j.renewRetryTime(time.Now())
 	j.tries++
-	pause := min(minRetryDelay<<min(j.tries-1, 8), maxRetryDelay)
+	pause := backoff.Delay(j.tries-1, minRetryDelay, maxRetryDelay)
 	if e, ok := errors.AsType[*failure.Error](err); ok {
 		pause = max(pause, min(e.RetryAfter, maxRetryDelay))
 	}
-	j.retryAt = time.Now().Add(pause/2 + rand.N(pause))
+	j.retryAt = time.Now().Add(backoff.Jitter(pause))
 }
 
 // renewRetryTime resets the job's time budget in the retry queue if the job has been out of the

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -56,7 +57,8 @@ type result[P any] struct {
 
 // fetch reads one page, and retries temporary failures for up to retryTimeout.
 func fetch[P any](ctx context.Context, read func(context.Context, string) (P, string, error), after string) *result[P] {
-	began, pause := time.Now(), 50*time.Millisecond
+	began := time.Now()
+	pauses := backoff.New(50*time.Millisecond, time.Second)
 	for {
 		page, next, err := read(ctx, after)
 		if err == nil {
@@ -66,9 +68,8 @@ func fetch[P any](ctx context.Context, read func(context.Context, string) (P, st
 		if !ok || (!e.Retryable() && e.Outcome() != failure.Unknown) || time.Since(began) > retryTimeout {
 			return &result[P]{page, "", err}
 		}
-		if !wake.After(max(pause, e.RetryAfter), ctx.Done()) {
+		if !wake.After(max(pauses.Next(), e.RetryAfter), ctx.Done()) {
 			return &result[P]{page, "", err}
 		}
-		pause = min(2*pause, time.Second)
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/states"
 )
@@ -73,13 +74,15 @@ func (s *Store) recover() {
 	if !errors.Is(old.Failure(), states.ErrCompacted) {
 		s.metrics.recoveries.Inc()
 	}
-	for pause := s.o.RetryMin; ; pause = min(2*pause, s.o.RetryMax) {
+	pauses := backoff.New(s.o.RetryMin, s.o.RetryMax)
+	for {
 		g, err := s.openGeneration()
 		if err == nil {
 			s.install(g)
 			return
 		}
-		if pause == s.o.RetryMin {
+		pause := pauses.Next()
+		if pause <= s.o.RetryMin {
 			s.o.Logger.Error("store recovery failed, retrying", causeOf(advised(err)))
 		}
 		if !wake.After(pause, s.closing) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -232,7 +233,8 @@ func (k *lockKeeper) suspect() { wake.Signal(k.recheck) }
 
 func (k *lockKeeper) retake(ctx context.Context) bool {
 	var last string
-	for wait := retryPause; ; wait = min(2*wait, retryPauseMax) {
+	pauses := backoff.New(retryPause, retryPauseMax)
+	for {
 		err := k.take(ctx)
 		if err == nil {
 			return true
@@ -244,7 +246,7 @@ func (k *lockKeeper) retake(ctx context.Context) bool {
 			k.mu.Unlock()
 			k.store.options.Logger.WarnContext(ctx, "cannot acquire the lock on the store, retrying", slog.Any("err", err))
 		}
-		if !wake.After(wait, ctx.Done()) {
+		if !pauses.Wait(ctx.Done()) {
 			return false
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
 
-	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -215,7 +215,8 @@ func (s *Store) doUnchecked(ctx context.Context, f func(ctx context.Context, con
 // persist is the retry loop of Store.do, for a call that Store.begin has already admitted.
 func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *pgx.Conn) error) error {
 	deadline := time.Now().Add(s.options.Patience)
-	for wait := retryPause; ; wait = min(2*wait, retryPauseMax) {
+	pauses := backoff.New(retryPause, retryPauseMax)
+	for {
 		err := s.runOnce(ctx, f)
 		if err == nil {
 			if s.open.Swap(1) == 0 {
@@ -227,7 +228,7 @@ func (s *Store) persist(ctx context.Context, f func(ctx context.Context, conn *p
 			return s.failed(ctx, err)
 		}
 		s.retries.Inc()
-		if !wake.After(wait, ctx.Done()) {
+		if !pauses.Wait(ctx.Done()) {
 			return s.failed(ctx, err)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"go.etcd.io/raft/v3/tracker"
 
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -55,7 +56,7 @@ func (t *transport) fill(m *raftpb.Message) {
 	t.running.Go(func() {
 		t.log.Info("sending snapshot to replica", slog.Uint64("member", to))
 		status := raft.SnapshotFailure
-		failed := failedFill{pause: min(max(2*last.pause, minFillPause), maxFillPause)}
+		failed := failedFill{pause: backoff.Grow(last.pause, minFillPause, maxFillPause)}
 		switch err := t.sendImage(m, last.reason); {
 		case err == nil:
 			status, failed = raft.SnapshotFinish, failedFill{}

@@ -5,6 +5,8 @@ import (
 	"sync/atomic"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // proposal is an entry that a caller is waiting for. The caller and the group agree on the
@@ -228,7 +230,7 @@ func (ps *proposals) overdue() (again []*proposal, first uint64) {
 	if ps.idleTicks < ps.resendAfter {
 		return nil, 0
 	}
-	ps.idleTicks, ps.resendAfter = 0, min(2*ps.resendAfter, maxResendTicks)
+	ps.idleTicks, ps.resendAfter = 0, backoff.Grow(ps.resendAfter, resendTicks, maxResendTicks)
 	return again, ps.position - uint64(len(again)) + 1
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
@@ -91,7 +92,7 @@ func (r *Raiser) Enqueue(requests ...Request) {
 
 // Run serves the requests until ctx ends.
 func (r *Raiser) Run(ctx context.Context) {
-	wait := firstPause
+	pauses := backoff.New(firstPause, lastPause)
 	for workers.Receive(ctx, r.wake) {
 		r.mu.Lock()
 		requests := r.queue
@@ -100,14 +101,13 @@ func (r *Raiser) Run(ctx context.Context) {
 		again, err := r.raise(ctx, requests)
 		r.tried(err)
 		if err == nil {
-			wait = firstPause
+			pauses.Reset()
 		} else {
 			r.log.WarnContext(ctx, "cannot raise epochs in the store, so shards are not served; retrying",
 				slog.Int("shards", len(again)), slog.Any("err", err))
-			if !wake.After(wait, ctx.Done()) {
+			if !pauses.Wait(ctx.Done()) {
 				return
 			}
-			wait = min(2*wait, lastPause)
 		}
 		if len(again) > 0 {
 			r.Enqueue(again...)

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -230,7 +231,7 @@ func (p *Passes) conclude(m *marker, pg *page, failed *visit) {
 	case pg.err != nil:
 		m.resumeAt = s.Now() + firstRetry.Milliseconds()
 	case pg.repeatsFailure() && failed != nil && failed.key == pg.pass.GetFailedKey():
-		m.delay = min(max(2*m.delay, firstRetry), lastRetry)
+		m.delay = backoff.Grow(m.delay, firstRetry, lastRetry)
 		m.resumeAt = s.Now() + m.delay.Milliseconds()
 	default:
 		p.progress(m, pg, failed)

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -80,12 +81,13 @@ func (ins *Inspector) query(
 		CatchUp: func(ctx context.Context) (context.Context, error) { return ins.prepareToShow(ctx, k.Name(), "") },
 		Read:    read,
 	}
-	for pause := buildPoll; ; pause *= 2 {
+	pauses := backoff.New(buildPoll, buildTimeout)
+	for {
 		building, err := ins.scanner.Read(ctx, reading)
 		if !building || time.Now().After(end) {
 			return scanError(ctx, err)
 		}
-		if !wake.After(min(pause, max(time.Until(end), buildPoll)), ctx.Done()) {
+		if !wake.After(min(pauses.Next(), max(time.Until(end), buildPoll)), ctx.Done()) {
 			return ctx.Err()
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // DeliveryBytes limits the size of a delivery, unless its first message is larger.
@@ -128,7 +129,7 @@ func (o *Outbox[M]) delivered(q *OutboxQueue[M], n int) {
 
 // failed schedules the retry of a queue's delivery.
 func (o *Outbox[M]) failed(q *OutboxQueue[M], err error) {
-	delay := min(firstDelay<<min(q.failures, 20), lastDelay)
+	delay := backoff.Delay(q.failures, firstDelay, lastDelay)
 	q.failures++
 	q.retryAt = int64(time.Since(origin) + delay)
 	o.retryAt.Store(host.Earlier(o.retryAt.Load(), q.retryAt))

@@ -9,7 +9,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -60,12 +60,13 @@ func (s *Scanner) findAcknowledged(ctx context.Context, name string, at place, p
 // deletes such an entry adds the entry of the change first.
 func (s *Scanner) awaitHeld(ctx context.Context, name string, held []hit) (bool, error) {
 	prefix, began := record.AppendIndexPrefix(nil, name, kind.Held), time.Now()
-	for pause := time.Millisecond; len(held) > 0; pause = min(2*pause, lastPoll) {
+	pauses := backoff.New(time.Millisecond, lastPoll)
+	for len(held) > 0 {
 		if time.Since(began) > heldTimeout {
 			s.loadHeld(ctx, name, held)
 			return false, nil
 		}
-		if !wake.After(pause, ctx.Done()) {
+		if !pauses.Wait(ctx.Done()) {
 			return false, ctx.Err()
 		}
 		probes := make([]storage.Probe, len(held))

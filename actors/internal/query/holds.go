@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -128,7 +129,9 @@ func (s *Scanner) awaitHolds(ctx context.Context, name string, held []*heldKey) 
 		return nil
 	}
 	began := time.Now()
-	for pause := time.Millisecond; len(held) > 0; pause = min(2*pause, lastPoll) {
+	pauses := backoff.New(time.Millisecond, lastPoll)
+	for len(held) > 0 {
+		pause := pauses.Next()
 		if !wake.After(pause, ctx.Done()) {
 			return ctx.Err()
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/embedded/backup"
@@ -197,7 +198,7 @@ func (s *Service) hasOwnLog(ctx context.Context, newest float64) bool {
 func (s *Service) pause() time.Duration {
 	every := cmp.Or(s.cfg.Every, idleCheck)
 	doublings := min(max(s.Status().GetFailures(), 1)-1, 4)
-	return min(min(every/4, dueCheck)<<doublings, every)
+	return backoff.Delay(int(doublings), min(every/4, dueCheck), every)
 }
 
 // readTarget finds the newest backup in the node's target.

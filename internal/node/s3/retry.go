@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -80,7 +81,8 @@ func isTemporary(status int) bool {
 
 // backOff waits for a random time that grows with the number of failures, up to 3.2 s.
 func backOff(ctx context.Context, failures int) error {
-	if !wake.After(rand.N(100*time.Millisecond<<min(failures, 5)), ctx.Done()) {
+	limit := backoff.Delay(failures, 100*time.Millisecond, 3200*time.Millisecond)
+	if !wake.After(rand.N(limit), ctx.Done()) {
 		return ctx.Err()
 	}
 	return nil

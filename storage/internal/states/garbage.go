@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
@@ -150,13 +151,14 @@ func (d *DB) reclaimOnRequest(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		for delay := upkeepRetry; ; delay = min(2*delay, time.Hour) {
+		pauses := backoff.New(upkeepRetry, time.Hour)
+		for {
 			err := d.reclaimAll(ctx, estimate)
 			if err == nil || ctx.Err() != nil {
 				break
 			}
 			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot free the space of deleted data, retrying", causeOf(err))
-			if !wake.After(delay, ctx.Done()) {
+			if !pauses.Wait(ctx.Done()) {
 				return
 			}
 		}

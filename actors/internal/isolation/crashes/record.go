@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -157,7 +158,7 @@ func delayAfter(lost int) int64 {
 	if lost < suspectAt {
 		return 0
 	}
-	least := min(int64(2*second)<<(2*min(lost-suspectAt, 8)), hour/2)
+	least := backoff.Delay(2*(lost-suspectAt), int64(2*second), hour/2)
 	return least + rand.Int64N(least)
 }
 
@@ -310,7 +311,7 @@ func (l *Ledger) Rollback() {
 	l.record.dirty = true
 	l.record.failures++
 	if l.record.failures > 1 {
-		l.record.pausedUntil = l.shard.Now() + second<<min(l.record.failures-2, 6)
+		l.record.pausedUntil = l.shard.Now() + backoff.Delay(l.record.failures-2, int64(second), 64*second)
 	} else {
 		l.shard.Post(l.change)
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // Place says where a handler runs.
@@ -208,10 +209,10 @@ func (n *Node) contain(of *handlerState, r *Run, h Hang) {
 	}
 	q := of.grains[h.Key]
 	if q == nil {
-		q = &quarantine{length: firstQuarantine / 2}
+		q = new(quarantine)
 		of.grains[h.Key] = q
 	}
-	q.length = min(2*q.length, maxQuarantine)
+	q.length = backoff.Grow(q.length, firstQuarantine, maxQuarantine)
 	q.until = of.last.Add(q.length)
 	q.returnedInTime = r.ended && h.After < abandonAgainAfter
 	if !r.ended {

@@ -9,6 +9,8 @@ import (
 	"runtime"
 	"syscall"
 	"time"
+
+	"github.com/quern-io/quern/internal/sys/backoff"
 )
 
 // Life tracks a started process until it exits. The methods of a Life may be called concurrently.
@@ -60,14 +62,13 @@ func (l *Life) wait() {
 // Until polls the given function until the function returns true. The wait fails if the process
 // exits or ctx ends first.
 func (l *Life) Until(ctx context.Context, ready func() bool) error {
-	pause := time.Millisecond
-	poll := time.NewTicker(pause)
+	pauses := backoff.New(time.Millisecond, maxPause)
+	poll := time.NewTicker(pauses.Next())
 	defer poll.Stop()
 	for !ready() {
 		select {
 		case <-poll.C:
-			pause = min(2*pause, maxPause)
-			poll.Reset(pause)
+			poll.Reset(pauses.Next())
 		case <-l.exited:
 			return fmt.Errorf("%w with code %d:\n%s", ErrExited, l.code, l.said())
 		case <-ctx.Done():
