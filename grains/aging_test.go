@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -49,9 +50,9 @@ func TestTaskRunsOutOfAttemptNumbers(t *testing.T) {
 		e.run("k", "start")
 		e.wantAttempt(1).returns("", grains.Later(time.Minute))
 		e.restartWith(func(m *storev1.MessageRecord) { m.Task.Attempt = math.MaxInt32 - 1 })
-		pass(time.Minute + time.Second)
+		bubble.Pass(time.Minute + time.Second)
 		e.wantAttempt(math.MaxInt32).returns("", grains.Later(time.Second))
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		e.wantNoAttempt()
 		e.wantResults("LIMIT")
 		e.wantNoRecords()

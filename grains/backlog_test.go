@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // TestBacklogSlowsOnlyItsSenders fills the inbox of a grain whose slow handler does not return, on a shard
@@ -52,7 +53,7 @@ func TestBacklogSlowsOnlyItsSenders(t *testing.T) {
 		}
 
 		close(release)
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		if n := s.count("work"); n != sent+100 {
 			t.Errorf("%d of %d messages have been applied", n, sent+100)
 		}

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -63,7 +64,7 @@ func TestImportInPartsIsAtomic(t *testing.T) {
 		k.stock(100)
 		k.mustImportPart("a", 0, false)
 		k.change(func(t grains.AnyTurn) { loans.Trim(t, 0) })
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		k.mustImportPart("a", 1, false)
 		k.mustImportPart("a", 1, false) // a retry
 		if n := k.records('e'); n != 100+2*partEntries {
@@ -86,13 +87,13 @@ func TestInterruptedImportLeavesNothingBehind(t *testing.T) {
 	t.Parallel()
 	for name, interrupt := range map[string]func(*keeper){
 		"restart":      func(k *keeper) { k.restart() },
-		"sender stops": func(*keeper) { pass(11 * time.Minute) },
+		"sender stops": func(*keeper) { bubble.Pass(11 * time.Minute) },
 		"another upload begins, and stops": func(k *keeper) {
 			k.mustImportPart("b", 0, false)
 			if err := k.importPart("a", 1, false); !errors.Is(err, failure.Moving) {
 				k.t.Errorf("a part of the replaced upload got %v", err)
 			}
-			pass(11 * time.Minute)
+			bubble.Pass(11 * time.Minute)
 		},
 		"commit is refused": func(k *keeper) {
 			k.store.OnCommit(faultstore.Refuse)
@@ -142,7 +143,7 @@ func TestEndedUploadIsFreed(t *testing.T) {
 					}
 					k.store.OnCommit(nil)
 				}
-				pass(3 * time.Second)
+				bubble.Pass(3 * time.Second)
 				for range 3 { // a sync.Pool keeps its items for two garbage collections
 					runtime.GC()
 				}

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -117,7 +118,7 @@ func TestWritesKeepTheirOrderAndShareReads(t *testing.T) {
 				t.Errorf("write %d returned %s, %v", i, replies[i].GetReply(), err)
 			}
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
 		if got != want.String() || err != nil || receipts.Load() != 2*writes {
 			t.Errorf("applied %q, %v, with %d receipts; want %q", got, err, receipts.Load(), want.String())
@@ -163,7 +164,7 @@ func TestTrialDecidesNothing(t *testing.T) {
 		}
 		synctest.Wait()
 		release()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if tried.Load() != 3 {
 			t.Errorf("%d calls had a trial, want 3", tried.Load())
 		}
@@ -202,7 +203,7 @@ func TestTrialOfRetry(t *testing.T) {
 					t.Error(err)
 				}
 			}()
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		applied, running := put(scattered(1)), put(scattered(2))
 		start(applied)
@@ -212,7 +213,7 @@ func TestTrialOfRetry(t *testing.T) {
 		start(applied)
 		wantFailure(t, running(), failure.OutcomeUnknown, "interrupted")
 		release()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.want("newtrue", book(scattered(2)))
 	})
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
@@ -224,7 +225,7 @@ func (m *modelRun) turn(key string, step int) twin {
 		reply, err = method.Call(m.t.Context(), m, target, task)
 	}
 	if ending == 3 {
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 	}
 	m.store.OnCommit(nil)
 	switch {
@@ -242,7 +243,7 @@ func TestCollectionsAgreeWithMapAndSlice(t *testing.T) {
 	t.Parallel()
 	steps := tier.Size(80, 300)
 	for seed := range seeds.Each(t, tier.Size(6, 60)) {
-		inBubble(t, fmt.Sprint("seed=", seed), func(t *testing.T) {
+		bubble.Subtest(t, fmt.Sprint("seed=", seed), func(t *testing.T) {
 			cfg := actors.Config{EntryCacheBytes: []int{1, 8 << 10, 0}[seed%3], ResidentLimit: []int{0, 1}[seed%2]}
 			m := &modelRun{newKeeper(t, cfg), rand.New(rand.NewPCG(seed, 1)), make(map[string]twin)}
 			keys := []string{"a", "b"}

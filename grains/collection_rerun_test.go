@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -234,7 +235,7 @@ func TestDrainAppliesStalledResult(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newLeasedKeeper(t)
 		var calls sync.WaitGroup
-		start := func(f func()) { calls.Go(f); pass(10 * time.Millisecond) }
+		start := func(f func()) { calls.Go(f); bubble.Pass(10 * time.Millisecond) }
 		write := func(m grains.WriteMethod[int, string], key string, f func(t grains.AnyTurn)) {
 			start(func() {
 				if _, err := m.Call(t.Context(), k, key, k.task(func(_ *library, t grains.AnyTurn) (string, error) { f(t); return "", nil })); err != nil {
@@ -273,7 +274,7 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 				t.Errorf("the slow call returned %s, %v; want the sequence number 1", got, err)
 			}
 		})
-		pass(10 * time.Millisecond)
+		bubble.Pass(10 * time.Millisecond)
 		k.store.OnCommit(faultstore.Refuse)
 		if _, err := b.one(1, k.command("Write", "other", func(grains.AnyTurn) string { return "" })); err == nil {
 			t.Error("a write succeeded although its commit was refused")
@@ -322,9 +323,9 @@ func TestMessageThatReadsTooLong(t *testing.T) {
 				})); err != nil {
 					t.Fatal(err)
 				}
-				pass(7 * time.Minute)
+				bubble.Pass(7 * time.Minute)
 				beforeEntries(k.store, nil)
-				pass(2 * time.Minute)
+				bubble.Pass(2 * time.Minute)
 				got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
 				if got != row.want || err != nil {
 					t.Errorf("the messages were applied in the order %q, %v; want %q", got, err, row.want)

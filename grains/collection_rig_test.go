@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
@@ -172,7 +173,7 @@ func (k *keeper) records(table byte) (n int) {
 // wantSwept checks, in a synctest bubble, that the sweep leaves the given number of entries.
 func (k *keeper) wantSwept(entries int) {
 	k.t.Helper()
-	pass(3 * time.Second)
+	bubble.Pass(3 * time.Second)
 	if got, ranges := k.records('e'), k.records('w'); got != entries || ranges != 0 {
 		k.t.Errorf("the store has %d entries and %d ranges of garbage, want %d and 0", got, ranges, entries)
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -154,7 +155,7 @@ func TestOnlyLastRunCounts(t *testing.T) {
 			r = swap(t, r, store, places)
 			runs.Store(0)
 			out, err := visit.Call(t.Context(), r, "a", &quernv1.StreamOrigin{Epoch: 9})
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			if err != nil || out.GetShard() != i+1 || out.GetEpoch() != uint64(9*(i+1)) || counted.Load() != int32(i+1) || runs.Load() < 2 {
 				t.Fatalf("call %d: %v, %v, after %d runs and %d messages", i+1, out, err, runs.Load(), counted.Load())
 			}
@@ -245,7 +246,7 @@ func TestReadThatMissesSeesOneMoment(t *testing.T) {
 			loans.Trim(t, 299)
 		})
 		k.change(grains.AnyTurn.Delete)
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		close(hold)
 		<-done
 		k.wantSwept(0)
@@ -378,16 +379,16 @@ func TestMessagesKeepTheirOrderDuringMiss(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.want("1 1 1", lengths)
 		release()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.want("[2=a 3=b 4=c]", func(t grains.Reader) string { return fmt.Sprint(listLoans(loans.After(t, 1), 9)) })
 
 		k.change(func(t grains.AnyTurn) {
 			doWrite.Send(t, "closed", k.task(func(*library, grains.AnyTurn) (string, error) { return "", errClosedToday }))
 		})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.want("closedtrue", book(title(0)))
 	})
 }
@@ -445,7 +446,7 @@ func TestAbandonedHandlerChangesNoEntry(t *testing.T) {
 				books.Put(t, "after", "")
 			})
 		}()
-		pass(15 * time.Second)
+		bubble.Pass(15 * time.Second)
 		k.change(func(t grains.AnyTurn) {
 			loans.Append(t, "new")
 			close(hold)
@@ -473,7 +474,7 @@ func TestSweepSurvivesCrashes(t *testing.T) {
 			return storage.Done, true
 		})
 		k.change(grains.AnyTurn.Delete)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if n := k.records('e'); n == 0 || n == 4000 || k.records('s') != 0 {
 			t.Fatalf("the store has %d entries and %d states, want a partial sweep and no state", n, k.records('s'))
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -95,7 +96,7 @@ func TestFollowersNoticeLostEntries(t *testing.T) {
 	t.Parallel()
 	for name, save := range map[string]func(*keeper) func(){"restore": (*keeper).backUp, "import": (*keeper).export} {
 		for _, trims := range []bool{false, true} {
-			inBubble(t, fmt.Sprint(name, " trims=", trims), func(t *testing.T) {
+			bubble.Subtest(t, fmt.Sprint(name, " trims=", trims), func(t *testing.T) {
 				k, ctx := newNoticeBoard(t, actors.Config{}), t.Context()
 				trim := func(keep int) {
 					if trims {
@@ -108,7 +109,7 @@ func TestFollowersNoticeLostEntries(t *testing.T) {
 				unharmed.want(t, "1:a 2:b")
 				early.plug(nil)
 				rewind := save(k)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 
 				lost := grains.Entry[string]{Seq: 4, Time: time.Now()}
 				k.post("lost1", "lost2")
@@ -119,7 +120,7 @@ func TestFollowersNoticeLostEntries(t *testing.T) {
 				fresh := listen(notices.FollowNew(ctx, late, "main"), showNotice)
 				fresh.want(t, "")
 				late.plug(nil)
-				pass(0)
+				bubble.Pass(0)
 
 				rewind()
 				valid := grains.Entry[string]{Seq: 4, Time: time.Now()}

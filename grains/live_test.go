@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -77,7 +78,7 @@ func (k *keeper) watcher(task int) *listener {
 
 // take waits for the bubble to settle, and returns what has been yielded since the last call.
 func (l *listener) take() (seen string, err error) {
-	pass(2 * time.Second) // longer than any pause between two attempts
+	bubble.Pass(2 * time.Second) // longer than any pause between two attempts
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	seen, l.seen = strings.Join(l.seen, " "), nil
@@ -222,7 +223,7 @@ func TestWatcherSeesEveryKindOfChange(t *testing.T) {
 		for i := range 20 { // these grains evict the watched one
 			call(doWrite, strconv.Itoa(i), note("x"))
 		}
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		w.want(t, "reminder/table")
 		k.rt.LosePower()
 		w.want(t, "")
@@ -245,9 +246,9 @@ func TestWatchersShareReads(t *testing.T) {
 		for i := range watchers {
 			watchers[i] = k.watcher(task)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		before := runs.Load()
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		k.post("a")
 		for _, w := range watchers[:3] {
 			if seen, err := w.take(); strings.Count(seen, " ") != 1 || !strings.HasSuffix(seen, fmt.Sprint(" ", before+1)) || err != nil {
@@ -298,7 +299,7 @@ func TestSlowWatchersDoNotStarveWrites(t *testing.T) {
 				return strconv.Itoa(notices.Len(t))
 			})))
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		began := time.Now()
 		for range 100 {
 			k.post("a")
@@ -322,7 +323,7 @@ func TestWatchersDoNotDelayFollowers(t *testing.T) {
 		for range 100 { // the reads for one change need 8 s of the watchers' budget
 			k.watcher(k.task(func(*library, grains.Reader) string { time.Sleep(20 * time.Millisecond); return "" }))
 		}
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		follower := k.follower(0)
 		follower.want(t, "")
 		k.post("a")

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // TestOutageDoesNotFloodTheLog lets the messages of many grains go wrong in the same way.
@@ -28,9 +29,9 @@ func TestOutageDoesNotFloodTheLog(t *testing.T) {
 				for i := range 30 {
 					r.run(strconv.Itoa(i), "send")
 				}
-				pass(11 * time.Second)
+				bubble.Pass(11 * time.Second)
 				r.run("last", "send")
-				pass(time.Millisecond)
+				bubble.Pass(time.Millisecond)
 				if n := strings.Count(log.String(), line); n > 11 || n < 10 {
 					t.Errorf("the log has %d such lines, want 10 at once and then one in 10 s", n)
 				}

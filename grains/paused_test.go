@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -20,29 +21,29 @@ import (
 func TestStartPaused(t *testing.T) {
 	t.Parallel()
 	for name, refuses := range map[string]bool{"the store works": false, "the store refuses at first": true} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			s := &stepper{steps: steps{"set": sends("ring", grains.After(time.Second))}}
 			store := durableStore()
 			r := newRig(t, store, s.kind())
 			r.run("k", "set")
 			r.stop()
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 
 			var log mailLog
 			if refuses {
 				store.OnCommit(faultstore.Refuse)
 			}
 			r = newRigWith(t, actors.Config{Store: store, Paused: true, Logger: log.logger()}, s.kind())
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			store.OnCommit(nil)
 			r.run("k", "call")
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			r.stop()
 			if !strings.Contains(log.String(), "key=k method=Step") {
 				t.Errorf("the log does not name the overdue message:\n%s", &log)
 			}
 			r = newRig(t, store, s.kind())
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			if s.count("ring") != 0 {
 				t.Fatal("the reminder has run")
 			}
@@ -51,7 +52,7 @@ func TestStartPaused(t *testing.T) {
 			r = newRigWith(t, actors.Config{Store: store, Paused: true}, s.kind())
 			r.resume()
 			r.rt.LosePower() // the next activation is not paused
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			if s.count("ring") != 1 {
 				t.Error("the reminder has not run after the resume")
 			}
@@ -72,10 +73,10 @@ func TestOverdueMessagesAreLogged(t *testing.T) {
 			r.run(strconv.Itoa(i), "set")
 		}
 		r.stop()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		var log mailLog
 		newRigWith(t, actors.Config{Store: store, Paused: true, Logger: log.logger()}, s.kind())
-		pass(3 * time.Minute)
+		bubble.Pass(3 * time.Minute)
 		if n := strings.Count(log.String(), "overdue message is waiting"); n != 20 || s.count("ring") != 0 {
 			t.Errorf("%d reminders have run, and %d are in the log:\n%s", s.count("ring"), n, &log)
 		}
@@ -119,7 +120,7 @@ func TestDropOnTheWay(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if poison, good := s.count("poison"), s.count("good"); poison != 1 || good != 1 {
 			t.Errorf("%d and %d messages were delivered, want the last two", poison, good)
 		}

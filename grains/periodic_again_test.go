@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // TestScheduleIsSetAgain sets a periodic reminder at 0 s and again at 70 s. Unless the tick at 60 s
@@ -38,7 +39,7 @@ func TestScheduleIsSetAgain(t *testing.T) {
 		"restarted by Cancel": {first: options{every}, second: options{every}, cancels: true, want: []time.Duration{130}},
 	} {
 		for _, request := range []string{"tick", "changed"} {
-			inBubble(t, title+", "+request, func(t *testing.T) {
+			bubble.Subtest(t, title+", "+request, func(t *testing.T) {
 				log, name := &tickLog{began: time.Now()}, grains.Named("x")
 				tick := func(t *grains.Turn) error { log.add(t); return nil }
 				e := newErrands(t, actors.Config{}, steps{
@@ -54,13 +55,13 @@ func TestScheduleIsSetAgain(t *testing.T) {
 				if !row.ran {
 					e.pause()
 				}
-				pass(70 * time.Second)
+				bubble.Pass(70 * time.Second)
 				e.restart()
 				e.run("k", "second")
 				before := e.count("tick")
 				e.crash()
 				e.resume()
-				pass(111 * time.Second)
+				bubble.Pass(111 * time.Second)
 				log.want(t, row.want...)
 				if request == "changed" && e.count("tick") != before {
 					t.Error("a tick has run with the old request")
@@ -68,7 +69,7 @@ func TestScheduleIsSetAgain(t *testing.T) {
 			})
 		}
 	}
-	inBubble(t, "a failing tick keeps its ID", func(t *testing.T) {
+	bubble.Subtest(t, "a failing tick keeps its ID", func(t *testing.T) {
 		log, name := &tickLog{began: time.Now()}, grains.Named("x")
 		e := newErrands(t, actors.Config{}, steps{
 			"first": sends("broken", every, name), "second": sends("fixed", every, name),
@@ -76,9 +77,9 @@ func TestScheduleIsSetAgain(t *testing.T) {
 			"fixed":  func(t *grains.Turn) error { log.add(t); return nil },
 		})
 		e.run("k", "first")
-		pass(time.Minute + 200*time.Millisecond)
+		bubble.Pass(time.Minute + 200*time.Millisecond)
 		e.run("k", "second")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		log.want(t, 60, 60, 120)
 	})
 }
@@ -105,9 +106,9 @@ func TestSlowTickGetsAnotherRequest(t *testing.T) {
 		r := new(rig)
 		*r = *newRigWith(t, actors.Config{Store: newStore(), Invoker: r}, s.kind(slow))
 		r.run("k", "first")
-		pass(70 * time.Second)
+		bubble.Pass(70 * time.Second)
 		r.run("k", "second")
-		pass(130 * time.Second)
+		bubble.Pass(130 * time.Second)
 		if before, after := s.count("old"), s.count("new"); before != 1 || after != 2 {
 			t.Errorf("%d ticks have written with the old request and %d with the new one, want 1 and 2", before, after)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // tickLog records the runs of a periodic reminder's handler.
@@ -61,9 +62,9 @@ func TestPeriodicReminder(t *testing.T) {
 		"Cron":        {options: []grains.SendOption{grains.Cron("* * * * *", time.UTC)}, want: []time.Duration{60}},
 		"Cron After":  {options: []grains.SendOption{grains.Cron("* * * * *", time.UTC), grains.After(time.Second)}, want: []time.Duration{60}},
 		"outage": {
-			meanwhile: func(e *errands) { e.stop(); pass(30 * time.Second); e.open(e.t) }, want: []time.Duration{10, 40, 50, 60},
+			meanwhile: func(e *errands) { e.stop(); bubble.Pass(30 * time.Second); e.open(e.t) }, want: []time.Duration{10, 40, 50, 60},
 		},
-		"pause":     {meanwhile: func(e *errands) { e.pause(); pass(30 * time.Second); e.resume() }, want: []time.Duration{10, 40, 50, 60}},
+		"pause":     {meanwhile: func(e *errands) { e.pause(); bubble.Pass(30 * time.Second); e.resume() }, want: []time.Duration{10, 40, 50, 60}},
 		"crash":     {meanwhile: (*errands).crash, want: []time.Duration{10, 20, 30, 40, 50, 60}},
 		"canceled":  {meanwhile: func(e *errands) { e.run("k", "cancel") }, want: []time.Duration{10}},
 		"deleted":   {meanwhile: func(e *errands) { e.run("k", "delete") }, want: []time.Duration{10}},
@@ -86,7 +87,7 @@ func TestPeriodicReminder(t *testing.T) {
 			},
 		},
 	} {
-		inBubble(t, title, func(t *testing.T) {
+		bubble.Subtest(t, title, func(t *testing.T) {
 			log, options := &tickLog{began: time.Now()}, row.options
 			if options == nil {
 				options = []grains.SendOption{every}
@@ -98,11 +99,11 @@ func TestPeriodicReminder(t *testing.T) {
 				return nil
 			}})
 			e.run("k", "set")
-			pass(15 * time.Second)
+			bubble.Pass(15 * time.Second)
 			if row.meanwhile != nil {
 				row.meanwhile(e)
 			}
-			pass(time.Until(log.began.Add(61 * time.Second)))
+			bubble.Pass(time.Until(log.began.Add(61 * time.Second)))
 			if row.want != nil {
 				log.want(t, row.want...)
 			} else if last := log.dues[len(log.dues)-1] / time.Second; last < 4 { // the three retries take at least 3.5 s
@@ -111,7 +112,7 @@ func TestPeriodicReminder(t *testing.T) {
 				log.want(t, 1, 1, 1, 1, last)
 			}
 			e.run("k", "cancel")
-			pass(time.Minute) // the timer of an inbox that has left memory stays until it is due
+			bubble.Pass(time.Minute) // the timer of an inbox that has left memory stays until it is due
 			e.wantNoRecords()
 		})
 	}
@@ -136,15 +137,15 @@ func TestSlowTicks(t *testing.T) {
 		})))
 		synctest.Wait() // until the outbox is loaded, a reminder waits for the next sweep
 		r.run("k", "set")
-		pass(1500 * time.Millisecond)
+		bubble.Pass(1500 * time.Millisecond)
 		r.run("k", "send") // waits for the tick that is running, and for no other
-		pass(1500 * time.Millisecond)
+		bubble.Pass(1500 * time.Millisecond)
 		log.want(t, 0, 1, 2, 3)
 		if s.count("sent") != 1 {
 			t.Error("the ticks have starved a message")
 		}
 		r.rt.LosePower()
-		pass(500 * time.Millisecond)
+		bubble.Pass(500 * time.Millisecond)
 		log.want(t, 0, 1, 2, 3, 3)
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -120,7 +121,7 @@ func purge(t *grains.Turn) { t.Purge() }
 
 func TestPurge(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "removes everything", func(t *testing.T) {
+	bubble.Subtest(t, "removes everything", func(t *testing.T) {
 		s := newTenancy(t)
 		s.storeResults(6)
 		s.do(func(t *grains.Turn) {
@@ -130,7 +131,7 @@ func TestPurge(t *testing.T) {
 			complain.Send(t, "k", address, grains.Named("daily"), grains.Every(24*time.Hour))
 			deliver.Start(t, address)
 		})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		s.pause() // so that the subscriber is not sent the entry
 		s.do(func(t *grains.Turn) {
 			grains.SubscribeValues(t, movements, complain, "other")
@@ -144,7 +145,7 @@ func TestPurge(t *testing.T) {
 		}
 		s.wantErased(6)
 		s.resume()
-		pass(2 * time.Hour)
+		bubble.Pass(2 * time.Hour)
 		s.wantErased(6)
 		s.wantShown("Stall", handles.GrainMessages, "[]")
 		for range 2 { // a later result is kept, although the clock has not moved
@@ -154,7 +155,7 @@ func TestPurge(t *testing.T) {
 			s.restart()
 		}
 	})
-	inBubble(t, "hides the results at once", func(t *testing.T) {
+	bubble.Subtest(t, "hides the results at once", func(t *testing.T) {
 		s, release := newTenancy(t), make(chan struct{})
 		s.storeResults(6)
 		s.blockResults(func() error {
@@ -171,10 +172,10 @@ func TestPurge(t *testing.T) {
 		}
 		s.wantErased(6)
 	})
-	inBubble(t, "continues after a restart", func(t *testing.T) {
+	bubble.Subtest(t, "continues after a restart", func(t *testing.T) {
 		s, pages := newTenancy(t), new(atomic.Int32)
 		s.storeResults(6)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		s.blockResults(func() error {
 			if pages.Add(1) > 1 {
 				return errBroken
@@ -183,7 +184,7 @@ func TestPurge(t *testing.T) {
 		})
 		s.do(purge)
 		s.restart()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		_, exported := s.rt.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Stall", Limit: 10})
 		if retried := s.moveIn(4); s.copies() == 0 || !errors.Is(retried, failure.StoreUnavailable) || exported == nil {
 			t.Errorf("with %d copies left, a retry returned %v, and an export %v", s.copies(), retried, exported)
@@ -192,7 +193,7 @@ func TestPurge(t *testing.T) {
 		s.faults.OnScan(faultstore.Scan.Do)
 		s.wantErased(6)
 	})
-	inBubble(t, "is undone with its commit", func(t *testing.T) {
+	bubble.Subtest(t, "is undone with its commit", func(t *testing.T) {
 		s := newTenancy(t)
 		s.storeResults(1)
 		s.faults.OnCommit(faultstore.Refuse)
@@ -201,12 +202,12 @@ func TestPurge(t *testing.T) {
 			t.Error("the purge succeeded")
 		}
 		s.faults.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Done, true })
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if s.moveIn(0) != nil || s.copies() != 1 {
 			t.Errorf("the retry returned %v", s.moveIn(0))
 		}
 	})
-	inBubble(t, "is not open to clients", func(t *testing.T) {
+	bubble.Subtest(t, "is not open to clients", func(t *testing.T) {
 		if _, err := newTenancy(t).raw("Stall", "$purge", "k", "", 0, ""); !errors.Is(err, failure.Denied) {
 			t.Errorf("got %v", err)
 		}
@@ -225,10 +226,10 @@ func TestPurgeReleasesARefusingSubscriber(t *testing.T) {
 			netSales.Append(t, 1)
 			netSales.Append(t, 2)
 		})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		held := s.messages("Books", "k")
 		s.do(purge)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if len(held) < 2 || len(s.messages("Books", "k"))+len(s.messages("Stall", "k")) > 0 {
 			t.Errorf("the subscriber had %v, and has %v", held, s.messages("Books", "k"))
 		}

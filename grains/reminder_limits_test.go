@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -29,7 +30,7 @@ func TestLimitsOfScheduledMessages(t *testing.T) {
 		"bytes":    {"k", 1 << 19, 1, 63, "bytes, limit 33554432"},
 		"long key": {strings.Repeat("k", 512), 1, 1000, 19, "20000, limit 19346"},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			set := sends(strings.Repeat("x", row.bytes), grains.After(time.Hour))
 			e := newErrands(t, actors.Config{}, steps{"set": times(row.perTurn, set), "send": sends("sent")})
 			e.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
@@ -41,12 +42,12 @@ func TestManyScheduledMessages(t *testing.T) {
 		"to another grain":    {func(t *grains.Turn) error { act.Send(t, "other", "ring", later); return nil }, n},
 		"tasks":               {starts("in", later), n},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, steps{"set": times(n/3, row.set), "fork": times(2, sends("ring")), "send": sends("sent")})
 			e.run("k", "set", "set")
 			e.restart()
 			e.run("k", "set", "send")
-			pass(time.Hour + 200*time.Millisecond) // too short for a retry
+			bubble.Pass(time.Hour + 200*time.Millisecond) // too short for a retry
 			for _, a := range e.started() {
 				a.returns("done", nil)
 			}
@@ -90,9 +91,9 @@ func TestRemindersAgainstModel(t *testing.T) {
 				e.crash()
 			case n < 20:
 				e.pause()
-				pass(2 * time.Second)
+				bubble.Pass(2 * time.Second)
 				e.resume()
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				slices.SortStableFunc(model, func(a, b pending) int { return a.due.Compare(b.due) })
 				for len(model) > 0 && model[0].due.Before(time.Now()) {
 					want, model = append(want, model[0].request), model[1:]
@@ -144,7 +145,7 @@ func lacksFeature(name string) error { return failure.New(failure.StateTooNew, "
 func TestManyRemindersStayInMemory(t *testing.T) {
 	t.Parallel()
 	for name, budget := range map[string]int64{"enough memory": 0, "too little memory": 1 << 20} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			set, store := sends("ring", grains.After(time.Hour)), faultstore.Wrap(newStore())
 			readFails := failReads(store)
 			cfg := actors.Config{Store: store, ResidentLimit: 100, WaitLimit: 100, MemoryBudget: budget}
@@ -153,7 +154,7 @@ func TestManyRemindersStayInMemory(t *testing.T) {
 			for i := range 500 {
 				e.run(strconv.Itoa(i), "nothing")
 			}
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			readFails.Store(true)
 			_, err := act.Call(t.Context(), e, "k", "set")
 			if loaded := !readFails.Load(); loaded != (budget != 0) || loaded != (err != nil) {

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // mailLog collects a node's log.
@@ -53,7 +54,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 		},
 		"refusals": func(t *grains.Turn) { act.Send(t, t.Key(), "refuse") },
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			var turns atomic.Int64
 			tick := func(t *grains.Turn) error {
 				if turns.Add(1) < enough {
@@ -74,7 +75,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 					r.run("wild", "start")
 				}
 				for waited := 0; len(r.rt.Runaways()) == 0 && waited < 1000; waited++ {
-					pass(time.Millisecond)
+					bubble.Pass(time.Millisecond)
 				}
 				r.run("neighbour", "call")
 				r.run("wild", "call")
@@ -98,7 +99,7 @@ func TestRunawayTakesTurns(t *testing.T) {
 func TestLongChain(t *testing.T) {
 	t.Parallel()
 	for name, length := range map[string]int{"it ends": 900, "it does not end": 1 << 30} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			var turns atomic.Int64
 			s := &stepper{steps: steps{"start": sends("tick"), "tick": func(t *grains.Turn) error {
 				if turns.Add(1) < int64(length) {
@@ -136,13 +137,13 @@ func TestBacklogTakesTurns(t *testing.T) {
 		}}
 		r := newRig(t, durableStore(), s.kind())
 		r.run("k", "send")
-		pass(50 * time.Millisecond)
+		bubble.Pass(50 * time.Millisecond)
 		before := s.count("work")
 		r.run("neighbour", "call")
 		if n := s.count("work") - before; n > 100 || before == 200 {
 			t.Errorf("the calls have waited for %d and %d of 200 messages", before, n)
 		}
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		if n := s.count("work"); n != 200 {
 			t.Errorf("%d of 200 messages were applied", n)
 		}

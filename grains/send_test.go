@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -119,21 +120,6 @@ func (r *rig) messages(kind, key string) (waiting []waitingMessage) {
 	return waiting
 }
 
-// pass advances the time in a synctest bubble.
-func pass(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
-// inBubble runs a parallel subtest in a synctest bubble.
-func inBubble(t *testing.T, name string, test func(t *testing.T)) {
-	t.Helper()
-	t.Run(name, func(t *testing.T) {
-		t.Parallel()
-		synctest.Test(t, test)
-	})
-}
-
 // TestDueReminderIsCancelled checks that a message sent with a due time counts as a reminder, and
 // can be canceled, even if that time has passed.
 func TestDueReminderIsCancelled(t *testing.T) {
@@ -147,7 +133,7 @@ func TestDueReminderIsCancelled(t *testing.T) {
 			"Delete":   func(t *grains.Turn) { t.Delete() },
 			"replaced": func(t *grains.Turn) { act.Send(t, t.Key(), "other", grains.After(time.Hour), grains.Named("tick")) },
 		} {
-			inBubble(t, when+", "+how, func(t *testing.T) {
+			bubble.Subtest(t, when+", "+how, func(t *testing.T) {
 				set := func(to string) func(*grains.Turn) error {
 					return func(t *grains.Turn) error {
 						act.Send(t, to, "tick", option, grains.Named("tick"))
@@ -167,14 +153,14 @@ func TestDueReminderIsCancelled(t *testing.T) {
 					store := newStore()
 					r := newRig(t, store, s.kind())
 					r.run("k", "both")
-					pass(2 * time.Second)
+					bubble.Pass(2 * time.Second)
 					r.pause()
 					r.run("k", first)
 					r.stop()
 					r = newRig(t, store, s.kind())
 					r.run("k", "end")
 					r.resume()
-					pass(2 * time.Second)
+					bubble.Pass(2 * time.Second)
 					if end == nil {
 						want += 2
 					}
@@ -202,7 +188,7 @@ func TestMessageWithoutTime(t *testing.T) {
 		r.pause()
 		r.run("k", "send a", "send b", "send b", "cancel a", "delete")
 		r.resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if a, b := s.count("a"), s.count("b"); a != 0 || b != 2 {
 			t.Errorf("a has run %d times and b %d times, want 0 and 2", a, b)
 		}
@@ -230,7 +216,7 @@ func TestRefusalAfterRename(t *testing.T) {
 			})).StoredAs("Account"),
 		}
 	}
-	inBubble(t, "sent under the old name", func(t *testing.T) {
+	bubble.Subtest(t, "sent under the old name", func(t *testing.T) {
 		store, refusals := newStore(), 0
 		r := newRig(t, store, program("Account", &refusals)...)
 		r.pause()
@@ -238,12 +224,12 @@ func TestRefusalAfterRename(t *testing.T) {
 		r.stop()
 		r = newRig(t, store, program("Wallet", &refusals)...)
 		r.resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if waiting := r.messages("Script", "k"); refusals != 1 || len(waiting) > 0 {
 			t.Errorf("OnRefusal ran %d times, and %+v wait", refusals, waiting)
 		}
 	})
-	inBubble(t, "returned to a node that lacks the new name", func(t *testing.T) {
+	bubble.Subtest(t, "returned to a node that lacks the new name", func(t *testing.T) {
 		store, refusals := newStore(), 0
 		// The first OnRefusal fails, so the refused message is still there for the older program.
 		take := grains.Write[int, int]("Wallet", "Take")
@@ -255,10 +241,10 @@ func TestRefusalAfterRename(t *testing.T) {
 			s.kind(grains.OnRefusal(take, func(*int, *grains.Turn, grains.Refused[int]) error { return errBroken })))
 		r.run("k", "send")
 		for _, name := range []grains.Name{"Account", "Wallet"} {
-			pass(10 * time.Second)
+			bubble.Pass(10 * time.Second)
 			r.stop()
 			r = newRig(t, store, program(name, &refusals)...)
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 		}
 		if waiting := r.messages("Script", "k"); refusals != 1 || len(waiting) > 0 {
 			t.Errorf("OnRefusal ran %d times, and %+v wait", refusals, waiting)
@@ -278,7 +264,7 @@ func TestOrderAfterRename(t *testing.T) {
 		}}}
 		r := newRig(t, newStore(), s.kind().StoredAs("Play"))
 		r.run("k", "send")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if s.count("second") != 0 {
 			t.Error("the second message has passed the first")
 		}
@@ -300,7 +286,7 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 		// The reminder has to wait for the running attempt, but not for the next attempt.
 		"a handler that fails slowly": {func(t *grains.Turn) error { hang.Send(t, t.Key(), 0); return nil }, 21 * time.Second},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			s := &stepper{steps: steps{"first": row.first, "broken": fails, "set": sends("timeout", grains.After(2*time.Second))}}
 			hangs := grains.OnWrite(hang, func(*int, *grains.SlowTurn, int) (int, error) {
 				time.Sleep(20 * time.Second)
@@ -313,19 +299,19 @@ func TestReminderBesideFailingMessages(t *testing.T) {
 			r.stop()
 			r = newRig(t, store, s.kind(hangs)) // a rollback removes the method New
 			r.resume()
-			pass(row.within)
+			bubble.Pass(row.within)
 			if n := s.count("timeout"); n != 1 {
 				t.Errorf("after %v the timeout has run %d times", row.within, n)
 			}
 			r.pause()
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 		})
 	}
-	inBubble(t, "a message behind a failing reminder", func(t *testing.T) {
+	bubble.Subtest(t, "a message behind a failing reminder", func(t *testing.T) {
 		s := &stepper{steps: steps{"set": sends("broken", grains.After(time.Second)), "broken": fails, "send": sends("message")}}
 		r := newRig(t, newStore(), s.kind())
 		r.run("k", "set")
-		pass(1200 * time.Millisecond)
+		bubble.Pass(1200 * time.Millisecond)
 		r.run("k", "send")
 		synctest.Wait()
 		if s.count("message") != 1 {
@@ -377,7 +363,7 @@ func TestTimesOfMessages(t *testing.T) {
 		"far in the past":       {grains.At(time.Unix(-1<<62+1<<53, 0)), time.UnixMilli(1)},
 		"a fractional duration": {grains.After(time.Nanosecond), start},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			s := &stepper{steps: steps{"set": func(t *grains.Turn) error {
 				if row.due.Equal(start) {
 					row.due = t.Now().Add(time.Millisecond)
@@ -439,7 +425,7 @@ func TestReplaceAtTheLimit(t *testing.T) {
 	for name, row := range map[string]struct{ reminders, bytes int }{
 		"at the limit": {1000, 1}, "over the limit": {1500, 1}, "over the limit of bytes": {999, 1040},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			later, request := grains.After(time.Hour), strings.Repeat("x", row.bytes)
 			s := &stepper{steps: steps{
 				"fill": func(t *grains.Turn) error {

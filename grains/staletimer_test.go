@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
 
@@ -47,7 +48,7 @@ func TestTimerDeletedDuringSweep(t *testing.T) {
 		}
 
 		call("alice", true)
-		pass(500 * time.Millisecond) // The activation's first sweep finds nothing.
+		bubble.Pass(500 * time.Millisecond) // The activation's first sweep finds nothing.
 		deliverTimers := make(chan struct{})
 		store.OnScan(func(scan faultstore.Scan) error {
 			err := scan.Do()
@@ -56,8 +57,8 @@ func TestTimerDeletedDuringSweep(t *testing.T) {
 			}
 			return err
 		})
-		pass(time.Second)    // A sweep reads the timer.
-		call("alice", false) // A commit deletes the timer.
+		bubble.Pass(time.Second) // A sweep reads the timer.
+		call("alice", false)     // A commit deletes the timer.
 
 		// Bob's commit is in flight, so the sweep's result and the new reminder share the next
 		// commit.
@@ -75,7 +76,7 @@ func TestTimerDeletedDuringSweep(t *testing.T) {
 
 		crashed.Store(true)
 		r.rt.LosePower()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.wantEntries("reminded")
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -217,7 +218,7 @@ func bookkeeping(err error) *grains.Kind {
 
 func TestWaitingEntriesAreUpgraded(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "at the subscriber", func(t *testing.T) {
+	bubble.Subtest(t, "at the subscriber", func(t *testing.T) {
 		s, gross := newStall(t), grossSales(addTax)
 		s.deploy(s.kind().Keeps(netSales), bookkeeping(errBroken))
 		s.do(func(t *grains.Turn) {
@@ -225,44 +226,44 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 			grains.SubscribeValues(t, netSales, bookValue, "k")
 			netSales.Append(t, 500)
 		})
-		pass(0)
+		bubble.Pass(0)
 		for why, convert := range map[string]func(int) (int, error){
 			"panicked: no rate": func(int) (int, error) { panic("no rate") },
 			"NOT_INTERESTED":    func(int) (int, error) { return 0, errNotInterested },
 		} {
 			s.deploy(s.kind().Keeps(grossSales(convert)), bookkeeping(nil))
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			s.wantShown("Books", handles.GrainMessages, why)
 		}
 		s.deploy(s.kind().Keeps(gross), bookkeeping(nil))
-		pass(6 * time.Minute)
+		bubble.Pass(6 * time.Minute)
 		s.wantShown("Books", handles.GrainState, `{"Entries":[1,2000,600],"Values":[600]}`)
 
 		s.deploy(s.kind().Keeps(gross), bookkeeping(errBroken))
 		s.do(func(t *grains.Turn) { gross.Append(t, 120) })
-		pass(0)
+		bubble.Pass(0)
 		s.deploy(s.kind().Keeps(netSales), bookkeeping(nil))
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		s.wantShown("Books", handles.GrainMessages, failure.StateTooNew.String())
 		s.deploy(s.kind().Keeps(gross), bookkeeping(nil))
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		s.wantShown("Books", handles.GrainState, `{"Entries":[1,2000,600,2,2000,120],"Values":[600,120]}`)
 	})
-	inBubble(t, "except for a method of the earlier type", func(t *testing.T) {
+	bubble.Subtest(t, "except for a method of the earlier type", func(t *testing.T) {
 		s := newStall(t)
 		s.deploy(s.kind().Keeps(netSales), bookkeeping(errBroken))
 		s.do(func(t *grains.Turn) {
 			grains.SubscribeValues(t, netSales, bookValue, "k")
 			netSales.Append(t, 5)
 		})
-		pass(0)
+		bubble.Pass(0)
 		type cents int
 		inCents := grains.NewFeed("Stall", "sales", grains.UpgradeValue(1, func(euros int) (cents, error) { return cents(100 * euros), nil }))
 		s.deploy(s.kind().Keeps(inCents), bookkeeping(nil))
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		s.wantShown("Books", handles.GrainState, `"Values":[5]`)
 	})
-	inBubble(t, "after a refusal", func(t *testing.T) {
+	bubble.Subtest(t, "after a refusal", func(t *testing.T) {
 		s := newStall(t)
 		refund := func(err error) *grains.Kind {
 			return s.kind(grains.OnRefusal(bookValue, func(sum *int, _ *grains.Turn, r grains.Refused[int]) error {
@@ -275,9 +276,9 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 			grains.SubscribeValues(t, netSales, bookValue, "k")
 			netSales.Append(t, 500)
 		})
-		pass(0)
+		bubble.Pass(0)
 		s.deploy(refund(nil).Keeps(grossSales(addTax)), bookkeeping(nil))
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		s.wantShown("Stall", handles.GrainState, "600")
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 )
@@ -58,7 +59,7 @@ func TestDeleteKeepsUnsentEntries(t *testing.T) {
 			}
 		},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			p := newPress(t, actors.Config{Mail: actors.MailLimits{Window: 2}})
 			p.subscribe("r")
 			p.rig().pause()
@@ -71,7 +72,7 @@ func TestDeleteKeepsUnsentEntries(t *testing.T) {
 				t.Errorf("the deleted grain shows the entries %q", shown)
 			}
 			p.rig().resume()
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 			p.wantGot("r", span(1, 9))
 			p.wantNothingLeft()
 			if n := p.stored('s'); n != 1 {
@@ -86,7 +87,7 @@ func TestDeleteKeepsUnsentEntries(t *testing.T) {
 func TestPublisherIsCreatedAgain(t *testing.T) {
 	t.Parallel()
 	for _, subscribers := range []int{3, 800} {
-		inBubble(t, fmt.Sprint(subscribers, " subscribers"), func(t *testing.T) {
+		bubble.Subtest(t, fmt.Sprint(subscribers, " subscribers"), func(t *testing.T) {
 			p, keys := newPress(t, actors.Config{Mail: actors.MailLimits{Window: 2}}), readerKeys(subscribers)
 			p.rig().pause()
 			p.subscribe(keys...)
@@ -105,9 +106,9 @@ func TestPublisherIsCreatedAgain(t *testing.T) {
 			p.publish(1)
 			p.restart()
 			p.rig().resume()
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 			p.publish(1)
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 			p.wantGot("r0", span(1, 4))
 			p.wantGot("r1", slices.Concat(span(1, 3), span(5, 6)))
 			p.wantGot("second life", span(4, 4))
@@ -119,7 +120,7 @@ func TestPublisherIsCreatedAgain(t *testing.T) {
 				t.Errorf("%d subscriptions are left, want 1", len(left))
 			}
 			p.deletePublisher()
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 			p.wantNothingLeft()
 		})
 	}
@@ -140,7 +141,7 @@ func TestClearKeepsSubscriptions(t *testing.T) {
 		p.restart()
 		p.publish(1)
 		p.rig().resume()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.wantGot("r", span(1, 4))
 	})
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // TestStuckSubscriberHoldsPublishers checks that entries wait in their feeds while a subscriber fails,
@@ -36,7 +37,7 @@ func TestStuckSubscriberHoldsPublishers(t *testing.T) {
 				}
 				want = append(want, seq)
 			}
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		p.trouble("r", 0, errBroken)
 		for _, seq := range span(1, entries) {
@@ -47,7 +48,7 @@ func TestStuckSubscriberHoldsPublishers(t *testing.T) {
 		}
 		p.troubles.Clear()
 		p.restart()
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		publish(entries + 1)
 		if got := slices.Sorted(slices.Values(p.reader("r").Got)); !slices.Equal(got, want) {
 			t.Errorf("the subscriber got %d entries, want each of the %d entries once", len(got), len(want))
@@ -76,14 +77,14 @@ func TestHeldSubscriptionContinues(t *testing.T) {
 				t.Fatal(err)
 			}
 			published += n
-			pass(0)
+			bubble.Pass(0)
 		}
 		publishers := readerKeys(15)
 		for i, publisher := range publishers {
 			publish(publisher, 1+i%5)
 		}
 		p.troubles.Clear()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		for _, publisher := range publishers {
 			publish(publisher, 1)
 		}
@@ -111,14 +112,14 @@ func TestHeldSubscriptionEndsWithPublisher(t *testing.T) {
 		}
 		p.subscribe("behind")
 		p.publish(20)
-		pass(0)
+		bubble.Pass(0)
 		p.subscribe(append(readerKeys(700), "held")...)
 		p.publish(1)
-		pass(0)
+		bubble.Pass(0)
 		p.edit(func(_ *paper, t *grains.Turn) { t.Delete() })
-		pass(0)
+		bubble.Pass(0)
 		p.troubles.Clear()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.wantGot("behind", span(1, 21))
 		if left := p.listed("issues.subscribers"); len(left) != 0 {
 			t.Errorf("the subscriptions %q are left", left)

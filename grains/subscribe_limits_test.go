@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -22,7 +23,7 @@ func TestOverflowEndsSubscriptions(t *testing.T) {
 	t.Parallel()
 	const limit, rounds = 20, 60
 	for _, publishers := range []int{1, rounds / 4} {
-		inBubble(t, fmt.Sprint(publishers, " publishers"), func(t *testing.T) {
+		bubble.Subtest(t, fmt.Sprint(publishers, " publishers"), func(t *testing.T) {
 			p := newPress(t, actors.Config{Mail: actors.MailLimits{Entries: limit}})
 			p.trouble("r", 0, errBroken)
 			for round := range rounds {
@@ -35,7 +36,7 @@ func TestOverflowEndsSubscriptions(t *testing.T) {
 					appendIssue(t, 0)
 					return nil
 				})
-				pass(0)
+				bubble.Pass(0)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -60,9 +61,9 @@ func TestOverflowSurvivesOneFailure(t *testing.T) {
 		p.trouble("r", 0, errBroken)
 		p.subscribe("r")
 		p.publish(20)
-		pass(0)
+		bubble.Pass(0)
 		p.troubles.Clear()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.wantGot("r", span(1, 20))
 	})
 }
@@ -75,7 +76,7 @@ func TestOverflowSparesMissingMethod(t *testing.T) {
 		p.edit(func(_ *paper, t *grains.Turn) { issues.Subscribe(t, later, "r") })
 		for range 20 {
 			p.edit(func(_ *paper, t *grains.Turn) { issues.Append(t, "news") })
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		if n := len(p.waiting("r")); n < 20 {
 			t.Errorf("%d of 20 entries are waiting for the method", n)
@@ -94,9 +95,9 @@ func TestWaitingEntriesDoNotFillShard(t *testing.T) {
 		p.troubles.Store("{a}stuck", func(uint64) error { <-release; return nil }) // a busy grain cannot be evicted
 		p.edit(func(_ *paper, t *grains.Turn) { grains.SubscribeValues(t, issues, receiveSlowly, "{a}stuck") })
 		p.publish(800)
-		pass(0)
+		bubble.Pass(0)
 		p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "{a}well", struct{}{}) })
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if p.reader("{a}well").Notes != 1 {
 			t.Error("a message to another grain of the shard has not arrived")
 		}
@@ -113,10 +114,10 @@ func TestWaitingEntriesAreNoBacklog(t *testing.T) {
 		p.publish(10)
 		for range 2 {
 			p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "r", struct{}{}) })
-			pass(0)
+			bubble.Pass(0)
 		}
 		p.broken.Store(false)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if p.reader("r").Notes != 2 {
 			t.Errorf("%d of 2 messages have arrived", p.reader("r").Notes)
 		}
@@ -132,7 +133,7 @@ func TestReturnedEntryCannotBeDropped(t *testing.T) {
 		p.broken.Store(true)
 		p.subscribe("r")
 		p.publish(2)
-		pass(0)
+		bubble.Pass(0)
 		returned := p.waitingAt("Paper", "daily")
 		if len(returned) != 1 {
 			t.Fatalf("the publisher has the messages %v, want the returned entry", returned)
@@ -141,7 +142,7 @@ func TestReturnedEntryCannotBeDropped(t *testing.T) {
 			t.Errorf("dropping the returned entry returned %v, want CONDITION_FAILED", err)
 		}
 		p.broken.Store(false)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if p.stored('m') != 0 {
 			t.Errorf("the subscriber still has the messages %v", p.waiting("r"))
 		}
@@ -154,7 +155,7 @@ func TestImportedEntriesStayInOrder(t *testing.T) {
 		from.trouble("r", 0, errBroken)
 		from.subscribe("r")
 		from.publish(3)
-		pass(0)
+		bubble.Pass(0)
 		from.rig().pause()
 		to := newPress(t, actors.Config{})
 		to.rig().pause()
@@ -182,7 +183,7 @@ func TestImportedEntriesStayInOrder(t *testing.T) {
 		}
 		to.rig().resume()
 		to.publish(1)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		to.wantGot("r", span(1, 4))
 	})
 }

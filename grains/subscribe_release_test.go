@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // issuesUpgradedBy returns version 2 of the feed "issues". The given function converts entry 7.
@@ -42,20 +43,20 @@ func TestFaultyUpgrade(t *testing.T) {
 		"panicked: torn page":   func() (string, error) { panic("torn page") },
 		"too large to send":     func() (string, error) { return strings.Repeat("x", 2*grains.MaxEntryBytes), nil },
 	} {
-		inBubble(t, want, func(t *testing.T) {
+		bubble.Subtest(t, want, func(t *testing.T) {
 			p := newPress(t, actors.Config{Mail: actors.MailLimits{Window: 4}})
 			p.trouble("slow", 0, errBroken)
 			p.subscribe("slow", "quick")
 			p.publish(10)
-			pass(0)
+			bubble.Pass(0)
 			p.stop()
 			faulty := issuesUpgradedBy(convert)
 			p.feed = faulty
 			p.troubles.Clear()
 			p.start()
-			pass(20 * time.Second)
+			bubble.Pass(20 * time.Second)
 			p.edit(func(_ *paper, t *grains.Turn) { faulty.Append(t, "11") })
-			pass(0)
+			bubble.Pass(0)
 			p.wantGot("quick", span(1, 11))
 			p.wantGot("slow", span(1, 6))
 			p.wantStuck(want)
@@ -63,7 +64,7 @@ func TestFaultyUpgrade(t *testing.T) {
 			p.deletePublisher()
 			p.feed = fixedIssues
 			p.restart()
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			p.wantGot("slow", span(1, 11))
 			p.wantNothingLeft()
 		})
@@ -79,7 +80,7 @@ func TestFaultyDeclaration(t *testing.T) {
 		"STATE_TOO_NEW":           issues,
 		"does not keep that feed": grains.NewFeed[string]("Paper", "other"),
 	} {
-		inBubble(t, want, func(t *testing.T) {
+		bubble.Subtest(t, want, func(t *testing.T) {
 			p := newPress(t, actors.Config{})
 			p.subscribe("r")
 			p.rig().pause()
@@ -90,12 +91,12 @@ func TestFaultyDeclaration(t *testing.T) {
 			p.feed = faulty
 			p.restart()
 			p.rig().resume()
-			pass(20 * time.Second)
+			bubble.Pass(20 * time.Second)
 			p.wantStuck(want)
 
 			p.feed = fixedIssues
 			p.restart()
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			p.wantGot("r", span(1, 2))
 		})
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -190,7 +191,7 @@ func (p *press) start() {
 	if err := p.rt.Activate(p.t.Context(), claims); err != nil {
 		p.t.Fatal(err)
 	}
-	pass(0) // until its outbox is loaded, a shard leaves messages to its next sweep
+	bubble.Pass(0) // until its outbox is loaded, a shard leaves messages to its next sweep
 }
 
 func (p *press) stop() { p.rig().stop() }

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -52,7 +53,7 @@ func (p *press) waitingAt(kind, key string) (all []waitingMessage) {
 func TestSubscriptionsAgainstModel(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, tier.Size(6, 60)) {
-		inBubble(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
+		bubble.Subtest(t, fmt.Sprint("seed ", seed), func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 41))
 			cfg := actors.Config{Mail: actors.MailLimits{Window: 1 << random.IntN(5), Parcel: 1 + random.IntN(3), FirstRetry: time.Millisecond}}
 			volatile := seed%6 == 5
@@ -69,14 +70,14 @@ func TestSubscriptionsAgainstModel(t *testing.T) {
 					p.disturb(random, key)
 				}
 				if random.IntN(3) == 0 {
-					pass(time.Duration(random.IntN(150)) * time.Millisecond)
+					bubble.Pass(time.Duration(random.IntN(150)) * time.Millisecond)
 				}
 			}
 			p.troubles.Clear()
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			p.store.OnCommit(nil)
 			p.rig().resume()
-			pass(20 * time.Second)
+			bubble.Pass(20 * time.Second)
 			want, err := showPaper.Call(t.Context(), p, "daily", struct{}{})
 			if err != nil || len(want.Owed) == 0 {
 				t.Fatalf("the publisher is %+v, %v", want, err)
@@ -85,7 +86,7 @@ func TestSubscriptionsAgainstModel(t *testing.T) {
 				p.wantGot(key, want.Owed[key])
 			}
 			p.edit(func(_ *paper, t *grains.Turn) { issues.Trim(t, 0) })
-			pass(3 * time.Second)
+			bubble.Pass(3 * time.Second)
 			if entries, messages := p.stored('e'), p.stored('m'); entries != len(want.Members)+min(len(want.Members), 1) || messages != 0 {
 				t.Errorf("the store has %d entries and %d messages, want only the records of %d subscribers", entries, messages, len(want.Members))
 			}
@@ -149,7 +150,7 @@ func (p *press) disturb(random *rand.Rand, key string) {
 		p.rt.LosePower()
 	default:
 		p.store.OnCommit(nil)
-		pass(200 * time.Millisecond) // let a shard finish its reload
+		bubble.Pass(200 * time.Millisecond) // let a shard finish its reload
 		p.restart()
 	}
 }
@@ -163,14 +164,14 @@ func TestFailingSubscriber(t *testing.T) {
 		p.trouble("{a}broken", 3, errBroken)
 		p.subscribe("{a}broken", "{a}well")
 		p.publish(entries)
-		pass(10 * time.Second) // long enough for an ordinary message to be overtaken
+		bubble.Pass(10 * time.Second) // long enough for an ordinary message to be overtaken
 		p.edit(func(_ *paper, t *grains.Turn) {
 			takeNote.Send(t, "{a}broken", struct{}{})
 			if n, oldest := issues.Len(t), slices.Collect(issues.After(t, 0)); n != 0 || len(oldest) != 0 || len(slices.Collect(issues.Backward(t))) != 0 {
 				p.t.Errorf("a handler sees %d trimmed entries, and the length is %d", len(oldest), n)
 			}
 		})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		p.wantGot("{a}well", span(1, entries))
 		p.wantGot("{a}broken", span(1, 2))
 		if r := p.reader("{a}broken"); r.Notes != 1 {
@@ -186,7 +187,7 @@ func TestFailingSubscriber(t *testing.T) {
 
 		p.troubles.Clear()
 		p.restart() // nobody calls the publisher from now on
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		p.wantGot("{a}broken", span(1, entries))
 		if n := p.stored('e'); n != 3 {
 			t.Errorf("the store has %d entries, want only 2 subscribers and their progress", n)
@@ -201,12 +202,12 @@ func TestWindowOfLargeEntries(t *testing.T) {
 		for _, size := range []int{1, 1, grains.MaxEntryBytes - 10, 400_000, 400_000, 400_000, 1} {
 			p.edit(func(_ *paper, t *grains.Turn) { appendIssue(t, size) })
 		}
-		pass(0)
+		bubble.Pass(0)
 		if shown, err := p.raw("Reader", handles.GrainMessages, "r", ""); len(shown) > 10_000 || err != nil {
 			t.Errorf("%d bytes of messages are waiting, %v; want only the small entries and their checkpoints", len(shown), err)
 		}
 		p.troubles.Clear()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.wantGot("r", span(1, 7))
 	})
 }
@@ -235,7 +236,7 @@ func TestCostOfDeliveries(t *testing.T) {
 				return storage.Done, true
 			})
 			p.publish(1)
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 			if states, others := stateRecords.Load(), otherRecords.Load(); states < subscribers || others > subscribers/15 {
 				t.Errorf("%d subscribers that are %s cost %d states and %d other records", subscribers, state, states, others)
 			}
@@ -264,20 +265,20 @@ func TestPublisherWaitsForOutbox(t *testing.T) {
 		p.troubles.Store(keys[0], func(uint64) error { <-release; return nil })
 		p.subscribe(keys[0])
 		p.publish(1)
-		pass(0)
+		bubble.Pass(0)
 		p.subscribe(keys...)
 		p.edit(func(_ *paper, t *grains.Turn) { appendIssue(t, size) })
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		if n := p.stored('x'); n < 2 || n*size > 20<<20 {
 			t.Errorf("the outbox has %d envelopes of %d bytes, want at most a quarter of its limit", n, size)
 		}
 		p.edit(func(_ *paper, t *grains.Turn) { takeNote.Send(t, "{daily}near", struct{}{}) })
-		pass(0)
+		bubble.Pass(0)
 		if p.reader("{daily}near").Notes != 1 {
 			t.Error("the waiting publisher cannot send messages")
 		}
 		close(release)
-		pass(0) // no timer is needed
+		bubble.Pass(0) // no timer is needed
 		for _, key := range keys[1:] {
 			p.wantGot(key, []uint64{2})
 		}
@@ -294,9 +295,9 @@ func TestRefusalEndsSubscription(t *testing.T) {
 		})
 		p.subscribe("picky", "other")
 		p.publish(6)
-		pass(0)
+		bubble.Pass(0)
 		p.publish(1)
-		pass(0)
+		bubble.Pass(0)
 		p.wantGot("picky", span(1, 2))
 		p.wantGot("other", span(1, 7))
 		if s, err := showPaper.Call(t.Context(), p, "daily", struct{}{}); !slices.Equal(s.Refusals, []string{"picky 3 NOT_INTERESTED false"}) {
@@ -310,7 +311,7 @@ func TestRefusalEndsSubscription(t *testing.T) {
 		}
 		p.subscribe("picky")
 		p.publish(1)
-		pass(0)
+		bubble.Pass(0)
 		p.wantGot("picky", []uint64{1, 2, 8})
 	})
 }
@@ -322,20 +323,20 @@ func TestLateRefusal(t *testing.T) {
 		p.trouble("r", 0, errBroken)
 		p.subscribe("r")
 		p.publish(2)
-		pass(0)
+		bubble.Pass(0)
 		p.edit(func(_ *paper, t *grains.Turn) { issues.Unsubscribe(t, receive, "r") })
 		p.subscribe("r")
 		p.publish(2)
-		pass(0)
+		bubble.Pass(0)
 		p.troubles.Store("r", func(seq uint64) error {
 			if seq == 1 {
 				return errNotInterested
 			}
 			return nil
 		})
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.publish(1)
-		pass(0)
+		bubble.Pass(0)
 		p.wantGot("r", span(3, 5))
 		if ended := p.listed("issues.ended"); len(ended) != 1 {
 			t.Errorf("the ended subscriptions are %q, want the first one", ended)
@@ -349,14 +350,14 @@ func TestLagEndsSubscription(t *testing.T) {
 		p.subscribe("slow", "quick")
 		for range 14 {
 			p.publish(1)
-			pass(0)
+			bubble.Pass(0)
 		}
 		if ended := p.listed("issues.ended"); len(ended) != 0 {
 			t.Errorf("a subscription ended at the limit: %q", ended)
 		}
 		p.publish(1)
 		p.troubles.Clear()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if ended := p.listed("issues.ended"); len(ended) != 1 || !strings.Contains(ended[0], `"seq":"5","why":"the subscriber is too far behind: 11 entries, limit 10"`) {
 			t.Errorf("the ended subscriptions are %q", ended)
 		}
@@ -373,11 +374,11 @@ func TestDeleteEndsSubscriptions(t *testing.T) {
 		p.trouble("r", 0, errBroken)
 		p.subscribe("r")
 		p.publish(5)
-		pass(0)
+		bubble.Pass(0)
 		p.edit(func(_ *paper, t *grains.Turn) { t.Delete() })
 		p.publish(1)
 		p.troubles.Clear()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.wantGot("r", span(1, 5))
 		p.wantNothingLeft()
 	})
@@ -389,11 +390,11 @@ func TestPauseHoldsEntries(t *testing.T) {
 		p.rig().pause()
 		p.publish(3)
 		p.restart()
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		p.wantGot("r", nil)
 		p.wantGot("{daily}r", nil)
 		p.rig().resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		p.wantGot("r", span(1, 3))
 		p.wantGot("{daily}r", span(1, 3))
 	})
@@ -406,7 +407,7 @@ func TestDroppedEntries(t *testing.T) {
 		p.trouble("r", 0, errBroken)
 		p.subscribe("r")
 		p.publish(6)
-		pass(0)
+		bubble.Pass(0)
 		p.rig().pause()
 		for _, m := range p.waiting("r") {
 			if _, err := p.raw("Reader", handles.GrainDrop, "r", `"`+m.ID+`"`); err != nil {
@@ -415,7 +416,7 @@ func TestDroppedEntries(t *testing.T) {
 		}
 		p.troubles.Clear()
 		p.rig().resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		p.wantGot("r", span(5, 6))
 	})
 }
@@ -427,7 +428,7 @@ func TestLostCheckpoint(t *testing.T) {
 		p.trouble("r", 0, errBroken)
 		p.subscribe("r")
 		p.publish(6)
-		pass(0)
+		bubble.Pass(0)
 		p.stop()
 		lost := storage.Batch{Shard: keyspace.Shard("r", pressShards), Epoch: p.rt.HighestEpoch()}
 		err := p.store.Scan(t.Context(), lost.Shard, []byte{'m'}, []byte{'n'}, func(key, _ []byte) bool {
@@ -440,7 +441,7 @@ func TestLostCheckpoint(t *testing.T) {
 		p.troubles.Clear()
 		p.start()
 		p.publish(2)
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		p.wantGot("r", span(5, 8))
 	})
 }
@@ -454,14 +455,14 @@ func TestSubscriberArrivesLater(t *testing.T) {
 		p.edit(func(_ *paper, t *grains.Turn) { grains.SubscribeValues(t, issues, late, "r") })
 		p.publish(10)
 		for _, m := range []grains.WriteMethod[string, int]{other, late} {
-			pass(10 * time.Second)
+			bubble.Pass(10 * time.Second)
 			if len(got) > 0 {
 				t.Fatalf("the entries %v were delivered to a method that does not exist", got)
 			}
 			p.more = []*grains.Kind{grains.New("Late", grains.OnWrite(m, handle))}
 			p.restart()
 		}
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		if !slices.Equal(got, span(1, 10)) {
 			t.Errorf("got the entries %v, want 1 to 10", got)
 		}
@@ -481,7 +482,7 @@ func TestSubscriberIsRenamed(t *testing.T) {
 			grains.UnsubscribeValues(t, issues, after, "r")
 			appendIssue(t, 0)
 		})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if got != 1 {
 			t.Errorf("the subscriber got %d entries, want 1", got)
 		}
@@ -499,7 +500,7 @@ func TestAppendAtMessageLimit(t *testing.T) {
 			}
 		})
 		p.publish(2)
-		pass(0)
+		bubble.Pass(0)
 		p.wantGot("r", span(1, 2))
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 func TestCloseLetsTasksFinish(t *testing.T) {
@@ -31,7 +32,7 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 		"no timeout":             {5 * time.Second, 0, 5 * time.Second, 0, 1},
 		"too slow, and no limit": {50 * time.Second, 0, grains.SlowLimit, 0, 2},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			var runs atomic.Int32
 			k := grains.New("Test",
 				grains.OnWrite(begin, func(_ *int, t *grains.Turn, d time.Duration) (int, error) { work.Start(t, d); return 0, nil }),
@@ -79,7 +80,7 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 			}
 			second := open()
 			defer second.Close(t.Context())
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			if results, err := count.Call(t.Context(), second, "k", 0); results != 2 || err != nil || runs.Load() != row.runs+1 {
 				t.Errorf("got %d results from %d attempts, %v; want 2 from %d", results, runs.Load(), err, row.runs+1)
 			}
@@ -90,7 +91,7 @@ func TestCloseLetsTasksFinish(t *testing.T) {
 // TestHoldOnTasksEnds checks that a move that does not happen cannot keep tasks from starting.
 func TestHoldOnTasksEnds(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "the move is called off", func(t *testing.T) {
+	bubble.Subtest(t, "the move is called off", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)
 		if !e.rt.HoldTasks(0) {
 			t.Error("a shard without tasks is not ready")
@@ -98,7 +99,7 @@ func TestHoldOnTasksEnds(t *testing.T) {
 		e.run("k", "start")
 		e.wantAttemptBetween(1, 3*time.Second, 3*time.Second)
 	})
-	inBubble(t, "no grace", func(t *testing.T) {
+	bubble.Subtest(t, "no grace", func(t *testing.T) {
 		e := newErrands(t, actors.Config{TaskGrace: -1}, nil)
 		e.run("k", "start")
 		e.wantAttempt(1)
@@ -106,7 +107,7 @@ func TestHoldOnTasksEnds(t *testing.T) {
 			t.Error("the move waits for the task")
 		}
 	})
-	inBubble(t, "the move keeps failing", func(t *testing.T) {
+	bubble.Subtest(t, "the move keeps failing", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)
 		e.run("k", "start")
 		e.wantAttempt(1)
@@ -117,9 +118,9 @@ func TestHoldOnTasksEnds(t *testing.T) {
 				t.Errorf("after %d s, HoldTasks returns %v", second, ready)
 			}
 			e.wantNoAttempt()
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
-		pass(200 * time.Millisecond)
+		bubble.Pass(200 * time.Millisecond)
 		e.wantAttempt(1)
 	})
 }

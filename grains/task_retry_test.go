@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 func TestTaskLearnsWhyItsContextEnded(t *testing.T) {
@@ -27,9 +28,9 @@ func TestTaskLearnsWhyItsContextEnded(t *testing.T) {
 		"replaced": {func(e *errands) { e.run("k", "start") }, failure.Canceled},
 		"shutdown": {func(e *errands) { e.stop() }, failure.Stopping},
 		"reload":   {(*errands).crash, failure.Moving},
-		"timeout":  {func(*errands) { pass(time.Minute) }, context.DeadlineExceeded},
+		"timeout":  {func(*errands) { bubble.Pass(time.Minute) }, context.DeadlineExceeded},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, nil)
 			e.run("k", "start")
 			a := e.wantAttempt(1)
@@ -49,9 +50,9 @@ func TestTaskLearnsWhyItsContextEnded(t *testing.T) {
 // wantAttemptBetween checks that the attempt with the given number starts within a range of times from now.
 func (e *errands) wantAttemptBetween(number int, earliest, latest time.Duration) *errandAttempt {
 	e.t.Helper()
-	pass(earliest - time.Millisecond)
+	bubble.Pass(earliest - time.Millisecond)
 	e.wantNoAttempt()
-	pass(latest - earliest + 200*time.Millisecond)
+	bubble.Pass(latest - earliest + 200*time.Millisecond)
 	return e.wantAttempt(number)
 }
 
@@ -82,7 +83,7 @@ func TestTaskFindsTheLongestDelayInItsError(t *testing.T) {
 		"joined": errors.Join(busy, long),
 		"nested": fmt.Errorf("%w, %w", busy.After(time.Second), failure.Wrap(errors.Join(long, errBroken), failure.Internal, "ask")),
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, nil)
 			e.run("k", "start")
 			e.wantAttempt(1).returns("", err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -95,13 +96,13 @@ func TestTasksPassThoseThatHang(t *testing.T) {
 		"at once":         func(*provider) {},
 		"after a restart": func(p *provider) { p.stop(); p.open(p.t) },
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			p := newProvider(t, actors.Config{TaskLimit: 64, TaskGrace: -1})
 			p.start("calls", 20)
 			p.start("receipts", 5)
 			p.start("calls", 1)
 			between(p)
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			if n := p.receipts.Load(); n < 500 {
 				t.Errorf("%d of 500 tasks have run behind the tasks that hang", n)
 			}
@@ -150,7 +151,7 @@ func TestSkippedTasksRunOnce(t *testing.T) {
 		}
 		p.open(t)
 		p.resume()
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		if calls, receipts := p.calls.Load(), p.receipts.Load(); calls != 800 || receipts != 800 {
 			t.Errorf("%d and %d attempts have run, want 800 of each task", calls, receipts)
 		}
@@ -168,7 +169,7 @@ func TestRetriesAreSpreadOut(t *testing.T) {
 		p := newProvider(t, actors.Config{Logger: slog.New(slog.NewTextHandler(log, nil))})
 		p.does(func(*grains.TaskTurn) error { return errBroken })
 		p.start("calls", 20)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if retries := p.calls.Load() - 2000; retries < 400 || retries > 600 {
 			t.Errorf("the provider got %d retries in the 5 s of its outage, want about 100 per second", retries)
 		}
@@ -179,12 +180,12 @@ func TestRetriesAreSpreadOut(t *testing.T) {
 		var succeeded atomic.Int32
 		p.does(func(*grains.TaskTurn) error { time.Sleep(time.Second); succeeded.Add(1); return nil })
 		for second := int32(1); second <= 3; second++ {
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			if n := p.running.Load(); n < 100*second-20 || n > 100*second+20 {
 				t.Errorf("%d retries run %d s after the outage, want about %d", n, second, 100*second)
 			}
 		}
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		p.stop()
 		if n := succeeded.Load(); n != 2000 {
 			t.Errorf("%d of 2000 tasks have succeeded 8 s after the outage", n)

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -65,7 +66,7 @@ func TestEarlierReleaseRunsNoBackgroundWork(t *testing.T) {
 			t.Fatal(err, verdict)
 		}
 		e.rig = newRig(t, e.store, kind)
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		e.wantStatus("failed", "failed")
 		if e.count("tick")+e.count("task") > 0 {
 			t.Errorf("these steps have run: %q", e.stepper.done)
@@ -125,13 +126,13 @@ func TestImportBackgroundWork(t *testing.T) {
 			}
 		}
 		to.resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		a := to.wantAttempt(2)
 		a.returns("out", nil)
 		if a.ID() != id || to.results[0].ID != id {
 			t.Errorf("the task had the ID %s, but the imported task has %s and its result has %s", id, a.ID(), to.results[0].ID)
 		}
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		if to.count("tick") != 2 {
 			t.Errorf("%d ticks ran in two minutes, want 2", to.count("tick"))
 		}

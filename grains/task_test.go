@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -32,7 +33,7 @@ func TestTaskStartsWhenItsTurnIsDurable(t *testing.T) {
 		if _, err := act.Call(t.Context(), e, "k", "start"); err == nil {
 			t.Fatal("the store refused the commit, but the call succeeded")
 		}
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		e.wantNoAttempt()
 
 		var commits atomic.Int32
@@ -92,7 +93,7 @@ func TestTaskFailures(t *testing.T) {
 		"large reply":     {func() (string, error) { return strings.Repeat("x", grains.MaxTaskReplyBytes), nil }, 1, "LIMIT"},
 		"invalid reply":   {func() (string, error) { return "\xff", nil }, 1, "LIMIT"},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Attempts(3))})
 			e.run("k", "start")
 			ids := make(map[string]bool)
@@ -101,9 +102,9 @@ func TestTaskFailures(t *testing.T) {
 				ids[a.ID()] = true
 				a.end <- row.end
 				delay := time.Second << (number - 1) // jitter shortens the delay by up to half
-				pass(delay/2 - time.Millisecond)
+				bubble.Pass(delay/2 - time.Millisecond)
 				e.wantNoAttempt()
-				pass(delay/2 + 200*time.Millisecond)
+				bubble.Pass(delay/2 + 200*time.Millisecond)
 			}
 			e.wantNoAttempt()
 			e.wantResults(row.want)
@@ -123,23 +124,23 @@ func TestTaskTimeout(t *testing.T) {
 		e := newErrands(t, actors.Config{TaskLimit: 1}, steps{"start": starts("in", limits...), "start deaf": starts("deaf", limits...)})
 		e.run("k", "start")
 		a := e.wantAttempt(1)
-		pass(2*time.Second - time.Millisecond)
+		bubble.Pass(2*time.Second - time.Millisecond)
 		if a.Err() != nil {
 			t.Errorf("the context ended early: %v", a.Err())
 		}
-		pass(time.Millisecond)
+		bubble.Pass(time.Millisecond)
 		if !errors.Is(a.Err(), context.DeadlineExceeded) {
 			t.Errorf("the context has the error %v at its deadline", a.Err())
 		}
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		e.wantAttempt(2)
 		e.wantResults("DEADLINE_EXCEEDED")
 
 		e.run("k", "start deaf")
 		abandoned := e.wantAttempt(1)
-		pass(6900 * time.Millisecond)
+		bubble.Pass(6900 * time.Millisecond)
 		e.wantNoAttempt()
-		pass(1500 * time.Millisecond)
+		bubble.Pass(1500 * time.Millisecond)
 		current := e.wantAttempt(2) // with a limit of 1, this attempt needs the slot of the abandoned attempt
 		if _, err := act.Call(t.Context(), abandoned, "k", "late"); !errors.Is(err, failure.FencedToken) {
 			t.Errorf("the write of the abandoned attempt got %v, want FENCED_TOKEN", err)
@@ -158,7 +159,7 @@ func TestCanceledTask(t *testing.T) {
 		"replaced": func(e *errands) { e.run("k", "start", "cancel"); e.wantAttempt(1) },
 		"dropped":  func(e *errands) { _ = e.command(handles.GrainDrop, "k") },
 	} {
-		inBubble(t, how, func(t *testing.T) {
+		bubble.Subtest(t, how, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, nil)
 			e.run("k", "start deaf")
 			a := e.wantAttempt(1)
@@ -180,7 +181,7 @@ func TestCanceledTask(t *testing.T) {
 			e.wantNoRecords()
 		})
 	}
-	inBubble(t, "in the turn that starts it", func(t *testing.T) {
+	bubble.Subtest(t, "in the turn that starts it", func(t *testing.T) {
 		e := newErrands(t, actors.Config{TaskLimit: 1}, steps{
 			"both": func(t *grains.Turn) error { errand.Start(t, "never", grains.Named("x")); t.Cancel("x"); return nil },
 		})
@@ -207,13 +208,13 @@ func TestTaskSurvivesRefusedCommits(t *testing.T) {
 		if _, err := act.Call(a, a, "k", "write"); err != nil {
 			t.Errorf("a write after the refused cancellation failed: %v", err)
 		}
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		e.store.OnCommit(faultstore.Refuse)
 		a.returns("out", nil)
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		e.forgetResults() // the turns that received the result were rolled back
 		e.store.OnCommit(nil)
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		e.wantNoAttempt()
 		e.wantResults("out")
 		e.wantNoRecords()
@@ -231,17 +232,17 @@ func TestRefusedClaim(t *testing.T) {
 		e.stop()
 		e.store.OnCommit(faultstore.Refuse)
 		e.open(t)
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		e.wantNoAttempt()
 		e.store.OnCommit(nil)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		e.wantAttempt(2)
 	})
 }
 
 func TestInterruptedTask(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "by a crash", func(t *testing.T) {
+	bubble.Subtest(t, "by a crash", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, steps{"start": starts("deaf", grains.Attempts(1))})
 		e.run("k", "start")
 		first := e.wantAttempt(1)
@@ -264,13 +265,13 @@ func TestInterruptedTask(t *testing.T) {
 	})
 	for name, between := range map[string]func(e *errands, number int){
 		"by crashes between shutdowns": func(e *errands, number int) { e.restart(); e.wantAttempt(number + 1); e.crash() },
-		"by crashes hours apart":       func(e *errands, _ int) { pass(61 * time.Minute); e.crash() },
+		"by crashes hours apart":       func(e *errands, _ int) { bubble.Pass(61 * time.Minute); e.crash() },
 		"by commits with an unknown outcome": func(e *errands, _ int) {
 			e.store.OnBatch(func(storage.Batch) (storage.Status, bool) { e.store.OnCommit(nil); return storage.Unclear, false })
 			_, _ = act.Call(e.t.Context(), e, "other", "write")
 		},
 	} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{CountsCrashes: true}, steps{"start": starts("in", grains.Timeout(24*time.Hour))})
 			e.run("k", "start")
 			for range 4 { // a second consecutive crash would delay the next attempt
@@ -282,7 +283,7 @@ func TestInterruptedTask(t *testing.T) {
 			}
 		})
 	}
-	inBubble(t, "by twelve shutdowns", func(t *testing.T) {
+	bubble.Subtest(t, "by twelve shutdowns", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.Attempts(1))})
 		e.run("k", "start")
 		for number := 1; number <= 12; number++ {
@@ -292,7 +293,7 @@ func TestInterruptedTask(t *testing.T) {
 		e.wantAttempt(13).returns("out", nil)
 		e.wantResults("out")
 	})
-	inBubble(t, "by twelve moves", func(t *testing.T) {
+	bubble.Subtest(t, "by twelve moves", func(t *testing.T) {
 		e := &errands{store: durableStore(), stepper: stepper{steps: steps{"start": starts("in", grains.Attempts(1))}}}
 		engines, err := grains.Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive))})
 		if err != nil {
@@ -348,7 +349,7 @@ func TestStopAbandonsTask(t *testing.T) {
 // to wait.
 func TestResultIsStored(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "the handler fails", func(t *testing.T) {
+	bubble.Subtest(t, "the handler fails", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)
 		e.onResult(func(*grains.Turn) error { return errClosedToday })
 		e.run("k", "start")
@@ -356,11 +357,11 @@ func TestResultIsStored(t *testing.T) {
 		e.wantStatus("failed")
 		e.crash()
 		e.onResult(nil)
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		e.wantNoAttempt()
 		e.wantResults("out")
 	})
-	inBubble(t, "the grain is busy", func(t *testing.T) {
+	bubble.Subtest(t, "the grain is busy", func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, nil)
 		e.run("k", "start")
 		a := e.wantAttempt(1)
@@ -387,7 +388,7 @@ func TestResultIsStored(t *testing.T) {
 func TestWaitingResults(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct{ tasks, bytes int }{"many": {1100, 1}, "large": {17, 1<<20 - 2}} {
-		inBubble(t, name, func(t *testing.T) {
+		bubble.Subtest(t, name, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, steps{"fill": func(t *grains.Turn) error {
 				for range row.tasks {
 					errand.Start(t, "in")
@@ -410,7 +411,7 @@ func TestWaitingResults(t *testing.T) {
 				errand.Start(t, "in", grains.After(time.Hour))
 				return nil
 			})
-			pass(6 * time.Second)
+			bubble.Pass(6 * time.Second)
 			if len(e.results) != row.tasks {
 				t.Errorf("the grain has received %d of %d results", len(e.results), row.tasks)
 			}
@@ -438,7 +439,7 @@ func TestUnreadableTasksDoNotStarveOthers(t *testing.T) {
 		})
 		e.open(t)
 		e.resume()
-		pass(25 * time.Second)
+		bubble.Pass(25 * time.Second)
 		e.wantAttempt(1)
 	})
 }
@@ -486,17 +487,17 @@ func TestPauseHoldsTasks(t *testing.T) {
 		e.run("k", "another")
 		e.wantStatus("running", "paused")
 		a.returns("out", nil)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		e.wantNoAttempt()
 		e.wantResults()
 		e.resume()
-		pass(200 * time.Millisecond)
+		bubble.Pass(200 * time.Millisecond)
 		e.wantAttempt(1)
 		e.wantResults("out")
 
 		e.cfg.Paused = true
 		e.restart()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		e.wantNoAttempt()
 		e.resume()
 		e.wantAttempt(2)
@@ -508,10 +509,10 @@ func TestDelayedTaskCanBeRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := newErrands(t, actors.Config{}, steps{"start": starts("in", grains.After(time.Minute))})
 		e.run("k", "start")
-		pass(time.Minute - time.Millisecond)
+		bubble.Pass(time.Minute - time.Millisecond)
 		e.wantNoAttempt()
 		e.wantStatus("waiting")
-		pass(200 * time.Millisecond)
+		bubble.Pass(200 * time.Millisecond)
 		for number := 1; number <= 3; number++ {
 			e.wantAttempt(number).returns("", errBroken)
 			e.wantStatus("failed")
@@ -534,14 +535,14 @@ func TestTaskWaitsForItsProgram(t *testing.T) {
 		e.wantAttempt(1)
 		e.unbound = true
 		e.restart()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		e.wantNoAttempt()
 		if _, err := act.Call(t.Context(), e, "k", "start"); err == nil || !strings.Contains(err.Error(), "has not bound that task") {
 			t.Errorf("starting a task that the kind lacks returned %v", err)
 		}
 		e.unbound = false
 		e.restart()
-		pass(6 * time.Second)
+		bubble.Pass(6 * time.Second)
 		e.wantAttempt(2)
 	})
 }
@@ -553,9 +554,9 @@ func TestTaskOnMemoryStore(t *testing.T) {
 		e.rig = newRigWith(t, actors.Config{Store: newStore(), TaskLimit: 1}, e.kind(grains.OnTask(errand, e.attempt, e.receive)))
 		e.run("k", "start", "start")
 		e.wantAttempt(1).returns("first", nil)
-		pass(100 * time.Millisecond) // the second task is read from the store
+		bubble.Pass(100 * time.Millisecond) // the second task is read from the store
 		e.wantAttempt(1).returns("second", nil)
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		e.wantNoAttempt()
 		e.wantResults("first", "second")
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -62,7 +63,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 			r.run("refused "+strconv.Itoa(i), "send refused")
 		}
 		r.run("failing", "send failing")
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		r.checkTroubles("at first", 300, 1)
 
 		r.stop()
@@ -78,7 +79,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 			t.Errorf("a shard that cannot be read looks well: %v", a)
 		}
 		store.OnScan(nil)
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		r.checkTroubles("after a restart", 300, 1)
 
 		store.OnCommit(faultstore.Refuse)
@@ -86,7 +87,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 			t.Error("a drop succeeded without its commit")
 		}
 		store.OnCommit(nil)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.checkTroubles("after a refused drop", 300, 1)
 
 		r.stop()
@@ -111,7 +112,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 		if err := errors.Join(err, r.command(handles.GrainRetry, "refused 1"), r.command(handles.GrainRetry, "failing")); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.checkTroubles("after retries", 298, 0)
 	})
 }
@@ -124,10 +125,10 @@ func TestHangingMessageIsTrouble(t *testing.T) {
 		s := &stepper{steps: steps{"send": sends("hang"), "hang": func(*grains.Turn) error { <-release; return nil }}}
 		r := newRig(t, newStore(), s.kind())
 		r.run("k", "send")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.checkTroubles("after a minute", 0, 1)
 		close(release)
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		r.checkTroubles("once it returns", 0, 0)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -32,7 +33,7 @@ func TestMessageToUnknownKind(t *testing.T) {
 	t.Parallel()
 	take := grains.Write[string, int]("Walet", "Take")
 	for _, end := range []string{"dropped", "Walet", "Purse"} { // or the name under which the kind is finally stored
-		inBubble(t, end, func(t *testing.T) {
+		bubble.Subtest(t, end, func(t *testing.T) {
 			s := &stepper{steps: steps{"send": func(t *grains.Turn) error {
 				take.Send(t, "a/b", "1")
 				take.Send(t, "a/b", "2")
@@ -42,13 +43,13 @@ func TestMessageToUnknownKind(t *testing.T) {
 			store := durableStore()
 			r := newRig(t, store, s.kind())
 			r.run("k", "send")
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			r.checkTroubles("at first", 0, 1)
 			r.wantStuck("", 3, "UNKNOWN_KIND")
 			r.stop()
 
 			r = newRig(t, store) // without any kind of a program
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			r.checkTroubles("after a restart", 0, 1)
 			stuck := r.wantStuck("Walet", 3, "Walet")
 			change := func(method string, i int) {
@@ -77,7 +78,7 @@ func TestMessageToUnknownKind(t *testing.T) {
 					return 0, nil
 				})).StoredAs(grains.Name(end)))
 			}
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			if got != want {
 				t.Errorf("the grain has received %q, want %q", got, want)
 			}
@@ -98,14 +99,14 @@ func TestRemindersOfRemovedKind(t *testing.T) {
 		r.run("k", "soon", "late")
 		r.stop()
 		r = newRig(t, store)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.checkTroubles("before it is due", 0, 0)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.checkTroubles("when it is due", 0, 1)
 		r.wantStuck("Script", 1, "UNKNOWN_KIND")
 		r.stop()
 		r = newRig(t, store, s.kind())
-		pass(time.Hour)
+		bubble.Pass(time.Hour)
 		r.checkTroubles("with the kind", 0, 0)
 		if n := s.count("ring"); n != 2 {
 			t.Errorf("%d reminders have run, want 2", n)
@@ -122,7 +123,7 @@ func TestStuckMessageShowsPanic(t *testing.T) {
 		}}
 		r := newRig(t, newStore(), s.kind(grains.OnWrite(linger, func(*int, *grains.SlowTurn, string) (int, error) { panic("no seat 7") })))
 		r.run("k", "send", "send slow")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.wantStuck("", 2, "panic: no seat 7")
 		if _, err := act.Call(t.Context(), r, "k", "panic"); err == nil || strings.Contains(err.Error(), "seat") {
 			t.Errorf("a caller got %v", err)

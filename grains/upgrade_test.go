@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -82,34 +83,34 @@ func (b *tollBooth) want(t *testing.T, amounts ...int) {
 
 func TestWaitingRequestsAreUpgraded(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "from the earlier version", func(t *testing.T) {
+	bubble.Subtest(t, "from the earlier version", func(t *testing.T) {
 		s, before, after := newStall(t), newTollBooth(false, false), newTollBooth(true, true)
 		s.deploy(before.at(s))
 		s.do(before.fill)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		s.deploy(after.at(s))
-		pass(61 * time.Minute)
+		bubble.Pass(61 * time.Minute)
 		after.want(t, 100, 200, 300, 400, 500, 600, 700, 701)
 	})
-	inBubble(t, "but only once, and they outlast a rollback", func(t *testing.T) {
+	bubble.Subtest(t, "but only once, and they outlast a rollback", func(t *testing.T) {
 		s, before, back, after := newStall(t), newTollBooth(true, false), newTollBooth(false, true), newTollBooth(true, true)
 		s.deploy(before.at(s))
 		s.do(before.fill)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		s.wantShown("Stall", handles.GrainMessages, `"request":2`)
 		s.deploy(back.at(s))
-		pass(10 * time.Minute)
+		bubble.Pass(10 * time.Minute)
 		back.want(t)
 		s.wantShown("Stall", handles.GrainMessages, "STATE_TOO_NEW: the request of Stall/Pay was stored by version 2")
 		s.deploy(after.at(s))
-		pass(51 * time.Minute)
+		bubble.Pass(51 * time.Minute)
 		after.want(t, 1, 2, 3, 4, 5, 6, 7, 8)
 	})
 }
 
 func TestStoredRepliesAreUpgraded(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "plain", func(t *testing.T) {
+	bubble.Subtest(t, "plain", func(t *testing.T) {
 		s := newStall(t)
 		wantReply := func(id, want string) {
 			t.Helper()
@@ -128,7 +129,7 @@ func TestStoredRepliesAreUpgraded(t *testing.T) {
 			t.Errorf("the earlier program returned %v", err)
 		}
 	})
-	inBubble(t, "in a batch", func(t *testing.T) {
+	bubble.Subtest(t, "in a batch", func(t *testing.T) {
 		s := newStall(t)
 		pay := grains.Write[int, int]("Stall", "Pay").UpgradeReply(grains.UpgradeValue(1, addTax))
 		s.deploy(s.kind(grains.OnWrite(pay, func(*int, *grains.Turn, int) (int, error) { return 5, nil })))
@@ -137,14 +138,14 @@ func TestStoredRepliesAreUpgraded(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		pass(time.Second) // for the grain's filter
+		bubble.Pass(time.Second) // for the grain's filter
 		list, done := s.submitBatch(func(int, *op.Command) {}, &quernv1.GrainCommand{Key: "k", IdempotencyKey: "id", Kind: "Stall", Method: "Pay", Request: []byte("1")})
 		<-done
 		if again, err := s.raw("Stall", "Pay", "k", "id", 0, "1"); outcomes(list)[0] != "5" || again != "5" || err != nil {
 			t.Errorf("got %v, and then %s, %v", outcomes(list), again, err)
 		}
 	})
-	inBubble(t, "protobuf", func(t *testing.T) {
+	bubble.Subtest(t, "protobuf", func(t *testing.T) {
 		type seconds = wrapperspb.Int64Value
 		s := newStall(t)
 		s.deploy(grains.New("Clock", grains.OnWrite(grains.Write[*seconds, *seconds]("Clock", "Wind"),
@@ -165,7 +166,7 @@ func TestStoredRepliesAreUpgraded(t *testing.T) {
 
 func TestVersionsOfRequestsNeedTheirFeature(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "lacking", func(t *testing.T) {
+	bubble.Subtest(t, "lacking", func(t *testing.T) {
 		s, before, b := newStall(t), newTollBooth(false, false), newTollBooth(true, true)
 		s.deploy(before.at(s))
 		s.do(func(t *grains.Turn) { before.collect.Start(t, 1, grains.After(time.Minute)) })
@@ -182,7 +183,7 @@ func TestVersionsOfRequestsNeedTheirFeature(t *testing.T) {
 		if !errors.Is(sent, failure.StateTooNew) || !errors.Is(kept, failure.StateTooNew) {
 			t.Errorf("a message got %v, and a call with a key got %v", sent, kept)
 		}
-		pass(time.Hour)
+		bubble.Pass(time.Hour)
 		b.want(t)
 	})
 }
@@ -190,21 +191,21 @@ func TestVersionsOfRequestsNeedTheirFeature(t *testing.T) {
 // TestEntriesHaveTheirFeedsVersion checks that the upgrade of a method does not convert an entry again.
 func TestEntriesHaveTheirFeedsVersion(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "once", func(t *testing.T) {
+	bubble.Subtest(t, "once", func(t *testing.T) {
 		s, before, after := newStall(t), newTollBooth(false, false), newTollBooth(true, true)
 		s.deploy(before.at(s).Keeps(netSales))
 		s.do(func(t *grains.Turn) {
 			grains.SubscribeValues(t, netSales, before.pay, "books")
 			netSales.Append(t, 5)
 		})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		s.deploy(after.at(s))
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if waiting := s.messages("Stall", "books"); len(waiting) == 0 || !strings.Contains(waiting[0].Why, "has no feed Stall/sales") {
 			t.Errorf("without its feed, the entry is %v", waiting)
 		}
 		s.deploy(after.at(s).Keeps(grossSales(addTax)))
-		pass(time.Hour)
+		bubble.Pass(time.Hour)
 		after.want(t, 6)
 	})
 }
@@ -222,14 +223,14 @@ func TestNewFieldIsNoRename(t *testing.T) {
 			Tip int
 		}
 	)
-	inBubble(t, "in a rollout", func(t *testing.T) {
+	bubble.Subtest(t, "in a rollout", func(t *testing.T) {
 		s, take := newStall(t), grains.Write[newer, int]("Stall", "Take")
 		s.deploy(s.kind(grains.OnWrite(grains.Write[older, int]("Stall", "Take"), func(n *int, _ *grains.Turn, _ older) (int, error) {
 			*n++
 			return 0, nil
 		})))
 		s.do(func(t *grains.Turn) { take.Send(t, "k", newer{Tip: 1}, grains.After(time.Second)) })
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		s.wantShown("Stall", handles.GrainState, "1")
 	})
 }
@@ -238,7 +239,7 @@ func TestNewFieldIsNoRename(t *testing.T) {
 // entry that is kept for a subscriber.
 func TestVersionsInEveryPlace(t *testing.T) {
 	t.Parallel()
-	inBubble(t, "before and after a migration", func(t *testing.T) {
+	bubble.Subtest(t, "before and after a migration", func(t *testing.T) {
 		s, before := newStall(t), newTollBooth(false, false)
 		wantCounts := func(want string) {
 			t.Helper()
@@ -260,7 +261,7 @@ func TestVersionsInEveryPlace(t *testing.T) {
 		if _, err := atStall.IdempotencyKey("id").Call(t.Context(), s, "k", 0); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		s.pause()
 		s.do(func(t *grains.Turn) {
 			netSales.Append(t, 10)
@@ -272,10 +273,10 @@ func TestVersionsInEveryPlace(t *testing.T) {
 		if _, err := s.rt.Migrate(t.Context(), "Stall"); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		wantCounts(waiting + "sales@2=1 sales.sent@1=1")
 		s.resume()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		s.wantShown("Books", handles.GrainState, `"Values":[6,12]`)
 	})
 }

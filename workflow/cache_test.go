@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/workflow"
 )
@@ -114,9 +115,9 @@ func (v *variant) interpret(w *workflow.Run, prefix string, seed uint64, depth i
 // replayed for each event, and one is parked once it has a few records.
 func TestParkingEqualsReplay(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		variants := []*variant{{}, {}, {}}
-		n.deploy(variants[0].kind("Replayed", math.MaxInt), variants[1].kind("Parked", 0), variants[2].kind("Mixed", 6<<10))
+		n.Deploy(variants[0].kind("Replayed", math.MaxInt), variants[1].kind("Parked", 0), variants[2].kind("Mixed", 6<<10))
 		play := func(seed uint64) {
 			key, r := fmt.Sprint(seed), rand.New(rand.NewPCG(seed, 1))
 			event := func(v *variant) { do(t, n, v.flow.Start, key, seed) }
@@ -199,10 +200,10 @@ func counted(calls *atomic.Int64, inBranch bool) *grains.Kind {
 func TestLongRunIsNotReplayed(t *testing.T) {
 	t.Parallel()
 	for _, inBranch := range []bool{false, true} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			var calls atomic.Int64
 			kind := counted(&calls, inBranch)
-			n.deploy(kind)
+			n.Deploy(kind)
 			wantParked := func(want int, when string) {
 				n.Settle()
 				if got := workflow.Cached(kind); got != want {
@@ -228,10 +229,10 @@ func TestLongRunIsNotReplayed(t *testing.T) {
 
 func TestRareSignalsAreNotReplayed(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		const signals = 100
 		var calls atomic.Int64
-		n.deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {
+		n.Deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			calls.Add(1)
 			for i := range signals {
 				_, _ = note.Wait(w.Scope(i), time.Hour)
@@ -271,13 +272,13 @@ func TestWorldsReplayEveryStep(t *testing.T) {
 
 func TestParkedFunctionsShareTheBudget(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.budget = 1 << 20
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Config.MemoryBudget = 1 << 20
 		kinds := []*grains.Kind{
 			newBank().orders(notes, workflow.CacheFrom(0)),
 			ship.Kind(func(w *workflow.Run, _ string) (string, error) { return "", w.Sleep("pack", 30*time.Second) }, workflow.CacheFrom(0)),
 		}
-		n.deploy(kinds...)
+		n.Deploy(kinds...)
 		for _, round := range []string{"first", "second"} {
 			for i := range 20 {
 				do(t, n, order.Start, fmt.Sprint(round, i), 0)

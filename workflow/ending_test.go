@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -31,7 +32,7 @@ func TestUndoWaitsForStrayAttempts(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, func(t *testing.T, n *realNode) {
+			bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 				released, release := context.WithCancel(t.Context())
 				defer release()
 				stubborn := workflow.OnStep(slow, func(*workflow.Attempt, int) (int, error) {
@@ -43,7 +44,7 @@ func TestUndoWaitsForStrayAttempts(t *testing.T) {
 				if c.inChild {
 					work = func(w *workflow.Run) { _, _ = child.Do(w, "c", 0) }
 				}
-				n.deploy(accounts, children, order.Kind(failing(lines(undoWith("undo", adding("a", 1)), work)), stubborn))
+				n.Deploy(accounts, children, order.Kind(failing(lines(undoWith("undo", adding("a", 1)), work)), stubborn))
 				do(t, n, order.Start, "o", 0)
 				n.Settle()
 				do(t, n, order.Cancel, "o", "")
@@ -97,9 +98,9 @@ func TestCancelAtTheLimitOfOperations(t *testing.T) {
 
 func TestEraseReachesAllDescendants(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		queue := workflow.NewQueue[int, string]("Line")
-		n.deploy(accounts, queue.KindFor(workflow.Limits{}, order), order.Kind(func(w *workflow.Run, depth int) (string, error) {
+		n.Deploy(accounts, queue.KindFor(workflow.Limits{}, order), order.Kind(func(w *workflow.Run, depth int) (string, error) {
 			if depth == 0 {
 				return "", nil
 			}
@@ -220,8 +221,8 @@ func TestProblemsNameTheirLine(t *testing.T) {
 
 func TestDroppedTimerIsSetAgain(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(order.Kind(lines(sleeping(5 * time.Second))))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(order.Kind(lines(sleeping(5 * time.Second))))
 		do(t, n, order.Start, "o", 0)
 		n.dropMessages()
 		n.Advance(5 * time.Second)
@@ -244,8 +245,8 @@ func desks() []*grains.Kind {
 
 func TestEraseWaitsForTheStart(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(desks()...)
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(desks()...)
 		do(t, n, startOrder, "d", 500*time.Millisecond)
 		do(t, n, order.Erase, "o", none{})
 		wantRun(t, n, "", "")

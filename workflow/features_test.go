@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/transfer"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
@@ -64,7 +65,7 @@ func notes(w *workflow.Run, _ int) (text string, _ error) {
 
 func TestRunContinuesAfterAnImport(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		service := newOutage()
 		kinds := []*grains.Kind{accounts, ships(), newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			step, child, timer := flaky.Go(w, 1), ship.Go(w, "s", "box"), w.Timer("rest", time.Minute)
@@ -75,7 +76,7 @@ func TestRunContinuesAfterAnImport(t *testing.T) {
 			_, err := child.Wait(w)
 			return text + err.Error(), nil
 		}, service.part(t))}
-		n.deploy(kinds...)
+		n.Deploy(kinds...)
 		do(t, n, order.Start, "o", 0)
 		do(t, n, note.WriteMethod, "o", "unread ")
 		n.Settle()
@@ -83,10 +84,10 @@ func TestRunContinuesAfterAnImport(t *testing.T) {
 			t.Fatal(err)
 		}
 		file := n.export()
-		n.stop()
+		n.Stop()
 
 		other := newNode(t)
-		other.deploy(kinds...)
+		other.Deploy(kinds...)
 		other.importFile(file, false)
 		service.over.Store(true)
 		other.Advance(time.Minute)
@@ -128,13 +129,13 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 			do(t, n, order.Start, "o", 0)
 			do(t, n, note.WriteMethod, "o", "a")
 		},
-		"a restart": func(_ *testing.T, n *realNode, kinds []*grains.Kind) { n.deploy(kinds...) },
+		"a restart": func(_ *testing.T, n *realNode, kinds []*grains.Kind) { n.Deploy(kinds...) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, func(t *testing.T, n *realNode) {
+			bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 				kinds := []*grains.Kind{newBank().orders(notes, workflow.CacheFrom(0)), accounts}
-				n.deploy(kinds...)
+				n.Deploy(kinds...)
 				do(t, n, order.Start, "o", 0)
 				do(t, n, note.WriteMethod, "o", "a")
 				n.Settle()
@@ -154,8 +155,8 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 
 func TestEditReplacesTheParkedFunction(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(newBank().orders(notes, workflow.CacheFrom(0)))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(newBank().orders(notes, workflow.CacheFrom(0)))
 		do(t, n, order.Start, "o", 0)
 		var was quernv1.GrainReply
 		show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: handles.GrainState}
@@ -174,8 +175,8 @@ func TestEditReplacesTheParkedFunction(t *testing.T) {
 
 func TestBlockedKeyDelaysARun(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return "", adding("a", 1)(w) }))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return "", adding("a", 1)(w) }))
 		if _, err := n.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Account", Key: "a"}); err != nil {
 			t.Fatal(err)
 		}
@@ -193,8 +194,8 @@ func TestBlockedKeyDelaysARun(t *testing.T) {
 func TestEraseLeavesNothing(t *testing.T) {
 	t.Parallel()
 	echo := grains.Write[string, string]("Echo", "Say")
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(ships(),
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(ships(),
 			grains.New("Echo", grains.OnWrite(echo, func(_ *int, _ *grains.Turn, text string) (string, error) { return text, nil })),
 			newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 				text, _ := note.Wait(w, 0)
@@ -237,8 +238,8 @@ func TestEraseLeavesNothing(t *testing.T) {
 
 func TestEraseWithManyChildren(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(ships(), order.Kind(func(w *workflow.Run, count int) (string, error) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(ships(), order.Kind(func(w *workflow.Run, count int) (string, error) {
 			for i := range count {
 				ship.Go(w.Scope(i), string(rune('A'+i)), "box")
 			}
@@ -258,8 +259,8 @@ func TestEraseWithManyChildren(t *testing.T) {
 func TestQuestionToAnErasedRunRunsNoCode(t *testing.T) {
 	t.Parallel()
 	ask := grains.Write[string, bool]("Asker", "Ask")
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(
 			grains.New("Asker", grains.OnWrite(ask, func(_ *int, turn *grains.SlowTurn, key string) (bool, error) {
 				type confirmation struct{ Path, Problem string }
 				c, err := grains.Read[confirmation, confirmation]("Order", "workflow_confirm").Call(turn, turn, key, confirmation{Path: "Pay"})

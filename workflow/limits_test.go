@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/workflow"
 )
@@ -114,10 +115,10 @@ func TestStepsWaitForRoom(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, func(t *testing.T, n *realNode) {
+			bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 				var begun atomic.Int32
 				release := make(chan none)
-				n.deploy(order.Kind(func(w *workflow.Run, _ int) (string, error) {
+				n.Deploy(order.Kind(func(w *workflow.Run, _ int) (string, error) {
 					var all []workflow.Future[none]
 					for i := range c.steps {
 						all = append(all, hang.Go(w.Scope(i), strings.Repeat("x", c.bytes)))
@@ -152,8 +153,8 @@ func TestStepsWaitForRoom(t *testing.T) {
 func TestDecisionsSpanTurns(t *testing.T) {
 	t.Parallel()
 	count := tier.Size(4000, 9900)
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			for i := range count {
 				w.Scope(i).Timer(strings.Repeat("x", 890), time.Hour)
 			}

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -54,13 +55,14 @@ func (n *realNode) dropMessages() {
 }
 
 // openOn replaces the node with one that keeps its data and its continuous backup on a disk.
+// The next Deploy returns to the store in memory.
 func (n *realNode) openOn(disk vfs.FS, data string, kinds []*grains.Kind) {
 	n.t.Helper()
-	n.stop()
-	cfg := node.Config{DataDir: data, Shards: 2, MinFreeBytes: -1, Kinds: kinds, BackupDir: "/backups", BackupContinuous: true}
-	opened, err := node.OpenIn(n.t.Context(), cfg, node.Environment{FS: disk})
-	n.must(err)
-	n.Node = opened
+	cfg, env := n.Config, n.Env
+	n.Config = node.Config{DataDir: data, Shards: 2, MinFreeBytes: -1, BackupDir: "/backups", BackupContinuous: true}
+	n.Env = node.Environment{FS: disk}
+	n.Deploy(kinds...)
+	n.Config, n.Env = cfg, env
 	n.Settle()
 }
 
@@ -68,7 +70,7 @@ func (n *realNode) openOn(disk vfs.FS, data string, kinds []*grains.Kind) {
 func (n *realNode) restoreTo(disk vfs.FS, at time.Time, kinds []*grains.Kind) {
 	n.t.Helper()
 	n.Settle()
-	n.stop()
+	n.Stop()
 	_, err := node.RestoreDataIn(n.t.Context(), disk, "/backups", "/restored", node.RestoreOptions{At: at})
 	n.must(err)
 	n.openOn(disk, "/restored", kinds)
@@ -119,7 +121,7 @@ func delegating() *grains.Kind {
 func TestAttemptIDsSurviveACopy(t *testing.T) {
 	t.Parallel()
 	for _, imported := range []bool{false, true} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			p, disk := new(provider), vfs.NewMem()
 			kinds := []*grains.Kind{delegating(), errands(p.attempt), chores.KindFor(workflow.Limits{}, errand)}
 			n.openOn(disk, "/data", kinds)
@@ -134,7 +136,7 @@ func TestAttemptIDsSurviveACopy(t *testing.T) {
 			first := p.take()
 
 			if imported {
-				n.deploy(kinds...)
+				n.Deploy(kinds...)
 				n.importFile(file, false)
 			} else {
 				n.restoreTo(disk, copied.Add(time.Millisecond), kinds)
@@ -164,7 +166,7 @@ func TestRunThatBeginsAfreshHasOtherIDs(t *testing.T) {
 
 func TestRestoreRepeatsAnErasure(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		disk := vfs.NewMem()
 		kinds := []*grains.Kind{delegating(), errands(doChore), chores.KindFor(workflow.Limits{Total: workflow.Limit{Running: 1}}, errand)}
 		n.openOn(disk, "/data", kinds)
@@ -188,8 +190,8 @@ func TestRestoreRepeatsAnErasure(t *testing.T) {
 func TestRunNoticesWhatItsPerformerHasLost(t *testing.T) {
 	t.Parallel()
 	for request, performer := range [][2]string{{"Errand", "child"}, {"Chores", "main"}} {
-		inBubble(t, func(t *testing.T, n *realNode) {
-			n.deploy(delegating(), errands(doChore), forWorkers(workflow.Limits{}))
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			n.Deploy(delegating(), errands(doChore), forWorkers(workflow.Limits{}))
 			do(t, n, order.Start, "o", request)
 			n.Advance(2 * time.Hour)
 			wantRun(t, n, workflow.Running, "")
@@ -211,8 +213,8 @@ func TestRunNoticesWhatItsPerformerHasLost(t *testing.T) {
 
 func TestSurveyCoversALongRun(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(ships(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(ships(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
 			for i := range 300 {
 				w.Scope(i).Since("padding")
 			}
@@ -227,9 +229,9 @@ func TestSurveyCoversALongRun(t *testing.T) {
 
 func TestRetryContinuesARunThatHasLostItsMessages(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		service := newOutage()
-		n.deploy(accounts, errands(doChore), newBank().orders(func(w *workflow.Run, _ int) (string, error) {
+		n.Deploy(accounts, errands(doChore), newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			step, timer, wait := flaky.Go(w, 1), w.Timer("rest", time.Minute), approval.Go(w, time.Minute)
 			child, err := errand.Do(w, "child", "")
 			_, _ = step.Wait(w)
@@ -257,8 +259,8 @@ func TestRetryContinuesARunThatHasLostItsMessages(t *testing.T) {
 // TestRunThatIsPutBackRepeatsNothing puts a run back to a time before its call and its child had ended.
 func TestRunThatIsPutBackRepeatsNothing(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(accounts, ships(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(accounts, ships(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
 			child := ship.Go(w, "s", "box")
 			if _, err := workflow.Call(w, add, "a", 1); err != nil {
 				return "", err
@@ -295,9 +297,9 @@ func TestJobEndsWithItsRun(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, func(t *testing.T, n *realNode) {
+			bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 				p := &provider{err: io.ErrUnexpectedEOF}
-				n.deploy(delegating(), chores.Kind(workflow.Limits{Retries: workflow.Retries{First: time.Minute}}, p.attempt))
+				n.Deploy(delegating(), chores.Kind(workflow.Limits{Retries: workflow.Retries{First: time.Minute}}, p.attempt))
 				do(t, n, order.Start, "o", 1)
 				n.wantJobs(workflow.Stats{Waiting: 1})
 				c.end(n)
@@ -313,8 +315,8 @@ func TestJobEndsWithItsRun(t *testing.T) {
 
 func TestErasureEndsARunningAttempt(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(delegating(), forWorkers(workflow.Limits{}))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(delegating(), forWorkers(workflow.Limits{}))
 		do(t, n, order.Start, "o", 1)
 		n.Settle()
 		lease := do(t, n, chores.Take, "main", workflow.Take{})[0]
@@ -323,7 +325,7 @@ func TestErasureEndsARunningAttempt(t *testing.T) {
 		wantRefusal(t, n, chores.Extend, "main", lease.Token, workflow.Lost)
 
 		var ended atomic.Bool
-		n.deploy(delegating(), chores.Kind(workflow.Limits{}, func(a *workflow.Attempt, _ string) (string, error) {
+		n.Deploy(delegating(), chores.Kind(workflow.Limits{}, func(a *workflow.Attempt, _ string) (string, error) {
 			<-a.Done()
 			ended.Store(true)
 			return "", a.Err()

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -48,7 +49,7 @@ func TestOperatorUsesUpNoAttempt(t *testing.T) {
 		"read-only": func(n *realNode) { n.readOnlyFor(10 * time.Second) },
 		"block":     func(n *realNode) { n.blockFor(10*time.Second, "Boss", "Tally", func() {}) },
 	} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			var served atomic.Int64
 			queue, flow := stepOrJob(func(a *workflow.Attempt, _ string) (string, error) {
 				time.Sleep(3 * time.Second)
@@ -57,7 +58,7 @@ func TestOperatorUsesUpNoAttempt(t *testing.T) {
 				}
 				return "", io.ErrUnexpectedEOF // counts only once the call has been served
 			})
-			n.deploy(queue, flow, grains.New("Boss", grains.OnWrite(tally, func(*boss, *grains.Turn, int) (struct{}, error) {
+			n.Deploy(queue, flow, grains.New("Boss", grains.OnWrite(tally, func(*boss, *grains.Turn, int) (struct{}, error) {
 				return struct{}{}, nil
 			})))
 			do(t, n, chores.Add, "main", textJob{})
@@ -73,8 +74,8 @@ func TestOperatorUsesUpNoAttempt(t *testing.T) {
 
 func TestLeaseThatNobodyCouldExtendUsesUpNoAttempt(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(forWorkers(oneAttempt))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(forWorkers(oneAttempt))
 		do(t, n, chores.Add, "main", textJob{})
 		do(t, n, chores.Take, "main", workflow.Take{})
 		n.readOnlyFor(10 * time.Second)
@@ -112,22 +113,22 @@ func TestRatesHoldForTasksThatWereHeldBack(t *testing.T) {
 	t.Parallel()
 	rate := workflow.Limit{Starts: 2, Per: time.Second}
 	for _, limits := range []workflow.Limits{{Total: rate}, {Group: rate}} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			var starts atomic.Int64
 			queue := chores.Kind(limits, func(a *workflow.Attempt, _ string) (string, error) {
 				starts.Add(int64(a.Attempt()))
 				return "", nil
 			})
-			n.deploy(queue)
+			n.Deploy(queue)
 			n.blockFor(time.Second, "Chores", "Work", func() {
 				for range 12 {
 					do(t, n, chores.Add, "main", textJob{})
 				}
 				n.Advance(10 * time.Second)
 			})
-			n.stop()
+			n.Stop()
 			n.Advance(10 * time.Second)
-			n.deploy(queue)
+			n.Deploy(queue)
 			for second := range int64(10) {
 				n.Advance(time.Second)
 				if starts.Load() > 2*second+3 {
@@ -198,8 +199,8 @@ func hearOrGiveUp(a *workflow.Attempt, request string) (string, error) {
 
 func TestFailingAndDeadJobsAreFindings(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(chores.Kind(workflow.Limits{}, func(a *workflow.Attempt, _ string) (string, error) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(chores.Kind(workflow.Limits{}, func(a *workflow.Attempt, _ string) (string, error) {
 			if a.Key() == "dies" {
 				return "", unwanted
 			}
@@ -231,8 +232,8 @@ func TestFailingAndDeadJobsAreFindings(t *testing.T) {
 func TestBlockedWorkerUsesUpNoAttempt(t *testing.T) {
 	t.Parallel()
 	for method, left := range map[string]int{"Finish": 1, "Extend": 1, "Add": 0} {
-		inBubble(t, func(t *testing.T, n *realNode) {
-			n.deploy(forWorkers(oneAttempt))
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			n.Deploy(forWorkers(oneAttempt))
 			do(t, n, chores.Add, "main", textJob{})
 			do(t, n, chores.Take, "main", workflow.Take{})
 			n.blockFor(10*time.Second, "Chores", method, func() {})
@@ -249,13 +250,13 @@ func TestRatesHoldForRunsThatWereHeldBack(t *testing.T) {
 	t.Parallel()
 	rate := workflow.Limit{Starts: 2, Per: time.Second}
 	for held, limits := range map[time.Duration]workflow.Limits{time.Second: {Total: rate}, 70 * time.Second: {Group: rate}} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			var starts atomic.Int64
 			kinds := []*grains.Kind{chores.KindFor(limits, errand), managers(), errands(func(*workflow.Attempt, string) (string, error) {
 				starts.Add(1)
 				return "", nil
 			})}
-			n.deploy(kinds...)
+			n.Deploy(kinds...)
 			fill := func() {
 				do(t, n, manager.Start, "canceled", "")
 				do(t, n, manager.Start, "aborted", "")
@@ -268,7 +269,7 @@ func TestRatesHoldForRunsThatWereHeldBack(t *testing.T) {
 				do(t, n, chores.Interrupt, "main", "0")
 			}
 			n.blockFor(0, "Errand", "workflow_begin", func() { n.blockFor(held, "Errand", "workflow_inquire", fill) })
-			n.deploy(kinds...)
+			n.Deploy(kinds...)
 			n.wantTwoPerSecond(&starts, 12)
 			for key, err := range errand.List(t.Context(), n, workflow.Queued) {
 				t.Errorf("%s is still queued (%v)", key, err)
@@ -279,10 +280,10 @@ func TestRatesHoldForRunsThatWereHeldBack(t *testing.T) {
 
 func TestRatesHoldForRunsAfterAPause(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		var starts atomic.Int64
 		limits := workflow.Limits{Total: workflow.Limit{Starts: 2, Per: time.Second}}
-		n.deploy(chores.KindFor(limits, errand), errands(func(*workflow.Attempt, string) (string, error) {
+		n.Deploy(chores.KindFor(limits, errand), errands(func(*workflow.Attempt, string) (string, error) {
 			starts.Add(1)
 			return "", nil
 		}))

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -69,7 +70,7 @@ func TestDeadlineCancelsTheRunOfAJob(t *testing.T) {
 
 func TestRunEndsAJobThatHasBegun(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		var running atomic.Int64
 		queue := chores.Kind(workflow.Limits{Retries: workflow.Retries{Timeout: time.Hour}}, func(a *workflow.Attempt, request string) (string, error) {
 			running.Add(1)
@@ -80,7 +81,7 @@ func TestRunEndsAJobThatHasBegun(t *testing.T) {
 			}
 			return "", io.ErrUnexpectedEOF
 		})
-		n.deploy(queue, manager.Kind(func(w *workflow.Run, request string) (string, error) {
+		n.Deploy(queue, manager.Kind(func(w *workflow.Run, request string) (string, error) {
 			return chores.Do(w, "main", textJob{Request: request, Interruptible: true, Deadline: w.Now().Add(30 * time.Second)})
 		}))
 		for key, want := range map[string]error{"fails": workflow.Canceled, "hangs": workflow.Canceled, "expires": workflow.TimedOut} {
@@ -163,8 +164,8 @@ func TestEndingARunWhoseJobIsRetried(t *testing.T) {
 
 func TestWaitRightAfterAddSkipsThePreviousRun(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(chores.KindFor(workflow.Limits{}, errand), errand.Kind(func(_ *workflow.Run, day string) (string, error) { return day, nil }))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(chores.KindFor(workflow.Limits{}, errand), errand.Kind(func(_ *workflow.Run, day string) (string, error) { return day, nil }))
 		for day := range 50 {
 			want := fmt.Sprint(day)
 			do(t, n, chores.Add, "main", textJob{ID: "j", Request: want})
@@ -178,8 +179,8 @@ func TestWaitRightAfterAddSkipsThePreviousRun(t *testing.T) {
 
 func TestCallsRightAfterAddReachTheRun(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(chores.KindFor(workflow.Limits{}, errand), errands(doChore))
 		for _, name := range []string{"Ends", "Cancel", "Abort"} {
 			call := grains.Write[string, json.RawMessage]("Errand", name) // as a program of 0.5.0 declares it
 			for _, text := range []string{"to a free key", "to a used key"} {

@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -111,9 +112,9 @@ func TestQueueBacksOff(t *testing.T) {
 
 func TestQueueWaitsForAnUnreadableRequest(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		var number atomic.Int64
-		n.deploy(chores.Kind(workflow.Limits{Retries: workflow.Retries{Attempts: 1}}, func(a *workflow.Attempt, _ string) (string, error) {
+		n.Deploy(chores.Kind(workflow.Limits{Retries: workflow.Retries{Attempts: 1}}, func(a *workflow.Attempt, _ string) (string, error) {
 			number.Store(int64(a.Attempt()))
 			return "", nil
 		}))
@@ -138,12 +139,12 @@ func TestQueueWaitsForAnUnreadableRequest(t *testing.T) {
 
 func TestDeadJobSaysThatItsRequestIsUnreadable(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		numbers := workflow.NewQueue[int, string]("Chores")
-		n.deploy(forWorkers(workflow.Limits{}))
+		n.Deploy(forWorkers(workflow.Limits{}))
 		do(t, n, chores.Add, "main", textJob{Request: "text"})
-		n.acceptTypes = true
-		n.deploy(numbers.Kind(workflow.Limits{}, nil))
+		n.Config.AcceptTypes = true
+		n.Deploy(numbers.Kind(workflow.Limits{}, nil))
 		do(t, n, numbers.Take, "main", workflow.Take{})
 		if dead, err := numbers.Dead.Call(t.Context(), n, "main", ""); err != nil || len(dead) != 1 || dead[0].Unreadable == "" {
 			t.Errorf("the dead jobs are %+v, %v", dead, err)

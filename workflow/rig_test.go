@@ -1,23 +1,19 @@
 package workflow_test
 
 import (
-	"context"
 	"errors"
-	"log/slog"
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -193,57 +189,16 @@ func history[Q, A any](t *testing.T, w handles.Invoker, f workflow.Workflow[Q, A
 
 // realNode is a node in a bubble. Unlike a test world, it parks the functions of long runs.
 type realNode struct {
-	*node.Node
+	*testnode.Rig
 
-	t     *testing.T
-	store *faultstore.Store
-
-	budget      int64
-	acceptTypes bool
-	features    cluster.Features // empty for those of this release
-}
-
-func inBubble(t *testing.T, test func(*testing.T, *realNode)) {
-	t.Helper()
-	synctest.Test(t, func(t *testing.T) { test(t, newNode(t)) })
+	t *testing.T
 }
 
 func newNode(t *testing.T) *realNode {
 	t.Helper()
-	n := &realNode{t: t, store: faultstore.Durable(2)}
-	n.store.KeepOpen()
-	t.Cleanup(n.stop)
-	return n
+	return &realNode{testnode.New(t), t}
 }
-
-func (n *realNode) stop() {
-	if n.Node == nil {
-		return
-	}
-	if err := n.Close(context.WithoutCancel(n.t.Context())); err != nil {
-		n.t.Error(err)
-	}
-	n.Node = nil
-}
-
-// deploy starts the node, after stopping the previous one.
-func (n *realNode) deploy(kinds ...*grains.Kind) {
-	n.t.Helper()
-	n.stop()
-	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: n.Shards(), MemoryBudget: n.budget, AcceptTypes: n.acceptTypes, Kinds: kinds}
-	cfg.Logger = slog.New(slog.NewTextHandler(n.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	opened, err := node.OpenIn(n.t.Context(), cfg, node.Environment{Store: n.store, Features: n.features})
-	if err != nil {
-		n.t.Fatal(err)
-	}
-	n.Node = opened
-}
-
-func (n *realNode) Shards() uint32 { return n.store.Info().Shards }
 
 func (n *realNode) Settle() { n.Advance(time.Second) }
 
-func (n *realNode) Advance(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
+func (*realNode) Advance(d time.Duration) { bubble.Pass(d) }

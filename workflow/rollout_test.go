@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -48,7 +49,7 @@ func TestEraseOfARunWhoseQueueIsOnAnOldNode(t *testing.T) {
 		})).Keeps(oldWaiting)
 	withQueuedRun(t, func(t *testing.T, n *realNode, upgrade func()) {
 		t.Helper()
-		n.deploy(old, errands(doChore))
+		n.Deploy(old, errands(doChore))
 		do(t, n, errand.Erase, "j", none{})
 		n.Settle()
 		upgrade()
@@ -65,11 +66,11 @@ var oldWaiting = grains.NewTable[string, struct{ Key string }]("Chores", "waitin
 // withQueuedRun runs a test on a node whose run "j" waits in a paused queue.
 func withQueuedRun(t *testing.T, test func(t *testing.T, n *realNode, upgrade func())) {
 	t.Helper()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.acceptTypes = true
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Config.AcceptTypes = true
 		upgrade := func() {
 			wait := func(w *workflow.Run, _ string) (string, error) { return errandEnds.Wait(w, 30*time.Second) }
-			n.deploy(chores.KindFor(workflow.Limits{}, errand), errand.Kind(wait, workflow.OnSignal(errandEnds)))
+			n.Deploy(chores.KindFor(workflow.Limits{}, errand), errand.Kind(wait, workflow.OnSignal(errandEnds)))
 		}
 		upgrade()
 		do(t, n, chores.Pause, "main", true)
@@ -101,7 +102,7 @@ func TestQueuedRunThatAnOldNodeHasBegun(t *testing.T) {
 			t.Helper()
 			do(t, n, chores.Pause, "main", false)
 			n.Settle()
-			n.deploy(old)
+			n.Deploy(old)
 			do(t, n, edit, "j", none{})
 			upgrade()
 			phase, result := workflow.Succeeded, "first"
@@ -143,11 +144,11 @@ func oldFeatures() cluster.Features {
 func TestOldNodeDoesNotIgnoreTheOptionsOfAJob(t *testing.T) {
 	t.Parallel()
 	type job struct{ Request string }
-	inBubble(t, func(t *testing.T, n *realNode) {
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		ctx, jobs := t.Context(), []textJob{{IfTaken: workflow.Follow}, {Deadline: time.Now()}, {Interruptible: true}, {}}
 		send := grains.Write[int, none]("Desk", "Send")
-		n.features = oldFeatures()
-		n.deploy(
+		n.Env.Features = oldFeatures()
+		n.Deploy(
 			grains.New("Chores", grains.OnWrite(grains.Write[job, string]("Chores", "Add"), func(*account, *grains.Turn, job) (string, error) { return "", nil })),
 			grains.New("Desk", grains.OnWrite(send, func(_ *account, t *grains.Turn, i int) (none, error) {
 				chores.Add.Send(t, "main", jobs[i])
@@ -183,10 +184,10 @@ func TestTenantOfTheRunOfAJob(t *testing.T) {
 		features cluster.Features
 		inTenant bool
 	}{{"main/m", "", true}, {"other/m", "", false}, {"main/m", oldFeatures(), false}} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			refuse := func(*workflow.Attempt, string) (string, error) { return "", rejected }
-			n.features = c.features
-			n.deploy(managers(), chores.KindFor(workflow.Limits{}, errand), errands(refuse))
+			n.Env.Features = c.features
+			n.Deploy(managers(), chores.KindFor(workflow.Limits{}, errand), errands(refuse))
 			do(t, n, manager.Start, c.parent, "x")
 			n.Settle()
 			key := history(t, n, manager, c.parent)[0].Job
@@ -201,8 +202,8 @@ func TestTenantOfTheRunOfAJob(t *testing.T) {
 				}
 			}
 			want(workflow.Failed)
-			n.features = "" // a retry keeps the key
-			n.deploy(managers(), chores.KindFor(workflow.Limits{}, errand), errands(doChore))
+			n.Env.Features = "" // a retry keeps the key
+			n.Deploy(managers(), chores.KindFor(workflow.Limits{}, errand), errands(doChore))
 			do(t, n, manager.Retry, c.parent, none{})
 			want(workflow.Running)
 			do(t, n, manager.Cancel, c.parent, "")

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -22,8 +23,8 @@ type clocked interface {
 func replayedAndParked(t *testing.T, c code, test func(*testing.T, clocked)) {
 	t.Helper()
 	test(t, begun(t, c))
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(newBank().orders(c, workflow.CacheFrom(0)))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(newBank().orders(c, workflow.CacheFrom(0)))
 		do(t, n, order.Start, "o", 5)
 		test(t, n)
 	})
@@ -154,7 +155,7 @@ func TestCallsWaitUntilTheChildHasBegun(t *testing.T) {
 		},
 		doing(tell, "well"),
 	} {
-		inBubble(t, func(t *testing.T, n *realNode) {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			parent := order.Kind(func(w *workflow.Run, _ int) (string, error) {
 				child := errand.Go(w, "child", "")
 				send(w)
@@ -162,10 +163,10 @@ func TestCallsWaitUntilTheChildHasBegun(t *testing.T) {
 			}, workflow.OnStep(tell, func(a *workflow.Attempt, text string) (bool, error) { return errandEnds.Call(a, a, "child", text) }))
 			// This version of the child cannot read its request, so the message that begins it waits.
 			unready := workflow.New[int, string]("Errand").Kind(lines(), workflow.OnSignal(errandEnds))
-			n.deploy(parent, unready)
+			n.Deploy(parent, unready)
 			do(t, n, order.Start, "o", 0)
 			n.Settle()
-			n.deploy(parent, errands(doChore))
+			n.Deploy(parent, errands(doChore))
 			n.Advance(time.Minute)
 			wantRun(t, n, workflow.Succeeded, "well")
 		})
@@ -174,8 +175,8 @@ func TestCallsWaitUntilTheChildHasBegun(t *testing.T) {
 
 func TestWaitGivesARunTimeToAppear(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, n *realNode) {
-		n.deploy(order.Kind(lines(sleeping(10 * time.Second))))
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(order.Kind(lines(sleeping(10 * time.Second))))
 		time.AfterFunc(time.Second, func() { _, _ = order.Start.Call(t.Context(), n, "o", 0) })
 		if got, err := order.Wait(t.Context(), n, "o"); got != "done" {
 			t.Errorf("Wait returned %q, %v", got, err)

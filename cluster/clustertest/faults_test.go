@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // A rig is a FakeConsul with two members, in a synctest bubble.
@@ -20,20 +21,18 @@ type rig struct {
 	as, bs cluster.Session
 }
 
-// inBubble runs a test with two members, a and b, whose health checks have a TTL of a minute and
+// newRig returns two members, a and b, whose health checks have a TTL of a minute and
 // whose lock-delay is two seconds. Member a holds lock 1.
-func inBubble(t *testing.T, run func(r *rig)) {
+func newRig(t *testing.T) *rig {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		r := &rig{T: t, consul: clustertest.New()}
-		r.a, r.b = r.consul.Connect("c", time.Minute), r.consul.Connect("c", time.Minute)
-		r.as, r.bs = r.join(r.a, "a"), r.join(r.b, "b")
-		if _, err := r.a.Create(t.Context(), []cluster.LockWrite{{Shard: 1}}); err != nil {
-			t.Fatal(err)
-		}
-		r.want(cluster.Done, r.acquire(r.a, r.as))
-		run(r)
-	})
+	r := &rig{T: t, consul: clustertest.New()}
+	r.a, r.b = r.consul.Connect("c", time.Minute), r.consul.Connect("c", time.Minute)
+	r.as, r.bs = r.join(r.a, "a"), r.join(r.b, "b")
+	if _, err := r.a.Create(t.Context(), []cluster.LockWrite{{Shard: 1}}); err != nil {
+		t.Fatal(err)
+	}
+	r.want(cluster.Done, r.acquire(r.a, r.as))
+	return r
 }
 
 func (r *rig) join(c *clustertest.Client, name string) cluster.Session {
@@ -93,7 +92,7 @@ func sleep(d time.Duration) {
 // server resumes, and that the write's index guard still applies.
 func TestLateWrite(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		before := r.lock()
 		late := func(epoch uint64) {
 			r.Helper()
@@ -121,7 +120,7 @@ func TestLateWrite(t *testing.T) {
 // TestStallLasts checks that sessions expire even while the server hangs.
 func TestStallLasts(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		r.consul.Stall()
 		sleep(2*cluster.SessionTTL + time.Second)
 		r.consul.Resume()
@@ -138,7 +137,7 @@ func TestStallLasts(t *testing.T) {
 
 func TestFaultsOfAClient(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		r.a.Cut()
 		_, err := r.a.CheckHeld(r.Context(), r.as, []uint32{1})
 		r.wantErr(cluster.ErrUnreachable, err)
@@ -176,7 +175,7 @@ func TestFaultsOfAClient(t *testing.T) {
 // start at that moment.
 func TestRestartOfTheServer(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		watched := make(chan error)
 		go func() {
 			table, _ := r.b.Table(r.Context(), cluster.Watch{})
@@ -207,7 +206,7 @@ func TestRestartOfTheServer(t *testing.T) {
 
 func TestEmpty(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		before, err := r.a.Table(r.Context(), cluster.Watch{})
 		if err != nil {
 			r.Fatal(err)
@@ -237,7 +236,7 @@ func TestEmpty(t *testing.T) {
 // though its member's health check passes.
 func TestSessionWithoutRenewal(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		other := r.join(r.a, "a")
 		for range 39 { // renew only the other session
 			sleep(500 * time.Millisecond)
@@ -255,7 +254,7 @@ func TestSessionWithoutRenewal(t *testing.T) {
 // configured latency.
 func TestRequestsAreCounted(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(r *rig) {
+	bubble.Run(t, newRig, func(_ *testing.T, r *rig) {
 		r.consul.Latency = 10 * time.Millisecond
 		shards := make([]uint32, 86)
 		for i := range shards {

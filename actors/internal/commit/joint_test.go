@@ -33,36 +33,34 @@ func join(bytes int, shards ...*shard) (result commit.JoinResult, verdicts []<-c
 	return commit.Joined, verdicts
 }
 
-// inBubble runs a test on a store whose commits take a millisecond. The function groups waits for the store, and
+// startRecorded starts shards on a store whose commits take a millisecond. The returned function waits for the store, and
 // describes what it has received. It connects the shards of a joint with "+".
-func inBubble(t *testing.T, test func(t *testing.T, s []*shard, groups func() string)) {
+func startRecorded(t *testing.T) ([]*shard, func() string) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		store := faultstore.Durable(1)
-		var groups [][]string
-		store.OnCommit(func(call faultstore.Commit) []storage.Verdict {
-			pass(time.Millisecond)
-			var group []string
-			for first := 0; first < len(call.Batches); {
-				var joint []string
-				for _, b := range call.Batches[first:storage.JointEnd(call.Batches, first)] {
-					joint = append(joint, fmt.Sprint(b.Shard))
-				}
-				first += len(joint)
-				slices.Sort(joint)
-				group = append(group, strings.Join(joint, "+"))
+	store := faultstore.Durable(1)
+	var groups [][]string
+	store.OnCommit(func(call faultstore.Commit) []storage.Verdict {
+		pass(time.Millisecond)
+		var group []string
+		for first := 0; first < len(call.Batches); {
+			var joint []string
+			for _, b := range call.Batches[first:storage.JointEnd(call.Batches, first)] {
+				joint = append(joint, fmt.Sprint(b.Shard))
 			}
-			slices.Sort(group)
-			groups = append(groups, group)
-			return done(call.Batches)
-		})
-		_, shards := start(t, store, 8)
-		test(t, shards, func() string {
-			pass(time.Second)
-			synctest.Wait()
-			return fmt.Sprint(groups)
-		})
+			first += len(joint)
+			slices.Sort(joint)
+			group = append(group, strings.Join(joint, "+"))
+		}
+		slices.Sort(group)
+		groups = append(groups, group)
+		return done(call.Batches)
 	})
+	_, shards := start(t, store, 8)
+	return shards, func() string {
+		pass(time.Second)
+		synctest.Wait()
+		return fmt.Sprint(groups)
+	}
 }
 
 func want[T comparable](t *testing.T, got, want T) {
@@ -74,7 +72,8 @@ func want[T comparable](t *testing.T, got, want T) {
 
 func TestEachConnectedSetIsOneJoint(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, groups := startRecorded(t)
 		s[7].write("first")
 		synctest.Wait()
 		join(0, s[0], s[1])
@@ -88,7 +87,8 @@ func TestEachConnectedSetIsOneJoint(t *testing.T) {
 
 func TestAJointWaitsForABusyMemberAlone(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, groups := startRecorded(t)
 		s[1].setBusy(true)
 		join(0, s[0], s[1])
 		synctest.Wait()
@@ -103,7 +103,8 @@ func TestAJointWaitsForABusyMemberAlone(t *testing.T) {
 
 func TestAJointStaysOpenForAMemberThatIsBehind(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, groups := startRecorded(t)
 		s[1].setBusy(true)
 		join(0, s[0], s[1])
 		for _, other := range s[2:4] {
@@ -118,7 +119,8 @@ func TestAJointStaysOpenForAMemberThatIsBehind(t *testing.T) {
 
 func TestALargeJointIsClosed(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, groups := startRecorded(t)
 		s[7].write("first")
 		synctest.Wait()
 		join(1<<20, s[0], s[1])
@@ -133,7 +135,8 @@ func TestALargeJointIsClosed(t *testing.T) {
 // One member has submitted its commit when another leaves, and a third submits later.
 func TestNothingOfABrokenJointIsWritten(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, groups := startRecorded(t)
 		s[1].setBusy(true)
 		s[2].setBusy(true)
 		_, verdicts := join(0, s[0], s[1], s[2])
@@ -148,7 +151,8 @@ func TestNothingOfABrokenJointIsWritten(t *testing.T) {
 
 func TestAStuckMemberCanBeLeftBehind(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, groups func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, groups := startRecorded(t)
 		s[1].setBusy(true)
 		_, verdicts := join(0, s[0], s[1])
 		synctest.Wait()
@@ -164,7 +168,8 @@ func TestAStuckMemberCanBeLeftBehind(t *testing.T) {
 // TestJointsBreakAtAnyMoment checks that all members get the same verdict, also if they are just submitting.
 func TestJointsBreakAtAnyMoment(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, s []*shard, _ func() string) {
+	synctest.Test(t, func(t *testing.T) {
+		s, _ := startRecorded(t)
 		for i := range 200 {
 			_, verdicts := join(0, s[0], s[1], s[2])
 			go s[i%3].member.Break()

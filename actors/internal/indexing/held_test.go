@@ -2,6 +2,7 @@ package indexing
 
 import (
 	"testing"
+	"testing/synctest"
 
 	"google.golang.org/protobuf/proto"
 
@@ -10,7 +11,8 @@ import (
 )
 
 func TestUpgradeVisitsOnlyHeldGrains(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 3)
 		f.runUntilIdle()
 		earlier := f.stored() // as an earlier release has left it

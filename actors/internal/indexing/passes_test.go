@@ -19,15 +19,10 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-func inBubble(t *testing.T, test func(t *testing.T)) {
-	t.Helper()
-	t.Parallel()
-	synctest.Test(t, test)
-}
-
 // TestMarkerAndVisitsAlternate checks that neither gets ahead of the other's commit.
 func TestMarkerAndVisitsAlternate(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), pageKeys+2)
 		f.resident["k0001"] = true
 		f.load()
@@ -53,7 +48,8 @@ func TestMarkerAndVisitsAlternate(t *testing.T) {
 }
 
 func TestPassResumesInTheNextActivation(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 2*pageKeys+1)
 		f.load()
 		for range 3 { // the marker, the first page, the marker
@@ -72,7 +68,8 @@ func TestPassResumesInTheNextActivation(t *testing.T) {
 }
 
 func TestPassResumesAfterFailedReads(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 3)
 		f.Store.OnRead(func(faultstore.Read) error { return faultstore.ErrInjected })
 		f.Store.OnScan(func(scan faultstore.Scan) error {
@@ -97,7 +94,8 @@ func TestPassResumesAfterFailedReads(t *testing.T) {
 }
 
 func TestPassResumesAfterARollback(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 3)
 		f.load()
 		f.passes.Encode(new(commit.Buffer))
@@ -123,7 +121,8 @@ func TestPassResumesAfterARollback(t *testing.T) {
 }
 
 func TestFailingGrainKeepsTheIndexIncomplete(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 4)
 		broken := map[string]bool{"k0001": true, "k0002": true}
 		f.visit = func(key string, _ *kind.Visit, _ *quernv1.GrainReply) error {
@@ -155,7 +154,8 @@ func TestFailingGrainKeepsTheIndexIncomplete(t *testing.T) {
 }
 
 func TestNoIndexBeforeTheClusterCanStoreIt(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 1)
 		f.mayStore = false
 		f.runUntilIdle()
@@ -170,7 +170,8 @@ func TestNoIndexBeforeTheClusterCanStoreIt(t *testing.T) {
 
 // TestMigrationRestartsAPage checks that a page that was read for an index does not count for a migration.
 func TestMigrationRestartsAPage(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		k := indexedTill()
 		k.version = 2
 		f := newFake(t, k, 1)
@@ -194,7 +195,8 @@ func TestMigrationRestartsAPage(t *testing.T) {
 }
 
 func TestMigrationIsAnsweredWhenTheActivationEnds(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 1)
 		var answers []bool
 		f.passes.Migrate(f.kind, func(migrates bool) { answers = append(answers, migrates) })
@@ -209,7 +211,8 @@ func TestMigrationIsAnsweredWhenTheActivationEnds(t *testing.T) {
 }
 
 func TestChangedFunctionRebuildsBeforeAQuery(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 2)
 		f.runUntilIdle()
 		f = f.restart(indexedTill())
@@ -238,7 +241,8 @@ func TestChangedFunctionRebuildsBeforeAQuery(t *testing.T) {
 
 // TestAnotherProgramCausesAPass covers a standalone node whose store was opened by a release without indexes.
 func TestAnotherProgramCausesAPass(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		f := newFake(t, indexedTill(), 1)
 		start := func() {
 			f.node.SetFoundEpochs([]uint64{f.Epoch() - 1})
@@ -256,7 +260,8 @@ func TestAnotherProgramCausesAPass(t *testing.T) {
 
 // TestChangesFollowTheStoredOnes checks that an activation closes the span of its predecessor.
 func TestChangesFollowTheStoredOnes(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
 		tracked := &till{indexes: []kind.Index{{Name: kind.Changes}}}
 		f := newFake(t, tracked, 0)
 		f.runUntilIdle()

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/catalog"
@@ -13,6 +12,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/keyimport"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -64,15 +64,13 @@ type uploader struct {
 
 func (*uploader) Charge(int) {}
 
-func inBubble(t *testing.T, test func(*testing.T, *uploader)) {
+func newUploader(t *testing.T) *uploader {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		u := &uploader{Shard: hosttest.New(t)}
-		u.entries = collection.NewShard(collection.Config{Cache: new(collection.Cache), Next: u.Next, MayStore: func() error { return nil }})
-		u.uploads.Init(u, u.entries)
-		defer u.uploads.Reset()
-		test(t, u)
-	})
+	u := &uploader{Shard: hosttest.New(t)}
+	u.entries = collection.NewShard(collection.Config{Cache: new(collection.Cache), Next: u.Next, MayStore: func() error { return nil }})
+	u.uploads.Init(u, u.entries)
+	t.Cleanup(u.uploads.Reset)
+	return u
 }
 
 func (u *uploader) stage(key string, part uint32) error {
@@ -92,7 +90,7 @@ func (u *uploader) finish(key string, part uint32) error {
 
 func TestAnUploadNeedsAllChunksInTheStore(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, u *uploader) {
+	bubble.Run(t, newUploader, func(t *testing.T, u *uploader) {
 		want(t, u.stage("a", 0), nil)
 		want(t, u.stage("a", 2), failure.Moving)
 		want(t, u.stage("a", 1), nil)
@@ -107,7 +105,7 @@ func TestAnUploadNeedsAllChunksInTheStore(t *testing.T) {
 
 func TestIdleUploadsMakeRoom(t *testing.T) {
 	t.Parallel()
-	inBubble(t, func(t *testing.T, u *uploader) {
+	bubble.Run(t, newUploader, func(t *testing.T, u *uploader) {
 		for i := range 64 {
 			want(t, u.stage(fmt.Sprint(i), 0), nil)
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 const year = 365 * 24 * time.Hour
@@ -120,11 +121,6 @@ func open(t *testing.T, f certs.Files, set *metrics.Set) (*certs.Source, *logged
 	return s, log
 }
 
-func pass(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 func copyFile(t *testing.T, from, to string) {
 	t.Helper()
 	text, err := os.ReadFile(from)
@@ -148,11 +144,11 @@ func TestPairReplacedInSteps(t *testing.T) {
 		first := serial(t, s)
 
 		copyFile(t, filepath.Join(next, "node.key"), filepath.Join(dir, "node.key"))
-		pass(1500 * time.Millisecond)
+		bubble.Pass(1500 * time.Millisecond)
 		if text := log.take(); text != "" {
 			t.Errorf("a pair that is being replaced is no reason to log: %s", text)
 		}
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if text := log.take(); strings.Count(text, "WARN") != 1 || !strings.Contains(text, "private key does not match public key") {
 			t.Errorf("a pair that does not match for a minute was logged as %q", text)
 		}
@@ -160,7 +156,7 @@ func TestPairReplacedInSteps(t *testing.T) {
 			t.Error("the pair was given up before the new one matched")
 		}
 		copyFile(t, filepath.Join(next, "node.crt"), filepath.Join(dir, "node.crt"))
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		if text := log.take(); serial(t, s) == first || !strings.Contains(text, "certificates reloaded") {
 			t.Errorf("the new pair is not in use: %q", text)
 		}
@@ -183,7 +179,7 @@ func TestFilesBehindLinks(t *testing.T) {
 		first := serial(t, s)
 		write(t, filepath.Join(dir, "2"), authority(t, 10*year), year)
 		link("2")
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		if serial(t, s) == first { // connecting also requires the new certificate authority
 			t.Error("the files behind the new link are not in use")
 		}
@@ -207,7 +203,7 @@ func TestBrokenFilesChangeNothing(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 			if text := log.take(); strings.Count(text, "WARN") != 1 || !strings.Contains(text, says) || !strings.Contains(text, path) {
 				t.Errorf("%s: logged %q", path, text)
 			}
@@ -217,7 +213,7 @@ func TestBrokenFilesChangeNothing(t *testing.T) {
 			if err := os.WriteFile(path, sound, 0o600); err != nil {
 				t.Fatal(err)
 			}
-			pass(5 * time.Second)
+			bubble.Pass(5 * time.Second)
 		}
 		if text := log.take(); strings.Contains(text, "WARN") {
 			t.Errorf("sound files were logged as %q", text)
@@ -240,10 +236,10 @@ func TestWhatEndsIsAnnounced(t *testing.T) {
 			{time.Minute, -time.Minute, "level=ERROR msg=\"TLS certificate has expired: replace its file\" file=certificate"},
 		} {
 			f := write(t, t.TempDir(), authority(t, 2*year), tt.valid)
-			pass(tt.valid - tt.remaining)
+			bubble.Pass(tt.valid - tt.remaining)
 			set := metrics.NewSet()
 			s, log := open(t, f, set)
-			pass(time.Millisecond)
+			bubble.Pass(time.Millisecond)
 			s.Close() // if the Source stayed open, it would poll its files once per simulated second of the next test case
 			if text := log.take(); (text == "") != (tt.says == "") || !strings.Contains(text, tt.says) || strings.Contains(text, "file=authority") {
 				t.Errorf("%v before the end: %q", tt.remaining, text)
@@ -264,11 +260,11 @@ func TestShortCertificateIsAnnounced(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		_, log := open(t, write(t, t.TempDir(), authority(t, year), 9*time.Hour), metrics.NewSet())
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if text := log.take(); text != "" {
 			t.Errorf("a new certificate: %q", text)
 		}
-		pass(time.Hour) // the certificate is backdated by a day, so the last quarter of its lifetime begins after 45 minutes
+		bubble.Pass(time.Hour) // the certificate is backdated by a day, so the last quarter of its lifetime begins after 45 minutes
 		if text := log.take(); strings.Count(text, "expires soon") != 1 {
 			t.Errorf("in its last quarter: %q", text)
 		}
@@ -298,7 +294,7 @@ func TestHandshakesSayWhatIsWrong(t *testing.T) {
 		mixed := write(t, t.TempDir(), other, year) // trusts the right authority, but presents a certificate from the wrong authority
 		caFile := write(t, t.TempDir(), ca, year).CA
 		mixed.CA = caFile
-		pass(2 * time.Hour)
+		bubble.Pass(2 * time.Hour)
 		for _, tt := range []struct {
 			name           string
 			server, client *certs.Source
@@ -327,7 +323,7 @@ func TestEarlyCertificate(t *testing.T) {
 	f := write(t, t.TempDir(), authority(t, 10*year), year) // valid from the real current time
 	synctest.Test(t, func(t *testing.T) {                   // the synctest bubble's clock is decades behind the real clock
 		s, log := open(t, f, metrics.NewSet())
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if text := log.take(); !strings.Contains(text, "check the clock") {
 			t.Errorf("logged %q", text)
 		}
@@ -352,12 +348,12 @@ func TestNodesKeepWhatOthersTake(t *testing.T) {
 		next := write(t, other, authority(t, 10*year), year)
 		copyFile(t, next.Key, f.Key)
 		copyFile(t, next.Cert, f.Cert)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if text := log.take(); serial(t, s) != first || strings.Count(text, "other nodes would refuse the certificate") != 1 {
 			t.Errorf("a certificate of a strange authority: %q", text)
 		}
 		copyFile(t, next.CA, f.CA)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if serial(t, s) == first {
 			t.Error("the certificate is not in use when its authority has come, too")
 		}

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/op"
@@ -42,7 +43,7 @@ func TestAdmission(t *testing.T) {
 	} {
 		for i, path := range paths {
 			t.Run(check.name+"/"+path, func(t *testing.T) {
-				inBubble(t, 2, func(t *testing.T, r *rig) {
+				bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 					if got := check.try(newAdmissionRig(r, path)); got != check.want[i] {
 						t.Errorf("got %s, want %s", got, check.want[i])
 					}
@@ -87,11 +88,11 @@ func tryOverloaded(a *admissionRig) string {
 
 // tryAfterCrash loses the node during the handler. It returns "marked" if the next try has a durable crash mark.
 func tryAfterCrash(a *admissionRig) string {
-	a.onNextRun(func() { a.store.OnCommit(faultstore.Refuse) })
+	a.onNextRun(func() { a.Store.OnCommit(faultstore.Refuse) })
 	a.outcome()
 	_ = a.Close(a.t.Context()) // the store refuses its commits
 	a.Node = nil
-	a.store.OnCommit(nil)
+	a.Store.OnCommit(nil)
 
 	var marked atomic.Bool
 	a.onNextRun(func() {
@@ -101,7 +102,7 @@ func tryAfterCrash(a *admissionRig) string {
 	if !a.isStored() {
 		a.must(nil, a.reach(callinfo.With(a.t.Context(), &callinfo.Info{Resent: true})))
 	}
-	pass(5 * time.Second)
+	bubble.Pass(5 * time.Second)
 	if marked.Load() {
 		return "marked"
 	}
@@ -114,7 +115,7 @@ func tryAfterHang(a *admissionRig) string {
 	defer close(release)
 	a.onNextRun(func() { <-release })
 	go func() { _ = a.reach(a.t.Context()) }() // the caller's goroutine may be the one that hangs
-	pass(6 * time.Second)
+	bubble.Pass(6 * time.Second)
 	return a.outcome()
 }
 
@@ -143,8 +144,8 @@ type admissionRig struct {
 
 func newAdmissionRig(r *rig, path string) *admissionRig {
 	a := &admissionRig{rig: r, path: path, key: keyIn(1)}
-	r.store.OfferJoints(path == "joint")
-	r.env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
+	r.Store.OfferJoints(path == "joint")
+	r.Env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
 	a.start()
 	a.set(a.key, probed)
 	exported, err := a.ExportKeys(a.t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Order"})
@@ -184,11 +185,11 @@ func (a *admissionRig) start() {
 			a.pinged.Store(pinged)
 			return true, nil
 		}))
-	a.deploy(target, prober)
+	a.Deploy(target, prober)
 	a.must(ping.Call(a.t.Context(), a, keyIn(0), false))
 	a.must(ping.Call(a.t.Context(), a, a.key, false))
 	a.must(get.Call(a.t.Context(), a, a.key, struct{}{}))
-	pass(time.Second)
+	bubble.Pass(time.Second)
 }
 
 func (a *admissionRig) onNextRun(hook func()) { a.hook.Store(&hook) }
@@ -262,7 +263,7 @@ func (a *admissionRig) outcomeOf(cause func(context.Context) error) string {
 	ctx, cancel := context.WithTimeout(a.t.Context(), time.Second)
 	defer cancel()
 	err := cause(ctx)
-	pass(2 * time.Second)
+	bubble.Pass(2 * time.Second)
 	refusal, refused := errors.AsType[*failure.Error](err)
 	switch {
 	case refused && !a.ran.Load():
@@ -288,7 +289,7 @@ func (a *admissionRig) outcomeWhile(restrict func(on bool)) string {
 	outcome := a.outcomeOf(cause)
 	restrict(false)
 	a.must(nil, cause(a.t.Context()))
-	pass(6 * time.Second)
+	bubble.Pass(6 * time.Second)
 	if !a.ran.Load() {
 		a.t.Error("the handler has not run after the restriction ended")
 	}
@@ -297,8 +298,8 @@ func (a *admissionRig) outcomeWhile(restrict func(on bool)) string {
 
 func TestRefusedWriteStoresNoFencingToken(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		write := func(token uint64) error {
 			_, err := set.Guarded(handles.Guard{Lock: "l", Token: token}).Call(t.Context(), r, "a", order{City: "Oslo"})
 			return err

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -49,7 +50,7 @@ func TestBlockStopsEveryWayToAHandler(t *testing.T) {
 			inDepot(t, 2, func(t *testing.T, d *depot) {
 				d.block("", "Stamp")
 				d.block("", "Shipping")
-				d.deploy(d.kind)
+				d.Deploy(d.kind)
 				err := reach(t.Context(), d, "bad")
 				waits := name == "message" || name == "reminder" || name == "result of a task"
 				if !waits {
@@ -57,9 +58,9 @@ func TestBlockStopsEveryWayToAHandler(t *testing.T) {
 				} else if err != nil {
 					t.Fatal(err)
 				}
-				pass(20 * time.Second)
-				d.deploy(d.kind)
-				pass(20 * time.Second)
+				bubble.Pass(20 * time.Second)
+				d.Deploy(d.kind)
+				bubble.Pass(20 * time.Second)
 				waiting := d.messages("bad")
 				if d.hung.Load() > 0 || d.shipped.Load() > 0 || (waits && (len(waiting) != 1 || !strings.Contains(waiting[0].Why, "blocked"))) {
 					t.Errorf("%d handlers and %d attempts have run, and the messages are %v", d.hung.Load(), d.shipped.Load(), waiting)
@@ -72,7 +73,7 @@ func TestBlockStopsEveryWayToAHandler(t *testing.T) {
 						t.Error(err)
 					}
 				}
-				pass(31 * time.Second)
+				bubble.Pass(31 * time.Second)
 				d.wantStamps("bad", 1)
 			})
 		})
@@ -101,10 +102,10 @@ func TestBlockedGrainKeepsItsMessagesInOrder(t *testing.T) {
 		if got := d.finding("QuernGrainsBlocked"); !strings.Contains(got, "Parcel/* on k, Parcel/Weigh on other") {
 			t.Errorf("the finding is %q", got)
 		}
-		pass(5 * time.Minute)
+		bubble.Pass(5 * time.Minute)
 		d.unblock("k", "")
 		d.wantBlocks("Parcel/Weigh/other/0")
-		pass(31 * time.Second)
+		bubble.Pass(31 * time.Second)
 		d.wantStamps("k", want...)
 	})
 }
@@ -113,15 +114,15 @@ func TestRefusedCommitUndoesABlock(t *testing.T) {
 	t.Parallel()
 	inDepot(t, 1, func(t *testing.T, d *depot) {
 		d.block("k", "")
-		d.store.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Refused, false })
+		d.Store.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Refused, false })
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if _, err := d.Unblock(ctx, &quernv1.MaintenanceServiceUnblockRequest{Kind: "Parcel", Key: "k"}); err == nil {
 			t.Error("the block was removed without a commit")
 		}
-		pass(time.Second) // the last try may have begun at the deadline
-		d.store.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Done, true })
-		pass(time.Second)
+		bubble.Pass(time.Second) // the last try may have begun at the deadline
+		d.Store.OnBatch(func(storage.Batch) (storage.Status, bool) { return storage.Done, true })
+		bubble.Pass(time.Second)
 		_, err := weigh.Call(t.Context(), d, "k", 0)
 		wantError(t, err, failure.Denied, "blocked")
 		d.wantBlocks("Parcel//k/0")
@@ -131,7 +132,7 @@ func TestRefusedCommitUndoesABlock(t *testing.T) {
 func TestDamagedBlocksRefuseUntilTheRemedy(t *testing.T) {
 	t.Parallel()
 	inDepot(t, 1, func(t *testing.T, d *depot) {
-		d.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		d.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			for _, b := range c.Batches {
 				for i, r := range b.Records {
 					if string(r.Key) == "b" {
@@ -142,8 +143,8 @@ func TestDamagedBlocksRefuseUntilTheRemedy(t *testing.T) {
 			return c.Do()
 		})
 		d.block("bad", "")
-		d.store.OnCommit(nil)
-		d.deploy(d.kind)
+		d.Store.OnCommit(nil)
+		d.Deploy(d.kind)
 		_, err := weigh.Call(t.Context(), d, "bad", 0)
 		wantError(t, err, failure.Denied, "blocks is damaged")
 		_, err = handles.NewCounter(d, "c").Add(t.Context(), 1)

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 )
@@ -35,7 +36,7 @@ func (r *rig) fill(n int) string {
 // holdScans blocks the scans of one table until the returned function is called.
 func (r *rig) holdScans(table string) (release func()) {
 	held := make(chan struct{})
-	r.store.OnScan(func(scan faultstore.Scan) error {
+	r.Store.OnScan(func(scan faultstore.Scan) error {
 		if bytes.HasPrefix(scan.From, []byte(table)) {
 			select {
 			case <-held:
@@ -53,8 +54,8 @@ const orderStates = "s\x05Order"
 // TestPassVisitsEachGrain builds an index in several steps, with a restart between them.
 func TestPassVisitsEachGrain(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		all := r.fill(1300)
 		if entries, markers := r.records('i'), r.records('j'); len(entries)+len(markers) > 0 || r.records('s')[0].Value[0] == 0 {
 			t.Error("a program without indexes has stored something new")
@@ -65,12 +66,12 @@ func TestPassVisitsEachGrain(t *testing.T) {
 			return []string{o.City}
 		})
 		release := r.holdScans(orderStates + "0512")
-		r.deploy(orders(counted))
+		r.Deploy(orders(counted))
 		_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
 		wantError(t, err, failure.IndexNotReady, "0 of 1 shards are complete, and the others have indexed 512 grains")
-		r.stop()
+		r.Stop()
 		release()
-		r.deploy(orders(counted))
+		r.Deploy(orders(counted))
 		r.wantIn("Oslo", all)
 		if visits.Load() != 1300 {
 			t.Errorf("%d visits", visits.Load())
@@ -86,36 +87,36 @@ func TestPassVisitsEachGrain(t *testing.T) {
 // TestProgramWithoutTheIndexReplacesTheMarker writes a grain before that program's pass has done anything.
 func TestProgramWithoutTheIndexReplacesTheMarker(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.set("a", order{City: "Oslo"})
 		r.wantIn("Oslo", "a")
 		release := r.holdScans(orderStates)
-		r.deploy(orders())
+		r.Deploy(orders())
 		r.set("b", order{City: "Oslo"})
-		r.stop()
+		r.Stop()
 		release()
-		r.deploy(orders(cities))
+		r.Deploy(orders(cities))
 		r.wantIn("Oslo", "a b")
 	})
 }
 
 func TestNoWriteBeforeTheMarkersAreRead(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.wantIn("Oslo", "")
-		r.store.OnRead(func(read faultstore.Read) error {
+		r.Store.OnRead(func(read faultstore.Read) error {
 			if read.Keys[0][0] == 'j' {
 				return faultstore.ErrInjected
 			}
 			return read.Do()
 		})
-		r.deploy(orders())
+		r.Deploy(orders())
 		_, err := set.Call(t.Context(), r, "a", order{City: "Oslo"})
 		wantError(t, err, failure.StoreUnavailable, "")
-		r.store.OnRead(nil)
-		pass(2 * time.Second)
+		r.Store.OnRead(nil)
+		bubble.Pass(2 * time.Second)
 		if markers := r.records('j'); len(markers) > 0 {
 			t.Errorf("the markers were not read again: %v", markers)
 		}
@@ -126,12 +127,12 @@ func TestNoWriteBeforeTheMarkersAreRead(t *testing.T) {
 // waits for the index.
 func TestQueryReadsTheMarkersFirst(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		r.Deploy(orders())
 		r.set("a", order{City: "Oslo"})
 		scanned := make(chan struct{})
 		release := sync.OnceFunc(func() { close(scanned) })
-		r.store.OnScan(func(scan faultstore.Scan) error {
+		r.Store.OnScan(func(scan faultstore.Scan) error {
 			if bytes.HasPrefix(scan.From, []byte(orderStates)) {
 				select {
 				case <-scanned:
@@ -145,7 +146,7 @@ func TestQueryReadsTheMarkersFirst(t *testing.T) {
 			}
 			return err
 		})
-		r.deploy(orders(cities))
+		r.Deploy(orders(cities))
 		r.wantIn("Oslo", "a")
 	})
 }
@@ -153,8 +154,8 @@ func TestQueryReadsTheMarkersFirst(t *testing.T) {
 // TestQueryNoticesARemovalOfTheIndex runs a query on one node while another takes over with another program.
 func TestQueryNoticesARemovalOfTheIndex(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.set("a", order{City: "Oslo"})
 		r.wantIn("Oslo", "a")
 		release := r.holdScans("i")
@@ -164,10 +165,10 @@ func TestQueryNoticesARemovalOfTheIndex(t *testing.T) {
 			found <- err
 		}()
 		synctest.Wait()
-		successor := &rig{t: t, store: r.store, env: r.env}
-		successor.deploy(orders())
-		defer successor.stop()
-		pass(time.Second)
+		successor := r.sibling()
+		successor.Deploy(orders())
+		defer successor.Stop()
+		bubble.Pass(time.Second)
 		release()
 		wantError(t, <-found, failure.IndexNotReady, "")
 	})
@@ -175,20 +176,20 @@ func TestQueryNoticesARemovalOfTheIndex(t *testing.T) {
 
 func TestGrainThatCannotBeIndexed(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		for _, key := range []string{"a", "b", "c", "d"} {
 			r.set(key, order{City: "Oslo", Paid: key == "b" || key == "d"})
 		}
 		var panics atomic.Int64
-		r.deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
 			if o.Paid {
 				panics.Add(1)
 				panic("paid")
 			}
 			return []string{o.City}
 		})).TrackChanges())
-		pass(10 * time.Minute)
+		bubble.Pass(10 * time.Minute)
 		if n := panics.Load(); n > 20 {
 			t.Errorf("the pass has tried %d times", n)
 		}
@@ -199,7 +200,7 @@ func TestGrainThatCannotBeIndexed(t *testing.T) {
 				t.Errorf("got the changes %v, %v; want all grains", page, err)
 			}
 			r.set(key, order{City: "Oslo"})
-			pass(61 * time.Second)
+			bubble.Pass(61 * time.Second)
 		}
 		r.wantIn("Oslo", "a b c d")
 	})
@@ -208,17 +209,17 @@ func TestGrainThatCannotBeIndexed(t *testing.T) {
 // TestWritesContinueWithoutTheFeature stands for a cluster in which a node runs an earlier release.
 func TestWritesContinueWithoutTheFeature(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.env.Features = cluster.NewFeatures("collections")
-		r.deploy(orders(cities).TrackChanges())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Env.Features = cluster.NewFeatures("collections")
+		r.Deploy(orders(cities).TrackChanges())
 		r.set("a", order{City: "Oslo"})
 		_, err := keysOf(byCity.Find(t.Context(), r, "Oslo"))
 		wantError(t, err, failure.IndexNotReady, "if every node runs")
 		if entries, markers := r.records('i'), r.records('j'); len(entries)+len(markers) > 0 || r.records('s')[0].Value[0] == 0 {
 			t.Error("the node has stored a form that another cannot read")
 		}
-		r.env.Features = ""
-		r.deploy(orders(cities))
+		r.Env.Features = ""
+		r.Deploy(orders(cities))
 		r.wantIn("Oslo", "a")
 	})
 }
@@ -262,24 +263,24 @@ func renamed() grains.Part[order] {
 
 func TestUpgradeRebuildsTheIndexAndAllowsARollback(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.set("a", order{City: "Christiania"})
-		r.deploy(orders(cities, renamed()))
+		r.Deploy(orders(cities, renamed()))
 		r.wantIn("Oslo", "a")
 		r.wantIn("Christiania", "")
-		r.deploy(orders(cities))
+		r.Deploy(orders(cities))
 		r.wantIn("Christiania", "a")
 	})
 }
 
 func TestQueryNamesAnUnreadableGrain(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		r.set("a", order{City: "nowhere"})
-		r.deploy(orders(renamed()).TrackChanges())
-		pass(time.Second)
+		r.Deploy(orders(renamed()).TrackChanges())
+		bubble.Pass(time.Second)
 		_, err := keysOf(grains.All[order](t.Context(), r, "Order", grains.Range[string]{}))
 		wantError(t, err, failure.Internal, "Order/a cannot be read: the Upgrade from version 1 failed: no such city")
 		for _, err := range grains.Changes[order](t.Context(), r, "Order", "") {
@@ -291,12 +292,12 @@ func TestQueryNamesAnUnreadableGrain(t *testing.T) {
 // TestUnchangedValueCostsNoRecord counts the index entries that each write adds or deletes.
 func TestUnchangedValueCostsNoRecord(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.set("a", order{City: "Oslo"})
 		r.wantIn("Oslo", "a")
 		var written []string
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			for _, record := range c.Batches[0].Records {
 				written = append(written, string(record.Key[:1])+" "+strconv.FormatBool(record.Delete))
 			}
@@ -314,11 +315,11 @@ func TestUnchangedValueCostsNoRecord(t *testing.T) {
 // proves that no other program had removed their entries.
 func TestQueryReadsTheMarkersLast(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 4, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.fill(100)
 		var last [4]byte // the table of the last key that was read from each shard
-		r.store.OnRead(func(read faultstore.Read) error {
+		r.Store.OnRead(func(read faultstore.Read) error {
 			last[read.Shard] = read.Keys[len(read.Keys)-1][0]
 			return read.Do()
 		})

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/storage"
@@ -28,7 +29,7 @@ var (
 func (r *rig) deployToNewCluster(indexesAfter, collectionsAfter time.Duration) {
 	began := time.Now()
 	delays := map[string]time.Duration{"indexes": indexesAfter, actors.FeatureCollections: collectionsAfter}
-	r.env.Runtime = func(cfg *actors.Config) {
+	r.Env.Runtime = func(cfg *actors.Config) {
 		cfg.UseFeature = func(name string) error {
 			if time.Since(began) < delays[name] {
 				return failure.New(failure.Moving, "the feature is not recorded yet")
@@ -36,7 +37,7 @@ func (r *rig) deployToNewCluster(indexesAfter, collectionsAfter time.Duration) {
 			return nil
 		}
 	}
-	r.deploy(orders(cities, grains.OnWrite(create, func(o *order, t *grains.Turn, in order) (struct{}, error) {
+	r.Deploy(orders(cities, grains.OnWrite(create, func(o *order, t *grains.Turn, in order) (struct{}, error) {
 		*o = in
 		orderLog.Append(t, "created")
 		return struct{}{}, nil
@@ -47,14 +48,14 @@ func (r *rig) deployToNewCluster(indexesAfter, collectionsAfter time.Duration) {
 // cannot find the grain, which is not stored yet.
 func TestIndexIsBuiltDuringAStepOffTheShard(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployToNewCluster(50*time.Millisecond, 400*time.Millisecond)
 		txn := handles.NewTxn(r, "new")
 		create.In(txn, "new", order{City: "Bonn"})
 		if err := txn.Commit(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		wantChanges(t, r, "", "new")
 		r.wantIn("Bonn", "new")
 	})
@@ -65,9 +66,9 @@ func TestIndexIsBuiltDuringAStepOffTheShard(t *testing.T) {
 func TestCaughtUpHasEveryFirstWrite(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 4) {
-		inBubble(t, 4, func(t *testing.T, r *rig) {
+		bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
 			f := &firstWrites{rig: r, random: rand.New(rand.NewPCG(seed, 0)), seen: make(map[string]bool)}
-			r.store.OfferJoints(seed%2 == 0)
+			r.Store.OfferJoints(seed%2 == 0)
 			r.deployToNewCluster(time.Duration(f.draw(400))*time.Millisecond, time.Duration(f.draw(800))*time.Millisecond)
 			f.disturb()
 
@@ -81,7 +82,7 @@ func TestCaughtUpHasEveryFirstWrite(t *testing.T) {
 				f.follow()
 			}
 			writers.Wait()
-			r.store.OnCommit(nil)
+			r.Store.OnCommit(nil)
 			for began := time.Now(); !f.follow(); {
 				if time.Since(began) > time.Minute {
 					t.Fatal("the follower does not catch up")
@@ -116,15 +117,15 @@ func (f *firstWrites) delay() {
 }
 
 func (f *firstWrites) disturb() {
-	f.store.OnRead(func(read faultstore.Read) error {
+	f.Store.OnRead(func(read faultstore.Read) error {
 		defer f.delay()
 		return read.Do()
 	})
-	f.store.OnScan(func(scan faultstore.Scan) error {
+	f.Store.OnScan(func(scan faultstore.Scan) error {
 		defer f.delay()
 		return scan.Do()
 	})
-	f.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	f.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 		f.delay()
 		defer f.delay()
 		return c.Decide(func(storage.Batch) (storage.Status, bool) {

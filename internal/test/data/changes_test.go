@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -89,7 +90,7 @@ func TestProjectionEqualsTheStates(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 4) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		inBubble(t, pick[uint32](random, 1, 8), func(t *testing.T, r *rig) {
+		bubble.Run(t, withShards(pick[uint32](random, 1, 8)), func(t *testing.T, r *rig) {
 			states := make(map[string]order)
 			p := &projection{states: make(map[string]order), versions: make(map[string]uint64)}
 			write := func() {
@@ -101,10 +102,10 @@ func TestProjectionEqualsTheStates(t *testing.T) {
 			}
 			for range 3 {
 				r.failSomeCommits(random.Uint64())
-				r.deploy(pick(random, orders(), orders(cities)))
+				r.Deploy(pick(random, orders(), orders(cities)))
 				write()
 				r.failSomeCommits(random.Uint64())
-				r.deploy(orders().TrackChanges())
+				r.Deploy(orders().TrackChanges())
 				ctx, cancel := context.WithCancel(t.Context())
 				var follower sync.WaitGroup
 				follower.Go(func() { p.follow(ctx, t, r, false) })
@@ -122,8 +123,8 @@ func TestProjectionEqualsTheStates(t *testing.T) {
 
 func TestSmallPagesOfChanges(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 8, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
+	bubble.Run(t, withShards(8), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
 		r.fill(200)
 		for _, limit := range []uint32{1, 3, 50} {
 			seen := make(map[string]int)
@@ -153,7 +154,7 @@ func TestSmallPagesOfChanges(t *testing.T) {
 // as a scan may if the grain changes behind it.
 func (r *rig) onceBeforeEntries(omit string, f func()) {
 	var done atomic.Bool
-	r.store.OnScan(func(scan faultstore.Scan) error {
+	r.Store.OnScan(func(scan faultstore.Scan) error {
 		if bytes.Contains(scan.From, []byte("$changes")) && !scan.Backward && !done.Swap(true) {
 			f()
 			yield := scan.Yield
@@ -165,8 +166,8 @@ func (r *rig) onceBeforeEntries(omit string, f func()) {
 
 func TestCursorDoesNotPassTheHead(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
 		r.set("first", order{Cents: 1})
 		r.onceBeforeEntries("missed", func() {
 			r.set("missed", order{Cents: 1})
@@ -179,8 +180,8 @@ func TestCursorDoesNotPassTheHead(t *testing.T) {
 
 func TestBusyGrainIsDelivered(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
 		r.set("busy", order{Cents: 1})
 		r.onceBeforeEntries("nobody", func() { r.set("busy", order{Cents: 2}) })
 		wantChanges(t, r, "", "busy")
@@ -226,8 +227,8 @@ func TestDeletions(t *testing.T) {
 // TestListsAndExportsOmitStateHeaders also imports the export into a store with another number of shards.
 func TestListsAndExportsOmitStateHeaders(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities).TrackChanges())
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities).TrackChanges())
 		r.set("deleted", order{City: "Oslo"})
 		r.set("kept", order{City: "Oslo"})
 		r.remove("deleted")
@@ -245,7 +246,7 @@ func TestListsAndExportsOmitStateHeaders(t *testing.T) {
 		}
 
 		other := newRig(t, 1)
-		other.deploy(orders(cities).TrackChanges())
+		other.Deploy(orders(cities).TrackChanges())
 		other.wantIn("Oslo", "")
 		if err := other.PauseGrains(t.Context()); err != nil {
 			t.Fatal(err)
@@ -263,21 +264,21 @@ func TestListsAndExportsOmitStateHeaders(t *testing.T) {
 
 func TestRestoreEndsTheCursors(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities).TrackChanges())
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities).TrackChanges())
 		r.set("a", order{City: "Oslo"})
 		for range 2 {
 			cursor := wantChanges(t, r, "", "a")
-			r.stop()
-			if err := actors.Revive(t.Context(), r.store, time.Now()); err != nil {
+			r.Stop()
+			if err := actors.Revive(t.Context(), r.Store, time.Now()); err != nil {
 				t.Fatal(err)
 			}
-			pass(actors.ReviveDelay)
-			r.deploy(orders(cities).TrackChanges())
+			bubble.Pass(actors.ReviveDelay)
+			r.Deploy(orders(cities).TrackChanges())
 			_, err := r.changes(cursor, 0)
 			wantError(t, err, failure.CursorAhead, "restored")
 			r.wantIn("Oslo", "a")
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 	})
 }
@@ -285,14 +286,14 @@ func TestRestoreEndsTheCursors(t *testing.T) {
 // TestLostShardEndsTheCursors empties one shard, as the crash of a node does to a cluster on the memory store.
 func TestLostShardEndsTheCursors(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
 		unused := wantChanges(t, r, "", "")
 		r.set("lost", order{City: "Oslo"})
 		cursor := wantChanges(t, r, "", "lost")
-		r.stop()
-		r.env.Store = memory.NewIn(r.store.Info().ClusterID, 1)
-		r.deploy(orders().TrackChanges())
+		r.Stop()
+		r.Env.Store = memory.NewIn(r.Store.Info().ClusterID, 1)
+		r.Deploy(orders().TrackChanges())
 		r.set("new", order{City: "Oslo"})
 		_, err := r.changes(cursor, 0)
 		wantError(t, err, failure.CursorAhead, "lost commits")
@@ -302,12 +303,12 @@ func TestLostShardEndsTheCursors(t *testing.T) {
 
 func TestBadFollowers(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		for _, err := range grains.Changes[order](t.Context(), r, "Order", "") {
 			wantError(t, err, failure.UnknownMethod, "add TrackChanges")
 		}
-		r.deploy(orders(cities).TrackChanges())
+		r.Deploy(orders(cities).TrackChanges())
 		r.set("a", order{City: "Oslo"})
 		for m := range byCity.Find(t.Context(), r, "Oslo") {
 			_, err := r.changes(string(m.Cursor), 0)
@@ -322,11 +323,11 @@ func TestBadFollowers(t *testing.T) {
 // store cannot be read.
 func TestIdleFollower(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
-		pass(time.Second)
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
+		bubble.Pass(time.Second)
 		var scans atomic.Int64
-		r.store.OnScan(func(scan faultstore.Scan) error {
+		r.Store.OnScan(func(scan faultstore.Scan) error {
 			if scan.Backward && scans.Add(1)%10 == 0 {
 				return faultstore.ErrInjected
 			}
@@ -350,8 +351,8 @@ func TestIdleFollower(t *testing.T) {
 
 func TestPurgeReachesQueriesAndFollowers(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities).TrackChanges())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities).TrackChanges())
 		r.set("a", order{City: "Oslo"})
 		cursor := wantChanges(t, r, "", "a")
 		if _, err := r.Purge(t.Context(), &quernv1.MaintenanceServicePurgeRequest{Kind: "Order", Key: "a"}); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -38,7 +39,7 @@ func TestCodeThatCannotLeaveTheShardIsConfined(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, 1, func(t *testing.T, r *rig) {
+			bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 				keys := strings.Fields("bad1 bad2 bad3 bad4 bad5 bad6 bad7 bad8 good")
 				exported := make(map[string]*quernv1.KeyRecord)
 				if !row.empty {
@@ -58,7 +59,7 @@ func TestCodeThatCannotLeaveTheShardIsConfined(t *testing.T) {
 				if row.indexes {
 					part = grains.OnIndex(byCity, func(o *order) []string { examine(o); return nil })
 				}
-				r.deploy(orders(part))
+				r.Deploy(orders(part))
 				var delay time.Duration
 				for cycle := range 12 {
 					for _, key := range keys {
@@ -67,7 +68,7 @@ func TestCodeThatCannotLeaveTheShardIsConfined(t *testing.T) {
 					synctest.Wait()
 					delay += r.delayOfNeighbor(6 * time.Second)
 					if cycle >= 10 {
-						pass(11 * time.Minute)
+						bubble.Pass(11 * time.Minute)
 					}
 				}
 				if delay > 8*time.Second || hung.Load() != 8 || passed.Load() == 0 {
@@ -91,7 +92,7 @@ func orderOf(key string) order {
 // storeOrders stores an order under each key, and returns their exported records.
 func (r *rig) storeOrders(keys []string) map[string]*quernv1.KeyRecord {
 	r.t.Helper()
-	r.deploy(orders())
+	r.Deploy(orders())
 	for _, key := range keys {
 		r.set(key, orderOf(key))
 	}

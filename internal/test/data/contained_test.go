@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -55,7 +56,7 @@ type depot struct {
 
 func inDepot(t *testing.T, shards uint32, test func(*testing.T, *depot)) {
 	t.Helper()
-	inBubble(t, shards, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(shards), func(t *testing.T, r *rig) {
 		released := make(chan struct{})
 		d := &depot{rig: r, release: sync.OnceFunc(func() { close(released) })}
 		defer d.release()
@@ -103,7 +104,7 @@ func inDepot(t *testing.T, shards uint32, test func(*testing.T, *depot)) {
 				return err
 			}),
 			grains.OnRead(stamps, func(p *parcel, _ *grains.View, _ struct{}) ([]int, error) { return p.Stamps, nil }))
-		r.deploy(d.kind)
+		r.Deploy(d.kind)
 		test(t, d)
 	})
 }
@@ -125,7 +126,7 @@ func (d *depot) wantStamps(key string, want ...int) {
 // delayOfNeighbor calls a counter for a while, and returns how long those calls have waited in all.
 func (r *rig) delayOfNeighbor(period time.Duration) (delay time.Duration) {
 	r.t.Helper()
-	for end := time.Now().Add(period); time.Now().Before(end); pass(250 * time.Millisecond) {
+	for end := time.Now().Add(period); time.Now().Before(end); bubble.Pass(250 * time.Millisecond) {
 		began := time.Now()
 		if _, err := handles.NewCounter(r, "neighbor").Get(r.t.Context()); err != nil {
 			r.t.Fatal(err)
@@ -138,7 +139,7 @@ func (r *rig) delayOfNeighbor(period time.Duration) (delay time.Duration) {
 // finding returns the text and the remedy of the node's findings for an alert.
 func (r *rig) finding(alert string) (text string) {
 	r.t.Helper()
-	pass(10 * time.Second) // the activity is cached
+	bubble.Pass(10 * time.Second) // the activity is cached
 	activity, err := r.Activity(r.t.Context(), new(quernv1.MaintenanceServiceActivityRequest))
 	if err != nil {
 		r.t.Fatal(err)
@@ -230,7 +231,7 @@ func TestHangBlocksItsShardOnce(t *testing.T) {
 				if err := reach(t.Context(), d, "good"); err != nil || time.Since(began) > time.Second {
 					t.Errorf("a key on which the method returns: %v after %v", err, time.Since(began))
 				}
-				pass(2 * time.Second)
+				bubble.Pass(2 * time.Second)
 				d.wantStamps("good", 1)
 				d.wantStamps("bad0")
 				d.wantStamps("payer of bad0")
@@ -266,18 +267,18 @@ func TestHangIsReportedUntilItReturns(t *testing.T) {
 		for i := range 3 {
 			d.must(send.Call(t.Context(), d, "sender", post{To: "bad", Stamp: i}))
 		}
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		if got := d.finding("QuernHandlerHangs"); !strings.Contains(got, "Parcel/Stamp did not return on bad,") ||
 			!strings.Contains(got, "Only a restart") || d.finding("QuernDefect") != "" {
 			t.Errorf("the finding is %q", got)
 		}
 		d.release()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		d.wantStamps("bad", 0, 1, 2)
 		if got := d.finding("QuernHandlerHangs"); !strings.Contains(got, "of which 0 are still running") {
 			t.Errorf("after the runs have returned, the finding is %q", got)
 		}
-		pass(10 * time.Minute)
+		bubble.Pass(10 * time.Minute)
 		if got := d.finding("QuernHandlerHangs"); got != "" {
 			t.Errorf("ten minutes later, the finding is %q", got)
 		}
@@ -300,7 +301,7 @@ func TestOperatorReachesAHangingGrain(t *testing.T) {
 			t.Parallel()
 			inDepot(t, 1, func(t *testing.T, d *depot) {
 				go func() { _, _ = row.sends.Call(t.Context(), d, "sender", post{To: "bad"}) }()
-				pass(row.after)
+				bubble.Pass(row.after)
 				began := time.Now()
 				d.builtIn(handles.GrainRead, handles.GrainState, "bad", "")
 				waiting := d.messages("bad")
@@ -316,7 +317,7 @@ func TestOperatorReachesAHangingGrain(t *testing.T) {
 				}
 				hung := d.hung.Load()
 				d.release()
-				pass(time.Minute)
+				bubble.Pass(time.Minute)
 				d.wantStamps("bad")
 				if left := d.messages("bad"); len(left) > 0 || d.hung.Load() != hung {
 					t.Errorf("the dropped message is still there, or has run again: %v", left)
@@ -329,10 +330,10 @@ func TestOperatorReachesAHangingGrain(t *testing.T) {
 // TestHangingIndexFunctionIsContained checks that a contained method takes its index functions off the shard.
 func TestHangingIndexFunctionIsContained(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		release := make(chan struct{})
 		defer close(release)
-		r.deploy(orders(hangingIndex(release)))
+		r.Deploy(orders(hangingIndex(release)))
 		r.wantIn("Oslo", "")
 		for i := range 8 {
 			go func() { _, _ = set.Call(t.Context(), r, fmt.Sprint(i), order{City: "Atlantis"}) }()
@@ -349,15 +350,15 @@ func TestHangingIndexFunctionIsContained(t *testing.T) {
 // TestHangingUpgradeIsContained checks that a contained method also decodes the state off the shard.
 func TestHangingUpgradeIsContained(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		for i := range 8 {
 			r.set(fmt.Sprint(i), order{City: "Atlantis"})
 		}
 		r.set("a", order{City: "Oslo"})
 		release := make(chan struct{})
 		defer close(release)
-		r.deploy(orders(grains.Upgrade(1, func(old, o *order) error {
+		r.Deploy(orders(grains.Upgrade(1, func(old, o *order) error {
 			if old.City == "Atlantis" {
 				<-release
 			}

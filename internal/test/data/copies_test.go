@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -17,7 +18,7 @@ import (
 func (r *rig) snapshot() (bringBack func()) {
 	r.t.Helper()
 	ctx := r.t.Context()
-	rows, err := r.store.Raise(ctx, []storage.Raise{{}}) // is refused, and reports the epoch
+	rows, err := r.Store.Raise(ctx, []storage.Raise{{}}) // is refused, and reports the epoch
 	if err != nil {
 		r.t.Fatal(err)
 	}
@@ -25,7 +26,7 @@ func (r *rig) snapshot() (bringBack func()) {
 	for table := range byte(255) {
 		batch.Records = append(batch.Records, r.records(table)...)
 	}
-	copied := memory.NewIn(r.store.Info().ClusterID, 1)
+	copied := memory.NewIn(r.Store.Info().ClusterID, 1)
 	if _, err := copied.Raise(ctx, []storage.Raise{{Epoch: batch.Epoch}}); err != nil {
 		r.t.Fatal(err)
 	}
@@ -33,10 +34,10 @@ func (r *rig) snapshot() (bringBack func()) {
 		r.t.Fatal(v.Err)
 	}
 	return func() {
-		r.stop()
-		r.store = faultstore.WrapAs(copied, true)
-		r.store.KeepOpen()
-		r.env.Store = r.store
+		r.Stop()
+		r.Store = faultstore.WrapAs(copied, true)
+		r.Store.KeepOpen()
+		r.Env.Store = r.Store
 	}
 }
 
@@ -57,20 +58,20 @@ func TestSnapshotEndsLaterCursors(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, 1, func(t *testing.T, r *rig) {
-				r.deploy(orders().TrackChanges())
+			bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+				r.Deploy(orders().TrackChanges())
 				r.set("kept", order{Cents: 1})
 				before := wantChanges(t, r, "", "kept")
 				bringBack := r.snapshot()
 				if tt.stopped {
-					r.deploy(orders().TrackChanges())
+					r.Deploy(orders().TrackChanges())
 				}
 				r.set("lost", order{Cents: 1})
 				after := wantChanges(t, r, before, "lost")
 
 				bringBack()
-				pass(tt.pause)
-				r.deploy(orders().TrackChanges())
+				bubble.Pass(tt.pause)
+				r.Deploy(orders().TrackChanges())
 				want := ""
 				for i := range tt.writes {
 					r.set("new", order{Cents: int64(i + 1)})
@@ -80,7 +81,7 @@ func TestSnapshotEndsLaterCursors(t *testing.T) {
 					_, err := r.changes(after, 0)
 					wantError(t, err, failure.CursorAhead, "snapshot")
 					wantChanges(t, r, before, want)
-					r.deploy(orders().TrackChanges())
+					r.Deploy(orders().TrackChanges())
 				}
 			})
 		})
@@ -91,12 +92,12 @@ func TestSnapshotEndsLaterCursors(t *testing.T) {
 func TestCursorsOutliveRestarts(t *testing.T) {
 	t.Parallel()
 	const day = 24 * time.Hour
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		restartAfter := func(d time.Duration) {
-			r.stop()
-			pass(d)
-			r.deploy(orders().TrackChanges())
-			pass(time.Minute)
+			r.Stop()
+			bubble.Pass(d)
+			r.Deploy(orders().TrackChanges())
+			bubble.Pass(time.Minute)
 		}
 		for i := range 3 {
 			restartAfter(0)

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/transfer/keyfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -92,28 +93,28 @@ func (r *rig) fileOf(line string) *os.File {
 
 func TestExpiredEntriesLeaveTheStore(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(eventfulOrders(nil))
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(eventfulOrders(nil))
 		r.must(addEvents.Call(grains.WithUser(t.Context(), "annabel"), r, "few", 3))
 		r.must(addEvents.Call(t.Context(), r, "many", 5000))
 		reminders := r.records('m')
 		if len(reminders) != 2 || strings.Contains(fmt.Sprintf("%s%s", reminders[0].Value, reminders[1].Value), "annabel") {
 			t.Errorf("got %d reminders, want two without a user", len(reminders))
 		}
-		r.deploy(eventfulOrders(nil))
+		r.Deploy(eventfulOrders(nil))
 
-		pass(eventPeriod - time.Second)
+		bubble.Pass(eventPeriod - time.Second)
 		refused := 0
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			refused++
 			return faultstore.Refuse(c)
 		})
-		pass(2 * time.Second)
-		r.store.OnCommit(nil)
+		bubble.Pass(2 * time.Second)
+		r.Store.OnCommit(nil)
 		if n := len(r.records('e')); n != 5003 || refused == 0 {
 			t.Errorf("%d entries are left after %d refused commits", n, refused)
 		}
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		r.wantOnlyHeads()
 		r.wantEvents("many", "0 of 5000")
 	})
@@ -121,9 +122,9 @@ func TestExpiredEntriesLeaveTheStore(t *testing.T) {
 
 func TestExpiryCannotBeDropped(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(eventfulOrders(nil))
-		pass(time.Second) // a visit of the first pass would replace the reminder
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(eventfulOrders(nil))
+		bubble.Pass(time.Second) // a visit of the first pass would replace the reminder
 		r.must(addEvents.Call(t.Context(), r, "a", 1))
 		reply := new(quernv1.GrainReply)
 		run := func(m *handles.Method, method, request string) error {
@@ -137,7 +138,7 @@ func TestExpiryCannotBeDropped(t *testing.T) {
 		}
 		err := run(handles.GrainWrite, handles.GrainDrop, `"`+waiting[0].ID+`"`)
 		wantError(t, err, failure.ConditionFailed, "expires a feed")
-		pass(eventPeriod + time.Second)
+		bubble.Pass(eventPeriod + time.Second)
 		r.wantEvents("a", "0 of 1")
 	})
 }
@@ -156,17 +157,17 @@ func TestExpiryWaitsLikeAnyReminder(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, 1, func(t *testing.T, r *rig) {
-				r.deploy(chargedOrders())
+			bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+				r.Deploy(chargedOrders())
 				r.must(addNote.Call(t.Context(), r, "a", "old"))
 				stop(r, true)
-				r.deploy(orders().Keeps(grains.NewFeed[string]("Order", "notes").KeepFor(time.Second)))
-				pass(3 * time.Second)
+				r.Deploy(orders().Keeps(grains.NewFeed[string]("Order", "notes").KeepFor(time.Second)))
+				bubble.Pass(3 * time.Second)
 				if n := len(r.records('e')); n != 1 {
 					t.Errorf("%d entries are left, want 1", n)
 				}
 				stop(r, false)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				if n := len(r.records('e')); n != 0 {
 					t.Errorf("%d entries are left, want 0", n)
 				}
@@ -177,16 +178,16 @@ func TestExpiryWaitsLikeAnyReminder(t *testing.T) {
 
 func TestSubscriberGetsExpiredEntries(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		var deaf atomic.Bool
 		deaf.Store(true)
-		r.deploy(eventfulOrders(&deaf))
+		r.Deploy(eventfulOrders(&deaf))
 		r.must(listen.Call(t.Context(), r, "a", "b"))
 		r.must(addEvents.Call(t.Context(), r, "a", 600)) // more than may be on their way
-		pass(eventPeriod + time.Second)
+		bubble.Pass(eventPeriod + time.Second)
 		r.wantEvents("a", "0 of 600")
 		deaf.Store(false)
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		r.wantCents("b", 600)
 		if n := len(r.records('e')); n > 2 {
 			t.Errorf("%d entries are left, want only those of the subscription", n)
@@ -198,21 +199,21 @@ func TestSubscriberGetsExpiredEntries(t *testing.T) {
 func TestImportedEntriesExpire(t *testing.T) {
 	t.Parallel()
 	for _, statesOnly := range []bool{false, true} {
-		inBubble(t, 1, func(t *testing.T, r *rig) {
-			r.deploy(eventfulOrders(nil))
+		bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+			r.Deploy(eventfulOrders(nil))
 			r.must(addEvents.Call(t.Context(), r, "a", 1))
-			pass(eventPeriod / 2)
+			bubble.Pass(eventPeriod / 2)
 			r.must(addEvents.Call(t.Context(), r, "a", 2))
 			file := r.export()
 			r.remove("a")
-			pass(eventPeriod / 2)
-			r.deploy(eventfulOrders(nil))
+			bubble.Pass(eventPeriod / 2)
+			r.Deploy(eventfulOrders(nil))
 
 			r.must(r.importFile(file, statesOnly))
 			r.must(nil, r.ResumeGrains(t.Context()))
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			r.wantEvents("a", "2 of 3")
-			pass(eventPeriod / 2)
+			bubble.Pass(eventPeriod / 2)
 			r.wantOnlyHeads()
 		})
 	}
@@ -220,8 +221,8 @@ func TestImportedEntriesExpire(t *testing.T) {
 
 func TestEntriesWithOddTimesNeverExpireEarly(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(eventfulOrders(nil))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(eventfulOrders(nil))
 		const timeless = 5000 // more than one turn examines
 		var entries []string
 		add := func(member string) {
@@ -240,22 +241,22 @@ func TestEntriesWithOddTimesNeverExpireEarly(t *testing.T) {
 		r.must(r.importFile(r.fileOf(fmt.Sprintf(`{"kind":"Order","key":"a","collections":[{"name":"events","last":%d,"entries":[%s]}]}`,
 			len(entries), strings.Join(entries, ","))), true))
 
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.wantEvents("a", "5013 of 5013")
-		pass(eventPeriod / 2)
+		bubble.Pass(eventPeriod / 2)
 		r.wantEvents("a", "12 of 5013")
-		pass(2 * eventPeriod)
+		bubble.Pass(2 * eventPeriod)
 		r.wantEvents("a", "1 of 5013")
 		r.must(addEvents.Call(t.Context(), r, "a", 1))
-		pass(eventPeriod + time.Second)
+		bubble.Pass(eventPeriod + time.Second)
 		r.wantOnlyHeads()
 	})
 }
 
 func TestTimesInKeysAreShownInUTC(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(eventfulOrders(nil))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(eventfulOrders(nil))
 		importKeys := func(first, second string) error {
 			_, err := r.importFile(r.fileOf(`{"kind":"Order","key":"a","collections":[{"name":"days","key_type":"time,string","entries":[`+
 				`{"key":["`+first+`","x"],"value":1},{"key":["`+second+`","y"],"value":2}]}]}`), true)

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/keyspace"
@@ -68,8 +69,8 @@ func (r *rig) writeRandomly(random *rand.Rand, states map[string]order) {
 // readAll replaces the states with those that the grains have, once the store works again.
 func (r *rig) readAll(states map[string]order) {
 	r.t.Helper()
-	r.store.OnCommit(nil)
-	pass(5 * time.Second)
+	r.Store.OnCommit(nil)
+	bubble.Pass(5 * time.Second)
 	listed, err := r.ListKeys(r.t.Context(), &quernv1.KeyServiceListRequest{Kind: "Order"})
 	if err != nil {
 		r.t.Fatal(err)
@@ -90,7 +91,7 @@ func (r *rig) readAll(states map[string]order) {
 // failSomeCommits makes a tenth of the commits fail, in each of the ways in which they can.
 func (r *rig) failSomeCommits(seed uint64) {
 	random := rand.New(rand.NewPCG(seed, 1)) // used only by the one committer
-	r.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+	r.Store.OnBatch(func(storage.Batch) (storage.Status, bool) {
 		switch random.IntN(30) {
 		case 0:
 			return storage.Refused, false
@@ -172,12 +173,12 @@ func TestQueriesEqualTheStates(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 4) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		inBubble(t, pick[uint32](random, 1, 4), func(t *testing.T, r *rig) {
+		bubble.Run(t, withShards(pick[uint32](random, 1, 4)), func(t *testing.T, r *rig) {
 			states := make(map[string]order)
 			for range 3 {
 				for _, program := range []*grains.Kind{pick(random, orders(), orders(ranks)), orders(cities, ranks, debts, labels)} {
 					r.failSomeCommits(random.Uint64())
-					r.deploy(program)
+					r.Deploy(program)
 					for range random.IntN(200) {
 						r.writeRandomly(random, states)
 					}
@@ -200,8 +201,8 @@ func TestQueriesEqualTheStates(t *testing.T) {
 						return found
 					})
 			}
-			r.deploy(orders())
-			pass(time.Second)
+			r.Deploy(orders())
+			bubble.Pass(time.Second)
 			if entries, markers := r.records('i'), r.records('j'); len(entries)+len(markers) > 0 {
 				t.Errorf("%d entries and %d markers have outlived their indexes", len(entries), len(markers))
 			}
@@ -212,8 +213,8 @@ func TestQueriesEqualTheStates(t *testing.T) {
 // TestPages asks for pages of every size, of small and of large states.
 func TestPages(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 4, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		want := make(map[string]bool)
 		for i := range 300 {
 			o := order{City: "Oslo"}
@@ -251,13 +252,13 @@ func TestPages(t *testing.T) {
 // TestLargeStatesAreNotReadInVain counts the records that are read for pages of three states each.
 func TestLargeStatesAreNotReadInVain(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		for i := range 40 {
 			r.set(strconv.Itoa(i), order{City: "Oslo", Labels: []string{strings.Repeat("x", 900_000)}})
 		}
 		var reads atomic.Int64
-		r.store.OnRead(func(read faultstore.Read) error {
+		r.Store.OnRead(func(read faultstore.Read) error {
 			reads.Add(int64(len(read.Keys)))
 			return read.Do()
 		})
@@ -302,9 +303,9 @@ func TestProtobufKind(t *testing.T) {
 
 func TestFailingIndexFunctionChangesNothing(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		byTime := grains.NewIndex[order, time.Time]("Order", "byTime")
-		r.deploy(orders(cities, labels, grains.OnIndex(byTime, func(o *order) []time.Time {
+		r.Deploy(orders(cities, labels, grains.OnIndex(byTime, func(o *order) []time.Time {
 			if o.Cents < 0 {
 				panic("negative")
 			}
@@ -339,11 +340,11 @@ func TestFailingIndexFunctionChangesNothing(t *testing.T) {
 
 func TestBadQueries(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities, debts).TrackChanges())
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities, debts).TrackChanges())
 		r.set("a", order{City: "Oslo"})
 		other := newRig(t, 2)
-		other.deploy(orders(cities))
+		other.Deploy(orders(cities))
 		other.set("a", order{City: "Oslo"})
 		cursorOf := func(r *rig) (cursor string) {
 			for m := range byCity.Find(t.Context(), r, "Oslo") {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 func TestFloatValues(t *testing.T) {
@@ -24,9 +25,9 @@ func TestFloatValues(t *testing.T) {
 	})
 	total := grains.Read[struct{}, float64]("Order", "Total")
 	totals := grains.OnQuery(total, func(_ *order, q *grains.Query, _ struct{}) (float64, error) { return byWeight.SumFloat(q, q, "Wide") })
-	inBubble(t, 4, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
 		ctx := t.Context()
-		r.deploy(orders(weights, totals))
+		r.Deploy(orders(weights, totals))
 		const ascending = "-1e30 -2 -0.1 +0 -0 0.1 2.5 1e30"
 		for number := range strings.FieldsSeq(ascending) {
 			r.set(number, order{City: number})

@@ -9,12 +9,13 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 func TestEqualValuesCountOnce(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities, labels))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities, labels))
 		o := order{Labels: slices.Repeat([]string{"red", "blue"}, 35)}
 		for i := range grains.MaxIndexValues - 3 {
 			o.Labels = append(o.Labels, fmt.Sprint(i))
@@ -31,17 +32,17 @@ func TestChangedFunctionRebuildsItsIndex(t *testing.T) {
 	t.Parallel()
 	lowered := grains.OnIndex(byCity, func(o *order) []string { return []string{strings.ToLower(o.City)} })
 	for _, pause := range []time.Duration{0, time.Minute} {
-		inBubble(t, 8, func(t *testing.T, r *rig) {
-			r.deploy(orders(cities))
+		bubble.Run(t, withShards(8), func(t *testing.T, r *rig) {
+			r.Deploy(orders(cities))
 			for i := range 50 {
 				r.set(fmt.Sprint("a", i), order{City: "rome"})
 			}
 			r.set("y", order{City: "Oslo"})
 			r.set("z", order{City: "Oslo"})
 			r.wantIn("Oslo", "y z")
-			r.deploy(orders(lowered))
+			r.Deploy(orders(lowered))
 			if pause > 0 { // no query has to ask for it
-				pass(pause)
+				bubble.Pass(pause)
 				for _, entry := range r.records('i') {
 					if strings.Contains(string(entry.Key), "Oslo") {
 						t.Errorf("the index still has %q", entry.Key)

@@ -7,6 +7,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -37,10 +38,10 @@ func TestHangingIndexFunctionLeavesNoEffects(t *testing.T) {
 		set.Send(t, "witness", order{City: "moved to " + city})
 		return struct{}{}, nil
 	})
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		release := make(chan struct{})
 		defer close(release)
-		r.deploy(orders(hangingIndex(release), onMove))
+		r.Deploy(orders(hangingIndex(release), onMove))
 		r.wantIn("Oslo", "")
 		for _, key := range []string{"a", "b"} {
 			if _, err := move.Call(t.Context(), r, key, "Oslo"); err != nil {
@@ -50,9 +51,9 @@ func TestHangingIndexFunctionLeavesNoEffects(t *testing.T) {
 		go func() { // the caller's goroutine may be the one that hangs
 			_, _ = move.Call(t.Context(), r, "a", "Atlantis")
 		}()
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		r.wantCity("b", "Oslo")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.wantCity("a", "Oslo")
 		r.wantCity("witness", "moved to Oslo")
 	})
@@ -60,8 +61,8 @@ func TestHangingIndexFunctionLeavesNoEffects(t *testing.T) {
 
 func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		r.set("a", order{City: "Atlantis"})
 		exported, err := r.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Order"})
 		if err != nil {
@@ -71,7 +72,7 @@ func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 
 		release := make(chan struct{})
 		defer close(release)
-		r.deploy(orders(hangingIndex(release)))
+		r.Deploy(orders(hangingIndex(release)))
 		r.wantIn("Oslo", "a")
 		if err := r.PauseGrains(t.Context()); err != nil {
 			t.Fatal(err)
@@ -80,7 +81,7 @@ func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 		out := new(quernv1.TransferServiceImportResponse)
 		err = r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: out})
 		wantError(t, err, failure.OutcomeUnknown, "still running")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.wantCity("a", "Oslo")
 		r.wantIn("Oslo", "a")
 	})

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
@@ -24,13 +25,13 @@ func keyIn(shard uint32) string {
 // TestHalfATransactionIsNotCaughtUp stops the commits of a held grain's shard once the home decides.
 func TestHalfATransactionIsNotCaughtUp(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
-		pass(time.Second)
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
+		bubble.Pass(time.Second)
 		home, held := keyIn(0), keyIn(1)
 		cursor := wantChanges(t, r, "", "")
 		var decided atomic.Bool
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			if decided.Load() {
 				return faultstore.Refuse(c)
 			}
@@ -52,8 +53,8 @@ func TestHalfATransactionIsNotCaughtUp(t *testing.T) {
 			t.Fatalf("got %v, %v; want the home, without having caught up", page, err)
 		}
 
-		r.store.OnCommit(nil)
-		pass(time.Minute)
+		r.Store.OnCommit(nil)
+		bubble.Pass(time.Minute)
 		page, err = r.changes(page.GetCursor(), 0)
 		if err != nil || len(page.GetChanges()) != 1 || !page.GetCaughtUp() {
 			t.Errorf("got %v, %v; want the other grain, having caught up", page, err)
@@ -64,10 +65,10 @@ func TestHalfATransactionIsNotCaughtUp(t *testing.T) {
 // TestFollowerCatchesUpBetweenTransactions asks right after each transaction, while its hold is still stored.
 func TestFollowerCatchesUpBetweenTransactions(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
-		pass(time.Second)
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
+		bubble.Pass(time.Second)
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(10 * time.Millisecond)
 			return c.Do()
 		})

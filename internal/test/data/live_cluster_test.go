@@ -13,7 +13,9 @@ import (
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -66,7 +68,7 @@ func openReplicas(t *testing.T, kind *grains.Kind) (map[string]*node.Node, map[s
 	if t.Failed() {
 		t.FailNow()
 	}
-	pass(15 * time.Second)
+	bubble.Pass(15 * time.Second)
 	return nodes, kill
 }
 
@@ -81,28 +83,28 @@ func TestAWatchInAClusterIsPromptAndOutlastsItsOwner(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		front := &rig{t: t, Node: nodes["n0"]}
+		front := &rig{t: t, Rig: &testnode.Rig{Node: nodes["n0"]}}
 		if where.GetNode() == "n0" {
 			front.Node = nodes["n1"]
 		}
 		w := front.watch("", "ann")
 		front.watch("", "bob")
 		for i := 1; i <= 12; i++ {
-			pass(200 * time.Millisecond)
+			bubble.Pass(200 * time.Millisecond)
 			front.set(fmt.Sprint(i), order{City: "Rome", Cents: 1})
 			acknowledged := time.Now()
 			for w.last() != fmt.Sprint(i, " [ann bob]") {
 				if time.Since(acknowledged) >= 15*time.Millisecond {
 					t.Fatalf("15 ms after write %d, the watcher has %s", i, w.last())
 				}
-				pass(time.Millisecond)
+				bubble.Pass(time.Millisecond)
 			}
 			t.Logf("write %d took %v to reach the watcher", i, time.Since(acknowledged))
 		}
 		w = front.watch("", "ann")
 		w.want("12 [ann bob]")
 		kill[where.GetNode()]()
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		front.remove("1")
 		w.want("11 [ann bob]")
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -30,12 +31,12 @@ type views map[string]func(*order, *grains.Query) (any, error)
 // deployViews returns the number of runs.
 func (r *rig) deployViews(all views) *atomic.Int64 {
 	runs := new(atomic.Int64)
-	r.deploy(orders(ranks, labels, grains.OnQuery(show, func(o *order, q *grains.Query, name string) (string, error) {
+	r.Deploy(orders(ranks, labels, grains.OnQuery(show, func(o *order, q *grains.Query, name string) (string, error) {
 		runs.Add(1)
 		out, err := all[name](o, q)
 		return fmt.Sprint(out), err
 	})))
-	pass(time.Second)
+	bubble.Pass(time.Second)
 	return runs
 }
 
@@ -103,7 +104,7 @@ func (r *rig) watch(view, user string) *watcher {
 // want checks the replies since its last call.
 func (w *watcher) want(want ...string) {
 	w.t.Helper()
-	pass(200 * time.Millisecond)
+	bubble.Pass(200 * time.Millisecond)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if fmt.Sprintf("%q", w.replies) != fmt.Sprintf("%q", want) {
@@ -140,8 +141,8 @@ func (r *rig) setBoth(a, b string, toA, toB order) {
 func TestWatchedQueriesAgreeWithCalls(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 2) {
-		inBubble(t, 4, func(t *testing.T, r *rig) {
-			r.store.OfferSnapshots(seed%2 == 0)
+		bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+			r.Store.OfferSnapshots(seed%2 == 0)
 			r.deployViews(romeViews)
 			watchers := make(map[string]*watcher)
 			for name := range romeViews {
@@ -164,7 +165,7 @@ func TestWatchedQueriesAgreeWithCalls(t *testing.T) {
 						r.set(key(), state())
 					}
 				}
-				pass(200 * time.Millisecond)
+				bubble.Pass(200 * time.Millisecond)
 				for name, w := range watchers {
 					if want, err := show.Call(t.Context(), r, "k0", name); w.last() != want || err != nil {
 						t.Fatalf("round %d, %s: the watcher has %s, but a call gets %s, %v", round, name, w.last(), want, err)
@@ -178,7 +179,7 @@ func TestWatchedQueriesAgreeWithCalls(t *testing.T) {
 // TestAWriteCostsOneStateAndOnePart runs alone. A query names every version of its kind that the process has declared, so
 // it gets a new window when another test declares one.
 func TestAWriteCostsOneStateAndOnePart(t *testing.T) {
-	inBubble(t, 8, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(8), func(t *testing.T, r *rig) {
 		runs := r.deployViews(romeViews)
 		r.set("a", order{City: "Rome", Cents: 1})
 		r.set("b", order{City: "Oslo"})
@@ -187,13 +188,13 @@ func TestAWriteCostsOneStateAndOnePart(t *testing.T) {
 		sum.want("1")
 
 		var scans, parts atomic.Int64
-		r.store.OnScan(func(scan faultstore.Scan) error {
+		r.Store.OnScan(func(scan faultstore.Scan) error {
 			if len(scan.From) > 0 && scan.From[0] == 'i' {
 				scans.Add(1)
 			}
 			return scan.Do()
 		})
-		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+		r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
 			parts.Add(int64(len(scan.Shards)))
 			return scan.Do()
 		})
@@ -205,7 +206,7 @@ func TestAWriteCostsOneStateAndOnePart(t *testing.T) {
 			}
 		}
 		r.set("b", order{City: "Oslo", Cents: 5})
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		costs("another city", 0, 0)
 
 		r.set("a", order{City: "Rome", Cents: 1, Paid: true})
@@ -222,11 +223,11 @@ func TestAWriteCostsOneStateAndOnePart(t *testing.T) {
 func TestANewWatcherSeesAcknowledgedWrites(t *testing.T) {
 	t.Parallel()
 	for _, snapshots := range []bool{false, true} {
-		inBubble(t, 2, func(t *testing.T, r *rig) {
-			r.store.OfferSnapshots(snapshots)
+		bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+			r.Store.OfferSnapshots(snapshots)
 			r.deployViews(romeViews)
 			r.watch("sum", "").want("0")
-			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 				time.Sleep(time.Millisecond)
 				return c.Do()
 			})
@@ -266,16 +267,16 @@ func (s slowReplica) CatchUp(ctx context.Context) (context.Context, error) {
 
 func TestAWriteWhileTheReplicaCatchesUp(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.env.Store = slowReplica{r.store, t.Context()}
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Env.Store = slowReplica{r.Store, t.Context()}
 		r.deployViews(romeViews)
 		sum := r.watch("sum", "")
 		sum.want("0")
-		pass(time.Second) // a run delays the next one by the CPU time of the process, which has other tests
+		bubble.Pass(time.Second) // a run delays the next one by the CPU time of the process, which has other tests
 		r.set("a", order{City: "Rome", Cents: 1})
-		pass(10 * time.Millisecond)
+		bubble.Pass(10 * time.Millisecond)
 		r.set("a", order{City: "Rome", Cents: 2})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		sum.want("1", "2")
 	})
 }
@@ -283,9 +284,9 @@ func TestAWriteWhileTheReplicaCatchesUp(t *testing.T) {
 func TestPagesAndTotalsHaveWholeTransactions(t *testing.T) {
 	t.Parallel()
 	for _, joints := range []bool{false, true} {
-		inBubble(t, 4, func(t *testing.T, r *rig) {
-			r.store.OfferSnapshots(true)
-			r.store.OfferJoints(joints)
+		bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+			r.Store.OfferSnapshots(true)
+			r.Store.OfferJoints(joints)
 			r.deployViews(views{"sum": romeViews["sum"], "page": func(_ *order, q *grains.Query) (any, error) {
 				matches, _, err := inRome.Page(q, q, grains.Range[rank]{}, 50)
 				sum := int64(0)
@@ -294,15 +295,15 @@ func TestPagesAndTotalsHaveWholeTransactions(t *testing.T) {
 				}
 				return sum, err
 			}})
-			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 				defer time.Sleep(7 * time.Millisecond) // readers see the commit before its notices
 				return c.Do()
 			})
-			r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+			r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
 				time.Sleep(3 * time.Millisecond)
 				return scan.Do()
 			})
-			r.store.OnScan(func(scan faultstore.Scan) error {
+			r.Store.OnScan(func(scan faultstore.Scan) error {
 				time.Sleep(3 * time.Millisecond)
 				return scan.Do()
 			})
@@ -332,13 +333,13 @@ func TestPagesAndTotalsHaveWholeTransactions(t *testing.T) {
 
 func TestAReplyIsNotReusedForAnotherUser(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		r.deployViews(views{"me": func(_ *order, q *grains.Query) (any, error) {
 			time.Sleep(10 * time.Millisecond)
 			return q.Caller().User, nil
 		}})
 		ann := r.watch("me", "ann")
-		pass(time.Millisecond)
+		bubble.Pass(time.Millisecond)
 		bob := r.watch("me", "bob") // arrives before the node knows that the method is personal
 		ann.want("ann")
 		bob.want("bob")
@@ -348,11 +349,11 @@ func TestAReplyIsNotReusedForAnotherUser(t *testing.T) {
 
 func TestASlowWatcherOutlastsItsWindows(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(romeViews)
 		r.watch("own", "") // keeps the grain's topic
 		r.firstReply("sum")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		for reply, err := range show.Watch(ctx, r, "k0", "sum") {
@@ -362,7 +363,7 @@ func TestASlowWatcherOutlastsItsWindows(t *testing.T) {
 			if reply == "1" {
 				return
 			}
-			pass(10 * time.Second)
+			bubble.Pass(10 * time.Second)
 			r.set("a", order{City: "Rome", Cents: 1})
 		}
 	})
@@ -370,24 +371,24 @@ func TestASlowWatcherOutlastsItsWindows(t *testing.T) {
 
 func TestAWatchOutlastsAFailureThatItsHandlerIgnores(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		r.deployViews(views{"sum": func(_ *order, q *grains.Query) (any, error) {
 			sum, _ := inRome.Sum(q, q, "Cents")
 			return sum, nil
 		}})
 		r.set("a", order{City: "Rome", Cents: 1})
-		r.store.OnScanKeys(func(faultstore.KeyScan) error { return faultstore.ErrInjected })
+		r.Store.OnScanKeys(func(faultstore.KeyScan) error { return faultstore.ErrInjected })
 		sum := r.watch("sum", "")
-		pass(15 * time.Second)
-		r.store.OnScanKeys(nil)
-		pass(time.Second)
+		bubble.Pass(15 * time.Second)
+		r.Store.OnScanKeys(nil)
+		bubble.Pass(time.Second)
 		sum.want("1")
 	})
 }
 
 func TestPresence(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		runs := r.deployViews(views{"own": romeViews["own"], "who": func(_ *order, q *grains.Query) (any, error) { return q.Watchers(), nil }})
 		screen := r.watch("who", "")
 		screen.want("[]")
@@ -399,14 +400,14 @@ func TestPresence(t *testing.T) {
 		runs.Store(0)
 		otherTab.stop()
 		bob.stop()
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		r.watch("who", "bob")
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		if n := runs.Load(); n != 0 {
 			t.Errorf("%d runs while the users stayed the same", n)
 		}
 		ann.stop()
-		pass(3 * time.Second)
+		bubble.Pass(3 * time.Second)
 		screen.want("[bob]")
 		if got, err := show.Call(t.Context(), r, "k0", "who"); got != "[bob]" || runs.Load() != 3 { // for the screen, for bob and for the call
 			t.Errorf("a call got %s, %v, after %d runs", got, err, runs.Load())
@@ -416,7 +417,7 @@ func TestPresence(t *testing.T) {
 
 func TestMistakesOfQueryMethods(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 		all := views{
 			"INVALID_FIELD cannot write":       func(_ *order, q *grains.Query) (any, error) { return set.Call(q, q, "a", order{}) },
 			"INVALID_FIELD query method Show":  func(_ *order, q *grains.Query) (any, error) { return show.Call(q, q, "a", "") },
@@ -479,7 +480,7 @@ func TestMistakesOfQueryMethods(t *testing.T) {
 
 func TestAQueryMethodDelaysNoWrite(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(views{"hangs": func(o *order, _ *grains.Query) (any, error) {
 			o.Cents = 99
 			<-t.Context().Done()
@@ -489,45 +490,45 @@ func TestAQueryMethodDelaysNoWrite(t *testing.T) {
 		go func() { // as over HTTP
 			_, _ = grains.Write[string, string]("Order", "Show").Call(t.Context(), r, "k0", "hangs")
 		}()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		began := time.Now()
 		r.set("k0", order{Cents: 1})
 		if took := time.Since(began); took > 0 {
 			t.Errorf("the write took %v", took)
 		}
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		w.want("HANDLER_FAILED")
 	})
 }
 
 func TestTheMemoryOfWindowsIsLimited(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
-		r.env.Runtime = func(cfg *actors.Config) { cfg.MemoryBudget = 1 << 20 }
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		r.Env.Runtime = func(cfg *actors.Config) { cfg.MemoryBudget = 1 << 20 }
 		r.deployViews(romeViews)
 		for i := range 10 {
 			r.set(fmt.Sprint(i), order{City: "Rome", Labels: strings.Fields(strings.Repeat(strings.Repeat("x", 500)+" ", 30))})
 		}
 		page := r.watch("page", "")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.watch("sum", "").want("TOO_MANY_FOLLOWERS")
 		page.stop()
-		pass(7 * time.Second)
+		bubble.Pass(7 * time.Second)
 		r.watch("sum", "").want("0")
 	})
 }
 
 func TestLongTotalsWaitWithoutASnapshot(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 8, func(t *testing.T, r *rig) {
-		r.store.OfferSnapshots(true)
+	bubble.Run(t, withShards(8), func(t *testing.T, r *rig) {
+		r.Store.OfferSnapshots(true)
 		r.deployViews(nil)
 		const count, each = 100, 16
 		for i := range count {
 			r.set(fmt.Sprint(i), order{Labels: strings.Split("abcdefghijklmnop", "")})
 		}
 		var starts atomic.Int64
-		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+		r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
 			if scan.Shards[0] == 0 {
 				starts.Add(1)
 			}
@@ -554,7 +555,7 @@ func TestLongTotalsWaitWithoutASnapshot(t *testing.T) {
 
 func TestARuleCannotAskAQueryMethod(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(nil)
 		defer func() {
 			if got := fmt.Sprint(recover()); !strings.Contains(got, "asks the query method Order/Show") {
@@ -567,7 +568,7 @@ func TestARuleCannotAskAQueryMethod(t *testing.T) {
 
 func TestWaitingRunsDoNotStopOthers(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		const waiting = 70
 		all := views{"sum": romeViews["sum"]}
 		for i := range waiting {
@@ -580,7 +581,7 @@ func TestWaitingRunsDoNotStopOthers(t *testing.T) {
 		for i := range waiting {
 			r.watch(fmt.Sprint(i), "")
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.watch("sum", "").want("0")
 		activity, err := r.Activity(t.Context(), new(quernv1.MaintenanceServiceActivityRequest))
 		if err != nil || activity.GetNodes()[0].GetQueries().GetWindows() != 1 {
@@ -591,7 +592,7 @@ func TestWaitingRunsDoNotStopOthers(t *testing.T) {
 
 func TestPresenceWaitsAfterAMove(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(views{"who": func(_ *order, q *grains.Query) (any, error) { return q.Watchers(), nil }})
 		time.AfterFunc(time.Second, func() { r.watch("who", "bob") })
 		in := &quernv1.GrainServicePollRequest{Kind: "Order", Key: "k0", Method: "Show", Request: []byte(`"who"`), Digest: []byte("of another node")}
@@ -605,7 +606,7 @@ func TestPresenceWaitsAfterAMove(t *testing.T) {
 
 func TestAWatchedQueryReadsABlockedGrain(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(views{"readable": func(_ *order, q *grains.Query) (any, error) {
 			_, err := get.Call(q, q, "k1", struct{}{})
 			return err == nil, nil
@@ -615,14 +616,14 @@ func TestAWatchedQueryReadsABlockedGrain(t *testing.T) {
 		later := r.watch("readable", "")
 		later.want("false") // not the reply that the first watcher has
 		r.must(r.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Order", Key: "k1"}))
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		later.want("true")
 	})
 }
 
 func TestAScanThatStopsEarlyLeavesRowsForOtherQueries(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		r.deployViews(views{"scans": func(_ *order, q *grains.Query) (any, error) {
 			rows := 0
 			for range 8 {
@@ -648,17 +649,17 @@ func TestAScanThatStopsEarlyLeavesRowsForOtherQueries(t *testing.T) {
 // TestEachCommitInMemoryHasWholeTransactions runs a transfer through holds, and queries each state of the store.
 func TestEachCommitInMemoryHasWholeTransactions(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.store = faultstore.WrapAs(r.store.Inner(), false)
-		r.store.OfferJoints(false)
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Store = faultstore.WrapAs(r.Store.Inner(), false)
+		r.Store.OfferJoints(false)
 		var past atomic.Value
-		r.env.Store = pastStore{r.store, &past}
+		r.Env.Store = pastStore{r.Store, &past}
 		r.deployViews(nil)
 		snapshots := make(chan any, 1000)
-		r.store.OnCommit(func(c faultstore.Commit) (verdicts []storage.Verdict) {
+		r.Store.OnCommit(func(c faultstore.Commit) (verdicts []storage.Verdict) {
 			for _, batch := range c.Batches {
 				verdicts = append(verdicts, c.Write(batch)...)
-				ctx, _ := slowReplica{r.store, t.Context()}.CatchUp(t.Context())
+				ctx, _ := slowReplica{r.Store, t.Context()}.CatchUp(t.Context())
 				snapshots <- storage.SnapshotOf(ctx)
 			}
 			return verdicts
@@ -666,7 +667,7 @@ func TestEachCommitInMemoryHasWholeTransactions(t *testing.T) {
 		for i := range int64(3) {
 			r.setBoth(keyIn(0), keyIn(1), order{City: "Rome", Cents: i + 1}, order{City: "Rome", Cents: -i - 1})
 		}
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		for range len(snapshots) {
 			past.Store(<-snapshots)
 			if sum, err := inRome.Sum(t.Context(), r, "Cents"); sum != 0 || err != nil {
@@ -689,19 +690,19 @@ func (s pastStore) Isolate(ctx context.Context, read func(context.Context) error
 
 func TestPresenceWaitsForWatchersThatReconnect(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		all := views{"who": func(_ *order, q *grains.Query) (any, error) { return q.Watchers(), nil }}
 		r.deployViews(all)
 		r.deployViews(all)
 		ann := r.watch("who", "ann")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		bob := r.watch("who", "bob")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		ann.want("[ann bob]")
 
 		ann.stop()
 		bob.stop()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		r.watch("who", "cat").want("[cat]")
 	})
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/storage"
@@ -43,15 +44,15 @@ func inSmallPages(_ *order, q *grains.Query) (any, error) {
 func TestOneReplyShowsOneMoment(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 2) {
-		inBubble(t, 4, func(t *testing.T, r *rig) {
-			r.store.OfferSnapshots(true)
-			r.store.OfferJoints(seed%2 == 0)
+		bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+			r.Store.OfferSnapshots(true)
+			r.Store.OfferJoints(seed%2 == 0)
 			all := views{"quick": inBothCities(0, 20), "slow": inBothCities(9*time.Millisecond, 21), "pages": inSmallPages}
 			runs := r.deployViews(all)
 			for i := range 10 {
 				r.set(fmt.Sprint(i), order{City: "Rome"})
 			}
-			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 				defer time.Sleep(3 * time.Millisecond) // readers see the commit before its notices
 				return c.Do()
 			})
@@ -80,12 +81,12 @@ func TestOneReplyShowsOneMoment(t *testing.T) {
 			}
 			moves.Wait()
 			r.remove("0")
-			pass(5 * time.Second) // runs are paced by the real processor time
+			bubble.Pass(5 * time.Second) // runs are paced by the real processor time
 			for _, w := range watchers {
 				w.want("10", "9")
 			}
 			before := runs.Load()
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			if n := runs.Load() - before; n != 0 {
 				t.Errorf("%d runs after the writes", n)
 			}
@@ -95,12 +96,12 @@ func TestOneReplyShowsOneMoment(t *testing.T) {
 
 func TestARunOutlastsItsSnapshot(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.store.OfferSnapshots(true)
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Store.OfferSnapshots(true)
 		r.deployViews(views{"both": inBothCities(time.Second, 20)})
 		r.set("a", order{City: "Rome"})
 		var broken atomic.Value
-		r.store.OnScan(func(scan faultstore.Scan) error {
+		r.Store.OnScan(func(scan faultstore.Scan) error {
 			if snapshot := storage.SnapshotOf(scan.Context); snapshot != nil {
 				broken.CompareAndSwap(nil, snapshot)
 				if broken.Load() == snapshot {
@@ -135,8 +136,8 @@ func (s pooledStore) Isolate(ctx context.Context, read func(context.Context) err
 
 func TestSlowQueryMethodsLeaveConnectionsToOthers(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.env.Store = pooledStore{faultstore.Witness{Store: r.store}, make(chan struct{}, 4)}
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Env.Store = pooledStore{faultstore.Witness{Store: r.Store}, make(chan struct{}, 4)}
 		r.deployViews(views{"both": inBothCities(time.Second, 20)})
 		r.set("a", order{City: "Rome"})
 		var calls sync.WaitGroup
@@ -147,7 +148,7 @@ func TestSlowQueryMethodsLeaveConnectionsToOthers(t *testing.T) {
 				}
 			})
 		}
-		pass(300 * time.Millisecond)
+		bubble.Pass(300 * time.Millisecond)
 		began := time.Now()
 		r.must(inRome.Count(t.Context(), r))
 		if took := time.Since(began); took > 0 {

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/transfer"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -74,7 +75,7 @@ func (r *rig) export() *os.File {
 // importTarget implements transfer.Target.
 type importTarget struct{ *rig }
 
-func (r importTarget) Shards() uint32 { return r.store.Info().Shards }
+func (r importTarget) Shards() uint32 { return r.Store.Info().Shards }
 
 // importFile imports a file, and replaces the keys that exist.
 func (r *rig) importFile(file *os.File, statesOnly bool) (transfer.Counts, error) {
@@ -101,14 +102,14 @@ func (r *rig) putBack(file *os.File, replaced int) {
 
 func TestPutBackRepeatsNoReminder(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 		ctx := t.Context()
-		r.deploy(chargedOrders())
+		r.Deploy(chargedOrders())
 		r.set("a", order{City: "Oslo", Cents: 1000})
 		r.set("b", order{City: "Oslo"})
 		r.must(chargeLater.Call(ctx, r, "a", -700))
 		file := r.export()
-		pass(2 * time.Hour)
+		bubble.Pass(2 * time.Hour)
 		r.set("a", order{City: "Rome", Cents: 5})
 		r.must(chargeLater.Call(ctx, r, "a", -20))
 		r.must(charge.IdempotencyKey("tip").Call(ctx, r, "a", 1))
@@ -125,7 +126,7 @@ func TestPutBackRepeatsNoReminder(t *testing.T) {
 		if got, err := charge.IdempotencyKey("tip").Call(ctx, r, "a", 1); got != 6 || err != nil {
 			t.Errorf("a retry got %d, %v; want its stored result", got, err)
 		}
-		pass(2 * time.Hour)
+		bubble.Pass(2 * time.Hour)
 		r.wantCents("a", 980) // the present reminder has run, so nothing was paused
 	})
 }
@@ -134,13 +135,13 @@ func TestPutBackRepeatsNoReminder(t *testing.T) {
 // store that has been restored since.
 func TestImportRecognizesItsOwnWork(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(chargedOrders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(chargedOrders())
 		r.must(chargeLater.Call(t.Context(), r, "a", -700))
 		r.must(charge.IdempotencyKey("nothing").Call(t.Context(), r, "b", 0))
 		file := r.export()
 		other := newRig(t, 2)
-		other.deploy(chargedOrders())
+		other.Deploy(chargedOrders())
 		if n, err := other.importFile(file, false); n.Added != 2 || n.Total() != 2 || err != nil {
 			t.Fatalf("got %+v, %v; want two added keys, although they have no states", n, err)
 		}
@@ -148,10 +149,10 @@ func TestImportRecognizesItsOwnWork(t *testing.T) {
 			t.Fatalf("a second import got %+v, %v", n, err)
 		}
 
-		r.stop()
-		r.must(nil, actors.Revive(t.Context(), r.store, time.Now()))
-		pass(actors.ReviveDelay)
-		r.deploy(chargedOrders())
+		r.Stop()
+		r.must(nil, actors.Revive(t.Context(), r.Store, time.Now()))
+		bubble.Pass(actors.ReviveDelay)
+		r.Deploy(chargedOrders())
 		_, err := r.importFile(other.export(), false)
 		wantError(t, err, failure.ConditionFailed, "come from this store")
 	})
@@ -160,17 +161,17 @@ func TestImportRecognizesItsOwnWork(t *testing.T) {
 // TestPutBackRaisesNoEpoch takes its file from a restored store, whose epoch is far ahead.
 func TestPutBackRaisesNoEpoch(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		restored := newRig(t, 1)
-		r.must(nil, actors.Revive(t.Context(), restored.store, time.Now()))
-		pass(actors.ReviveDelay)
-		restored.deploy()
+		r.must(nil, actors.Revive(t.Context(), restored.Store, time.Now()))
+		bubble.Pass(actors.ReviveDelay)
+		restored.Deploy()
 		r.must(handles.NewMapEntry(restored, "m").Put(t.Context(), []byte("good"), handles.PutOptions{}))
 		r.must(handles.NewLock(restored, "l").Grant(t.Context(), handles.LockOptions{Owner: "ann", TTL: time.Minute}))
 
-		r.deploy()
+		r.Deploy()
 		r.must(handles.NewMapEntry(r, "m").Put(t.Context(), []byte("bad"), handles.PutOptions{}))
-		r.store.OnRaise(func(q faultstore.Raise) ([]storage.Raised, error) {
+		r.Store.OnRaise(func(q faultstore.Raise) ([]storage.Raised, error) {
 			t.Error("an epoch was raised")
 			return q.Do()
 		})
@@ -184,8 +185,8 @@ func TestPutBackRaisesNoEpoch(t *testing.T) {
 func TestImportWaitsForASlowHandler(t *testing.T) {
 	t.Parallel()
 	for _, statesOnly := range []bool{true, false} {
-		inBubble(t, 1, func(t *testing.T, r *rig) {
-			r.deploy(chargedOrders())
+		bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+			r.Deploy(chargedOrders())
 			r.set("a", order{Cents: 1})
 			r.set("b", order{Cents: 2})
 			file := r.export()
@@ -196,11 +197,11 @@ func TestImportWaitsForASlowHandler(t *testing.T) {
 					t.Error(err)
 				}
 			}()
-			pass(time.Millisecond)
+			bubble.Pass(time.Millisecond)
 			if n, err := r.importFile(file, statesOnly); n.Replaced != 2 || err != nil {
 				t.Errorf("got %+v, %v", n, err)
 			}
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			r.wantCents("a", 1)
 			r.wantCents("b", 2)
 		})
@@ -210,8 +211,8 @@ func TestImportWaitsForASlowHandler(t *testing.T) {
 // TestPutBackWaitsForAHold delays the home's decision while the other grain is held.
 func TestPutBackWaitsForAHold(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(chargedOrders())
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(chargedOrders())
 		home, held := keyIn(0), keyIn(1)
 		free := "{" + held + "}free"
 		r.set(held, order{Cents: 1})
@@ -225,7 +226,7 @@ func TestPutBackWaitsForAHold(t *testing.T) {
 		}
 		r.must(importer.Compare(t.Context()))
 
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(100 * time.Millisecond)
 			return c.Do()
 		})
@@ -237,11 +238,11 @@ func TestPutBackWaitsForAHold(t *testing.T) {
 				t.Error(err)
 			}
 		}()
-		pass(50 * time.Millisecond)
+		bubble.Pass(50 * time.Millisecond)
 		if n, err := importer.Write(t.Context()); n.Replaced != 2 || err != nil {
 			t.Errorf("got %+v, %v", n, err)
 		}
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.wantCents(home, -100)
 		r.wantCents(held, 1)
 		r.wantCents(free, 2)
@@ -250,9 +251,9 @@ func TestPutBackWaitsForAHold(t *testing.T) {
 
 func TestPutBackExpectsAVersion(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		ctx := t.Context()
-		r.deploy(chargedOrders())
+		r.Deploy(chargedOrders())
 		r.set("a", order{Cents: 1})
 		exported, err := r.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: "Order"})
 		r.must(nil, err)

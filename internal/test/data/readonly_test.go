@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -53,12 +54,12 @@ func everyWrite(ctx context.Context, r *rig) map[string]func() error {
 // TestReadOnlyRefusesEveryWrite also tries each write as the first call after a restart.
 func TestReadOnlyRefusesEveryWrite(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(chargedOrders())
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(chargedOrders())
 		r.setReadOnly(true)
 		for name, write := range everyWrite(t.Context(), r) {
 			warm := write()
-			r.deploy(chargedOrders())
+			r.Deploy(chargedOrders())
 			if cold := write(); !errors.Is(warm, failure.ReadOnly) || !errors.Is(cold, failure.ReadOnly) {
 				t.Errorf("%s: got %v, and after a restart %v", name, warm, cold)
 			}
@@ -74,14 +75,14 @@ func TestReadOnlyRefusesEveryWrite(t *testing.T) {
 
 func TestReadOnlyServesReadsAndDelaysMessages(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 		ctx := t.Context()
-		r.deploy(chargedOrders())
+		r.Deploy(chargedOrders())
 		r.set("a", order{City: "Oslo"})
 		r.must(charge.IdempotencyKey("first").Call(ctx, r, "a", 5))
 		r.must(chargeLater.Call(ctx, r, "a", 100))
 		r.setReadOnly(true)
-		pass(2 * time.Hour)
+		bubble.Pass(2 * time.Hour)
 		r.wantCents("a", 5)
 		r.wantIn("Oslo", "a")
 		if got, err := charge.IdempotencyKey("first").Call(ctx, r, "a", 5); got != 5 || err != nil {
@@ -96,7 +97,7 @@ func TestReadOnlyServesReadsAndDelaysMessages(t *testing.T) {
 			t.Errorf("got the blocks %v, %v", listed, err)
 		}
 		r.setReadOnly(false)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.wantCents("a", 105)
 	})
 }
@@ -104,11 +105,11 @@ func TestReadOnlyServesReadsAndDelaysMessages(t *testing.T) {
 // TestReadOnlyEndsWritesInProgress switches while a slow handler runs and a transaction collects its holds.
 func TestReadOnlyEndsWritesInProgress(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 		ctx := t.Context()
-		r.deploy(chargedOrders())
-		pass(time.Second)
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Deploy(chargedOrders())
+		bubble.Pass(time.Second)
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(100 * time.Millisecond)
 			return c.Do()
 		})
@@ -117,14 +118,14 @@ func TestReadOnlyEndsWritesInProgress(t *testing.T) {
 			_, err := chargeSlow.IdempotencyKey("slow").Call(ctx, r, "a", 1)
 			results <- err
 		}()
-		pass(500 * time.Millisecond)
+		bubble.Pass(500 * time.Millisecond)
 		go func() {
 			txn := handles.NewTxn(r, keyIn(0))
 			charge.In(txn, keyIn(0), -1)
 			charge.In(txn, keyIn(1), 1)
 			results <- txn.Commit(ctx)
 		}()
-		pass(50 * time.Millisecond)
+		bubble.Pass(50 * time.Millisecond)
 		r.setReadOnly(true)
 		for range cap(results) {
 			wantError(t, <-results, failure.ReadOnly, "quern cluster read-only off")
@@ -137,17 +138,17 @@ func TestReadOnlyEndsWritesInProgress(t *testing.T) {
 
 func TestReadOnlyFailsWithItsCommit(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(chargedOrders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(chargedOrders())
 		r.setReadOnly(true)
-		r.store.OnCommit(faultstore.Refuse)
+		r.Store.OnCommit(faultstore.Refuse)
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := r.SetReadOnly(ctx, false); err == nil {
 			t.Error("the switch has succeeded without a commit")
 		}
-		pass(time.Second) // the last try may still be on its way
-		r.store.OnCommit(nil)
+		bubble.Pass(time.Second) // the last try may still be on its way
+		r.Store.OnCommit(nil)
 		_, err := charge.Call(t.Context(), r, "a", 1)
 		wantError(t, err, failure.ReadOnly, "read-only")
 	})
@@ -155,14 +156,14 @@ func TestReadOnlyFailsWithItsCommit(t *testing.T) {
 
 func TestRestoreEndsReadOnlyButKeepsBlocks(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(chargedOrders())
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(chargedOrders())
 		r.must(r.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Order", Key: "blocked"}))
 		r.setReadOnly(true)
-		r.stop()
-		r.must(nil, actors.Revive(t.Context(), r.store, time.Now()))
-		pass(actors.ReviveDelay)
-		r.deploy(chargedOrders())
+		r.Stop()
+		r.must(nil, actors.Revive(t.Context(), r.Store, time.Now()))
+		bubble.Pass(actors.ReviveDelay)
+		r.Deploy(chargedOrders())
 		r.set(keyIn(0), order{})
 		r.set(keyIn(1), order{})
 		_, err := charge.Call(t.Context(), r, "blocked", 1)

@@ -8,7 +8,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -25,7 +25,7 @@ type rollback struct {
 // beforeRollback deploys an indexed and tracked kind, and creates the grain "a".
 func beforeRollback(r *rig) *rollback {
 	r.t.Helper()
-	r.deploy(orders())
+	r.Deploy(orders())
 	r.set("unlisted", order{City: "Oslo"})
 	b := &rollback{rig: r, unlisted: r.records('s')}
 	r.remove("unlisted")
@@ -39,23 +39,23 @@ func beforeRollback(r *rig) *rollback {
 func (b *rollback) restart() (visits int64) {
 	b.t.Helper()
 	b.visits.Store(0)
-	b.deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+	b.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
 		b.visits.Add(1)
 		return []string{o.City}
 	})).TrackChanges())
-	pass(time.Second)
+	bubble.Pass(time.Second)
 	return b.visits.Load() - 1
 }
 
 // write stops the node, and stores the unlisted grain under a new epoch.
 func (b *rollback) write() {
 	b.t.Helper()
-	b.stop()
+	b.Stop()
 	const epoch = 1 << 31
-	if _, err := b.store.Raise(b.t.Context(), []storage.Raise{{Epoch: epoch}}); err != nil {
+	if _, err := b.Store.Raise(b.t.Context(), []storage.Raise{{Epoch: epoch}}); err != nil {
 		b.t.Fatal(err)
 	}
-	if v := b.store.Commit(b.t.Context(), []storage.Batch{{Epoch: epoch, Records: b.unlisted}}); v[0].Status != storage.Done {
+	if v := b.Store.Commit(b.t.Context(), []storage.Batch{{Epoch: epoch, Records: b.unlisted}}); v[0].Status != storage.Done {
 		b.t.Fatal(v[0].Err)
 	}
 }
@@ -70,7 +70,7 @@ func (b *rollback) wantRepaired() {
 
 func TestIndexesAreRepairedAfterARollback(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		b := beforeRollback(r)
 		b.write()
 		b.restart()
@@ -81,7 +81,7 @@ func TestIndexesAreRepairedAfterARollback(t *testing.T) {
 // TestOwnEpochsStartNoRepair raises the epoch by restarts and by an import.
 func TestOwnEpochsStartNoRepair(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		b := beforeRollback(r)
 		if n := b.restart() + b.restart(); n != 0 {
 			t.Errorf("two restarts have visited %d grains", n)
@@ -114,21 +114,20 @@ func TestOwnEpochsStartNoRepair(t *testing.T) {
 // because its markers would then hide the rollback from later starts.
 func TestUnknownEpochFailsTheStart(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		b := beforeRollback(r)
 		b.write()
 		errServer := errors.New("the shard's server is down")
-		r.store.OnRaise(func(c faultstore.Raise) ([]storage.Raised, error) {
+		r.Store.OnRaise(func(c faultstore.Raise) ([]storage.Raised, error) {
 			if c.Requests[0].Epoch == 0 {
 				return []storage.Raised{{Unknown: true, Err: errServer}}, nil
 			}
 			return c.Do()
 		})
-		var err error
-		if r.Node, err = node.OpenIn(t.Context(), r.config(orders(cities).TrackChanges()), r.env); !errors.Is(err, errServer) {
+		if err := r.TryDeploy(orders(cities).TrackChanges()); !errors.Is(err, errServer) {
 			t.Errorf("the start returned %v", err)
 		}
-		r.store.OnRaise(nil)
+		r.Store.OnRaise(nil)
 		b.restart()
 		b.wantRepaired()
 	})
@@ -139,10 +138,10 @@ func TestUnknownEpochFailsTheStart(t *testing.T) {
 // under 0.5.0 has created the grain during the first pass. A follower that has caught up must then get the grain too.
 func TestMigrationRepairsTheIndexes(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		b := beforeRollback(r)
 		r.wantIn("Oslo", "a") // takes the sample, which would have shown the grain
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			c.Batches[0].Records = append(c.Batches[0].Records, b.unlisted...)
 			b.unlisted = nil
 			return c.Do()
@@ -153,7 +152,7 @@ func TestMigrationRepairsTheIndexes(t *testing.T) {
 		if _, err := r.Migrate(t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Order"}); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		b.wantRepaired()
 		wantChanges(t, r, cursor, "unlisted")
 	})

@@ -1,20 +1,17 @@
 package data_test
 
 import (
-	"context"
 	"errors"
 	"iter"
-	"log/slog"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -84,55 +81,32 @@ func orders(parts ...grains.Part[order]) *grains.Kind {
 		grains.OnRead(get, func(o *order, _ *grains.View, _ struct{}) (order, error) { return *o, nil }))...)
 }
 
-// rig is a node in a bubble, on a store that outlives it.
+// rig is a node with helpers for orders. The test must call Deploy.
 type rig struct {
-	*node.Node
+	*testnode.Rig
 
-	t     *testing.T
-	store *faultstore.Store
-	env   node.Environment
-}
-
-// inBubble runs a test with a store of the given number of shards. The test must call deploy.
-func inBubble(t *testing.T, shards uint32, test func(*testing.T, *rig)) {
-	t.Helper()
-	synctest.Test(t, func(t *testing.T) { test(t, newRig(t, shards)) })
+	t *testing.T
 }
 
 func newRig(t *testing.T, shards uint32) *rig {
 	t.Helper()
-	r := &rig{t: t, store: faultstore.Durable(shards)}
-	r.store.KeepOpen()
-	r.env.Store = r.store
-	t.Cleanup(r.stop)
-	return r
+	return &rig{testnode.On(t, faultstore.Durable(shards)), t}
 }
 
-func (r *rig) stop() {
-	if r.Node == nil {
-		return
+// withShards returns a setup for bubble.Run.
+func withShards(shards uint32) func(*testing.T) *rig {
+	return func(t *testing.T) *rig {
+		t.Helper()
+		return newRig(t, shards)
 	}
-	if err := r.Close(context.WithoutCancel(r.t.Context())); err != nil {
-		r.t.Error(err)
-	}
-	r.Node = nil
 }
 
-func (r *rig) config(kinds ...*grains.Kind) node.Config {
-	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: r.store.Info().Shards, Kinds: kinds}
-	cfg.Logger = slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	return cfg
-}
-
-// deploy starts the node, after stopping the previous one.
-func (r *rig) deploy(kinds ...*grains.Kind) {
+// sibling returns a rig for a second node on the same store.
+func (r *rig) sibling() *rig {
 	r.t.Helper()
-	r.stop()
-	n, err := node.OpenIn(r.t.Context(), r.config(kinds...), r.env)
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	r.Node = n
+	other := &rig{testnode.On(r.t, r.Store), r.t}
+	other.Env = r.Env
+	return other
 }
 
 func (r *rig) set(key string, o order) {
@@ -152,8 +126,8 @@ func (r *rig) remove(key string) {
 // records returns the records of one table, in all shards.
 func (r *rig) records(table byte) (all []storage.Record) {
 	r.t.Helper()
-	for shard := range r.store.Info().Shards {
-		err := r.store.Inner().Scan(r.t.Context(), shard, []byte{table}, []byte{table + 1}, func(key, value []byte) bool {
+	for shard := range r.Store.Info().Shards {
+		err := r.Store.Inner().Scan(r.t.Context(), shard, []byte{table}, []byte{table + 1}, func(key, value []byte) bool {
 			all = append(all, storage.Record{Key: append([]byte{}, key...), Value: append([]byte{}, value...)})
 			return true
 		})
@@ -162,12 +136,6 @@ func (r *rig) records(table byte) (all []storage.Record) {
 		}
 	}
 	return all
-}
-
-// pass lets time pass in the bubble.
-func pass(d time.Duration) {
-	<-time.After(d)
-	synctest.Wait()
 }
 
 // keysOf returns the keys of the matches, separated by spaces.

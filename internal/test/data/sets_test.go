@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -55,9 +56,9 @@ func checkPages[K comparable](r *rig, random *rand.Rand, ix grains.Index[order, 
 func TestSetsAndOffsetsEqualTheStates(t *testing.T) {
 	t.Parallel()
 	for seed := range seeds.Each(t, 4) {
-		inBubble(t, 4, func(t *testing.T, r *rig) {
-			r.store.OfferSnapshots(seed%2 == 0)
-			r.deploy(orders(grains.OnIndex(byLabeled, labeledOf)))
+		bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+			r.Store.OfferSnapshots(seed%2 == 0)
+			r.Deploy(orders(grains.OnIndex(byLabeled, labeledOf)))
 			random := rand.New(rand.NewPCG(seed, 0))
 			some := func(n int) (labels []string) {
 				for _, i := range random.Perm(64)[:n] {
@@ -115,8 +116,8 @@ func TestSetsAndOffsetsEqualTheStates(t *testing.T) {
 
 func TestStatesOfManyKeys(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 4, func(t *testing.T, r *rig) {
-		r.deploy(orders().TrackChanges())
+	bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+		r.Deploy(orders().TrackChanges())
 		keys := []string{"1"}
 		for i := range grains.MaxSetValues {
 			keys = append(keys, fmt.Sprint(i))
@@ -135,25 +136,25 @@ func TestStatesOfManyKeys(t *testing.T) {
 // The store refuses to end a hold, so one grain has the entries of both outcomes.
 func TestOffsetsAndKeysReadOnlyHeldStates(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.store.OfferSnapshots(true)
-		r.store.OfferJoints(false)
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Store.OfferSnapshots(true)
+		r.Store.OfferJoints(false)
 		r.deployViews(nil)
 		for i := range int64(20) {
 			r.set(fmt.Sprint("n", i), order{City: "Rome", Cents: 10 + i})
 		}
 		r.setBoth(keyIn(0), keyIn(1), order{City: "Oslo"}, order{City: "Rome", Cents: 1})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		var commits, states atomic.Int64
-		r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+		r.Store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 			if b.Shard == 1 && commits.Add(1) > 1 {
 				return storage.Refused, false
 			}
 			return storage.Done, true
 		})
-		defer r.store.OnCommit(nil)
+		defer r.Store.OnCommit(nil)
 		r.setBoth(keyIn(0), keyIn(1), order{City: "Bern"}, order{City: "Rome", Cents: 99})
-		r.store.OnRead(func(read faultstore.Read) error {
+		r.Store.OnRead(func(read faultstore.Read) error {
 			for _, key := range read.Keys {
 				if strings.Contains(string(key), "Ordern") {
 					states.Add(1)
@@ -172,7 +173,7 @@ func TestOffsetsAndKeysReadOnlyHeldStates(t *testing.T) {
 
 func TestBadSetsAndOffsets(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(nil)
 		r.set("a", order{City: "Rome"})
 		numbers := rand.Perm(grains.MaxSetValues + 1)
@@ -195,7 +196,7 @@ func TestBadSetsAndOffsets(t *testing.T) {
 
 func TestQueriesAreMeasured(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.deployViews(romeViews)
 		for i := range int64(5) {
 			r.set(fmt.Sprint(i), order{City: "Rome", Cents: i})

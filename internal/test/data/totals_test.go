@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -34,8 +35,8 @@ func dayOf(n int) time.Time { return time.Date(2030, 1, n, 0, 0, 0, 0, time.UTC)
 
 func withRows(t *testing.T, test func(*rig)) {
 	t.Helper()
-	inBubble(t, 4, func(_ *testing.T, r *rig) {
-		r.deploy(orders(rows, labels))
+	bubble.Run(t, withShards(4), func(_ *testing.T, r *rig) {
+		r.Deploy(orders(rows, labels))
 		r.set("a", order{City: "Oslo", Placed: dayOf(3), Cents: 1, Labels: []string{"x", "y", "x"}})
 		r.set("b", order{City: "Oslo", Placed: dayOf(2), Cents: 20, Paid: true, Labels: []string{"y"}})
 		r.set("{t}c", order{City: "Oslo", Placed: dayOf(1), Cents: 300})
@@ -187,8 +188,8 @@ func TestBoundsMoveBetweenPages(t *testing.T) {
 
 // A page continues past the entries that do not meet a condition, even if a request finds only those.
 func TestPageOfRareMatches(t *testing.T) {
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders(rows))
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders(rows))
 		for i := range 100 {
 			r.set(fmt.Sprint("k", i), order{Placed: dayOf(i), Paid: i%45 == 0})
 		}
@@ -247,13 +248,13 @@ func TestBadTotalsAndConditions(t *testing.T) {
 
 // Writes move entries in both directions while the total is in the middle of their shard.
 func TestTotalCountsEachGrainOnce(t *testing.T) {
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(rows))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(rows))
 		const n = 30
 		for i := range n {
 			r.set(fmt.Sprint("k", i), order{Placed: dayOf(i), Cents: 1 << i})
 		}
-		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+		r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
 			found, seen := scan.Found, 0
 			scan.Found = func(inRange int, key []byte) {
 				found(inRange, key)
@@ -276,7 +277,7 @@ func TestTotalCanBeCanceled(t *testing.T) {
 		ctx, cancel := context.WithCancel(r.t.Context())
 		defer cancel()
 		scans := 0
-		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+		r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
 			scans++
 			cancel()
 			return scan.Do()
@@ -289,11 +290,11 @@ func TestTotalCanBeCanceled(t *testing.T) {
 
 func TestTotalStartsAgainAfterAFailedRead(t *testing.T) {
 	withRows(t, func(r *rig) {
-		r.store.OnScanKeys(func(scan faultstore.KeyScan) error {
+		r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
 			if scan.Shards[0] < 3 {
 				return scan.Do()
 			}
-			r.store.OnScanKeys(nil)
+			r.Store.OnScanKeys(nil)
 			return errors.Join(scan.Do(), faultstore.ErrInjected)
 		})
 		if n, err := byRow.Count(r.t.Context(), r); n != 6 || err != nil {
@@ -304,7 +305,7 @@ func TestTotalStartsAgainAfterAFailedRead(t *testing.T) {
 
 func TestTotalOfAnIncompleteIndex(t *testing.T) {
 	withRows(t, func(r *rig) {
-		r.deploy(orders(grains.OnIndex(byCity, func(o *order) []string { return []string{o.City[:1]} })))
+		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string { return []string{o.City[:1]} })))
 		_, err := byCity.Count(r.t.Context(), r)
 		wantError(r.t, err, failure.IndexNotReady, "Order/e cannot be indexed")
 	})
@@ -318,7 +319,7 @@ func TestTotalRefusesTheShardOfAnEarlierRelease(t *testing.T) {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		r.store.OnRead(func(read faultstore.Read) error {
+		r.Store.OnRead(func(read faultstore.Read) error {
 			found := read.Found
 			read.Found = func(i int, value []byte) {
 				if read.Shard == 2 && read.Keys[i][0] == 'j' {

@@ -11,7 +11,8 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -64,10 +65,10 @@ func first[T any](all iter.Seq2[T, error]) (one T, err error) {
 // withPrice runs a test on a node of the first version, which has stored a price of 12 euros.
 func withPrice(t *testing.T, test func(context.Context, *rig)) {
 	t.Helper()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 		defer cancel()
-		r.deploy(inEuros)
+		r.Deploy(inEuros)
 		if _, err := setPrice.Call(ctx, r, "a", 12); err != nil {
 			t.Fatal(err)
 		}
@@ -100,7 +101,7 @@ func TestEarlierClientFails(t *testing.T) {
 	t.Parallel()
 	withPrice(t, func(ctx context.Context, r *rig) {
 		t := r.t
-		r.deploy(inCents)
+		r.Deploy(inCents)
 		_, err := first(grains.All[euros](ctx, r, "Price", grains.Range[string]{}))
 		wantError(t, err, failure.InvalidField, "version 2")
 		_, err = keysOf(byEuros.Find(ctx, r, 12))
@@ -127,7 +128,7 @@ func TestClientStatesItsVersion(t *testing.T) {
 		t := r.t
 		_, err := first(grains.All[statedCents](ctx, r, "Price", grains.Range[string]{}))
 		wantError(t, err, failure.StateTooNew, "this node has version 1")
-		r.deploy(inCents)
+		r.Deploy(inCents)
 		match, err := first(grains.All[statedCents](ctx, r, "Price", grains.Range[string]{}))
 		if err != nil || match.State.Amount != 1200 {
 			t.Errorf("got %v, %v", match.State, err)
@@ -137,7 +138,7 @@ func TestClientStatesItsVersion(t *testing.T) {
 
 		touch := grains.Write[int64, struct{}]("Other", "Touch")
 		wrong := grains.New("Other", grains.OnWrite(touch, func(*statedCents, *grains.Turn, int64) (struct{}, error) { return struct{}{}, nil }))
-		_, err = node.OpenIn(ctx, r.config(wrong), node.Environment{})
+		err = testnode.New(t).TryDeploy(wrong)
 		if err == nil || !strings.Contains(err.Error(), "QuernVersion") {
 			t.Errorf("a node with the wrong version has started: %v", err)
 		}
@@ -158,16 +159,16 @@ func TestUpgradeKeepsTheIndexes(t *testing.T) {
 		{orders(cities), orders(cities, paid)},
 		{orders(cities, paid), orders(cities)},
 	} {
-		inBubble(t, 1, func(t *testing.T, r *rig) {
-			r.deploy(orders(cities))
+		bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+			r.Deploy(orders(cities))
 			r.set("a", order{City: "Oslo"})
 			r.wantIn("Oslo", "a")
-			r.deploy(versions[0])
-			pass(time.Second)
-			owner := &rig{t: t, store: r.store, env: r.env}
-			owner.deploy(versions[1])
-			defer owner.stop()
-			pass(time.Second)
+			r.Deploy(versions[0])
+			bubble.Pass(time.Second)
+			owner := r.sibling()
+			owner.Deploy(versions[1])
+			defer owner.Stop()
+			bubble.Pass(time.Second)
 			r.wantIn("Oslo", "a")
 			owner.wantIn("Oslo", "a")
 		})
@@ -178,16 +179,16 @@ func TestUpgradeKeepsTheIndexes(t *testing.T) {
 // upgrade changes one value of one index, and another index is empty at first.
 func TestUpgradeIsComparedForEachIndex(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities, debts, labels))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities, debts, labels))
 		r.set("a", order{City: "Oslo"})
 		r.set("b", order{City: "Christiania"})
-		pass(time.Second)
-		r.deploy(orders(cities, debts, labels))
-		pass(time.Second)
-		owner := &rig{t: t, store: r.store, env: r.env}
-		owner.deploy(orders(cities, debts, labels, renamed()))
-		defer owner.stop()
+		bubble.Pass(time.Second)
+		r.Deploy(orders(cities, debts, labels))
+		bubble.Pass(time.Second)
+		owner := r.sibling()
+		owner.Deploy(orders(cities, debts, labels, renamed()))
+		defer owner.Stop()
 		owner.wantIn("Oslo", "a b")
 		if n, err := byDebt.Count(t.Context(), r); n != 2 || err != nil {
 			t.Errorf("the index that has not changed has %d entries, %v", n, err)
@@ -222,16 +223,16 @@ func TestAFailingIndexLeavesTheOthersInUse(t *testing.T) {
 		},
 	} {
 		for _, upgrade := range []grains.Part[order]{renamed(), renamed().KeepsIndexes()} {
-			inBubble(t, 1, func(t *testing.T, r *rig) {
-				r.deploy(orders(cities, debts))
+			bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+				r.Deploy(orders(cities, debts))
 				r.set("a", order{City: "Christiania"})
-				pass(time.Second)
-				r.deploy(orders(cities, debts))
-				pass(time.Second)
-				owner := &rig{t: t, store: r.store, env: r.env}
-				owner.deploy(orders(grains.OnIndex(byLabel, values), cities, debts, ranks, upgrade))
-				defer owner.stop()
-				pass(5 * time.Second)
+				bubble.Pass(time.Second)
+				r.Deploy(orders(cities, debts))
+				bubble.Pass(time.Second)
+				owner := r.sibling()
+				owner.Deploy(orders(grains.OnIndex(byLabel, values), cities, debts, ranks, upgrade))
+				defer owner.Stop()
+				bubble.Pass(5 * time.Second)
 				owner.wantIn("Oslo", "a")
 				if n, err := byDebt.Count(t.Context(), r); n != 1 || err != nil {
 					t.Errorf("%s: on the old node, the unchanged index has %d entries, %v", cause, n, err)
@@ -248,11 +249,11 @@ func TestAFailingIndexLeavesTheOthersInUse(t *testing.T) {
 
 func TestSampleCorrectsKeepsIndexes(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.set("a", order{City: "Christiania"})
 		r.wantIn("Christiania", "a")
-		r.deploy(orders(cities, renamed().KeepsIndexes()))
+		r.Deploy(orders(cities, renamed().KeepsIndexes()))
 		r.wantIn("Oslo", "a")
 	})
 }
@@ -268,7 +269,7 @@ func TestUnstatedVersionLastsUntilTheNextUpgrade(t *testing.T) {
 		if err != nil || match.State.Amount != 12 {
 			t.Errorf("got %v, %v", match.State, err)
 		}
-		r.deploy(inCents)
+		r.Deploy(inCents)
 		_, err = first(grains.Changes[unstated](ctx, r, "Price", ""))
 		wantError(t, err, failure.InvalidField, "does not state which version")
 		found, err := first(handles.FindGrains(ctx, r, &quernv1.KeyServiceFindRequest{Kind: "Price"}))
@@ -277,7 +278,7 @@ func TestUnstatedVersionLastsUntilTheNextUpgrade(t *testing.T) {
 		}
 
 		other := newRig(t, 1) // has never had the first version
-		other.deploy(inCents)
+		other.Deploy(inCents)
 		if _, err := keysOf(grains.All[unstated](ctx, other, "Price", grains.Range[string]{})); err != nil {
 			t.Error(err)
 		}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -20,8 +21,8 @@ func (r *rig) wantAll(want string) {
 // TestZeroStateExists brings a state back to zero in each way that a handler can run.
 func TestZeroStateExists(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities).TrackChanges())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities).TrackChanges())
 		for _, key := range []string{"call", "deleted", "edit", "message", "slow", "txn"} {
 			r.set(key, order{City: "Oslo"})
 		}
@@ -36,7 +37,7 @@ func TestZeroStateExists(t *testing.T) {
 		if _, err := relay.Call(t.Context(), r, "message", order{}); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if _, err := setSlow.Call(t.Context(), r, "slow", order{}); err != nil {
 			t.Fatal(err)
 		}
@@ -49,7 +50,7 @@ func TestZeroStateExists(t *testing.T) {
 			r.wantIn("", "call edit message slow txn")
 			r.wantAll("call edit message slow txn")
 			wantChanges(t, r, cursor, "call -deleted edit message slow txn")
-			r.deploy(orders(cities).TrackChanges())
+			r.Deploy(orders(cities).TrackChanges())
 		}
 	})
 }
@@ -57,8 +58,8 @@ func TestZeroStateExists(t *testing.T) {
 // TestOnlyAChangeCreatesAGrain stores results for grains whose states have never changed, or were deleted.
 func TestOnlyAChangeCreatesAGrain(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		r.set("deleted", order{City: "Oslo"})
 		r.remove("deleted")
 		for _, key := range []string{"deleted", "new"} {
@@ -81,11 +82,11 @@ func TestOnlyAChangeCreatesAGrain(t *testing.T) {
 // TestZeroStateOutlivesItsProgram writes the state before the kind has an index, and moves it to another store.
 func TestZeroStateOutlivesItsProgram(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders())
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders())
 		r.set("a", order{Cents: 1})
 		r.set("a", order{})
-		r.deploy(orders(cities).TrackChanges())
+		r.Deploy(orders(cities).TrackChanges())
 		r.wantIn("", "a")
 		wantChanges(t, r, "", "a")
 		page, err := r.ListKeys(t.Context(), &quernv1.KeyServiceListRequest{Kind: "Order"})
@@ -98,7 +99,7 @@ func TestZeroStateOutlivesItsProgram(t *testing.T) {
 		}
 
 		other := newRig(t, 1)
-		other.deploy(orders(cities))
+		other.Deploy(orders(cities))
 		if err := other.PauseGrains(t.Context()); err != nil {
 			t.Fatal(err)
 		}
@@ -114,8 +115,8 @@ func TestZeroStateOutlivesItsProgram(t *testing.T) {
 // TestIndexFunctionNeedNotHandleTheZeroState binds a function that relies on what every handler has set.
 func TestIndexFunctionNeedNotHandleTheZeroState(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(_ *testing.T, r *rig) {
-		r.deploy(orders(grains.OnIndex(byCity, func(o *order) []string { return []string{o.Labels[0]} })))
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string { return []string{o.Labels[0]} })))
 		r.set("a", order{Labels: []string{"Oslo"}})
 		r.set("a", order{})
 		r.wantIn("Oslo", "")

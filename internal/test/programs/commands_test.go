@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/spec"
 	"github.com/quern-io/quern/internal/transfer"
@@ -126,7 +127,7 @@ func (r *runner) hold(c *command) error {
 		return err
 	}
 	for _, inner := range c.during {
-		pass(moment)
+		bubble.Pass(moment)
 		r.log.Info("during the hold", slog.Any("text", inner))
 		if !slices.Contains(disturbances, inner.verb) && st.activity().holds > 0 {
 			r.reached.add(whileHeld, string(inner.verb), r.cluster.Load().placement())
@@ -135,7 +136,7 @@ func (r *runner) hold(c *command) error {
 			return err
 		}
 	}
-	pass(calm)
+	bubble.Pass(calm)
 	return nil
 }
 
@@ -215,7 +216,7 @@ func (r *runner) move(key string) error {
 		return err
 	}
 	for began := time.Now(); c.ownerOf(key) == owner && time.Since(began) < takeover; {
-		pass(calm)
+		bubble.Pass(calm)
 	}
 	r.moveFailed = r.moveFailed || c.ownerOf(key) == owner
 	return owner.SetNodeState(r.life, owner.Name(), "ready")
@@ -260,7 +261,7 @@ func (r *runner) restore(from *store) error {
 	if err := actors.Revive(r.life, restored.records, time.Now()); err != nil {
 		return err
 	}
-	pass(actors.ReviveDelay)
+	bubble.Pass(actors.ReviveDelay)
 	if err := r.open(r.cluster.Load().setup, restored); err != nil {
 		return err
 	}
@@ -300,7 +301,7 @@ func (r *runner) export() error {
 	// An import compares epochs with both clocks. No node runs now, so the bubble's clock catches up at no cost.
 	lead := time.Duration(r.ahead.Swap(0))
 	r.downUntil.Store(time.Now().Add(lead).UnixNano())
-	pass(lead)
+	bubble.Pass(lead)
 
 	shards := map[uint32]uint32{1: 1, 2: 4, 4: 2}[old.shards]
 	if old.nodes > 1 {

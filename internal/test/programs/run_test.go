@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/spec"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -202,12 +203,6 @@ func (r *runner) disturb() {
 
 func (r *runner) store() *store { return r.cluster.Load().store }
 
-// pass lets time pass in the bubble, and waits until all goroutines are blocked.
-func pass(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
-}
-
 // busy reports whether a client is waiting, or a slow handler or a task is running.
 func (r *runner) busy() bool { return r.pending.Load() > 0 || r.jobs.Load() > 0 }
 
@@ -215,7 +210,7 @@ func (r *runner) busy() bool { return r.pending.Load() > 0 || r.jobs.Load() > 0 
 func (r *runner) awaitIdle() error {
 	c := r.cluster.Load()
 	for began := time.Now(); time.Since(began) < patience; {
-		pass(calm)
+		bubble.Pass(calm)
 		raised, struck := c.store.takeNews()
 		if struck {
 			r.reached.add(mishaps, string(c.store.mishap.harm), c.placement())

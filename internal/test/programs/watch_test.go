@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/spec"
 )
 
@@ -114,7 +115,7 @@ func (r *runner) compareViews() {
 			return err
 		})
 		for began := time.Now(); r.watched[i].Load() != want && time.Since(began) < calmAfterMove; {
-			pass(calm)
+			bubble.Pass(calm)
 		}
 		if got := r.watched[i].Load(); got != want || want == twoMoments || err != nil {
 			r.record(func(*spec.Model) error {
@@ -127,7 +128,7 @@ func (r *runner) compareViews() {
 // compareFirstReply starts a watch right after the first commits of a command, while their notices may be on their way.
 // If no other commit happens before the first reply of the watch, that reply must equal the reply of a call.
 func (r *runner) compareFirstReply() {
-	pass(time.Millisecond)
+	bubble.Pass(time.Millisecond)
 	ctx, cancel := context.WithTimeout(r.life, calm)
 	defer cancel()
 	before := r.store().activity().writes

@@ -146,7 +146,7 @@ func (r *rig) operations() []operation {
 func TestRoundTripsAndSyncs(t *testing.T) {
 	for i, deployment := range deployments {
 		t.Run(deployment, func(t *testing.T) {
-			inBubble(t, deployment, func(t *testing.T, r *rig) {
+			onOneProcessor(t, deployment, func(t *testing.T, r *rig) {
 				all := r.operations()
 				for _, o := range all {
 					o.run() // the first use of a feature waits until the cluster has recorded it
@@ -167,7 +167,7 @@ func TestRoundTripsAndSyncs(t *testing.T) {
 
 // The transactions have different homes. The store refuses to end their holds, so a query needs their decisions.
 func TestATotalReadsAllDecisionsAtOnce(t *testing.T) {
-	inBubble(t, "postgres", func(t *testing.T, r *rig) {
+	onOneProcessor(t, "postgres", func(t *testing.T, r *rig) {
 		r.stop()
 		r.database.OfferJoints(false)
 		r.start()
@@ -205,7 +205,7 @@ func TestATotalReadsAllDecisionsAtOnce(t *testing.T) {
 
 // A few tags have nearly all entries, and none of them is in the first shards.
 func TestTotalsAndListsOfUnevenShards(t *testing.T) {
-	inBubble(t, "postgres", func(t *testing.T, r *rig) {
+	onOneProcessor(t, "postgres", func(t *testing.T, r *rig) {
 		const each = 70
 		var keys []string
 		var large []uint32
@@ -246,7 +246,8 @@ func TestTotalsAndListsOfUnevenShards(t *testing.T) {
 	})
 }
 
-func inBubble(t *testing.T, deployment string, test func(*testing.T, *rig)) {
+// onOneProcessor runs a test on a deployment, in a bubble whose clock starts at the present.
+func onOneProcessor(t *testing.T, deployment string, test func(*testing.T, *rig)) {
 	t.Helper()
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // so that concurrent writes nearly always share their commit
 	present := time.Now()

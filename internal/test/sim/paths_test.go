@@ -1,6 +1,9 @@
 package sim_test
 
-import "github.com/quern-io/quern/internal/node"
+import (
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/reach"
+)
 
 const (
 	fetchedEntries path = "fetch of a transaction"
@@ -8,18 +11,18 @@ const (
 )
 
 // nodePaths has the paths that only the metrics of a node show.
-var nodePaths = map[path]string{
-	messageAhead:   "quern_shard_messages_ahead_total",
-	fetchedEntries: "quern_shard_transaction_fetches_total",
-	heldGrains:     "quern_shard_transactions_with_holds_total",
+var nodePaths = map[path]reach.Path{
+	messageAhead:   reach.MessageAhead,
+	fetchedEntries: reach.Fetch,
+	heldGrains:     reach.Holds,
 }
 
 // countNodePaths must be called once for each node, when it stops or when the run ends.
 func (w *world) countNodePaths(n *node.Node) {
 	for p, metric := range nodePaths {
-		count := n.Metrics().GetOrCreateGauge(metric, nil).Get()
+		count := metric.Count(n.Metrics())
 		w.mu.Lock()
-		w.taken[p] += int(count)
+		w.taken[p] += count
 		w.mu.Unlock()
 	}
 }

@@ -6,13 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
 func TestOperatorsSeeFrequentHolds(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 1000)
 		for _, phase := range []struct {
 			name          string
@@ -24,11 +25,11 @@ func TestOperatorsSeeFrequentHolds(t *testing.T) {
 			{"one hold after another", 50 * time.Millisecond, 0, true},
 			{"rare holds again", 50 * time.Millisecond, 5 * time.Second, false},
 		} {
-			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 				<-time.After(phase.commit)
 				return c.Write(c.Batches...)
 			})
-			for began := time.Now(); time.Since(began) < 20*time.Second; pass(phase.pause) {
+			for began := time.Now(); time.Since(began) < 20*time.Second; bubble.Pass(phase.pause) {
 				r.commit(r.transfer(ann, bob, 1))
 			}
 			activity, err := r.Activity(t.Context(), new(quernv1.MaintenanceServiceActivityRequest))

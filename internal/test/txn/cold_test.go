@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/wire/callinfo"
@@ -89,11 +90,11 @@ func withColdTables(t *testing.T, cache int, test func(*rig)) {
 				r.t.Fatal(err)
 			}
 		}
-		r.env.EntryCacheBytes = cache
+		r.Env.EntryCacheBytes = cache
 		r.deploy(warehouses())
 		r.add(ann, 0)
 		r.want(balance, map[string]int{amy: 0, bob: 0})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		test(r)
 	}, warehouses())
 }
@@ -115,13 +116,13 @@ func (r *rig) wantSum(key string, want int) {
 
 // onReads intercepts both lookups and scans.
 func (r *rig) onReads(hook func(read func() error) error) {
-	r.store.OnRead(func(read faultstore.Read) error { return hook(read.Do) })
-	r.store.OnScan(func(scan faultstore.Scan) error { return hook(scan.Do) })
+	r.Store.OnRead(func(read faultstore.Read) error { return hook(read.Do) })
+	r.Store.OnScan(func(scan faultstore.Scan) error { return hook(scan.Do) })
 }
 
 func (r *rig) restoreReads() {
-	r.store.OnRead(nil)
-	r.store.OnScan(nil)
+	r.Store.OnRead(nil)
+	r.Store.OnScan(nil)
 }
 
 // slowStore makes each read and each commit take a millisecond, and counts the commits. A read returns old data.
@@ -131,7 +132,7 @@ func (r *rig) slowStore() (commits *atomic.Int64) {
 		defer func() { <-time.After(time.Millisecond) }()
 		return read()
 	})
-	r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 		commits.Add(1)
 		<-time.After(time.Millisecond)
 		return c.Do()
@@ -158,7 +159,7 @@ func TestColdEntriesTakeOneCommit(t *testing.T) {
 				add.In(txn, ann, 1)
 				steps(txn)
 				r.commit(txn)
-				pass(10 * time.Millisecond)
+				bubble.Pass(10 * time.Millisecond)
 				if n := commits.Load(); n != 1 {
 					r.t.Errorf("got %d commits", n)
 				}
@@ -214,23 +215,23 @@ func TestATransactionSeesWhatHappensDuringItsFetch(t *testing.T) {
 			r.commit(txn)
 		}, 1},
 		"rollback": {0, func(r *rig) {
-			r.store.OnBatch(failShard(1, storage.Refused, 1))
+			r.Store.OnBatch(failShard(1, storage.Refused, 1))
 			_, err := bump.Call(r.t.Context(), r, bob, []int{7})
 			wantError(r.t, err, failure.Overloaded, "")
 		}, 1},
 		"reload of the home": {0, func(r *rig) {
-			r.store.OnBatch(failShard(0, storage.Unclear, 1))
+			r.Store.OnBatch(failShard(0, storage.Unclear, 1))
 			wantError(r.t, <-r.startAdd(ann, 1), failure.OutcomeUnknown, "")
 		}, 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withColdTables(t, test.cache, func(r *rig) {
 				release := make(chan struct{})
-				r.store.OnRead(func(read faultstore.Read) error {
+				r.Store.OnRead(func(read faultstore.Read) error {
 					defer func() { <-release }()
 					return read.Do()
 				})
-				r.store.OnScan(func(scan faultstore.Scan) error {
+				r.Store.OnScan(func(scan faultstore.Scan) error {
 					if !scan.Backward { // this side has the row
 						defer func() { <-release }()
 					}
@@ -319,9 +320,9 @@ func TestACrashMarkOutlastsAFetch(t *testing.T) {
 	withColdTables(t, 0, func(r *rig) {
 		r.kill(warehouses())
 		r.want(balance, map[string]int{ann: 0, bob: 0})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		var scans, marked atomic.Int32
-		r.store.OnScan(func(scan faultstore.Scan) error {
+		r.Store.OnScan(func(scan faultstore.Scan) error {
 			if scan.Backward { // only entries are read in this direction
 				<-time.After(10 * time.Millisecond)
 				scans.Add(1)
@@ -341,11 +342,11 @@ func TestACrashMarkOutlastsAFetch(t *testing.T) {
 // The home's read hangs while the transaction has a hold, as it would on another node.
 func TestAStuckFetchDoesNotKeepOtherGrainsHeld(t *testing.T) {
 	withColdTables(t, 0, func(r *rig) {
-		r.store.OfferJoints(false)
+		r.Store.OfferJoints(false)
 		r.deploy(warehouses())
 		r.commit(r.transfer(amy, bob, 0))
 		repaired := make(chan struct{})
-		r.store.OnScan(func(scan faultstore.Scan) error {
+		r.Store.OnScan(func(scan faultstore.Scan) error {
 			if scan.Shard != 0 {
 				return scan.Do()
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // The transactions in this file have handlers that must wait for a processor.
@@ -207,7 +208,7 @@ func TestABacklogOfCostlyTransactionsIsShed(t *testing.T) {
 					})
 				}
 				all.Wait()
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				r.t.Logf("%d done, %d shed, %d unknown; the capacity is %d", done.Load(), shed.Load(), unknown.Load(), capacity)
 				if int(done.Load()) < capacity*6/10 {
 					r.t.Error("too few transactions were answered in time")

@@ -12,7 +12,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // These tests check that a step has the effects that the same call has alone, also those that no state shows.
@@ -30,11 +30,11 @@ var onTell = grains.OnWrite(tell, func(_ *account, t *grains.Turn, _ none) (none
 func TestMessagesOfStepsInheritExtendedMetadata(t *testing.T) {
 	t.Parallel()
 	commit := grains.Write[none, none]("Account", "Commit")
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		if _, err := commit.Call(withEntries(t.Context(), grains.MaxMetaEntries), r, cat, none{}); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.want(notes, map[string]int{amy: 1, bob: 1})
 	}, accounts(onTell,
 		grains.OnWrite(commit, func(_ *account, t *grains.SlowTurn, _ none) (none, error) {
@@ -63,16 +63,11 @@ func TestMessagesOfStepsContinueTheSpansOfTheirHandlers(t *testing.T) {
 	t.Parallel()
 	kind := accounts(onTell, grains.OnWrite(told, func(*account, *grains.Turn, none) (none, error) { return none{}, nil }))
 	for _, key := range []string{amy, bob} {
-		inBubble(t, func(t *testing.T, r *rig) {
+		withHolds(t, func(t *testing.T, r *rig) {
 			spans := tracetest.NewSpanRecorder()
 			provider := sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
-			r.stop()
-			cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: shards, Kinds: []*grains.Kind{kind}}
-			cfg.TracerProvider = provider
-			var err error
-			if r.Node, err = node.OpenIn(t.Context(), cfg, r.env); err != nil {
-				t.Fatal(err)
-			}
+			r.Config.TracerProvider = provider
+			r.deploy(kind)
 			write(r, tell, key, none{}) // loads the inbox, so that the step runs only once
 
 			ctx, span := provider.Tracer("test").Start(t.Context(), "test")
@@ -82,7 +77,7 @@ func TestMessagesOfStepsContinueTheSpansOfTheirHandlers(t *testing.T) {
 				t.Fatal(err)
 			}
 			span.End()
-			pass(time.Second)
+			bubble.Pass(time.Second)
 
 			byName := make(map[string]sdktrace.ReadOnlySpan)
 			for _, ended := range spans.Ended() {
@@ -108,10 +103,10 @@ func TestStepsKeepLocalValuesOpen(t *testing.T) {
 	open := func(context.Context, string) (int, error) { return 0, nil }
 	line := grains.NewLocal(open, func(int) { closed.Add(1) }).IdleFor(10 * time.Second)
 	dial := grains.Write[none, int]("Account", "Dial")
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		write(r, dial, amy, none{})
 		for range 10 {
-			pass(3 * time.Second)
+			bubble.Pass(3 * time.Second)
 			txn := handles.NewTxn(r, ann)
 			balance.In(txn, amy, none{})
 			r.commit(txn)
@@ -119,7 +114,7 @@ func TestStepsKeepLocalValuesOpen(t *testing.T) {
 		if closed.Load() != 0 {
 			t.Error("the value was closed while its grain had calls")
 		}
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if closed.Load() != 1 {
 			t.Error("the value of the idle grain is still open")
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -52,7 +53,7 @@ func hoarders() *grains.Kind {
 
 // fillDisk makes the store behave like one that has only its reserve of space left.
 func (r *rig) fillDisk() {
-	r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 		if storage.IsShrinking(c.Context) {
 			return c.Do()
 		}
@@ -62,7 +63,7 @@ func (r *rig) fillDisk() {
 
 // storedBytes returns the size of the records of ann's shard.
 func (r *rig) storedBytes() (n int) {
-	err := r.store.Inner().Scan(r.t.Context(), 0, nil, nil, func(key, value []byte) bool {
+	err := r.Store.Inner().Scan(r.t.Context(), 0, nil, nil, func(key, value []byte) bool {
 		n += len(key) + len(value)
 		return true
 	})
@@ -111,19 +112,19 @@ func TestFullDiskTakesOnlyWhatFreesIt(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			inBubble(t, func(t *testing.T, r *rig) {
+			withHolds(t, func(t *testing.T, r *rig) {
 				_, err := hoard.IdempotencyKey("first").Call(t.Context(), r, ann, none{})
 				_, other := handles.NewCounter(r, ann).Add(t.Context(), 1)
 				if err := errors.Join(err, other); err != nil {
 					t.Fatal(err)
 				}
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				r.fillDisk()
 				before := r.storedBytes()
 				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 				defer cancel()
 				err = row.do(ctx, r)
-				pass(5 * time.Second)
+				bubble.Pass(5 * time.Second)
 				after := r.storedBytes()
 				if row.frees && (err != nil || after >= before) {
 					t.Errorf("got %v, and %d of %d bytes are left", err, after, before)

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -45,16 +46,16 @@ func decidedOnFullDisk(t *testing.T, test func(r *rig, want int)) {
 	t.Helper()
 	for name, want := range map[string]int{"committed": 3, "aborted": 1} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			withHolds(t, func(t *testing.T, r *rig) {
 				r.add(ann, want)
 				r.add(bob, 1)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				r.refuseShard(1, 1)
 				if err := r.transfer(ann, bob, 2).Commit(t.Context()); errors.Is(err, noFunds) != (want == 1) {
 					t.Fatal(err)
 				}
 				test(r, want)
-				r.store.OnCommit(nil)
+				r.Store.OnCommit(nil)
 				r.add(bob, 10)
 				r.deploy(ledger())
 				r.want(balance, map[string]int{bob: want + 10})
@@ -72,7 +73,7 @@ func TestReadsOfAHeldGrainOnAFullDisk(t *testing.T) {
 			if took := time.Since(began); took > time.Second {
 				t.Errorf("the read has taken %v", took)
 			}
-			pass(700 * time.Millisecond)
+			bubble.Pass(700 * time.Millisecond)
 		}
 		_, err := add.Call(t.Context(), r, bob, 1)
 		wantError(t, err, failure.Overloaded, "the store refused")
@@ -80,12 +81,12 @@ func TestReadsOfAHeldGrainOnAFullDisk(t *testing.T) {
 }
 
 func TestReadsOfHeldCountersAndEntriesOnAFullDisk(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		write(r, book, bob, "rent")
 		write(r, book, bob, "food")
 		r.deploy(ledger())
 		write(r, book, bob, "food")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.refuseShard(1, 1)
 		txn := handles.NewTxn(r, ann)
 		book.In(txn, bob, "food")
@@ -95,17 +96,17 @@ func TestReadsOfHeldCountersAndEntriesOnAFullDisk(t *testing.T) {
 			if n, err := line.Call(t.Context(), r, bob, "food"); n != 3 || err != nil {
 				t.Errorf("got %d, %v; want 3", n, err)
 			}
-			pass(700 * time.Millisecond)
+			bubble.Pass(700 * time.Millisecond)
 		}
 		_, err := r.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Account", Prefix: bob})
 		wantError(t, err, failure.Overloaded, "the store refused")
 
-		r.store.OnCommit(nil)
+		r.Store.OnCommit(nil)
 		write(r, book, bob, "food")
 		r.deploy(ledger())
 		r.want(entries, map[string]int{bob: 505})
 
-		pass(time.Second) // the commits that follow a start must not count
+		bubble.Pass(time.Second) // the commits that follow a start must not count
 		r.refuseShard(1, 1)
 		txn = handles.NewTxn(r, ann)
 		txn.CounterAdd(bob, 5)

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // inner is a task or a slow handler.
@@ -38,7 +39,7 @@ func retried(t *testing.T, test func(r *rig, run func(body func(t inner, n int) 
 				grains.OnWrite(slow, func(_ *account, t *grains.SlowTurn, _ none) (none, error) { return none{}, next(t) }),
 				grains.OnTask(chore, func(t *grains.TaskTurn, _ none) (none, error) { return none{}, next(t) },
 					func(*account, *grains.Turn, grains.Result[none, none]) error { return nil }))
-			inBubble(t, func(_ *testing.T, r *rig) {
+			withHolds(t, func(_ *testing.T, r *rig) {
 				test(r, func(body func(t inner, n int) error) {
 					runs := 0
 					next = func(t inner) error {
@@ -46,7 +47,7 @@ func retried(t *testing.T, test func(r *rig, run func(body func(t inner, n int) 
 						return body(t, runs)
 					}
 					write(r, begin, amy, asTask)
-					pass(time.Minute)
+					bubble.Pass(time.Minute)
 				})
 			}, kind)
 		})
@@ -156,7 +157,7 @@ func TestAWriteThatChangesAfterASnapshotIsRefused(t *testing.T) {
 
 func TestASnapshotOfTheHandlersOwnGrainIsADeadlock(t *testing.T) {
 	own := grains.Write[none, none]("Account", "Own")
-	inBubble(t, func(_ *testing.T, r *rig) {
+	withHolds(t, func(_ *testing.T, r *rig) {
 		write(r, own, bob, none{})
 	}, accounts(grains.OnWrite(own, func(_ *account, turn *grains.SlowTurn, _ none) (none, error) {
 		txn, _ := snapshot(turn)

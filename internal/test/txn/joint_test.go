@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -80,10 +81,10 @@ func (r *rig) wantHolds(transactions int) {
 // delayCommits lets one commit begin, and delays it until release is called. The calls that follow meanwhile
 // share the next commit, for which the rule applies.
 func (r *rig) delayCommits(rule faultstore.Rule) (release func()) {
-	r.store.OnCommit(nil)
-	open := r.store.HoldCommits()
+	r.Store.OnCommit(nil)
+	open := r.Store.HoldCommits()
 	first := r.startAdd(keyIn(3, 0), 1)
-	r.store.OnBatch(rule)
+	r.Store.OnBatch(rule)
 	return func() {
 		open()
 		r.wantDone(first)
@@ -121,16 +122,16 @@ func failShard(shard uint32, status storage.Status, times int) faultstore.Rule {
 func TestATransactionWithinANodeTakesOneCommit(t *testing.T) {
 	withJoints(t, func(r *rig) {
 		r.add(ann, 10)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		var commits []string
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			commits = append(commits, fmt.Sprint(len(c.Batches), " batches, ", storage.JointEnd(c.Batches, 0), " joined"))
 			return c.Do()
 		})
 		txn := r.transfer(ann, bob, 3) // bob and cat are not loaded
 		balance.In(txn, cat, none{})
 		r.commit(txn)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if want := []string{"3 batches, 3 joined"}; !slices.Equal(commits, want) {
 			r.t.Errorf("the commits are %q, want %q", commits, want)
 		}
@@ -142,7 +143,7 @@ func TestATransactionWithinANodeTakesOneCommit(t *testing.T) {
 // The transaction only reads a deposit whose commit is in flight, so no shard has anything more to write.
 func TestTheReplyWaitsForTheJoint(t *testing.T) {
 	withJoints(t, func(r *rig) {
-		release := r.store.HoldCommits()
+		release := r.Store.HoldCommits()
 		deposit := r.startAdd(bob, 1)
 		txn := handles.NewTxn(r, ann)
 		balance.In(txn, bob, none{})
@@ -159,8 +160,8 @@ func TestTheReplyWaitsForTheJoint(t *testing.T) {
 func TestAJointFailsWithTheCommitBeforeIt(t *testing.T) {
 	withJoints(t, func(r *rig) {
 		r.want(balance, map[string]int{ann: 0, bob: 0})
-		r.store.OnBatch(failShard(1, storage.Refused, 1))
-		release := r.store.HoldCommits()
+		r.Store.OnBatch(failShard(1, storage.Refused, 1))
+		release := r.Store.HoldCommits()
 		deposit := r.startAdd(bob, 10)
 		spending := r.startCommit(r.transfer(bob, ann, 10))
 		release()
@@ -202,7 +203,7 @@ func TestAShardThatFailsTakesNoOtherCallsWithIt(t *testing.T) {
 			}
 
 			// The failing shard is not joined again, so no commit of another shard is lost.
-			r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+			r.Store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 				if b.Joint != 0 {
 					r.t.Errorf("shard %d is in a joint", b.Shard)
 				}
@@ -328,8 +329,8 @@ func (s newFormat) Info() storage.Info {
 func TestANewFormatWaitsForItsFeature(t *testing.T) {
 	withJoints(t, func(r *rig) {
 		var upgraded atomic.Bool
-		r.env.Store = newFormat{r.store}
-		r.env.Runtime = func(cfg *actors.Config) {
+		r.Env.Store = newFormat{r.Store}
+		r.Env.Runtime = func(cfg *actors.Config) {
 			cfg.UseFeature = func(name string) error {
 				if name == "joint-commits" && !upgraded.Load() {
 					return failure.New(failure.StateTooNew, "another node lacks the feature")
@@ -338,7 +339,7 @@ func TestANewFormatWaitsForItsFeature(t *testing.T) {
 			}
 		}
 		r.deploy()
-		r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+		r.Store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 			if b.Joint != 0 && !upgraded.Load() {
 				r.t.Errorf("shard %d is in a joint", b.Shard)
 			}
@@ -378,11 +379,11 @@ func TestAStepThatDoesNotReturnFreesAllShards(t *testing.T) {
 								r.t.Error("the transaction has committed")
 							}
 						})
-						pass(20 * time.Second)
+						bubble.Pass(20 * time.Second)
 						r.commit(r.transfer(ann, bob, 2))
 						r.add(cat, 5)
 						caller.Wait()
-						pass(time.Minute)
+						bubble.Pass(time.Minute)
 						r.deploy()
 						r.want(balance, map[string]int{ann: 8, bob: 2, cat: 5})
 					}, troublemakers())
@@ -420,7 +421,7 @@ func TestJointCommitsUnderFaults(t *testing.T) {
 		}
 		checked, joints := 0, 0
 		faults := rand.New(rand.NewPCG(seed, 0))
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(time.Duration(faults.IntN(3)) * time.Millisecond)
 			verdicts := c.Decide(func(b storage.Batch) (storage.Status, bool) {
 				if b.Joint != 0 {

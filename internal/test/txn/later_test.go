@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -74,16 +75,16 @@ func (r *rig) hold(key, method string) (commit func()) {
 func TestAHeldPurgeSparesLaterMessages(t *testing.T) {
 	for name, restarts := range map[string]bool{"in memory": false, "after a restart": true} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(_ *testing.T, r *rig) {
+			withHolds(t, func(_ *testing.T, r *rig) {
 				r.add(bob, 7)
 				commit := r.hold(bob, "Erase")
 				write(r, pay, ann, bob)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				if restarts {
 					r.deploy(payments())
 				}
 				commit()
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				r.want(balance, map[string]int{bob: 100})
 			}, payments())
 		})
@@ -100,14 +101,14 @@ func TestAPurgeSparesTheMessagesOfItsTransaction(t *testing.T) {
 			erase.In(txn, key, none{})
 			pay.In(txn, payer, key)
 			r.commit(txn)
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			r.want(balance, map[string]int{key: 200})
 		}
 	})
 }
 
 func TestASlowPurgeSparesLaterMessages(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(bob, 7)
 		erasing := start(func() error {
 			_, err := eraseSlowly.Call(t.Context(), r, bob, time.Second)
@@ -117,7 +118,7 @@ func TestASlowPurgeSparesLaterMessages(t *testing.T) {
 		if err := <-erasing; err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.want(balance, map[string]int{bob: 100})
 	}, payments())
 }
@@ -126,13 +127,13 @@ func TestAHeldPurgeDropsEarlierMessages(t *testing.T) {
 	var broken atomic.Bool
 	fragile := grains.Write[none, none]("Account", "Fragile")
 	poke := grains.Write[string, none]("Account", "Poke")
-	inBubble(t, func(_ *testing.T, r *rig) {
+	withHolds(t, func(_ *testing.T, r *rig) {
 		broken.Store(true)
 		write(r, poke, ann, bob)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.hold(bob, "Erase")()
 		broken.Store(false)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.want(notes, map[string]int{bob: 0})
 	}, payments(
 		grains.OnWrite(poke, func(_ *account, t *grains.Turn, to string) (none, error) {
@@ -161,14 +162,14 @@ func TestNoAttemptStartsWhileAHoldCancelsTasks(t *testing.T) {
 			<-t.Done()
 			return none{}, t.Err()
 		}, func(*account, *grains.Turn, grains.Result[none, none]) error { return nil }))
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		write(r, begin, bob, none{})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		commit := r.hold(bob, "Erase")
 		r.deploy(kind) // the interrupted task is still queued
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		commit()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if n := attempts.Load(); n != 1 {
 			t.Errorf("the task has had %d attempts, want only the one from before the hold", n)
 		}
@@ -179,16 +180,16 @@ func TestAHeldReminderSkipsTheTickThatItsHandlerHasSkipped(t *testing.T) {
 	const period = 10 * time.Second
 	var first time.Time
 	set := grains.Write[none, none]("Account", "Set")
-	inBubble(t, func(_ *testing.T, r *rig) {
+	withHolds(t, func(_ *testing.T, r *rig) {
 		first = time.Now().Add(period)
 		write(r, set, bob, none{})
 		first = first.Add(period)
 		commit := r.hold(bob, "Set")
-		pass(period + time.Second)
+		bubble.Pass(period + time.Second)
 		commit()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.want(notes, map[string]int{bob: 0})
-		pass(period)
+		bubble.Pass(period)
 		r.want(notes, map[string]int{bob: 1})
 	}, accounts(grains.OnWrite(set, func(_ *account, t *grains.Turn, _ none) (none, error) {
 		note.Send(t, t.Key(), none{}, grains.Named("tick"), grains.Every(period), grains.At(first))

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire/callinfo"
@@ -19,15 +20,15 @@ import (
 // kill replaces the node by one whose shards have lost their owner.
 func (r *rig) kill(kinds ...*grains.Kind) {
 	r.t.Helper()
-	r.env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
+	r.Env.Runtime = func(cfg *actors.Config) { cfg.CountsCrashes = true }
 	r.deploy(kinds...)
 	for shard := range uint32(shards) {
 		r.want(balance, map[string]int{keyIn(shard, 0): 0})
 	}
-	pass(time.Second)
-	r.store.OnCommit(faultstore.Refuse)
+	bubble.Pass(time.Second)
+	r.Store.OnCommit(faultstore.Refuse)
 	r.deploy(kinds...)
-	pass(time.Second)
+	bubble.Pass(time.Second)
 }
 
 func TestOnlyAResentTransactionIsMarked(t *testing.T) {
@@ -35,7 +36,7 @@ func TestOnlyAResentTransactionIsMarked(t *testing.T) {
 		withJoints(t, func(r *rig) {
 			r.kill()
 			r.want(balance, map[string]int{ann: 0, bob: 0, cat: 0})
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			var marked []int // before each joint
 			count := func() (n int) {
 				for shard := range uint32(shards) {
@@ -43,7 +44,7 @@ func TestOnlyAResentTransactionIsMarked(t *testing.T) {
 				}
 				return n
 			}
-			r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 				if c.Batches[0].Joint != 0 {
 					marked = append(marked, count())
 				}

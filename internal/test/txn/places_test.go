@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -128,7 +128,7 @@ func ledgers[L any](line L) *grains.Kind {
 func (p place) fill(r *rig, held bool) {
 	r.t.Helper()
 	write(r, enterLine, bob, "nowhere")
-	pass(time.Second)
+	bubble.Pass(time.Second)
 	r.refuseCommits(p, -1)
 	tables := p.tables
 	if !held || p.later {
@@ -141,7 +141,7 @@ func (p place) fill(r *rig, held bool) {
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		pass(time.Second / 2)
+		bubble.Pass(time.Second / 2)
 		r.deleteDelivered(p)
 	}
 	if held {
@@ -157,7 +157,7 @@ func (p place) fill(r *rig, held bool) {
 		}
 		r.refuseCommits(p, 1)
 		r.commit(txn)
-		pass(time.Second / 2)
+		bubble.Pass(time.Second / 2)
 	}
 	if got := r.tablesWithMemo(); got != tables {
 		r.t.Fatalf("the value is in the tables %q, want %q", got, tables)
@@ -181,7 +181,7 @@ func (r *rig) deleteDelivered(p place) {
 // refuseCommits makes the store refuse the commits of cat's shard if the place needs that. It also refuses
 // those of bob's shard after the given number, unless that is negative.
 func (r *rig) refuseCommits(p place, accepted int) {
-	r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+	r.Store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 		if (b.Shard == 1 && accepted == 0) || (b.Shard == 2 && p.undelivered) {
 			return storage.Refused, false
 		}
@@ -196,7 +196,7 @@ func (r *rig) tablesWithMemo() string {
 	r.t.Helper()
 	var tables []byte
 	for shard := range uint32(shards) {
-		err := r.store.Inner().Scan(r.t.Context(), shard, nil, nil, func(key, value []byte) bool {
+		err := r.Store.Inner().Scan(r.t.Context(), shard, nil, nil, func(key, value []byte) bool {
 			if bytes.Contains(key, []byte(memo)) || bytes.Contains(value, []byte(memo)) {
 				tables = append(tables, key[0])
 			}
@@ -223,7 +223,7 @@ func TestEveryPlaceOfAValueIsKnown(t *testing.T) {
 			for feature, check := range checks {
 				t.Run(fmt.Sprintf("%s/held=%t/%s", p.name, held, feature), func(t *testing.T) {
 					t.Parallel()
-					inBubble(t, func(_ *testing.T, r *rig) {
+					withHolds(t, func(_ *testing.T, r *rig) {
 						p.fill(r, held)
 						check(p, r)
 					}, ledgers(lineInCents{500, memo}))
@@ -235,13 +235,9 @@ func TestEveryPlaceOfAValueIsKnown(t *testing.T) {
 
 // checkTypes checks that a program cannot start if it would read the value as zero.
 func (p place) checkTypes(r *rig) {
-	r.stop()
-	r.store.OnCommit(nil)
-	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: shards, Kinds: []*grains.Kind{ledgers(lineInAmount{})}}
-	n, err := node.OpenIn(r.t.Context(), cfg, r.env)
-	if err == nil {
-		r.Node = n
-	}
+	r.Stop()
+	r.Store.OnCommit(nil)
+	err := r.TryDeploy(ledgers(lineInAmount{}))
 	if !strings.Contains(fmt.Sprint(err), p.label+".Cents is gone") {
 		r.t.Errorf("the start did not refuse %s, and returned %v", p.label, err)
 	}
@@ -288,12 +284,12 @@ func (p place) checkExport(r *rig) {
 // checkPurge checks that no record has the value after a purge of bob, a purge of the grain that has got his
 // messages, and a compaction. The first purge begins before a hold has had time to end.
 func (place) checkPurge(r *rig) {
-	r.store.OnCommit(nil)
+	r.Store.OnCommit(nil)
 	for _, key := range []string{bob, cat} {
 		if _, err := r.Purge(r.t.Context(), &quernv1.MaintenanceServicePurgeRequest{Kind: "Ledger", Key: key}); err != nil {
 			r.t.Fatal(err)
 		}
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 	}
 	if _, err := r.CompactStore(r.t.Context(), new(quernv1.MaintenanceServiceCompactRequest)); err != nil {
 		r.t.Fatal(err)

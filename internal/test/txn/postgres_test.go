@@ -12,11 +12,11 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
@@ -26,18 +26,11 @@ func TestJointsOnPostgres(t *testing.T) {
 	seed, server := seeds.One(t), testservice.Postgres(t)
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
-	r := &rig{t: t}
-	t.Cleanup(r.stop)
-	restart := func() {
-		r.stop()
-		cfg := node.Config{Node: "test", Store: server.URL(), Shards: 16, Kinds: []*grains.Kind{accounts()}, Logger: slog.New(slog.DiscardHandler)}
-		n, err := node.OpenIn(ctx, cfg, node.Environment{})
-		if err != nil {
-			t.Fatal(err)
-		}
-		r.Node = n
-	}
-	restart()
+	r := &rig{testnode.New(t), t}
+	r.Config = node.Config{Node: "test", Store: server.URL(), Shards: 16, Logger: slog.New(slog.DiscardHandler)}
+	r.Env.Store = nil
+	r.StopMayFail = true
+	r.Deploy(accounts())
 	key := func(i int) string { return fmt.Sprint("k", i) }
 	for i := range accountCount {
 		r.add(key(i), each)
@@ -94,7 +87,7 @@ func TestJointsOnPostgres(t *testing.T) {
 	if held > done.Load()/2 {
 		t.Error("too few transfers have used joints")
 	}
-	restart()
+	r.Deploy(accounts())
 	for i := range accountCount {
 		r.want(balance, map[string]int{key(i): each + int(moved[i].Load())})
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/op"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -77,7 +78,7 @@ func attempt(number uint64, began int64) *storev1.Attempt {
 }
 
 func TestReadsWaitForAHold(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		hold := r.prepare(bob, attempt(1, 1))
 		read := start(func() int {
 			n, err := balance.Call(t.Context(), r, bob, none{})
@@ -96,7 +97,7 @@ func TestReadsWaitForAHold(t *testing.T) {
 }
 
 func TestAGrainThatIsOnlyReadIsHeld(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.delayReads(2, 100*time.Millisecond)
 		txn := handles.NewTxn(r, ann)
 		first, second := balance.In(txn, bob, none{}), balance.In(txn, ann, none{})
@@ -115,7 +116,7 @@ func TestAGrainThatIsOnlyReadIsHeld(t *testing.T) {
 }
 
 func TestAHoldIsDurableBeforeItCounts(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
 		r.refuseShard(1, 0)
 		wantError(t, r.transfer(ann, bob, 3).Commit(t.Context()), failure.Overloaded, "the store refused")
@@ -127,7 +128,7 @@ func TestAHoldIsDurableBeforeItCounts(t *testing.T) {
 func TestARetryThatOvertakesIsAppliedOnce(t *testing.T) {
 	inEachWay(t, func(t *testing.T, r *rig) {
 		r.add(bob, 10)
-		release := r.store.HoldCommits()
+		release := r.Store.HoldCommits()
 		commit := func() error { return r.transfer(bob, cat, 3).IdempotencyKey("once").Commit(t.Context()) }
 		first, second := start(commit), start(commit)
 		release()
@@ -139,7 +140,7 @@ func TestARetryThatOvertakesIsAppliedOnce(t *testing.T) {
 }
 
 func TestADecisionCommitsOnlyItsOwnHolds(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
 		r.refuseShard(1, 1)
 		r.commit(r.transfer(ann, bob, 3))
@@ -155,7 +156,7 @@ func TestADecisionCommitsOnlyItsOwnHolds(t *testing.T) {
 }
 
 func TestFinishEndsOnlyItsOwnHold(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		hold := r.prepare(bob, attempt(1, 1))
 		if err := r.finish(bob, hold.GetNumber()-1, true); err != nil {
 			t.Fatal(err)
@@ -165,9 +166,9 @@ func TestFinishEndsOnlyItsOwnHold(t *testing.T) {
 }
 
 func TestNoHoldCommitsBeforeTheDecisionIsDurable(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			return c.Decide(func(b storage.Batch) (storage.Status, bool) {
 				if b.Shard != 0 {
 					return storage.Done, true
@@ -182,13 +183,13 @@ func TestNoHoldCommitsBeforeTheDecisionIsDurable(t *testing.T) {
 }
 
 func TestADecisionStaysUntilItsHoldsHaveEndedDurably(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
 		r.refuseShard(1, 1)
 		r.commit(r.transfer(ann, bob, 3))
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		r.deploy()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if left := r.decisions(); len(left) > 0 { // without any call that loads bob
 			t.Errorf("the decisions %v are still stored", left)
 		}
@@ -197,7 +198,7 @@ func TestADecisionStaysUntilItsHoldsHaveEndedDurably(t *testing.T) {
 }
 
 func TestAForgottenHoldAsksItsHome(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.prepare(bob, attempt(1, 1))
 		began := time.Now()
 		r.want(balance, map[string]int{bob: 0})
@@ -208,7 +209,7 @@ func TestAForgottenHoldAsksItsHome(t *testing.T) {
 }
 
 func TestTheHoldsOfARunningAttemptAreNotAborted(t *testing.T) {
-	inBubble(t, func(_ *testing.T, r *rig) {
+	withHolds(t, func(_ *testing.T, r *rig) {
 		r.add(bob, 10)
 		r.delayReads(2, 900*time.Millisecond)
 		r.commit(r.transfer(bob, cat, 3))
@@ -217,7 +218,7 @@ func TestTheHoldsOfARunningAttemptAreNotAborted(t *testing.T) {
 }
 
 func TestAFormerOwnerGivesNoAnswer(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		const ofLaterEpoch = 1 << 62
 		_, err := r.outcome(&storev1.Decision{Attempt: ofLaterEpoch})
 		wantError(t, err, failure.NotOwner, "")
@@ -226,7 +227,7 @@ func TestAFormerOwnerGivesNoAnswer(t *testing.T) {
 }
 
 func TestATryThatMayHaveOtherHoldsDoesNotWait(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.prepare(bob, attempt(2, 5))
 		for _, by := range []*storev1.Attempt{attempt(1, 4), attempt(3, 6)} {
 			if got := r.prepare(bob, by).GetStatus(); got != conflict {
@@ -239,7 +240,7 @@ func TestATryThatMayHaveOtherHoldsDoesNotWait(t *testing.T) {
 // TestPowerFailure cuts the power after each number of batches in turn.
 func TestPowerFailure(t *testing.T) {
 	for cut, reached := 0, true; reached; cut++ {
-		inBubble(t, func(t *testing.T, r *rig) {
+		withHolds(t, func(t *testing.T, r *rig) {
 			r.add(ann, 10)
 			r.add(bob, 10)
 			commit := func() error {
@@ -249,7 +250,7 @@ func TestPowerFailure(t *testing.T) {
 				return txn.Commit(t.Context())
 			}
 			left := cut
-			r.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+			r.Store.OnBatch(func(storage.Batch) (storage.Status, bool) {
 				left--
 				if left >= 0 {
 					return storage.Done, true
@@ -257,7 +258,7 @@ func TestPowerFailure(t *testing.T) {
 				return storage.Unclear, false
 			})
 			err := commit()
-			pass(3 * time.Second)
+			bubble.Pass(3 * time.Second)
 			r.deploy()
 			reached = left < 0
 			check := func(applied int) {
@@ -286,7 +287,7 @@ func TestContention(t *testing.T) {
 		for _, key := range keys {
 			r.add(key, 1000)
 		}
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(2 * time.Millisecond)
 			return c.Do()
 		})

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -39,7 +40,7 @@ func (r *rig) order(key string, refused bool) error {
 func (r *rig) secrets() (n int) {
 	r.t.Helper()
 	for shard := range uint32(shards) {
-		err := r.store.Inner().Scan(r.t.Context(), shard, []byte{0}, []byte{0xff}, func(_, value []byte) bool {
+		err := r.Store.Inner().Scan(r.t.Context(), shard, []byte{0}, []byte{0xff}, func(_, value []byte) bool {
 			if bytes.Contains(value, []byte(secret)) {
 				n++
 			}
@@ -103,7 +104,7 @@ func TestAPurgeErasesTheResultOfItsOwnTransaction(t *testing.T) {
 		if got, _ := last.Value(); got != secret {
 			r.t.Errorf("got %q", got)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if n := r.secrets(); n != 0 {
 			r.t.Errorf("%d records have the address", n)
 		}
@@ -118,7 +119,7 @@ func TestAResultWithoutDataOfThePurgedGrainStays(t *testing.T) {
 			add.In(txn, cat, 1)
 			erase.In(txn, key, none{})
 			r.commit(txn)
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		r.want(balance, map[string]int{cat: 1})
 	})
@@ -127,7 +128,7 @@ func TestAResultWithoutDataOfThePurgedGrainStays(t *testing.T) {
 func TestAPurgeSparesTheResultsOfLaterTransactions(t *testing.T) {
 	atHomeAndAway(t, func(r *rig, key string) {
 		r.deploy(customers())
-		release := r.store.HoldCommits()
+		release := r.Store.HoldCommits()
 		purged := start(func() error {
 			_, err := erase.Call(r.t.Context(), r, key, none{})
 			return err
@@ -135,7 +136,7 @@ func TestAPurgeSparesTheResultsOfLaterTransactions(t *testing.T) {
 		ordered := start(func() error { return r.order(key, false) })
 		release()
 		err := errors.Join(<-purged, <-ordered)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if err := errors.Join(err, r.order(key, false)); err != nil {
 			r.t.Error(err)
 		}
@@ -144,7 +145,7 @@ func TestAPurgeSparesTheResultsOfLaterTransactions(t *testing.T) {
 
 // The second transaction reaches bob before its home has stored the result of the first.
 func TestAPurgeErasesAResultWhoseKeyWasMisused(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		ask := func(refuses bool) error {
 			txn := handles.NewTxn(r, ann).IdempotencyKey("once")
 			address.In(txn, bob, refuses)
@@ -170,20 +171,20 @@ func TestAPurgeErasesAResultWhoseKeyWasMisused(t *testing.T) {
 }
 
 func TestAPurgeThatFailsErasesNoResult(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		if err := r.order(bob, false); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.refuseShard(1, 0)
-		release := r.store.HoldCommits()
+		release := r.Store.HoldCommits()
 		purged := start(func() error {
 			_, err := erase.Call(t.Context(), r, bob, none{})
 			return err
 		})
 		release()
 		wantError(t, <-purged, failure.Overloaded, "")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if err := r.order(bob, false); err != nil {
 			t.Error(err)
 		}
@@ -191,12 +192,12 @@ func TestAPurgeThatFailsErasesNoResult(t *testing.T) {
 }
 
 func TestAPurgeWaitsForTheHomeOfAResult(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		if err := r.order(bob, false); err != nil {
 			t.Fatal(err)
 		}
-		pass(2 * time.Second)
-		r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+		bubble.Pass(2 * time.Second)
+		r.Store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 			if b.Shard == 0 {
 				return storage.Refused, false
 			}
@@ -208,7 +209,7 @@ func TestAPurgeWaitsForTheHomeOfAResult(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		for r.secrets() > 0 && ctx.Err() == nil {
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		if n := r.secrets(); n != 0 {
 			t.Errorf("%d records have the address", n)
@@ -226,7 +227,7 @@ func TestAResultOrAReceiptDoesNotWriteAStateAgain(t *testing.T) {
 			r.commit(txn)
 		}
 		commit("sets the timers of the results")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		before := r.metric("quern_shard_commit_records_total")
 		commit("counted")
 		if got := r.metric("quern_shard_commit_records_total") - before; got != 4 {

@@ -1,10 +1,8 @@
 package txn_test
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -13,9 +11,10 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 )
@@ -79,77 +78,59 @@ func keyIn(shard uint32, n int) string {
 // ann and amy are in shard 0, which is the usual home. The others have shards of their own.
 var ann, amy, bob, cat = keyIn(0, 0), keyIn(0, 1), keyIn(1, 0), keyIn(2, 0)
 
-// rig is a node in a bubble, on a store that outlives it.
+// rig is a node with helpers for accounts.
 type rig struct {
-	*node.Node
+	*testnode.Rig
 
-	t     *testing.T
-	store *faultstore.Store
-	env   node.Environment
+	t *testing.T
 }
 
-// inBubble runs a test on a node that has the given kinds, or else the plain accounts. Its store writes no joints, so
+// withHolds runs a test on a node that has the given kinds, or else the plain accounts. Its store writes no joints, so
 // transactions use holds, as they do between nodes.
-func inBubble(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
+func withHolds(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
 	t.Helper()
-	onStore(t, false, test, kinds)
+	bubble.Run(t, deployed(false, kinds), test)
 }
 
-// withJoints is like inBubble, on a store that writes joints.
+// withJoints is like withHolds, on a store that writes joints.
 func withJoints(t *testing.T, test func(*rig), kinds ...*grains.Kind) {
 	t.Helper()
-	onStore(t, true, func(_ *testing.T, r *rig) { test(r) }, kinds)
+	bubble.Run(t, deployed(true, kinds), func(_ *testing.T, r *rig) { test(r) })
 }
 
 // inEachWay runs a test with holds and with joints.
 func inEachWay(t *testing.T, test func(*testing.T, *rig), kinds ...*grains.Kind) {
 	t.Helper()
-	t.Run("holds", func(t *testing.T) { inBubble(t, test, kinds...) })
-	t.Run("joints", func(t *testing.T) { onStore(t, true, test, kinds) })
+	t.Run("holds", func(t *testing.T) { withHolds(t, test, kinds...) })
+	t.Run("joints", func(t *testing.T) { bubble.Run(t, deployed(true, kinds), test) })
 }
 
-func onStore(t *testing.T, joints bool, test func(*testing.T, *rig), kinds []*grains.Kind) {
-	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		r := &rig{t: t, store: faultstore.Durable(shards)}
-		r.store.OfferJoints(joints)
-		r.store.KeepOpen()
-		r.env.Store = r.store
-		t.Cleanup(r.stop)
+// deployed returns a setup for bubble.Run.
+func deployed(joints bool, kinds []*grains.Kind) func(*testing.T) *rig {
+	return func(t *testing.T) *rig {
+		t.Helper()
+		r := &rig{testnode.On(t, faultstore.Durable(shards)), t}
+		r.StopMayFail = true
+		r.Store.OfferJoints(joints)
 		r.deploy(kinds...)
-		test(t, r)
-	})
-}
-
-func (r *rig) stop() {
-	if r.Node != nil {
-		if err := r.Close(context.WithoutCancel(r.t.Context())); err != nil {
-			r.t.Log(err) // some tests stop a node whose store is broken
-		}
+		return r
 	}
-	r.Node = nil
 }
 
-// deploy starts the node on a healthy store, after stopping the previous one.
+// deploy is like Deploy, but repairs the store between the two nodes. The default kind is that of the plain accounts.
 func (r *rig) deploy(kinds ...*grains.Kind) {
 	r.t.Helper()
-	r.stop()
-	r.store.OnCommit(nil)
+	r.Stop()
+	r.Store.OnCommit(nil)
 	if kinds == nil {
 		kinds = []*grains.Kind{accounts()}
 	}
-	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: shards, Kinds: kinds}
-	cfg.Logger = slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelError}))
-	n, err := node.OpenIn(r.t.Context(), cfg, r.env)
-	if err != nil {
-		r.t.Fatal(err)
-	}
-	r.Node = n
+	r.Deploy(kinds...)
 }
 
 // refuseShard makes the store refuse the commits of a shard, after it has accepted the given number.
 func (r *rig) refuseShard(shard uint32, accepted int) {
-	r.store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
+	r.Store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 		if b.Shard != shard {
 			return storage.Done, true
 		}
@@ -163,7 +144,7 @@ func (r *rig) refuseShard(shard uint32, accepted int) {
 
 // delayReads makes each read of a shard take some time. A try keeps its other holds while a grain is loaded.
 func (r *rig) delayReads(shard uint32, d time.Duration) {
-	r.store.OnRead(func(read faultstore.Read) error {
+	r.Store.OnRead(func(read faultstore.Read) error {
 		if read.Shard == shard && !read.OfBlocks() {
 			<-time.After(d)
 		}
@@ -206,16 +187,10 @@ func (r *rig) want(m grains.ReadMethod[none, int], replies map[string]int) {
 // stored returns a record, or nil.
 func (r *rig) stored(shard uint32, key []byte) (value []byte) {
 	r.t.Helper()
-	if err := r.store.Inner().Read(r.t.Context(), shard, [][]byte{key}, func(_ int, v []byte) { value = append(value, v...) }); err != nil {
+	if err := r.Store.Inner().Read(r.t.Context(), shard, [][]byte{key}, func(_ int, v []byte) { value = append(value, v...) }); err != nil {
 		r.t.Fatal(err)
 	}
 	return value
-}
-
-// pass lets time pass in the bubble.
-func pass(d time.Duration) {
-	<-time.After(d)
-	synctest.Wait()
 }
 
 // start runs a function until it blocks, without letting time pass, and returns a channel for its result.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/storage"
@@ -19,7 +20,7 @@ import (
 
 // slowCommits makes each commit take 2 ms, without which no two transactions would meet.
 func (r *rig) slowCommits() {
-	r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 		<-time.After(2 * time.Millisecond)
 		return c.Do()
 	})
@@ -120,9 +121,9 @@ func TestARushDrainsAtFullSpeed(t *testing.T) {
 }
 
 func TestARushMayExceedTheQueueAndThePatienceOfOtherCalls(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		const n = 1100
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(7 * time.Millisecond)
 			return c.Do()
 		})
@@ -142,15 +143,15 @@ func TestARushMayExceedTheQueueAndThePatienceOfOtherCalls(t *testing.T) {
 }
 
 func TestOtherCallsAndMessagesPassARush(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		const n = 200
 		r.slowCommits()
 		of := func(int) (string, []string) { return ann, []string{cat} }
 		rush := start(func() any { r.run(of, n, n); return nil })
-		pass(20 * time.Millisecond)
+		bubble.Pass(20 * time.Millisecond)
 		write(r, book, bob, "rent") // sends a note to cat
 		write(r, note, cat, none{})
-		pass(50 * time.Millisecond)
+		bubble.Pass(50 * time.Millisecond)
 		r.want(notes, map[string]int{cat: 2})
 		if done, err := balance.Call(t.Context(), r, cat, none{}); done > n/2 || err != nil {
 			t.Errorf("the calls have waited for %d of %d transactions: %v", done, n, err)
@@ -176,7 +177,7 @@ func (r *rig) keepBusy(callers int, each time.Duration, keys ...string) (stop fu
 				}
 			})
 		}
-		pass(each / 3) // the handlers of different grains do not end together
+		bubble.Pass(each / 3) // the handlers of different grains do not end together
 	}
 	return func() {
 		stopped.Store(true)
@@ -207,16 +208,16 @@ func TestATransactionDoesNotStarveBehindSlowHandlers(t *testing.T) {
 func TestATransactionDoesNotStarveBehindSlowMessages(t *testing.T) {
 	const each, backlog = 300 * time.Millisecond, 200
 	flood := grains.Write[none, none]("Account", "Flood")
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.slowCommits()
 		write(r, flood, ann, none{})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		ctx, cancel := context.WithTimeout(t.Context(), 5*each)
 		defer cancel()
 		if err := r.transfer(bob, cat, 0).Commit(ctx); err != nil {
 			t.Error(err)
 		}
-		pass(backlog * each)
+		bubble.Pass(backlog * each)
 	}, accounts(grains.OnWrite(flood, func(_ *account, t *grains.Turn, _ none) (none, error) {
 		for range backlog {
 			nap.Send(t, bob, each)
@@ -227,7 +228,7 @@ func TestATransactionDoesNotStarveBehindSlowMessages(t *testing.T) {
 }
 
 func TestSlowHandlersDoNotSetThePaceOfARush(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		const n = 150
 		r.slowCommits()
 		defer r.keepBusy(2, 500*time.Millisecond, "seat0")()
@@ -242,7 +243,7 @@ func TestSlowHandlersDoNotSetThePaceOfARush(t *testing.T) {
 
 // TestASlowRushDoesNotStarveWrites has each transaction hold one grain while it waits for a slow handler of another.
 func TestASlowRushDoesNotStarveWrites(t *testing.T) {
-	inBubble(t, func(_ *testing.T, r *rig) {
+	withHolds(t, func(_ *testing.T, r *rig) {
 		const n = 24
 		r.slowCommits()
 		defer r.keepBusy(2, 500*time.Millisecond, bob, cat)()
@@ -251,7 +252,7 @@ func TestASlowRushDoesNotStarveWrites(t *testing.T) {
 }
 
 func TestTransactionsDoNotStarveSlowHandlers(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		const n, naps = 300, 5
 		r.slowCommits()
 		of := func(int) (string, []string) { return ann, []string{bob, cat} }
@@ -271,7 +272,7 @@ func TestTransactionsDoNotStarveSlowHandlers(t *testing.T) {
 func TestACycleThroughAQueueingTryEnds(t *testing.T) {
 	first, second := min(bob, cat), max(bob, cat)
 	tip := grains.Write[none, none]("Account", "Tip")
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		napping := start(func() error { _, err := nap.Call(t.Context(), r, first, 10*time.Millisecond); return err })
 		tipping := start(func() error { _, err := tip.Call(t.Context(), r, second, none{}); return err })
 		began := time.Now()

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // indexedAccounts does not track its changes, so only totals need to know which of its grains are held.
@@ -31,10 +32,10 @@ func TestTotalsOfAHeldGrain(t *testing.T) {
 		"aborted":   {1, "[{1 1 1} {5 1 5}]", "[]"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			withHolds(t, func(t *testing.T, r *rig) {
 				r.add(ann, tt.funds)
 				r.add(bob, 5)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				r.refuseShard(1, 1) // the hold is stored, and cannot end
 				if err := r.transfer(ann, bob, 2).Commit(t.Context()); errors.Is(err, noFunds) != (tt.funds < 2) {
 					t.Fatal(err)

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -25,11 +26,11 @@ import (
 func atHomeAndAway(t *testing.T, test func(r *rig, key string), kinds ...*grains.Kind) {
 	t.Helper()
 	for name, key := range map[string]string{"home": amy, "away": bob} {
-		t.Run(name, func(t *testing.T) { inBubble(t, func(_ *testing.T, r *rig) { test(r, key) }, kinds...) })
+		t.Run(name, func(t *testing.T) { withHolds(t, func(_ *testing.T, r *rig) { test(r, key) }, kinds...) })
 	}
 	t.Run("home without a cache", func(t *testing.T) { // a step that needs entries is held
-		inBubble(t, func(_ *testing.T, r *rig) {
-			r.env.EntryCacheBytes = 1
+		withHolds(t, func(_ *testing.T, r *rig) {
+			r.Env.EntryCacheBytes = 1
 			r.deploy(kinds...)
 			test(r, amy)
 		}, kinds...)
@@ -80,15 +81,15 @@ func TestARefusalChangesNothingAndIsStored(t *testing.T) {
 }
 
 func TestATransactionInOneShardTakesOneCommit(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
 		var batches atomic.Int32
-		r.store.OnBatch(func(storage.Batch) (storage.Status, bool) {
+		r.Store.OnBatch(func(storage.Batch) (storage.Status, bool) {
 			batches.Add(1)
 			return storage.Done, true
 		})
 		r.commit(r.transfer(ann, amy, 3))
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		if batches.Load() != 1 {
 			t.Errorf("got %d batches", batches.Load())
 		}
@@ -148,7 +149,7 @@ func TestAllEffectsHappenTogether(t *testing.T) {
 			if got, _ := last.Value(); got != n {
 				t.Errorf("the line has been booked %d times, want %d", got, n)
 			}
-			pass(2 * time.Minute)
+			bubble.Pass(2 * time.Minute)
 			r.want(entries, map[string]int{key: 1 + n})
 			r.want(notes, map[string]int{key: 11 * n, cat: n})
 		}
@@ -156,21 +157,21 @@ func TestAllEffectsHappenTogether(t *testing.T) {
 		book.In(txn, key, "rent")
 		remove.In(txn, key, none{})
 		r.commit(txn)
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		r.want(entries, map[string]int{key: 0})
 		r.want(notes, map[string]int{key: 0, cat: 5})
 	}, bookkeeping())
 }
 
 func TestAHoldIsAdoptedAfterARestart(t *testing.T) {
-	inBubble(t, func(_ *testing.T, r *rig) {
+	withHolds(t, func(_ *testing.T, r *rig) {
 		r.refuseShard(1, 1)
 		txn := r.transfer(ann, bob, 0)
 		add.In(txn, bob, 4)
 		book.In(txn, bob, "rent")
 		r.commit(txn)
 		r.deploy(bookkeeping())
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		r.want(balance, map[string]int{bob: 4})
 		r.want(entries, map[string]int{bob: 2})
 		r.want(notes, map[string]int{bob: 11, cat: 1})
@@ -183,7 +184,7 @@ func TestMessagesAndExpiryWaitForAHold(t *testing.T) {
 		add.Send(t, to, 10)
 		return none{}, nil
 	}))
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		counter := handles.NewCounter(r, bob)
 		_, err := counter.Add(t.Context(), 1)
 		if _, failed := counter.Expire(t.Context(), 300*time.Millisecond); err != nil || failed != nil {
@@ -198,7 +199,7 @@ func TestMessagesAndExpiryWaitForAHold(t *testing.T) {
 		if err = errors.Join(err, <-committed); err != nil {
 			t.Fatal(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.want(balance, map[string]int{bob: 11})
 		if left := r.stored(1, []byte("s\x07counter"+bob)); left != nil {
 			t.Errorf("the counter has not expired: %q", left)
@@ -207,8 +208,8 @@ func TestMessagesAndExpiryWaitForAHold(t *testing.T) {
 }
 
 func TestMessagesGetTheirTurnsBetweenHolds(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
-		r.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	withHolds(t, func(t *testing.T, r *rig) {
+		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 			<-time.After(5 * time.Millisecond)
 			return c.Do()
 		})
@@ -223,11 +224,11 @@ func TestMessagesGetTheirTurnsBetweenHolds(t *testing.T) {
 				}
 			})
 		}
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		if _, err := book.Call(t.Context(), r, bob, "rent"); err != nil { // sends a note to cat
 			t.Error(err)
 		}
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.want(notes, map[string]int{cat: 1})
 		stop.Store(true)
 		workers.Wait()
@@ -267,13 +268,13 @@ func TestScansSeeAnAcknowledgedTransaction(t *testing.T) {
 	}
 	for name, scan := range scans {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			withHolds(t, func(t *testing.T, r *rig) {
 				r.add(ann, 10)
 				r.add(bob, 1)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				r.refuseShard(1, 1)
 				r.commit(r.transfer(ann, bob, 2))
-				time.AfterFunc(time.Second, func() { r.store.OnCommit(nil) })
+				time.AfterFunc(time.Second, func() { r.Store.OnCommit(nil) })
 				if got, err := scan(t.Context(), r); got != "3" || err != nil {
 					t.Errorf("got %q, %v; want the balance 3", got, err)
 				}
@@ -283,13 +284,13 @@ func TestScansSeeAnAcknowledgedTransaction(t *testing.T) {
 }
 
 func TestAnAbortedHoldLeavesNoIndexEntry(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(bob, 1)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		wantError(t, r.transfer(cat, bob, 2).Commit(t.Context()), noFunds, "")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		n := 0
-		if err := r.store.Inner().Scan(t.Context(), 1, []byte{'i'}, []byte{'j'}, func(_, _ []byte) bool { n++; return true }); n != 1 || err != nil {
+		if err := r.Store.Inner().Scan(t.Context(), 1, []byte{'i'}, []byte{'j'}, func(_, _ []byte) bool { n++; return true }); n != 1 || err != nil {
 			t.Errorf("the index has %d entries, %v", n, err)
 		}
 	}, accounts(grains.OnIndex(byBalance, func(a *account) []int { return []int{a.Balance} })))
@@ -415,7 +416,7 @@ func TestAHandlerThatDoesNotReturn(t *testing.T) {
 		if err := txn.Commit(t.Context()); err == nil {
 			t.Error("the transaction has committed")
 		}
-		pass(10 * time.Minute)
+		bubble.Pass(10 * time.Minute)
 		r.want(balance, map[string]int{cat: 0, key: 0})
 	}, kind)
 }
@@ -560,12 +561,12 @@ func TestStoredRepliesFollowTheirTypes(t *testing.T) {
 }
 
 func TestOperatorsSeeALongHold(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
 		r.refuseShard(1, 1)
 		r.commit(r.transfer(ann, bob, 1))
-		r.stop()
-		r.store.OnRead(func(read faultstore.Read) error {
+		r.Stop()
+		r.Store.OnRead(func(read faultstore.Read) error {
 			if read.Shard == 0 {
 				return faultstore.ErrInjected
 			}
@@ -575,7 +576,7 @@ func TestOperatorsSeeALongHold(t *testing.T) {
 		_, err := balance.Call(t.Context(), r, bob, none{})
 		home := fmt.Sprintf("%q in shard 0", ann)
 		wantError(t, err, failure.Overloaded, home)
-		pass(15 * time.Second)
+		bubble.Pass(15 * time.Second)
 		if found, err := r.Activity(t.Context(), new(quernv1.MaintenanceServiceActivityRequest)); !slices.ContainsFunc(found.GetFindings(), func(f *quernv1.Finding) bool {
 			return f.GetAlert() == "QuernGrainHeld" && strings.Contains(f.GetWhat(), home)
 		}) {
@@ -586,15 +587,15 @@ func TestOperatorsSeeALongHold(t *testing.T) {
 		if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: bob, Request: command, Reply: &reply}); !strings.Contains(string(reply.GetReply()), ann) {
 			t.Errorf("the hold is %s, %v", reply.GetReply(), err)
 		}
-		r.store.OnRead(nil)
+		r.Store.OnRead(nil)
 		r.want(balance, map[string]int{ann: 9, bob: 1})
 	})
 }
 
 func TestAnOlderNodeRefusesBeforeAnyChange(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	withHolds(t, func(t *testing.T, r *rig) {
 		r.add(ann, 10)
-		r.env.Features = "collections"
+		r.Env.Features = "collections"
 		r.deploy()
 		wantError(t, r.transfer(ann, bob, 1).Commit(t.Context()), failure.StateTooNew, "transactions")
 		r.commit(r.transfer(ann, amy, 1))

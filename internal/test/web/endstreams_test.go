@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 func endStreams(t *testing.T, node *quern.Node, user string) {
@@ -44,12 +45,12 @@ func TestEndStreams(t *testing.T) {
 		}
 
 		late := serveStream(openToAll(node), p.request(t, "ann")) // its login may have been checked before the end
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		if !late.ended.Load() {
 			t.Error("a stream that was in its login goes on")
 		}
 		again := serveStream(openToAll(node), p.request(t, "ann"))
-		pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		for i, s := range append(bobs, again) {
 			if s.ended.Load() {
 				t.Errorf("stream %d, of another user or a new login, has ended: %q", i, s)
@@ -70,9 +71,9 @@ func TestEndStreamsDuringAnInterceptor(t *testing.T) {
 			return next(grains.WithUser(ctx, "ann"))
 		})
 		s := serveStream(openToAll(node), p.request(t, ""))
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		endStreams(t, node, "ann")
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		close(checked)
 		synctest.Wait()
 		if !s.ended.Load() {

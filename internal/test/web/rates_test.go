@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // statusOf returns the status of a call, followed by any Retry-After.
@@ -54,7 +55,7 @@ func TestARouteLimitsEachUser(t *testing.T) {
 			{0, "", write, "401"},
 			{0, "", write, "401"},
 		} {
-			pass(step.after)
+			bubble.Pass(step.after)
 			if got := statusOf(t, api, step.user, "", step.path); got != step.want {
 				t.Errorf("step %d, %v: got %s", i, step, got)
 			}
@@ -107,14 +108,14 @@ func TestAWatchCountsOnce(t *testing.T) {
 			if isRefused() {
 				t.Errorf("the start in minute %d is refused", minute)
 			}
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 		}
 		for restarts := range 61 {
 			if got := isRefused(); got != (restarts == 60) {
 				t.Fatalf("after %d restarts, refused is %t", restarts, got)
 			}
 		}
-		pass(3 * time.Minute)
+		bubble.Pass(3 * time.Minute)
 		if !isRefused() {
 			t.Error("a much later start is free")
 		}
@@ -186,7 +187,7 @@ func TestAViewBeginsOnceItsLimitAllows(t *testing.T) {
 		api := openNode(t, boards()).Web(total.Allow(grains.Owner).Limit(1, 10*time.Second))
 		post(t, api, "ann", "/Board/Total?key=ann", "{}")
 		s := serveStream(api, protocols["views"].request(t, "ann"))
-		pass(12 * time.Second)
+		bubble.Pass(12 * time.Second)
 		if got := s.String(); strings.Count(got, "too many calls") != 1 || !strings.Contains(got, `{"view":0,"reply":0}`) {
 			t.Errorf("got %s", got)
 		}
@@ -198,7 +199,7 @@ func TestAWaitingCallCountsOnce(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		node, _ := traySite(t)
 		s := serveStream(node.Web(member.Allow(takeLetter).Limit(1, time.Hour)), waysToWait["alone"].request(t, "ann"))
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		if !isTaken(t, node) {
 			t.Errorf("got %s", s)
 		}

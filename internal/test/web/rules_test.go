@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -437,10 +438,10 @@ func TestAStreamLosesAccess(t *testing.T) {
 		node := openTenants(t, quiet, nil)
 		api := node.Web(member.Allow(total, clicks))
 		for name, revoked := range map[string]func(){
-			"within a minute": func() { pass(time.Minute) },
+			"within a minute": func() { bubble.Pass(time.Minute) },
 			"at EndStreams":   func() { endStreams(t, node, "bob") },
 		} {
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			give(t, node, "ann", "bob", "member")
 			s := serveStream(api, p.request(t, "bob"))
 			if s.ended.Load() {
@@ -469,12 +470,12 @@ func TestARouteLosesAccess(t *testing.T) {
 		})
 		api := node.Web(member.Allow(quern.Route("GET /orgs/{tenant}/export", endless)))
 		s := serveStream(api, protocol{method: http.MethodGet, path: "/orgs/acme/export"}.request(t, "ann"))
-		pass(4*45*time.Second + time.Second)
+		bubble.Pass(4*45*time.Second + time.Second)
 		if s.ended.Load() {
 			t.Fatalf("a member got %s", s)
 		}
 		give(t, node, "acme", "ann", "")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if !strings.Contains(s.String(), failure.Denied.String()) {
 			t.Errorf("after a minute without access: got %q", s)
 		}

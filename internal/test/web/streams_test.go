@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // openNode opens a node in a synctest bubble.
@@ -29,11 +30,6 @@ func openNode(t *testing.T, kind *grains.Kind, interceptors ...grains.Intercepto
 	}
 	t.Cleanup(func() { _ = node.Close(context.WithoutCancel(t.Context())) })
 	return node
-}
-
-func pass(d time.Duration) {
-	time.Sleep(d)
-	synctest.Wait()
 }
 
 // stream records a response while its handler runs.
@@ -124,13 +120,13 @@ func TestNoLoginLastsAMinute(t *testing.T) {
 			"Handler with a user":   serveStream(node.Handler(kind), p.request(t, "ann")),
 			"Handler with a cookie": serveStream(node.Handler(kind), withCookie),
 		}
-		pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		for name, s := range streams {
 			if s.ended.Load() {
 				t.Errorf("%s has ended early: %q", name, s)
 			}
 		}
-		pass(29 * time.Second)
+		bubble.Pass(29 * time.Second)
 		for name, s := range streams {
 			if !s.ended.Load() {
 				t.Errorf("%s has not ended", name)
@@ -174,12 +170,12 @@ func TestInterceptorsDecideAgain(t *testing.T) {
 				synctest.Wait()
 				return s.String() != before
 			}
-			pass(5 * time.Minute)
+			bubble.Pass(5 * time.Minute)
 			if !gets() {
 				t.Fatalf("a stream that its interceptor admits has stopped: %q", s)
 			}
 			changed.Store(true)
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			if gets() {
 				t.Errorf("the stream goes on a minute after the interceptor %s", change)
 			}
@@ -195,7 +191,7 @@ func TestViewsHaveAPulseOnRequest(t *testing.T) {
 		asking.Header.Set("Accept", "text/event-stream; pulse=1")
 		with := serveStream(api, asking)
 		without := serveStream(api, protocols["views"].request(t, ""))
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		if !strings.HasSuffix(with.String(), "\n\n: pulse 1000\n\n: pulse 2000\n\n") || strings.Contains(without.String(), "pulse") {
 			t.Errorf("got %q on request, and otherwise %q", with, without)
 		}
@@ -266,7 +262,7 @@ func TestASlowRequestDoesNotProlongItsLogin(t *testing.T) {
 		body := slowBody{r.Body, make(chan struct{})}
 		r.Body = io.NopCloser(body)
 		s := serveStream(openToAll(openNode(t, boards())), r)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		close(body.arrives)
 		synctest.Wait()
 		if !s.ended.Load() {

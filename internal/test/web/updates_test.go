@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 func TestARuleHoldsForEachUpdate(t *testing.T) {
@@ -35,7 +36,7 @@ func TestARuleHoldsForEachUpdate(t *testing.T) {
 			if _, err := add.Call(t.Context(), node, "ann", click{By: n}); err != nil {
 				t.Fatal(err)
 			}
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		own := quern.Route("/own/{key}", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			for n, err := range total.Watch(r.Context(), node, "ann", none{}) {
@@ -49,7 +50,7 @@ func TestARuleHoldsForEachUpdate(t *testing.T) {
 			for _, n := range []int{private, refused} {
 				set(1)
 				s := serveStream(node.Web(rule.Allow(total, clicks), called.Allow(own)), p.request(t, "ann"))
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				before, endedEarly := s.String(), s.ended.Load()
 				set(n)
 				if got := strings.TrimPrefix(s.String(), before); endedEarly || !s.ended.Load() || strings.Contains(got, fmt.Sprint(n)) {
@@ -80,7 +81,7 @@ func TestAViewSaysThatItIsBehind(t *testing.T) {
 		s := serveStream(node.Web(who.Allow(grains.Anyone)), r)
 		expect := func(after time.Duration, count int, last string) {
 			t.Helper()
-			pass(after)
+			bubble.Pass(after)
 			if events := strings.Split(s.String(), "data: ")[1:]; len(events) != count || !strings.Contains(events[count-1], last) {
 				t.Fatalf("got %q, want %d events, the last with %s", events, count, last)
 			}

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 type tray struct{ Letter string }
@@ -112,7 +113,7 @@ func TestWaitEndsWithItsRights(t *testing.T) {
 		node, site := traySite(t)
 		call := serveStream(site, p.request(t, "ann"))
 		give(t, node, "acme", "ann", "")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if isTaken(t, node) || !call.ended.Load() {
 			t.Errorf("got %q", call)
 		}
@@ -127,7 +128,7 @@ func TestWaitEndsWithItsCaller(t *testing.T) {
 		r := p.request(t, "ann")
 		ctx, hangUp := context.WithCancel(r.Context())
 		call := serveStream(site, r.WithContext(ctx))
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		hangUp()
 		synctest.Wait()
 		if isTaken(t, node) || !call.ended.Load() {
@@ -145,7 +146,7 @@ func TestWaitOutlastsItsChecks(t *testing.T) {
 		r.Header.Set("Origin", "https://app.example")
 		first, second := serveStream(site, r), serveStream(site, p.request(t, "ann"))
 		endStreams(t, node, "bob")
-		pass(trayWait - time.Second)
+		bubble.Pass(trayWait - time.Second)
 
 		want := ""
 		if strings.Contains(p.path, "pulse") {
@@ -157,7 +158,7 @@ func TestWaitOutlastsItsChecks(t *testing.T) {
 		if !isTaken(t, node) || !strings.Contains(first.String(), `"hello"`) || first.header.Get("Access-Control-Allow-Origin") == "" {
 			t.Errorf("the first call: got %q with %v", first, first.header)
 		}
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		if !strings.Contains(second.String(), string(noLetter)) {
 			t.Errorf("the second call: got %q", second)
 		}

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 const latency = 40 * time.Millisecond
@@ -33,7 +35,8 @@ func (d distant) Walk(ctx context.Context, dir, after string, yield func(string)
 
 // TestHourOfSegments reads the log of a busy hour from a distant bucket.
 func TestHourOfSegments(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		const count = 3600
 		began := time.Now()
 		for i := range uint64(count) {
@@ -57,7 +60,8 @@ func TestHourOfSegments(t *testing.T) {
 }
 
 func TestSkim(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		want := w.work(40 * time.Second)
 		n.stop()

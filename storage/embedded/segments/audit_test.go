@@ -3,11 +3,14 @@ package segments
 import (
 	"testing"
 	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // TestAuditsCoverALongLog checks that each audit lists once, and once for rivals, and that a later one finds what is beyond the first.
 func TestAuditsCoverALongLog(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		const busy = (auditSegments + 60) * time.Second
 		n.lists.Store(0)
@@ -26,7 +29,8 @@ func TestAuditsCoverALongLog(t *testing.T) {
 }
 
 func TestUnsortedListingIsNoGap(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		w.start(true, func(n *node) { n.unsorted = true })
 		keys := w.work((auditSegments/2 + 60) * time.Second) // the place lists each key twice
 		w.expect(w.backup(-1), keys)
@@ -42,7 +46,8 @@ func TestReplicasRepairAnEmptiedPlace(t *testing.T) {
 		"idle": func(w *world) { w.rest(baseEvery + time.Minute) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, w *world) {
+			t.Parallel()
+			bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 				nodes := []*node{w.start(false), w.start(false), w.start(false)}
 				w.work(time.Minute)
 				w.rest(time.Minute)
@@ -68,7 +73,8 @@ func TestReplicasRepairAnEmptiedPlace(t *testing.T) {
 
 // TestLagCountsFromTheFirstUnshippedCommit starts a node that can read its place, but gets no upload confirmed.
 func TestLagCountsFromTheFirstUnshippedCommit(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		w.start(true).stop()
 		w.commit("unshipped")
 		w.rest(time.Hour)

@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
@@ -73,7 +74,8 @@ func TestWrongClocks(t *testing.T) {
 }
 
 func TestDateInTheFutureIsPassedOver(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		base := Stop{Point{Chain: firstChain(testSource)}, time.Now()}
 		for i, after := range []time.Duration{time.Second, time.Hour, 10 * time.Second, 20 * time.Second} {
 			w.forge(uint64(i+1), base.Time.Add(after), base.Time.Add(after))
@@ -90,7 +92,8 @@ func TestDateInTheFutureIsPassedOver(t *testing.T) {
 
 // TestOutageKeepsTheDates ships the commit of a shard whose time is ahead, long after it was made.
 func TestOutageKeepsTheDates(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		n.down.Store(true)
 		batch := storage.Batch{Time: time.Now().Add(time.Hour).UnixMilli(), Records: []storage.Record{{Key: []byte("k")}}}
@@ -108,7 +111,8 @@ func TestOutageKeepsTheDates(t *testing.T) {
 
 // TestSlightlyDifferentClocks has a shipper whose clock is behind that of a shard by what a cluster tolerates.
 func TestSlightlyDifferentClocks(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		base := Stop{Point{Chain: firstChain(testSource)}, time.Now()}
 		for i := range uint64(3) {
 			w.rest(time.Minute)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/text/moment"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/files"
@@ -51,7 +52,8 @@ func resealed(b []byte) []byte {
 }
 
 func TestFollowToEachTime(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		w.start(true)
 		began := time.Now()
 		keys := w.work(3 * time.Second)
@@ -76,7 +78,8 @@ func TestFollowToEachTime(t *testing.T) {
 // TestClocksOfShards checks that a restore takes a prefix, whatever the times, and that a clock that is ahead
 // does not hide a commit.
 func TestClocksOfShards(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		w.start(true)
 		began := time.Now()
 		w.mu.Lock()
@@ -110,7 +113,8 @@ func TestDamage(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, w *world) {
+			t.Parallel()
+			bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 				w.start(true)
 				keys := w.work(2 * time.Second)
 				last := time.Now()
@@ -137,7 +141,8 @@ func TestDamage(t *testing.T) {
 }
 
 func TestSurveyFindsMarks(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		w.commit("mark:early")
 		w.rest(100 * time.Millisecond)
@@ -168,7 +173,8 @@ func TestSurveyFindsMarks(t *testing.T) {
 }
 
 func TestPrune(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		w.work(2 * time.Second)
 		n.stop()

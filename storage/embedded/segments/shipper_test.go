@@ -6,11 +6,14 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // TestShipsEverySecond checks the promise of the lag, and that an idle store costs no request.
 func TestShipsEverySecond(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		keys := w.work(10 * time.Second)
 		w.expect(w.backup(0), keys)
@@ -26,7 +29,8 @@ func TestShipsEverySecond(t *testing.T) {
 }
 
 func TestRestartContinuesTheChain(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		keys := w.work(3 * time.Second)
 		n.stop()
@@ -47,7 +51,8 @@ func TestRestartContinuesTheChain(t *testing.T) {
 }
 
 func TestLargeBacklogTakesSeveralSegments(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		w.start(true)
 		keys := []string{strings.Repeat("a", fullBytes), "b", "c"}
 		for _, key := range keys {
@@ -64,7 +69,8 @@ func TestLargeBacklogTakesSeveralSegments(t *testing.T) {
 func TestOutage(t *testing.T) {
 	for name, lost := range map[string]bool{"the store keeps its log": false, "the store drops its log": true} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, w *world) {
+			t.Parallel()
+			bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 				n := w.start(true)
 				early := w.work(2 * time.Second)
 				n.down.Store(true)
@@ -99,7 +105,8 @@ func TestOutage(t *testing.T) {
 }
 
 func TestUnclearUploadsOverlap(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		n.unclear.Store(true)
 		keys := w.work(3 * time.Second)
@@ -115,7 +122,8 @@ func TestUnclearUploadsOverlap(t *testing.T) {
 
 // TestRolledBackDisk starts a node on an old copy of its disk, whose log then differs from the shipped one.
 func TestRolledBackDisk(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		n := w.start(true)
 		first := w.work(3 * time.Second)
 		n.stop()
@@ -138,7 +146,8 @@ func TestStartRepairsTheLog(t *testing.T) {
 		"no log":        func(w *world, all []Segment) { w.remove(all...) },
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(_ *testing.T, w *world) {
+			t.Parallel()
+			bubble.Run(t, newWorld, func(_ *testing.T, w *world) {
 				n := w.start(true)
 				w.work(4 * time.Second)
 				n.stop()
@@ -167,7 +176,8 @@ func uploaders(w *world, nodes []*node) (active []*node, keys []string) {
 
 // TestReplicasShareTheJob takes away whichever node ships, in different ways.
 func TestReplicasShareTheJob(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		nodes := []*node{w.start(false), w.start(false), w.start(false)}
 		w.rest(time.Minute)
 		from := w.backup(-1)
@@ -200,7 +210,8 @@ func TestReplicasShareTheJob(t *testing.T) {
 
 // TestNewReplicaLeavesTheChain checks that a replica with a short log begins a chain only if it must.
 func TestNewReplicaLeavesTheChain(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		old := w.start(false)
 		w.rest(time.Minute)
 		old.stop()
@@ -226,7 +237,8 @@ func TestNewReplicaLeavesTheChain(t *testing.T) {
 }
 
 func TestReplicasBeginOneChain(t *testing.T) {
-	inBubble(t, func(t *testing.T, w *world) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
 		for range 3 {
 			w.start(false, func(n *node) { n.uploading, n.unsorted = 3*time.Second, true })
 		}

@@ -262,10 +262,3 @@ func (n *node) Walk(ctx context.Context, dir, after string, yield func(string) b
 	}
 	return n.Dir.Walk(ctx, dir, after, yield)
 }
-
-// inBubble runs a test in a world of its own.
-func inBubble(t *testing.T, test func(t *testing.T, w *world)) {
-	t.Helper()
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { test(t, newWorld(t)) })
-}

@@ -4,12 +4,12 @@ import (
 	"crypto/rand"
 	"fmt"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/host/hosttest"
 	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -36,10 +36,9 @@ func start(t *testing.T, s *hosttest.Shard, node *crashes.Node) *rig {
 	return r
 }
 
-func inBubble(t *testing.T, test func(*testing.T, *rig)) {
+func newRig(t *testing.T) *rig {
 	t.Helper()
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) { test(t, start(t, hosttest.New(t), &crashes.Node{Enabled: true, Process: "first"})) })
+	return start(t, hosttest.New(t), &crashes.Node{Enabled: true, Process: "first"})
 }
 
 // crash returns the next activation, which is in another process.
@@ -90,7 +89,8 @@ func (r *rig) resend() time.Duration {
 }
 
 func TestDelayGrowsUntilASuccess(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	t.Parallel()
+	bubble.Run(t, newRig, func(t *testing.T, r *rig) {
 		for _, least := range []float64{0, 0, 2, 8, 32, 128, 512, 1800, 1800, 1800, 1800, 1800} {
 			if delay := r.resend(); delay.Seconds() < least || delay.Seconds() > 2*least {
 				t.Fatalf("the delay is %v, want %v s or up to twice that", delay, least)
@@ -136,7 +136,8 @@ func TestEndsThatCountAgainstNobody(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, r *rig) {
+			t.Parallel()
+			bubble.Run(t, newRig, func(t *testing.T, r *rig) {
 				r.resend()
 				r = r.crash()
 				for range 6 {
@@ -151,7 +152,8 @@ func TestEndsThatCountAgainstNobody(t *testing.T) {
 }
 
 func TestEvidenceAgainstOthersRetractsThreeLosses(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	t.Parallel()
+	bubble.Run(t, newRig, func(t *testing.T, r *rig) {
 		r.resend()
 		r = r.crash()
 		for others := range 5 {
@@ -168,7 +170,8 @@ func TestEvidenceAgainstOthersRetractsThreeLosses(t *testing.T) {
 }
 
 func TestOnlyStopsWithEvidenceAreInherited(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	t.Parallel()
+	bubble.Run(t, newRig, func(t *testing.T, r *rig) {
 		for fields, want := range map[string]bool{
 			`"lost":3,"convicted":true`:             false,
 			`"lost":9,"marked":true,"alone":true`:   false,
@@ -185,7 +188,8 @@ func TestOnlyStopsWithEvidenceAreInherited(t *testing.T) {
 }
 
 func TestCallsRunWithoutMarksOnAFullDisk(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	t.Parallel()
+	bubble.Run(t, newRig, func(t *testing.T, r *rig) {
 		r.resend()
 		r = r.crash()
 		for range 2 { // the first failure may be that of a joint
@@ -206,7 +210,8 @@ func TestCallsRunWithoutMarksOnAFullDisk(t *testing.T) {
 }
 
 func TestSteadyKillsDelayNoReminder(t *testing.T) {
-	inBubble(t, func(t *testing.T, r *rig) {
+	t.Parallel()
+	bubble.Run(t, newRig, func(t *testing.T, r *rig) {
 		r.resend()
 		for kills := range 10 {
 			r = r.crash()

@@ -63,6 +63,7 @@ var layers = map[string][]string{
 	"internal/test/declared":       {"grains", "handles", "workflow"},
 	"internal/test/rig/adds":       {"client", "handles"},
 	"internal/test/rig/faultstore": {"storage"},
+	"internal/test/rig/testnode":   {"grains"},
 }
 
 // This variable lists the directories that any code may import, except the code in messages/.
@@ -87,7 +88,7 @@ var confined = []struct {
 	{"storage/postgres", []string{"internal/node"}, "other code must use the storage.Store interface"},
 	{"storage/replicated", []string{"internal/node"}, "other code must use the storage.Store interface"},
 	{"grains/grainstest", nil, "it is only for tests"},
-	{"internal/node", []string{".", "grains/grainstest"}, "package quern is its public API"},
+	{"internal/node", []string{".", "grains/grainstest", "internal/test/rig/testnode"}, "package quern is its public API"},
 	{"internal/command", []string{"cmd", "serve", "internal/test/repo/manual"}, "it links the benchmarks and the manual"},
 	{"internal/command/serving", []string{"internal/command", "serve"}, "package serve is its public API"},
 	{"internal/wire/op", []string{"actors", "client", "cluster", "server", "internal/node"}, "programs need only package handles"},
