@@ -41,11 +41,10 @@ type taskAttempt struct {
 	stage attemptStage
 	// canceled is set from the turn that cancels the task until that turn is durable.
 	canceled bool
-	// The fields grain, inbox and message are set by the claim. The attempt keeps the inbox in
+	// The fields grain and inbox are set by the claim. The attempt keeps the inbox in
 	// memory, but a rollback may drop the grain, and these fields are then obsolete.
-	grain   *grain
-	inbox   *inbox
-	message *message
+	grain *grain
+	inbox *inbox
 	// deadline is when the attempt times out, by the shard's clock. Once the attempt has timed out,
 	// deadline is when it is abandoned. The field "since" records when deadline was set, as an
 	// offset from clockOrigin.
@@ -156,7 +155,6 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	a.stage = attemptClaimed
 	a.grain = g
 	a.inbox = g.inbox()
-	a.message = msg
 	a.trace = s.suspects.trace(g, nil, nil, msg)
 	a.inbox.attempts++
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
