@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -147,7 +148,7 @@ func injectOnce(b *batcher, store *faultStore, fault int) {
 func TestConcurrentRepeatsRunOnce(t *testing.T) {
 	t.Parallel()
 	const callers, ids = 6, 300
-	r := newRig(t, smallStore(), func(c *actors.Config) { c.ResidentLimit, c.Dedup.Page = 1, 16 })
+	r := newRig(t, smallStore(), withResidents(1), func(c *actors.Config) { c.Dedup.Page = 16 })
 	var replies [ids]atomic.Int64
 	var all sync.WaitGroup
 	for caller := range callers {
@@ -174,4 +175,5 @@ func TestConcurrentRepeatsRunOnce(t *testing.T) {
 	if got, err := r.counter("hot").Get(t.Context()); got != ids || err != nil {
 		t.Errorf("the counter is %d, %v; want %d", got, err, ids)
 	}
+	reach.Want(t, r.Metrics(), reach.Eviction)
 }

@@ -4,6 +4,8 @@ import (
 	"context"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"github.com/quern-io/quern/actors/internal/idempotency"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/storage"
@@ -12,6 +14,9 @@ import (
 // SweepSeldom slows down the sweeper for tests that simulate days of waiting, which would take too
 // long with a sweep every 100 ms.
 func SweepSeldom(cfg *Config) { cfg.sweepEvery = 10 * time.Second }
+
+// Metrics returns Config.Metrics.
+func (r *Runtime) Metrics() *metrics.Set { return r.cfg.Metrics }
 
 // Barrier returns when all calls that were previously submitted to a shard have had their turn.
 func (r *Runtime) Barrier(shard uint32) {

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -211,7 +212,7 @@ func TestGuardsAgainstTwin(t *testing.T) {
 	for seed := range seeds.Each(t, tier.Size(6, 20)) {
 		rnd := rand.New(rand.NewPCG(seed, 0))
 		store := newFaultStore()
-		r := newRig(t, store, func(c *actors.Config) { c.ResidentLimit = 64 })
+		r := newRig(t, store, withResidents(64))
 		highest, values := map[string]uint64{}, map[string]int64{}
 		for step := range 400 {
 			key, lock, token := "k"+strconv.Itoa(rnd.IntN(3)), strconv.Itoa(rnd.IntN(3)), 1+rnd.Uint64N(20)
@@ -247,6 +248,7 @@ func TestGuardsAgainstTwin(t *testing.T) {
 				}
 			}
 		}
+		reach.Want(t, r.Metrics(), reach.Eviction)
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -210,9 +211,13 @@ func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 			t.Fatal(err)
 		}
 		renamed := newLeased(t, store, func(c *actors.Config) { c.Kinds = kinds })
-		hold := make(chan struct{})
+		hold, refused := make(chan struct{}), reach.Mark(t, "a refused commit")
 		store.set(func(f *faultStore) {
-			f.hold, f.verdict = hold, func(storage.Batch) storage.Status { return storage.Refused }
+			f.hold = hold
+			f.verdict = func(storage.Batch) storage.Status {
+				refused()
+				return storage.Refused
+			}
 		})
 		renamed.serve(t, "{s}ann", 2, time.Hour)
 		go func() { _, _ = take.Call(t.Context(), renamed, "{s}carl", 0) }()

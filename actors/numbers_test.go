@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 )
 
 func withMaps(c *actors.Config) { c.Kinds = append(c.Kinds, mapentry.Kind{}) }
@@ -75,7 +76,7 @@ func TestVersionsRise(t *testing.T) {
 // loaded or created again.
 func TestVersionsRiseOverEviction(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, newMemory(), withMaps, func(c *actors.Config) { c.ResidentLimit = 64 })
+	r := newRig(t, newMemory(), withMaps, withResidents(64))
 	versions := &rising{t: t}
 	for round := range 6 {
 		versions.put(r, "a")
@@ -93,6 +94,7 @@ func TestVersionsRiseOverEviction(t *testing.T) {
 			t.Errorf("round %d: %+v, %v; want version %#x", round, got, err, want)
 		}
 	}
+	reach.Want(t, r.Metrics(), reach.Eviction)
 }
 
 // TestLongSequenceReloads checks that versions keep rising after a reload, even if the previous

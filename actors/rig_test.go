@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
 	"go.uber.org/goleak"
 
 	"github.com/quern-io/quern/actors"
@@ -40,6 +41,11 @@ func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 }
 
 func (r *rig) counter(key string) handles.Counter { return handles.NewCounter(r, key) }
+
+// withResidents limits the resident grains, and adds the metrics that count evictions.
+func withResidents(limit int) func(*actors.Config) {
+	return func(c *actors.Config) { c.ResidentLimit, c.Metrics = limit, metrics.NewSet() }
+}
 
 // newRig starts a runtime that serves all shards. The runtime is stopped at the end of the test.
 func newRig(tb testing.TB, store storage.Store, change ...func(*actors.Config)) *rig {

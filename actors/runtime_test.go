@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
@@ -58,7 +58,7 @@ func TestMemoryComesBack(t *testing.T) {
 
 func TestEvictionKeepsValues(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, newMemory(), func(c *actors.Config) { c.ResidentLimit = 160 })
+	r := newRig(t, newMemory(), withResidents(160))
 	keys := tier.Size(1_000, 5_000)
 	for round := range int64(3) {
 		for i := range keys {
@@ -68,6 +68,7 @@ func TestEvictionKeepsValues(t *testing.T) {
 			}
 		}
 	}
+	reach.Want(t, r.Metrics(), reach.Eviction)
 }
 
 // TestWorkersOfABurstEnd checks that the worker goroutines that a burst of work has started exit

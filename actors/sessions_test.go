@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -441,7 +442,7 @@ func TestSessionsWithoutMemory(t *testing.T) {
 	t.Parallel()
 	const clients, numbers = 16, 60
 	store := newFaultStore()
-	r := newRig(t, store, func(c *actors.Config) { c.ResidentLimit = 1 })
+	r := newRig(t, store, withResidents(1))
 	var all sync.WaitGroup
 	for client := range clients {
 		all.Go(func() {
@@ -460,6 +461,7 @@ func TestSessionsWithoutMemory(t *testing.T) {
 		})
 	}
 	all.Wait()
+	reach.Want(t, r.Metrics(), reach.Eviction)
 }
 
 // TestSessionIsEvicted checks that a session is evicted after it has been idle for a while, and is

@@ -180,7 +180,15 @@ func TestManyCountOnce(t *testing.T) {
 			t.Errorf("copy %d: %v, %v", i, values, failed)
 		}
 	}
-	for _, status := range []storage.Status{storage.Refused, storage.Unclear} { // a failed commit fails all adds
+}
+
+// TestManyFailTogether checks that a failed commit fails all adds, and that their retries count once.
+func TestManyFailTogether(t *testing.T) {
+	t.Parallel()
+	store := newFaultStore()
+	r := newRig(t, store, withMany)
+	in := handles.Session{ID: r.mustOpen(t, "{x}")}
+	for _, status := range []storage.Status{storage.Refused, storage.Unclear} {
 		in.Number++
 		store.set(func(f *faultStore) { f.verdict = func(storage.Batch) storage.Status { return status } })
 		if values, err := r.many(in, "{x}a", "{x}b"); err == nil {
@@ -188,7 +196,7 @@ func TestManyCountOnce(t *testing.T) {
 		}
 		store.set(func(f *faultStore) { f.verdict = nil })
 		for range 2 {
-			if values, err := r.many(in, "{x}a", "{x}b"); err != nil || !slices.Equal(values, []int64{int64(in.Number) + 1, int64(in.Number) - 1}) {
+			if values, err := r.many(in, "{x}a", "{x}b"); err != nil || !slices.Equal(values, []int64{int64(in.Number), int64(in.Number)}) {
 				t.Errorf("status %d: %v, %v", status, values, err)
 			}
 		}

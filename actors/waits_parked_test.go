@@ -186,15 +186,13 @@ func TestWaitersKeepTheirOrderOverAReload(t *testing.T) {
 			store.set(func(f *faultStore) {
 				f.verdict = func(storage.Batch) storage.Status { return storage.Unclear }
 			})
+			if _, err := r.counter("{l}c").Add(t.Context(), 1); !errors.Is(err, failure.OutcomeUnknown) {
+				t.Fatalf("the commit that reloads the shard gave %v", err)
+			}
+			store.set(func(f *faultStore) { f.verdict = nil })
+			r.awaitParked("l", i)
 		}
 		waits = append(waits, r.beginWait(t.Context(), "l", strconv.Itoa(i)))
-		if i < n/2 {
-			r.awaitParked("l", i+1)
-		}
-		if i == n/2 {
-			store.set(func(f *faultStore) { f.verdict = nil })
-			r.awaitParked("l", i+1)
-		}
 		r.awaitParked("l", i+1)
 	}
 	r.Crash(r.shardOf("l"))

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -244,15 +245,31 @@ func TestDrainAppliesStalledResult(t *testing.T) {
 			})
 		}
 		ended, committed, big := make(chan struct{}), make(chan struct{}), strings.Repeat("x", 1_000_000)
-		write(doSlow, "main", func(t grains.AnyTurn) { <-ended; loans.Append(t, "") })
+		var slowRuns, writes atomic.Int32
+		write(doSlow, "main", func(t grains.AnyTurn) {
+			<-ended
+			loans.Append(t, "")
+			slowRuns.Add(1)
+		})
 		k.store.OnBatch(func(storage.Batch) (storage.Status, bool) { <-committed; return storage.Done, true })
 		for i := range 4 { // The first write is in flight, the next two fill a commit, and the last one stalls.
-			write(doWrite, title(i), func(t grains.AnyTurn) { loans.Append(t, big); loans.Append(t, big); loans.Append(t, big) })
+			write(doWrite, title(i), func(t grains.AnyTurn) {
+				for range 3 {
+					loans.Append(t, big)
+				}
+				writes.Add(1)
+			})
 		}
 		start(func() { close(ended) })
+		if slowRuns.Load() != 1 || writes.Load() != 3 {
+			t.Errorf("the result has not stalled: %d slow handlers and %d writes have run, want 1 and 3", slowRuns.Load(), writes.Load())
+		}
 		start(k.wantDrained)
 		close(committed)
 		calls.Wait()
+		if n := slowRuns.Load(); n != 1 {
+			t.Errorf("the slow handler has run %d times, so its first result was not applied", n)
+		}
 		k.want("1", func(t grains.Reader) string { return fmt.Sprint(loans.Len(t)) })
 	})
 }
@@ -282,6 +299,11 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 		k.store.OnCommit(nil)
 		calls.Go(k.wantDrained)
 		synctest.Wait()
+		loaded := reach.Mark(t, "a load of the session")
+		k.store.OnRead(func(read faultstore.Read) error {
+			loaded()
+			return read.Do()
+		})
 		close(ended)
 		calls.Wait()
 	})

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
+
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
@@ -63,6 +65,7 @@ type keeper struct {
 
 func newKeeper(t *testing.T, cfg actors.Config, more ...grains.Part[library]) *keeper {
 	t.Helper()
+	cfg.Metrics = metrics.NewSet()
 	k := &keeper{cfg: cfg, more: more, kept: []grains.Collection{books, shelves, loans}}
 	k.useEmptyStore()
 	k.rig = newRigWith(t, k.cfg, k.kind())

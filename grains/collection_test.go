@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -170,8 +171,10 @@ func TestRerunGetsOriginalRequest(t *testing.T) {
 	t.Parallel()
 	seen := grains.NewTable[int, int]("Place", "seen")
 	visit := grains.Write[*quernv1.StreamOrigin, *quernv1.StreamOrigin]("Place", "Visit")
+	var runs atomic.Int32
 	places := grains.New("Place", grains.OnWrite(visit, func(_ *quernv1.StreamOrigin, t *grains.Turn, in *quernv1.StreamOrigin) (*quernv1.StreamOrigin, error) {
 		defer func() { _ = recover() }() // the first run then has an empty reply, which must not be used
+		runs.Add(1)
 		in.Epoch++
 		seen.Put(t, 1, 1)
 		return in, nil
@@ -182,6 +185,9 @@ func TestRerunGetsOriginalRequest(t *testing.T) {
 		if out, err := visit.Call(t.Context(), r, "a", &quernv1.StreamOrigin{Epoch: 9}); out.GetEpoch() != 10 || err != nil {
 			t.Errorf("call %d: %v, %v; want epoch 10", i+1, out, err)
 		}
+	}
+	if runs.Load() <= 2 {
+		t.Error("no call has run its handler again")
 	}
 }
 
@@ -238,6 +244,7 @@ func TestReadThatMissesSeesOneMoment(t *testing.T) {
 			})
 		}()
 		synctest.Wait()
+		reach.Want(t, k.cfg.Metrics, reach.EntryMiss)
 		k.change(func(t grains.AnyTurn) {
 			books.Put(t, title(200), "new")
 			books.Put(t, "more", "old")
@@ -297,6 +304,7 @@ func TestSlowHandlerSharesCollectionsWithItsGoroutines(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+	reach.Want(t, k.cfg.Metrics, reach.EntryMiss)
 	loans.Append(stale, "late")
 	k.want("108 108 108", lengths)
 	k.want("oldtrue", book(title(107)))
@@ -309,7 +317,10 @@ func TestSlowHandlerCanReadItsOwnGrain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newKeeper(t, actors.Config{EntryCacheBytes: 1})
 		k.stock(1)
+		k.restart()
 		if err := k.try(doSlow, func(t grains.AnyTurn) {
+			k.want("oldtrue", book(title(0)))
+			reach.Want(k.t, k.cfg.Metrics, reach.EntryMiss)
 			books.Put(t, title(0), "new")
 			k.want("oldtrue", book(title(0)))
 		}); err != nil {
@@ -343,6 +354,7 @@ func TestReadsNeverRevealUncommittedEntries(t *testing.T) {
 		if len(results) > 0 {
 			t.Errorf("got %q before the commit had ended", <-results)
 		}
+		reach.Want(t, k.cfg.Metrics, reach.EntryMiss)
 		close(hold)
 		if a, b, c := <-results, <-results, <-results; strings.Count(a+b+c, "3=old") != 2 || !strings.Contains(a+b+c, "true") {
 			t.Errorf("got %q, %q and %q; want a failed write and two reads of the old entry", a, b, c)

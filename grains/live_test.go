@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -223,6 +224,7 @@ func TestWatcherSeesEveryKindOfChange(t *testing.T) {
 		for i := range 20 { // these grains evict the watched one
 			call(doWrite, strconv.Itoa(i), note("x"))
 		}
+		reach.Want(t, k.cfg.Metrics, reach.Eviction)
 		bubble.Pass(time.Minute)
 		w.want(t, "reminder/table")
 		k.rt.LosePower()

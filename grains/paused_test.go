@@ -31,7 +31,7 @@ func TestStartPaused(t *testing.T) {
 
 			var log mailLog
 			if refuses {
-				store.OnCommit(faultstore.Refuse)
+				store.OnCommit(mustRefuse(t))
 			}
 			r = newRigWith(t, actors.Config{Store: store, Paused: true, Logger: log.logger()}, s.kind())
 			bubble.Pass(time.Second)

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -82,6 +83,16 @@ func (r *rig) raw(kind, method, key, once string, as quernv1.Encoding, request s
 		Request: &quernv1.GrainCommand{Key: key, IdempotencyKey: once, Kind: kind, Method: method, Request: []byte(request), Encoding: as},
 	})
 	return string(a.GetReply()), err
+}
+
+// mustRefuse returns a hook that refuses commits. The test fails if it gets none.
+func mustRefuse(t *testing.T) func(faultstore.Commit) []storage.Verdict {
+	t.Helper()
+	refused := reach.Mark(t, "a refused commit")
+	return func(c faultstore.Commit) []storage.Verdict {
+		refused()
+		return faultstore.Refuse(c)
+	}
 }
 
 func newStore() *memory.Store { return memory.New(1) }

@@ -230,7 +230,7 @@ func TestRefusedClaim(t *testing.T) {
 		e.run("k", "start")
 		e.wantAttempt(1)
 		e.stop()
-		e.store.OnCommit(faultstore.Refuse)
+		e.store.OnCommit(mustRefuse(t))
 		e.open(t)
 		bubble.Pass(3 * time.Second)
 		e.wantNoAttempt()

@@ -117,7 +117,9 @@ func TestParkingEqualsReplay(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 		variants := []*variant{{}, {}, {}}
-		n.Deploy(variants[0].kind("Replayed", math.MaxInt), variants[1].kind("Parked", 0), variants[2].kind("Mixed", 6<<10))
+		kinds := []*grains.Kind{variants[0].kind("Replayed", math.MaxInt), variants[1].kind("Parked", 0), variants[2].kind("Mixed", 6<<10)}
+		n.Deploy(kinds...)
+		var parked [3]bool
 		play := func(seed uint64) {
 			key, r := fmt.Sprint(seed), rand.New(rand.NewPCG(seed, 1))
 			event := func(v *variant) { do(t, n, v.flow.Start, key, seed) }
@@ -126,6 +128,9 @@ func TestParkingEqualsReplay(t *testing.T) {
 					event(v)
 				}
 				synctest.Wait()
+				for i, kind := range kinds {
+					parked[i] = parked[i] || workflow.Cached(kind) > 0
+				}
 				s, pending := compare(t, n, variants, key)
 				if s.Phase.Final() {
 					break
@@ -151,6 +156,9 @@ func TestParkingEqualsReplay(t *testing.T) {
 		play(twoLinger)
 		for seed := range seeds.Each(t, 25) {
 			play(seed)
+		}
+		if parked[0] || !parked[1] {
+			t.Errorf("the variants were parked: %v; want the second, and not the first", parked)
 		}
 	})
 }

@@ -156,8 +156,13 @@ func TestParkedFunctionFollowsTheState(t *testing.T) {
 func TestEditReplacesTheParkedFunction(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
-		n.Deploy(newBank().orders(notes, workflow.CacheFrom(0)))
+		kind := newBank().orders(notes, workflow.CacheFrom(0))
+		n.Deploy(kind)
 		do(t, n, order.Start, "o", 0)
+		n.Settle()
+		if workflow.Cached(kind) == 0 {
+			t.Error("the function is not parked")
+		}
 		var was quernv1.GrainReply
 		show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: handles.GrainState}
 		if err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "o", Request: show, Reply: &was}); err != nil {

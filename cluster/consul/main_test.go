@@ -1,6 +1,7 @@
 package consul_test
 
 import (
+	"crypto/x509"
 	"testing"
 
 	"go.uber.org/goleak"
@@ -9,7 +10,10 @@ import (
 	"github.com/quern-io/quern/cluster/consul"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) {
+	_, _ = x509.SystemCertPool() // on a busy machine, a handshake that loads the roots can outlast the tests
+	goleak.VerifyTestMain(m)
+}
 
 func connect(tb testing.TB, cfg consul.Config) *consul.Authority {
 	tb.Helper()

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -25,6 +26,8 @@ type faultyLink struct {
 	cut      chan struct{}
 	closed   chan struct{}
 	running  sync.WaitGroup
+	used     atomic.Bool // whether it has accepted a connection
+	stop     func()      // closes the listener and the connections
 }
 
 func newFaultyLink(t *testing.T, to string) *faultyLink {
@@ -41,14 +44,16 @@ func newFaultyLink(t *testing.T, to string) *faultyLink {
 			if err != nil {
 				return
 			}
+			w.used.Store(true)
 			w.running.Go(func() { w.serve(near, to) })
 		}
 	})
-	t.Cleanup(func() {
+	w.stop = sync.OnceFunc(func() {
 		close(w.closed)
 		_ = l.Close()
 		w.running.Wait()
 	})
+	t.Cleanup(w.stop)
 	return w
 }
 
@@ -148,6 +153,20 @@ func TestLockRunKilled(t *testing.T) { // not parallel, because the lease is sho
 	}
 }
 
+// awaitRenewal waits until the only holder of a lock, which must have the given token, renews its lease.
+func awaitRenewal(t *testing.T, l quern.Lock, token uint64) {
+	t.Helper()
+	var remaining time.Duration
+	awaitLock(t, l, func(i handles.LockInfo) bool {
+		if i.Holds != 1 || i.Holders[0].Token != token {
+			t.Fatalf("%+v", i)
+		}
+		renewed := remaining != 0 && i.Holders[0].TTL > remaining
+		remaining = i.Holders[0].TTL
+		return renewed
+	})
+}
+
 // The node is killed and restarts within the lease, so the program keeps running.
 func TestLockRunOutlivesTheNode(t *testing.T) {
 	t.Parallel()
@@ -162,15 +181,8 @@ func TestLockRunOutlivesTheNode(t *testing.T) {
 	before := infoOf(t, lockAt(t, node.GRPC)).Holders[0]
 	first.Kill()
 	lockNode(t, "embedded", dir, node.GRPC)
-	l, remaining := lockAt(t, node.GRPC), time.Duration(0)
-	awaitLock(t, l, func(i handles.LockInfo) bool { // wait for a renewal
-		if i.Holds != 1 || i.Holders[0].Token != before.Token {
-			t.Fatalf("%+v", i)
-		}
-		renewed := remaining != 0 && i.Holders[0].TTL > remaining
-		remaining = i.Holders[0].TTL
-		return renewed
-	})
+	l := lockAt(t, node.GRPC)
+	awaitRenewal(t, l, before.Token)
 	if err := stdin.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -223,12 +235,32 @@ func TestLockRunForcedOutUnnoticed(t *testing.T) {
 	u.exit(t, exitNotLocked)
 }
 
-// "lock run" works as long as one of the given node addresses is reachable.
+// "lock run" skips a dead address, and takes the lock through the second one. When that address dies too,
+// it renews and releases the lock through the third.
 func TestLockRunFailsOver(t *testing.T) {
 	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
-	u := lockRun(t, "127.0.0.1:1,"+node.GRPC, "stdin", "")
-	u.begin(t).exit(t, 0)
+	link := newFaultyLink(t, node.GRPC)
+	u := lockRun(t, freeport.Addr(t)+","+link.listener.Addr().String()+","+node.GRPC, "stdin", "--ttl 30s")
+	stdin, err := u.StdinPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	u.begin(t)
+	l := lockAt(t, node.GRPC)
+	token := infoOf(t, l).Holders[0].Token
+	if !link.used.Load() {
+		t.Fatal("the lock was not taken through the second address")
+	}
+	link.stop()
+	awaitRenewal(t, l, token)
+	if err := stdin.Close(); err != nil {
+		t.Fatal(err)
+	}
+	u.exit(t, 0)
+	if !free(infoOf(t, l)) {
+		t.Error("the lock was not given back")
+	}
 }
 
 // A "lock acquire" command that is waiting for the lock survives a restart of the node.

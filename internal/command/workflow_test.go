@@ -127,7 +127,9 @@ func (o *operated) start(key, request string) {
 	}
 }
 
-func TestWorkflowCommands(t *testing.T) {
+// openWithRuns returns a node with two blocked runs, a failed one, and three that are running.
+func openWithRuns(t *testing.T) *operated {
+	t.Helper()
 	o := openOperated(t)
 	for _, run := range [][2]string{{"b1", "bug"}, {"b2", "bug"}, {"d1", "declined"}, {"d2", "down"}, {"l1", "long"}, {"w1", ""}} {
 		o.start(run[0], run[1])
@@ -135,35 +137,59 @@ func TestWorkflowCommands(t *testing.T) {
 	o.await("workflow list Order", `^b1\tblocked\tTIME\t.*a .\[31mdefect.*\nb2\tblocked.*\nd1\tfailed\tTIME\tDECLINED: the card.has expired\n`+
 		`d2\trunning\tTIME\t-\nl1\trunning.*"charged"\nw1\trunning\tTIME\t"charged"\n$`)
 	o.await("workflow show Order d2", `step +Charge +- +pending\n\nMESSAGE.*\n.*the bank is down`)
+	return o
+}
 
+func TestWorkflowList(t *testing.T) {
+	o := openWithRuns(t)
 	o.want("workflow list Order --phase failed --json", 0, `^{"key":"d1","phase":"failed","since":\d+,"fault":{"Refusal":"DECLINED",.*}\n$`, "")
 	o.want("workflow list Order --phase stuck", 2, `must be one of "blocked"`, "")
 	o.want("workflow list Ordre", 1, `UNKNOWN_KIND.*no workflow "Ordre".*\[Order\]`, "")
+}
+
+func TestWorkflowShow(t *testing.T) {
+	o := openWithRuns(t)
 	o.want("workflow show Order/w1", 0, `^running since TIME: "charged"\n\nBEGAN.*\nTIME +TIME +- +step +Charge +- +250\nTIME +- +TIME +signal +first:Approve +- +pending\n$`, "")
 	o.want("workflow show Order l1", 0, `OUTCOME\n.* 0:remind .*\n.* 1:remind .*\n.* 2:remind .*\n(.*remind.*\n){117}.*Charge.*\n.*Approve.*\n$`, "")
 	o.want("workflow show Order b1", 0, `^blocked since TIME: [^\x1b]*defect`, "")
 	o.want("workflow show Order b1 --json", 0, `^{"history":\[\],"key":"b1","kind":"Order","messages":\[.*\],"status":{"Phase":"blocked",`, "")
 	o.want("workflow show Order nobody", 1, `NOT_FOUND.*Order/nobody has no run`, "")
+}
 
+func TestWorkflowAbortRefusesMistakes(t *testing.T) {
+	o := openWithRuns(t)
 	o.want("workflow abort Table t1", 1, `no workflow "Table"`, "")
 	o.want("workflow abort Order", 2, `either <key>, or --all with --phase`, "")
 	o.want("workflow abort Order --all", 2, `either <key>`, "")
 	o.want("workflow abort Order w1 --phase blocked", 2, `either <key>`, "")
 	o.want("workflow abort Order/ --all --phase blocked", 2, `either <key>`, "")
 	o.want("workflow abort Order --all --phase blocked --confirm 1", 1, `nothing was changed.*--confirm 2`, "")
+	o.want("workflow abort Order --all --phase failed", 2, `already ended`, "")
 	o.want("workflow abort Order nobody", 1, `NOT_FOUND`, "workflow-abort user=anonymous result=REFUSED kind=Order key=nobody")
+}
+
+func TestWorkflowAbortAndCancel(t *testing.T) {
+	o := openWithRuns(t)
 	o.want("workflow abort Order l1 --reason spam --json", 0, `^{"name":"l1","outcome":"stopped"}\n$`, "workflow-abort user=anonymous result=started")
 	o.want("workflow show Order l1", 0, `^stopped since TIME: RUN_CANCELED: spam\n`, "")
 	o.want("workflow cancel Order d2", 0, `^d2\tstill running; see quern workflow show\n$`, "workflow-cancel")
 	o.want("workflow show Order d2", 0, `^running since .*\ncanceled \(ended by an operator\), but waits`, "")
-	o.want("workflow abort Order --all --phase failed", 2, `already ended`, "")
 	o.want("workflow retry Order l1", 1, `RUN_ENDED`, "workflow-retry user=anonymous result=REFUSED")
+	o.want("workflow abort Order --all --phase running --confirm 2", 0, `^(\w+\tstopped\n){2}$`, "workflow-abort")
+}
+
+func TestWorkflowRetry(t *testing.T) {
+	o := openWithRuns(t)
 	o.want("workflow retry Order b1", 0, `^b1\tstill blocked;`, "workflow-retry")
 
 	o.fixed.Store(true)
 	o.want("workflow retry Order --all --phase blocked", 0, `^b1\trunning\nb2\trunning\n$`, "workflow-retry")
 	o.want("workflow retry Order --all --phase failed", 0, `^d1\trunning\n$`, "workflow-retry")
-	o.want("workflow abort Order --all --phase running --confirm 5", 0, `^(\w+\tstopped\n){5}$`, "workflow-abort")
+}
+
+func TestWorkflowErase(t *testing.T) {
+	o := openWithRuns(t)
+	o.want("workflow abort Order w1", 0, `^w1\tstopped\n$`, "workflow-abort")
 	o.want("workflow erase Order w1", 0, `^w1\terased\n$`, "workflow-erase user=anonymous result=started\nworkflow-erase user=anonymous result=ok")
 	o.want("workflow erase Order w1", 1, `Order/w1 has no run`, "")
 }

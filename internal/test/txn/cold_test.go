@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/storage"
@@ -159,6 +160,7 @@ func TestColdEntriesTakeOneCommit(t *testing.T) {
 				add.In(txn, ann, 1)
 				steps(txn)
 				r.commit(txn)
+				reach.Want(r.t, r.Metrics(), reach.Fetch)
 				bubble.Pass(10 * time.Millisecond)
 				if n := commits.Load(); n != 1 {
 					r.t.Errorf("got %d commits", n)
@@ -175,7 +177,7 @@ func TestGrainsShareAFetch(t *testing.T) {
 		txn := r.bumping(amy, 1, 1000)
 		bump.In(txn, bob, []int{1, 1000})
 		r.commit(txn)
-		if n := r.metric("quern_shard_transaction_fetches_total"); n != 2 {
+		if n := reach.Fetch.Count(r.Metrics()); n != 2 {
 			r.t.Errorf("got %v fetches, want 2", n)
 		}
 	})
@@ -193,7 +195,8 @@ func TestFetchesDoNotKeepRepeatingALongHandler(t *testing.T) {
 		txn := handles.NewTxn(r, amy)
 		ponder.In(txn, amy, scattered)
 		r.commit(txn)
-		if n := r.metric("quern_shard_transaction_fetches_total"); n > 4 {
+		reach.Want(r.t, r.Metrics(), reach.Fetch)
+		if n := reach.Fetch.Count(r.Metrics()); n > 4 {
 			r.t.Errorf("got %v fetches", n)
 		}
 	})
@@ -238,6 +241,7 @@ func TestATransactionSeesWhatHappensDuringItsFetch(t *testing.T) {
 					return scan.Do()
 				})
 				done := r.startCommit(r.bumping(bob, 7))
+				reach.Want(r.t, r.Metrics(), reach.Fetch)
 				r.restoreReads()
 				test.happen(r)
 				close(release)
@@ -275,6 +279,7 @@ func TestARushOnColdTablesNeedsNoHolds(t *testing.T) {
 			})
 		}
 		all.Wait()
+		reach.Want(r.t, r.Metrics(), reach.Fetch)
 		r.wantFewHolds()
 		r.deploy(warehouses())
 		r.wantSum(amy, callers*each)
@@ -289,7 +294,7 @@ func TestAHoldTakesOverIfFetchesCannotHelp(t *testing.T) {
 				r.commit(r.bumping(key, 1, 1000))
 				r.wantHolds(1)
 				r.wantSum(key, 2)
-				if n := r.metric("quern_shard_transaction_fetches_total"); n > 5 {
+				if n := reach.Fetch.Count(r.Metrics()); n > 5 {
 					r.t.Errorf("got %v fetches", n)
 				}
 			})
@@ -360,6 +365,7 @@ func TestAStuckFetchDoesNotKeepOtherGrainsHeld(t *testing.T) {
 		txn := r.bumping(amy, 1)
 		add.In(txn, bob, 1)
 		done, began := r.startCommit(txn), time.Now()
+		reach.Want(r.t, r.Metrics(), reach.Fetch)
 		r.add(bob, 1)
 		if waited := time.Since(began); waited > 4*time.Second {
 			r.t.Errorf("a call has waited %v", waited)

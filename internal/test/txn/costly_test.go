@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 )
 
 // The transactions in this file have handlers that must wait for a processor.
@@ -142,9 +143,7 @@ func TestHoldsDoNotStarveCostlyCalls(t *testing.T) {
 		})
 		r.keepGrinding(&all, took)
 		all.Wait()
-		if r.metric("quern_shard_transactions_with_holds_total") == 0 {
-			r.t.Error("no transaction has used holds")
-		}
+		reach.Want(r.t, r.Metrics(), reach.Holds)
 	})
 }
 

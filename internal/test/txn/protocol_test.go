@@ -188,6 +188,9 @@ func TestADecisionStaysUntilItsHoldsHaveEndedDurably(t *testing.T) {
 		r.refuseShard(1, 1)
 		r.commit(r.transfer(ann, bob, 3))
 		bubble.Pass(5 * time.Second)
+		if len(r.decisions()) == 0 {
+			t.Error("the decision is gone, although its hold cannot end")
+		}
 		r.deploy()
 		bubble.Pass(5 * time.Second)
 		if left := r.decisions(); len(left) > 0 { // without any call that loads bob

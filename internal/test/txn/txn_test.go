@@ -170,6 +170,10 @@ func TestAHoldIsAdoptedAfterARestart(t *testing.T) {
 		add.In(txn, bob, 4)
 		book.In(txn, bob, "rent")
 		r.commit(txn)
+		r.Stop()
+		if len(r.decisions()) == 0 {
+			r.t.Error("the hold has ended before the restart")
+		}
 		r.deploy(bookkeeping())
 		bubble.Pass(2 * time.Minute)
 		r.want(balance, map[string]int{bob: 4})

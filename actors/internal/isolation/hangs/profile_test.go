@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/isolation/hangs"
+	"github.com/quern-io/quern/internal/test/rig/poll"
 )
 
 type account struct{ spins bool }
@@ -38,20 +39,15 @@ func TestHangAmongManyGoroutines(t *testing.T) {
 			all.Go(hung.run)
 			all.Go(healthy.run)
 
-			for began := time.Now(); ; time.Sleep(10 * time.Millisecond) { // until the run has reached its hang
+			poll.Within(t, time.Minute, "the report names the hang, and whether it spins", func() bool {
 				var log strings.Builder
 				n := hangs.New(hangs.Config{Log: slog.New(slog.NewTextHandler(&log, nil)), Processors: 1})
 				n.Abandon(new(hangs.Run), hangs.Hang{Handler: pay, Key: "a", Func: ".(*worker).run", Receiver: hung})
 				if strings.Contains(log.String(), `stack="goroutine `) {
 					t.Fatal("all goroutines were stopped for a dump")
 				}
-				if strings.Contains(log.String(), "account.Pay") && n.Reports()[0].Spins == spins {
-					return
-				}
-				if time.Since(began) > time.Minute {
-					t.Fatalf("got %+v and the log %s", n.Reports(), &log)
-				}
-			}
+				return strings.Contains(log.String(), "account.Pay") && n.Reports()[0].Spins == spins
+			})
 		})
 	}
 }

@@ -1,12 +1,13 @@
 // Package reach lets a test of a rare path assert that the engine has taken that path. Without the assertion, a
 // change of a limit or of the timing can leave the test passing on the usual path.
 //
-// The evidence is the metrics of one node or runtime, so parallel tests do not disturb each other. A runtime
+// [Want] reads the metrics of one node or runtime, so parallel tests do not disturb each other. A runtime
 // removes its metrics when it stops, so read them before a restart.
 package reach
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/VictoriaMetrics/metrics"
@@ -40,4 +41,17 @@ func Want(tb testing.TB, set *metrics.Set, paths ...Path) {
 			tb.Errorf("the test has not reached its path: %s is 0 or missing", p)
 		}
 	}
+}
+
+// Mark is for a path that a handler or a hook of the store can see. It fails the test unless some goroutine
+// has called the returned function by the test's end.
+func Mark(tb testing.TB, path string) (reached func()) {
+	tb.Helper()
+	var taken atomic.Bool
+	tb.Cleanup(func() {
+		if !taken.Load() {
+			tb.Errorf("the test has not reached its path: %s", path)
+		}
+	})
+	return func() { taken.Store(true) }
 }
