@@ -34,6 +34,9 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	info.BeginCall(write)
 	err := n.invokeDescribed(ctx, op)
 	info.EndCall(write, err)
+	if op.Method == handles.GrainPoll {
+		return checkPoll(ctx, op.Key, err)
+	}
 	return err
 }
 

@@ -173,7 +173,8 @@ func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http
 				return refused
 			}
 		}
-		check := w.pathCheck(g, r.PathValue(tenantWildcard), key)
+		tenant := r.PathValue(tenantWildcard)
+		check := w.pathCheck(g, tenant, key)
 		if refused := check(r.Context()); refused != nil {
 			if isUnanswered(r.Context(), refused) {
 				w.limiter.giveBack(r.Context(), g.limits, user)
@@ -184,12 +185,20 @@ func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http
 		defer cancel(nil)
 		later := time.AfterFunc(askAgainEvery, func() { cancel(awaitLoss(ctx, check)) })
 		defer later.Stop()
+		watching := context.WithValue(ctx, afterPollKey{}, func(polled string) {
+			if ctx.Err() != nil || (len(g.calledAsks) == 0 && polled != tenant) {
+				return
+			}
+			if refused := check(ctx); refused != nil {
+				cancel(refused)
+			}
+		})
 		if len(g.limits)+len(g.calledAsks) == 0 {
-			next.ServeHTTP(response, r.WithContext(ctx))
+			next.ServeHTTP(response, r.WithContext(watching))
 			return nil
 		}
 
-		counting := callinfo.CountWrites(ctx)
+		counting := callinfo.CountWrites(watching)
 		guarded := &routeResponse{ResponseWriter: response, cancel: cancel}
 		guarded.check = func() *failure.Error { return w.asker.check(context.WithoutCancel(ctx), g.calledAsks, key) }
 		next.ServeHTTP(guarded, r.WithContext(counting))

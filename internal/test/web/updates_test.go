@@ -1,6 +1,7 @@
 package web
 
 import (
+	"context"
 	"fmt"
 	"net/http"
 	"strings"
@@ -61,6 +62,59 @@ func TestARuleHoldsForEachUpdate(t *testing.T) {
 	}
 	inEachProtocol(t, test)
 	synctest.Test(t, func(t *testing.T) { test(t, protocol{method: http.MethodGet, path: "/own/ann"}) })
+}
+
+func TestARuleHoldsForTheWatchesOfARoute(t *testing.T) {
+	t.Parallel()
+	isOwner := grains.Read[none, bool]("Board", "IsOwner")
+	admits := func(is bool) bool { return is }
+	const shared, private = 555555555, 777777777
+	synctest.Test(t, func(t *testing.T) {
+		node := openNode(t, grains.New("Board",
+			grains.OnWrite(add, func(b *board, _ *grains.Turn, in click) (int, error) {
+				b.Clicks = in.By
+				return 0, nil
+			}),
+			grains.OnRead(total, func(b *board, _ *grains.View, _ none) (int, error) { return b.Clicks, nil }),
+			grains.OnRead(isOwner, func(b *board, _ *grains.View, _ none) (bool, error) { return b.Clicks != private, nil })))
+		set := func(n int) {
+			if _, err := add.Call(t.Context(), node, "ann", click{By: n}); err != nil {
+				t.Fatal(err)
+			}
+			pass(time.Second)
+		}
+		change := func(ctx context.Context) (n int, err error) {
+			for n, err = range total.Watch(ctx, node, "ann", none{}) {
+				if n != 1 {
+					break
+				}
+			}
+			return n, err
+		}
+		detached := make(chan int, 1)
+		longPoll := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (int, error) {
+			go func() {
+				n, _ := change(context.WithoutCancel(r.Context()))
+				detached <- n
+			}()
+			return change(r.Context())
+		})
+		site := node.Web(grains.AskCalled(isOwner, admits).Allow(quern.Route("/called/{key}", longPoll)),
+			grains.Ask(isOwner, admits).Allow(quern.Route("/tenant/{tenant}", longPoll)))
+		for _, path := range []string{"/called/ann", "/tenant/ann"} {
+			for n, want := range map[int]string{shared: fmt.Sprint(shared), private: "DENIED"} {
+				set(1)
+				s := serveStream(site, protocol{http.MethodPost, path, "application/json", "{}"}.request(t, "ann"))
+				set(n)
+				if !s.ended.Load() || !strings.Contains(s.String(), want) {
+					t.Errorf("%s: got %q after a change to %d", path, s, n)
+				}
+				if got := <-detached; got != n {
+					t.Errorf("%s: a watch that outlasts the request got %d, want %d", path, got, n)
+				}
+			}
+		}
+	})
 }
 
 func TestAViewSaysThatItIsBehind(t *testing.T) {
