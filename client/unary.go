@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math"
 	"strconv"
+	"strings"
 	"sync"
 	"unicode/utf8"
 
@@ -56,11 +57,19 @@ func (c *Client) unaryOnce(ctx context.Context, op *handles.Operation) error {
 	f.header, f.node = nil, peer.Peer{}
 	feedbacks.Put(f)
 	op.Origin = origin(header)
+	if op.Method.Kind == handles.KindKey && exceedsGRPCLimit(err) {
+		return failure.Wrap(err, failure.Limit, "the query is too large: %s", status.Convert(err).Message())
+	}
 	if err != nil {
 		err = c.failure(ctx, err, sent, op.Method.Write)
 		c.doubtAfter(err)
 	}
 	return err
+}
+
+// exceedsGRPCLimit reports whether gRPC itself has refused a message for its size. Such an error has no reason from the node.
+func exceedsGRPCLimit(err error) bool {
+	return status.Code(err) == codes.ResourceExhausted && strings.Contains(err.Error(), "larger than max")
 }
 
 // toCluster returns the context for a gRPC call that only a node of the client's cluster may answer; see

@@ -3,6 +3,7 @@ package grains
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"iter"
 	"slices"
 	"strconv"
@@ -11,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -128,10 +130,10 @@ func All[S any](ctx context.Context, to handles.Invoker, kind Name, r Range[stri
 }
 
 // States returns the states of the grains with the given keys, and omits the grains that do not exist. It makes one query
-// of [ByKey] for each [MaxSetValues] keys, so it calls no method, and returns the same errors as [Index.Scan].
+// of [ByKey] for each [MaxSetValues] keys or 900 KiB of keys, so it calls no method, and returns the same errors as [Index.Scan].
 func States[S any](ctx context.Context, to handles.Invoker, kind Name, keys []string) (map[string]*S, error) {
 	states := make(map[string]*S, len(keys))
-	for some := range slices.Chunk(keys, MaxSetValues) {
+	for some := range keySets(keys) {
 		for m, err := range ByKey[S](kind).Where("", "in", some).scan(ctx, to, Range[string]{}, len(some)) {
 			if err != nil {
 				return nil, err
@@ -140,6 +142,35 @@ func States[S any](ctx context.Context, to handles.Invoker, kind Name, keys []st
 		}
 	}
 	return states, nil
+}
+
+// keySetBytes limits the JSON of a set of keys, so that its query fits into a request of 1 MiB.
+const keySetBytes = 900 << 10
+
+// keySets divides keys into sets that each fit into a query. It omits invalid keys, which no grain has.
+func keySets(keys []string) iter.Seq[[]string] {
+	return func(yield func([]string) bool) {
+		var set []string
+		size := 0
+		for _, key := range keys {
+			if keyspace.Check(key) != nil {
+				continue
+			}
+			quoted, _ := json.Marshal(key) // encoding a string cannot fail
+			set = append(set, key)
+			size += len(quoted)
+			if len(set) < MaxSetValues && size < keySetBytes {
+				continue
+			}
+			if !yield(set) {
+				return
+			}
+			set, size = nil, 0
+		}
+		if len(set) > 0 {
+			yield(set)
+		}
+	}
 }
 
 // query is a query or a total of an Index, with its types erased.
