@@ -130,7 +130,7 @@ func (e *effects) list(g *grain, command proto.Message, changed bool) error {
 	if !ok || (!changed && !visit) {
 		return nil
 	}
-	found, err := state.List(e.turn, e.indexEntries.found.Entries[:0])
+	found, err := state.List(e.turn, e.indexEntries.found.Entries[:0], nil)
 	if found.Partial && visit && !v.State && !v.Entries { // the other indexes can be completed
 		v.ListError, v.Failed = err, found.Failed
 		found.Entries = g.indexEntries().AppendOf(found.Entries, found.Failed)

@@ -174,7 +174,7 @@ func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool
 
 // List implements kind.Indexed. A sealed state stays sealed, so that an index does not upgrade the records
 // and thereby prevent a rollback.
-func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
+func (s *state) List(t *kind.Turn, buffer []byte, only []string) (l kind.Listing, err error) {
 	m, record := s.sharedState.machine, s.rare().record
 	l = kind.Listing{Entries: buffer, Tracked: m.tracked}
 	switch {
@@ -190,14 +190,17 @@ func (s *state) List(t *kind.Turn, buffer []byte) (l kind.Listing, err error) {
 	if l.Empty || len(m.indexes) == 0 {
 		return l, nil
 	}
-	lost := s.readOnly(func() { err = m.listIndexes(t, s, &l) })
+	lost := s.readOnly(func() { err = m.listIndexes(t, s, &l, only) })
 	return l, cmp.Or(lost, err)
 }
 
-// listIndexes adds the entries of all indexes to the listing of a state.
-func (m *machine) listIndexes(t *kind.Turn, s *state, l *kind.Listing) (err error) {
+// listIndexes adds the entries of the indexes to the listing of a state; see kind.Indexed.
+func (m *machine) listIndexes(t *kind.Turn, s *state, l *kind.Listing, only []string) (err error) {
 	count := 0
 	for _, b := range m.indexes {
+		if only != nil && !slices.Contains(only, b.Name) {
+			continue
+		}
 		entries, n, failed := b.list(t, s, l.Entries)
 		if failed == nil {
 			l.Entries = entries

@@ -239,9 +239,9 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 }
 
 // List implements kind.Indexed.
-func (s *state) List(t *kind.Turn, buffer []byte) (kind.Listing, error) {
+func (s *state) List(t *kind.Turn, buffer []byte, only []string) (kind.Listing, error) {
 	before, _ := s.Append(nil)
-	l, err := s.grain.List(t, buffer)
+	l, err := s.grain.List(t, buffer, only)
 	if after, _ := s.Append(nil); !bytes.Equal(before, after) {
 		s.of.tb.Errorf("an index function of %s changed the state of %s", s.of.Name(), t.Key())
 	}

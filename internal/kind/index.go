@@ -66,7 +66,8 @@ type SumChecker interface {
 type Indexed interface {
 	// List describes the state for the indexes. It runs the user's code within a turn, and does not
 	// change the state's record. The result may use the buffer. Any error is a *failure.Error.
-	List(t *Turn, buffer []byte) (Listing, error)
+	// Unless only is nil, List runs just the functions of the indexes with those names.
+	List(t *Turn, buffer []byte, only []string) (Listing, error)
 }
 
 // Listing describes a state for the indexes.

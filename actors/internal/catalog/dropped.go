@@ -93,7 +93,7 @@ func (s *droppedState) Decode(record []byte) error {
 	return nil
 }
 
-func (s *droppedState) List(_ *kind.Turn, buffer []byte) (kind.Listing, error) {
+func (s *droppedState) List(_ *kind.Turn, buffer []byte, _ []string) (kind.Listing, error) {
 	return kind.Listing{Entries: buffer, Empty: len(s.record) == 0}, nil
 }
 

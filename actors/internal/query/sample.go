@@ -39,7 +39,7 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 	}
 	var changed sync.Map // the goroutine of eachState may outlive this call
 	err = s.eachState(ctx, k.Name(), hits, func(h *hit) error {
-		l, ok := listingOf(k, h)
+		l, ok := listingOf(k, h, complete[h.shard])
 		for _, name := range complete[h.shard] {
 			if ok && !slices.Contains(l.Failed, name) && entriesDiffer(l.Entries, h.header.Entries, name) {
 				changed.Store(name, true)
@@ -96,15 +96,15 @@ func (s *Scanner) readSample(ctx context.Context, name string, complete [][]stri
 	return hits, err
 }
 
-// listingOf computes the entries of a grain. It returns false if the program cannot read the state,
-// which the grain's calls report.
-func listingOf(k kind.Indexer, h *hit) (kind.Listing, bool) {
+// listingOf computes the entries of a grain in some indexes, so that the function of a new one cannot hang a comparison.
+// It returns false if the program cannot read the state, which the grain's calls report.
+func listingOf(k kind.Indexer, h *hit, indexes []string) (kind.Listing, bool) {
 	state := k.New()
 	indexed, ok := state.(kind.Indexed)
 	if !ok || record.DecodeState(state, h.state) != nil {
 		return kind.Listing{}, false
 	}
-	listing, err := indexed.List(kind.TurnAt(h.key, 0), nil)
+	listing, err := indexed.List(kind.TurnAt(h.key, 0), nil, indexes)
 	return listing, err == nil || listing.Partial
 }
 

@@ -35,6 +35,7 @@ func (s *Scanner) KeptIndexes(ctx context.Context, k kind.Indexer) (map[kind.Ind
 			continue
 		}
 		c.kept[index] = earlier
+		c.names = append(c.names, index.Name)
 		for shard, m := range marked {
 			if earlier != 0 && record.FindMarked(m, index).GetSameAs() == earlier {
 				c.evident[index] = true
@@ -129,7 +130,8 @@ func (s *Scanner) emptyInAllVersions(ctx context.Context, name string, index kin
 
 // upgradeComparison is a call of KeptIndexes.
 type upgradeComparison struct {
-	kind kind.Indexer
+	kind  kind.Indexer
+	names []string // of the indexes that are compared
 
 	mu sync.Mutex
 	// kept has the indexes that have shown no difference so far, and evident those for which some node has compared
@@ -162,7 +164,7 @@ func (c *upgradeComparison) compare(h *hit) error {
 		return nil
 	}
 	state, _ := kind.CutMark(rest)
-	l, ok := listingOf(c.kind, &hit{key: h.key, state: state})
+	l, ok := listingOf(c.kind, &hit{key: h.key, state: state}, c.names)
 	if !ok {
 		return kind.ErrUnreadable
 	}

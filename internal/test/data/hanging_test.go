@@ -86,3 +86,25 @@ func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 		r.wantIn("Oslo", "a")
 	})
 }
+
+func TestHangingNewIndexLeavesTheOthersInUse(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 1, func(t *testing.T, r *rig) {
+		r.deploy(orders(debts))
+		r.set("a", order{City: "Atlantis"})
+		pass(time.Second)
+		release := make(chan struct{})
+		owner := &rig{t: t, store: r.store, env: r.env}
+		owner.deploy(orders(hangingIndex(release), debts, renamed()))
+		defer owner.stop()
+		defer close(release)
+		pass(time.Minute)
+		for name, node := range map[string]*rig{"old": r, "new": owner} {
+			if n, err := byDebt.Count(t.Context(), node); n != 1 || err != nil {
+				t.Errorf("on the %s node, the unchanged index has %d entries, %v", name, n, err)
+			}
+		}
+		_, err := byCity.Count(t.Context(), owner)
+		wantError(t, err, failure.IndexNotReady, "byCity")
+	})
+}
