@@ -23,7 +23,7 @@ import (
 // follower keeps a copy of all adverts. An agency creates further adverts in transactions, and never changes
 // them, so the follower has only one chance to see each.
 //
-// Both programs have the index byTown, and each has one that the other lacks. In half of the seeds, only
+// Both programs have the indexes byTown and byStall, and each has one that the other lacks. In half of the seeds, only
 // the newer program tracks changes.
 type catalog struct {
 	world *world
@@ -51,9 +51,13 @@ const (
 // An advert is the state of the kind Advert.
 type advert struct {
 	ID     int      `json:",omitempty"`
+	Seller string   `json:",omitempty"`
 	Town   string   `json:",omitempty"`
 	Labels []string `json:",omitempty"`
 }
+
+// A stall is a value of the index byStall, in which no seller changes the offsets of another.
+type stall struct{ Seller, Town string }
 
 // An advertIndex is an index with its function.
 type advertIndex struct {
@@ -69,6 +73,8 @@ var (
 	byTown       = advertIndex{grains.NewIndex[advert, string]("Advert", "byTown"), func(a *advert) []string { return []string{a.Town} }}
 	byLabel      = advertIndex{grains.NewIndex[advert, string]("Advert", "byLabel"), func(a *advert) []string { return a.Labels }}
 	byFirstLabel = advertIndex{grains.NewIndex[advert, string]("Advert", "byFirstLabel"), func(a *advert) []string { return a.Labels[:min(1, len(a.Labels))] }}
+
+	byStall = grains.NewIndex[advert, stall]("Advert", "byStall")
 
 	advertWords = []string{"a", "ab", "b", "c"}
 )
@@ -91,6 +97,7 @@ func advertKind(upgraded bool, seed uint64) *grains.Kind {
 		}),
 		grains.OnRead(showAdvert, func(a *advert, _ *grains.View, _ none) (advert, error) { return *a, nil }),
 		grains.OnQuery(listAdverts, onListAdverts),
+		grains.OnIndex(byStall, func(a *advert) []stall { return []stall{{a.Seller, a.Town}} }),
 		grains.OnIndex(byTown.Index, byTown.values), grains.OnIndex(own.Index, own.values))
 	if upgraded || seed%2 == 0 {
 		k.TrackChanges()
@@ -177,7 +184,7 @@ func (s *seller) operate(k *worker) {
 		})
 		return
 	}
-	key, a := fmt.Sprint(s.prefix, k.IntN(advertsPerSeller)), advert{ID: k.newID()}
+	key, a := fmt.Sprint(s.prefix, k.IntN(advertsPerSeller)), advert{ID: k.newID(), Seller: s.prefix}
 	if !k.oneIn(4) {
 		a.Town = oneOf(k.dice, advertWords...)
 		for _, i := range k.Perm(len(advertWords))[:k.IntN(3)] {
@@ -206,6 +213,35 @@ func (s *seller) operate(k *worker) {
 	k.try(func(ctx context.Context) error {
 		return ix.compare(ctx, k.load.world, k.client, r, s.prefix, s.adverts)
 	})
+	if k.oneIn(2) {
+		k.try(func(ctx context.Context) error { return s.compareSet(ctx, k) })
+	}
+}
+
+// compareSet queries some of the seller's towns with an offset. The towns are merged, so the matches are ordered by key.
+func (s *seller) compareSet(ctx context.Context, k *worker) error {
+	towns := advertWords[k.IntN(len(advertWords)):]
+	r := grains.Range[stall]{Skip: k.IntN(4), KeysOnly: k.oneIn(2)}
+	got, err := keysInTowns(ctx, k.client, s.prefix, towns, r)
+	if want := wantInTowns(s.adverts, s.prefix, towns, r.Skip); err == nil && !slices.Equal(got, want) {
+		k.load.world.violate("a query of the towns %q with %+v found %q, want %q", towns, r, got, want)
+	}
+	return err
+}
+
+func keysInTowns(ctx context.Context, to handles.Invoker, prefix string, towns []string, r grains.Range[stall]) (keys []string, _ error) {
+	matches, _, err := byStall.Where("Seller", "=", prefix).Where("Town", "in", towns).Page(ctx, to, r, advertsPerSeller)
+	for _, m := range matches {
+		keys = append(keys, m.Key)
+	}
+	return keys, err
+}
+
+func wantInTowns(states map[string]advert, prefix string, towns []string, skip int) []string {
+	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(states)), func(key string) bool {
+		return states[key].Seller != prefix || !slices.Contains(towns, states[key].Town)
+	})
+	return keys[min(skip, len(keys)):]
 }
 
 // compare runs a query. Its matches with the given prefix must be those of the states, in order.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"sync"
 
@@ -16,7 +17,10 @@ var listAdverts = grains.Read[none, advertList]("Advert", "List")
 type advertList struct {
 	IDs   map[string]int // of the seller's adverts, by their keys
 	Count int64          // of the adverts of all sellers
+	Tail  []string       // the keys of the seller's adverts, without the first tailSkip
 }
+
+const tailSkip = 2
 
 func onListAdverts(_ *advert, q *grains.Query, _ none) (advertList, error) {
 	ofSellers := byTown.Where("", ">=", advertWords[0])
@@ -28,8 +32,12 @@ func onListAdverts(_ *advert, q *grains.Query, _ none) (advertList, error) {
 	for _, m := range matches {
 		states[m.Key] = *m.State
 	}
+	tail, err := keysInTowns(q, q, q.Key(), advertWords, grains.Range[stall]{Skip: tailSkip, KeysOnly: true})
+	if err != nil {
+		return advertList{}, err
+	}
 	count, err := ofSellers.Count(q, q)
-	return advertList{advertIDs(q.Key(), states), count}, err
+	return advertList{advertIDs(q.Key(), states), count, tail}, err
 }
 
 func advertIDs(prefix string, states map[string]advert) map[string]int {
@@ -47,6 +55,9 @@ func (s *seller) compareFirstReply(ctx context.Context, k *worker) error {
 	for got, err := range listAdverts.Watch(ctx, k.client, s.prefix, none{}) {
 		if want := advertIDs(s.prefix, s.adverts); err == nil && !maps.Equal(got.IDs, want) {
 			k.load.world.violate("a new watcher got the adverts %v, want %v", got.IDs, want)
+		}
+		if want := wantInTowns(s.adverts, s.prefix, advertWords, tailSkip); err == nil && !slices.Equal(got.Tail, want) {
+			k.load.world.violate("a new watcher got the keys %q after an offset, want %q", got.Tail, want)
 		}
 		return err
 	}
@@ -104,8 +115,8 @@ func (s *screen) stop() {
 func (s *screen) compare(prefix string, states map[string]advert) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	want := advertList{advertIDs(prefix, states), int64(len(states))}
-	if s.cancel != nil && (!maps.Equal(s.last.IDs, want.IDs) || s.last.Count != want.Count) {
+	want := advertList{advertIDs(prefix, states), int64(len(states)), wantInTowns(states, prefix, advertWords, tailSkip)}
+	if s.cancel != nil && (!maps.Equal(s.last.IDs, want.IDs) || s.last.Count != want.Count || !slices.Equal(s.last.Tail, want.Tail)) {
 		return fmt.Errorf("a watcher has the adverts %v, want %v", s.last, want)
 	}
 	return nil
