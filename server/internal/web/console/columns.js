@@ -3,7 +3,7 @@
 // The address names the columns, as in Status,Address.Town,@Due. A name with @ is a field of the index, and $ is
 // the whole state. A backslash protects such characters within the name of a field.
 import { h } from "./dom.js";
-import { isScalar, member, namesOf, titleOf } from "./fields.js";
+import { holdsSecret, isScalar, member, namesOf, titleOf } from "./fields.js";
 import { name } from "./format.js";
 
 const usual = 6; // columns that are shown unless the user chooses
@@ -32,24 +32,14 @@ function named(id, fields) {
   return stateColumn(path.map((field) => field.replace(/\\(.)/gs, "$1")));
 }
 
-const secretPart = /passw(or)?d|passphrase|secret|credential|(api|private|access|signing|session|encryption) ?key|(recovery|backup|reset) code|card number/;
-const secretWord = /\b(pass|pwd?|hash(e[sd])?|salt|token|jwt|bearer|cookie|[th]?otp|pin|cv[cv]|ssn)\b/;
-
-// looksSecret reports whether the name of a field, such as PasswordHash or api_key, suggests a secret.
-function looksSecret(field) {
-  const words = field.replace(/(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])|[^A-Za-z]+/g, " ").toLowerCase();
-  return secretPart.test(words) || secretWord.test(words);
-}
-
-const holdsSecret = (value) => !isScalar(value) && Object.entries(value).some(([field, part]) => looksSecret(field) || holdsSecret(part));
-
 // usualColumns returns the fields of the index, followed by the first fields of the state that hold single values.
 // It leaves out secrets, because a list is often on a screen that others see.
 function usualColumns(ofState, fields, rows) {
-  const isPlain = (column) => !looksSecret(column.title) && !rows.some((row) => holdsSecret(column.of(row)));
+  const isPlain = (column) => !rows.some((row) => holdsSecret(column.of(row), column.title));
   const twin = (field) => ofState.find(({ title }) => title.toLowerCase() === field.title.toLowerCase());
   const isSingle = (column) => rows.every((row) => isScalar(column.of(row))) && rows.some((row) => (column.of(row) ?? "") !== "");
-  const single = ofState.filter(isSingle);
+  const repeatsKey = (column) => rows.every((row) => column.of(row) === row.key);
+  const single = ofState.filter((column) => isSingle(column) && !repeatsKey(column));
   const all = [...fields.map((field, i) => twin(field) ?? indexColumn(field, i)), ...(single.length > 0 ? single : ofState)];
   return [...new Set(all)].filter(isPlain).slice(0, usual);
 }

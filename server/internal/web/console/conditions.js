@@ -41,6 +41,7 @@ const types = {
   bool: { rows: ["="], operators: { "=": "is" } },
   int: { rows: [">=", "<="], operators: numberOperators },
   uint: { rows: [">=", "<="], operators: numberOperators },
+  float: { rows: [">=", "<="], operators: numberOperators },
   time: { rows: [">=", "<"], operators: { ">=": "is on or after", "<": "is before" }, placeholder: "YYYY-MM-DD", note: " (UTC)" },
 };
 const unknownType = { rows: [], operators: {} };

@@ -2,6 +2,7 @@
 import { exact } from "./api.js";
 import { h } from "./dom.js";
 import { name, plural } from "./format.js";
+import { looksSecret } from "./secrets.js";
 
 const shown = 100; // maximum number of fields of one value
 const longest = 200; // characters of a value in a table
@@ -30,6 +31,20 @@ export const member = (value, path) =>
 
 // namesOf returns the names of the fields that any of the values has.
 export const namesOf = (values) => [...new Set(values.filter(isRecord).flatMap(Object.keys))];
+
+const isSecret = (value, field) => looksSecret(field, isNumber(value ?? 0));
+
+// holdsSecret reports whether the value of a field, or any part of that value, looks like a secret.
+export const holdsSecret = (value, field = "") =>
+  isSecret(value, field) || (!isScalar(value) && Object.entries(value).some(([inner, part]) => holdsSecret(part, inner)));
+
+// masked returns the value of a field with dots in place of its secrets.
+export function masked(value, field = "") {
+  if (isSecret(value, field)) return "•••";
+  if (isScalar(value)) return value;
+  if (Array.isArray(value)) return value.map((item) => masked(item));
+  return Object.fromEntries(Object.entries(value).map(([inner, part]) => [inner, masked(part, inner)]));
+}
 
 const zeroTime = "0001-01-01T00:00:00Z";
 const time = /^(\d{4}-\d\d-\d\d)T(\d\d:\d\d:\d\d)(?:\.\d+)?(Z|[+-]\d\d:\d\d)$/;
@@ -62,9 +77,13 @@ const isAtomic = (value) => isNumber(value) || (typeof value === "string" && tim
 // lineCell is like cell, but takes one line. It cuts no number and no time.
 export const lineCell = (value) => (isAtomic(value) ? cell(value) : oneLine(cell(value), words(value)));
 
-// foldedCell is like lineCell for a value that no other page shows. The user can unfold a long one.
-export const foldedCell = (value) => (isAtomic(value) || words(value).length <= widestUnfolded ? cell(value) :
-  h("details", { class: "folded" }, h("summary", {}, lineCell(value)), cell(value, Infinity)));
+// foldedCell is like lineCell for the value of a field that no other page shows. The user can unfold a long or secret one.
+export function foldedCell(value, field) {
+  const { length } = words(value);
+  const fits = isAtomic(value) || length <= widestUnfolded;
+  if (length === 0 || (fits && !holdsSecret(value, field))) return cell(value);
+  return h("details", { class: "folded" }, h("summary", {}, lineCell(masked(value, field))), cell(value, Infinity));
+}
 
 // wholeCell is like cell, but also offers the JSON of a value that does not fit.
 export const wholeCell = (value) => [cell(value), words(value).length > longest && source(JSON.stringify(value, null, 2))];

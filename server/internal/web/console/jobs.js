@@ -95,7 +95,7 @@ export function cards(queue, { of, act }) {
   const list = (id, title, columns, cells) => {
     const jobs = queue[id];
     if (jobs.length === 0 && !of.get(id)) return noCard();
-    const rows = jobs.slice(0, shown).map((job) => [oneLine(name(job.ID), job.ID), job.Group && name(job.Group), ...cells(job)]);
+    const rows = jobs.slice(0, shown).map((job) => [oneLine(name(job.ID), job.ID), job.Group && oneLine(name(job.Group), job.Group), ...cells(job)]);
     return h("section", {}, h("h2", {}, title),
       rows.length > 0 ? table(id, "", ["Job", "Group", ...columns, ...numeric("Actions")], rows) : h("p", {}, "There are no more jobs."),
       pager(jobs.length > shown && hashOf("/key", { kind, key, [id]: jobs[shown - 1].ID }), of.get(id) && hashOf("/key", { kind, key })));

@@ -232,7 +232,7 @@ function entryTable(entries, backward) {
   return table("entries", `Entries in ${backward ? "descending" : "ascending"} order`,
     ["Key", ...(timed ? ["Time"] : []), ...paths.map(([field]) => field ?? "Value")],
     entries.map(({ key, atMs }, i) =>
-      [cell(parse(key), Infinity), ...(timed ? [moment(Number(atMs))] : []), ...paths.map((path) => foldedCell(member(values[i], path)))]));
+      [cell(parse(key), Infinity), ...(timed ? [moment(Number(atMs))] : []), ...paths.map((path) => foldedCell(member(values[i], path), path[0]))]));
 }
 
 function entryPage(of, { collection, after, backward }, { error, entries, next }) {

@@ -1,7 +1,7 @@
 // The view of the stuck messages, in which many messages can be retried or dropped at once.
 import { answered, call } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
-import { cell, parse } from "./fields.js";
+import { cell, masked, parse } from "./fields.js";
 import { keyLink, moment, name, plural } from "./format.js";
 import { causeOf, isInternal, kindNamed, methodTitle, typeOf } from "./library.js";
 import { badge, empty, heading, pager } from "./parts.js";
@@ -102,7 +102,7 @@ function row(message, kinds, show) {
     [keyLink(ref.kind, ref.key), h("small", {}, name(ref.kind))],
     status === "failed" ? badge("warn", `failed ${plural(failures, "time")}`) : badge("bad", status),
     [name(methodTitle(method, task && type)), task ? " (task)" : schedule && [" (", name(schedule), ")"], h("small", {}, other)],
-    h("span", { class: "short" }, cell(isWrapped ? parse(request)?.Request : parse(request))), name(causeOf(error)), moment(sentAtMs),
+    h("span", { class: "short" }, cell(masked(isWrapped ? parse(request)?.Request : parse(request)))), name(causeOf(error)), moment(sentAtMs),
   ];
 }
 

@@ -1,7 +1,7 @@
 // The views of all workflows, and of the runs of one. The address has kind, phase or prefix, and after.
 import { exact, grain, isDenied, query } from "./api.js";
 import { h, noCard, table } from "./dom.js";
-import { cell, parse, shorten } from "./fields.js";
+import { cell, masked, parse, shorten } from "./fields.js";
 import { between, count, hashOf, keyLink, moment, name, plural } from "./format.js";
 import { fault, namesOfType, unversioned } from "./library.js";
 import { badge, cardTitle, empty, heading, pager, prefixForm, unavailable } from "./parts.js";
@@ -97,7 +97,7 @@ function result(run) {
   if (run.problem) return h("span", { class: "short warn" }, shorten(run.problem.split("\n")[0]));
   if (run.fault) return h("span", { class: `short ${tones[run.phase]}` }, fault(run.fault));
   const value = unversioned(hasEnded(run) ? run.result : run.progress);
-  return value !== undefined && h("span", { class: hasEnded(run) ? "short" : "short dim" }, cell(value));
+  return value !== undefined && h("span", { class: hasEnded(run) ? "short" : "short dim" }, cell(masked(value)));
 }
 
 let listed = {};
