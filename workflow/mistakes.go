@@ -13,6 +13,7 @@ import (
 const (
 	retriesOfRuns = "a queue from KindFor ignores Limits.Retries; set the retries of the workflow's steps, or its Timeout"
 	idOfRunsJob   = "a job that a run awaits cannot have an ID, IfTaken, Reply or Tag; to add such a job, use workflow.Call with the queue's Add"
+	noIDToTake    = "a job without an ID never replaces or follows another; set its ID, or remove IfTaken"
 )
 
 // mistakes remembers the mistakes of a kind that have been logged.

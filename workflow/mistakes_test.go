@@ -32,6 +32,9 @@ func TestOptionsWithoutAnEffect(t *testing.T) {
 	}
 	w := grainstest.Strict(t, chores.KindFor(oneAttempt, errand), errands(doChore))
 	wantRefusal(t, w, chores.Add, "main", textJob{}, failure.HandlerFailed)
+	plain, nameless := chores.Kind(oneAttempt, doChore), textJob{IfTaken: workflow.Follow}
+	wantRefusal(t, grainstest.Strict(t, plain), chores.Add, "main", nameless, workflow.Invalid)
+	do(t, grainstest.New(t, plain), chores.Add, "main", nameless)
 }
 
 func TestLaterReportsWorkThatMayNeverEnd(t *testing.T) {

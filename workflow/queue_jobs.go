@@ -32,6 +32,11 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 	if err != nil {
 		return "", Invalid.Refuse("cannot store the request: %.500s", err)
 	}
+	if in.ID == "" && (in.IfTaken == Replace || in.IfTaken == Follow) {
+		if err := q.mistakes.report(q.t, noIDToTake); err != nil {
+			return "", Invalid.Refuse("%v", err)
+		}
+	}
 	if in.ID == "" {
 		in.ID = q.newID()
 	}
