@@ -89,16 +89,16 @@ func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 
 func TestHangingNewIndexLeavesTheOthersInUse(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 1, func(t *testing.T, r *rig) {
-		r.deploy(orders(debts))
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(debts))
 		r.set("a", order{City: "Atlantis"})
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		release := make(chan struct{})
-		owner := &rig{t: t, store: r.store, env: r.env}
-		owner.deploy(orders(hangingIndex(release), debts, renamed()))
-		defer owner.stop()
+		owner := r.sibling()
+		owner.Deploy(orders(hangingIndex(release), debts, renamed()))
+		defer owner.Stop()
 		defer close(release)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		for name, node := range map[string]*rig{"old": r, "new": owner} {
 			if n, err := byDebt.Count(t.Context(), node); n != 1 || err != nil {
 				t.Errorf("on the %s node, the unchanged index has %d entries, %v", name, n, err)

@@ -81,7 +81,7 @@ func TestARuleHoldsForTheWatchesOfARoute(t *testing.T) {
 			if _, err := add.Call(t.Context(), node, "ann", click{By: n}); err != nil {
 				t.Fatal(err)
 			}
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		change := func(ctx context.Context) (n int, err error) {
 			for n, err = range total.Watch(ctx, node, "ann", none{}) {
