@@ -16,7 +16,7 @@ import (
 
 var (
 	writeTurns = []reflect.Type{reflect.TypeFor[*grains.Turn](), reflect.TypeFor[*grains.SlowTurn]()}
-	otherTurns = []reflect.Type{reflect.TypeFor[*grains.View](), reflect.TypeFor[*grains.TaskTurn]()}
+	otherTurns = []reflect.Type{reflect.TypeFor[*grains.View](), reflect.TypeFor[*grains.Query](), reflect.TypeFor[*grains.TaskTurn]()}
 )
 
 // Check finds the signs of a stale generated file that the compiler accepts. It returns an error if the

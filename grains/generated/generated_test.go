@@ -23,6 +23,10 @@ type copied struct{}
 func (copied) Write(*grains.SlowTurn) {}
 func (copied) Read(*grains.View)      {}
 
+type listing struct{}
+
+func (*listing) List(*grains.Query) {}
+
 func TestCheck(t *testing.T) {
 	if err := Check[state]("Write", "Task", "Read"); err != nil {
 		t.Errorf("current code got %v", err)
@@ -31,6 +35,7 @@ func TestCheck(t *testing.T) {
 		"the generated code lacks the method Write; run quern generate":                   Check[state]("Task", "Read"),
 		"the generated code lacks the method Task; run quern generate":                    Check[state]("Write", "Read"),
 		"the generated code lacks the method Read; run quern generate":                    Check[state]("Write", "Task"),
+		"the generated code lacks the method List; run quern generate":                    Check[listing](),
 		"Write has a value receiver, so its changes would be lost; declare it on *copied": Check[copied]("Write", "Read"),
 	} {
 		if err == nil || err.Error() != want {
