@@ -29,7 +29,6 @@ var (
 	_ kind.Warner     = (*machine)(nil)
 	_ kind.Measured   = (*machine)(nil)
 	_ kind.Indexer    = (*machine)(nil)
-	_ kind.SumChecker = (*machine)(nil)
 	_ kind.Indexed    = (*state)(nil)
 	_ kind.Opener     = (*state)(nil)
 	_ kind.Detacher   = (*state)(nil)

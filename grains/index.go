@@ -229,12 +229,13 @@ func (b *boundIndex) list(t *kind.Turn, s *state, entries kind.IndexEntries) (_ 
 	first, n, err := b.run(t, s)
 	for i := 0; i < n && err == nil; i++ {
 		before := len(entries)
-		entries, err = b.add(entries, unsafe.Add(first, uintptr(i)*b.size))
+		value := unsafe.Add(first, uintptr(i)*b.size)
+		entries, err = b.add(entries, b.Name, value)
 		if len(entries) > before {
 			count++
 			err = checkValueCount(count)
-		} else if err == nil {
-			s.sharedState.noteEqualValues(t, b.index)
+		} else if err == nil && b.values.hasNumber() {
+			entries, err = b.add(entries, kind.EqualPrefix+b.Name, value)
 		}
 	}
 	return entries, count, err
@@ -254,12 +255,12 @@ func (b *boundIndex) run(t *kind.Turn, s *state) (first unsafe.Pointer, n int, e
 	return first, n, nil
 }
 
-// add adds the entry for one value to a list.
-func (b *boundIndex) add(entries kind.IndexEntries, value unsafe.Pointer) (kind.IndexEntries, error) {
+// add adds the entry for one value to a list, under the given name of an index.
+func (b *boundIndex) add(entries kind.IndexEntries, name string, value unsafe.Pointer) (kind.IndexEntries, error) {
 	if problem := b.values.problem(value); problem != "" {
 		return nil, failure.New(failure.HandlerFailed, "a value %s", problem)
 	}
-	entry := kind.AppendIndexName(make([]byte, 0, 128), b.Name)
+	entry := kind.AppendIndexName(make([]byte, 0, 128), name)
 	named := len(entry)
 	entry = b.values.append(entry, value)
 	if size := len(entry) - named; size > MaxIndexValueBytes {

@@ -203,8 +203,6 @@ type machine struct {
 	reportedUnknown atomic.Bool
 	// warned has the mistakes that have been logged.
 	warned sync.Map
-	// repeating maps the name of an index to the key of a grain that has had equal values in it.
-	repeating sync.Map
 	// keptBare has the collections that have a period, although Keeps has not got the result of KeepFor.
 	keptBare []*collection
 	// held has the declarations that the kind has frozen. It is guarded by declaring.

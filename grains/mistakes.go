@@ -3,7 +3,6 @@ package grains
 import (
 	"fmt"
 	"log/slog"
-	"strings"
 	"time"
 	"unsafe"
 
@@ -18,8 +17,6 @@ import (
 type mistake string
 
 const (
-	equalValues mistake = "the index %s has got equal values from one grain, which count once in a total; " +
-		"add a field that tells them apart, such as the number of a line, or return each value once"
 	sameTime mistake = "Put has replaced an entry of %s whose key ends with t.Now(), which is the same for all turns of a millisecond; " +
 		"use a feed, or end the key with t.ID(); to replace the entry on purpose, call Has or Get first"
 	ownPeriod mistake = "the period of KeepFor applies to all entries of %s, but Keeps has got the collection without it; " +
@@ -55,30 +52,6 @@ func suspectTurn(t AnyTurn, what mistake, of fmt.Stringer) {
 	if err := t.ownKind().suspect(t.reader().turn.Log(), t.Key(), what, of); err != nil {
 		t.more().fail(fmt.Errorf(string(what), of)) // the end of the turn adds the reason
 	}
-}
-
-// noteEqualValues records that a grain has returned a value twice. That is harmless in an index that is only
-// searched, so it does not fail the turn.
-func (m *machine) noteEqualValues(t *kind.Turn, ix *index) {
-	if !ix.values.hasNumber() {
-		return
-	}
-	m.repeating.LoadOrStore(ix.Name, strings.Clone(t.Key()))
-	if t.Outside != nil { // otherwise, the turn may have no logger
-		m.warn(t.Log(), t.Key(), equalValues, ix)
-	}
-}
-
-// CheckSum implements kind.SumChecker.
-func (m *machine) CheckSum(log *slog.Logger, index string) error {
-	stored, _ := m.repeating.Load(index)
-	key, repeats := stored.(string)
-	for _, b := range m.indexes {
-		if repeats && b.Name == index {
-			return m.suspect(log, key, equalValues, b.index)
-		}
-	}
-	return nil
 }
 
 // noteRead records that the handler has read a collection. It requires the lock.

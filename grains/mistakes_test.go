@@ -20,7 +20,6 @@ var (
 	jotSlow  = grains.Write[int, int]("Pad", "Slow")
 	jotLines = grains.Write[[]int, int]("Pad", "Lines")
 	padErase = grains.NewTask[int, int]("Pad", "Erase")
-	padLines = grains.NewIndex[[]int, int]("Pad", "lines")
 	padTimes = grains.NewTable[time.Time, int]("Pad", "times")
 	padFeed  = grains.NewFeed[int]("Pad", "feed")
 	padBrief = padFeed.KeepFor(time.Hour)
@@ -37,7 +36,6 @@ func pads(do func(grains.AnyTurn)) *grains.Kind {
 		}),
 		grains.OnTask(padErase, func(*grains.TaskTurn, int) (int, error) { return 0, nil },
 			func(*[]int, *grains.Turn, grains.Result[int, int]) error { return nil }),
-		grains.OnIndex(padLines, func(s *[]int) []int { return *s }),
 	).Keeps(padTimes, padFeed)
 }
 
@@ -81,28 +79,6 @@ func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestEqualValuesFailOnlyASum(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		w := grainstest.Strict(t, pads(nil))
-		add := func(key string) (int64, error) {
-			if _, err := jotLines.Call(t.Context(), w, key, []int{500}); err != nil {
-				t.Fatal(err)
-			}
-			return padLines.Sum(t.Context(), w, "")
-		}
-		_, _ = add("a")
-		if sum, err := add("b"); sum != 1000 || err != nil {
-			t.Errorf("equal values of two grains: got %d, %v", sum, err)
-		}
-		_, err := add("b")
-		wantFailure(t, err, failure.HandlerFailed, "Pad/lines has got equal values")
-		if n, err := padLines.Count(t.Context(), w); n != 2 || err != nil {
-			t.Errorf("got the count %d, %v", n, err)
-		}
-	})
 }
 
 func TestATurnHasOneTime(t *testing.T) {

@@ -34,7 +34,6 @@ type engine interface {
 	kind.Noticer
 	kind.Measured
 	kind.Indexer
-	kind.SumChecker
 	kind.Waiter
 	kind.Strict
 	EnterWorld()

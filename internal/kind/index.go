@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"iter"
-	"log/slog"
 	"strings"
 
 	"google.golang.org/protobuf/types/known/emptypb"
@@ -16,6 +15,10 @@ const Changes = "$changes"
 // Held is the name of the index that lists the grains whose holds would change their entries, or would change them
 // at all if they are tracked. The value of an entry is a number of 8 bytes that identifies the hold.
 const Held = "$held"
+
+// EqualPrefix, followed by the name of an index, names the index of the values that a grain has returned more than once.
+// Such values have only one entry, so a sum that includes them must fail.
+const EqualPrefix = "$="
 
 // Index describes an index of a kind.
 type Index struct {
@@ -54,12 +57,6 @@ type Indexer interface {
 	// Present returns the state in a record as a client gets it: in the current type, and as JSON unless
 	// binary is true and the type is a protobuf message. It runs the user's code, and recovers from panics.
 	Present(record []byte, binary bool) (state []byte, isJSON bool, err error)
-}
-
-// SumChecker is an [Indexer] that notices if its entries do not add up to the values of its grains.
-type SumChecker interface {
-	// CheckSum is called for each sum of an index. It may log a warning, or fail the sum.
-	CheckSum(log *slog.Logger, index string) error
 }
 
 // Indexed is the State of an [Indexer].

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/query"
@@ -63,7 +64,8 @@ func (l *Entries) StoredChange() uint64 { return l.stored.Change }
 // AppendOf adds the grain's entries in some indexes to a list.
 func (l *Entries) AppendOf(list kind.IndexEntries, indexes []string) kind.IndexEntries {
 	for entry := range l.current().Entries.All() {
-		if name, _, _ := record.CutName(entry); slices.Contains(indexes, string(name)) {
+		name, _, _ := record.CutName(entry)
+		if slices.Contains(indexes, strings.TrimPrefix(string(name), kind.EqualPrefix)) {
 			list = list.With(entry)
 		}
 	}

@@ -117,9 +117,7 @@ func (r *Ring) End(number uint64, batches []storage.Batch) {
 
 // appendBatch appends the notices of one shard's commit.
 func (r *Ring) appendBatch(b []byte, batch *storage.Batch) []byte {
-	// The entries that a hold promises are stored when it begins, and take effect when it ends. So in both commits, an
-	// entry can enter or leave a result although its record stays.
-	holds := slices.ContainsFunc(batch.Records, isHeldEntry)
+	moved := slices.ContainsFunc(batch.Records, affectsOtherEntries)
 	for i := range batch.Records {
 		written := &batch.Records[i]
 		table := written.Key[0]
@@ -142,20 +140,21 @@ func (r *Ring) appendBatch(b []byte, batch *storage.Batch) []byte {
 		e, _, _ := record.CutHeader(written.Value)
 		for entry := range e.Entries.All() {
 			r.scratch = record.AppendIndexKey(r.scratch[:0], string(name), entry, string(key))
-			b = appendNotice(b, batch.Shard, r.scratch, holds)
+			b = appendNotice(b, batch.Shard, r.scratch, moved)
 		}
 	}
 	return b
 }
 
-var heldIndex = kind.AppendIndexName(nil, kind.Held)
-
-func isHeldEntry(written storage.Record) bool {
+// affectsOtherEntries reports whether a record can change the meaning of entries whose own records stay. The entries that
+// a hold promises are stored when it begins, and take effect when it ends. Equal values make a sum of their entry fail.
+func affectsOtherEntries(written storage.Record) bool {
 	if written.Key[0] != record.TableIndex {
 		return false
 	}
 	_, entry, _ := record.CutName(written.Key[1:])
-	return bytes.HasPrefix(entry, heldIndex)
+	index, _, _ := record.CutName(entry)
+	return string(index) == kind.Held || bytes.HasPrefix(index, []byte(kind.EqualPrefix))
 }
 
 // notice says that a commit has touched a record.

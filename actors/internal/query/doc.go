@@ -65,7 +65,7 @@
 //
 // A total counts the entries of an index, and adds up one of their fields, in a [Tally]. It checks the markers as a
 // query does, including that of the index kind.Held, which earlier releases do not maintain. It reads the states of
-// only those grains that transactions hold.
+// only those grains that transactions hold. A sum also reads its range of the index of equal values; see kind.EqualPrefix.
 //
 // Each grain must count exactly once, although its entries move while they are read. So a tally takes the keys that a
 // shard had at one moment (storage.KeyScanner). At that moment, a grain that a transaction holds has the entries of

@@ -204,17 +204,26 @@ func (t *Tally) Scan(ctx context.Context, store storage.Reader, shards []uint32)
 func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []uint32, entries ...storage.KeyRange) error {
 	holds := heldKeys(t.request.GetKind())
 	ranges := append([]storage.KeyRange{holds}, entries...)
+	var equal []byte
+	if t.summed >= 0 {
+		equal = record.AppendIndexPrefix(nil, t.request.GetKind(), kind.EqualPrefix+t.request.GetIndex())
+		from, to := t.criteria.Range(equal)
+		ranges = append(ranges, storage.KeyRange{From: from, To: to})
+	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	var failed error
 	wanted := sieve{ranges: t.ranges}
 	err := storage.ScanKeys(ctx, store, shards, ranges, func(inRange int, key []byte) {
 		switch {
+		case failed != nil:
 		case inRange == 0:
 			t.held[heldGrain(holds, key)] = true
+		case inRange > len(entries):
+			failed = t.refuseEqual(key[len(equal):])
 		case t.sweeps && !wanted.passes(key):
 			t.examined++
-		case failed == nil:
+		default:
 			failed = t.add(key[len(t.prefix):])
 		}
 		if failed != nil {
@@ -274,6 +283,17 @@ func (t *Tally) add(position []byte) error {
 	return nil
 }
 
+// refuseEqual fails if the sum includes the entry at a position in the range, which stands for several equal values.
+func (t *Tally) refuseEqual(position []byte) error {
+	matches, err := t.criteria.Match(position)
+	if !matches || t.held[string(t.criteria.Key())] {
+		return err
+	}
+	return failure.New(failure.HandlerFailed, "the index %s/%s has got equal values from the grain %s, which a sum would count once; "+
+		"add a field that tells them apart, such as the number of a line, or return each value once",
+		t.request.GetKind(), t.request.GetIndex(), t.criteria.Key())
+}
+
 // selectGroup makes t.last the group with the given value. It fails with LIMIT.
 func (t *Tally) selectGroup(value []byte) error {
 	if t.last != nil && t.last.value == string(value) {
@@ -303,14 +323,23 @@ func (t *Tally) TakeHeld() []string {
 
 // AddGrain adds a grain, given its entries in all indexes.
 func (t *Tally) AddGrain(key string, entries kind.IndexEntries) error {
-	name := kind.AppendIndexName(nil, t.request.GetIndex())
+	err := t.eachInRange(key, entries, t.request.GetIndex(), t.add)
+	if err != nil || t.summed < 0 {
+		return err
+	}
+	return t.eachInRange(key, entries, kind.EqualPrefix+t.request.GetIndex(), t.refuseEqual)
+}
+
+// eachInRange visits the positions of a grain's entries in one index that lie in the range.
+func (t *Tally) eachInRange(key string, entries kind.IndexEntries, index string, visit func(position []byte) error) error {
+	name := kind.AppendIndexName(nil, index)
 	for entry := range entries.All() {
 		value, ours := bytes.CutPrefix(entry, name)
 		position := slices.Concat(value, []byte(key))
 		if !ours || !t.criteria.InRange(position) {
 			continue
 		}
-		if err := t.add(position); err != nil {
+		if err := visit(position); err != nil {
 			return err
 		}
 	}

@@ -43,7 +43,7 @@ func (s *Scanner) Total(
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err
 	}
-	totals, err := s.totalsOf(k, t)
+	totals, err := t.Totals()
 	if err != nil {
 		return nil, false, err
 	}
@@ -61,16 +61,6 @@ func (s *Scanner) newTotal(k kind.Indexer, in *quernv1.KeyServiceTotalRequest) (
 		t, err = NewTally(k.Name(), index, in)
 	}
 	return t, index, shards, err
-}
-
-// totalsOf returns the result of a complete tally.
-func (s *Scanner) totalsOf(k kind.Indexer, t *Tally) ([]*quernv1.IndexTotal, error) {
-	if checker, ok := k.(kind.SumChecker); ok && t.request.GetSum() != "" {
-		if err := checker.CheckSum(s.Log, t.request.GetIndex()); err != nil {
-			return nil, err
-		}
-	}
-	return t.Totals()
 }
 
 func (s *Scanner) total(

@@ -76,7 +76,7 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 			t.last.addFloat(g.float)
 		}
 	}
-	totals, err := s.totalsOf(q.kind, t)
+	totals, err := t.Totals()
 	r.Changed = !slices.EqualFunc(totals, c.totals, sameTotal)
 	c.totals = totals
 	c.cost.Results = len(totals)
