@@ -222,13 +222,14 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	if !c.info.MayRepeat(r.User) {
 		return usedByOther(c.idempotencyKey)
 	}
-	if !r.Hash.Matches(c.hash) {
+	if r.Hash.Matches(c.hash) {
+		d.adopt(e, r, c.keptFor)
+	} else if !c.differsByUpgrade(r) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
 	}
 	if r.User != "" {
 		c.info.Observe() // the result may become part of a slow handler's result
 	}
-	d.adopt(e, r, c.keptFor)
 	if r.Refusal != nil {
 		return r.Refusal
 	}
@@ -243,6 +244,16 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 		return replayer.Replay(c.command, c.reply, version)
 	}
 	return nil
+}
+
+// differsByUpgrade reports whether a result belongs to the same work as the call, and one of the two had its request
+// converted to a later version. That says nothing about the writes of a slow handler that the work has called.
+func (c *call) differsByUpgrade(r *record.Result) bool {
+	work := kind.AsUpgraded(c.keptFor)
+	if work == "" || work != kind.AsUpgraded(r.KeptFor) || len(c.callers()) != 1 {
+		return false
+	}
+	return c.keptFor == work || r.KeptFor == work
 }
 
 // keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It

@@ -76,7 +76,7 @@ func (m *method) setRequest(c *EncodedCall, request []byte) {
 }
 
 // UpgradeCall converts the request of a call to the method's current type; see [WriteMethod.UpgradeRequest]. If the
-// call has already been made, the result does not count as its retry, and fails with ID_REUSED.
+// call has already been made, the result counts as its retry only after [TaskTurn.MarkUpgraded].
 //
 // Audience: libraries.
 func (m WriteMethod[Q, A]) UpgradeCall(c EncodedCall) (EncodedCall, error) {

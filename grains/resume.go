@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -90,6 +91,15 @@ func (t *TaskTurn) KeepFor(of Name, key, task, work string) {
 // Audience: libraries.
 func (t *TaskTurn) Repeat(refused ...string) { t.repeats = append(t.repeats, refused...) }
 
+// MarkUpgraded declares that the attempt's only write is a result of [WriteMethod.UpgradeCall], and that all other attempts
+// of its [Resumable] work make the same call in some version. They then all get the result of the one that was
+// applied, instead of ID_REUSED. Call MarkUpgraded before the write.
+//
+// Audience: libraries.
+func (t *TaskTurn) MarkUpgraded() {
+	t.attempt.Message = cmp.Or(kind.AsUpgraded(t.attempt.Message), t.attempt.Message)
+}
+
 // name returns the Result.Refused of a write. It is a stored format.
 func (w *namedWrite) name() string {
 	return strconv.FormatUint(digest([]byte(w.idempotencyKey+" "+w.grain)), 36)
@@ -174,6 +184,7 @@ func (s *state) listWork(t *kind.Turn, q *command, a *answer) (changed bool, err
 func (m *machine) describeWork(s *state, t *Turn, q *command, a *answer) error {
 	id := askedWork(q)
 	name, encoded, _ := strings.Cut(strings.TrimPrefix(id, kind.TaskPrefix), ":")
+	name = strings.TrimPrefix(name, kind.UpgradedMark)
 	work, err := base64.RawURLEncoding.DecodeString(encoded)
 	if err != nil || a == nil {
 		return failure.New(failure.InvalidField, "%.100q is not the ID of a message", id)

@@ -243,6 +243,9 @@ func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (
 	if err != nil {
 		return ending{}, err
 	}
+	if in.Upgraded && in.Call != nil {
+		t.MarkUpgraded()
+	}
 	var reply json.RawMessage
 	a := &Attempt{Context: t, task: t}
 	if in.Call != nil {
@@ -252,7 +255,7 @@ func attemptCall(t *grains.TaskTurn, _ string, _ int, request json.RawMessage) (
 	}
 	if errors.Is(err, failure.IDReused) && in.Call != nil && (in.Upgraded || in.Call.IdempotencyKey == "") {
 		// The call may have succeeded, so the function must not see a failure.
-		return ending{}, errors.New("a program with another version of the request has made the call, and only that program can get its reply; deploy it again, or abort the run")
+		return ending{}, errors.New("the grain has a result for the call's idempotency key, but for another request; finish the rollout, deploy the program that has made that request, or abort the run")
 	}
 	if e, ok := errors.AsType[*failure.Error](err); ok && slices.Contains(finalReasons, e.Reason) {
 		return ending{Fault: faultOf(err)}, nil

@@ -1,14 +1,18 @@
 package workflow_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -36,7 +40,7 @@ func TestUpgradeOfCalls(t *testing.T) {
 		w := grainstest.New(t, payingTwice(quote{1}, "once")...)
 		do(t, w, order.Start, "o", 0)
 		w.Settle()
-		if applied { // like an attempt whose reply was lost
+		if applied { // by another caller, so nothing shows that the requests differ only by the upgrade
 			do(t, w, grains.Write[quote, string]("Till", "Pay").IdempotencyKey("once"), "closed", quote{1})
 		}
 		deploy(t, w, payingTwice(renamedQuote{99}, "once", grains.UpgradeValue(1, tenfold))...)
@@ -51,6 +55,60 @@ func TestUpgradeOfCalls(t *testing.T) {
 		w.Advance(5 * time.Minute)
 		wantRun(t, w, workflow.Succeeded, "{1}{1}")
 	}
+}
+
+// payingOnce returns a workflow that makes one payment, and an account that counts payments.
+func payingOnce[Q any](in Q, idempotencyKey string, upgrades ...grains.ValueUpgrade[Q]) []*grains.Kind {
+	pay := grains.Write[Q, string]("Account", "Pay").UpgradeRequest(upgrades...)
+	till := grains.New("Account",
+		grains.OnRead(balance, func(a *account, _ *grains.View, _ none) (int, error) { return a.Cents, nil }),
+		grains.OnWrite(pay, func(a *account, _ *grains.Turn, in Q) (string, error) {
+			a.Cents++
+			return fmt.Sprint(in, " as payment ", a.Cents), nil
+		}))
+	return []*grains.Kind{till, order.Kind(func(w *workflow.Run, _ int) (string, error) {
+		return workflow.Call(w, pay.IdempotencyKey(idempotencyKey), "a", in)
+	})}
+}
+
+func TestAppliedCallGetsItsReplyInAnotherVersion(t *testing.T) {
+	t.Parallel()
+	for _, key := range []string{"", "once"} {
+		old, upgraded := payingOnce(quote{1}, key), payingOnce(renamedQuote{10}, key, grains.UpgradeValue(1, tenfold))
+		for want, programs := range map[string][2][]*grains.Kind{"{1} as payment 1": {old, upgraded}, "{10} as payment 1": {upgraded, old}} {
+			inBubble(t, func(t *testing.T, n *realNode) {
+				n.deploy(old...)
+				n.must(n.PauseGrains(t.Context()))
+				do(t, n, order.Start, "o", 0)
+				n.deploy(programs[0]...)
+				n.loseCommitsAfter(" as payment ")
+				n.must(n.ResumeGrains(t.Context()))
+				n.Settle()
+				n.stop()
+				n.store.OnCommit(nil)
+
+				n.deploy(programs[1]...)
+				n.Advance(time.Minute)
+				wantRun(t, n, workflow.Succeeded, want)
+			})
+		}
+	}
+}
+
+// loseCommitsAfter lets the first commit that contains a text be the last one that is stored, as if the node were killed.
+func (n *realNode) loseCommitsAfter(text string) {
+	var killed atomic.Bool
+	n.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		if killed.Load() {
+			return slices.Repeat([]storage.Verdict{{Status: storage.Done}}, len(c.Batches))
+		}
+		for _, b := range c.Batches {
+			if slices.ContainsFunc(b.Records, func(r storage.Record) bool { return bytes.Contains(r.Value, []byte(text)) }) {
+				killed.Store(true)
+			}
+		}
+		return c.Do()
+	})
 }
 
 var addLater = grains.Write[none, none]("Desk", "AddLater")

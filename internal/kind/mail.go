@@ -5,6 +5,7 @@ import (
 	"encoding/base32"
 	"encoding/binary"
 	"errors"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
@@ -105,6 +106,20 @@ func DecodeMessage(m *storev1.SentMessage) Message {
 // MessageName returns the name under which a stored result refers to a message in a grain's inbox. Only the
 // last part of the name can contain a slash.
 func MessageName(kind, key, id string) string { return kind + "/" + id + "/" + key }
+
+// UpgradedMark follows TaskPrefix in the MessageName of work whose request was converted to a later version of its type.
+// It is a stored format.
+const UpgradedMark = "^"
+
+// AsUpgraded adds UpgradedMark to the MessageName of a piece of work, unless it has that. It returns "" for any other name.
+func AsUpgraded(name string) string {
+	kind, rest, _ := strings.Cut(name, "/")
+	rest, isWork := strings.CutPrefix(rest, TaskPrefix)
+	if !isWork {
+		return ""
+	}
+	return kind + "/" + TaskPrefix + UpgradedMark + strings.TrimPrefix(rest, UpgradedMark)
+}
 
 // Identity identifies a call. All retries of the call have the same Identity.
 type Identity struct {
