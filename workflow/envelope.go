@@ -56,6 +56,7 @@ type rawDone struct {
 	Reply   json.RawMessage `json:",omitzero"`
 	Fault   *Fault          `json:",omitempty"`
 	Refused string          `json:",omitempty"` // only for a run: the grains.Result.Refused of its job
+	Ran     bool            `json:",omitempty"` // only for a run or a queue; see record
 }
 
 // These are the internal methods through which runs and queues give each other work. The performer answers
@@ -76,6 +77,7 @@ type assignment struct {
 	Try       int    `json:",omitempty"`
 	FromQueue bool   `json:",omitempty"` // the sender is a queue, not a parent run
 	Repeats   string `json:",omitempty"` // see record
+	Ran       bool   `json:",omitempty"` // see record
 
 	InTenant bool `json:",omitempty" quernfeature:"job-options"` // see record
 }
@@ -96,10 +98,10 @@ func senderOf(t *grains.Turn, method, id, tag string) *address {
 	return &address{Kind: grains.Name(from.Kind), Key: from.Key, Method: method, ID: id, Tag: tag}
 }
 
-// send sends the Done, unless a is nil.
-func (a *address) send(t *grains.Turn, reply json.RawMessage, f *Fault, options ...grains.SendOption) {
+// send gives a Done its ID and its tag, and sends it, unless a is nil.
+func (a *address) send(t *grains.Turn, done rawDone, options ...grains.SendOption) {
 	if a != nil {
-		done := rawDone{ID: a.ID, Tag: a.Tag, Reply: reply, Fault: f}
+		done.ID, done.Tag = a.ID, a.Tag
 		method[rawDone](a.Kind, a.Method).Send(t, a.Key, done, options...)
 	}
 }

@@ -79,7 +79,7 @@ func (r *turn) eraseSome(batch []row, more bool) {
 	}
 	r.takeCached().discard()
 	// Even an ended run tells its parent, because the purge drops a Done that is waiting to be sent again.
-	r.Parent.send(r.t, nil, faultOfErasure())
+	r.Parent.send(r.t, rawDone{Fault: faultOfErasure()})
 	r.t.Purge()
 }
 

@@ -37,6 +37,13 @@ func (f Workflow[Q, A]) start(r *turn, in Q) (Phase, error) {
 // begin starts the run for a parent or a queue. If that retries its job, so does the run if it can.
 func (r *turn) begin(j assignment) error {
 	parent := senderOf(r.t, doneMethod, j.ID, j.Tag)
+	if j.Ran && !r.isParent(j.ID) {
+		parent.send(r.t, rawDone{Fault: faultOfErasure()})
+		if r.isQueuedAs(j.ID) {
+			r.t.Delete()
+		}
+		return nil
+	}
 	if !r.isParent(j.ID) {
 		if err := r.checkRequest(j.Request); err != nil {
 			return fmt.Errorf("cannot read the request of the run: %w", err)
@@ -172,6 +179,7 @@ func (r *turn) done(d rawDone) error {
 		if d.Refused != "" {
 			op.Repeats += " " + d.Refused
 		}
+		op.Ran = op.Ran || d.Ran
 		r.finish(d.Tag, op, d.Reply, d.Fault)
 	}
 	return nil

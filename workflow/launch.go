@@ -76,7 +76,7 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		}
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		spec.job.ID, spec.job.Tag = r.idOf(op.path), op.path
-		job := assignment{rawJob: spec.job, Try: op.Try, Repeats: op.Repeats, InTenant: op.InTenant}
+		job := assignment{rawJob: spec.job, Try: op.Try, Repeats: op.Repeats, Ran: op.Ran, InTenant: op.InTenant}
 		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, job, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.reconcileAfter(nextCheckDelay(0))
 	case spec.timer.isSet:
@@ -118,5 +118,5 @@ func (r *turn) setTimer(path string, op *record) {
 		f = faultOf(TimedOut)
 	}
 	self := address{Kind: r.name, Key: r.t.Key(), Method: doneMethod, ID: r.idOf(path), Tag: path}
-	self.send(r.t, nil, f, grains.Named(self.ID), grains.At(timeOf(op.Due)))
+	self.send(r.t, rawDone{Fault: f}, grains.Named(self.ID), grains.At(timeOf(op.Due)))
 }

@@ -1,6 +1,7 @@
 package workflow_test
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -152,16 +153,52 @@ func TestAttemptIDsSurviveACopy(t *testing.T) {
 func TestRunThatBeginsAfreshHasOtherIDs(t *testing.T) {
 	t.Parallel()
 	p := &provider{err: unwanted}
-	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(p.attempt), managers())
+	r := newQueueRig(t, chores.KindFor(workflow.Limits{}, errand), errands(p.attempt))
 	r.add("a1")
 	queueTell(r, errand.Erase, "a1", none{})
 	queueDo(r, chores.Retry, "a1")
-	queueTell(r, manager.Start, "m", "b")
-	queueTell(r, errand.Erase, history(t, r, manager, "m")[0].Job, none{})
-	queueTell(r, manager.Retry, "m", none{})
-	if ids := p.take(); len(slices.Compact(ids)) != 4 {
+	if ids := p.take(); len(slices.Compact(ids)) != 2 {
 		t.Errorf("the attempts are %q", ids)
 	}
+}
+
+func TestRetryOfAParentDoesNotRepeatAnErasedRun(t *testing.T) {
+	t.Parallel()
+	for request := range 2 {
+		for _, purged := range []bool{false, true} {
+			inBubble(t, func(t *testing.T, n *realNode) {
+				p := &provider{err: unwanted}
+				n.deploy(delegating(), errands(p.attempt), chores.KindFor(workflow.Limits{}, errand))
+				do(t, n, order.Start, "o", request)
+				wantRun(t, n, workflow.Failed, "")
+				key := cmp.Or(history(t, n, order, "o")[0].Job, "child")
+				if purged {
+					n.purge("Errand", key)
+				} else {
+					do(t, n, errand.Erase, key, none{})
+				}
+				n.Settle()
+				do(t, n, order.Retry, "o", none{})
+				wantRun(t, n, workflow.Failed, "the run was erased")
+				wantRefusal(t, n, order.Retry, "o", none{}, workflow.Ended)
+				n.wantJobs(workflow.Stats{})
+				if ids, s := p.take(), status(t, n, errand, key); len(ids) != 1 || s.Phase != "" {
+					t.Errorf("the attempts are %q, and the erased run is %q", ids, s.Phase)
+				}
+			})
+		}
+	}
+}
+
+func TestRetryBeginsAChildWhoseKeyWasTaken(t *testing.T) {
+	t.Parallel()
+	r := newQueueRig(t, delegating(), errands(doChore))
+	queueTell(r, errand.Start, "child", "")
+	queueTell(r, order.Start, "o", 0)
+	wantRun(t, r, workflow.Failed, "already has a run")
+	queueTell(r, errand.Erase, "child", none{})
+	queueTell(r, order.Retry, "o", none{})
+	r.runIs(errand, "child", workflow.Running, "")
 }
 
 func TestRestoreRepeatsAnErasure(t *testing.T) {

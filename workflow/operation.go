@@ -102,7 +102,7 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 	case recorded && r.Type != want.opType:
 		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.opType)
 	case !recorded || r.Unsent:
-		r = record{Type: want.opType, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, InTenant: r.InTenant, Unsent: true}
+		r = record{Type: want.opType, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, Ran: r.Ran, InTenant: r.InTenant, Unsent: true}
 	case !want.anyRequest && ((r.Hash != want.hash && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}

@@ -66,7 +66,7 @@ func (q *queueTurn) addForRun(in assignment) error {
 	if err := q.requests.Check(in.Request); err != nil { // the type check has not seen it if no queue existed
 		return fmt.Errorf("cannot read the request of the job: %w", err)
 	}
-	j := &jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try}
+	j := &jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try, Ran: in.Ran}
 	if in.InTenant {
 		j.ID = withTenant(q.t.Key(), in.ID)
 	}
@@ -426,7 +426,7 @@ func (q *queueTurn) forget(j *jobState, reply json.RawMessage, f *Fault) {
 		body, _ := q.bodies.Get(q.t, j.ID)
 		done := rawDone{ID: body.To.ID, Tag: body.To.Tag, Reply: reply, Fault: f}
 		if j.ForRun {
-			done.Refused = j.Refused
+			done.Refused, done.Ran = j.Refused, j.Ran
 		}
 		q.post(messageTo(body.To, body.Requester, done))
 	}

@@ -32,7 +32,7 @@ func (q *queueTurn) startRun(j *jobState, body jobBody) {
 	j.Run = q.workflow
 	to := &address{Kind: j.Run, Key: j.ID, Method: beginMethod}
 	job := rawJob{Request: q.toRun(request), ID: j.Key, Reply: doneMethod, Tag: j.Token, IfTaken: j.IfTaken}
-	q.post(messageTo(to, body.Requester, assignment{rawJob: job, Try: j.Try + j.Attempt, FromQueue: true}))
+	q.post(messageTo(to, body.Requester, assignment{rawJob: job, Try: j.Try + j.Attempt, Ran: j.Ran, FromQueue: true}))
 	q.watchRun(j, 0)
 	q.running.Put(q.t, j.ID, *j)
 }
@@ -74,6 +74,7 @@ func (q *queueTurn) runEnded(d rawDone) (err error) {
 		}
 	}
 	if j, ok := q.attemptOf(d.Tag); ok && j.Run != "" {
+		j.Ran = j.ForRun && d.Ran
 		q.finish(j, d.Reply, d.Fault, 0)
 	}
 	if d.Tag != queuedTag {

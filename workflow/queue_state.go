@@ -101,6 +101,7 @@ type jobState struct {
 	Pinging       bool          `json:",omitempty"` // the job counts as running, but has yet to begin its run; see pingRun
 	Heir          bool          `json:",omitempty"` // the job has replaced a failed one; see inheritFault
 	Lingers       bool          `json:",omitempty"` // the job's run has canceled it after it had begun; 0.6.0 drops this too
+	Ran           bool          `json:",omitempty"` // see record; only with ForRun, and 0.6.0 drops it too
 }
 
 // heldEnding is the result of a job that has ended at the given time.

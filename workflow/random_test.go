@@ -291,18 +291,18 @@ func (tr *trial) call(r *judgedRun, verb, signal string) {
 	})
 }
 
-// beginsAfresh reports whether a call would combine the erasure of an ended run with a Retry of its parent or its job.
+// beginsAfresh reports whether a call would combine the erasure of an ended run with a Retry of its dead job.
 // That is the manual's way to repeat all effects, so trials leave it out.
 func (tr *trial) beginsAfresh(verb, label string) (afresh bool) {
 	tr.judge.with(func(j *judge) {
 		switch verb {
 		case "erase":
-			afresh = j.inherits(label, (*judgedRun).isRetried)
+			afresh = j.inherits(label, func(r *judgedRun) bool { return r.retried && r.label == label })
 		case "retry":
 			for _, r := range j.runs {
 				op := j.ops[r.label]
 				hadEnded := op == nil || !strings.Contains(fmt.Sprint(op.err), "erased")
-				afresh = afresh || (r.erased && hadEnded && labelIsUnder(r.label, label))
+				afresh = afresh || (r.erased && hadEnded && r.label == label)
 				r.retried = r.retried || r.label == label
 			}
 		}

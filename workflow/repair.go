@@ -122,7 +122,7 @@ func (r *turn) reopen() bool {
 	for path, one := range records {
 		if one.End >= acted && one.isRepeatable() && isUndo(path) == r.UndoFailed {
 			earliest = min(earliest, one.End)
-			r.put(path, record{Type: one.Type, Kind: one.Kind, Key: one.Key, Start: one.Start, Try: one.Try + 1, Repeats: one.Repeats, InTenant: one.InTenant, Unsent: true})
+			r.put(path, record{Type: one.Type, Kind: one.Kind, Key: one.Key, Start: one.Start, Try: one.Try + 1, Repeats: one.Repeats, Ran: one.Ran, InTenant: one.InTenant, Unsent: true})
 		}
 	}
 	for path, one := range records {

@@ -174,6 +174,10 @@ type record struct {
 	// Repeats has the refused writes that have failed a step or a job, separated by spaces; see grains.TaskTurn.Repeat.
 	Repeats string `json:"repeats,omitempty"`
 
+	// Ran is true if the run of a child or a job has begun, and ended with a fault. Only that run knows which effects
+	// it has had, so a retry must not begin another one.
+	Ran bool `json:"ran,omitempty"`
+
 	// InTenant is true if the ID of a job in its queue, which is the key of its run, begins with the queue's tenant. The
 	// messages between this run and the queue still have the plain ID.
 	InTenant bool `json:"inTenant,omitempty"`

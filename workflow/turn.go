@@ -317,6 +317,7 @@ func (r *turn) end(p Phase, result json.RawMessage, f *Fault) {
 // sendResult tells the parent how the run has ended, if it has.
 func (r *turn) sendResult() {
 	if r.Parent != nil && r.Phase.Final() {
-		r.Parent.send(r.t, r.Result, r.Fault, grains.OnBehalfOf(r.Requester))
+		done := rawDone{Reply: r.Result, Fault: r.Fault, Ran: r.Fault != nil && r.ID != ""}
+		r.Parent.send(r.t, done, grains.OnBehalfOf(r.Requester))
 	}
 }
