@@ -2,6 +2,7 @@ package generate
 
 import (
 	"cmp"
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -13,10 +14,18 @@ import (
 )
 
 // This file compares a generated file with the previous one. It reads the code of both, so that it
-// needs no record that an earlier release has not written. A file depends only on the sources, so deleting
-// it confirms the reported changes, and makes no others.
+// needs no record that an earlier release has not written.
 
-const onPurpose = "If that is on purpose, delete " + File + ", and generate again"
+// refuse reports a change of a kind or of a method like Account/Pay, unless the user has accepted it. It returns true if
+// it has reported the change.
+func (s *source) refuse(at token.Pos, name, format string, args ...any) bool {
+	if _, ok := s.accepted[name]; ok {
+		s.accepted[name] = true
+		return false
+	}
+	s.report(at, "%s. To make the change on purpose, generate once with --accept %s", fmt.Sprintf(format, args...), name)
+	return true
+}
 
 // bindings describes what the generated constructor of one kind does.
 type bindings struct {
@@ -58,7 +67,6 @@ func (s *source) checkLost(previous []byte) {
 		}
 	}
 	now := served(s.kinds)
-	const otherwise = "If it is gone on purpose, delete " + File + ", and generate again"
 	for _, name := range before {
 		if slices.Contains(now, name) {
 			continue
@@ -66,8 +74,8 @@ func (s *source) checkLost(previous []byte) {
 		kindName, methodName, _ := strings.Cut(name, "/")
 		i := slices.IndexFunc(s.kinds, func(k *kind) bool { return k.name == kindName })
 		if i < 0 {
-			s.lostKind = true
-			s.report(token.NoPos, "the kind %s is gone, so its grains would be out of reach. If you have renamed its struct, put //quern:name %[1]s above it. %s", kindName, otherwise)
+			refused := s.refuse(token.NoPos, kindName, "the kind %s is gone, so its grains would be out of reach. If you have renamed its struct, put //quern:name %[1]s above it", kindName)
+			s.lostKind = s.lostKind || refused
 			continue
 		}
 		at := s.kinds[i].Pos()
@@ -78,11 +86,11 @@ func (s *source) checkLost(previous []byte) {
 			}
 		}
 		if s.kinds[i].form == formWorkflow {
-			s.report(at, "%s is gone, so the runs that have used it would be blocked. If you have renamed it, put //quern:name %s above it. "+
-				"If it is gone on purpose, call w.Removed(%[2]q) in its place, delete %[3]s, and generate again", name, methodName, File)
+			s.refuse(at, name, "%s is gone, so the runs that have used it would be blocked. If you have renamed it, put //quern:name %s above it. "+
+				"If you have removed it, call w.Removed(%[2]q) in its place", name, methodName)
 			continue
 		}
-		s.report(at, "%s is gone, so its callers and its waiting messages would fail. If you have renamed it, or moved it to an embedded struct, put //quern:name %s above it. %s", name, methodName, otherwise)
+		s.refuse(at, name, "%s is gone, so its callers and its waiting messages would fail. If you have renamed it, or moved it to an embedded struct, put //quern:name %s above it", name, methodName)
 	}
 }
 
@@ -99,16 +107,17 @@ func (s *source) checkOpened(k *kind, old *bindings) {
 
 func (s *source) checkBindings(k *kind, old, now *bindings) {
 	for _, m := range k.methods {
+		name := k.name + "/" + m.name
 		if wasPublic, existed := old.public[m.name]; existed && !wasPublic && m.isPublic() {
-			s.report(m.at, "%s/%s would become public; put //quern:internal above it. %s", k.name, m.name, onPurpose)
+			s.refuse(m.at, name, "%s would become public; put //quern:internal above it", name)
 		}
 		if m.isPublic() && now.reaches[m.name] < old.reaches[m.name] {
-			s.report(m.at, "rules would no longer check a key in the request of %s/%s; restore //quern:with Reaches(…). %s", k.name, m.name, onPurpose)
+			s.refuse(m.at, name, "rules would no longer check a key in the request of %s; restore //quern:with Reaches(…)", name)
 		}
 	}
 	for _, what := range old.receivers {
 		if !slices.Contains(now.receivers, what) {
-			s.report(k.Pos(), "%s would no longer receive %s; keep the receiver, and end its name with Done or Refused. %s", k.goName, what, onPurpose)
+			s.refuse(k.Pos(), receiverName(k, what), "%s would no longer receive %s; keep the receiver, and end its name with Done or Refused", k.goName, what)
 		}
 	}
 	// These are removed in the ordinary course of things, and a node refuses to lose data.
@@ -122,6 +131,24 @@ func (s *source) checkBindings(k *kind, old, now *bindings) {
 			s.warn(at, "%s no longer keeps %s; set it to a call of NewTable or NewFeed with %[1]sKind, or pass it to the kind's Keeps", k.goName, variable)
 		}
 	}
+}
+
+// These begin the elements of bindings.receivers.
+const (
+	resultsOf  = "the results of "
+	refusalsOf = "the refusals of "
+)
+
+// receiverName returns the name that accepts the loss of a receiver. It is that of the task or the method, so that
+// one name removes both.
+func receiverName(k *kind, what string) string {
+	if task, ok := strings.CutPrefix(what, resultsOf); ok {
+		return k.name + "/" + task
+	}
+	if method, ok := strings.CutPrefix(what, refusalsOf); ok {
+		return method
+	}
+	return k.name
 }
 
 // checkOrder reports dependencies that may have changed places. One value can fit several interfaces, so the
@@ -141,8 +168,8 @@ func (s *source) checkOrder(k *kind, old, now []parameter) {
 	}
 	unrecognized := len(old) - len(places)
 	if !slices.IsSorted(places) || (len(old) == len(now) && (moved || unrecognized > 1)) {
-		s.report(k.Pos(), "%sKind orders its dependencies by name, and would take (%s) in place of (%s); choose names that keep the order, or correct all its callers, delete %s, and generate again",
-			prefixed("New", k.goName), listNames(now), listNames(old), File)
+		s.refuse(k.Pos(), k.name, "%sKind orders its dependencies by name, and would take (%s) in place of (%s); choose names that keep the order, or correct all its callers",
+			prefixed("New", k.goName), listNames(now), listNames(old))
 	}
 }
 
@@ -267,10 +294,10 @@ func (b *bindings) add(outer *ast.CallExpr, names storedNames, paths map[string]
 	case "OnTask":
 		b.public[name] = false
 		if done, ok := call.Args[len(call.Args)-1].(*ast.FuncLit); ok && strings.HasPrefix(types.ExprString(done.Type), "func(state ") {
-			b.receivers = append(b.receivers, "the results of "+name)
+			b.receivers = append(b.receivers, resultsOf+name)
 		}
 	case "OnRefusal":
-		b.receivers = append(b.receivers, "the refusals of "+names.withKind(call.Args[0], paths))
+		b.receivers = append(b.receivers, refusalsOf+names.withKind(call.Args[0], paths))
 	case "OnAnyRefusal":
 		b.receivers = append(b.receivers, "all other refusals")
 	case "OnIndex":

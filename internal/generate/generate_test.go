@@ -215,6 +215,27 @@ func TestARenameIsNoticed(t *testing.T) {
 	generateFrom(t, renamed)
 }
 
+func TestAcceptingAChangeKeepsTheOtherComparisons(t *testing.T) {
+	const (
+		fee  = "func (*Account) Fee(*grains.Turn) {}\n"
+		mail = "func (*Account) Mail(*grains.TaskTurn, int) int { return 0 }\nfunc (*Account) mailDone(*grains.Turn, grains.Result[int, int]) {}\n"
+	)
+	t.Chdir(t.TempDir())
+	generateFrom(t, account+mail+"//quern:internal\n"+fee)
+	save(t, "bank.go", account+fee)
+	wantError(t, Accept(t.Output(), []string{"Account"}), "--accept Account/Mail", "--accept Account/Fee")
+	wantError(t, Accept(t.Output(), []string{"Account/Mail"}), "Account/Fee would become public")
+	if err := Accept(t.Output(), []string{"Account/Mail", "Account/Fee"}); err != nil {
+		t.Fatal(err)
+	}
+	wantError(t, Accept(t.Output(), []string{"Account/Mail"}), "Account/Mail has no change")
+
+	save(t, "bank.go", "package bank")
+	if err := Accept(t.Output(), []string{"Account"}); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestAStaleFileIsNoticed(t *testing.T) {
 	for _, c := range []struct {
 		old, changed string

@@ -41,6 +41,7 @@ type source struct {
 	kinds    []*kind
 	owners   map[string]*kind      // by generated name; set by checkNames
 	unread   map[*ast.Comment]bool // the marks that no declaration has taken yet
+	accepted map[string]bool       // see generator
 	problems []problem
 	lostKind bool      // one of the problems is that a kind is gone
 	warnings []problem // do not keep the file from being written

@@ -24,7 +24,7 @@ func findInBank(_ string, paths []string) (all []listing, _ error) {
 
 func tryGenerate(dir string) (warnings string, err error) {
 	var out strings.Builder
-	err = generator{&out, findInBank, write}.each([]string{dir})
+	err = generator{warnings: &out, find: findInBank, apply: write}.each([]string{dir})
 	return out.String(), err
 }
 

@@ -117,7 +117,7 @@ func TestTypeScriptMistakes(t *testing.T) {
 
 func TestTypeScriptIsChecked(t *testing.T) {
 	inTypeScriptProject(t)
-	checker := generator{io.Discard, findInBank, func(path string, _ []byte) error { return errOutdated(path) }}
+	checker := generator{warnings: io.Discard, find: findInBank, apply: func(path string, _ []byte) error { return errOutdated(path) }}
 	saveAccount(t, wantsTypeScript+"func (*Account) Get(*grains.View) shared.Base")
 	for _, c := range []struct{ file, content, outdated string }{
 		{"shared/shared.go", "package shared\ntype Base struct{ M int }", "api.ts"},
