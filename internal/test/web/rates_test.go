@@ -78,6 +78,39 @@ func TestARouteLimitsAnonymousCallersByAddress(t *testing.T) {
 	})
 }
 
+func TestTrustedProxiesTellAnonymousCallersApart(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		api := openNode(t, boards()).Web(total.Allow(grains.Anyone).Limit(1, time.Hour))
+		site, err := quern.TrustProxies(api, "10.0.0.0/8", "::1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, step := range []struct{ remote, forwarded, want string }{
+			{"10.0.0.1:1", "192.0.2.1", "200"},
+			{"10.0.0.1:1", "192.0.2.2", "200"},
+			{"[::1]:1", "192.0.2.1:4711", "429"},
+			{"[::ffff:10.0.0.2]:1", "192.0.2.1, 10.0.0.3", "429"},
+			{"10.0.0.1:1", "192.0.2.3, 192.0.2.1", "429"}, // the client has written the first address
+			{"10.0.0.1:1", "192.0.2.3\n192.0.2.1", "429"},
+			{"192.0.2.1:1", "192.0.2.3", "429"},
+			{"10.0.0.1:1", "", "200"},
+			{"10.0.0.1:1", "192.0.2.3, unknown", "429"},
+		} {
+			proxy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				r.Header["X-Forwarded-For"] = strings.Split(step.forwarded, "\n")
+				site.ServeHTTP(w, r)
+			})
+			if got := statusOf(t, proxy, "", step.remote, "/Board/Total?key=a"); !strings.HasPrefix(got, step.want) {
+				t.Errorf("%q: got %s", step, got)
+			}
+		}
+		if _, err := quern.TrustProxies(api, "proxy.example"); err == nil {
+			t.Error("a host name is accepted as a proxy")
+		}
+	})
+}
+
 func TestEachCallOfABatchCounts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

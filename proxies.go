@@ -1,0 +1,72 @@
+package quern
+
+import (
+	"fmt"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// TrustProxies tells the clients behind a proxy apart, so that each anonymous caller has its own limits. A proxy is an IP
+// address, or a network such as 10.0.0.0/8, and must append the address of its client to the header X-Forwarded-For.
+//
+// In a request from a proxy, the site sees the last address in that header that is not a proxy's as the RemoteAddr,
+// with the port of the connection. TrustProxies fails if a proxy is invalid.
+func TrustProxies(site http.Handler, proxies ...string) (http.Handler, error) {
+	var trusted proxyNetworks
+	for _, proxy := range proxies {
+		network, err := parseNetwork(proxy)
+		if err != nil {
+			return nil, fmt.Errorf("quern: invalid proxy %q: must be an IP address, or a network such as 10.0.0.0/8", proxy)
+		}
+		trusted = append(trusted, network)
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if peer, err := netip.ParseAddrPort(r.RemoteAddr); err == nil {
+			client := trusted.clientOf(peer.Addr(), strings.Join(r.Header.Values("X-Forwarded-For"), ","))
+			r = r.WithContext(r.Context()) // a handler must not change its request
+			r.RemoteAddr = netip.AddrPortFrom(client, peer.Port()).String()
+		}
+		site.ServeHTTP(w, r)
+	}), nil
+}
+
+func parseNetwork(text string) (netip.Prefix, error) {
+	ip, err := netip.ParseAddr(text)
+	if err != nil {
+		return netip.ParsePrefix(text)
+	}
+	ip = ip.Unmap()
+	return ip.Prefix(ip.BitLen())
+}
+
+type proxyNetworks []netip.Prefix
+
+func (p proxyNetworks) contain(ip netip.Addr) bool {
+	ip = ip.Unmap().WithZone("")
+	return slices.ContainsFunc(p, func(network netip.Prefix) bool { return network.Contains(ip) })
+}
+
+// clientOf reads a list of addresses from its end, for as long as a proxy vouches for the next one. The client may
+// have written the rest.
+func (p proxyNetworks) clientOf(peer netip.Addr, list string) netip.Addr {
+	for p.contain(peer) {
+		comma := strings.LastIndexByte(list, ',')
+		reported, err := parseHop(strings.TrimSpace(list[comma+1:]))
+		if err != nil {
+			break
+		}
+		peer = reported
+		list = list[:max(0, comma)]
+	}
+	return peer
+}
+
+// parseHop parses an IP address, to which some proxies add a port.
+func parseHop(text string) (netip.Addr, error) {
+	if withPort, err := netip.ParseAddrPort(text); err == nil {
+		return withPort.Addr(), nil
+	}
+	return netip.ParseAddr(text)
+}
