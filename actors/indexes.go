@@ -108,6 +108,7 @@ func (r *Runtime) newPasses(shards int) *indexing.Node {
 		MayStore:       func() bool { return r.cfg.UseFeature(featureIndexes) == nil },
 		Calls:          r.activity.Samples,
 		ChangedIndexes: r.ChangedIndexes,
+		Misindexed:     r.Misindexed,
 		KeptIndexes:    r.KeptIndexes,
 		DroppedGrace:   r.drops.remaining,
 	})

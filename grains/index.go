@@ -45,8 +45,8 @@ type index struct {
 }
 
 // NewIndex declares an index of the given kind. The name consists of letters, digits and underscores, and
-// identifies the index in the store. Choose a new name if you change the function that [OnIndex] binds, so
-// that the existing grains are indexed again.
+// identifies the index in the store. If you change the function that [OnIndex] binds, the existing grains are
+// indexed again in the background. With a new name, no query sees their old values meanwhile.
 //
 // K is a string, an integer, a float, a bool, a time.Time, or a struct of such fields. Values are ordered field by
 // field. Strings are compared byte by byte, and must be valid UTF-8. Floats must be finite, and -0 counts as 0.
@@ -96,7 +96,7 @@ func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Par
 }
 
 // KeepsIndexes declares that an [Upgrade] or a [Retire] changes no grain's values in any index of the kind.
-// Each node then checks only a sample of the grains. Without that claim, it compares the values of all grains
+// The indexes then stay in use. Without that claim, each node compares the values of all grains
 // before the indexes can be queried, and an empty index is built again. KeepsIndexes returns a copy of p.
 func (p Part[S]) KeepsIndexes() Part[S] {
 	p.part.keepsIndexes = true

@@ -2,13 +2,14 @@ package node_test
 
 import (
 	"errors"
-	"fmt"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
 )
 
 // TestClusterChecksTheIndexesOfAStandaloneNode moves a store from a standalone node to a cluster. A release
@@ -22,26 +23,22 @@ func TestClusterChecksTheIndexesOfAStandaloneNode(t *testing.T) {
 			*name = in
 			return struct{}{}, nil
 		}),
-		grains.OnIndex(grains.NewIndex[string, string]("Town", "byName"), func(name *string) []string {
-			if *name == "Oslo" {
+		grains.OnIndex(grains.NewIndex[string, string]("Town", "byName"), func(name *string) []string { return []string{*name} }))
+	inMembers(t, databaseURL, func(w *members) {
+		db := newDatabase()
+		db.OnRead(func(r faultstore.Read) error { // only a visit loads the grain
+			if slices.ContainsFunc(r.Keys, func(key []byte) bool { return string(key) == "s\x04Town{t}m" }) {
 				visited.Add(1)
 			}
-			return []string{*name}
-		}))
-	inMembers(t, databaseURL, func(w *members) {
-		w.kinds, w.shared = []*grains.Kind{towns}, newDatabase()
+			return r.Do()
+		})
+		w.kinds, w.shared = []*grains.Kind{towns}, db
 		alone, err := node.OpenIn(w.Context(), node.Config{Store: node.StoreMemory, Kinds: w.kinds}, node.Environment{Store: w.shared})
 		if err != nil {
 			w.Fatal(err)
 		}
 		w.pass(time.Second) // for the first pass
 		_, err = rename.Call(w.Context(), alone, "{t}m", "Oslo")
-		for i := range 1024 / w.shared.Info().Shards { // the samples of a shard take their grains from both ends
-			for _, end := range []string{"{t}a", "{t}z"} {
-				_, failed := rename.Call(w.Context(), alone, fmt.Sprint(end, i), "Rome")
-				err = errors.Join(err, failed)
-			}
-		}
 		if err := errors.Join(err, alone.Close(w.Context())); err != nil {
 			w.Fatal(err)
 		}

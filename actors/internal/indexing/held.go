@@ -13,10 +13,14 @@ import (
 
 // withHeld adds kind.Held to some indexes, if one of them can have totals.
 func withHeld(indexes []kind.Index) []kind.Index {
-	if !slices.ContainsFunc(indexes, func(index kind.Index) bool { return isDeclared(index.Name) }) {
+	if !hasDeclared(indexes) {
 		return indexes
 	}
 	return append(slices.Clip(indexes), kind.Index{Name: kind.Held})
+}
+
+func hasDeclared(indexes []kind.Index) bool {
+	return slices.ContainsFunc(indexes, func(index kind.Index) bool { return isDeclared(index.Name) })
 }
 
 // isDeclared reports whether a name is that of a program's index, and not one of the runtime's.

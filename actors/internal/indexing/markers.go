@@ -29,6 +29,8 @@ type marker struct {
 	rebuild    rebuildState
 	// spared is set while the kind is dropped, but has not ended. Its indexes and its pass then stay as they are.
 	spared bool
+	// unverified is set while the activation has yet to check the entries that it has taken over; see verify.go.
+	unverified bool
 	// paging is set while a page of the pass is in progress.
 	paging bool
 	// resumeAt is the time on the shard's clock before which no page starts, and delay is the last pause.
@@ -76,6 +78,7 @@ func (p *Passes) advance() {
 		p.updateEpoch(m)
 		p.commitDue = p.commitDue || m.unstored
 		p.continuePass(m)
+		p.startVerifying(m)
 		if pass := m.GetPass(); pass.GetFailedKey() != "" {
 			stuck = new(fmt.Sprintf("%s/%s cannot be indexed or migrated: %s",
 				m.kind.Name(), pass.GetFailedKey(), pass.GetFailure()))
@@ -120,6 +123,7 @@ func (m *marker) declare(declared []kind.Index) {
 // restart makes the pass begin at the first grain. A page in progress is ignored.
 func (m *marker) restart(reindexes bool, migratesTo string) {
 	m.Pass = nil
+	m.unverified = m.unverified && !reindexes
 	unbuilt := slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool { return index.GetBuilt() == 0 })
 	if reindexes || migratesTo != "" || unbuilt {
 		m.Pass = &storev1.Pass{Reindexes: reindexes, MigratesTo: migratesTo}

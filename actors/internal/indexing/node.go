@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/storage"
 )
 
 // Config configures the passes of a node. Its functions may be called concurrently.
@@ -20,6 +21,8 @@ type Config struct {
 	Calls func() uint64
 	// ChangedIndexes returns the indexes of a kind whose functions disagree with a sample of the stored entries.
 	ChangedIndexes func(context.Context, kind.Indexer) ([]string, error)
+	// Misindexed returns the key of one of the given states whose entries disagree with the functions, or "".
+	Misindexed func(context.Context, kind.Indexer, []storage.Record) string
 	// KeptIndexes maps the indexes of a kind that an upgrade has not changed to their earlier version.
 	KeptIndexes func(context.Context, kind.Indexer) (map[kind.Index]uint32, error)
 	// DroppedGrace returns for how much longer the indexes of dropped kinds must stay, at least.
@@ -35,6 +38,8 @@ type Node struct {
 	shards []atomic.Pointer[Passes]
 	// slots has one element for each page that is in progress. Further pages wait.
 	slots chan struct{}
+	// verifying has a capacity of one, and is full during verifyPage.
+	verifying chan struct{}
 	// foundEpochs is nil in a cluster; see SetFoundEpochs.
 	foundEpochs []uint64
 }
@@ -50,6 +55,7 @@ type indexer struct {
 // NewNode returns a Node. It does no I/O.
 func NewNode(cfg Config) *Node {
 	n := &Node{cfg: cfg, shards: make([]atomic.Pointer[Passes], cfg.Shards), slots: make(chan struct{}, nodePages)}
+	n.verifying = make(chan struct{}, 1)
 	for i, k := range cfg.Kinds.All() {
 		if k, ok := k.Kind.(kind.Indexer); ok {
 			n.add(k, i)

@@ -141,6 +141,7 @@ func (p *Passes) Loaded(l *Load) {
 		m.unstored = m.unstored || m.tracks() || m.spans.used
 		p.beginSpan(m)
 		p.startSample(m)
+		m.unverified = len(m.GetIndexes()) > 0 && hasDeclared(m.kind.Indexes())
 		if p.mayLackEntries(m) {
 			m.restart(true, m.GetPass().GetMigratesTo())
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/sys/wake"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // The default and the highest limits of a page.
@@ -132,6 +133,11 @@ func (ins *Inspector) ChangedIndexes(ctx context.Context, k kind.Indexer) ([]str
 		return nil, err
 	}
 	return ins.scanner.ChangedIndexes(ctx, k)
+}
+
+// Misindexed is like [query.Scanner.Misindexed].
+func (ins *Inspector) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) string {
+	return ins.scanner.Misindexed(ctx, k, states)
 }
 
 // KeptIndexes is like [query.Scanner.KeptIndexes].

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
@@ -60,6 +61,46 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 		}
 	}
 	return names, nil
+}
+
+// Misindexed runs the index functions on the records of some states, which have the keys of their grains. It returns the key
+// of a grain that has other entries, or "". Like the sample, it skips the states and functions that fail.
+func (s *Scanner) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) string {
+	var hits []*hit
+	for _, stored := range states {
+		hits = appendPossibleStates(hits, string(stored.Key), stored.Value)
+	}
+	var found atomic.Pointer[hit] // the goroutine of eachState may outlive this call
+	err := s.eachState(ctx, k.Name(), hits, func(h *hit) error {
+		if isMisindexed(k, h) {
+			found.Store(h)
+		}
+		return nil
+	})
+	if err != nil && ctx.Err() == nil {
+		s.Log.ErrorContext(ctx, "cannot compare some grains with their indexes", slog.String("kind", k.Name()), slog.Any("err", err))
+	}
+	if h := found.Load(); h != nil {
+		return h.key
+	}
+	return ""
+}
+
+// isMisindexed compares the entries of a hit that has its whole record.
+func isMisindexed(k kind.Indexer, h *hit) bool {
+	header, rest, err := record.CutHeader(h.state)
+	state, _ := kind.CutMark(rest)
+	if err != nil || len(state) == 0 {
+		return false
+	}
+	l, ok := listingOf(k, &hit{key: h.key, state: state}, nil)
+	if !ok || bytes.Equal(l.Entries, header.Entries) {
+		return false
+	}
+	return slices.ContainsFunc(k.Indexes(), func(index kind.Index) bool {
+		differs := entriesDiffer(l.Entries, header.Entries, index.Name) || entriesDiffer(l.Entries, header.Entries, kind.EqualPrefix+index.Name)
+		return differs && !slices.Contains(l.Failed, index.Name)
+	})
 }
 
 // readSample reads some grains that are not held from the shards that have complete indexes.

@@ -195,8 +195,7 @@ func (s *Scanner) compareShard(ctx context.Context, c *upgradeComparison, shard 
 	return ctx.Err()
 }
 
-// readPossibleStates reads a page of records, and returns the key of the next one, or nil. A held grain has a second
-// hit, with the record that it gets if its transaction commits.
+// readPossibleStates reads a page of records, and returns the key of the next one, or nil.
 func (s *Scanner) readPossibleStates(ctx context.Context, shard uint32, prefix, from []byte) (hits []*hit, next []byte, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, comparisonReadTimeout)
 	defer cancel()
@@ -207,12 +206,18 @@ func (s *Scanner) readPossibleStates(ctx context.Context, shard uint32, prefix, 
 			return false
 		}
 		size += len(key) + len(value)
-		h := &hit{key: string(key[len(prefix):]), state: bytes.Clone(value)}
-		hits = append(hits, h)
-		if hold, _ := record.HoldOf(h.state); hold != nil { // the grain's calls report a malformed hold
-			hits = append(hits, &hit{key: h.key, state: record.EndHold(bytes.Clone(value), hold.GetEffects())})
-		}
+		hits = appendPossibleStates(hits, string(key[len(prefix):]), bytes.Clone(value))
 		return true
 	})
 	return hits, next, err
+}
+
+// appendPossibleStates appends a hit that keeps the record of a grain. A held grain has a second hit, with the record
+// that it gets if its transaction commits.
+func appendPossibleStates(hits []*hit, key string, stored []byte) []*hit {
+	hits = append(hits, &hit{key: key, state: stored})
+	if hold, _ := record.HoldOf(stored); hold != nil { // the grain's calls report a malformed hold
+		hits = append(hits, &hit{key: key, state: record.EndHold(bytes.Clone(stored), hold.GetEffects())})
+	}
+	return hits
 }

@@ -73,7 +73,8 @@ func TestPassVisitsEachGrain(t *testing.T) {
 		release()
 		r.Deploy(orders(counted))
 		r.wantIn("Oslo", all)
-		if visits.Load() != 1300 {
+		pass(time.Second)
+		if visits.Load() != 2*1300 { // another process has begun the pass, so this one verifies all grains afterwards
 			t.Errorf("%d visits", visits.Load())
 		}
 		var metrics strings.Builder

@@ -2,6 +2,8 @@ package data_test
 
 import (
 	"errors"
+	"fmt"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -35,7 +37,7 @@ func beforeRollback(r *rig) *rollback {
 }
 
 // restart starts the node again, lets its passes end, and returns the number of grains that they have visited.
-// It does not count the sample, which has the one grain "a" if the index is complete.
+// It does not count the sample and the verification, which have the one grain "a" if the index is complete.
 func (b *rollback) restart() (visits int64) {
 	b.t.Helper()
 	b.visits.Store(0)
@@ -43,8 +45,8 @@ func (b *rollback) restart() (visits int64) {
 		b.visits.Add(1)
 		return []string{o.City}
 	})).TrackChanges())
-	bubble.Pass(time.Second)
-	return b.visits.Load() - 1
+	pass(time.Second)
+	return b.visits.Load() - 2
 }
 
 // write stops the node, and stores the unlisted grain under a new epoch.
@@ -155,5 +157,35 @@ func TestMigrationRepairsTheIndexes(t *testing.T) {
 		bubble.Pass(time.Second)
 		b.wantRepaired()
 		wantChanges(t, r, cursor, "unlisted")
+	})
+}
+
+func TestChangeThatTheSampleMissesIsCorrected(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 2, func(t *testing.T, r *rig) {
+		r.deploy(orders(cities))
+		for i := range 2400 { // the sample and a page both have 512 grains of a shard
+			r.set(fmt.Sprintf("%04d", i), order{City: "Rome"})
+		}
+		r.set("1200", order{City: "Christiania"})
+		r.deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+			return []string{strings.Replace(o.City, "Christiania", "Oslo", 1)}
+		})))
+		pass(time.Second)
+		r.wantIn("Oslo", "1200")
+		r.wantIn("Christiania", "")
+	})
+}
+
+// The first function stores the same entries as release 0.6.0 does for the second.
+func TestEqualValuesOfAnEarlierReleaseAreFound(t *testing.T) {
+	t.Parallel()
+	inBubble(t, 2, func(t *testing.T, r *rig) {
+		r.deploy(orders(grains.OnIndex(byRank, func(*order) []rank { return []rank{{"Oslo", 500}} })))
+		r.set("a", invoiceIn("Oslo", "500 500"))
+		r.deploy(orders(invoiceLines))
+		pass(time.Second)
+		sum, err := byRank.Sum(t.Context(), r, "Cents")
+		wantEqualValues(t, sum, err)
 	})
 }
