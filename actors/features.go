@@ -48,6 +48,10 @@ const featureJoints = "joint-commits"
 // featureJobOptions covers the fields of jobs that package workflow has tagged with it; see grains/features.go.
 const featureJobOptions = "job-options"
 
+// featureStrictRuns covers the runs of package workflow that keep the rules of the setting Strict. It is never recorded,
+// because the program of an earlier release was written for the other rules, and may return.
+const featureStrictRuns = "strict-runs"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
@@ -55,6 +59,6 @@ const featureJobOptions = "job-options"
 func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions,
+		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions, featureStrictRuns,
 	}
 }

@@ -193,7 +193,7 @@ func counted(calls *atomic.Int64, inBranch bool) *grains.Kind {
 			calls.Add(1)
 			_, _ = double.Do(w.Scope(i), i)
 		}
-		_, _ = approval.Wait(w, 0)
+		_, _ = approval.Wait(w, workflow.Forever)
 		return "done", w.Sleep("month", 720*time.Hour)
 	}
 	return newBank().orders(func(w *workflow.Run, steps int) (string, error) {

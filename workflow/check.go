@@ -98,7 +98,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grain
 			break
 		}
 	}
-	x := e.newExecution(runInfo{key: key, round: first.Round, canceled: first.Canceled, unread: first.Unread, program: program}, records)
+	x := e.newExecution(runInfo{key: key, round: first.Round, canceled: first.Canceled, strict: first.Strict, unread: first.Unread, program: program}, records)
 	x.evaluate(time.Now().UnixMilli(), first.Seq)
 	return x.problem, nil
 }
@@ -113,6 +113,7 @@ type page struct {
 	Canceled, More      bool
 	Rows                []row
 	Unread              []string `json:",omitempty"` // see runInfo.unread
+	Strict              bool     `json:",omitempty"`
 }
 
 func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {
@@ -121,7 +122,7 @@ func (e *engine) page(s *state, t *grains.View, q pageRequest) (page, error) {
 		return page{}, err
 	}
 	rows, err := readPage(t, e.records, q.After, pageRecords, func(path string, r record) (row, bool) { return row{path, r}, true })
-	p := page{Phase: s.Phase, Round: s.Round, Retries: s.Retries, Seq: s.Seq, Canceled: s.Cancel != nil, Rows: rows}
+	p := page{Phase: s.Phase, Round: s.Round, Retries: s.Retries, Seq: s.Seq, Canceled: s.Cancel != nil, Strict: s.Strict, Rows: rows}
 	p.Unread = e.unreadNames(t)
 	p.More = len(rows) > 0 && (q.After != "" || len(rows) < e.records.Len(t))
 	return p, err

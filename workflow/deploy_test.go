@@ -152,8 +152,8 @@ func TestBlockedRunKeepsWhatArrives(t *testing.T) {
 	t.Parallel()
 	v1 := func(w *workflow.Run, _ int) (string, error) {
 		child := ship.Go(w, "s", "box")
-		first, _ := note.Wait(w.Scope(1), 0)
-		second, _ := note.Wait(w.Scope(2), 0)
+		first, _ := note.Wait(w.Scope(1), workflow.Forever)
+		second, _ := note.Wait(w.Scope(2), workflow.Forever)
 		sent, err := child.Wait(w)
 		return first + second + sent, err
 	}
@@ -279,7 +279,7 @@ func TestCheckReadsPages(t *testing.T) {
 	upTo := func(first int) code {
 		return func(w *workflow.Run, _ int) (string, error) {
 			for i := first; i < 10; i++ {
-				_, _ = note.Wait(w.Scope(fmt.Sprint("first", i)), 0)
+				_, _ = note.Wait(w.Scope(fmt.Sprint("first", i)), workflow.Forever)
 				_, _ = double.Do(w.Scope(fmt.Sprint("then", i)), i)
 			}
 			return "", order.Again(0)

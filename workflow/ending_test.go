@@ -202,7 +202,7 @@ func TestProblemsNameTheirLine(t *testing.T) {
 	for problem, line := range map[string]func(*workflow.Run){
 		"used twice":      func(w *workflow.Run) { _, _ = workflow.All(w, double.Go(w, 1), double.Go(w, 1)) },
 		"another request": func(w *workflow.Run) { _, _ = double.Do(w, int(evaluations.Add(1))) },
-		"OnSignal":        func(w *workflow.Run) { _, _ = errandEnds.Wait(w, 0) },
+		"OnSignal":        func(w *workflow.Run) { _, _ = errandEnds.Wait(w, workflow.Forever) },
 		"panicked":        func(*workflow.Run) { panic("bug") },
 		"workflow.Go instead": func(w *workflow.Run) {
 			var all sync.WaitGroup

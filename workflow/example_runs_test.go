@@ -24,7 +24,7 @@ func ExampleSignal_Go() {
 	const month = 30 * 24 * time.Hour
 	subscription, stop := workflow.New[int, string]("Subscription"), workflow.NewSignal[string]("Subscription", "Stop")
 	_ = func(w *workflow.Run, cents int) (string, error) {
-		notice := stop.Go(w, 0)
+		notice := stop.Go(w, workflow.Forever)
 		if workflow.First(w, notice, w.Timer("month", month)) == 0 {
 			return notice.Wait(w)
 		}

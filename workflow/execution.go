@@ -41,7 +41,7 @@ type runInfo struct {
 	unread     []string       // the names of the signals that have unread values
 	held       []string       // see state.Held
 	hasValues  bool           // see turn.hasValues
-	strict     bool           // the run is in a strict test world
+	strict     bool           // see state.Strict
 	program    []*grains.Kind // tells which kinds have been renamed
 	confirming *confirmation  // nil unless the evaluation only confirms a pending call
 }

@@ -52,9 +52,9 @@ func (n *realNode) importFile(content []byte, statesOnly bool) {
 
 // notes joins three notes. It also waits for an approval, so that two signals can end waits in one transaction.
 func notes(w *workflow.Run, _ int) (text string, _ error) {
-	approval.Go(w, 0)
+	approval.Go(w, workflow.Forever)
 	for i := range 3 {
-		more, err := note.Wait(w.Scope(i), 0)
+		more, err := note.Wait(w.Scope(i), workflow.Forever)
 		if err != nil {
 			return "", err
 		}
@@ -71,7 +71,7 @@ func TestRunContinuesAfterAnImport(t *testing.T) {
 			step, child, timer := flaky.Go(w, 1), ship.Go(w, "s", "box"), w.Timer("rest", time.Minute)
 			_, _ = step.Wait(w)
 			_, _ = timer.Wait(w)
-			text, _ := note.Wait(w, 0)
+			text, _ := note.Wait(w, workflow.Forever)
 			child.Cancel(w)
 			_, err := child.Wait(w)
 			return text + err.Error(), nil
@@ -203,7 +203,7 @@ func TestEraseLeavesNothing(t *testing.T) {
 		n.Deploy(ships(),
 			grains.New("Echo", grains.OnWrite(echo, func(_ *int, _ *grains.Turn, text string) (string, error) { return text, nil })),
 			newBank().orders(func(w *workflow.Run, _ int) (string, error) {
-				text, _ := note.Wait(w, 0)
+				text, _ := note.Wait(w, workflow.Forever)
 				w.Report(text)
 				_, _ = workflow.Call(w, echo, "e", text)
 				_ = workflow.Transact(w, "both", "home", func(txn *handles.Txn) { echo.In(txn, "e", text) })

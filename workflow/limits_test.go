@@ -47,7 +47,7 @@ func TestLargeValues(t *testing.T) {
 				return "", err
 			}
 		}
-		_, _ = note.Wait(w, 0)
+		_, _ = note.Wait(w, workflow.Forever)
 		return tooLarge, nil
 	}, padding())
 	if got := len(history(t, w, order, "o")); got != 9 {

@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// These options have no effect. As in package grains, a strict test world refuses them, and a node only warns,
+// These options have no effect. As in package grains, the setting Strict refuses them. Without it, a node only warns,
 // because a program that is in production may set them.
 const (
 	retriesOfRuns = "a queue from KindFor ignores Limits.Retries; set the retries of the workflow's steps, or its Timeout"
@@ -19,9 +19,9 @@ const (
 // mistakes remembers the mistakes of a kind that have been logged.
 type mistakes struct{ logged sync.Map }
 
-// report returns an error in a strict world. Anywhere else, it warns.
+// report returns an error under the setting Strict. Otherwise, it warns.
 func (m *mistakes) report(t *grains.Turn, text string) error {
-	if _, strict := t.Testing(); strict {
+	if t.Strict() {
 		return errors.New(text)
 	}
 	m.warn(t, text)

@@ -45,7 +45,7 @@ func TestMessagesPassThroughEveryOperation(t *testing.T) {
 		in, second := jobs.Do(w, "q", workflow.Job[*pbField]{Request: in})
 		in, third := runs.Do(w, "q", workflow.Job[*pbField]{Request: in})
 		_, fourth := workflow.Call(w, child.Start, "called", in)
-		file, fifth := signal.Wait(w, 0)
+		file, fifth := signal.Wait(w, workflow.Forever)
 		w.Report(file)
 		in.Name = file.GetFileName()
 		return in, errors.Join(first, second, third, fourth, fifth)

@@ -27,7 +27,7 @@ func errands(step func(*workflow.Attempt, string) (string, error)) *grains.Kind 
 		if _, err := errandStep.Do(w, request); err != nil {
 			return "", err
 		}
-		return errandEnds.Wait(w, 0)
+		return errandEnds.Wait(w, workflow.Forever)
 	}, workflow.OnSignal(errandEnds), workflow.OnStep(errandStep, step))
 }
 

@@ -167,7 +167,7 @@ func TestDeploymentFreesARunFromWhatItRemoves(t *testing.T) {
 	t.Parallel()
 	for name, line := range map[string]func(*workflow.Run){
 		"Flaky":    doing(flaky, 2),
-		"Note":     func(w *workflow.Run) { _, _ = note.Wait(w, 0) },
+		"Note":     func(w *workflow.Run) { _, _ = note.Wait(w, workflow.Forever) },
 		"Chores":   func(w *workflow.Run) { _, _ = chores.Do(w, "main", textJob{}) },
 		"Till.Pay": func(w *workflow.Run) { _, _ = workflow.Call(w, grains.Write[int, bool]("Till", "Pay"), "t", 0) },
 	} {
@@ -212,7 +212,7 @@ func storing[V any](upgrades ...grains.ValueUpgrade[V]) []*grains.Kind {
 		queue.KindFor(workflow.Limits{}, child),
 		workflow.New[V, string]("Order").UpgradeRequest(upgrades...).Kind(func(w *workflow.Run, in V) (string, error) {
 			before, _ := workflow.All(w, early.Go(w, in), child.Go(w, w.Key(), in), late.Go(w, in))
-			after, err := workflow.All(w, offer.Go(w, 0), queue.Go(w, "q", workflow.Job[V]{Request: in}))
+			after, err := workflow.All(w, offer.Go(w, workflow.Forever), queue.Go(w, "q", workflow.Job[V]{Request: in}))
 			return fmt.Sprint(before, after), err
 		}, workflow.OnSignal(offer),
 			workflow.OnStep(early, func(_ *workflow.Attempt, in V) (V, error) { return in, nil }),
@@ -250,7 +250,7 @@ func TestOptionsLeaveABuiltKindAlone(t *testing.T) {
 	f, step := workflow.New[int, string]("Order"), workflow.NewStep[int, string]("Print")
 	signal := workflow.NewSignal[int]("Order", "Number")
 	w := grainstest.Strict(t, f.Kind(func(w *workflow.Run, _ int) (string, error) {
-		n, _ := signal.Wait(w, 0)
+		n, _ := signal.Wait(w, workflow.Forever)
 		return step.Do(w, n)
 	}, workflow.OnSignal(signal), workflow.OnStep(step, func(_ *workflow.Attempt, n int) (string, error) { return fmt.Sprint(n), nil })))
 	do(t, w, f.Start, "o", 0)

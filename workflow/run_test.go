@@ -76,7 +76,7 @@ func TestMistakesBlockTheRun(t *testing.T) {
 		},
 		"1:Approve waits for the same signal as 0:Approve": func(w *workflow.Run) {
 			for i := 0; ; i++ {
-				workflow.First(w, approval.Go(w.Scope(i), 0), w.Scope(i).Timer("remind", time.Second))
+				workflow.First(w, approval.Go(w.Scope(i), workflow.Forever), w.Scope(i).Timer("remind", time.Second))
 			}
 		},
 		"the branch side/ uses the Run of another function": func(w *workflow.Run) { branching(func(*workflow.Run) { doing(double, 1)(w) })(w) },
@@ -180,7 +180,7 @@ func TestFirstIsStable(t *testing.T) {
 	t.Parallel()
 	w := begun(t, func(w *workflow.Run, _ int) (string, error) {
 		slow := workflow.Go(w, "slow", func(w *workflow.Run) (none, error) { return none{}, w.Sleep("a", 2*time.Minute) })
-		never := workflow.Go(w, "never", func(w *workflow.Run) (bool, error) { return approval.Wait(w, 0) })
+		never := workflow.Go(w, "never", func(w *workflow.Run) (bool, error) { return approval.Wait(w, workflow.Forever) })
 		first := workflow.First(w, slow, never, w.Timer("fast", time.Minute))
 		never.Cancel(w)
 		_, err := never.Wait(w)
@@ -229,7 +229,7 @@ func TestSignals(t *testing.T) {
 
 func TestStartAndSignalInOneTransaction(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, 0) }))
+	w := grainstest.Strict(t, accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, workflow.Forever) }))
 	do(t, w, setClosed, "closed", true)
 	for _, payer := range []string{"closed", "open"} {
 		wantRun(t, w, "", "")
@@ -248,7 +248,7 @@ func TestAgain(t *testing.T) {
 	t.Parallel()
 	b := newBank()
 	w := grainstest.Strict(t, b.orders(func(w *workflow.Run, n int) (string, error) {
-		text, err := note.Wait(w, 0)
+		text, err := note.Wait(w, workflow.Forever)
 		if err != nil || text != fmt.Sprint(n) || w.Round() != n {
 			return "", fmt.Errorf("round %d got %q: %w", n, text, rejected)
 		}
@@ -320,9 +320,9 @@ func TestAllWorkActsAsTheStarter(t *testing.T) {
 	w := grainstest.Strict(t, accounts,
 		ship.Kind(func(w *workflow.Run, _ string) (string, error) { return workflow.Call(w, whoami, "a", none{}) }),
 		newBank().orders(func(w *workflow.Run, _ int) (string, error) {
-			_, _ = approval.Wait(w, 0)
+			_, _ = approval.Wait(w, workflow.Forever)
 			step, _ := ask.Do(w, none{})
-			_, _ = note.Wait(w, 0)
+			_, _ = note.Wait(w, workflow.Forever)
 			child := ship.Go(w, w.Key(), "")
 			call, _ := workflow.Call(w, whoami, "a", none{})
 			fromChild, err := child.Wait(w)

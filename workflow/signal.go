@@ -15,6 +15,9 @@ import (
 
 const maxSignals = 1000
 
+// Forever is the timeout of a wait for a signal that has no limit.
+const Forever time.Duration = math.MaxInt64
+
 // Signal is a method that passes a value to a run. The run keeps the values of each signal in order until
 // it reads them. The reply is true if the run was already waiting. The refusals are NotFound, Ended,
 // Full and TooLarge.
@@ -53,12 +56,12 @@ func (s Signal[V]) Upgrade(upgrades ...grains.ValueUpgrade[V]) Signal[V] {
 	return s
 }
 
-// Go begins to wait for the next value. The future fails with TimedOut after the timeout, unless that is 0. For a
-// deadline, use [Signal.GoUntil]. Waiting for one signal twice at the same time blocks the run.
+// Go begins to wait for the next value. The future fails with TimedOut after the timeout, unless that is [Forever].
+// In a run that began without the setting Strict, 0 means Forever too. Waiting for one signal twice at the same time blocks the run.
 //
 // If the future is canceled or its function returns, a value that was never read is kept for the next wait.
 func (s Signal[V]) Go(w *Run, timeout time.Duration) Future[V] {
-	if timeout == 0 {
+	if timeout == Forever || (timeout == 0 && !w.branch.of.strict) {
 		return s.begin(w, timer{})
 	}
 	return s.begin(w, w.branch.after(timeout))

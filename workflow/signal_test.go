@@ -35,22 +35,22 @@ func TestUnreadValueGoesBack(t *testing.T) {
 	pause := sleeping(5 * time.Second)
 	for name, forget := range map[string]func(*workflow.Run) error{
 		"again": func(w *workflow.Run) error {
-			note.Go(w, 0)
+			note.Go(w, workflow.Forever)
 			pause(w)
 			return order.Again(0)
 		},
 		"cancel": func(w *workflow.Run) error {
-			f := note.Go(w, 0)
+			f := note.Go(w, workflow.Forever)
 			pause(w)
 			f.Cancel(w)
 			return nil
 		},
 		"end of a branch": func(w *workflow.Run) error {
-			branching(func(w *workflow.Run) { note.Go(w, 0) }, pause)(w)
+			branching(func(w *workflow.Run) { note.Go(w, workflow.Forever) }, pause)(w)
 			return nil
 		},
 		"lost race": func(w *workflow.Run) error {
-			workflow.First(w, note.Go(w, 0), w.Timer("now", 0))
+			workflow.First(w, note.Go(w, workflow.Forever), w.Timer("now", 0))
 			pause(w)
 			return nil
 		},
@@ -63,8 +63,8 @@ func TestUnreadValueGoesBack(t *testing.T) {
 						return "", err
 					}
 				}
-				first, _ := note.Wait(w.Scope(1), 0)
-				second, _ := note.Wait(w.Scope(2), 0)
+				first, _ := note.Wait(w.Scope(1), workflow.Forever)
+				second, _ := note.Wait(w.Scope(2), workflow.Forever)
 				return first + second, nil
 			}, func(t *testing.T, w clocked) {
 				t.Helper()
@@ -83,7 +83,7 @@ func TestRacedSignalsKeepTheirOrder(t *testing.T) {
 	replayedAndParked(t, func(w *workflow.Run, _ int) (winners string, _ error) {
 		sleeping(time.Second)(w)
 		for i := range 4 {
-			a, b := note.Go(w.Scope(i), 0), approval.Go(w.Scope(i), 0)
+			a, b := note.Go(w.Scope(i), workflow.Forever), approval.Go(w.Scope(i), workflow.Forever)
 			winners += fmt.Sprint(workflow.First(w, a, b))
 			a.Cancel(w)
 			b.Cancel(w)
@@ -104,7 +104,7 @@ func TestValueIsReadAfterACancelAndARetry(t *testing.T) {
 	t.Parallel()
 	service := &outage{with: closed}
 	w := begun(t, func(w *workflow.Run, _ int) (string, error) {
-		f := note.Go(w, 0)
+		f := note.Go(w, workflow.Forever)
 		sleeping(time.Second)(w)
 		if _, err := flaky.Do(w, 1); err != nil {
 			return "", err
@@ -129,8 +129,8 @@ func TestAbortAndRemovedReportUnreadValues(t *testing.T) {
 	t.Parallel()
 	for _, abort := range []bool{true, false} {
 		w := begun(t, lines(func(w *workflow.Run) {
-			note.Go(w, 0)
-			_, _ = approval.Wait(w, 0)
+			note.Go(w, workflow.Forever)
+			_, _ = approval.Wait(w, workflow.Forever)
 		}, sleeping(time.Hour)))
 		do(t, w, note.WriteMethod, "o", "unread")
 		do(t, w, approval.WriteMethod, "o", true)
@@ -231,7 +231,7 @@ func TestValueRacesWithTheMomentOfItsArrival(t *testing.T) {
 			closing := w.Timer("closing", 5*time.Second)
 			sleeping(10 * time.Second)(w)
 			for i := 0; ; i++ {
-				next := note.Go(w.Scope(i), 0)
+				next := note.Go(w.Scope(i), workflow.Forever)
 				if workflow.First(w, closing, next) == 0 {
 					return "[" + votes + "]", w.Sleep("count", time.Second)
 				}
@@ -257,7 +257,7 @@ func TestNewWaitChangesNoEarlierChoice(t *testing.T) {
 			futures := []workflow.AnyFuture{w.Timer("closing", time.Second)}
 			sleeping(time.Minute)(w)
 			if withNote {
-				futures = append(futures, note.Go(w, 0))
+				futures = append(futures, note.Go(w, workflow.Forever))
 			}
 			winner := workflow.First(w, futures...)
 			return fmt.Sprint(winner), errors.Join(w.Sleep("count", time.Hour), w.Sleep("recount", time.Hour))

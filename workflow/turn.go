@@ -200,7 +200,7 @@ func (r *turn) replay() *execution {
 	of := runInfo{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
 	of.program, of.unread = r.t.Kinds(), r.unreadNames(&r.t.View)
 	of.held, of.hasValues = r.Held, r.hasValues()
-	of.strict = strict
+	of.strict = r.Strict
 	if r.retried {
 		of.accepted = r.Problem
 	}
