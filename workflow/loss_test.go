@@ -166,9 +166,9 @@ func TestRetryOfAParentDoesNotRepeatAnErasedRun(t *testing.T) {
 	t.Parallel()
 	for request := range 2 {
 		for _, purged := range []bool{false, true} {
-			inBubble(t, func(t *testing.T, n *realNode) {
+			bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 				p := &provider{err: unwanted}
-				n.deploy(delegating(), errands(p.attempt), chores.KindFor(workflow.Limits{}, errand))
+				n.Deploy(delegating(), errands(p.attempt), chores.KindFor(workflow.Limits{}, errand))
 				do(t, n, order.Start, "o", request)
 				wantRun(t, n, workflow.Failed, "")
 				key := cmp.Or(history(t, n, order, "o")[0].Job, "child")

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/workflow"
@@ -76,18 +77,18 @@ func TestAppliedCallGetsItsReplyInAnotherVersion(t *testing.T) {
 	for _, key := range []string{"", "once"} {
 		old, upgraded := payingOnce(quote{1}, key), payingOnce(renamedQuote{10}, key, grains.UpgradeValue(1, tenfold))
 		for want, programs := range map[string][2][]*grains.Kind{"{1} as payment 1": {old, upgraded}, "{10} as payment 1": {upgraded, old}} {
-			inBubble(t, func(t *testing.T, n *realNode) {
-				n.deploy(old...)
+			bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+				n.Deploy(old...)
 				n.must(n.PauseGrains(t.Context()))
 				do(t, n, order.Start, "o", 0)
-				n.deploy(programs[0]...)
+				n.Deploy(programs[0]...)
 				n.loseCommitsAfter(" as payment ")
 				n.must(n.ResumeGrains(t.Context()))
 				n.Settle()
-				n.stop()
-				n.store.OnCommit(nil)
+				n.Stop()
+				n.Store.OnCommit(nil)
 
-				n.deploy(programs[1]...)
+				n.Deploy(programs[1]...)
 				n.Advance(time.Minute)
 				wantRun(t, n, workflow.Succeeded, want)
 			})
@@ -98,7 +99,7 @@ func TestAppliedCallGetsItsReplyInAnotherVersion(t *testing.T) {
 // loseCommitsAfter lets the first commit that contains a text be the last one that is stored, as if the node were killed.
 func (n *realNode) loseCommitsAfter(text string) {
 	var killed atomic.Bool
-	n.store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+	n.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
 		if killed.Load() {
 			return slices.Repeat([]storage.Verdict{{Status: storage.Done}}, len(c.Batches))
 		}

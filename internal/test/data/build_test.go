@@ -73,7 +73,7 @@ func TestPassVisitsEachGrain(t *testing.T) {
 		release()
 		r.Deploy(orders(counted))
 		r.wantIn("Oslo", all)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		if visits.Load() != 2*1300 { // another process has begun the pass, so this one verifies all grains afterwards
 			t.Errorf("%d visits", visits.Load())
 		}

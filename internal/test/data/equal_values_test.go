@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
 // invoiceLines reads each label as an amount.
@@ -32,7 +33,7 @@ func wantEqualValues(t *testing.T, result any, err error) {
 
 func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 		ctx := t.Context()
 		wantSum := func(of grains.Index[order, rank], want int64) {
 			t.Helper()
@@ -40,11 +41,11 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 				t.Errorf("got the sum %d, %v; want %d", sum, err, want)
 			}
 		}
-		r.deploy(orders(invoiceLines))
+		r.Deploy(orders(invoiceLines))
 		r.set("a", invoiceIn("Oslo", "500 500 100"))
 		r.set("b", invoiceIn("Rome", "500"))
 		r.set("c", invoiceIn("Rome", "500"))
-		r.deploy(orders(invoiceLines))
+		r.Deploy(orders(invoiceLines))
 
 		sum, err := byRank.Sum(ctx, r, "Cents")
 		wantEqualValues(t, sum, err)
@@ -63,9 +64,9 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 
 func TestEqualValuesFailAWatchedSum(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
 		owed := grains.Read[struct{}, int64]("Order", "Owed")
-		r.deploy(orders(invoiceLines, grains.OnQuery(owed, func(_ *order, q *grains.Query, _ struct{}) (int64, error) {
+		r.Deploy(orders(invoiceLines, grains.OnQuery(owed, func(_ *order, q *grains.Query, _ struct{}) (int64, error) {
 			return byRank.Sum(q, q, "Cents")
 		})))
 		r.set("a", invoiceIn("Oslo", "500 100"))

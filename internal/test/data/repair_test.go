@@ -45,7 +45,7 @@ func (b *rollback) restart() (visits int64) {
 		b.visits.Add(1)
 		return []string{o.City}
 	})).TrackChanges())
-	pass(time.Second)
+	bubble.Pass(time.Second)
 	return b.visits.Load() - 2
 }
 
@@ -162,16 +162,16 @@ func TestMigrationRepairsTheIndexes(t *testing.T) {
 
 func TestChangeThatTheSampleMissesIsCorrected(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders(cities))
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
 		for i := range 2400 { // the sample and a page both have 512 grains of a shard
 			r.set(fmt.Sprintf("%04d", i), order{City: "Rome"})
 		}
 		r.set("1200", order{City: "Christiania"})
-		r.deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
 			return []string{strings.Replace(o.City, "Christiania", "Oslo", 1)}
 		})))
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		r.wantIn("Oslo", "1200")
 		r.wantIn("Christiania", "")
 	})
@@ -180,11 +180,11 @@ func TestChangeThatTheSampleMissesIsCorrected(t *testing.T) {
 // The first function stores the same entries as release 0.6.0 does for the second.
 func TestEqualValuesOfAnEarlierReleaseAreFound(t *testing.T) {
 	t.Parallel()
-	inBubble(t, 2, func(t *testing.T, r *rig) {
-		r.deploy(orders(grains.OnIndex(byRank, func(*order) []rank { return []rank{{"Oslo", 500}} })))
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Deploy(orders(grains.OnIndex(byRank, func(*order) []rank { return []rank{{"Oslo", 500}} })))
 		r.set("a", invoiceIn("Oslo", "500 500"))
-		r.deploy(orders(invoiceLines))
-		pass(time.Second)
+		r.Deploy(orders(invoiceLines))
+		bubble.Pass(time.Second)
 		sum, err := byRank.Sum(t.Context(), r, "Cents")
 		wantEqualValues(t, sum, err)
 	})
