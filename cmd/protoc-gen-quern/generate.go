@@ -11,10 +11,11 @@ import (
 )
 
 const (
-	contextPackage = protogen.GoImportPath("context")
-	iterPackage    = protogen.GoImportPath("iter")
-	grainsPackage  = protogen.GoImportPath("github.com/quern-io/quern/grains")
-	handlesPackage = protogen.GoImportPath("github.com/quern-io/quern/handles")
+	contextPackage   = protogen.GoImportPath("context")
+	iterPackage      = protogen.GoImportPath("iter")
+	grainsPackage    = protogen.GoImportPath("github.com/quern-io/quern/grains")
+	generatedPackage = protogen.GoImportPath("github.com/quern-io/quern/grains/generated")
+	handlesPackage   = protogen.GoImportPath("github.com/quern-io/quern/handles")
 )
 
 // generate writes <name>_quern.pb.go for a file that declares grains. The grains must already have
@@ -139,7 +140,11 @@ func generateHandle(g *protogen.GeneratedFile, k grain) {
 
 	g.P()
 	g.P("// Guarded returns a handle whose writes carry the fencing token in g.")
-	g.P("func (h ", handle, ") Guarded(g ", guard, ") ", handle, " { h.guard = &g; return h }")
+	g.P("func (h ", handle, ") Guarded(g ", guard, ") ", handle, " {")
+	g.P("h.to = ", generatedPackage.Ident("CheckGuards"), "(h.to, h.guard, g)")
+	g.P("h.guard = &g")
+	g.P("return h")
+	g.P("}")
 
 	for _, m := range k.methods {
 		g.P()

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/quern-io/quern"
@@ -71,5 +72,15 @@ func checkBalance(t *testing.T, account bankv1.AccountHandle, want int64) {
 	balance, err := account.Get(t.Context(), &bankv1.GetRequest{})
 	if err != nil || balance.GetCents() != want {
 		t.Errorf("the balance is %v, %v; want %d", balance, err, want)
+	}
+}
+
+func TestAHandleRefusesTwoLocks(t *testing.T) {
+	t.Parallel()
+	account := bankv1.AccountAt(open(t, quern.Config{Store: quern.StoreMemory}), "alice")
+	account = account.Guarded(handles.Guard{Lock: "a", Token: 1}).Guarded(handles.Guard{Lock: "b", Token: 1})
+	_, err := account.Deposit(t.Context(), &bankv1.DepositRequest{Cents: 1})
+	if err == nil || !strings.Contains(err.Error(), "only one guard") {
+		t.Errorf("a deposit with two guards: %v", err)
 	}
 }

@@ -6,6 +6,7 @@ package bankv1
 import (
 	context "context"
 	grains "github.com/quern-io/quern/grains"
+	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
 	iter "iter"
 )
@@ -89,7 +90,11 @@ func (h AccountHandle) IdempotencyKey(id string) AccountHandle { h.once = id; re
 func (h AccountHandle) Once(id string) AccountHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h AccountHandle) Guarded(g handles.Guard) AccountHandle { h.guard = &g; return h }
+func (h AccountHandle) Guarded(g handles.Guard) AccountHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Deposit adds money. It is refused with CLOSED if the account is closed.
 func (h AccountHandle) Deposit(ctx context.Context, in *DepositRequest) (*Balance, error) {

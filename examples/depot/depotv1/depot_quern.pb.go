@@ -6,6 +6,7 @@ package depotv1
 import (
 	context "context"
 	grains "github.com/quern-io/quern/grains"
+	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
 	emptypb "google.golang.org/protobuf/types/known/emptypb"
 	iter "iter"
@@ -76,7 +77,11 @@ func (h StockHandle) IdempotencyKey(id string) StockHandle { h.once = id; return
 func (h StockHandle) Once(id string) StockHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h StockHandle) Guarded(g handles.Guard) StockHandle { h.guard = &g; return h }
+func (h StockHandle) Guarded(g handles.Guard) StockHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h StockHandle) Add(ctx context.Context, in *Amount) (*Amount, error) {
 	m := StockMethods.Add.IdempotencyKey(h.once)

@@ -7,6 +7,7 @@ import (
 	context "context"
 	shopv1 "github.com/quern-io/quern/cmd/protoc-gen-quern/testdata/shopv1"
 	grains "github.com/quern-io/quern/grains"
+	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
 	iter "iter"
 )
@@ -60,7 +61,11 @@ func (h LedgerHandle) IdempotencyKey(id string) LedgerHandle { h.once = id; retu
 func (h LedgerHandle) Once(id string) LedgerHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h LedgerHandle) Guarded(g handles.Guard) LedgerHandle { h.guard = &g; return h }
+func (h LedgerHandle) Guarded(g handles.Guard) LedgerHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h LedgerHandle) Book(ctx context.Context, in *shopv1.Item) (*Entry, error) {
 	m := LedgerMethods.Book.IdempotencyKey(h.once)

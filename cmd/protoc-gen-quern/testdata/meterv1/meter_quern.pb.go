@@ -6,6 +6,7 @@ package meterv1
 import (
 	context "context"
 	grains "github.com/quern-io/quern/grains"
+	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
 	iter "iter"
 )
@@ -59,7 +60,11 @@ func (h MeterHandle) IdempotencyKey(id string) MeterHandle { h.once = id; return
 func (h MeterHandle) Once(id string) MeterHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h MeterHandle) Guarded(g handles.Guard) MeterHandle { h.guard = &g; return h }
+func (h MeterHandle) Guarded(g handles.Guard) MeterHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h MeterHandle) Count(ctx context.Context, in *Reading) (*Reading, error) {
 	m := MeterMethods.Count.IdempotencyKey(h.once)

@@ -6,6 +6,7 @@ package shopv1
 import (
 	context "context"
 	grains "github.com/quern-io/quern/grains"
+	generated "github.com/quern-io/quern/grains/generated"
 	handles "github.com/quern-io/quern/handles"
 	emptypb "google.golang.org/protobuf/types/known/emptypb"
 	iter "iter"
@@ -90,7 +91,11 @@ func (h CartHandle) IdempotencyKey(id string) CartHandle { h.once = id; return h
 func (h CartHandle) Once(id string) CartHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h CartHandle) Guarded(g handles.Guard) CartHandle { h.guard = &g; return h }
+func (h CartHandle) Guarded(g handles.Guard) CartHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 // Put adds an item.
 func (h CartHandle) Put(ctx context.Context, in *Item) (*CartState, error) {
@@ -267,7 +272,11 @@ func (h StockRoomHandle) IdempotencyKey(id string) StockRoomHandle { h.once = id
 func (h StockRoomHandle) Once(id string) StockRoomHandle { return h.IdempotencyKey(id) }
 
 // Guarded returns a handle whose writes carry the fencing token in g.
-func (h StockRoomHandle) Guarded(g handles.Guard) StockRoomHandle { h.guard = &g; return h }
+func (h StockRoomHandle) Guarded(g handles.Guard) StockRoomHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
 
 func (h StockRoomHandle) Once_(ctx context.Context, in *Item) (*Item, error) {
 	m := StockRoomMethods.Once.IdempotencyKey(h.once)
