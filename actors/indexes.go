@@ -106,6 +106,7 @@ func (r *Runtime) newPasses(shards int) *indexing.Node {
 	return indexing.NewNode(indexing.Config{
 		Kinds: &r.catalog, Shards: shards, Log: r.log,
 		MayStore:       func() bool { return r.cfg.UseFeature(featureIndexes) == nil },
+		StartsPaused:   r.mail.startsPaused.Load,
 		Calls:          r.activity.Samples,
 		ChangedIndexes: r.ChangedIndexes,
 		Misindexed:     r.Misindexed,

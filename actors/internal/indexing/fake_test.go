@@ -89,6 +89,7 @@ func startFake(t *testing.T, s *hosttest.Shard, k *till) *fake {
 			return map[kind.Index]uint32{}, nil
 		},
 		ChangedIndexes: func(context.Context, kind.Indexer) ([]string, error) { return f.changed, nil },
+		StartsPaused:   func() bool { return false },
 		Misindexed:     func(context.Context, kind.Indexer, []storage.Record) string { return "" },
 	})
 	f.passes.Init(f, f.node)

@@ -24,6 +24,10 @@ func (p *Passes) startVerifying(m *marker) {
 	if !m.unverified || m.GetPass() != nil || p.shard.Stopping() {
 		return
 	}
+	if p.node.cfg.StartsPaused() { // no crash is contained here, so an operator needs a way to keep the node up
+		p.retryAfter(firstRetry)
+		return
+	}
 	m.unverified = false
 	from := record.AppendStateKey(nil, m.kind.Name(), "")
 	p.goUntilSuccess(func(ctx context.Context) error {

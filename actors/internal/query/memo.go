@@ -16,6 +16,8 @@ type memo struct {
 	firstHits atomic.Int64
 	// rebuilds is set if this process builds a complete index again, so that no query may rely on markers.
 	rebuilds atomic.Bool
+	// verifying is the number of states on which Misindexed is running the program's code.
+	verifying atomic.Int32
 	// kept is the result of KeptIndexes, or nil.
 	kept atomic.Pointer[map[kind.Index]uint32]
 	// empty has the indexes in which KeptIndexes has found no value in either version. It may be nil.

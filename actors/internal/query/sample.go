@@ -64,14 +64,21 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 }
 
 // Misindexed runs the index functions on the records of some states, which have the keys of their grains. It returns the key
-// of a grain that has other entries, or "". Like the sample, it skips the states and functions that fail.
+// of a grain that has other entries, or "". Like the sample, it skips the states and functions that fail. While a function
+// of an earlier call hangs, it skips all states of the kind, because each call could leave another goroutine behind.
 func (s *Scanner) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) string {
+	running := &s.memoOf(k.Name()).verifying
+	if running.Load() > 0 {
+		return ""
+	}
 	var hits []*hit
 	for _, stored := range states {
 		hits = appendPossibleStates(hits, string(stored.Key), stored.Value)
 	}
 	var found atomic.Pointer[hit] // the goroutine of eachState may outlive this call
 	err := s.eachState(ctx, k.Name(), hits, func(h *hit) error {
+		running.Add(1)
+		defer running.Add(-1)
 		if isMisindexed(k, h) {
 			found.Store(h)
 		}

@@ -1,6 +1,8 @@
 package data_test
 
 import (
+	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -106,5 +108,28 @@ func TestHangingNewIndexLeavesTheOthersInUse(t *testing.T) {
 		}
 		_, err := byCity.Count(t.Context(), owner)
 		wantError(t, err, failure.IndexNotReady, "byCity")
+	})
+}
+
+func TestCheckOfIndexesHangsOnlyOnce(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
+		for i := range 20 {
+			r.set(strconv.Itoa(i), order{City: "Oslo"})
+		}
+		r.wantIn("Rome", "")
+		release := make(chan struct{})
+		defer close(release)
+		var hung atomic.Int64
+		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+			hung.Add(1)
+			<-release
+			return []string{o.City}
+		})))
+		bubble.Pass(3 * time.Minute)
+		if hung.Load() != 2 {
+			t.Errorf("%d calls hang, want one of the sample and one of the check", hung.Load())
+		}
 	})
 }

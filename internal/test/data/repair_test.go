@@ -189,3 +189,27 @@ func TestEqualValuesOfAnEarlierReleaseAreFound(t *testing.T) {
 		wantEqualValues(t, sum, err)
 	})
 }
+
+func TestPausedStartDelaysTheCheckOfIndexes(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		r.Deploy(orders(cities))
+		r.set("a", order{City: "Oslo"})
+		r.wantIn("Oslo", "a")
+		var calls atomic.Int64
+		r.Config.Paused = true
+		r.Deploy(orders(grains.OnIndex(byCity, func(o *order) []string {
+			calls.Add(1)
+			return []string{o.City}
+		})))
+		bubble.Pass(5 * time.Second)
+		paused := calls.Load()
+		if err := r.ResumeGrains(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		bubble.Pass(5 * time.Second)
+		if paused != 1 || calls.Load() != 2 {
+			t.Errorf("%d calls during the pause and %d in all, want only the sample and then the check", paused, calls.Load())
+		}
+	})
+}
