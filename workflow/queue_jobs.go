@@ -37,6 +37,11 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 			return "", Invalid.Refuse("%v", err)
 		}
 	}
+	if q.ignoresRetries {
+		if err := q.mistakes.report(q.t, retriesOfRuns); err != nil {
+			return "", err
+		}
+	}
 	if in.ID == "" {
 		in.ID = q.newID()
 	}
@@ -66,6 +71,13 @@ func (q *queueTurn) addForRun(in assignment) error {
 	if err := q.requests.Check(in.Request); err != nil { // the type check has not seen it if no queue existed
 		return fmt.Errorf("cannot read the request of the job: %w", err)
 	}
+	if q.ignoresRetries {
+		if !in.Strict { // the run keeps the rules with which it began
+			q.mistakes.warn(q.t, retriesOfRuns)
+		} else if err := q.mistakes.report(q.t, retriesOfRuns); err != nil {
+			return err
+		}
+	}
 	j := &jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try, Ran: in.Ran}
 	if in.InTenant {
 		j.ID = withTenant(q.t.Key(), in.ID)
@@ -81,11 +93,6 @@ func (q *queueTurn) add(j *jobState, in rawJob, repeats ...string) error {
 	}
 	if err := q.checkJob(in, body.To); err != nil {
 		return err
-	}
-	if q.ignoresRetries {
-		if err := q.mistakes.report(q.t, retriesOfRuns); err != nil {
-			return err
-		}
 	}
 	j.ID, j.Replies = cmp.Or(j.ID, in.ID), body.To != nil
 	j.Group, j.Priority = in.Group, in.Priority

@@ -46,3 +46,26 @@ func TestRunKeepsItsMeaningOfATimeoutOfZero(t *testing.T) {
 		})
 	}
 }
+
+func TestIgnoredRetriesStopOnlyTheJobsOfStrictRuns(t *testing.T) {
+	t.Parallel()
+	for strict, want := range map[bool]workflow.Phase{false: workflow.Succeeded, true: workflow.Running} {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			queue := chores.KindFor(oneAttempt, errand)
+			performer := errand.Kind(func(*workflow.Run, string) (string, error) { return "", nil })
+			sender := order.Kind(func(w *workflow.Run, _ int) (string, error) {
+				if err := w.Sleep("restart", time.Minute); err != nil {
+					return "", err
+				}
+				return chores.Do(w, "main", textJob{})
+			})
+			n.Config.Strict = strict
+			n.Deploy(queue, performer, sender)
+			do(t, n, order.Start, "o", 0)
+			n.Config.Strict = true
+			n.Deploy(queue, performer, sender)
+			n.Advance(2 * time.Minute)
+			wantRun(t, n, want, "")
+		})
+	}
+}
