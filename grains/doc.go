@@ -116,6 +116,7 @@
 // for example as a reminder to the grain's own key, and [Every] or [Cron] makes a [Named] reminder periodic.
 //
 // If the recipient refuses a Deposit, the sender's method DepositRefused runs, with a Turn and a [Refused].
+// If the sender is of another kind, that method needs the mark "//quern:refused AccountMethods.Deposit".
 // Mark a method //quern:internal if only grains may use it.
 //
 // # Indexes
