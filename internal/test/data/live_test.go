@@ -250,6 +250,8 @@ type slowReplica struct {
 	*faultstore.Store
 
 	life context.Context
+	// meanwhile may buffer a function that the next CatchUp calls before it returns.
+	meanwhile chan func()
 }
 
 func (s slowReplica) CatchUp(ctx context.Context) (context.Context, error) {
@@ -262,22 +264,29 @@ func (s slowReplica) CatchUp(ctx context.Context) (context.Context, error) {
 		})
 	}()
 	defer time.Sleep(20 * time.Millisecond)
-	return <-taken, nil
+	past := <-taken
+	select {
+	case f := <-s.meanwhile:
+		f()
+	default:
+	}
+	return past, nil
 }
 
 func TestAWriteWhileTheReplicaCatchesUp(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
-		r.Env.Store = slowReplica{r.Store, t.Context()}
+		meanwhile := make(chan func(), 1)
+		r.Env.Store = slowReplica{r.Store, t.Context(), meanwhile}
 		r.deployViews(romeViews)
 		sum := r.watch("sum", "")
 		sum.want("0")
-		bubble.Pass(time.Second) // a run delays the next one by the CPU time of the process, which has other tests
+		meanwhile <- func() { r.set("b", order{City: "Rome", Cents: 2}) }
 		r.set("a", order{City: "Rome", Cents: 1})
-		bubble.Pass(10 * time.Millisecond)
-		r.set("a", order{City: "Rome", Cents: 2})
 		bubble.Pass(time.Second)
-		sum.want("1", "2")
+		if got := sum.last(); got != "3" { // a watch may skip the sum in between
+			t.Errorf("the last reply is %q, want 3", got)
+		}
 	})
 }
 
@@ -659,7 +668,7 @@ func TestEachCommitInMemoryHasWholeTransactions(t *testing.T) {
 		r.Store.OnCommit(func(c faultstore.Commit) (verdicts []storage.Verdict) {
 			for _, batch := range c.Batches {
 				verdicts = append(verdicts, c.Write(batch)...)
-				ctx, _ := slowReplica{r.Store, t.Context()}.CatchUp(t.Context())
+				ctx, _ := slowReplica{r.Store, t.Context(), nil}.CatchUp(t.Context())
 				snapshots <- storage.SnapshotOf(ctx)
 			}
 			return verdicts
