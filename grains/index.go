@@ -190,18 +190,27 @@ func (s *state) List(t *kind.Turn, buffer []byte, only []string) (l kind.Listing
 	if l.Empty || len(m.indexes) == 0 {
 		return l, nil
 	}
-	lost := s.readOnly(func() { err = m.listIndexes(t, s, &l, only) })
+	undone, lost := s.undoAfter(func() { err = m.listIndexes(t, s, &l, only, false) })
+	if undone && len(m.indexes) > 1 { // one function may have seen the change of another
+		l = kind.Listing{Entries: buffer, Tracked: m.tracked}
+		err = m.listIndexes(t, s, &l, only, true)
+	}
 	return l, cmp.Or(lost, err)
 }
 
-// listIndexes adds the entries of the indexes to the listing of a state; see kind.Indexed.
-func (m *machine) listIndexes(t *kind.Turn, s *state, l *kind.Listing, only []string) (err error) {
+// listIndexes adds the entries of the indexes to the listing of a state; see kind.Indexed. If apart is set, it undoes
+// the change of each function before it calls the next.
+func (m *machine) listIndexes(t *kind.Turn, s *state, l *kind.Listing, only []string, apart bool) (err error) {
 	count := 0
 	for _, b := range m.indexes {
 		if only != nil && !slices.Contains(only, b.Name) {
 			continue
 		}
-		entries, n, failed := b.list(t, s, l.Entries)
+		list := b.list
+		if apart {
+			list = b.listAndUndo
+		}
+		entries, n, failed := list(t, s, l.Entries)
 		if failed == nil {
 			l.Entries = entries
 			count += n
@@ -239,6 +248,11 @@ func (b *boundIndex) list(t *kind.Turn, s *state, entries kind.IndexEntries) (_ 
 		}
 	}
 	return entries, count, err
+}
+
+func (b *boundIndex) listAndUndo(t *kind.Turn, s *state, entries kind.IndexEntries) (_ kind.IndexEntries, count int, err error) {
+	lost := s.readOnly(func() { entries, count, err = b.list(t, s, entries) })
+	return entries, count, cmp.Or(lost, err)
 }
 
 // run calls the user's function, under the same time limit as a handler.

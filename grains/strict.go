@@ -41,25 +41,32 @@ func (s *state) endRead(t *kind.Turn, read *handler) {
 // readOnly calls a function that runs the program's code on the state, and then undoes its change like endRead. It has
 // its own snapshot, so it works within a write and off the shard.
 func (s *state) readOnly(read func()) error {
+	_, err := s.undoAfter(read)
+	return err
+}
+
+// undoAfter is like readOnly, and also reports whether there was a change to undo.
+func (s *state) undoAfter(read func()) (undone bool, _ error) {
 	m := s.sharedState.machine
 	if !m.undoesReads() {
 		read()
-		return nil
+		return false, nil
 	}
 	snapshot := m.borrowSnapshot()
 	defer m.snapshots.Put(snapshot)
 	err := snapshot.Save(s.value())
 	if err == nil {
 		read()
-		if s.differsFrom(snapshot) {
+		undone = s.differsFrom(snapshot)
+		if undone {
 			err = snapshot.Restore(s.value())
 			s.loseIf(err)
 		}
 	}
 	if err != nil {
-		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", m.name, err)
+		return false, failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", m.name, err)
 	}
-	return nil
+	return undone, nil
 }
 
 // differsFrom reports whether a stored field has changed since a snapshot was taken.
