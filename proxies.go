@@ -63,10 +63,10 @@ func (p proxyNetworks) clientOf(peer netip.Addr, list string) netip.Addr {
 	return peer
 }
 
-// parseHop parses an IP address, to which some proxies add a port.
+// parseHop parses an IP address, to which some proxies add a port or brackets.
 func parseHop(text string) (netip.Addr, error) {
 	if withPort, err := netip.ParseAddrPort(text); err == nil {
 		return withPort.Addr(), nil
 	}
-	return netip.ParseAddr(text)
+	return netip.ParseAddr(strings.Trim(text, "[]"))
 }

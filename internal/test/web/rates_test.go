@@ -96,6 +96,7 @@ func TestTrustedProxiesTellAnonymousCallersApart(t *testing.T) {
 			{"192.0.2.1:1", "192.0.2.3", "429"},
 			{"10.0.0.1:1", "", "200"},
 			{"10.0.0.1:1", "192.0.2.3, unknown", "429"},
+			{"10.0.0.1:1", "[2001:db8::1]", "200"},
 		} {
 			proxy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 				r.Header["X-Forwarded-For"] = strings.Split(step.forwarded, "\n")
