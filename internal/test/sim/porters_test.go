@@ -129,7 +129,8 @@ func (l *porters) kinds() []*grains.Kind {
 	leased := queueLimits
 	leased.Total.Starts, leased.Total.Per = 1, l.startGap()
 	leased.Retries.Timeout = leaseTime
-	return []*grains.Kind{ferry.Kind(queueLimits, cross), porterJobs.Kind(leased, nil), charter.KindFor(queueLimits, detour)}
+	ofRuns := workflow.Limits{Total: queueLimits.Total, Group: queueLimits.Group} // a strict node refuses Retries
+	return []*grains.Kind{ferry.Kind(queueLimits, cross), porterJobs.Kind(leased, nil), charter.KindFor(ofRuns, detour)}
 }
 
 // checkRunning takes the groups of the attempts that a queue is running.
