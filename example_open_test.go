@@ -21,7 +21,7 @@ func ExampleOpen() {
 	defer os.RemoveAll(dir)
 
 	run := func(ctx context.Context) (err error) {
-		node, err := quern.Open(ctx, quern.Config{DataDir: dir})
+		node, err := quern.Open(ctx, quern.Config{DataDir: dir, Strict: true})
 		if err != nil {
 			return err
 		}

@@ -16,7 +16,7 @@ const Changes = "$changes"
 // at all if they are tracked. The value of an entry is a number of 8 bytes that identifies the hold.
 const Held = "$held"
 
-// EqualPrefix, followed by the name of an index, names the index of the values that a grain has returned more than once.
+// EqualPrefix precedes the name of an index, to name the index of the values that a grain has returned more than once.
 // Such values have only one entry, so a sum that includes them must fail.
 const EqualPrefix = "$="
 

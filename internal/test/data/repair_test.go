@@ -162,7 +162,7 @@ func TestMigrationRepairsTheIndexes(t *testing.T) {
 
 func TestChangeThatTheSampleMissesIsCorrected(t *testing.T) {
 	t.Parallel()
-	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(2), func(_ *testing.T, r *rig) {
 		r.Deploy(orders(cities))
 		for i := range 2400 { // the sample and a page both have 512 grains of a shard
 			r.set(fmt.Sprintf("%04d", i), order{City: "Rome"})

@@ -159,7 +159,7 @@ func TestUpgradeKeepsTheIndexes(t *testing.T) {
 		{orders(cities), orders(cities, paid)},
 		{orders(cities, paid), orders(cities)},
 	} {
-		bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+		bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 			r.Deploy(orders(cities))
 			r.set("a", order{City: "Oslo"})
 			r.wantIn("Oslo", "a")
