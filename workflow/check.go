@@ -98,7 +98,9 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grain
 			break
 		}
 	}
-	x := e.newExecution(runInfo{key: key, round: first.Round, canceled: first.Canceled, strict: first.Strict, unread: first.Unread, program: program}, records)
+	of := runInfo{key: key, round: first.Round, canceled: first.Canceled, unread: first.Unread, program: program}
+	of.strict, of.refuses = first.Strict, first.Strict
+	x := e.newExecution(of, records)
 	x.evaluate(time.Now().UnixMilli(), first.Seq)
 	return x.problem, nil
 }

@@ -78,7 +78,7 @@ type assignment struct {
 	FromQueue bool   `json:",omitempty"` // the sender is a queue, not a parent run
 	Repeats   string `json:",omitempty"` // see record
 	Ran       bool   `json:",omitempty"` // see record
-	Strict    bool   `json:",omitempty"` // the sender is a run that has state.Strict
+	Strict    bool   `json:",omitempty"` // the sender is a run; see turn.refusesMistakes
 
 	InTenant bool `json:",omitempty" quernfeature:"job-options"` // see record
 }

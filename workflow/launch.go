@@ -76,7 +76,7 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		}
 		// Scheduled messages have a far higher limit than others, and keep their order too.
 		spec.job.ID, spec.job.Tag = r.idOf(op.path), op.path
-		job := assignment{rawJob: spec.job, Try: op.Try, Repeats: op.Repeats, Ran: op.Ran, Strict: r.Strict, InTenant: op.InTenant}
+		job := assignment{rawJob: spec.job, Try: op.Try, Repeats: op.Repeats, Ran: op.Ran, Strict: r.refusesMistakes(), InTenant: op.InTenant}
 		method[assignment](op.Kind, beginMethod).Send(r.t, op.Key, job, grains.After(0), grains.OnBehalfOf(r.Requester))
 		r.reconcileAfter(nextCheckDelay(0))
 	case spec.timer.isSet:

@@ -34,3 +34,9 @@ func (m *mistakes) warn(t *grains.Turn, text string) {
 		t.Log().Warn("the program probably gets a wrong result", slog.String("err", text))
 	}
 }
+
+// refusesMistakes reports whether the run began on a strict node, or is in a strict test world.
+func (r *turn) refusesMistakes() bool {
+	_, strictWorld := r.t.Testing()
+	return r.Strict || strictWorld
+}

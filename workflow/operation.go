@@ -264,7 +264,7 @@ func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q
 	want := signature{opType: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
 	op := w.begin(name, want, func(spec *launchSpec) {
 		spec.named = j.ID != "" || j.Reply != "" || j.Tag != ""
-		if x := w.branch.of; j.IfTaken != "" || (spec.named && x.strict) {
+		if x := w.branch.of; j.IfTaken != "" || (spec.named && x.refuses) {
 			x.block("%s: %s", w.path(name), idOfRunsJob)
 		}
 		spec.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}

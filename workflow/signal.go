@@ -57,7 +57,8 @@ func (s Signal[V]) Upgrade(upgrades ...grains.ValueUpgrade[V]) Signal[V] {
 }
 
 // Go begins to wait for the next value. The future fails with TimedOut after the timeout, unless that is [Forever].
-// In a run that began without the setting Strict, 0 means Forever too. Waiting for one signal twice at the same time blocks the run.
+// A timeout of 0 expires at once if the run began on a node with the setting Strict. Elsewhere, even in a strict test
+// world, it means Forever. Waiting for one signal twice at the same time blocks the run.
 //
 // If the future is canceled or its function returns, a value that was never read is kept for the next wait.
 func (s Signal[V]) Go(w *Run, timeout time.Duration) Future[V] {

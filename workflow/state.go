@@ -28,7 +28,7 @@ type state struct {
 	Seq       int              `json:"seq,omitempty"`      // the highest position of a record or of a signal's value
 	Survey    int64            `json:"survey,omitempty"`   // when the latest reminder for reconcileMethod is due
 	Deadline  int64            `json:"deadline,omitempty"` // see Timeout
-	// Strict is true if the run began under the setting Strict. It keeps those rules in all rounds, on any node.
+	// Strict is true if the run began on a node with the setting Strict. It keeps those rules in all rounds, on any node.
 	Strict bool `json:"strict,omitempty"`
 	// Queued is the queue whose job has yet to begin the run. Phase and Parent are empty meanwhile, so that
 	// version 0.5.0 sees a free key. Queued stays set if the run is stopped before it has begun.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/workflow"
 )
@@ -67,5 +68,15 @@ func TestIgnoredRetriesStopOnlyTheJobsOfStrictRuns(t *testing.T) {
 			n.Advance(2 * time.Minute)
 			wantRun(t, n, want, "")
 		})
+	}
+}
+
+func TestATimeoutOfZeroHasNoLimitInAWorld(t *testing.T) {
+	t.Parallel()
+	w := grainstest.Strict(t, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, 0) }))
+	do(t, w, order.Start, "o", 0)
+	w.Advance(time.Hour)
+	if s := status(t, w, order, "o"); s.Phase != workflow.Running {
+		t.Errorf("the run is %+v, but a test that was written for 0.6.0 expects it to wait", s)
 	}
 }

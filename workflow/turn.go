@@ -200,7 +200,7 @@ func (r *turn) replay() *execution {
 	of := runInfo{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
 	of.program, of.unread = r.t.Kinds(), r.unreadNames(&r.t.View)
 	of.held, of.hasValues = r.Held, r.hasValues()
-	of.strict = r.Strict
+	of.strict, of.refuses = r.Strict, r.refusesMistakes()
 	if r.retried {
 		of.accepted = r.Problem
 	}
