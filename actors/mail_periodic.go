@@ -68,7 +68,7 @@ func (g *grain) hasSlowHandler(method string) bool {
 }
 
 // hasTicksOf reports whether the message is a periodic reminder that has the same future ticks as a
-// newly sent one. The time must be that of a handler, which can be later than the time of its quantum.
+// newly sent one. The time must be a handler's time, which can be later than the time of its quantum.
 func (msg *message) hasTicksOf(sent *kind.Message, now int64) bool {
 	if msg.GetRepeat().GetSchedule() != sent.Schedule || sent.Start == kind.StartAfresh {
 		return false

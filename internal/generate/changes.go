@@ -139,7 +139,7 @@ const (
 	refusalsOf = "the refusals of "
 )
 
-// receiverName returns the name that accepts the loss of a receiver. It is that of the task or the method, so that
+// receiverName returns the name that accepts the loss of a receiver. It is the task's or the method's name, so that
 // one name removes both.
 func receiverName(k *kind, what string) string {
 	if task, ok := strings.CutPrefix(what, resultsOf); ok {

@@ -117,7 +117,7 @@ func deployed(joints bool, kinds []*grains.Kind) func(*testing.T) *rig {
 	}
 }
 
-// deploy is like Deploy, but repairs the store between the two nodes. The default kind is that of the plain accounts.
+// deploy is like Deploy, but repairs the store between the two nodes. By default, it deploys the plain accounts.
 func (r *rig) deploy(kinds ...*grains.Kind) {
 	r.t.Helper()
 	r.Stop()
