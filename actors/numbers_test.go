@@ -76,7 +76,7 @@ func TestVersionsRise(t *testing.T) {
 // loaded or created again.
 func TestVersionsRiseOverEviction(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, newMemory(), withMaps, withResidents(64))
+	r := newRig(t, newFaultStore(), withMaps, withResidents(64))
 	versions := &rising{t: t}
 	for round := range 6 {
 		versions.put(r, "a")

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
@@ -58,17 +59,20 @@ func TestMemoryComesBack(t *testing.T) {
 
 func TestEvictionKeepsValues(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, newMemory(), withResidents(160))
-	keys := tier.Size(1_000, 5_000)
-	for round := range int64(3) {
-		for i := range keys {
-			got, err := r.counter(strconv.Itoa(i)).Add(t.Context(), 1)
-			if err != nil || got != round+1 {
-				t.Fatalf("key %d: got %d, %v; want %d", i, got, err, round+1)
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, newMemory(), withResidents(160))
+		keys := tier.Size(1_000, 5_000)
+		for round := range int64(3) {
+			for i := range keys {
+				got, err := r.counter(strconv.Itoa(i)).Add(t.Context(), 1)
+				if err != nil || got != round+1 {
+					t.Fatalf("key %d: got %d, %v; want %d", i, got, err, round+1)
+				}
 			}
+			bubble.Pass(time.Second) // this store commits after the replies, and only then can a grain be evicted
+			reach.Want(t, r.Metrics(), reach.Eviction)
 		}
-	}
-	reach.Want(t, r.Metrics(), reach.Eviction)
+	})
 }
 
 // TestWorkersOfABurstEnd checks that the worker goroutines that a burst of work has started exit
