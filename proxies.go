@@ -10,6 +10,7 @@ import (
 
 // TrustProxies tells the clients behind a proxy apart, so that each anonymous caller has its own limits. A proxy is an IP
 // address, or a network such as 10.0.0.0/8, and must append the address of its client to the header X-Forwarded-For.
+// It must connect over TCP, because a Unix socket gives it no address.
 //
 // In a request from a proxy, the site sees the last address in that header that is not a proxy's as the RemoteAddr,
 // with the port of the connection. TrustProxies fails if a proxy is invalid.
@@ -32,13 +33,18 @@ func TrustProxies(site http.Handler, proxies ...string) (http.Handler, error) {
 	}), nil
 }
 
+// parseNetwork parses an address or a network. It converts IPv4-mapped ones to IPv4.
 func parseNetwork(text string) (netip.Prefix, error) {
-	ip, err := netip.ParseAddr(text)
-	if err != nil {
-		return netip.ParsePrefix(text)
+	if ip, err := netip.ParseAddr(text); err == nil {
+		ip = ip.Unmap()
+		return ip.Prefix(ip.BitLen())
 	}
-	ip = ip.Unmap()
-	return ip.Prefix(ip.BitLen())
+	network, err := netip.ParsePrefix(text)
+	if err != nil || !network.Addr().Is4In6() {
+		return network, err
+	}
+	const mappingBits = 96
+	return network.Addr().Unmap().Prefix(network.Bits() - mappingBits)
 }
 
 type proxyNetworks []netip.Prefix

@@ -82,7 +82,7 @@ func TestTrustedProxiesTellAnonymousCallersApart(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		api := openNode(t, boards()).Web(total.Allow(grains.Anyone).Limit(1, time.Hour))
-		site, err := quern.TrustProxies(api, "10.0.0.0/8", "::1")
+		site, err := quern.TrustProxies(api, "10.0.0.0/8", "::1", "::ffff:172.16.0.0/108")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -90,6 +90,7 @@ func TestTrustedProxiesTellAnonymousCallersApart(t *testing.T) {
 			{"10.0.0.1:1", "192.0.2.1", "200"},
 			{"10.0.0.1:1", "192.0.2.2", "200"},
 			{"[::1]:1", "192.0.2.1:4711", "429"},
+			{"172.16.0.1:1", "192.0.2.1", "429"},
 			{"[::ffff:10.0.0.2]:1", "192.0.2.1, 10.0.0.3", "429"},
 			{"10.0.0.1:1", "192.0.2.3, 192.0.2.1", "429"}, // the client has written the first address
 			{"10.0.0.1:1", "192.0.2.3\n192.0.2.1", "429"},
