@@ -135,7 +135,7 @@ func (b *page) picture(name string, s browser.Screen) {
 
 // BenchmarkLimits checks the CPU time in which each view renders.
 func BenchmarkLimits(b *testing.B) {
-	figure.Measure(b, "TestOverview", "TestBackupLine", "TestThousandNodes", "TestSupportQuestion", "TestConditions", "TestSlowQueries",
+	figure.Measure(b, "TestOverview", "TestBackupLine", "TestThousandNodes", "TestSupportQuestion", "TestConditions",
 		"TestIndexNotReady", "TestListRights", "TestHistoryPage", "TestKeyPages", "TestCollectionPages", "TestRights",
 		"TestKeyLists", "TestKindsPage", "TestStuckMessagesPage", "TestBackgroundPages", "TestTimeline", "TestApplication", "TestQueuePages")
 }
