@@ -106,7 +106,6 @@ func (r *Runtime) newPasses(shards int) *indexing.Node {
 	return indexing.NewNode(indexing.Config{
 		Kinds: &r.catalog, Shards: shards, Log: r.log,
 		MayStore:       func() bool { return r.cfg.UseFeature(featureIndexes) == nil },
-		StartsPaused:   r.mail.startsPaused.Load,
 		Calls:          r.activity.Samples,
 		ChangedIndexes: r.ChangedIndexes,
 		Misindexed:     r.Misindexed,
@@ -126,6 +125,10 @@ func (h passHost) Visit(kindIndex int, key string, command *kind.Visit, reply *q
 	}
 	h.owner.queueOperation(kindIndex, &visit, done)
 	return h.residents.lookup(kindIndex, key) != nil
+}
+
+func (h passHost) RisksCrash() bool {
+	return h.owner.rt.mail.startsPaused.Load() || h.crashes.DelaysUnmarked()
 }
 
 func (h passHost) Evict(kindIndex int, key string) {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"iter"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -341,6 +342,39 @@ func TestWatchOrMigrationThatExitsIsDelayed(t *testing.T) {
 		m.settle()
 		if found := problemsOf(t, m.n); !strings.Contains(found, "of Mine on Mine/culprit is a suspect") {
 			t.Errorf("the findings are: %s", found)
+		}
+	})
+}
+
+func TestCheckOfIndexesThatCrashesTheNodeIsDelayed(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "outside the sample", func(t *testing.T, m *minefield) {
+		type mine struct{ Key string }
+		byKey := grains.NewIndex[mine, string]("Mine", "ByKey")
+		program := func(culprit string) *grains.Kind {
+			return grains.New("Mine",
+				grains.OnWrite(armMine, func(s *mine, t *grains.Turn, _ bool) (int, error) {
+					s.Key = t.Key()
+					return 0, nil
+				}),
+				grains.OnIndex(byKey, func(s *mine) []string {
+					_ = m.blowUp(s.Key == culprit)
+					return []string{s.Key}
+				}))
+		}
+		m.deploy(program("none"))
+		for i := range 1100 {
+			m.arm("{a}" + strconv.Itoa(1000+i))
+		}
+		m.deploy(program("{a}1550"))
+		m.settle()
+		if m.crashes != 2 {
+			t.Fatalf("the check has crashed the node %d times, want 2", m.crashes)
+		}
+		m.arm("{a}1000")
+		m.unmarked++
+		if m.restart(25*time.Minute) || !m.restart(10*time.Minute) {
+			t.Error("the check has not resumed after 30 minutes")
 		}
 	})
 }

@@ -89,7 +89,6 @@ func startFake(t *testing.T, s *hosttest.Shard, k *till) *fake {
 			return map[kind.Index]uint32{}, nil
 		},
 		ChangedIndexes: func(context.Context, kind.Indexer) ([]string, error) { return f.changed, nil },
-		StartsPaused:   func() bool { return false },
 		Misindexed:     func(context.Context, kind.Indexer, []storage.Record) string { return "" },
 	})
 	f.passes.Init(f, f.node)
@@ -123,6 +122,8 @@ func (f *fake) Visit(_ int, key string, command *kind.Visit, reply *quernv1.Grai
 }
 
 func (f *fake) Evict(_ int, key string) { delete(f.resident, key) }
+
+func (*fake) RisksCrash() bool { return false }
 
 func (f *fake) NextChange(above uint64) uint64 {
 	f.change = max(f.change, above) + 1

@@ -23,8 +23,6 @@ type Config struct {
 	ChangedIndexes func(context.Context, kind.Indexer) ([]string, error)
 	// Misindexed returns the key of one of the given states whose entries disagree with the functions, or "".
 	Misindexed func(context.Context, kind.Indexer, []storage.Record) string
-	// StartsPaused reports whether the node was started with its grains paused, and has not resumed them.
-	StartsPaused func() bool
 	// KeptIndexes maps the indexes of a kind that an upgrade has not changed to their earlier version.
 	KeptIndexes func(context.Context, kind.Indexer) (map[kind.Index]uint32, error)
 	// DroppedGrace returns for how much longer the indexes of dropped kinds must stay, at least.

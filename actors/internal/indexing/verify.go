@@ -24,7 +24,7 @@ func (p *Passes) startVerifying(m *marker) {
 	if !m.unverified || m.GetPass() != nil || p.shard.Stopping() {
 		return
 	}
-	if p.node.cfg.StartsPaused() { // no crash is contained here, so an operator needs a way to keep the node up
+	if p.shard.RisksCrash() {
 		p.retryAfter(firstRetry)
 		return
 	}

@@ -206,8 +206,8 @@ func (s *Scanner) eachState(ctx context.Context, name string, hits []*hit, visit
 }
 
 var (
-	errDecodeExits = errors.New("its Upgrade function or an unmarshaler has ended its goroutine")
-	errDecodeHangs = errors.New("its Upgrade function or an unmarshaler did not return")
+	errDecodeExits = errors.New("its Upgrade function, an index function or an unmarshaler has ended its goroutine")
+	errDecodeHangs = errors.New("its Upgrade function, an index function or an unmarshaler did not return")
 )
 
 // unreadableState returns the error of a query that has met an unreadable state, or nil if err is nil.

@@ -158,7 +158,7 @@ func delayAfter(lost int) int64 {
 	if lost < suspectAt {
 		return 0
 	}
-	least := backoff.Delay(2*(lost-suspectAt), int64(2*second), hour/2)
+	least := backoff.Delay(2*(lost-suspectAt), int64(2*second), longestDelay)
 	return least + rand.Int64N(least)
 }
 
