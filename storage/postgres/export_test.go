@@ -173,6 +173,22 @@ func Conns(s *Spread, name string) (n int32, lean bool) {
 	return pool.Stat().TotalConns(), pool.Config().MinConns == 0
 }
 
+// Admitted returns the number of idle connections to an only server that calls can use at once.
+func Admitted(ctx context.Context, s *Spread) (n int) {
+	store := s.view.Load().servers[0].store.Load()
+	conns := store.pool.current.Load().AcquireAllIdle(ctx)
+	for _, conn := range slices.Backward(conns) { // keeps the order in which calls get them
+		if store.admitted(conn.Conn()) {
+			n++
+		}
+		conn.Release()
+	}
+	return n
+}
+
+// Reconnect closes the connections to an only server, as their age does.
+func Reconnect(s *Spread) { s.view.Load().servers[0].store.Load().reconnect() }
+
 // LastTime returns a shard's time at the last raise or commit that s has made.
 func LastTime(s storage.Store, shard uint32) int64 {
 	switch s := s.(type) {

@@ -34,6 +34,8 @@ type pool struct {
 	// next is nil before Store.makeLean. Afterwards it is the lean pool, which becomes current.
 	next atomic.Pointer[pgxpool.Pool]
 	lean *pgxpool.Config
+	// admitted is the number of connections that had been opened when Store.admitIdle last found none to admit.
+	admitted int64
 }
 
 // open creates the pool without waiting for a connection. The argument "warm" says whether the
@@ -101,6 +103,48 @@ func (s *Store) warm(ctx context.Context, p *pgxpool.Pool, n int32, delay time.D
 		return nil
 	}))
 }
+
+// admitIdle admits the connections that the pool has opened in advance, at the start or in place of old ones.
+// Otherwise the first burst of calls, usually a move of shards, would wait for one admission after another.
+// It must not be called concurrently. After a failure, calls admit the remaining connections.
+func (s *Store) admitIdle(ctx context.Context) {
+	current := s.pool.current.Load()
+	stat := current.Stat()
+	if stat.NewConnsCount() == s.pool.admitted { // looking at a connection keeps it from expiring as idle
+		return
+	}
+	admit := s.checked(func(context.Context, *pgx.Conn) error { return nil })
+	for range stat.MaxConns() {
+		conn := s.acquireUnadmitted(ctx, current)
+		if conn == nil {
+			break
+		}
+		if s.runOnceOn(ctx, acquired{conn}, admit) != nil {
+			return
+		}
+	}
+	if stat.ConstructingConns() == 0 {
+		s.pool.admitted = stat.NewConnsCount()
+	}
+}
+
+// acquireUnadmitted acquires an idle connection that has not passed Store.admit, or returns nil.
+func (s *Store) acquireUnadmitted(ctx context.Context, p *pgxpool.Pool) (found *pgxpool.Conn) {
+	for _, conn := range p.AcquireAllIdle(ctx) {
+		if found == nil && !s.admitted(conn.Conn()) {
+			found = conn
+		} else {
+			conn.Release()
+		}
+	}
+	return found
+}
+
+// acquired is a connSource for one use of a connection.
+type acquired struct{ conn *pgxpool.Conn }
+
+// Acquire returns the connection.
+func (a acquired) Acquire(context.Context) (*pgxpool.Conn, error) { return a.conn, nil }
 
 // Acquire is like pgxpool.Pool.Acquire.
 func (p *pool) Acquire(ctx context.Context) (*pgxpool.Conn, error) {

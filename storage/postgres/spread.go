@@ -84,6 +84,7 @@ func OpenSpread(ctx context.Context, o Options) (*Spread, error) {
 	o.Metrics.NewGauge("quern_store_open", gaugeOf(s.Usable))
 	if !s.Several() {
 		s.measure(firstServer)
+		first.admitIdle(ctx)
 	}
 	s.running.Go(s.run)
 	return s, nil
@@ -223,6 +224,7 @@ func (s *Spread) run() {
 			store := w.servers[0].store.Load()
 			store.beat(s.quit, map[string]int64{})
 			store.sweep(s.quit)
+			store.admitIdle(s.quit)
 		}
 	}
 }

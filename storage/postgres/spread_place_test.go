@@ -68,6 +68,16 @@ func testReadyConnections(t *testing.T, f farm) {
 	must(t, postgres.Move(t.Context(), s, 1, "pg2"))
 }
 
+// testSpareConnections checks that a member admits its spare connections before calls need them, and again
+// when they have been replaced.
+func testSpareConnections(t *testing.T, f farm) {
+	s := openSpread(t, postgres.Watchful(postgres.Options{URL: f.servers[0].URL("schema="+f.schema, "pool_health_check_period=250ms")}))
+	for range 2 {
+		eventually(t, func() bool { return postgres.Admitted(t.Context(), s) >= 6 })
+		postgres.Reconnect(s)
+	}
+}
+
 // testServersOfShards checks that a process reports the shards' servers only once all shards are at their
 // planned homes, even if another process moves them.
 func testServersOfShards(t *testing.T, f farm) {

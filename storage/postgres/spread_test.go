@@ -198,7 +198,8 @@ func TestSpread(t *testing.T) {
 		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
 		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome, "ready connections": testReadyConnections,
 		"few connections": testFewConnections, "servers of shards": testServersOfShards, "add after a loss": testAddAfterLoss,
-		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore, "open on a wrong standby": testOpenOnWrongStandby,
+		"spare connections": testSpareConnections,
+		"removed home":      testRemovedHome, "add after a restore": testAddAfterRestore, "open on a wrong standby": testOpenOnWrongStandby,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
