@@ -21,6 +21,7 @@ import (
 func (s *source) refuse(at token.Pos, name, format string, args ...any) bool {
 	if _, ok := s.accepted[name]; ok {
 		s.accepted[name] = true
+		s.warn(at, "accepted: %s", fmt.Sprintf(format, args...)) // one name can cover several changes
 		return false
 	}
 	s.report(at, "%s. To make the change on purpose, generate once with --accept %s", fmt.Sprintf(format, args...), name)

@@ -41,19 +41,13 @@ func Write(warnings io.Writer, patterns ...string) error {
 // Accept is like [Write], but allows the changes with the given names, which the errors of Write contain. A name without
 // a change is an error, so that it cannot stay in a script and hide a later one.
 func Accept(warnings io.Writer, names []string, patterns ...string) error {
-	g := generator{warnings: warnings, find: goList, apply: write, accepted: make(map[string]bool)}
-	for _, name := range names {
-		g.accepted[name] = false
-	}
-	if err := g.each(patterns); err != nil {
-		return err
-	}
-	for _, name := range names {
-		if !g.accepted[name] {
-			return fmt.Errorf("%s has no change to accept; remove --accept %[1]s", name)
+	if len(names) > 0 { // a file that was written before a failure would leave its name without a change in the next try
+		dry := generator{warnings: io.Discard, find: goList, apply: func(string, []byte) error { return nil }}
+		if err := dry.accept(names, patterns); err != nil {
+			return err
 		}
 	}
-	return nil
+	return generator{warnings: warnings, find: goList, apply: write}.accept(names, patterns)
 }
 
 // Check is like [Write], but returns an error instead of changing a file.
@@ -106,6 +100,23 @@ type generator struct {
 	apply func(path string, content []byte) error
 	// accepted has the names of the changes that the user has accepted. A value is true once that change has been found.
 	accepted map[string]bool
+}
+
+// accept is like each, but allows the changes with the given names.
+func (g generator) accept(names, patterns []string) error {
+	g.accepted = make(map[string]bool)
+	for _, name := range names {
+		g.accepted[name] = false
+	}
+	if err := g.each(patterns); err != nil {
+		return err
+	}
+	for _, name := range names {
+		if !g.accepted[name] {
+			return fmt.Errorf("%s has no change to accept; remove --accept %[1]s", name)
+		}
+	}
+	return nil
 }
 
 func (g generator) each(patterns []string) error {

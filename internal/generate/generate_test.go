@@ -225,8 +225,13 @@ func TestAcceptingAChangeKeepsTheOtherComparisons(t *testing.T) {
 	save(t, "bank.go", account+fee)
 	wantError(t, Accept(t.Output(), []string{"Account"}), "--accept Account/Mail", "--accept Account/Fee")
 	wantError(t, Accept(t.Output(), []string{"Account/Mail"}), "Account/Fee would become public")
-	if err := Accept(t.Output(), []string{"Account/Mail", "Account/Fee"}); err != nil {
+	wantError(t, Accept(t.Output(), []string{"Account/Mail", "Account/Fee", "Account/Pay"}), "Account/Pay has no change")
+	var warnings strings.Builder
+	if err := Accept(&warnings, []string{"Account/Mail", "Account/Fee"}); err != nil {
 		t.Fatal(err)
+	}
+	if strings.Count(warnings.String(), "accepted: ") != 3 {
+		t.Errorf("the warnings do not list the task, its receiver and the fee: %s", &warnings)
 	}
 	wantError(t, Accept(t.Output(), []string{"Account/Mail"}), "Account/Mail has no change")
 
