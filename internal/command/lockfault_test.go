@@ -26,7 +26,7 @@ type faultyLink struct {
 	cut      chan struct{}
 	closed   chan struct{}
 	running  sync.WaitGroup
-	used     atomic.Bool // whether it has accepted a connection
+	refuses  atomic.Bool // whether it closes new connections
 	stop     func()      // closes the listener and the connections
 }
 
@@ -44,7 +44,6 @@ func newFaultyLink(t *testing.T, to string) *faultyLink {
 			if err != nil {
 				return
 			}
-			w.used.Store(true)
 			w.running.Go(func() { w.serve(near, to) })
 		}
 	})
@@ -59,6 +58,9 @@ func newFaultyLink(t *testing.T, to string) *faultyLink {
 
 func (w *faultyLink) serve(near net.Conn, to string) {
 	defer near.Close()
+	if w.refuses.Load() {
+		return
+	}
 	far, err := net.Dial("tcp", to)
 	if err != nil {
 		return
@@ -241,7 +243,9 @@ func TestLockRunFailsOver(t *testing.T) {
 	t.Parallel()
 	_, node := lockNode(t, "memory", t.TempDir(), "127.0.0.1:0")
 	link := newFaultyLink(t, node.GRPC)
-	u := lockRun(t, freeport.Addr(t)+","+link.listener.Addr().String()+","+node.GRPC, "stdin", "--ttl 30s")
+	third := newFaultyLink(t, node.GRPC)
+	third.refuses.Store(true)
+	u := lockRun(t, freeport.Addr(t)+","+link.listener.Addr().String()+","+third.listener.Addr().String(), "stdin", "--ttl 30s")
 	stdin, err := u.StdinPipe()
 	if err != nil {
 		t.Fatal(err)
@@ -249,9 +253,7 @@ func TestLockRunFailsOver(t *testing.T) {
 	u.begin(t)
 	l := lockAt(t, node.GRPC)
 	token := infoOf(t, l).Holders[0].Token
-	if !link.used.Load() {
-		t.Fatal("the lock was not taken through the second address")
-	}
+	third.refuses.Store(false)
 	link.stop()
 	awaitRenewal(t, l, token)
 	if err := stdin.Close(); err != nil {

@@ -140,24 +140,25 @@ func TestAnIndexFunctionDoesNotSeeTheChangeOfAnother(t *testing.T) {
 		byWord = grains.NewIndex[list, string]("List", "any")
 		byHead = grains.NewIndex[list, string]("List", "first")
 	)
-	n := newStrictNode(t)
-	n.Deploy(grains.New("List",
-		grains.OnWrite(fill, func(l *list, _ *grains.Turn, words []string) (struct{}, error) {
-			l.Words = words
-			return struct{}{}, nil
-		}),
-		grains.OnIndex(byWord, func(l *list) []string {
-			slices.Sort(l.Words)
-			return l.Words
-		}),
-		grains.OnIndex(byHead, func(l *list) []string { return l.Words[:1] }),
-	))
-	if _, err := fill.Call(t.Context(), n, "k", []string{"b", "a"}); err != nil {
-		t.Fatal(err)
-	}
-	if count, err := byHead.Where("", "=", "b").Count(t.Context(), n); count != 1 || err != nil {
-		t.Errorf("%d lists begin with b, %v; want 1", count, err)
-	}
+	bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+		n.Deploy(grains.New("List",
+			grains.OnWrite(fill, func(l *list, _ *grains.Turn, words []string) (struct{}, error) {
+				l.Words = words
+				return struct{}{}, nil
+			}),
+			grains.OnIndex(byWord, func(l *list) []string {
+				slices.Sort(l.Words)
+				return l.Words
+			}),
+			grains.OnIndex(byHead, func(l *list) []string { return l.Words[:1] }),
+		))
+		if _, err := fill.Call(t.Context(), n, "k", []string{"b", "a"}); err != nil {
+			t.Fatal(err)
+		}
+		if count, err := byHead.Where("", "=", "b").Count(t.Context(), n); count != 1 || err != nil {
+			t.Errorf("%d lists begin with b, %v; want 1", count, err)
+		}
+	})
 }
 
 func TestAStrictNodeFailsAProbableMistake(t *testing.T) {
