@@ -168,8 +168,9 @@ type Config struct {
 	Kinds []*grains.Kind
 	// Strict gives the node the rules of a world from grainstest.Strict. Set it in every new program, on
 	// all nodes. A read then cannot change its grain, a message that keeps failing is never overtaken, and a
-	// turn fails if it makes a probable mistake, such as a Put after Delete. docs/reference/strict.md lists
-	// the rules, and explains how to turn them on for a program that is in production.
+	// turn fails if it makes a probable mistake, such as a Put after Delete. Unlike in a test world, a signal's
+	// timeout of 0 expires at once. docs/reference/strict.md lists the rules, and explains how to turn them
+	// on for a program that is in production.
 	Strict bool
 	// Interceptors wrap each call, watch and follow that this node receives from a client, through a
 	// listener or through [Node.Handler]. The first interceptor is the outermost. Interceptors run

@@ -42,12 +42,13 @@
 //	}
 //	cents, err := run.Wait(ctx)
 //
-// Steps do the I/O. A step is retried until it returns a reply or a failure.Refusal, and can run more than
-// once, so pass [Attempt.ID] to the other system as an idempotency key. A call of a grain happens exactly once.
+// Steps do the I/O. A step is retried until it returns a reply or a failure.Refusal, or has no attempts left.
+// It can run more than once, so pass [Attempt.ID] to the other system as an idempotency key.
+// A call of a grain happens exactly once.
 //
 // # The names that an application needs
 //
-//   - In the function: [Run], [Run.Sleep], [Run.Now], [Run.Undo], [Run.Scope], [Signal.Wait], [TimedOut].
+//   - In the function: [Run], [Run.Sleep], [Run.Now], [Run.Undo], [Run.Scope], [Signal.Wait], [Forever], [TimedOut].
 //   - In a step or a job: [Attempt], [Retries].
 //   - Parallel work: [Go], [Future], [All], [First].
 //   - From outside: [Status], and the fields of [Workflow] and [Queue], which are the handles' methods.

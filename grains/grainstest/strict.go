@@ -14,7 +14,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Strict is like [New], but the world has the rules of a node with quern.Config.Strict.
+// Strict is like [New], but the world has the rules of a node with quern.Config.Strict. The exception is a
+// signal's timeout of 0, which has no limit here, but expires at once on such a node; use workflow.Forever.
 //
 // It also fails the test if work is lost: if the handler of a message panics,
 // or if a message or the result of a task is stuck when the test ends.
