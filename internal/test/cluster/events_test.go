@@ -53,9 +53,15 @@ func TestShared(t *testing.T) {
 func TestTakeover(t *testing.T) {
 	t.Parallel()
 	w := newTestCluster(t, setting{nodes: 3, replicated: true, consul: true, rate: 1500})
-	var events []event
+	// For so long after its start, a node probes a missing member twice, half a second apart.
+	const probing = 6 * time.Second
+	events := []event{{"kill -9 soon after the start", 3 * time.Second, func(w *testCluster, o *observed) {
+		kill(w, o, w.any())
+		join(w, o)
+	}}}
 	for node := 1; node <= w.nodes; node++ {
 		events = append(events, event{"kill -9 of " + clusterproc.Name(node), 2500 * time.Millisecond, func(w *testCluster, o *observed) {
+			hold(w.t, probing)
 			kill(w, o, node)
 			join(w, o)
 		}})
