@@ -107,6 +107,7 @@ var limitSections = []struct {
 		{"one key's line in an import file", "internal/transfer/keyfile", "maxObject", size, "the file is refused"},
 		{"time to send a request's headers", "server", "defaultHandshakeTimeout", duration, "the connection is closed"},
 		{"time to send an HTTP request's body", "server", "defaultReadTimeout", duration, "the connection is closed"},
+		{"the same, on the port `--web`", "internal/command/serving", "webReadTimeout", duration, "the connection is closed"},
 		{"time that a client leaves replies unread", "server", "defaultWriteTimeout", duration, "the connection is closed"},
 	}},
 }
