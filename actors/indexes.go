@@ -127,9 +127,11 @@ func (h passHost) Visit(kindIndex int, key string, command *kind.Visit, reply *q
 	return h.residents.lookup(kindIndex, key) != nil
 }
 
-func (h passHost) RisksCrash() bool {
-	return h.owner.rt.mail.startsPaused.Load() || h.crashes.DelaysUnmarked()
+func (h passHost) MayVerify() bool {
+	return !h.owner.rt.mail.startsPaused.Load() && !h.crashes.AwaitsClaim()
 }
+
+func (h passHost) LostAgain() bool { return h.crashes.LostAgain() }
 
 func (h passHost) Evict(kindIndex int, key string) {
 	if g := h.residents.lookup(kindIndex, key); g != nil && g.evictable(h.Now(), true) {

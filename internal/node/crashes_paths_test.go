@@ -346,7 +346,7 @@ func TestWatchOrMigrationThatExitsIsDelayed(t *testing.T) {
 	})
 }
 
-func TestCheckOfIndexesThatCrashesTheNodeIsDelayed(t *testing.T) {
+func TestCheckOfIndexesThatCrashesTheNodeIsRefused(t *testing.T) {
 	t.Parallel()
 	inMinefield(t, "outside the sample", func(t *testing.T, m *minefield) {
 		type mine struct{ Key string }
@@ -366,15 +366,16 @@ func TestCheckOfIndexesThatCrashesTheNodeIsDelayed(t *testing.T) {
 		for i := range 1100 {
 			m.arm("{a}" + strconv.Itoa(1000+i))
 		}
+		m.unmarked = 1
 		m.deploy(program("{a}1550"))
 		m.settle()
-		if m.crashes != 2 {
-			t.Fatalf("the check has crashed the node %d times, want 2", m.crashes)
+		if found := problemsOf(t, m.n); !strings.Contains(found, "Mine/{a}1550") || !strings.Contains(found, "crashes the node") {
+			t.Errorf("after %d crashes, the findings are: %s", m.crashes, found)
 		}
 		m.arm("{a}1000")
-		m.unmarked++
-		if m.restart(25*time.Minute) || !m.restart(10*time.Minute) {
-			t.Error("the check has not resumed after 30 minutes")
+		m.deploy(program("{a}1550"))
+		if m.restart(10 * time.Minute) {
+			t.Error("the node has crashed after an orderly restart")
 		}
 	})
 }

@@ -123,7 +123,8 @@ func (f *fake) Visit(_ int, key string, command *kind.Visit, reply *quernv1.Grai
 
 func (f *fake) Evict(_ int, key string) { delete(f.resident, key) }
 
-func (*fake) RisksCrash() bool { return false }
+func (*fake) MayVerify() bool { return true }
+func (*fake) LostAgain() bool { return false }
 
 func (f *fake) NextChange(above uint64) uint64 {
 	f.change = max(f.change, above) + 1

@@ -32,8 +32,11 @@ type Shard interface {
 	Visit(kindIndex int, key string, command *kind.Visit, reply *quernv1.GrainReply, done op.Completer) (resident bool)
 	// Evict removes a grain from memory, unless it is in use.
 	Evict(kindIndex int, key string)
-	// RisksCrash reports whether the program's code should not run outside a grain for now, where no crash is contained.
-	RisksCrash() bool
+	// MayVerify reports whether the program's code may run outside a grain: the node is not paused since its start,
+	// and a crash would count as a loss of the shard.
+	MayVerify() bool
+	// LostAgain reports whether the shard has just had a repeated loss.
+	LostAgain() bool
 	// NextChange returns the next number of a change. That number and all later ones exceed the argument.
 	NextChange(above uint64) uint64
 }

@@ -15,6 +15,8 @@ import (
 // The sample can miss a changed function, and a shard can come from a node with another program. So each activation
 // also compares all stored states with their entries. That loads no grain, and writes nothing. The first difference
 // starts a pass, during which the indexes stay in use.
+//
+// The comparison runs outside any grain, where no crash is contained. So after a repeated loss, a pass takes its place.
 
 // A node verifies one page at a time, and then rests for verifyRest times as long as that took.
 const verifyRest = 9
@@ -24,16 +26,24 @@ func (p *Passes) startVerifying(m *marker) {
 	if !m.unverified || m.GetPass() != nil || p.shard.Stopping() {
 		return
 	}
-	if p.shard.RisksCrash() {
+	if !p.shard.MayVerify() {
 		p.retryAfter(firstRetry)
 		return
 	}
 	m.unverified = false
+	lostAgain := p.shard.LostAgain()
 	from := record.AppendStateKey(nil, m.kind.Name(), "")
 	p.goUntilSuccess(func(ctx context.Context) error {
 		// A pass would hide the differences from the sample. If the sample has one, it starts a pass itself.
 		changed, err := p.node.compare(ctx, m.indexer)
-		for err == nil && len(changed) == 0 && from != nil {
+		if err != nil || len(changed) > 0 {
+			return err
+		}
+		if lostAgain {
+			p.shard.Post(func() { p.reindex(m) })
+			return nil
+		}
+		for err == nil && from != nil {
 			from, err = p.verifyPage(ctx, m, from)
 		}
 		return err
@@ -58,7 +68,9 @@ func (p *Passes) verifyPage(ctx context.Context, m *marker, from []byte) ([]byte
 		return from, err
 	}
 	if key := p.node.cfg.Misindexed(ctx, m.kind, states); key != "" {
-		p.shard.Post(func() { p.reindex(m, key) })
+		p.node.cfg.Log.InfoContext(ctx, "a grain has outdated index entries; indexing its shard again",
+			slog.Uint64("shard", uint64(p.shard.ID())), slog.String("kind", m.kind.Name()), slog.String("key", key))
+		p.shard.Post(func() { p.reindex(m) })
 		return nil, nil
 	}
 	wake.After(verifyRest*time.Since(began), ctx.Done())
@@ -81,10 +93,8 @@ func (p *Passes) readStates(ctx context.Context, name string, from []byte) (stat
 	return states, next, err
 }
 
-// reindex starts a pass because of the grain with the given key.
-func (p *Passes) reindex(m *marker, key string) {
-	p.shard.Log().Info("a grain has outdated index entries; indexing its shard again",
-		slog.Uint64("shard", uint64(p.shard.ID())), slog.String("kind", m.kind.Name()), slog.String("key", key))
+// reindex starts a pass that corrects all entries.
+func (p *Passes) reindex(m *marker) {
 	m.restart(true, m.GetPass().GetMigratesTo())
 	p.advance()
 }

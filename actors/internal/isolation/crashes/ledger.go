@@ -15,9 +15,6 @@ const (
 	minute = 60 * second
 	hour   = 60 * minute
 
-	// longestDelay is the delay of a suspect after many losses.
-	longestDelay = 30 * minute
-
 	// suspectAt is the number of losses from which a run is delayed.
 	suspectAt = 2
 	// A call waits in the shard for a delay of up to longestWait. Otherwise it fails, and says when to retry.

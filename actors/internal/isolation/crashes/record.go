@@ -158,7 +158,7 @@ func delayAfter(lost int) int64 {
 	if lost < suspectAt {
 		return 0
 	}
-	least := backoff.Delay(2*(lost-suspectAt), int64(2*second), longestDelay)
+	least := backoff.Delay(2*(lost-suspectAt), int64(2*second), hour/2)
 	return least + rand.Int64N(least)
 }
 
@@ -224,6 +224,9 @@ func (l *Ledger) AwaitsRecord() bool {
 	l.claim()
 	return true
 }
+
+// AwaitsClaim is like AwaitsRecord, for work that is in no hurry. That also waits for the record after a handover.
+func (l *Ledger) AwaitsClaim() bool { return l.AwaitsRecord() || (l.record.used && !l.record.claimed) }
 
 // claim makes the record name this process, unless it does, or need not.
 func (l *Ledger) claim() {

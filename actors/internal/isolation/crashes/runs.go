@@ -119,12 +119,6 @@ func (l *Ledger) Refusal(r Run) error {
 // then count as resent. They resume after every loss, although they were hardly ever running.
 func (l *Ledger) LostAgain() bool { return l.lostAgainWithin(minute) }
 
-// DelaysUnmarked reports whether background work that cannot get a mark has to wait. It waits until a crash would
-// count as a loss, and for the longest delay of a suspect after a repeated loss.
-func (l *Ledger) DelaysUnmarked() bool {
-	return l.AwaitsRecord() || (l.record.used && !l.record.claimed) || l.lostAgainWithin(longestDelay)
-}
-
 func (l *Ledger) lostAgainWithin(period int64) bool {
 	n := len(l.losses)
 	return n >= 2 && l.shard.Now()-l.losses[n-1].At < period
