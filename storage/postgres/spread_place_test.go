@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/postgres"
@@ -73,7 +74,14 @@ func testReadyConnections(t *testing.T, f farm) {
 func testSpareConnections(t *testing.T, f farm) {
 	s := openSpread(t, postgres.Watchful(postgres.Options{URL: f.servers[0].URL("schema="+f.schema, "pool_health_check_period=250ms")}))
 	for range 2 {
-		eventually(t, func() bool { return postgres.Admitted(t.Context(), s) >= 6 })
+		began := time.Now()
+		eventually(t, func() bool {
+			if time.Since(began) > patience/4 { // counting the connections can hide them from the member
+				postgres.Reconnect(s)
+				began = time.Now()
+			}
+			return postgres.Admitted(t.Context(), s) >= 6
+		})
 		postgres.Reconnect(s)
 	}
 }

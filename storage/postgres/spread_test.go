@@ -195,11 +195,10 @@ func TestSpread(t *testing.T) {
 	for name, test := range map[string]func(*testing.T, farm){
 		"one server": testOneServer, "refusals": testRefusals, "interrupted add": testInterruptedAdd, "interrupted moves": testInterruptedMoves,
 		"stale mover": testStaleMover, "unclear commit": testUnclearCommit, "grow and shrink": testGrowAndShrink,
-		"drain during a move": testDrainDuringMove, "restored": testRestoredServer,
+		"drain during a move": testDrainDuringMove, "restored": testRestoredServer, "spare connections": testSpareConnections,
 		"missing row": testMissingRow, "full pool": testFullPool, "obsolete home": testObsoleteHome, "ready connections": testReadyConnections,
 		"few connections": testFewConnections, "servers of shards": testServersOfShards, "add after a loss": testAddAfterLoss,
-		"spare connections": testSpareConnections,
-		"removed home":      testRemovedHome, "add after a restore": testAddAfterRestore, "open on a wrong standby": testOpenOnWrongStandby,
+		"removed home": testRemovedHome, "add after a restore": testAddAfterRestore, "open on a wrong standby": testOpenOnWrongStandby,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
