@@ -245,3 +245,9 @@ func (ad *admission) confine(h hangs.Handler, key string) error {
 	ad.shard.watchdog.confine(confined)
 	return err
 }
+
+// mayRunOutsideGrains reports whether background work may run the program's code where no crash is contained.
+func (ad *admission) mayRunOutsideGrains() bool {
+	s := ad.shard
+	return !s.rt.mail.startsPaused.Load() && !s.crashes.AwaitsClaim()
+}

@@ -127,9 +127,7 @@ func (h passHost) Visit(kindIndex int, key string, command *kind.Visit, reply *q
 	return h.residents.lookup(kindIndex, key) != nil
 }
 
-func (h passHost) MayVerify() bool {
-	return !h.owner.rt.mail.startsPaused.Load() && !h.crashes.AwaitsClaim()
-}
+func (h passHost) MayVerify() bool { return h.owner.admission.mayRunOutsideGrains() }
 
 func (h passHost) LostAgain() bool { return h.crashes.LostAgain() }
 

@@ -225,7 +225,7 @@ func (l *Ledger) AwaitsRecord() bool {
 	return true
 }
 
-// AwaitsClaim is like AwaitsRecord, for work that is in no hurry. That also waits for the record after a handover.
+// AwaitsClaim is like AwaitsRecord, but also returns true after a handover, until the record names this process.
 func (l *Ledger) AwaitsClaim() bool { return l.AwaitsRecord() || (l.record.used && !l.record.claimed) }
 
 // claim makes the record name this process, unless it does, or need not.

@@ -12,7 +12,7 @@ import (
 var admissionState = []string{"blocks", "crashes", "hangs", "overload", "processors"}
 
 // decidingMethods are the prefixes of the methods of that state that say whether a handler may run.
-var decidingMethods = []string{"Admit", "AwaitsRecord", "Confine", "Costly", "Enter", "MayMark", "Refusal", "WriteRefusal"}
+var decidingMethods = []string{"Admit", "AwaitsClaim", "AwaitsRecord", "Confine", "Costly", "Enter", "MayMark", "Refusal", "WriteRefusal"}
 
 // stateKeepers are the prefixes of the files that create, maintain or report that state. They may use all other methods.
 var stateKeepers = []string{"activation", "containment", "lifecycle", "metrics", "processors", "runtime", "suspects", "watchdog"}
