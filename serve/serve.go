@@ -25,7 +25,7 @@ type Program struct {
 	// Kinds and Interceptors are those of quern.Config.
 	Kinds        []*grains.Kind
 	Interceptors []grains.Interceptor
-	// Strict is that of quern.Config, unless --strict or QUERN_STRICT is given. Set it in every new program.
+	// Strict sets quern.Config.Strict, unless --strict or QUERN_STRICT is given. Set it in every new program.
 	Strict bool
 	// Start, if not nil, runs once the node is serving. If it fails, the program stops. It may start
 	// goroutines, which should end with ctx: that context ends when the program begins to stop.
