@@ -19,7 +19,7 @@ var topics = []string{
 	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "embedding", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
-	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
+	"libraries", "upgrade", "earlier", "formats", "benchmarks", "verification", "architecture",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have
