@@ -15,9 +15,9 @@ import (
 
 // topics lists the topics of the manual in reading order.
 var topics = []string{
-	"start", "shop", "patterns", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
-	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
-	"concepts", "generate", "declarations", "embedding", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
+	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
+	"invariants", "recipes", "web", "login", "tenants", "embedding", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
+	"concepts", "generate", "declarations", "counters", "callers", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "earlier", "formats", "benchmarks", "verification", "architecture",
 }

@@ -38,7 +38,7 @@ type commands struct {
 	Workflow workflowCommands  `cmd:"" help:"Inspect and repair the runs of workflows."`
 	Queue    queueCommands     `cmd:"" help:"Inspect, pause and repair queues."`
 	Cluster  clusterCommands   `cmd:"" help:"Inspect and manage the nodes of a cluster."`
-	Store    storeCommands     `cmd:"" help:"Spread a cluster's shards over several PostgreSQL servers."`
+	Store    storeCommands     `cmd:"" help:"Free the disk space of deleted data, or manage the PostgreSQL servers."`
 	Top      topCommand        `cmd:"" help:"Show the cluster's health, problems and current load."`
 	Backup   backupCommand     `cmd:"" help:"Back up the store."`
 	Restore  restoreCommand    `cmd:"" help:"Restore a backup to a data directory or to PostgreSQL."`
