@@ -88,6 +88,7 @@ func BenchmarkCommitSync(b *testing.B) {
 			batches := []storage.Batch{{Shard: 3, Epoch: 1, Records: rs}}
 			took := make([]time.Duration, 0, 1<<12)
 			b.ReportAllocs()
+			before := cpuTime(b)
 			for b.Loop() {
 				for i := range rs {
 					binary.BigEndian.PutUint64(rs[i].Key[8:], uint64(rng.IntN(100_000)))
@@ -98,6 +99,7 @@ func BenchmarkCommitSync(b *testing.B) {
 				}
 				took = append(took, time.Since(start))
 			}
+			b.ReportMetric(float64((cpuTime(b)-before).Nanoseconds())/float64(b.N), "cpu-ns/op")
 			reportQuantiles(b, took)
 		})
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -116,7 +117,33 @@ func TestFlippedByteNotices(t *testing.T) {
 	}
 }
 
-// TestCutJournal truncates the journal at many lengths. The complete frames must survive, and the
+// TestJournalWithoutItsEnd damages the end of the journal after a kill. The store must refuse every start.
+func TestJournalWithoutItsEnd(t *testing.T) {
+	t.Parallel()
+	disk := vfs.NewCrashableMem()
+	s, err := embedded.Open(t.Context(), embedded.Options{Dir: "/data", FS: disk, Shards: 2, GrowBytes: 128})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = s.Close(context.Background()) }()
+	for epoch := range uint64(40) {
+		if _, err := s.Raise(t.Context(), []storage.Raise{{Shard: 1, Epoch: epoch + 1}}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	const path = "/data/journal/00000002.log"
+	content := read(t, disk, path)
+	half := string(content[:len(content)/2])
+	for _, rest := range []string{half, half + string(make([]byte, len(half)))} {
+		fs := disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rand.New(rand.NewPCG(1, 1))})
+		write(t, fs, path, rest)
+		for range 2 {
+			openFails(t, embedded.Options{Dir: "/data", FS: fs}, embedded.ErrCorrupt, path)
+		}
+	}
+}
+
+// TestCutJournal truncates the journal at many lengths beyond its recorded end. The complete frames must survive, and the
 // store must accept new commits and reopen.
 func TestCutJournal(t *testing.T) {
 	t.Parallel()

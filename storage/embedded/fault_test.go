@@ -422,4 +422,7 @@ func failingStates(t *testing.T, op string, where func(string) bool, err error) 
 	}
 }
 
-func inJournal(path string) bool { return strings.Contains(path, "/journal/") }
+// inJournal leaves out the record of the journal's end, whose failures affect no commit.
+func inJournal(path string) bool {
+	return strings.Contains(path, "/journal/") && !strings.Contains(path, "/journal/END")
+}

@@ -55,7 +55,7 @@ func TestDamagedLog(t *testing.T) {
 	rng := rand.New(rand.NewPCG(seeds.One(t), 1))
 	refused, whole := 0, 0
 	for range 400 {
-		disk := r.disk.CrashClone(vfs.CrashCloneCfg{})
+		disk := r.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: rng})
 		file := r.log.files[rng.IntN(len(r.log.files))]
 		flip(t, disk, file.Path, rng.Int64N(file.size), rng.IntN(8))
 		l, err := openLog(r.directory(disk, nil), smallLog, slog.New(slog.DiscardHandler), r.flushed)
@@ -67,15 +67,7 @@ func TestDamagedLog(t *testing.T) {
 			continue
 		}
 		l.fail()
-		want := r.saved
-		if last := l.lastIndex(); last < uint64(len(want.entries)) && file == r.log.files[len(r.log.files)-1] {
-			// Damage to the last frame is taken for a torn append.
-			want = modelLog{l.hard, want.entries[:last]}
-			if lost := r.saved.entries[last:]; len(lost) > 4 {
-				t.Errorf("%d entries are lost without a word", len(lost))
-			}
-		}
-		if err := holds(l, want, r.flushed); err != nil {
+		if err := holds(l, r.saved, r.flushed); err != nil {
 			t.Error(err)
 		}
 		whole++
@@ -264,8 +256,7 @@ func TestFilesLost(t *testing.T) {
 				return errors.Join(err, files.WriteSynced(r.mem, path, content[:len(content)/2]))
 			},
 		} {
-			// A log whose end is missing looks like an old copy, which only the leader can detect.
-			if i < 2 && how == "truncated" || strings.HasPrefix(path, "/data/"+logDir+"/") {
+			if i < 2 && how == "truncated" {
 				continue
 			}
 			r.mem = whole.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100, RNG: r.rng})

@@ -95,5 +95,8 @@ func (l *entryLog) replay(f journal.File, until uint64) error {
 		file.size, file.next = off+journal.HeaderSize+int64(len(content)), seq+1
 		return nil
 	})
+	if err == nil && until == 0 && file == nil { // a file is published together with its first frame
+		return files.Corrupt(f.Path, journal.FirstFrame, "bad frame %d", f.First)
+	}
 	return err
 }

@@ -147,6 +147,9 @@ func (f *Directory) header(path string, number uint64) (Header, error) {
 // fails with the callback's error, or with ErrCorrupt for any damage that a power failure cannot
 // explain.
 func (f *Directory) Frames(file File, data []byte, until uint64, frame func(seq uint64, off int64, payload []byte) error) (uint64, int64, error) {
+	if len(data) < FirstFrame {
+		return 0, 0, files.Corrupt(file.Path, int64(len(data)), "the file ends within its header")
+	}
 	seq, off := file.First, int64(FirstFrame)
 	for until == 0 || seq < until {
 		payload, ok := nextFrame(data[off:], seq, file.Salt)
@@ -163,7 +166,8 @@ func (f *Directory) Frames(file File, data []byte, until uint64, frame func(seq 
 }
 
 // checkEnd distinguishes a torn append from corruption. Only the last append to the last file can
-// be torn, because each append was synced before the next append began.
+// be torn, because each append was synced before the next append began, and only if it is beyond the
+// recorded end.
 func (f *Directory) checkEnd(file File, data []byte, seq uint64, off int64, until uint64) error {
 	if f.Lenient() {
 		return nil
@@ -177,7 +181,7 @@ func (f *Directory) checkEnd(file File, data []byte, seq uint64, off int64, unti
 	if later := laterFrame(data[off:], seq, file.Salt); later >= 0 {
 		return files.Corrupt(file.Path, off, "bad frame %d, followed by a later frame at offset %d", seq, off+int64(later))
 	}
-	return nil
+	return f.checkReached(file, seq, off)
 }
 
 // Drop deletes the files whose numbers are below the given number, but may keep one of those files

@@ -31,8 +31,7 @@
 // synced. A bad frame can therefore be a torn append only if that frame is in the last file and is
 // not followed by the header of a later frame. Frame headers have their own checksum, so a header
 // can be recognized without its payload. The checksum is salted, so a user's value cannot imitate
-// a frame header. Any other bad frame is reported as ErrCorrupt, with the file and offset. Damage
-// that affects only the last frame is indistinguishable from a torn append.
+// a frame header. Any other bad frame is reported as ErrCorrupt, with the file and offset.
 //
 // A file is extended with zeros, one increment at a time, before frames are written to the new space.
 // As a result, syncing a small frame changes neither the file's size nor the file's extents, and a
@@ -40,6 +39,25 @@
 // reused as the next file; the old frames in that file are ignored because they have a different
 // salt. Each file is written and synced before it is published under its final name, so every
 // published file has an intact header. Small frames bypass the page cache if the file system allows it.
+//
+// # The recorded end
+//
+// A file that has lost its end looks like a file whose last append was torn. The file END therefore
+// records how far the journal was synced, and a journal that ends earlier is corrupt:
+//
+//	 0  8  number of a file
+//	 8  8  salt of that file
+//	16  8  sequence number after that file's last synced frame
+//	24  8  xxh64 of the preceding bytes and the cluster id
+//
+// The record is written only after the frames and the name of their file are durable. Every version of
+// it is therefore true, and no commit has to sync it. It also stays true under a release that ignores
+// it, because no release shortens a file or lowers the number of the last file. Sequence numbers can start
+// over, so they are compared only within the file that has the salt.
+//
+// A loss goes unnoticed if the record is lost too, or if all lost frames are beyond the record. There are
+// no such frames after Close. After a kill, there are at most seven, from the last 100 ms. After a power
+// failure, the record is as old as the kernel's last writeback, which Linux starts after about 30 s.
 //
 // # Invariants
 //
