@@ -22,7 +22,7 @@ type trio struct {
 	stores  []*Store
 	options Options
 	// This array holds the offset that is added to each replica's clock.
-	ahead [5]atomic.Int64
+	ahead [9]atomic.Int64
 }
 
 func startTrio(t *testing.T, o Options) *trio {

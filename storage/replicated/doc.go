@@ -63,12 +63,13 @@
 // # Voters
 //
 // SetMembers declares which replicas belong to the cluster, and the leader changes the group to
-// match. All replicas hold a copy. Three replicas vote, or five if the cluster has at least five
-// replicas. A new replica starts as a learner (Raft thesis 4.2.1) and may become a voter once it
-// has all entries that were committed when the leader last reviewed the membership. Votes are
-// reassigned together, in one joint change, and only to replicas that have caught up. A replica
-// loses its vote as soon as it leaves the cluster, or after having been unreachable for
-// Options.LostAfter.
+// match. All replicas hold a copy. A new replica starts as a learner (Raft thesis 4.2.1). Three
+// replicas vote, or five if five have caught up and stay. They are taken from the zones in turn; see
+// plan.go. Votes are reassigned together, in one joint change, and only to replicas that have caught up.
+//
+// If the others can do without it, a replica loses its vote when it leaves the cluster, after Drain or
+// Leave, and after having been unreachable or behind for Options.LostAfter. A replica that is about to
+// be closed waits for that with HandedOver; see handover.go.
 //
 // A change takes effect on a replica once the replica has recorded on disk that the change is
 // committed. Until all replicas have made that record, losing a second disk may leave the old

@@ -38,6 +38,8 @@ func (c *core) lead(term, leader uint64) {
 		c.turn = 0 // an election has begun; if it fails, raft's randomized timeout starts another election
 	}
 	c.bundles.reset()
+	c.handover.reset()
+	c.membership.filledAt, c.membership.proposed = nil, 0
 	c.heard, c.since = map[uint64]int64{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
 	c.room.full.Store(false)
@@ -71,8 +73,8 @@ func (c *core) gone(member uint64) {
 		return
 	}
 	c.turn = 1
-	c.raw.WithProgress(func(id uint64, _ raft.ProgressType, _ tracker.Progress) {
-		if id < c.self && id != member {
+	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, _ tracker.Progress) {
+		if kind == raft.ProgressTypePeer && id < c.self && id != member {
 			c.turn += turnTicks
 		}
 	})
@@ -91,16 +93,27 @@ func (s *Store) Yield(to []uint64) {
 	s.group.do(func(c *core) { c.heirs = heirs })
 }
 
-// yield transfers the leadership as Store.Yield has requested.
+// yield transfers the leadership as Store.Yield has requested, or because this replica gives up its vote.
 func (c *core) yield() {
-	if len(c.heirs) == 0 || c.age < c.yieldAt {
+	h := &c.handover
+	if len(c.heirs)+len(h.successors) == 0 || c.changePending() {
 		return
 	}
-	// Under load, the replicas that were needed for the last commit have all committed entries.
-	suits := func(id uint64, p tracker.Progress) bool {
-		return slices.Contains(c.heirs, id) && p.Match >= c.hard.GetCommit()
+	// Under load, the replicas that were needed for the last commit have all committed entries. Raft lets no
+	// replica campaign before it has applied the last membership change.
+	able := func(id uint64, p tracker.Progress) bool {
+		_, responded := h.intents[id]
+		return responded && p.Match >= c.hard.GetCommit() && c.votes.reports[id] >= c.changing
 	}
-	if c.resignTo(suits) {
+	heir := func(id uint64, p tracker.Progress) bool {
+		return slices.Contains(c.heirs, id) && h.intents[id] == stays && able(id, p)
+	}
+	successor := func(id uint64, p tracker.Progress) bool { return slices.Contains(h.successors, id) && able(id, p) }
+	at := c.yieldAt
+	if len(h.successors) > 0 && h.stopping { // the node cannot wait long
+		at -= yieldTicks - checkTicks
+	}
+	if c.age >= at && (c.resignTo(heir) || c.resignTo(successor)) {
 		c.yieldAt = c.age + yieldTicks
 	}
 }

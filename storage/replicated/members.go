@@ -12,8 +12,7 @@ import (
 	"go.etcd.io/raft/v3/tracker"
 )
 
-// checkTicks is the interval at which a leader reviews the membership. A replica counts as caught
-// up (filled) if it has every entry that was committed at the previous review.
+// checkTicks is the interval at which a leader reviews the membership, unless a replica is waiting to leave.
 const checkTicks = 2 * electionTicks
 
 // membership is the state that the leader uses to decide which replicas hold a copy and which
@@ -21,11 +20,24 @@ const checkTicks = 2 * electionTicks
 type membership struct {
 	// wanted lists the replicas that belong to the cluster. The list is nil until SetMembers is called.
 	wanted []uint64
-	// lostTicks is how long a voter may be unreachable before its vote goes to another replica.
+	// zones has the zones of those replicas that have one.
+	zones map[uint64]string
+	// lostTicks is Options.LostAfter.
 	lostTicks int64
 
-	ticks     int64
-	committed uint64 // the commit index at the previous review
+	// The commit index is sampled every checkTicks. A replica has caught up if it has reached the earlier of
+	// the last two samples.
+	earlier, later uint64
+	// filledAt has the age at which this leader last found each member filled, or else first saw it.
+	filledAt map[uint64]int64
+	// proposed is the index of the last change that was appended under the current leader.
+	proposed uint64
+}
+
+// SetZones tells the store which replicas may fail together, so that the leader can spread the votes. Like
+// SetMembers, it must be called on every replica. The caller must not change the map afterwards.
+func (s *Store) SetZones(zones map[uint64]string) {
+	s.group.do(func(c *core) { c.membership.zones = zones })
 }
 
 // Member describes one replica of the group.
@@ -69,59 +81,50 @@ func (c *core) members(tick time.Duration) []Member {
 	return all
 }
 
-// standing is the leader's view of a replica.
-type standing struct {
-	id uint64
-	// member is set if the replica is in the group, even if it is still catching up.
-	member, voter bool
-	// wanted is set if the replica belongs to the cluster. The flag "lost" is set if the replica has
-	// been unreachable for too long.
-	wanted, lost bool
-	// filled means that the replica has nearly all committed entries.
-	filled bool
-}
-
-// order ranks replicas for keeping or getting a vote. Lower values come first.
-func (s standing) order(leader uint64) int {
-	switch fit := s.wanted && !s.lost; {
-	case fit && s.id == leader:
-		return 0
-	case fit && s.voter:
-		return 1
-	case fit && s.filled:
-		return 2
-	case s.voter && s.wanted:
-		return 3
-	case s.voter:
-		return 4
-	default:
-		return noVote
-	}
-}
-
-// noVote is the rank of a replica that cannot be a voter.
-const noVote = 5
-
 // roles names the result of each type of change, for logging.
 var roles = map[raftpb.ConfChangeType]string{
 	raftpb.ConfChangeAddNode: "voter", raftpb.ConfChangeAddLearnerNode: "learner", raftpb.ConfChangeRemoveNode: "removed",
 }
 
-// checkMembership moves the group one step towards the wanted membership. The core calls this
-// method on every tick.
-func (c *core) checkMembership() {
+// tickMembership does the periodic work that concerns the votes and the leadership.
+func (c *core) tickMembership() {
 	ms := &c.membership
-	ms.ticks++
-	if ms.ticks < checkTicks || ms.wanted == nil {
+	due := c.age%checkTicks == 0
+	if due {
+		ms.earlier, ms.later = ms.later, c.hard.GetCommit()
+	}
+	all := c.standings()
+	c.vacancy.tick(c, all)
+	c.handover.tick(c, all)
+	if all == nil {
 		return
 	}
-	ms.ticks = 0
+	c.yield()
+	if ms.wanted != nil && (due || (c.handover.waiting() && !c.changePending())) {
+		c.review(all)
+	}
+}
+
+// appended is called for the entries that raft adds to the log.
+func (ms *membership) appended(entries []*raftpb.Entry) {
+	for _, e := range entries {
+		if e.GetType() != raftpb.EntryNormal {
+			ms.proposed = e.GetIndex()
+		}
+	}
+}
+
+// changePending reports whether this leader's log may have a membership change that is not complete.
+func (c *core) changePending() bool {
+	return !c.knowsCommitted() || c.applied < c.membership.proposed || len(c.configuration().Outgoing) > 0
+}
+
+// review moves the group one step towards the wanted membership.
+func (c *core) review(all []standing) {
 	now := c.raw.Status()
-	if now.RaftState != raft.StateLeader {
+	if now.LeadTransferee != raft.None { // raft would drop the proposal
 		return
 	}
-	all := c.standings(&now)
-	ms.committed = now.GetCommit()
 	if len(now.Config.Voters[1]) > 0 {
 		// Raft proposes to leave a joint configuration only when it applies an entry, and that
 		// proposal may get dropped. Repeat the proposal here. Raft ignores the duplicate if the
@@ -141,75 +144,39 @@ func (c *core) checkMembership() {
 	}
 }
 
-// standings returns the standings of all replicas that are or should be in the group.
-func (c *core) standings(now *raft.Status) []standing {
+// standings returns the standings of all replicas that are or should be in the group, or nil if this replica does
+// not lead. It must be called on every tick, because it notes which replicas are filled.
+func (c *core) standings() []standing {
+	if c.leader != c.self || c.raw.BasicStatus().RaftState != raft.StateLeader {
+		return nil
+	}
 	ms := &c.membership
 	var all []standing
-	for id, p := range now.Progress {
-		all = append(all, standing{
-			id: id, member: true, voter: !p.IsLearner,
-			wanted: slices.Contains(ms.wanted, id), lost: c.silence(id) >= ms.lostTicks,
-			filled: p.State == tracker.StateReplicate && p.Match >= ms.committed && c.silence(id) <= electionTicks,
-		})
-	}
+	filledAt := map[uint64]int64{}
+	c.raw.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
+		s := standing{id: id, member: true, voter: !p.IsLearner, wanted: slices.Contains(ms.wanted, id), short: c.room.short[id], zone: ms.zones[id]}
+		if id == c.self {
+			s.intent, s.filled = c.intent(), true
+		} else if reported, responded := c.handover.intents[id]; responded {
+			s.intent = reported
+			s.filled = p.State == tracker.StateReplicate && p.Match >= ms.earlier && c.silence(id) <= electionTicks
+		}
+		at, seen := ms.filledAt[id]
+		if s.filled || !seen {
+			at = c.age
+		}
+		filledAt[id] = at
+		s.lost = c.age-at > ms.lostTicks
+		all = append(all, s)
+	})
+	ms.filledAt = filledAt
 	for _, id := range ms.wanted {
-		if _, found := now.Progress[id]; !found {
-			all = append(all, standing{id: id, wanted: true})
+		if _, member := filledAt[id]; !member {
+			all = append(all, standing{id: id, wanted: true, zone: ms.zones[id]})
 		}
 	}
 	slices.SortFunc(all, func(a, b standing) int { return cmp.Compare(a.id, b.id) })
 	return all
-}
-
-// plan returns the next membership change. Every replica in the cluster gets a copy of the data.
-// Three replicas vote, or five if the cluster has at least five replicas, provided that enough
-// replicas have caught up. Votes are reassigned together, so that the number of voters stays odd,
-// and no vote goes to a replica that has not caught up. The standings must be sorted by id.
-func plan(leader uint64, all []standing) []*raftpb.ConfChangeSingle {
-	var changes []*raftpb.ConfChangeSingle
-	change := func(what raftpb.ConfChangeType, id uint64) {
-		changes = append(changes, &raftpb.ConfChangeSingle{Type: what.Enum(), NodeId: new(id)})
-	}
-	fit, votes := 0, 0
-	for _, s := range all {
-		if s.order(leader) <= 2 {
-			fit++
-		}
-		if s.voter {
-			votes++
-		}
-	}
-	switch {
-	case fit >= 5:
-		votes = 5
-	case fit >= 3:
-		votes = 3
-	}
-	ranked := slices.Clone(all)
-	slices.SortStableFunc(ranked, func(a, b standing) int { return a.order(leader) - b.order(leader) })
-	for i, s := range ranked {
-		switch votes := i < votes && s.order(leader) < noVote; {
-		case votes && !s.voter:
-			change(raftpb.ConfChangeAddNode, s.id)
-		case !votes && s.voter && s.wanted:
-			change(raftpb.ConfChangeAddLearnerNode, s.id)
-		case !votes && s.voter:
-			change(raftpb.ConfChangeRemoveNode, s.id)
-		}
-	}
-	if len(changes) > 0 {
-		return changes
-	}
-	for _, s := range all {
-		if s.wanted && !s.member {
-			change(raftpb.ConfChangeAddLearnerNode, s.id)
-			return changes
-		} else if !s.wanted && !s.voter {
-			change(raftpb.ConfChangeRemoveNode, s.id)
-			return changes
-		}
-	}
-	return nil
 }
 
 // whyAlone returns the error for a replica that cannot reach a majority.

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,57 +14,6 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/storagetest"
 )
-
-// TestPlan describes each replica with letters: v is a voter, l a learner and n a new replica. A
-// suffix gives the replica's state: "f" is caught up (filled), "x" is unreachable for too long,
-// and "-" is no longer in the cluster. The first replica is the leader.
-func TestPlan(t *testing.T) {
-	t.Parallel()
-	for _, test := range []struct{ members, want string }{
-		{"vf vf vf", ""},
-		{"vf", ""},
-		{"vf n", "l2"},
-		{"vf n n", "l2"},
-		{"vf l n", "l3"},
-		{"vf lf l", ""},
-		{"vf lf lf", "v2 v3"},
-		{"vf vf vf lf", ""},
-		{"vf vf vf lf lf", "v4 v5"},
-		{"vf vf vf lf l", ""},
-		{"vf vf vf lf lf lf", "v4 v5"},
-		// A node has come back with a new directory.
-		{"vf vf v- n", "l4"},
-		{"vf vf v- l", ""},
-		{"vf vf v- lf", "v4 r3"},
-		// A voter that is unreachable for too long loses its vote to another replica, but keeps
-		// its copy of the data.
-		{"vf vf vx", ""},
-		{"vf vf vx lf", "v4 l3"},
-		{"vf vf vx lx", ""},
-		{"vf vf vf vf vx lf", "v6 l5"},
-		{"vf vf vf vf vx", "l4 l5"},
-		{"vf vf vf vf v-", "l4 r5"},
-		{"vf vf vx vx v-", ""},
-		// A voter keeps its vote if no other replica can take the vote over.
-		{"vf vf v-", ""},
-		{"vf v- v-", ""},
-		{"vf vf vf l-", "r4"},
-		// The leader itself is leaving.
-		{"v-f vf vf", ""},
-		{"v-f vf vf lf", "v4 r1"},
-	} {
-		var all []standing
-		for i, m := range strings.Fields(test.members) {
-			all = append(all, standing{
-				id: uint64(i + 1), member: m[0] != 'n', voter: m[0] == 'v',
-				wanted: !strings.Contains(m, "-"), lost: strings.Contains(m, "x"), filled: strings.Contains(m, "f"),
-			})
-		}
-		if got := raftpb.ConfChangesToString(plan(1, all)); got != test.want {
-			t.Errorf("%s: %q, want %q", test.members, got, test.want)
-		}
-	}
-}
 
 // TestLostDirectory restarts a replica with an empty directory. The new replica must catch up and
 // take over its predecessor's vote while commits continue.

@@ -31,8 +31,8 @@ type Options struct {
 	// Tick is raft's unit of time. A leader sends a heartbeat on every tick, and followers
 	// campaign after 8 to 16 ticks without a heartbeat. The default is 100 ms.
 	Tick time.Duration
-	// LostAfter is how long a voter may be unreachable before another replica takes over its vote.
-	// The default is 10 minutes.
+	// LostAfter is how long a voter may be unreachable or behind before another replica takes over its
+	// vote. The default is 10 s.
 	LostAfter time.Duration
 	// Limits are the sizes of buffers, files and windows.
 	Limits Limits
@@ -77,7 +77,7 @@ func (o Options) withDefaults() Options {
 	o.Logger = cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	o.Patience = cmp.Or(o.Patience, 5*time.Second)
 	o.Tick = cmp.Or(o.Tick, 100*time.Millisecond)
-	o.LostAfter = cmp.Or(o.LostAfter, 10*time.Minute)
+	o.LostAfter = cmp.Or(o.LostAfter, 10*time.Second)
 	if o.TimeOfDay == nil {
 		o.TimeOfDay = func() time.Time { return clock.TimeOfDay(time.Now()) }
 	}

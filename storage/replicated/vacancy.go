@@ -4,9 +4,7 @@ import (
 	"slices"
 	"sync/atomic"
 
-	"go.etcd.io/raft/v3"
 	"go.etcd.io/raft/v3/raftpb"
-	"go.etcd.io/raft/v3/tracker"
 )
 
 // vacancy tracks whether a replica is still expected to become a voter. Only the leader knows
@@ -25,57 +23,42 @@ type vacancy struct {
 	decided atomic.Bool
 }
 
-// The values of a heartbeat's Vote field. These values must not be modified.
-var voteInProspect, noVoteInProspect = new(uint64(1)), new(uint64(0))
-
 // AwaitsVote reports whether this replica is meant to become a voter but has not been a voter
 // since the store was opened. AwaitsVote also returns true until a leader has told the replica
 // whether the replica is meant to vote. AwaitsVote does not block.
 func (s *Store) AwaitsVote() bool { return s.disk == nil || !s.group.core.vacancy.decided.Load() }
 
-func (v *vacancy) annotate(heartbeat *raftpb.Message) {
-	heartbeat.Vote = voteInProspect
-	if v.spare[heartbeat.GetTo()] > electionTicks {
-		heartbeat.Vote = noVoteInProspect
+// prospect returns this part of the Vote field for a heartbeat to a replica.
+func (v *vacancy) prospect(member uint64) uint64 {
+	if v.spare[member] > electionTicks {
+		return 0
 	}
+	return voteInProspect
 }
 
 func (v *vacancy) observe(heartbeat *raftpb.Message) {
-	if heartbeat.GetVote() == 0 {
+	if heartbeat.GetVote()&voteInProspect == 0 {
 		v.decided.Store(true)
 	}
 }
 
-func (v *vacancy) tick(c *core) {
+// tick finds the spare learners. The standings are nil except on the leader.
+func (v *vacancy) tick(c *core, all []standing) {
 	if !v.decided.Load() && slices.ContainsFunc(c.members(0), func(m Member) bool { return m.ID == c.self && m.Votes }) {
 		v.decided.Store(true)
 	}
 	before := v.spare
 	v.spare = nil
-	if c.leader != c.self {
+	if !slices.ContainsFunc(all, func(s standing) bool { return !s.voter }) {
 		return
 	}
+	expected := assumeFilled(all, func(s standing) bool { return !s.member || (!s.lost && c.silence(s.id) <= electionTicks) })
+	voters := chooseVoters(c.self, expected)
 	v.spare = map[uint64]int64{}
-	c.raw.WithProgress(func(id uint64, kind raft.ProgressType, _ tracker.Progress) {
-		if kind == raft.ProgressTypeLearner && !c.wouldVote(id) {
-			v.spare[id] = before[id] + 1
-		}
-	})
-}
-
-// wouldVote reports whether the leader's plan would make a learner a voter. The method assumes
-// that the following replicas have caught up: the learner, every reachable replica, and every
-// replica that has not been added yet.
-func (c *core) wouldVote(learner uint64) bool {
-	all := c.standings(new(c.raw.Status()))
-	for i := range all {
-		if s := &all[i]; s.id == learner || !s.member || c.silence(s.id) <= electionTicks {
-			s.member = true
-			s.filled = true
-			s.lost = false
+	for _, s := range expected {
+		// Nothing is decided for a replica that is away or stops, because it may be needed when it returns.
+		if s.member && !s.voter && s.filled && s.intent != stops && !slices.Contains(voters, s.id) {
+			v.spare[s.id] = before[s.id] + 1
 		}
 	}
-	return slices.ContainsFunc(plan(c.self, all), func(change *raftpb.ConfChangeSingle) bool {
-		return change.GetNodeId() == learner && change.GetType() == raftpb.ConfChangeAddNode
-	})
 }

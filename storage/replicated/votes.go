@@ -43,6 +43,17 @@ func newVotes(members *raftpb.ConfState) votes {
 	return v
 }
 
+// Voters returns the sorted ids of the replicas on whose votes the group may depend, as far as this replica knows.
+// During a change, these are both the old and the new voters. Voters returns nil after Close.
+func (s *Store) Voters() []uint64 {
+	ids, _ := ask(s.group, func(c *core) []uint64 {
+		now := c.configuration()
+		return slices.Concat(now.Voters, now.Outgoing, c.votes.reliable)
+	})
+	slices.Sort(ids)
+	return slices.Compact(ids)
+}
+
 // annotate adds this replica's report to a heartbeat or a heartbeat response.
 func (v *votes) annotate(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgHeartbeat {
