@@ -32,6 +32,7 @@ type Recorder struct {
 	mu           sync.Mutex // protects the fields below
 	ticked       time.Duration
 	hot          TopKeys // ranked by operations
+	kinds        TopKeys // like hot, with one empty key for each kind
 	written      TopKeys // ranked by writes
 	waits        TopKeys // ranked by the time that calls waited for a wake-up
 	held         TopKeys // ranked by the time for which transactions held them
@@ -106,6 +107,7 @@ func (a *Recorder) note(represents float64, operations int, took time.Duration, 
 // count is like AddKey, but a.mu must be locked.
 func (a *Recorder) count(now time.Duration, kind, key string, operations float64, write bool) {
 	a.hot.Add(kind, key, operations, now)
+	a.kinds.Add(kind, "", operations, now)
 	if write {
 		a.written.Add(kind, key, operations, now)
 	}
@@ -149,6 +151,7 @@ func (a *Recorder) Report(now time.Duration, out *quernv1.NodeActivity) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	out.Operations = a.hot.Rate(now)
+	out.KindOperations = a.kinds.kindRates(now)
 	for _, k := range a.hot.Top(now) {
 		out.Hot = append(out.Hot, &quernv1.KeyActivity{Kind: k.Kind, Key: k.Key, Operations: k.Rate})
 	}

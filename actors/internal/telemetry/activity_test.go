@@ -2,6 +2,7 @@ package telemetry
 
 import (
 	"maps"
+	"strconv"
 	"testing"
 	"time"
 
@@ -24,6 +25,24 @@ func TestParkedCallIsAWaitAndNoLatency(t *testing.T) {
 	waits := out.GetWaits()
 	if len(waits) != 2 || waits[0].GetWaiting() != 3 || waits[0].GetAverage() == 0 || waits[1].GetKey() != "past" {
 		t.Errorf("got the waits %v", waits)
+	}
+}
+
+func TestKindsHaveRatesWithoutHotKeys(t *testing.T) {
+	t.Parallel()
+	var a Recorder
+	a.AddCall(0, &Call{Represents: 1, Kind: "lock", Key: "nightly"})
+	for i := range 10 * capacity {
+		a.AddKey(0, "counter", strconv.Itoa(i), 1, true)
+	}
+	out := new(quernv1.NodeActivity)
+	a.Report(0, out)
+	if got, want := out.GetKindOperations(), (map[string]float64{"counter": 10 * capacity, "lock": 1}); !maps.Equal(got, want) {
+		t.Errorf("got the rates %v, want %v", got, want)
+	}
+	a.Report(24*time.Hour, out)
+	if got, want := out.GetKindOperations(), (map[string]float64{"counter": 0, "lock": 0}); !maps.Equal(got, want) {
+		t.Errorf("got the rates %v after a day, want %v", got, want)
 	}
 }
 

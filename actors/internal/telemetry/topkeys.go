@@ -91,6 +91,15 @@ func (t *TopKeys) Add(kind, key string, weight float64, now time.Duration) {
 // Rate returns the weight per second that was recently added to all keys together.
 func (t *TopKeys) Rate(now time.Duration) float64 { return t.rate(t.total, now) }
 
+// kindRates returns the sum of the tracked keys' rates for each kind, however small it is.
+func (t *TopKeys) kindRates(now time.Duration) map[string]float64 {
+	rates := make(map[string]float64)
+	for _, k := range t.keys {
+		rates[k.id.kind] += t.rate(k.weight-k.inherited, now)
+	}
+	return rates
+}
+
 // Top returns up to [MaxTop] keys in descending order of their rates. It omits keys with a
 // negligible rate and keys that may be in the table only by chance.
 func (t *TopKeys) Top(now time.Duration) (top []KeyRate) {

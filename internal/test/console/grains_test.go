@@ -372,4 +372,5 @@ func TestQuietCards(t *testing.T) {
 	b.Use("Overview")
 	traffic(t, n)
 	b.Shows(".charts", `Operations\s+[1-9]\S* per second\s+Failed calls\s+\d.*Latency\s+\d.* p99`)
+	b.Shows("#kinds tbody", `^counter built in\s+\d.*lock built in`)
 }

@@ -329,10 +329,12 @@ type NodeActivity struct {
 	UncountedShards uint32            `protobuf:"varint,19,opt,name=uncounted_shards,json=uncountedShards,proto3" json:"uncounted_shards,omitempty"`
 	Methods         []*MethodActivity `protobuf:"bytes,20,rep,name=methods,proto3" json:"methods,omitempty"`
 	// Absent unless query methods are being watched.
-	Queries       *QueryActivity   `protobuf:"bytes,21,opt,name=queries,proto3" json:"queries,omitempty"`
-	Indexes       []*IndexActivity `protobuf:"bytes,22,rep,name=indexes,proto3" json:"indexes,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Queries *QueryActivity   `protobuf:"bytes,21,opt,name=queries,proto3" json:"queries,omitempty"`
+	Indexes []*IndexActivity `protobuf:"bytes,22,rep,name=indexes,proto3" json:"indexes,omitempty"`
+	// `operations` by kind, including the built-in kinds. A kind is absent until one of its calls has been sampled.
+	KindOperations map[string]float64 `protobuf:"bytes,23,rep,name=kind_operations,json=kindOperations,proto3" json:"kind_operations,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *NodeActivity) Reset() {
@@ -515,6 +517,13 @@ func (x *NodeActivity) GetQueries() *QueryActivity {
 func (x *NodeActivity) GetIndexes() []*IndexActivity {
 	if x != nil {
 		return x.Indexes
+	}
+	return nil
+}
+
+func (x *NodeActivity) GetKindOperations() map[string]float64 {
+	if x != nil {
+		return x.KindOperations
 	}
 	return nil
 }
@@ -1329,7 +1338,7 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x04what\x18\x04 \x01(\tR\x04what\x12\x16\n" +
 	"\x06remedy\x18\x05 \x01(\tR\x06remedy\x12\x12\n" +
 	"\x04kind\x18\x06 \x01(\tR\x04kind\x12\x10\n" +
-	"\x03key\x18\a \x01(\tR\x03key\"\xc4\x06\n" +
+	"\x03key\x18\a \x01(\tR\x03key\"\xdc\a\n" +
 	"\fNodeActivity\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x1e\n" +
 	"\n" +
@@ -1355,7 +1364,11 @@ const file_quern_v1_activity_proto_rawDesc = "" +
 	"\x10uncounted_shards\x18\x13 \x01(\rR\x0funcountedShards\x122\n" +
 	"\amethods\x18\x14 \x03(\v2\x18.quern.v1.MethodActivityR\amethods\x121\n" +
 	"\aqueries\x18\x15 \x01(\v2\x17.quern.v1.QueryActivityR\aqueries\x121\n" +
-	"\aindexes\x18\x16 \x03(\v2\x17.quern.v1.IndexActivityR\aindexes\"\xe0\x01\n" +
+	"\aindexes\x18\x16 \x03(\v2\x17.quern.v1.IndexActivityR\aindexes\x12S\n" +
+	"\x0fkind_operations\x18\x17 \x03(\v2*.quern.v1.NodeActivity.KindOperationsEntryR\x0ekindOperations\x1aA\n" +
+	"\x13KindOperationsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x01R\x05value:\x028\x01\"\xe0\x01\n" +
 	"\rIndexActivity\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\tR\x05index\x12\x1c\n" +
@@ -1444,7 +1457,7 @@ func file_quern_v1_activity_proto_rawDescGZIP() []byte {
 	return file_quern_v1_activity_proto_rawDescData
 }
 
-var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
+var file_quern_v1_activity_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_quern_v1_activity_proto_goTypes = []any{
 	(*MaintenanceServiceActivityRequest)(nil),  // 0: quern.v1.MaintenanceServiceActivityRequest
 	(*MaintenanceServiceActivityResponse)(nil), // 1: quern.v1.MaintenanceServiceActivityResponse
@@ -1458,13 +1471,14 @@ var file_quern_v1_activity_proto_goTypes = []any{
 	(*KeyWaits)(nil),                     // 9: quern.v1.KeyWaits
 	(*MessageTrouble)(nil),               // 10: quern.v1.MessageTrouble
 	(*ActivityPoint)(nil),                // 11: quern.v1.ActivityPoint
-	nil,                                  // 12: quern.v1.ActivityPoint.FailedEntry
-	(*ClusterServiceStatusResponse)(nil), // 13: quern.v1.ClusterServiceStatusResponse
-	(*LockServiceGetResponse)(nil),       // 14: quern.v1.LockServiceGetResponse
+	nil,                                  // 12: quern.v1.NodeActivity.KindOperationsEntry
+	nil,                                  // 13: quern.v1.ActivityPoint.FailedEntry
+	(*ClusterServiceStatusResponse)(nil), // 14: quern.v1.ClusterServiceStatusResponse
+	(*LockServiceGetResponse)(nil),       // 15: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_activity_proto_depIdxs = []int32{
 	2,  // 0: quern.v1.MaintenanceServiceActivityResponse.findings:type_name -> quern.v1.Finding
-	13, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
+	14, // 1: quern.v1.MaintenanceServiceActivityResponse.status:type_name -> quern.v1.ClusterServiceStatusResponse
 	3,  // 2: quern.v1.MaintenanceServiceActivityResponse.nodes:type_name -> quern.v1.NodeActivity
 	8,  // 3: quern.v1.MaintenanceServiceActivityResponse.hot:type_name -> quern.v1.KeyActivity
 	9,  // 4: quern.v1.MaintenanceServiceActivityResponse.waits:type_name -> quern.v1.KeyWaits
@@ -1482,16 +1496,17 @@ var file_quern_v1_activity_proto_depIdxs = []int32{
 	6,  // 16: quern.v1.NodeActivity.methods:type_name -> quern.v1.MethodActivity
 	5,  // 17: quern.v1.NodeActivity.queries:type_name -> quern.v1.QueryActivity
 	4,  // 18: quern.v1.NodeActivity.indexes:type_name -> quern.v1.IndexActivity
-	7,  // 19: quern.v1.IndexActivity.took:type_name -> quern.v1.Latency
-	7,  // 20: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
-	7,  // 21: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
-	14, // 22: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
-	12, // 23: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
-	24, // [24:24] is the sub-list for method output_type
-	24, // [24:24] is the sub-list for method input_type
-	24, // [24:24] is the sub-list for extension type_name
-	24, // [24:24] is the sub-list for extension extendee
-	0,  // [0:24] is the sub-list for field type_name
+	12, // 19: quern.v1.NodeActivity.kind_operations:type_name -> quern.v1.NodeActivity.KindOperationsEntry
+	7,  // 20: quern.v1.IndexActivity.took:type_name -> quern.v1.Latency
+	7,  // 21: quern.v1.MethodActivity.handler:type_name -> quern.v1.Latency
+	7,  // 22: quern.v1.MethodActivity.reply:type_name -> quern.v1.Latency
+	15, // 23: quern.v1.KeyWaits.lock:type_name -> quern.v1.LockServiceGetResponse
+	13, // 24: quern.v1.ActivityPoint.failed:type_name -> quern.v1.ActivityPoint.FailedEntry
+	25, // [25:25] is the sub-list for method output_type
+	25, // [25:25] is the sub-list for method input_type
+	25, // [25:25] is the sub-list for extension type_name
+	25, // [25:25] is the sub-list for extension extendee
+	0,  // [0:25] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_activity_proto_init() }
@@ -1507,7 +1522,7 @@ func file_quern_v1_activity_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_activity_proto_rawDesc), len(file_quern_v1_activity_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   13,
+			NumMessages:   14,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

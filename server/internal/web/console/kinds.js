@@ -3,10 +3,12 @@ import { call } from "./api.js";
 import { h, noCard, numeric, steady, submitted, table } from "./dom.js";
 import { bytes, count, name, plural, rate, took } from "./format.js";
 import { indexesCard } from "./indexes.js";
+import { builtIn } from "./keys.js";
 import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
 import { amount, cardTitle, empty, heading, meter } from "./parts.js";
 
 const shownInOverview = 10; // kinds
+const lowestRate = 0.01; // a sampled rate decays without reaching zero
 const shown = 100; // maximum number of rows
 
 // chosen holds the kind that the user has selected, and the column by which the user has sorted.
@@ -78,17 +80,30 @@ function totalsOf(methods, declared) {
   });
 }
 
-// kindsCard returns the overview's card. If not all kinds fit, it has the failing and the busiest ones.
-export function kindsCard(methods, declared) {
+// builtInRates returns the calls per second of each built-in kind that has been used. Nodes only sample those calls, so they have no counts.
+function builtInRates(nodes) {
+  return builtIn.flatMap((kind) => {
+    const rates = nodes.flatMap((node) => node.kindOperations?.[kind] ?? []);
+    const sum = rates.reduce((total, one) => total + one, 0);
+    return rates.length === 0 ? [] : { kind, calls: sum < lowestRate ? 0 : sum };
+  });
+}
+
+// kindsCard returns the overview's card. If not all of the program's kinds fit, it has the failing and the busiest ones.
+export function kindsCard(methods, declared, nodes) {
   const all = totalsOf(ownMethods(methods, declared), declared);
-  if (all.length === 0) return noCard();
+  const used = builtInRates(nodes);
+  if (all.length + used.length === 0) return noCard();
   const top = [...all].sort((a, b) => b.sum("failedRate") - a.sum("failedRate") || b.sum("rate") - a.sum("rate")).slice(0, shownInOverview);
-  const busiest = Math.max(...top.map(({ sum }) => sum("rate")));
-  return h("section", {}, cardTitle("Kinds", h("a", { href: "#/kinds" }, all.length > top.length ? `All ${all.length} kinds` : "All methods")),
-    table("kinds", "The counts began when the nodes started.", ["Kind", ...numeric("Calls/s", "Calls", "Failed")],
-      all.filter((kind) => top.includes(kind)).map(({ title, sum }) => [
-        title, busiest > 0 && [rate(sum("rate")), meter(sum("rate") / busiest)], amount(sum("runs")), tally(sum("failed"), sum("failedRate"), sum("rate"), "bad"),
-      ])));
+  const busiest = Math.max(...top.map(({ sum }) => sum("rate")), ...used.map(({ calls }) => calls));
+  const load = (calls) => busiest > 0 && [rate(calls), meter(calls / busiest)];
+  const more = all.length > 0 && h("a", { href: "#/kinds" }, all.length > top.length ? `All ${all.length} kinds` : "All methods");
+  return h("section", {}, cardTitle("Kinds", more),
+    table("kinds", all.length > 0 ? "The counts began when the nodes started." : "", ["Kind", ...numeric("Calls/s", "Calls", "Failed")], [
+      ...all.filter((kind) => top.includes(kind)).map(({ title, sum }) =>
+        [title, load(sum("rate")), amount(sum("runs")), tally(sum("failed"), sum("failedRate"), sum("rate"), "bad")]),
+      ...used.map(({ kind, calls }) => [[kindLink(declared, kind), tag("built in")], load(calls), false, false]),
+    ]));
 }
 
 // summary returns the row of one kind.
