@@ -103,7 +103,7 @@ test-race: ## Run the engine's first tier with the race detector
 	@$(TEST) -race -run='$(value RUN)' $(if $(filter ./...,$(PKG)),$(ENGINE),$(PKG)) $(TESTFLAGS)
 
 .PHONY: test-long
-test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
+test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes proxies) ## Run the long tier, and print each target's time (ONLY=PATTERN LIST=1)
 	@$(QUICK) scripts/long.sh $(if $(LIST),-n) '$(value ONLY)'
 
 .PHONY: limits
@@ -230,6 +230,10 @@ postgres: ## Find or fetch a PostgreSQL server, for the tests
 .PHONY: pgbouncer
 pgbouncer: ## Find or fetch PgBouncer, for the tests of the PostgreSQL store
 	@scripts/pgbouncer.sh
+
+.PHONY: proxies
+proxies: ## Fetch nginx and HAProxy, for the test of their configurations
+	@scripts/proxies.sh
 
 .PHONY: grpcio
 grpcio: ## Find or fetch Python's gRPC tools, for the tests of examples/bank and examples/depot

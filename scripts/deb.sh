@@ -17,7 +17,7 @@ architecture=$(dpkg --print-architecture)
 install -Dm755 "$program" "$work/usr/bin/quern"
 install -Dm644 quern.service "$work/lib/systemd/system/quern.service"
 install -Dm644 quern.yaml "$work/etc/quern/quern.yaml"
-install -Dm644 alerts.yaml grafana.json -t "$work/usr/share/doc/quern"
+install -Dm644 alerts.yaml grafana.json haproxy.cfg nginx.conf -t "$work/usr/share/doc/quern"
 install -d "$work/usr/lib/sysusers.d" "$work/DEBIAN"
 echo 'u quern - "Quern" /var/lib/quern' >"$work/usr/lib/sysusers.d/quern.conf"
 echo /etc/quern/quern.yaml >"$work/DEBIAN/conffiles"

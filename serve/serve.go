@@ -28,10 +28,12 @@ type Program struct {
 	// Strict sets quern.Config.Strict, unless --strict or QUERN_STRICT is given. Set it in every new program.
 	Strict bool
 	// Start, if not nil, runs once the node is serving. If it fails, the program stops. It may start
-	// goroutines, which should end with ctx: that context ends when the program begins to stop.
+	// goroutines, which should end with ctx: that context ends when the program begins to stop. Until Start
+	// returns, for up to --start-grace, the node tells the health probes of other processes that it is not ready.
 	//
 	// If Start returns a handler, the program serves it on the address of the flag --web, which is
 	// 127.0.0.1:8080 by default. Unlike the node's HTTP port, that address is meant for the public.
+	// It refuses connections while the node is cut off from its cluster, so that a proxy chooses another node.
 	Start func(ctx context.Context, node *quern.Node) (http.Handler, error)
 }
 

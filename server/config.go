@@ -67,6 +67,8 @@ type Config struct {
 	Admin Admin
 	// Handlers, if not nil, has further watches that the server ends while a cluster's node is not ready.
 	Handlers *Handlers
+	// ProgramReady, if not nil, can fail the health probes of a ready backend. It gets the prober's HOST:PORT.
+	ProgramReady func(prober string) error
 	// Listen is the HOST:PORT of the gRPC listener, and HTTP is the HOST:PORT of the HTTP
 	// listener. Port 0 picks a free port. An empty address disables that listener.
 	Listen, HTTP string

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
 	healthpb "google.golang.org/grpc/health/grpc_health_v1"
+	"google.golang.org/grpc/peer"
 	"google.golang.org/grpc/status"
 
 	"github.com/quern-io/quern/server/internal/admit"
@@ -22,7 +23,7 @@ const healthPoll = 500 * time.Millisecond
 // stops, so that the watches do not delay the shutdown.
 type health struct {
 	healthpb.UnimplementedHealthServer
-	ready func() error
+	ready func(prober string) error
 	// services and kinds list the names that may be checked. The empty name stands for the whole node.
 	services, kinds []string
 	// stopping is closed when the server begins to stop.
@@ -38,19 +39,23 @@ func (h *health) register(g *grpc.Server, kinds []string) {
 }
 
 // state returns the status of a service. All known services have the same status.
-func (h *health) state(service string) healthpb.HealthCheckResponse_ServingStatus {
+func (h *health) state(ctx context.Context, service string) healthpb.HealthCheckResponse_ServingStatus {
 	if !slices.Contains(h.services, service) && !slices.Contains(h.kinds, service) {
 		return healthpb.HealthCheckResponse_SERVICE_UNKNOWN
 	}
-	if h.ready() != nil {
+	var prober string
+	if p, ok := peer.FromContext(ctx); ok {
+		prober = p.Addr.String()
+	}
+	if h.ready(prober) != nil {
 		return healthpb.HealthCheckResponse_NOT_SERVING
 	}
 	return healthpb.HealthCheckResponse_SERVING
 }
 
 // Check implements grpc.health.v1.
-func (h *health) Check(_ context.Context, in *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
-	state := h.state(in.GetService())
+func (h *health) Check(ctx context.Context, in *healthpb.HealthCheckRequest) (*healthpb.HealthCheckResponse, error) {
+	state := h.state(ctx, in.GetService())
 	if state == healthpb.HealthCheckResponse_SERVICE_UNKNOWN {
 		return nil, status.Error(codes.NotFound, "unknown service")
 	}
@@ -58,8 +63,8 @@ func (h *health) Check(_ context.Context, in *healthpb.HealthCheckRequest) (*hea
 }
 
 // List implements grpc.health.v1. It leaves out the user-defined kinds, because its caller needs no rights.
-func (h *health) List(context.Context, *healthpb.HealthListRequest) (*healthpb.HealthListResponse, error) {
-	state := &healthpb.HealthCheckResponse{Status: h.state("")}
+func (h *health) List(ctx context.Context, _ *healthpb.HealthListRequest) (*healthpb.HealthListResponse, error) {
+	state := &healthpb.HealthCheckResponse{Status: h.state(ctx, "")}
 	statuses := make(map[string]*healthpb.HealthCheckResponse)
 	for _, service := range h.services {
 		statuses[service] = state
@@ -74,7 +79,7 @@ func (h *health) Watch(in *healthpb.HealthCheckRequest, stream grpc.ServerStream
 	defer tick.Stop()
 	last := healthpb.HealthCheckResponse_ServingStatus(-1)
 	for {
-		if now := h.state(in.GetService()); now != last {
+		if now := h.state(stream.Context(), in.GetService()); now != last {
 			last = now
 			if err := stream.Send(&healthpb.HealthCheckResponse{Status: now}); err != nil {
 				return err

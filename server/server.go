@@ -95,12 +95,15 @@ func CanListen(ctx context.Context, cfg Config) error {
 	return err
 }
 
-// ready returns nil if the node is serving, or else the reason why the node is not serving.
-func (s *Server) ready() error {
+// ready answers a health probe from the given address. It returns the reason why the node or its program is not serving, or nil.
+func (s *Server) ready(prober string) error {
 	if s.control.Calls.Closed() {
 		return admit.ErrStopping
 	}
-	return s.cfg.Backend.Ready()
+	if err := s.cfg.Backend.Ready(); err != nil || s.cfg.ProgramReady == nil {
+		return err
+	}
+	return s.cfg.ProgramReady(prober)
 }
 
 // Start opens the listeners and returns once they accept connections. ctx applies only to the

@@ -18,7 +18,7 @@ var topics = []string{
 	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"invariants", "recipes", "web", "login", "tenants", "embedding", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "counters", "callers", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
-	"troubleshooting", "console", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
+	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "earlier", "formats", "benchmarks", "verification", "architecture",
 }
 

@@ -14,6 +14,9 @@ import (
 // Ready returns what /readyz reports for a member.
 func (n *Node) Ready() error { return n.member.ready() }
 
+// CutOff returns the reason why a member closes its web port.
+func (n *Node) CutOff() error { return n.program.CutOff() }
+
 // NoticeSources returns the number of other nodes for which a member's watched queries wait.
 func (n *Node) NoticeSources() int { return len(n.member.noticeSources()) }
 

@@ -51,6 +51,15 @@ func (m *member) stranded() error {
 	return nil
 }
 
+// cutOff implements readiness.Link.CutOff. A node that is unready for another reason, such as its disk, still forwards calls.
+func (m *member) cutOff() error {
+	alone := m.replica != nil && errors.Is(m.replica.Failing(), replicated.ErrNoMajority)
+	if alone || m.router.Isolated() || m.prober.MissesOwner() || m.seen().Err != nil {
+		return m.ready() // nil if the fault is the owner's
+	}
+	return nil
+}
+
 // echoer is a store on a database server.
 type echoer interface {
 	Echo(ctx context.Context, data []byte) error

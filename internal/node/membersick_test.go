@@ -38,6 +38,9 @@ func TestCannotReloadShards(t *testing.T) {
 		if err := sick.Ready(); err == nil || !strings.Contains(err.Error(), "cannot raise epochs") {
 			w.Errorf("the node's readiness is %v, want the reason why it has stepped aside", err)
 		}
+		if err := sick.CutOff(); err != nil {
+			w.Errorf("a node that can forward calls counts as cut off: %v", err)
+		}
 		if from, to := well.NoticeSources(), sick.NoticeSources(); from != 0 || to != 1 {
 			w.Errorf("the queries of the healthy node wait for %d nodes and those of the sick node for %d, want 0 and 1", from, to)
 		}

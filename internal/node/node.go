@@ -27,6 +27,7 @@ import (
 	"github.com/quern-io/quern/internal/node/history"
 	"github.com/quern-io/quern/internal/observe/logqueue"
 	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/observe/readiness"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/security/certs"
@@ -61,6 +62,7 @@ type Node struct {
 
 	handlers     *server.Handlers // nil until the runtime has started
 	clientMemory *server.Memory   // nil if the size of the memory is unknown
+	program      *readiness.Link
 	incarnation  cluster.Incarnation
 	backupTarget backups.Target // cfg.BackupDir
 	backups      *backups.Service
@@ -108,6 +110,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	if n.backupTarget, err = backups.OwnTarget(cfg.BackupDir, cfg.Secure); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
+	n.program = readiness.From(ctx)
 	n.monitor = health.Monitor{Survey: n.survey, Locks: n}
 	n.census = n.newCensus()
 	n.tracer = n.newTracer()
@@ -132,6 +135,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		if n.member, err = newMember(n); err != nil {
 			return nil, err
 		}
+		n.program.CutOff = n.member.cutOff
 	}
 	if n.store == nil {
 		if n.store, err = n.openStore(ctx); err != nil {
@@ -274,7 +278,7 @@ func (n *Node) listen(ctx context.Context, b server.Backend, admin server.Admin)
 		Access: n.access, Reads: n.reads, Waits: n.waits(), TLS: n.certs, AllowPlaintext: n.cfg.AllowPlaintext, NodeName: certs.NodeName(n.cfg.Cluster),
 		Names: n.cfg.names(), AllowOrigins: n.cfg.AllowOrigins, Bind: n.env.Bind, Tracer: n.tracer, Memory: n.clientMemory,
 		Intercept: n.interceptor(n.cfg.Interceptors), Watches: n.watches, TimedCursors: n.timedCursors, APIs: n.apis(), Incomplete: n.incomplete,
-		Handlers: n.handlers,
+		Handlers: n.handlers, ProgramReady: n.program.Program,
 	}
 	if n.env.Server != nil {
 		n.env.Server(&cfg)

@@ -2,6 +2,7 @@ package node_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -139,6 +140,39 @@ func clientsLeave(w *members) {
 		}
 	}
 	wantTotal(w.T, all[1], remote, len(clients)-1)
+}
+
+func TestOnlyTheNodeThatIsCutOffSaysSo(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{node.StoreReplicated, databaseURL} {
+		for _, keepsConsul := range []bool{false, true} {
+			inMembers(t, store, func(w *members) {
+				if store == databaseURL {
+					w.shared = newDatabase()
+				}
+				all := w.openAll("", "", "")
+				w.pass(10 * time.Second)
+				heal := w.isolate(all[0], 1)
+				if keepsConsul {
+					all[0].client.Heal()
+				}
+				for second := range 20 {
+					w.pass(time.Second)
+					if err := errors.Join(all[1].CutOff(), all[2].CutOff()); err != nil {
+						w.Errorf("%s, Consul %t: after %d s, a healthy node is cut off: %v", store, keepsConsul, second, err)
+					}
+					if unready := all[0].Ready() != nil; (unready || second > 10) && all[0].CutOff() == nil {
+						w.Errorf("%s, Consul %t: after %d s, n1 is not cut off", store, keepsConsul, second)
+					}
+				}
+				heal()
+				w.pass(15 * time.Second)
+				if err := all[0].CutOff(); err != nil {
+					w.Errorf("%s, Consul %t: after the repair: %v", store, keepsConsul, err)
+				}
+			})
+		}
+	}
 }
 
 func TestClientStaysWhileNoNodeIsReady(t *testing.T) {

@@ -26,6 +26,7 @@ import (
 	"github.com/quern-io/quern/internal/command/job"
 	"github.com/quern-io/quern/internal/observe/logqueue"
 	"github.com/quern-io/quern/internal/observe/problem"
+	"github.com/quern-io/quern/internal/observe/readiness"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/text/secret"
 	"github.com/quern-io/quern/keyspace"
@@ -73,6 +74,7 @@ type Command struct {
 	StrictFlag    *bool         `name:"strict" env:"QUERN_STRICT" help:"Follow the rules of a strict test world: undo the changes of reads, keep failing messages in order, and refuse probable mistakes. Use the same value on all nodes (default: the program's own setting, which --strict=false overrides)."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	AcceptTypes   bool          `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
+	StartGrace    time.Duration `env:"QUERN_START_GRACE" placeholder:"D" help:"How long /readyz waits for the program's Start to return; negative for not at all (default: 2m)."`
 	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
 	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
 	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" suggest:"debug,info,warn,error" help:"Minimum level to log: debug, info, warn or error."`
@@ -135,7 +137,8 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 
 	provider, flushSpans := startTracing(ctx, log, parsed.Model.Name)
 	defer flushSpans()
-	n, err := k.open(ctx, log, provider)
+	routes := k.newWeb(log, func(err error) { cancel(webError{err}) })
+	n, err := k.open(readiness.With(ctx, &routes.link), log, provider)
 	_ = k.reportToDev(err) // without a report, "quern dev" only makes no offer
 	if err != nil {
 		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
@@ -143,8 +146,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		}
 		return startError(err)
 	}
-	routes, err := k.startProgram(ctx, log, n, func(err error) { cancel(webError{err}) })
-	if err != nil {
+	if err := k.startProgram(ctx, n, routes); err != nil {
 		cancel(nil)
 		return errors.Join(err, k.drain(ctx, n, routes, again))
 	}
@@ -160,7 +162,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		log.InfoContext(ctx, "program is ready", slog.String("web", "http://"+file.Web))
 	}
 	notify(ctx, log, daemon.SdNotifyReady)
-	<-ctx.Done()
+	routes.followNode(ctx)
 	notify(ctx, log, daemon.SdNotifyStopping)
 	log.InfoContext(ctx, "node is stopping", slog.String("node", file.Node), slog.Duration("drain_timeout", k.DrainTimeout))
 	if err := k.drain(ctx, n, routes, again); err != nil {
@@ -223,11 +225,12 @@ func (k *Command) open(ctx context.Context, log *slog.Logger, provider trace.Tra
 
 // drain closes the node within the drain timeout. drain gives up immediately if the given channel
 // is closed, which means that a second signal has arrived.
-func (k *Command) drain(ctx context.Context, n node, routes web, again <-chan struct{}) error {
+func (k *Command) drain(ctx context.Context, n node, routes *web, again <-chan struct{}) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.DrainTimeout)
 	defer cancel()
 	closed := make(chan error, 1)
 	go func() {
+		routes.leave(ctx, min(finishTimeout, k.DrainTimeout/10))
 		var stopping sync.WaitGroup
 		stopping.Go(func() { routes.stop(ctx) }) // its event streams end when the node closes
 		err := n.Close(ctx)

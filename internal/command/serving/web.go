@@ -1,14 +1,21 @@
 package serving
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
 	"net/http"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/internal/observe/readiness"
+	"github.com/quern-io/quern/internal/sys/sockets"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // The timeouts of the program's HTTP server. It has none for a whole response, which would end event streams.
@@ -18,40 +25,174 @@ const (
 	webIdleTimeout   = 2 * time.Minute
 )
 
-// web serves the program's own routes. Its zero value serves nothing.
+const (
+	defaultStartGrace = 2 * time.Minute
+	// cutOffPoll is the interval at which the port follows the node.
+	cutOffPoll = 100 * time.Millisecond
+	// finishTimeout limits the wait for the last requests, which may be streams that end only with the node.
+	// finishPoll is the interval at which they are counted.
+	finishTimeout = time.Second
+	finishPoll    = 5 * time.Millisecond
+)
+
+var (
+	errStarting   = errors.New("quern: the program's Start has not returned yet")
+	errPortClosed = errors.New("quern: the program's web port is closed")
+)
+
+// web serves the program's own routes, if it has any. Its port is open only while the node can serve, because every
+// proxy can take a refused connection elsewhere, even for a write. The node's health probes fail while it is closed.
+//
+// Only the method ready may be called concurrently with others.
 type web struct {
-	addr   string
-	server *http.Server
+	log  *slog.Logger
+	link readiness.Link
+	fail func(error) // called if the server ends by itself
+
+	addr      string
+	server    *http.Server // nil if the program has no routes
+	listener  net.Listener // nil while the port is closed
+	accepting sync.WaitGroup
+
+	starting, closed atomic.Bool
+	conns            atomic.Int64
 }
 
 // webError is the error with which the server has ended by itself.
 type webError struct{ error }
 
-// startProgram runs the program's start-up code, and serves the handler that it returns. If the server fails
-// later, fail is called.
-func (k *Command) startProgram(ctx context.Context, log *slog.Logger, n node, fail func(error)) (web, error) {
-	own, ok := n.(*quern.Node)
-	if k.Start == nil || !ok {
-		return web{}, nil
-	}
-	handler, err := k.Start(ctx, own)
-	if err != nil || handler == nil {
-		return web{}, err
-	}
-	listener, err := new(net.ListenConfig).Listen(ctx, "tcp", k.Web)
-	if err != nil {
-		return web{}, fmt.Errorf("%w; choose another address with --web", err)
-	}
-	server := &http.Server{
-		Handler: handler, ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn),
-		ReadHeaderTimeout: webHeaderTimeout, ReadTimeout: webReadTimeout, IdleTimeout: webIdleTimeout,
-	}
-	go func() { fail(server.Serve(listener)) }()
-	return web{listener.Addr().String(), server}, nil
+func (k *Command) newWeb(log *slog.Logger, fail func(error)) *web {
+	w := &web{log: log, fail: fail}
+	w.link.Program = w.ready
+	w.starting.Store(k.Start != nil && k.StartGrace >= 0)
+	return w
 }
 
-// stop refuses new connections at once, and gives the running requests until ctx ends.
-func (w web) stop(ctx context.Context) {
+// ready implements readiness.Link.Program.
+func (w *web) ready(prober string) error {
+	switch {
+	case w.starting.Load() && !sockets.Own(prober): // Start itself may be waiting for the node
+		return errStarting
+	case w.closed.Load():
+		return errPortClosed
+	default:
+		return nil
+	}
+}
+
+// startProgram runs the program's start-up code, and serves the handler that it returns.
+func (k *Command) startProgram(ctx context.Context, n node, w *web) error {
+	if k.Start == nil {
+		return nil
+	}
+	// A Start may run a server of its own and never return, or wait for other nodes that wait for this one.
+	grace := cmp.Or(k.StartGrace, defaultStartGrace)
+	overdue := time.AfterFunc(grace, func() {
+		if w.starting.Swap(false) {
+			w.log.WarnContext(ctx, "health probes no longer wait for the program's Start; raise --start-grace if it needs longer",
+				slog.Duration("start_grace", grace))
+		}
+	})
+	defer overdue.Stop()
+	own, _ := n.(*quern.Node) // tests have other nodes
+	handler, err := k.Start(ctx, own)
+	if err != nil {
+		return err
+	}
+	if handler != nil {
+		w.addr = k.Web
+		w.server = &http.Server{
+			Handler: handler, ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelWarn), ConnState: w.count,
+			ReadHeaderTimeout: webHeaderTimeout, ReadTimeout: webReadTimeout, IdleTimeout: webIdleTimeout,
+		}
+		if err := w.openPort(ctx); err != nil {
+			return fmt.Errorf("%w; choose another address with --web", err)
+		}
+	}
+	w.starting.Store(false)
+	return nil
+}
+
+// count implements http.Server.ConnState.
+func (w *web) count(_ net.Conn, state http.ConnState) {
+	switch state {
+	case http.StateNew:
+		w.conns.Add(1)
+	case http.StateClosed, http.StateHijacked:
+		w.conns.Add(-1)
+	default:
+	}
+}
+
+func (w *web) openPort(ctx context.Context) error {
+	listener, err := sockets.Listen(ctx, w.addr)
+	if err != nil {
+		return err
+	}
+	w.listener, w.addr = listener, listener.Addr().String()
+	w.server.SetKeepAlivesEnabled(true)
+	w.accepting.Go(func() {
+		if err := w.server.Serve(listener); !errors.Is(err, net.ErrClosed) {
+			w.fail(err)
+		}
+	})
+	w.closed.Store(false)
+	return nil
+}
+
+// closePort refuses new connections, and ends the others after their current request.
+func (w *web) closePort(ctx context.Context) {
+	if w.listener == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, finishTimeout)
+	defer cancel()
+	w.closed.Store(true)
+	_ = sockets.Close(ctx, w.listener) // a server that has failed has closed it already
+	w.listener = nil
+	w.accepting.Wait()
+	w.server.SetKeepAlivesEnabled(false)
+}
+
+// followNode keeps the port closed while the node is cut off. It returns when ctx ends.
+func (w *web) followNode(ctx context.Context) {
+	if w.server == nil || w.link.CutOff == nil {
+		<-ctx.Done()
+		return
+	}
+	var failing bool // the last attempt to open the port has failed
+	for wake.After(cutOffPoll, ctx.Done()) {
+		switch why := w.link.CutOff(); {
+		case why != nil && w.listener != nil:
+			w.closePort(ctx)
+			w.log.WarnContext(ctx, "web port is closed while the node is cut off", slog.Any("err", why))
+		case why == nil && w.listener == nil:
+			err := w.openPort(ctx)
+			if err == nil {
+				w.log.InfoContext(ctx, "web port is open again", slog.String("addr", w.addr))
+			} else if !failing {
+				w.log.ErrorContext(ctx, "cannot open the web port again, and will keep trying", slog.Any("err", err))
+			}
+			failing = err != nil
+		}
+	}
+}
+
+// leave closes the port. In a cluster, whose callers should not notice a stop, it then gives the accepted requests up to
+// the timeout to finish while the node still serves.
+func (w *web) leave(ctx context.Context, timeout time.Duration) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	w.closePort(ctx)
+	if w.link.CutOff == nil {
+		return
+	}
+	for w.conns.Load() > 0 && wake.After(finishPoll, ctx.Done()) {
+	}
+}
+
+// stop must follow leave. It gives the remaining requests until ctx ends.
+func (w *web) stop(ctx context.Context) {
 	if w.server != nil && w.server.Shutdown(ctx) != nil {
 		_ = w.server.Close() // the requests that it interrupts are retried
 	}

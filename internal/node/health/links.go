@@ -227,6 +227,7 @@ func (p *Prober) judge(self Node, peers []*peer) *verdict {
 	}
 	v.behind = p.behindFor >= cutRounds
 	v.crowds = n.crowded(1 + len(peers))
+	v.missesOwner = slices.ContainsFunc(peers, func(to *peer) bool { return to.Owns && to.failures.cut() })
 	p.doubtful = n.doubtful(peers)
 	v.sick = p.sickness(n, used, idle)
 	return v

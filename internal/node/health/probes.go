@@ -136,6 +136,8 @@ type verdict struct {
 	sick     error
 	behind   bool
 	crowds   bool
+
+	missesOwner bool
 }
 
 // Answer returns the response to a peer's probe. It must not be modified.
@@ -176,6 +178,12 @@ func (p *Prober) LeftBehind() bool {
 func (p *Prober) Crowds() bool {
 	v := p.verdict.Load()
 	return v != nil && v.crowds
+}
+
+// MissesOwner reports whether this node's link to a node that owns shards is cut, whichever end is to blame.
+func (p *Prober) MissesOwner() bool {
+	v := p.verdict.Load()
+	return v != nil && v.missesOwner
 }
 
 // Troubles describes this node's bad links to other nodes, whichever end is to blame.

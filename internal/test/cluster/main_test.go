@@ -49,6 +49,9 @@ func TestMain(m *testing.M) {
 	if v := os.Getenv(versionEnv); v != "" {
 		shopMain(v)
 	}
+	if warmUp := os.Getenv(siteEnv); warmUp != "" {
+		siteMain(warmUp)
+	}
 	if os.Getenv(millEnv) != "" {
 		millMain()
 	}

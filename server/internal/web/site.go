@@ -20,7 +20,7 @@ type Site struct {
 	TLSOnly bool
 
 	// Ready answers /readyz, and Activity supplies the console; see server.Backend.
-	Ready    func() error
+	Ready    func(prober string) error
 	Activity func(context.Context, *quernv1.MaintenanceServiceActivityRequest) (*quernv1.MaintenanceServiceActivityResponse, error)
 }
 
@@ -35,8 +35,8 @@ func (rt *Routes) Site(s *Site) http.Handler {
 	rt.mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		writeText(w, http.StatusOK, "ok")
 	})
-	rt.mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, _ *http.Request) {
-		if err := s.Ready(); err != nil {
+	rt.mux.HandleFunc("GET /readyz", func(w http.ResponseWriter, r *http.Request) {
+		if err := s.Ready(r.RemoteAddr); err != nil {
 			writeText(w, http.StatusServiceUnavailable, err.Error())
 			return
 		}
