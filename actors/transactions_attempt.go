@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/actors/internal/collection"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
@@ -96,6 +97,8 @@ type participant struct {
 	borrowed bool
 	sends    bool // the steps on a borrowed grain need its inbox
 	missed   bool // the steps have missed entries in the last deciding turn
+	// lastMiss is the place of the latest miss, or nil.
+	lastMiss *collection.Miss
 	// prepares is set if the grain takes part through a hold, instead of in the deciding turn.
 	prepares bool
 	// contended is set if the grain has been found held or busy, so that attempts queue for it. Invariant: an attempt

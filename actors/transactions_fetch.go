@@ -25,6 +25,9 @@ const (
 	// maxEvictions is how often a transaction may miss a page that it has already cached. Pages are not pinned,
 	// because a rush could then exceed the memory budget.
 	maxEvictions = 3
+	// maxDetours is how often a fetch may be in vain because the handler then wants another page. A concurrent write can
+	// cause that now and then, but a random key does so every time.
+	maxDetours = 1
 )
 
 // fetches records the fetches of a transaction.
@@ -33,6 +36,7 @@ type fetches struct {
 	took      time.Duration
 	cached    []*collection.Miss
 	evictions int
+	detours   int
 	failed    bool
 }
 
@@ -69,15 +73,19 @@ func (tx *transactions) awaitEntries(c *call, captures []capture) {
 	s, t := tx.shard, c.txn
 	fetchable := true
 	for i := range captures {
-		k := &captures[i]
-		t.participants[i].missed = k.missed()
+		p, k := &t.participants[i], &captures[i]
+		p.missed = k.missed()
 		switch {
 		case !k.missed():
+			continue
 		case k.miss == nil: // the handler must leave the shard for another reason
 			fetchable = false
 		case slices.ContainsFunc(t.fetches.cached, k.miss.Repeats):
 			t.fetches.evictions++
+		case p.lastMiss != nil && p.lastMiss.Fetched() && !k.miss.Beyond(p.lastMiss):
+			t.fetches.detours++
 		}
+		p.lastMiss = k.miss
 	}
 	if fetchable && tx.mayFetch(t) {
 		tx.fetch(c, captures)
@@ -95,7 +103,7 @@ func (tx *transactions) awaitEntries(c *call, captures []capture) {
 // mayFetch reports whether a further fetch is allowed, and is likely to help.
 func (tx *transactions) mayFetch(t *transaction) bool {
 	s, f := tx.shard, &t.fetches
-	progresses := !f.failed && f.count < maxFetches && f.evictions <= maxEvictions
+	progresses := !f.failed && f.count < maxFetches && f.evictions <= maxEvictions && f.detours <= maxDetours
 	affordable := time.Duration(f.count)*s.rt.turnCost(t) < longTurn // each fetch repeats handlers
 	return progresses && affordable && t.fetchTimeout() > 0 && len(tx.attempts) < s.rt.cfg.WaitLimit && !s.ownership.stopping()
 }

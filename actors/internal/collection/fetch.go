@@ -20,6 +20,7 @@ type Miss struct {
 	run     *run
 	key     []byte
 	to      side
+	lookups int  // Tx.lookups at the miss
 	single  bool // the turn has looked up a key of a large table
 	fetched atomic.Bool
 }
@@ -31,6 +32,9 @@ func (m *Miss) Fetched() bool { return m.fetched.Load() }
 func (m *Miss) Repeats(other *Miss) bool {
 	return m.to == other.to && bytes.Equal(m.key, other.key) && bytes.Equal(m.run.prefix, other.run.prefix)
 }
+
+// Beyond reports whether the turn of m has come further than the turn of an earlier miss.
+func (m *Miss) Beyond(earlier *Miss) bool { return m.lookups > earlier.lookups }
 
 // Missed returns the Miss that ended the latest turn, if that was a turn of g. Otherwise it returns nil.
 func (tx *Tx) Missed(g *Grain) *Miss {

@@ -52,6 +52,7 @@ type readAhead struct {
 // covers the keys just below key instead. The caller must hold the grain's mutex. The result
 // loaded reports whether pageAt released the mutex in order to read the store.
 func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
+	v.tx.lookups++
 	below := to == downward
 	if v.lastPage != nil && v.lastPage.covers(key, below) {
 		return v.lastPage, false, nil
@@ -62,7 +63,7 @@ func (v *view) pageAt(key []byte, to side) (p *page, loaded bool, err error) {
 		v.lastPage.touched = true
 		return v.lastPage, false, nil
 	case v.tx.fork == nil:
-		v.tx.missed = &Miss{run: v.run, key: bytes.Clone(key), to: to, single: to == around && v.large()}
+		v.tx.missed = &Miss{run: v.run, key: bytes.Clone(key), to: to, lookups: v.tx.lookups, single: to == around && v.large()}
 		return nil, false, kind.ErrMiss
 	}
 	v.lastPage, err = v.load(key, to)

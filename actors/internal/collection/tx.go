@@ -27,7 +27,9 @@ type Tx struct {
 	// work estimates the time that the handler has spent on reading entries; see pace.
 	work       int
 	publishing kind.Publishing
-	missed     *Miss
+	// lookups counts the pages that the turn has asked for.
+	lookups int
+	missed  *Miss
 }
 
 // fork is the state of a Tx whose handler runs off the shard.
@@ -61,6 +63,7 @@ func (tx *Tx) Begin(g *Grain, kind, key string) {
 	tx.grain = g
 	tx.overhead = overhead(kind, key)
 	tx.work = 0
+	tx.lookups = 0
 	tx.missed = nil
 }
 

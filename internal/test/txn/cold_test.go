@@ -36,6 +36,8 @@ var (
 	clearRows = grains.Write[none, none]("Account", "ClearRows")
 	// bump adds 1 to some rows, and returns the sum of their counts.
 	bump = grains.Write[[]int, int]("Account", "Bump")
+	// bumpNext sets a count of 1 under a key that differs in each run.
+	bumpNext = grains.Write[none, none]("Account", "BumpNext")
 	// ponder takes 50 ms, and then reads some rows.
 	ponder = grains.Write[[]int, none]("Account", "Ponder")
 	// sumRows returns the sum of the counts of the given number of rows.
@@ -43,7 +45,12 @@ var (
 )
 
 func warehouses() *grains.Kind {
+	var runs atomic.Int64
 	return accounts(
+		grains.OnWrite(bumpNext, func(_ *account, t *grains.Turn, _ none) (none, error) {
+			rows.Put(t, int(runs.Add(733)%tableRows), row{Count: 1})
+			return none{}, nil
+		}),
 		grains.OnWrite(fillRows, func(_ *account, t *grains.Turn, _ none) (none, error) {
 			for i := range tableRows {
 				rows.Put(t, i, row{Text: strings.Repeat("x", 100)})
@@ -296,6 +303,18 @@ func TestAHoldTakesOverIfFetchesCannotHelp(t *testing.T) {
 				r.wantSum(key, 2)
 				if n := reach.Fetch.Count(r.Metrics()); n > 5 {
 					r.t.Errorf("got %v fetches", n)
+				}
+			})
+		})
+		t.Run("another key in each run "+name, func(t *testing.T) {
+			withColdTables(t, 300<<10, func(r *rig) {
+				txn := handles.NewTxn(r, ann)
+				add.In(txn, ann, 1)
+				bumpNext.In(txn, key, none{})
+				r.commit(txn)
+				r.wantSum(key, 1)
+				if n := reach.Fetch.Count(r.Metrics()); n != 2 {
+					r.t.Errorf("got %v fetches, want 2", n)
 				}
 			})
 		})
