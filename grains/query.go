@@ -1,7 +1,6 @@
 package grains
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -22,7 +21,8 @@ import (
 // list or a total stays current.
 //
 // All queries of one run show the same moment, on the same stores as [Index.Count]. If a query cannot, it returns an
-// error, and the handler runs again, whatever it returns. A call of another grain sees that grain's latest state.
+// error, and the handler runs again, with new copies of the state and the request, whether it returns or panics. A
+// call of another grain sees that grain's latest state.
 //
 // The handler runs outside the shard on a copy of the state, and delays no write. It must not change that copy. One run
 // may take 10 s, make 256 queries and reads, and get 10,000 rows or groups. A query method cannot be a step of a
@@ -43,10 +43,11 @@ func OnQuery[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, q *Query, in
 //
 // A Query is safe for concurrent use, and is valid until the handler returns.
 type Query struct {
-	ctx  context.Context
-	host kind.QueryHost
-	view *View
-	now  func() time.Time
+	ctx   context.Context
+	host  kind.QueryHost
+	reads handles.Invoker
+	view  *View
+	now   func() time.Time
 }
 
 // Deadline implements context.Context.
@@ -102,7 +103,7 @@ func (q *Query) Invoke(ctx context.Context, op *handles.Operation) error {
 	info.Overlay(callinfo.From(ctx))
 	defer func(given *callinfo.Info) { op.Info = given }(op.Info) // the handler may reuse op
 	op.Info = &info
-	return q.host.Invoke(ctx, op)
+	return q.reads.Invoke(ctx, op)
 }
 
 // queryRun is one run of a query method. It implements kind.Query.
@@ -150,16 +151,25 @@ func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) erro
 	if as != h.request.own() {
 		a.Encoding = as
 	}
-	used := false
-	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context) (reply []byte, err error) {
-		if !used {
-			q.ctx = ctx
-			used = true
-		} else if in, _, err = h.decode(request, nil); err != nil { // the handler may have changed its request
-			return nil, err
+	m := s.sharedState.machine
+	original := m.borrowSnapshot()
+	defer m.snapshots.Put(original)
+	first := true
+	a.Reply, err = q.host.Evaluate(q.ctx, s.Append, func(ctx context.Context, reads handles.Invoker) (_ []byte, err error) {
+		if first {
+			err = original.Save(s.value())
+			first = false
+		} else { // the discarded run may have changed its arguments, and its goroutines may still have them
+			if in, _, err = h.decode(request, nil); err != nil {
+				return nil, err
+			}
+			s = m.newState()
+			err = original.Clone(s.value())
 		}
-		lost := s.readOnly(func() { reply, err = h.evaluate(s, q, in, as) }) // the handler may run again on this copy
-		return reply, cmp.Or(lost, err)
+		if err != nil {
+			return nil, failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", m.name, err)
+		}
+		return h.evaluate(s, &Query{ctx: ctx, host: q.host, reads: reads, view: q.view, now: q.now}, in, as)
 	})
 	return err
 }

@@ -18,6 +18,22 @@ func Isolate(ctx context.Context, store any, read func(context.Context) error) e
 	return read(ctx)
 }
 
+// Pinner is an [Isolator] whose snapshots hold something scarce, such as a connection, and that can keep a moment
+// without one.
+type Pinner interface {
+	// Pin calls use once, and returns its error unchanged. All calls of Isolate with its context show the same moment,
+	// which is the one that Isolate would have chosen in place of Pin. Pin may also act exactly like Isolate.
+	Pin(ctx context.Context, use func(context.Context) error) error
+}
+
+// Pin calls [Pinner.Pin], or [Isolate] if the store is not a Pinner.
+func Pin(ctx context.Context, store any, use func(context.Context) error) error {
+	if pinner, ok := store.(Pinner); ok {
+		return pinner.Pin(ctx, use)
+	}
+	return Isolate(ctx, store, use)
+}
+
 type snapshotKey struct{}
 
 // WithSnapshot returns the context that an [Isolator] passes on. Only that store knows the snapshot's type. A nil

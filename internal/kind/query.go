@@ -17,14 +17,16 @@ type Query interface {
 	Attach(QueryHost)
 }
 
+// QueryHandler calls the handler of a query method, and returns its encoded reply. The arguments are valid until it returns.
+type QueryHandler func(ctx context.Context, reads handles.Invoker) ([]byte, error)
+
 // QueryHost is the runtime's side of one [Query].
 type QueryHost interface {
 	// Evaluate returns the encoded reply of handle. It may instead return an earlier reply, if neither the encoded
 	// state nor anything that handle has read has changed since. It may also call handle more than once.
-	Evaluate(ctx context.Context, state func([]byte) ([]byte, error), handle func(context.Context) ([]byte, error)) ([]byte, error)
+	Evaluate(ctx context.Context, state func([]byte) ([]byte, error), handle QueryHandler) ([]byte, error)
 
 	// The other methods are for handle, and may be called concurrently.
-	handles.Invoker
 	// Watchers returns the users who watch the method at this grain, in order.
 	Watchers() []string
 	// ReadsClock notes that the reply may depend on the time.

@@ -42,19 +42,18 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 	defer s.isolating.leave()
 	ctx, end := s.bounded(ctx)
 	defer end()
+	pinned, _ := ctx.Value(pinKey{s}).(*pin)
 	var result error
 	err := s.do(ctx, func(attempt context.Context, conn *pgx.Conn) error {
-		defer func() {
-			last, cancel := context.WithTimeout(s.quit, sharedTimeout)
-			defer cancel()
-			s.rollback(last, conn)
-		}()
-		taken, err := s.beginSnapshot(attempt, conn)
+		defer s.endTransaction(conn)
+		taken, err := s.beginSnapshot(attempt, conn, pinned)
 		if err != nil {
 			return err
 		}
 		defer end() // a canceled read may close the connection, which must not count as a failure of the server
-		if storage.WantsSettled(ctx) {
+		if taken == nil {
+			result = errPinLost
+		} else if pinned == nil && storage.WantsSettled(ctx) {
 			result = s.settle(ctx, timelineOf(conn))
 		}
 		if result == nil {
@@ -65,20 +64,43 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 	return cmp.Or(err, result)
 }
 
-// beginSnapshot begins the transaction. Its first query, which reads the shards' rows, fixes the moment.
-func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn) (*readTransaction, error) {
+// endTransaction rolls back a transaction whose own context may have ended.
+func (s *Store) endTransaction(conn *pgx.Conn) {
+	ctx, cancel := context.WithTimeout(s.quit, sharedTimeout)
+	defer cancel()
+	s.rollback(ctx, conn)
+}
+
+// beginSnapshot begins the transaction, or returns nil if the pin has been lost. Without a pin, its first query, which
+// reads the shards' rows, fixes the moment.
+func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn, pinned *pin) (*readTransaction, error) {
+	if pinned != nil {
+		if found, err := pinned.begin(ctx, conn); !found {
+			return nil, err
+		}
+		return &readTransaction{store: s, conn: conn, errs: pinned.errs}, nil
+	}
+	var b pgx.Batch
+	b.Queue("begin isolation level repeatable read read only")
+	errs, err := s.sendWithEpochs(ctx, conn, &b)
+	if err != nil {
+		return nil, err
+	}
+	return &readTransaction{store: s, conn: conn, errs: errs}, nil
+}
+
+// sendWithEpochs sends a batch with a last query for the rows of all shards, and returns the result of judgeShards.
+func (s *Store) sendWithEpochs(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) (map[uint32]error, error) {
 	shards := make([]int32, s.info.Shards)
 	for i := range shards {
 		shards[i] = int32(i)
 	}
 	epochs := make(map[uint32]uint64, len(shards))
-	var b pgx.Batch
-	b.Queue("begin isolation level repeatable read read only")
-	queueEpochs(&b, s.sql.epochs, shards, epochs)
-	if err := sendWithGrace(ctx, conn, &b); err != nil {
+	queueEpochs(b, s.sql.epochs, shards, epochs)
+	if err := sendWithGrace(ctx, conn, b); err != nil {
 		return nil, err
 	}
-	return &readTransaction{store: s, conn: conn, errs: s.judgeShards(shards, epochs, timelineOf(conn))}, nil
+	return s.judgeShards(shards, epochs, timelineOf(conn)), nil
 }
 
 // snapshotOf returns the snapshot of this store that a context has, or nil.
@@ -130,9 +152,13 @@ func (t *readTransaction) send(ctx context.Context, b *pgx.Batch) error {
 	return nil
 }
 
-// sendWithGrace gives a batch a little time to finish after ctx has ended, because interrupting it closes the connection.
-// Reads are canceled often: whenever a caller leaves, or a scan drops the page that it has prefetched.
 func sendWithGrace(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
+	return withGrace(ctx, func(ctx context.Context) error { return conn.SendBatch(ctx, b).Close() })
+}
+
+// withGrace gives a round trip a little time to finish after ctx has ended, because interrupting it closes the connection.
+// Reads are canceled often: whenever a caller leaves, or a scan drops the page that it has prefetched.
+func withGrace(ctx context.Context, send func(context.Context) error) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -140,7 +166,7 @@ func sendWithGrace(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { time.AfterFunc(slowTrip, cancel) })
 	defer stop()
-	err := conn.SendBatch(extended, b).Close()
+	err := send(extended)
 	if err != nil && extended.Err() != nil {
 		return ctx.Err()
 	}
@@ -149,11 +175,18 @@ func sendWithGrace(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) error {
 
 // Isolate is [Store.Isolate] until a second server is added. Several servers have no common snapshot.
 func (s *Spread) Isolate(ctx context.Context, read func(context.Context) error) error {
+	return s.onOnlyServer(ctx, (*Store).Isolate, read)
+}
+
+// onOnlyServer passes read to a method of the only server. If there are several servers, it calls read directly.
+func (s *Spread) onOnlyServer(
+	ctx context.Context, method func(*Store, context.Context, func(context.Context) error) error, read func(context.Context) error,
+) error {
 	w := s.view.Load()
 	if w.several() {
 		return read(ctx)
 	}
-	err := w.servers[0].call(ctx, func(ctx context.Context, store *Store) error { return store.Isolate(ctx, read) })
+	err := w.servers[0].call(ctx, func(ctx context.Context, store *Store) error { return method(store, ctx, read) })
 	if err == nil && s.view.Load().several() {
 		return fmt.Errorf("%w: a server was added during the read", ErrUnavailable)
 	}

@@ -54,6 +54,7 @@ type Store struct {
 	scanningKeys turnstile
 	// isolating limits the snapshots; see snapshotShare.
 	isolating turnstile
+	exporters exporters
 	// sessions tracks the connections of the pool and of the lockKeeper.
 	sessions sessions
 	pooler   pooler
@@ -99,6 +100,7 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.history.admitting = make(turnstile, 1)
 	s.scanningKeys = make(turnstile, 1)
 	s.isolating = make(turnstile, cfg.MaxConns/snapshotShare)
+	s.exporters = newExporters()
 	s.barrier.turn = make(turnstile, 1)
 	s.history.verdict.Store(new(verdict))
 	s.logIgnored(ctx, cfg.ConnConfig.RuntimeParams)

@@ -45,6 +45,36 @@ func testIsolate(f *fixture) {
 	})
 }
 
+// testPin keeps more moments of a storage.Pinner than a pool has connections, and reads each after all commits.
+func testPin(f *fixture) {
+	f.raise(0, 1)
+	var pinFrom func(version int) error
+	pinFrom = func(version int) error {
+		f.commit(0, 1, set("a", fmt.Sprint(version)))
+		if version == 20 {
+			return nil
+		}
+		read := func(ctx context.Context) error {
+			if storage.SnapshotOf(ctx) != nil {
+				f.wantSnapshot(ctx, 0, fmt.Sprint("a=", version))
+			}
+			return nil
+		}
+		return storage.Pin(f.ctx, f.store, func(pinned context.Context) error {
+			if err := pinFrom(version + 1); err != nil {
+				return err
+			}
+			if storage.SnapshotOf(pinned) != nil {
+				return read(pinned)
+			}
+			return storage.Isolate(pinned, f.store, read)
+		})
+	}
+	if err := pinFrom(0); err != nil {
+		f.Fatalf("Pin: %v", err)
+	}
+}
+
 // wantSnapshot reads a shard in every way. Its keys must be among the letters from a to d.
 func (f *fixture) wantSnapshot(ctx context.Context, shard uint32, want ...string) {
 	f.Helper()

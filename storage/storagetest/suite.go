@@ -63,6 +63,7 @@ func Run(t *testing.T, target Target) {
 		{"Survey", testSurvey},
 		{"ScanKeys", testScanKeys},
 		{"Isolate", testIsolate},
+		{"Pin", testPin},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},
 		{"Concurrent", testConcurrent},

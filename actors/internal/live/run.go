@@ -3,25 +3,16 @@ package live
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"log/slog"
 	"maps"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
 	"github.com/quern-io/quern/actors/internal/host"
-	scan "github.com/quern-io/quern/actors/internal/query"
-	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/problem"
-	"github.com/quern-io/quern/keyspace"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // The limits of one run of a query method.
@@ -59,17 +50,12 @@ type watch struct {
 type run struct {
 	qs   *Queries
 	room roomKey
-	// ctx is the handler's context. The cause with which abort ends it replaces the handler's result.
+	// ctx is the parent of the handler's context. The cause with which abort ends it replaces the handler's result.
 	ctx   context.Context
 	abort context.CancelCauseFunc
 
-	// moment serves the queries that use no windows. restarted is set once the handler has had to run again.
-	moment    *scan.Moment
-	restarted atomic.Bool
-
-	reads, rows atomic.Int64
-	// fullPages has as its keys the cursors that follow the run's full pages.
-	fullPages sync.Map
+	// restarted is set once an attempt has been discarded.
+	restarted bool
 
 	// The remaining fields are only for a watched run.
 	read *Read
@@ -103,11 +89,10 @@ func (qs *Queries) Host(storedKind, key, method string, read *Read) kind.QueryHo
 
 // Evaluate implements kind.QueryHost.
 func (r *run) Evaluate(
-	ctx context.Context, state func([]byte) ([]byte, error), handle func(context.Context) ([]byte, error),
+	ctx context.Context, state func([]byte) ([]byte, error), handle kind.QueryHandler,
 ) (reply []byte, err error) {
 	r.ctx, r.abort = context.WithCancelCause(ctx)
 	defer r.abort(nil)
-	r.moment = scan.NewMoment(r.ctx)
 	if r.read == nil {
 		reply, err = r.runHandler(handle)
 	} else {
@@ -125,7 +110,7 @@ func (r *run) Evaluate(
 	}
 }
 
-func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(context.Context) ([]byte, error)) ([]byte, error) {
+func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.QueryHandler) ([]byte, error) {
 	qs := r.qs
 	encoded, err := state(nil)
 	if err != nil {
@@ -154,7 +139,7 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 	}
 	qs.release(r.watch.last)
 	r.watch.last, r.watch.running = r.reader, nil
-	if r.restarted.Load() { // the snapshot may be older than some windows, which have then missed notices
+	if r.restarted { // the snapshot may be older than some windows, which have then missed notices
 		r.volatile.Store(true)
 		qs.wake(r.watch)
 	}
@@ -165,19 +150,6 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle func(co
 		qs.bytes += int64(cap(reply))
 	}
 	return reply, err
-}
-
-// runHandler runs the handler until its queries have shown one moment.
-func (r *run) runHandler(handle func(context.Context) ([]byte, error)) ([]byte, error) {
-	for {
-		reply, err := handle(r.ctx)
-		if again := r.moment.End(); !again || r.ctx.Err() != nil {
-			return reply, err
-		}
-		r.restarted.Store(true)
-		r.reads.Store(0)
-		r.rows.Store(0)
-	}
 }
 
 // reuse returns the reply of the previous run, unless anything that it depends on has changed. It reads all windows of
@@ -316,143 +288,6 @@ func (r *run) Watchers() []string {
 		r.abort(errGathering)
 	}
 	return users
-}
-
-// Invoke implements kind.QueryHost.
-func (r *run) Invoke(ctx context.Context, op *handles.Operation) error {
-	if r.ctx.Err() != nil {
-		return errRunEnded
-	}
-	if err := r.moment.Err(); err != nil {
-		return err
-	}
-	if op.Method.Kind == handles.KindKey {
-		ctx = r.moment.Join(ctx)
-	}
-	stored, err := r.check(op)
-	if err != nil {
-		return err
-	}
-	if r.reads.Add(1) > maxRunReads {
-		return errTooManyReads
-	}
-	in, finds := op.Request.(*quernv1.KeyServiceFindRequest)
-	if finds {
-		left := maxRunRows + 1 - r.rows.Load() // a page asks for one more row than it returns
-		if left <= 0 {
-			return errTooManyRows
-		}
-		if _, continues := r.fullPages.Load(in.GetAfter()); continues {
-			left = min(left, maxScanPage)
-		}
-		in.Limit = min(max(1, in.GetLimit()), uint32(left))
-	}
-	if r.read == nil {
-		err = r.qs.cfg.Invoker.Invoke(ctx, op)
-	} else {
-		err = r.invokeWatched(ctx, op, stored)
-	}
-	if err != nil {
-		return err
-	}
-	switch out := op.Reply.(type) {
-	case *quernv1.KeyServiceFindResponse:
-		r.rows.Add(int64(len(out.GetGrains())))
-		if out.GetNext() != "" && len(out.GetGrains()) == int(in.GetLimit()) {
-			r.fullPages.Store(out.GetNext(), nil)
-		}
-	case *quernv1.KeyServiceTotalResponse:
-		if r.rows.Add(int64(len(out.GetTotals()))) > maxRunRows {
-			return errTooManyRows
-		}
-	}
-	return nil
-}
-
-// check refuses what a query method may not do. It returns the stored name of the kind that the operation reads.
-func (r *run) check(op *handles.Operation) (stored string, _ error) {
-	refuse := func(what string) (string, error) {
-		return "", failure.New(failure.InvalidField, "a query method cannot %s", what)
-	}
-	switch m := op.Method; {
-	case m.Kind == handles.KindTransaction:
-		return refuse("start a transaction")
-	case m.Write:
-		return refuse("write")
-	case m.Waits || m == handles.KeyChanges:
-		return refuse("watch or follow")
-	case m.Many:
-		return refuse("read many keys in one call; read each of them")
-	}
-	k, err := r.qs.cfg.Kinds.Find(op.Kind())
-	if err != nil {
-		return "", err
-	}
-	if in, ok := op.Request.(interface{ GetMethod() string }); ok && r.qs.has(k.Name(), in.GetMethod()) {
-		return refuse("call the query method " + in.GetMethod() + "; move the common code into a function")
-	}
-	return k.Name(), nil
-}
-
-func (r *run) invokeWatched(ctx context.Context, op *handles.Operation, stored string) (err error) {
-	if op.Method.Kind == handles.KindKey {
-		err = r.queryWindow(ctx, op, stored)
-	} else {
-		err = r.readGrain(ctx, op, stored)
-	}
-	if err == nil || errors.Is(err, failure.Refused) {
-		return err
-	}
-	r.volatile.Store(true)
-	// No notice announces the end of a temporary failure, so the handler must not turn one into a reply.
-	e, _ := errors.AsType[*failure.Error](err)
-	switch {
-	case errors.Is(ctx.Err(), context.Canceled):
-	case e != nil && e.Retryable():
-		r.retry(e)
-	case ctx.Err() != nil || errors.Is(err, failure.OutcomeUnknown):
-		r.retry(host.Unreadable(err))
-	case errors.Is(err, failure.Denied):
-		r.qs.mu.Lock()
-		r.denied = true
-		r.qs.mu.Unlock()
-	}
-	return err
-}
-
-// queryWindow reads a window with the run's context, so that a page which the handler has prefetched and dropped is read only once.
-func (r *run) queryWindow(ctx context.Context, op *handles.Operation, stored string) error {
-	request, err := proto.MarshalOptions{Deterministic: true}.MarshalAppend([]byte(op.Method.Name+" "), op.Request)
-	if err != nil {
-		return failure.Wrap(err, failure.InvalidField, "invalid query: %v", err)
-	}
-	s, err := r.use(sourceID{request: string(request)}, func() (*source, error) {
-		window, err := r.qs.cfg.NewWindow(r.ctx, op.Request)
-		return &source{kind: stored, window: window}, err
-	})
-	if err != nil {
-		return err
-	}
-	if r.restarted.Load() { // the window is for the next run
-		return r.qs.cfg.Invoker.Invoke(ctx, op)
-	}
-	found := r.resultOf(s)
-	if found.err == nil {
-		r.saw(s, found.version)
-		found.fill(op.Reply)
-	}
-	return found.err
-}
-
-func (r *run) readGrain(ctx context.Context, op *handles.Operation, stored string) error {
-	s, err := r.use(sourceID{grain: string(record.AppendStateKey(nil, stored, op.Key))}, func() (*source, error) {
-		return &source{kind: stored, shard: keyspace.Shard(op.Key, uint32(len(r.qs.hub.tables)))}, nil
-	})
-	if err != nil {
-		return err
-	}
-	r.saw(s, s.version.Load())
-	return r.qs.cfg.Invoker.Invoke(ctx, op)
 }
 
 // retry ends the run, and makes its read start again after a pause.

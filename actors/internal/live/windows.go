@@ -36,13 +36,13 @@ func newResults(of map[*source]result) results {
 
 // resultOf returns the result of a window for the handler. If the run has none yet, all its results move to a later
 // moment. If that changes one which the handler has, the handler must run again.
-func (r *run) resultOf(s *source) result {
-	all := &r.results
+func (a *attempt) resultOf(s *source) result {
+	all := &a.results
 	select {
 	case all.turn <- struct{}{}:
 		defer func() { <-all.turn }()
-	case <-r.ctx.Done():
-		return result{err: r.ctx.Err()}
+	case <-a.ctx.Done():
+		return result{err: a.ctx.Err()}
 	}
 	if _, ok := all.of[s]; !ok {
 		group := []*source{s}
@@ -51,13 +51,13 @@ func (r *run) resultOf(s *source) result {
 				group = append(group, other)
 			}
 		}
-		later := r.qs.readWindows(r.ctx, group, r.since)
+		later := a.qs.readWindows(a.ctx, group, a.since)
 		if later[s].err != nil {
 			return later[s]
 		}
 		for other, has := range later {
 			if all.shown[other] && has.version != all.of[other].version {
-				return result{err: r.moment.Restart()}
+				return result{err: a.moment.Restart()}
 			}
 		}
 		maps.Copy(all.of, later)

@@ -22,6 +22,8 @@ type isolation struct {
 	// markers has those of some kinds that were known before the snapshot. Later ones may describe an index that is
 	// incomplete in the snapshot.
 	markers map[string]markers
+	// pinned is set for a [Moment] that has no snapshot between its queries; see storage.Pinner.
+	pinned bool
 
 	mu sync.Mutex
 	// long is set if the reads may take long, and counted if they have a place in totalLimiter.snapshots for that.
@@ -39,9 +41,9 @@ func isolationOf(ctx context.Context) *isolation {
 var errLongRead = errors.New("query: the read must wait for other long ones")
 
 // isolate runs reads of some kinds on one snapshot, if the store has snapshots. If read returns errLongRead, isolate waits
-// without a snapshot, and calls it again. Within a [Moment], isolate only calls read.
+// without a snapshot, and calls it again. A nested call only calls read.
 func (s *Scanner) isolate(ctx context.Context, read func(context.Context) error, kinds ...string) error {
-	if isolationOf(ctx) != nil {
+	if outer := isolationOf(ctx); outer != nil && !outer.pinned {
 		return read(ctx)
 	}
 	if err := s.isolateOnce(ctx, false, read, kinds...); !errors.Is(err, errLongRead) {
@@ -59,16 +61,37 @@ func (s *Scanner) isolateOnce(ctx context.Context, long bool, read func(context.
 			return ctx.Err()
 		}
 	}
-	own := &isolation{markers: make(map[string]markers), long: long, counted: long}
+	own := &isolation{long: long, counted: long}
 	defer func() {
 		if own.counted {
 			<-s.limiter().snapshots
 		}
 	}()
-	for _, name := range kinds {
-		own.markers[name] = s.memoOf(name).lastMarkers()
+	if outer := isolationOf(ctx); outer != nil {
+		own.markers = outer.markers
+	} else {
+		own.markers = s.knownMarkers(kinds...)
 	}
 	return storage.Isolate(context.WithValue(ctx, isolationKey{}, own), s.Records, read)
+}
+
+// pin calls use with a context in which all calls of isolate show one moment, if the store has snapshots.
+func (s *Scanner) pin(ctx context.Context, name string, use func(context.Context)) error {
+	known := s.knownMarkers(name)
+	return storage.Pin(ctx, s.Records, func(ctx context.Context) error {
+		// A snapshot that is not pinned holds only memory, so it need not take turns with other long reads.
+		own := &isolation{markers: known, pinned: !isolated(ctx), long: true}
+		use(context.WithValue(ctx, isolationKey{}, own))
+		return nil
+	})
+}
+
+func (s *Scanner) knownMarkers(kinds ...string) map[string]markers {
+	known := make(map[string]markers)
+	for _, name := range kinds {
+		known[name] = s.memoOf(name).lastMarkers()
+	}
+	return known
 }
 
 // keepSnapshot lets a long read go on, or fails with errLongRead.

@@ -1,19 +1,19 @@
 package query
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
 	"sync/atomic"
-	"time"
 
 	"github.com/quern-io/quern/failure"
 )
 
-// longMoment is the time after which a moment that holds a connection counts as a long read.
-const longMoment = 250 * time.Millisecond
-
 // errRestart is not temporary, so that the handler returns instead of retrying.
 var errRestart = failure.New(failure.ConditionFailed, "the query method runs again, so that all its queries show one moment")
+
+var errSnapshotEnded = errors.New("query: the store has ended the snapshot")
 
 // Moment gives all queries of a handler the snapshot that its first query takes. If that snapshot cannot answer a later
 // query, the handler must run again. The methods may be called concurrently.
@@ -26,8 +26,8 @@ type Moment struct {
 	open *openSnapshot // may be nil
 	// shown is set once a query has a result from the snapshot.
 	shown bool
-	// absent is set if the store has no snapshots, and long if the next one must wait for other long reads.
-	absent, long bool
+	// absent is set if the store has no snapshots.
+	absent bool
 	// prepared has the subjects for which Reading.CatchUp has succeeded before the snapshot.
 	prepared map[Subject]bool
 }
@@ -55,9 +55,14 @@ func (r Reading) alone(ctx context.Context) (building bool, _ error) {
 	return r.Read(reads)
 }
 
-// NewMoment returns a moment that has no snapshot yet. None outlasts ctx.
-func NewMoment(ctx context.Context) *Moment {
-	return &Moment{life: ctx, turn: make(chan struct{}, 1), prepared: make(map[Subject]bool)}
+// NewMoment returns a moment that has no snapshot yet, and that makes no query after ctx has ended. If the handler runs
+// again, discarded is the ended moment of its last run, and otherwise nil.
+func NewMoment(ctx context.Context, discarded *Moment) *Moment {
+	m := &Moment{life: ctx, turn: make(chan struct{}, 1), prepared: make(map[Subject]bool)}
+	if discarded != nil {
+		maps.Copy(m.prepared, discarded.prepared)
+	}
+	return m
 }
 
 type momentKey struct{}
@@ -73,7 +78,7 @@ func (m *Moment) Restart() error {
 	return errRestart
 }
 
-// Err returns the result of Restart if that has been called since the last End, and otherwise nil.
+// Err returns the result of Restart if that has been called, and otherwise nil.
 func (m *Moment) Err() error {
 	if m.restarts.Load() {
 		return errRestart
@@ -81,13 +86,12 @@ func (m *Moment) Err() error {
 	return nil
 }
 
-// End releases the snapshot after the handler has returned, and reports whether the handler must run again.
+// End releases the snapshot after the moment's context has ended, and reports whether the handler must run again.
 func (m *Moment) End() (again bool) {
 	m.turn <- struct{}{}
 	defer func() { <-m.turn }()
 	_ = m.release() // sets m.restarts
-	m.shown = false
-	return m.restarts.Swap(false)
+	return m.restarts.Load()
 }
 
 // Read runs a reading in the moment of its context, if there is one.
@@ -101,8 +105,7 @@ func (s *Scanner) Read(ctx context.Context, r Reading) (building bool, err error
 	case <-ctx.Done():
 		return false, ctx.Err()
 	}
-	err = errLongRead
-	for errors.Is(err, errLongRead) && !m.absent {
+	if !m.absent {
 		building, err = m.read(ctx, s, r)
 	}
 	absent, shown := m.absent, m.shown
@@ -119,23 +122,26 @@ func (s *Scanner) Read(ctx context.Context, r Reading) (building bool, err error
 }
 
 func (m *Moment) read(ctx context.Context, s *Scanner, r Reading) (building bool, err error) {
+	if err := m.life.Err(); err != nil {
+		return false, err
+	}
 	if err := m.prepare(s, r); err != nil {
 		return false, err
 	}
-	ran := m.open.run(ctx, func(reads context.Context) {
+	read := func(reads context.Context) (err error) {
 		m.absent = !isolated(reads)
 		if !m.absent {
 			building, err = r.Read(reads)
 		}
-	})
-	if !ran {
-		if err = m.release(); err == nil {
-			err = errLongRead
-		}
+		return err
 	}
-	m.long = m.long || errors.Is(err, errLongRead)
+	if !m.open.run(ctx, func(pinned context.Context) { err = s.isolate(pinned, read) }) {
+		err = cmp.Or(m.release(), m.life.Err(), errSnapshotEnded)
+	}
 	m.shown = m.shown || (err == nil && !m.absent)
-	if _, described := errors.AsType[*failure.Error](err); !m.shown || (err != nil && !described) {
+	_, described := errors.AsType[*failure.Error](err)
+	broken := err != nil && !described && ctx.Err() == nil
+	if !m.shown || broken {
 		_ = m.release() // a retry needs a new snapshot
 	}
 	return building, err
@@ -157,7 +163,7 @@ func (m *Moment) prepare(s *Scanner, r Reading) error {
 	if m.shown {
 		return m.Restart()
 	}
-	m.open = s.openSnapshot(reads, r.Kind, m.long)
+	m.open = s.openSnapshot(reads, r.Kind)
 	return nil
 }
 
@@ -180,56 +186,43 @@ func (m *Moment) release() error {
 type openSnapshot struct {
 	purging bool // the result of Scanner.Purging before the snapshot
 	reads   chan func(context.Context)
-	// ended is closed after err has been set, which is nil if the snapshot was released, or has made room for other reads.
+	// ended is closed after err has been set, which is nil unless the store has failed.
 	ended chan struct{}
 	err   error
 }
 
-func (s *Scanner) openSnapshot(ctx context.Context, name string, long bool) *openSnapshot {
+func (s *Scanner) openSnapshot(ctx context.Context, name string) *openSnapshot {
 	o := &openSnapshot{purging: s.Purging(), reads: make(chan func(context.Context)), ended: make(chan struct{})}
 	go func() {
 		defer close(o.ended)
-		o.err = s.isolateOnce(ctx, long, func(ctx context.Context) error { return o.serve(ctx, s) }, name)
+		o.err = s.pin(ctx, name, o.serve)
 	}()
 	return o
 }
 
-func (o *openSnapshot) serve(ctx context.Context, s *Scanner) error {
-	if !s.distant() { // the snapshot holds only memory, and the handler has a time limit
-		isolationOf(ctx).long = true
-	}
-	becomesLong := time.NewTimer(longMoment)
-	defer becomesLong.Stop()
-	for keeps := true; keeps; {
+func (o *openSnapshot) serve(ctx context.Context) {
+	for {
 		select {
 		case read, ok := <-o.reads:
 			if !ok {
-				return nil
+				return
 			}
 			read(ctx)
-		case <-becomesLong.C:
-			keeps = s.keepSnapshot(ctx) == nil
 		case <-ctx.Done():
-			return ctx.Err()
+			return
 		}
 	}
-	return nil
 }
 
-// run calls read unless the snapshot has ended, and reports whether it did. The read gets only the deadline of ctx. Each
-// scan cancels the page that it has prefetched, which could close the snapshot's connection.
+// run calls read unless the snapshot has ended, and reports whether it did. The context of read ends with ctx.
 func (o *openSnapshot) run(ctx context.Context, read func(context.Context)) bool {
 	done := make(chan struct{})
 	limited := func(reads context.Context) {
 		defer close(done)
-		deadline, ok := ctx.Deadline()
-		if !ok {
-			read(reads)
-			return
-		}
-		bounded, cancel := context.WithDeadline(reads, deadline)
+		reads, cancel := context.WithCancel(reads)
 		defer cancel()
-		read(bounded)
+		defer context.AfterFunc(ctx, cancel)()
+		read(reads)
 	}
 	select {
 	case o.reads <- limited:

@@ -18,7 +18,7 @@ const remoteSnapshots = 2
 type totalLimiter struct {
 	once        sync.Once
 	short, long chan struct{}
-	// snapshots limits the long totals, offsets and moments that have a snapshot, which keeps memory or a connection from other queries.
+	// snapshots limits the long totals and offsets that have a snapshot, which keeps memory or a connection from other queries.
 	snapshots chan struct{}
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -131,19 +130,31 @@ func (s pooledStore) Survey(ctx context.Context, probes []storage.Probe, found f
 func (s pooledStore) Isolate(ctx context.Context, read func(context.Context) error) error {
 	s.connections <- struct{}{}
 	defer func() { <-s.connections }()
+	if pinned := ctx.Value(pinKey{}); pinned != nil {
+		return read(storage.WithSnapshot(ctx, pinned))
+	}
 	return storage.Isolate(ctx, s.Inner(), read)
+}
+
+type pinKey struct{}
+
+func (s pooledStore) Pin(ctx context.Context, use func(context.Context) error) error {
+	return storage.Isolate(ctx, s.Inner(), func(past context.Context) error {
+		return use(context.WithValue(ctx, pinKey{}, storage.SnapshotOf(past)))
+	})
 }
 
 func TestSlowQueryMethodsLeaveConnectionsToOthers(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
 		r.Env.Store = pooledStore{faultstore.Witness{Store: r.Store}, make(chan struct{}, 4)}
-		r.deployViews(views{"both": inBothCities(time.Second, 20)})
+		runs := r.deployViews(views{"both": inBothCities(time.Second, 20)})
 		r.set("a", order{City: "Rome"})
 		var calls sync.WaitGroup
-		for key := range strings.FieldsSeq("k0 k1 k2 k3") {
+		const callers = 20
+		for i := range callers {
 			calls.Go(func() {
-				if got, err := show.Call(t.Context(), r, key, "both"); got != "1" || err != nil {
+				if got, err := show.Call(t.Context(), r, fmt.Sprint("k", i), "both"); got != "1" || err != nil {
 					t.Errorf("got %s, %v", got, err)
 				}
 			})
@@ -156,5 +167,100 @@ func TestSlowQueryMethodsLeaveConnectionsToOthers(t *testing.T) {
 		}
 		r.set("a", order{City: "Oslo"})
 		calls.Wait()
+		if took := time.Since(began); took > time.Second || runs.Load() != callers {
+			t.Errorf("%d calls took %d runs and %v", callers, runs.Load(), took)
+		}
 	})
+}
+
+// Each handler gets a function whose query fails in the first run, because a write has overtaken the query before it.
+func TestADiscardedRunLeavesNoTrace(t *testing.T) {
+	t.Parallel()
+	for name, handle := range map[string]func(o *order, q *grains.Query, query func() error) error{
+		"changed state": func(o *order, _ *grains.Query, query func() error) error {
+			if len(o.Labels) > 0 {
+				return fmt.Errorf("the state has the labels %q", o.Labels)
+			}
+			o.Labels = append(o.Labels, "seen")
+			return query()
+		},
+		"panic": func(_ *order, _ *grains.Query, query func() error) error {
+			if err := query(); err != nil {
+				panic(err)
+			}
+			return nil
+		},
+		"remaining goroutine": func(_ *order, q *grains.Query, query func() error) error {
+			err := query()
+			if err != nil {
+				time.AfterFunc(time.Millisecond, func() {
+					for range 300 { // exceeds the reads of a run
+						_, _ = inRome.Count(context.WithoutCancel(q), q)
+					}
+				})
+			}
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+				r.Store.OfferSnapshots(true)
+				var refused atomic.Bool
+				r.deployViews(views{"both": func(o *order, q *grains.Query) (n any, err error) {
+					err = handle(o, q, func() (err error) {
+						n, err = inBothCities(time.Second, 20)(o, q)
+						refused.CompareAndSwap(false, err != nil)
+						return err
+					})
+					return n, err
+				}})
+				r.set("a", order{City: "Rome"})
+				time.AfterFunc(500*time.Millisecond, func() { r.set("a", order{City: "Oslo"}) })
+				w := r.watch("both", "")
+				bubble.Pass(10 * time.Second)
+				w.want("1")
+				if !refused.Load() {
+					t.Error("no run was discarded")
+				}
+			})
+		})
+	}
+}
+
+func TestAQueryThatIsGivenUpKeepsTheMoment(t *testing.T) {
+	t.Parallel()
+	for name, limit := range map[string]func(context.Context) (context.Context, context.CancelFunc){
+		"timeout": func(ctx context.Context) (context.Context, context.CancelFunc) {
+			return context.WithTimeout(ctx, time.Second)
+		},
+		"cancellation": func(ctx context.Context) (context.Context, context.CancelFunc) {
+			ctx, cancel := context.WithCancel(ctx)
+			time.AfterFunc(time.Second, cancel)
+			return ctx, cancel
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+				r.Store.OfferSnapshots(true)
+				runs := r.deployViews(views{"optional": func(_ *order, q *grains.Query) (any, error) {
+					before, err := inRome.Count(q, q)
+					r.set("b", order{City: "Rome"})
+					r.Store.OnScanKeys(func(scan faultstore.KeyScan) error {
+						<-scan.Context.Done()
+						return scan.Context.Err()
+					})
+					brief, cancel := limit(q)
+					defer cancel()
+					_, givenUp := inRome.Count(brief, q)
+					r.Store.OnScanKeys(nil)
+					after, later := inRome.Count(q, q)
+					return fmt.Sprint(before, givenUp != nil, after), cmp.Or(err, later)
+				}})
+				r.set("a", order{City: "Rome"})
+				if got, err := show.Call(t.Context(), r, "k0", "optional"); got != "1 true 1" || err != nil || runs.Load() != 1 {
+					t.Errorf("got %q, %v after %d runs", got, err, runs.Load())
+				}
+			})
+		})
+	}
 }
