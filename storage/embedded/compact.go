@@ -42,6 +42,9 @@ func (s *Store) compact(ctx context.Context) error {
 	if err = old.AwaitCheckpoint(ctx); err == nil {
 		manifests, err = old.Compact(ctx)
 	}
+	if err == nil {
+		err = old.VerifyParts(ctx) // the recovery gives up the memory
+	}
 	old.Release()
 	if err != nil {
 		return err

@@ -71,9 +71,9 @@ func behind(err error) error {
 }
 
 // advised adds advice for the operator to an ErrCorrupt.
-func advised(err error) error {
+func advised(err error, dir string) error {
 	if errors.Is(err, ErrCorrupt) {
-		return fmt.Errorf("%w; restore the directory from a backup, or move it elsewhere to start with an empty store", err)
+		return fmt.Errorf("%w; restore the directory from a backup, or save what is readable with quern restore %s --data NEW --skip-damaged", err, dir)
 	}
 	return err
 }

@@ -27,6 +27,7 @@ type generation struct {
 	// Invariant: the journal's current file has exactly the frames of the active tail. A checkpoint of
 	// the frozen tail can therefore delete all earlier files.
 	journal    *journal.Journal
+	frozenFile journalFile // the file of the last tail that was frozen
 	nextFreeze time.Time
 	freezeErr  error
 	retired    bool
@@ -48,6 +49,7 @@ func newGeneration(s *Store) *generation {
 			g.release(f.Log)
 			s.metrics.checkpoint.Update(took.Seconds())
 		},
+		Parts:      g.parts(),
 		Checkpoint: s.early,
 		Written:    s.o.hooks.written,
 	}
@@ -208,7 +210,7 @@ func (g *generation) freeze() error {
 	if time.Now().Before(g.nextFreeze) {
 		return g.freezeErr
 	}
-	position := states.Position{Seq: g.journal.Next() - 1}
+	file := journalFile{g.journal.File(), g.journal.Next()}
 	if err := g.journal.Rotate(); err != nil {
 		g.nextFreeze, g.freezeErr = time.Now().Add(freezeRetry), err
 		g.ReportCheckpointError(err)
@@ -217,6 +219,7 @@ func (g *generation) freeze() error {
 		}
 		return err
 	}
-	g.Freeze(slices.Clone(g.s.rows), position, g.journal.Number())
+	g.frozenFile = file
+	g.Freeze(slices.Clone(g.s.rows), states.Position{Seq: file.next - 1}, g.journal.Number())
 	return nil
 }

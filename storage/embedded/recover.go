@@ -81,9 +81,14 @@ func (s *Store) recover() {
 			s.install(g)
 			return
 		}
+		if errors.Is(err, ErrCorrupt) {
+			s.mu.Lock()
+			s.mu.cause = err
+			s.mu.Unlock()
+		}
 		pause := pauses.Next()
 		if pause <= s.o.RetryMin {
-			s.o.Logger.Error("store recovery failed, retrying", causeOf(advised(err)))
+			s.o.Logger.Error("store recovery failed, retrying", causeOf(advised(err, s.o.Dir)))
 		}
 		if !wake.After(pause, s.closing) {
 			return

@@ -147,23 +147,6 @@ func readTable(ctx context.Context, fsys vfs.FS, path string) (*sstable.Reader, 
 	return reader, nil
 }
 
-// CheckTable verifies the checksums of all blocks in one of the tables of the snapshot. It returns ErrCorrupt or a
-// file system error.
-func (n *Snapshot) CheckTable(ctx context.Context, fsys vfs.FS, path string) error {
-	reader, err := readTable(ctx, fsys, path)
-	if err == nil {
-		err = errors.Join(reader.ValidateBlockChecksums(), reader.Close())
-	}
-	if !pebble.IsCorruptionError(err) {
-		return err
-	}
-	err = fmt.Errorf("%w: table %s: %w", ErrCorrupt, fsys.PathBase(path), err)
-	if n.of.Damaged != nil {
-		n.of.Damaged(err)
-	}
-	return err
-}
-
 func openTable(ctx context.Context, fsys vfs.FS, path string, bad func(error)) (*table, error) {
 	reader, err := readTable(ctx, fsys, path)
 	if err != nil {

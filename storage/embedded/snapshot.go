@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
+	"github.com/quern-io/quern/storage/internal/states"
 )
 
 // SnapshotDir is the subdirectory of a data directory that holds a snapshot. Open removes any
@@ -54,6 +55,7 @@ func (s *Store) Snapshot(ctx context.Context) (*Snapshot, error) {
 	}
 	return NewSnapshot(ctx, SnapshotSource{
 		FS: s.o.FS, Dir: s.o.Dir, Info: s.info, Reserve: s.space.Reserve(), States: s.snapshotStates, Closed: func() { <-s.snapshots },
+		Damaged: s.reportTable,
 	})
 }
 
@@ -70,7 +72,7 @@ type SnapshotSource struct {
 	// Closed is called when the snapshot has been removed or has failed.
 	Closed func()
 	// Damaged, if not nil, is called when [Snapshot.CheckTable] finds that one of the store's tables is damaged.
-	Damaged func(error)
+	Damaged func(path string, err error)
 }
 
 // NewSnapshot takes a snapshot of a store. The caller must ensure that the store has only one
@@ -125,6 +127,16 @@ func (s *Store) snapshotStates(ctx context.Context, dir string) (position uint64
 			return 0, time.Time{}, err
 		}
 	}
+}
+
+// CheckTable verifies the checksums of all blocks in one of the tables of the snapshot. It returns ErrCorrupt or a
+// file system error.
+func (n *Snapshot) CheckTable(ctx context.Context, fsys vfs.FS, path string) error {
+	err := states.CheckTable(ctx, fsys, path)
+	if errors.Is(err, ErrCorrupt) && n.of.Damaged != nil {
+		n.of.Damaged(path, err)
+	}
+	return err
 }
 
 // Close removes the snapshot's files.

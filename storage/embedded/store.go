@@ -107,7 +107,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	s.metrics.room(o.Metrics, s.Room)
 	if err := s.start(); err != nil {
 		s.retiring.Wait()
-		return nil, errors.Join(fmt.Errorf("embedded: open %s: %w", o.Dir, advised(asFull(err))), lock.Close())
+		return nil, errors.Join(fmt.Errorf("embedded: open %s: %w", o.Dir, advised(asFull(err), o.Dir)), lock.Close())
 	}
 	return s, nil
 }
@@ -307,14 +307,18 @@ func (s *Store) Close(ctx context.Context) error {
 	return fmt.Errorf("embedded: close %s: %w", s.o.Dir, ctx.Err())
 }
 
-// shutdown waits for the writer, the supervisor and the readers, and then unlocks the directory.
+// shutdown waits for the writer, the supervisor and the readers, and then unlocks the directory. It first
+// saves whatever only the memory still has.
 func (s *Store) shutdown() {
 	defer close(s.done)
 	<-s.supervised
-	s.write <- struct{}{}
 	s.mu.Lock()
 	g := s.mu.gen
 	s.mu.Unlock()
+	if !g.Fence().Up() {
+		_ = g.VerifyParts(context.Background()) // logs the damage that it cannot repair
+	}
+	s.write <- struct{}{}
 	if !g.retired {
 		g.Halt()
 		s.retire(g)

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"log/slog"
 	"runtime/debug"
 	"time"
 
@@ -68,6 +67,7 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if d.o.Begun != nil {
 		d.o.Begun(f)
 	}
+	d.takeFlushed() // earlier tables are left to the scrub
 	frees, _ := d.weigh(f.Tail)
 	if err := d.writeStates(f, d.garbage+frees); err != nil {
 		return err
@@ -83,6 +83,9 @@ func (d *DB) checkpoint(f *Frozen) error {
 	case <-flushed:
 	case <-d.stop:
 		return files.ErrStopped
+	}
+	if err := d.checkFlushed(); err != nil { // the next try writes new tables
+		return err
 	}
 	if d.Failure() != nil { // pebbleFS hides failures from Pebble, so a finished flush may not be durable
 		return files.ErrStopped
@@ -181,15 +184,22 @@ func (w *stateWriter) flush() error {
 // Pebble also calls it, without a lock, if it cannot read the statistics of a table. That prevents no checkpoint,
 // but Pebble retries at once and forever [source: table_stats.go]. Only the stack tells the callers apart.
 func (d *DB) backgroundError(err error) {
-	if bytes.Contains(debug.Stack(), []byte(".collectTableStats(")) {
+	if calledBy("collectTableStats") {
 		d.o.Logger.Debug("cannot read the statistics of a table", causeOf(err))
-		if !wake.After(statisticsRetry, d.stop) {
-			wake.After(time.Millisecond, nil) // until Pebble is closed
-		}
+		d.holdBack(statisticsRetry)
 		return
 	}
 	d.ReportCheckpointError(err)
 	wake.Signal(d.backgroundFailed)
+}
+
+func calledBy(method string) bool { return bytes.Contains(debug.Stack(), []byte("."+method+"(")) }
+
+// holdBack delays one of Pebble's goroutines that is about to repeat a failure.
+func (d *DB) holdBack(delay time.Duration) {
+	if !wake.After(delay, d.stop) {
+		wake.After(time.Millisecond, nil) // until Pebble is closed
+	}
 }
 
 // ReportCheckpointError records an error that prevents checkpoints.
@@ -212,20 +222,6 @@ func (d *DB) lastCheckpointError() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mu.behind
-}
-
-// dataCorruption is called by Pebble when Pebble finds a corrupt table. Each read of that table
-// fails with its own error; nothing else is affected.
-func (d *DB) dataCorruption(i pebble.DataCorruptionInfo) {
-	if d.Failure() != nil { // not corruption: the next generation has deleted the file
-		return
-	}
-	if _, logged := d.corrupt.LoadOrStore(i.Path, nil); !logged {
-		d.o.Logger.Error("state database is corrupt", slog.String("path", i.Path), causeOf(i.Details))
-	}
-	if d.o.Damaged != nil {
-		d.o.Damaged(fmt.Errorf("%w: %s", files.ErrCorrupt, i.Path))
-	}
 }
 
 // caughtUp clears the checkpoint error and wakes the writers that wait for a checkpoint.

@@ -195,6 +195,9 @@ func (d *DB) unlessFailing(ctx context.Context, wait func(context.Context) error
 		if ctx.Err() != nil || !errors.Is(err, context.DeadlineExceeded) {
 			return err
 		}
+		if err := d.Damage(); err != nil {
+			return err
+		}
 		select {
 		case <-d.backgroundFailed: // possibly from long ago
 		default:

@@ -3,6 +3,7 @@ package states
 import (
 	"errors"
 	"log/slog"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,9 +43,11 @@ type Options struct {
 	// Failed is called with the error that ended the DB. Failed may be called from any goroutine,
 	// even while Pebble holds its locks.
 	Failed func(error)
-	// Damaged, if not nil, is called when a table fails its checksum. Like Failed, Damaged may be
-	// called under Pebble's locks.
+	// Damaged, if not nil, is called whenever a read or a check finds damage that cannot be repaired. Like
+	// Failed, Damaged may be called under Pebble's locks.
 	Damaged func(error)
+	// Parts are the store's own files, which are checked together with the database.
+	Parts []Part
 	// Flushed is called when a frozen tail has become durable, with the duration of the
 	// checkpoint.
 	Flushed func(f *Frozen, took time.Duration)
@@ -82,7 +85,7 @@ type DB struct {
 	views      atomic.Int32 // the number of open Views
 	compacting atomic.Int32 // the number of running calls of Compact
 
-	// upkeep counts the goroutines that deal with deleted data.
+	// upkeep counts the goroutines that deal with deleted data, and the scrubber.
 	upkeep sync.WaitGroup
 	gaps   *gapReports
 	// reclaim buffers the estimate of garbage for which a search should start. It is empty unless reclaiming is set.
@@ -92,8 +95,11 @@ type DB struct {
 	tableBytes    atomic.Int64
 	// largeFilters is set if the tables' Bloom filters exceed half of the cache.
 	largeFilters atomic.Bool
-	// corrupt holds the paths of the tables whose corruption has been logged.
-	corrupt sync.Map
+
+	catalog *catalog
+	home    os.FileInfo // the result of identify when the DB was opened
+	// found buffers the signal that there is new damage for the scrubber to remember.
+	found chan struct{}
 
 	// kick wakes the checkpointer. The channel checkpointed is closed when the checkpointer exits.
 	kick         chan struct{}
@@ -122,6 +128,9 @@ type DB struct {
 		// when the count drops to zero.
 		users int
 		idle  func()
+		// damage has the known damage by the number of its table, or allParts.
+		damage  map[uint64]error
+		flushed []uint64 // see takeFlushed
 	}
 }
 
@@ -164,9 +173,10 @@ func New(o Options) *DB {
 		o: o, fence: files.NewFence(), started: make(chan struct{}),
 		kick: make(chan struct{}, 1), checkpointed: make(chan struct{}), writing: make(chan struct{}, 1),
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
-		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1),
+		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1), found: make(chan struct{}, 1),
 	}
 	d.mu.room = make(chan struct{})
+	d.mu.damage = make(map[uint64]error)
 	return d
 }
 

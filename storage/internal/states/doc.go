@@ -30,6 +30,13 @@
 // checkpoint, compares each range's live records with the size of its tables, and compacts the ranges that differ.
 // An estimate that is too high therefore costs reads, but rewrites nothing.
 //
+// # Damage
+//
+// A scrub (scrub.go) slowly reads the store's whole directory after each start and then daily, and [DB.Verify]
+// does so at once. Both report damage as a read does, and [DB.Damage] returns it until the file is gone or passes a
+// check. Whatever memory still has is written again instead: Pebble's MANIFEST and small files (catalog.go), and
+// each [Part] that the store can repair. A checkpoint reads its tables back before the tail is dropped.
+//
 // # Failure modes
 //
 //   - A flush or compaction fails: Pebble retries the operation, at most every 50 ms. [DB.Room]

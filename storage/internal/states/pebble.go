@@ -79,8 +79,9 @@ func encodePosition(cluster [16]byte, p Position) []byte {
 
 // Open opens the Pebble database.
 func (d *DB) Open() error {
+	d.catalog = newCatalog(d.fence.SlowFS(d.o.FS), d.o.Dir)
 	d.fs = &pebbleFS{
-		FS: d.fence.SlowFS(d.o.FS), fence: d.fence, dir: d.o.Dir, snapshots: d.o.Snapshots,
+		FS: d.catalog, fence: d.fence, dir: d.o.Dir, snapshots: d.o.Snapshots,
 		failed: d.Fail, spare: d.o.Spare, awaitStart: d.awaitStart,
 	}
 	o := &pebble.Options{
@@ -106,6 +107,7 @@ func (d *DB) Open() error {
 				d.tablesChanged.Store(true)
 				wake.Signal(d.compacted)
 			},
+			FlushEnd:         d.flushEnded,
 			TableStatsLoaded: func(pebble.TableStatsInfo) { d.tablesChanged.Store(true) },
 			DataCorruption:   d.dataCorruption,
 		},
@@ -117,7 +119,7 @@ func (d *DB) Open() error {
 	for i := range o.Levels {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBits)
 	}
-	if err := removeLogs(o.FS, d.o.Dir); err != nil {
+	if err := removeUnneeded(o.FS, d.o.Dir); err != nil {
 		return err
 	}
 	// The default scheduler leaks a goroutine if Open fails. The scheduler used here has no
@@ -125,10 +127,11 @@ func (d *DB) Open() error {
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest()
 	var err error
 	d.pebble, err = isolated(func() (*pebble.DB, error) { return pebble.Open(d.o.Dir, o) })
-	if err != nil && damaged(err) {
-		err = fmt.Errorf("%w: %w", files.ErrCorrupt, err)
+	if err == nil {
+		d.home = d.identify()
+		err = d.catalog.opened()
 	}
-	return errors.Join(err, d.Failure())
+	return errors.Join(asCorrupt(err), d.Failure())
 }
 
 // damaged reports whether an error from pebble.Open means that files are modified, missing or
@@ -139,22 +142,26 @@ func damaged(err error) bool {
 		strings.Contains(err.Error(), "object size mismatch")
 }
 
-// removeLogs deletes Pebble's own write-ahead logs, which are empty. If the logs remained, Open
+// removeUnneeded deletes Pebble's own write-ahead logs, which are empty. If the logs remained, Open
 // would start a flush for each log and wait indefinitely for that flush to succeed [source:
-// open.go].
-func removeLogs(fs vfs.FS, dir string) error {
+// open.go]. It also deletes the OPTIONS, which Open writes again, so that their damage cannot prevent a start.
+func removeUnneeded(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if err != nil && !files.IsNotExist(err) {
 		return fmt.Errorf("list %s: %w", dir, err)
 	}
 	for _, name := range names {
-		if strings.HasSuffix(name, ".log") {
+		if unneeded(name) {
 			if err := fs.Remove(fs.PathJoin(dir, name)); err != nil && !files.IsNotExist(err) {
 				return fmt.Errorf("remove %s: %w", name, err)
 			}
 		}
 	}
 	return nil
+}
+
+func unneeded(name string) bool {
+	return strings.HasSuffix(name, ".log") || strings.HasPrefix(name, "OPTIONS-")
 }
 
 // isolated runs f in a separate goroutine, so that a panic or a Goexit (see pebbleLogger) becomes
@@ -185,14 +192,14 @@ func (d *DB) Load(rows []payload.Row) (p Position, err error) {
 		return p, nil
 	}
 	if err != nil {
-		return p, fmt.Errorf("read state database position: %w", err)
+		return p, fmt.Errorf("read state database position: %w", asCorrupt(err))
 	}
 	defer func() { err = errors.Join(err, closer.Close()) }()
 	if len(value) < 24 || [16]byte(value[:16]) != d.o.Cluster {
 		return p, files.Corrupt(d.o.Dir, 0, "the state database belongs to cluster %x, but the directory belongs to %x", value[:min(16, len(value))], d.o.Cluster)
 	}
 	p = Position{Seq: binary.LittleEndian.Uint64(value[16:]), Note: bytes.Clone(value[24:])}
-	return p, errors.Join(d.loadGarbage(), d.loadRows(rows))
+	return p, errors.Join(asCorrupt(d.loadGarbage()), asCorrupt(d.loadRows(rows)))
 }
 
 func (d *DB) loadRows(rows []payload.Row) (err error) {
@@ -228,7 +235,7 @@ func (d *DB) Pin() error {
 		err = nil
 	}
 	if err != nil {
-		return fmt.Errorf("read states: %w", err)
+		return fmt.Errorf("read states: %w", asCorrupt(err))
 	}
 	count := binary.LittleEndian.AppendUint64(nil, opened+1)
 	if err := d.pebble.Set(metaOpened, count, pebble.NoSync); err != nil {

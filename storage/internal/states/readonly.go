@@ -39,7 +39,7 @@ func OpenReadOnly(fsys vfs.FS, dir string) (*ReadOnly, error) {
 
 // asCorrupt wraps an error, which may be nil, in files.ErrCorrupt if it means that a file is damaged.
 func asCorrupt(err error) error {
-	if err != nil && damaged(err) {
+	if err != nil && !errors.Is(err, files.ErrCorrupt) && damaged(err) {
 		return fmt.Errorf("%w: %w", files.ErrCorrupt, err)
 	}
 	return err

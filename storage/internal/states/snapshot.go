@@ -27,7 +27,12 @@ type Snapshot struct {
 // frozen tail's position, or Pebble's position if there is no frozen tail. Only one request may be
 // pending at a time.
 func (d *DB) Ask(dir string, position uint64) Snapshot {
-	return d.ask(position, func() error { return d.pebble.Checkpoint(dir) })
+	return d.ask(position, func() error {
+		if err := d.checkCatalog(context.Background()); err != nil { // Pebble copies it from the disk
+			return err
+		}
+		return d.pebble.Checkpoint(dir)
+	})
 }
 
 // AskView is like Ask, but requests a View. The View is usable once Wait has returned nil.

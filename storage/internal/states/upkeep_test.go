@@ -344,6 +344,7 @@ func TestSpaceIsFreedWithoutWrites(t *testing.T) {
 			if left > full/10 {
 				t.Errorf("%s: %d of %d bytes are left", how, left, full)
 			}
+			s.idle(scrubDelay) // the scrub reads each table once
 			reads := s.disk.reads.Load()
 			s.idle(time.Hour)
 			if _, later := s.tables(); !slices.Equal(later, names) || s.disk.reads.Load() != reads {

@@ -1,0 +1,5 @@
+//go:build !linux
+
+package files
+
+func evict(uintptr, int64, int64) {}

@@ -1,0 +1,72 @@
+package states
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+)
+
+// addTable flushes a table with one record, and returns its path.
+func (s *testStore) addTable(key, size int) string {
+	value := make([]byte, size)
+	_, _ = s.noise.Read(value)
+	s.takeFlushed()
+	s.check(errors.Join(s.pebble.Set(appendStateKey(nil, 0, numbered(key)), value, pebble.NoSync), s.pebble.Flush()))
+	s.idle(time.Millisecond)
+	return s.dir + "/" + tableName(s.takeFlushed()[0])
+}
+
+func (s *testStore) spoil(path string) {
+	f, err := s.disk.OpenReadWrite(path, vfs.WriteCategoryUnspecified)
+	s.check(err)
+	_, err = f.WriteAt([]byte("rot"), 10)
+	s.check(errors.Join(err, f.Close()))
+}
+
+// TestScrubContinues never lets a store run for long enough to read all of its tables.
+func TestScrubContinues(t *testing.T) {
+	t.Parallel()
+	withStore(t, func(s *testStore) {
+		const tables = 5
+		var oldest string
+		for key := range 1 + tables {
+			s.check(s.pebble.Compact(s.tb.Context(), []byte{0}, []byte{0xff}, false)) // keeps the tables apart
+			path := s.addTable(key, scrubBurst)
+			if key == 0 {
+				oldest = path
+			}
+		}
+		s.spoil(oldest)
+		starts := 0
+		for ; starts <= tables && s.Damage() == nil; starts++ {
+			s.shut()
+			s.open()
+			s.start()
+			s.idle(scrubDelay + 5*time.Second*scrubBurst/scrubRate/2)
+		}
+		if starts < 2 || s.Damage() == nil {
+			t.Errorf("after %d starts, the known damage is %v", starts, s.Damage())
+		}
+	})
+}
+
+func TestDamageSlowsCompactionsDown(t *testing.T) {
+	t.Parallel()
+	withStore(t, func(s *testStore) {
+		s.spoil(s.addTable(0, 100))
+		for range 4 {
+			s.addTable(0, 100)
+		}
+		before := s.disk.reads.Load()
+		s.idle(time.Minute)
+		if reads := s.disk.reads.Load() - before; reads > 1000 || s.lastCheckpointError() == nil {
+			t.Errorf("%d reads in a minute, and the last compaction has ended with %v", reads, s.lastCheckpointError())
+		}
+		if _, err := s.Compact(s.tb.Context()); err == nil {
+			t.Error("a damaged table was compacted")
+		}
+	})
+}
