@@ -3,17 +3,14 @@ package node
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"math"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 	"weak"
 
 	"github.com/quern-io/quern/internal/node/health"
-	"github.com/quern-io/quern/internal/text/secret"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -162,14 +159,8 @@ func (n *Node) storeFacts() health.StoreFacts {
 
 // Diagnose returns the node's profiles, metrics, recent log and settings.
 func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagnoseRequest) (*quernv1.MaintenanceServiceDiagnoseResponse, error) {
-	var b strings.Builder
-	c := &n.cfg
-	fmt.Fprintf(&b, "store %s\nreads %s\ndata %s\nconsul %s\ncluster %s\nnode %s\nshards %d\nresident-limit %d\n",
-		secret.Hide(c.Store), c.Reads, c.DataDir, secret.Hide(c.Consul), c.Cluster, c.Node, n.info.Shards, c.ResidentLimit)
-	fmt.Fprintf(&b, "memory-budget %d\nmax-followers %d\ntask-limit %d\nidempotency-retention %v\n", c.MemoryBudget, c.MaxFollowers, c.TaskLimit, c.IdempotencyRetention)
-	fmt.Fprintf(&b, "strict %t\n", c.Strict)
-	fmt.Fprintf(&b, "listen %s\nhttp %s\nadvertise %s\ntls %t\nallow-plaintext %t\naccess %t\n",
-		c.Listen, c.HTTP, c.Advertise, c.TLSCert != "", c.AllowPlaintext, c.Access != "")
-	fmt.Fprintf(&b, "backup-dir %s\nbackup-every %v\nbackup-keep %d\nbackup-continuous %t\n", n.backupTarget, c.BackupEvery, c.BackupKeep, c.BackupContinuous)
-	return health.Diagnose(ctx, in.GetProfileSeconds(), c.Metrics, n.log, b.String())
+	c := n.cfg
+	c.Shards = n.info.Shards
+	c.BackupDir = n.backupTarget.String()
+	return health.Diagnose(ctx, in.GetProfileSeconds(), c.Metrics, n.log, c.settings())
 }
