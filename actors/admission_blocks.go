@@ -39,7 +39,7 @@ type blockTurn struct {
 	blocked bool
 }
 
-func (blockTurn) needs() needs { return 0 }
+func (blockTurn) needs() needs { return needsReserve }
 
 func (t blockTurn) turn(s *shard, _ *grain, c *call) {
 	if !s.blocks.Loaded() {
@@ -51,7 +51,5 @@ func (t blockTurn) turn(s *shard, _ *grain, c *call) {
 		c.complete(err)
 		return
 	}
-	c.epoch = s.ownership.epoch()
-	c.wrote = true
-	s.gate.answer(nil, dirty, c, nil)
+	s.gate.answerSwitch(dirty, c)
 }

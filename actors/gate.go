@@ -283,9 +283,11 @@ func (gt *gate) undoAll(q *waitQueue, err error) {
 	s := gt.shard
 	var again callList
 	onlyJointFailed := errors.Is(err, storage.ErrJoint)
+	diskFull := errors.Is(err, storage.ErrFull)
 	calls := q.take()
 	for c := calls.pop(); c != nil; c = calls.pop() {
-		if onlyJointFailed && c.repeatable() {
+		switchAgain := c.needs&needsReserve != 0 && (diskFull || onlyJointFailed)
+		if switchAgain || (onlyJointFailed && c.repeatable()) {
 			c.wrote = false
 			c.numbered = false
 			c.client = nil
@@ -384,6 +386,17 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	if s.rt.traces(c.info) {
 		s.meter.traceCommit(c, err)
 	}
+}
+
+// answerSwitch is like answer for an operator's switch. A full disk refuses a switch that shares its commit with
+// other writes. The switch then runs again right after the rollback, and lets no further turn into its commit.
+func (gt *gate) answerSwitch(flags grainFlags, c *call) {
+	c.epoch = gt.shard.ownership.epoch()
+	c.wrote = true
+	if c.rollbacks > 0 && flags&dirty != 0 {
+		gt.fill()
+	}
+	gt.answer(nil, flags, c, nil)
 }
 
 // sharedSlices is the maximum number of slices of batches that wait at the gate as one call.

@@ -32,19 +32,17 @@ func (r *Runtime) PausedShards() (n int) {
 // pauseTurn is the work that pauses or resumes the shard's grains.
 type pauseTurn struct{ paused bool }
 
-func (pauseTurn) needs() needs { return 0 }
+func (pauseTurn) needs() needs { return needsReserve }
 
 func (t pauseTurn) turn(s *shard, _ *grain, c *call) {
 	if s.mail.awaitOutbox(c) {
 		return
 	}
-	c.epoch = s.ownership.epoch()
-	c.wrote = true
 	pending, changed := s.outbox.SetPaused(t.paused)
 	if changed && !t.paused {
 		s.timers.Again() // a pause that was never stored ends immediately
 	}
-	s.gate.answer(nil, flagsOf(pending), c, nil)
+	s.gate.answerSwitch(flagsOf(pending), c)
 }
 
 // suspended reports whether no message may be processed now. A message that is skipped is found

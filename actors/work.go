@@ -39,6 +39,8 @@ const (
 	needsNoReply
 	// needsRepeat means that the turn must run again if it is rolled back for the sake of another shard.
 	needsRepeat
+	// needsReserve means that the turn must succeed on a full disk; see gate.answerSwitch.
+	needsReserve
 )
 
 // assign makes the call run w instead of an operation.

@@ -84,14 +84,14 @@ func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
 
 var sessionPrefix = record.AppendKindPrefix(nil, record.TableState, idempotency.SessionKindName)
 
-// isBookkeeping reports whether a record is one of the small ones that a deletion may have to write. The end
-// of a purge counts as a deletion of data.
+// isBookkeeping reports whether a record is one of the small ones that a deletion may have to write, or an
+// operator's switch. The end of a purge counts as a deletion of data.
 func isBookkeeping(r *storage.Record) bool {
 	switch r.Key[0] {
 	case record.TableTimer:
 		return !r.Delete || !bytes.HasPrefix(r.Key, record.PurgeMarks())
 	case record.TableGuard, record.TableGarbage, record.TableDecisions, record.TableTaken,
-		record.TablePause, record.TableShape, record.TableMarker, record.TableLineage, record.TableLost:
+		record.TablePause, record.TableBlocks, record.TableShape, record.TableMarker, record.TableLineage, record.TableLost:
 		return true
 	default:
 		return bytes.HasPrefix(r.Key, sessionPrefix)

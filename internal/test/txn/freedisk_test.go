@@ -4,8 +4,10 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -54,6 +56,7 @@ func hoarders() *grains.Kind {
 // fillDisk makes the store behave like one that has only its reserve of space left.
 func (r *rig) fillDisk() {
 	r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+		time.Sleep(time.Millisecond)
 		if storage.IsShrinking(c.Context) {
 			return c.Do()
 		}
@@ -135,6 +138,55 @@ func TestFullDiskTakesOnlyWhatFreesIt(t *testing.T) {
 			}, hoarders())
 		})
 	}
+}
+
+// TestSwitchesWorkOnAFullDisk has callers who keep the store busy with commits that it refuses.
+func TestSwitchesWorkOnAFullDisk(t *testing.T) {
+	t.Parallel()
+	inEachWay(t, func(t *testing.T, r *rig) {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		var callers sync.WaitGroup
+		defer callers.Wait()
+		defer cancel()
+		r.fillDisk()
+		for i := range 8 * shards {
+			callers.Go(func() {
+				for ; ctx.Err() == nil; time.Sleep(time.Duration(100+i) * time.Microsecond) {
+					if _, err := add.Call(ctx, r, fmt.Sprint("caller", i), 1); err == nil {
+						t.Error("a write has used the reserve")
+					}
+				}
+			})
+		}
+		block := func(key, method string) error {
+			_, err := r.Block(ctx, &quernv1.MaintenanceServiceBlockRequest{Kind: "Account", Key: key, Method: method})
+			return err
+		}
+		for i, change := range []func() error{
+			func() error { return r.PauseGrains(ctx) },
+			func() error { return r.ResumeGrains(ctx) },
+			func() error { return block(ann, "") },
+			func() error { return block("", "Wipe") },
+			func() error {
+				_, err := r.Unblock(ctx, &quernv1.MaintenanceServiceUnblockRequest{Kind: "Account", Key: ann})
+				return err
+			},
+			func() error { return r.SetReadOnly(ctx, true) },
+			func() error { return r.SetReadOnly(ctx, false) },
+			func() error { return r.SetReadOnly(ctx, true) },
+		} {
+			bubble.Pass(5 * time.Millisecond)
+			if err := change(); err != nil {
+				t.Fatalf("switch %d: %v", i, err)
+			}
+		}
+		cancel()
+		callers.Wait()
+		r.deploy(hoarders())
+		if _, err := add.Call(t.Context(), r, amy, 1); !errors.Is(err, failure.ReadOnly) {
+			t.Errorf("after a restart, a write got %v", err)
+		}
+	}, hoarders())
 }
 
 func dropReminder(ctx context.Context, r *rig) error {
