@@ -61,8 +61,10 @@ func get(t *testing.T, s *server.Server, path string, headers ...string) page {
 func TestConsoleFiles(t *testing.T) {
 	t.Parallel()
 	s := start(t, &fake{})
-	if r := get(t, s, "/"); r.code != http.StatusFound || r.header.Get("Location") != "/console/" {
-		t.Errorf("/ leads to %q with %d", r.header.Get("Location"), r.code)
+	for _, path := range []string{"/", "/console"} {
+		if r := get(t, s, path); r.code != http.StatusFound || r.header.Get("Location") != "./console/" {
+			t.Errorf("%s leads to %q with %d, want a location that also works below a prefix", path, r.header.Get("Location"), r.code)
+		}
 	}
 	err := fs.WalkDir(os.DirFS("internal/web/console"), ".", func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() {
@@ -124,6 +126,9 @@ func TestForeignPages(t *testing.T) {
 		code, body := ask(t, s, host, "Origin", "http://"+host)
 		if own && code != http.StatusOK || !own && (code != http.StatusForbidden || !strings.Contains(body, "--advertise")) {
 			t.Errorf("a page of %s got %d %s", host, code, body)
+		}
+		if code, _ := ask(t, s, host, "Origin", "https://"+host, "Sec-Fetch-Site", "same-origin"); code != http.StatusOK {
+			t.Errorf("a page of %s behind a proxy with TLS got %d", host, code)
 		}
 		if code, _ := ask(t, s, host); code != http.StatusOK {
 			t.Errorf("a program that asked for %s got %d", host, code)

@@ -54,13 +54,18 @@ func (rt *Routes) addConsole(s *Site) {
 	c := &console{site: s, version: tagOf(sum.Sum(nil))}
 	rt.mux.Handle("GET "+consolePath+"activity", rt.needs(access.NeedOf(quernv1.MaintenanceService_Activity_FullMethodName), c.serveActivity))
 	rt.mux.HandleFunc("GET "+consolePath, c.serveFile)
-	rt.mux.HandleFunc("/{$}", func(w http.ResponseWriter, r *http.Request) {
-		if r.Method != http.MethodGet {
-			http.NotFound(w, r)
-			return
-		}
-		http.Redirect(w, r, consolePath, http.StatusFound)
-	})
+	rt.mux.HandleFunc("/{$}", redirectToConsole)
+	rt.mux.HandleFunc("GET "+strings.TrimSuffix(consolePath, "/"), redirectToConsole)
+}
+
+// redirectToConsole sends a relative location, unlike http.Redirect, because a proxy may have removed a prefix.
+func redirectToConsole(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodGet && r.Method != http.MethodHead {
+		http.NotFound(w, r)
+		return
+	}
+	w.Header().Set("Location", "."+consolePath)
+	writeText(w, http.StatusFound, "see ."+consolePath)
 }
 
 func tagOf(sum []byte) string { return `"` + hex.EncodeToString(sum[:8]) + `"` }

@@ -40,7 +40,8 @@ func localOnly(bound, named string, next http.Handler) http.Handler {
 
 // ownPages rejects browser requests for a host name that a third party could have registered.
 // Names in the node's own domains are accepted. A request over TLS is always accepted, because the
-// browser has verified the node's certificate, which rules out DNS rebinding. If the node has
+// browser has verified the node's certificate, which rules out DNS rebinding. If a proxy ends the TLS, the
+// header Sec-Fetch-Site shows it: browsers send it only over TLS or to localhost, and pages cannot set it. If the node has
 // access rules, a request with a token is also accepted, because a rebinding page has no token.
 // A request from an allowed origin, or for the host of one, is accepted too, because a rebinding
 // page has a host name of its own.
@@ -49,7 +50,8 @@ func (s *Site) ownPages(rt *Routes, next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// A browser sends no Origin header with a GET to the page's own origin.
 		page := r.Header.Get("Origin") != "" || strings.HasPrefix(r.URL.Path, consolePath) || rt.wantsEvents(r)
-		trusted := r.TLS != nil || (rt.cfg.Control.Access != nil && r.Header.Get("Authorization") != "") || s.allowsOrigin(r) || s.allowsHost(r)
+		secure := r.TLS != nil || r.Header.Get("Sec-Fetch-Site") != ""
+		trusted := secure || (rt.cfg.Control.Access != nil && r.Header.Get("Authorization") != "") || s.allowsOrigin(r) || s.allowsHost(r)
 		if !page || trusted || ownHost(hostOf(r.Host), domains) {
 			next.ServeHTTP(w, r)
 			return
