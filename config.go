@@ -89,6 +89,10 @@ type Config struct {
 	// Node is the node's name, which defaults to the host name. The name consists of 1 to 255
 	// printable ASCII characters without spaces.
 	Node string
+	// Zone names the node's availability zone or rack, with the same characters as Node. The replicated
+	// store spreads its voters over the zones, so that it survives the loss of one in three. The other
+	// stores ignore it.
+	Zone string
 	// Access is the path of the access file, which defines who may do what through the gRPC and
 	// HTTP listeners. The file is reloaded when it changes; docs/reference/access.md describes its format.
 	// Without an access file, anyone who can reach a listener has full access. Direct calls on the

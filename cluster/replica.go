@@ -20,6 +20,8 @@ type Replica struct {
 	// Founder is Record.Founders[0] of the replica's store, or zero if it is unknown. It tells the
 	// replicas of a restored store from those of the original.
 	Founder uint64
+	// Zone names the nodes that may fail together with this one. It is empty if it is unknown.
+	Zone string
 }
 
 // Candidate is a node that is waiting for other nodes to bootstrap a replicated store together

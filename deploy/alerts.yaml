@@ -25,14 +25,14 @@ groups:
 
       - alert: QuernReplicaAway
         expr: >-
-          max by (job, namespace) (quern_store_replicas_away) > 0
+          max by (job, namespace) (quern_store_voters_away) > 0
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} replicas of {{ $labels.job }} are down"
+          summary: "{{ $value }} voters of {{ $labels.job }} are down"
           description: >-
-            The cluster stops serving if it loses a majority of its replicas. Find the node with "quern cluster status"
-            and restart it, with an empty data directory if its disk was lost.
+            The cluster stops serving if it loses a majority of its voters. Find the node with "quern cluster status" and
+            restart it, with an empty data directory if its disk was lost.
 
       - alert: QuernStoreAway
         expr: >-

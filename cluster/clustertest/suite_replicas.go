@@ -16,7 +16,7 @@ func testReplicas(f *fixture) {
 		f.Fatalf("establish: %v", err)
 	}
 	const odd = "node/1?x=%2F#"
-	want := map[string]cluster.Replica{odd: {ID: 1<<64 - 1, Addr: "[::1]:7411", Filled: true, Founder: 1 << 63}, "b": {ID: 2, Addr: "b:1"}}
+	want := map[string]cluster.Replica{odd: {ID: 1<<64 - 1, Addr: "[::1]:7411", Filled: true, Founder: 1 << 63, Zone: "east"}, "b": {ID: 2, Addr: "b:1"}}
 	for node, r := range want {
 		if err := a.PutReplica(f.ctx(), node, r); err != nil {
 			f.Fatalf("PutReplica for node %s: %v", node, err)

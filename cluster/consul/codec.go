@@ -139,10 +139,11 @@ type replicaJSON struct {
 	Addr    string `json:"addr,omitempty"`
 	Filled  bool   `json:"filled,omitempty"`
 	Founder string `json:"founder,omitempty"`
+	Zone    string `json:"zone,omitempty"`
 }
 
 func encodeReplica(r cluster.Replica) ([]byte, error) {
-	return json.Marshal(replicaJSON{formatReplicaID(r.ID), r.Addr, r.Filled, formatReplicaID(r.Founder)})
+	return json.Marshal(replicaJSON{formatReplicaID(r.ID), r.Addr, r.Filled, formatReplicaID(r.Founder), r.Zone})
 }
 
 // decodeReplica returns the zero Replica if the value is invalid.
@@ -156,7 +157,7 @@ func decodeReplica(value []byte) cluster.Replica {
 		return cluster.Replica{}
 	}
 	founder, _ := strconv.ParseUint(in.Founder, 16, 64) // the empty text gives 0
-	return cluster.Replica{ID: id, Addr: in.Addr, Filled: in.Filled, Founder: founder}
+	return cluster.Replica{ID: id, Addr: in.Addr, Filled: in.Filled, Founder: founder, Zone: in.Zone}
 }
 
 type candidateJSON struct {

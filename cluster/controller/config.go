@@ -77,6 +77,9 @@ type Config struct {
 	// if the store can commit. A node with a failing store releases its shards to other nodes.
 	// Failing itself is nil if the store cannot report such failures.
 	Failing func() error
+	// Linger may delay Leave after the shards have been handed over. The view stays current meanwhile, so
+	// the node can still forward calls. Linger must return when its context ends, and may be nil.
+	Linger func(context.Context)
 	// LeftBehind reports whether another member has the authority and the store, while this node's store is failing.
 	// The node then stops its shards even if it cannot reach the authority. LeftBehind must not block, and may be nil.
 	LeftBehind func() bool

@@ -180,6 +180,9 @@ func (ctl *Controller) Leave(ctx context.Context) error {
 	if err := ctl.handOverAll(ctx); err != nil {
 		errs = append(errs, err)
 	}
+	if ctl.cfg.Linger != nil {
+		ctl.cfg.Linger(ctx)
+	}
 	ctl.stop()
 	ctl.mu.Lock()
 	session := ctl.session

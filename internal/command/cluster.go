@@ -16,11 +16,11 @@ import (
 type clusterCommands struct {
 	Status   statusCommand   `cmd:"" help:"List the nodes, the number of shards that each owns, and the shards that are moving."`
 	Where    whereCommand    `cmd:"" help:"Print which node owns a key."`
-	Drain    drainCommand    `cmd:"" help:"Move a node's shards to other nodes. The node accepts no shards until it restarts or is uncordoned."`
+	Drain    drainCommand    `cmd:"" help:"Move a node's shards and its vote to other nodes. The node accepts no shards until it restarts or is uncordoned."`
 	Cordon   cordonCommand   `cmd:"" help:"Stop assigning new shards to a node, even after it restarts."`
 	Uncordon uncordonCommand `cmd:"" help:"Let a cordoned or drained node accept shards again."`
 	ReadOnly readOnlyCommand `cmd:"" name:"read-only" help:"Make all nodes refuse writes, as before a last backup, or accept them again."`
-	Remove   removeCommand   `cmd:"" help:"Remove the replica of a permanently lost node, so that another node can become a voter."`
+	Remove   removeCommand   `cmd:"" help:"Remove the replica of a node that is gone for good, and wait until its vote has moved."`
 }
 
 type statusCommand struct{ remote }
@@ -58,6 +58,9 @@ type statusNode struct {
 	Leader bool `json:"leader,omitempty"`
 	// AccessUnknown is true if the node has an access file but did not respond.
 	AccessUnknown bool `json:"access_unknown,omitempty"`
+	// Voter is true if the store counts on the replica's vote, whatever the replica's state is.
+	Voter bool   `json:"voter,omitempty"`
+	Zone  string `json:"zone,omitempty"`
 }
 
 type statusMove struct {
@@ -103,7 +106,7 @@ func statusOf(s *quernv1.ClusterServiceStatusResponse) statusResult {
 	for _, n := range s.GetNodes() {
 		r.Nodes = append(r.Nodes, statusNode{
 			n.GetNode(), n.GetAddr(), n.GetState(), n.GetShards(), n.GetKinds(), n.GetAccess(), n.GetAccessEnforced(), n.GetShardsPaused(),
-			n.GetShardsReadOnly(), movesOf(n), receivedOf(n), n.GetReplica(), n.GetLeadsStore(), n.GetAccessUnknown(),
+			n.GetShardsReadOnly(), movesOf(n), receivedOf(n), n.GetReplica(), n.GetLeadsStore(), n.GetAccessUnknown(), n.GetVoter(), n.GetZone(),
 		})
 	}
 	return r
@@ -138,18 +141,27 @@ func (a *app) printStatus(s statusResult) {
 	fmt.Fprintf(a.stdout, "store   %s (%s)\nshards  %d of %d owned\n\n", s.Store, durable, s.ShardsOwned, s.ShardsTotal)
 	t := tabwriter.NewWriter(a.stdout, 0, 0, 2, ' ', 0)
 	replicas := slices.ContainsFunc(s.Nodes, func(n statusNode) bool { return n.Replica != "" })
+	zones := slices.ContainsFunc(s.Nodes, func(n statusNode) bool { return n.Zone != "" })
 	title := "NODE\tADDR\tSTATE\tSHARDS"
+	if zones {
+		title += "\tZONE"
+	}
 	if replicas {
 		title += "\tREPLICA"
 	}
 	fmt.Fprintln(t, title)
 	for _, n := range s.Nodes {
 		fmt.Fprintf(t, "%s\t%s\t%s\t%d", n.Node, n.Addr, n.State, n.Shards)
+		if zones {
+			fmt.Fprintf(t, "\t%s", cmp.Or(n.Zone, "-"))
+		}
 		if replicas {
 			fmt.Fprintf(t, "\t%s", n.Replica)
 		}
 		if n.Leader {
 			fmt.Fprint(t, " (leader)")
+		} else if n.Voter && n.Replica != "votes" && n.Replica != "copy" { // a copy counts only while its vote moves
+			fmt.Fprint(t, " (voter)")
 		}
 		fmt.Fprintln(t)
 	}

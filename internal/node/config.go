@@ -60,6 +60,7 @@ type Config struct {
 	Placement               string
 	Listen, HTTP, Advertise string
 	Consul, Cluster, Node   string
+	Zone                    string
 	Access                  string
 	Secure                  bool
 	TLSCert, TLSKey, TLSCA  string
@@ -141,6 +142,9 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	}
 	if !validNode(c.Node) {
 		return c, nil, fmt.Errorf("%w: invalid node name %q: must be 1 to 255 printable ASCII characters without spaces", ErrConfig, c.Node)
+	}
+	if c.Zone != "" && !validNode(c.Zone) {
+		return c, nil, fmt.Errorf("%w: invalid zone %q: must be 1 to 255 printable ASCII characters without spaces", ErrConfig, c.Zone)
 	}
 	if c.ResidentLimit == 0 {
 		c.ResidentLimit = residentDefault()

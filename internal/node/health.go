@@ -69,7 +69,8 @@ func (n *Node) surveyOthers(ctx context.Context, after map[string]int64) (*quern
 // absentTimeout limits the wait for the nodes that are not in the cluster, most of which are down.
 const absentTimeout = 500 * time.Millisecond
 
-// surveyAbsent returns a report for each of the given nodes that is running although it is not in the cluster.
+// surveyAbsent returns a report for each of the given nodes that is running although it is not in the cluster,
+// and corrects its status.
 func (n *Node) surveyAbsent(ctx context.Context, absent []*quernv1.ClusterNode) []health.Report {
 	ctx, cancel := context.WithTimeout(ctx, absentTimeout)
 	defer cancel()
@@ -80,6 +81,7 @@ func (n *Node) surveyAbsent(ctx context.Context, absent []*quernv1.ClusterNode) 
 			answer, err := n.member.router.AskActivity(ctx, of.GetNode(), of.GetAddr(), math.MaxInt64)
 			if err == nil && answer.GetActivity().GetNode() == of.GetNode() { // another node may have taken the address
 				reports[i] = health.Report{Node: of.GetNode(), Activity: answer.GetActivity()}
+				correctAbsent(of, answer.GetNode())
 			}
 		})
 	}
@@ -152,7 +154,6 @@ func (n *Node) storeFacts() health.StoreFacts {
 		facts.Away = why != nil
 		facts.Stalled = errors.Is(why, storage.ErrFull)
 		facts.CatchingUp, facts.Obstacle = n.member.replica.Progress()
-		facts.ReplicasAway = n.member.replica.OthersAway()
 	}
 	return facts
 }

@@ -192,7 +192,7 @@ func (m *member) start(ctx context.Context) error {
 		Record: m.record(), Store: store, Shards: leased{n.runtime}, Peers: peers{m}, Shared: n.info.Durable, Witness: m.witness() != nil,
 		Copies: m.copies(), Filling: m.replica != nil, Failing: failing, Servers: n.shardServers(), Sick: m.sick, Well: m.well, Network: m.router,
 		StoreLeader: leader, Skew: m.skew, Clock: n.env.SinceBoot, Seed: n.env.Seed, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
-		NextEpoch: n.nextEpoch, Suspects: m.prober.Suspects, LeftBehind: m.prober.LeftBehind, Crowds: m.prober.Crowds,
+		NextEpoch: n.nextEpoch, Suspects: m.prober.Suspects, LeftBehind: m.prober.LeftBehind, Crowds: m.prober.Crowds, Linger: m.replica.AwaitHandover,
 	})
 	if err != nil {
 		return err
@@ -250,12 +250,13 @@ func (m *member) protocolNow(ctx context.Context) (uint32, error) {
 	return record.Protocol, nil
 }
 
-// leave hands this node's shards to other nodes and leaves the cluster.
+// leave hands this node's shards and its vote to other nodes, and leaves the cluster.
 func (m *member) leave(ctx context.Context) error {
 	ctl := m.controller.Load()
 	if ctl == nil {
 		return nil
 	}
+	m.replica.Leave()
 	if err := ctl.Leave(ctx); !errors.Is(err, controller.ErrClosed) { // ErrClosed means that the controller never started
 		return err
 	}

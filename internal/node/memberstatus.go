@@ -32,26 +32,75 @@ func (m *member) describe(nodes []*quernv1.ClusterNode, ask describer) {
 		}
 		all.Go(func() {
 			if reported, err := ask(to.GetNode(), to.GetAddr()); err == nil {
-				to.Shards = min(to.GetShards(), reported.GetShards()) // a lock does not prove that its shard is served
-				to.LeadsStore = reported.GetLeadsStore()
-				to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
-				to.Access = reported.GetAccess()
-				to.AccessEnforced = reported.GetAccessEnforced()
-				to.ShardsPaused = reported.GetShardsPaused()
-				to.ShardsReadOnly = reported.GetShardsReadOnly()
-				to.AccessUnknown = false
-				to.Moves = reported.GetMoves()
-				to.MovesReceived = reported.GetMovesReceived()
-				to.Arrivals = reported.GetArrivals()
-				to.MovePauseMedian, to.MovePauseLongest = reported.GetMovePauseMedian(), reported.GetMovePauseLongest()
-				to.Replica, to.ReplicasBehind = reported.GetReplica(), reported.GetReplicasBehind()
-				to.Backups = reported.GetBackups()
-				to.Release = reported.GetRelease()
-				to.DiskFreeBytes = reported.DiskFreeBytes
+				copyDetails(to, reported)
 			}
 		})
 	}
 	all.Wait()
+}
+
+// describeAbsent asks the nodes whose replicas seem to be away.
+func (m *member) describeAbsent(ctx context.Context, nodes []*quernv1.ClusterNode) {
+	var all sync.WaitGroup
+	for _, to := range nodes {
+		if to.GetReplica() != wire.ReplicaAway {
+			continue
+		}
+		all.Go(func() {
+			if reported, err := m.askNode(ctx, to.GetNode(), to.GetAddr()); err == nil {
+				correctAbsent(to, reported)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// correctAbsent corrects the status of a node that has responded, if its replica seemed to be away. A node
+// leaves Consul while it cannot commit, so all nodes do if there is no majority.
+func correctAbsent(to, reported *quernv1.ClusterNode) {
+	if to.GetReplica() == wire.ReplicaAway {
+		copyDetails(to, reported)
+		to.State, to.Kinds = string(cluster.Joining), reported.GetKinds()
+	}
+}
+
+// askNode has a node describe itself, within describeTimeout. It may be this node.
+func (m *member) askNode(ctx context.Context, name, addr string) (*quernv1.ClusterNode, error) {
+	if name == m.node.cfg.Node {
+		return m.description(), nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
+	defer cancel()
+	return m.router.Describe(ctx, name, addr)
+}
+
+// description returns what this node reports about itself.
+func (m *member) description() *quernv1.ClusterNode {
+	n := m.node
+	self := &quernv1.ClusterNode{Node: n.cfg.Node, Kinds: n.cfg.kindNames(), Shards: uint32(len(n.servedShards()))}
+	n.describeSelf(self)
+	return self
+}
+
+// copyDetails adds the details that a node has reported about itself.
+func copyDetails(to, reported *quernv1.ClusterNode) {
+	to.Shards = min(to.GetShards(), reported.GetShards()) // a lock does not prove that its shard is served
+	to.LeadsStore = reported.GetLeadsStore()
+	to.CpuSeconds, to.MemoryBytes = reported.GetCpuSeconds(), reported.GetMemoryBytes()
+	to.Access = reported.GetAccess()
+	to.AccessEnforced = reported.GetAccessEnforced()
+	to.ShardsPaused = reported.GetShardsPaused()
+	to.ShardsReadOnly = reported.GetShardsReadOnly()
+	to.AccessUnknown = false
+	to.Moves = reported.GetMoves()
+	to.MovesReceived = reported.GetMovesReceived()
+	to.Arrivals = reported.GetArrivals()
+	to.MovePauseMedian, to.MovePauseLongest = reported.GetMovePauseMedian(), reported.GetMovePauseLongest()
+	to.Replica, to.ReplicasBehind = reported.GetReplica(), reported.GetReplicasBehind()
+	to.Backups = reported.GetBackups()
+	to.Release = reported.GetRelease()
+	to.DiskFreeBytes = reported.DiskFreeBytes
+	to.HandingOverVote = reported.GetHandingOverVote()
 }
 
 // describeMoves fills in this node's information about shard moves.
@@ -74,12 +123,13 @@ func (m *member) describeMoves(to *quernv1.ClusterNode) {
 
 // status returns the state of all nodes.
 func (m *member) status(ctx context.Context) *quernv1.ClusterServiceStatusResponse {
-	ctx, cancel := context.WithTimeout(ctx, describeTimeout)
-	defer cancel()
-	return m.statusFrom(func(node, addr string) (*quernv1.ClusterNode, error) { return m.router.Describe(ctx, node, addr) })
+	out := m.statusFrom(func(node, addr string) (*quernv1.ClusterNode, error) { return m.askNode(ctx, node, addr) })
+	m.describeAbsent(ctx, out.GetNodes())
+	return out
 }
 
-// statusFrom is like status, with the given source of the other nodes' details.
+// statusFrom is like status, with the given source of the other nodes' details. It asks only the nodes that Consul
+// lists as running.
 func (m *member) statusFrom(ask describer) *quernv1.ClusterServiceStatusResponse {
 	v := m.seen()
 	out := &quernv1.ClusterServiceStatusResponse{
@@ -106,6 +156,11 @@ func (m *member) statusFrom(ask describer) *quernv1.ClusterServiceStatusResponse
 		}
 	}
 	m.replica.DescribeCluster(out)
+	for _, n := range out.GetNodes() {
+		if n.GetNode() == m.node.cfg.Node && n.GetState() == wire.StateUnreachable {
+			correctAbsent(n, m.description())
+		}
+	}
 	return out
 }
 

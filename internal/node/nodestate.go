@@ -5,15 +5,18 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/node/replica"
+	"github.com/quern-io/quern/internal/sys/wake"
 )
 
 // SetNodeState tells a cluster node to accept shards (ready), to keep its shards but accept no
 // more (cordoned), or to hand its shards to other nodes (draining). SetNodeState can also remove a
 // stopped node. SetNodeState returns when the node has entered the state, or immediately if the
-// node is not running.
+// node is not running. After a drain or a removal, it also waits until the node's vote has moved, if it can.
 func (n *Node) SetNodeState(ctx context.Context, name, state string) error {
 	if n.member == nil {
 		return failure.New(failure.ConditionFailed, "node %s is standalone: there is no other node to move shards to", n.cfg.Node)
@@ -50,7 +53,30 @@ func (m *member) setNodeState(ctx context.Context, name string, state cluster.St
 	if err := m.authority.PutOrder(ctx, name, order); err != nil {
 		return failure.Wrap(err, failure.StoreUnavailable, "Consul did not confirm the new state of node %s; try again: %v", name, err)
 	}
-	return m.awaitState(ctx, to, name, state)
+	if err := m.awaitState(ctx, to, name, state); err != nil || state != cluster.Draining || m.replica == nil {
+		return err
+	}
+	id := m.seen().Replicas[name].ID
+	return awaitVote(ctx, name, func() bool {
+		if !m.replica.VoteShouldMove(id) {
+			return true
+		}
+		reported, err := m.askNode(ctx, name, to.Addr)
+		return err == nil && replica.KeepsVote(reported)
+	})
+}
+
+// votePoll is how often a command checks whether a vote has moved.
+const votePoll = 50 * time.Millisecond
+
+// awaitVote waits until done reports that there is no more reason to wait for the vote of the named node.
+func awaitVote(ctx context.Context, name string, done func() bool) error {
+	for !done() {
+		if !wake.After(votePoll, ctx.Done()) {
+			return failure.New(failure.DeadlineExceeded, "timed out waiting for the vote of node %s to move; the request remains in effect", name)
+		}
+	}
+	return nil
 }
 
 // awaitState waits until the cluster view shows the node in the given state, or until the node is
@@ -105,7 +131,7 @@ const removed cluster.State = "removed"
 // remove drops the replica of a node that is not running.
 func (m *member) remove(ctx context.Context, name string) error {
 	all := m.seen().Replicas
-	if to, _ := m.named(name); to.Passing {
+	if m.runs(ctx, name) {
 		return failure.New(failure.ConditionFailed, "node %s is running: stop it first", name)
 	}
 	if m.replica == nil {
@@ -121,5 +147,18 @@ func (m *member) remove(ctx context.Context, name string) error {
 	if err != nil {
 		return failure.Wrap(err, failure.StoreUnavailable, "Consul did not confirm the removal of node %s; try again: %v", name, err)
 	}
-	return nil
+	return awaitVote(ctx, name, func() bool { return !m.replica.VoteShouldMove(all[name].ID) })
+}
+
+// runs reports whether Consul lists the named node as running, or the node responds at its replica's address.
+func (m *member) runs(ctx context.Context, name string) bool {
+	if to, _ := m.named(name); to.Passing {
+		return true
+	}
+	registered, found := m.seen().Replicas[name]
+	if !found {
+		return false
+	}
+	_, err := m.askNode(ctx, name, registered.Addr)
+	return err == nil
 }

@@ -88,10 +88,7 @@ func (b memberBackend) Describe(ctx context.Context, in *quernv1.PeerServiceDesc
 	if in.GetOnlySpeed() {
 		return b.member.prober.Answer(), nil
 	}
-	self := &quernv1.ClusterNode{Node: b.member.node.cfg.Node}
-	b.member.node.describeSelf(self)
-	self.Shards = uint32(len(b.member.node.servedShards()))
-	out := &quernv1.PeerServiceDescribeResponse{Node: self}
+	out := &quernv1.PeerServiceDescribeResponse{Node: b.member.description()}
 	if in.GetActivity() {
 		out.Activity = b.member.node.activityHere(ctx, in.GetAfterMs())
 	}

@@ -50,7 +50,8 @@ type replicas struct {
 type replicaNode struct {
 	*node.Node
 
-	fs *panickingFS
+	fs   *panickingFS
+	host *memnet.Host
 }
 
 // panickingFS panics when it is asked for the free disk space. The Raft goroutine asks for the
@@ -124,7 +125,7 @@ func (w *replicas) try(cfg node.Config) error {
 	if err == nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.nodes[cfg.Node] = &replicaNode{n, fs}
+		w.nodes[cfg.Node] = &replicaNode{n, fs, host}
 	}
 	return err
 }
@@ -146,6 +147,16 @@ func (w *replicas) open(names ...string) {
 func (w *replicas) close(name string) {
 	w.nodes[name].stop(w.Context())
 	delete(w.nodes, name)
+}
+
+// kill stops nodes without letting them hand over their votes.
+func (w *replicas) kill(names ...string) {
+	for _, name := range names {
+		w.nodes[name].host.Kill()
+	}
+	for _, name := range names {
+		w.close(name)
+	}
 }
 
 // until polls a condition until the condition is true. Use it for conditions that the test
@@ -209,8 +220,7 @@ func testReplicaReadiness(t *testing.T) {
 	w.open("n4")
 	w.ready("n4")
 
-	w.close("n2")
-	w.close("n3")
+	w.kill("n2", "n3")
 	n1 := w.nodes["n1"]
 	w.readyz(n1.HTTPAddr(), http.StatusServiceUnavailable, "no majority")
 	for _, name := range []string{"n2", "n3"} {

@@ -24,7 +24,7 @@ import (
 func (m *member) openReplica(ctx context.Context, canListen func() error) (_ storage.Store, err error) {
 	n := m.node
 	m.replica, err = replica.Open(ctx, replica.Config{
-		Node: n.cfg.Node, Cluster: n.cfg.Cluster, Features: n.env.Features,
+		Node: n.cfg.Node, Cluster: n.cfg.Cluster, Zone: n.cfg.Zone, Features: n.env.Features,
 		Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes, Adjust: n.env.Replica,
 		Registry: m.authority, View: m.seen, BeforeCreate: canListen, Found: m.found,
 		Addr:   func() string { return cmp.Or(n.advertised(), n.cfg.Listen) },

@@ -5,6 +5,9 @@ import quernv1 "github.com/quern-io/quern/messages/quern/v1"
 // StateUnreachable is the state of a member whose health check is failing.
 const StateUnreachable = "unreachable"
 
+// ReplicaAway is the state of a replica whose node does not respond.
+const ReplicaAway = "away"
+
 // Addresses returns the address of each node in a routing table. Tables from older releases also
 // list a node's dead processes, in any order. The address of a dead process is used only if none
 // of the node's processes is reachable.

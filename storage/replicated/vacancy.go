@@ -17,6 +17,8 @@ type vacancy struct {
 	// reaches electionTicks, because the leader may not have heard yet from another replica that was
 	// just added.
 	spare map[uint64]int64
+	// led is set once a heartbeat has arrived.
+	led bool
 	// decided is set once this replica is a voter or has been told that it will not become a voter. The
 	// flag stays set, so that a replica is not taken out of service when the group later needs another
 	// voter. The flag is atomic because callers' goroutines read it.
@@ -37,6 +39,7 @@ func (v *vacancy) prospect(member uint64) uint64 {
 }
 
 func (v *vacancy) observe(heartbeat *raftpb.Message) {
+	v.led = true
 	if heartbeat.GetVote()&voteInProspect == 0 {
 		v.decided.Store(true)
 	}
@@ -44,7 +47,9 @@ func (v *vacancy) observe(heartbeat *raftpb.Message) {
 
 // tick finds the spare learners. The standings are nil except on the leader.
 func (v *vacancy) tick(c *core, all []standing) {
-	if !v.decided.Load() && slices.ContainsFunc(c.members(0), func(m Member) bool { return m.ID == c.self && m.Votes }) {
+	// A replica that has been away may have lost its vote in entries that it has yet to apply.
+	informed := (v.led || c.leader == c.self) && c.applied >= c.votes.agreed
+	if informed && !v.decided.Load() && slices.ContainsFunc(c.members(0), func(m Member) bool { return m.ID == c.self && m.Votes }) {
 		v.decided.Store(true)
 	}
 	before := v.spare

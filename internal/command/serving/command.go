@@ -53,6 +53,7 @@ type Command struct {
 	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
 	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
 	Node          string        `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host name)."`
+	Zone          string        `env:"QUERN_ZONE" placeholder:"NAME" help:"Availability zone or rack of this node. The replicated store spreads its voters over the zones."`
 	Access        string        `env:"QUERN_ACCESS" placeholder:"FILE" local:"" help:"Access file that defines each user's rights. It is reloaded when it changes."`
 	Secure        bool          `env:"QUERN_SECURE" help:"Refuse to start unless the node is secured. The node then needs --tls-cert and an --access file that has 'enforce: true', and must not use --allow-plaintext."`
 	TLSCert       string        `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" local:"" help:"TLS certificate of this node. Enables TLS on both listeners. The TLS files are reloaded when they change."`
@@ -285,7 +286,7 @@ func (k *Command) dataDir() string {
 func (k *Command) config(log *slog.Logger) quern.Config {
 	cfg := quern.Config{
 		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Placement: k.Placement, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
-		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Access: k.Access, Secure: k.Secure,
+		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Zone: k.Zone, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
 		Interceptors: k.Interceptors,
 		Strict:       k.Strict,

@@ -115,6 +115,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: QUERN_NODE
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: QUERN_ZONE # empty before Kubernetes 1.35, which copies this label from the machine
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             - {name: QUERN_ADVERTISE, value: "$(POD_IP):7411"} # the node adds the brackets for IPv6
             - {name: QUERN_LISTEN, value: ":7411"}
             - {name: QUERN_HTTP, value: ":7412"}

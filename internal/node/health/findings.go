@@ -63,11 +63,10 @@ type Facts struct {
 
 // StoreFacts describe the current state of a node's store.
 type StoreFacts struct {
-	Postgres     bool
-	Away         bool     // the store cannot be used
-	Stalled      bool     // it is away because its replica has stopped on a full disk
-	ReplicasAway int      // the number of replicas whose nodes are not running
-	Warnings     []string // the checks that the store cannot make
+	Postgres bool
+	Away     bool     // the store cannot be used
+	Stalled  bool     // it is away because its replica has stopped on a full disk
+	Warnings []string // the checks that the store cannot make
 
 	CatchingUp string // the progress of a replica that is catching up
 	Obstacle   error  // what hinders that replica
@@ -178,9 +177,6 @@ func (f *Facts) findStore(found *findings) {
 	case s.Away && !s.Stalled:
 		found.add(problem.StoreAway, "the store is unreachable: calls fail with STORE_UNAVAILABLE")
 	}
-	if s.ReplicasAway > 0 {
-		found.add(problem.ReplicaAway, "replicas that are down: %d", s.ReplicasAway)
-	}
 }
 
 func ends(remaining time.Duration) string {
@@ -290,6 +286,7 @@ func clusterFindings(s *quernv1.ClusterServiceStatusResponse) (found findings) {
 	if s.GetShardsOwned() < s.GetShardsTotal() {
 		found.add(problem.ShardsWithoutNode, "%d of %d shards have no owner: calls for their keys wait or fail with MOVING", s.GetShardsTotal()-s.GetShardsOwned(), s.GetShardsTotal())
 	}
+	found.findReplicas(s.GetNodes())
 	if len(policies) > 1 {
 		found.add(problem.AccessDiffers, "the nodes have different access rules")
 	}

@@ -88,6 +88,7 @@ func (r *Replica) follow(ctx context.Context) {
 	for {
 		v := r.cfg.View()
 		r.store.Load().Yield(heirs(v))
+		r.store.Load().Drain(v.Self.State == cluster.Draining)
 		if v.Replicas != nil && v.Err == nil {
 			if err := r.learn(ctx, v); err != nil {
 				r.cfg.Logger.DebugContext(ctx, "cannot record the list of replicas", slog.Any("err", err))
@@ -138,7 +139,7 @@ func (r *Replica) warnings(v *controller.View) (all []string) {
 func (r *Replica) learn(ctx context.Context, v *controller.View) error {
 	name := r.cfg.Node
 	r.mu.Lock()
-	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.cfg.Addr(), Filled: r.file.Filled, Founder: v.Record.Founders[0]}
+	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.cfg.Addr(), Filled: r.file.Filled, Founder: v.Record.Founders[0], Zone: r.cfg.Zone}
 	known := maps.Clone(r.file.Peers)
 	r.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, consulTimeout)
@@ -163,6 +164,7 @@ func (r *Replica) learn(ctx context.Context, v *controller.View) error {
 	for _, p := range v.Replicas {
 		ids = append(ids, p.ID)
 	}
+	r.store.Load().SetZones(zones(v))
 	r.store.Load().SetMembers(ids)
 	r.mu.Lock()
 	changed := r.file.setPeers(v.Replicas)

@@ -5,7 +5,7 @@
 // It also rejects a directory that belongs to another node, and replaces a replica that has stopped.
 //
 // A node calls [Open], [Replica.Route] and [Replica.Start], in that order. To shut down, it calls
-// [Replica.Stop], closes the store, and calls [Replica.Close].
+// [Replica.Leave], [Replica.AwaitHandover] and [Replica.Stop], closes the store, and calls [Replica.Close].
 //
 // The tests need a cluster, and are in internal/node/replica_test.go and internal/test/e2e/replicated*_test.go.
 package replica
@@ -43,6 +43,7 @@ const (
 // Config describes a replica and its node. All functions except Adjust are required.
 type Config struct {
 	Node, Cluster string
+	Zone          string           // may be empty
 	Features      cluster.Features // the features that this node supports
 	Dir           string
 	FS            vfs.FS

@@ -11,14 +11,13 @@ import (
 	"github.com/quern-io/quern/storage/replicated"
 )
 
-// These are the states of a node's replica, as the CLI displays them.
+// These are the states of a node's replica, as the CLI displays them. See also wire.ReplicaAway.
 const (
 	replicaVotes   = "votes"   // a voter; a majority of voters acknowledges each commit
 	replicaCopy    = "copy"    // up to date, but not a voter
 	replicaBehind  = "behind"  // missing recent commits
 	replicaFilling = "filling" // catching up
 	replicaFailing = "failing" // unable to commit
-	replicaAway    = "away"    // the replica's node is not running
 )
 
 // state returns the replica's own view of its state.
@@ -65,7 +64,8 @@ func (r *Replica) gauges() map[string]func() float64 {
 			return 0
 		},
 		"quern_store_free_bytes":    r.store.Room,
-		"quern_store_replicas_away": func() float64 { return float64(r.OthersAway()) },
+		"quern_store_replicas_away": func() float64 { return float64(len(r.absent())) },
+		"quern_store_voters_away":   func() float64 { return float64(len(r.absentVoters())) },
 	}
 }
 
@@ -77,17 +77,6 @@ func (r *Replica) register() {
 		set.UnregisterMetric(name) // an earlier node that used this metrics set may have registered the same gauge
 		set.NewGauge(name, value)
 	}
-}
-
-// OthersAway returns the number of replicas whose nodes are not running.
-func (r *Replica) OthersAway() (away int) {
-	v := r.cfg.View()
-	for name := range v.Replicas {
-		if !slices.ContainsFunc(v.Members, func(m cluster.Member) bool { return m.Name == name && m.Passing }) {
-			away++
-		}
-	}
-	return away
 }
 
 // behindEntries is the number of committed Raft log entries that a replica may be missing before
@@ -103,6 +92,7 @@ func (r *Replica) Describe(to *quernv1.ClusterNode) {
 	to.Replica = r.state()
 	to.LeadsStore = r.leads()
 	s := r.store.Load()
+	to.HandingOverVote = r.cfg.View().Self.State == cluster.Draining && !s.HandedOver()
 	for _, m := range s.Members() {
 		if m.ID == s.Member() && m.Votes && to.GetReplica() == replicaCopy {
 			to.Replica = replicaVotes
@@ -113,7 +103,13 @@ func (r *Replica) Describe(to *quernv1.ClusterNode) {
 	}
 }
 
-// DescribeCluster marks the replicas that are behind or down, and adds the nodes that have a
+// KeepsVote takes the description of a draining voter, and reports whether it has given up on handing over its vote.
+// That happens if it or the leader runs an older release.
+func KeepsVote(n *quernv1.ClusterNode) bool {
+	return !n.GetHandingOverVote() && n.GetReplica() != replicaCopy
+}
+
+// DescribeCluster marks the voters and the replicas that are behind or down. It adds the zones, and the nodes that have a
 // replica but are not cluster members. r may be nil.
 func (r *Replica) DescribeCluster(out *quernv1.ClusterServiceStatusResponse) {
 	if r == nil {
@@ -128,7 +124,7 @@ func (r *Replica) DescribeCluster(out *quernv1.ClusterServiceStatusResponse) {
 	for _, n := range out.GetNodes() {
 		switch state := n.GetReplica(); {
 		case n.GetState() == wire.StateUnreachable:
-			n.Replica = replicaAway
+			n.Replica = wire.ReplicaAway
 		case (state == replicaCopy || state == replicaVotes) && slices.Contains(behind, n.GetNode()):
 			n.Replica = replicaBehind
 		}
@@ -136,7 +132,12 @@ func (r *Replica) DescribeCluster(out *quernv1.ClusterServiceStatusResponse) {
 	all := r.cfg.View().Replicas
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		if !there[name] {
-			out.Nodes = append(out.Nodes, &quernv1.ClusterNode{Node: name, Addr: all[name].Addr, State: wire.StateUnreachable, Replica: replicaAway})
+			out.Nodes = append(out.Nodes, &quernv1.ClusterNode{Node: name, Addr: all[name].Addr, State: wire.StateUnreachable, Replica: wire.ReplicaAway})
 		}
+	}
+	voters := r.store.Load().Voters()
+	for _, n := range out.GetNodes() {
+		p := all[n.GetNode()]
+		n.Zone, n.Voter = p.Zone, slices.Contains(voters, p.ID)
 	}
 }

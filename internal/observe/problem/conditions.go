@@ -74,14 +74,14 @@ var (
 
 	ReplicaAway = alerting(Condition{
 		Remedy: `Find the node with "quern cluster status". Unless it reports a problem here, restart it. If its disk is lost, use an empty data ` +
-			"directory.",
+			`directory. If the node is gone for good, run "quern cluster remove".`,
 		Alert: Alert{
 			Name:    "QuernReplicaAway",
-			Expr:    "max by (job, namespace) (quern_store_replicas_away) > 0",
+			Expr:    "max by (job, namespace) (quern_store_voters_away) > 0",
 			For:     "5m",
 			Page:    true,
-			Summary: "{{ $value }} replicas of {{ $labels.job }} are down",
-			Description: `The cluster stops serving if it loses a majority of its replicas. Find the node with "quern cluster status" and restart it, with ` +
+			Summary: "{{ $value }} voters of {{ $labels.job }} are down",
+			Description: `The cluster stops serving if it loses a majority of its voters. Find the node with "quern cluster status" and restart it, with ` +
 				"an empty data directory if its disk was lost.",
 		},
 	})
@@ -676,6 +676,12 @@ var (
 	}
 	PlacementDiffers = &Condition{
 		Remedy: "Start all nodes with the same --placement.",
+	}
+	ZoneMissing = &Condition{
+		Remedy: "Start each node with its --zone.",
+	}
+	ZoneHasMajority = &Condition{
+		Remedy: "Keep a ready node in each of three zones. The votes then spread by themselves, once the leader runs a release that knows zones.",
 	}
 	PostgresCheckOff = &Condition{
 		Remedy: "See the requirements for PostgreSQL in the manual.",

@@ -287,8 +287,14 @@ type ClusterNode struct {
 	LeadsStore bool `protobuf:"varint,22,opt,name=leads_store,json=leadsStore,proto3" json:"leads_store,omitempty"`
 	// The number of the node's shards that refuse writes; see MaintenanceService.SetReadOnly.
 	ShardsReadOnly uint32 `protobuf:"varint,23,opt,name=shards_read_only,json=shardsReadOnly,proto3" json:"shards_read_only,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The zone of the node's replica, or empty if it has none.
+	Zone string `protobuf:"bytes,24,opt,name=zone,proto3" json:"zone,omitempty"`
+	// The store counts on the vote of the node's replica, whatever the replica's state is.
+	Voter bool `protobuf:"varint,25,opt,name=voter,proto3" json:"voter,omitempty"`
+	// The node is draining, and is waiting for its vote to move.
+	HandingOverVote bool `protobuf:"varint,26,opt,name=handing_over_vote,json=handingOverVote,proto3" json:"handing_over_vote,omitempty"`
+	unknownFields   protoimpl.UnknownFields
+	sizeCache       protoimpl.SizeCache
 }
 
 func (x *ClusterNode) Reset() {
@@ -480,6 +486,27 @@ func (x *ClusterNode) GetShardsReadOnly() uint32 {
 		return x.ShardsReadOnly
 	}
 	return 0
+}
+
+func (x *ClusterNode) GetZone() string {
+	if x != nil {
+		return x.Zone
+	}
+	return ""
+}
+
+func (x *ClusterNode) GetVoter() bool {
+	if x != nil {
+		return x.Voter
+	}
+	return false
+}
+
+func (x *ClusterNode) GetHandingOverVote() bool {
+	if x != nil {
+		return x.HandingOverVote
+	}
+	return false
 }
 
 // BackupStatus describes a node's backup target (--backup-dir) and its schedule.
@@ -1142,7 +1169,7 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\adurable\x18\x03 \x01(\bR\adurable\x12+\n" +
 	"\x05nodes\x18\x04 \x03(\v2\x15.quern.v1.ClusterNodeR\x05nodes\x12!\n" +
 	"\fshards_total\x18\x05 \x01(\rR\vshardsTotal\x12!\n" +
-	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\xc5\x06\n" +
+	"\fshards_owned\x18\x06 \x01(\rR\vshardsOwned\"\x9b\a\n" +
 	"\vClusterNode\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x14\n" +
@@ -1169,7 +1196,10 @@ const file_quern_v1_cluster_proto_rawDesc = "" +
 	"\x0fdisk_free_bytes\x18\x15 \x01(\x04H\x00R\rdiskFreeBytes\x88\x01\x01\x12\x1f\n" +
 	"\vleads_store\x18\x16 \x01(\bR\n" +
 	"leadsStore\x12(\n" +
-	"\x10shards_read_only\x18\x17 \x01(\rR\x0eshardsReadOnlyB\x12\n" +
+	"\x10shards_read_only\x18\x17 \x01(\rR\x0eshardsReadOnly\x12\x12\n" +
+	"\x04zone\x18\x18 \x01(\tR\x04zone\x12\x14\n" +
+	"\x05voter\x18\x19 \x01(\bR\x05voter\x12*\n" +
+	"\x11handing_over_vote\x18\x1a \x01(\bR\x0fhandingOverVoteB\x12\n" +
 	"\x10_disk_free_bytes\"\xa6\x02\n" +
 	"\fBackupStatus\x12#\n" +
 	"\revery_seconds\x18\x01 \x01(\x01R\feverySeconds\x12\x12\n" +

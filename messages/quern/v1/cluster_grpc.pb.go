@@ -39,7 +39,7 @@ type ClusterServiceClient interface {
 	// operation, but a client saves a hop by sending it directly to the owner.
 	Routes(ctx context.Context, in *ClusterServiceRoutesRequest, opts ...grpc.CallOption) (*ClusterServiceRoutesResponse, error)
 	// SetNodeState marks a node as ready, cordoned, draining or removed. It returns once the node
-	// has started to act on the change.
+	// has started to act on the change, and the vote of a draining or removed node has moved, if it can.
 	SetNodeState(ctx context.Context, in *ClusterServiceSetNodeStateRequest, opts ...grpc.CallOption) (*ClusterServiceSetNodeStateResponse, error)
 }
 
@@ -105,7 +105,7 @@ type ClusterServiceServer interface {
 	// operation, but a client saves a hop by sending it directly to the owner.
 	Routes(context.Context, *ClusterServiceRoutesRequest) (*ClusterServiceRoutesResponse, error)
 	// SetNodeState marks a node as ready, cordoned, draining or removed. It returns once the node
-	// has started to act on the change.
+	// has started to act on the change, and the vote of a draining or removed node has moved, if it can.
 	SetNodeState(context.Context, *ClusterServiceSetNodeStateRequest) (*ClusterServiceSetNodeStateResponse, error)
 	mustEmbedUnimplementedClusterServiceServer()
 }

@@ -56,6 +56,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_store_recoveries_total", "", "`embedded`: times that the store was reopened after a failed write"},
 	{"quern_store_leader", "", "`replicated`: 1 on the node whose replica is the Raft leader, and 0 on the others"},
 	{"quern_store_replicas_away", "", "`replicated`: replicas that are down"},
+	{"quern_store_voters_away", "", "`replicated`: those of them that are voters"},
 	{"quern_store_server_up", "server", "PostgreSQL in a cluster: 1 while the node can use [the server](servers.md)"},
 	{"quern_store_retries_total", "", "PostgreSQL: retried transactions"},
 

@@ -54,7 +54,7 @@ type ClusterServiceClient interface {
 	// operation, but a client saves a hop by sending it directly to the owner.
 	Routes(context.Context, *v1.ClusterServiceRoutesRequest) (*v1.ClusterServiceRoutesResponse, error)
 	// SetNodeState marks a node as ready, cordoned, draining or removed. It returns once the node
-	// has started to act on the change.
+	// has started to act on the change, and the vote of a draining or removed node has moved, if it can.
 	SetNodeState(context.Context, *v1.ClusterServiceSetNodeStateRequest) (*v1.ClusterServiceSetNodeStateResponse, error)
 }
 
@@ -150,7 +150,7 @@ type ClusterServiceHandler interface {
 	// operation, but a client saves a hop by sending it directly to the owner.
 	Routes(context.Context, *v1.ClusterServiceRoutesRequest) (*v1.ClusterServiceRoutesResponse, error)
 	// SetNodeState marks a node as ready, cordoned, draining or removed. It returns once the node
-	// has started to act on the change.
+	// has started to act on the change, and the vote of a draining or removed node has moved, if it can.
 	SetNodeState(context.Context, *v1.ClusterServiceSetNodeStateRequest) (*v1.ClusterServiceSetNodeStateResponse, error)
 }
 

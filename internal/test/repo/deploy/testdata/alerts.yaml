@@ -22,10 +22,10 @@ tests:
     input_series:
       - {series: 'quern_lease_shards{job="pods", namespace="well"}', values: 256x5}
       - {series: 'quern_placement_shards{job="pods", namespace="well"}', values: 256x5}
-      - {series: 'quern_store_replicas_away{job="pods", namespace="well"}', values: 0x15}
+      - {series: 'quern_store_voters_away{job="pods", namespace="well"}', values: 0x15}
       - {series: 'quern_lease_shards{job="pods", namespace="ill"}', values: 100x5}
       - {series: 'quern_placement_shards{job="pods", namespace="ill"}', values: 256x5}
-      - {series: 'quern_store_replicas_away{job="pods", namespace="ill"}', values: 1x15}
+      - {series: 'quern_store_voters_away{job="pods", namespace="ill"}', values: 1x15}
     promql_expr_test:
       - expr: count by (alertname, namespace) (ALERTS{alertstate="firing"})
         eval_time: 6m
