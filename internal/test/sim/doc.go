@@ -121,6 +121,10 @@
 // one-way cut. It then crashes, a challenge must end its session, and its shards must be served again within
 // seconds. These checks also run if the seed leaves a remainder of 3 when divided by 6.
 //
+// If the seed leaves a remainder of 16 or more when divided by 19, a replicated cluster has three to nine machines in
+// three zones. During the other faults, several are added at once, several stop for good, and a zone loses its power.
+// Afterwards, nine nodes must survive the loss of a zone. Six then get SIGTERM, which must delay no write by 3 s.
+//
 // If the seed is a multiple of 7, most plans go on to change the number of shards. The operator pauses
 // the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
 // the same keys, pass the checks for the calls to the old cluster, and run a second schedule.

@@ -74,7 +74,7 @@ func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterS
 	if err != nil {
 		return nil, err
 	}
-	members, listed, votes, copies := o.world.members(), 0, 0, 0
+	members, listed := o.world.members(), 0
 	for _, s := range status.GetNodes() {
 		switch {
 		case !slices.ContainsFunc(members, func(m *machine) bool { return m.name == s.GetNode() }):
@@ -83,22 +83,17 @@ func (o *operator) settled(ctx context.Context, via *machine) (*quernv1.ClusterS
 			if err := o.order(via, s.GetNode(), "removed"); !errors.Is(err, failure.InvalidField) {
 				return nil, errors.Join(fmt.Errorf("%s was still listed", s.GetNode()), err)
 			}
-		case o.world.servers != nil:
+		case o.world.servers != nil || s.GetReplica() == "votes" || s.GetReplica() == "copy":
 			listed++
-		case s.GetReplica() == "votes":
-			votes++
-		case s.GetReplica() == "copy":
-			copies++
 		}
 	}
-	if o.world.servers != nil {
-		if listed != len(members) {
-			return nil, fmt.Errorf("%d nodes should be listed: %s", len(members), summary(status))
-		}
-		return status, nil
+	if listed != len(members) {
+		return nil, fmt.Errorf("%d nodes should be listed and complete: %s", len(members), summary(status))
 	}
-	if want := min(3+2*(len(members)/5), 5); votes != want || votes+copies != len(members) {
-		return nil, fmt.Errorf("%d nodes should have %d votes: %s", len(members), want, summary(status))
+	if o.world.servers == nil {
+		if err := checkVoters(status); err != nil {
+			return nil, fmt.Errorf("%w: %s", err, summary(status))
+		}
 	}
 	return status, nil
 }

@@ -45,6 +45,8 @@ type plan struct {
 	breaksLinks bool
 	// challenges is true if world.checkTakeover runs even in a small cluster.
 	challenges bool
+	// fleet is true if up to nine machines in three zones come and go; see plan.withFleet.
+	fleet bool
 	// onLeader is true if nearly all processes want the shards on one node.
 	onLeader bool
 	// favorsJoints is true if neither a lack of memory nor a handler that hangs makes transactions use holds.
@@ -203,6 +205,9 @@ func drawPlan(seed uint64) plan {
 		p.maxNodes = largeNodes + 2
 		p.shards = max(p.shards, 16)
 		p.schedule = append(p.schedule, event{at: own.upTo(stormTime), lasts: 6 * time.Second, kind: &countPolls})
+	}
+	if seed%19 >= 16 && !laned && !large {
+		p = p.withFleet()
 	}
 	// With a brief retention, no workload sends messages, and results would expire during the export.
 	if reshards && p.secondSchedule == nil && p.dedup.Retention == 0 {

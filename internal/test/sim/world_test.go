@@ -175,6 +175,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.checkTakeover() &&
 		w.checkSoleOwner() &&
 		w.operator.finishUpgrade() &&
+		w.checkFleet(l) &&
 		l.check() &&
 		l.checkPast() &&
 		w.checkTelemetry() &&
