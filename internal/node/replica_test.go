@@ -21,6 +21,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -373,8 +374,14 @@ func testReplicaFileIsReported(t *testing.T) {
 	if reported("replica.json") {
 		t.Error("a healthy cluster has a finding")
 	}
+	member := w.nodes["n2"].Replica().Member()
 	w.close("n2")
 	if err := w.disk.Remove("n2/replica.json"); err != nil {
+		t.Fatal(err)
+	}
+	// Its registration would prove that the replica belongs to this store.
+	unproven := cluster.Replica{ID: member, Addr: "10.0.0.9:7411"}
+	if err := w.consul.Connect("shop", 0).PutReplica(t.Context(), "n2", unproven); err != nil {
 		t.Fatal(err)
 	}
 	full.Store(true)

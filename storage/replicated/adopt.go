@@ -32,6 +32,9 @@ func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 	if _, err := fs.Stat(dir); files.IsNotExist(err) {
 		return Folder{}, nil
 	}
+	if f := lostFormat(fs, dir); f != nil {
+		return folderOf(f), nil
+	}
 	switch state, names, err := datadir.Inspect(fs, dir); {
 	case err != nil:
 		return Folder{}, err
@@ -44,12 +47,19 @@ func InspectIn(fs vfs.FS, dir string) (Folder, error) {
 	if err != nil {
 		return Folder{}, err
 	}
-	return Folder{Store: f.Store, Cluster: f.ClusterID(), Shards: f.Shards, Member: f.Member}, nil
+	return folderOf(f), nil
+}
+
+func folderOf(f *datadir.Format) Folder {
+	return Folder{Store: f.Store, Cluster: f.ClusterID(), Shards: f.Shards, Member: f.Member}
 }
 
 // MakeDir creates a replica's directory if it is missing, and makes its path durable. MakeDir is
 // for callers that keep their own files in that directory before the replica exists.
 func MakeDir(fs vfs.FS, dir string) error { return files.MakeDir(fs, dir) }
+
+// Unreadable makes the error of a read of such a file match ErrCorrupt, if it means that the file is damaged.
+func Unreadable(err error) error { return files.Unreadable(err) }
 
 // Adopt converts a directory of the embedded store into the directory of a replica. The directory
 // may have been written by an earlier release or by a restore. The store keeps its id and its
@@ -57,7 +67,8 @@ func MakeDir(fs vfs.FS, dir string) error { return files.MakeDir(fs, dir) }
 // receive a copy of the data.
 //
 // If Adopt is interrupted, the directory is intact in either its old or its new form. Adopt
-// returns errors from embedded.Open and from the file system.
+// returns errors from embedded.Open and from the file system. It reads all data first, and returns
+// ErrCorrupt if any is damaged, because no other replica could copy it.
 func Adopt(ctx context.Context, o Options, member uint64) error {
 	return o.withDefaults().dirOptions().adopt(ctx, member)
 }
@@ -74,6 +85,9 @@ func (o dirOptions) adopt(ctx context.Context, member uint64) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close(context.WithoutCancel(ctx))) }()
+	if err := s.Verify(ctx); err != nil {
+		return err
+	}
 	snapshot, err := s.Snapshot(ctx)
 	if err != nil {
 		return err
@@ -87,6 +101,7 @@ func (o dirOptions) adopt(ctx context.Context, member uint64) (err error) {
 // replica the only member of a new store, whose cluster id must never have been used before. The
 // new store has everything that this replica had, which may not include the last acknowledged
 // commits. If Recover is interrupted, the directory is intact in either its old or its new form.
+// Like Adopt, it refuses damaged data.
 func Recover(ctx context.Context, o Options, member uint64, cluster [16]byte) error {
 	return o.withDefaults().dirOptions().recoverStore(ctx, member, cluster)
 }
@@ -104,6 +119,9 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	if cluster == d.id.cluster {
 		return fmt.Errorf("%w: the new store needs a different id, because replicas of the old store may come back", ErrFounding)
 	}
+	if err := d.Verify(ctx); err != nil {
+		return err
+	}
 	if err := applyLog(ctx, d); err != nil {
 		return err
 	}
@@ -118,26 +136,14 @@ func (o dirOptions) recoverStore(ctx context.Context, member uint64, cluster [16
 	return o.refound(dir, identity{cluster, member, d.id.shards})
 }
 
-// Check reads the log and all records of a replica that is not running, as Recover and the new store would. It
-// returns ErrCorrupt if any of them is damaged.
-func Check(ctx context.Context, o Options) (err error) {
+// Check reads all files of a replica that is not running, as Recover would. It returns ErrCorrupt if any of
+// them is damaged.
+func Check(ctx context.Context, o Options) error {
 	d, err := openDir(o.withDefaults().dirOptions())
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, d.Close()) }()
-	for shard := range d.id.shards {
-		err := d.Scan(ctx, states.Range{Shard: shard}, func(_, _ []byte) bool { return true })
-		select {
-		case damage := <-d.Damaged():
-			return damage
-		default:
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return errors.Join(d.Verify(ctx), d.Close())
 }
 
 // applyLog applies all entries in a disk's log. Some of the entries may never have been committed.
@@ -186,7 +192,5 @@ func (o dirOptions) refound(dir string, id identity) error {
 // replace reassigns the directory to the replica with the given identity. The given function
 // creates the new contents.
 func (o dirOptions) replace(id identity, fill func(in string) error) error {
-	f := datadir.New(storeName, id.cluster, id.shards)
-	f.Member = id.member
-	return datadir.Replace(o.fs, o.dir, f, fill)
+	return datadir.Replace(o.fs, o.dir, id.format(), fill)
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"testing"
@@ -80,8 +81,22 @@ func TestRenewNeedsMajority(t *testing.T) {
 		if err := m.all[1].Ready(t.Context()); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := m.all[0].Renew(t.Context(), 4, []uint64{2, 3}); !errors.Is(err, ErrNoMajority) {
-			t.Errorf("with one of three left: %v", err)
+		if _, err := m.all[0].Renew(t.Context(), 4, []uint64{2, 3}); !errors.Is(err, ErrNoMajority) || isClosed(m.all[0].Stopped()) {
+			t.Errorf("with one of three left: %v; the replica reports %v", err, m.all[0].Failing())
+		}
+		m.all = append(m.all, m.network.open(t, newDisks(3, 4)[2], Options{Logger: logger()}))
+		pass(time.Second)
+		go func() {
+			<-m.all[0].Stopped()
+			m.network.cut(3, true)
+		}()
+		dial := m.all[0].options.Dial
+		m.all[0].options.Dial = func(ctx context.Context, to uint64) (net.Conn, error) {
+			pass(time.Millisecond) // lets the cut come first
+			return dial(ctx, to)
+		}
+		if _, err := m.all[0].Renew(t.Context(), 4, []uint64{2, 3}); !errors.Is(err, errNeeded) {
+			t.Errorf("with the third lost at the last moment: %v", err)
 		}
 		if err := m.Close(t.Context()); err != nil {
 			t.Error(err)

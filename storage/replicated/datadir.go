@@ -51,6 +51,8 @@ type dirOptions struct {
 	// retry is the delay between attempts to reopen Pebble after a failure.
 	retry time.Duration
 	logs  logOptions
+	// damage, if not nil, has been found in the directory before. Only the log is then opened.
+	damage error
 }
 
 func (o dirOptions) withDefaults() dirOptions {
@@ -78,6 +80,8 @@ func (o dirOptions) path(name string) string { return o.fs.PathJoin(o.dir, name)
 //	BALLAST               on a tight disk, space that is set aside for a start or for deletions
 //	BALLAST.start         more such space, only for a start
 //	log/00000042.log      the raft log, in frames of package journal
+//	log/END               how far the log was synced
+//	log/ANCHOR            the identity and the last checkpoint, for a start without FORMAT or states/
 //	states/               Pebble, with the state and the configuration as of some entry
 //	image.tmp/, image/    a snapshot received from another replica
 //
@@ -91,6 +95,8 @@ type dirDisk struct {
 	lock  io.Closer
 	space *files.Space
 	log   *entryLog
+	// logOnly is the result of LogOnly.
+	logOnly error
 	// groupFull is the flag room.full of the replica's core, or nil before the core exists.
 	groupFull *atomic.Bool
 
@@ -155,9 +161,7 @@ func createDir(o dirOptions, id identity, voters ...uint64) (err error) {
 	case state == datadir.Foreign:
 		return datadir.NotOurs(o.dir, names)
 	}
-	f := datadir.New(storeName, id.cluster, id.shards)
-	f.Member = id.member
-	return datadir.Create(o.fs, o.dir, f, []string{logDir, statesDir}, func() error { return o.fill(id, o.dir, voters...) })
+	return datadir.Create(o.fs, o.dir, id.format(), []string{logDir, statesDir}, func() error { return o.fill(id, o.dir, voters...) })
 }
 
 // fill creates the log and the state database of a new replica in the given directory.
@@ -218,7 +222,8 @@ func entryIDOf(p states.Position) (entryID, *raftpb.ConfState, error) {
 }
 
 // openDir opens a replica's directory. It returns errors from package datadir and from the file
-// system. ErrCorrupt means that the replica must be rebuilt under a new id.
+// system. ErrCorrupt means that the replica must be rebuilt under a new id, and errStates that it may
+// vote until then; see dirOptions.damage.
 func openDir(o dirOptions) (_ *dirDisk, err error) {
 	o = o.withDefaults()
 	if o.dir, err = datadir.Make(o.fs, o.dir); err != nil {
@@ -235,9 +240,6 @@ func openDir(o dirOptions) (_ *dirDisk, err error) {
 		early: make(chan struct{}, 1),
 	}
 	if err := d.open(); err != nil {
-		if len(d.damaged) > 0 {
-			err = <-d.damaged
-		}
 		if files.IsFull(err) && !errors.Is(err, files.ErrFull) {
 			err = fmt.Errorf("%w: free some disk space: %w", files.ErrFull, err)
 		}
@@ -248,7 +250,7 @@ func openDir(o dirOptions) (_ *dirDisk, err error) {
 }
 
 func (d *dirDisk) open() error {
-	f, err := datadir.Load(d.o.fs, d.o.dir, storeName)
+	f, err := d.o.loadFormat()
 	if err != nil {
 		return err
 	}
@@ -258,17 +260,39 @@ func (d *dirDisk) open() error {
 	if err := errors.Join(d.o.fs.RemoveAll(d.o.path(embedded.SnapshotDir)), d.finishInstall()); err != nil {
 		return err
 	}
+	if d.o.damage != nil {
+		return d.openLogOnly(d.o.damage)
+	}
 	db, err := d.openStates()
 	if err == nil {
-		d.log, err = openLog(d.o.logDirectory(d.id), d.o.logs, d.o.log, d.applied.index)
+		return d.start(db)
 	}
+	err = discard(db, err)
+	if len(d.damaged) > 0 {
+		err = <-d.damaged
+	}
+	if errors.Is(err, ErrCorrupt) {
+		return fmt.Errorf("%w: %w", errStates, err)
+	}
+	return err
+}
+
+// start opens the log after the last applied entry, and starts db. If it fails, it closes db.
+func (d *dirDisk) start(db *states.DB) (err error) {
+	d.log, err = openLog(d.o.logDirectory(d.id), d.o.logs, d.o.log, d.applied.index)
 	if err != nil {
-		db.End(err)
-		return errors.Join(err, db.Close())
+		return discard(db, err)
 	}
 	d.db, d.openedAt = db, d.applied.index
+	d.writeAnchor(db, position(d.applied, d.members))
 	db.Start(states.NewTail(len(d.rows)))
 	return nil
+}
+
+// discard closes a database that has not been started because of err, and returns err.
+func discard(db *states.DB, err error) error {
+	db.End(err)
+	return errors.Join(err, db.Close())
 }
 
 // Identity implements disk.

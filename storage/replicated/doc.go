@@ -154,12 +154,24 @@
 //   - Disks are full: while a majority of the voters have no space beyond the reserve, commits
 //     are Refused with ErrDiskFull. Raises and reads continue, and so do commits with a
 //     [storage.Shrinking] context.
-//   - A checksum in the log or the state database does not match, or a table is missing or
-//     truncated: the replica stops with ErrCorrupt, and Renew rebuilds the replica from the other
-//     replicas. If only lagging replicas need the corrupt entries, the lagging replicas get a
-//     snapshot instead.
-//   - The log contradicts the other replicas, or has entries from a later release: the replica
-//     stops with ErrStopped. Reopen restarts the replica on the same directory.
+//   - The log has entries from a later release, or raft finds it inconsistent: the replica stops with
+//     ErrStopped. Reopen restarts the replica on the same directory.
+//
+// # Damage
+//
+// Whatever a replica cannot read or parse in its directory is damage, and so is a log that ends before its
+// recorded end. The replica stops with ErrCorrupt, and Renew rebuilds it under a new id. A start repairs two
+// kinds of damage in place: it drops log files that only lagging replicas need, and rewrites the format file.
+//
+// Renew waits until the others have a majority and a copy that has just been checked. Raft needs only the
+// log, so until then a replica whose log is whole runs without its state database, from its anchor. It votes
+// and acknowledges entries, but refuses all calls and sends no snapshot. It may win an election, because it may
+// have the longest log, and passes the leadership on once another voter has its entries. A replica whose log
+// is not whole never votes.
+//
+// If a loss goes unnoticed, the group can elect a leader that lacks committed entries. A replica that has them
+// stops with ErrDiverged at the first append, snapshot or barrier that contradicts one. A snapshot from beyond
+// its commit index contradicts none, and replaces them.
 //
 // # Goroutines
 //

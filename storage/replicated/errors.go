@@ -25,6 +25,8 @@ var (
 	// ErrVotersGone is an ErrNoMajority that waiting will not resolve, because too many voters no
 	// longer belong to the cluster.
 	ErrVotersGone = fmt.Errorf("%w, because the disks of too many voters were replaced or removed", ErrNoMajority)
+	// ErrNoIntactCopy is an ErrNoMajority of Renew: no other replica can serve, as far as this one can tell.
+	ErrNoIntactCopy = fmt.Errorf("%w that includes an intact copy", ErrNoMajority)
 	// ErrDisk means that this replica cannot write to its disk.
 	ErrDisk = cause.New(failure.StoreUnavailable, "replicated: this replica cannot write to its disk")
 	// ErrOverloaded means that too much data is already waiting for the other replicas.
@@ -39,11 +41,19 @@ var (
 	// never vote again. The replica must be replaced by a new replica, which gets its data from
 	// the rest of the group.
 	ErrOldFolder = errors.New("replicated: the data directory is an old copy that lacks log entries that this replica has already acknowledged")
+	// ErrDiverged is the reason for ErrStopped if the leader lacks entries that this replica has committed, because
+	// another disk has lost them unnoticed. The directory may be their only copy.
+	ErrDiverged = errors.New("replicated: this replica contradicts the leader, which has lost acknowledged writes")
 	// ErrCrowded is the reason for ErrStopped if the replica needs a snapshot that fits on the disk only in place
 	// of the replica's data. That data is intact, so the replica should be reopened if Renew fails.
 	ErrCrowded = errors.New("replicated: the disk has no room for a snapshot next to the old data")
 	// ErrCorrupt is the reason for ErrStopped if the data is corrupt. The message names the file.
 	ErrCorrupt = files.ErrCorrupt
+
+	// errStates marks an ErrCorrupt of openDir that says nothing about the log.
+	errStates = errors.New("cannot load the state database")
+	// errNeeded refuses a renewal.
+	errNeeded = fmt.Errorf("%w without this replica; its data directory is kept until a majority is available", ErrNoMajority)
 
 	// errOnlyDeletions refuses a commit that does not shrink the store.
 	errOnlyDeletions = fmt.Errorf(`%w (%w): free some disk space, or delete data and run "quern store compact"`, ErrDiskFull, files.ErrFull)

@@ -81,7 +81,7 @@ func (c *core) handedOver() bool {
 // intent returns this replica's own intent.
 func (c *core) intent() intent {
 	switch {
-	case c.handover.stopping:
+	case c.handover.stopping, c.disk.LogOnly() != nil:
 		return stops
 	case c.handover.draining:
 		return drains

@@ -53,6 +53,9 @@ type dirImage struct {
 
 // Image implements disk.
 func (d *dirDisk) Image() (image, error) {
+	if d.logOnly != nil {
+		return nil, d.logOnly
+	}
 	d.asking <- struct{}{}
 	defer func() { <-d.asking }()
 	i, taken, err := d.askImage()
@@ -291,9 +294,9 @@ func (d *dirDisk) install(after entryID) error {
 	}
 	db, err := d.openStates()
 	if err != nil {
-		db.End(err)
-		return errors.Join(err, db.Close())
+		return discard(db, err)
 	}
+	d.writeAnchor(db, position(d.applied, d.members))
 	db.Start(states.NewTail(len(d.rows)))
 	d.replace(db)
 	return nil

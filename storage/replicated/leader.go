@@ -96,7 +96,8 @@ func (s *Store) Yield(to []uint64) {
 // yield transfers the leadership as Store.Yield has requested, or because this replica gives up its vote.
 func (c *core) yield() {
 	h := &c.handover
-	if len(c.heirs)+len(h.successors) == 0 || c.changePending() {
+	damaged := c.disk.LogOnly() != nil // it leads only to pass on its entries, and can send no snapshot
+	if (len(c.heirs)+len(h.successors) == 0 && !damaged) || c.changePending() {
 		return
 	}
 	// Under load, the replicas that were needed for the last commit have all committed entries. Raft lets no
@@ -106,6 +107,9 @@ func (c *core) yield() {
 		return responded && p.Match >= c.hard.GetCommit() && c.votes.reports[id] >= c.changing
 	}
 	heir := func(id uint64, p tracker.Progress) bool {
+		if damaged {
+			return h.intents[id] != stops && able(id, p)
+		}
 		return slices.Contains(c.heirs, id) && h.intents[id] == stays && able(id, p)
 	}
 	successor := func(id uint64, p tracker.Progress) bool { return slices.Contains(h.successors, id) && able(id, p) }

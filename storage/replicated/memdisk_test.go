@@ -411,3 +411,6 @@ func (d *memDisk) Install(r received) error {
 func (d *memDisk) Close() error { return nil }
 
 func (*memDisk) Damaged() <-chan error { return nil }
+
+func (*memDisk) Verify(context.Context) error { return nil }
+func (*memDisk) LogOnly() error               { return nil }

@@ -5,15 +5,26 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/quern-io/quern/storage/internal/datadir"
 )
 
-// Stopped returns a channel that is closed when the replica has stopped; Failing gives the reason.
-// After ErrOldFolder or ErrCorrupt, only Renew helps, and ErrCrowded asks for it too. After any other
-// ErrStopped, Reopen may be enough.
+// Stopped returns a channel that is closed when the replica takes no more part in its group; Failing gives the
+// reason. After ErrOldFolder or ErrCorrupt, only Renew makes it serve again, and ErrCrowded asks for that too.
+// ErrDiverged needs an operator. After any other ErrStopped, Reopen may be enough.
 func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
+
+// Damage returns an ErrCorrupt if the directory is known to be damaged. The replica then refuses all calls, but
+// votes unless it has stopped. Damage does not block.
+func (s *Store) Damage() error {
+	if s.disk != nil && s.disk.LogOnly() != nil {
+		return s.disk.LogOnly()
+	}
+	if why := s.Failing(); errors.Is(why, ErrCorrupt) {
+		return why
+	}
+	return nil
+}
 
 // stopped returns a Store that has already stopped, for a replica that cannot start from its
 // directory.
@@ -33,57 +44,68 @@ func stopped(o Options, why error) (*Store, error) {
 	return s, nil
 }
 
-// Reopen closes the replica and starts it again on the same directory, as a new process would.
+// Reopen closes the replica and starts it again on the same directory, as a new process would. A damaged
+// replica stays damaged, but votes again if its log is whole. If it has already failed to start, the result is s.
 // Reopen returns errors from Close and Open, and may be called again after an error.
 func (s *Store) Reopen(ctx context.Context) (*Store, error) {
+	if s.disk == nil {
+		return s, nil
+	}
 	if err := s.Close(ctx); err != nil {
 		return nil, err
 	}
-	return Open(s.options)
+	return openAfter(s.options, s.Damage())
+}
+
+// Recheck is like Reopen, but reads the whole directory in between, and forgets damage that is gone, such as that
+// of a disk which has failed only for a while.
+func (s *Store) Recheck(ctx context.Context) (*Store, error) {
+	if err := s.Close(ctx); err != nil {
+		return nil, err
+	}
+	d, err := openDir(s.options.dirOptions())
+	if errors.Is(err, errStates) {
+		return openAfter(s.options, err)
+	}
+	if err != nil {
+		return s.Reopen(ctx)
+	}
+	err = errors.Join(d.Verify(ctx), d.Close())
+	if err != nil && !errors.Is(err, ErrCorrupt) {
+		return nil, err
+	}
+	return openAfter(s.options, err)
 }
 
 // Renew closes a replica whose data must no longer be used, and hands its directory over to a new
 // replica, which waits to receive the data from the other replicas. Renew deletes everything in
-// the directory, so another replica must first prove that the group has a majority without the
-// closed replica. Without that proof, Renew returns ErrNoMajority and may be called again.
+// the directory, so another replica must first read all its own data without finding damage, and then
+// prove that the group has a majority without the closed replica.
+//
+// Without those proofs, Renew returns ErrNoMajority, and may be called again. It closes the replica only
+// for the last proof, and only if that is likely to succeed; Stopped tells whether it has.
 func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Store, error) {
-	if err := s.Close(ctx); err != nil {
-		return nil, err
-	}
 	t := newTransport(s.others.id, nil, &s.options)
 	t.group = s.group
 	defer context.AfterFunc(ctx, t.end)()
-	if !slices.ContainsFunc(others, func(id uint64) bool { return t.hasMajority(ctx, id) }) {
-		return nil, fmt.Errorf("%w without this replica; its data directory is kept until a majority is available", ErrNoMajority)
+	current, intact := t.survey(ctx, others)
+	if len(intact) > 0 && s.needed(current) {
+		return nil, errNeeded
+	}
+	i := slices.IndexFunc(intact, func(id uint64) bool { return t.request(ctx, connKey{id, carriesCheck}) == replyIntact })
+	if i < 0 {
+		return nil, fmt.Errorf("%w; this replica's data directory is kept until there is one", ErrNoIntactCopy)
+	}
+	if err := s.Close(ctx); err != nil {
+		return nil, err
+	}
+	if t.request(ctx, connKey{intact[i], carriesBarrier}) != replyIntact {
+		return nil, errNeeded
 	}
 	if err := s.options.dirOptions().renew(member); err != nil {
 		return nil, err
 	}
 	return Open(s.options)
-}
-
-// hasMajority reports whether another replica can pass a barrier, which requires a majority.
-func (t *transport) hasMajority(ctx context.Context, member uint64) bool {
-	f, err := t.open(ctx, connKey{member, carriesBarrier})
-	if err != nil {
-		return false
-	}
-	defer t.close(f.conn)
-	if err = f.conn.SetDeadline(time.Now().Add(stuckTimeout)); err == nil {
-		_, err = f.r.ReadByte()
-	}
-	return err == nil
-}
-
-// proveMajority serves the request that hasMajority sends.
-func (t *transport) proveMajority(f *frames) error {
-	ctx, cancel := context.WithTimeoutCause(context.Background(), failingAfter, ErrNoMajority)
-	defer cancel()
-	if err := t.group.barrier(ctx); err != nil {
-		return err
-	}
-	_, err := f.conn.Write([]byte{1})
-	return err
 }
 
 func (o dirOptions) renew(member uint64) (err error) {
@@ -99,7 +121,7 @@ func (o dirOptions) renew(member uint64) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	f, err := datadir.Load(o.fs, o.dir, storeName)
+	f, err := o.loadFormat()
 	if err != nil {
 		return err
 	}

@@ -109,6 +109,7 @@ func (c *core) nextSave() *save {
 // saved is called when a save is completely on disk.
 func (c *core) saved(s *save) {
 	c.saving = false
+	c.savedCommit = s.hard.GetCommit()
 	if s == c.votes.keeping {
 		c.votes.keeping = nil
 	}

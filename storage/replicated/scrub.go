@@ -14,6 +14,9 @@ import (
 // Verify reads the whole directory now. It returns ErrCorrupt for damage, which it also reports like that of a
 // read. Any other error means that the check is incomplete.
 func (d *dirDisk) Verify(ctx context.Context) error {
+	if d.logOnly != nil {
+		return d.logOnly
+	}
 	return d.reader(ctx)(func(db *states.DB) error { return db.Verify(ctx) })
 }
 

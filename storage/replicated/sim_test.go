@@ -279,8 +279,8 @@ func (s *sim) deliver(loss int) {
 			}
 		}
 		m.core.step(f.Message)
-		if m.core.diskIsOld {
-			s.fail("the disk of member %d lacks what it has acknowledged", m.disk.id.member)
+		if m.core.unfit != nil {
+			s.fail("member %d: %v", m.disk.id.member, m.core.unfit)
 			return
 		}
 		s.flush(m)

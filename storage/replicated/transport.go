@@ -219,7 +219,7 @@ func (t *transport) greet(f *frames, key connKey) error {
 		return err
 	}
 	began := time.Now()
-	own := greeting{key.carries, t.id.cluster, t.id.member, key.member, t.group.origin, t.now(), true}
+	own := greeting{key.carries, t.id.cluster, t.id.member, key.member, t.group.origin, t.now(), true, true}
 	if err := own.write(f.conn); err != nil {
 		return err
 	}
@@ -232,6 +232,7 @@ func (t *transport) greet(f *frames, key connKey) error {
 		return err
 	}
 	f.process, f.resumes = theirs.process, theirs.resumes
+	f.checks = theirs.checks
 	return f.conn.SetDeadline(time.Time{})
 }
 
@@ -283,7 +284,7 @@ func (t *transport) serve(conn net.Conn) error {
 	if err != nil {
 		return err
 	}
-	own := greeting{theirs.carries, t.id.cluster, theirs.from, t.id.member, t.group.origin, t.now(), true}
+	own := greeting{theirs.carries, t.id.cluster, theirs.from, t.id.member, t.group.origin, t.now(), true, true}
 	if err := own.write(conn); err != nil {
 		return err
 	}
@@ -298,7 +299,9 @@ func (t *transport) serve(conn net.Conn) error {
 		f.resumes = theirs.resumes
 		return t.takeImage(f, theirs.from)
 	case carriesBarrier:
-		return t.proveMajority(f)
+		return t.serveBarrier(f)
+	case carriesCheck:
+		return t.serveCheck(f)
 	}
 	for {
 		m, err := f.readMessage()

@@ -22,10 +22,11 @@ import (
 //
 //	 0  8  "\x89QRAFT\r\n"
 //	 8  1  version, 1
-//	 9  1  content: 'U' urgent messages, 'L' log messages, 'I' an image, 'B' a barrier
+//	 9  1  content: 'U' urgent messages, 'L' log messages, 'I' an image, 'B' a barrier, 'C' a check
 //	10  1  the newest entry format that the sender can read, 1
 //	11  1  1 if the sender can resume an image, as every release after 0.6.0 can
-//	12  4  zero
+//	12  1  1 if the sender serves checks, as every release after 0.7.0 does
+//	13  3  zero
 //	16 16  cluster id
 //	32  8  id of the replica that opened the connection
 //	40  8  id of the replica that the connection is meant for
@@ -48,6 +49,7 @@ import (
 //     sender waits for each receipt. Unless both sides can resume, there are no offers and receipts, and the
 //     peer replies with one byte when it has accepted the image.
 //   - A barrier has no frames. The peer replies with one byte when it has passed the barrier.
+//   - A check has no frames either. The peer reads all its data, and replies with single bytes; see vouch.go.
 const (
 	greetingMagic   = "\x89QRAFT\r\n"
 	greetingVersion = 1
@@ -107,6 +109,7 @@ const (
 	carriesLog     byte = 'L'
 	carriesImage   byte = 'I'
 	carriesBarrier byte = 'B'
+	carriesCheck   byte = 'C'
 )
 
 var (
@@ -125,6 +128,7 @@ type greeting struct {
 	process  uint64
 	time     time.Time
 	resumes  bool
+	checks   bool
 }
 
 func (g *greeting) write(w io.Writer) error {
@@ -133,6 +137,9 @@ func (g *greeting) write(w io.Writer) error {
 	b[8], b[9], b[10] = greetingVersion, g.carries, readsEntries
 	if g.resumes {
 		b[11] = 1
+	}
+	if g.checks {
+		b[12] = 1
 	}
 	copy(b[16:], g.cluster[:])
 	binary.LittleEndian.PutUint64(b[32:], g.from)
@@ -152,6 +159,7 @@ func readGreeting(r io.Reader) (g greeting, err error) {
 		return g, fmt.Errorf("%w: it does not speak this protocol", ErrPeer)
 	}
 	g.carries, g.resumes = b[9], b[11] == 1
+	g.checks = b[12] == 1
 	copy(g.cluster[:], b[16:32])
 	g.from = binary.LittleEndian.Uint64(b[32:])
 	g.to = binary.LittleEndian.Uint64(b[40:])
@@ -185,8 +193,8 @@ type frames struct {
 	// the local clock.
 	process uint64
 	ahead   time.Duration
-	// resumes is set if the peer can resume an image.
-	resumes bool
+	// resumes is set if the peer can resume an image, and checks if it serves carriesCheck.
+	resumes, checks bool
 	// padAt is the time from which the next message is padded, or zero if none is.
 	padAt time.Time
 }

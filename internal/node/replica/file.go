@@ -6,8 +6,10 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
+	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"strconv"
@@ -25,11 +27,15 @@ const (
 	// to the replica's own files.
 	fileName = "replica.json"
 	tempName = "replica.json.new"
+
+	blankSum = "00000000"
 )
 
 // replicaFile holds the information about replicas that a node needs while Consul is unavailable.
 type replicaFile struct {
-	ID replicaID `json:"id"`
+	// Sum is the checksum of the file's text with blankSum in its place. Earlier releases ignore and drop it.
+	Sum string    `json:"sum"`
+	ID  replicaID `json:"id"`
 	// Made is true once the replica with this ID has been created. If Made is true but the
 	// directory has no format file, the replica has been lost.
 	Made bool `json:"made,omitempty"`
@@ -72,8 +78,26 @@ func (id replicaID) String() string { return fmt.Sprintf("%016x", uint64(id)) }
 // newID returns a random, nonzero replica ID.
 func newID() replicaID { return replicaID(rand.Uint64()>>1 + 1) }
 
+// loadFile sets r.file. A damaged file is like a missing one, which Replica.learn writes again.
+func (r *Replica) loadFile(ctx context.Context) (err error) {
+	r.file, err = readFile(r.cfg.FS, r.cfg.Dir)
+	if !errors.Is(err, replicated.ErrCorrupt) {
+		return err
+	}
+	r.cfg.Logger.WarnContext(ctx, "replacing a damaged file with what Consul knows; check the disk", slog.Any("err", err))
+	return nil
+}
+
+// setOrigin copies the fields that tell the store from one that was restored from its backups.
+func (f *replicaFile) setOrigin(record cluster.Record) {
+	f.Restored = record.Restored
+	for i, id := range record.Founders {
+		f.Founders[i] = replicaID(id)
+	}
+}
+
 // readFile reads the replicaFile in dir. It returns the zero value if the file does not
-// exist.
+// exist, and also returns replicated.ErrCorrupt if the file is damaged.
 func readFile(fsys vfs.FS, dir string) (f replicaFile, err error) {
 	path := fsys.PathJoin(dir, fileName)
 	file, err := fsys.Open(path)
@@ -85,22 +109,36 @@ func readFile(fsys vfs.FS, dir string) (f replicaFile, err error) {
 		text, err = io.ReadAll(file)
 		err = errors.Join(err, file.Close())
 	}
-	if err == nil {
-		err = json.Unmarshal(text, &f)
+	if err != nil {
+		return f, fmt.Errorf("quern: %s: %w", path, replicated.Unreadable(err))
+	}
+	err = json.Unmarshal(text, &f)
+	if err == nil && f.Sum != "" && f.Sum != checksum(replaceSum(text, f.Sum, blankSum)) {
+		err = errors.New("wrong checksum")
 	}
 	if err != nil {
-		return f, fmt.Errorf("quern: %s: %w", path, err)
+		return replicaFile{}, fmt.Errorf("%w: %s: %w", replicated.ErrCorrupt, path, err)
 	}
 	return f, nil
 }
 
+func checksum(text []byte) string { return fmt.Sprintf("%08x", crc32.ChecksumIEEE(text)) }
+
+// replaceSum relies on the checksum being the first value in the text.
+func replaceSum(text []byte, from, to string) []byte {
+	return bytes.Replace(text, []byte(from), []byte(to), 1)
+}
+
 // write atomically and durably replaces the file in dir.
 func (f *replicaFile) write(fsys vfs.FS, dir string) error {
-	text, err := json.MarshalIndent(f, "", "  ")
+	blank := *f
+	blank.Sum = blankSum
+	text, err := json.MarshalIndent(blank, "", "  ")
 	if err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}
-	content := bytes.NewReader(append(text, '\n'))
+	text = append(text, '\n')
+	content := bytes.NewReader(replaceSum(text, blankSum, checksum(text)))
 	if err := atomicfile.Write(fsys, fsys.PathJoin(dir, fileName), fsys.PathJoin(dir, tempName), content); err != nil {
 		return fmt.Errorf("quern: %w", err)
 	}

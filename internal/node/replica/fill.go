@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
@@ -80,38 +79,6 @@ func (r *Replica) refill(ctx context.Context) {
 	}
 }
 
-// revive replaces a replica that has stopped. Normally revive reopens the replica's directory, as
-// a restart of the process would. If the directory is damaged, is an outdated copy or has no room for a snapshot,
-// or if a recent reopening did not help, revive instead rebuilds the replica from an empty directory. A
-// rebuild requires that the other nodes form a majority. If revive cannot replace the replica yet,
-// it pauses briefly and returns.
-func (r *Replica) revive(ctx context.Context, old *replicated.Store) {
-	why, log := old.Failing(), r.cfg.Logger
-	var (
-		s   *replicated.Store
-		err error
-	)
-	crowded := errors.Is(why, replicated.ErrCrowded)
-	if crowded || errors.Is(why, replicated.ErrOldFolder) || errors.Is(why, replicated.ErrCorrupt) || time.Since(r.reopened) < reopenProbation {
-		if s, err = old.Renew(ctx, uint64(newID()), r.others()); err == nil {
-			log.WarnContext(ctx, "rebuilding this node's replica", slog.Any("reason", why))
-			r.reopened = time.Time{}
-		} else if crowded && ctx.Err() == nil { // the data is intact, and the others may need its vote
-			log.WarnContext(ctx, "keeping this node's old replica", slog.Any("err", err))
-			s, err = old.Reopen(ctx)
-		}
-	} else if s, err = old.Reopen(ctx); err == nil {
-		log.WarnContext(ctx, "this node's replica was reopened", slog.Any("reason", why))
-		r.reopened = time.Now()
-	}
-	if err == nil {
-		r.note(s, false)
-		return
-	}
-	r.logWaiting(ctx, err.Error())
-	wake.After(retryDelay, ctx.Done())
-}
-
 // note makes s this node's replica, and tells Replica.follow to publish the change. ready is true if
 // s has caught up.
 func (r *Replica) note(s *replicated.Store, ready bool) {
@@ -122,6 +89,9 @@ func (r *Replica) note(s *replicated.Store, ready bool) {
 	r.file.Filled = ready || (r.file.Filled && r.file.ID == id)
 	r.file.ID = id
 	r.ready, r.lastReason = ready, ""
+	if ready {
+		r.damage = nil
+	}
 	select {
 	case r.changed <- struct{}{}:
 	default:
@@ -135,6 +105,10 @@ var (
 
 // advised adds instructions for the operator to a store error that waiting will not resolve.
 func advised(err error) error {
+	if errors.Is(err, replicated.ErrDiverged) {
+		return fmt.Errorf("%w. Stop this node and keep a copy of its data directory, which may be the only one with those writes. Then start it with "+
+			"an empty directory, or restore the cluster from the copy; see quern help backup", err)
+	}
 	if errors.Is(err, replicated.ErrVotersGone) {
 		return fmt.Errorf("%w. Bring one of those disks back. If you cannot, stop all nodes and restore from the data directory whose log ends with "+
 			"the highest term (in a tie, the highest entry); see quern help backup", err)
@@ -163,7 +137,7 @@ func (r *Replica) Failing() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	err := r.store.Load().Failing()
-	if !r.ready && !errors.Is(err, replicated.ErrVotersGone) {
+	if !r.ready && !errors.Is(err, replicated.ErrVotersGone) && !errors.Is(err, replicated.ErrStopped) {
 		return errFilling
 	}
 	return advised(err)
@@ -237,7 +211,7 @@ func (r *Replica) missing() string {
 		}
 	}
 	switch why := r.store.Load().Failing(); {
-	case errors.Is(why, replicated.ErrVotersGone):
+	case errors.Is(why, replicated.ErrVotersGone), errors.Is(why, replicated.ErrStopped):
 		return advised(why).Error()
 	case !data:
 		return fmt.Sprintf("cluster %s already has a store, but the data directories of all nodes are empty. Start a node that has the data, "+

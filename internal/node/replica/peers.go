@@ -139,7 +139,11 @@ func (r *Replica) warnings(v *controller.View) (all []string) {
 func (r *Replica) learn(ctx context.Context, v *controller.View) error {
 	name := r.cfg.Node
 	r.mu.Lock()
-	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.cfg.Addr(), Filled: r.file.Filled, Founder: v.Record.Founders[0], Zone: r.cfg.Zone}
+	// If the file was lost, an earlier registration proves that the replica belongs to the cluster's store.
+	if was := v.Replicas[name]; r.file.Founders[0] == 0 && was.ID == uint64(r.file.ID) && was.Founder == v.Record.Founders[0] {
+		r.file.setOrigin(v.Record)
+	}
+	self := cluster.Replica{ID: uint64(r.file.ID), Addr: r.cfg.Addr(), Filled: r.file.Filled, Founder: uint64(r.file.Founders[0]), Zone: r.cfg.Zone}
 	known := maps.Clone(r.file.Peers)
 	r.mu.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, consulTimeout)

@@ -33,9 +33,6 @@ const (
 	// fillCheckInterval is how long a node waits for the store before the node logs why it is
 	// waiting and checks again.
 	fillCheckInterval = 5 * time.Second
-	// reopenProbation is how long a reopened replica must keep running for the reopening to count
-	// as successful. If the replica stops sooner, it is rebuilt from the other replicas.
-	reopenProbation = 10 * time.Minute
 	// These are the values of replicated.Folder.Store for a directory that has data.
 	holdsEmbedded, holdsReplica = "embedded", "replicated"
 )
@@ -79,9 +76,8 @@ type Replica struct {
 	// changed signals to Replica.follow that Replica.file has changes to publish to Consul. The
 	// channel has capacity 1.
 	changed chan struct{}
-	// reopened is when the replica was last reopened. Only the goroutine that runs Replica.fill
-	// accesses this field.
-	reopened time.Time
+	// Only the goroutine that runs Replica.fill accesses revival.
+	revival revival
 	// unsaved is the error of the last write of the replica file. Only the goroutine that runs
 	// Replica.follow accesses this field.
 	unsaved error
@@ -91,6 +87,7 @@ type Replica struct {
 	away       map[uint64]error // the last dial error for each unreachable replica
 	lastReason string           // the last reason logged by logWaiting
 	ready      bool             // the replica has caught up since it was last opened
+	damage     error            // the last damage that was found since the replica was last ready
 	twin       string           // name of another running node that claims the same replica
 }
 
@@ -100,7 +97,7 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 	r := &Replica{cfg: cfg, away: make(map[uint64]error), changed: make(chan struct{}, 1)}
 	has, err := replicated.InspectIn(r.cfg.FS, r.cfg.Dir)
 	if err == nil {
-		r.file, err = readFile(r.cfg.FS, r.cfg.Dir)
+		err = r.loadFile(ctx)
 	}
 	if err == nil && has.Store == holdsReplica {
 		err = cluster.Record{Features: r.file.Features}.Admit(r.cfg.Features)
@@ -182,10 +179,8 @@ func (r *Replica) begin(ctx context.Context, has replicated.Folder) error {
 	if err != nil {
 		return fmt.Errorf("quern: cluster %s, data directory %s: %w", r.cfg.Cluster, r.cfg.Dir, err)
 	}
-	r.file.Restored = max(self.Restored, record.Restored)
-	for i, id := range record.Founders {
-		r.file.Founders[i] = replicaID(id)
-	}
+	record.Restored = max(self.Restored, record.Restored)
+	r.file.setOrigin(record)
 	if err := r.file.write(r.cfg.FS, r.cfg.Dir); err != nil {
 		return err
 	}

@@ -84,16 +84,17 @@ func RemoveIfThere(fs vfs.FS, name string) error {
 	return nil
 }
 
-// Read returns the content of a file, up to limit bytes. A limit of -1 reads the whole file.
+// Read returns the content of a file, up to limit bytes. A limit of -1 reads the whole file. An unreadable
+// file causes ErrCorrupt; see Unreadable.
 func Read(fs vfs.FS, path string, limit int64) (b []byte, err error) {
 	f, err := fs.Open(path)
 	if err != nil {
-		return nil, fmt.Errorf("open %s: %w", path, err)
+		return nil, fmt.Errorf("open %s: %w", path, Unreadable(err))
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
 	info, err := f.Stat()
 	if err != nil {
-		return nil, fmt.Errorf("stat %s: %w", path, err)
+		return nil, fmt.Errorf("stat %s: %w", path, Unreadable(err))
 	}
 	size := info.Size()
 	if limit >= 0 {
@@ -101,7 +102,7 @@ func Read(fs vfs.FS, path string, limit int64) (b []byte, err error) {
 	}
 	b = make([]byte, size)
 	if _, err := io.ReadFull(f, b); err != nil {
-		return nil, fmt.Errorf("read %s: %w", path, err)
+		return nil, fmt.Errorf("read %s: %w", path, Unreadable(err))
 	}
 	return b, nil
 }

@@ -94,7 +94,7 @@ func (f *Directory) Files() ([]File, error) {
 		return nil, files.Corrupt(f.Dir, 0, "the journal is missing")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list %s: %w", f.Dir, err)
+		return nil, fmt.Errorf("list %s: %w", f.Dir, files.Unreadable(err))
 	}
 	all := make([]File, 0, len(numbers))
 	for _, n := range numbers {

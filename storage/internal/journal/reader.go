@@ -23,7 +23,7 @@ type Reader struct {
 func (f *Directory) Read(file File, off int64, seq uint64) (*Reader, error) {
 	in, err := f.FS.Open(file.Path)
 	if err != nil {
-		return nil, err
+		return nil, files.Unreadable(err)
 	}
 	section := io.NewSectionReader(in, off, 1<<62)
 	return &Reader{file: file, in: in, buf: bufio.NewReaderSize(section, 16<<10), off: off, seq: seq}, nil
@@ -58,7 +58,7 @@ func (r *Reader) failed(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return files.Corrupt(r.file.Path, r.off, "the file ends before frame %d", r.seq)
 	}
-	return err
+	return files.Unreadable(err)
 }
 
 // Close closes the file.

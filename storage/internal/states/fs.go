@@ -1,11 +1,13 @@
 package states
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"strings"
 	"sync"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/sys/atomicfile"
@@ -32,6 +34,8 @@ type pebbleFS struct {
 	vfs.FS
 
 	fence *files.Fence
+	// prompt is fenced too, but does not delay its errors.
+	prompt vfs.FS
 	// dir is Pebble's directory, and snapshots is the directory for snapshots.
 	dir, snapshots string
 	// failed is a callback that raises the fence. The callback receives each error before the error
@@ -106,6 +110,10 @@ func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 			f.failed(err)
 		}
 	}
+	if f.PathDir(name) == f.dir && strings.HasSuffix(base, ".log") {
+		// Pebble closes its empty log under its lock, where a delayed error would stop the clock of a simulation.
+		return f.prompt.Create(name, c)
+	}
 	file, err := f.FS.Create(name, c)
 	switch {
 	case f.snapshots != "" && strings.HasPrefix(name, f.snapshots):
@@ -129,6 +137,51 @@ func (f *pebbleFS) OpenDir(name string) (vfs.File, error) {
 		return file, err
 	}
 	return &vitalFile{File: file, name: name, failed: f.failed}, nil
+}
+
+// Open makes Pebble treat a file that cannot be read like one that fails its checksum. So do List and Stat.
+func (f *pebbleFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
+	file, err := f.FS.Open(name, opts...)
+	if err != nil {
+		return nil, asPebbleCorruption(err)
+	}
+	return readFile{file}, nil
+}
+
+func (f *pebbleFS) List(dir string) ([]string, error) {
+	names, err := f.FS.List(dir)
+	return names, asPebbleCorruption(err)
+}
+
+func (f *pebbleFS) Stat(name string) (vfs.FileInfo, error) {
+	info, err := f.FS.Stat(name)
+	return info, asPebbleCorruption(err)
+}
+
+// readFile is open for reading. Pebble uses ReadAt only for tables.
+type readFile struct{ vfs.File }
+
+func (f readFile) Read(p []byte) (int, error) {
+	n, err := f.File.Read(p)
+	return n, asPebbleCorruption(err)
+}
+
+func (f readFile) ReadAt(p []byte, offset int64) (int, error) {
+	n, err := f.File.ReadAt(p, offset)
+	if n < len(p) { // a read can fail by accident, and damage costs a replica all its data
+		n, err = f.File.ReadAt(p, offset)
+	}
+	if n < len(p) && errors.Is(err, io.EOF) { // Pebble reads only within the size that the table had
+		return n, fmt.Errorf("%w: the table ends before offset %d", pebble.ErrCorruption, offset+int64(len(p)))
+	}
+	return n, asPebbleCorruption(err)
+}
+
+func asPebbleCorruption(err error) error {
+	if errors.Is(files.Unreadable(err), files.ErrCorrupt) {
+		return fmt.Errorf("%w: %w", pebble.ErrCorruption, err)
+	}
+	return err
 }
 
 // Lock does nothing. The store's own lock covers Pebble's directory, and a fenced Pebble instance

@@ -81,7 +81,7 @@ func encodePosition(cluster [16]byte, p Position) []byte {
 func (d *DB) Open() error {
 	d.catalog = newCatalog(d.fence.SlowFS(d.o.FS), d.o.Dir)
 	d.fs = &pebbleFS{
-		FS: d.catalog, fence: d.fence, dir: d.o.Dir, snapshots: d.o.Snapshots,
+		FS: d.catalog, fence: d.fence, prompt: d.fence.FS(d.o.FS), dir: d.o.Dir, snapshots: d.o.Snapshots,
 		failed: d.Fail, spare: d.o.Spare, awaitStart: d.awaitStart,
 	}
 	o := &pebble.Options{
@@ -148,7 +148,7 @@ func damaged(err error) bool {
 func removeUnneeded(fs vfs.FS, dir string) error {
 	names, err := fs.List(dir)
 	if err != nil && !files.IsNotExist(err) {
-		return fmt.Errorf("list %s: %w", dir, err)
+		return fmt.Errorf("list %s: %w", dir, files.Unreadable(err))
 	}
 	for _, name := range names {
 		if unneeded(name) {

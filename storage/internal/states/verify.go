@@ -9,7 +9,6 @@ import (
 	"maps"
 	"os"
 	"slices"
-	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -106,12 +105,7 @@ func (d *DB) uncached(ctx context.Context) vfs.FS {
 }
 
 // asDamage is like asCorrupt for the error of an operation that only reads, for which EIO means a bad sector.
-func asDamage(err error) error {
-	if errors.Is(err, syscall.EIO) && !errors.Is(err, files.ErrCorrupt) {
-		return fmt.Errorf("%w: %w", files.ErrCorrupt, err)
-	}
-	return asCorrupt(err)
-}
+func asDamage(err error) error { return asCorrupt(files.Unreadable(err)) }
 
 // confirmed repeats a check that has found damage, because a read can also fail by accident.
 func confirmed(check func() error) error {
