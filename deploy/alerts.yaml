@@ -45,6 +45,16 @@ groups:
             Calls fail with STORE_UNAVAILABLE. Bring back a majority of the nodes or PostgreSQL, or repair the disk named
             in the log. The node then recovers automatically, and no acknowledged write is lost.
 
+      - alert: QuernStoreDamaged
+        expr: >-
+          quern_store_damaged > 0
+        labels: {severity: page}
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged file in its data directory"
+          description: >-
+            "quern top" names the file. Check the disk. A replica is rebuilt from the others, so keep them running. For a
+            single node, restore a backup, or save what is readable with "quern restore DATA --data NEW --skip-damaged".
+
       - alert: QuernDiskNearlyFull
         expr: >-
           quern_store_free_bytes < 2000000000

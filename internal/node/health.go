@@ -145,6 +145,9 @@ func (n *Node) storeFacts() health.StoreFacts {
 	if s, ok := n.store.(interface{ Usable() bool }); ok {
 		facts.Away = !s.Usable()
 	}
+	if s, ok := n.store.(interface{ Damage() error }); ok {
+		facts.Damage = s.Damage()
+	}
 	if s, ok := n.store.(interface{ Room() float64 }); ok {
 		facts.HasDisk = true
 		facts.Room = s.Room()

@@ -162,6 +162,7 @@ func (s *Store) append(g *generation, active *states.Tail, frame []byte) error {
 	if err := g.journal.Sync(); err != nil {
 		return err
 	}
+	g.next = g.journal.Next()
 	s.metrics.sync.UpdateDuration(start)
 	s.metrics.bytes.Add(len(frame))
 	if s.o.hooks.showBeforeSync {

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/observe/invariants"
+	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/sys/atomicfile"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/journal"
@@ -28,9 +29,12 @@ type generation struct {
 	// the frozen tail can therefore delete all earlier files.
 	journal    *journal.Journal
 	frozenFile journalFile // the file of the last tail that was frozen
-	nextFreeze time.Time
-	freezeErr  error
-	retired    bool
+	// The active tail has the changes after the frame numbered base, up to the one before next. The frozen tail
+	// has those after frozenBase.
+	frozenBase, base, next uint64
+	nextFreeze             time.Time
+	freezeErr              error
+	retired                bool
 }
 
 // freezeRetry is the delay before retrying after a journal file could not be created.
@@ -67,8 +71,9 @@ func newGeneration(s *Store) *generation {
 
 // openGeneration opens the directory and replays the journal. It writes the changes that Pebble
 // lacks to a new journal file, and syncs that file before returning. The shard rows found in the
-// directory replace Store.rows. Store.write must be held.
-func (s *Store) openGeneration() (g *generation, err error) {
+// directory replace Store.rows. If the journal is damaged, the memory of the previous generation,
+// which is nil at the start, takes its place. Store.write must be held.
+func (s *Store) openGeneration(previous *generation) (g *generation, err error) {
 	s.space.DropBallast()
 	g = newGeneration(s)
 	defer func() {
@@ -85,9 +90,16 @@ func (s *Store) openGeneration() (g *generation, err error) {
 	if err != nil {
 		return g, err
 	}
-	old := states.NewTail(len(rows))
-	r := replayer{directory: g.directory, position: position.Seq, tail: old, rows: rows}
+	old := []*states.Tail{states.NewTail(len(rows))}
+	r := replayer{directory: g.directory, position: position.Seq, tail: old[0], rows: rows}
 	found, err := r.run()
+	if errors.Is(err, ErrCorrupt) && previous != nil {
+		if tails := previous.tailsAfter(position.Seq); tails != nil {
+			s.o.Logger.Warn("replacing a damaged journal from memory", causeOf(err), problem.DamageRepaired.Recent())
+			old, rows = tails, slices.Clone(s.rows)
+			found, err = previous.end()
+		}
+	}
 	if err != nil {
 		return g, err
 	}
@@ -102,18 +114,39 @@ func (s *Store) openGeneration() (g *generation, err error) {
 		return g, err
 	}
 	s.rows = rows
+	g.base, g.next = position.Seq, g.journal.Next()
 	g.Start(active)
 	return g, nil
 }
 
-// rewrite writes the rows and the latest value of each key in the old tail to a new journal file,
+// tailsAfter returns the tails of an ended generation if they have all changes after a position, and otherwise nil.
+func (g *generation) tailsAfter(position uint64) []*states.Tail {
+	tails, base := g.Tails(), g.base
+	if len(tails) > 1 {
+		base = g.frozenBase
+	}
+	if position < base || position >= g.next {
+		return nil
+	}
+	return tails
+}
+
+// end returns what a replay of an ended generation's acknowledged frames would find.
+func (g *generation) end() (replayed, error) {
+	found := replayed{next: g.next}
+	last, err := g.directory.LastNumber() // a failed rotation or recovery may have added files
+	found.last.Number = max(last, g.journal.Number())
+	return found, err
+}
+
+// rewrite writes the rows and the latest value of each key in each old tail to a new journal file,
 // makes the file durable, and deletes the older files. It returns the tail that corresponds to the
 // new file.
-func (g *generation) rewrite(old *states.Tail, rows []payload.Row, position uint64, found *replayed) (_ *states.Tail, err error) {
+func (g *generation) rewrite(old []*states.Tail, rows []payload.Row, position uint64, found *replayed) (_ *states.Tail, err error) {
 	s := g.s
 	if s.o.hooks.keepOldTail {
 		g.journal, err = g.directory.Resume(found.last, found.next, found.end, s.o.GrowBytes)
-		return old, err
+		return old[0], err
 	}
 	h := journal.Header{Rewritten: true, Number: found.last.Number + 1, First: found.next, Base: position}
 	if g.journal, err = g.directory.Begin(h, s.o.GrowBytes); err != nil {
@@ -141,7 +174,7 @@ type rewriter struct {
 	items   []states.Item
 }
 
-func (w *rewriter) all(old *states.Tail) error {
+func (w *rewriter) all(old []*states.Tail) error {
 	buf := w.begin(len(w.rows)*payload.RowEntrySize + 1)
 	for shard := range w.rows {
 		if w.rows[shard].Epoch != 0 {
@@ -151,6 +184,15 @@ func (w *rewriter) all(old *states.Tail) error {
 	if err := w.finish(buf); err != nil {
 		return err
 	}
+	for _, tail := range old {
+		if err := w.records(tail); err != nil {
+			return err
+		}
+	}
+	return w.finish(append(w.begin(1), payload.End))
+}
+
+func (w *rewriter) records(old *states.Tail) error {
 	for shard := range w.rows {
 		w.items = old.Collect(w.items[:0], uint32(shard))
 		for rest := w.items; len(rest) > 0; {
@@ -165,7 +207,7 @@ func (w *rewriter) all(old *states.Tail) error {
 			rest = rest[n:]
 		}
 	}
-	return w.finish(append(w.begin(1), payload.End))
+	return nil
 }
 
 func (w *rewriter) batch(shard uint32, items []states.Item, size int) error {
@@ -220,6 +262,7 @@ func (g *generation) freeze() error {
 		return err
 	}
 	g.frozenFile = file
+	g.frozenBase, g.base = g.base, file.next-1
 	g.Freeze(slices.Clone(g.s.rows), states.Position{Seq: file.next - 1}, g.journal.Number())
 	return nil
 }

@@ -28,10 +28,16 @@ func newStoreMetrics(set *metrics.Set) *storeMetrics {
 	}
 }
 
-// room registers the gauge of free space. The gauge is computed on demand, so it stays current
-// while nothing is written.
-func (*storeMetrics) room(set *metrics.Set, room func() float64) {
-	const name = "quern_store_free_bytes"
-	set.UnregisterMetric(name) // an earlier store may have registered the gauge in this set
-	set.NewGauge(name, room)
+// registerGauges adds the gauges that are computed on demand, so that they stay current while nothing is written.
+func (s *Store) registerGauges() {
+	damaged := func() float64 {
+		if s.Damage() != nil {
+			return 1
+		}
+		return 0
+	}
+	for name, value := range map[string]func() float64{"quern_store_free_bytes": s.Room, "quern_store_damaged": damaged} {
+		s.o.Metrics.UnregisterMetric(name) // an earlier store may have registered the gauge in this set
+		s.o.Metrics.NewGauge(name, value)
+	}
 }

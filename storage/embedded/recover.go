@@ -76,7 +76,7 @@ func (s *Store) recover() {
 	}
 	pauses := backoff.New(s.o.RetryMin, s.o.RetryMax)
 	for {
-		g, err := s.openGeneration()
+		g, err := s.openGeneration(old)
 		if err == nil {
 			s.install(g)
 			return

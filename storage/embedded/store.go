@@ -104,11 +104,11 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	s.kept.busy = make(chan struct{}, 1)
 	s.mu.changed = make(chan struct{})
-	s.metrics.room(o.Metrics, s.Room)
 	if err := s.start(); err != nil {
 		s.retiring.Wait()
 		return nil, errors.Join(fmt.Errorf("embedded: open %s: %w", o.Dir, advised(asFull(err), o.Dir)), lock.Close())
 	}
+	s.registerGauges()
 	return s, nil
 }
 
@@ -132,7 +132,7 @@ func (s *Store) start() error {
 	if err != nil {
 		return err
 	}
-	g, err := s.openGeneration()
+	g, err := s.openGeneration(nil)
 	if err != nil {
 		return err
 	}

@@ -15,9 +15,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/VictoriaMetrics/metrics"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 )
@@ -27,6 +29,15 @@ type wornFS struct {
 	*vfs.MemFS
 
 	reading atomic.Pointer[func(path string, from, to int64) error]
+	// noCompactions keeps tables from being merged.
+	noCompactions atomic.Bool
+}
+
+func (w *wornFS) Create(path string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if category == "pebble-compaction" && w.noCompactions.Load() {
+		return nil, syscall.ENOSPC
+	}
+	return w.MemFS.Create(path, category)
 }
 
 func (w *wornFS) onRead(f func(path string, from, to int64) error) { w.reading.Store(&f) }
@@ -66,10 +77,13 @@ func (f *wornFile) ReadAt(p []byte, offset int64) (int, error) {
 type wornStore struct {
 	*embedded.Store
 
-	t     *testing.T
-	fs    *wornFS
-	noise *rand.ChaCha8
-	want  map[string]string
+	t       *testing.T
+	fs      *wornFS
+	noise   *rand.ChaCha8
+	want    map[string]string
+	metrics *metrics.Set
+	// failSync makes the next sync of the journal fail.
+	failSync atomic.Bool
 }
 
 // newWornStore returns a store with 200 records in one table, of which the journal has overwritten 20.
@@ -96,7 +110,14 @@ func (s *wornStore) must(err error) {
 
 func (s *wornStore) open(dir string) {
 	s.t.Helper()
-	opened, err := embedded.Open(s.t.Context(), embedded.Options{Dir: dir, FS: s.fs, Shards: 2, CacheBytes: 1 << 20, GrowBytes: -1, MinFreeBytes: -1})
+	fs := faultfs.Wrap(s.fs, func(op, path string) error {
+		if op == "sync" && inJournal(path) && s.failSync.Swap(false) {
+			return syscall.EIO
+		}
+		return nil
+	})
+	s.metrics = metrics.NewSet()
+	opened, err := embedded.Open(s.t.Context(), embedded.Options{Dir: dir, FS: fs, Metrics: s.metrics, Shards: 2, CacheBytes: 1 << 20, GrowBytes: -1, MinFreeBytes: -1})
 	s.must(err)
 	s.Store = opened
 }
@@ -219,6 +240,28 @@ func TestRepairFromMemory(t *testing.T) {
 	}
 }
 
+// TestRecoveryWithDamagedJournal lets a disk that has damaged the journal also fail a sync.
+func TestRecoveryWithDamagedJournal(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"first bit", "middle bit", "removed", "shortened"} {
+		bubble.Subtest(t, kind, func(t *testing.T) {
+			s := newWornStore(t)
+			bubble.Pass(time.Second)
+			harms[kind](s, s.newest("journal/*.log"))
+			s.failSync.Store(true)
+			if v := s.Commit(t.Context(), []storage.Batch{{Shard: 1, Epoch: 1}}); v[0].Status != storage.Unclear {
+				t.Fatalf("the failed commit: %+v", v[0])
+			}
+			bubble.Pass(time.Second)
+			s.stop()
+			s.open("/data")
+			if !maps.Equal(s.records(), s.want) {
+				t.Error("records are missing or out of date")
+			}
+		})
+	}
+}
+
 func TestDamagedTableIsReportedUntilItIsWhole(t *testing.T) {
 	t.Parallel()
 	for kind, harm := range harms {
@@ -247,6 +290,9 @@ func TestDamagedTableIsReportedUntilItIsWhole(t *testing.T) {
 			wantDamage("Verify", s.Verify(t.Context()))
 			bubble.Pass(2 * time.Minute)
 			wantDamage("later", s.Damage())
+			if got := s.metrics.GetOrCreateGauge("quern_store_damaged", nil).Get(); got != 1 {
+				t.Errorf("quern_store_damaged is %v", got)
+			}
 			if kind == "middle bit" { // in place, because a compaction has the file open
 				harm(s, table)
 			} else {

@@ -67,6 +67,7 @@ type StoreFacts struct {
 	Away     bool     // the store cannot be used
 	Stalled  bool     // it is away because its replica has stopped on a full disk
 	Warnings []string // the checks that the store cannot make
+	Damage   error    // the known damage in the data directory
 
 	CatchingUp string // the progress of a replica that is catching up
 	Obstacle   error  // what hinders that replica
@@ -155,6 +156,12 @@ func (f *Facts) findAccess(found *findings) {
 
 func (f *Facts) findStore(found *findings) {
 	s := f.Store
+	switch {
+	case s.Damage != nil && f.View != nil:
+		found.add(problem.ReplicaDamaged, "the replica is damaged: %v", s.Damage)
+	case s.Damage != nil:
+		found.add(problem.StoreDamaged, "the data directory is damaged: %v", s.Damage)
+	}
 	switch {
 	case s.Stalled:
 		found.add(problem.ReplicaStalled, "the disk is full: the node has stopped copying the data, and owns no shards")

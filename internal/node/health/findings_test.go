@@ -1,6 +1,7 @@
 package health
 
 import (
+	"io"
 	"math"
 	"slices"
 	"strings"
@@ -61,6 +62,7 @@ func TestFindingsOfFacts(t *testing.T) {
 		{Facts{Store: StoreFacts{Postgres: true, Away: true}}, "the store is unreachable, is read-only"},
 		{Facts{Store: StoreFacts{Away: true}}, "the store is unreachable: calls fail"},
 		{Facts{Store: StoreFacts{Away: true, CatchingUp: "3 MB are copied"}}, "the replica is catching up: 3 MB are copied"},
+		{Facts{Store: StoreFacts{Damage: io.ErrUnexpectedEOF}}, "the data directory is damaged: unexpected EOF"},
 		{Facts{Store: StoreFacts{HasDisk: true, Room: 3e9}}, ""},
 		{Facts{Store: StoreFacts{HasDisk: true, Room: 1.5e9}}, "the disk is nearly full: writes will be rejected after another 1.5 GB"},
 		{Facts{Shards: 21, PausedShards: 21}, "all messages, reminders and tasks are paused"},

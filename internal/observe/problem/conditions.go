@@ -114,6 +114,24 @@ var (
 		Remedy: `The log and "quern store status" give the reason. If PostgreSQL is down, bring it back, and the node recovers automatically.`,
 	})
 
+	StoreDamaged = alerting(Condition{
+		Urgent: true,
+		Remedy: `Stop the node and check its disk. Restore a backup, or save what is readable with "quern restore DATA --data NEW --skip-damaged".`,
+		Alert: Alert{
+			Name:    "QuernStoreDamaged",
+			Expr:    "quern_store_damaged > 0",
+			Page:    true,
+			Summary: "{{ $labels.instance }} has a damaged file in its data directory",
+			Description: `"quern top" names the file. Check the disk. A replica is rebuilt from the others, so keep them running. For a single node, ` +
+				`restore a backup, or save what is readable with "quern restore DATA --data NEW --skip-damaged".`,
+		},
+	})
+	ReplicaDamaged = StoreDamaged.variant(Condition{
+		Urgent: true,
+		Remedy: "Keep all nodes running until this one has rebuilt its replica, and then check its disk. Do not empty its data directory, because " +
+			"the others may need its vote.",
+	})
+
 	DiskNearlyFull = alerting(Condition{
 		Urgent: true,
 		Remedy: `Free up space on the disk that holds the data directory, or delete data and then run "quern store compact".`,
@@ -630,7 +648,13 @@ var (
 		Remedy: "Wait until the other process has finished. If that process is frozen, resume it or stop it. Existing backups are not affected.",
 	}
 	BackupsFail = &Condition{
-		Remedy: "Check the target (--backup-dir) and its credentials. Existing backups are not affected.",
+		Remedy: "Check the target (--backup-dir) and its credentials, unless the store is damaged. Existing backups are not affected.",
+	}
+	BackupDamaged = &Condition{
+		Remedy: `New backups do not share the file. Check the target's disk, and the earlier backups with "quern restore --dry-run".`,
+	}
+	DamageRepaired = &Condition{
+		Remedy: "Nothing is lost. Check the disk, and that no other program changes the data directory.",
 	}
 	ContinuousBackupFails = &Condition{
 		Remedy: "Check the target (--backup-dir) and its credentials. The node keeps trying, and calls are not affected.",

@@ -8,6 +8,15 @@ import (
 	"github.com/quern-io/quern/storage/internal/files"
 )
 
+// LastNumber returns the highest number of a file, whatever its content, or 0 if there is none.
+func (f *Directory) LastNumber() (uint64, error) {
+	numbers, err := f.numbers()
+	if len(numbers) == 0 {
+		return 0, err
+	}
+	return numbers[len(numbers)-1], err
+}
+
 // Verify reads the header of a file and its frames before next, which must have been synced. Frames may be
 // appended meanwhile. It returns ErrCorrupt or a file system error.
 func Verify(fs vfs.FS, file File, next uint64) error {

@@ -77,9 +77,11 @@ func (c *catalog) Create(path string, category vfs.DiskWriteCategory) (vfs.File,
 }
 
 func (c *catalog) Remove(path string) error {
-	c.lock()
-	delete(c.known, path)
-	c.unlock()
+	if c.named(path, "marker.") {
+		c.lock()
+		delete(c.known, path)
+		c.unlock()
+	}
 	return c.FS.Remove(path)
 }
 

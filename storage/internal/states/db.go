@@ -215,6 +215,15 @@ func (d *DB) awaitStart() error {
 // Active returns the tail that receives changes.
 func (d *DB) Active() *Tail { return d.tails.Load().active }
 
+// Tails returns the tails that have the changes since the last checkpoint, oldest first.
+func (d *DB) Tails() []*Tail {
+	t := d.tails.Load()
+	if t.frozen == nil {
+		return []*Tail{t.active}
+	}
+	return []*Tail{t.frozen.Tail, t.active}
+}
+
 // Frozen reports whether a checkpoint is in progress.
 func (d *DB) Frozen() bool { return d.tails.Load().frozen != nil }
 

@@ -95,6 +95,21 @@ func open(t *testing.T, c quern.Config) *quern.Node {
 	return node
 }
 
+// openDamaged returns a node whose backup has found a damaged table.
+func openDamaged(t *testing.T) *quern.Node {
+	t.Helper()
+	dir := t.TempDir()
+	n := open(t, quern.Config{DataDir: dir, Shards: 8})
+	tables, err := filepath.Glob(filepath.Join(dir, "states", "*.sst"))
+	for _, table := range tables {
+		err = errors.Join(err, os.Truncate(table, 10))
+	}
+	if _, failed := n.Backup(t.Context(), t.TempDir()); err != nil || failed == nil {
+		t.Fatalf("the tables %v are not damaged: %v", tables, err)
+	}
+	return n
+}
+
 // holdForever holds a counter for an attempt of a future epoch, about which no home gives an answer.
 func holdForever(t *testing.T, n *quern.Node) {
 	t.Helper()
@@ -240,7 +255,7 @@ func TestAlertsFire(t *testing.T) {
 	for _, n := range []*quern.Node{lone, full, m.node, gone, forgetful, openAhead(t), openReplicas(t, m.consul.Addr())} {
 		nodes = append(nodes, n.HTTPAddr())
 	}
-	nodes = append(nodes, busy.HTTPAddr())
+	nodes = append(nodes, busy.HTTPAddr(), openDamaged(t).HTTPAddr())
 	if err := gone.Close(t.Context()); err != nil {
 		t.Fatal(err)
 	}

@@ -44,6 +44,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_backup_failures_total", "", "failed attempts to read or write `--backup-dir`"},
 
 	{"quern_store_open", "", "1 while the store is available; 0 while it is unreachable or recovering"},
+	{"quern_store_damaged", "", "`embedded`, `replicated`: 1 while the data directory has known damage"},
 	{"quern_store_free_bytes", "", "`embedded`, `replicated`: disk space that remains before writes are rejected"},
 	{"quern_store_append_seconds", "", "`embedded`: histogram of the time to append to the journal and sync it"},
 	{"quern_store_checkpoint_seconds", "", "`embedded`: histogram of the duration of a checkpoint, which moves journal entries to the state database"},
