@@ -67,6 +67,9 @@ func BackupData(ctx context.Context, data, dir string, progress func(done, total
 // 3 s and relies on the system clock, as docs/reference/backup.md describes. Messages and reminders stay
 // paused until [Node.ResumeGrains] is called.
 //
+// With RestoreOptions.Damaged, from can also be the data directory of a stopped node. RestoreData then
+// saves everything readable into the new directory, and reports what is lost.
+//
 // To recover a cluster that has lost the majority of its replicas, set both path arguments to the
 // data directory of a surviving node. RestoreData then starts a new store from that node's
 // replica, which may lack the most recently acknowledged writes.

@@ -27,3 +27,6 @@ func PurgeMarks() []byte { return record.PurgeMarks() }
 
 // RepeatPurge returns the record that makes the shard's next owner repeat the purge that has written a key.
 func RepeatPurge(mark []byte) storage.Record { return storage.Record{Key: record.RepeatMark(mark)} }
+
+// DescribeRecord names the record with the given key for an operator.
+func DescribeRecord(key []byte) string { return record.Describe(key) }

@@ -21,7 +21,7 @@ type restoreCommand struct {
 	Server []string `sep:"none" placeholder:"NAME=URL" help:"Another empty PostgreSQL server that gets a share of the shards. The flag requires --store, and can be repeated."`
 	At     string   `placeholder:"TIME" help:"The time to restore from a continuous backup, such as 14:02, '2026-01-31 14:02:30 UTC' or '10m ago' (default: the latest time)."`
 	DryRun bool     `help:"Verify the whole backup without restoring it, and print the times that can be restored."`
-	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup."`
+	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup, or of a stopped node's data directory, and report what is lost."`
 	format
 	Backup string `arg:"" optional:"" local:"or-bucket" help:"The backup to restore, as a path or an s3:// URL. If this is a directory of backups, the newest one is used, and its log if it has one. To recover a cluster from its last node, pass that node's data directory both here and as --data."`
 }
@@ -34,6 +34,8 @@ type restored struct {
 	// Records is the number of records in a PostgreSQL store.
 	Records int64 `json:"records,omitempty"`
 	DryRun  bool  `json:"dry_run"`
+	// Damage has the reports of --skip-damaged.
+	Damage []string `json:"damage,omitempty"`
 	*restoredLog
 }
 
@@ -58,6 +60,9 @@ const resumeHint = "Grains are paused: run quern grain resume to deliver their m
 
 // purgeHint is printed after a restore without a log.
 const purgeHint = "Grains that were purged after the backup are back: purge them again."
+
+// damageHint is printed after a data directory with damage has been read.
+const damageHint = "The directory is damaged: keep the report above, and check the data that it names."
 
 // Run restores a backup.
 func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) error {
@@ -90,9 +95,11 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	line := newProgress(a.stderr)
 	defer line.clear()
 	o := quern.RestoreOptions{At: at, DryRun: k.DryRun, Progress: restoreProgress(a, line)}
+	var damage []string
 	if k.Skip {
 		o.Damaged = func(err error) {
 			line.clear()
+			damage = append(damage, oneLine(err.Error()))
 			fmt.Fprintln(a.stderr, "quern: skipped:", oneLine(err.Error()))
 		}
 	}
@@ -114,7 +121,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	if err != nil {
 		return interrupted(ctx, err)
 	}
-	k.report(a, b)
+	k.report(a, b, damage)
 	return nil
 }
 
@@ -129,6 +136,8 @@ func restoreProgress(a *app, line *progress) func(what string, done, total int64
 		unit := "B"
 		if strings.HasSuffix(what, " log") {
 			unit = "segments"
+		} else if what == "save" {
+			unit = "shards"
 		}
 		line.amount(what, done, total, unit)
 		if line.bar == nil && time.Since(reported) >= reportEvery && done < total {
@@ -165,9 +174,9 @@ func printPeriods(a *app, h *quern.RestoreHistory) {
 }
 
 // report prints the result of a successful restore.
-func (k *restoreCommand) report(a *app, b quern.Backup) {
+func (k *restoreCommand) report(a *app, b quern.Backup, damage []string) {
 	made := b.MadeAt.Local().Format(time.DateTime)
-	result := restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun}
+	result := restored{Path: b.Path, MadeAt: &b.MadeAt, Bytes: b.Bytes, DryRun: k.DryRun, Damage: damage}
 	at, commits := made, purgeHint+"\n"
 	if h := b.History; h != nil {
 		at = moment.Format(h.At)
@@ -186,7 +195,13 @@ func (k *restoreCommand) report(a *app, b quern.Backup) {
 				`"purged a grain" that the nodes have logged since `+at+".")
 		}
 	}
-	if k.JSON && !k.DryRun && b.History == nil && !b.Replica {
+	if b.Salvaged {
+		commits = "No damage was found.\n"
+		if len(damage) > 0 {
+			commits = damageHint + "\n"
+		}
+	}
+	if k.JSON && !k.DryRun && b.History == nil && !b.Replica && !b.Salvaged {
 		fmt.Fprintln(a.stderr, "quern:", purgeHint)
 	}
 	if b.Replica {
@@ -195,6 +210,8 @@ func (k *restoreCommand) report(a *app, b quern.Backup) {
 	switch {
 	case k.JSON:
 		a.printJSON(result)
+	case k.DryRun && b.Salvaged:
+		fmt.Fprintf(a.stdout, "%s has %s of readable records.\n%s", b.Path, size(b.Bytes), commits)
 	case k.DryRun:
 		fmt.Fprintf(a.stdout, "%s is intact: %s, created %s\n", b.Path, size(b.Bytes), made)
 		if b.History != nil {
@@ -206,6 +223,8 @@ func (k *restoreCommand) report(a *app, b quern.Backup) {
 	case b.Replica:
 		fmt.Fprintf(a.stdout, "%s now holds a new store. Stop all nodes, run consul kv delete -recurse quern/CLUSTER/ with your cluster's name, and start "+
 			"this node. Then start the others with empty data directories.\n%s\n", k.Data, resumeHint)
+	case b.Salvaged:
+		fmt.Fprintf(a.stdout, "Saved %s of records from %s into %s.\n%s%s\n", size(b.Bytes), b.Path, k.Data, commits, resumeHint)
 	default:
 		fmt.Fprintf(a.stdout, "Restored %s to its state at %s. In a cluster, start this node first.\n%s%s\n", k.Data, at, commits, resumeHint)
 	}

@@ -26,6 +26,9 @@ type Backup struct {
 	Replica bool
 	// History is nil, except after a restore to a time or from the target of a continuous backup.
 	History *backups.History
+	// Salvaged is true if a restore has saved the readable parts of a data directory. MadeAt is then the time of
+	// the last commit that it has found, and Bytes is the size of the records.
+	Salvaged bool
 }
 
 // RestoreOptions holds the options of quern.RestoreData.
@@ -33,10 +36,12 @@ type RestoreOptions struct {
 	// DryRun checks the backup without restoring it.
 	DryRun bool
 	// Damaged, if not nil, is called for each damaged part of the backup, and the undamaged parts
-	// are restored. Records in the damaged parts are then missing or out of date.
+	// are restored. Further calls describe the records that are then missing or may be out of date. With
+	// Damaged, the source can also be the data directory of a stopped node.
 	Damaged func(error)
 	// Progress, if not nil, is called repeatedly, first while the backup is checked and then while
-	// the backup is restored. It counts bytes, except that "check log" and "replay log" count segments.
+	// the backup is restored. It counts bytes, except that "check log" and "replay log" count segments,
+	// and "save" counts shards.
 	Progress func(what string, done, total int64)
 	// At is the time to restore, which needs a continuous backup. By default a restore goes to the latest
 	// time, or to the time of the backup if it is given one specific backup.

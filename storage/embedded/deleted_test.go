@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/embedded/salvage"
 )
 
 // TestQuietStoreDropsDeletedData restarts a store whose journal has the deletions, and then leaves it alone.
@@ -49,7 +50,7 @@ func TestQuietStoreDropsDeletedData(t *testing.T) {
 func TestSalvageObeysRangeDeletions(t *testing.T) {
 	t.Parallel()
 	ctx, fs := t.Context(), vfs.NewMem()
-	db, err := pebble.Open("snapshot/states", &pebble.Options{FS: fs, DisableAutomaticCompactions: true})
+	db, err := pebble.Open("snapshot/states", &pebble.Options{FS: fs, FormatMajorVersion: pebble.FormatValueSeparation, DisableAutomaticCompactions: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -66,7 +67,12 @@ func TestSalvageObeysRangeDeletions(t *testing.T) {
 	}
 	defer s.Close(ctx)
 	var keys []string
-	err = errors.Join(embedded.Salvage(ctx, fs, "snapshot", s, func(err error) { t.Error(err) }), s.Scan(ctx, 0, nil, nil, func(key, _ []byte) bool {
+	source, err := salvage.OpenBackup(ctx, fs, "snapshot", s.Info(), salvage.Report{Lost: func(err error) { t.Error(err) }})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = source.CopyTo(ctx, s, nil)
+	err = errors.Join(err, s.Scan(ctx, 0, nil, nil, func(key, _ []byte) bool {
 		keys = append(keys, string(key))
 		return true
 	}))

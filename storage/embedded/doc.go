@@ -15,6 +15,7 @@
 //	journal/next.tmp      a journal file that has not been published yet
 //	journal/spare.tmp     an obsolete journal file that will be reused as the next file
 //	states/               Pebble v2, format major version FormatValueSeparation
+//	states/SCRUB          JSON: the progress of the scrub, and the damaged tables
 //	snapshot.tmp/         a snapshot for a backup; its FORMAT is named FORMAT.snapshot
 //	restore.tmp/          an unfinished restore
 //	backup.mirror/        on a node whose store is PostgreSQL, a data directory of its own; see [Mirror]
@@ -63,7 +64,7 @@
 //
 //  1. Open Pebble and read the rows and the journal position. Make Pebble write and sync a new
 //     MANIFEST, because after a failed sync the old MANIFEST may exist only in the page cache.
-//  2. Replay the journal from that position.
+//  2. Replay the journal from that position. If the journal is damaged, use the old generation's tails.
 //  3. Write the rows and the tail to a new, rewritten journal file, sync that file, publish it,
 //     and sync the directory. After a failed sync, the kernel treats the old file's pages as clean
 //     although those pages are not on disk, so their data must be written again from memory.
@@ -109,7 +110,10 @@
 //   - Pebble hits an error that would normally end the process: the store recovers. See
 //     package states.
 //   - A table is corrupt: reads that need the table fail, and other reads succeed. Recovery does
-//     not help.
+//     not help, and [Store.Damage] reports it. Compactions that need the table fail too, so commits
+//     are eventually refused with ErrBehind. Package salvage saves the rest.
+//   - The journal, FORMAT or one of Pebble's other files is damaged while the store is open: the
+//     scrub, Compact or Close writes its content again from memory. See package states.
 //   - A sync hangs: the Commit that started the sync hangs, and every later Commit, Raise and
 //     Close blocks until its context ends. Reads continue and do not see the pending commit.
 //

@@ -14,7 +14,7 @@ import (
 // machine's decisions depend only on the entries and the rows, so all replicas reach the same
 // result.
 type machine struct {
-	disk disk
+	disk rowSource
 	// change applies a configuration change to raft and returns the new configuration, or nil if
 	// the group has stopped.
 	change func(*raftpb.ConfChangeV2) *raftpb.ConfState
@@ -25,7 +25,13 @@ type machine struct {
 	changed []int
 }
 
-func newMachine(d disk, change func(*raftpb.ConfChangeV2) *raftpb.ConfState) *machine {
+// rowSource is the part of a disk on which decisions depend.
+type rowSource interface {
+	Identity() identity
+	Row(shard uint32) payload.Row
+}
+
+func newMachine(d rowSource, change func(*raftpb.ConfChangeV2) *raftpb.ConfState) *machine {
 	return &machine{disk: d, change: change, changed: make([]int, d.Identity().shards)}
 }
 

@@ -21,6 +21,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/node/replica"
+	"github.com/quern-io/quern/internal/observe/problem"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -83,6 +84,7 @@ type Info struct {
 	Bytes, NewBytes int64
 	Replica         bool
 	History         *History
+	Salvaged        bool
 }
 
 // backedUp is a store that Quern can back up.
@@ -200,6 +202,9 @@ func (s *Service) prune(ctx context.Context, o backup.Options) {
 // call release when it has finished with them.
 func (s *Service) options(target Target) (o backup.Options, release func(), err error) {
 	o = backup.Options{FS: s.cfg.FS, Gentle: true, Node: s.cfg.Node}
+	o.Damaged = func(err error) {
+		s.cfg.Logger.Warn("an earlier backup is damaged", slog.Any("err", err), problem.BackupDamaged.Recent())
+	}
 	if o.Source, err = s.cfg.Source(); err != nil {
 		return o, nil, err
 	}

@@ -23,6 +23,7 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/embedded/salvage"
 	"github.com/quern-io/quern/storage/embedded/segments"
 	"github.com/quern-io/quern/storage/postgres"
 	"github.com/quern-io/quern/storage/replicated"
@@ -67,10 +68,13 @@ func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptio
 	switch {
 	case isReplica && !o.At.IsZero():
 		return Info{}, fmt.Errorf("%w: %s is a replica, which has only its latest state: pass the target of a continuous backup to restore a time", ErrConfig, from)
-	case isReplica:
+	case isReplica && (o.Damaged == nil || (sameDir(from, data) && !o.DryRun)):
 		return recoverReplica(ctx, fsys, from, data, former, o.DryRun)
 	}
 	b, err := backup.Find(fsys, from)
+	if errors.Is(err, backup.ErrNone) && salvage.IsDataDir(fsys, from) {
+		return r.fromDataDir(ctx, from)
+	}
 	return r.restore(ctx, b, err)
 }
 
@@ -148,7 +152,7 @@ func (r *restorer) restore(ctx context.Context, b *backup.Backup, damage error) 
 
 // restoreFrom restores a backup and the log of r.plan, or verifies them in a dry run.
 func (r *restorer) restoreFrom(ctx context.Context, b *backup.Backup) error {
-	if r.DryRun || !r.inBucket { // a restore links tables without reading them
+	if r.DryRun || !r.inBucket { // finds all damage before anything is written
 		if err := b.Check(ctx, r.progress("check")); err != nil {
 			return err
 		}
@@ -215,7 +219,7 @@ func (r *restorer) salvage(ctx context.Context, b *backup.Backup, err error) err
 		return fmt.Errorf("%w; use another backup, or restore the undamaged parts with quern restore --skip-damaged", err)
 	}
 	r.Damaged(err)
-	return b.Salvage(ctx, r.data, r.Damaged, r.prepare)
+	return b.Salvage(ctx, r.data, r.report(), r.prepare)
 }
 
 func (o RestoreOptions) progress(what string) func(backup.Progress) {
@@ -235,7 +239,7 @@ func (o RestoreOptions) count(what string) func(done, total int64) {
 func recoverReplica(ctx context.Context, fsys vfs.FS, from, data string, former [16]byte, dryRun bool) (Info, error) {
 	found := Info{Path: from, MadeAt: time.Now(), Replica: true}
 	if !sameDir(from, data) {
-		return found, fmt.Errorf("%w: %s is a replica of a replicated store, which can only be restored in place: pass the same directory as --data (to keep the original, work on a copy)", ErrConfig, from)
+		return found, fmt.Errorf("%w: %s is a replica of a replicated store, which can only be restored in place: pass the same directory as --data (to keep the original, work on a copy), or --skip-damaged if it is damaged", ErrConfig, from)
 	}
 	if dryRun {
 		return found, replicated.Check(ctx, replicated.Options{Dir: from, FS: fsys})

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/embedded/salvage"
 )
 
 const shards = 4
@@ -419,14 +420,10 @@ func TestSalvage(t *testing.T) {
 	if err := b.Check(t.Context(), func(backup.Progress) {}); !errors.Is(err, backup.ErrDamaged) || !strings.Contains(err.Error(), largest) {
 		t.Errorf("check: %v", err)
 	}
-	bad := 0
-	if err := b.Salvage(t.Context(), "/salvaged", func(err error) {
-		bad++
-		if !strings.Contains(err.Error(), largest) {
-			t.Error(err)
-		}
-	}, func(context.Context, storage.Store) error { return nil }); err != nil || bad != 1 {
-		t.Fatal(bad, err)
+	report := ""
+	err = b.Salvage(t.Context(), "/salvaged", salvage.Report{Lost: func(err error) { report += err.Error() + "\n" }}, unprepared)
+	if err != nil || strings.Count(report, " has lost ") != 1 || !strings.Contains(report, largest+" has lost ") {
+		t.Fatal(report, err)
 	}
 	s := open(t, r.fs, "/salvaged")
 	if s.Info() != r.store.Info() {

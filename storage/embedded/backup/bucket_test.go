@@ -17,6 +17,7 @@ import (
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded/backup"
+	"github.com/quern-io/quern/storage/embedded/salvage"
 )
 
 // objects holds the content of a bucket.
@@ -238,7 +239,7 @@ func TestDamagedUpload(t *testing.T) {
 	if err := r.download(b, "", "/restored"); !errors.Is(err, backup.ErrDamaged) || !strings.Contains(err.Error(), table) {
 		t.Errorf("a flipped bit: %v", err)
 	}
-	if err := made.Salvage(t.Context(), "/restored", func(error) {}, unprepared); err != nil {
+	if err := made.Salvage(t.Context(), "/restored", salvage.Report{Lost: func(error) {}}, unprepared); err != nil {
 		t.Fatal(err)
 	}
 	saved, s := 0, open(t, r.fs, "/restored")

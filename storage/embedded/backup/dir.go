@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -35,7 +36,8 @@ type dirWriter struct {
 type storedFile struct {
 	entry
 
-	dir string
+	dir    string
+	madeAt time.Time // of that backup
 }
 
 // ErrBusy means that another process holds the lock of the directory of backups.
@@ -118,7 +120,7 @@ func (w *dirWriter) readPrevious(name string) (readable bool, err error) {
 	}
 	for _, e := range l.entries {
 		if e.isTable() {
-			w.had[e.table()] = storedFile{e, dir}
+			w.had[e.table()] = storedFile{e, dir, l.MadeAt}
 		}
 	}
 	return true, nil
@@ -138,15 +140,13 @@ func (w *dirWriter) write(ctx context.Context) error {
 		return err
 	}
 	w.rested = time.Now()
-	rest, err := w.keep(found)
+	rest, err := w.keep(ctx, found)
 	if err != nil {
 		return err
 	}
 	defer w.listFile.Close()
-	if !w.ownDisk() { // on the store's own disk, tables are usually hard links and need no space
-		if err := w.checkSpace(w.size - w.done); err != nil {
-			return err
-		}
+	if err := w.checkSpace(w.size - w.done); err != nil {
+		return err
 	}
 	w.kept = w.done
 	for _, e := range rest {
@@ -172,7 +172,7 @@ func (w *dirWriter) write(ctx context.Context) error {
 }
 
 // keep starts the manifest with the files that can be reused, and returns the remaining files.
-func (w *dirWriter) keep(found []entry) (rest []entry, err error) {
+func (w *dirWriter) keep(ctx context.Context, found []entry) (rest []entry, err error) {
 	temp := w.FS.PathJoin(w.dir, listTemp)
 	file, err := w.FS.Create(temp, vfs.WriteCategoryUnspecified)
 	if err != nil {
@@ -181,13 +181,14 @@ func (w *dirWriter) keep(found []entry) (rest []entry, err error) {
 	w.listFile, w.list = file, listWriter{to: file, sum: xxhash.New()}
 	err = w.list.add(w.header)
 	for _, e := range found {
-		if p, ok := w.had[e.table()]; err == nil && ok && w.keeps(p) {
+		if p, ok := w.had[e.table()]; err == nil && ok && w.keeps(ctx, p) {
 			err = w.list.add(p.entry)
 			w.done += e.Bytes
 			continue
 		}
 		rest = append(rest, e)
 	}
+	err = cmp.Or(err, ctx.Err())
 	if err == nil {
 		err = w.FS.Rename(temp, w.FS.PathJoin(w.dir, listFile))
 	}
@@ -198,18 +199,25 @@ func (w *dirWriter) keep(found []entry) (rest []entry, err error) {
 }
 
 // keeps reports whether the new backup contains a file of an earlier backup, after hard-linking the
-// file into place if necessary.
-func (w *dirWriter) keeps(p storedFile) bool {
-	path := w.at(w.dir, p.Name)
-	if p.dir != w.dir && w.FS.Link(w.at(p.dir, p.Name), path) != nil {
+// file into place if necessary. It refuses a damaged file, and a link to the store's own table, which an
+// earlier release may have made.
+func (w *dirWriter) keeps(ctx context.Context, p storedFile) bool {
+	from, path := w.at(p.dir, p.Name), w.at(w.dir, p.Name)
+	if sameFile(w.FS, from, w.at(w.snapshot.Dir, p.Name)) || (p.dir != w.dir && w.FS.Link(from, path) != nil) {
 		return false
+	}
+	if w.done < recheckBytes || due(p.Name, p.madeAt, w.header.MadeAt) {
+		err := p.verify(ctx, w.FS, func(int64) { w.rest(ctx) })
+		if errors.Is(err, ErrDamaged) && w.Damaged != nil {
+			w.Damaged(err)
+		}
+		return err == nil
 	}
 	info, err := w.FS.Stat(path)
 	return err == nil && info.Size() == p.Bytes
 }
 
-// fetch puts a file of the snapshot into the backup. A table on the same disk is hard-linked; any
-// other file is copied.
+// fetch copies a file of the snapshot into the backup. A link would share any later damage with the store.
 func (w *dirWriter) fetch(ctx context.Context, e entry) error {
 	if err := w.check(ctx, e); err != nil {
 		return err
@@ -218,10 +226,7 @@ func (w *dirWriter) fetch(ctx context.Context, e entry) error {
 	if err := w.FS.RemoveAll(to); err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	linked := e.isTable() && w.FS.Link(from, to) == nil
-	if linked {
-		to = ""
-	} else if err := w.checkSpace(e.Bytes); err != nil {
+	if err := w.checkSpace(e.Bytes); err != nil {
 		return err
 	}
 	done := w.done

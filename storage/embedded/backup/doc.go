@@ -15,10 +15,10 @@
 // A backup contains the store as it was after one commit; see [embedded.Snapshot].
 //
 // The store never modifies a table file, so a table that the previous backup already contains is
-// hard-linked from there and costs neither time nor space. As in rsync, two tables count as the
-// same if they have the same name, size and modification time. Other tables are hard-linked from
-// the store if the store is on the same disk as the backup, and copied otherwise. Each backup is
-// self-contained, so any backup can be deleted without harming the others.
+// hard-linked from there and costs no space. As in rsync, two tables count as the
+// same if they have the same name, size and modification time. Shared tables are read again
+// daily, and a damaged one is not passed on. Each backup is self-contained, so any backup can be
+// deleted without harming the others. Between a store and a backup, files are always copied.
 //
 // # BACKUP
 //

@@ -56,7 +56,8 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 // their number. It also deletes the logs that no backup needs, of whichever store. It never deletes
 // the backups of another store, nor those of release 0.2.0, which do not say which copy of a store wrote
 // them. It deletes nothing if keep is not positive. Prune may be interrupted,
-// and may run while other processes write or prune.
+// and may run while other processes write or prune. If the oldest backup to be kept turns out to be
+// damaged, Prune keeps another one, and returns ErrDamaged after its work.
 func Prune(ctx context.Context, store storage.Info, o Options, keep int) (deleted int, err error) {
 	if o = o.withDefaults(); keep <= 0 {
 		return 0, nil
@@ -77,6 +78,8 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 	needed := make(map[string]segments.Point) // for each source, the earliest point of a backup that stays
 	var oldest time.Time                      // of the store's own backups that stay
 	unreadable := false
+	var last successor
+	var damage error
 	for _, name := range slices.Backward(s.names()) {
 		b, good, err := s.inspect(ctx, name)
 		switch {
@@ -87,11 +90,16 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 			continue
 		case b.list.Source != own.Source || !own.sameStore(&b.list.header):
 		case keep == 0:
-			old = append(old, name)
-			continue
+			err := last.replaces(ctx, b)
+			if err == nil || !good {
+				old = append(old, name)
+				continue
+			}
+			damage = errors.Join(damage, err)
+			oldest, last = b.StartedAt, successor{b, make(map[string]bool)}
 		case good:
 			keep--
-			oldest = b.StartedAt
+			oldest, last = b.StartedAt, successor{b, make(map[string]bool)}
 		}
 		at := b.Point()
 		if first, ok := needed[at.Source()]; at.Chain != "" && (!ok || at.Before(first)) {
@@ -104,7 +112,7 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 		}
 		deleted++
 	}
-	err = s.sweep(ctx)
+	err = errors.Join(damage, s.sweep(ctx))
 	if len(needed) == 0 {
 		if found, _ := segments.Exist(ctx, o.place()); !found { // the name "log" may belong to another program
 			return deleted, err

@@ -49,7 +49,7 @@ func newToy(t *testing.T, fsys vfs.FS, dir string) *toy {
 func (s *toy) rewrite(t *testing.T, i int) {
 	t.Helper()
 	s.next++
-	s.tables[i] = fmt.Sprintf("%s-%06d.sst", s.dir[1:], s.next)
+	s.tables[i] = fmt.Sprintf("%s-%06d.sst", s.fs.PathBase(s.dir), s.next)
 	f, err := s.fs.Create(s.dir+"/"+s.tables[i], vfs.WriteCategoryUnspecified)
 	if err == nil {
 		table := sstable.NewWriter(objstorageprovider.NewFileWritable(f), sstable.WriterOptions{})

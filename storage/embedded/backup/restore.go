@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/embedded/salvage"
 )
 
 // Check reads all files of the backup and verifies their checksums. It returns an ErrDamaged for
@@ -66,6 +67,9 @@ func (b *Backup) readInto(ctx context.Context, e entry, fsys vfs.FS, to string, 
 	}
 	defer in.Close()
 	sum, err := receive(ctx, in, fsys, to, each)
+	if err != nil && to != "" {
+		return fmt.Errorf("backup: copy %s to %s: %w", path, to, err)
+	}
 	if err != nil {
 		return fmt.Errorf("backup: read %s: %w", path, err)
 	}
@@ -76,16 +80,15 @@ func (b *Backup) readInto(ctx context.Context, e entry, fsys vfs.FS, to string, 
 }
 
 // Restore creates a data directory from the backup; see [embedded.Restore]. It verifies the
-// checksums of the files that it copies or downloads, but not of the tables that it hard-links.
+// checksums of all files.
 func (b *Backup) Restore(ctx context.Context, dir string, progress func(Progress), prepare func(context.Context, storage.Store) error) error {
 	fill := func(in string) error { return b.fill(ctx, in, progress) }
 	return embedded.Restore(ctx, embedded.Options{Dir: dir, FS: b.fs}, fill, prepare)
 }
 
-// Salvage is like Restore, but for a damaged backup. Salvage restores the data that can be read
-// and reports each damaged part to the callback named "bad". Records that were stored in those
-// parts are missing afterwards, or have an older value.
-func (b *Backup) Salvage(ctx context.Context, dir string, bad func(error), prepare func(context.Context, storage.Store) error) error {
+// Salvage is like Restore, but for a damaged backup. Salvage restores the data that can be read,
+// and reports what is lost; see package salvage.
+func (b *Backup) Salvage(ctx context.Context, dir string, report salvage.Report, prepare func(context.Context, storage.Store) error) error {
 	id, err := hex.DecodeString(b.list.Cluster)
 	if err != nil || len(id) != len(embedded.Options{}.ClusterID) {
 		return fmt.Errorf("%w: %s has no valid cluster id", ErrDamaged, b.Dir)
@@ -95,26 +98,27 @@ func (b *Backup) Salvage(ctx context.Context, dir string, bad func(error), prepa
 		from := b.Dir
 		if b.bucket != nil {
 			from = b.fs.PathJoin(dir, embedded.RestoreDir, "download")
-			if err := b.downloadTables(ctx, from, bad); err != nil {
+			if err := b.download(ctx, from, report.Lost); err != nil {
 				return err
 			}
 		}
-		if err := embedded.Salvage(ctx, b.fs, from, s, bad); err != nil {
+		source, err := salvage.OpenBackup(ctx, b.fs, from, s.Info(), report)
+		if err != nil {
+			return err
+		}
+		if _, err := source.CopyTo(ctx, s, nil); err != nil {
 			return err
 		}
 		return prepare(ctx, s)
 	})
 }
 
-// downloadTables copies the backup's tables into dir, including the damaged ones.
-func (b *Backup) downloadTables(ctx context.Context, dir string, bad func(error)) error {
+// download copies the backup's files into dir, including the damaged ones.
+func (b *Backup) download(ctx context.Context, dir string, bad func(error)) error {
 	if err := clearSubdirs(b.fs, dir, nil); err != nil {
 		return err
 	}
 	for _, e := range b.list.entries {
-		if !e.isTable() {
-			continue
-		}
 		if err := b.read(ctx, e, pathAt(b.fs, dir, e.Name), func(int64) {}); errors.Is(err, ErrDamaged) {
 			bad(err)
 		} else if err != nil {
@@ -124,8 +128,7 @@ func (b *Backup) downloadTables(ctx context.Context, dir string, bad func(error)
 	return nil
 }
 
-// fill puts the backup's files into dir. It keeps intact files that are already in dir. Tables are
-// hard-linked if dir is on the same disk as the backup.
+// fill copies the backup's files into dir, which may have those of an interrupted restore.
 func (b *Backup) fill(ctx context.Context, dir string, progress func(Progress)) error {
 	kept := make(map[string]bool, len(b.list.entries))
 	for _, e := range b.list.entries {
@@ -145,19 +148,19 @@ func (b *Backup) fill(ctx context.Context, dir string, progress func(Progress)) 
 	return syncSubdirs(b.fs, dir)
 }
 
+// restoreFile always writes a new file. One that an earlier restore has left may be only in the page cache, from
+// which no later sync would write it, so it only serves to save a download.
 func (b *Backup) restoreFile(ctx context.Context, dir string, e entry) error {
 	to := pathAt(b.fs, dir, e.Name)
+	fresh := to + ".new"
 	none := func(int64) {}
-	if info, err := b.fs.Stat(to); err == nil && info.Size() == e.Bytes {
-		if sum, err := transfer(ctx, b.fs, to, "", none); err == nil && sumText(sum) == e.Sum {
-			return nil
+	if b.bucket != nil {
+		if sum, err := transfer(ctx, b.fs, to, fresh, none); err == nil && sumText(sum) == e.Sum {
+			return b.fs.Rename(fresh, to)
 		}
 	}
-	if err := b.fs.RemoveAll(to); err != nil {
+	if err := errors.Join(b.fs.RemoveAll(to), b.fs.RemoveAll(fresh)); err != nil {
 		return fmt.Errorf("backup: %w", err)
-	}
-	if b.bucket == nil && e.isTable() && b.fs.Link(pathAt(b.fs, b.Dir, e.Name), to) == nil {
-		return nil
 	}
 	return b.read(ctx, e, to, none)
 }

@@ -53,6 +53,8 @@ type Options struct {
 	Elsewhere bool
 	// Progress, if set, is called repeatedly while the backup runs.
 	Progress func(Progress)
+	// Damaged, if set, is called for a damaged file of an earlier backup. The new backup gets a copy of its own.
+	Damaged func(error)
 	// Gentle throttles the backup, so that most disk and CPU time remains for other work.
 	Gentle bool
 	// Extended, if set, reports whether the store holds records that release 0.2.0 would not see.
@@ -195,7 +197,7 @@ func (w *writer) check(ctx context.Context, e entry) error {
 	err := w.snapshot.CheckTable(ctx, w.FS, w.at(w.snapshot.Dir, e.Name))
 	if errors.Is(err, embedded.ErrCorrupt) {
 		return fmt.Errorf("backup: no backup was written, because the store is damaged (%w): "+
-			"restore an earlier backup or, on the replicated store, wait until this node has rebuilt its replica", err)
+			"restore an earlier backup, save what is readable with quern restore --skip-damaged or, on the replicated store, wait until this node has rebuilt its replica", err)
 	}
 	if err != nil {
 		return fmt.Errorf("backup: %w", err)

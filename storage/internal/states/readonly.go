@@ -19,8 +19,7 @@ const readOnlyCache, readOnlyFiles = 8 << 20, 64
 // tables that it needs, and verifies their checksums. Damage causes files.ErrCorrupt.
 type ReadOnly struct{ pebble *pebble.DB }
 
-// OpenReadOnly opens the database in dir. It changes no file, but creates Pebble's lock file.
-func OpenReadOnly(fsys vfs.FS, dir string) (*ReadOnly, error) {
+func readOnlyOptions(fsys vfs.FS) *pebble.Options {
 	o := &pebble.Options{
 		FS: fsys, ReadOnly: true, DisableWAL: true, DisableTableStats: true,
 		CacheSize: readOnlyCache, MaxOpenFiles: readOnlyFiles, Logger: silentLogger{},
@@ -30,7 +29,12 @@ func OpenReadOnly(fsys vfs.FS, dir string) (*ReadOnly, error) {
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(filterBits)
 	}
 	o.Experimental.CompactionScheduler = pebble.NewConcurrencyLimitSchedulerWithNoPeriodicGrantingForTest() // see DB.Open
-	db, err := isolated(func() (*pebble.DB, error) { return pebble.Open(dir, o) })
+	return o
+}
+
+// OpenReadOnly opens the database in dir. It changes no file, but creates Pebble's lock file.
+func OpenReadOnly(fsys vfs.FS, dir string) (*ReadOnly, error) {
+	db, err := isolated(func() (*pebble.DB, error) { return pebble.Open(dir, readOnlyOptions(fsys)) })
 	if err != nil {
 		return nil, asCorrupt(err)
 	}

@@ -2,6 +2,7 @@ package states
 
 import (
 	"bufio"
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
@@ -34,8 +35,40 @@ func tableNumber(name string) (number uint64, ok bool) {
 	return number, err == nil && name == tableName(number)
 }
 
-// openTable opens a table without its database. Closing the reader closes the file.
-func openTable(ctx context.Context, fs vfs.FS, path string) (*sstable.Reader, vfs.File, error) {
+// TablePath returns the path of the table with the given number.
+func TablePath(fs vfs.FS, dir string, number uint64) string {
+	return fs.PathJoin(dir, tableName(number))
+}
+
+// TablesIn returns the numbers of all tables in a directory, current or not.
+func TablesIn(fs vfs.FS, dir string) (map[uint64]bool, error) {
+	numbers := make(map[uint64]bool)
+	names, err := fs.List(dir)
+	for _, name := range names {
+		if number, ok := tableNumber(name); ok {
+			numbers[number] = true
+		}
+	}
+	return numbers, err
+}
+
+// IsDamage reports whether a read has failed because its file is missing, modified or unreadable, and not for a
+// reason such as a lack of permission.
+func IsDamage(err error) bool { return errors.Is(asDamage(err), files.ErrCorrupt) }
+
+// BeforeRecords reports whether a key of a table sorts before the keys of all records.
+func BeforeRecords(key []byte) bool { return len(key) == 0 || key[0] < kindState }
+
+// ParsePosition decodes the entry that has the database's position. The result ok is false for any other entry.
+func ParsePosition(key, value []byte) (cluster [16]byte, p Position, ok bool) {
+	if !bytes.Equal(key, metaPosition) || len(value) < 24 {
+		return cluster, p, false
+	}
+	return [16]byte(value), Position{Seq: binary.LittleEndian.Uint64(value[16:]), Note: bytes.Clone(value[24:])}, true
+}
+
+// OpenTable opens a table without its database. Closing the reader closes the file.
+func OpenTable(ctx context.Context, fs vfs.FS, path string) (*sstable.Reader, vfs.File, error) {
 	file, err := fs.Open(path)
 	if err != nil {
 		return nil, nil, err
@@ -56,7 +89,7 @@ func openTable(ctx context.Context, fs vfs.FS, path string) (*sstable.Reader, vf
 
 // CheckTable verifies all checksums of a table. It returns files.ErrCorrupt or a file system error.
 func CheckTable(ctx context.Context, fs vfs.FS, path string) error {
-	reader, file, err := openTable(ctx, fs, path)
+	reader, file, err := OpenTable(ctx, fs, path)
 	if err == nil {
 		defer reader.Close()
 		err = checkBlocks(reader, file)
