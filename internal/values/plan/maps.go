@@ -68,11 +68,13 @@ func (s *Snapshot) entries(n *node, p unsafe.Pointer) (b block) {
 type keyIndex struct {
 	key   *node
 	block block
-	// next is the position after the last match. Go starts each iteration of a map at a random
-	// entry but mostly keeps the order, so the next key is usually at this position.
-	next     int
-	searches int
-	table    map[string]int
+	// next is the position after the last match. A Go map consists of tables of bounded size. Each iteration
+	// starts at a random table, and within each table at a random entry, but otherwise keeps the order. So the
+	// next key is usually at this position, and otherwise near it, on either side.
+	next int
+	// probes counts the keys that searches have compared. If there are too many, table replaces the searches.
+	probes int
+	table  map[string]int
 }
 
 // identity returns a string that is equal for two copies of the same key.
@@ -85,27 +87,39 @@ func (x *keyIndex) identity(p unsafe.Pointer) string {
 
 // find returns the position of the key at p, or -1.
 func (x *keyIndex) find(p unsafe.Pointer) int {
-	const linearSearches = 16
+	const probesPerKey = 16 // an unchanged map needs about four
+	at := x.next
+	switch {
+	case at < x.block.count && x.key.same(p, x.key.at(x.block.keys, at)):
+	case x.probes > probesPerKey*x.block.count:
+		at = x.lookUp(x.identity(p))
+	default:
+		at = x.search(x.identity(p))
+	}
+	if at >= 0 {
+		x.next = at + 1
+	}
+	return at
+}
+
+// search looks for a key on both sides of the last match in turn, and wraps around at the ends.
+func (x *keyIndex) search(id string) int {
 	count := x.block.count
-	if x.next < count && x.key.same(p, x.key.at(x.block.keys, x.next)) {
-		x.next++
-		return x.next - 1
-	}
-	id := x.identity(p)
-	if x.searches > linearSearches {
-		return x.lookUp(id)
-	}
 	for tried := range count {
-		if x.next >= count {
-			x.next = 0
+		at := x.next + tried/2
+		if tried%2 == 1 {
+			at = x.next - 1 - tried/2
 		}
-		x.next++
-		if x.identity(x.key.at(x.block.keys, x.next-1)) == id {
-			x.searches += min(tried, 1)
-			return x.next - 1
+		if at < 0 {
+			at += count
+		} else if at >= count {
+			at -= count
+		}
+		x.probes++
+		if x.identity(x.key.at(x.block.keys, at)) == id {
+			return at
 		}
 	}
-	x.searches++
 	return -1
 }
 

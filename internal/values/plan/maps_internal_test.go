@@ -3,6 +3,7 @@ package plan
 import (
 	"reflect"
 	"testing"
+	"unsafe"
 )
 
 // TestCursor covers both the fast and the fallback path, with values so large that the Go runtime
@@ -22,6 +23,26 @@ func TestCursor(t *testing.T) {
 		}
 		if seen != 2 {
 			t.Errorf("with addresses %t: %d entries", hasAddresses, seen)
+		}
+	}
+}
+
+func TestComparingALargeMapTakesFewProbes(t *testing.T) {
+	for _, size := range []int{1, 100, 5000, 50_000} {
+		m := make(map[int]int)
+		for i := range size {
+			m[i] = i
+		}
+		p := Of(reflect.TypeFor[map[int]int]())
+		s := p.Snapshot(unsafe.Pointer(new(map[int]int)))
+		x := keyIndex{key: p.root.key, block: s.entries(p.root, unsafe.Pointer(&m))}
+		for key := range m {
+			if at := x.find(unsafe.Pointer(&key)); at < 0 || *(*int)(x.key.at(x.block.keys, at)) != key {
+				t.Fatalf("size %d: key %d was found at %d", size, key, at)
+			}
+		}
+		if x.table != nil {
+			t.Errorf("size %d: the searches were given up", size)
 		}
 	}
 }
