@@ -269,7 +269,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 		ml.markUnserved(g, msg)
 		return
 	}
-	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && (ml.fullness(ib) >= 1 || ib.backedUpByFailure(g, s.rt.cfg.Mail.Backlog)) {
+	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && (ml.fullness(ib) >= 1 || ib.backedUpByFailure(g, msg, s.rt.cfg.Mail.Backlog)) {
 		ml.sendBack(msg, failure.New(failure.Overloaded, "%d messages are waiting at %s/%s, which is not processing them", len(ib.messages), name, key))
 		return
 	}
@@ -296,6 +296,7 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	msg.change = 0
 	before := ib.weight()
 	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
+	ib.noteFailure(g, msg) // an import can bring a failed message
 	s.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)
@@ -329,6 +330,7 @@ func (ml *mail) markChanged(g *grain, msg *message) {
 	ib := g.extra.inbox
 	before := ib.weight()
 	ib.update(msg)
+	ib.noteFailure(g, msg)
 	ml.shard.residents.charge(ib.weight() - before)
 	ml.addToCommit(g, ib, msg)
 }
@@ -360,8 +362,8 @@ type MailLimits struct {
 	// Parcel is the maximum number of messages in a delivery to another shard. The default
 	// is 1,000.
 	Parcel int
-	// Backlog is the number of messages that may wait for a failing handler. Further messages are
-	// returned to their senders. The default is 1,000.
+	// Backlog is the number of messages that may wait for a failing handler. Further messages of the
+	// failing senders are returned to them. The default is 1,000.
 	Backlog int
 	// FirstRetry is the delay after the first failure of a message's handler. The delay doubles
 	// with each further failure, up to five minutes, and jitter shortens the delay by up to half.

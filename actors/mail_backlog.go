@@ -16,13 +16,13 @@ import (
 const slowingFullness = 0.75
 
 // fullness returns the part of an inbox that its backlog fills. The result is at least 1 if the inbox is
-// full. Beyond mailLimit messages, a backlog may take only half of the node's memory budget, and none of
+// full. Beyond mailLimit messages that can run, a backlog may take only half of the node's memory budget, and none of
 // a budget that is exhausted.
 func (ml *mail) fullness(ib *inbox) float64 {
 	rt := ml.shard.rt
 	n, bytes := ib.backlog()
 	full := max(float64(n)/inboxMessages, float64(bytes)/inboxBytes)
-	if n < mailLimit {
+	if n-ib.heldBack() < mailLimit {
 		return full
 	}
 	if rt.budget.Used() > rt.cfg.MemoryBudget {

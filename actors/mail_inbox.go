@@ -4,7 +4,6 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/host"
-	"github.com/quern-io/quern/actors/internal/isolation/crashes"
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
@@ -35,6 +34,7 @@ type inbox struct {
 	fed, fedBytes int
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
 	attempts int
+	failing  failingSenders
 
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
 
@@ -67,6 +67,7 @@ func (ib *inbox) inUse() bool { return ib.away > 0 || ib.attempts > 0 }
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
 func (ib *inbox) count(g *grain, msg *message, n int) {
 	ib.bytes += n * msg.bytes
+	ib.failing.count(msg, n)
 	if msg.ofFeed() {
 		ib.fed += n
 		ib.fedBytes += n * msg.bytes
@@ -121,6 +122,7 @@ func (ib *inbox) remove(g *grain, msg *message) {
 
 // dequeue removes a message from the field messages.
 func (ib *inbox) dequeue(msg *message) {
+	ib.failing.forget(msg)
 	ib.overtaken = min(ib.overtaken+1, cycleMessages)
 	at := slices.Index(ib.messages, msg)
 	if at == 0 && len(ib.messages) > cycleMessages { // do not move a long backlog
@@ -200,23 +202,6 @@ func (ib *inbox) backlog() (n, bytes int) {
 // costly reports whether the inbox takes so long to load that only a lack of memory justifies
 // dropping it.
 func (ib *inbox) costly() bool { return ib.read && ib.schedule.Len() > mailLimit }
-
-// backedUpByFailure reports whether the inbox has a large backlog behind a message whose handler fails. A backlog
-// alone does not clog the inbox: if the handler succeeds or is still running, new messages simply wait.
-func (ib *inbox) backedUpByFailure(g *grain, backlog int) bool {
-	n, bytes := ib.backlog()
-	n += ib.schedule.Len() - ib.scheduled.n // tasks and refused messages are part of a backlog
-	if (n < backlog && bytes < mailBytes) || g.is(busy|held) {
-		return false
-	}
-	first := slices.IndexFunc(ib.messages, func(msg *message) bool { return !msg.kept() && !msg.sentBy(g) && !msg.ofFeed() })
-	return first >= 0 && ib.messages[first].failsItself()
-}
-
-// failsItself reports whether the last try of a message has failed through a fault of its handler.
-func (msg *message) failsItself() bool {
-	return msg.GetFailures() > 0 && !msg.awaitsMethod() && !msg.isBlocked() && !crashes.Delayed(&msg.MessageRecord)
-}
 
 // next returns the message to process now, or nil. The result is normally the first message that is
 // due. A failed message is ordered by the time of its retry instead, so that a handler that takes
