@@ -11,11 +11,17 @@ import (
 //
 //quern:kind
 type Org struct {
-	Roles map[string]string // by user
-	Cents int64
+	Created bool
+	Cents   int64
 }
 
-func (o *Org) RoleOf(v *grains.View) string { return o.Roles[v.Caller().User] }
+// Roles has the role of each user.
+var Roles = grains.NewTable[string, string](OrgKind, "roles")
+
+func (*Org) RoleOf(v *grains.View) string {
+	role, _ := Roles.Get(v, v.Caller().User)
+	return role
+}
 
 var (
 	Member = grains.Ask(OrgMethods.RoleOf, func(role string) bool { return role != "" })
@@ -32,17 +38,18 @@ var (
 //
 //quern:refuses BadName
 func (o *Org) Create(t *grains.Turn) error {
-	if o.Roles != nil || grains.Tenant(t.Key()) != t.Key() {
+	if o.Created || grains.Tenant(t.Key()) != t.Key() {
 		return BadName.Refuse("the name is taken, or has a slash or a brace")
 	}
-	o.Roles = map[string]string{t.Caller().User: "admin"}
+	o.Created = true
+	Roles.Put(t, t.Caller().User, "admin")
 	return nil
 }
 
 // Grant gives a user a role. An empty role revokes the user's access.
 type Grant struct{ User, Role string }
 
-func (o *Org) SetRole(_ *grains.Turn, g Grant) { o.Roles[g.User] = g.Role }
+func (*Org) SetRole(t *grains.Turn, g Grant) { Roles.Put(t, g.User, g.Role) }
 
 // Spend returns the remaining credit.
 //
@@ -65,7 +72,7 @@ var Payments = grains.NewTable[string, int64](OrgKind, "payments")
 
 //quern:refuses NoOrg
 func (o *Org) Credit(t *grains.Turn, p Payment) error {
-	if o.Roles == nil {
+	if !o.Created {
 		return NoOrg
 	}
 	if !Payments.Has(t, p.ID) {

@@ -202,6 +202,7 @@ func NewOrgKind(more ...grains.Part[Org]) *grains.Kind {
 		grains.DescribeType[Org, Payment]("Payment is money that the payment provider has received.", nil),
 	}
 	k := grains.New(OrgKind, append(parts, more...)...)
+	k.Keeps(Roles)
 	k.Keeps(Payments)
 	k.Describe("Org is the state of an organization, whose name is the grain's key.")
 	return k.Invalid(generated.Check[Org]("Invoices", "Dashboard", "RoleOf", "Create", "SetRole", "Spend", "Credit", "NewKey"))
@@ -404,4 +405,4 @@ func (h OrgTxn) NewKey() grains.Reply[string] {
 //quern:serves Org/RoleOf
 //quern:serves Org/SetRole
 //quern:serves Org/Spend
-//quern:sum a9a358f5c0e77be9
+//quern:sum c20126cd3519868d

@@ -41,9 +41,9 @@ func (s service) routes() http.Handler {
 func keyUser(key string) string { return fmt.Sprintf("key:%x", sha256.Sum256([]byte(key))) }
 
 // NewKey returns a new API key. A retry with the same idempotency key gets the same one.
-func (o *Org) NewKey(t *grains.Turn) string {
+func (*Org) NewKey(t *grains.Turn) string {
 	key := t.Key() + "/" + rand.Text()
-	o.Roles[keyUser(key)] = "member"
+	Roles.Put(t, keyUser(key), "member")
 	return key
 }
 
