@@ -173,6 +173,8 @@ type Config struct {
 	// LacksFeature reports whether a member lacks a feature. Unlike UseFeature, it does not make the cluster
 	// record the feature. It must not block, and is nil if no member lacks any.
 	LacksFeature func(name string) bool
+	// TagsApart refuses the transactions that would get CROSS_SHARD if each tag had its own shard. It is for test worlds.
+	TagsApart bool
 	// LacksKinds reports whether another node may serve a kind that this one does not. No dropped kind ends
 	// meanwhile. It must not block, and may be nil if there are no other nodes.
 	LacksKinds func() bool

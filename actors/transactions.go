@@ -102,7 +102,7 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 			return nil, failure.New(failure.InvalidField, "keys %q and %q are in different shards", st.Key, key)
 		case st.KindIndex < 0 || (r.kinds[st.KindIndex].composer != nil && st.Imported == nil) || (st.Call != nil && !r.kinds[st.KindIndex].userCode):
 			err = r.catalog.Unknown(st.Kind)
-		case keyspace.Shard(st.Key, count) != shard && !r.mayPrepare(command, st.KindIndex):
+		case !each && r.isApart(st.Key, key, shard) && !r.mayPrepare(command, st.KindIndex):
 			err = failure.New(failure.CrossShard, "the %s %q is not in the shard of %q; give them the same tag in braces, or use a guard", st.Kind, st.Key, key)
 		}
 		if err != nil {
@@ -305,6 +305,14 @@ func (tx *transactions) skipUnreadable(g *grain, q *waitQueue, err error) {
 
 // A step that calls a user-defined kind needs the same access check, request hash and conversion of a stored reply
 // as a single call. These happen outside the step's turn.
+
+// isApart reports whether a key counts as outside the shard of a transaction's home.
+func (r *Runtime) isApart(key, home string, shard uint32) bool {
+	if r.cfg.TagsApart {
+		return keyspace.Tag(key) != keyspace.Tag(home)
+	}
+	return keyspace.Shard(key, uint32(len(r.shards))) != shard
+}
 
 func isCall(st Step) bool { return st.Call != nil }
 

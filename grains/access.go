@@ -53,6 +53,7 @@ type slowAccess struct {
 	cancel context.CancelCauseFunc // nil if the grain cannot have collections
 	// lastNow is the latest result of View.Now, in Unix milliseconds, or 0.
 	lastNow atomic.Int64
+	lead    int64 // see kind.SlowRun
 }
 
 // keptRecord is the capacity of the largest buffer that is reused for the next entry.

@@ -37,7 +37,7 @@ type afresh struct {
 func (a afresh) Invoke(ctx context.Context, op *handles.Operation) error {
 	var w *namedWrite
 	if op.Method.Write && op.Method.Kind != handles.KindLock {
-		w = &namedWrite{idempotencyKey: fmt.Sprint(a.run, "+", a.calls.countFresh()), fresh: true}
+		w = &namedWrite{idempotencyKey: fmt.Sprint(a.run, "+", a.calls.countFresh()), fresh: true, optional: true}
 	}
 	return a.calls.invoke(ctx, a.to, a.from, op, w)
 }

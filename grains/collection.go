@@ -99,6 +99,12 @@ func (m *machine) addCollection(c kept, report func(site, format string, args ..
 		return
 	}
 	c.built.Store(true)
+	if c.timed {
+		if m.keyTimes == nil {
+			m.keyTimes = make(map[string]*keyTimes)
+		}
+		m.keyTimes[c.Name] = new(keyTimes)
+	}
 	if c.period != 0 && !c.expires {
 		m.keptBare = append(m.keptBare, c.collection)
 	}

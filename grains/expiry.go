@@ -133,20 +133,23 @@ func (m *machine) remindNow(t *kind.Turn, mayHaveEntries func(*collection) bool)
 
 // remindVisited sets the reminders of a grain that a pass visits.
 func (m *machine) remindVisited(t *kind.Turn) {
-	m.remindNow(t, func(c *collection) bool {
-		if c.KeyType != "" {
-			table, err := t.Entries.Table(&c.Collection) // fails only if the stored keys have another type
-			return err == nil && table.Len() > 0
-		}
-		feed, err := t.Entries.Feed(&c.Collection) // fails only if a table is stored under the feed's name
-		return err == nil && feed.Len() > 0
-	})
+	m.remindNow(t, func(c *collection) bool { return c.hasEntries(t) })
 }
 
-// expire runs the turn of a collection's reminder.
+// hasEntries reports whether the grain of a turn has entries in the collection.
+func (c *collection) hasEntries(t *kind.Turn) bool {
+	if c.KeyType != "" {
+		table, err := t.Entries.Table(&c.Collection) // fails only if the stored keys have another type
+		return err == nil && table.Len() > 0
+	}
+	feed, err := t.Entries.Feed(&c.Collection) // fails only if a table is stored under the feed's name
+	return err == nil && feed.Len() > 0
+}
+
+// expire runs the turn of a collection's reminder. A vacant grain that has no entries left ceases to exist.
 func (s *state) expire(t *kind.Turn, q *command) (changed bool, err error) {
 	m := s.sharedState.machine
-	return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error {
+	changed, err = s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error {
 		var x expiry
 		if err := json.Unmarshal(q.GetRequest(), &x); err != nil {
 			return failure.Wrap(err, failure.InvalidField, "the request of %s is invalid: %v", kind.MethodExpire, err)
@@ -160,6 +163,11 @@ func (s *state) expire(t *kind.Turn, q *command) (changed bool, err error) {
 		}
 		return nil
 	})
+	if err != nil || !s.vacant() || slices.ContainsFunc(m.collections, func(c *collection) bool { return c.hasEntries(t) }) {
+		return changed, err
+	}
+	s.clear()
+	return true, nil
 }
 
 // trimExpired removes the oldest entries of a feed that have expired, and sets the next reminder. The entries

@@ -67,6 +67,7 @@ type signer interface {
 type innerCalls struct {
 	callers []*quernv1.GrainCaller // the handlers that are waiting for this run
 	run     *kind.SlowRun
+	witness kind.Witness // may be nil
 	// inherited holds the run's user and metadata, and may be nil. own adds the run's grain as the caller.
 	inherited *callinfo.Info
 	own       callinfo.Info
@@ -121,7 +122,7 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 		}
 		return err
 	case op.IdempotencyKey != "":
-		return t.write(ctx, to, by, op, &namedWrite{idempotencyKey: op.IdempotencyKey})
+		return t.write(ctx, to, by, op, &namedWrite{idempotencyKey: op.IdempotencyKey, optional: w != nil && w.optional})
 	case w == nil:
 		w = new(t.nameWrite(by.GetId(), op))
 	case w.fresh:
@@ -167,6 +168,9 @@ func (t *innerCalls) write(ctx context.Context, to handles.Invoker, by *quernv1.
 	}
 	err := t.invokeSigned(ctx, to, by, op, w)
 	t.run.EndWrite(open, err)
+	if t.witness != nil && !w.optional {
+		t.testify(op, open, err)
+	}
 	if !w.fresh && op.Method.Kind != handles.KindLock {
 		t.naming.Lock()
 		defer t.naming.Unlock()
@@ -258,6 +262,7 @@ type namedWrite struct {
 	request        []byte
 	idempotencyKey string
 	fresh          bool // no later run repeats the key
+	optional       bool // made through Afresh, so a later run may omit it
 	many           bool // a bulk write, of which some keys may have succeeded
 }
 

@@ -203,6 +203,8 @@ type machine struct {
 	reportedUnknown atomic.Bool
 	// warned has the mistakes that have been logged.
 	warned sync.Map
+	// keyTimes has an entry for the name of each table whose keys end with a time.
+	keyTimes map[string]*keyTimes
 	// keptBare has the collections that have a period, although Keeps has not got the result of KeepFor.
 	keptBare []*collection
 	// held has the declarations that the kind has frozen. It is guarded by declaring.

@@ -1,8 +1,11 @@
 package grains
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
+	"slices"
+	"sync/atomic"
 	"time"
 	"unsafe"
 
@@ -61,9 +64,17 @@ func (v *View) noteRead(c *collection) {
 	}
 }
 
-// assumesUniqueTime reports whether a key of a timed table ends with a result of Now, and the handler has
-// read no timed table. It requires the lock.
-func (v *View) assumesUniqueTime(c *collection, key unsafe.Pointer) bool {
+// keyTimes records where the times at the ends of a table's keys come from. One Put does not show that, because a
+// time that was truncated, or taken from the request or the state, sometimes equals the result of Now too.
+type keyTimes struct {
+	// fromNow is set once a key has had the time of its turn, and that time was not round.
+	// fromElsewhere is set once a handler has called Now, but has put a key with another time.
+	fromNow, fromElsewhere atomic.Bool
+}
+
+// endsWithNow reports whether a key of a timed table ends with a result of Now, and the handler has
+// read no timed table. It updates the table's keyTimes, and requires the lock.
+func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 	if v.clock.readTimed {
 		return false
 	}
@@ -72,15 +83,58 @@ func (v *View) assumesUniqueTime(c *collection, key unsafe.Pointer) bool {
 		now = slow.lastNow.Load()
 		told = now != 0
 	}
+	if !told {
+		return false
+	}
+	times := v.machine.keyTimes[c.Name]
 	at := (*time.Time)(unsafe.Add(key, c.keys[len(c.keys)-1].offset))
-	return told && at.Equal(time.UnixMilli(now))
+	isNow := at.Equal(time.UnixMilli(now))
+	switch { // all shards share the flags, so they are written only once
+	case !isNow && !times.fromElsewhere.Load():
+		times.fromElsewhere.Store(true)
+	case isNow && !kind.IsRoundTime(now) && !times.fromNow.Load():
+		times.fromNow.Store(true)
+	}
+	return isNow
 }
 
-// checkLostTasks reports the tasks that a turn has started although it deletes its grain.
+// suspectSameTime is called if Put has replaced an entry whose key ends with a result of Now. It fails the turn only
+// if that is no coincidence, and warns if it may be none.
+func suspectSameTime(t AnyTurn, c *collection) {
+	m, v := t.ownKind(), t.reader()
+	times := m.keyTimes[c.Name]
+	if !times.fromNow.Load() && !times.fromElsewhere.Load() {
+		v.probeKeyTimes()
+	}
+	switch fromNow, fromElsewhere := times.fromNow.Load(), times.fromElsewhere.Load(); {
+	case fromNow && !fromElsewhere:
+		suspectTurn(t, sameTime, c)
+	case fromNow || !fromElsewhere:
+		m.warn(v.turn.Log(), t.Key(), sameTime, c)
+	}
+}
+
+// probeKeyTimes runs the handler a millisecond later, and discards all that it does, except to the keyTimes. A node
+// learns those from its next turns, but the clock of a test world can stand at a round time.
+func (v *View) probeKeyTimes() {
+	r := v.clock.probe
+	if r == nil {
+		return
+	}
+	v.clock.probe = nil
+	r.turn.clock.now = v.millis() + 1
+	entries := &repeatEntries{Entries: v.access.entries, access: &r.turn.access}
+	r.Run(context.Background(), &kind.SlowRun{Entries: entries})
+	entries.undo(&v.access, false)
+}
+
+// checkLostTasks reports the tasks that a turn has started and not canceled, although it deletes its grain.
 func (m *machine) checkLostTasks(t *kind.Turn, sent []kind.Message) error {
 	for i := range sent {
-		if sent[i].Timeout != 0 {
-			return m.suspect(t.Log(), t.Key(), lostTask, m.findTask(sent[i].Method))
+		task := &sent[i]
+		cancels := func(later kind.Message) bool { return later.Cancel && later.Name == task.Name }
+		if task.Timeout != 0 && !slices.ContainsFunc(sent[i+1:], cancels) {
+			return m.suspect(t.Log(), t.Key(), lostTask, m.findTask(task.Method))
 		}
 	}
 	return nil

@@ -51,6 +51,8 @@ func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
 		{"one collection for each period", func(t grains.AnyTurn) { padBrief.Append(t, 1) }},
 		{"ignores IdempotencyKey", func(t grains.AnyTurn) { jotLines.IdempotencyKey("id").Send(t, "b", nil) }},
 		{"two options Named", func(t grains.AnyTurn) { jotLines.Send(t, "b", nil, grains.Named("a"), grains.Named("b")) }},
+		{"Pad/Erase never runs", func(t grains.AnyTurn) { t.Cancel("a"); padErase.Start(t, 0, grains.Named("a")); t.Delete() }},
+		{"", func(t grains.AnyTurn) { padErase.Start(t, 0, grains.Named("a")); t.Cancel("a"); t.Delete() }},
 		{"", func(t grains.AnyTurn) {
 			padTimes.Put(t, t.Now().Add(-time.Hour), 1)
 			n, _ := padTimes.Get(t, t.Now())
@@ -78,6 +80,30 @@ func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
 				t.Errorf("got the log %q, want %q", got, tt.want)
 			}
 		})
+	}
+}
+
+func TestAWorldTellsATruncatedTimeFromNow(t *testing.T) {
+	t.Parallel()
+	for _, m := range []grains.WriteMethod[int, int]{jotFast, jotSlow} {
+		for _, unit := range []time.Duration{0, 2 * time.Millisecond, time.Second} {
+			synctest.Test(t, func(t *testing.T) { // which begins at midnight
+				var seq uint64
+				w := grainstest.Production(t, pads(func(t grains.AnyTurn) {
+					padTimes.Put(t, t.Now().Truncate(unit), 1)
+					seq = padFeed.Append(t, 1)
+				}))
+				if _, err := m.Call(t.Context(), w, "a", 0); err != nil {
+					t.Fatal(err)
+				}
+				_, err := m.Call(t.Context(), w, "a", 0)
+				if unit == 0 {
+					wantFailure(t, err, failure.HandlerFailed, "ends with t.Now()")
+				} else if seq != 2 || err != nil {
+					t.Errorf("%v: got entry %d, %v", unit, seq, err)
+				}
+			})
+		}
 	}
 }
 

@@ -173,8 +173,9 @@ func (m *machine) decode(record []byte) (*state, error) {
 	if !complete {
 		unknown = m.form.plan.Unknown(e.Value)
 	}
-	if unknown != nil || e.Version < m.states.version || !m.form.fixed() {
-		s.more = new(more)
+	vacant := bytes.HasPrefix(record, []byte(vacantMark)) && s.empty() // an upgrade may have added data
+	if vacant || unknown != nil || e.Version < m.states.version || !m.form.fixed() {
+		s.more = &more{vacant: vacant}
 		s.more.keep(unknown)
 		s.more.measured(len(e.Value))
 	}

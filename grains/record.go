@@ -20,6 +20,10 @@ const (
 	fieldState   = protowire.Number(3)
 )
 
+// vacantMark begins the record of a vacant grain. It spells out the default of GrainState.type, which the real type
+// overrides, so a reader that does not know the mark sees an ordinary record.
+const vacantMark = "\x15\x00\x00\x00\x00"
+
 // typeHash returns the hash that identifies a protobuf state type; see GrainState.type.
 func typeHash(name protoreflect.FullName) uint32 {
 	sum := sha256.Sum256([]byte(name))
@@ -61,6 +65,9 @@ func (s *state) Append(b []byte) ([]byte, error) {
 		if err != nil {
 			return nil, fmt.Errorf("the state has %w", err)
 		}
+	}
+	if s.vacant() {
+		b = append(b, vacantMark...)
 	}
 	b = protowire.AppendVarint(protowire.AppendTag(b, fieldVersion, protowire.VarintType), uint64(m.states.version))
 	if m.form.typ != 0 {

@@ -85,19 +85,30 @@ func (s *state) divert(t *kind.Turn, err error, request proto.Message, m *method
 
 // runOffShard returns a rerun of a handler, or an error if the state cannot be copied.
 func (s *state) runOffShard(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) error {
+	r, err := s.prepareRerun(t, request, writes, handle)
+	if m := s.sharedState; err == nil && writes && m.tested && m.strict && len(m.keyTimes) > 0 {
+		r.turn.clock.probe, err = s.prepareRerun(t, request, writes, handle)
+	}
+	if err != nil {
+		return err
+	}
+	return r
+}
+
+func (s *state) prepareRerun(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) (*rerun, error) {
 	h, q := s.sharedState, encodedCommand(request)
 	r, own := h.form.newRerun()
 	r.handle, r.writes = handle, writes
 	r.state, r.shard = own, t.Detached()
 	if err := h.copy(r.state, s); err != nil {
-		return err
+		return nil, err
 	}
 	r.command.Kind = q.GetKind()
 	r.command.Method = q.GetMethod()
 	r.command.Request = bytes.Clone(q.GetRequest())
 	r.command.Encoding, r.command.Strict = q.GetEncoding(), q.GetStrict()
 	h.enter(&r.turn, &r.shard)
-	return r
+	return r, nil
 }
 
 // Error implements error.

@@ -24,6 +24,9 @@ const SlowLimit = kind.SlowLimit
 // returns no error. Until the handler returns, other writes to the grain wait, and reads see the
 // previous state and collections.
 //
+// After a crash the handler runs again, and its reads then see what the first run has written to other grains. So
+// do not let a read decide whether to write. Write first, and act on the reply or the refusal; see [SlowTurn.Invoke].
+//
 // The methods of SlowTurn, and the methods of messages and collections that take a SlowTurn, are
 // safe for concurrent use. The handler must wait for any goroutines that it starts, because the
 // messages and changes that those goroutines make after the handler has returned are dropped.
@@ -152,6 +155,7 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 	a.entries = run.Entries
 	a.cold = false
 	a.slow = &c.turn.sharing
+	a.slow.lead = run.Lead
 	defer func() {
 		a.lock()
 		defer a.unlock()
@@ -160,7 +164,11 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 			_ = recover() // a panic is probably a consequence of the empty results
 		}
 	}()
+	c.turn.beginWitnessed(&c.turn)
 	c.of.slow.run(c)
+	if ctx.Err() == nil { // otherwise a collection may have failed
+		c.turn.endWitnessed(c.err)
+	}
 	c.turn.lock()
 	defer c.turn.unlock()
 	c.effects, c.turn.sent = c.turn.effects, nil // goroutines that outlive the handler must not share the effects

@@ -31,9 +31,11 @@ type snapshots struct {
 // isSnapshot reports whether an operation is a transaction that only reads.
 func isSnapshot(op *handles.Operation) bool {
 	q, ok := op.Request.(*quernv1.TransactionServiceCommitRequest)
-	return ok && !slices.ContainsFunc(q.GetOperations(), func(o *quernv1.TransactionOperation) bool {
-		return o.GetCounterGet() == nil && o.GetMapGet() == nil && !o.GetCall().GetReadOnly()
-	})
+	return ok && !slices.ContainsFunc(q.GetOperations(), func(o *quernv1.TransactionOperation) bool { return !onlyReads(o) })
+}
+
+func onlyReads(o *quernv1.TransactionOperation) bool {
+	return o.GetCounterGet() != nil || o.GetMapGet() != nil || o.GetCall().GetReadOnly()
 }
 
 // needsKey reports whether an operation of a write method must have an idempotency key. An operation on a

@@ -92,10 +92,14 @@ func (m *machine) absentState() *state {
 
 // noRecord is shared by the states of all grains that do not exist, and must not be changed. A grain exists
 // from the first turn that leaves data in its state, or that adds an entry if the kind is strict, until it is deleted.
+// If it is vacant, it also ends when its last entry expires.
 var noRecord more
 
 // absent reports whether the grain does not exist.
 func (s *state) absent() bool { return s.more == &noRecord }
+
+// vacant reports whether an entry has created the grain, and its state has never had data. The state must be open.
+func (s *state) vacant() bool { return s.more != nil && s.more.vacant }
 
 // more holds metadata about a state.
 type more struct {
@@ -107,7 +111,8 @@ type more struct {
 	// checks only the fields that it changed.
 	checked bool
 	// large is true if the size exceeded largeState when it was last measured.
-	large bool
+	large  bool
+	vacant bool // see state.vacant
 }
 
 // rare holds the fields that few states need. A turn replaces the struct instead of modifying it,

@@ -9,7 +9,7 @@ import (
 // This file has the rules of quern.Config.Strict for states. Those for the other effects of a turn are in mistakes.go.
 
 // Strict is for libraries. It reports whether the turn runs on a node with quern.Config.Strict, or in a world from
-// grainstest.Strict. The grain's next turn may get another result, so store whatever depends on it.
+// grainstest.Production or Strict. The grain's next turn may get another result, so store whatever depends on it.
 //
 // Audience: libraries.
 func (t *Turn) Strict() bool { return t.machine.strict }
@@ -82,6 +82,6 @@ func (s *state) create(t *kind.Turn) (created bool, err error) {
 	if invalid != nil {
 		return false, nil //nolint:nilerr // a zero value that cannot be encoded is stored as no record
 	}
-	s.more = nil
+	s.more = &more{vacant: true}
 	return true, s.grow(t, size)
 }

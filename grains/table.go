@@ -124,8 +124,9 @@ func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 	collided := t.reader().put(tb.of, unsafe.Pointer(&key), placeValue(tb.of, value))
 	deleted := t.more().noteEntry()
 	if collided {
-		suspectTurn(t, sameTime, tb.of)
-	} else if deleted && tb.of != nil {
+		suspectSameTime(t, tb.of)
+	}
+	if deleted && tb.of != nil {
 		suspectTurn(t, afterDelete, tb.of)
 	}
 	if tb.expires && slices.Contains(t.ownKind().keptBare, tb.of) {
@@ -153,7 +154,7 @@ func (v *View) put(c *collection, key, value unsafe.Pointer) (collided bool) {
 		a.check(failure.New(failure.Limit, "a key of %s is too long: %d bytes, limit %d", c, len(a.key), MaxEntryKeyBytes))
 	case c.keys.problem(key) != "":
 		a.check(failure.New(failure.HandlerFailed, "a key of %s %s; the change was undone", c, c.keys.problem(key)))
-	case c.timed && v.assumesUniqueTime(c, key):
+	case c.timed && v.endsWithNow(c, key):
 		before := table.Len()
 		return a.check(table.Put(a.key, record)) && table.Len() == before
 	default:

@@ -309,7 +309,9 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 		return nil, err
 	}
 	defer func() { run.Remark = t.replayRemark() }() // in case of a panic
+	t.beginWitnessed(t)
 	out, err := task.attempt(t, in)
+	t.endWitnessed(err)
 	if err != nil {
 		return nil, t.nameRefused(t.explainReplay(t.attemptError(m, err)))
 	}

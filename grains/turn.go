@@ -29,8 +29,10 @@ type View struct {
 type turnClock struct {
 	now int64 // in Unix milliseconds; 0 until it is needed, so that most turns do not read the clock
 	// told is true once the handler has called Now, and readTimed once it has read a table whose keys end
-	// with a time; see View.assumesUniqueTime.
+	// with a time; see View.endsWithNow.
 	told, readTimed bool
+	// probe is another run of the handler for View.probeKeyTimes. It is nil except in a strict test world.
+	probe *rerun
 }
 
 // Key returns the grain's key.
@@ -51,8 +53,8 @@ func (v *View) Now() time.Time {
 
 // millis returns the result of Now in Unix milliseconds.
 func (v *View) millis() int64 {
-	if v.access.slow != nil {
-		return v.turn.Seen()
+	if slow := v.access.slow; slow != nil {
+		return v.turn.Seen() + slow.lead
 	}
 	if v.clock.now == 0 {
 		v.clock.now = v.turn.Seen()
@@ -179,7 +181,7 @@ func (e *effects) begin(t *kind.Turn) {
 // due and those that this turn has set. Messages that were sent without [After] or [At] are still
 // delivered, and subscribers still receive all entries up to the end of this turn.
 //
-// Under quern.Config.Strict, the turn fails if it also starts a task, or calls [Table.Put] after Delete.
+// Under quern.Config.Strict, the turn fails if it also starts a task that it does not cancel, or calls [Table.Put] after Delete.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()

@@ -248,6 +248,7 @@ func (s *state) grow(t *kind.Turn, growth int) error {
 	}
 	m, size := s.more, int(s.more.size)+growth
 	m.checked = true
+	m.vacant = m.vacant && s.empty()
 	if size <= largeState || (m.large && size <= MaxStateBytes) {
 		m.size = int32(size)
 		if !s.rare().unknown.Nested() {

@@ -145,8 +145,7 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 	}
 	*r.state = initial
 	r.ID, r.Requester = r.t.ID(), r.t.Requester()
-	inWorld, _ := r.t.Testing() // released tests wait for signals with a timeout of 0, even in a strict world
-	r.Strict = r.t.Strict() && !inWorld && r.t.HasFeature(featureStrictRuns)
+	r.Strict = r.t.Strict() && r.t.HasFeature(featureStrictRuns)
 	r.Signals = int64(r.unread.Len(r.t))
 	if r.Signals > 0 {
 		r.Placed = -maxSignals

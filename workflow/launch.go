@@ -66,6 +66,9 @@ func (r *turn) tryLaunch(x *execution, op *operation) bool {
 		op.Start = r.Seq
 		op.InTenant = op.Type == typeJob && r.sharesTenantWithRuns(op.Kind, op.Key)
 	}
+	if spec.timer.wasZero {
+		r.mistakes.warnOfZero(r.t)
+	}
 	switch {
 	case op.isTask():
 		op.Bytes = size

@@ -35,6 +35,14 @@ func (m *mistakes) warn(t *grains.Turn, text string) {
 	}
 }
 
+// warnOfZero logs once that the setting Strict would change the meaning of a wait.
+func (m *mistakes) warnOfZero(t *grains.Turn) {
+	const text = "a signal's timeout of 0 has no limit here, but expires at once in a run that begins on a strict node; use workflow.Forever or WaitUntil"
+	if _, again := m.logged.LoadOrStore(text, true); !again {
+		t.Log().Warn(text)
+	}
+}
+
 // refusesMistakes reports whether the run began on a strict node, or is in a strict test world.
 func (r *turn) refusesMistakes() bool {
 	_, strictWorld := r.t.Testing()

@@ -57,6 +57,8 @@ type timer struct {
 	isSet bool
 	at    time.Time // if zero, the delay counts from the start of the operation
 	delay time.Duration
+	// wasZero is set if a timeout of 0 has been taken to mean never.
+	wasZero bool
 }
 
 // after returns a timer for a duration. If the branch has just read its clock, it may have computed the duration from

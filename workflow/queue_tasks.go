@@ -55,6 +55,7 @@ type jobEnding struct {
 var errHeld = errors.New("the node has held the attempt back")
 
 func skipped(t *grains.TaskTurn, why error) jobEnding {
+	t.MarkSkipped()
 	return jobEnding{ending: ending{Fault: faultOf(why)}, Skipped: true, Held: errors.Is(why, errHeld), Resumed: t.Attempt() > 1}
 }
 

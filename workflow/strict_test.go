@@ -2,13 +2,19 @@ package workflow_test
 
 import (
 	"errors"
+	"fmt"
+	"io"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/workflow"
 )
@@ -78,5 +84,77 @@ func TestATimeoutOfZeroHasNoLimitInAWorld(t *testing.T) {
 	w.Advance(time.Hour)
 	if s := status(t, w, order, "o"); s.Phase != workflow.Running {
 		t.Errorf("the run is %+v, but a test that was written for 0.6.0 expects it to wait", s)
+	}
+}
+
+// transcript collects the errors and the log of a world.
+type transcript struct {
+	testing.TB
+
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (r *transcript) Errorf(format string, args ...any) { fmt.Fprintf(r, format, args...) }
+func (r *transcript) Output() io.Writer                 { return r }
+
+func (r *transcript) Write(text []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.text.Write(text)
+}
+
+func TestAWorldAppliesOrLogsATimeoutOfZero(t *testing.T) {
+	t.Parallel()
+	for want, open := range map[workflow.Phase]func(testing.TB, ...*grains.Kind) *grainstest.World{
+		workflow.Failed: grainstest.Production, workflow.Running: grainstest.Strict,
+	} {
+		r := new(transcript)
+		t.Run(string(want), func(t *testing.T) {
+			r.TB = t
+			w := open(r, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, 0) }))
+			w.SetTime(w.Now().Add(-time.Hour)) // opens another node
+			do(t, w, order.Start, "o", 0)
+			w.Settle()
+			if s := status(t, w, order, "o"); s.Phase != want {
+				t.Errorf("the run is %+v", s)
+			}
+		})
+		if got := r.text.String(); strings.Contains(got, "workflow.Forever") != (want == workflow.Running) {
+			t.Errorf("%s: the log is %q", want, got)
+		}
+	}
+}
+
+func TestAWorldComparesTheAttemptsOfStepsAndJobs(t *testing.T) {
+	t.Parallel()
+	claim := func(a *workflow.Attempt, key string) (int64, error) {
+		counter := handles.NewCounter(a, key)
+		if key == "late" { // the job's deadline passes, so the queue skips the second attempt
+			time.Sleep(time.Second)
+		} else if n, err := counter.Get(a); n > 0 || err != nil {
+			return n, err
+		}
+		return counter.Add(a, 1)
+	}
+	flow, step := workflow.New[int, int64]("Claim"), workflow.NewStep[string, int64]("Take")
+	queue := workflow.NewQueue[string, int64]("Claims")
+	r := new(transcript)
+	open := func(t *testing.T) *grainstest.World {
+		t.Helper()
+		r.TB = t
+		return grainstest.Production(r, queue.Kind(workflow.Limits{}, claim),
+			flow.Kind(func(w *workflow.Run, _ int) (int64, error) { return step.Do(w, "step") }, workflow.OnStep(step, claim)))
+	}
+	bubble.Run(t, open, func(t *testing.T, w *grainstest.World) {
+		do(t, w, flow.Start, "c", 0)
+		do(t, w, queue.Add, "main", workflow.Job[string]{Request: "job"})
+		do(t, w, queue.Add, "main", workflow.Job[string]{Request: "late", Deadline: w.Now().Add(time.Second / 2)})
+		bubble.Pass(time.Minute)
+	})
+	for key, want := range map[string]bool{"step": true, "job": true, "late": false} {
+		if got := r.text.String(); strings.Contains(got, "wrote to counter/"+key) != want {
+			t.Errorf("%s: the world has reported %q", key, got)
+		}
 	}
 }

@@ -128,7 +128,7 @@ func TestCheckout(t *testing.T) {
 
 func TestHistoryShowsMessages(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, stockKind, NewRestockKind())
+	w := grainstest.Production(t, stockKind, NewRestockKind())
 	_, err := depotv1.StockAt(w, "tea").Reorder(t.Context(), &depotv1.Amount{Units: 10})
 	check(t, err)
 	w.Settle()

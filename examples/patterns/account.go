@@ -1,6 +1,8 @@
 package main
 
 import (
+	"errors"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 )
@@ -79,4 +81,17 @@ func (a *Account) TopUp(cards Cards, t *grains.SlowTurn, cents int64) error {
 	SendToAccount(t, "shop").Deposit(cents / 100)
 	a.Cents += cents
 	return nil
+}
+
+// ClaimBonus takes 5 euros from the account "bonus", and reports whether any were left.
+func (a *Account) ClaimBonus(t *grains.SlowTurn) (bool, error) {
+	_, err := AccountAt(t, "bonus").Withdraw(t, 5_00) // without asking for its balance first
+	if errors.Is(err, NoFunds) {
+		return false, nil
+	}
+	if err != nil {
+		return false, err
+	}
+	a.Cents += 5_00
+	return true, nil
 }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestPowerLoss(t *testing.T) {
-	ctx, w := t.Context(), grainstest.Strict(t, kinds(pretend{})...)
+	ctx, w := t.Context(), grainstest.Production(t, kinds(pretend{})...)
 	alice := AccountAt(w, "alice")
 	w.CrashAt(1)  // the power fails as soon as the next change is on disk
 	for range 2 { // so the caller gets OUTCOME_UNKNOWN and retries
@@ -29,6 +29,23 @@ func TestTopUp(t *testing.T) {
 	wantBalance(t, w, "alice", 500)
 	wantBalance(t, w, "shop", 5)
 	cards.want(t, 500)
+}
+
+func TestTheLastBonusIsClaimedOnce(t *testing.T) {
+	t.Parallel()
+	w, _ := newWorld(t)
+	_, err := AccountAt(w, "bonus").Deposit(t.Context(), 5_00)
+	must(t, err)
+	alice := AccountAt(w, "alice").IdempotencyKey("claim")
+	w.CrashAt(1)
+	_, _ = alice.ClaimBonus(t.Context())
+	if got, err := alice.ClaimBonus(t.Context()); !got || err != nil {
+		t.Errorf("alice got %t, %v", got, err)
+	}
+	if got, err := AccountAt(w, "bob").ClaimBonus(t.Context()); got || err != nil {
+		t.Errorf("bob got %t, %v", got, err)
+	}
+	wantBalance(t, w, "alice", 5_00)
 }
 
 func TestTransactionIsRefusedAsAWhole(t *testing.T) {

@@ -28,8 +28,10 @@ var AccountMethods = struct {
 	// Transfer stores the debit and the message in one commit.
 	Transfer grains.WriteMethod[Payment, struct{}]
 	// TopUp charges the customer's card and pays the shop a fee of 1%.
-	TopUp  grains.WriteMethod[int64, struct{}]
-	Expect grains.ReadMethod[int64, struct{}]
+	TopUp grains.WriteMethod[int64, struct{}]
+	// ClaimBonus takes 5 euros from the account "bonus", and reports whether any were left.
+	ClaimBonus grains.WriteMethod[struct{}, bool]
+	Expect     grains.ReadMethod[int64, struct{}]
 }{
 	grains.Write[int64, int64](AccountKind, "Withdraw").
 		Refuses(BadAmount, NoFunds).
@@ -43,6 +45,8 @@ var AccountMethods = struct {
 		Describe("Transfer stores the debit and the message in one commit."),
 	grains.Write[int64, struct{}](AccountKind, "TopUp").
 		Describe("TopUp charges the customer's card and pays the shop a fee of 1%."),
+	grains.Write[struct{}, bool](AccountKind, "ClaimBonus").
+		Describe("ClaimBonus takes 5 euros from the account \"bonus\", and reports whether any were left."),
 	grains.Read[int64, struct{}](AccountKind, "Expect"),
 }
 
@@ -72,6 +76,9 @@ func NewAccountKind(cards Cards, more ...grains.Part[Account]) *grains.Kind {
 		grains.OnWrite(AccountMethods.TopUp, func(state *Account, t *grains.SlowTurn, in int64) (struct{}, error) {
 			return struct{}{}, state.TopUp(cards, t, in)
 		}),
+		grains.OnWrite(AccountMethods.ClaimBonus, func(state *Account, t *grains.SlowTurn, in struct{}) (bool, error) {
+			return state.ClaimBonus(t)
+		}),
 		grains.OnRead(AccountMethods.Expect, func(state *Account, t *grains.View, in int64) (struct{}, error) {
 			return struct{}{}, state.Expect(t, in)
 		}),
@@ -79,7 +86,7 @@ func NewAccountKind(cards Cards, more ...grains.Part[Account]) *grains.Kind {
 	}
 	k := grains.New(AccountKind, append(parts, more...)...)
 	k.Describe("Account is the state of one account. The grain's key is the customer's name.")
-	return k.Invalid(generated.Check[Account]("Withdraw", "Balance", "Close", "Deposit", "Transfer", "DepositRefused", "TopUp", "Expect"))
+	return k.Invalid(generated.Check[Account]("Withdraw", "Balance", "Close", "Deposit", "Transfer", "DepositRefused", "TopUp", "ClaimBonus", "Expect"))
 }
 
 var _ func(*Account, *grains.Turn) = (*Account).Close
@@ -89,7 +96,7 @@ var _ func(*Account, *grains.Turn, grains.Refused[int64]) = (*Account).DepositRe
 func _() {
 	type (
 		runQuernGenerate bool
-		absent0          struct{ withdrawRefused, WithdrawRefused, closeRefused, CloseRefused, transferRefused, TransferRefused, topUpRefused, TopUpRefused runQuernGenerate }
+		absent0          struct{ withdrawRefused, WithdrawRefused, closeRefused, CloseRefused, transferRefused, TransferRefused, topUpRefused, TopUpRefused, claimBonusRefused, ClaimBonusRefused runQuernGenerate }
 		absent1          struct{ absent0 }
 		absent2          struct{ absent1 }
 		absent3          struct{ absent2 }
@@ -98,7 +105,7 @@ func _() {
 		Account
 		absent3
 	}
-	_ = []runQuernGenerate{has.withdrawRefused, has.WithdrawRefused, has.closeRefused, has.CloseRefused, has.transferRefused, has.TransferRefused, has.topUpRefused, has.TopUpRefused}
+	_ = []runQuernGenerate{has.withdrawRefused, has.WithdrawRefused, has.closeRefused, has.CloseRefused, has.transferRefused, has.TransferRefused, has.topUpRefused, has.TopUpRefused, has.claimBonusRefused, has.ClaimBonusRefused}
 }
 
 // AccountHandle calls one grain of Account.
@@ -182,6 +189,15 @@ func (h AccountHandle) TopUp(ctx context.Context, cents int64) error {
 	return err
 }
 
+// ClaimBonus takes 5 euros from the account "bonus", and reports whether any were left.
+func (h AccountHandle) ClaimBonus(ctx context.Context) (bool, error) {
+	m := AccountMethods.ClaimBonus.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	return m.Call(ctx, h.to, h.key, struct{}{})
+}
+
 func (h AccountHandle) Expect(ctx context.Context, cents int64) error {
 	_, err := AccountMethods.Expect.Call(ctx, h.to, h.key, cents)
 	return err
@@ -223,6 +239,11 @@ func (h AccountSender) Transfer(p Payment, options ...grains.SendOption) {
 // TopUp charges the customer's card and pays the shop a fee of 1%.
 func (h AccountSender) TopUp(cents int64, options ...grains.SendOption) {
 	AccountMethods.TopUp.Send(h.turn, h.key, cents, options...)
+}
+
+// ClaimBonus takes 5 euros from the account "bonus", and reports whether any were left.
+func (h AccountSender) ClaimBonus(options ...grains.SendOption) {
+	AccountMethods.ClaimBonus.Send(h.turn, h.key, struct{}{}, options...)
 }
 
 // AccountTxn adds calls of one grain of Account to a transaction.
@@ -299,6 +320,11 @@ func (h AccountCaller) Transfer(p Payment) error {
 func (h AccountCaller) TopUp(cents int64) error {
 	_, err := workflow.Call(h.turn, AccountMethods.TopUp, h.key, cents)
 	return err
+}
+
+// ClaimBonus takes 5 euros from the account "bonus", and reports whether any were left.
+func (h AccountCaller) ClaimBonus() (bool, error) {
+	return workflow.Call(h.turn, AccountMethods.ClaimBonus, h.key, struct{}{})
 }
 
 func (h AccountCaller) Expect(cents int64) error {
@@ -2865,6 +2891,7 @@ func (h TrafficCaller) Recent() (int, error) {
 // The generator reports a name that disappears from this list, and tests compare the sum with the sources.
 //
 //quern:serves Account/Balance
+//quern:serves Account/ClaimBonus
 //quern:serves Account/Close
 //quern:serves Account/Deposit
 //quern:serves Account/Expect
@@ -2905,4 +2932,4 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Timeline/Latest
 //quern:serves Traffic/Recent
 //quern:serves Traffic/Visit
-//quern:sum ed7e965985263f5d
+//quern:sum 32d2e37643da3317

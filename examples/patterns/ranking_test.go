@@ -9,7 +9,7 @@ import (
 )
 
 func TestRanking(t *testing.T) {
-	w := grainstest.Strict(t, NewBoardKind())
+	w := grainstest.Production(t, NewBoardKind())
 	var scores []Score
 	for i, player := range "abcdefghijkl" {
 		scores = append(scores, Score{int64(i), string(player)})

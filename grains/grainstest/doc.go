@@ -3,7 +3,7 @@
 //
 //	func TestPay(t *testing.T) {
 //		ctx := t.Context()
-//		w := grainstest.Strict(t, NewAccountKind())
+//		w := grainstest.Production(t, NewAccountKind())
 //		alice := AccountAt(w, "alice")
 //		if _, err := alice.Deposit(ctx, 100); err != nil {
 //			t.Fatal(err)
@@ -26,7 +26,7 @@
 //
 // # The names that a test needs
 //
-//   - [Strict] returns a world. Pass all kinds that the test reaches, including the recipients of messages.
+//   - [Production] returns a world. Pass all kinds that the test reaches, including the recipients of messages.
 //     Set Strict in serve.Program or quern.Config too, so that your nodes have the same rules.
 //   - [World.Settle] waits for messages and tasks, which a call does not do.
 //   - [World.Advance] moves the clock, for reminders, timers and retries.
@@ -58,7 +58,7 @@
 //   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
 //     that point and runs again, as if the entries had not been in memory.
 //
-// A world from [Strict] also fails the test if a message is lost.
+// A world from [Production] also fails the test if a message is lost, or if a second run omits a write of the first.
 //
 // # Callers
 //

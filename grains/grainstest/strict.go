@@ -14,18 +14,17 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Strict is like [New], but the world has the rules of a node with quern.Config.Strict. The exception is a
-// signal's timeout of 0, which has no limit here, but expires at once on such a node; use workflow.Forever.
+// Strict is like [New], but the world has the rules of a node with quern.Config.Strict, except for those that
+// [Production] adds. New tests should use that.
 //
 // It also fails the test if work is lost: if the handler of a message panics,
 // or if a message or the result of a task is stuck when the test ends.
 // A task that is being retried is not lost, and is only logged, unless its retries get a replay of a
 // refusal; see [grains.TaskTurn.Afresh]. A reminder is lost if its recipient's kind has not bound its method.
 // When the test ends, the world runs the checks of [grains.Kind.Audit].
-// Use Strict unless a test is about stuck messages.
 func Strict(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()
-	return open(tb, new(strictness), kinds)
+	return open(tb, strictRules, kinds)
 }
 
 // strictness holds what a strict world has observed.

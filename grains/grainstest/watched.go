@@ -46,11 +46,14 @@ type watched struct {
 
 	tb     testing.TB
 	strict *strictness // nil if the world is not strict
+	rules  rules
+	runs   *runs
 	// succeeded holds the identity of each task whose first successful attempt has been discarded.
 	succeeded sync.Map
 }
 
-func watch(tb testing.TB, k kind.Kind, strict *strictness) kind.Kind {
+func (w *World) watch(k kind.Kind) kind.Kind {
+	tb, strict := w.tb, w.strict
 	tb.Helper()
 	e, ok := k.(engine)
 	if !ok {
@@ -62,7 +65,7 @@ func watch(tb testing.TB, k kind.Kind, strict *strictness) kind.Kind {
 			strict.kinds.Store(name, e)
 		}
 	}
-	return &watched{engine: e, tb: tb, strict: strict}
+	return &watched{engine: e, tb: tb, strict: strict, rules: w.rules, runs: w.runs}
 }
 
 // New implements kind.Kind.
@@ -76,7 +79,7 @@ func (k *watched) fresh() grain {
 // Task implements kind.Tasker.
 func (k *watched) Task(name string) kind.Task {
 	if task := k.engine.Task(name); task != nil {
-		return repeated{task, k}
+		return repeated{task, k, name}
 	}
 	return nil
 }
@@ -87,11 +90,16 @@ func (k *watched) Task(name string) kind.Task {
 type repeated struct {
 	kind.Task
 
-	of *watched
+	of   *watched
+	name string
 }
 
 // Run implements kind.Task.
 func (task repeated) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error) {
+	witness := task.of.runs.newRun(task.name, run.Kind+"/"+run.Key)
+	_, last := task.of.succeeded.Load(run.Identity)
+	defer witness.end(ctx, last)
+	run.Witness = witness
 	reply, err := task.Task.Run(ctx, run)
 	if task.of.strict != nil {
 		task.of.strict.attemptEnded(run.Identity, err)
@@ -211,7 +219,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	if first, ok := err.(failing); ok {
 		_, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
 		if last, ok := err.(kind.Slow); ok {
-			err = &twice{last, first}
+			err = &twice{Slow: last, first: first, of: s.of, method: strings.Clone(command.GetMethod()), grain: name}
 		}
 		return false, err
 	}
@@ -271,7 +279,9 @@ func (q *watchedQuery) Attach(host kind.QueryHost) { q.query.Attach(host) }
 type twice struct {
 	kind.Slow
 
-	first failing
+	first         failing
+	of            *watched
+	method, grain string
 }
 
 // failing is a slow handler that reports whether it has failed.
@@ -283,7 +293,11 @@ type failing interface {
 // Run implements kind.Slow. A handler that fails is not run again, so that a test that injects a
 // single failure observes the failure.
 func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
-	h.first.Run(ctx, run)
+	if h.of.rules >= productionRules {
+		run.Lead = 1 // on a node, two runs never have the same time
+	}
+	h.runOnce(ctx, h.first, run)
+	run.Lead = 0
 	if h.first.Failed() || ctx.Err() != nil {
 		h.Slow = h.first
 		return
@@ -291,7 +305,14 @@ func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
 	if run.Entries != nil {
 		run.Entries.Reset()
 	}
-	h.Slow.Run(ctx, run)
+	h.runOnce(ctx, h.Slow, run)
+}
+
+func (h *twice) runOnce(ctx context.Context, handler kind.Slow, run *kind.SlowRun) {
+	witness := h.of.runs.newRun(h.method, h.grain)
+	defer witness.end(ctx, handler != h.first)
+	run.Witness = witness
+	handler.Run(ctx, run)
 }
 
 // reload replaces the state with the result of encoding and decoding it.

@@ -97,3 +97,6 @@ const EntriesMark = "\x20\x01"
 func CutMark(record []byte) (state []byte, marked bool) {
 	return bytes.CutPrefix(record, []byte(EntriesMark))
 }
+
+// IsRoundTime reports whether a time in Unix milliseconds is a likely result of truncating another one.
+func IsRoundTime(millis int64) bool { return millis%5 == 0 }

@@ -62,6 +62,9 @@ type SlowRun struct {
 	Entries Entries
 	// Locals gives access to the local values of the grain.
 	Locals locals.Use
+	// Only a test world sets Witness, and Lead, which is added to the time of a slow handler, in milliseconds.
+	Witness Witness
+	Lead    int64
 
 	mu           sync.Mutex // guards the fields below
 	open         []Write    // writes that are in progress

@@ -7,6 +7,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -19,10 +21,29 @@ type Simulated struct {
 	*simulatedMachine
 }
 
+// Simulation has the settings of a simulated machine.
+type Simulation struct {
+	// Start is the first time on the clock. Zero means the present.
+	Start time.Time
+	// LenientRuns makes the runs of workflows begin without the setting Strict, as they do in a mixed cluster.
+	LenientRuns bool
+	// TagsApart is as in actors.Config.
+	TagsApart bool
+}
+
+// adjust is an Environment.Runtime.
+func (s Simulation) adjust(cfg *actors.Config) {
+	cfg.TagsApart = s.TagsApart
+	if lacks := cfg.LacksFeature; s.LenientRuns {
+		cfg.LacksFeature = func(name string) bool { return name == "strict-runs" || lacks(name) }
+	}
+}
+
 // simulatedMachine holds what outlives a simulated node.
 type simulatedMachine struct {
-	clock simulatedClock
-	disk  simulatedDisk
+	settings Simulation
+	clock    simulatedClock
+	disk     simulatedDisk
 	// advancing serializes calls to Advance.
 	advancing sync.Mutex
 }
@@ -30,15 +51,15 @@ type simulatedMachine struct {
 // OpenSimulated starts a simulated node, with one shard unless cfg asks for more. The fields of
 // cfg that select a store or a cluster are ignored.
 func OpenSimulated(ctx context.Context, cfg Config) (*Simulated, error) {
-	return OpenSimulatedAt(ctx, cfg, time.Time{})
+	return OpenSimulation(ctx, cfg, Simulation{})
 }
 
-// OpenSimulatedAt is like OpenSimulated, with a clock that starts at the given time, unless that is zero.
-func OpenSimulatedAt(ctx context.Context, cfg Config, start time.Time) (*Simulated, error) {
+// OpenSimulation is like OpenSimulated, with other settings.
+func OpenSimulation(ctx context.Context, cfg Config, settings Simulation) (*Simulated, error) {
 	cfg.Store, cfg.Shards = StoreMemory, max(1, cfg.Shards)
-	m := &simulatedMachine{clock: newSimulatedClock(), disk: simulatedDisk{Store: memory.New(cfg.Shards)}}
-	if !start.IsZero() {
-		m.clock.ahead.Store(int64(start.Sub(m.clock.now())))
+	m := &simulatedMachine{settings: settings, clock: newSimulatedClock(), disk: simulatedDisk{Store: memory.New(cfg.Shards)}}
+	if !settings.Start.IsZero() {
+		m.clock.ahead.Store(int64(settings.Start.Sub(m.clock.now())))
 	}
 	s, err := m.open(ctx, cfg)
 	m.disk.used.Store(false) // the start has stored only the node's own records
@@ -64,7 +85,7 @@ func (s *Simulated) Reopen(ctx context.Context, cfg Config) (*Simulated, error) 
 
 func (m *simulatedMachine) open(ctx context.Context, cfg Config) (*Simulated, error) {
 	m.disk.remaining.Store(0)
-	n, err := OpenIn(ctx, cfg, Environment{Now: m.clock.now, Store: &m.disk})
+	n, err := OpenIn(ctx, cfg, Environment{Now: m.clock.now, Store: &m.disk, Runtime: m.settings.adjust})
 	if err != nil {
 		return nil, err
 	}
@@ -201,6 +222,10 @@ func newSimulatedClock() simulatedClock {
 	now := time.Now()
 	if now.Year() < 2020 { // a bubble's clock starts in 2000
 		return simulatedClock{}
+	}
+	if kind.IsRoundTime(now.UnixMilli()) { // it would excuse a mistake, so a test could pass by chance
+		now = now.Add(time.Millisecond)
+		<-time.NewTimer(time.Millisecond).C
 	}
 	return simulatedClock{start: now.Truncate(time.Millisecond)}
 }

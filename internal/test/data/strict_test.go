@@ -272,6 +272,143 @@ func TestAStrictNodeKeepsFailingMessagesInOrder(t *testing.T) {
 	})
 }
 
+func TestAFailingMessageStopsOnlyItsSender(t *testing.T) {
+	t.Parallel()
+	type hub struct{ Applied, Returned string }
+	var (
+		tell   = grains.Write[string, int]("Hub", "Tell")
+		note   = grains.Write[rune, int]("Hub", "Note")
+		show   = grains.Read[int, hub]("Hub", "Show")
+		broken atomic.Bool
+	)
+	hubs := grains.New("Hub",
+		grains.OnWrite(tell, func(_ *hub, t *grains.Turn, letters string) (int, error) {
+			for _, letter := range letters {
+				note.Send(t, "hub", letter)
+			}
+			return 0, nil
+		}),
+		grains.OnWrite(note, func(h *hub, _ *grains.SlowTurn, letter rune) (int, error) {
+			if letter == '!' && broken.Load() {
+				return 0, errors.New("planned")
+			}
+			if letter == '~' {
+				time.Sleep(15 * time.Second) // keeps the hub busy during the next row
+			}
+			h.Applied += string(letter)
+			return 0, nil
+		}),
+		grains.OnRefusal(note, func(h *hub, _ *grains.Turn, r grains.Refused[rune]) error {
+			h.Returned += string(r.In)
+			return nil
+		}),
+		grains.OnRead(show, func(h *hub, _ *grains.View, _ int) (hub, error) { return *h, nil }))
+	bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+		n.Env.Mail.Backlog = 4
+		n.Deploy(hubs)
+		broken.Store(true)
+		send := func(from, letters, applied, returned string) {
+			t.Helper()
+			_, err := tell.Call(t.Context(), n, from, letters)
+			bubble.Pass(10 * time.Second)
+			at, errHub := show.Call(t.Context(), n, "hub", 0)
+			sender, errSender := show.Call(t.Context(), n, from, 0)
+			if err := errors.Join(err, errHub, errSender); err != nil || at.Applied != applied || sender.Returned != returned {
+				t.Fatalf("%s sends %q: %q was applied, and %q returned, %v", from, letters, at.Applied, sender.Returned, err)
+			}
+		}
+		send("ann", "!", "", "")
+		send("ann", "123", "", "")
+		send("ann", "4", "", "4")
+		send("bob", "b", "b", "")
+		n.Deploy(hubs)
+		send("bob", "~", "b", "")
+		send("ann", "5", "b~", "45")
+		send("cat", "!", "b~", "")
+		send("cat", "xy", "b~", "y") // two senders share the limit
+		send("dan", "!", "b~", "")
+		send("bob", "b", "b~b", "")
+		send("eve", "!", "b~b", "")
+		send("bob", "c", "b~b", "c") // no share is left
+		broken.Store(false)
+		bubble.Pass(6 * time.Minute)
+		at, err := show.Call(t.Context(), n, "hub", 0)
+		if len(at.Applied) != len("b~b!123!x!!") || err != nil {
+			t.Fatalf("got %q, %v", at.Applied, err)
+		}
+		send("ann", "abcdef", at.Applied+"abcdef", "45")
+	})
+}
+
+func TestAStrictNodeAcceptsATimeThatEqualsNowByChance(t *testing.T) {
+	t.Parallel()
+	read := grains.Write[int, int]("Gauge", "Read")
+	readings := grains.NewTable[time.Time, int]("Gauge", "readings")
+	gauges := grains.New("Gauge", grains.OnWrite(read, func(_ *int, t *grains.Turn, millis int) (int, error) {
+		readings.Put(t, t.Now().Truncate(time.Duration(millis)*time.Millisecond), 1)
+		return 0, nil
+	})).Keeps(readings)
+	for _, millis := range []int{0, 2, 3, 10, 1000} {
+		bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+			n.Deploy(gauges)
+			bubble.Pass(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
+			for i := range 24 {
+				_, err := read.Call(t.Context(), n, "g", millis)
+				if mistake := millis == 0 && i > 1 && i%2 == 1; (err != nil) != mistake {
+					t.Errorf("truncated to %d ms: call %d got %v", millis, i, err)
+				}
+				bubble.Pass(time.Duration(i%2) * time.Millisecond)
+			}
+		})
+	}
+}
+
+func TestAGrainWithOnlyEntriesEndsWithTheirExpiry(t *testing.T) {
+	t.Parallel()
+	var (
+		do      = grains.Write[rune, int]("Visitor", "Do")
+		hits    = grains.NewTable[time.Time, int]("Visitor", "hits").KeepFor(time.Minute)
+		log     = grains.NewFeed[int]("Visitor", "log").KeepFor(3 * time.Minute)
+		lasting = grains.NewTable[int, int]("Visitor", "lasting")
+	)
+	visitors := grains.New("Visitor", grains.OnWrite(do, func(state *int, t *grains.Turn, what rune) (int, error) {
+		switch what {
+		case 'h':
+			hits.Put(t, t.Now(), 1)
+		case 'l':
+			log.Append(t, 1)
+		case 'p':
+			lasting.Put(t, 1, 1)
+		default:
+			*state = int(what - '0')
+		}
+		return 0, nil
+	})).Keeps(hits, log, lasting)
+	for _, restart := range []bool{false, true} {
+		bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+			n.Deploy(visitors)
+			const all = "10h h h1 h10 hl hp" // each key lists its calls
+			for key := range strings.FieldsSeq(all) {
+				for _, what := range key {
+					if _, err := do.Call(t.Context(), n, key, what); err != nil {
+						t.Fatal(err)
+					}
+				}
+			}
+			for _, want := range []string{all, "10h h1 h10 hl hp", "10h h1 h10 hp"} {
+				if restart {
+					n.Deploy(visitors)
+				}
+				keys, err := keysOf(grains.All[int](t.Context(), n, "Visitor", grains.Range[string]{}))
+				if keys != want || err != nil {
+					t.Fatalf("got %v, %v, want %s", keys, err, want)
+				}
+				bubble.Pass(2 * time.Minute)
+			}
+		})
+	}
+}
+
 func TestAnEntryMakesAStrictGrainExist(t *testing.T) {
 	t.Parallel()
 	var (

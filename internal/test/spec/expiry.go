@@ -15,6 +15,7 @@ func (w *world) mayExpire(key string) bool {
 func (w *world) expire(key string) {
 	g := w.edit(key)
 	g.feed = g.feed[1:]
+	w.endIfBare(g)
 }
 
 // mayExpireReading is like mayExpire for the lowest reading. Its key counts, not the time at which it was put.
@@ -26,4 +27,24 @@ func (w *world) mayExpireReading(key string) bool {
 func (w *world) expireReading(key string) {
 	g := w.edit(key)
 	g.readings = g.readings[1:]
+	w.endIfBare(g)
+}
+
+// isBare reports whether a grain has no entries, and its state has never had data.
+func (g *grain) isBare() bool { return !g.hadData && len(g.table)+len(g.feed)+len(g.readings) == 0 }
+
+// endIfBare is called when an entry has expired. After an import, Quern need not know that the grain is bare.
+func (w *world) endIfBare(g *grain) {
+	if g.isBare() && w.cluster == 0 {
+		g.exists = false
+	}
+}
+
+// exists reports whether queries find a grain. If a handler has removed the last entry of a bare grain, that may
+// still end when the entry would have expired.
+func (w *world) exists(g *grain) bool {
+	if g.exists && g.isBare() && w.periods != [2]int{} {
+		return w.either()
+	}
+	return g.exists
 }

@@ -75,7 +75,7 @@ func (w *world) listing(q Query, key string) Reply {
 		return InvalidField
 	case q.Release > w.release && indexed:
 		return StateTooNew
-	case !g.exists:
+	case !w.exists(g):
 		return Absent
 	case q.Source == Totals:
 		return Counted(IndexValues(g.state)...)
@@ -110,7 +110,7 @@ func Requests(m Method) Place { return Place(m + ".request") }
 // values of a place if and only if there are any, wherever the engine keeps them.
 func (w *world) stores(p Place) bool {
 	for _, g := range w.grains {
-		if (p == States && g.exists) || (p == Rows && len(g.table) > 0) || (p == Entries && len(g.feed) > 0) {
+		if (p == States && w.exists(g)) || (p == Rows && len(g.table) > 0) || (p == Entries && len(g.feed) > 0) {
 			return true
 		}
 		// A collection that has become empty may still count.

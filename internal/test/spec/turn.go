@@ -69,6 +69,7 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		d.delete()
 	case d.world.strict && (s.Has(Put) || s.Has(Measure) || s.Has(Append)):
 		d.exists = true
+		d.noteExistence()
 	default:
 		d.noteExistence()
 	}
@@ -80,14 +81,20 @@ func (s *Script) failsAt(hour int) bool {
 	return slices.ContainsFunc(s.Actions, func(a Action) bool { return (a.Op == Fail || a.Op == Panic) && hour < a.N })
 }
 
-// LosesWork reports whether a script deletes its grain, and also starts a task or later puts a row.
+// LosesWork reports whether a script deletes its grain, and also starts a task that it does not cancel, or later puts a row.
 func (s *Script) LosesWork() bool {
 	at := slices.IndexFunc(s.Actions, func(a Action) bool { return a.Op == Delete || a.Op == Purge })
 	if at < 0 {
 		return false
 	}
+	for i, a := range s.Actions {
+		cancels := func(later Action) bool { return later.Op == Cancel && later.Name == a.Name && a.Name != "" }
+		if a.Op == Start && !slices.ContainsFunc(s.Actions[i:], cancels) {
+			return true
+		}
+	}
 	rest := Script{Actions: s.Actions[at:]}
-	return s.Has(Start) || rest.Has(Put) || rest.Has(Measure)
+	return rest.Has(Put) || rest.Has(Measure)
 }
 
 // perform performs one action, which sees all earlier ones. id identifies whatever the action creates.
@@ -184,6 +191,7 @@ func (g *grain) view() View {
 func (g *grain) noteExistence() {
 	if g.state.Number != 0 || len(g.state.Notes) > 0 {
 		g.exists = true
+		g.hadData = true
 	}
 }
 
@@ -192,6 +200,7 @@ func (g *grain) noteExistence() {
 func (d *draft) delete() {
 	d.state = State{}
 	d.exists = false
+	d.hadData = false
 	clear(d.table)
 	d.usedTable = false
 	d.feed = nil

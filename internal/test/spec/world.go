@@ -42,6 +42,8 @@ type grain struct {
 	// exists is set from the first write that leaves data in the state until the grain is deleted, even if the
 	// state returns to zero. On strict nodes, a new entry also sets it. Only queries can tell.
 	exists bool
+	// hadData is set if the grain exists because of its state, and not only because of an entry.
+	hadData bool
 
 	table map[int]int
 	feed  []Entry
