@@ -19,7 +19,7 @@
 //	alice := AccountAt(node, "alice")
 //	cents, err := alice.IdempotencyKey("order-17").Deposit(ctx, 100)
 //
-// Set Config.Strict in every new program. The node then has the rules of a strict test world; see
+// Set Config.Strict in every new program. The node then has the rules of grainstest.Production; see
 // docs/reference/strict.md.
 //
 // # The names that an application needs

@@ -6,7 +6,7 @@
 //		Strict: true,
 //	}.Main()
 //
-// Set Strict in every new program, or pass --strict. The node then has the rules of a strict test world.
+// Set Strict in every new program, or pass --strict. The node then has the rules of grainstest.Production.
 //
 // The program accepts the same flags, environment variables and settings file as "quern serve";
 // --help lists the flags. By default the node listens on 127.0.0.1:7411 for gRPC and on
