@@ -21,7 +21,7 @@ type storeCommands struct {
 	Balance storeBalanceCommand `cmd:"" help:"Move shards until every server has the same number."`
 	Drain   storeDrainCommand   `cmd:"" help:"Move a server's shards to the other servers."`
 	Remove  storeRemoveCommand  `cmd:"" help:"Remove a drained server, so that you can switch it off."`
-	Accept  storeAcceptCommand  `cmd:"" help:"Continue with a server that may have lost commits in a failover or a restore."`
+	Accept  storeAcceptCommand  `cmd:"" help:"Continue with a server that was copied, or that may have lost commits in a failover or a restore."`
 	Compact storeCompactCommand `cmd:"" help:"Remove deleted and purged data from the disks of all nodes."`
 }
 
@@ -116,7 +116,7 @@ func (k *storeRemoveCommand) Run(ctx context.Context, a *app) error {
 // Run accepts a server's lost commits.
 func (k *storeAcceptCommand) Run(ctx context.Context, a *app) error {
 	return k.changeStore(ctx, a, &quernv1.StoreServiceChangeRequest{Action: "accept", Server: k.Server}, 0,
-		fixedHint("The shards of "+k.Server+" continue without the commits that it has lost."))
+		fixedHint("The shards of "+k.Server+" continue with the data that it has. Nothing is lost if that data is complete."))
 }
 
 // fixedHint returns a hint that does not depend on the state of the servers.

@@ -174,6 +174,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		o.Clock = n.env.SinceBoot
 		if n.member != nil {
 			o.Grown, o.Owns = n.member.storeHasGrown, n.hasLease
+			o.Nodes = func() int { return len(n.member.seen().Nodes()) }
 			return postgres.OpenSpread(ctx, o)
 		}
 		return postgres.Open(ctx, o)

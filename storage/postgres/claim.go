@@ -62,7 +62,7 @@ func (s *Store) checkClaim(shard uint32, stored, used uint64, timeline string) e
 		return fmt.Errorf("%w: shard %d has epoch %d, but this node raised it to %d", ErrBackwards, shard, stored, raised)
 	}
 	if used != 0 && used <= s.history.void[shard].Load() {
-		return fmt.Errorf("%w: the server %s has lost commits since shard %d had epoch %d", ErrBackwards, s.name(), shard, used)
+		return fmt.Errorf("%w: an operator has accepted the data of %s since shard %d had epoch %d", unverifiedError{}, s.name(), shard, used)
 	}
 	return nil
 }

@@ -70,7 +70,13 @@ const (
 	pooledKey   = "quern pooled"
 )
 
-// validate checks each new connection. If the check fails, the next host in the URL is tried.
+// beforeConnect gives a new connection its credentials and its address.
+func (s *Store) beforeConnect(ctx context.Context, cfg *pgx.ConnConfig) error {
+	s.logins.renew(ctx, cfg)
+	return s.finder.direct(ctx, &cfg.Config)
+}
+
+// validate checks each new connection. A [finder] passes over a host that fails the check.
 func (s *Store) validate(ctx context.Context, conn *pgconn.PgConn) error {
 	if err := s.set(ctx, conn); errors.Is(err, ErrUnfit) {
 		return err

@@ -62,6 +62,7 @@ func TestConnectionErrors(t *testing.T) {
 		"starting, TLS last": {"allow", "57P03", starting, postgres.ErrUnavailable, ""},
 		"wrong password":     {"prefer", "28P01", password, postgres.ErrDenied, "ALTER ROLE"},
 		"no rule":            {"prefer", "28000", "no pg_hba.conf entry", postgres.ErrDenied, "add a line"},
+		"no free connection": {"prefer", "53300", "too many clients", postgres.ErrUnavailable, "pool_max_conns"},
 		"stopped":            {"prefer", "", "dial error", postgres.ErrUnavailable, ""},
 		"TLS required":       {"require", "28P01", "server refused TLS", postgres.ErrUnavailable, "set ssl = on"},
 	} {

@@ -205,7 +205,8 @@
 //   - A node uses up to 16 connections (pool_max_conns in the URL), and a single node uses one
 //     more connection for its lock. A server with the default of 100 connections therefore
 //     supports at most six members. A member keeps 6 connections open from startup (pool_min_conns
-//     increases that number). With several servers, it keeps only the connection for probes open
+//     increases that number), until the pools of all members exceed the server's limit; see capacity.go.
+//     With several servers, it keeps only the connection for probes open
 //     to each server, and closes the others after a minute without use. A beat uses one of those.
 //     It opens 4 in advance before its first shard moves to a server, and when the store gets
 //     its second server, so that calls do not wait for them.

@@ -77,6 +77,14 @@ var (
 	ErrTimeline = cause.New(failure.StoreUnavailable, "postgres: the server is on another timeline")
 )
 
+// unverifiedError is an ErrBackwards without proof that a commit is missing.
+type unverifiedError struct{}
+
+func (unverifiedError) Error() string {
+	return "postgres: cannot verify that the server has all commits"
+}
+func (unverifiedError) Unwrap() error { return ErrBackwards }
+
 // Errors returned by a [Spread].
 var (
 	// ErrServer means that this process cannot use the server of a shard. The message names the
@@ -95,6 +103,7 @@ const (
 	codeNoDatabase       = "3D000"
 	codeBadPassword      = "28P01"
 	codeBadAuthorization = "28000"
+	codeTooManyConns     = "53300"
 	codeReadOnly         = "25006"
 	codeNotInThisState   = "55000"
 	codeLockNotAvailable = "55P03"
@@ -194,7 +203,7 @@ func (s *Store) explain(err error) error {
 	case code == codeNoUniqueKey:
 		return fmt.Errorf("%w: %s: the table %s.states lacks its primary key, as in a copy that was made with CREATE TABLE: "+
 			"copy the whole schema with pg_dump: %w", ErrUnavailable, at, s.schema, err)
-	case strings.HasPrefix(code, classNoResources) && code != "53300":
+	case strings.HasPrefix(code, classNoResources) && code != codeTooManyConns:
 		return fmt.Errorf("%w: %s: free some space for the server's data and write-ahead log: %w", ErrFull, at, err)
 	case loginAdvice(err) != "":
 		return fmt.Errorf("%w: %s: %s: %w", ErrUnavailable, at, loginAdvice(err), err)

@@ -66,11 +66,15 @@ func (s *Store) objection(v *verdict) error {
 		return nil
 	case v.pending:
 		return errUnconfirmed
-	case s.options.spread:
-		return fmt.Errorf("%w: %s; to continue without the missing commits, run quern store accept %s", ErrBackwards, v.lost, s.name())
-	default:
-		return fmt.Errorf("%w: %s; to continue without the missing commits, restart the node", ErrBackwards, v.lost)
 	}
+	accept := "restart the node"
+	if s.options.spread {
+		accept = "run quern store accept " + s.name()
+	}
+	if unproven(v.lost) {
+		return fmt.Errorf("%w: %s; %s; to continue with it, %s", unverifiedError{}, v.lost, harmlessIfComplete, accept)
+	}
+	return fmt.Errorf("%w: %s; to continue without the missing commits, %s", ErrBackwards, v.lost, accept)
 }
 
 // checked returns a function that runs f once the connection has passed Store.admit. If a store's only
@@ -156,8 +160,8 @@ func (s *Store) voidStates(ctx context.Context) {
 	for i := range s.history.void {
 		s.history.void[i].Store(s.claims[i].progress().epoch)
 	}
-	s.options.Logger.WarnContext(ctx, "an operator has accepted that a PostgreSQL server lost commits; reloading the shards")
-	s.options.OnLost(fmt.Errorf("%w: the server %s has lost commits", ErrBackwards, s.name()))
+	s.options.Logger.WarnContext(ctx, "an operator has accepted the data of a PostgreSQL server; reloading the shards")
+	s.options.OnLost(fmt.Errorf("%w: an operator has accepted the data of %s", unverifiedError{}, s.name()))
 }
 
 // review judges a store's only server, and returns the verdict.
@@ -177,6 +181,9 @@ func (s *Store) tend(ctx context.Context, conn *pgx.Conn) error {
 		return err
 	}
 	if err := s.checkLogged(ctx, conn); err != nil {
+		return err
+	}
+	if err := s.checkConnections(ctx, conn); err != nil {
 		return err
 	}
 	return s.checkHorizon(ctx, conn)

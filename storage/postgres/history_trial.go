@@ -15,7 +15,7 @@ import (
 // confirmTimeout is how long a process waits for the owners of all shards to confirm their commits.
 const confirmTimeout = 15 * time.Second
 
-// Reasons why a server may have lost commits.
+// Reasons why a server may have lost commits. They are stored in its row, so they must not change.
 const (
 	lostBeats        = "it is at an earlier time than the rest of the store, so it was restored or a standby that lacked commits was promoted"
 	lostCommit       = "it lacks an acknowledged commit of shard %d, so it was restored or the wrong standby was promoted"
@@ -24,6 +24,13 @@ const (
 	lostAsynchronous = "it was promoted or restored, and its commits did not wait for a synchronous standby"
 	lostDoubt        = "a node has found that it may lack commits"
 )
+
+const harmlessIfComplete = "nothing is lost if it is a complete copy"
+
+// unproven reports whether a reason also applies to a server that has all commits.
+func unproven(lost string) bool {
+	return lost == lostInstance || lost == lostAsynchronous || lost == lostDoubt
+}
 
 // A trial decides once whether a server has lost commits. It runs inside history.admitting.
 type trial struct {
@@ -301,14 +308,24 @@ func (t *trial) record(ctx context.Context, lost string) error {
 		return err
 	}
 	t.row.beat = next.beat
-	if accepted && !s.options.spread {
-		s.warn(ctx, "loss", "a node without Consul accepts any loss when it starts, and the server may have lost commits: "+lost+
-			"; check your data, then restart the node to clear this warning")
-	}
 	if accepted {
-		s.options.Logger.WarnContext(ctx, "continuing with a PostgreSQL server that may have lost commits", slog.String("reason", lost))
+		s.warnOfAcceptance(ctx, lost)
 	} else if promoted {
 		s.options.Logger.InfoContext(ctx, "a PostgreSQL standby was promoted, and its shards continue", slog.String("timeline", t.timeline))
 	}
 	return nil
+}
+
+// warnOfAcceptance reports that the store continues in spite of the given reason.
+func (s *Store) warnOfAcceptance(ctx context.Context, lost string) {
+	warning := "a node without Consul accepts any loss when it starts, and the server may have lost commits: " + lost
+	if unproven(lost) {
+		warning = "a node without Consul accepts its server when it starts, but cannot verify that it has all commits: " + lost + "; " + harmlessIfComplete
+		s.options.Logger.WarnContext(ctx, "continuing with a PostgreSQL server whose commits cannot be verified", slog.String("reason", lost))
+	} else {
+		s.options.Logger.WarnContext(ctx, "continuing with a PostgreSQL server that may have lost commits", slog.String("reason", lost))
+	}
+	if !s.options.spread {
+		s.warn(ctx, "loss", warning+"; check your data, then restart the node to clear this warning")
+	}
 }

@@ -27,8 +27,7 @@ type logins struct {
 }
 
 // renew copies the current credentials from the files into the configuration of a new connection.
-// The method implements pgxpool.Config.BeforeConnect.
-func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) error {
+func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) {
 	fresh, _, err := l.options.parse()
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -46,7 +45,7 @@ func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) error {
 		l.current = fresh.ConnConfig
 	}
 	if l.current == nil {
-		return nil
+		return
 	}
 	// The hosts and their TLS settings depend on each other, so they must be copied together.
 	cfg.Host, cfg.Port = l.current.Host, l.current.Port
@@ -55,7 +54,6 @@ func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) error {
 	if l.refused && l.lastAccepted != "" {
 		cfg.Password = l.lastAccepted
 	}
-	return nil
 }
 
 // accepted records that the server accepted a password.
@@ -102,6 +100,7 @@ const (
 	noPassword       = "there is no password: set PGPASSFILE to a file that contains HOST:PORT:DATABASE:ROLE:PASSWORD"
 	wrongPassword    = "the password is wrong or has expired: set it with ALTER ROLE, and put the same password in the PGPASSFILE file, in PGPASSWORD or in the URL"
 	wrongCertificate = "set PGSSLCERT and PGSSLKEY to the node's certificate and key; the server must trust the certificate authority that issued it"
+	tooManyConns     = "the server has no free connection: raise max_connections or the CONNECTION LIMIT, or lower pool_max_conns in the URL of every node"
 	// hungUp is the error text that appears instead of the server's reason if the server closes
 	// the connection immediately.
 	hungUp = "failed to write startup message"
@@ -130,6 +129,8 @@ func loginAdvice(err error) string {
 	}
 	failed, ok := errors.AsType[*pgconn.ConnectError](err)
 	switch {
+	case sqlState(err) == codeTooManyConns:
+		return tooManyConns
 	case ok && failed.Config.TLSConfig != nil && strings.Contains(err.Error(), hungUp) && !strings.Contains(failed.Error(), refusedTLS):
 		return wrongCertificate
 	case !strings.HasPrefix(sqlState(err), classBadLogin):

@@ -43,8 +43,8 @@ const (
 type Options struct {
 	// URL names the server, database and role, in the form postgres://user@host/database. The URL
 	// may have the parameters of libpq and pgxpool, and schema=NAME for the schema of Quern's
-	// tables ("quern" by default). If the URL lists several hosts, separated by commas, the hosts
-	// are tried in turn to find the primary. A pooler between the node and the server must use
+	// tables ("quern" by default). If the URL lists several hosts, separated by commas, the store
+	// finds the primary among them. A pooler between the node and the server must use
 	// session pooling. The parameter check_fsync=off allows a server that is durable without fsync.
 	// With hot_table=off, this process puts no records in the table hot of any server.
 	// OpenSpread also accepts several URLs, separated by spaces.
@@ -99,6 +99,8 @@ type Options struct {
 	// Owns, if set, reports whether this process still has the lease under which it last raised a shard's
 	// epoch. With it, a Spread can prove that a promoted asynchronous standby has all commits. Owns must not block.
 	Owns func(shard uint32) bool
+	// Nodes, if set, returns the number of nodes that share the server's connections. Nodes must not block.
+	Nodes func() int
 	// Secure makes a Spread reject servers whose URLs do not pass [Options.Secured].
 	Secure bool
 

@@ -28,12 +28,16 @@ const (
 
 // A pool holds the connections for calls to one server. The pool of a store's only server keeps
 // connections ready. If there are several servers, a node has no shards on most of them, so their
-// pools are lean: they open connections on demand, and close them when they are no longer used.
+// pools are lean: they open connections on demand, and close them when they are no longer used. An
+// overbooked pool becomes lean too, so that idle nodes leave connections for the others.
 type pool struct {
 	current atomic.Pointer[pgxpool.Pool]
 	// next is nil before Store.makeLean. Afterwards it is the lean pool, which becomes current.
-	next atomic.Pointer[pgxpool.Pool]
-	lean *pgxpool.Config
+	next    atomic.Pointer[pgxpool.Pool]
+	lean    *pgxpool.Config
+	leaning atomic.Bool // Store.makeLean has been called
+	// overbooked is set once the pools of all nodes have exceeded a limit of the server.
+	overbooked atomic.Bool
 	// admitted is the number of connections that had been opened when Store.admitIdle last found none to admit.
 	admitted int64
 }
@@ -63,9 +67,12 @@ func leanConfig(cfg *pgxpool.Config) *pgxpool.Config {
 }
 
 // makeLean replaces the pool by a lean one in the background, because a pgxpool.Pool cannot be reconfigured.
-// Calls use the old connections until the new ones are ready. Those are opened slowly, because all nodes
-// replace their pools at the same time.
-func (s *Store) makeLean(ctx context.Context, running *sync.WaitGroup) {
+// Calls use the old connections until the given number of new ones is ready. Those are opened slowly, because
+// all nodes replace their pools at the same time. Only the first call has an effect.
+func (s *Store) makeLean(ctx context.Context, running *sync.WaitGroup, ready int32) {
+	if s.pool.leaning.Swap(true) {
+		return
+	}
 	next, err := pgxpool.NewWithConfig(s.quit, s.pool.lean.Copy())
 	if err != nil {
 		return // cannot happen, because the old pool has the same limits
@@ -74,7 +81,7 @@ func (s *Store) makeLean(ctx context.Context, running *sync.WaitGroup) {
 	running.Go(func() {
 		if s.hasShards() {
 			room := s.pool.lean.MaxConns - s.pool.current.Load().Stat().TotalConns() // both pools share the limit
-			s.warm(ctx, next, min(servingConns, room), leanPause)
+			s.warm(ctx, next, min(ready, room), leanPause)
 		}
 		s.pool.current.Swap(next).Close()
 	})

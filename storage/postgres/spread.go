@@ -225,6 +225,9 @@ func (s *Spread) run() {
 			store.beat(s.quit, map[string]int64{})
 			store.sweep(s.quit)
 			store.admitIdle(s.quit)
+			if store.pool.overbooked.Load() {
+				store.makeLean(s.quit, &s.running, 1)
+			}
 		}
 	}
 }

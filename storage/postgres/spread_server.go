@@ -88,7 +88,7 @@ func (v *server) takeOver(only *server) {
 	v.store.Store(store)
 	store.server.Store(v)
 	v.report(nil)
-	store.makeLean(v.life, &v.spread.running)
+	store.makeLean(v.life, &v.spread.running, servingConns)
 }
 
 // call runs f, and cancels it if the server goes down. It returns ErrServer if the server is down.

@@ -59,6 +59,8 @@ type Store struct {
 	sessions sessions
 	pooler   pooler
 	logins   logins
+	finder   *finder
+	shortage atomic.Value // the string that reportShortage got last
 	open     atomic.Int64 // 1 if the last call reached the server, otherwise 0
 	locked   atomic.Bool  // false while a single node does not hold its lock
 	retries  *metrics.Counter
@@ -118,7 +120,8 @@ func newStore(ctx context.Context, o Options, of *server) (*Store, error) {
 	s.sessions.timeout = o.hooks.endTimeout
 	s.sessions.locking.init()
 	s.logins.options = o
-	cfg.BeforeConnect = s.logins.renew
+	s.finder = newFinder(cfg.ConnConfig.LookupFunc)
+	cfg.BeforeConnect = s.beforeConnect
 	cfg.AfterConnect = s.afterConnect
 	cfg.ConnConfig.DialFunc = s.sessions.connect
 	s.pool.lean = leanConfig(cfg)
@@ -304,11 +307,10 @@ func (s *Store) settled(err error) bool {
 }
 
 // dial opens a connection outside the pool.
-func (s *Store) dial(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-	if err := s.logins.renew(ctx, cfg); err != nil {
-		return nil, err
+func (s *Store) dial(ctx context.Context, cfg *pgx.ConnConfig) (conn *pgx.Conn, err error) {
+	if err = s.beforeConnect(ctx, cfg); err == nil {
+		conn, err = pgx.ConnectConfig(ctx, cfg)
 	}
-	conn, err := pgx.ConnectConfig(ctx, cfg)
 	if err = condense(err); err != nil {
 		s.logins.failed(ctx, err)
 	}
@@ -372,4 +374,5 @@ func (s *Store) end(ctx context.Context) {
 	}
 	s.sessions.wait(ctx)
 	s.open.Store(0)
+	s.reportShortage(ctx, "") // the node may go on without this server
 }
