@@ -31,6 +31,7 @@ import (
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/security/certs"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
@@ -91,7 +92,7 @@ func Open(ctx context.Context, cfg Config) (*Node, error) {
 	n, err := OpenIn(ctx, cfg, Environment{})
 	if err != nil {
 		_ = lines.Flush(ctx) // the cause of the failed start matters more
-		return nil, err
+		return nil, machine.Advise(err)
 	}
 	n.lines = lines
 	return n, nil
