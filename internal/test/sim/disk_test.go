@@ -30,6 +30,8 @@ type disk struct {
 	failingSync atomic.Int32 // while positive, syncs fail and lose their pages
 	// While this is positive, the embedded store rejects some commits, and leaves others unclear.
 	failingCommits atomic.Int32
+	// damaged is set from the damage of a file until the cluster has recovered.
+	damaged atomic.Bool
 
 	mu    sync.Mutex // guards the fields below
 	dice  dice

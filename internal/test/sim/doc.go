@@ -100,6 +100,10 @@
 // In every second plan, one link or all links of a node go bad after the faults: they are cut in one direction or both,
 // refuse connections or lose large frames. From 15 s on, while that lasts, all nodes but one must be ready and reach every shard.
 //
+// In a third of the plans with replicas, one voter's log is shortened after the faults, and then a random file of a voter is
+// shortened, zeroed, flipped or removed. Each time, only a bare majority has the last writes, and the damaged node starts with
+// the nodes that lack them. No write may be lost, and all replicas must end up equal without the operator.
+//
 // In a quarter of the plans with replicas, one disk becomes slow after the faults. Within 30 s, its node must delay no
 // write and must not lead, and after the repair it must return.
 //

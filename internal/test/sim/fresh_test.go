@@ -66,6 +66,7 @@ func allGoals() (goals []*goal) {
 		refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer)
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)
 	add(func(p plan) bool { return p.fleet }, scaledIn, shrunkFleet)
+	add(func(p plan) bool { return p.damages() }, rebuiltReplica)
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)
 	add(func(p plan) bool { return p.faultyRelease }, fixedFault, refusedStart, purgedRetry, compactedReplica)
 	add(func(p plan) bool { return p.has(&jumpForward) && !p.has(&correctClock) }, followedClock)

@@ -397,7 +397,7 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 	if r.Message == suspectLogged {
 		l.process.world.suspects.add(l.process, l.attrs)
 	}
-	if slices.Contains(defects, r.Message) {
+	if slices.Contains(defects, r.Message) && !l.process.disk.excuses(r) {
 		text := r.Message
 		r.Attrs(func(a slog.Attr) bool {
 			text += " " + a.String()

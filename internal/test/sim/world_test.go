@@ -174,6 +174,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.checkBadLinks() &&
 		w.checkTakeover() &&
 		w.checkSoleOwner() &&
+		w.checkDamage() &&
 		w.operator.finishUpgrade() &&
 		w.checkFleet(l) &&
 		l.check() &&
