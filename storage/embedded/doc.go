@@ -12,6 +12,7 @@
 //	BALLAST               on a tight disk, space that is set aside for a start or for deletions
 //	BALLAST.start         more such space, only for a start
 //	journal/00000042.log  frames of commits and raises; files are numbered consecutively
+//	journal/END           how far the journal was synced
 //	journal/next.tmp      a journal file that has not been published yet
 //	journal/spare.tmp     an obsolete journal file that will be reused as the next file
 //	states/               Pebble v2, format major version FormatValueSeparation
