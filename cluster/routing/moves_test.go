@@ -42,6 +42,22 @@ func TestGivenUpAfterAMove(t *testing.T) {
 	until(t, func() bool { return w.waiters(key) == 0 })
 }
 
+// TestUnaryCallFollowsAMove covers an operation that has come over HTTP, so that no stream passes it to Again.
+func TestUnaryCallFollowsAMove(t *testing.T) {
+	t.Parallel()
+	w, a, _, _ := three(t)
+	key := keyOf(0, 0)
+	a.local.moving.Store(true)
+	ended := make(chan error, 2)
+	done := completer(func(_ uint64, err error) { ended <- err })
+	a.Submit(addOf(key), time.Time{}, done)
+	a.SubmitWait(addOf(key), time.Time{}, done)
+	w.give("b", 0)
+	if err := errors.Join(<-ended, <-ended); err != nil || w.value(key) != 2 {
+		t.Errorf("got %v and the value %d, want 2", err, w.value(key))
+	}
+}
+
 // TestWaitMovesOften checks that a waiting operation gets the same time limit for each move of its
 // shard.
 func TestWaitMovesOften(t *testing.T) {

@@ -336,7 +336,7 @@ func (r *Router) Submit(o *handles.Operation, deadline time.Time, done op.Comple
 	switch {
 	case !r.Serving(shard):
 		r.forward(r.newJob(o, shard, deadline, done))
-	case maybeApplied(o):
+	case o.Passage == nil || maybeApplied(o): // only a stream calls Again if the shard moves
 		r.newJob(o, shard, deadline, done).submitLocal()
 	default:
 		r.local.Submit(o, deadline, done)
@@ -362,7 +362,7 @@ func (r *Router) SubmitWait(op *handles.Operation, deadline time.Time, done op.C
 	shard := r.shardOf(op)
 	here, may := r.Serving(shard), op.MayWait()
 	switch {
-	case here && !may:
+	case here && !may && op.Passage != nil:
 		return r.local.SubmitWait(op, deadline, done)
 	case may && r.noWaits.Load():
 		done.Completed(0, r.stopping())
