@@ -74,5 +74,5 @@ func (s *Store) reportShortage(ctx context.Context, shortage string) {
 		s.options.Logger.InfoContext(ctx, "no longer short of PostgreSQL connections", problem.Solved(name))
 		return
 	}
-	s.options.Logger.WarnContext(ctx, "the PostgreSQL server may run out of connections", slog.String("reason", shortage), problem.PostgresCheckOff.Until(name))
+	s.options.Logger.WarnContext(ctx, "the PostgreSQL server may run out of connections", slog.String("reason", shortage), problem.PostgresConnections.Until(name))
 }

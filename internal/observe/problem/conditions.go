@@ -707,6 +707,9 @@ var (
 	ZoneHasMajority = &Condition{
 		Remedy: "Keep a ready node in each of three zones. The votes then spread by themselves, once the leader runs a release that knows zones.",
 	}
+	PostgresConnections = &Condition{
+		Remedy: "Raise max_connections or the CONNECTION LIMIT, or lower pool_max_conns in the URL of every node. Without a free connection, calls wait and nodes cannot start.",
+	}
 	PostgresCheckOff = &Condition{
 		Remedy: "See the requirements for PostgreSQL in the manual.",
 	}
