@@ -40,6 +40,7 @@ func (k *devCommand) Run(ctx context.Context, a *app) error {
 	defer func() { _ = os.RemoveAll(dir) }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+	job.OutliveReaders() // as the program does, which nothing else would stop
 	defer job.OnStop(cancel, func() {})()
 	s := &devSession{devCommand: k, app: a, binary: filepath.Join(dir, "program"), reportFile: filepath.Join(dir, "report.json")}
 	defer func() { s.running.stop() }()
@@ -65,7 +66,7 @@ type devSession struct {
 	running            *devProcess // nil before the first start
 	// exited is that of running, until its exit has been handled.
 	exited <-chan struct{}
-	// obstacles holds the paths that the command has offered to delete.
+	// obstacles holds the paths that the command has offered to remove.
 	obstacles []string
 	answers   <-chan string // the lines of the input; nil before the first offer
 }

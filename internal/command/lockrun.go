@@ -118,6 +118,7 @@ func (k *lockRunCommand) Run(ctx context.Context, a *app) error {
 	// signal.Stop is never called. After a call to signal.Stop, a late signal could kill this
 	// process and so replace the intended exit code.
 	signal.Notify(signals, job.Signals()...)
+	job.OutliveReaders() // otherwise a warning could end this process, and leave the program without its lock
 	return k.runLocked(ctx, a, path, o, signals)
 }
 

@@ -105,6 +105,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		return err
 	}
 	k.keepDevHistory()
+	job.OutliveReaders()
 	log, lines := logqueue.ToWriter(parsed.Stderr, k.logHandler)
 	defer func() { _ = lines.Flush(context.WithoutCancel(ctx)) }() // which only the end of its context can fail
 	k.ignoreClientCA(ctx, log, parsed)

@@ -99,13 +99,15 @@ func (h handler) Handle(ctx context.Context, r slog.Record) error {
 	}
 	switch {
 	case !e.borrowed:
-		h.queue.add(attrBytes+len(r.Message)+e.bytes, func() {
-			_ = h.Handler.Handle(ctx, resolved) // as a slog.Logger ignores the error
-		})
+		h.queue.add(attrBytes+len(r.Message)+e.bytes, func() error { return h.Handler.Handle(ctx, resolved) })
 	case h.queue.isLate() && !problem.IsAlways(ctx, r):
 		h.queue.dropped.Add(1)
 	default:
-		return h.Handler.Handle(ctx, resolved)
+		err := h.Handler.Handle(ctx, resolved)
+		if err != nil {
+			h.queue.noteFailure()
+		}
+		return err
 	}
 	return nil
 }

@@ -1,7 +1,8 @@
 // Package logqueue stands between a node and a log that may block, so that the shards and Raft's loop do not.
 //
 // While the log works, each caller waits for its line, so a crash loses nothing. Once a line is late, callers only
-// queue their lines. A full queue drops and counts them, except for those of the audit trail.
+// queue their lines. A full queue drops and counts them, except for those of the audit trail. A line for
+// which the log returns an error is lost, and is counted too.
 package logqueue
 
 import (
@@ -9,6 +10,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/internal/observe/problem"
@@ -26,12 +28,16 @@ const (
 	blockBytes = 32 << 20
 
 	droppedMessage = "log lines were dropped, because the log is blocked"
+	failedMessage  = "log lines were lost, because the log cannot be written; the audit trail may be incomplete"
 )
 
 // Queue has the lines that a log has not taken yet. Its methods may be called concurrently.
 type Queue struct {
 	patience time.Duration // a line that takes longer is late
 	dropped  *problem.Tally
+	failed   *problem.Tally
+	// flushed ends the count of failed lines. Their report can fail too, and would otherwise repeat forever.
+	flushed atomic.Bool
 
 	mu       sync.Mutex // guards the fields below
 	lines    []line     // the first is being written
@@ -42,7 +48,7 @@ type Queue struct {
 }
 
 type line struct {
-	write   func()
+	write   func() error
 	bytes   int
 	written chan struct{}
 }
@@ -51,11 +57,12 @@ type line struct {
 func (q *Queue) logger(h slog.Handler) *slog.Logger {
 	log, _ := problem.Watched(slog.New(droppingHandler{h, q}))
 	q.dropped = problem.DroppedLog.Tally(log, droppedMessage)
+	q.failed = problem.DroppedLog.Tally(log, failedMessage)
 	return log
 }
 
 // add queues a line of the given size.
-func (q *Queue) add(bytes int, write func()) {
+func (q *Queue) add(bytes int, write func() error) {
 	l := line{write: write, bytes: bytes, written: make(chan struct{})}
 	q.mu.Lock()
 	q.lines = append(q.lines, l)
@@ -80,7 +87,7 @@ func (q *Queue) add(bytes int, write func()) {
 func (q *Queue) drain(first line) {
 	defer func() {
 		if recover() != nil {
-			q.dropped.Add(1)
+			q.noteFailure()
 		}
 		q.mu.Lock()
 		defer q.mu.Unlock()
@@ -97,7 +104,16 @@ func (q *Queue) drain(first line) {
 		}
 		q.late, q.audited = false, false
 	}()
-	first.write()
+	if first.write() != nil {
+		q.noteFailure()
+	}
+}
+
+// noteFailure counts a line that the log has not taken.
+func (q *Queue) noteFailure() {
+	if !q.flushed.Load() {
+		q.failed.Add(1)
+	}
 }
 
 func (q *Queue) isLate() bool {
@@ -120,13 +136,15 @@ func (q *Queue) noteAudit() {
 	q.audited = len(q.lines) > 0
 }
 
-// Flush waits for the queued lines for up to 2 s. If the audit trail would lose a line, Flush then waits until ctx
-// ends, and returns an error. A nil Queue has no lines.
+// Flush is for the end of a node. It waits for the queued lines for up to 2 s. If the audit trail would lose a line,
+// Flush then waits until ctx ends, and returns an error. A nil Queue has no lines.
 func (q *Queue) Flush(ctx context.Context) error {
 	if q == nil {
 		return nil
 	}
+	q.flushed.Store(true)
 	q.dropped.Flush()
+	q.failed.Flush()
 	q.mu.Lock()
 	if len(q.lines) == 0 {
 		q.mu.Unlock()

@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -138,4 +139,52 @@ func TestValueWithoutReferencesIsQueued(t *testing.T) {
 			t.Errorf("the log is:\n%s", text)
 		}
 	})
+}
+
+// fullDisk takes only as many bytes as it has room for.
+type fullDisk struct {
+	room atomic.Int64
+	text strings.Builder
+}
+
+func (d *fullDisk) Write(line []byte) (int, error) {
+	n, _ := d.text.Write(line[:min(len(line), int(d.room.Load()))])
+	d.room.Add(-int64(n))
+	if n < len(line) {
+		return n, io.ErrShortWrite
+	}
+	return n, nil
+}
+
+func TestFailedLinesAreReported(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		for _, value := range []any{1, []int{1}} { // the second cannot be queued for a logger
+			toWriter, first := ToWriter(new(fullDisk), asText)
+			toLogger, second := ToLogger(slog.New(asText(new(fullDisk))))
+			for q, log := range map[*Queue]*slog.Logger{first: toWriter, second: toLogger} {
+				log.Info("audit", slog.Any("value", value))
+				time.Sleep(time.Hour)
+				if _, problems := problem.Watched(log); !strings.Contains(fmt.Sprint(problems.Current()), failedMessage) {
+					t.Errorf("the problems are %v", problems.Current())
+				}
+				if err := q.Flush(t.Context()); err != nil {
+					t.Error(err)
+				}
+			}
+		}
+	})
+}
+
+func TestATornLineLeavesTheNextOneWhole(t *testing.T) {
+	t.Parallel()
+	disk := new(fullDisk)
+	w := &writer{out: disk}
+	for _, room := range []int64{2, 0, 100, 100} {
+		disk.room.Store(room)
+		_ = w.writeLine([]byte("line\n"))
+	}
+	if got := disk.text.String(); got != "li\nline\nline\n" {
+		t.Errorf("got %q", got)
+	}
 }
