@@ -100,6 +100,25 @@ func TestAfreshSparesTheDataOfARunningNode(t *testing.T) {
 	}
 }
 
+func TestAfreshKeepsEachOldDirectory(t *testing.T) {
+	dir := t.TempDir()
+	data := filepath.Join(dir, "data")
+	s := &devSession{app: newApp(io.Discard, io.Discard), reportFile: filepath.Join(dir, "report")}
+	s.obstacles = []string{filepath.Join(dir, "quern_gen.go"), data}
+	rounds := []string{"1", "2"}
+	for _, n := range rounds {
+		writeFiles(t, dir, map[string]string{"report": fmt.Sprintf(`{"Data": %q}`, data), "quern_gen.go": "", "data/backup": n})
+		if !s.answer(afresh) || !s.obstaclesAreGone() {
+			t.Fatal("the data is still in the way")
+		}
+	}
+	for _, n := range rounds {
+		if got, err := os.ReadFile(filepath.Join(data+".old-"+n, "backup")); string(got) != n {
+			t.Errorf("backup %s is %q, %v", n, got, err)
+		}
+	}
+}
+
 // writeFiles creates files with their directories. A name that ends with a slash is an empty directory.
 func writeFiles(t *testing.T, dir string, files map[string]string) {
 	t.Helper()

@@ -5,14 +5,17 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/internal/command/serving"
 )
 
-// afresh is the answer that deletes the data. It is a whole word, so that no stray input does that.
+// afresh is the answer that sets the data aside. It is a whole word, so that no stray input does that.
 const afresh = "afresh"
 
 // lastReport returns the report of the last started program, which is empty if that has written none.
@@ -24,14 +27,19 @@ func (s *devSession) lastReport() (r serving.DevReport) {
 	return r
 }
 
-// offerAfresh offers to delete the data directory, and the given generated files, which record the kinds
+// offerAfresh offers to set the data directory aside, and to delete the given generated files, which record the kinds
 // of an earlier version. The offer holds until the next build.
 func (s *devSession) offerAfresh(ctx context.Context, generated ...string) {
 	s.obstacles = generated
+	var effects []string
+	for _, path := range generated {
+		effects = append(effects, "deletes "+path)
+	}
 	if data := s.lastReport().Data; data != "" {
+		effects = append(effects, "sets "+data+" aside")
 		s.obstacles = append(s.obstacles, data)
 	}
-	s.say("if you do not need the data, type %q and press Enter, which deletes %s", afresh, strings.Join(s.obstacles, " and "))
+	s.say("if you do not need the data, type %q and press Enter, which %s", afresh, strings.Join(effects, " and "))
 	if s.answers != nil {
 		return
 	}
@@ -55,23 +63,46 @@ func (s *devSession) answer(line string) bool {
 		return false
 	}
 	if line != afresh {
-		s.say("nothing was deleted; type %q, or change the program", afresh)
+		s.say("nothing was changed; type %q, or change the program", afresh)
 		return false
 	}
 	s.running.stop()
 	data := s.lastReport().Data
 	if pid, ok := serving.RunningIn(data); ok && data != "" {
-		s.say("nothing was deleted, because the process %d serves %s; stop it, and type %q again", pid, data, afresh)
+		s.say("nothing was changed, because the process %d serves %s; stop it, and type %q again", pid, data, afresh)
 		return false
 	}
-	var err error
-	for _, path := range s.obstacles {
-		err = errors.Join(err, os.RemoveAll(path))
-	}
-	if err != nil {
-		s.say("%v", err)
+	for _, path := range slices.Backward(s.obstacles) { // the generated files must stay if the data does
+		remove := os.Remove
+		if path == data {
+			remove = s.setAside
+		}
+		if err := remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			s.say("cannot start afresh: %v", err)
+			return false
+		}
 	}
 	return true
+}
+
+// setAside renames a data directory, because it may hold named backups and the user's own files.
+func (s *devSession) setAside(data string) error {
+	var aside string
+	for n := 1; ; n++ {
+		aside = fmt.Sprintf("%s.old-%d", data, n)
+		if _, err := os.Lstat(aside); err != nil {
+			break
+		}
+	}
+	if err := os.Rename(data, aside); err != nil {
+		return err
+	}
+	s.say("the old data and its backups are in %s; delete that directory when you no longer need it", aside)
+	ignore := filepath.Join(aside, ".gitignore") // the project's own file may name only the data directory
+	if _, err := os.Lstat(ignore); err == nil {
+		return nil
+	}
+	return os.WriteFile(ignore, []byte("*\n"), 0o600)
 }
 
 // obstaclesAreGone reports whether the user has deleted the paths of the offer in another way.

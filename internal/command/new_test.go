@@ -81,13 +81,13 @@ func TestDevOffersToStartAfresh(t *testing.T) {
 	await, keyboard := startDev(t, dir)
 	await("which deletes")
 	fmt.Fprintln(keyboard, afresh)
-	await("which deletes data")
+	await("which sets data aside")
 	fmt.Fprintln(keyboard, "y")
-	await("nothing was deleted")
+	await("nothing was changed")
 	fmt.Fprintln(keyboard, afresh)
 	await("started empty")
 	writeFiles(t, dir, map[string]string{"main.go": main + "\nfunc init() { println() }"})
-	await("which deletes data")
+	await("which sets data aside")
 	if err := os.Remove("data"); err != nil {
 		t.Fatal(err)
 	}

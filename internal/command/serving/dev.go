@@ -24,7 +24,7 @@ type DevReport struct {
 }
 
 // The backups that provide the history of grains under "quern dev". They are in the data directory, so that
-// they are deleted with it.
+// they go with it.
 const (
 	devBackups     = "dev-backups"
 	devBackupEvery = time.Hour
