@@ -3,6 +3,7 @@ package web
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -111,6 +112,30 @@ func TestTrustedProxiesTellAnonymousCallersApart(t *testing.T) {
 			t.Error("a host name is accepted as a proxy")
 		}
 	})
+}
+
+func TestAProxyOnAUnixSocketCountsAsLoopback(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		local                  net.Addr
+		proxy, forwarded, want string
+	}{
+		{new(net.UnixAddr), "127.0.0.1", "192.0.2.3, 192.0.2.1", "192.0.2.1:0"},
+		{new(net.UnixAddr), "::1", "192.0.2.1, unix:", "192.0.2.1:0"},
+		{new(net.UnixAddr), "10.0.0.0/8", "192.0.2.1", "@"},
+		{new(net.TCPAddr), "127.0.0.1", "192.0.2.1", "@"},
+	} {
+		var got string
+		site, err := quern.TrustProxies(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { got = r.RemoteAddr }), c.proxy)
+		if err != nil {
+			t.Fatal(err)
+		}
+		r := &http.Request{RemoteAddr: "@", Header: http.Header{"X-Forwarded-For": {c.forwarded}}}
+		site.ServeHTTP(nil, r.WithContext(context.WithValue(t.Context(), http.LocalAddrContextKey, c.local)))
+		if got != c.want {
+			t.Errorf("%+v: got %q", c, got)
+		}
+	}
 }
 
 func TestEachCallOfABatchCounts(t *testing.T) {
