@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/security/permit"
 )
 
 // checkedTurn is like turn, but first asks for the admission of an operation. A work asks in its own turn.
@@ -268,6 +269,9 @@ func (s *shard) admitUserCode(g *grain, c *call, command proto.Message) (*crashe
 func (s *shard) introduce(c *call) {
 	s.turnArg.Identity = c.identify()
 	s.turnArg.MayWait = c.work == nil && c.steps == nil
+	if c.info.HasPermit() && c.parking.since == 0 {
+		c.parking.since = s.now() - permit.Waited(c.info)
+	}
 	s.turnArg.WaitingSince = c.parking.since
 	s.turnArg.Ended = nil
 	if c.finished {

@@ -33,6 +33,8 @@ type parkedCalls struct {
 	// a parked call. The field "listed" is the length of that list.
 	grains []*grain
 	listed atomic.Int32
+	// pending has the wake-ups that wait for permits, in order. A parked call has at most one.
+	pending map[*grain][]*pendingWake
 }
 
 // waiters is the group of calls that are parked at a grain under one name. Waking that name resumes
@@ -50,9 +52,10 @@ type parking struct {
 	group             *waiters // nil unless the call is parked
 	activation        *activation
 	seq               uint64
-	since             int64  // when the call was first parked, by the shard's clock
-	groupName         string // the name of the group
-	woken             bool   // the call has been woken since it was last parked
+	since             int64        // when the call was first parked, by the shard's clock
+	groupName         string       // the name of the group
+	woken             bool         // the call has been woken since it was last parked
+	pending           *pendingWake // usually nil
 	deadline, timeout timers.Deadline[*call]
 }
 
@@ -177,6 +180,10 @@ func (wt *waits) unpark(c *call) {
 	p := &c.parking
 	p.group.calls.remove(c)
 	wt.parked.n--
+	if p.pending != nil {
+		p.pending.call = nil
+		p.pending = nil
+	}
 	if c.ticket != nil {
 		c.ticket.parked = nil
 	}
@@ -321,6 +328,7 @@ func (wt *waits) failWaiters(g *grain, err error) {
 		for w.calls.len() > 0 {
 			c := w.calls.first()
 			wt.unpark(c)
+			c.parking.woken = false // the next call must fail too
 			c.complete(err)
 		}
 	}
@@ -374,7 +382,7 @@ func (wt *waits) endOverdue() {
 		wt.endParked(c, errWaitTimeout)
 	}
 	for c := range wt.parked.byTimeout.Due(wt.shard.clock.seen()) {
-		wt.wake(c)
+		wt.wakePermitted(c)
 	}
 }
 
@@ -514,7 +522,7 @@ func (wt *waits) wakeGroups(g *grain) {
 	}
 	slices.SortFunc(firsts, func(a, b *call) int { return cmp.Compare(a.parking.seq, b.parking.seq) })
 	for _, c := range firsts {
-		wt.wake(c)
+		wt.wakePermitted(c)
 	}
 }
 
@@ -524,7 +532,7 @@ func (w *waiters) asleep() bool { return w.n == w.calls.len() }
 // wakeFirst wakes the first call of a group, which may be nil, unless one of its calls is awake.
 func (wt *waits) wakeFirst(w *waiters) {
 	if w != nil && w.asleep() {
-		wt.wake(w.calls.first())
+		wt.wakePermitted(w.calls.first())
 	}
 }
 

@@ -28,7 +28,7 @@ func submit(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCo
 // submitCommand runs a grain command through Backend.Submit instead of Invoke, so that the call can
 // return when ctx ends even if the handler never finishes.
 func submitCommand(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.GrainCommand) (*quernv1.GrainReply, error) {
-	s := &submitted{core: c, endpoint: e.For(in), ended: make(chan struct{})}
+	s := &submitted{core: c, endpoint: e.For(in)}
 	e = &s.endpoint
 	if !e.Method.Write {
 		in.IdempotencyKey = "" // an owner with release 0.6.0 would store the reply
@@ -61,7 +61,28 @@ func (s *submitted) Gone() bool { return s.gone.Load() }
 
 func (s *submitted) Operation() *handles.Operation { return &s.op }
 
+// repeaterKey is the context key for the argument of RepeatingWaits.
+type repeaterKey struct{}
+
+// Repeater makes a call. It may repeat a call that its grain's owner has ended without applying it.
+type Repeater func(ctx context.Context, call func(context.Context) error) error
+
+// RepeatingWaits lets an [Interceptor] pass a call that may wait through a Repeater.
+func RepeatingWaits(ctx context.Context, repeat Repeater) context.Context {
+	return context.WithValue(ctx, repeaterKey{}, repeat)
+}
+
 func (s *submitted) Run(ctx context.Context) error {
+	if s.op.Method.Waits {
+		if repeat, ok := ctx.Value(repeaterKey{}).(Repeater); ok {
+			return repeat(ctx, s.runOnce)
+		}
+	}
+	return s.runOnce(ctx)
+}
+
+func (s *submitted) runOnce(ctx context.Context) error {
+	s.ended = make(chan struct{})
 	s.op.Info = callinfo.From(ctx)
 	deadline, _ := ctx.Deadline()
 	var cancel func(final bool)

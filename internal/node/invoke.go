@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors"
@@ -25,19 +26,29 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	if info == nil && op.Info == nil && n.tracer == nil {
 		return n.route(ctx, op)
 	}
-	if op.Method == handles.GrainWriteSlow && op.Info == nil && info.UserName() != "" {
+	if isSlowWrite(op) && info.UserName() != "" {
 		var done func()
 		ctx, done = n.handlers.BeginWait(ctx)
 		defer done()
 	}
 	write := op.Method.Write
 	info.BeginCall(write)
-	err := n.invokeDescribed(ctx, op)
+	err := n.invokeGuarded(ctx, op)
 	info.EndCall(write, err)
 	if op.Method == handles.GrainPoll {
 		return checkPoll(ctx, op.Key, err)
 	}
 	return err
+}
+
+// invokeGuarded runs an operation that may be the waiting call of a program's own route.
+func (n *Node) invokeGuarded(ctx context.Context, op *handles.Operation) error {
+	guard := routeWaitsOf(ctx, op)
+	if guard == nil {
+		return n.invokeDescribed(ctx, op)
+	}
+	guard.invoke(ctx, []*handles.Operation{op}, func([]*handles.Operation) { op.Err = n.invokeDescribed(ctx, op) })
+	return op.Err
 }
 
 // invokeDescribed runs an operation that may have a caller, metadata or a trace context.
@@ -244,6 +255,20 @@ func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	if info := callinfo.From(ctx); info.CountsWrites() {
 		defer op.CountWrites(info, ops)()
 	}
+	if callinfo.From(ctx).UserName() != "" && slices.ContainsFunc(ops, isSlowWrite) {
+		var done func()
+		ctx, done = n.handlers.BeginWait(ctx)
+		defer done()
+	}
+	if guard := routeWaitsOf(ctx, ops...); guard != nil {
+		guard.invoke(ctx, ops, func(ops []*handles.Operation) { n.invokeAllDescribed(ctx, ops) })
+		return
+	}
+	n.invokeAllDescribed(ctx, ops)
+}
+
+// invokeAllDescribed is like invokeDescribed, for a batch.
+func (n *Node) invokeAllDescribed(ctx context.Context, ops []*handles.Operation) {
 	if n.tracer != nil && tracing.Present(ctx) {
 		n.invokeAllTraced(ctx, ops)
 		return

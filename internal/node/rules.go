@@ -56,6 +56,11 @@ type asker struct {
 
 // check returns nil if all the rules admit the user in ctx when they ask the grain with a key. The key may be invalid.
 func (a *asker) check(ctx context.Context, rules []*kind.Ask, key string) *failure.Error {
+	return a.checkThrough(ctx, a, rules, key)
+}
+
+// checkThrough is like check, but the rules read through an invoker that wraps a.
+func (a *asker) checkThrough(ctx context.Context, to handles.Invoker, rules []*kind.Ask, key string) *failure.Error {
 	if len(rules) == 0 {
 		return nil
 	}
@@ -69,7 +74,7 @@ func (a *asker) check(ctx context.Context, rules []*kind.Ask, key string) *failu
 		return errRule
 	}
 	for _, rule := range rules {
-		admitted, err := a.ask(ctx, rule, key)
+		admitted, err := askRule(ctx, to, rule, key)
 		if err != nil && !errors.Is(err, failure.Refused) {
 			return a.failed(ctx, rule, key, err)
 		}
@@ -105,13 +110,13 @@ func (a *asker) guardStream(ctx context.Context, rules []*kind.Ask, key string, 
 	return err
 }
 
-func (a *asker) ask(ctx context.Context, rule *kind.Ask, key string) (admitted bool, err error) {
+func askRule(ctx context.Context, to handles.Invoker, rule *kind.Ask, key string) (admitted bool, err error) {
 	defer func() {
 		if reason := recover(); reason != nil {
 			err = fmt.Errorf("panic: %v\n%s", reason, debug.Stack())
 		}
 	}()
-	return rule.Admits(ctx, a, key)
+	return rule.Admits(ctx, to, key)
 }
 
 // failed logs why a rule has no answer, and returns the error for the caller.
@@ -174,7 +179,8 @@ func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http
 			}
 		}
 		tenant := r.PathValue(tenantWildcard)
-		check := w.pathCheck(g, tenant, key)
+		rules := w.pathCheck(g, tenant, key)
+		check := func(ctx context.Context) *failure.Error { return rules(ctx, &w.asker) }
 		if refused := check(r.Context()); refused != nil {
 			if isUnanswered(r.Context(), refused) {
 				w.limiter.giveBack(r.Context(), g.limits, user)
@@ -193,6 +199,9 @@ func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http
 				cancel(refused)
 			}
 		})
+		if w.waits != nil {
+			watching = context.WithValue(watching, routeWaitsKey{}, &routeWaits{web: w, user: user, check: rules, cancel: cancel})
+		}
 		if len(g.limits)+len(g.calledAsks) == 0 {
 			next.ServeHTTP(response, r.WithContext(watching))
 			return nil
@@ -209,19 +218,19 @@ func (w *web) guard(g guards, next http.Handler) func(http.ResponseWriter, *http
 	}
 }
 
-// pathCheck returns a function that runs the rules of a program's own route for the wildcards of a path.
-func (w *web) pathCheck(g guards, tenant, key string) func(context.Context) *failure.Error {
+// pathCheck returns a function that runs the rules of a route for a tenant and a key, such as the wildcards of a path.
+func (w *web) pathCheck(g guards, tenant, key string) ruleCheck {
 	if grains.Tenant(tenant) != tenant { // the handler must use the very name that the rules have checked
 		tenant = ""
 	}
 	if len(g.calledAsks) > 0 && grains.Tenant(key) != tenant { // a role in one tenant must not count for the grain of another
 		tenant = ""
 	}
-	return func(ctx context.Context) *failure.Error {
-		if refused := w.asker.check(ctx, g.tenantAsks, tenant); refused != nil {
+	return func(ctx context.Context, to handles.Invoker) *failure.Error {
+		if refused := w.asker.checkThrough(ctx, to, g.tenantAsks, tenant); refused != nil {
 			return refused
 		}
-		return w.asker.check(ctx, g.calledAsks, key)
+		return w.asker.checkThrough(ctx, to, g.calledAsks, key)
 	}
 }
 

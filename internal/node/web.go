@@ -30,7 +30,7 @@ func (n *Node) WebThrough(routes []grains.Route, chain []grains.Interceptor) htt
 	cfg := n.handlerConfig()
 	w := &web{
 		node: n, chain: chain, apis: cfg.APIs, routes: make(map[routeName]route), missed: make(map[routeName]bool),
-		asker: asker{backend: cfg.Backend, log: n.cfg.Logger},
+		asker: asker{backend: cfg.Backend, log: n.cfg.Logger}, waits: cfg.Waits,
 	}
 	for _, r := range routes {
 		if err := w.add(kind.SealedRoute(r).Unseal(), guards{}); err != nil {
@@ -58,7 +58,8 @@ type web struct {
 	routes  map[routeName]route
 	own     []server.OwnRoute
 	asker   asker
-	limiter *rateLimiter // nil if no route has a limit
+	waits   func(kind, method string) bool // nil if no method may wait
+	limiter *rateLimiter                   // nil if no route has a limit
 
 	mu     sync.Mutex
 	missed map[routeName]bool // the names without a route that have been logged; guarded by mu
@@ -309,6 +310,9 @@ func (w *web) intercept(ctx context.Context, to server.Target, next func(context
 		}
 		if call.Watch {
 			return w.asker.guardStream(ctx, r.streamAsks, call.Key, next)
+		}
+		if len(r.tenantAsks)+len(r.calledAsks) > 0 && w.waits != nil && w.waits(name.kind, name.method) {
+			ctx = w.guardWait(ctx, w.pathCheck(r.guards, grains.Tenant(call.Key), call.Key))
 		}
 		err := next(ctx)
 		if isOutage(err) { // the client will retry

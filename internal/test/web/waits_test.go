@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 )
 
@@ -55,7 +56,14 @@ func traySite(t *testing.T, interceptors ...grains.Interceptor) (*quern.Node, ht
 	own := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (string, error) {
 		return takeLetter.Call(r.Context(), node, r.PathValue("tenant"), none{})
 	})
-	site, err := quern.TrustOrigins(node.Web(member.Allow(takeLetter, quern.Route("/orgs/{tenant}/take", own))), "https://app.example")
+	batched := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (string, error) {
+		b := handles.NewBatch(node)
+		letter := takeLetter.Batch(b, r.PathValue("tenant"), none{})
+		_ = b.Do(r.Context()) // the answer has the error
+		return letter.Value()
+	})
+	routes := member.Allow(takeLetter, quern.Route("/orgs/{tenant}/take", own), quern.Route("/orgs/{tenant}/batch", batched))
+	site, err := quern.TrustOrigins(node.Web(routes), "https://app.example")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -67,6 +75,7 @@ var waysToWait = map[string]protocol{
 	"alone with pulse": {"POST", "/Tray/Take?key=acme&pulse=1", "application/json", "{}"},
 	"batch":            {"POST", "/Tray/Take", batchType, `[{"key":"acme"}]`},
 	"batch with pulse": {"POST", "/Tray/Take?pulse=1", batchType, `[{"key":"acme"}]`},
+	"batch in a route": {"POST", "/orgs/acme/batch", "application/json", "{}"},
 	"route":            {"POST", "/orgs/acme/take", "application/json", "{}"},
 }
 
@@ -116,6 +125,38 @@ func TestWaitEndsWithItsRights(t *testing.T) {
 		bubble.Pass(time.Minute)
 		if isTaken(t, node) || !call.ended.Load() {
 			t.Errorf("got %q", call)
+		}
+	})
+}
+
+func TestWaitTakesNothingAfterItsRights(t *testing.T) {
+	t.Parallel()
+	inEachWayToWait(t, func(t *testing.T, p protocol) {
+		t.Helper()
+		node, site := traySite(t)
+		call := serveStream(site, p.request(t, "ann"))
+		give(t, node, "acme", "ann", "")
+		if isTaken(t, node) || !strings.Contains(call.String(), "DENIED") {
+			t.Errorf("got %q", call)
+		}
+	})
+}
+
+func TestWaitOutlastsAChangeOfItsRole(t *testing.T) {
+	t.Parallel()
+	inEachWayToWait(t, func(t *testing.T, p protocol) {
+		t.Helper()
+		node, site := traySite(t)
+		call := serveStream(site, p.request(t, "ann"))
+		give(t, node, "acme", "ann", "admin")
+		if !isTaken(t, node) || !strings.Contains(call.String(), `"hello"`) {
+			t.Errorf("got %q", call)
+		}
+		call = serveStream(site, p.request(t, "ann"))
+		give(t, node, "acme", "ann", "member")
+		bubble.Pass(trayWait + time.Second)
+		if !strings.Contains(call.String(), string(noLetter)) {
+			t.Errorf("after the longest wait: got %q", call)
 		}
 	})
 }

@@ -17,6 +17,7 @@ const (
 	fieldPersonal     = 7
 	fieldUnprivileged = 8
 	fieldResent       = 9
+	fieldPermit       = 10
 
 	fieldName  = 1
 	fieldValue = 2
@@ -29,7 +30,8 @@ func (i *Info) Append(b []byte) []byte {
 	}
 	b = appendFlag(i.AppendStored(b), fieldPersonal, i.Personal)
 	b = appendFlag(b, fieldUnprivileged, i.Unprivileged)
-	return appendFlag(b, fieldResent, i.Resent)
+	b = appendFlag(b, fieldResent, i.Resent)
+	return appendText(b, fieldPermit, i.Permit)
 }
 
 // AppendResent sets the flag Resent in an encoded Info, which may be empty.
@@ -108,6 +110,8 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 			parent = text
 		case fieldTraceState:
 			state = text
+		case fieldPermit:
+			i.Permit = string(text)
 		default: // a field of a later release
 		}
 	}, func(field protowire.Number, set bool) {

@@ -40,6 +40,8 @@ type Info struct {
 	Unprivileged bool
 	// Resent is set if an earlier try of the call got no reply, perhaps because it crashed a node.
 	Resent bool
+	// Permit is empty, or the encoded permit of a call from the web that may wait; see package permit.
+	Permit string
 	// extended is set by Extend.
 	extended bool
 
@@ -206,6 +208,9 @@ func (i *Info) UserName() string {
 // FromGrain reports whether a grain makes the call.
 func (i *Info) FromGrain() bool { return i != nil && i.Kind != "" }
 
+// HasPermit reports whether the field Permit is set.
+func (i *Info) HasPermit() bool { return i != nil && i.Permit != "" }
+
 // IsResent returns the field Resent.
 func (i *Info) IsResent() bool { return i != nil && i.Resent }
 
@@ -221,7 +226,7 @@ func (i *Info) AsResent() *Info {
 
 // Claims returns the part of i that a client may choose, or nil if that part is empty.
 func (i *Info) Claims() *Info {
-	if i == nil || (i.User == "" && i.Kind == "" && i.Key == "" && !i.Personal && !i.Unprivileged) {
+	if i == nil || (i.User == "" && i.Kind == "" && i.Key == "" && !i.Personal && !i.Unprivileged && i.Permit == "") {
 		return i
 	}
 	if i.Resent {
@@ -233,7 +238,7 @@ func (i *Info) Claims() *Info {
 // Inherited returns the part of i that travels on with the messages and tasks of a turn, or nil if
 // that part is empty.
 func (i *Info) Inherited() *Info {
-	if i == nil || (i.Kind == "" && i.Key == "" && !i.Resent) {
+	if i == nil || (i.Kind == "" && i.Key == "" && !i.Resent && i.Permit == "") {
 		return i
 	}
 	return i.without(i.User)
@@ -255,7 +260,7 @@ func (i *Info) Size() int {
 	if i == nil {
 		return 0
 	}
-	return len(i.User) + len(i.Kind) + len(i.Key) + len(i.Meta) + len(i.TraceParent) + len(i.TraceState)
+	return len(i.User) + len(i.Kind) + len(i.Key) + len(i.Meta) + len(i.TraceParent) + len(i.TraceState) + len(i.Permit)
 }
 
 // Observing returns a copy of i whose Observe method sets the given flag.

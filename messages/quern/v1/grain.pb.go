@@ -1420,7 +1420,9 @@ type CallInfo struct {
 	// Set if the result of an idempotency key belongs to `user`, even if no handler reads the caller.
 	Personal bool `protobuf:"varint,7,opt,name=personal,proto3" json:"personal,omitempty"`
 	// Set if an access file denies the client the right `operate`.
-	Unprivileged  bool `protobuf:"varint,8,opt,name=unprivileged,proto3" json:"unprivileged,omitempty"`
+	Unprivileged bool `protobuf:"varint,8,opt,name=unprivileged,proto3" json:"unprivileged,omitempty"`
+	// An encoded Permit, in a call from the web that may wait.
+	Permit        []byte `protobuf:"bytes,10,opt,name=permit,proto3" json:"permit,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1516,6 +1518,13 @@ func (x *CallInfo) GetUnprivileged() bool {
 		return x.Unprivileged
 	}
 	return false
+}
+
+func (x *CallInfo) GetPermit() []byte {
+	if x != nil {
+		return x.Permit
+	}
+	return nil
 }
 
 // StreamBatch is a set of independent operations. It must not contain blocking operations. Each
@@ -2848,7 +2857,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
-	"\x04info\x18\v \x01(\fR\x04info\"\xc9\x02\n" +
+	"\x04info\x18\v \x01(\fR\x04info\"\xe1\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -2860,7 +2869,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"tracestate\x12\x16\n" +
 	"\x06resent\x18\t \x01(\bR\x06resent\x12\x1a\n" +
 	"\bpersonal\x18\a \x01(\bR\bpersonal\x12\"\n" +
-	"\funprivileged\x18\b \x01(\bR\funprivileged\x1a7\n" +
+	"\funprivileged\x18\b \x01(\bR\funprivileged\x12\x16\n" +
+	"\x06permit\x18\n" +
+	" \x01(\fR\x06permit\x1a7\n" +
 	"\tMetaEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x03\n" +

@@ -629,7 +629,9 @@ type PartialTotal struct {
 	Shards []uint32               `protobuf:"varint,1,rep,packed,name=shards,proto3" json:"shards,omitempty"`
 	Groups []*PartialGroup        `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The keys of the grains that have been left out, because transactions hold them.
-	Held          []string `protobuf:"bytes,3,rep,name=held,proto3" json:"held,omitempty"`
+	Held []string `protobuf:"bytes,3,rep,name=held,proto3" json:"held,omitempty"`
+	// The key of a grain whose equal values the sum has counted once. Release 0.7.0 fails instead.
+	Repeater      string `protobuf:"bytes,4,opt,name=repeater,proto3" json:"repeater,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -683,6 +685,13 @@ func (x *PartialTotal) GetHeld() []string {
 		return x.Held
 	}
 	return nil
+}
+
+func (x *PartialTotal) GetRepeater() string {
+	if x != nil {
+		return x.Repeater
+	}
+	return ""
 }
 
 type PartialGroup struct {
@@ -1976,6 +1985,125 @@ func (x *PeerBacklog) GetMessages() uint32 {
 	return 0
 }
 
+// Permit says why the rules of a route have admitted a call. The call may wake from a wait only while
+// each read gets the same reply.
+type Permit struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Reads []*PermitRead          `protobuf:"bytes,1,rep,name=reads,proto3" json:"reads,omitempty"`
+	// Set if the call must not wake, whatever the replies are.
+	Lapsed bool `protobuf:"varint,2,opt,name=lapsed,proto3" json:"lapsed,omitempty"`
+	// How long the call has waited under earlier permits.
+	WaitedMs      int64 `protobuf:"varint,3,opt,name=waited_ms,json=waitedMs,proto3" json:"waited_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Permit) Reset() {
+	*x = Permit{}
+	mi := &file_quern_v1_peer_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Permit) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Permit) ProtoMessage() {}
+
+func (x *Permit) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Permit.ProtoReflect.Descriptor instead.
+func (*Permit) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Permit) GetReads() []*PermitRead {
+	if x != nil {
+		return x.Reads
+	}
+	return nil
+}
+
+func (x *Permit) GetLapsed() bool {
+	if x != nil {
+		return x.Lapsed
+	}
+	return false
+}
+
+func (x *Permit) GetWaitedMs() int64 {
+	if x != nil {
+		return x.WaitedMs
+	}
+	return 0
+}
+
+// PermitRead is the read of a rule.
+type PermitRead struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// An encoded GrainCommand.
+	Command []byte `protobuf:"bytes,1,opt,name=command,proto3" json:"command,omitempty"`
+	// The digest of its reply, as in a poll.
+	Digest        []byte `protobuf:"bytes,2,opt,name=digest,proto3" json:"digest,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PermitRead) Reset() {
+	*x = PermitRead{}
+	mi := &file_quern_v1_peer_proto_msgTypes[29]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PermitRead) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PermitRead) ProtoMessage() {}
+
+func (x *PermitRead) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_peer_proto_msgTypes[29]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PermitRead.ProtoReflect.Descriptor instead.
+func (*PermitRead) Descriptor() ([]byte, []int) {
+	return file_quern_v1_peer_proto_rawDescGZIP(), []int{29}
+}
+
+func (x *PermitRead) GetCommand() []byte {
+	if x != nil {
+		return x.Command
+	}
+	return nil
+}
+
+func (x *PermitRead) GetDigest() []byte {
+	if x != nil {
+		return x.Digest
+	}
+	return nil
+}
+
 var File_quern_v1_peer_proto protoreflect.FileDescriptor
 
 const file_quern_v1_peer_proto_rawDesc = "" +
@@ -2024,11 +2152,12 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x05total\x18\x04 \x01(\v2\x16.quern.v1.PartialTotalR\x05total\x1a\\\n" +
 	"\vOthersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x127\n" +
-	"\x05value\x18\x02 \x01(\v2!.quern.v1.PeerServiceReadResponseR\x05value:\x028\x01\"j\n" +
+	"\x05value\x18\x02 \x01(\v2!.quern.v1.PeerServiceReadResponseR\x05value:\x028\x01\"\x86\x01\n" +
 	"\fPartialTotal\x12\x16\n" +
 	"\x06shards\x18\x01 \x03(\rR\x06shards\x12.\n" +
 	"\x06groups\x18\x02 \x03(\v2\x16.quern.v1.PartialGroupR\x06groups\x12\x12\n" +
-	"\x04held\x18\x03 \x03(\tR\x04held\"\x8b\x01\n" +
+	"\x04held\x18\x03 \x03(\tR\x04held\x12\x1a\n" +
+	"\brepeater\x18\x04 \x01(\tR\brepeater\"\x8b\x01\n" +
 	"\fPartialGroup\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x14\n" +
 	"\x05count\x18\x02 \x01(\x03R\x05count\x12\x19\n" +
@@ -2122,7 +2251,15 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
-	"\bmessages\x18\x04 \x01(\rR\bmessages2\x8d\x06\n" +
+	"\bmessages\x18\x04 \x01(\rR\bmessages\"i\n" +
+	"\x06Permit\x12*\n" +
+	"\x05reads\x18\x01 \x03(\v2\x14.quern.v1.PermitReadR\x05reads\x12\x16\n" +
+	"\x06lapsed\x18\x02 \x01(\bR\x06lapsed\x12\x1b\n" +
+	"\twaited_ms\x18\x03 \x01(\x03R\bwaitedMs\">\n" +
+	"\n" +
+	"PermitRead\x12\x18\n" +
+	"\acommand\x18\x01 \x01(\fR\acommand\x12\x16\n" +
+	"\x06digest\x18\x02 \x01(\fR\x06digest2\x8d\x06\n" +
 	"\vPeerService\x12N\n" +
 	"\x05Offer\x12!.quern.v1.PeerServiceOfferRequest\x1a\".quern.v1.PeerServiceOfferResponse\x12T\n" +
 	"\aHighest\x12#.quern.v1.PeerServiceHighestRequest\x1a$.quern.v1.PeerServiceHighestResponse\x12K\n" +
@@ -2146,7 +2283,7 @@ func file_quern_v1_peer_proto_rawDescGZIP() []byte {
 	return file_quern_v1_peer_proto_rawDescData
 }
 
-var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
+var file_quern_v1_peer_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceNoticesRequest)(nil),      // 0: quern.v1.PeerServiceNoticesRequest
 	(*PeerServiceNoticesResponse)(nil),     // 1: quern.v1.PeerServiceNoticesResponse
@@ -2176,22 +2313,24 @@ var file_quern_v1_peer_proto_goTypes = []any{
 	(*PeerServiceDeliverRequest)(nil),      // 25: quern.v1.PeerServiceDeliverRequest
 	(*PeerServiceDeliverResponse)(nil),     // 26: quern.v1.PeerServiceDeliverResponse
 	(*PeerBacklog)(nil),                    // 27: quern.v1.PeerBacklog
-	nil,                                    // 28: quern.v1.PeerServiceReadResponse.OthersEntry
-	nil,                                    // 29: quern.v1.PeerServiceDeliverResponse.FailuresEntry
-	(*KeyServiceTotalRequest)(nil),         // 30: quern.v1.KeyServiceTotalRequest
-	(*ClusterNode)(nil),                    // 31: quern.v1.ClusterNode
-	(*NodeActivity)(nil),                   // 32: quern.v1.NodeActivity
+	(*Permit)(nil),                         // 28: quern.v1.Permit
+	(*PermitRead)(nil),                     // 29: quern.v1.PermitRead
+	nil,                                    // 30: quern.v1.PeerServiceReadResponse.OthersEntry
+	nil,                                    // 31: quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	(*KeyServiceTotalRequest)(nil),         // 32: quern.v1.KeyServiceTotalRequest
+	(*ClusterNode)(nil),                    // 33: quern.v1.ClusterNode
+	(*NodeActivity)(nil),                   // 34: quern.v1.NodeActivity
 }
 var file_quern_v1_peer_proto_depIdxs = []int32{
 	3,  // 0: quern.v1.PeerServiceMaintainRequest.change_block:type_name -> quern.v1.BlockChange
 	5,  // 1: quern.v1.PeerServiceReadRequest.others:type_name -> quern.v1.PeerServiceReadRequest
-	30, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
+	32, // 2: quern.v1.PeerServiceReadRequest.total:type_name -> quern.v1.KeyServiceTotalRequest
 	23, // 3: quern.v1.PeerServiceReadResponse.records:type_name -> quern.v1.CopiedRecord
-	28, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
+	30, // 4: quern.v1.PeerServiceReadResponse.others:type_name -> quern.v1.PeerServiceReadResponse.OthersEntry
 	7,  // 5: quern.v1.PeerServiceReadResponse.total:type_name -> quern.v1.PartialTotal
 	8,  // 6: quern.v1.PartialTotal.groups:type_name -> quern.v1.PartialGroup
-	31, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
-	32, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
+	33, // 7: quern.v1.PeerServiceDescribeResponse.node:type_name -> quern.v1.ClusterNode
+	34, // 8: quern.v1.PeerServiceDescribeResponse.activity:type_name -> quern.v1.NodeActivity
 	16, // 9: quern.v1.PeerServiceDescribeResponse.stuck:type_name -> quern.v1.StuckInboxes
 	15, // 10: quern.v1.PeerServiceDescribeResponse.speed:type_name -> quern.v1.PeerSpeed
 	13, // 11: quern.v1.PeerServiceDescribeResponse.links:type_name -> quern.v1.PeerLinks
@@ -2199,32 +2338,33 @@ var file_quern_v1_peer_proto_depIdxs = []int32{
 	18, // 13: quern.v1.PeerServiceOfferRequest.offers:type_name -> quern.v1.ShardOffer
 	23, // 14: quern.v1.PeerServiceCopyRequest.records:type_name -> quern.v1.CopiedRecord
 	25, // 15: quern.v1.PeerServiceDeliverRequest.more:type_name -> quern.v1.PeerServiceDeliverRequest
-	29, // 16: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
+	31, // 16: quern.v1.PeerServiceDeliverResponse.failures:type_name -> quern.v1.PeerServiceDeliverResponse.FailuresEntry
 	27, // 17: quern.v1.PeerServiceDeliverResponse.backlogs:type_name -> quern.v1.PeerBacklog
-	6,  // 18: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
-	17, // 19: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
-	20, // 20: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
-	22, // 21: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
-	25, // 22: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
-	11, // 23: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
-	9,  // 24: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
-	5,  // 25: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
-	2,  // 26: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
-	0,  // 27: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
-	19, // 28: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
-	21, // 29: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
-	24, // 30: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
-	26, // 31: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
-	12, // 32: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
-	10, // 33: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
-	6,  // 34: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
-	4,  // 35: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
-	1,  // 36: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
-	28, // [28:37] is the sub-list for method output_type
-	19, // [19:28] is the sub-list for method input_type
-	19, // [19:19] is the sub-list for extension type_name
-	19, // [19:19] is the sub-list for extension extendee
-	0,  // [0:19] is the sub-list for field type_name
+	29, // 18: quern.v1.Permit.reads:type_name -> quern.v1.PermitRead
+	6,  // 19: quern.v1.PeerServiceReadResponse.OthersEntry.value:type_name -> quern.v1.PeerServiceReadResponse
+	17, // 20: quern.v1.PeerService.Offer:input_type -> quern.v1.PeerServiceOfferRequest
+	20, // 21: quern.v1.PeerService.Highest:input_type -> quern.v1.PeerServiceHighestRequest
+	22, // 22: quern.v1.PeerService.Copy:input_type -> quern.v1.PeerServiceCopyRequest
+	25, // 23: quern.v1.PeerService.Deliver:input_type -> quern.v1.PeerServiceDeliverRequest
+	11, // 24: quern.v1.PeerService.Describe:input_type -> quern.v1.PeerServiceDescribeRequest
+	9,  // 25: quern.v1.PeerService.PauseShards:input_type -> quern.v1.PeerServicePauseShardsRequest
+	5,  // 26: quern.v1.PeerService.Read:input_type -> quern.v1.PeerServiceReadRequest
+	2,  // 27: quern.v1.PeerService.Maintain:input_type -> quern.v1.PeerServiceMaintainRequest
+	0,  // 28: quern.v1.PeerService.Notices:input_type -> quern.v1.PeerServiceNoticesRequest
+	19, // 29: quern.v1.PeerService.Offer:output_type -> quern.v1.PeerServiceOfferResponse
+	21, // 30: quern.v1.PeerService.Highest:output_type -> quern.v1.PeerServiceHighestResponse
+	24, // 31: quern.v1.PeerService.Copy:output_type -> quern.v1.PeerServiceCopyResponse
+	26, // 32: quern.v1.PeerService.Deliver:output_type -> quern.v1.PeerServiceDeliverResponse
+	12, // 33: quern.v1.PeerService.Describe:output_type -> quern.v1.PeerServiceDescribeResponse
+	10, // 34: quern.v1.PeerService.PauseShards:output_type -> quern.v1.PeerServicePauseShardsResponse
+	6,  // 35: quern.v1.PeerService.Read:output_type -> quern.v1.PeerServiceReadResponse
+	4,  // 36: quern.v1.PeerService.Maintain:output_type -> quern.v1.PeerServiceMaintainResponse
+	1,  // 37: quern.v1.PeerService.Notices:output_type -> quern.v1.PeerServiceNoticesResponse
+	29, // [29:38] is the sub-list for method output_type
+	20, // [20:29] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_peer_proto_init() }
@@ -2250,7 +2390,7 @@ func file_quern_v1_peer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_peer_proto_rawDesc), len(file_quern_v1_peer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   30,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   1,
 		},
