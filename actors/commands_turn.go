@@ -163,7 +163,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 
 // keepKeyed stores the result of the running command in g, under its idempotency key.
 func (r *commandRunner) keepKeyed(s *shard, g *grain, id string) {
-	result := record.Result{Reply: r.cmd.Reply, Refusal: r.cmd.Err, Hash: r.bound.hash, User: s.turnArg.Info.Owner()}
+	result := record.Result{Reply: r.cmd.Reply, Refusal: r.cmd.Err, Hash: r.bound.hash.Stored(), User: s.turnArg.Info.Owner()}
 	if version := r.method.replyVersion; version > 1 {
 		result.Reply = append(kind.AppendVersion(nil, version), result.Reply...)
 	}

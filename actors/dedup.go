@@ -271,7 +271,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, er
 		}
 		return false, invalid
 	}
-	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash}
+	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash.Stored()}
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error)
 	} else if r.Reply, err = codec.Append(kind.AppendVersion(nil, d.shard.rt.replyVersion(c.kindIndex, c.command)), c.reply); err != nil {

@@ -1,7 +1,6 @@
 package actors
 
 import (
-	"bytes"
 	"cmp"
 	"log/slog"
 	"slices"
@@ -12,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/schedule"
+	"github.com/quern-io/quern/internal/values/packed"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -37,7 +37,7 @@ func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *
 	}
 	msg, method := named[0], kind.TickPrefix+sent.Method
 	started := msg.GetRepeat().GetStarted()
-	same := msg.GetMethod() == method && bytes.Equal(msg.GetRequest(), sent.Request)
+	same := msg.GetMethod() == method && sameRequest(msg.GetRequest(), sent.Request)
 	if started && !same && g.hasSlowHandler(sent.Method) {
 		return false // different writes would fail forever under the tick's ID, and would apply the tick twice under a new ID
 	}
@@ -59,6 +59,13 @@ func (ml *mail) continueSchedule(g *grain, ib *inbox, sent *kind.Message, info *
 	s.gate.charge(max(0, msg.bytes-before))
 	ml.markChanged(g, msg)
 	return true
+}
+
+// sameRequest reports whether two stored requests are equal.
+func sameRequest(a, b []byte) bool {
+	versionA, a := kind.CutVersion(a)
+	versionB, b := kind.CutVersion(b)
+	return versionA == versionB && packed.Equal(a, b)
 }
 
 // hasSlowHandler reports whether a method of the grain has a slow handler.

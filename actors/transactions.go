@@ -1,6 +1,7 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
@@ -347,6 +348,7 @@ func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 // encoded.
 func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 	released, exact := make([]byte, 0, 256), make([]byte, 0, 256)
+	unpacked, hasAny := make([]byte, 0, 256), false
 	for i := range steps {
 		st := &steps[i]
 		one, err := t.hashStep(st)
@@ -356,9 +358,17 @@ func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 		released = binary.BigEndian.AppendUint64(released, one.Released)
 		released = append(binary.AppendUvarint(released, uint64(len(st.Key))), st.Key...)
 		exact = binary.BigEndian.AppendUint64(exact, one.Exact)
+		unpacked = binary.BigEndian.AppendUint64(unpacked, cmp.Or(one.Unpacked, one.Exact, one.Released))
+		unpacked = append(binary.AppendUvarint(unpacked, uint64(len(st.Key))), st.Key...)
+		hasAny = hasAny || one.Unpacked != 0
 	}
 	first, second := sha256.Sum256(released), sha256.Sum256(append(exact, released...))
-	return kind.Hash{Released: binary.BigEndian.Uint64(first[:]), Exact: binary.BigEndian.Uint64(second[:])}, nil
+	hash := kind.Hash{Released: binary.BigEndian.Uint64(first[:]), Exact: binary.BigEndian.Uint64(second[:])}
+	if hasAny {
+		third := sha256.Sum256(unpacked)
+		hash.Unpacked = binary.BigEndian.Uint64(third[:])
+	}
+	return hash, nil
 }
 
 func (t kindTable) hashStep(st *Step) (kind.Hash, error) {
@@ -483,7 +493,7 @@ func (c *call) receipt() *quernv1.HoldReceipt {
 	if c.idempotencyKey == "" {
 		return nil
 	}
-	return &quernv1.HoldReceipt{IdempotencyKey: c.idempotencyKey, RequestHash: c.hash.Released, KeptFor: c.keptFor}
+	return &quernv1.HoldReceipt{IdempotencyKey: c.idempotencyKey, RequestHash: c.hash.Stored().Released, KeptFor: c.keptFor}
 }
 
 // hasData reports whether a step that has run adds anything about its grain to the stored result, which has
@@ -498,7 +508,7 @@ func hasData(st Step) bool {
 // applied, which may include a purge.
 func (tx *transactions) keepReceipts(c *call, refused bool) {
 	s := tx.shard
-	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Released)
+	receipt := record.NewReceipt(c.key, c.idempotencyKey, c.hash.Stored().Released)
 	for _, p := range c.txn.participants {
 		if p.prepares || !s.rt.kinds[p.kindIndex].userCode {
 			continue

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/packed"
 )
 
 // Stored results contain the hashes of their requests, so the encodings in this file must not
@@ -61,20 +62,31 @@ func (m *method) hash(prefix []byte, request proto.Message, into *room) (hash ki
 func (c *coder) hash(prefix []byte, in unsafe.Pointer) (kind.Hash, error) {
 	if c.message {
 		text, err := c.append(prefix, in, asProto)
-		return kind.Hash{Released: digest(text)}, err
+		if err != nil {
+			return kind.Hash{}, err
+		}
+		hash := kind.Hash{Released: digest(text)}
+		if normal, found := packed.Normalize(text[len(prefix):]); found {
+			hash.Unpacked = digest(append(prefix, normal...))
+		}
+		return hash, nil
 	}
 	text, isPruned, err := c.plan.AppendCanonical(prefix, in)
 	if err != nil {
 		return kind.Hash{}, err
 	}
 	exact := digest(text)
+	hash := kind.Hash{Released: exact, Exact: exact}
 	if !isPruned {
 		// After an error, older releases cannot have stored a hash of this value.
 		if text, err := c.plan.AppendPruned(prefix, in); err == nil {
-			return kind.Hash{Released: digest(text), Exact: exact}, nil
+			hash.Released = digest(text)
 		}
 	}
-	return kind.Hash{Released: exact, Exact: exact}, nil
+	if text, found := c.plan.AppendUnpacked(prefix, in); found {
+		hash.Unpacked = digest(text)
+	}
+	return hash, nil
 }
 
 func digest(text []byte) uint64 {

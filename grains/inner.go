@@ -1,7 +1,6 @@
 package grains
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -14,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/packed"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -276,7 +276,7 @@ func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 	t.naming.Lock()
 	defer t.naming.Unlock()
 	for i, failed := range t.failed {
-		if failed.grain == w.grain && failed.message == w.message && bytes.Equal(failed.request, w.request) {
+		if failed.grain == w.grain && failed.message == w.message && packed.Equal(failed.request, w.request) {
 			t.failed = slices.Delete(t.failed, i, i+1)
 			return failed
 		}

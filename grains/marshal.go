@@ -1,6 +1,7 @@
 package grains
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -77,20 +78,34 @@ func Unmarshal[V any](data json.RawMessage) (value V, err error) {
 //
 // Audience: libraries.
 func Hash[V any](value V) (uint64, error) {
+	hash, _, err := Hashes(value)
+	return hash, err
+}
+
+// Hashes is like [Hash], for a value that may contain a protobuf Any. The result of Hash depends on the bytes inside
+// an Any, whose order varies, but the result unpacked does not. The two are equal if there is no Any, or if
+// each was packed deterministically.
+//
+// Audience: libraries.
+func Hashes[V any](value V) (hash, unpacked uint64, err error) {
 	of := valueTypeOf[V]()
 	return of.hashValue(place(of.hashed, value, nil))
 }
 
-func (of *valueType) hashValue(value unsafe.Pointer) (uint64, error) {
+func (of *valueType) hashValue(value unsafe.Pointer) (hash, unpacked uint64, err error) {
 	if of.invalid != nil {
-		return 0, of.invalid
+		return 0, 0, of.invalid
 	}
 	if of.hashed.message {
-		text, err := of.hashed.append(nil, value, asProto)
-		return digest(text), err
+		h, err := of.hashed.hash(nil, value)
+		return h.Released, cmp.Or(h.Unpacked, h.Released), err
 	}
 	text, _, err := of.plan.AppendCanonical(nil, value)
-	return digest(text), describeInvalid(err)
+	hash = digest(text)
+	if text, found := of.plan.AppendUnpacked(text[:0], value); found {
+		return hash, digest(text), nil
+	}
+	return hash, hash, describeInvalid(err)
 }
 
 // Stores declares that the kind's grains hold results of [Marshal] for the type V. While the kind has any

@@ -58,7 +58,7 @@ func callMethod[Q, A any, M encoder[Q, A]](w *Run, m M, key string, in Q, upgrad
 	name := w.nameOf(call.Kind, "."+call.Method)
 	want := signature{kind: call.Kind, key: key, hash: hashOf(w, name, in), upgrades: call.Version - 1}
 	op := w.beginCall(name, want, callRequest{Call: &call}, key)
-	if c := w.branch.of.confirming; c != nil && c.path == op.path && op.Hash != want.hash {
+	if c := w.branch.of.confirming; c != nil && c.path == op.path && !want.hash.matches(op.Hash, op.Packing) {
 		c.upgrade, c.current = upgrade, call.Request
 	}
 	return Future[A]{op: op, decode: m.DecodeReply}.Wait(w)
@@ -119,11 +119,11 @@ func (c *recorder) Invoke(_ context.Context, op *handles.Operation) error {
 }
 
 // hash returns the hash of a transaction. If its record has another, kinds may have been renamed since.
-func (c *recorder) hash(q *quernv1.TransactionServiceCommitRequest) uint64 {
+func (c *recorder) hash(q *quernv1.TransactionServiceCommitRequest) requestHash {
 	w, x := c.run, c.run.branch.of
 	q = canonical(q)
 	hash := hashOf(w, c.name, q)
-	if r, recorded := x.unreached[w.path(c.name)]; !recorded || r.Unsent || r.Hash == hash {
+	if r, recorded := x.unreached[w.path(c.name)]; !recorded || r.Unsent || hash.matches(r.Hash, r.Packing) {
 		return hash
 	}
 	for _, one := range q.GetOperations() {

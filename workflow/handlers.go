@@ -16,21 +16,21 @@ import (
 
 // start handles Workflow.Start.
 func (f Workflow[Q, A]) start(r *turn, in Q) (Phase, error) {
-	hash, err := grains.Hash(in)
+	hash, err := hashRequest(in)
 	if err != nil {
 		return "", err
 	}
 	if r.replaces || r.isWithdrawn() {
 		r.vacate()
 	}
-	if r.Phase != "" && r.Parent == nil && r.Hash == hash && !r.Erasing {
+	if r.Phase != "" && r.Parent == nil && hash.matches(r.Hash, r.Packing) && !r.Erasing {
 		return r.Phase, nil
 	}
 	request, err := f.types.requests.Marshal(in)
 	if err != nil {
 		return "", err
 	}
-	err = r.create(request, state{Hash: hash})
+	err = r.create(request, state{Hash: hash.packed, Packing: hash.packing})
 	return r.Phase, err
 }
 

@@ -34,7 +34,7 @@ type signature struct {
 	opType   string
 	kind     grains.Name
 	key      string
-	hash     uint64
+	hash     requestHash
 	upgrades int // see record
 
 	interruptible, anyRequest bool
@@ -104,8 +104,8 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 	case recorded && r.Type != want.opType:
 		x.block("%s was recorded as a %s, but is now a %s", path, r.Type, want.opType)
 	case !recorded || r.Unsent:
-		r = record{Type: want.opType, Kind: want.kind, Key: want.key, Hash: want.hash, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, Ran: r.Ran, InTenant: r.InTenant, Unsent: true}
-	case !want.anyRequest && ((r.Hash != want.hash && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
+		r = record{Type: want.opType, Kind: want.kind, Key: want.key, Hash: want.hash.packed, Packing: want.hash.packing, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, Ran: r.Ran, InTenant: r.InTenant, Unsent: true}
+	case !want.anyRequest && ((!want.hash.matches(r.Hash, r.Packing) && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
 		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
 	}
 	op := &operation{record: r, path: path, interruptible: want.interruptible}
@@ -118,10 +118,11 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 	if !recorded && x.results > maxResultBytes && !b.canceled && !isUndo(path) {
 		x.block("the results before %s exceed %d MiB; use Again or child runs", path, maxResultBytes>>20)
 	}
-	upgraded := op.Type == typeCall && op.Hash != want.hash // only its task has the recorded request
+	upgraded := op.Type == typeCall && !want.hash.matches(op.Hash, op.Packing) // only its task has the recorded request
 	if op.Unsent || (x.retried && op.Lost) || (x.restart && op.isTask() && !upgraded) {
 		if upgraded {
-			op.Hash, op.Upgrades = want.hash, want.upgrades
+			op.Hash, op.Packing = want.hash.packed, want.hash.packing
+			op.Upgrades = want.upgrades
 		}
 		op.spec, op.Lost = &launchSpec{clock: b.clock, upgraded: upgraded}, false
 		prepare(op.spec)
@@ -219,9 +220,23 @@ func (x *execution) end(op *operation, f *Fault) {
 	x.stale = x.stale || x.branches > 0
 }
 
+// requestHash has the results of grains.Hashes. Versions up to 0.7.0 know only packed, and may replace it alone. The
+// other result is therefore kept relative to it: packing is the XOR of both, which is usually 0.
+type requestHash struct{ packed, packing uint64 }
+
+func hashRequest[Q any](in Q) (requestHash, error) {
+	packed, unpacked, err := grains.Hashes(in)
+	return requestHash{packed, packed ^ unpacked}, err
+}
+
+// matches reports whether the stored fields of a requestHash belong to the same request.
+func (h requestHash) matches(packed, packing uint64) bool {
+	return h.packed == packed || h.packed^h.packing == packed^packing
+}
+
 // hashOf returns the hash of a request, or blocks the run.
-func hashOf[Q any](w *Run, name string, in Q) uint64 {
-	hash, err := grains.Hash(in)
+func hashOf[Q any](w *Run, name string, in Q) requestHash {
+	hash, err := hashRequest(in)
 	if err != nil {
 		w.enter().of.block("cannot encode the request of %s: %v", w.path(name), err)
 	}
@@ -265,8 +280,8 @@ func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q
 	name := w.nameOf(kind, "")
 	want := signature{opType: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
 	op := w.begin(name, want, func(spec *launchSpec) {
-		spec.named = j.ID != "" || j.Reply != "" || j.Tag != ""
-		if x := w.branch.of; j.IfTaken != "" || (spec.named && x.refuses) {
+		spec.named = j.ID != "" || j.IfTaken != "" || j.Reply != "" || j.Tag != ""
+		if x := w.branch.of; spec.named && x.refuses {
 			x.block("%s: %s", w.path(name), idOfRunsJob)
 		}
 		spec.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}

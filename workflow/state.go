@@ -20,7 +20,8 @@ type state struct {
 	Seed      string           `json:"seed,omitempty"`
 	Phase     Phase            `json:"phase"`
 	Since     int64            `json:"since"`
-	Hash      uint64           `json:"hash,omitempty"` // of the first request
+	Hash      uint64           `json:"hash,omitempty"`    // of the first request
+	Packing   uint64           `json:"packing,omitempty"` // see requestHash
 	Requester grains.Requester `json:"requester,omitzero"`
 	Parent    *address         `json:"parent,omitempty"`
 	Round     int              `json:"round,omitempty"`    // counts the returns of Again
@@ -159,8 +160,9 @@ const (
 
 // record is the stored trace of an operation. Its key in the table is the operation's path.
 type record struct {
-	Type string `json:"type"`
-	Hash uint64 `json:"hash,omitempty"` // of the request
+	Type    string `json:"type"`
+	Hash    uint64 `json:"hash,omitempty"`    // of the request
+	Packing uint64 `json:"packing,omitempty"` // see requestHash
 	// Kind and Key name the grain of a call, a job or a child. For a signal, Kind is the signal's name.
 	Kind grains.Name `json:"kind,omitempty"`
 	Key  string      `json:"key,omitempty"`

@@ -147,10 +147,29 @@ type Hash struct {
 	// is 0 if Released already distinguishes the requests, and in results that were stored by
 	// older releases.
 	Exact uint64
+	// Unpacked is 0 unless the request contains a protobuf Any. It is then as exact as the other fields, but does
+	// not depend on how the Any was packed.
+	Unpacked uint64
 }
 
-// Matches reports whether two hashes belong to the same request.
+// Stored returns the two fields that a result stores. Releases up to 0.7.0 compare only one of them, so Unpacked
+// takes the place of the other.
+func (h Hash) Stored() Hash {
+	switch {
+	case h.Unpacked == 0:
+		return h
+	case h.Exact == 0:
+		return Hash{Released: h.Released, Exact: h.Unpacked}
+	default:
+		return Hash{Released: h.Unpacked, Exact: h.Exact}
+	}
+}
+
+// Matches reports whether h, which is stored, belongs to the request that has the other hash.
 func (h Hash) Matches(other Hash) bool {
+	if other.Unpacked != 0 && (other.Unpacked == h.Released || other.Unpacked == h.Exact) {
+		return true
+	}
 	if h.Exact != 0 && other.Exact != 0 {
 		return h.Exact == other.Exact
 	}
@@ -161,6 +180,16 @@ func (h Hash) Matches(other Hash) bool {
 // starting.
 type Warner interface {
 	Warnings() []string
+}
+
+// Mistake marks an error in a declaration with which a release has started, so that only a strict node may refuse it.
+type Mistake struct{ Err error }
+
+func (m Mistake) Error() string { return m.Err.Error() }
+
+// Mistaken is a Kind whose declaration can have a [Mistake].
+type Mistaken interface {
+	Mistakes() []error
 }
 
 // Strict is a Kind that can follow the rules of quern.Config.Strict. The kind enforces the rules for its handlers,

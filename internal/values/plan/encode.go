@@ -64,6 +64,8 @@ type encoder struct {
 	// unpruned is set if the canonical form may differ from the pruned form. irregular is set if
 	// encoding/json may write the value differently, and so has to supply the pruned form.
 	unpruned, irregular bool
+	// unpacks is set by Plan.AppendUnpacked, and foundAny is its result.
+	unpacks, foundAny bool
 }
 
 // memory returns the scratch memory. The scratch memory is acquired on first use, because most

@@ -13,6 +13,8 @@ type Plan struct {
 	root   *node
 	losses []string
 	flat   *Flat
+	// hasMessages is true if a value can contain a node with kindProtoJSON.
+	hasMessages bool
 	// scratch pools empty snapshots, whose memory is used for sorting map entries.
 	scratch sync.Pool
 	// variants maps the wrapper types of oneofs to their nodes. A wrapper type is compiled when it
@@ -45,6 +47,9 @@ func newPlan(t reflect.Type) *Plan {
 	}
 	p.root = p.compiler.complete(t, m)
 	p.losses, p.flat = p.compiler.losses, flatten(p.root)
+	for _, n := range p.compiler.nodes {
+		p.hasMessages = p.hasMessages || n.kind == kindProtoJSON
+	}
 	if m != inMessage {
 		p.losses = appendIgnored(p.losses, t, make(map[reflect.Type]bool))
 	}
