@@ -104,6 +104,9 @@ func (k *Kind) Invalid(err error) *Kind {
 	return k.change(func() { k.invalid = append(k.invalid, err) })
 }
 
+// Mistakes implements kind.Mistaken.
+func (m *machine) Mistakes() []error { return m.mistakes }
+
 // Name returns the kind's name.
 func (k *Kind) Name() Name { return k.name }
 
@@ -201,6 +204,8 @@ type machine struct {
 	types       []kind.TypeDescription
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
+	// mistakes has the result of Mistakes.
+	mistakes []error
 	// warned has the mistakes that have been logged.
 	warned sync.Map
 	// keyTimes has an entry for the name of each table whose keys end with a time.
@@ -221,7 +226,11 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		wrong = append(wrong, fmt.Errorf("%s: %s", site, fmt.Sprintf(format, args...)))
 	}
 	for _, err := range k.invalid {
-		report(k.site, "%s: %v", k.name, err)
+		if _, ok := err.(kind.Mistake); ok {
+			m.mistakes = append(m.mistakes, fmt.Errorf("%s: %s: %w", k.site, k.name, err))
+		} else {
+			report(k.site, "%s: %v", k.name, err)
+		}
 	}
 	for _, name := range slices.Compact([]Name{k.name, k.stored}) {
 		if problem := name.problem(); problem != "" {

@@ -21,7 +21,8 @@ func TestOptionsWithoutAnEffect(t *testing.T) {
 	}{
 		{grainstest.Strict, textJob{ID: "j"}, workflow.Blocked},
 		{grainstest.New, textJob{ID: "j"}, workflow.Succeeded},
-		{grainstest.New, textJob{IfTaken: workflow.Refuse}, workflow.Blocked},
+		{grainstest.Strict, textJob{IfTaken: workflow.Refuse}, workflow.Blocked},
+		{grainstest.New, textJob{IfTaken: workflow.Refuse}, workflow.Succeeded},
 	} {
 		w := c.open(t, chores.Kind(workflow.Limits{}, doChore), order.Kind(func(w *workflow.Run, _ int) (string, error) {
 			return chores.Do(w, "main", c.job)

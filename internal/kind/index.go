@@ -17,7 +17,7 @@ const Changes = "$changes"
 const Held = "$held"
 
 // EqualPrefix precedes the name of an index, to name the index of the values that a grain has returned more than once.
-// Such values have only one entry, so a sum that includes them must fail.
+// Such values have only one entry, so a sum that includes them is probably wrong.
 const EqualPrefix = "$="
 
 // Index describes an index of a kind.

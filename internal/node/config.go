@@ -158,6 +158,9 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
+	if err := c.checkMistakes(kinds); err != nil {
+		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
+	}
 	if c.Metrics == nil {
 		c.Metrics = metrics.NewSet()
 	}
@@ -316,4 +319,21 @@ func (c Config) names() []string {
 		host = c.Advertise
 	}
 	return []string{host}
+}
+
+// checkMistakes returns the mistakes in the declarations of kinds if the node is strict. Otherwise, it logs them.
+func (c Config) checkMistakes(kinds []actors.Kind) error {
+	var all []error
+	for _, k := range kinds {
+		if m, ok := k.(kind.Mistaken); ok {
+			all = append(all, m.Mistakes()...)
+		}
+	}
+	if c.Strict {
+		return errors.Join(all...)
+	}
+	for _, err := range all {
+		c.Logger.Warn("the program probably gets a wrong result", slog.Any("err", err))
+	}
+	return nil
 }

@@ -147,7 +147,7 @@ func (r *Ring) appendBatch(b []byte, batch *storage.Batch) []byte {
 }
 
 // affectsOtherEntries reports whether a record can change the meaning of entries whose own records stay. The entries that
-// a hold promises are stored when it begins, and take effect when it ends. Equal values make a sum of their entry fail.
+// a hold promises are stored when it begins, and take effect when it ends. Equal values can make a sum of their entry fail.
 func affectsOtherEntries(written storage.Record) bool {
 	if written.Key[0] != record.TableIndex {
 		return false

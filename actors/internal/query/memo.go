@@ -1,6 +1,7 @@
 package query
 
 import (
+	"sync"
 	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
@@ -22,6 +23,8 @@ type memo struct {
 	kept atomic.Pointer[map[kind.Index]uint32]
 	// empty has the indexes in which KeptIndexes has found no value in either version. It may be nil.
 	empty atomic.Pointer[[]kind.Index]
+	// warned has the names of the indexes whose equal values have been logged.
+	warned sync.Map
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 }

@@ -2,6 +2,7 @@ package query
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"maps"
 	"math/big"
@@ -63,6 +64,8 @@ type Tally struct {
 	term  big.Float // a buffer
 	// held has the keys of the grains that have been left out.
 	held map[string]bool
+	// repeater is the key of a grain whose equal values the sum has counted once, or empty.
+	repeater string
 	// examined counts the entries that have been scanned or merged.
 	examined int64
 	split    *split // usually nil
@@ -220,7 +223,7 @@ func (t *Tally) scanRanges(ctx context.Context, store storage.Reader, shards []u
 		case inRange == 0:
 			t.held[heldGrain(holds, key)] = true
 		case inRange > len(entries):
-			failed = t.refuseEqual(key[len(equal):])
+			failed = t.noteEqual(key[len(equal):])
 		case t.sweeps && !wanted.passes(key):
 			t.examined++
 		default:
@@ -283,15 +286,13 @@ func (t *Tally) add(position []byte) error {
 	return nil
 }
 
-// refuseEqual fails if the sum includes the entry at a position in the range, which stands for several equal values.
-func (t *Tally) refuseEqual(position []byte) error {
+// noteEqual sets t.repeater if the sum includes the entry at a position in the range, which stands for several equal values.
+func (t *Tally) noteEqual(position []byte) error {
 	matches, err := t.criteria.Match(position)
-	if !matches || t.held[string(t.criteria.Key())] {
-		return err
+	if matches && t.repeater == "" && !t.held[string(t.criteria.Key())] {
+		t.repeater = string(t.criteria.Key())
 	}
-	return failure.New(failure.HandlerFailed, "the index %s/%s has got equal values from the grain %s, which a sum would count once; "+
-		"add a field that tells them apart, such as the number of a line, or return each value once",
-		t.request.GetKind(), t.request.GetIndex(), t.criteria.Key())
+	return err
 }
 
 // selectGroup makes t.last the group with the given value. It fails with LIMIT.
@@ -327,7 +328,7 @@ func (t *Tally) AddGrain(key string, entries kind.IndexEntries) error {
 	if err != nil || t.summed < 0 {
 		return err
 	}
-	return t.eachInRange(key, entries, kind.EqualPrefix+t.request.GetIndex(), t.refuseEqual)
+	return t.eachInRange(key, entries, kind.EqualPrefix+t.request.GetIndex(), t.noteEqual)
 }
 
 // eachInRange visits the positions of a grain's entries in one index that lie in the range.
@@ -405,7 +406,7 @@ func Partial(
 	if err := t.Scan(ctx, store, shards); err != nil {
 		return nil, err
 	}
-	out := &quernv1.PartialTotal{Shards: shards, Held: t.TakeHeld()}
+	out := &quernv1.PartialTotal{Shards: shards, Held: t.TakeHeld(), Repeater: t.repeater}
 	for value, g := range t.groups {
 		part := &quernv1.PartialGroup{Value: []byte(value), Count: g.count, SumHigh: g.high, SumLow: g.low}
 		if g.float != nil {
@@ -418,6 +419,7 @@ func Partial(
 
 // Merge adds a result of [Partial], as if [Tally.Scan] had read its shards. It fails with LIMIT.
 func (t *Tally) Merge(part *quernv1.PartialTotal) error {
+	t.repeater = cmp.Or(t.repeater, part.GetRepeater())
 	for _, key := range part.GetHeld() {
 		t.held[key] = true
 	}

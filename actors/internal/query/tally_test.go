@@ -93,19 +93,19 @@ func TestOnlyTheFinalSumOverflows(t *testing.T) {
 	}
 }
 
-func TestEqualValuesOfAHeldGrainFailOnlyASum(t *testing.T) {
+func TestEqualValuesOfAHeldGrainConcernOnlyASum(t *testing.T) {
 	var entries kind.IndexEntries
 	for _, index := range []string{"x", kind.EqualPrefix + "x"} {
 		entries = entries.With(kind.AppendKeyInt(kind.AppendIndexName(nil, index), 500))
 	}
-	for sum, want := range map[string]error{"": nil, "1": failure.HandlerFailed} {
+	for sum, want := range map[string]string{"": "", "1": "a"} {
 		total, err := NewTally("Till", kind.Index{Name: "x", Type: "int"}, &quernv1.KeyServiceTotalRequest{Index: "x", Sum: sum})
 		if err != nil {
 			t.Fatal(err)
 		}
 		err = total.AddGrain("a", entries)
-		if !errors.Is(err, want) {
-			t.Errorf("with the sum %q: got %v, want %v", sum, err, want)
+		if err != nil || total.repeater != want {
+			t.Errorf("with the sum %q: got the grain %q, %v; want %q", sum, total.repeater, err, want)
 		}
 	}
 }

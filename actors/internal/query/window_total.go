@@ -46,6 +46,9 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	t.split = &split{shards: uint32(s.Shards), parts: make(map[uint32]map[string]*group), held: held.shards}
 	_, err = s.total(ctx, q.kind.Name(), q.index, shards, t)
 	c.cost.Entries += t.Examined()
+	if err == nil {
+		err = s.checkEqualValues(q.kind, t)
+	}
 	if err != nil {
 		return held, err
 	}

@@ -3,6 +3,7 @@ package data_test
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"strconv"
 	"strings"
 	"testing"
@@ -45,6 +46,8 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 		r.set("a", invoiceIn("Oslo", "500 500 100"))
 		r.set("b", invoiceIn("Rome", "500"))
 		r.set("c", invoiceIn("Rome", "500"))
+		wantSum(byRank, 1600)
+		r.Config.Strict = true
 		r.Deploy(orders(invoiceLines))
 
 		sum, err := byRank.Sum(ctx, r, "Cents")
@@ -62,9 +65,31 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 	})
 }
 
+func TestEqualValuesOnlyWarnWithoutStrict(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Config.Strict = true
+		r.Deploy(orders(invoiceLines))
+		r.set("a", invoiceIn("Oslo", "500 500 100"))
+		var log strings.Builder
+		r.Config.Strict, r.Config.Logger = false, slog.New(slog.NewTextHandler(&log, nil))
+		r.Deploy(orders(invoiceLines))
+		for range 2 {
+			if sum, err := byRank.Sum(t.Context(), r, "Cents"); sum != 600 || err != nil {
+				t.Errorf("got the sum %d, %v; want 600", sum, err)
+			}
+		}
+		r.Stop()
+		if strings.Count(log.String(), "has got equal values") != 1 {
+			t.Errorf("got the log %s, want one warning", &log)
+		}
+	})
+}
+
 func TestEqualValuesFailAWatchedSum(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+		r.Config.Strict = true
 		owed := grains.Read[struct{}, int64]("Order", "Owed")
 		r.Deploy(orders(invoiceLines, grains.OnQuery(owed, func(_ *order, q *grains.Query, _ struct{}) (int64, error) {
 			return byRank.Sum(q, q, "Cents")
