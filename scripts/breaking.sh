@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # scripts/breaking.sh [REF] checks that the protocol, the Go API and generated code are compatible with
 # every release. The releases are recorded in internal/test/compat, so the check needs no Git history.
+# It also runs the last release's own tests.
 # The tests of that package check the rest: commands, routes, the JavaScript module and stored data.
 # If REF is given, the protocol is compared with that commit instead.
 set -euo pipefail
@@ -82,4 +83,6 @@ for declared in "$releases"/*/declared; do
 		go test -vet=off -overlay="$work/overlay.json" "$declared" || code=1
 	fi
 done
+
+scripts/released-tests.sh || code=1
 exit "$code"

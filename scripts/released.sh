@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # scripts/released.sh REF adds a release to the records in internal/test/compat. It builds the
 # release from REF, a tag or a commit, and runs it to write the test data. It needs Consul, a
-# PostgreSQL server, pg_dump and SeaweedFS.
+# PostgreSQL server, psql, pg_dump and SeaweedFS.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 # The recorded API has the names of source files, which must not depend on this clone.
@@ -17,7 +17,7 @@ if git show-ref --verify --quiet "refs/tags/$ref"; then
 	RELEASED_NAME=${ref//[^a-zA-Z0-9.]/-}
 fi
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-released.XXXXXX")
-export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer RELEASED_WORKS=$work/works RELEASED_POTTERY=$work/pottery
+export RELEASED_TREE RELEASED_NAME RELEASED_QUERN=$work/quern RELEASED_WRITER=$work/writer RELEASED_WORKS=$work/works RELEASED_POTTERY=$work/pottery RELEASED_WEAVERY=$work/weavery
 
 # If the recording fails, the previous recording of the same release is restored.
 recording=$PWD/internal/test/compat/testdata/releases/$RELEASED_NAME
@@ -47,6 +47,9 @@ if [[ -d $RELEASED_TREE/workflow ]]; then # the fourth release has no workflows 
 fi
 if [[ -f $RELEASED_TREE/workflow/taken.go ]]; then # the fifth release has no options of jobs
 	go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_POTTERY" "./$notes/pottery"
+fi
+if [[ -f $RELEASED_TREE/docs/reference/strict.md ]]; then # the sixth release has no strict nodes
+	go build -C "$RELEASED_TREE" -buildvcs=false -tags=shiftedclock -o "$RELEASED_WEAVERY" "./$notes/weavery"
 fi
 .tools/bin/buf build "$RELEASED_TREE/proto" --exclude-source-info -o "$recording/proto.binpb"
 

@@ -21,7 +21,7 @@ import (
 
 // These are the commits of the releases. The tests build programs from these commits, and so need
 // a clone with the full history.
-const firstRelease, lastRelease = "f27e645", "d988fec6"
+const firstRelease, lastRelease = "f27e645", "1b8eb044"
 
 // These are the file names of the programs that build creates.
 const (

@@ -7,13 +7,14 @@
 //
 // "make released" records a release, using programs that are built from the release's commit. It
 // writes the files below in testdata/releases/RELEASE, which is outside the module that programs
-// download. "make breaking" checks the first five, and the tests of this package check the others.
+// download. "make breaking" checks the first six, and the tests of this package check the others.
 //
 //	proto.binpb              the protocol
 //	api.tar.gz               the Go API, for apidiff; testdata/api-exceptions.txt lists allowed changes
 //	api/                     a package that uses everything that programs can import
 //	generated/               the output of protoc-gen-quern
 //	declared/                kinds with their tests, and the output of "quern generate" for them
+//	tests.tar.gz             the examples and the tests of the public API, only of the last release; see testdata/test-exceptions.txt
 //	commands.txt             commands, flags and variables
 //	routes.txt               HTTP and gRPC routes, with their responses to an empty request
 //	module/                  the JavaScript module, with which testdata/page is compiled and run
@@ -39,6 +40,7 @@
 //	continuous.*             a data directory with that work, its continuous backup, and a restored copy
 //	crashes.tar.gz           a data directory after a call, a task and two messages have crashed nodes
 //	kilns.*                  a data directory with floats in an index, a table that expires, and options of jobs and runs
+//	looms*.tar.gz            a data directory and its backup, with strict runs, equal values, a failing index and deleted entries
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
@@ -48,6 +50,8 @@
 // on, it contains indexes, tracked changes with their cursors, recorded types, a transaction's stored
 // result and a purged grain. The backlogs, the continuous backup and the crashes begin with the fifth release,
 // and have only the kinds in testdata/notes/mill. The kilns begin with the sixth; see testdata/notes/kiln.
+// The looms, and the carry of a beat in PostgreSQL, begin with the seventh; see testdata/notes/loom. No recording has
+// a range deletion, because Pebble compacts it away at once in a store of this size.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

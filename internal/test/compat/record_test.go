@@ -52,6 +52,8 @@ var (
 	works = os.Getenv("RELEASED_WORKS")
 	// pottery is like the writer, but serves the kinds in package kiln.
 	pottery = os.Getenv("RELEASED_POTTERY")
+	// weavery is like the writer, but serves the kinds in package loom.
+	weavery = os.Getenv("RELEASED_WEAVERY")
 	// promised has the directories of promised.txt that programs could import from the release.
 	promised = strings.Fields(os.Getenv("RELEASED_PACKAGES"))
 )
@@ -145,12 +147,27 @@ func TestRecordCluster(t *testing.T) {
 	agent := testservice.Consul(t, consulproc.Options{})
 	node = startWriter(t, t.TempDir(), "released", "--store", server.URL(), "--consul", agent.Addr(), "--cluster", cluster)
 	recorded.load(t, "postgres.json").check(t, ready(t, node).GRPC)
+	if recorded.hasLooms() {
+		carryBeat(t, server.URL())
+	}
 	stop(t, node)
 	saveConsul(t, agent.Addr(), "consul.json")
 	recorded.write(t, "postgres.sql", dumpSchema(t, server.URL()))
 	if !recorded.early() {
 		recordServers(t, server.URL(), agent.Addr())
 	}
+}
+
+// carryBeat makes the running member carry a server's beat into the next era.
+func carryBeat(t *testing.T, url string) {
+	t.Helper()
+	run(t, "psql", "-Xc", "UPDATE quern.history SET beat = (1::bigint << 32) - 1", url)
+	eventually(t, func() error {
+		if seen := run(t, "psql", "-XAtc", "SELECT seen FROM quern.history", url); !strings.Contains(seen, "carried into") {
+			return fmt.Errorf("the history has no carry: %s", seen)
+		}
+		return nil
+	})
 }
 
 // recordServers spreads a cluster's store over two servers. It saves their schemas, the cluster's keys

@@ -40,6 +40,8 @@ const (
 	// fifth stops handlers without evidence that they have crashed a node. It has no floats in indexes, tables that
 	// expire, or options of jobs.
 	fifth release = "1a6863b3"
+	// sixth has no strict nodes, and no protobuf messages in runs.
+	sixth release = "d988fec6"
 )
 
 // early reports whether r is one of the first two releases.
@@ -53,6 +55,9 @@ func (r release) hasMills() bool { return r.hasLedgers() && r != fourth }
 
 // hasKilns reports whether r is later than the fifth release.
 func (r release) hasKilns() bool { return r.hasMills() && r != fifth }
+
+// hasLooms reports whether r is later than the sixth release.
+func (r release) hasLooms() bool { return r.hasKilns() && r != sixth }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
