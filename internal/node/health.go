@@ -155,6 +155,7 @@ func (n *Node) storeFacts() health.StoreFacts {
 	if n.member != nil && n.member.replica != nil {
 		why := n.member.replica.Failing()
 		facts.Away = why != nil
+		facts.Damage = n.member.replica.Damage()
 		facts.Stalled = errors.Is(why, storage.ErrFull)
 		facts.CatchingUp, facts.Obstacle = n.member.replica.Progress()
 	}

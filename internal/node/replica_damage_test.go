@@ -89,6 +89,9 @@ func TestDamagedReplicaVotesWhileNeeded(t *testing.T) {
 		if shards := w.nodes["n1"].Metrics().GetOrCreateGauge("quern_lease_shards", nil).Get(); shards != 0 {
 			t.Errorf("the damaged node has %v shards", shards)
 		}
+		if got := w.nodes["n1"].Metrics().GetOrCreateGauge("quern_store_damaged", nil).Get(); got != 1 {
+			t.Errorf("quern_store_damaged is %v", got)
+		}
 
 		if err := w.disk.RemoveAll("n3"); err != nil {
 			t.Fatal(err)

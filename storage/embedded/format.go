@@ -29,7 +29,17 @@ func inspect(o *Options) (datadir.State, error) {
 	case slices.Contains(names, SnapshotFormat):
 		return 0, fmt.Errorf("%w: %s is a backup: use quern restore to create a data directory from it", ErrForeign, o.Dir)
 	}
-	return 0, datadir.NotOurs(o.Dir, names)
+	return 0, orLostFormat(o, datadir.NotOurs(o.Dir, names))
+}
+
+// orLostFormat adds advice to an ErrForeign if the directory looks like a store that has lost its format file.
+func orLostFormat(o *Options, err error) error {
+	_, noJournal := o.FS.Stat(o.FS.PathJoin(o.Dir, journalDir))
+	_, noFormat := datadir.Read(o.FS, o.Dir, "")
+	if !errors.Is(err, ErrForeign) || noJournal != nil || noFormat == nil {
+		return err
+	}
+	return fmt.Errorf("%w; if this was a node's data, save it with quern restore %s --data NEW --skip-damaged", err, o.Dir)
 }
 
 // create initializes a directory that is empty or whose creation was interrupted.
@@ -63,7 +73,7 @@ func firstJournal(in *journal.Directory, next uint64) error {
 func (s *Store) load() error {
 	f, err := datadir.Load(s.o.FS, s.o.Dir, formatStore)
 	if err != nil {
-		return err
+		return orLostFormat(&s.o, err)
 	}
 	if s.o.Shards != 0 && s.o.Shards != f.Shards {
 		return fmt.Errorf("%w: %s was created with %d shards, but %d were requested: request %d, or use another directory",

@@ -124,3 +124,19 @@ func TestSalvageIgnoresObsoleteTable(t *testing.T) {
 		}
 	})
 }
+
+// TestSalvageAfterFailedStart lets Pebble begin a new, empty MANIFEST.
+func TestSalvageAfterFailedStart(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newLayeredStore, func(t *testing.T, s *wornStore) {
+		s.must(s.fs.Remove(s.newest("states/marker.manifest.*")))
+		openFails(t, embedded.Options{Dir: "/data", FS: s.fs}, embedded.ErrCorrupt, "--skip-damaged")
+		for _, kind := range []string{"shortened", "removed"} {
+			harms[kind](s, "/data/FORMAT")
+			openFails(t, embedded.Options{Dir: "/data", FS: s.fs}, embedded.ErrForeign, "--skip-damaged")
+		}
+		if wrong, report := s.save(); wrong > 0 {
+			t.Errorf("%d records are wrong:\n%s", wrong, report)
+		}
+	})
+}

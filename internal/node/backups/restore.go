@@ -69,7 +69,11 @@ func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptio
 	case isReplica && !o.At.IsZero():
 		return Info{}, fmt.Errorf("%w: %s is a replica, which has only its latest state: pass the target of a continuous backup to restore a time", ErrConfig, from)
 	case isReplica && (o.Damaged == nil || (sameDir(from, data) && !o.DryRun)):
-		return recoverReplica(ctx, fsys, from, data, former, o.DryRun)
+		info, err := recoverReplica(ctx, fsys, from, data, former, o.DryRun)
+		if errors.Is(err, replicated.ErrCorrupt) {
+			err = fmt.Errorf("%w; use another replica or a backup, or save what is readable with quern restore %s --data NEW --skip-damaged", err, from)
+		}
+		return info, err
 	}
 	b, err := backup.Find(fsys, from)
 	if errors.Is(err, backup.ErrNone) && salvage.IsDataDir(fsys, from) {

@@ -57,6 +57,12 @@ func (r *Replica) gauges() map[string]func() float64 {
 			}
 			return 1
 		},
+		"quern_store_damaged": func() float64 {
+			if r.Damage() != nil {
+				return 1
+			}
+			return 0
+		},
 		"quern_store_leader": func() float64 {
 			if r.leads() {
 				return 1

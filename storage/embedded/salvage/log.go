@@ -58,7 +58,7 @@ func (s *Source) replay(log Log, entries journal.Remains) (whole bool, err error
 		switch {
 		case e.Seq == next:
 		case s.holed && next == s.position+1 && e.Seq == entries.First:
-			s.lost("the damaged tables cannot confirm that they have the commits before entry %d of the %s", e.Seq, log.Dir())
+			s.lost("the damaged tables cannot confirm that they have the commits before entry %d of the %s: if not, %s", e.Seq, log.Dir(), gapCost)
 		default:
 			whole = false
 			s.lost("entries %d to %d of the %s are lost, with commits between %s and %s: %s", next, e.Seq-1, log.Dir(), since, s.lastCommit(), gapCost)

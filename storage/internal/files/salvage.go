@@ -2,7 +2,6 @@ package files
 
 import (
 	"errors"
-	"syscall"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
@@ -26,7 +25,7 @@ func Salvage(fs vfs.FS, path string) (content []byte, unreadable int, err error)
 		page := content[at:min(at+pageBytes, len(content))]
 		switch n, err := f.ReadAt(page, int64(at)); {
 		case n == len(page):
-		case errors.Is(err, syscall.EIO):
+		case errors.Is(Unreadable(err), ErrCorrupt):
 			clear(page)
 			unreadable += len(page)
 		default:

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"syscall"
 
 	"github.com/quern-io/quern/storage/internal/files"
 )
@@ -32,7 +31,7 @@ type Remains struct {
 // error that is not damage.
 func (f *Directory) Salvage(report func(error)) (Remains, error) {
 	numbers, err := f.numbers()
-	if err != nil && !files.IsNotExist(err) && !errors.Is(err, syscall.EIO) {
+	if err != nil && !files.IsNotExist(err) && !errors.Is(files.Unreadable(err), files.ErrCorrupt) {
 		return Remains{}, err
 	}
 	s := salvager{Directory: f, report: report}
@@ -67,7 +66,7 @@ type salvager struct {
 func (s *salvager) file(number uint64) error {
 	path := s.path(FileName(number))
 	data, unreadable, err := files.Salvage(s.FS, path)
-	if err != nil && !errors.Is(err, syscall.EIO) {
+	if err != nil && !errors.Is(files.Unreadable(err), files.ErrCorrupt) {
 		return err
 	}
 	if unreadable > 0 {
@@ -80,7 +79,7 @@ func (s *salvager) file(number uint64) error {
 	switch {
 	case err == nil:
 		s.begin(h)
-	case errors.Is(err, files.ErrCorrupt) || errors.Is(err, syscall.EIO):
+	case errors.Is(err, files.ErrCorrupt):
 		s.report(err)
 		h = Header{Number: number, Salt: s.saltOf(number, data)}
 	default:

@@ -1,7 +1,6 @@
 package states
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -195,10 +194,10 @@ func (d *DB) Load(rows []payload.Row) (p Position, err error) {
 		return p, fmt.Errorf("read state database position: %w", asCorrupt(err))
 	}
 	defer func() { err = errors.Join(err, closer.Close()) }()
-	if len(value) < 24 || [16]byte(value[:16]) != d.o.Cluster {
+	cluster, p, ok := ParsePosition(metaPosition, value)
+	if !ok || cluster != d.o.Cluster {
 		return p, files.Corrupt(d.o.Dir, 0, "the state database belongs to cluster %x, but the directory belongs to %x", value[:min(16, len(value))], d.o.Cluster)
 	}
-	p = Position{Seq: binary.LittleEndian.Uint64(value[16:]), Note: bytes.Clone(value[24:])}
 	return p, errors.Join(asCorrupt(d.loadGarbage()), asCorrupt(d.loadRows(rows)))
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/files"
 )
@@ -177,7 +178,7 @@ func (d *DB) repair(ctx context.Context, fs vfs.FS, parts []Part) (remaining err
 			remaining = errors.Join(remaining, fmt.Errorf("%w; its repair has failed: %w", damage, err))
 			continue
 		}
-		d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "repaired a damaged file from memory; check the disk", causeOf(damage))
+		d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "repaired a damaged file from memory", causeOf(damage), problem.DamageRepaired.Recent())
 	}
 	return remaining
 }
