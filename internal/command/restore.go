@@ -20,6 +20,7 @@ type restoreCommand struct {
 	Store  string   `env:"QUERN_STORE" placeholder:"STORE" help:"URL of an empty PostgreSQL store (postgres://…) to restore the backup to, instead of a data directory. Without a backup, the command prepares a store that you have restored with psql: it checks the store, increases its epochs and pauses message delivery."`
 	Server []string `sep:"none" placeholder:"NAME=URL" help:"Another empty PostgreSQL server that gets a share of the shards. The flag requires --store, and can be repeated."`
 	At     string   `placeholder:"TIME" help:"The time to restore from a continuous backup, such as 14:02, '2026-01-31 14:02:30 UTC' or '10m ago' (default: the latest time)."`
+	Follow bool     `help:"With --store, keep applying the continuous backup of a running cluster, and finish once that cluster is read-only."`
 	DryRun bool     `help:"Verify the whole backup without restoring it, and print the times that can be restored."`
 	Skip   bool     `name:"skip-damaged" help:"Restore the readable parts of a damaged backup, or of a stopped node's data directory, and report what is lost."`
 	format
@@ -87,7 +88,7 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 		return err
 	case !k.postgres() && !slices.Contains([]string{"", "embedded", "replicated", "memory"}, k.Store):
 		return cli.Usagef("--store: must be a URL that starts with postgres://; to restore to a data directory, use only --data")
-	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0 && k.At == "":
+	case k.Backup == "" && k.postgres() && !k.DryRun && len(others) == 0 && k.At == "" && !k.Follow:
 		return k.prepare(ctx, a)
 	case k.Backup == "":
 		return cli.Usagef("missing <backup>: pass a backup, or a directory of backups")
@@ -95,6 +96,9 @@ func (k *restoreCommand) Run(ctx context.Context, a *app, parsed *kong.Context) 
 	line := newProgress(a.stderr)
 	defer line.clear()
 	o := quern.RestoreOptions{At: at, DryRun: k.DryRun, Progress: restoreProgress(a, line)}
+	if k.Follow {
+		o.Follow = followProgress(a, line)
+	}
 	var damage []string
 	if k.Skip {
 		o.Damaged = func(err error) {
@@ -143,6 +147,28 @@ func restoreProgress(a *app, line *progress) func(what string, done, total int64
 		if line.bar == nil && time.Since(reported) >= reportEvery && done < total {
 			reported = time.Now()
 			fmt.Fprintln(a.stderr, amountText(what, done, total, unit, time.Since(line.since)))
+		}
+	}
+}
+
+// caughtUp is the lag below which a following restore is ready for its end.
+const caughtUp = 3 * time.Second
+
+// followProgress returns the function that shows the lag of a following restore.
+func followProgress(a *app, line *progress) func(reached time.Time, lag time.Duration) {
+	var reported time.Time
+	announced := false
+	return func(reached time.Time, lag time.Duration) {
+		announces := !announced && lag < caughtUp
+		if !announces && time.Since(reported) < reportEvery {
+			return
+		}
+		reported = time.Now()
+		line.clear()
+		fmt.Fprintf(a.stderr, "follow log: at %s, lag %v\n", moment.Format(reached), lag.Round(100*time.Millisecond))
+		if announces {
+			announced = true
+			fmt.Fprintln(a.stderr, "The copy has caught up. To finish it, run quern cluster read-only on.")
 		}
 	}
 }

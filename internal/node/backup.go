@@ -46,6 +46,10 @@ type RestoreOptions struct {
 	// At is the time to restore, which needs a continuous backup. By default a restore goes to the latest
 	// time, or to the time of the backup if it is given one specific backup.
 	At time.Time
+	// Follow, if not nil, makes a restore to one PostgreSQL server keep applying the continuous backup of a running
+	// store, until that store is read-only. No node can open the copy before then. Follow is called repeatedly with the
+	// time of the latest commit that has been read, and with its age, which is 0 if the log has no later one.
+	Follow func(reached time.Time, lag time.Duration)
 }
 
 // newBackups returns the service that backs up the node's store, which must be open.

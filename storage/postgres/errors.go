@@ -162,7 +162,7 @@ func lockless(err error) error {
 var errNotMade = errors.New("postgres: the schema was not created")
 
 // finalErrors need no advice from Store.explain, and a retry does not change them.
-var finalErrors = []error{ErrHalf, ErrUnfit, ErrTooOld, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrSpread, errOvertaken, errNotMade, errSlow}
+var finalErrors = []error{ErrHalf, ErrUnfinished, ErrUnfit, ErrTooOld, ErrForeign, ErrNewer, ErrShards, ErrCluster, ErrSpread, errOvertaken, errNotMade, errSlow}
 
 func isAny(err error, targets ...error) bool {
 	return slices.ContainsFunc(targets, func(target error) bool { return errors.Is(err, target) })

@@ -104,9 +104,10 @@ type Options struct {
 	// Secure makes a Spread reject servers whose URLs do not pass [Options.Secured].
 	Secure bool
 
-	spread bool // the store is opened by OpenSpread
-	cold   bool // one of the URLs has hot_table=off
-	hooks  hooks
+	spread     bool // the store is opened by OpenSpread
+	cold       bool // one of the URLs has hot_table=off
+	unfinished bool // the store is opened by Restorer.Finish
+	hooks      hooks
 }
 
 // hooks inject bugs into the store and observe the store. Tests set the hooks to prove that the

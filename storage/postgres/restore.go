@@ -70,6 +70,10 @@ func (r *Restorer) Close(ctx context.Context) {
 // calls progress with the number of shards that have been copied. Each server gets one transaction, and
 // none is committed until all records have been copied.
 func (r *Restorer) Load(ctx context.Context, from storage.Store, progress func(shards uint32)) error {
+	return r.load(ctx, from, formatHash, progress)
+}
+
+func (r *Restorer) load(ctx context.Context, from storage.Store, hash string, progress func(shards uint32)) error {
 	requests := make([]storage.Raise, from.Info().Shards) // epoch 0 is never granted, so these only read the rows
 	for i := range requests {
 		requests[i].Shard = uint32(i)
@@ -78,7 +82,7 @@ func (r *Restorer) Load(ctx context.Context, from storage.Store, progress func(s
 	if err != nil {
 		return err
 	}
-	l := &load{from: from, rows: rows, list: r.list.next(), source: newSource(), progress: progress}
+	l := &load{from: from, rows: rows, list: r.list.next(), source: newSource(), hash: hash, progress: progress}
 	l.list.Homes = make([]string, len(rows))
 	l.list.rehome()
 	return r.create(ctx, l)
@@ -144,6 +148,9 @@ func (s *Store) reserve(ctx context.Context, tx pgx.Tx, name string, instances m
 		return err
 	}
 	if made {
+		if err := s.readMeta(ctx, tx); errors.Is(err, ErrUnfinished) {
+			return err
+		}
 		return fmt.Errorf("%w, and a restore overwrites nothing: use another server, or a schema other than %q with ?schema=NAME in the URL", ErrNotEmpty, s.schema)
 	}
 	var unused bool
@@ -162,6 +169,7 @@ type load struct {
 	rows     []storage.Raised
 	list     list
 	source   Source
+	hash     string // formatHash or unfinishedHash
 	progress func(shards uint32)
 	done     uint32
 }
@@ -169,7 +177,7 @@ type load struct {
 // fill writes the rows of one server into its empty tables.
 func (l *load) fill(ctx context.Context, store *Store, tx pgx.Tx, name string) error {
 	info := l.from.Info()
-	if _, err := tx.Exec(ctx, store.sql.insertMeta, formatVersion, info.ClusterID[:], info.Shards, formatHash); err != nil {
+	if _, err := tx.Exec(ctx, store.sql.insertMeta, formatVersion, info.ClusterID[:], info.Shards, l.hash); err != nil {
 		return err
 	}
 	if err := store.writeSource(ctx, tx, l.source); err != nil {

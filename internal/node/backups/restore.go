@@ -35,6 +35,7 @@ type RestoreOptions struct {
 	Damaged  func(error)
 	Progress func(what string, done, total int64)
 	At       time.Time
+	Follow   func(reached time.Time, lag time.Duration)
 }
 
 // History describes what a restore has done with the log of a continuous backup. Package quern has an
@@ -60,9 +61,12 @@ type Period struct{ From, To time.Time }
 
 // Restore restores a backup into a data directory in fsys; see quern.RestoreData.
 func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Info, error) {
+	if err := o.checkFollow(0); err != nil {
+		return Info{}, err
+	}
 	r := restorer{RestoreOptions: o, fsys: fsys, data: data}
 	if localpath.IsBucket(from) {
-		return r.fromBucket(ctx, from)
+		return r.fromBackups(ctx, from)
 	}
 	former, isReplica := replica.Holds(fsys, from)
 	switch {
@@ -75,11 +79,7 @@ func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptio
 		}
 		return info, err
 	}
-	b, err := backup.Find(fsys, from)
-	if errors.Is(err, backup.ErrNone) && salvage.IsDataDir(fsys, from) {
-		return r.fromDataDir(ctx, from)
-	}
-	return r.restore(ctx, b, err)
+	return r.fromBackups(ctx, from)
 }
 
 // restorer is the state of one restore of a backup.
@@ -93,6 +93,18 @@ type restorer struct {
 	above    []backup.Bucket // the locations that contain the bucket's, starting with the nearest
 	plan     *backup.Plan    // nil if the target has no log
 	history  *History        // nil if plan is
+}
+
+// fromBackups restores a backup, or the newest one of a target.
+func (r *restorer) fromBackups(ctx context.Context, from string) (Info, error) {
+	if localpath.IsBucket(from) {
+		return r.fromBucket(ctx, from)
+	}
+	b, err := backup.Find(r.fsys, from)
+	if errors.Is(err, backup.ErrNone) && r.Follow == nil && salvage.IsDataDir(r.fsys, from) {
+		return r.fromDataDir(ctx, from)
+	}
+	return r.restore(ctx, b, err)
 }
 
 // fromBucket restores the backup at an s3:// URL, or the newest backup below it.
@@ -170,6 +182,9 @@ func (r *restorer) restoreFrom(ctx context.Context, b *backup.Backup) error {
 // makePlan sets r.plan and r.history.
 func (r *restorer) makePlan(ctx context.Context, b *backup.Backup) (err error) {
 	r.plan, err = b.Plan(ctx, r.At, r.above)
+	if err == nil && r.Follow != nil && !r.plan.Follows() {
+		return errNoLog
+	}
 	if r.plan == nil {
 		return err
 	}
@@ -204,6 +219,9 @@ func (r *restorer) replay(ctx context.Context, s storage.Store) error {
 func (r *restorer) prepare(ctx context.Context, s storage.Store) error {
 	if err := r.replay(ctx, s); err != nil {
 		return err
+	}
+	if r.Follow != nil { // the copy is revived at its end
+		return nil
 	}
 	if err := revive(ctx, s); err != nil {
 		return err
@@ -295,6 +313,9 @@ func RestoredPostgres(ctx context.Context, url string) (records int64, err error
 // RestorePostgres restores a backup to empty PostgreSQL servers; see quern.RestorePostgres. The backup
 // is first restored to a temporary data directory.
 func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (_ Info, err error) {
+	if err := o.checkFollow(1 + len(others)); err != nil {
+		return Info{}, err
+	}
 	if o.DryRun {
 		return Restore(ctx, vfs.Default, from, "", o)
 	}
@@ -302,27 +323,36 @@ func RestorePostgres(ctx context.Context, from, store string, others map[string]
 	for _, name := range slices.Sorted(maps.Keys(others)) {
 		servers = append(servers, postgres.Server{Name: name, URL: others[name]})
 	}
-	restorer, err := postgres.NewRestorer(ctx, store, servers)
+	to, err := postgres.NewRestorer(ctx, store, servers)
 	if err != nil {
 		return Info{}, err
 	}
-	defer restorer.Close(context.WithoutCancel(ctx))
+	defer to.Close(context.WithoutCancel(ctx))
 	data, err := os.MkdirTemp("", "quern-restore-")
 	if err != nil {
 		return Info{}, fmt.Errorf("node: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(data)) }()
+	r := restorer{RestoreOptions: o, fsys: vfs.Default, data: data}
+	if o.Follow != nil {
+		return r.follow(ctx, from, to)
+	}
 	b, err := Restore(ctx, vfs.Default, from, data, o)
 	if err != nil {
 		return b, err
 	}
-	restored, err := embedded.Open(ctx, embedded.Options{Dir: data})
+	return b, r.load(ctx, b, to.Load)
+}
+
+// load passes the restored data directory to a function like postgres.Restorer.Load, and then removes it.
+func (r *restorer) load(ctx context.Context, b Info, load func(context.Context, storage.Store, func(shards uint32)) error) error {
+	restored, err := embedded.Open(ctx, embedded.Options{Dir: r.data})
 	if err != nil {
-		return b, err
+		return err
 	}
-	defer func() { err = errors.Join(err, restored.Close(context.WithoutCancel(ctx))) }()
-	progress, all := o.progress("load"), int64(restored.Info().Shards)
-	return b, restorer.Load(ctx, restored, func(shards uint32) {
+	progress, all := r.progress("load"), int64(restored.Info().Shards)
+	err = load(ctx, restored, func(shards uint32) {
 		progress(backup.Progress{Bytes: b.Bytes * int64(shards) / all, Total: b.Bytes})
 	})
+	return errors.Join(err, restored.Close(context.WithoutCancel(ctx)), os.RemoveAll(r.data))
 }

@@ -88,6 +88,8 @@ type Plan struct {
 	Warnings []string
 
 	log *segments.Log
+	// reached is where Replay has ended.
+	reached segments.Stop
 	// at is the requested time, or zero for the end of the log. goal is its place in the chain of Base.
 	at   time.Time
 	goal segments.Goal
@@ -425,6 +427,7 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges, p
 		return out, segments.Unreachable(fmt.Errorf("the log does not lead to %s", p.replaced.Dir), reached.Time)
 	}
 	out.At = reached.Time
+	p.reached = reached
 	if !p.at.IsZero() {
 		out.At = p.at
 	}
@@ -451,6 +454,12 @@ func (p *Plan) Replay(ctx context.Context, store storage.Store, purges Purges, p
 	}
 	return out, to.Flush(ctx)
 }
+
+// Follows reports whether the restore applies a log to Base. p may be nil.
+func (p *Plan) Follows() bool { return p != nil && p.follows }
+
+// Tail returns the rest of the log, after Replay has succeeded.
+func (p *Plan) Tail() *segments.Tail { return p.log.Tail(p.reached) }
 
 // leftOut returns where the logs begin that a restore leaves out: that of the restored store, and those
 // of the stores that have taken the target over since.

@@ -3,6 +3,7 @@ package segments
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
@@ -11,18 +12,14 @@ import (
 // replayBytes is the size of the batches that a Replayer commits together.
 const replayBytes = 4 << 20
 
-// Replayer writes commits into a store that nobody else uses, and that accepts several batches of a shard
-// in one call, as the embedded store does. It joins many commits into one, so the store is consistent only
-// after Flush.
+// Replayer writes commits into a store that nobody else uses. It joins many commits into one, so the store is
+// consistent only after Flush.
 type Replayer struct {
 	store storage.Store
 	// rows has each shard's epoch and time, as of the batches that have been flushed.
 	rows []storage.Raised
 	// pending holds the encoded batches that have not been flushed.
 	pending []byte
-	// These slices are reused by each flush.
-	batches []storage.Batch
-	records []storage.Record
 }
 
 // NewReplayer returns a Replayer for a store. It gives an epoch to the shards that have none.
@@ -61,36 +58,35 @@ func (r *Replayer) Flush(ctx context.Context) error {
 	return nil
 }
 
-// flush raises each shard to the highest epoch of its batches, and commits all batches with that epoch.
+// flush merges the batches of each shard into one, with their highest epoch, and commits them.
 func (r *Replayer) flush(ctx context.Context) error {
-	r.batches, r.records = r.batches[:0], r.records[:0]
-	var raises []storage.Raise
+	merged := make([]storage.Batch, len(r.rows))
+	var b storage.Batch
 	for rest := r.pending; len(rest) > 0; {
-		var b storage.Batch
-		first := len(r.records)
-		b, rest = cutBatch(rest, r.records)
-		r.records = b.Records
-		b.Records = b.Records[first:]
+		b, rest = cutBatch(rest, b.Records[:0])
 		if int(b.Shard) >= len(r.rows) {
 			return fmt.Errorf("a commit has shard %d, shard count %d", b.Shard, len(r.rows))
 		}
-		row := &r.rows[b.Shard]
-		if b.Epoch > row.Epoch {
-			row.Epoch = b.Epoch
-			raises = append(raises, storage.Raise{Shard: b.Shard, Epoch: b.Epoch})
-		}
-		row.Time = max(row.Time, b.Time)
-		b.Time = row.Time
-		r.batches = append(r.batches, b)
+		m, row := &merged[b.Shard], r.rows[b.Shard]
+		m.Shard = b.Shard
+		m.Epoch = max(m.Epoch, b.Epoch, row.Epoch)
+		m.Time = max(m.Time, b.Time, row.Time)
+		m.Records = append(m.Records, b.Records...)
 	}
 	r.pending = r.pending[:0]
+	merged = slices.DeleteFunc(merged, func(m storage.Batch) bool { return m.Epoch == 0 })
+	var raises []storage.Raise
+	for _, m := range merged {
+		row := &r.rows[m.Shard]
+		if m.Epoch > row.Epoch {
+			raises = append(raises, storage.Raise{Shard: m.Shard, Epoch: m.Epoch})
+		}
+		row.Epoch, row.Time = m.Epoch, m.Time
+	}
 	if _, err := r.store.Raise(ctx, raises); err != nil {
 		return err
 	}
-	for i := range r.batches {
-		r.batches[i].Epoch = r.rows[r.batches[i].Shard].Epoch
-	}
-	for _, v := range r.store.Commit(ctx, r.batches) {
+	for _, v := range r.store.Commit(ctx, merged) {
 		if v.Status != storage.Done {
 			return v.Err
 		}

@@ -1,0 +1,126 @@
+package backups
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/quern-io/quern/actors/stored"
+	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/internal/text/moment"
+	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/embedded/segments"
+	"github.com/quern-io/quern/storage/postgres"
+)
+
+// followPoll is the time between two listings of the log.
+const followPoll = 200 * time.Millisecond
+
+var errNoLog = fmt.Errorf("%w: --follow needs the directory of all backups, and a backup that was written with --backup-continuous", ErrConfig)
+
+// checkFollow refuses the options that contradict Follow. servers is the number of PostgreSQL servers to restore to.
+func (o RestoreOptions) checkFollow(servers int) error {
+	switch {
+	case o.Follow == nil:
+		return nil
+	case servers == 0:
+		return fmt.Errorf("%w: --follow needs --store with the URL of a PostgreSQL server", ErrConfig)
+	case servers > 1:
+		return fmt.Errorf("%w: --follow fills only one server: add the others afterwards with quern store add", ErrConfig)
+	case o.DryRun || o.Damaged != nil || !o.At.IsZero():
+		return fmt.Errorf("%w: --follow cannot be combined with --dry-run, --skip-damaged or --at", ErrConfig)
+	default:
+		return nil
+	}
+}
+
+// follow copies a running store from its continuous backup; see node.RestoreOptions.Follow.
+func (r *restorer) follow(ctx context.Context, from string, to *postgres.Restorer) (Info, error) {
+	b, err := r.fromBackups(ctx, from)
+	if err != nil {
+		return b, err
+	}
+	if err := r.load(ctx, b, to.Begin); err != nil {
+		return b, err
+	}
+	return b, to.Finish(ctx, r.complete)
+}
+
+// complete adds the rest of the log to a copy, and prepares the copy for its nodes.
+func (r *restorer) complete(ctx context.Context, to storage.Store) error {
+	f := follower{read: r.plan.Tail().Read, store: to, history: r.history, report: r.Follow}
+	if err := f.run(ctx); err != nil {
+		return err
+	}
+	return revive(ctx, to)
+}
+
+// follower applies the log of a running store to a copy of it.
+type follower struct {
+	read    func(context.Context, func(segments.Commit) error) (atEnd bool, _ error)
+	store   storage.Store
+	history *History
+	report  func(reached time.Time, lag time.Duration)
+}
+
+// run returns once the original is read-only. The log must end in that state for longer than commits take to arrive
+// there, because the original may already be writable again.
+func (f *follower) run(ctx context.Context) error {
+	replayer, err := segments.NewReplayer(ctx, f.store)
+	if err != nil {
+		return err
+	}
+	atStart, err := stored.ReadOnlySince(ctx, f.store)
+	if err != nil {
+		return err
+	}
+	since, noticed := atStart, time.Now()
+	for {
+		listed := time.Now()
+		atEnd, err := f.catchUp(ctx, replayer)
+		if err != nil {
+			return err
+		}
+		latest, err := stored.ReadOnlySince(ctx, f.store)
+		if err != nil {
+			return err
+		}
+		if !latest.Equal(since) {
+			since, noticed = latest, time.Now()
+		}
+		if atEnd && !since.IsZero() && listed.Sub(noticed) >= usualLag {
+			break
+		}
+		if !wake.After(followPoll, ctx.Done()) {
+			return ctx.Err()
+		}
+	}
+	if since.Equal(atStart) {
+		f.history.Warnings = append(f.history.Warnings, fmt.Sprintf("the original became read-only at %s, before this restore began; "+
+			"if it has accepted writes since, its continuous backup has stopped, and the copy lacks them", moment.Format(since)))
+	}
+	return nil
+}
+
+// catchUp applies what has been shipped since its last call; see segments.Tail.Read.
+func (f *follower) catchUp(ctx context.Context, replayer *segments.Replayer) (atEnd bool, err error) {
+	h := f.history
+	before := h.Replayed
+	atEnd, err = f.read(ctx, func(c segments.Commit) error {
+		h.Replayed++
+		if c.Time.After(h.At) {
+			h.At = c.Time
+			f.report(h.At, max(0, time.Since(h.At)))
+		}
+		return replayer.Add(ctx, c)
+	})
+	switch {
+	case err != nil:
+		return false, err
+	case h.Replayed > before:
+		return atEnd, replayer.Flush(ctx)
+	case atEnd:
+		f.report(h.At, 0)
+	}
+	return atEnd, nil
+}

@@ -1,0 +1,53 @@
+package segments
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/storage/internal/files"
+)
+
+func TestTail(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
+		w.start(true)
+		tail := w.list().Tail(w.backup(0))
+		var got []string
+		read := func(wantEnd bool, want error) {
+			t.Helper()
+			atEnd, err := tail.Read(t.Context(), func(c Commit) error {
+				for b := range c.Batches {
+					got = append(got, string(b.Records[0].Key))
+				}
+				return nil
+			})
+			if atEnd != wantEnd || !errors.Is(err, want) {
+				t.Fatalf("got %t, %v; want %t, %v", atEnd, err, wantEnd, want)
+			}
+		}
+		read(true, nil)
+		keys := w.work(3 * time.Second)
+		late := w.segments()[2]
+		content := w.content(late)
+		w.remove(late)
+		read(false, nil)
+		if err := files.WriteSynced(w.dir.FS, w.dir.at(late.key()), content); err != nil {
+			t.Fatal(err)
+		}
+		read(true, nil)
+		read(true, nil)
+
+		next := len(w.segments())
+		w.work(2 * gapPatience)
+		w.remove(w.segments()[next])
+		read(false, nil)
+		w.rest(gapPatience)
+		read(false, ErrUnreachable)
+		if !slices.Equal(got, keys) {
+			t.Errorf("got %v, want %v", got, keys)
+		}
+	})
+}
