@@ -72,7 +72,7 @@ type Command struct {
 	BackupEvery   time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h. In a cluster, one node writes each backup (default: none, so only 'quern backup' writes backups)."`
 	BackupKeep    int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all)."`
 	Continuous    bool          `name:"backup-continuous" env:"QUERN_BACKUP_CONTINUOUS" help:"Also copy all commits to --backup-dir, once a second, so that any time since the oldest backup can be restored."`
-	StrictFlag    *bool         `name:"strict" env:"QUERN_STRICT" help:"Follow the rules of a strict test world: undo the changes of reads, keep failing messages in order, and refuse probable mistakes. Use the same value on all nodes (default: the program's own setting, which --strict=false overrides)."`
+	StrictFlag    *bool         `name:"strict" env:"QUERN_STRICT" help:"Follow the rules of grainstest.Production: undo the changes of reads, keep failing messages in order, and refuse probable mistakes. Use the same value on all nodes (default: the program's own setting, which --strict=false overrides)."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	AcceptTypes   bool          `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
 	StartGrace    time.Duration `env:"QUERN_START_GRACE" placeholder:"D" help:"How long /readyz waits for the program's Start to return; negative for not at all (default: 2m)."`
