@@ -45,8 +45,9 @@ type testCluster struct {
 	load     *load
 	witness  clusterproc.Witness
 	nodes    int
-	rate     int // see setting.rate
-	away     int // the node that is down, or 0
+	rate     int   // see setting.rate
+	away     int   // the node that is down, or 0
+	gone     []int // further nodes that are down
 	store    string
 	onLeader bool             // see setting.onLeader
 	readers  []*client.Client // indexed by node-1
@@ -278,11 +279,11 @@ func (w *testCluster) settle() {
 func (w *testCluster) settled(status *quernv1.ClusterServiceStatusResponse) bool {
 	shards := make(map[int]uint32)
 	for _, n := range status.GetNodes() {
-		if node := clusterproc.Number(n.GetNode()); n.GetState() == "ready" && node != w.away {
+		if node := clusterproc.Number(n.GetNode()); n.GetState() == "ready" && !w.isDown(node) {
 			shards[node] += n.GetShards()
 		}
 	}
-	running := w.nodes
+	running := w.nodes - len(w.gone)
 	if w.away != 0 {
 		running--
 	}
@@ -524,10 +525,12 @@ func (w *testCluster) accepts(node int) {
 	w.t.Fatalf("the server of Consul beside n%d takes no writes; see %s", node, w.servers.LogFile(node))
 }
 
+func (w *testCluster) isDown(node int) bool { return node == w.away || slices.Contains(w.gone, node) }
+
 // present returns a random running node.
 func (w *testCluster) present() int {
 	node := w.any()
-	for node == w.away {
+	for w.isDown(node) {
 		node = w.any()
 	}
 	return node

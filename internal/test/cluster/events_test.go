@@ -156,5 +156,6 @@ func BenchmarkLimits(b *testing.B) {
 	figure.Measure(b, "TestShared", "TestReplicated", "TestTakeover", "TestMemory", "TestMemoryHandedOver", "TestThreeServers", "TestLoneNode",
 		"TestClocksApart", "TestFailoverOfOneServer", "TestSeveralServers", "TestJoinBesideAMillionCounters", "TestManyNodes",
 		"TestManyMixedNodes", "TestSaturation", "TestRestartedNodeIsReachedWhileConsulIsFrozen", "TestRestartAfterConsulWasRestored",
-		"TestSlowDisk", "TestSlowDiskInUpgrade", "TestStarvedNode", "TestWrongClockStrandsNoShard", "TestCutOffFromPostgres", "TestDrills")
+		"TestSlowDisk", "TestSlowDiskInUpgrade", "TestStarvedNode", "TestWrongClockStrandsNoShard", "TestCutOffFromPostgres", "TestDrills",
+		"TestMachinesLeave", "TestZoneLost")
 }

@@ -68,6 +68,7 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
 	t.Run("postgres", func(t *testing.T) { upgradeAndRollBack(t, setting{postgres: true}) })
+	t.Run("five", upgradeFive)
 }
 
 func upgradeAndRollBack(t *testing.T, s setting) {
