@@ -70,6 +70,9 @@ func (f *follower) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := replayer.Claim(ctx); err != nil {
+		return err
+	}
 	atStart, err := stored.ReadOnlySince(ctx, f.store)
 	if err != nil {
 		return err
@@ -85,10 +88,10 @@ func (f *follower) run(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if !latest.Equal(since) {
+		if !atEnd || !latest.Equal(since) {
 			since, noticed = latest, time.Now()
 		}
-		if atEnd && !since.IsZero() && listed.Sub(noticed) >= usualLag {
+		if !since.IsZero() && listed.Sub(noticed) >= usualLag {
 			break
 		}
 		if !wake.After(followPoll, ctx.Done()) {

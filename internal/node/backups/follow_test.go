@@ -16,11 +16,12 @@ import (
 func setReadOnly(t *testing.T, store storage.Store, n uint32) {
 	t.Helper()
 	for shard := range store.Info().Shards {
-		if _, err := store.Raise(t.Context(), []storage.Raise{{Shard: shard, Epoch: 1}}); err != nil {
+		rows, err := store.Raise(t.Context(), []storage.Raise{{Shard: shard, Epoch: 1}})
+		if err != nil {
 			t.Fatal(err)
 		}
 		blocks := storage.Record{Key: []byte("b"), Value: binary.BigEndian.AppendUint64(make([]byte, 3), 1), Delete: shard >= n}
-		if v := store.Commit(t.Context(), []storage.Batch{{Shard: shard, Epoch: 1, Records: []storage.Record{blocks}}}); v[0].Err != nil {
+		if v := store.Commit(t.Context(), []storage.Batch{{Shard: shard, Epoch: rows[0].Epoch, Records: []storage.Record{blocks}}}); v[0].Err != nil {
 			t.Fatal(v[0].Err)
 		}
 	}
@@ -36,7 +37,7 @@ func TestFollowerEndsOnlyIfTheOriginalStaysReadOnly(t *testing.T) {
 	}{
 		"one shard after the other": {readOnly: []uint32{0, 1, 1, 1, 1, 2}, want: 7 * time.Second},
 		"a short earlier period":    {readOnly: []uint32{0, 2, 0, 0, 2}, want: 6 * time.Second},
-		"before a gap":              {readOnly: []uint32{0, 2}, gapUntil: 8 * time.Second, want: 8 * time.Second},
+		"before a gap":              {readOnly: []uint32{0, 2}, gapUntil: 8 * time.Second, want: 10*time.Second - followPoll},
 		"from the start":            {readOnly: []uint32{2}, want: 2 * time.Second, warnings: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -52,6 +53,9 @@ func TestFollowerEndsOnlyIfTheOriginalStaysReadOnly(t *testing.T) {
 				err := f.run(t.Context())
 				if took := time.Since(began); err != nil || took != c.want || len(f.history.Warnings) != c.warnings {
 					t.Errorf("ended after %v with %v and the warnings %q", took, err, f.history.Warnings)
+				}
+				if v := f.store.Commit(t.Context(), []storage.Batch{{Shard: 1, Epoch: 1}}); v[0].Status != storage.Fenced {
+					t.Error("the follower has not claimed the shards, so a server could lose its commits unnoticed")
 				}
 			})
 		})

@@ -1,7 +1,9 @@
 package segments
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -11,6 +13,9 @@ import (
 
 // replayBytes is the size of the batches that a Replayer commits together.
 const replayBytes = 4 << 20
+
+// replayTries is how often a Replayer sends batches whose outcome stays unclear.
+const replayTries = 5
 
 // Replayer writes commits into a store that nobody else uses. It joins many commits into one, so the store is
 // consistent only after Flush.
@@ -33,6 +38,30 @@ func NewReplayer(ctx context.Context, store storage.Store) (*Replayer, error) {
 		return nil, fmt.Errorf("replay the log: %w", err)
 	}
 	return &Replayer{store: store, rows: rows}, nil
+}
+
+// Claim raises the epochs of all shards. That fences the commits in progress, and makes this process the owner of the
+// shards. A store on a server notices the loss of a commit only for its owner.
+func (r *Replayer) Claim(ctx context.Context) error {
+	requests := make([]storage.Raise, len(r.rows))
+	for i, row := range r.rows {
+		requests[i] = storage.Raise{Shard: uint32(i), From: row.Epoch, Epoch: row.Epoch + 1}
+	}
+	return r.raise(ctx, requests)
+}
+
+func (r *Replayer) raise(ctx context.Context, requests []storage.Raise) error {
+	rows, err := r.store.Raise(ctx, requests)
+	if err != nil {
+		return err
+	}
+	for i, q := range requests {
+		if !rows[i].OK {
+			return cmp.Or(rows[i].Err, fmt.Errorf("shard %d has epoch %d, expected %d", q.Shard, rows[i].Epoch, q.From))
+		}
+		r.rows[q.Shard].Epoch = q.Epoch
+	}
+	return nil
 }
 
 // Add writes a commit, at the latest with the next Flush.
@@ -79,17 +108,33 @@ func (r *Replayer) flush(ctx context.Context) error {
 	for _, m := range merged {
 		row := &r.rows[m.Shard]
 		if m.Epoch > row.Epoch {
-			raises = append(raises, storage.Raise{Shard: m.Shard, Epoch: m.Epoch})
+			raises = append(raises, storage.Raise{Shard: m.Shard, From: row.Epoch, Epoch: m.Epoch})
 		}
-		row.Epoch, row.Time = m.Epoch, m.Time
+		row.Time = m.Time
 	}
-	if _, err := r.store.Raise(ctx, raises); err != nil {
+	if err := r.raise(ctx, raises); err != nil {
 		return err
 	}
-	for _, v := range r.store.Commit(ctx, merged) {
-		if v.Status != storage.Done {
+	return r.commit(ctx, merged)
+}
+
+// commit repeats all batches after an unclear outcome, which is safe because they only set and delete keys.
+func (r *Replayer) commit(ctx context.Context, batches []storage.Batch) error {
+	for try := 1; ; try++ {
+		verdicts := r.store.Commit(ctx, batches)
+		failed := slices.IndexFunc(verdicts, func(v storage.Verdict) bool { return v.Status != storage.Done })
+		if failed < 0 {
+			return nil
+		}
+		v := verdicts[failed]
+		if v.Status != storage.Unclear || try == replayTries {
 			return v.Err
 		}
+		if err := r.Claim(ctx); err != nil {
+			return errors.Join(v.Err, err)
+		}
+		for i := range batches {
+			batches[i].Epoch = r.rows[batches[i].Shard].Epoch
+		}
 	}
-	return nil
 }

@@ -40,6 +40,19 @@ func TestTail(t *testing.T) {
 		read(true, nil)
 		read(true, nil)
 
+		link := &node{Dir: w.dir, w: w}
+		tail.place = link
+		link.down.Store(true)
+		keys = append(keys, w.work(time.Second)...)
+		read(false, nil)
+		w.rest(placePatience)
+		read(false, errDown)
+		link.down.Store(false)
+		if _, err := tail.Read(t.Context(), func(Commit) error { return errors.ErrUnsupported }); !errors.Is(err, errors.ErrUnsupported) {
+			t.Fatalf("got %v, want the error of yield", err)
+		}
+		read(true, nil)
+
 		next := len(w.segments())
 		w.work(2 * gapPatience)
 		w.remove(w.segments()[next])
