@@ -106,7 +106,8 @@ func (w *Run) begin(name string, want signature, prepare func(*launchSpec)) *ope
 	case !recorded || r.Unsent:
 		r = record{Type: want.opType, Kind: want.kind, Key: want.key, Hash: want.hash.packed, Packing: want.hash.packing, Upgrades: want.upgrades, Start: r.Start, Try: r.Try, Repeats: r.Repeats, Ran: r.Ran, InTenant: r.InTenant, Unsent: true}
 	case !want.anyRequest && ((!want.hash.matches(r.Hash, r.Packing) && r.Upgrades >= want.upgrades) || (r.Key != want.key && r.Key != "")):
-		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables", path)
+		x.block("%s was recorded with another request; the code has changed, or depends on time, chance or shared variables, "+
+			"or computes floats on another type of processor; a step with AnyRequest accepts the difference", path)
 	}
 	op := &operation{record: r, path: path, interruptible: want.interruptible}
 	if op.Type == typeChild {

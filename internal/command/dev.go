@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/internal/command/job"
 	"github.com/quern-io/quern/internal/command/serving"
+	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 type devCommand struct {
@@ -159,7 +160,7 @@ func (s *devSession) start(version [sha256.Size]byte) error {
 	cmd.Stdout, cmd.Stderr = s.app.out.Writer, s.app.stderr
 	cmd.Env = append(os.Environ(), serving.DevVariable+"="+s.reportFile)
 	if err := cmd.Start(); err != nil {
-		return err
+		return machine.Advise(err)
 	}
 	p := &devProcess{version: version, process: cmd.Process, exited: make(chan struct{})}
 	go func() {

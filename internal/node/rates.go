@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"hash/maphash"
+	"log/slog"
 	"math"
 	"net/http"
 	"net/netip"
+	"strings"
 	"sync"
 	"time"
 
@@ -99,6 +101,8 @@ type rateLimiter struct {
 	now    func() time.Time
 	origin time.Time
 	seed   maphash.Seed
+	log    *slog.Logger
+	warned sync.Once // about a proxy
 
 	byWatch, byClient *rateLimit // count the restarts of watches
 
@@ -106,12 +110,13 @@ type rateLimiter struct {
 }
 
 // newRateLimiter takes the clock of a test world, or nil for the monotonic clock.
-func newRateLimiter(now func() time.Time) *rateLimiter {
+func newRateLimiter(now func() time.Time, log *slog.Logger) *rateLimiter {
 	if now == nil {
 		now = time.Now
 	}
 	r := &rateLimiter{
 		now:      now,
+		log:      log,
 		origin:   now(),
 		seed:     maphash.MakeSeed(),
 		byWatch:  newRateLimit(kind.Rate{Calls: restartsOfWatch, Per: time.Minute}),
@@ -129,6 +134,12 @@ func (r *rateLimiter) take(ctx context.Context, limits []*rateLimit, user string
 	reached, wait := r.tryCount(limits, r.clientOf(ctx, user))
 	if reached == nil {
 		return nil
+	}
+	if from := remoteOf(ctx); user == "" && from.isProxy() {
+		r.warned.Do(func() {
+			r.log.WarnContext(ctx, "all anonymous callers behind a proxy share one rate limit; if the proxy is yours, name it with quern.TrustProxies",
+				slog.String("addr", from.addr))
+		})
 	}
 	wait = (wait + time.Second - 1).Truncate(time.Second) // Retry-After has whole seconds
 	return failure.New(failure.Overloaded, "too many calls: limit %d in %v; try again in %v", reached.Calls, reached.Per, wait).After(wait)
@@ -218,28 +229,46 @@ func (r *rateLimiter) clientOf(ctx context.Context, user string) uint64 {
 	if user != "" {
 		return maphash.String(r.seed, user)
 	}
-	remote, _ := ctx.Value(remoteKey{}).(string)
-	return maphash.Comparable(r.seed, networkOf(remote))
+	return maphash.Comparable(r.seed, networkOf(remoteOf(ctx).addr))
 }
 
-// networkOf returns the addresses that count as one client. It returns the zero value if remote has no IP address.
-func networkOf(remote string) netip.Prefix {
-	ip, err := netip.ParseAddr(remote) // as a middleware sets it from the header of a proxy
-	if err != nil {
-		withPort, _ := netip.ParseAddrPort(remote)
-		ip = withPort.Addr()
-	}
-	ip = ip.Unmap()
+// networkOf returns the addresses that count as one client. It returns the zero value if addr has no IP address.
+func networkOf(addr string) netip.Prefix {
+	ip := ipOf(addr)
 	network, _ := ip.Prefix(min(ip.BitLen(), 64)) // a client has a whole IPv6 network
 	return network
 }
 
-// remoteKey is the context key for the remote address of a request.
+func ipOf(addr string) netip.Addr {
+	ip, err := netip.ParseAddr(addr) // as a middleware sets it from the header of a proxy
+	if err != nil {
+		withPort, _ := netip.ParseAddrPort(addr)
+		ip = withPort.Addr()
+	}
+	return ip.Unmap()
+}
+
+// remote is the remote address of a request, with its header X-Forwarded-For.
+type remote struct{ addr, forwarded string }
+
+// isProxy reports whether the address is not public, and forwards the request of another one.
+func (r remote) isProxy() bool {
+	ip := ipOf(r.addr)
+	client, _, _ := strings.Cut(r.forwarded, ",")
+	return client != "" && ipOf(client) != ip && (ip.IsPrivate() || !ip.IsGlobalUnicast())
+}
+
 type remoteKey struct{}
+
+func remoteOf(ctx context.Context) remote {
+	from, _ := ctx.Value(remoteKey{}).(remote)
+	return from
+}
 
 // withRemote prepares requests for rateLimiter.clientOf.
 func withRemote(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), remoteKey{}, r.RemoteAddr)))
+		from := remote{r.RemoteAddr, r.Header.Get("X-Forwarded-For")}
+		next.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), remoteKey{}, from)))
 	})
 }

@@ -98,7 +98,7 @@ func (w *web) add(r kind.Route, g guards) (err error) {
 		}
 		g.limits = append(slices.Clip(g.limits), newRateLimit(rate))
 		if w.limiter == nil {
-			w.limiter = newRateLimiter(w.node.env.Now)
+			w.limiter = newRateLimiter(w.node.env.Now, w.node.cfg.Logger)
 		}
 	}
 	switch {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -134,6 +135,36 @@ func TestAProxyOnAUnixSocketCountsAsLoopback(t *testing.T) {
 		site.ServeHTTP(nil, r.WithContext(context.WithValue(t.Context(), http.LocalAddrContextKey, c.local)))
 		if got != c.want {
 			t.Errorf("%+v: got %q", c, got)
+		}
+	}
+}
+
+func TestALimitWarnsOfAProxyThatIsNotNamed(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		user, remote, forwarded string
+		warnings                int
+	}{
+		{"", "10.0.0.1:1", "192.0.2.1", 1},
+		{"", "127.0.0.1:1", "192.0.2.1, 10.0.0.1", 1},
+		{"", "10.0.0.1:1", "", 0},
+		{"", "10.0.0.1:1", "10.0.0.1", 0}, // as after TrustProxies
+		{"", "192.0.2.2:1", "192.0.2.1", 0},
+		{"ann", "10.0.0.1:1", "192.0.2.1", 0},
+	} {
+		var log strings.Builder
+		synctest.Test(t, func(t *testing.T) {
+			api := openTenants(t, slog.New(slog.NewTextHandler(&log, nil)), nil).Web(total.Allow(grains.Anyone).Limit(1, time.Hour))
+			proxy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				r.Header.Set("X-Forwarded-For", c.forwarded)
+				api.ServeHTTP(w, r)
+			})
+			for range 3 {
+				statusOf(t, proxy, c.user, c.remote, "/Board/Total?key=a")
+			}
+		})
+		if n := strings.Count(log.String(), "TrustProxies"); n != c.warnings {
+			t.Errorf("%v: got %d warnings", c, n)
 		}
 	}
 }
