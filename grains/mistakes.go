@@ -73,7 +73,7 @@ type keyTimes struct {
 }
 
 // endsWithNow reports whether a key of a timed table ends with a result of Now, and the handler has
-// read no timed table. It updates the table's keyTimes, and requires the lock.
+// read no timed table. It records the key's time, and requires the lock.
 func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 	if v.clock.readTimed {
 		return false
@@ -95,6 +95,10 @@ func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 	case isNow && !kind.IsRoundTime(now) && !times.fromNow.Load():
 		times.fromNow.Store(true)
 	}
+	if v.clock.puts != nil {
+		v.clock.puts[timedPut{c.Name, at.UnixMilli()}] = true
+		return false
+	}
 	return isNow
 }
 
@@ -102,30 +106,39 @@ func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 // if that is no coincidence, and warns if it may be none.
 func suspectSameTime(t AnyTurn, c *collection) {
 	m, v := t.ownKind(), t.reader()
+	later, now := v.probeKeyTimes(), v.millis()
 	times := m.keyTimes[c.Name]
-	if !times.fromNow.Load() && !times.fromElsewhere.Load() {
-		v.probeKeyTimes()
-	}
 	switch fromNow, fromElsewhere := times.fromNow.Load(), times.fromElsewhere.Load(); {
-	case fromNow && !fromElsewhere:
+	case later[timedPut{c.Name, now}]: // the key does not follow the clock
+	case later[timedPut{c.Name, now + 1}], fromNow && !fromElsewhere:
 		suspectTurn(t, sameTime, c)
 	case fromNow || !fromElsewhere:
 		m.warn(v.turn.Log(), t.Key(), sameTime, c)
 	}
 }
 
-// probeKeyTimes runs the handler a millisecond later, and discards all that it does, except to the keyTimes. A node
-// learns those from its next turns, but the clock of a test world can stand at a round time.
-func (v *View) probeKeyTimes() {
+// timedPut describes a Put by the time at the end of its key, in Unix milliseconds.
+type timedPut struct {
+	table string
+	at    int64
+}
+
+// probeKeyTimes returns what the handler would put a millisecond later, or nil if the turn has no probe. A node
+// learns that from its next turns, but the clock of a test world stands still.
+func (v *View) probeKeyTimes() map[timedPut]bool {
 	r := v.clock.probe
 	if r == nil {
-		return
+		return nil
 	}
-	v.clock.probe = nil
-	r.turn.clock.now = v.millis() + 1
-	entries := &repeatEntries{Entries: v.access.entries, access: &r.turn.access}
-	r.Run(context.Background(), &kind.SlowRun{Entries: entries})
-	entries.undo(&v.access, false)
+	clock := &r.turn.clock
+	if clock.puts == nil {
+		clock.now = v.millis() + 1
+		clock.puts = make(map[timedPut]bool)
+		entries := &repeatEntries{Entries: v.access.entries, access: &r.turn.access}
+		r.Run(context.Background(), &kind.SlowRun{Entries: entries})
+		entries.undo(&v.access, false)
+	}
+	return clock.puts
 }
 
 // checkLostTasks reports the tasks that a turn has started and not canceled, although it deletes its grain.

@@ -2,6 +2,7 @@ package grains_test
 
 import (
 	"bytes"
+	"cmp"
 	"log/slog"
 	"strings"
 	"sync/atomic"
@@ -105,6 +106,20 @@ func TestAWorldTellsATruncatedTimeFromNow(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestAWorldJudgesTheTimeOfEachPut(t *testing.T) {
+	t.Parallel()
+	var given time.Time
+	w := grainstest.Production(t, pads(func(t grains.AnyTurn) { padTimes.Put(t, cmp.Or(given, t.Now()), 1) }))
+	for _, given = range []time.Time{w.Now(), w.Now(), w.Now().Add(-time.Hour)} {
+		if _, err := jotFast.Call(t.Context(), w, "a", 0); err != nil {
+			t.Error(err)
+		}
+	}
+	given = time.Time{}
+	_, err := jotFast.Call(t.Context(), w, "a", 0)
+	wantFailure(t, err, failure.HandlerFailed, "ends with t.Now()")
 }
 
 func TestATurnHasOneTime(t *testing.T) {

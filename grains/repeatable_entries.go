@@ -4,6 +4,7 @@ import (
 	"bytes"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/packed"
 )
 
 // repeatEntries is the kind.Entries of a repeat in a test world. It records the changes of tables, so that they
@@ -64,12 +65,22 @@ func (e *repeatEntries) undo(a *access, ignoreAdded bool) (changed string) {
 			} else {
 				a.check(table.Table.Put([]byte(key), original))
 			}
-			if original != nil || !ignoreAdded {
+			if (original != nil || !ignoreAdded) && !sameValue(record, original) {
 				changed = table.name
 			}
 		}
 	}
 	return changed
+}
+
+// sameValue reports whether two records exist, and differ at most in how an Any was packed.
+func sameValue(a, b []byte) bool {
+	if len(a) == 0 || len(b) == 0 {
+		return false
+	}
+	first, errFirst := kind.ParseEntry(a)
+	second, errSecond := kind.ParseEntry(b)
+	return errFirst == nil && errSecond == nil && first.Version == second.Version && packed.Equal(first.Value, second.Value)
 }
 
 type repeatTable struct {

@@ -180,6 +180,9 @@ func (c *slowCall) Run(ctx context.Context, run *kind.SlowRun) {
 // Failed reports whether the handler returned an error. Failed must be called after Run.
 func (c *slowCall) Failed() bool { return c.err != nil || c.failed != nil }
 
+// HasReadClock reports whether the handler has called Now.
+func (c *slowCall) HasReadClock() bool { return c.turn.sharing.lastNow.Load() != 0 }
+
 // finish implements ended.
 func (c *slowCall) finish(t *kind.Turn, to proto.Message) (*state, *effects, error) {
 	if t.Decoded != nil {

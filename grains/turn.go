@@ -33,6 +33,7 @@ type turnClock struct {
 	told, readTimed bool
 	// probe is another run of the handler for View.probeKeyTimes. It is nil except in a strict test world.
 	probe *rerun
+	puts  map[timedPut]bool // nil unless this run is a probe
 }
 
 // Key returns the grain's key.

@@ -7,6 +7,9 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/types/known/anypb"
+	"google.golang.org/protobuf/types/known/durationpb"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
@@ -35,6 +38,21 @@ func gauges(report func(*gauge, *grains.Turn, int), parts ...grains.Part[gauge])
 }
 
 func raise(g *gauge, _ *grains.Turn, n int) { g.Level = max(g.Level, n) }
+
+func TestARepeatMayPackAnAnyDifferently(t *testing.T) {
+	t.Parallel()
+	events := grains.NewTable[int, *anypb.Any]("Gauge", "events")
+	var runs byte
+	w := grainstest.Production(t, gauges(func(_ *gauge, t *grains.Turn, n int) {
+		runs++
+		event, _ := anypb.New(durationpb.New(time.Second))
+		event.Value = append([]byte{1 << 3, runs}, event.GetValue()...) // the field's later value counts
+		events.Put(t, n, event)
+	}).Keeps(events))
+	if _, err := reportLevel.Call(t.Context(), w, "g", 1); err != nil {
+		t.Error(err)
+	}
+}
 
 func TestWorldRepeatsCalls(t *testing.T) {
 	t.Parallel()

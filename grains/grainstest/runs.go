@@ -44,6 +44,7 @@ type run struct {
 	made map[kind.Write]bool
 
 	skipped, concluded bool
+	omitted            bool // end has found an omitted write
 }
 
 // newRun returns the witness for a run of a grain's method or task. The caller must call its method end.
@@ -101,6 +102,7 @@ func (r *run) end(ctx context.Context, last bool) {
 		return
 	}
 	finding := r.omissions()
+	r.omitted = finding != ""
 	if !r.concluded {
 		if w.concluded {
 			w.finding = finding

@@ -158,6 +158,24 @@ func TestTheRunsOfASlowHandlerHaveDifferentTimes(t *testing.T) {
 	}
 }
 
+func TestASlowHandlerCanBeTestedAtItsDeadline(t *testing.T) {
+	t.Parallel()
+	var deadline time.Time
+	w := grainstest.Production(t, heroes(func(h hero, _ int64) error {
+		if h.(*grains.SlowTurn).Now().After(deadline) {
+			return chestEmpty
+		}
+		return nil
+	})...)
+	deadline = w.Now()
+	for _, want := range []error{nil, chestEmpty} {
+		if _, err := heroAct.Call(t.Context(), w, "ann", 0); !errors.Is(err, want) {
+			t.Errorf("got %v, want %v", err, want)
+		}
+		w.Advance(time.Millisecond)
+	}
+}
+
 func TestAConditionOnALockNeedsTheTagOfItsTransaction(t *testing.T) {
 	t.Parallel()
 	older, production := grainstest.Strict(t), grainstest.Production(t)

@@ -217,11 +217,8 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		s.of.strict.resultFailed.Store(taskName{name, strings.TrimPrefix(command.GetMethod(), kind.TaskPrefix)}, err != nil)
 	}
 	if first, ok := err.(failing); ok {
-		_, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
-		if last, ok := err.(kind.Slow); ok {
-			err = &twice{Slow: last, first: first, of: s.of, method: strings.Clone(command.GetMethod()), grain: name}
-		}
-		return false, err
+		h := &twice{first: first, of: s.of, method: strings.Clone(command.GetMethod()), grain: name}
+		return false, h.prepare(s.grain, t, command, reply.ProtoReflect().Interface())
 	}
 	if t.ReadOnly {
 		if change := jsonvalue.Difference(before, show(s.grain)); change != "" {
@@ -279,7 +276,9 @@ func (q *watchedQuery) Attach(host kind.QueryHost) { q.query.Attach(host) }
 type twice struct {
 	kind.Slow
 
-	first         failing
+	first failing
+	// ahead may be nil. It is a further discarded run at a later time, because on a node no two runs have the same time.
+	ahead         failing
 	of            *watched
 	method, grain string
 }
@@ -288,31 +287,53 @@ type twice struct {
 type failing interface {
 	kind.Slow
 	Failed() bool
+	HasReadClock() bool
+}
+
+// prepare applies the request once more for each further run. It returns h, or an error if the handler cannot run.
+func (h *twice) prepare(g grain, t *kind.Turn, request, reply proto.Message) error {
+	if h.of.rules >= productionRules {
+		_, err := g.Apply(t, request, reply)
+		h.ahead, _ = err.(failing) // the next call repeats any other error
+	}
+	_, err := g.Apply(t, request, reply)
+	last, ok := err.(kind.Slow)
+	if !ok {
+		return err
+	}
+	h.Slow = last
+	return h
 }
 
 // Run implements kind.Slow. A handler that fails is not run again, so that a test that injects a
 // single failure observes the failure.
 func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
-	if h.of.rules >= productionRules {
-		run.Lead = 1 // on a node, two runs never have the same time
-	}
 	h.runOnce(ctx, h.first, run)
-	run.Lead = 0
 	if h.first.Failed() || ctx.Err() != nil {
 		h.Slow = h.first
 		return
 	}
-	if run.Entries != nil {
-		run.Entries.Reset()
+	if h.ahead != nil && h.first.HasReadClock() {
+		run.Lead = 1
+		witness := h.runOnce(ctx, h.ahead, run)
+		run.Lead = 0
+		if (h.ahead.Failed() && witness.omitted) || ctx.Err() != nil { // otherwise it may just have passed a deadline
+			h.Slow = h.ahead
+			return
+		}
 	}
 	h.runOnce(ctx, h.Slow, run)
 }
 
-func (h *twice) runOnce(ctx context.Context, handler kind.Slow, run *kind.SlowRun) {
+func (h *twice) runOnce(ctx context.Context, handler kind.Slow, slow *kind.SlowRun) *run {
+	if handler != h.first && slow.Entries != nil {
+		slow.Entries.Reset()
+	}
 	witness := h.of.runs.newRun(h.method, h.grain)
-	defer witness.end(ctx, handler != h.first)
-	run.Witness = witness
-	handler.Run(ctx, run)
+	defer witness.end(ctx, handler == h.Slow)
+	slow.Witness = witness
+	handler.Run(ctx, slow)
+	return witness
 }
 
 // reload replaces the state with the result of encoding and decoding it.

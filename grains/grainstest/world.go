@@ -42,7 +42,7 @@ const (
 //
 //   - The test fails if a slow handler, a task, a step or a job runs again, and omits a write of an earlier run. The
 //     other worlds only log that. Locks, refused writes and those through Afresh are exempt.
-//   - The discarded run of a slow handler is a millisecond ahead, so a write that depends on the time is noticed.
+//   - A slow handler that calls Now has a further run, a millisecond ahead, so a write that depends on the time is noticed.
 //   - A workflow's wait for a signal with a timeout of 0 expires at once. In the other worlds it has no limit.
 //   - A transaction's condition on a lock fails with CROSS_SHARD unless the lock has the tag of the transaction's key.
 func Production(tb testing.TB, kinds ...*grains.Kind) *World {
