@@ -99,7 +99,9 @@ include nginx.conf; }`
 
 // startProxies changes only the addresses, the paths and the user of the shipped files.
 func (s *site) startProxies(root string) {
-	write := func(name string, text []byte) string { return testcert.Replace(s.t, filepath.Join(s.folder, name), text) }
+	write := func(name string, text []byte) string {
+		return testcert.Replace(s.t, filepath.Join(s.folder, name), text)
+	}
 	pair := testcert.New(s.t, "site").Issue(s.t, "127.0.0.1")
 	pair.Write(s.t, s.folder, "site")
 	write("site.pem", slices.Concat(pair.Cert, pair.Key))
