@@ -50,7 +50,7 @@ func newGeneration(s *Store) *generation {
 		Spare:  func() error { return s.space.Borrow(0, files.ForTables) },
 		Failed: func(err error) { s.failed(g, err) },
 		Flushed: func(f *states.Frozen, took time.Duration) {
-			g.release(f.Log)
+			g.releaseFlushed(f.Log)
 			s.metrics.checkpoint.Update(took.Seconds())
 		},
 		Parts:      g.parts(),

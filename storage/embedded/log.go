@@ -25,8 +25,10 @@ var _ storage.Logged = (*Store)(nil)
 const (
 	// keptTails limits the size of the kept files, in units of Options.TailBytes.
 	keptTails = 32
-	// spareTails is the free space beyond the reserve, in the same units, below which no file is kept.
+	// spareTails is the free space beyond the reserve, in the same units, below which only the files of the last
+	// checkpoint are kept, and only for readGrace. Without that, each backup would cause a gap, and so another backup.
 	spareTails = 2
+	readGrace  = 5 * time.Second
 	// trimEvery is how often the store checks whether it must still keep those files.
 	trimEvery = time.Second
 )
@@ -39,6 +41,9 @@ type keptLog struct {
 	busy chan struct{}
 	// obsolete is the number of the first file that a recovery needs. It is guarded by busy.
 	obsolete uint64
+	// recent is the value of obsolete before the last checkpoint, which ended at flushed. Both are guarded by busy.
+	recent  uint64
+	flushed time.Time
 }
 
 // place is the decoded form of a storage.Position. Each file has a random salt, and each start begins a
@@ -146,6 +151,15 @@ func (p *place) read(directory *journal.Directory, f journal.File, last uint64, 
 	return true, nil
 }
 
+// releaseFlushed is release for the files that a checkpoint has just replaced.
+func (g *generation) releaseFlushed(number uint64) {
+	kept := &g.s.kept
+	kept.busy <- struct{}{}
+	kept.recent, kept.flushed = kept.obsolete, time.Now()
+	<-kept.busy
+	g.release(number)
+}
+
 // release deletes the journal's files whose numbers are below the given number, which a recovery no longer
 // needs. With Options.KeepLog, it leaves those that have not been read to a later call.
 func (g *generation) release(number uint64) {
@@ -166,7 +180,8 @@ func (g *generation) release(number uint64) {
 func (g *generation) firstKept() uint64 {
 	s := g.s
 	first := s.kept.obsolete
-	if s.space.Room() < float64(spareTails*s.o.TailBytes) {
+	short := s.space.Room() < float64(spareTails*s.o.TailBytes)
+	if short && time.Since(s.kept.flushed) > readGrace {
 		return first
 	}
 	all, err := g.directory.Files()
@@ -179,7 +194,7 @@ func (g *generation) firstKept() uint64 {
 			continue
 		}
 		info, err := s.o.FS.Stat(all[i].Path)
-		if err != nil || info.Size() > room {
+		if err != nil || info.Size() > room || (short && all[i].Number < s.kept.recent) {
 			break
 		}
 		room -= info.Size()

@@ -129,7 +129,6 @@ func TestLogYields(t *testing.T) {
 		"to the reserve": func(r *rig) *rig {
 			r.fs.usage.Store(&vfs.DiskUsage{AvailBytes: uint64(keeping.MinFreeBytes) + logTail})
 			time.Sleep(2 * time.Second)
-			r.fs.usage.Store(&vfs.DiskUsage{AvailBytes: 1 << 30}) // or the next checkpoint causes another gap
 			return r
 		},
 		"to a start without the option": func(r *rig) *rig { return r.fork(embedded.Options{}) },
@@ -155,6 +154,25 @@ func TestLogYields(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestAPromptReaderKeepsItsLogOnACrowdedDisk(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newRig(t, keeping)
+		r.fs.usage.Store(&vfs.DiskUsage{AvailBytes: uint64(keeping.MinFreeBytes) + logTail})
+		at := r.logEnd()
+		for i := range 20 {
+			want := r.fillLog(fmt.Sprint(i), 1)
+			time.Sleep(time.Second)
+			got, next, err := r.readLog(at)
+			if err != nil || !slices.Equal(got, want) {
+				t.Fatalf("read %v, %v; want %v", got, err, want)
+			}
+			at = next
+			r.store.KeepLog(at.Number)
+		}
+	})
 }
 
 // TestLogOfAnOldCopy checks that a copy of a directory does not take the original's position for its own.
