@@ -116,6 +116,9 @@ func (g *generation) checkJournal(ctx context.Context, fs vfs.FS) error {
 func (g *generation) replaceJournal(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, repairTimeout)
 	defer cancel()
+	if err := files.MakeDir(g.directory.FS, g.directory.Dir); err != nil {
+		return err
+	}
 	var last uint64
 	for {
 		checkpointed, _ := g.Room() // the error may be of a compaction, which prevents no checkpoint

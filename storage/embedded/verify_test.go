@@ -342,3 +342,16 @@ func TestStopSparesAnotherDirectory(t *testing.T) {
 		t.Errorf("the store has written into the new directory: %v", err)
 	}
 }
+
+func TestCleanStopWithoutJournalDirectory(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newWornStore, func(t *testing.T, s *wornStore) {
+		s.must(s.fs.RemoveAll("/data/journal"))
+		s.put(20, 22, 500)
+		s.stop()
+		s.open("/data")
+		if !maps.Equal(s.records(), s.want) {
+			t.Error("acknowledged records are lost")
+		}
+	})
+}
