@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -57,15 +58,27 @@ func (w *badDisks) add(via string) {
 	}
 }
 
-// failReads makes the paths that contain one of the parts unreadable, until the named nodes have noticed.
+// failReads makes the paths that contain one of the parts unreadable, until the named nodes have noticed, and they or a
+// majority have stopped serving.
 func (w *badDisks) failReads(parts []string, names ...string) {
 	w.Helper()
 	w.bad.Store(new(func(path string) bool {
 		return slices.ContainsFunc(parts, func(part string) bool { return strings.Contains(path, part) })
 	}))
 	for _, name := range names {
-		w.until(name+" notices the damage", func() bool { return w.nodes[name].Replica().Damage() != nil })
+		w.until(name+" notices the damage", func() bool { return w.nodes[name].Replica().KnownDamage() != nil })
 	}
+	w.until("the damaged replicas stop", func() bool {
+		ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+		defer cancel()
+		var compacting sync.WaitGroup
+		for _, name := range names { // without an intact replica, only damage in data that is needed stops one
+			compacting.Go(func() { _ = w.nodes[name].Replica().Compact(ctx) })
+		}
+		compacting.Wait()
+		stopped := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return w.nodes[name].Replica().Damage() == nil })
+		return len(stopped) >= min(len(names), 2)
+	})
 	w.bad.Store(nil)
 }
 

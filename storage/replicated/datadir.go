@@ -121,10 +121,10 @@ type dirDisk struct {
 	openedAt uint64
 
 	broken, closing, supervised chan struct{}
-	// early is states.Options.Checkpoint.
-	early    chan struct{}
-	retiring sync.WaitGroup
-	damaged  chan error // buffers the first error
+	// early is states.Options.Checkpoint, and found is states.Options.Found.
+	early, found chan struct{}
+	retiring     sync.WaitGroup
+	damaged      chan error // buffers the first error
 
 	// rows is guarded by d.applying. epochs mirrors the rows' epochs for other goroutines.
 	rows   []payload.Row
@@ -237,7 +237,7 @@ func openDir(o dirOptions) (_ *dirDisk, err error) {
 		o: o, lock: lock, space: files.NewSpace(o.fs, o.dir, o.minFreeBytes, o.log),
 		asking: make(chan struct{}, 1), saving: make(chan struct{}, 1), trim: make(chan struct{}, 1),
 		broken: make(chan struct{}, 1), closing: make(chan struct{}), supervised: make(chan struct{}), damaged: make(chan error, 1),
-		early: make(chan struct{}, 1),
+		early: make(chan struct{}, 1), found: make(chan struct{}, 1),
 	}
 	if err := d.open(); err != nil {
 		if files.IsFull(err) && !errors.Is(err, files.ErrFull) {

@@ -163,11 +163,15 @@
 // recorded end. The replica stops with ErrCorrupt, and Renew rebuilds it under a new id. A start repairs two
 // kinds of damage in place: it drops log files that only lagging replicas need, and rewrites the format file.
 //
+// A check must not cause the outage that it is meant to prevent. If only a check has met the damage, the replica
+// therefore serves until another one has passed a check. If the damage is in the log, whose end the running
+// replica still knows, it also waits until the intact replicas are a majority.
+//
 // Renew waits until the others have a majority and a copy that has just been checked. Raft needs only the
 // log, so until then a replica whose log is whole runs without its state database, from its anchor. It votes
 // and acknowledges entries, but refuses all calls and sends no snapshot. It may win an election, because it may
 // have the longest log, and passes the leadership on once another voter has its entries. A replica whose log
-// is not whole never votes.
+// is not whole at its start never votes.
 //
 // If a loss goes unnoticed, the group can elect a leader that lacks committed entries. A replica that has them
 // stops with ErrDiverged at the first append, snapshot or barrier that contradicts one. A snapshot from beyond

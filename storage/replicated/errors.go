@@ -52,6 +52,8 @@ var (
 
 	// errStates marks an ErrCorrupt of openDir that says nothing about the log.
 	errStates = errors.New("cannot load the state database")
+	// errLog marks an error of the check of the log.
+	errLog = errors.New("cannot read the log")
 	// errNeeded refuses a renewal.
 	errNeeded = fmt.Errorf("%w without this replica; its data directory is kept until a majority is available", ErrNoMajority)
 

@@ -413,4 +413,5 @@ func (d *memDisk) Close() error { return nil }
 func (*memDisk) Damaged() <-chan error { return nil }
 
 func (*memDisk) Verify(context.Context) error { return nil }
+func (*memDisk) KnownDamage() error           { return nil }
 func (*memDisk) LogOnly() error               { return nil }

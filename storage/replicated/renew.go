@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/quern-io/quern/storage/internal/datadir"
 )
@@ -14,7 +13,7 @@ import (
 // ErrDiverged needs an operator. After any other ErrStopped, Reopen may be enough.
 func (s *Store) Stopped() <-chan struct{} { return s.group.quit }
 
-// Damage returns an ErrCorrupt if the directory is known to be damaged. The replica then refuses all calls, but
+// Damage returns an ErrCorrupt if the replica refuses all calls because its directory is damaged. It still
 // votes unless it has stopped. Damage does not block.
 func (s *Store) Damage() error {
 	if s.disk != nil && s.disk.LogOnly() != nil {
@@ -24,6 +23,14 @@ func (s *Store) Damage() error {
 		return why
 	}
 	return nil
+}
+
+// KnownDamage is like Damage, but also returns damage despite which the replica still serves.
+func (s *Store) KnownDamage() error {
+	if err := s.Damage(); err != nil || s.disk == nil {
+		return err
+	}
+	return s.disk.KnownDamage()
 }
 
 // stopped returns a Store that has already stopped, for a replica that cannot start from its
@@ -92,14 +99,14 @@ func (s *Store) Renew(ctx context.Context, member uint64, others []uint64) (*Sto
 	if len(intact) > 0 && s.needed(current) {
 		return nil, errNeeded
 	}
-	i := slices.IndexFunc(intact, func(id uint64) bool { return t.request(ctx, connKey{id, carriesCheck}) == replyIntact })
-	if i < 0 {
+	checked, ok := t.firstChecked(ctx, intact)
+	if !ok {
 		return nil, fmt.Errorf("%w; this replica's data directory is kept until there is one", ErrNoIntactCopy)
 	}
 	if err := s.Close(ctx); err != nil {
 		return nil, err
 	}
-	if t.request(ctx, connKey{intact[i], carriesBarrier}) != replyIntact {
+	if t.request(ctx, connKey{checked, carriesBarrier}) != replyIntact {
 		return nil, errNeeded
 	}
 	if err := s.options.dirOptions().renew(member); err != nil {

@@ -1,18 +1,75 @@
 package replicated
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/journal"
 	"github.com/quern-io/quern/storage/internal/states"
 )
 
-// Verify reads the whole directory now. It returns ErrCorrupt for damage, which it also reports like that of a
-// read. Any other error means that the check is incomplete.
+// surveyEvery is the interval at which a damaged replica that still serves asks whether the others can replace it.
+const surveyEvery = 2 * time.Second
+
+// stopWhenReplaceable stops the replica for damage that only a check has met, once the others can serve without it.
+// It returns when the group stops.
+func (s *Store) stopWhenReplaceable(found <-chan struct{}) {
+	ctx, cancel := context.WithCancel(context.Background())
+	s.group.running.Go(func() {
+		<-s.group.quit
+		cancel()
+	})
+	for {
+		select {
+		case <-found:
+		case <-ctx.Done():
+			return
+		}
+		for damage := s.disk.KnownDamage(); damage != nil; damage = s.disk.KnownDamage() {
+			if s.replaceable(ctx) {
+				s.group.fail(damage)
+			}
+			if !wake.After(surveyEvery, ctx.Done()) {
+				return
+			}
+		}
+	}
+}
+
+// replaceable reports whether the group would go on serving if this damaged replica stopped.
+func (s *Store) replaceable(ctx context.Context) bool {
+	var others []uint64
+	for _, m := range s.Members() {
+		if m.ID != s.Member() {
+			others = append(others, m.ID)
+		}
+	}
+	_, intact := s.others.survey(ctx, others)
+	// A damaged log cannot be opened again, so its vote would be lost. Other damaged replicas may lose theirs too.
+	if errors.Is(s.disk.KnownDamage(), errLog) && s.needed(intact) {
+		return false
+	}
+	_, ok := s.others.firstChecked(ctx, intact)
+	return ok
+}
+
+// KnownDamage implements disk.
+func (d *dirDisk) KnownDamage() error {
+	d.mu.RLock()
+	defer d.mu.RUnlock()
+	return cmp.Or(d.logOnly, d.db.Damage())
+}
+
+// Verify reads the whole directory now. It returns ErrCorrupt for damage, which KnownDamage then returns
+// too. Any other error means that the check is incomplete.
 func (d *dirDisk) Verify(ctx context.Context) error {
 	if d.logOnly != nil {
 		return d.logOnly
@@ -33,7 +90,7 @@ func (d *dirDisk) checkLog(_ context.Context, fs vfs.FS) error {
 		err := journal.Verify(fs, f.File, f.next)
 		same := func(now logFile) bool { return now.File == f.File }
 		if err != nil && slices.ContainsFunc(d.log.currentFiles(), same) { // a dropped file is deleted or reused
-			return err
+			return fmt.Errorf("%w: %w", errLog, err)
 		}
 	}
 	return nil

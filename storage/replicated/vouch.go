@@ -16,7 +16,7 @@ import (
 const (
 	replyWorking byte = 0 // the check goes on
 	replyIntact  byte = 1
-	replyDamaged byte = 2 // the replica has passed the barrier, but has only its log
+	replyDamaged byte = 2 // the replica has passed the barrier, but knows of damage
 )
 
 // workingEvery is the interval of replyWorking.
@@ -39,6 +39,16 @@ func (t *transport) survey(ctx context.Context, members []uint64) (current, inta
 		}
 	}
 	return current, intact
+}
+
+// firstChecked returns the first of the replicas that reads all its data without finding damage.
+func (t *transport) firstChecked(ctx context.Context, members []uint64) (member uint64, ok bool) {
+	for _, id := range members {
+		if t.request(ctx, connKey{id, carriesCheck}) == replyIntact {
+			return id, true
+		}
+	}
+	return 0, false
 }
 
 // request returns a replica's reply to a barrier or a check, or replyWorking if that replica does not finish.
@@ -70,7 +80,7 @@ func (t *transport) serveBarrier(f *frames) error {
 	if err := t.group.barrier(ctx); err != nil {
 		return err
 	}
-	if t.disk.LogOnly() != nil {
+	if t.disk.KnownDamage() != nil {
 		return f.reply(replyDamaged)
 	}
 	return f.reply(replyIntact)

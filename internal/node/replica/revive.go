@@ -127,7 +127,7 @@ func (r *Replica) noteDamage(ctx context.Context, damage error) {
 	r.damage = damage
 }
 
-// Damage returns an error from the discovery of damage until the replica serves again, and while the replica
+// Damage returns an error from the discovery of damage until an intact replica serves, and while the replica
 // contradicts the leader. It does not block.
 func (r *Replica) Damage() error {
 	r.mu.Lock()
@@ -136,5 +136,5 @@ func (r *Replica) Damage() error {
 	if why := s.Failing(); errors.Is(why, replicated.ErrDiverged) {
 		return advised(why)
 	}
-	return cmp.Or(s.Damage(), r.damage)
+	return cmp.Or(s.KnownDamage(), r.damage)
 }

@@ -43,9 +43,11 @@ type Options struct {
 	// Failed is called with the error that ended the DB. Failed may be called from any goroutine,
 	// even while Pebble holds its locks.
 	Failed func(error)
-	// Damaged, if not nil, is called whenever a read or a check finds damage that cannot be repaired. Like
+	// Damaged, if not nil, is called whenever a read or a compaction fails because of damage. Like
 	// Failed, Damaged may be called under Pebble's locks.
 	Damaged func(error)
+	// Found, if not nil, is signaled whenever damage is found, also by a check; see DB.Damage.
+	Found chan<- struct{}
 	// Parts are the store's own files, which are checked together with the database.
 	Parts []Part
 	// Flushed is called when a frozen tail has become durable, with the duration of the

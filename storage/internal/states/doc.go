@@ -33,7 +33,7 @@
 // # Damage
 //
 // A scrub (scrub.go) slowly reads the store's whole directory after each start and then daily, and [DB.Verify]
-// does so at once. Both report damage as a read does, and [DB.Damage] returns it until the file is gone or passes a
+// does so at once. Both record damage as a read does, and [DB.Damage] returns it until the file is gone or passes a
 // check. Whatever memory still has is written again instead: Pebble's MANIFEST and small files (catalog.go), and
 // each [Part] that the store can repair. A checkpoint reads its tables back before the tail is dropped.
 //

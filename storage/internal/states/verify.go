@@ -34,7 +34,7 @@ const damagedRetry = 10 * time.Second
 const allParts = 0
 
 // Verify checks everything in the store's directory now, at full speed, and repairs what memory still has. For
-// damage that remains, it calls Options.Damaged and returns files.ErrCorrupt. Any other error means that the
+// damage that remains, it signals Options.Found and returns files.ErrCorrupt. Any other error means that the
 // check is incomplete. The caller must have acquired the DB.
 func (d *DB) Verify(ctx context.Context) error {
 	if err := d.VerifyParts(ctx); err != nil {
@@ -47,7 +47,7 @@ func (d *DB) Verify(ctx context.Context) error {
 // gives up its memory.
 func (d *DB) VerifyParts(ctx context.Context) error { return d.checkParts(ctx, d.uncached(ctx)) }
 
-// Damage returns a files.ErrCorrupt while the directory has known damage. It does not block.
+// Damage returns a files.ErrCorrupt while the directory has known damage, preferably that of a Part. It does not block.
 func (d *DB) Damage() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -60,7 +60,9 @@ func (d *DB) Damage() error {
 // ReportTable records damage that was found in a table, or in a link to it with the same name.
 func (d *DB) ReportTable(path string, err error) {
 	number, _ := tableNumber(d.o.FS.PathBase(path))
-	_ = d.conclude(number, err)
+	if errors.Is(d.conclude(number, err), files.ErrCorrupt) && d.o.Damaged != nil {
+		d.o.Damaged(err)
+	}
 }
 
 // dataCorruption is called by Pebble when Pebble finds a corrupt table. Each read of that table
@@ -95,8 +97,8 @@ func (d *DB) conclude(number uint64, err error) error {
 		d.o.Logger.Error("the data directory is damaged", causeOf(err))
 		wake.Signal(d.found)
 	}
-	if err != nil && d.o.Damaged != nil {
-		d.o.Damaged(err)
+	if err != nil {
+		wake.Signal(d.o.Found)
 	}
 	return err
 }
