@@ -106,6 +106,9 @@ func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 // if that is no coincidence, and warns if it may be none.
 func suspectSameTime(t AnyTurn, c *collection) {
 	m, v := t.ownKind(), t.reader()
+	if m.strict && v.access.slow == nil && v.turn.Outside != nil {
+		v.access.check(kind.ErrMiss) // unwinds the handler, whose rerun has a probe
+	}
 	later, now := v.probeKeyTimes(), v.millis()
 	times := m.keyTimes[c.Name]
 	switch fromNow, fromElsewhere := times.fromNow.Load(), times.fromElsewhere.Load(); {
@@ -123,8 +126,8 @@ type timedPut struct {
 	at    int64
 }
 
-// probeKeyTimes returns what the handler would put a millisecond later, or nil if the turn has no probe. A node
-// learns that from its next turns, but the clock of a test world stands still.
+// probeKeyTimes returns what the handler would put a millisecond later, or nil if the turn has no probe. Slow
+// handlers and the steps of transactions have none, so keyTimes decides for them.
 func (v *View) probeKeyTimes() map[timedPut]bool {
 	r := v.clock.probe
 	if r == nil {

@@ -31,7 +31,7 @@ type turnClock struct {
 	// told is true once the handler has called Now, and readTimed once it has read a table whose keys end
 	// with a time; see View.endsWithNow.
 	told, readTimed bool
-	// probe is another run of the handler for View.probeKeyTimes. It is nil except in a strict test world.
+	// probe is another run of the handler for View.probeKeyTimes. It is nil except in a rerun of a strict kind.
 	probe *rerun
 	puts  map[timedPut]bool // nil unless this run is a probe
 }

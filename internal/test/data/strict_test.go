@@ -354,13 +354,39 @@ func TestAStrictNodeAcceptsATimeThatEqualsNowByChance(t *testing.T) {
 			bubble.Pass(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
 			for i := range 24 {
 				_, err := read.Call(t.Context(), n, "g", millis)
-				if mistake := millis == 0 && i > 1 && i%2 == 1; (err != nil) != mistake {
+				if mistake := millis == 0 && i%2 == 1; (err != nil) != mistake {
 					t.Errorf("truncated to %d ms: call %d got %v", millis, i, err)
 				}
 				bubble.Pass(time.Duration(i%2) * time.Millisecond)
 			}
 		})
 	}
+}
+
+func TestAStrictNodeJudgesTheTimeOfEachPut(t *testing.T) {
+	t.Parallel()
+	read := grains.Write[time.Time, int]("Gauge", "Read")
+	readings := grains.NewTable[time.Time, int]("Gauge", "readings")
+	gauges := grains.New("Gauge", grains.OnWrite(read, func(calls *int, t *grains.Turn, at time.Time) (int, error) {
+		if now := t.Now(); at.IsZero() {
+			at = now
+		}
+		readings.Put(t, at, 1)
+		*calls++
+		return *calls, nil
+	})).Keeps(readings)
+	bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+		n.Deploy(gauges)
+		bubble.Pass(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + time.Millisecond)))
+		for i, at := range []time.Time{time.Now(), time.Now(), time.Now().Add(-time.Hour)} {
+			if calls, err := read.Call(t.Context(), n, "g", at); calls != i+1 || err != nil {
+				t.Errorf("call %d got %d, %v", i+1, calls, err)
+			}
+		}
+		if _, err := read.Call(t.Context(), n, "g", time.Time{}); err == nil {
+			t.Error("a key with the turn's time has replaced an entry")
+		}
+	})
 }
 
 func TestAGrainWithOnlyEntriesEndsWithTheirExpiry(t *testing.T) {
