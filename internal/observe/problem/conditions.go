@@ -128,7 +128,7 @@ var (
 	})
 	ReplicaDamaged = StoreDamaged.variant(Condition{
 		Urgent: true,
-		Remedy: "Keep all nodes running until this one has rebuilt its replica, and then check its disk. Do not empty its data directory, because " +
+		Remedy: "Unless the error has other advice, keep all nodes running until this one has rebuilt its replica, and then check its disk. Do not empty its data directory, because " +
 			`the others may need its vote. If all replicas are damaged, restore the cluster; see "quern help backup".`,
 	})
 
