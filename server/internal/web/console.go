@@ -55,7 +55,7 @@ func (rt *Routes) addConsole(s *Site) {
 	rt.mux.Handle("GET "+consolePath+"activity", rt.needs(access.NeedOf(quernv1.MaintenanceService_Activity_FullMethodName), c.serveActivity))
 	rt.mux.HandleFunc("GET "+consolePath, c.serveFile)
 	rt.mux.HandleFunc("/{$}", redirectToConsole)
-	rt.mux.HandleFunc("GET "+strings.TrimSuffix(consolePath, "/"), redirectToConsole)
+	rt.mux.HandleFunc("GET /console", redirectToConsole)
 }
 
 // redirectToConsole sends a relative location, unlike http.Redirect, because a proxy may have removed a prefix.
