@@ -56,7 +56,11 @@ type pebbleFS struct {
 // it deletes the files that are obsolete according to the MANIFEST that Pebble has read. That
 // MANIFEST may exist only in the page cache, so the files could still be needed after a power
 // failure.
+//
+// Remove also syncs the directory before removing a marker. Pebble removes it before its successor is
+// durable [source: atomicfs, Marker.Move], and takes a directory that has neither for an empty database.
 func (f *pebbleFS) Remove(name string) error {
+	f.syncBeforeMarker(name)
 	base := f.PathBase(name)
 	if strings.HasSuffix(base, ".sst") || strings.HasSuffix(base, ".blob") || strings.HasPrefix(base, "MANIFEST-") {
 		f.mu.Lock()
@@ -87,6 +91,15 @@ func (f *pebbleFS) vital(name string) bool {
 	return f.PathDir(name) == f.dir && (strings.HasPrefix(base, "MANIFEST-") || strings.HasPrefix(base, "marker."))
 }
 
+// syncBeforeMarker syncs the directory if the named file is a marker. If that fails, the fence stops the change.
+func (f *pebbleFS) syncBeforeMarker(name string) {
+	if strings.HasPrefix(f.PathBase(name), "marker.") && f.vital(name) {
+		if err := atomicfile.SyncDir(f.FS, f.dir); err != nil {
+			f.failed(err)
+		}
+	}
+}
+
 // Create refuses to create tables while f.spare reports too little space, so that the MANIFEST and
 // the log do not run into a full disk.
 //
@@ -105,11 +118,7 @@ func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 			return nil, f.fence.Pause(err)
 		}
 	}
-	if strings.HasPrefix(base, "marker.") && f.vital(name) {
-		if err := atomicfile.SyncDir(f.FS, f.PathDir(name)); err != nil {
-			f.failed(err)
-		}
-	}
+	f.syncBeforeMarker(name)
 	if f.PathDir(name) == f.dir && strings.HasSuffix(base, ".log") {
 		// Pebble closes its empty log under its lock, where a delayed error would stop the clock of a simulation.
 		return f.prompt.Create(name, c)
