@@ -96,7 +96,7 @@ func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 		times.fromNow.Store(true)
 	}
 	if v.clock.puts != nil {
-		v.clock.puts[timedPut{c.Name, at.UnixMilli()}] = true
+		(*v.clock.puts)[timedPut{c.Name, at.UnixMilli()}] = true
 		return false
 	}
 	return isNow
@@ -136,12 +136,12 @@ func (v *View) probeKeyTimes() map[timedPut]bool {
 	clock := &r.turn.clock
 	if clock.puts == nil {
 		clock.now = v.millis() + 1
-		clock.puts = make(map[timedPut]bool)
+		clock.puts = &map[timedPut]bool{}
 		entries := &repeatEntries{Entries: v.access.entries, access: &r.turn.access}
 		r.Run(context.Background(), &kind.SlowRun{Entries: entries})
 		entries.undo(&v.access, false)
 	}
-	return clock.puts
+	return *clock.puts
 }
 
 // checkLostTasks reports the tasks that a turn has started and not canceled, although it deletes its grain.

@@ -33,7 +33,7 @@ type turnClock struct {
 	told, readTimed bool
 	// probe is another run of the handler for View.probeKeyTimes. It is nil except in a rerun of a strict kind.
 	probe *rerun
-	puts  map[timedPut]bool // nil unless this run is a probe
+	puts  *map[timedPut]bool // nil unless this run is a probe; the pointer keeps View comparable
 }
 
 // Key returns the grain's key.
