@@ -293,7 +293,7 @@ func (s *Store) Close(ctx context.Context) error {
 	}
 	s.mu.Unlock()
 	if first {
-		go s.shutdown()
+		go s.shutdown() //nolint:gosec // the shutdown goes on if the caller stops waiting
 	}
 	select {
 	case <-s.done:

@@ -58,7 +58,7 @@ func testPin(f *fixture) {
 			if storage.SnapshotOf(ctx) != nil {
 				f.wantSnapshot(ctx, 0, fmt.Sprint("a=", version))
 			}
-			return nil
+			return ctx.Err()
 		}
 		return storage.Pin(f.ctx, f.store, func(pinned context.Context) error {
 			if err := pinFrom(version + 1); err != nil {
