@@ -76,7 +76,7 @@ func (ib *inbox) noteFailure(g *grain, msg *message) {
 // failsItself reports whether the last try of a message has failed through a fault of its handler. A message that is
 // only suspected of a crash counts once it would have been overtaken in an inbox that is not strict.
 func (ib *inbox) failsItself(msg *message) bool {
-	if msg.GetFailure() == "" || msg.kept() || msg.awaitsMethod() || msg.isBlocked() {
+	if msg.GetFailure() == "" || msg.kept() || msg.awaitsKind() || msg.awaitsMethod() || msg.isBlocked() {
 		return false
 	}
 	return !crashes.Delayed(&msg.MessageRecord) || (ib.strict && msg.GetFailures() >= orderedFailures)

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -181,6 +182,51 @@ func TestMessagesWaitForAMissingMethod(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestWaitingForAKindIsNoFailure lets a message arrive while a node works through the backlog that a node without
+// the kind has left. Its sender's earlier messages are still marked as stuck, but it must not return.
+func TestWaitingForAKindIsNoFailure(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := newFaultStore()
+		onlySenders := func(c *actors.Config) {
+			c.Kinds = slices.DeleteFunc(c.Kinds, func(k actors.Kind) bool { return k.Name() == "Inbox" })
+		}
+		old := newLeased(t, store, withInboxes(t), onlySenders)
+		old.serve(t, "{s}ann", 1, time.Hour)
+		send := func(via leased, q numbers) {
+			q.To = "{s}bob"
+			if _, err := sendAhead.Call(t.Context(), via, "{s}ann", q); err != nil {
+				t.Fatal(err)
+			}
+		}
+		send(old, numbers{New: true})
+		send(old, numbers{First: 1, Last: 10})
+		old.Revoke(old.shardOf("{s}ann"), 1)
+
+		began, proceed := make(chan struct{}), make(chan struct{})
+		slow := grains.OnWrite(takeNew, func(*inbox, *grains.SlowTurn, int) (none struct{}, err error) {
+			close(began)
+			<-proceed
+			return none, nil
+		})
+		upgraded := newLeased(t, store, withInboxes(t, slow), func(c *actors.Config) {
+			for _, k := range c.Kinds {
+				k.(kind.Strict).SetStrict()
+			}
+			c.Mail.Backlog = 4
+		})
+		upgraded.serve(t, "{s}ann", 2, time.Hour)
+		<-began
+		send(upgraded, numbers{First: 11, Last: 11})
+		close(proceed)
+		pass(time.Second)
+		got, err := gotNumbers.Call(t.Context(), upgraded, "{s}bob", struct{}{})
+		if err != nil || len(got) != 11 {
+			t.Errorf("the messages %v arrived, want 1 to 11: %v", got, err)
+		}
+	})
 }
 
 // TestRefusedCommitKeepsMessagesUnderAnotherName starts with messages that a node has stored under
