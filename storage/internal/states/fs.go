@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"sync"
 
@@ -127,6 +128,8 @@ func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 	switch {
 	case f.snapshots != "" && strings.HasPrefix(name, f.snapshots):
 		return files.Unsynced(file, err)
+	case err == nil && strings.HasSuffix(base, ".sst"):
+		return newBufferedTable(file), nil
 	case !f.vital(name):
 		return file, err
 	}
@@ -153,6 +156,9 @@ func (f *pebbleFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	file, err := f.FS.Open(name, opts...)
 	if err != nil {
 		return nil, asPebbleCorruption(err)
+	}
+	if slices.Contains(opts, vfs.SequentialReadsOption) {
+		file = newSequentialTable(file)
 	}
 	return readFile{file}, nil
 }
