@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 
 	"github.com/cespare/xxhash/v2"
@@ -52,12 +53,19 @@ func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
 	defer func() { err = errors.Join(err, it.Close()) }()
 	s.cached = listIterator{cache: t.keys}
 	s.recorder = keyRecorder{Iterator: it, most: t.keys.maxList()}
-	for _, shard := range shards {
+	ahead := readAhead{length: len(shards) * len(s.ranges)}
+	probe := func(i int) storage.Probe {
+		keys := s.ranges[i%len(s.ranges)]
+		return storage.Probe{Shard: shards[i/len(s.ranges)], From: keys.From, To: keys.To, Limit: math.MaxInt}
+	}
+	var disk diskTimer
+	for n, shard := range shards {
 		s.copyActive(t.active, shard, t.limit)
 		for i := range s.ranges {
 			if err := s.scanRange(ctx, d, t, shard, i); err != nil {
 				return err
 			}
+			ahead.after(d, n*len(s.ranges)+i, disk.lap(it), probe)
 		}
 	}
 	return ctx.Err()

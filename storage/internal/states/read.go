@@ -5,27 +5,32 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/quern-io/quern/storage"
 )
 
 // Read looks up keys in the tails and then in Pebble. It returns the number of keys that were
 // looked up.
 func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (done int, err error) {
+	ahead := readAhead{length: len(keys)}
+	return d.read(shard, keys, found, func(i int, wait time.Duration) {
+		ahead.after(d, i, wait, func(i int) storage.Probe { return storage.Probe{Shard: shard, From: keys[i]} })
+	})
+}
+
+// read is like Read, but leaves it to the callback waited to read ahead.
+func (d *DB) read(
+	shard uint32, keys [][]byte, found func(i int, value []byte), waited func(i int, wait time.Duration),
+) (done int, err error) {
 	// Load the tails before reading from Pebble. Any change that the tails no longer contain is
 	// then already in Pebble.
 	t := d.tails.Load()
-	get := d.get
-	if len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare) {
-		c := cursor{gaps: d.gaps, end: append(appendStateKey(nil, shard, keys[len(keys)-1]), 0)}
-		c.Iterator, err = d.newIter(&pebble.IterOptions{LowerBound: appendStateKey(nil, shard, keys[0]), UpperBound: c.end})
-		if err != nil {
-			return 0, fmt.Errorf("read shard %d: %w", shard, err)
-		}
-		defer func() { err = cmp.Or(err, c.Close()) }()
-		get = c.get
-	}
+	var c cursor
+	defer func() { err = cmp.Or(err, c.close()) }()
 	var buf []byte
 	for i, key := range keys {
 		value, deleted, ok := t.get(shard, key)
@@ -35,27 +40,81 @@ func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) 
 			}
 			continue
 		}
-		buf = appendStateKey(buf[:0], shard, key)
-		if err := get(buf, i, found); err != nil {
+		if c.Iterator == nil {
+			if err := c.open(d, shard, keys[i:]); err != nil {
+				return i, fmt.Errorf("read shard %d: %w", shard, err)
+			}
+		}
+		buf = appendStateKey(slices.Grow(buf[:0], statePrefix+len(key)), shard, key)
+		wait := c.seek(buf)
+		if err := yieldAt(c.Iterator, buf, i, found); err != nil {
 			return i, fmt.Errorf("read shard %d: %w", shard, err)
+		}
+		if wait >= minWait {
+			c.walks = false
+			waited(i, wait)
 		}
 	}
 	return len(keys), nil
 }
 
-// manyKeys is the number of keys at which a cursor becomes cheaper than separate lookups.
-const manyKeys = 16
+const (
+	// statePrefix is the number of bytes that appendStateKey puts before a key.
+	statePrefix = 5
+	// manyKeys is the number of ascending keys at which a walk becomes cheaper than separate lookups.
+	manyKeys = 16
+)
 
-// cursor looks up keys in ascending order, as an import does. A missing key usually costs only one
-// comparison.
+// cursor looks up a list of keys with one iterator, which keeps its tables open.
 type cursor struct {
 	*pebble.Iterator
 
+	disk diskTimer
+	// walks is set for many keys in ascending order, as an import has them. A missing key then usually costs only one
+	// comparison. A walk cannot use the filters, so it ends once it has waited for the disk.
+	walks bool
+
+	// Only a walk uses these fields.
 	gaps   *gapReports
 	end    []byte // the iterator's upper bound
 	from   []byte // where the latest move has started
 	passed int64  // see entriesPassed
 	begun  bool
+}
+
+func (c *cursor) open(d *DB, shard uint32, keys [][]byte) (err error) {
+	o := d.lookupOptions()
+	c.walks = len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare)
+	if c.walks {
+		c.gaps = d.gaps
+		c.end = append(appendStateKey(nil, shard, keys[len(keys)-1]), 0)
+		o.LowerBound, o.UpperBound = appendStateKey(nil, shard, keys[0]), c.end
+	}
+	c.Iterator, err = d.newIter(&o)
+	return err
+}
+
+func (c *cursor) close() error {
+	if c.Iterator == nil {
+		return nil
+	}
+	return c.Close()
+}
+
+// seek moves to a key if that exists, and returns how long it has waited for the disk.
+func (c *cursor) seek(key []byte) time.Duration {
+	switch {
+	case !c.walks:
+		// New bounds keep Pebble from trying a few steps first, which can read a needless block [source: iterator.go,
+		// TrySeekUsingNext].
+		c.SetBounds(key, nil)
+		c.SeekPrefixGE(key)
+	case c.behind(key):
+		c.walkTo(key)
+	default:
+		return 0
+	}
+	return c.disk.lap(c.Iterator)
 }
 
 // behind reports whether the cursor must move to reach the key.
@@ -76,8 +135,9 @@ func (c *cursor) report() {
 	}
 }
 
-func (c *cursor) get(key []byte, i int, found func(i int, value []byte)) error {
-	if c.begun && c.behind(key) {
+// walkTo moves to the first record at or after a key that the cursor is behind.
+func (c *cursor) walkTo(key []byte) {
+	if c.begun {
 		c.from = append(c.from[:0], c.Key()...)
 		c.Next() // suffices for neighbours, as in a pass over a kind, and is cheaper than a seek
 		c.report()
@@ -88,10 +148,14 @@ func (c *cursor) get(key []byte, i int, found func(i int, value []byte)) error {
 		c.SeekGE(key)
 		c.report()
 	}
-	if !c.Valid() || !bytes.Equal(c.Key(), key) {
-		return c.Error()
+}
+
+// yieldAt passes an iterator's value to found, if the iterator is at the given key.
+func yieldAt(it *pebble.Iterator, key []byte, i int, found func(i int, value []byte)) error {
+	if !it.Valid() || !bytes.Equal(it.Key(), key) {
+		return it.Error()
 	}
-	value, err := c.ValueAndErr()
+	value, err := it.ValueAndErr()
 	if err == nil {
 		found(i, value)
 	}
@@ -122,20 +186,20 @@ func (t *tails) get(shard uint32, key []byte) (value []byte, deleted, ok bool) {
 	return value, deleted, ok
 }
 
+// lookupOptions returns the options of an iterator that looks up single keys. A filter is far larger than a block of
+// records, so it only helps if it stays cached.
+func (d *DB) lookupOptions() pebble.IterOptions {
+	return pebble.IterOptions{UseL6Filters: !d.largeFilters.Load()}
+}
+
 // get looks up a key in Pebble. It uses an iterator, because Pebble's Get ignores the filters of the bottom level,
-// which has most of the data. A filter is far larger than a block of records, so it only helps if it stays cached.
+// which has most of the data.
 func (d *DB) get(key []byte, i int, found func(i int, value []byte)) (err error) {
-	it, err := d.newIter(&pebble.IterOptions{UseL6Filters: !d.largeFilters.Load()})
+	it, err := d.newIter(new(d.lookupOptions()))
 	if err != nil {
 		return err
 	}
 	defer func() { err = cmp.Or(err, it.Close()) }()
-	if !it.SeekPrefixGE(key) || !bytes.Equal(it.Key(), key) {
-		return nil // Close returns any error
-	}
-	value, err := it.ValueAndErr()
-	if err == nil {
-		found(i, value)
-	}
-	return err
+	it.SeekPrefixGE(key)
+	return yieldAt(it, key, i, found)
 }

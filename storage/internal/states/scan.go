@@ -172,7 +172,6 @@ type iterator interface {
 // merge yields the records of three sources in the order of r. If a key is in several sources, the
 // active tail takes precedence over the frozen tail, and the frozen tail over Pebble.
 func (d *DB) merge(ctx context.Context, r *Range, active, frozen *run, it iterator, yield func(key, value []byte) bool) error {
-	const prefix = 5
 	var cost scanCost
 	before := entriesPassed(it)
 	defer func() {
@@ -191,7 +190,7 @@ func (d *DB) merge(ctx context.Context, r *Range, active, frozen *run, it iterat
 		}
 		var key, value []byte
 		if valid {
-			key = it.Key()[prefix:]
+			key = it.Key()[statePrefix:]
 		} else if err := it.Error(); err != nil {
 			return err
 		}

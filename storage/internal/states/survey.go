@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -12,7 +13,7 @@ import (
 // Survey implements storage.Surveyor. Consecutive ranges share one iterator, which keeps its tables open.
 // Each record is found only once, even if the DB is replaced meanwhile.
 func (r Reader) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
-	s := survey{probes: probes, found: found}
+	s := survey{probes: probes, found: found, ahead: readAhead{length: len(probes)}}
 	return r(func(d *DB) error {
 		for s.next < len(probes) {
 			run := s.scanRanges
@@ -34,13 +35,18 @@ type survey struct {
 	next   int    // the first probe that is not complete
 	count  int    // the number of records that this probe has found
 	last   []byte // the key of the last of those records
+	ahead  readAhead
 }
+
+func (s *survey) probe(i int) storage.Probe { return s.probes[i] }
 
 // readKeys runs the next probes, which read single records.
 func (s *survey) readKeys(_ context.Context, d *DB) error {
 	first := s.next
 	keys := storage.AscendingKeys(s.probes[first:])
-	done, err := d.Read(s.probes[first].Shard, keys, func(i int, value []byte) { s.found(first+i, keys[i], value) })
+	found := func(i int, value []byte) { s.found(first+i, keys[i], value) }
+	waited := func(i int, wait time.Duration) { s.ahead.after(d, first+i, wait, s.probe) }
+	done, err := d.read(s.probes[first].Shard, keys, found, waited)
 	s.next += done
 	return err
 }
@@ -58,6 +64,7 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 	}
 	cached := &listIterator{cache: t.keys}
 	var lower, upper []byte
+	var disk diskTimer
 	for ; s.next < len(s.probes) && s.probes[s.next].Limit != 0; s.next++ {
 		p := &s.probes[s.next]
 		keys := Range{Shard: p.Shard, From: p.From, To: p.To, Backward: p.Backward}
@@ -74,6 +81,9 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 			}
 			if err := d.scan(ctx, t, stored, keys, min(p.Limit, firstItems), s.yield); err != nil {
 				return err
+			}
+			if stored == it {
+				s.ahead.after(d, s.next, disk.lap(it), s.probe)
 			}
 		}
 		s.count = 0
