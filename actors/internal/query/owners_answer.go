@@ -3,7 +3,9 @@ package query
 import (
 	"bytes"
 	"context"
+	"iter"
 	"slices"
+	"time"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -23,10 +25,12 @@ func Answer(ctx context.Context, store storage.Reader, in *quernv1.PeerServiceRe
 		return out, err
 	}
 	out.Others = make(map[uint32]*quernv1.PeerServiceReadResponse)
+	ahead := false
 	for i, other := range in.GetOthers() {
 		if !serves(other.GetShard()) {
 			continue
 		}
+		began, room := time.Now(), a.room
 		found, err := a.run(ctx, other)
 		if err != nil {
 			return nil, err
@@ -35,8 +39,27 @@ func Answer(ctx context.Context, store storage.Reader, in *quernv1.PeerServiceRe
 			break
 		}
 		out.Others[uint32(i)] = found
+		if !ahead && cold(began, room-a.room) {
+			ahead = true
+			readAhead(ctx, store, room-a.room, probesOf(in.GetOthers()[i+1:], serves))
+		}
 	}
 	return out, nil
+}
+
+// probesOf is the inverse of requestOf, for the requests whose shards this node serves.
+func probesOf(requests []*quernv1.PeerServiceReadRequest, serves func(shard uint32) bool) iter.Seq[storage.Probe] {
+	return func(yield func(storage.Probe) bool) {
+		for _, in := range requests {
+			p := storage.Probe{Shard: in.GetShard(), From: in.GetFrom(), To: in.GetTo(), Limit: max(1, int(in.GetLimit())), Backward: in.GetBackward()}
+			if keys := in.GetKeys(); len(keys) > 0 {
+				p = storage.Probe{Shard: p.Shard, From: keys[0]}
+			}
+			if serves(p.Shard) && !yield(p) {
+				return
+			}
+		}
+	}
 }
 
 // answer is a response that is being read.

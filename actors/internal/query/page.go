@@ -105,7 +105,7 @@ func (s *Scanner) readStates(ctx context.Context, shard uint32, name string, q *
 func (s *Scanner) readAllStates(ctx context.Context, name string, q *Query, chunks []chunk) error {
 	limit := recordsPerShard(q.Most, s.Shards) + 1 // the last one shows that the chunk is truncated
 	if !s.distant() || surveyedStates/limit <= remoteReaders {
-		return s.eachShard(func(shard uint32) error { return s.readStates(ctx, shard, name, q, &chunks[shard]) })
+		return s.scanAllStates(ctx, name, q, chunks)
 	}
 	from, to := stateKeys(name, q)
 	for shards := range slices.Chunk(s.allShards(), surveyedStates/limit) {

@@ -2,6 +2,7 @@ package query
 
 import (
 	"context"
+	"slices"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -64,12 +65,7 @@ const fewKeys = 64
 // countUpTo returns the number of keys that each of some shards has in some ranges, but at most limit for each range.
 func (s *Scanner) countUpTo(ctx context.Context, shards []uint32, limit int, ranges ...storage.KeyRange) ([]int, error) {
 	counts := make([]int, len(shards))
-	probes := make([]storage.Probe, 0, len(shards)*len(ranges))
-	for _, shard := range shards {
-		for _, keys := range ranges {
-			probes = append(probes, storage.Probe{Shard: shard, From: keys.From, To: keys.To, Limit: limit})
-		}
-	}
+	probes := slices.Collect(rangesIn(shards, limit, ranges...))
 	err := s.survey(ctx, probes, func(i int, _, _ []byte) { counts[i/len(ranges)]++ })
 	return counts, err
 }

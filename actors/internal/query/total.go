@@ -104,7 +104,11 @@ func (s *Scanner) total(
 	}
 	parts := slices.Collect(slices.Chunk(shards, size))
 	for i := 0; i < len(parts); i++ {
-		if err := s.tallyPart(ctx, t, parts[i]); err != nil {
+		var later []uint32
+		if i == 0 {
+			later = shards[len(parts[0]):]
+		}
+		if err := s.tallyPart(ctx, t, parts[i], later...); err != nil {
 			return false, err
 		}
 		if err := s.addHeld(ctx, name, t); err != nil {

@@ -4,6 +4,9 @@ import (
 	"context"
 	"runtime"
 	"sync"
+	"time"
+
+	"github.com/quern-io/quern/storage"
 )
 
 // shortTotal is the number of entries after which a total counts as long.
@@ -39,8 +42,9 @@ func (s *Scanner) limiter() *totalLimiter {
 	return l
 }
 
-// tallyPart adds the entries of some shards to a total, once its queue has room.
-func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32) error {
+// tallyPart adds the entries of some shards to a total, once its queue has room. If they are cold, it reads ahead
+// in the later shards.
+func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32, later ...uint32) error {
 	semaphore := s.limiter().short
 	if t.Examined() >= shortTotal {
 		if err := s.keepSnapshot(ctx); err != nil {
@@ -57,5 +61,13 @@ func (s *Scanner) tallyPart(ctx context.Context, t *Tally, shards []uint32) erro
 	if owners, scattered := s.Records.(tallier); scattered {
 		return owners.Tally(ctx, t, shards)
 	}
-	return t.Scan(ctx, s.Records, shards)
+	began := time.Now()
+	if err := t.Scan(ctx, s.Records, shards); err != nil {
+		return err
+	}
+	if len(later) > 0 && !s.distant() && cold(began, entryBytes*(int(t.Examined())+seekCost*len(shards)*len(t.ranges))) {
+		ranges := append([]storage.KeyRange{heldKeys(t.request.GetKind())}, t.ranges...)
+		readAhead(ctx, s.Records, 0, rangesIn(later, aheadRecords, ranges...))
+	}
+	return nil
 }
