@@ -52,6 +52,10 @@ const featureJobOptions = "job-options"
 // because the program of an earlier release was written for the other rules, and may return.
 const featureStrictRuns = "strict-runs"
 
+// featureLargeLocks covers the fragments of locks. It is recorded only for those of holders, because an earlier release
+// can continue without the queue.
+const featureLargeLocks = "large-locks"
+
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
 // docs/adr/0037-features.md. Never remove a name: once a cluster has recorded a feature, it
@@ -59,6 +63,6 @@ const featureStrictRuns = "strict-runs"
 func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions, featureStrictRuns,
+		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions, featureStrictRuns, featureLargeLocks,
 	}
 }

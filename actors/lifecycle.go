@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fragment"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -119,6 +120,7 @@ func (s *shard) ownershipInDoubt() {
 // handoverBegins is the features' last chance to store something for the next owner. The handover
 // may still be canceled.
 func (s *shard) handoverBegins() {
+	s.residents.joinFragments()
 	s.crashes.Leave()
 }
 
@@ -129,6 +131,7 @@ func (s *shard) nodeStopping() {
 	s.tasks.stop()
 	s.holds.stop()
 	s.transactions.stop()
+	s.residents.joinFragments()
 	s.crashes.Leave()
 }
 
@@ -431,6 +434,9 @@ func (g *grain) weight() int {
 // bytes estimates the memory of a grain. It counts the state and the messages by their encoded size.
 func (g *grain) bytes() int {
 	n := grainBytes + len(g.key) + g.size()
+	if state := g.large(); state != nil {
+		n += state.Unchanged()
+	}
 	if t := g.dedup(); t != nil {
 		n += t.bytes()
 	}
@@ -481,6 +487,7 @@ func (s *shard) aboutGrain(g *grain, c *call) (changed bool, err error) {
 type wanted struct {
 	surveyed            bool // the field messages is complete
 	grain               *grain
+	lacksState          bool // otherwise only the guards or the inbox are needed
 	guards, inbox       bool
 	mayHavePendingPurge bool
 	// The loader sets the fields below.
@@ -490,6 +497,7 @@ type wanted struct {
 	heads      []byte // the record that describes the grain's collections
 	purgeTimer []byte // not nil if the grain has the timer that repeats a purge
 	messages   []*message
+	split      *fragment.Stored // nil unless the state has fragments
 	err        error
 }
 
@@ -578,6 +586,9 @@ func (r shardReader) readRest(ctx context.Context, w *wanted) (err error) {
 			return undecodable(w.grain, err)
 		}
 	}
+	if err := r.readFragments(ctx, w); err != nil {
+		return err
+	}
 	if err := r.readLateHeads(ctx, w); err != nil || !w.inbox {
 		return err
 	}
@@ -593,7 +604,7 @@ func (s *shard) installGrain(w *wanted) error {
 	if g.is(loading) {
 		if len(w.state) > 0 {
 			before := g.weight()
-			err := record.DecodeState(g.state, w.state)
+			err := w.decodeState()
 			s.residents.charge(g.weight() - before)
 			if err != nil {
 				return undecodable(g, err)

@@ -322,7 +322,11 @@ func (r *residents) drop(g *grain) {
 
 // encode adds a grain's state to the commit. The header, which may be nil, comes first. A marked state
 // then begins with kind.EntriesMark.
-func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeader, marked bool) error {
+func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeader, marked bool) (err error) {
+	large := g.large()
+	if large != nil {
+		large.Split(fragmentWriter{r.shard, f})
+	}
 	start := len(f.Arena)
 	f.Arena = record.AppendStateKey(f.Arena, g.kind.kind.Name(), g.key)
 	middle := len(f.Arena)
@@ -332,7 +336,12 @@ func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeade
 	if marked {
 		f.Arena = append(f.Arena, kind.EntriesMark...)
 	}
-	encoded, err := g.state.Append(f.Arena)
+	var encoded []byte
+	if large != nil {
+		encoded = large.AppendHead(f.Arena)
+	} else {
+		encoded, err = g.state.Append(f.Arena)
+	}
 	if err != nil {
 		f.Arena = f.Arena[:start]
 		return err
@@ -372,7 +381,10 @@ func (r *residents) want(g *grain, guards, mail bool) {
 		g.extras().loadInbox = true
 	}
 	l := r.nextLoad()
-	l.wanted = append(l.wanted, wanted{grain: g, guards: guards, inbox: mail, mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible()})
+	l.wanted = append(l.wanted, wanted{
+		grain: g, lacksState: g.is(loading), guards: guards, inbox: mail,
+		mayHavePendingPurge: g.kind.detaches && r.shard.rt.Repeats.Possible(),
+	})
 }
 
 // wantResult queues the read of a kept result.

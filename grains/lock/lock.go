@@ -81,13 +81,21 @@ const (
 // the timer. When the timer fires, it is set again, to the next deadline. After a crash, the timer
 // still fires by the time at which the old lease would have ended, and causes the first turn. So
 // even a lease that nobody calls about ends at most one TTL late.
-type Kind struct{}
+//
+// # Crowds
+//
+// A long list of holders or waiters is stored in fragments of a few entries each. A commit writes only the
+// fragments that have changed, so its size does not depend on the length of the lists.
+type Kind struct {
+	// MaxInline is the length above which a list is split. Zero means 128; only tests set it.
+	MaxInline uint16
+}
 
 // Name implements kind.Kind.
 func (Kind) Name() string { return "lock" }
 
 // New implements kind.Kind.
-func (Kind) New() kind.State { return &lock{} }
+func (k Kind) New() kind.State { return &lock{lockCore: lockCore{maxInline: k.MaxInline}} }
 
 // Apply implements kind.State.
 func (l *lock) Apply(t *kind.Turn, command, reply proto.Message) (bool, error) {
@@ -252,6 +260,9 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 	}
 	l.touch(e)
 	changed = e.ttl != w.ttl
+	if changed {
+		l.rewrite(e.run)
+	}
 	e.ttl = w.ttl
 	e.away = false
 	l.setDue(e, t.Now()+w.wait)
@@ -262,6 +273,9 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 func (l *lock) confirm(t *kind.Turn, e *lockEntry, ttl int64) (changed bool) {
 	l.touch(e)
 	changed = e.ttl != ttl || e.state != held
+	if changed {
+		l.rewrite(e.run)
+	}
 	e.ttl = ttl
 	e.state, e.away = held, false
 	l.setDue(e, t.Now()+ttl)

@@ -24,15 +24,17 @@ type lock struct {
 	lookup    *lockIndex
 	log       *lockLog   // undo log of the current turn; nil until Begin is called
 	spare     *lockEntry // a removed entry, reused for the next owner
+	layout    *layout    // nil unless the lock has fragments
 }
 
 // lockCore holds the fields that Undo restores with a single assignment.
 type lockCore struct {
 	holders, queue entryList
-	permits        uint32
 	bytes          int   // approximate size of the record
 	armed          int64 // the time that Due returns
-	reloaded       bool  // the lock has had no turn since it was decoded
+	permits        uint32
+	maxInline      uint16 // see Kind
+	reloaded       bool   // the lock has had no turn since it was decoded
 }
 
 type entryState uint8
@@ -46,6 +48,7 @@ const (
 // lockEntry is one owner's hold on a lock, or the owner's position in the queue.
 type lockEntry struct {
 	prev, next *lockEntry
+	run        *run // nil unless the entry is stored in a fragment
 	owner      string
 	token      uint64
 	ttl        int64 // milliseconds
@@ -118,13 +121,16 @@ func (l *lock) add(to *entryList, w acquireArgs, state entryState, due int64) *l
 	if e == nil {
 		e = &lockEntry{}
 	}
+	if l.lookup != nil { // otherwise Undo does not need the entry
+		l.touch(e)
+	}
 	*e = lockEntry{owner: w.owner, ttl: w.ttl, shared: w.shared, state: state, due: due}
 	l.permits = w.permits
 	l.bytes += len(e.owner) + entryBytes
 	l.link(to, e)
 	heap.Push(&l.deadlines, e)
 	if l.lookup != nil {
-		l.lookup.owners[e.owner] = e
+		l.lookup.add(e)
 	} else if l.holders.n+l.queue.n > maxUnindexed {
 		l.index()
 	}
@@ -135,11 +141,20 @@ func (l *lock) add(to *entryList, w acquireArgs, state entryState, due int64) *l
 func (l *lock) index() {
 	l.lookup = &lockIndex{make(map[string]*lockEntry), make(map[uint64]*lockEntry)}
 	for _, e := range l.deadlines {
-		l.lookup.owners[e.owner] = e
-		if e.token != 0 {
-			l.lookup.tokens[e.token] = e
-		}
+		l.lookup.add(e)
 	}
+}
+
+func (x *lockIndex) add(e *lockEntry) {
+	x.owners[e.owner] = e
+	if e.token != 0 {
+		x.tokens[e.token] = e
+	}
+}
+
+func (x *lockIndex) remove(e *lockEntry) {
+	delete(x.owners, e.owner)
+	delete(x.tokens, e.token)
 }
 
 func (l *lock) setToken(e *lockEntry, token uint64) {
@@ -181,6 +196,7 @@ func (l *lock) unlink(from *entryList, e *lockEntry) {
 		e.next.prev = e.prev
 	}
 	from.n--
+	l.detach(e)
 }
 
 // remove removes an entry from its list and from the lock.
@@ -190,8 +206,7 @@ func (l *lock) remove(from *entryList, e *lockEntry) {
 	heap.Remove(&l.deadlines, int(e.heapIndex))
 	l.bytes -= len(e.owner) + entryBytes
 	if l.lookup != nil {
-		delete(l.lookup.owners, e.owner)
-		delete(l.lookup.tokens, e.token)
+		l.lookup.remove(e)
 	}
 	if l.holders.n+l.queue.n == 0 {
 		l.permits, l.lookup = 0, nil
@@ -290,6 +305,8 @@ func (l *lock) Postpone(ms int64) {
 
 // dueHeap is a min-heap of all entries, ordered by deadline.
 type dueHeap []*lockEntry
+
+func (h *dueHeap) has(e *lockEntry) bool { return int(e.heapIndex) < len(*h) && (*h)[e.heapIndex] == e }
 
 // Len implements heap.Interface.
 func (h *dueHeap) Len() int { return len(*h) }

@@ -53,17 +53,38 @@ func (l *lock) touch(e *lockEntry) {
 	}
 }
 
-// Undo implements kind.Undoer. A refusal changes nothing, so Undo has work to do only after a
-// panic, and can afford to rebuild the heap and the index.
+// Undo implements kind.Undoer. A node that has too many parked calls undoes each further one, so the cost must not
+// depend on the length of the queue.
 func (l *lock) Undo() {
 	if l.log == nil || (len(l.log.entries) == 0 && l.lockCore == l.log.core) {
 		return
 	}
+	if l.lookup == nil || l.log.core.holders.n+l.log.core.queue.n <= maxUnindexed {
+		l.restore()
+		l.rebuild()
+		return
+	}
+	for _, saved := range l.log.entries {
+		if e := saved.at; l.deadlines.has(e) {
+			heap.Remove(&l.deadlines, int(e.heapIndex))
+			l.lookup.remove(e)
+		}
+	}
+	l.restore()
+	for _, saved := range l.log.entries {
+		if e := saved.at; e.owner != "" && !l.deadlines.has(e) { // a new entry had no owner
+			heap.Push(&l.deadlines, e)
+			l.lookup.add(e)
+		}
+	}
+}
+
+// restore reverts the core and the entries, but not the heap or the index.
+func (l *lock) restore() {
 	for _, saved := range slices.Backward(l.log.entries) {
 		*saved.at = saved.before
 	}
 	l.lockCore, l.spare = l.log.core, nil
-	l.rebuild()
 }
 
 // rebuild rebuilds the heap and the index from the lists.
@@ -108,33 +129,37 @@ const (
 	// entryBytes is the approximate encoded size of an entry without its owner's name.
 	entryBytes = 12
 	lockBytes  = 16
+	// fragmentBytes is the approximate cost of a fragment without its entries, or of its deletion.
+	fragmentBytes = 32
 )
 
 // Size implements kind.Sizer.
-func (l *lock) Size() int { return l.bytes + lockBytes }
+func (l *lock) Size() int {
+	size := l.bytes + lockBytes
+	if y := l.layout; y != nil {
+		size += len(y.dirty)*fragmentBytes - y.unchanged
+	}
+	return size
+}
 
-// Append implements kind.State. It always writes the whole queue, at about 50 bytes per waiter.
+// Append implements kind.State.
 func (l *lock) Append(b []byte) ([]byte, error) {
-	if l.holders.n == 0 && l.queue.n == 0 {
-		return b, nil
+	return l.appendRecord(b, l.holders.first, l.queue.first), nil
+}
+
+// appendRecord appends a record with the lists that begin at the given entries, which may be nil.
+func (l *lock) appendRecord(b []byte, holders, queue *lockEntry) []byte {
+	if !l.Pinned() {
+		return b
 	}
 	b = kind.AppendUint(b, lockPermits, uint64(l.permits))
-	for e := l.holders.first; e != nil; e = e.next {
-		b = protowire.AppendTag(b, lockHolders, protowire.BytesType)
-		b = protowire.AppendVarint(b, uint64(e.recordSize()))
+	for e := holders; e != nil; e = e.next {
 		b = e.appendTo(b)
-		b = kind.AppendUint(b, holderToken, e.token)
-		b = appendBool(b, holderShared, e.shared)
-		b = appendBool(b, holderUnconfirmed, e.state == granted)
-		b = kind.AppendUint(b, holderSince, uint64(e.since))
 	}
-	for e := l.queue.first; e != nil; e = e.next {
-		b = protowire.AppendTag(b, lockQueue, protowire.BytesType)
-		b = protowire.AppendVarint(b, uint64(e.recordSize()))
+	for e := queue; e != nil; e = e.next {
 		b = e.appendTo(b)
-		b = appendBool(b, waiterShared, e.shared)
 	}
-	return kind.AppendUint(b, lockDue, uint64(l.armed)), nil
+	return kind.AppendUint(b, lockDue, uint64(l.armed))
 }
 
 // recordSize returns the size of the entry's encoded message. Each field tag in that message takes
@@ -156,10 +181,24 @@ func (e *lockEntry) recordSize() int {
 	return n
 }
 
+// appendTo appends the entry as a field of the lock's record.
 func (e *lockEntry) appendTo(b []byte) []byte {
+	list := lockHolders
+	if e.state == queued {
+		list = lockQueue
+	}
+	b = protowire.AppendTag(b, list, protowire.BytesType)
+	b = protowire.AppendVarint(b, uint64(e.recordSize()))
 	b = protowire.AppendTag(b, entryOwner, protowire.BytesType)
 	b = protowire.AppendString(b, e.owner)
-	return kind.AppendUint(b, entryTTL, uint64(e.ttl))
+	b = kind.AppendUint(b, entryTTL, uint64(e.ttl))
+	if e.state == queued {
+		return appendBool(b, waiterShared, e.shared)
+	}
+	b = kind.AppendUint(b, holderToken, e.token)
+	b = appendBool(b, holderShared, e.shared)
+	b = appendBool(b, holderUnconfirmed, e.state == granted)
+	return kind.AppendUint(b, holderSince, uint64(e.since))
 }
 
 func appendBool(b []byte, field protowire.Number, v bool) []byte {
@@ -170,33 +209,46 @@ var errLockRecord = errors.New("grains: malformed lock record")
 
 // Decode implements kind.State. It skips fields that a later release has added.
 func (l *lock) Decode(record []byte) error {
-	var next lock
-	ok := kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {
+	next := lock{layout: l.layout} // an import may precede the commit that deletes the last fragments
+	if !next.decodeFields(record, nil) {
+		return errLockRecord
+	}
+	return l.become(&next)
+}
+
+// become replaces the lock with one that has been decoded, if that is valid.
+func (l *lock) become(next *lock) error {
+	if !next.valid() {
+		return errLockRecord
+	}
+	next.reloaded = next.Pinned()
+	next.log, next.maxInline = l.log, l.maxInline
+	*l = *next
+	l.rebuild()
+	return nil
+}
+
+// decodeFields adds the fields of a record to the lock. The run is nil unless the record is a fragment.
+func (l *lock) decodeFields(record []byte, r *run) bool {
+	return kind.EachField(record, func(field protowire.Number, v uint64, b []byte) bool {
 		switch {
 		case field == lockPermits && b == nil && v <= grains.MaxLockHolders:
-			next.permits = uint32(v)
+			l.permits = uint32(v)
 		case field == lockDue && b == nil:
-			next.armed = int64(v)
+			l.armed = int64(v)
 		case field == lockHolders && b != nil:
-			return next.decodeEntry(&next.holders, b)
+			return l.decodeEntry(&l.holders, b, r)
 		case field == lockQueue && b != nil:
-			return next.decodeEntry(&next.queue, b)
+			return l.decodeEntry(&l.queue, b, r)
 		default:
 			return field > lockDue
 		}
 		return true
 	})
-	if !ok || !next.valid() {
-		return errLockRecord
-	}
-	next.reloaded, next.log = next.Pinned(), l.log
-	*l = next
-	l.rebuild()
-	return nil
 }
 
-func (l *lock) decodeEntry(to *entryList, record []byte) bool {
-	var e lockEntry
+func (l *lock) decodeEntry(to *entryList, record []byte, r *run) bool {
+	e := lockEntry{run: r}
 	holder := to == &l.holders
 	if holder {
 		e.state = held
@@ -228,6 +280,9 @@ func (l *lock) decodeEntry(to *entryList, record []byte) bool {
 	}
 	l.bytes += len(e.owner) + entryBytes
 	l.link(to, &e)
+	if r != nil {
+		r.entries = append(r.entries, &e)
+	}
 	return true
 }
 

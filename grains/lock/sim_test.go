@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/lock"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/fragment"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -25,6 +26,8 @@ const now = int64(1_000_000)
 // timer turns.
 type lockSim struct {
 	tb    testing.TB
+	kind  lock.Kind
+	store lockStore
 	lock  kind.State
 	undo  kind.State
 	now   int64
@@ -43,6 +46,7 @@ func newLockSim(tb testing.TB) *lockSim {
 	tb.Helper()
 	return &lockSim{
 		tb: tb, lock: lock.Kind{}.New(), undo: lock.Kind{}.New(), now: now, deaf: map[string]bool{},
+		store:    lockStore{fragments: map[uint64][]byte{}},
 		onResult: func(string, *quernv1.LockServiceAcquireResponse, error) {},
 	}
 }
@@ -88,7 +92,7 @@ func (s *lockSim) check() {
 	s.tb.Helper()
 	b := s.record()
 	sizer, _ := s.lock.(kind.Sizer)
-	if size := sizer.Size(); len(b) > 2*size || size > 2*len(b)+64 {
+	if size := sizer.Size() + s.lock.(fragment.State).Unchanged(); len(b) > 2*size || size > 2*len(b)+64+32*len(s.store.fragments) {
 		s.tb.Fatalf("size %d of a record of %d bytes", size, len(b))
 	}
 	pinner, _ := s.lock.(kind.Pinner)
@@ -188,15 +192,11 @@ func (s *lockSim) cancel(owner string) (changed bool) {
 	return changed
 }
 
-// reload simulates a crash or a move of the shard, after which only the stored record remains.
+// reload simulates a crash or a move of the shard, after which only the stored records remain.
 func (s *lockSim) reload() {
 	s.tb.Helper()
 	due := s.lock.Due()
-	next := lock.Kind{}.New()
-	if err := next.Decode(s.record()); err != nil {
-		s.tb.Fatal(err)
-	}
-	s.lock = next
+	s.lock = s.load()
 	s.undo = lock.Kind{}.New()
 	s.parked = nil
 	s.woken = nil

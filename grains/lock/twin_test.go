@@ -9,6 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
@@ -186,19 +188,41 @@ type lockDuel struct {
 // holders, tokens, queue and leases agree.
 func TestLockAgainstTwin(t *testing.T) {
 	t.Parallel()
-	for _, owners := range []int{3, 6, 14} { // with and without an index
+	for owners, maxInline := range map[int]uint16{3: 0, 6: 1, 14: 0, 20: 2, 60: 12} { // with and without an index and fragments
 		t.Run(fmt.Sprintf("%d owners", owners), func(t *testing.T) {
 			t.Parallel()
 			seed := seeds.One(t)
 			d := &lockDuel{lockSim: newLockSim(t), r: rand.New(rand.NewPCG(seed, 1)), tokens: map[string]uint64{}}
+			d.kind.MaxInline = maxInline
+			d.lock = d.kind.New()
 			d.twin = &twinLock{now: now, deaf: d.deaf}
 			for range tier.Size(4000, 20_000) {
 				what := d.step(fmt.Sprintf("o%d", d.r.IntN(owners)))
+				d.undoTurn(fmt.Sprintf("o%d", d.r.IntN(owners)))
 				d.compare(what)
+				if d.r.IntN(3) == 0 {
+					d.store.whole = d.r.IntN(20) == 0
+					d.load()
+				}
 			}
 			d.ends()
 		})
 	}
+}
+
+// undoTurn runs a random command and undoes it.
+func (d *lockDuel) undoTurn(owner string) {
+	commands := []proto.Message{
+		acquireBy(owner, time.Second, time.Second),
+		&quernv1.LockServiceReleaseRequest{Owner: owner},
+		&quernv1.LockServiceForceReleaseRequest{Reason: "r"},
+	}
+	command := commands[d.r.IntN(len(commands))]
+	undoer := d.lock.(kind.Undoer)
+	undoer.Begin(d.undo)
+	_, _ = undoer.Apply(d.turn(false), command, replyTo(command))
+	undoer.Undo()
+	d.woken = nil
 }
 
 // step runs one random command and returns its description.

@@ -47,8 +47,11 @@ func (s *Scanner) Compare(ctx context.Context, k Kind, q *quernv1.TransferServic
 			dryRuns[i] = kind.Import{KeyRecord: keys[i], Overwrite: true, Trial: true}
 			dryRuns[i].Versioned = q.GetStatesOnly()
 			dryRuns[i].Heads = stored[len(indexes)+n]
-			var err error
-			if failures[i], err = s.dryRunImport(ctx, shard, ev, &dryRuns[i], record.WithoutHeader(stored[n]), stored[len(indexes)+n]); err != nil {
+			state, err := s.wholeState(ctx, shard, k.Name(), stateKeys.Keys[n], stored[n])
+			if err != nil {
+				return err
+			}
+			if failures[i], err = s.dryRunImport(ctx, shard, ev, &dryRuns[i], record.WithoutHeader(state), stored[len(indexes)+n]); err != nil {
 				return err
 			}
 		}

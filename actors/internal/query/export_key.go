@@ -122,7 +122,10 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 	if err != nil {
 		return err
 	}
-	stored := values[len(values)/2]
+	stored, err := p.s.wholeState(ctx, shard, p.name, keys[len(keys)/2], values[len(keys)/2])
+	if err != nil {
+		return err
+	}
 	if p.sends() {
 		c.Heads, c.Changed = values[2], !bytes.Equal(values[0], values[2])
 	}

@@ -146,17 +146,22 @@ func (s *Scanner) fillChunk(ctx context.Context, shard uint32, name string, q *Q
 	p.truncated = false
 	p.stillHeld = nil
 	var held []*heldKey
+	split := false
 	err := scan(func(key, value []byte) bool {
 		p.truncated = len(p.ends) >= most || (len(keys)+len(p.states) >= mostBytes && (len(p.ends) >= fewRecords || len(p.states) >= fewBytes))
 		if p.truncated {
 			return false
 		}
+		split = split || record.HasFragments(name, value)
 		held = noteHold(held, shard, key[named:], value)
 		keys, p.states = append(keys, key[named:]...), append(p.states, record.WithoutHeader(value)...)
 		p.ends = append(p.ends, recordEnd{uint32(len(keys)), uint32(len(p.states))})
 		return true
 	})
 	p.keys, p.buffer = string(keys), keys
+	if err == nil && split {
+		err = s.completeChunk(ctx, shard, name, p)
+	}
 	if err == nil && held != nil {
 		err = s.awaitHolds(ctx, name, held)
 		p.replaceStates(held)

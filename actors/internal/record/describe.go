@@ -27,6 +27,8 @@ func Describe(key []byte) string {
 		return of("an entry in a collection", name)
 	case table == TableIndex && hasName:
 		return fmt.Sprintf("an entry in the index %q of %q", name, kind)
+	case table == TableFragment:
+		return "some holders or waiters of a lock"
 	case table == TableOutbox:
 		return "an outgoing message"
 	}

@@ -12,6 +12,7 @@
 //	'd'                             the open decisions of transactions
 //	'e' name(kind) name(key) generation key
 //	                                an entry of a collection
+//	'f' id number                   a fragment of the lock whose state has the 8 bytes of id; see package fragment
 //	'i' name(kind) name(index) value key
 //	                                an entry of an index, which has no value
 //	'j' name(kind)                  the marker of a kind

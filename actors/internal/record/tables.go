@@ -33,6 +33,7 @@ var tables = []struct {
 	{TableMarker, UserKindsOnly},
 	{TableBlocks, 0},
 	{TableCrashes, 0},
+	{TableFragment, 0},
 	{TableGarbage, 0},
 	{TableLineage, 0},
 	{TableLost, 0},

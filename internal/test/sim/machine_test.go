@@ -237,6 +237,7 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 		Usage:     func() (time.Duration, float64) { return 0, 1 },
 		Runtime: func(c *actors.Config) {
 			c.CountsCrashes = true
+			w.splitLocks(c)
 			p.watchJoints(c)
 		},
 		Server: func(c *server.Config) { p.backend = c.Backend },

@@ -43,6 +43,7 @@ func (p *process) openStandalone(ctx context.Context, cfg node.Config) (*node.No
 	env := node.Environment{FS: p.files.fs, Bind: p.host.Listen, Mail: p.world.mail, Server: p.adjustServer, TimeOfDay: p.wall.now}
 	env.Runtime = func(c *actors.Config) {
 		c.CountsCrashes = true
+		p.world.splitLocks(c)
 		if s.bug.kind != nil {
 			for i, k := range c.Kinds {
 				c.Kinds[i] = s.bug.kind(k)

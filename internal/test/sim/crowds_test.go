@@ -1,0 +1,69 @@
+package sim_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains/lock"
+	"github.com/quern-io/quern/handles"
+)
+
+const splitLock path = "read of a lock's fragments"
+
+// splitLocks makes most plans store even two or three holders or waiters in fragments.
+func (w *world) splitLocks(c *actors.Config) {
+	at := slices.IndexFunc(c.Kinds, func(k actors.Kind) bool { return k.Name() == handles.KindLock })
+	c.Kinds[at] = lock.Kind{MaxInline: uint16(w.seed % 3)}
+}
+
+// Scan notes the reads of the table of fragments.
+func (s *jointStore) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	if len(from) > 0 && from[0] == 'f' {
+		s.process.world.take(splitLock)
+	}
+	return s.replicaStore.Scan(ctx, shard, from, to, yield)
+}
+
+// crowds is the workload for a lock with several shared holders. It checks that a hold lasts until its release,
+// and no longer.
+type crowds struct{ world *world }
+
+func (crowds) begin() int { return 1 }
+
+func (c crowds) operate(k *worker) {
+	shared := k.client.Lock("crowd")
+	var tokens []uint64
+	for range 4 {
+		k.try(func(ctx context.Context) error {
+			g, err := shared.Grant(ctx, handles.LockOptions{Owner: fmt.Sprint("sharer", k.newID()), TTL: endlessLease, Shared: true, Wait: -1})
+			if g.Held {
+				tokens = slices.Insert(tokens, k.IntN(len(tokens)+1), g.Token)
+			}
+			return err
+		})
+	}
+	for _, token := range tokens {
+		renew := func(ctx context.Context) error { return shared.Renew(ctx, token, endlessLease-time.Second) }
+		if errors.Is(k.try(renew).err, failure.NotHolder) {
+			c.world.violate("the shared hold %d was lost", token)
+		}
+		release := k.try(func(ctx context.Context) error { return shared.Release(ctx, token) })
+		pass(k.upTo(time.Second))
+		if release.outcome == done && k.try(renew).outcome == done {
+			c.world.violate("the shared hold %d has returned after its release", token)
+		}
+	}
+}
+
+func (c crowds) check(from *client.Client) bool {
+	return c.world.eventually("the shared lock can be freed", func(ctx context.Context) error {
+		_, err := from.Lock("crowd").ForceRelease(ctx, "the phase has ended")
+		return err
+	})
+}
