@@ -22,7 +22,7 @@ import (
 // A batch is a POST to the path of a method that holds many calls of that method. Each call becomes an ordinary
 // request with the batch's path and headers, and goes to the handler that would serve it alone. So no
 // middleware knows of batches, and nothing before the batcher sees a path other than that of the calls. The files
-// batchplain.go and batchsubmit.go save the work that the calls have in common.
+// plain.go and batchsubmit.go save the work that the calls have in common.
 
 const (
 	// callBytes is the memory of a call's goroutine and of a small result. The handler counts the call's request.

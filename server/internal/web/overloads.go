@@ -27,7 +27,7 @@ func prepareBody(ctx context.Context, e *failure.Error) bool {
 	if e.Reason != failure.Overloaded || e.Owner != nil {
 		return false
 	}
-	to, _ := ctx.Value(calledGrain{}).(*calledGrain)
+	to, _ := ctx.Value(grainKey{}).(*calledGrain)
 	if to == nil || to.writer.ResponseWriter == nil {
 		return false
 	}

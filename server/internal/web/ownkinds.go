@@ -57,9 +57,11 @@ func (rt *Routes) newOwnCalls() *ownCalls {
 // serve serves a POST.
 func (c *ownCalls) serve(w http.ResponseWriter, r *http.Request) {
 	to := grainOf(r)
-	if request, plain := plainRequest(r); plain && to.err == nil {
-		c.servePlain(w, r, to, request)
-		return
+	if to.err == nil && !needsConnect(r.Header) {
+		if request, ok := readPlain(r); ok {
+			c.servePlain(w, r, to, request)
+			return
+		}
 	}
 	c.serveConnect(w, r, to)
 }
@@ -69,14 +71,17 @@ func (c *ownCalls) serveConnect(w http.ResponseWriter, r *http.Request, to *call
 		to.writer.ResponseWriter = w
 		w = &to.writer
 	}
-	c.connect.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), calledGrain{}, to)))
+	c.connect.ServeHTTP(w, r.WithContext(context.WithValue(r.Context(), grainKey{}, to)))
 }
 
 // answer answers a request that Connect has read.
 func (c *ownCalls) answer(ctx context.Context, in *rawMessage) (*rawMessage, error) {
-	to, _ := ctx.Value(calledGrain{}).(*calledGrain)
+	to, _ := ctx.Value(grainKey{}).(*calledGrain)
 	if to.err != nil {
 		return nil, c.write.Transport.Fail(ctx, to.err)
+	}
+	if to.reply != nil {
+		return &rawMessage{bytes: to.reply}, nil
 	}
 	if in.empty && to.hasJSON {
 		return nil, c.write.Transport.Fail(ctx, errBodyGone)
@@ -125,18 +130,22 @@ func (rt *Routes) ownKinds(next http.Handler) http.Handler {
 	})
 }
 
+// grainKey is the context key for the calledGrain of a request that Connect serves.
+type grainKey struct{}
+
 // calledGrain holds the target of a call, parsed from the request's URL and headers.
 type calledGrain struct {
 	procedure, key, once string
 	hasJSON              bool // the headers announce plain JSON that is not empty
 	err                  *failure.Error
+	reply                []byte         // not nil if the call has already run
 	writer               preparedWriter // zero unless the call is in plain JSON
 }
 
 func grainOf(r *http.Request) *calledGrain {
-	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header.Values(wire.HeaderIdempotencyKey), ",")}
+	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header[httpIdempotencyKey], ",")}
 	to.hasJSON = r.ContentLength > 0 && r.Header.Get("Content-Encoding") == "" && strings.HasPrefix(r.Header.Get("Content-Type"), jsonType)
-	encoded := r.Header.Values(wire.HeaderKey + "-bin")
+	encoded := r.Header[httpBinaryKey]
 	for i, name := range encoded {
 		b, err := connect.DecodeBinaryHeader(name)
 		if err != nil {
@@ -145,7 +154,7 @@ func grainOf(r *http.Request) *calledGrain {
 		}
 		encoded[i] = string(b)
 	}
-	inHeaders := slices.Concat(r.Header.Values(wire.HeaderKey), encoded)
+	inHeaders := slices.Concat(r.Header[httpKey], encoded)
 	inQuery, wrong := keysInQuery(r.Method, r.URL.RawQuery)
 	if wrong != nil && (len(inHeaders) == 0 || strings.Contains("&"+r.URL.RawQuery, "&key=")) {
 		to.err = failure.New(failure.InvalidKey, "the URL's query is malformed: %v; percent-encode the grain's key (write '&' as %%26, '%%' as %%25 and ';' as %%3B)", wrong)

@@ -32,6 +32,8 @@ var (
 	httpReason = http.CanonicalHeaderKey(wire.HeaderReason)
 	httpCode   = http.CanonicalHeaderKey(wire.HeaderCode)
 
+	httpKey            = http.CanonicalHeaderKey(wire.HeaderKey)
+	httpBinaryKey      = http.CanonicalHeaderKey(wire.HeaderKey + "-bin")
 	httpIdempotencyKey = http.CanonicalHeaderKey(wire.HeaderIdempotencyKey)
 )
 

@@ -64,7 +64,7 @@ func (rt *Routes) WatchRPC(m *handles.Method, procedure, read string, watch Repl
 	e := rt.endpoint(m)
 	kind, _, _ := wire.OwnKind(procedure)
 	next := connect.NewServerStreamHandlerSimple(procedure, func(ctx context.Context, in *rawMessage, out *connect.ServerStream[rawMessage]) error {
-		to, _ := ctx.Value(calledGrain{}).(*calledGrain)
+		to, _ := ctx.Value(grainKey{}).(*calledGrain)
 		if to.err != nil {
 			return e.Transport.Fail(ctx, to.err)
 		}
@@ -77,7 +77,7 @@ func (rt *Routes) WatchRPC(m *handles.Method, procedure, read string, watch Repl
 	rt.watches[procedure] = typed(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		ctx, stream := rt.streamResponse(w, r, rt.cfg.WriteTimeout)
 		defer stream.finish()
-		next.ServeHTTP(stream, r.WithContext(context.WithValue(ctx, calledGrain{}, grainOf(r))))
+		next.ServeHTTP(stream, r.WithContext(context.WithValue(ctx, grainKey{}, grainOf(r))))
 	}))
 }
 
