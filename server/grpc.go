@@ -44,6 +44,9 @@ const (
 )
 
 // newGRPC builds the gRPC server for a listener, with all services.
+//
+// gRPC adapts the flow control windows, which costs up to one ping for each call. No fixed size would do: a small one
+// slows the stream of a distant client, and a large one lets uploads arrive before listen.Inflow counts them.
 func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	cfg := &s.cfg
 	transport := newGRPCTransport()
