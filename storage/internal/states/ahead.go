@@ -26,8 +26,11 @@ const (
 	// a longer range. The helpers stop after aheadBytes, so that they do not evict each other's blocks.
 	aheadReads, aheadRecords, aheadBytes = 256, 256, 4 << 20
 
+	// minAhead is the least number of reads that are worth helpers. The load of one grain has fewer.
+	minAhead = 4
+
 	// listHelpers and maxHelpers limit the helpers of one list and of the process. Each occupies a thread while it waits.
-	listHelpers, maxHelpers = 32, 96
+	listHelpers, maxHelpers = 64, 128
 )
 
 // helpers is the number of helpers in the process. While it is at its limit, other lists do not read ahead.
@@ -44,16 +47,34 @@ func (t *diskTimer) lap(it *pebble.Iterator) time.Duration {
 	return t.total - before
 }
 
+// waitHistory holds how long the helpers of the latest lists have waited. That pays for reading the next list of the
+// same sort ahead from its start, which saves one of its two waits.
+type waitHistory struct {
+	keys   [64]atomic.Int64 // by shard, modulo the length
+	ranges atomic.Int64
+}
+
 // readAhead follows the reads of one list.
 type readAhead struct {
-	length int
-	end    int // the reads before this one have been read ahead, or are done
+	length  int
+	end     int           // the reads before this one have been read ahead, or are done
+	history *atomic.Int64 // an element of waitHistory, or nil
 }
+
+// begin reads ahead before read i, if the history says so.
+func (a *readAhead) begin(d *DB, i int, history *atomic.Int64, probe func(i int) storage.Probe) {
+	a.history = history
+	if a.worthwhile(i) && history.Load() != 0 {
+		a.after(d, i-1, time.Duration(history.Swap(0)), probe)
+	}
+}
+
+func (a *readAhead) worthwhile(first int) bool { return first >= a.end && a.length-first >= minAhead }
 
 // after must be called after read i, with the time for which that has waited. probe describes any read of the list.
 func (a *readAhead) after(d *DB, i int, waited time.Duration, probe func(i int) storage.Probe) {
 	first := i + 1
-	if waited < minWait || first < a.end || a.length-first < 2 {
+	if waited < minWait || !a.worthwhile(first) {
 		return
 	}
 	w := warming{db: d, probes: make([]storage.Probe, min(a.length-first, int(min(waited/repeatCost, aheadReads))))}
@@ -61,6 +82,9 @@ func (a *readAhead) after(d *DB, i int, waited time.Duration, probe func(i int) 
 		w.probes[n] = probe(first + n)
 	}
 	a.end = first + w.run()
+	if a.history != nil {
+		a.history.Store(w.waited.Load())
+	}
 }
 
 // warming loads the blocks of some probes into the cache.
@@ -69,6 +93,7 @@ type warming struct {
 	probes []storage.Probe
 	next   atomic.Int64 // the first probe that no helper has taken
 	bytes  atomic.Int64 // of the records that have been read
+	waited atomic.Int64 // the sum of the waits for the disk
 }
 
 // run returns the number of leading probes that have been read.
@@ -104,9 +129,9 @@ func (w *warming) help() {
 }
 
 func (w *warming) loadRecord(p *storage.Probe) {
-	if _, _, ok := w.db.tails.Load().get(p.Shard, p.From); !ok {
-		_ = w.db.get(appendStateKey(nil, p.Shard, p.From), 0, func(_ int, value []byte) { w.bytes.Add(int64(len(value))) })
-	}
+	found := func(_ int, value []byte) { w.bytes.Add(int64(len(value))) }
+	waited := func(_ int, wait time.Duration) { w.waited.Add(int64(wait)) }
+	_, _ = w.db.read(p.Shard, [][]byte{p.From}, false, found, waited)
 }
 
 func (w *warming) loadRange(p *storage.Probe) {
@@ -125,8 +150,11 @@ func (w *warming) loadRange(p *storage.Probe) {
 	}
 	for range min(p.Limit, aheadRecords) {
 		if !move() || w.bytes.Add(int64(len(it.Key())+len(it.Value()))) >= aheadBytes {
-			return
+			break
 		}
 		move = advance
+	}
+	if wait := new(diskTimer).lap(it); wait >= minWait {
+		w.waited.Add(int64(wait))
 	}
 }

@@ -121,10 +121,32 @@ func TestOnlyAWaitLeadsToReadingAhead(t *testing.T) {
 			s.check(r.Read(0, keys, func(int, []byte) {}))
 			return s.cacheLookups() - before
 		}
-		if cold, warm := lookups(), lookups(); warm > cold/2 || warm > int64(3*len(keys)) {
+		cold := lookups()
+		lookups() // still expects cold keys
+		if warm := lookups(); warm > cold/2 || warm > int64(3*len(keys)) {
 			s.tb.Errorf("%d keys needed %d blocks when they were cold, and %d when they were cached", len(keys), cold, warm)
 		}
 	})
+}
+
+func TestAListAfterAColdOneWaitsOnce(t *testing.T) {
+	for name, read := range map[string]listRead{"read": readList, "ranges": surveyList(storage.Probe{Limit: 1})} {
+		withColdStore(t, func(s *testStore, r Reader) {
+			var took time.Duration
+			for first := range 2 {
+				var keys [][]byte
+				for i := 20 * first; i < coldRecords; i += 40 {
+					keys = append(keys, numbered(i))
+				}
+				began := time.Now()
+				s.check(read(s.tb.Context(), r, keys, func(int) {}))
+				took = time.Since(began)
+			}
+			if took != readTime {
+				s.tb.Errorf("%s: the second list took %v, want %v", name, took, readTime)
+			}
+		})
+	}
 }
 
 func TestAnErrorAheadReachesTheCaller(t *testing.T) {
@@ -146,7 +168,7 @@ func TestAnErrorAheadReachesTheCaller(t *testing.T) {
 func TestHelpersAreLimited(t *testing.T) {
 	withColdStore(t, func(s *testStore, _ Reader) {
 		var lists sync.WaitGroup
-		for keys := range slices.Chunk(scatteredKeys(), listHelpers) {
+		for keys := range slices.Chunk(scatteredKeys(), listHelpers/2) {
 			lists.Go(func() {
 				ahead := readAhead{length: len(keys)}
 				ahead.after(s.DB, 0, time.Second, func(i int) storage.Probe { return storage.Probe{From: keys[i]} })

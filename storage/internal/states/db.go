@@ -81,6 +81,8 @@ type DB struct {
 	tails  atomic.Pointer[tails]
 	// base takes the place of pebble in the result of isolate, and is nil otherwise.
 	base *pebble.Iterator
+	// waits is shared with the results of isolate.
+	waits *waitHistory
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
@@ -172,7 +174,7 @@ type Position struct {
 // New returns a DB that is not open yet. The caller must call Close, even if Open fails.
 func New(o Options) *DB {
 	d := &DB{
-		o: o, fence: files.NewFence(), started: make(chan struct{}),
+		o: o, fence: files.NewFence(), started: make(chan struct{}), waits: new(waitHistory),
 		kick: make(chan struct{}, 1), checkpointed: make(chan struct{}), writing: make(chan struct{}, 1),
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
 		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1), found: make(chan struct{}, 1),

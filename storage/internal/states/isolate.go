@@ -48,7 +48,7 @@ func (d *DB) isolate() (*DB, error) {
 	t.active.applying.Lock()
 	defer t.active.applying.Unlock()
 	t.active.isolated.Add(1)
-	past := &DB{base: it, gaps: d.gaps}
+	past := &DB{base: it, gaps: d.gaps, waits: d.waits}
 	past.largeFilters.Store(d.largeFilters.Load())
 	past.tails.Store(&tails{active: t.active, frozen: t.frozen, keys: t.keys, limit: t.active.applied + 1})
 	return past, nil

@@ -17,19 +17,20 @@ import (
 // looked up.
 func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (done int, err error) {
 	ahead := readAhead{length: len(keys)}
-	return d.read(shard, keys, found, func(i int, wait time.Duration) {
-		ahead.after(d, i, wait, func(i int) storage.Probe { return storage.Probe{Shard: shard, From: keys[i]} })
-	})
+	probe := func(i int) storage.Probe { return storage.Probe{Shard: shard, From: keys[i]} }
+	ahead.begin(d, 0, &d.waits.keys[int(shard)%len(d.waits.keys)], probe)
+	return d.read(shard, keys, ahead.end == 0, found, func(i int, wait time.Duration) { ahead.after(d, i, wait, probe) })
 }
 
-// read is like Read, but leaves it to the callback waited to read ahead.
+// read is like Read, but leaves it to the callback waited to read ahead. mayWalk must be false for keys that have been
+// read ahead, because a walk needs other blocks.
 func (d *DB) read(
-	shard uint32, keys [][]byte, found func(i int, value []byte), waited func(i int, wait time.Duration),
+	shard uint32, keys [][]byte, mayWalk bool, found func(i int, value []byte), waited func(i int, wait time.Duration),
 ) (done int, err error) {
 	// Load the tails before reading from Pebble. Any change that the tails no longer contain is
 	// then already in Pebble.
 	t := d.tails.Load()
-	var c cursor
+	c := cursor{walks: mayWalk}
 	defer func() { err = cmp.Or(err, c.close()) }()
 	var buf []byte
 	for i, key := range keys {
@@ -84,7 +85,7 @@ type cursor struct {
 
 func (c *cursor) open(d *DB, shard uint32, keys [][]byte) (err error) {
 	o := d.lookupOptions()
-	c.walks = len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare)
+	c.walks = c.walks && len(keys) >= manyKeys && slices.IsSortedFunc(keys, bytes.Compare)
 	if c.walks {
 		c.gaps = d.gaps
 		c.end = append(appendStateKey(nil, shard, keys[len(keys)-1]), 0)

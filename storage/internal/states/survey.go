@@ -46,13 +46,14 @@ func (s *survey) readKeys(_ context.Context, d *DB) error {
 	keys := storage.AscendingKeys(s.probes[first:])
 	found := func(i int, value []byte) { s.found(first+i, keys[i], value) }
 	waited := func(i int, wait time.Duration) { s.ahead.after(d, first+i, wait, s.probe) }
-	done, err := d.read(s.probes[first].Shard, keys, found, waited)
+	done, err := d.read(s.probes[first].Shard, keys, first >= s.ahead.end, found, waited)
 	s.next += done
 	return err
 }
 
 // scanRanges runs the next probes, up to one that reads a single record.
 func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
+	s.ahead.begin(d, s.next, &d.waits.ranges, s.probe)
 	t := d.tails.Load()
 	it, err := d.newIter(nil)
 	if err != nil {
