@@ -195,9 +195,9 @@ bench: ## Run the Go benchmarks (PKG=… BENCH=… BENCHTIME=… COUNT=…)
 instructions: ## Count the instructions of one write in the runtime (needs valgrind)
 	@scripts/instructions.sh
 
-.PHONY: bench-peers
-bench-peers: build redis etcd consul postgres alternatives ## Benchmark Quern against its peers in alternating rounds and write bench/results/
-	@scripts/bench-peers.sh
+.PHONY: figures
+figures: redis etcd consul postgres alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (TESTFLAGS=…)
+	@$(QUICK) scripts/figures.sh $(TESTFLAGS)
 
 .PHONY: redis
 redis: ## Find or fetch Redis, for the benchmarks
@@ -205,7 +205,7 @@ redis: ## Find or fetch Redis, for the benchmarks
 
 .PHONY: alternatives
 alternatives: ## Fetch workerd, Restate and DBOS, for the benchmarks
-	@scripts/alternatives.sh
+	@$(QUICK) scripts/alternatives.sh
 
 .PHONY: etcd
 etcd: ## Find or fetch etcd, for the benchmarks
@@ -276,7 +276,7 @@ docs: ## Update the generated tables in the manual, the alerts and deploy/kubern
 	@$(QUICK) go test -vet=off ./internal/test/repo/docscheck ./internal/test/repo/deploy ./internal/observe/problem -count=1 -write
 
 .PHONY: profile
-profile: redis ## Record the profile with which make build optimizes quern
+profile: build-quick ## Record the profile with which make build optimizes quern
 	@scripts/profile.sh
 
 .PHONY: pictures

@@ -4,11 +4,33 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-profiles=$(mktemp -d "${TMPDIR:-/tmp}/quern-profile.XXXXXX")
-trap 'rm -rf "$profiles"' EXIT
+scratch=$(mktemp -d "${TMPDIR:-/tmp}/quern-profile.XXXXXX")
+trap 'kill $(jobs -p) 2>/dev/null || true; wait; rm -rf "$scratch"' EXIT
 
-export GOFLAGS="-trimpath ${GOFLAGS:-}"
-export PGO=off QUERN_BENCH_PEERS_PROFILES=$profiles QUERN_BENCH_PEERS_ROUNDS=1
-scripts/bench-peers.sh '^TestCompare(Redis|Map)$/^(adds-50x128|durable-adds-64|durable-adds-50x128|clients-50x128|puts-50x128)$'
+# record STORE BENCH_FLAG… profiles a new node under a load.
+record() {
+	local dir node addr
+	dir=$(mktemp -d "$scratch/XXXXXX")
+	bin/quern serve --store "$1" --data "$dir/data" --listen 127.0.0.1:0 --http 127.0.0.1:0 &
+	node=$!
+	until [[ -s $dir/data/node.json ]]; do
+		kill -0 "$node"
+		sleep 0.1
+	done
+	addr=$(sed -nE 's/.*"grpc"[[:space:]]*:[[:space:]]*"([^"]+)".*/\1/p' "$dir/data/node.json")
+	bin/quern debug --addr "$addr" --profile 5s "$dir/debug.zip" &
+	bin/quern bench run --target "$addr" --keys 1000 --warmup 1s --duration 4s "${@:2}"
+	wait $!
+	unzip -p "$dir/debug.zip" '*cpu.pprof' >"$dir.pprof"
+	kill "$node"
+	wait "$node"
+}
+
+pipelined=(--concurrency 50 --pipeline 128)
+record memory --workload counter-add "${pipelined[@]}" --connections 50
+record memory --workload counter-add "${pipelined[@]}" --clients 50
+record memory --workload map-put "${pipelined[@]}" --connections 50
+record embedded --workload counter-add "${pipelined[@]}" --connections 50
+record embedded --workload counter-add --concurrency 64
 # With -trimpath and a relative path of the binary, the profile names no directory of this machine.
-go tool pprof -proto -symbolize=none -output=cmd/quern/node.pgo bin/quern "$profiles"/*-node.pprof
+go tool pprof -proto -symbolize=none -output=cmd/quern/node.pgo bin/quern "$scratch"/*.pprof

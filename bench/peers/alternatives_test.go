@@ -1,136 +1,92 @@
-//go:build long
+//go:build long && linux
 
 package peers
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"log"
+	"math/rand/v2"
 	"net"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
+	"strconv"
 	"strings"
-	"testing"
-	"time"
 
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/bench/peers/figures"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/freeport"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
-	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/workflow"
 )
 
-// This file starts the systems that a user might choose instead of Quern.
-
-// bankArgument is like serveArgument for a process that serves another system's bank over HTTP. The next
-// argument is one of the other constants, and a URL of PostgreSQL follows.
-const (
-	bankArgument = "bank"
-	tunedSQL     = "tuned"
-	plainSQL     = "plain"
-	protoActor   = "protoactor"
-)
-
-// runBank is the main function of such a process.
-func runBank(system, url string) {
-	if system == protoActor {
-		serveBank(actorBank{NewGrains()})
+// measureAlternatives runs the bank and a workflow over HTTP on the runtimes that a user might choose instead of Quern.
+func measureAlternatives(t *trial) {
+	node := t.startNode()
+	workerd, restate := t.startWorkerd(), t.startRestate()
+	banks := []*auditedBank{
+		t.openBank(node.system, "account", t.overHTTP(quernRoutes, node.http...)),
+		t.openBank(workerd.system, "account", workerd.httpBank),
+		t.openBank(restate.system, "account", restate.httpBank),
 	}
-	b, err := openSQLBank(context.Background(), url, system == tunedSQL)
-	if err != nil {
-		log.Fatal(err)
+	t.compareBanks("alternatives", "deposits", deposits, banks)
+	t.compareBanks("alternatives", "transfers", transfers, banks)
+	t.audit(banks)
+
+	embedded := t.startSteps(figures.OneNode, t.self(workflowRole), t.TempDir())
+	store := t.startPostgres()
+	dbos := t.startSteps("DBOS on PostgreSQL", exec.Command(t.findAlternative("dbossteps")), store.poolURL())
+	dbos.system = dbos.with(store.cpu)
+	module, err := os.ReadFile("testdata/dbos/go.mod")
+	must(t, err)
+	_, version, _ := strings.Cut(string(module), "dbos-transact-golang")
+	t.uses("DBOS", version)
+
+	var contenders []figures.Contender
+	for _, s := range []webService{embedded, restate, dbos} {
+		contenders = append(contenders, s.doing(func(_ int, chance *rand.Rand) (int, error) {
+			return 1, runWorkflow(t.Context(), s.httpBank, chance.Uint64())
+		}))
 	}
-	serveBank(b)
+	t.compare(figures.Load{Table: "alternatives", Name: "workflows"}, contenders...)
 }
 
-// startBank runs runBank in a new process.
-func startBank(t *testing.T, system, url string) bank {
-	t.Helper()
-	self, err := os.Executable()
-	must(t, err)
-	p := run(t, exec.Command(self, bankArgument, system, url))
-	must(t, p.Until(t.Context(), func() bool { return strings.HasSuffix(p.Stdout(), "\n") }))
-	return newHTTPBank(t, ownRoutes, strings.TrimSpace(p.Stdout()))
-}
-
-func run(t *testing.T, cmd *exec.Cmd) *nodeproc.Process {
-	t.Helper()
-	cmd.SysProcAttr = nodeproc.EndWithParent()
-	p, err := nodeproc.Run(cmd, "")
-	must(t, err)
-	t.Cleanup(p.Kill)
-	return p
-}
-
-// actorBank has a grain of Proto.Actor's cluster for each account. It is not durable, and ignores the IDs.
-type actorBank struct{ grains *Grains }
-
-func (b actorBank) deposit(_ context.Context, _, account string, cents int64) error {
-	_, err := b.grains.Add(account, cents)
-	return err
-}
-
-func (actorBank) transfer(context.Context, string, string, string, int64) error {
-	return errors.ErrUnsupported
-}
-
-func (b actorBank) balance(_ context.Context, account string) (int64, error) {
-	return b.grains.Add(account, 0)
+// A webService is a system with its connections.
+type webService struct {
+	system
+	httpBank
 }
 
 // findAlternative returns the path of a program that "make alternatives" provides.
-func findAlternative(t *testing.T, program string) string {
-	t.Helper()
+func (t *trial) findAlternative(program string) string {
 	path, err := nodeproc.Find(program, "alternatives")
 	if err != nil {
-		testservice.Lacking(t, program, "`make alternatives` fetches it")
+		t.Fatalf("%s is missing; `make alternatives` fetches it", program)
 	}
 	return path
 }
 
-// versionOf returns the version that a program prints.
-func versionOf(t *testing.T, program string) string {
-	t.Helper()
+func (t *trial) versionOf(program string) string {
 	out, err := exec.CommandContext(t.Context(), program, "--version").Output()
 	must(t, err)
-	return regexp.MustCompile(`\d[\d.-]+`).FindString(string(out))
+	return string(out)
 }
 
-func freeAddrs(t *testing.T, n int) []string {
-	t.Helper()
-	addrs, err := freeport.Ports(n)
-	must(t, err)
-	for i, port := range addrs {
-		addrs[i] = net.JoinHostPort("127.0.0.1", port)
-	}
-	return addrs
-}
-
-// awaitBank waits until a server that has just been started answers.
-func awaitBank(t *testing.T, server *nodeproc.Process, b bank, prepare func(context.Context) error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	must(t, server.Until(ctx, func() bool { return prepare(ctx) == nil }))
-	must(t, server.Until(ctx, func() bool {
-		_, err := b.balance(ctx, "first")
-		return err == nil
-	}))
-}
-
-func startWorkerd(t *testing.T) (name string, b bank) {
-	t.Helper()
-	program, addr := findAlternative(t, "workerd"), freeAddrs(t, 1)[0]
+func (t *trial) startWorkerd() webService {
+	program, addr := t.findAlternative("workerd"), freeport.Addr(t)
+	t.uses("workerd", t.versionOf(program))
 	config, err := filepath.Abs("testdata/workerd/wrangler.json")
 	must(t, err)
 	// Each object has several open files. Go raises the limit on those only for itself.
 	const raised = `ulimit -n "$(ulimit -Hn)" && exec "$@"`
-	server := run(t, exec.Command("sh", "-c", raised, "sh", program, "serve", config, "-s", "http="+addr, "--data-dir", t.TempDir()))
-	b = newHTTPBank(t, ownRoutes, addr)
-	awaitBank(t, server, b, func(context.Context) error { return nil })
-	return "workerd " + versionOf(t, program), b
+	server := t.start(exec.Command("sh", "-c", raised, "sh", program, "serve", config, "-s", "http="+addr, "--data-dir", t.TempDir()), "")
+	b := t.overHTTP(ownRoutes, addr)
+	t.awaitBank(server, b)
+	return webService{system{"workerd", figures.CPUOf(server.PID())}, b}
 }
 
 // restateConfig differs from the defaults only in its addresses and in telemetry.
@@ -146,30 +102,70 @@ bind-address = "%[3]s"
 advertised-address = "http://%[3]s/"
 `
 
-func startRestate(t *testing.T) (name string, b httpBank) {
-	t.Helper()
-	if !isolated(t) {
-		testservice.Lacking(t, "network namespace", "Restate asks the internet for updates, so it runs only if loopback is the only network")
+func (t *trial) startRestate() webService {
+	networks, err := net.Interfaces()
+	must(t, err)
+	if slices.ContainsFunc(networks, func(i net.Interface) bool { return i.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp }) {
+		t.Fatal("Restate asks the internet for updates, so it runs only if loopback is the only network")
 	}
-	program, dir, addrs := findAlternative(t, "restate-server"), t.TempDir(), freeAddrs(t, 4)
-	admin, ingress, service := addrs[1], addrs[2], addrs[3]
+	program, dir := t.findAlternative("restate-server"), t.TempDir()
+	t.uses("Restate", t.versionOf(program))
+	admin, ingress, service := freeport.Addr(t), freeport.Addr(t), freeport.Addr(t)
 	config := filepath.Join(dir, "restate.toml")
-	must(t, os.WriteFile(config, fmt.Appendf(nil, restateConfig, addrs[0], admin, ingress), 0o600))
-	run(t, exec.Command(findAlternative(t, "restatebank"), service))
-	server := run(t, exec.Command(program, "--no-logo", "--config-file", config, "--base-dir", filepath.Join(dir, "data")))
-	b = newHTTPBank(t, restateRoutes, ingress)
-	operator := newHTTPBank(t, routes{}, admin)
-	awaitBank(t, server, b, func(ctx context.Context) error {
+	must(t, os.WriteFile(config, fmt.Appendf(nil, restateConfig, freeport.Addr(t), admin, ingress), 0o600))
+	handlers := t.start(exec.Command(t.findAlternative("restatebank"), service), "")
+	server := t.start(exec.Command(program, "--no-logo", "--config-file", config, "--base-dir", filepath.Join(dir, "data")), "")
+	operator := t.overHTTP(routes{}, admin)
+	t.await(server, func(ctx context.Context) error {
 		_, err := operator.post(ctx, "/deployments", "", fmt.Sprintf(`{"uri":"http://%s"}`, service))
 		return err
 	})
-	return "Restate " + versionOf(t, program), b
+	b := t.overHTTP(restateRoutes, ingress)
+	t.awaitBank(server, b)
+	return webService{system{"Restate", figures.CPUOf(server.PID(), handlers.PID())}, b}
 }
 
-// isolated reports whether loopback is the only network that is up.
-func isolated(t *testing.T) bool {
-	t.Helper()
-	all, err := net.Interfaces()
-	must(t, err)
-	return !slices.ContainsFunc(all, func(i net.Interface) bool { return i.Flags&(net.FlagUp|net.FlagLoopback) == net.FlagUp })
+const stepsPath = "/Steps/Run"
+
+// startSteps starts a program that serves the workflow, and whose last two arguments are its address and its store.
+func (t *trial) startSteps(name string, cmd *exec.Cmd, store string) webService {
+	addr := freeport.Addr(t)
+	cmd.Args = append(cmd.Args, addr, store)
+	server := t.start(cmd, "")
+	web := t.overHTTP(routes{}, addr)
+	t.await(server, func(ctx context.Context) error { return runWorkflow(ctx, web, 0) })
+	return webService{system{name, figures.CPUOf(server.PID())}, web}
+}
+
+// runSteps embeds a node, and serves a workflow of three steps at stepsPath.
+func runSteps(addr, dir string) error {
+	machine.TuneGC()
+	steps, next := workflow.New[int64, int64]("Steps"), workflow.NewStep[int64, int64]("Next")
+	kind := steps.Kind(func(w *workflow.Run, n int64) (_ int64, err error) {
+		for i := 0; i < 3 && err == nil; i++ {
+			n, err = next.Do(w.Scope(i), n)
+		}
+		return n, err
+	}, workflow.OnStep(next, func(_ *workflow.Attempt, n int64) (int64, error) { return n + 1, nil }))
+	node, err := quern.Open(context.Background(), quern.Config{DataDir: dir, Kinds: []*grains.Kind{kind}, Strict: true})
+	if err != nil {
+		return err
+	}
+	mux := http.NewServeMux()
+	handle(mux, stepsPath, func(ctx context.Context, id, _ string, n int64) (int64, error) {
+		if _, err := steps.Start.Call(ctx, node, id, n); err != nil {
+			return 0, err
+		}
+		return steps.Wait(ctx, node, id)
+	})
+	return http.ListenAndServe(addr, mux)
+}
+
+// runWorkflow runs the workflow on a server, and checks its result.
+func runWorkflow(ctx context.Context, server httpBank, id uint64) error {
+	reply, err := server.post(ctx, stepsPath, strconv.FormatUint(id, 36), "4")
+	if err == nil && strings.TrimSpace(string(reply)) != "7" {
+		return fmt.Errorf("the workflow has returned %q, want 7", reply)
+	}
+	return err
 }

@@ -1,12 +1,10 @@
-//go:build long
+//go:build long && linux
 
 package peers
 
 import (
 	"context"
-	"fmt"
 	"slices"
-	"testing"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgxpool"
@@ -14,7 +12,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
 // A bank keeps accounts in some system. Each write has an ID, with which the system must be able to recognize
@@ -64,12 +61,8 @@ func (b grainBank) balance(ctx context.Context, account string) (int64, error) {
 	return readBalance.Call(ctx, b.to, account, struct{}{})
 }
 
-// sqlBank has a row for each account, and a row for each ID. If it is tuned, a write takes one round trip.
-// Otherwise each statement takes one, and so do the start and the end of the transaction.
-type sqlBank struct {
-	pool  *pgxpool.Pool
-	tuned bool
-}
+// sqlBank has a row for each account, and a row for each ID. A write takes one round trip.
+type sqlBank struct{ pool *pgxpool.Pool }
 
 const (
 	bankSchema = `CREATE TABLE accounts (name text PRIMARY KEY, cents bigint NOT NULL CHECK (cents >= 0));
@@ -83,60 +76,10 @@ func keepingResult(statement string) string {
 	return `WITH changed AS (` + statement + `) INSERT INTO results SELECT $3, cents FROM changed`
 }
 
-// defaultBuffers restores PostgreSQL's default, which is more than the servers of other tests get.
-const defaultBuffers = "shared_buffers=128MB"
-
-// startPostgres starts a server with default settings, and returns its name and a function that returns the URL of
-// a new schema with the bank's tables.
-func startPostgres(t *testing.T) (name string, newSchema func(name string) string) {
-	t.Helper()
-	server := testservice.Postgres(t, defaultBuffers)
-	conn, err := pgx.Connect(t.Context(), server.URL())
-	must(t, err)
-	t.Cleanup(func() { _ = conn.Close(context.WithoutCancel(t.Context())) })
-	var major int
-	must(t, conn.QueryRow(t.Context(), `SELECT current_setting('server_version_num')::int / 10000`).Scan(&major))
-	return fmt.Sprintf("PostgreSQL %d", major), func(name string) string {
-		_, err := conn.Exec(t.Context(), "CREATE SCHEMA "+name+"; SET search_path = "+name+"; "+bankSchema)
-		must(t, err)
-		return server.URL("search_path=" + name)
-	}
-}
-
-// tunedConnections is the size of a tuned pool. That of pgx is 4 on a small machine.
-const tunedConnections = 32
-
-func openSQLBank(ctx context.Context, url string, tuned bool) (sqlBank, error) {
-	config, err := pgxpool.ParseConfig(url)
-	if err != nil {
-		return sqlBank{}, err
-	}
-	if tuned {
-		config.MaxConns = tunedConnections
-	}
-	pool, err := pgxpool.NewWithConfig(ctx, config)
-	return sqlBank{pool, tuned}, err
-}
-
-// run runs statements in one transaction.
-func (b sqlBank) run(ctx context.Context, statements *pgx.Batch) error {
-	if b.tuned {
-		return b.pool.SendBatch(ctx, statements).Close()
-	}
-	return pgx.BeginFunc(ctx, b.pool, func(tx pgx.Tx) error {
-		for _, s := range statements.QueuedQueries {
-			if _, err := tx.Exec(ctx, s.SQL, s.Arguments...); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-}
-
 func (b sqlBank) deposit(ctx context.Context, id, account string, cents int64) error {
 	var batch pgx.Batch
 	batch.Queue(keepingResult(upsertAccount), account, cents, id)
-	return b.run(ctx, &batch)
+	return b.pool.SendBatch(ctx, &batch).Close()
 }
 
 func (b sqlBank) transfer(ctx context.Context, id, from, to string, cents int64) error {
@@ -146,7 +89,7 @@ func (b sqlBank) transfer(ctx context.Context, id, from, to string, cents int64)
 	if to < from { // locking the rows in one order prevents deadlocks
 		slices.Reverse(batch.QueuedQueries)
 	}
-	return b.run(ctx, &batch)
+	return b.pool.SendBatch(ctx, &batch).Close()
 }
 
 func (b sqlBank) balance(ctx context.Context, account string) (cents int64, err error) {

@@ -1,4 +1,4 @@
-//go:build long
+//go:build long && linux
 
 package peers
 
@@ -6,14 +6,13 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
-	"log"
 	"net"
 	"net/http"
 	"strconv"
 	"strings"
-	"testing"
 	"time"
 )
 
@@ -30,7 +29,7 @@ type routes struct {
 	transfer func(id, from, to string, cents int64) (path, body string)
 }
 
-// ownRoutes are served by serveBank, and by the bank on workerd.
+// ownRoutes are served by bankHandler, and by the bank on workerd.
 var ownRoutes = routes{
 	account: func(account, method string) string { return "/Account/" + method + "?key=" + account },
 	transfer: func(_, from, to string, cents int64) (string, string) {
@@ -52,15 +51,14 @@ var quernRoutes = routes{
 	},
 }
 
-// newHTTPBank returns a bank whose connections are spread over the given addresses.
-func newHTTPBank(t *testing.T, r routes, addrs ...string) httpBank {
-	t.Helper()
-	b := httpBank{r, make(chan *httpConn, overLoopback)}
-	for i := range overLoopback {
+// overHTTP returns a bank whose connections are spread over the given addresses.
+func (t *trial) overHTTP(r routes, addrs ...string) httpBank {
+	b := httpBank{r, make(chan *httpConn, callers)}
+	for i := range callers {
 		b.idle <- &httpConn{addr: addrs[i%len(addrs)]}
 	}
 	t.Cleanup(func() {
-		for range overLoopback {
+		for range callers {
 			(<-b.idle).close()
 		}
 	})
@@ -91,16 +89,26 @@ func (b httpBank) post(ctx context.Context, path, id, body string) ([]byte, erro
 	if id != "" {
 		headers += "Idempotency-Key: " + id + "\r\n"
 	}
-	return b.postWith(ctx, path, headers, body)
-}
-
-// postWith is like post, but takes the lines of the headers.
-func (b httpBank) postWith(ctx context.Context, path, headers, body string) ([]byte, error) {
 	c := <-b.idle
 	defer func() { b.idle <- c }()
 	const format = "POST %s HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n%s\r\n%s"
-	return c.exchange(ctx, fmt.Appendf(nil, format, path, len(body), headers, body))
+	request := fmt.Appendf(nil, format, path, len(body), headers, body)
+	for attempt := 1; ; attempt++ {
+		reply, err := c.exchange(ctx, request)
+		if !errors.Is(err, errUnavailable) || attempt == attempts {
+			return reply, err
+		}
+		time.Sleep(retryPause)
+	}
 }
+
+// Like the Go client, the callers over HTTP and gRPC repeat a request while its server is unavailable.
+const (
+	attempts   = 5
+	retryPause = 200 * time.Millisecond
+)
+
+var errUnavailable = errors.New("the server is unavailable")
 
 // httpConn is a connection that is opened on demand.
 type httpConn struct {
@@ -130,8 +138,12 @@ func (c *httpConn) exchange(ctx context.Context, request []byte) (body []byte, e
 		return nil, err
 	}
 	defer func() { _ = response.Body.Close() }()
-	if body, err = io.ReadAll(response.Body); err == nil && response.StatusCode >= http.StatusMultipleChoices {
-		err = fmt.Errorf("%s: %s", response.Status, body)
+	body, err = io.ReadAll(response.Body)
+	switch {
+	case response.StatusCode == http.StatusServiceUnavailable:
+		return nil, fmt.Errorf("%w: %s", errUnavailable, body)
+	case response.StatusCode >= http.StatusMultipleChoices:
+		return nil, fmt.Errorf("%s: %s", response.Status, body)
 	}
 	return body, err
 }
@@ -142,8 +154,8 @@ func (c *httpConn) close() {
 	}
 }
 
-// serveBank prints an address, and serves a bank there with ownRoutes until the process is killed.
-func serveBank(b bank) {
+// bankHandler serves a bank with ownRoutes.
+func bankHandler(b bank) http.Handler {
 	type transfer struct {
 		From, To string
 		Cents    int64
@@ -158,13 +170,7 @@ func serveBank(b bank) {
 	handle(mux, "/Bank/Transfer", func(ctx context.Context, id, _ string, t transfer) (int64, error) {
 		return 0, b.transfer(ctx, id, t.From, t.To, t.Cents)
 	})
-	listener, err := new(net.ListenConfig).Listen(context.Background(), "tcp", "127.0.0.1:0")
-	if err != nil {
-		log.Fatal(err)
-	}
-	fmt.Println(listener.Addr())
-	server := &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute}
-	log.Fatal(server.Serve(listener))
+	return mux
 }
 
 func handle[In any](mux *http.ServeMux, path string, do func(ctx context.Context, id, key string, in In) (int64, error)) {

@@ -5,10 +5,6 @@ package peers
 import (
 	"context"
 	"errors"
-	"fmt"
-	"math/rand/v2"
-	"strconv"
-	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -28,29 +24,6 @@ type Locks interface {
 	// Give releases the lock that the caller took. It returns false if the caller no longer holds
 	// the lock.
 	Give(ctx context.Context, caller int, key string) (bool, error)
-}
-
-// ErrLock means that a caller failed to acquire a lock or lost a lock, although no other caller
-// uses that lock.
-var ErrLock = errors.New("peers: a caller failed to acquire or keep a lock that no other caller uses")
-
-// LoadLocks runs a closed loop in which each caller acquires and releases a random lock from its
-// own share of the keys. LoadLocks returns the cycles per second.
-func LoadLocks(locks Locks, callers int, keys []string, d time.Duration) (float64, error) {
-	return loop(callers, d, func(chance *rand.Rand, caller int) func() (int, error) {
-		share := (len(keys) - caller + callers - 1) / callers
-		return func() (int, error) {
-			key := keys[caller+callers*chance.IntN(share)]
-			held, err := locks.Take(context.Background(), caller, key)
-			if err == nil && held {
-				held, err = locks.Give(context.Background(), caller, key)
-			}
-			if err == nil && !held {
-				err = fmt.Errorf("%w: %s of caller %d", ErrLock, key, caller)
-			}
-			return 1, err
-		}
-	})
 }
 
 // QuernLocks implements Locks with Quern. One request acquires a lock, with a new owner and a
@@ -81,47 +54,4 @@ func (l *QuernLocks) Give(ctx context.Context, caller int, key string) (bool, er
 		return false, nil
 	}
 	return err == nil, err
-}
-
-// LoadHandOver makes callers wait for one lock, acquire it and release it, until d has passed.
-// LoadHandOver returns the handovers per second. A handover is a grant to any caller other than
-// the previous holder.
-func LoadHandOver(to handles.Invoker, waiters int, key string, d time.Duration) (float64, error) {
-	var seen witness
-	lock := handles.NewLock(to, key)
-	return loop(waiters, d, func(_ *rand.Rand, caller int) func() (int, error) {
-		o := handles.LockOptions{Owner: "waiter-" + strconv.Itoa(caller), Wait: time.Minute}
-		return func() (int, error) {
-			g, err := lock.Grant(context.Background(), o)
-			if err == nil && !g.Held {
-				err = fmt.Errorf("peers: %s was not handed over within %v", key, o.Wait)
-			}
-			if err != nil {
-				return 0, err
-			}
-			handed, err := seen.enter(int64(caller)+1, g.Token)
-			if err != nil {
-				return 0, err
-			}
-			return handed, lock.Release(context.Background(), g.Token)
-		}
-	})
-}
-
-// A witness tracks the grants of one lock. Only the lock's holder writes to the witness.
-type witness struct {
-	holder atomic.Int64
-	token  atomic.Uint64
-}
-
-// enter checks a grant's token. The result is 1 if the grant is a handover, and 0 if the lock
-// returned to its previous holder.
-func (w *witness) enter(holder int64, token uint64) (int, error) {
-	if last := w.token.Swap(token); token <= last {
-		return 0, fmt.Errorf("peers: the token %d was granted after %d", token, last)
-	}
-	if w.holder.Swap(holder) == holder {
-		return 0, nil
-	}
-	return 1, nil
 }

@@ -1,58 +1,81 @@
-//go:build long
+//go:build long && linux
 
 package peers
 
 import (
-	"bufio"
 	"context"
-	"errors"
-	"strings"
-	"testing"
-	"time"
+	"fmt"
+	"math/rand/v2"
+	"os/exec"
 
-	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/bench/peers/figures"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/freeport"
+	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 )
 
-// TestLocks checks that each system's locks are exclusive. Without exclusive locks, the comparison
-// would be meaningless.
-func TestLocks(t *testing.T) {
-	t.Parallel()
-	const callers = 2
-	for name, open := range map[string]func(t *testing.T) Locks{
-		"quern": func(t *testing.T) Locks {
-			t.Helper()
-			return NewQuernLocks(openNode(t, 0), callers)
-		},
-		"redis": func(t *testing.T) Locks {
-			t.Helper()
-			return redisLocks(t, callers)
-		},
-		"etcd": func(t *testing.T) Locks {
-			t.Helper()
-			return etcdLocks(t, callers)
-		},
-		"consul": func(t *testing.T) Locks {
-			t.Helper()
-			l, err := NewConsulLocks(t.Context(), testservice.Consul(t, consulproc.Options{}).Addr(), callers)
-			if err != nil {
-				t.Fatal(err)
+// measureLocks lets each caller acquire and release locks that no other caller uses, on one durable server.
+func measureLocks(t *trial) {
+	const locksOfCaller = 16
+	ctx, keys := t.Context(), numbered("lock:", callers*locksOfCaller)
+	var contenders []figures.Contender
+	add := func(s system, locks Locks) {
+		t.checkLocks(s.name, locks)
+		contenders = append(contenders, s.doing(func(caller int, chance *rand.Rand) (int, error) {
+			key := keys[caller*locksOfCaller+chance.IntN(locksOfCaller)]
+			held, err := locks.Take(ctx, caller, key)
+			if err == nil && held {
+				held, err = locks.Give(ctx, caller, key)
 			}
-			t.Cleanup(l.Close)
-			return l
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			checkLocks(t, open(t))
-		})
+			if err == nil && !held {
+				err = fmt.Errorf("the only caller of %s failed to acquire or keep it", key)
+			}
+			return 1, err
+		}))
 	}
+	add(t.startRedis(Always))
+	add(t.startEtcd())
+	add(t.startConsul())
+	node := t.startNode()
+	add(node.system, NewQuernLocks(node.client, callers))
+	t.compare(figures.Load{Table: "counters", Name: "locks"}, contenders...)
 }
 
-// checkLocks makes two callers take turns with one lock, and then use several locks concurrently.
-func checkLocks(t *testing.T, locks Locks) {
-	t.Helper()
+func (t *trial) startEtcd() (system, Locks) {
+	program, err := nodeproc.Find("etcd", "etcd")
+	if err != nil {
+		testservice.Lacking(t, "etcd", "`make etcd` fetches it")
+	}
+	t.uses("etcd", t.versionOf(program))
+	addr, peer := freeport.Addr(t), "http://"+freeport.Addr(t)
+	server := t.start(exec.Command(program, "--data-dir", t.TempDir(), "--log-level", "error", "--logger", "zap",
+		"--listen-client-urls", "http://"+addr, "--advertise-client-urls", "http://"+addr,
+		"--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", "default="+peer), "")
+	etcd := &Etcd{t.dial(addr)}
+	var locks Locks
+	t.await(server, func(ctx context.Context) (err error) {
+		locks, err = etcd.Locks(ctx, callers)
+		return err
+	})
+	return system{"etcd", figures.CPUOf(server.PID())}, locks
+}
+
+func (t *trial) startConsul() (system, Locks) {
+	agent := testservice.Consul(t, consulproc.Options{Dir: t.TempDir()})
+	program, err := consulproc.Find()
+	must(t, err)
+	version, _, _, err := consulproc.Version(t.Context(), program)
+	must(t, err)
+	t.uses("Consul", version)
+	locks, err := NewConsulLocks(t.Context(), agent.Addr(), callers)
+	must(t, err)
+	t.Cleanup(locks.Close)
+	return system{"Consul", figures.CPUOf(agent.PID())}, locks
+}
+
+// checkLocks makes two callers take turns with one lock. Without exclusive locks, the comparison would be meaningless.
+func (t *trial) checkLocks(name string, locks Locks) {
 	for i, step := range []struct {
 		do     func(context.Context, int, string) (bool, error)
 		caller int
@@ -70,115 +93,7 @@ func checkLocks(t *testing.T, locks Locks) {
 	} {
 		got, err := step.do(t.Context(), step.caller, "turns")
 		if err != nil || got != step.want {
-			t.Errorf("step %d: got %v and %v, want %v", i, got, err, step.want)
+			t.Fatalf("%s, step %d: got %v and %v, want %v", name, i, got, err, step.want)
 		}
 	}
-	loads(t, func(round time.Duration) (float64, error) { return LoadLocks(locks, 2, Keys("own", 5), round) })
-	if held, err := locks.Take(t.Context(), 1, "own0"); err != nil || !held {
-		t.Fatal(held, err)
-	}
-	if _, err := LoadLocks(locks, 1, Keys("own", 1), time.Second); !errors.Is(err, ErrLock) {
-		t.Errorf("a load on a lock that is taken: %v", err)
-	}
-}
-
-func TestHandOver(t *testing.T) {
-	t.Parallel()
-	node := openNode(t, 0)
-	loads(t, func(round time.Duration) (float64, error) { return LoadHandOver(node, 8, "one", round) })
-}
-
-// TestWitness checks that the witness counts handovers, and detects a token that does not
-// increase.
-func TestWitness(t *testing.T) {
-	t.Parallel()
-	var w witness
-	for i, grant := range []struct {
-		holder int64
-		token  uint64
-		handed int
-		bad    bool
-	}{
-		{1, 5, 1, false},
-		{1, 6, 0, false},
-		{2, 7, 1, false},
-		{1, 7, 0, true},
-	} {
-		handed, err := w.enter(grant.holder, grant.token)
-		if handed != grant.handed || (err != nil) != grant.bad {
-			t.Errorf("grant %d: got %d and %v", i, handed, err)
-		}
-	}
-}
-
-func TestReadRedis(t *testing.T) {
-	t.Parallel()
-	for in, want := range map[string]string{
-		"+OK\r\n": "OK", ":1\r\n": "1", "$-1\r\n": "", "$0\r\n\r\n": "", "$4\r\na\r\nb\r\n": "a\r\nb",
-		"-ERR no\r\n": "ERR no", "%1\r\n": "unexpected", "\r\n": "an empty", "$4\r\nab": "EOF", "$x\r\n": "invalid", "": "EOF",
-	} {
-		got, err := readRedis(bufio.NewReader(strings.NewReader(in)))
-		if err != nil {
-			if got = err.Error(); !strings.Contains(got, want) {
-				t.Errorf("%q: %v, want %q", in, err, want)
-			}
-			continue
-		}
-		if got != want {
-			t.Errorf("%q: got %q, want %q", in, got, want)
-		}
-	}
-}
-
-// openNode opens an in-process node with the memory store and the benchmarks' kinds. The node is
-// closed when the test ends. A resident limit of 0 selects the default.
-func openNode(tb testing.TB, residentLimit int) *quern.Node {
-	tb.Helper()
-	node, err := quern.Open(tb.Context(), quern.Config{Store: quern.StoreMemory, Kinds: kinds(), ResidentLimit: residentLimit})
-	if err != nil {
-		tb.Fatal(err)
-	}
-	tb.Cleanup(func() {
-		if err := node.Close(context.WithoutCancel(tb.Context())); err != nil {
-			tb.Error(err)
-		}
-	})
-	return node
-}
-
-func redisLocks(t *testing.T, callers int) Locks {
-	t.Helper()
-	redis, err := StartRedis(t.Context(), NoFile)
-	if errors.Is(err, ErrNoRedis) {
-		testservice.Lacking(t, "redis", "not installed; a peer to measure only, `make redis` fetches it")
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(redis.Close)
-	testservice.Used(t, "redis", redis.Version)
-	l, err := redis.Locks(t.Context(), callers)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(l.Close)
-	return l
-}
-
-func etcdLocks(t *testing.T, callers int) Locks {
-	t.Helper()
-	etcd, err := StartEtcd(t.Context(), 1)
-	if errors.Is(err, ErrNoEtcd) {
-		testservice.Lacking(t, "etcd", "not installed; a peer to measure only, `make etcd` fetches it")
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(etcd.Close)
-	testservice.Used(t, "etcd", etcd.Version)
-	l, err := etcd.Locks(t.Context(), callers)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return l
 }

@@ -16,7 +16,6 @@ var tables = map[string]func(*source) (string, error){
 	"methods":         methodTable,
 	"metrics":         metricTable,
 	"promised":        promisedList,
-	"ratios":          ratioTable,
 	"settings":        settingTable,
 }
 

@@ -18,9 +18,9 @@ import (
 // releaseScript deletes a lock only if the lock still has the caller's token.
 const releaseScript = `if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) end return 0`
 
-// RedisLocks implements Locks with the usual Redis pattern: SET NX PX with a unique token, and a
+// RedisClient implements Locks with the usual Redis pattern: SET NX PX with a unique token, and a
 // script that compares and deletes. Each caller has its own connection.
-type RedisLocks struct {
+type RedisClient struct {
 	callers []*redisCaller
 	script  string // the digest of releaseScript
 }
@@ -33,9 +33,9 @@ type redisCaller struct {
 	taken  int // counts the calls to Take, to make each token unique
 }
 
-// Locks opens a connection for each caller. The result must be closed.
-func (r *Redis) Locks(ctx context.Context, callers int) (*RedisLocks, error) {
-	l := &RedisLocks{}
+// Connect opens a connection for each caller. The result must be closed.
+func (r *Redis) Connect(ctx context.Context, callers int) (*RedisClient, error) {
+	l := &RedisClient{}
 	var d net.Dialer
 	for i := range callers {
 		conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort("127.0.0.1", r.port))
@@ -54,7 +54,7 @@ func (r *Redis) Locks(ctx context.Context, callers int) (*RedisLocks, error) {
 }
 
 // Take implements Locks.
-func (l *RedisLocks) Take(_ context.Context, caller int, key string) (bool, error) {
+func (l *RedisClient) Take(_ context.Context, caller int, key string) (bool, error) {
 	c := l.callers[caller]
 	c.taken++
 	answer, err := c.do("SET", key, c.token(), "NX", "PX", strconv.FormatInt(handles.DefaultLockTTL.Milliseconds(), 10))
@@ -62,14 +62,24 @@ func (l *RedisLocks) Take(_ context.Context, caller int, key string) (bool, erro
 }
 
 // Give implements Locks.
-func (l *RedisLocks) Give(_ context.Context, caller int, key string) (bool, error) {
+func (l *RedisClient) Give(_ context.Context, caller int, key string) (bool, error) {
 	c := l.callers[caller]
 	answer, err := c.do("EVALSHA", l.script, "1", key, c.token())
 	return answer == "1", err
 }
 
+// Incr sends INCR for n keys at once, and waits for all replies.
+func (l *RedisClient) Incr(caller, n int, nextKey func() string) error {
+	c := l.callers[caller]
+	for range n {
+		c.queue("INCR", nextKey())
+	}
+	_, err := c.exchange(n)
+	return err
+}
+
 // Close closes the connections.
-func (l *RedisLocks) Close() {
+func (l *RedisClient) Close() {
 	for _, c := range l.callers {
 		_ = c.conn.Close() // no calls are in flight
 	}
@@ -77,20 +87,29 @@ func (l *RedisLocks) Close() {
 
 func (c *redisCaller) token() string { return c.prefix + strconv.Itoa(c.taken) }
 
-// The method named "do" sends a command and returns its reply as text. A nil reply is returned as
-// "".
+// do sends a command and returns its reply as text. A nil reply is returned as "".
 func (c *redisCaller) do(args ...string) (string, error) {
-	c.out = fmt.Appendf(c.out[:0], "*%d\r\n", len(args))
+	c.queue(args...)
+	return c.exchange(1)
+}
+
+func (c *redisCaller) queue(args ...string) {
+	c.out = append(strconv.AppendInt(append(c.out, '*'), int64(len(args)), 10), "\r\n"...)
 	for _, arg := range args {
 		c.out = append(strconv.AppendInt(append(c.out, '$'), int64(len(arg)), 10), "\r\n"...)
 		c.out = append(append(c.out, arg...), "\r\n"...)
 	}
-	if _, err := c.conn.Write(c.out); err != nil {
-		return "", fmt.Errorf("peers: redis: %w", err)
+}
+
+// exchange sends the n queued commands, and returns the last reply.
+func (c *redisCaller) exchange(n int) (answer string, err error) {
+	_, err = c.conn.Write(c.out)
+	c.out = c.out[:0]
+	for i := 0; i < n && err == nil; i++ {
+		answer, err = readRedis(c.in)
 	}
-	answer, err := readRedis(c.in)
 	if err != nil {
-		return "", fmt.Errorf("peers: redis: %s: %w", args[0], err)
+		return "", fmt.Errorf("peers: redis: %w", err)
 	}
 	return answer, nil
 }

@@ -1,0 +1,150 @@
+//go:build long && linux
+
+package peers
+
+import (
+	"cmp"
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/bench/peers/figures"
+)
+
+var (
+	commit   = flag.String("commit", "", "measure all parts as the figures of this commit; scripts/figures.sh sets it")
+	rehearse = flag.Int("rehearse", 0, "divide times and sizes by this number, accept a busy machine, and write the pages beside the results")
+)
+
+const (
+	root = "../.."
+	// callers is the number of concurrent requests in most loads.
+	callers = 64
+)
+
+var parts = []struct {
+	name    string
+	measure func(*trial)
+	// privileged is set if the part needs a control group or a network namespace.
+	privileged bool
+}{
+	{"ycsb", measureYCSB, true},
+	{"bank", measureBank, false},
+	{"tpcc", measureTPCC, false},
+	{"alternatives", measureAlternatives, true},
+	{"counters", measureCounters, false},
+	{"locks", measureLocks, false},
+}
+
+var headline = figures.Headline{
+	Table: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", "transfers, Go client", tpccLoad, ycsbA, ycsbC, ycsbE, ycsbTaggedE},
+	Chart: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", ycsbA},
+}
+
+// TestFigures measures the parts that bench/results lacks for the commit, and then publishes all parts. Without a
+// commit, it only checks that the unprivileged parts work.
+func TestFigures(t *testing.T) {
+	if *rehearse < 0 || *rehearse > 100 {
+		t.Fatalf("-rehearse=%d is not between 0 and 100", *rehearse)
+	}
+	results, pages, divisor := filepath.Join(root, "bench/results", *commit), root, *rehearse
+	if *commit == "" {
+		results, divisor = t.TempDir(), 100
+	}
+	meter := figures.Meter{Rounds: 3, Turn: time.Second, Watch: figures.WatchMachine}
+	if divisor > 0 {
+		results = filepath.Join(results, "rehearsal")
+		pages = results
+		meter.Turn /= time.Duration(divisor)
+		meter.Watch = func() func() error { return func() error { return nil } }
+	}
+	must(t, os.MkdirAll(results, 0o755))
+	setup := figures.Setup{Commit: *commit, Machine: figures.Machine(), Rounds: meter.Rounds, Turn: meter.Turn}
+
+	var done []figures.Part
+	var missing []string
+	for _, p := range parts {
+		if p.privileged && *commit == "" {
+			continue
+		}
+		path := filepath.Join(results, p.name+".json")
+		if _, ok := figures.Saved(path, setup); !ok {
+			t.Run(p.name, func(t *testing.T) {
+				trial := &trial{T: t, meter: meter, divisor: max(divisor, 1), part: figures.Part{Setup: setup}}
+				p.measure(trial)
+				must(t, trial.part.Save(path))
+			})
+		}
+		if part, ok := figures.Saved(path, setup); ok {
+			done = append(done, part)
+		} else {
+			missing = append(missing, p.name)
+		}
+	}
+	if *commit == "" {
+		return
+	}
+	if len(missing) > 0 {
+		t.Fatalf("nothing is published, because the parts %v are missing; the next run measures only those", missing)
+	}
+	must(t, figures.Publish(root, pages, headline, done))
+}
+
+// A trial is the test that measures one part. Each failure must be fatal, so that the part is not saved.
+type trial struct {
+	*testing.T
+
+	meter   figures.Meter
+	divisor int // of the sizes of stores; 1 except in a rehearsal
+	part    figures.Part
+}
+
+// compare measures a load, and adds the result to the part.
+func (t *trial) compare(load figures.Load, contenders ...figures.Contender) {
+	load.Callers = cmp.Or(load.Callers, callers)
+	c, err := t.meter.Compare(load, contenders...)
+	must(t, err)
+	t.part.Comparisons = append(t.part.Comparisons, c)
+	fmt.Fprintln(t.Output(), figures.Tables([]figures.Comparison{c})[load.Table])
+}
+
+// uses records the version of a peer, which is the first number in a text.
+func (t *trial) uses(peer, text string) {
+	t.part.Versions = append(t.part.Versions, peer+" "+regexp.MustCompile(`\d[\d.-]+`).FindString(text))
+}
+
+// inParallel calls do for each number below n, on several goroutines.
+func (t *trial) inParallel(goroutines, n int, do func(i int) error) {
+	failures := make([]error, goroutines)
+	var all sync.WaitGroup
+	for g := range goroutines {
+		all.Go(func() {
+			for i := g; i < n && failures[g] == nil; i += goroutines {
+				failures[g] = do(i)
+			}
+		})
+	}
+	all.Wait()
+	must(t, cmp.Or(failures...))
+}
+
+func must(tb testing.TB, err error) {
+	tb.Helper()
+	if err != nil {
+		tb.Fatal(err)
+	}
+}
+
+// numbered returns n keys with a common prefix.
+func numbered(prefix string, n int) []string {
+	keys := make([]string, n)
+	for i := range keys {
+		keys[i] = fmt.Sprintf("%s%d", prefix, i)
+	}
+	return keys
+}
