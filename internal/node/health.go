@@ -152,6 +152,9 @@ func (n *Node) storeFacts() health.StoreFacts {
 		facts.HasDisk = true
 		facts.Room = s.Room()
 	}
+	if s, ok := n.store.(throttledStore); ok {
+		facts.Backlog, facts.Throttled = s.Backlog(), s.Throttled()
+	}
 	if n.member != nil && n.member.replica != nil {
 		why := n.member.replica.Failing()
 		facts.Away = why != nil
@@ -168,4 +171,10 @@ func (n *Node) Diagnose(ctx context.Context, in *quernv1.MaintenanceServiceDiagn
 	c.Shards = n.info.Shards
 	c.BackupDir = n.backupTarget.String()
 	return health.Diagnose(ctx, in.GetProfileSeconds(), c.Metrics, n.log, c.settings())
+}
+
+// A throttledStore delays commits while its compactions are behind.
+type throttledStore interface {
+	Backlog() int64
+	Throttled() float64
 }

@@ -15,7 +15,8 @@ import (
 
 // Commit appends the batches to the journal, in a single frame if the batches fit in one. Commit
 // syncs the journal and then makes the batches visible to readers. Once the append has begun, ctx
-// is ignored, so a disk that hangs blocks the call.
+// is ignored, so a disk that hangs blocks the call. While compactions are behind, Commit first waits in
+// proportion to the size of the batches.
 //
 // A Fenced verdict carries ErrFenced, and an Unclear verdict carries ErrBroken. A Refused verdict
 // carries ErrClosed, ErrBroken, ErrDiskFull, ErrGrow, ErrBehind, ErrTooLarge, ErrShard,
@@ -27,6 +28,7 @@ func (s *Store) Commit(ctx context.Context, batches []storage.Batch) []storage.V
 		use = files.ForDeletions
 		s.space.DropBallast()
 	}
+	s.commits.Admit(batches, ctx.Done())
 	g, err := s.lockWrite(ctx, 2*s.o.TailBytes)
 	if err != nil {
 		return s.refuse(verdicts, err)

@@ -55,6 +55,7 @@ func newGeneration(s *Store) *generation {
 		},
 		Parts:      g.parts(),
 		Checkpoint: s.early,
+		TailBytes:  s.o.TailBytes,
 		Written:    s.o.hooks.written,
 	}
 	if s.o.hooks.dropBeforeFlush {

@@ -36,7 +36,13 @@ func (s *Store) registerGauges() {
 		}
 		return 0
 	}
-	for name, value := range map[string]func() float64{"quern_store_free_bytes": s.Room, "quern_store_damaged": damaged} {
+	gauges := map[string]func() float64{
+		"quern_store_free_bytes":               s.Room,
+		"quern_store_damaged":                  damaged,
+		"quern_store_compaction_backlog_bytes": func() float64 { return float64(s.Backlog()) },
+		"quern_store_throttled_ratio":          s.Throttled,
+	}
+	for name, value := range gauges {
 		s.o.Metrics.UnregisterMetric(name) // an earlier store may have registered the gauge in this set
 		s.o.Metrics.NewGauge(name, value)
 	}

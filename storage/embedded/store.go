@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
 	"github.com/quern-io/quern/storage/internal/states"
+	"github.com/quern-io/quern/storage/internal/throttle"
 )
 
 // Store is a [storage.Store] in a local directory. All methods may be called concurrently, except
@@ -36,6 +37,8 @@ type Store struct {
 	snapshots chan struct{}
 
 	kept keptLog
+
+	commits throttle.Throttle
 
 	// The channels broken and early each hold at most one signal for the supervisor; see states.Options.Checkpoint.
 	broken, early chan struct{}
@@ -108,6 +111,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 		s.retiring.Wait()
 		return nil, errors.Join(fmt.Errorf("embedded: open %s: %w", o.Dir, advised(asFull(err), o.Dir)), lock.Close())
 	}
+	s.commits.Pace = func() throttle.Pace { return s.latest().Pace() }
 	s.registerGauges()
 	return s, nil
 }
@@ -165,6 +169,19 @@ func (s *Store) Usable() bool {
 // Room returns the number of bytes that the store can write before its disk counts as full, or NaN if
 // the free space is unknown.
 func (s *Store) Room() float64 { return s.space.Room() }
+
+// Backlog estimates the bytes that compactions have yet to rewrite. It does not block.
+func (s *Store) Backlog() int64 { return s.latest().Backlog() }
+
+// Throttled returns the part of the recent time for which commits were delayed because of the backlog. It does not block.
+func (s *Store) Throttled() float64 { return s.commits.Share() }
+
+// latest returns the latest generation, which may have ended.
+func (s *Store) latest() *generation {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.gen
+}
 
 // acquire returns the generation to read from. While the store is broken, acquire waits as long as
 // ctx allows. The caller must call Release on the result.

@@ -29,6 +29,9 @@ func (l *rationedLog) Entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		return nil, nil
 	}
 	entries, err := l.disk.Entries(lo, hi, maxSize)
+	if len(entries) == 0 && err == nil { // the search has used up the ration
+		l.read = catchUpBytes
+	}
 	for _, e := range entries {
 		l.read += entrySize(e)
 	}

@@ -67,7 +67,7 @@ func TestDamagedLog(t *testing.T) {
 			continue
 		}
 		l.fail()
-		if err := holds(l, r.saved, r.flushed); err != nil {
+		if err := errors.Join(l.check(disk), holds(l, r.saved, r.flushed)); err != nil {
 			t.Error(err)
 		}
 		whole++

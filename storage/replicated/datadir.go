@@ -119,6 +119,8 @@ type dirDisk struct {
 	trim    chan struct{}
 	// openedAt is the position that Pebble had when the directory was opened.
 	openedAt uint64
+	// dataBytes is the size of the data as of the checkpoint at flushed.
+	dataBytes atomic.Int64
 
 	broken, closing, supervised chan struct{}
 	// early is states.Options.Checkpoint, and found is states.Options.Found.
@@ -283,6 +285,7 @@ func (d *dirDisk) start(db *states.DB) (err error) {
 	if err != nil {
 		return discard(db, err)
 	}
+	d.log.needed.Store(wholeLog)
 	d.db, d.openedAt = db, d.applied.index
 	d.writeAnchor(db, position(d.applied, d.members))
 	db.Start(states.NewTail(len(d.rows)))

@@ -121,7 +121,14 @@
 // turns to campaign. A leader that merely goes silent is detected later, by the election timeout.
 // That timeout is suspended while a replica waits for its own sync.
 //
+// # Pacing
+//
+// While the compactions or checkpoints of a replica are behind, all replicas delay their commits; see pacing.go.
+//
 // # Snapshots
+//
+// All replicas keep the entries that one of them lacks, up to half of the size of the data; see holds.go. A start
+// skips the files of that part of the log, except those in which the term changes.
 //
 // A replica that needs entries that the log no longer has is sent a snapshot of the whole state
 // over a separate connection, while commits continue. The receiving replica stores the snapshot

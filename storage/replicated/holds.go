@@ -10,8 +10,12 @@ import (
 // is fillPatience.
 const holdTicks = 1200
 
-// logHolds keeps the log for each replica that gets a snapshot, until that replica has caught up. The disk
-// overrules the holds if it runs short of room; see dirDisk.trimLog.
+// wholeLog is the first needed entry after a start, until a leader knows better.
+const wholeLog = 1
+
+// logHolds keeps the log for other replicas. One that gets a snapshot has a hold until it has caught up, which is
+// limited in time but not in size. The entries that any other replica lacks are limited in size but not in time. The
+// disk overrules both if it runs short of room; see dirDisk.trimLog.
 //
 // The followers keep the same entries, so that the next leader has them. The leader sends the index in the
 // LogTerm field of its heartbeats, which raft leaves unused.
@@ -22,6 +26,9 @@ type logHolds struct {
 	index uint64
 	// committed is the commit index as of the previous tick.
 	committed uint64
+	// needed is the first entry that a replica lacks, among the replicas that the leader's log can still serve. It is 0
+	// under a leader that gives no advice. inherited stands in for a replica that has not responded to this leader.
+	needed, inherited uint64
 }
 
 // A hold keeps the entries after index for one replica. renewed is the core's age at its last progress.
@@ -57,6 +64,8 @@ func (hs *logHolds) include(index uint64) {
 func (hs *logHolds) lead(c *core) {
 	hs.of = map[uint64]*hold{}
 	hs.committed = c.hard.GetCommit()
+	first, _ := c.disk.FirstIndex()
+	hs.inherited = max(hs.needed, first)
 	if c.leader == c.self && hs.index > 0 {
 		c.raw.WithProgress(func(id uint64, _ raft.ProgressType, _ tracker.Progress) { hs.of[id] = &hold{hs.index, c.age} })
 	}
@@ -65,8 +74,25 @@ func (hs *logHolds) lead(c *core) {
 func (hs *logHolds) tick(c *core) {
 	if c.leader == c.self {
 		hs.advance(c)
+		hs.needed = hs.firstNeeded(c)
 	}
 	c.disk.Hold(hs.index)
+	c.disk.Need(hs.needed)
+}
+
+func (hs *logHolds) firstNeeded(c *core) uint64 {
+	first, _ := c.disk.FirstIndex()
+	needed := c.hard.GetCommit() + 1
+	c.raw.WithProgress(func(_ uint64, _ raft.ProgressType, p tracker.Progress) {
+		next := p.Match + 1
+		if p.Match == 0 {
+			next = hs.inherited
+		}
+		if next >= first {
+			needed = min(needed, next)
+		}
+	})
+	return needed
 }
 
 // advance moves each hold along with its replica, and ends the holds that have no more use.

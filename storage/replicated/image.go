@@ -76,6 +76,15 @@ func (d *dirDisk) Hold(index uint64) {
 	}
 }
 
+// Need implements disk. A log that is longer because of it is trimmed on every tick, because the disk may fill up
+// without a checkpoint.
+func (d *dirDisk) Need(index uint64) {
+	d.log.needed.Store(index)
+	if !d.o.logs.fixed && d.log.bytes() > d.o.logs.keepBytes+d.o.logs.fileBytes {
+		wake.Signal(d.trim)
+	}
+}
+
 // askImage starts a checkpoint of all applied entries and requests a view of the result.
 func (d *dirDisk) askImage() (*dirImage, states.Snapshot, error) {
 	d.applying.Lock()

@@ -43,6 +43,8 @@ func (c *core) lead(term, leader uint64) {
 	c.heard, c.since = map[uint64]int64{}, c.age
 	c.room.short, c.owed = map[uint64]bool{}, map[uint64]uint64{}
 	c.room.full.Store(false)
+	clear(c.pacing.asked)
+	c.pacing.agreed = 0
 	if leader == c.self {
 		c.alone = 0 // a majority has just voted
 	}

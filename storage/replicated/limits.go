@@ -14,7 +14,7 @@ type Limits struct {
 	// LogFileBytes is the size at which the log starts a new file. The default is TailBytes.
 	LogFileBytes uint32
 	// LogKeepBytes is how much of the log is kept for lagging replicas. The default is eight times
-	// TailBytes.
+	// TailBytes, or up to half of the size of the data while a replica needs it.
 	LogKeepBytes uint32
 	// InflightMessages and InflightBytes limit the unacknowledged appends to each replica. The
 	// defaults are 256 and 64 MiB.

@@ -20,8 +20,10 @@ type logOptions struct {
 	// fileBytes is the size at which a new file is started. growBytes is how much zero-filled
 	// space is added to a file at a time.
 	fileBytes, growBytes int64
-	// keepBytes is how much of the log is kept for lagging replicas.
+	// keepBytes is how much of the log is kept for lagging replicas. Unless fixed is set, more is kept for a
+	// replica that needs it.
 	keepBytes int64
+	fixed     bool
 	// recentBytes is how much of the log is cached in memory, in addition to the entries that have
 	// not been applied.
 	recentBytes int64
@@ -33,6 +35,9 @@ const (
 	frameBytes = 16 << 20
 	// markBytes is the minimum distance between two marks in a file.
 	markBytes = 64 << 10
+	// markedFiles is the number of recent files that keep all their marks. Older ones keep only their first mark,
+	// so that a long log takes little memory.
+	markedFiles = 16
 	// keptBuffer is the size of the largest buffer that is reused for the next save.
 	keptBuffer = 4 << 20
 )
@@ -53,8 +58,8 @@ type entryLog struct {
 	journal *journal.Journal
 	buf     []byte
 
-	// held is the argument of disk.Hold.
-	held atomic.Uint64
+	// held is the argument of disk.Hold, and needed is the argument of disk.Need.
+	held, needed atomic.Uint64
 
 	mu sync.Mutex
 	// hard is the latest hard state. That state has been saved, or will be saved with the next entries.
@@ -70,6 +75,8 @@ type entryLog struct {
 	terms []entryID
 	files []*logFile
 	marks []mark
+	// cursors are the places at which the latest reads of files have ended, oldest first.
+	cursors []mark
 	// recent holds the most recent entries, and recentSize is their total size.
 	//
 	// Invariant: it is a suffix of the log that includes every entry after applied, so applying an entry
@@ -95,6 +102,8 @@ type logFile struct {
 	// frame.
 	size int64
 	next uint64
+	// skipped is set if the start has not read the file. Its size is then an estimate.
+	skipped bool
 }
 
 // A mark records that all entries from index onward are in this frame or later frames.
@@ -156,7 +165,7 @@ func (l *entryLog) reset(after entryID) {
 	l.base, l.last = after, after
 	l.terms = nil
 	l.files = nil
-	l.marks = nil
+	l.marks, l.cursors = nil, nil
 	l.recent, l.recentSize = nil, 0
 }
 
@@ -314,6 +323,10 @@ func (l *entryLog) ready(hard hardState, last entryID, entries []*raftpb.Entry, 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.addFile(l.journal.File(), last)
+	if n := len(l.files) - markedFiles; n > 0 {
+		oldest := l.files[n].Number
+		l.marks = slices.DeleteFunc(l.marks, func(m mark) bool { return m.file.Number < oldest && m.off > journal.FirstFrame })
+	}
 	return nil
 }
 
@@ -456,10 +469,19 @@ func (l *entryLog) cut(flushed uint64, keep retention) uint64 {
 		flushed = min(flushed, l.kept)
 	}
 	total := l.bytesAfter(0)
+	needed := l.needed.Load()
 	n := 0
 	for ; n+1 < len(l.files) && l.files[n+1].last.index <= flushed && total > keep.always; n++ {
+		if needed > 0 && needed <= l.files[n+1].last.index && total <= keep.forLaggard {
+			break
+		}
 		total -= l.files[n].size
 	}
+	return l.cutFiles(n)
+}
+
+// cutFiles is like cut, for the n oldest files. l.mu must be held.
+func (l *entryLog) cutFiles(n int) uint64 {
 	if n == 0 {
 		return 0
 	}

@@ -26,13 +26,20 @@ type dirTrio struct {
 	*trio
 
 	fs [3]*vfs.MemFS
+	// adjust changes the options of each start.
+	adjust func(*Options)
 }
 
 const dirTrioKeep = 16 << 10
 
 func startDirTrio(t *testing.T) *dirTrio {
 	t.Helper()
-	g := &dirTrio{trio: &trio{T: t, network: newNetwork(), stores: make([]*Store, 3)}}
+	return startDirTrioWith(t, func(*Options) {})
+}
+
+func startDirTrioWith(t *testing.T, adjust func(*Options)) *dirTrio {
+	t.Helper()
+	g := &dirTrio{adjust: adjust, trio: &trio{T: t, network: newNetwork(), stores: make([]*Store, 3)}}
 	for i := range g.fs {
 		g.fs[i] = vfs.NewCrashableMem()
 		g.check(Create(g.optionsOf(i), uint64(i)+1, Founding{Cluster: [16]byte{1}, Shards: 4, Founders: []uint64{1, 2, 3}}))
@@ -51,10 +58,12 @@ func startDirTrio(t *testing.T) *dirTrio {
 }
 
 func (g *dirTrio) optionsOf(i int) Options {
-	return Options{
+	o := Options{
 		Dir: "/data", FS: g.fs[i], Dial: g.network.dialer(uint64(i) + 1), MinFreeBytes: -1, Logger: logger(), Patience: 10 * time.Second,
 		Limits: Limits{TailBytes: dirTrioKeep, LogKeepBytes: dirTrioKeep, CacheBytes: 1 << 20},
 	}
+	g.adjust(&o)
+	return o
 }
 
 func (g *dirTrio) check(err error) {

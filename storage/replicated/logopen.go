@@ -14,7 +14,8 @@ import (
 
 // openLog opens the log of a replica whose state database is at the given position. The entries
 // after that position must be intact. If an earlier entry is corrupt, openLog discards the log up
-// to the corruption, because only lagging replicas would need that part.
+// to the corruption, because only lagging replicas would need that part. For the files that it skips,
+// entryLog.check does that later.
 func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (*entryLog, error) {
 	l, damage, err := readLog(directory, o, log, position)
 	if err != nil {
@@ -26,12 +27,16 @@ func openLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 	case l.last.index < position:
 		return nil, errors.Join(damage, files.Corrupt(directory.Dir, 0, "the state database is at entry %d, but the log ends at entry %d", position, l.last.index))
 	case damage != nil:
-		log.Error("dropped corrupt log entries that were already applied", slog.String("err", damage.Error()))
+		l.reportDropped(damage)
 	}
 	return l, l.renew()
 }
 
-// readLog reads all log files. If readLog had to discard a corrupt file and all earlier files, the
+func (l *entryLog) reportDropped(damage error) {
+	l.log.Error("dropped corrupt log entries that were already applied", slog.String("err", damage.Error()))
+}
+
+// readLog reads the log files. If readLog had to discard a corrupt file and all earlier files, the
 // result named "damage" gives the reason.
 func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, position uint64) (l *entryLog, damage, err error) {
 	l = &entryLog{o: o, directory: directory, log: log, applied: position}
@@ -50,6 +55,9 @@ func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 		until := uint64(0)
 		if i+1 < len(all) {
 			until = all[i+1].First
+			if l.skip(f, all[i+1]) {
+				continue
+			}
 		}
 		err := l.replay(f, until)
 		if errors.Is(err, files.ErrCorrupt) {
@@ -66,6 +74,43 @@ func readLog(directory *journal.Directory, o logOptions, log *slog.Logger, posit
 		e.Data = bytes.Clone(e.Data)
 	}
 	return l, damage, nil
+}
+
+// skip registers a file without reading its entries, and reports whether that was possible. The entries must be
+// applied, and have the same term as the entry before them, so that the first frames of two files describe them all.
+func (l *entryLog) skip(f, next journal.File) bool {
+	from, ok := l.entryBefore(f)
+	if !ok || next.First <= f.First { // the next file may be a copy of this one
+		return false
+	}
+	to, ok := l.entryBefore(next)
+	if !ok || to.index > l.applied || to.index < from.index || to.term != from.term {
+		return false
+	}
+	info, err := l.directory.FS.Stat(f.Path)
+	if err != nil {
+		return false
+	}
+	file := l.addFile(f, from)
+	file.size = min(info.Size(), 2*l.o.fileBytes) // a reused file keeps the size of its longest use
+	file.next = next.First
+	file.skipped = true
+	if len(l.terms) == 0 && to.index > from.index {
+		l.terms = []entryID{{from.index + 1, to.term}}
+	}
+	l.last = to
+	l.recent, l.recentSize = nil, 0
+	return true
+}
+
+// entryBefore returns the entry that precedes a file. It leaves the report of any failure to replay.
+func (l *entryLog) entryBefore(f journal.File) (_ entryID, ok bool) {
+	content, err := l.directory.First(f, fileFrame)
+	if err != nil {
+		return entryID{}, false
+	}
+	frame, err := decodeLogFrame(content)
+	return frame.last, err == nil && frame.begins
 }
 
 // replay reads one file. The argument named "until" is the first sequence number of the next file,

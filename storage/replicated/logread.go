@@ -13,6 +13,9 @@ import (
 
 // This file serves raft's reads: recent entries from memory, and older entries from the files.
 
+// maxCursors is the number of concurrent readers of old files that continue without a search.
+const maxCursors = 16
+
 // lastIndex, firstIndex, term and entries implement the corresponding methods of raft.Storage.
 func (l *entryLog) lastIndex() uint64 {
 	l.mu.Lock()
@@ -39,7 +42,7 @@ func (l *entryLog) term(index uint64) (uint64, error) {
 }
 
 // entries returns consecutive entries from lo, up to but not including hi. It may return fewer
-// entries than requested.
+// entries than requested, and none if it has not yet found an applied entry. The next call then searches on.
 func (l *entryLog) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 	for {
 		l.mu.Lock()
@@ -59,6 +62,7 @@ func (l *entryLog) entries(lo, hi, maxSize uint64) ([]*raftpb.Entry, error) {
 		l.mu.Unlock()
 		found, err := r.read(l.directory, maxSize)
 		if err == nil {
+			l.moveCursor(r.mark, r.end)
 			return found, nil
 		}
 		l.mu.Lock()
@@ -85,8 +89,9 @@ func limit(entries []*raftpb.Entry, maxSize uint64) []*raftpb.Entry {
 // search is a read of entries from one file.
 type search struct {
 	lo, hi uint64
-	mark   mark
-	file   journal.File
+	// The search begins at mark, and a later one can continue at end.
+	mark, end mark
+	file      journal.File
 	// The fields terms and base distinguish a current entry from a replaced entry with the same
 	// index.
 	terms []entryID
@@ -102,10 +107,29 @@ func (l *entryLog) find(lo, hi uint64) search {
 			break
 		}
 	}
-	return search{lo: lo, hi: hi, mark: l.marks[i], file: l.marks[i].file.File, terms: slices.Clone(l.terms), base: l.base}
+	from := l.marks[i]
+	for _, c := range l.cursors {
+		if c.file == from.file && c.index <= lo && c.off > from.off {
+			from = c
+		}
+	}
+	return search{lo: lo, hi: hi, mark: from, file: from.file.File, terms: slices.Clone(l.terms), base: l.base}
 }
 
-// read returns as many entries from lo onward as maxSize allows, and at least one entry.
+// moveCursor replaces the cursor at which a search has begun, or else the oldest one.
+func (l *entryLog) moveCursor(from, to mark) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if i := slices.Index(l.cursors, from); i >= 0 {
+		l.cursors = slices.Delete(l.cursors, i, i+1)
+	} else if len(l.cursors) == maxCursors {
+		l.cursors = slices.Delete(l.cursors, 0, 1)
+	}
+	l.cursors = append(l.cursors, to)
+}
+
+// read returns as many entries from lo onward as maxSize allows, and at least one entry, unless it has to
+// pass more than catchUpBytes first.
 func (s *search) read(directory *journal.Directory, maxSize uint64) (found []*raftpb.Entry, err error) {
 	r, err := directory.Read(s.file, s.mark.off, s.mark.seq)
 	if err != nil {
@@ -114,6 +138,11 @@ func (s *search) read(directory *journal.Directory, maxSize uint64) (found []*ra
 	defer func() { _ = r.Close() }()
 	size := uint64(0)
 	for {
+		off, seq := r.Place()
+		s.end = mark{index: s.lo + uint64(len(found)), file: s.mark.file, off: off, seq: seq}
+		if len(found) == 0 && off-s.mark.off > catchUpBytes {
+			return nil, nil
+		}
 		content, err := r.Next()
 		if err != nil {
 			return nil, err

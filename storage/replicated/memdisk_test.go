@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/payload"
 	"github.com/quern-io/quern/storage/internal/states"
+	"github.com/quern-io/quern/storage/internal/throttle"
 )
 
 // memDisk is an in-memory disk. Its crash method loses the data that a real disk may lose.
@@ -42,6 +43,7 @@ type memDisk struct {
 	hang, stall      atomic.Pointer[chan struct{}]
 	full, backlogged atomic.Bool
 	held             atomic.Uint64
+	pace             atomic.Int64
 	// syncTime is how long a sync takes, as a time.Duration.
 	syncTime atomic.Int64
 	// This is the number of syncs so far.
@@ -380,10 +382,12 @@ func (d *memDisk) Image() (image, error) {
 	return &memImage{&b, d.states}, nil
 }
 
-func (d *memDisk) Hold(index uint64) { d.held.Store(index) }
-func (d *memDisk) Backlogged() bool  { return d.backlogged.Load() }
-func (*memDisk) Fit(int64) error     { return nil }
-func (*memDisk) Received() int64     { return 0 }
+func (d *memDisk) Hold(index uint64)   { d.held.Store(index) }
+func (d *memDisk) Need(uint64)         {}
+func (d *memDisk) Pace() throttle.Pace { return throttle.Pace(d.pace.Load()) }
+func (d *memDisk) Backlogged() bool    { return d.backlogged.Load() }
+func (*memDisk) Fit(int64) error       { return nil }
+func (*memDisk) Received() int64       { return 0 }
 
 func (d *memDisk) Receive(_ context.Context, meta *raftpb.SnapshotMetadata, r io.Reader) (received, error) {
 	content, err := io.ReadAll(r)

@@ -80,18 +80,27 @@ func (d *dirDisk) Verify(ctx context.Context) error {
 // parts returns what a start needs apart from the state database.
 func (d *dirDisk) parts() []states.Part {
 	return []states.Part{
-		{Check: d.checkLog},
+		{Check: func(_ context.Context, fs vfs.FS) error { return d.log.check(fs) }},
 		{Check: func(_ context.Context, fs vfs.FS) error { return datadir.Verify(fs, d.o.dir) }},
 	}
 }
 
-func (d *dirDisk) checkLog(_ context.Context, fs vfs.FS) error {
-	for _, f := range d.log.currentFiles() {
+// check reads all files. If one that the start has skipped is corrupt, check drops the log up to there, like openLog.
+func (l *entryLog) check(fs vfs.FS) error {
+	for _, f := range l.currentFiles() {
 		err := journal.Verify(fs, f.File, f.next)
 		same := func(now logFile) bool { return now.File == f.File }
-		if err != nil && slices.ContainsFunc(d.log.currentFiles(), same) { // a dropped file is deleted or reused
+		if err == nil || !slices.ContainsFunc(l.currentFiles(), same) { // a dropped file is deleted or reused
+			continue
+		}
+		if !f.skipped || !errors.Is(err, ErrCorrupt) {
 			return fmt.Errorf("%w: %w", errLog, err)
 		}
+		l.reportDropped(err)
+		l.mu.Lock()
+		first := l.cutFiles(1 + slices.IndexFunc(l.files, func(now *logFile) bool { return same(*now) }))
+		l.mu.Unlock()
+		l.directory.Drop(first)
 	}
 	return nil
 }

@@ -24,6 +24,8 @@ func (d *dirDisk) margin() float64 {
 type retention struct {
 	// always is kept for any replica that may lag behind.
 	always int64
+	// forLaggard takes the place of always for the entries that a replica is known to lack.
+	forLaggard int64
 	// The entries that a replica needs after a snapshot, or that the reader of the log needs, are kept as
 	// long as they do not exceed these sizes.
 	forReplica, forReader int64
@@ -35,8 +37,9 @@ const readerFactor = 4
 // trimLog deletes the part of the log that nobody needs, or for which the disk has no room.
 func (d *dirDisk) trimLog() {
 	keep := d.o.logs.keepBytes
-	r := retention{always: keep, forReplica: math.MaxInt64, forReader: readerFactor * keep}
-	switch room := d.space.Room(); {
+	room := d.space.Room()
+	r := retention{always: keep, forLaggard: d.laggardBytes(room), forReplica: math.MaxInt64, forReader: readerFactor * keep}
+	switch {
 	case d.space.Check(0, files.ForCommits) != nil:
 		r = retention{}
 	case room < d.margin():
@@ -53,6 +56,22 @@ func (d *dirDisk) trimLog() {
 	if held := d.log.held.Load(); held > 0 && before <= held+1 && held+1 < d.log.firstIndex() {
 		d.o.log.Warn("no room for the log that another replica needs to catch up", slog.String("dir", d.o.dir))
 	}
+}
+
+// laggardBytes returns retention.forLaggard. Beyond half of the data, a snapshot costs less than the log. The
+// replica may never return, so the log also leaves as much room as it takes.
+func (d *dirDisk) laggardBytes(room float64) int64 {
+	if d.o.logs.fixed {
+		return 0
+	}
+	fits := readerFactor * d.o.logs.keepBytes
+	if !math.IsNaN(room) {
+		fits = int64(min(room, math.MaxInt64/2))/2 + d.log.bytes()/2
+	}
+	if d.flushed.Load() == 0 { // the data has not been measured, but neither has the log grown much
+		return fits
+	}
+	return min(fits, d.dataBytes.Load()/2)
 }
 
 // Fit implements disk.

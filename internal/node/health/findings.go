@@ -75,7 +75,12 @@ type StoreFacts struct {
 	HasDisk       bool    // the store is on the node's disk, so that the next two fields apply
 	Room          float64 // the bytes that can be written before the disk counts as full, or NaN if unknown
 	ReservesSpace bool    // the store is set to keep some of the disk free
+
+	Backlog   int64   // the bytes that the node's compactions have yet to rewrite
+	Throttled float64 // the part of the recent time for which commits were delayed because of any node's backlog
 }
+
+func (s StoreFacts) throttles() bool { return s.Throttled > problem.WritesThrottled.Share }
 
 // Findings returns the problems of the node.
 func (f *Facts) Findings() []*quernv1.Finding {
@@ -174,6 +179,9 @@ func (f *Facts) findStore(found *findings) {
 	case s.HasDisk && math.IsNaN(s.Room) && s.ReservesSpace:
 		found.add(problem.FreeSpaceUnknown, "the file system does not report its free space: the node cannot keep the disk from filling up")
 	}
+	if s.throttles() {
+		found.add(problem.WritesThrottled, "writes are slowed down because compactions are behind: this node's backlog is %.0f MB", float64(s.Backlog)/1e6)
+	}
 	switch {
 	case s.Obstacle != nil:
 		found.add(problem.ReplicaHindered, "the replica has trouble catching up (%s): %v", s.CatchingUp, s.Obstacle)
@@ -221,7 +229,7 @@ func (f *Facts) activityFindings() (found findings) {
 			found.add(problem.CallsFail, "%.0f calls per second fail with %s", rate, reason)
 		}
 	}
-	if slow := actors.Quantile(commits, 0.99); slow > problem.CommitsSlow.Limit {
+	if slow := actors.Quantile(commits, 0.99); slow > problem.CommitsSlow.Limit && !f.Store.throttles() {
 		cause := problem.CommitsSlow
 		if f.Store.Postgres {
 			cause = problem.PostgresCommitsSlow

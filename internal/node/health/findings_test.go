@@ -65,6 +65,8 @@ func TestFindingsOfFacts(t *testing.T) {
 		{Facts{Store: StoreFacts{Damage: io.ErrUnexpectedEOF}}, "the data directory is damaged: unexpected EOF"},
 		{Facts{Store: StoreFacts{HasDisk: true, Room: 3e9}}, ""},
 		{Facts{Store: StoreFacts{HasDisk: true, Room: 1.5e9}}, "the disk is nearly full: writes will be rejected after another 1.5 GB"},
+		{Facts{Store: StoreFacts{Backlog: 8e8, Throttled: 0.01}}, ""},
+		{Facts{Store: StoreFacts{Backlog: 8e8, Throttled: 0.5}}, "writes are slowed down because compactions are behind: this node's backlog is 800 MB"},
 		{Facts{Shards: 21, PausedShards: 21}, "all messages, reminders and tasks are paused"},
 		{Facts{Shards: 21, PausedShards: 1}, "the messages, reminders and tasks of some shards"},
 		{Facts{Store: StoreFacts{HasDisk: true}}, "the disk is full: writes are rejected unless"},

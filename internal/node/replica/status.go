@@ -72,6 +72,9 @@ func (r *Replica) gauges() map[string]func() float64 {
 		"quern_store_free_bytes":    r.store.Room,
 		"quern_store_replicas_away": func() float64 { return float64(len(r.absent())) },
 		"quern_store_voters_away":   func() float64 { return float64(len(r.absentVoters())) },
+
+		"quern_store_compaction_backlog_bytes": func() float64 { return float64(r.store.Backlog()) },
+		"quern_store_throttled_ratio":          r.store.Throttled,
 	}
 }
 

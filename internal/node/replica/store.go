@@ -42,6 +42,12 @@ func (r *renewable) Warnings() []string {
 // Room is like replicated.Store.Room.
 func (r *renewable) Room() float64 { return r.Load().Room() }
 
+// Backlog is like replicated.Store.Backlog.
+func (r *renewable) Backlog() int64 { return r.Load().Backlog() }
+
+// Throttled is like replicated.Store.Throttled.
+func (r *renewable) Throttled() float64 { return r.Load().Throttled() }
+
 // Info implements storage.Store.
 func (r *renewable) Info() storage.Info { return r.Load().Info() }
 

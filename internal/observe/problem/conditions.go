@@ -251,6 +251,12 @@ var (
 	ReplicatedCommitsSlow = CommitsSlow.variant(Condition{
 		Remedy: "A disk or the network may be slow, and every reply has to wait for its commit.",
 	})
+	WritesThrottled = &Condition{
+		Remedy: "The writes arrive faster than the store can merge them, which takes about ten times their size in disk writes. Write less, or " +
+			"use a faster disk or more processors. In a cluster, check the node with the largest backlog.",
+		Share: 0.05, // of the recent time
+		Alert: CommitsSlow.Alert,
+	}
 
 	MethodFails = alerting(Condition{
 		Remedy: "Callers get the handler's error, and the log has the errors of messages and tasks. If the handler means to decline a request, " +

@@ -264,7 +264,7 @@ func drawSettings(d dice) settings {
 			TailBytes:        oneOf[uint32](d, 8<<10, 8<<10, 64<<10, 1<<20),
 			LogFileBytes:     oneOf[uint32](d, 4<<10, 32<<10), // Keep the files small, because an in-memory sync copies the whole file.
 			CacheBytes:       1 << 20,
-			LogKeepBytes:     oneOf[uint32](d, 1, 1, 32<<10, 8<<20),
+			LogKeepBytes:     oneOf[uint32](d, 1, 1, 32<<10, 0),
 			InflightMessages: oneOf[uint32](d, 1, 4, 32, 0),
 			AppendBytes:      oneOf[uint32](d, 1, 4<<10, 0),
 			ApplyBytes:       oneOf[uint32](d, 1, 4<<10, 0, 0),

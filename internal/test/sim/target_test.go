@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"cmp"
 	"io"
 	"os"
 	"slices"
@@ -55,7 +56,7 @@ func (p plan) withContinuousBackup(length time.Duration) plan {
 			return slices.Contains(logDroppers, e.kind.name)
 		})
 		// A replica keeps a few times this much for the shipper, which must be enough for some seconds of load.
-		p.replica.LogKeepBytes = max(p.replica.LogKeepBytes, shortLog)
+		p.replica.LogKeepBytes = max(cmp.Or(p.replica.LogKeepBytes, 8<<20), shortLog)
 		if c.keepsLog {
 			p.replica.LogKeepBytes = 64 << 20
 		}

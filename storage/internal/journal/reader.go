@@ -29,6 +29,23 @@ func (f *Directory) Read(file File, off int64, seq uint64) (*Reader, error) {
 	return &Reader{file: file, in: in, buf: bufio.NewReaderSize(section, 16<<10), off: off, seq: seq}, nil
 }
 
+// First returns the payload of a file's first frame, and reads no more than a payload of the given size needs. It
+// returns ErrCorrupt if the frame is larger or is not intact.
+func (f *Directory) First(file File, size int64) ([]byte, error) {
+	data, err := files.Read(f.FS, file.Path, FirstFrame+HeaderSize+size)
+	if err != nil {
+		return nil, err
+	}
+	payload, ok := nextFrame(data[min(FirstFrame, len(data)):], file.First, file.Salt)
+	if !ok {
+		return nil, files.Corrupt(file.Path, FirstFrame, "bad frame %d", file.First)
+	}
+	return payload, nil
+}
+
+// Place returns the offset and the sequence number of the next frame.
+func (r *Reader) Place() (off int64, seq uint64) { return r.off, r.seq }
+
 // Next returns the payload of the next frame, which the caller may keep. It returns ErrCorrupt if
 // the frame is not intact.
 func (r *Reader) Next() ([]byte, error) {

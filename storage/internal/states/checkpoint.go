@@ -23,12 +23,8 @@ const statisticsRetry = time.Second
 // checkpointer writes frozen tails into Pebble until the DB ends.
 func (d *DB) checkpointer() {
 	defer close(d.checkpointed)
-	for {
-		select {
-		case <-d.stop:
-			return
-		case <-d.kick:
-		}
+	d.measureBacklog()
+	for d.awaitMeasuring(d.kick) {
 		for {
 			f := d.tails.Load().frozen
 			d.takeSnapshot(f)
@@ -79,9 +75,7 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if err != nil {
 		return fmt.Errorf("flush states: %w", err)
 	}
-	select {
-	case <-flushed:
-	case <-d.stop:
+	if !d.awaitMeasuring(flushed) {
 		return files.ErrStopped
 	}
 	if err := d.checkFlushed(); err != nil { // the next try writes new tables
@@ -90,24 +84,13 @@ func (d *DB) checkpoint(f *Frozen) error {
 	if d.Failure() != nil { // pebbleFS hides failures from Pebble, so a finished flush may not be durable
 		return files.ErrStopped
 	}
+	d.measureBacklog()
 	d.garbage += frees
 	d.bridges = 0
 	d.tablesChanged.Store(true)
 	d.tails.Store(&tails{active: d.tails.Load().active, keys: newKeyCache(&d.o)})
 	d.o.Flushed(f, time.Since(start))
 	d.caughtUp()
-	return nil
-}
-
-// awaitCompactions waits while Pebble's level 0 has too many sublevels.
-func (d *DB) awaitCompactions() error {
-	for d.pebble.Metrics().Levels[0].Sublevels >= l0MaxSublevels {
-		select {
-		case <-d.compacted:
-		case <-d.stop:
-			return files.ErrStopped
-		}
-	}
 	return nil
 }
 

@@ -86,6 +86,8 @@ type DB struct {
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
+	backlog backlog
+
 	views      atomic.Int32 // the number of open Views
 	compacting atomic.Int32 // the number of running calls of Compact
 
@@ -161,6 +163,8 @@ type Frozen struct {
 	// Log is the number of the first journal file that is still needed after the tail is in
 	// Pebble.
 	Log uint64
+
+	since time.Time // when the tail was frozen
 }
 
 // Position identifies the point in a store's log up to which a state database is current.
@@ -234,7 +238,7 @@ func (d *DB) Frozen() bool { return d.tails.Load().frozen != nil }
 // Freeze hands the active tail to the checkpointer and starts a new active tail. There must be no
 // frozen tail yet.
 func (d *DB) Freeze(rows []payload.Row, position Position, log uint64) {
-	f := &Frozen{Tail: d.Active(), Rows: rows, Position: position, Log: log}
+	f := &Frozen{Tail: d.Active(), Rows: rows, Position: position, Log: log, since: time.Now()}
 	next := NewTail(len(rows))
 	next.chunkBytes = f.chunkBytes
 	d.tails.Store(&tails{active: next, frozen: f})

@@ -29,9 +29,6 @@ const (
 	memTableChunks = 8
 	// checkpointBatch is the size of the batches that a checkpoint writes.
 	checkpointBatch = 512 << 10
-	// l0MaxSublevels is the number of level-0 sublevels at which a checkpoint waits for
-	// compactions.
-	l0MaxSublevels = 24
 	// archiveSublevels is the number of level-0 sublevels at which an archive is compacted.
 	archiveSublevels = 16
 )
@@ -111,6 +108,8 @@ func (d *DB) Open() error {
 			DataCorruption:   d.dataCorruption,
 		},
 	}
+	o.CompactionConcurrencyRange = func() (lower, upper int) { return 1, max(1, int(d.backlog.compactions.Load())) }
+	o.Experimental.L0CompactionConcurrency = sublevelsPerCompaction
 	if d.o.Archive {
 		o.L0CompactionThreshold, o.Experimental.ReadSamplingMultiplier = 2*archiveSublevels, -1 // Pebble compacts at half the threshold
 		o.Experimental.TombstoneDenseCompactionThreshold = -1

@@ -33,6 +33,24 @@ const iteratorPieces = 32
 // TableBytes returns the size of the current tables on disk.
 func (d *DB) TableBytes() int64 { return d.pebble.Metrics().Total().TablesSize }
 
+// DataBytes estimates the size of the tables without compression. It reads nothing, and extrapolates from the tables
+// whose statistics Pebble has loaded.
+func (d *DB) DataBytes() int64 {
+	levels, _ := d.pebble.SSTables() // cannot fail without options
+	var all, known, raw float64
+	for _, tables := range levels {
+		for i := range tables {
+			t := &tables[i]
+			all += float64(t.Size)
+			if t.TableStats.NumEntries > 0 {
+				known += float64(t.Size)
+				raw += float64(t.TableStats.RawKeySize + t.TableStats.RawValueSize)
+			}
+		}
+	}
+	return int64(all * max(raw/max(known, 1), 1))
+}
+
 // TableBytes returns the size of the database's tables when the view was taken.
 func (v *View) TableBytes() int64 { return v.bytes }
 

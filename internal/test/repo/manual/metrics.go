@@ -46,6 +46,8 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_store_open", "", "1 while the store is available; 0 while it is unreachable or recovering"},
 	{"quern_store_damaged", "", "`embedded`, `replicated`: 1 while the data directory has known damage"},
 	{"quern_store_free_bytes", "", "`embedded`, `replicated`: disk space that remains before writes are rejected"},
+	{"quern_store_compaction_backlog_bytes", "", "`embedded`, `replicated`: estimate of the data that the node's background compactions have yet to rewrite"},
+	{"quern_store_throttled_ratio", "", "`embedded`, `replicated`: part of about the last 20 s for which commits were delayed, because compactions or checkpoints were behind"},
 	{"quern_store_append_seconds", "", "`embedded`: histogram of the time to append to the journal and sync it"},
 	{"quern_store_checkpoint_seconds", "", "`embedded`: histogram of the duration of a checkpoint, which moves journal entries to the state database"},
 	{"quern_store_journal_unflushed_bytes", "", "`embedded`: bytes of the journal that no checkpoint covers yet"},
