@@ -7,6 +7,8 @@ import (
 	"net/http/httptest"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
@@ -80,4 +82,9 @@ func TestJSONChecksHeaders(t *testing.T) {
 	if first, second := post("same-origin", ""), post("same-origin", ""); first == second {
 		t.Errorf("two requests without an idempotency key both have %s", first)
 	}
+	synctest.Test(t, func(t *testing.T) {
+		if got, now := post("same-origin", ""), fmt.Sprintf(`"%012x`, time.Now().UnixMilli()); !strings.HasPrefix(got, now) {
+			t.Errorf("the key %s does not begin with the time %s", got, now)
+		}
+	})
 }

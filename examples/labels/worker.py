@@ -5,7 +5,7 @@ import http.client, json, sys, time, urllib.error, urllib.request, uuid
 
 def call(method, body):
     """Repeats a call, under one idempotency key, until its outcome is known."""
-    headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+    headers = {"Content-Type": "application/json", "Idempotency-Key": f"{time.time_ns()}-{uuid.uuid4()}"}
     request = urllib.request.Request(f"{sys.argv[1]}/Labels/{method}?key=main", json.dumps(body).encode(), headers)
     if len(request.data) > 1_000_000:  # the node might close the connection before it answers
         raise ValueError("the result is too large")

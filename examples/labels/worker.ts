@@ -4,7 +4,7 @@ type Lease = { Token: string; ID: string; Request: string };
 
 // Repeats a call, under one idempotency key, until its outcome is known.
 async function call(method: string, request: object): Promise<any> {
-  const headers = { "Content-Type": "application/json", "Idempotency-Key": crypto.randomUUID() };
+  const headers = { "Content-Type": "application/json", "Idempotency-Key": `${Date.now()}-${crypto.randomUUID()}` };
   const body = new Blob([JSON.stringify(request)]);
   if (body.size > 1_000_000) throw new Error("the result is too large"); // the node might close the connection before it answers
   for (;;) {

@@ -3,10 +3,12 @@ package web
 import (
 	"crypto/rand"
 	"errors"
+	"fmt"
 	"log/slog"
 	"mime"
 	"net/http"
 	"regexp"
+	"time"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/wire/callinfo"
@@ -124,7 +126,11 @@ func readRequest(w http.ResponseWriter, body *requestBody, in any) *failure.Erro
 		return refused
 	}
 	if r.Header.Get("Idempotency-Key") == "" { // all such requests would otherwise be retries of the first
-		r.Header.Set("Idempotency-Key", rand.Text())
+		r.Header.Set("Idempotency-Key", newIdempotencyKey())
 	}
 	return nil
 }
+
+// newIdempotencyKey returns a key that cannot be guessed. It begins with the time, so that the latest results of a grain are
+// stored together.
+func newIdempotencyKey() string { return fmt.Sprintf("%012x%s", time.Now().UnixMilli(), rand.Text()) }

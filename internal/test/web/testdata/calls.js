@@ -27,6 +27,12 @@ const checks = [
   ]),
   ...[null, "", " ", {}].map((idempotencyKey) => [() => set(1, { idempotencyKey }), [], "TypeError 0"]),
   ...[7, 7n, "7", { toString: () => "7" }].map((key) => [() => api.call("/Item/Set", key, 1).then(() => sent[0].query.get("key")), [], "7 1"]),
+  [async () => {
+    const before = Date.now();
+    await set(1);
+    const time = parseInt(sent[0].headers.get("Idempotency-Key").slice(0, 12), 16);
+    return before <= time && time <= Date.now();
+  }, [], "true 1"],
   [() => set(undefined).then(() => sent[0].body), [], "{} 1"],
   [() => api.call("/Item/Set", "a").then(() => sent[0].body), [], "undefined 1"],
   [() => api.post("/buy").then(() => sent[0].body), [], "undefined 1"],

@@ -57,7 +57,7 @@ export function connect(base = new URL(".", moduleURL), { headers = {}, credenti
 
   // args holds the request and the options. If the caller has passed neither, the body is empty.
   async function exchange(path, isMethod, args) {
-    const [request, { idempotencyKey = randomID(), signal } = {}] = args;
+    const [request, { idempotencyKey = newIdempotencyKey(), signal } = {}] = args;
     // Invalid arguments must throw here, or they would be retried like a lost connection.
     const url = new URL(path, root());
     const body = args.length === 0 ? undefined : stringifyExactly(request);
@@ -974,4 +974,9 @@ function hex(bytes) {
 // crypto.randomUUID exists only on secure pages.
 function randomID() {
   return hex(crypto.getRandomValues(new Uint8Array(16)));
+}
+
+// The time comes first, so that the latest results of a grain are stored together.
+function newIdempotencyKey() {
+  return Date.now().toString(16).padStart(12, "0") + randomID();
 }
