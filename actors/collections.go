@@ -165,12 +165,10 @@ func (cs *collections) apply(g *grain, tx *collection.Tx) {
 	marked, report := all.HasEntries(), *tx.Publishing()
 	s.gate.charge(tx.Apply(all))
 	s.grainChanged(g)
-	switch {
-	case marked != all.HasEntries():
+	if marked == all.HasEntries() {
+		s.gate.markMailOnly(g)
+	} else {
 		s.gate.markDirty(g)
-	case !g.is(dirty):
-		s.gate.markDirty(g)
-		g.set(mailOnly)
 	}
 	s.subscriptions.finishTurn(g, &report)
 }
@@ -325,7 +323,7 @@ func (cs *collections) checkImport(c *call) error {
 func (cs *collections) stage(g *grain, st *Step, in *kind.Import) error {
 	err := cs.uploads.Stage(g.storedAddress(), st.Imported, in)
 	if err == nil {
-		cs.shard.gate.markDirty(g) // so that the reply waits for the commit
+		cs.shard.gate.markMailOnly(g) // so that the reply waits for the commit
 	}
 	return err
 }

@@ -423,13 +423,16 @@ func (d *dedup) needsLookup(g *grain, c *call, id string) bool {
 	return !e.known || mayBePurging
 }
 
-// key returns the key of the record. Any goroutine may call it.
-func (l *lookup) key() []byte {
+// typicalLookupBytes is enough for the key of most records that are looked up.
+const typicalLookupBytes = 96
+
+// appendKey appends the key of the record. Any goroutine may call it.
+func (l *lookup) appendKey(b []byte) []byte {
 	g := l.entry.table.grain
 	if l.entry.id == "" {
-		return record.PurgeMark(g.kind.kind.Name(), g.key)
+		return record.AppendPurgeMark(b, g.kind.kind.Name(), g.key)
 	}
-	return append(record.AppendDedupPrefix(nil, g.kind.kind.Name(), g.key), l.entry.id...)
+	return append(record.AppendDedupPrefix(b, g.kind.kind.Name(), g.key), l.entry.id...)
 }
 
 // lookedUp installs the records that were read, and resumes the calls that waited for them. If the

@@ -211,7 +211,6 @@ func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *l
 	if e.marks != nil {
 		s.guards.set(g, e.marks)
 		e.marks = nil
-		changed = true
 	}
 	if changed {
 		s.gate.markChanged(g, before)

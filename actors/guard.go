@@ -59,6 +59,7 @@ func (gs *guards) set(g *grain, marks []record.GuardMark) {
 	gs.shard.residents.charge(len(marks) - len(t.marks))
 	t.marks = marks
 	t.changed = true
+	gs.shard.gate.markMailOnly(g)
 	for _, m := range marks {
 		gs.shard.gate.charge(guardOverhead + len(m.Lock))
 	}
@@ -88,7 +89,6 @@ func (gs *guards) importMarks(g *grain, imported []*storev1.GuardMark) {
 		return
 	}
 	gs.set(g, marks)
-	s.gate.markDirty(g)
 }
 
 func (gs *guards) install(g *grain, stored []byte) error {

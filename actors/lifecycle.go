@@ -537,12 +537,12 @@ func (r shardReader) readGrains(ctx context.Context, items []wanted, lookups []l
 	}
 	ctx, cancel := context.WithTimeout(ctx, readTimeout)
 	defer cancel()
-	states := record.NewStateKeys(len(items))
+	states := record.NewStateKeys(len(items) + len(lookups))
 	for _, w := range items {
 		states.Add(w.grain.kind.kind.Name(), w.grain.key)
 	}
 	keys := states.Keys
-	var others []*[]byte // where to put the records whose keys follow the state keys
+	others := make([]*[]byte, 0, len(lookups)) // where to put the records whose keys follow the state keys
 	for i := range items {
 		w := &items[i]
 		if w.guards {
@@ -555,8 +555,11 @@ func (r shardReader) readGrains(ctx context.Context, items []wanted, lookups []l
 			keys, others = append(keys, record.AppendHeadsKey(nil, w.grain.kind.kind.Name(), w.grain.key)), append(others, &w.heads)
 		}
 	}
+	arena := make([]byte, 0, typicalLookupBytes*len(lookups))
 	for i := range lookups {
-		keys = append(keys, lookups[i].key())
+		start := len(arena)
+		arena = lookups[i].appendKey(arena)
+		keys = append(keys, arena[start:len(arena):len(arena)])
 		others = append(others, &lookups[i].record)
 	}
 	err := r.store.Read(ctx, r.shard, keys, func(i int, value []byte) {
@@ -727,6 +730,8 @@ func (s *shard) encodeGrain(f *commit.Buffer, g *grain) error {
 			s.indexes.encodeEntries(f, g)
 		}
 		s.moveTimer(f, g, record.TableState, &g.timer, g.due())
+	} else if g.is(recordless) { // such as a grain whose results have outlived it
+		s.residents.noteDeleted(g)
 	}
 	g.clear(mailOnly)
 	if t := g.dedup(); t != nil {

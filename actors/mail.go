@@ -200,7 +200,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 			ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 		}
 	}
-	s.gate.markDirty(g) // so that the reply waits until the messages are durable
+	s.gate.markMailOnly(g) // so that the reply waits until the messages are durable
 	return behind
 }
 

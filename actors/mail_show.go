@@ -69,7 +69,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 			ml.retry(g, ib, msg, c.kindIndex)
 		}
 		reply.Reply = []byte("{}")
-		s.gate.markDirty(g) // so that the reply waits for the commit
+		s.gate.markMailOnly(g) // so that the reply waits for the commit
 		return true, nil
 	}
 	if to, e, found := ml.findOutgoing(g, id); found && command.GetMethod() == handles.GrainDrop {
@@ -123,7 +123,7 @@ func (ml *mail) dropOutgoing(g *grain, to uint32, e outgoing) error {
 	if err != nil {
 		return failure.New(failure.Overloaded, "message %s is being sent; try again", id).After(time.Second)
 	}
-	s.gate.markDirty(g) // so that the reply waits for the commit
+	s.gate.markMailOnly(g) // so that the reply waits for the commit
 	return nil
 }
 

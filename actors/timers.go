@@ -101,9 +101,6 @@ func (*dueTimer) needs() needs { return needsGrain | needsNoReply }
 func (t *dueTimer) turn(s *shard, g *grain, c *call) {
 	if t.Class == record.TableDedup {
 		s.dedup.timerFired(g, t.Due)
-		if g.is(recordless) { // the results have outlived their grain
-			s.residents.noteDeleted(g)
-		}
 	}
 	if g.is(listed) && !g.is(held) {
 		s.indexes.expire(g)

@@ -12,7 +12,12 @@ import (
 const PurgeDue = 1
 
 // PurgeMark returns the key of that timer.
-func PurgeMark(kind, key string) []byte { return AppendTimerKey(nil, PurgeDue, TableDedup, kind, key) }
+func PurgeMark(kind, key string) []byte { return AppendPurgeMark(nil, kind, key) }
+
+// AppendPurgeMark appends the result of [PurgeMark].
+func AppendPurgeMark(b []byte, kind, key string) []byte {
+	return AppendTimerKey(b, PurgeDue, TableDedup, kind, key)
+}
 
 // PurgeMarks returns the prefix of all such keys.
 func PurgeMarks() []byte {
