@@ -77,7 +77,7 @@ func (d *dedup) advanceFilter(t *dedupTable) {
 	if t.filter != nil {
 		return
 	}
-	t.pace.LookedUp()
+	t.pace.LookedUp(d.shard.rt.cfg.Filters.SaveReads.Load())
 	if !d.backedUp() && (d.counts(t) || t.pace.Due(d.shard.rt.cfg.Dedup.Page)) {
 		d.requestPage(t)
 	}
@@ -254,7 +254,7 @@ func (d *dedup) expire(t *dedupTable, r *idempotency.StoredResult) {
 		t.total.Remove(r.Bytes)
 	}
 	t.expired = append(t.expired, r.ID)
-	s.gate.markDirty(t.grain)
+	s.gate.markMailOnly(t.grain)
 	s.gate.charge(recordOverhead + len(t.grain.key) + len(r.ID))
 }
 
@@ -267,7 +267,7 @@ func (d *dedup) timerFired(g *grain, due int64) {
 	case t.timers.Fire(due):
 		d.requestPage(t)
 	default:
-		d.shard.gate.markDirty(g)
+		d.shard.gate.markMailOnly(g)
 	}
 }
 
@@ -281,7 +281,7 @@ func (d *dedup) replaceFired(t *dedupTable) {
 	if t.total.Oldest != 0 {
 		t.timers.Want(t.total.Oldest + d.retention())
 	}
-	d.shard.gate.markDirty(t.grain)
+	d.shard.gate.markMailOnly(t.grain)
 }
 
 // encodeTimers adds a grain's changed timers to the commit.

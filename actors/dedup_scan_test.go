@@ -467,6 +467,26 @@ func TestAGrainWarmsUpInProportionToItsUse(t *testing.T) {
 	})
 }
 
+func TestCheapLookupsPayForLittleScanning(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		filters := new(storage.Filters)
+		filters.SaveReads.Store(true)
+		r := restartWith(t, 100, func(c *actors.Config) { c.Filters = filters })
+		r.write(t, 20)
+		if scans := r.scans.Load(); scans != 0 {
+			t.Errorf("20 writes have caused %d scans", scans)
+		}
+		r.write(t, 400)
+		before := r.reads.Load()
+		r.write(t, 20)
+		if reads := r.reads.Load() - before; reads > 1 {
+			t.Errorf("a busy grain still looks up %d of 20 new keys", reads)
+		}
+		r.stopInBubble(t)
+	})
+}
+
 func TestResultsAreCountedAtOnceWhileAMemberLacksTheFeature(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {

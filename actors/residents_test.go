@@ -81,6 +81,22 @@ func TestMemoryBudget(t *testing.T) {
 	})
 }
 
+func TestGrainsMakeRoomForTheFiltersOfTheStore(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		filters := &storage.Filters{Credit: testBudget / 2}
+		r := newRig(t, newFaultStoreOf(1), withMaps, withBudget, func(c *actors.Config) { c.Filters = filters })
+		for _, borrowed := range []int{0, testBudget / 2, 0} {
+			filters.Borrowed.Store(int64(borrowed))
+			r.fill(t, "a")
+			if bytes, left := r.Resident()*valueBytes, testBudget-borrowed; bytes < left*3/4 || bytes > left+left/16 {
+				t.Errorf("the grains have %d bytes, and the filters leave %d", bytes, left)
+			}
+		}
+		r.stopInBubble(t)
+	})
+}
+
 // TestResidentLimitFollowsTheServedShards checks that one shard gets the whole limit while the node
 // serves no other shard. When the node acquires more shards, the first shard must shrink to its
 // share, although the shard receives no call.

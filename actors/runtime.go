@@ -78,6 +78,8 @@ type Config struct {
 	// MemoryBudget limits the estimated bytes of the grains in memory and of the cached entries of
 	// their collections. Above the budget, grains and entries are evicted. Zero means 1 GiB.
 	MemoryBudget int64
+	// Filters is shared with a store that has Bloom filters, and may be nil. Its credit must not exceed half of MemoryBudget.
+	Filters *storage.Filters
 	// EntryCacheBytes limits the cached entries further, for tests that evict entries but not their
 	// grains. Zero means no further limit.
 	EntryCacheBytes int
@@ -223,6 +225,7 @@ func (c Config) withDefaults() (Config, error) {
 		return c, fmt.Errorf("actors: Config.MemoryBudget is %d, must not be negative", c.MemoryBudget)
 	}
 	c.MemoryBudget = cmp.Or(c.MemoryBudget, defaultMemoryBudget)
+	c.Filters = cmp.Or(c.Filters, new(storage.Filters))
 	c.Mail = c.Mail.withDefaults()
 	var err error
 	if c.Dedup, err = c.Dedup.withDefaults(c.MemoryBudget); err != nil {
@@ -547,6 +550,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		r.hangs.Sweep()
 		r.crashes.Tick()
 		r.workers.Trim()
+		r.budget.SetLent(r.cfg.Filters.Borrowed.Load())
 		r.limitEntryCache()
 		r.activity.Adapt(now.Sub(clockOrigin))
 		r.indexCosts.Tick(now.Sub(clockOrigin))

@@ -53,6 +53,7 @@ type Node struct {
 	tracer  *tracing.Tracer // nil without a TracerProvider
 	store   storage.Store
 	info    storage.Info
+	filters storage.Filters
 	runtime *actors.Runtime
 	running atomic.Pointer[actors.Runtime] // the same as runtime, but nil until the runtime has started
 	server  *server.Server                 // nil if no listener is configured
@@ -138,6 +139,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 		}
 		n.program.CutOff = n.member.cutOff
 	}
+	n.filters.Credit = cfg.MemoryBudget / 2
 	if n.store == nil {
 		if n.store, err = n.openStore(ctx); err != nil {
 			if n.member != nil {
@@ -197,7 +199,7 @@ func (n *Node) openStore(ctx context.Context) (storage.Store, error) {
 		return memory.New(cmp.Or(cfg.Shards, defaultShards)), nil
 	}
 	return embedded.Open(ctx, embedded.Options{
-		Dir: cfg.DataDir, FS: n.env.FS, Shards: cfg.Shards, MinFreeBytes: cfg.MinFreeBytes,
+		Dir: cfg.DataDir, FS: n.env.FS, Shards: cfg.Shards, MinFreeBytes: cfg.MinFreeBytes, Filters: &n.filters,
 		Logger: cfg.Logger, Metrics: cfg.Metrics, BeforeCreate: canListen, KeepLog: cfg.BackupContinuous,
 	})
 }
@@ -212,7 +214,7 @@ func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n, UseFeature: n.UseFeature, LacksFeature: n.lacksFeature, LacksKinds: n.lacksKinds,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
-		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, FollowerLimit: n.cfg.MaxFollowers,
+		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, Filters: &n.filters, FollowerLimit: n.cfg.MaxFollowers,
 		TaskLimit: n.cfg.TaskLimit, TaskGrace: n.cfg.TaskGrace, Paused: n.cfg.Paused, RestrictsImport: n.access.Restricts,
 		Now: n.env.Now, TimeOfDay: n.env.TimeOfDay, Mail: n.env.Mail, Dedup: n.env.Dedup, EntryCacheBytes: n.env.EntryCacheBytes,
 		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer, NextEpoch: n.nextEpoch,

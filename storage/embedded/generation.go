@@ -46,7 +46,7 @@ func newGeneration(s *Store) *generation {
 	o := states.Options{
 		FS: fs, Dir: fs.PathJoin(s.o.Dir, statesDir), Snapshots: fs.PathJoin(s.o.Dir, SnapshotDir),
 		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, KeyCacheBytes: s.o.TailBytes,
-		Archive: s.o.mirror, Logger: s.o.Logger,
+		Filters: s.o.Filters, Archive: s.o.mirror, Logger: s.o.Logger,
 		Spare:  func() error { return s.space.Borrow(0, files.ForTables) },
 		Failed: func(err error) { s.failed(g, err) },
 		Flushed: func(f *states.Frozen, took time.Duration) {

@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/journal"
 	"github.com/quern-io/quern/storage/internal/states"
 )
@@ -66,6 +67,8 @@ type Options struct {
 	// CacheBytes is the size of Pebble's block cache. The default is 128 MiB, but between 1/32 and
 	// 1/16 of the memory that this process may use.
 	CacheBytes int64
+	// Filters, if not nil, lets that cache grow with the Bloom filters of a large store.
+	Filters *storage.Filters
 	// KeepLog keeps journal files for a reader of the log, also across restarts; see [Store.KeepLog].
 	KeepLog bool
 	// RetryMin and RetryMax bound the delay between attempts to recover. The defaults are 20 ms and

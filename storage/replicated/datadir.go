@@ -16,6 +16,7 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/storage/internal/datadir"
 	"github.com/quern-io/quern/storage/internal/files"
@@ -46,6 +47,8 @@ type dirOptions struct {
 	tailBytes int64
 	// cacheBytes is the size of Pebble's block cache.
 	cacheBytes int64
+	// filters, if not nil, lets that cache grow.
+	filters *storage.Filters
 	// minFreeBytes is the reserve of free space on the disk; see files.NewSpace.
 	minFreeBytes int64
 	// retry is the delay between attempts to reopen Pebble after a failure.

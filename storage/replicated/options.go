@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/sys/clock"
+	"github.com/quern-io/quern/storage"
 )
 
 // Options configure a replica.
@@ -23,6 +24,8 @@ type Options struct {
 	Dial func(ctx context.Context, member uint64) (net.Conn, error)
 	// MinFreeBytes is the reserve of free space on the disk, as in embedded.Options.
 	MinFreeBytes int64
+	// Filters, if not nil, lets the block cache grow, as in embedded.Options.
+	Filters *storage.Filters
 	// Logger receives state changes at the Info and Error levels, and raft's own messages at
 	// Debug. Nil disables logging.
 	Logger *slog.Logger

@@ -151,6 +151,8 @@ func (r *ResultReader) inquire(ctx context.Context, pages []ResultPage) {
 const (
 	// recordsPerLookup is about how many records a scan reads in the time of one lookup.
 	recordsPerLookup = 16
+	// recordsPerCheapLookup must exceed 1, or a scan would never overtake keys that begin with the time.
+	recordsPerCheapLookup = 2
 	// firstPage is the size of the first page, for which three lookups pay. A grain that gets fewer calls
 	// before it is evicted would never use a filter.
 	firstPage = 3 * recordsPerLookup
@@ -164,8 +166,14 @@ type ScanPace struct {
 	read   int // the records that have been read
 }
 
-// LookedUp notes a lookup.
-func (p *ScanPace) LookedUp() { p.credit += recordsPerLookup }
+// LookedUp notes a lookup. It is cheap if the store answers it from memory, although a scan would read the disk.
+func (p *ScanPace) LookedUp(cheap bool) {
+	if cheap {
+		p.credit += recordsPerCheapLookup
+	} else {
+		p.credit += recordsPerLookup
+	}
+}
 
 // Due reports whether the next page has been paid for. Starting a page has a cost of its own, so the pages
 // double until they have the given size.

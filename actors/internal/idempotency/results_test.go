@@ -110,7 +110,7 @@ func TestPagesDoubleAsLookupsPayForThem(t *testing.T) {
 		lookups, pages []int
 	)
 	for lookup := 1; lookup <= 230; lookup++ {
-		p.LookedUp()
+		p.LookedUp(false)
 		if p.Due(1024) {
 			lookups = append(lookups, lookup)
 			pages = append(pages, p.Limit())

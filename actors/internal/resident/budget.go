@@ -19,6 +19,7 @@ type Budget struct {
 	served   int64      // the number of shards
 	cached   int64      // the bytes of cached entries
 	reserved int64      // see Reserve
+	lent     int64      // see SetLent
 }
 
 // Init sets the limits, for a store with the given number of shards.
@@ -54,7 +55,7 @@ func (b *Budget) ShareWithCache(cached int64) (limit int64) {
 	defer b.mu.Unlock()
 	b.cached = cached
 	b.divide()
-	shared := b.limits.bytes - b.reserved
+	shared := b.shared()
 	return shared - min(b.used.Load(), shared/2)
 }
 
@@ -77,9 +78,20 @@ func (b *Budget) reserve(change int64) bool {
 	return true
 }
 
+// SetLent records the bytes that the store has borrowed. It counts at most half of the limit.
+func (b *Budget) SetLent(bytes int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.lent = min(bytes, b.limits.bytes/2)
+	b.divide()
+}
+
+// shared returns the bytes for the grains and the cached entries together.
+func (b *Budget) shared() int64 { return b.limits.bytes - b.reserved - b.lent }
+
 func (b *Budget) divide() {
 	shards := max(1, b.served)
-	shared := b.limits.bytes - b.reserved
+	shared := b.shared()
 	bytes := shared - min(b.cached, shared/2)
 	b.forGrains.Store(bytes)
 	b.grainsEach.Store(max(1, b.limits.grains/shards))

@@ -45,6 +45,7 @@ type Config struct {
 	Dir           string
 	FS            vfs.FS
 	MinFreeBytes  int64
+	Filters       *storage.Filters
 	Adjust        func(*replicated.Options) // may change the store's options before each use
 	Registry      Registry
 	View          func() *controller.View
@@ -146,7 +147,10 @@ func (r *Replica) Record() cluster.Record {
 }
 
 func (r *Replica) options() replicated.Options {
-	o := replicated.Options{Dir: r.cfg.Dir, FS: r.cfg.FS, Dial: r.dial, MinFreeBytes: r.cfg.MinFreeBytes, Logger: slog.New(nodeNames{r.cfg.Logger.Handler(), &r.peers})}
+	o := replicated.Options{
+		Dir: r.cfg.Dir, FS: r.cfg.FS, Dial: r.dial, MinFreeBytes: r.cfg.MinFreeBytes, Filters: r.cfg.Filters,
+		Logger: slog.New(nodeNames{r.cfg.Logger.Handler(), &r.peers}),
+	}
 	if r.cfg.Adjust != nil {
 		r.cfg.Adjust(&o)
 	}

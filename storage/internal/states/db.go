@@ -12,6 +12,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/files"
 	"github.com/quern-io/quern/storage/internal/payload"
 )
@@ -27,6 +28,8 @@ type Options struct {
 	Cluster [16]byte
 	// CacheBytes is the size of Pebble's block cache.
 	CacheBytes int64
+	// Filters, if not nil, lets that cache grow.
+	Filters *storage.Filters
 	// TailBytes is the size at which the store freezes a tail, or zero. If TailBytes is below
 	// ChunkSize, tails and Pebble's memtables allocate less memory at a time.
 	TailBytes int64
@@ -99,8 +102,9 @@ type DB struct {
 	// tablesChanged is set if the next two fields are out of date.
 	tablesChanged atomic.Bool
 	tableBytes    atomic.Int64
-	// largeFilters is set if the tables' Bloom filters exceed half of the cache.
+	// largeFilters is set if the tables' Bloom filters do not fit into the cache.
 	largeFilters atomic.Bool
+	cache        blockCache // guarded by writing
 
 	catalog *catalog
 	home    os.FileInfo // the result of identify when the DB was opened

@@ -55,7 +55,7 @@ func (o *Options) memTableBytes() int64 {
 func (o *Options) pebbleBytes() int64 { return o.CacheBytes + restingMemTables*o.memTableBytes() }
 
 // Footprint returns the most memory that a database with the default sizes keeps in use, in a process
-// that may use the given amount.
+// that may use the given amount. It omits what the filters borrow; see filters.go.
 func Footprint(memory uint64) int64 {
 	o := Options{TailBytes: tailFor(memory), CacheBytes: cacheFor(memory)}
 	return 4*o.TailBytes + o.pebbleBytes()

@@ -80,11 +80,13 @@ func (d *DB) Open() error {
 		FS: d.catalog, fence: d.fence, prompt: d.fence.FS(d.o.FS), dir: d.o.Dir, snapshots: d.o.Snapshots,
 		failed: d.Fail, spare: d.o.Spare, awaitStart: d.awaitStart,
 	}
+	d.cache.Cache = pebble.NewCache(d.o.pebbleBytes())
+	defer d.cache.Unref() // Pebble takes its own reference
 	o := &pebble.Options{
 		FS:                 d.fs,
 		DisableWAL:         true,
 		FormatMajorVersion: pebbleFormat,
-		CacheSize:          d.o.pebbleBytes(),
+		Cache:              d.cache.Cache,
 		MaxOpenFiles:       1000,
 		// Keep the MANIFEST small, because each snapshot copies that file.
 		MaxManifestFileSize: 4 << 20,

@@ -102,7 +102,7 @@ func (d *DB) review() error {
 	return nil
 }
 
-// sizeTables sets d.tableBytes and d.largeFilters.
+// sizeTables sets d.tableBytes, and makes room for the filters.
 func (d *DB) sizeTables() error {
 	levels, err := d.pebble.SSTables()
 	if err != nil {
@@ -114,6 +114,6 @@ func (d *DB) sizeTables() error {
 		entries += t.TableStats.NumEntries
 	}
 	d.tableBytes.Store(int64(size))
-	d.largeFilters.Store(int64(entries*filterBits/8) > d.o.pebbleBytes()/2)
+	d.fitFilters(entries)
 	return nil
 }
