@@ -131,6 +131,7 @@ type Config struct {
 	// tables and feeds. Beyond the budget, the least recently used grains and entries are evicted.
 	// The budget counts the encoded size of each state, which may be less than the state's size in
 	// memory. The default is a quarter of the available memory, minus the store's caches.
+	// The Bloom filters of a large store borrow up to half of the budget.
 	MemoryBudget int64
 	// MaxFollowers limits the followers and watchers of the node's user-defined grains. Beyond the
 	// limit, the node refuses new ones with TOO_MANY_FOLLOWERS. The default is 250,000, or one for

@@ -759,7 +759,7 @@ var (
 		Remedy: "Let the node's user read the executable.",
 	}
 	FiltersOff = &Condition{
-		Remedy: `Give the node more memory, or shorten --idempotency-retention. Keys that begin with the time need no filters. See "Sizing" in the manual.`,
+		Remedy: `Give the node more memory and a larger --memory-budget, or shorten --idempotency-retention. See "Sizing" in the manual.`,
 	}
 	IndexChanged = &Condition{
 		Remedy: "Queries can miss grains while some nodes have the old function. Finish the rollout, and then restart this node, which builds the " +
