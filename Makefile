@@ -191,9 +191,9 @@ fuzz: ## Run each fuzz target for FUZZTIME
 bench: ## Run the Go benchmarks (PKG=… BENCH=… BENCHTIME=… COUNT=…)
 	go test -tags=system,long -run='^$$' -bench='$(BENCH)' -benchmem -benchtime=$(BENCHTIME) -count=$(COUNT) $(PKG)
 
-.PHONY: instructions
-instructions: ## Count the instructions of one write in the runtime (needs valgrind)
-	@scripts/instructions.sh
+.PHONY: ratchet
+ratchet: ## Fail if a call takes 5 % more instructions than in the last release; needs valgrind (ONLY=PATTERN)
+	@$(QUICK) scripts/ratchet.sh '$(value ONLY)'
 
 .PHONY: figures
 figures: redis etcd consul postgres alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (TESTFLAGS=…)

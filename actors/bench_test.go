@@ -1,14 +1,11 @@
 package actors_test
 
 import (
-	"flag"
 	"math"
 	"slices"
 	"strconv"
 	"sync"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/bench/peers/statesv1"
@@ -178,14 +175,14 @@ var measuredWrites = map[string]func(key string) *command{
 	},
 }
 
-// batchesOf loads up to 1,024 grains, and returns a function that runs one batch of numbered writes.
-func batchesOf(tb testing.TB, r *rig, keys int, of func(key string) *command) func() {
+// batchesOf loads 1,024 grains, and returns a function that runs one batch of numbered writes.
+func batchesOf(tb testing.TB, r *rig, of func(key string) *command) func() {
 	tb.Helper()
 	const commands = 1024
 	to, sessions := &batcher{rig: r}, make(map[uint32]*handles.Session)
 	var all []op.Command
 	for i := range commands {
-		one := of(strconv.Itoa(i % keys))
+		one := of(strconv.Itoa(i))
 		shard := to.shardOf(one.key)
 		if sessions[shard] == nil {
 			sessions[shard] = &handles.Session{ID: to.mustOpen(tb, one.key)}
@@ -225,7 +222,7 @@ func batchesOf(tb testing.TB, r *rig, keys int, of func(key string) *command) fu
 func BenchmarkCommands(b *testing.B) {
 	for name, of := range measuredWrites {
 		b.Run(name, func(b *testing.B) {
-			run := batchesOf(b, newRig(b, memory.New(256), withMap, withTallies(b)), 1024, of)
+			run := batchesOf(b, newRig(b, memory.New(256), withMap, withTallies(b)), of)
 			b.ResetTimer()
 			b.ReportAllocs()
 			for range b.N/batchSize + 1 {
@@ -233,35 +230,4 @@ func BenchmarkCommands(b *testing.B) {
 			}
 		})
 	}
-}
-
-var (
-	countedWrite  = flag.String("write", "struct", "the write that TestInstructions repeats")
-	countedWrites = flag.Int("writes", batchSize, "the number of writes in TestInstructions")
-	countedKeys   = flag.Int("write-keys", 1024, "the number of keys in TestInstructions, at most 1024")
-)
-
-// TestInstructions is the load of scripts/instructions.sh. It runs the writes of BenchmarkCommands or
-// BenchmarkKind at a million per second of simulated time, so that the share of commits and sweeps does
-// not depend on the machine. The setup is the same for all writes, so that the script can subtract it.
-// Without flags, it checks that the commands of one batch succeed without leaving the batch.
-func TestInstructions(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		r, ctx := newRig(t, memory.New(256), withMap, withTallies(t)), t.Context()
-		runs := map[string]func(){"embedded": func() {
-			for range batchSize {
-				if _, err := tallyAdd.Call(ctx, r, "key", 1); err != nil {
-					t.Fatal(err)
-				}
-			}
-		}}
-		for name, of := range measuredWrites {
-			runs[name] = batchesOf(t, r, *countedKeys, of)
-		}
-		time.Sleep(100 * time.Millisecond) // commits the setup
-		for range *countedWrites / batchSize {
-			runs[*countedWrite]()
-			time.Sleep(batchSize * time.Microsecond)
-		}
-	})
 }
