@@ -53,7 +53,7 @@ help: ## List the targets
 	  /^[a-zA-Z0-9_-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 .PHONY: build
-build: ## Build bin/quern with profile-guided optimization, for production and for benchmarks
+build: ## Build bin/quern with profile-guided optimization, for production
 	@scripts/progress.sh 'Building bin/quern with -pgo=$(PGO). The first build takes several minutes.' go build -pgo=$(PGO) -o bin/quern ./cmd/quern
 
 .PHONY: build-quick
