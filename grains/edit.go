@@ -14,7 +14,7 @@ import (
 
 // edit replaces the state for an operator, if it still is the one that the operator has seen.
 func (s *state) edit(t *kind.Turn, q *command) (changed bool, err error) {
-	h := s.sharedState
+	shared := s.sharedState
 	if err := t.RequireOperator("edit"); err != nil {
 		return false, err
 	}
@@ -22,7 +22,7 @@ func (s *state) edit(t *kind.Turn, q *command) (changed bool, err error) {
 	if err := proto.Unmarshal(q.GetRequest(), &in); err != nil {
 		return false, failure.Wrap(err, failure.InvalidField, "cannot decode the edit")
 	}
-	next, err := h.parseState(t, in.GetState())
+	next, err := shared.parseState(t, in.GetState())
 	if err != nil {
 		return false, err
 	}
@@ -36,17 +36,17 @@ func (s *state) edit(t *kind.Turn, q *command) (changed bool, err error) {
 	readable := s.readable(t)
 	switch {
 	case readable && bytes.Equal(have.GetReply(), want.GetReply()): // for example, the edit is being repeated
-		return false, h.checkWhole(t, in.GetState(), have.GetReply())
+		return false, shared.checkWhole(t, in.GetState(), have.GetReply())
 	case string(have.GetReply()) != in.GetWas():
-		return false, failure.New(failure.ConditionFailed, "the state of %s/%s has changed since it was read; nothing was done", h.name, t.Key())
-	case readable && h.form.message && !s.showsEverything(t, in.GetWas()):
-		return false, failure.New(failure.ConditionFailed, "the state of %s/%s has fields that this program does not know, and an edit would lose them", h.name, t.Key())
+		return false, failure.New(failure.ConditionFailed, "the state of %s/%s has changed since it was read; nothing was done", shared.name, t.Key())
+	case readable && shared.form.message && !s.showsEverything(t, in.GetWas()):
+		return false, failure.New(failure.ConditionFailed, "the state of %s/%s has fields that this program does not know, and an edit would lose them", shared.name, t.Key())
 	}
 	var was []byte
 	if readable {
 		was = have.GetReply()
 	}
-	if err := h.checkWhole(t, in.GetState(), was); err != nil {
+	if err := shared.checkWhole(t, in.GetState(), was); err != nil {
 		return false, err
 	}
 	return true, s.replace(t, next)

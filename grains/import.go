@@ -18,15 +18,15 @@ var _ kind.Transcriber = (*machine)(nil)
 
 // takeImport replaces the state with an imported state.
 func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err error) {
-	h := s.sharedState
+	shared := s.sharedState
 	record, _ := kind.CutMark(q.GetState())
-	record, err = h.fromJSON(record)
+	record, err = shared.fromJSON(record)
 	if err != nil {
 		return false, err
 	}
-	next := h.absentState()
+	next := shared.absentState()
 	if len(record) > 0 {
-		if next, err = h.decodeImported(t, record); isTooNew(err) {
+		if next, err = shared.decodeImported(t, record); isTooNew(err) {
 			return false, err
 		} else if err != nil {
 			return false, failure.Wrap(err, failure.InvalidField, "cannot decode the state: %s", excerpt(err))
@@ -57,9 +57,9 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 		if err != nil {
 			return false, failure.Wrap(err, failure.InvalidField, "cannot check the state: %s", excerpt(err))
 		}
-		q.Unknown = worst(h.unknownFieldOf(record), q.Unknown, gap)
+		q.Unknown = worst(shared.unknownFieldOf(record), q.Unknown, gap)
 	} else if q.EntriesDiffer {
-		h.remindNow(t, func(*collection) bool { return true }) // the runtime installs the entries after this turn
+		shared.remindNow(t, func(*collection) bool { return true }) // the runtime installs the entries after this turn
 	}
 	return true, s.replace(t, next)
 }

@@ -175,10 +175,10 @@ func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool
 // List implements kind.Indexed. A sealed state stays sealed, so that an index does not upgrade the records
 // and thereby prevent a rollback.
 func (s *state) List(t *kind.Turn, buffer []byte, only []string) (l kind.Listing, err error) {
-	m, record := s.sharedState.machine, s.rare().record
+	m, record := s.sharedState.machine, s.undecoded().record
 	l = kind.Listing{Entries: buffer, Tracked: m.tracked}
 	switch {
-	case record == nil && s.rare().unreadable != nil:
+	case record == nil && s.undecoded().unreadable != nil:
 		return l, s.Open(t)
 	case record == nil:
 		l.Empty = s.absent()

@@ -194,7 +194,7 @@ type machine struct {
 	dropped       []string     // see Kind.Drops
 	states        versions
 	form          stateForm
-	shared        sharedState // used by states that have not had a turn yet
+	common        sharedState // used by states that have not had a turn yet
 	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
 	// tested is true in a test world, and strict is the result of Turn.Strict.
 	tested, strict bool
@@ -286,7 +286,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 	if err := errors.Join(wrong...); err != nil {
 		return nil, err
 	}
-	m.shared.machine, m.pages = m, m.pageHandler()
+	m.common.machine, m.pages = m, m.pageHandler()
 	m.declared = m.describeIndexes(k.stateVersions.indexVersion)
 	m.periods = m.describePeriods()
 	return m, nil

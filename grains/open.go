@@ -37,8 +37,8 @@ func (s *state) Decode(record []byte) error {
 // seal replaces the state with an undecoded record, which is nil if the value is lost.
 func (s *state) seal(record []byte, unreadable error) {
 	s.clear()
-	s.more = &more{rare: &rare{record: record, unreadable: unreadable}}
-	s.more.measured(len(record))
+	s.meta = &stateMeta{undecoded: &undecoded{record: record, unreadable: unreadable}}
+	s.meta.measured(len(record))
 }
 
 // envelope decodes a record, but not the state inside the record. The result shares memory with the record.
@@ -77,20 +77,20 @@ var errDecodeHangs = errors.New("its Upgrade function or an unmarshaler did not 
 // Open implements kind.Opener. If Open fails, the state stays sealed and the next turn tries
 // again.
 func (s *state) Open(t *kind.Turn) error {
-	if r := s.rare(); r.record == nil && r.unreadable == nil {
+	if r := s.undecoded(); r.record == nil && r.unreadable == nil {
 		return nil
 	}
 	return s.unseal(t)
 }
 
 func (s *state) unseal(t *kind.Turn) error {
-	m, record, err := s.sharedState.machine, s.rare().record, s.rare().unreadable
+	m, record, err := s.sharedState.machine, s.undecoded().record, s.undecoded().unreadable
 	if record != nil {
 		var read *state
 		if read, err = m.decodeSupervised(t, record); err == nil {
 			s.take(read)
-			s.more = read.more
-			m.reportUnknown(t, s.rare().unknown)
+			s.meta = read.meta
+			m.reportUnknown(t, s.undecoded().unknown)
 			return nil
 		}
 		s.seal(record, err)
@@ -108,7 +108,9 @@ func (s *state) unseal(t *kind.Turn) error {
 
 // readable reports whether the state can be opened. It does not repeat a failure, so that
 // an operator can inspect or delete a grain whose Upgrade hangs.
-func (s *state) readable(t *kind.Turn) bool { return s.rare().unreadable == nil && s.Open(t) == nil }
+func (s *state) readable(t *kind.Turn) bool {
+	return s.undecoded().unreadable == nil && s.Open(t) == nil
+}
 
 // reportUnknown logs the first state of the kind that has unknown members.
 func (m *machine) reportUnknown(t *kind.Turn, unknown *plan.Unknown) {
@@ -175,9 +177,9 @@ func (m *machine) decode(record []byte) (*state, error) {
 	}
 	vacant := bytes.HasPrefix(record, []byte(vacantMark)) && s.empty() // an upgrade may have added data
 	if vacant || unknown != nil || e.Version < m.states.version || !m.form.fixed() {
-		s.more = &more{vacant: vacant}
-		s.more.keep(unknown)
-		s.more.measured(len(e.Value))
+		s.meta = &stateMeta{vacant: vacant}
+		s.meta.keep(unknown)
+		s.meta.measured(len(e.Value))
 	}
 	return s, nil
 }

@@ -23,18 +23,18 @@ const noHandler = -1
 
 // applyFanout runs a turn for one of the methods of package fanout.
 func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (changed bool, err error) {
-	h := s.sharedState
+	shared := s.sharedState
 	switch q.GetMethod() {
 	case fanout.MethodEntry:
 		inner, entry, err := openEntry(q)
 		if err != nil {
 			return false, err
 		}
-		to := h.find(inner.GetMethod())
+		to := shared.find(inner.GetMethod())
 		if to == nil {
-			return false, h.unknownMethod(inner)
+			return false, shared.unknownMethod(inner)
 		}
-		feed := h.feedOf(Name(t.From.Kind), entry.GetFeed(), to.method)
+		feed := shared.feedOf(Name(t.From.Kind), entry.GetFeed(), to.method)
 		if feed == nil && to.requests.version > 1 {
 			return false, failure.New(failure.HandlerFailed, "the request of %s has changed, and this node has no feed %s/%s of that type with which to convert the entry",
 				to, t.From.Kind, entry.GetFeed())
@@ -46,12 +46,12 @@ func (s *state) applyFanout(t *kind.Turn, q *command, reply proto.Message) (chan
 		return s.Apply(t, inner, reply)
 	case fanout.MethodPublish:
 		return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error {
-			return h.publish(t, fanout.ParseJob(string(q.GetRequest())))
+			return shared.publish(t, fanout.ParseJob(string(q.GetRequest())))
 		})
 	case fanout.MethodReceipts:
-		return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error { return h.confirm(t, q.GetRequest()) })
+		return s.react(t, q, &undeclared, noHandler, func(_ *state, t *Turn, q *command, _ *answer) error { return shared.confirm(t, q.GetRequest()) })
 	default:
-		return false, h.unknownMethod(q)
+		return false, shared.unknownMethod(q)
 	}
 }
 
@@ -202,19 +202,19 @@ func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error)
 	if err != nil {
 		return false, err
 	}
-	h, back := s.sharedState, *t.Returned
+	shared, back := s.sharedState, *t.Returned
 	back.Name, t.Seq = "", entry.GetSeq()
-	r, declared := h.refusalOf(inner, back.Kinds), &undeclared
+	r, declared := shared.refusalOf(inner, back.Kinds), &undeclared
 	index := noHandler
 	if r != nil {
 		declared = r.method
-		if err := s.upgradeEntry(t, h.feedOf(h.stored, entry.GetFeed(), declared), entry, inner); err != nil {
+		if err := s.upgradeEntry(t, shared.feedOf(shared.stored, entry.GetFeed(), declared), entry, inner); err != nil {
 			return false, err
 		}
-		index = h.refusalIndex(r)
+		index = shared.refusalIndex(r)
 	}
 	return s.react(t, inner, declared, index, func(s *state, t *Turn, inner *command, _ *answer) error {
-		_, p, err := h.openFeed(t, entry.GetFeed())
+		_, p, err := shared.openFeed(t, entry.GetFeed())
 		if err != nil { // UNKNOWN_METHOD would make the refusal wait for an operator
 			return failure.Wrap(err, failure.HandlerFailed, "%s", excerpt(err))
 		}

@@ -50,7 +50,7 @@ func storedAs(hash uint32) string {
 // Append implements kind.State. A grain that does not exist has no record.
 func (s *state) Append(b []byte) ([]byte, error) {
 	m := s.sharedState
-	switch r := s.rare(); {
+	switch r := s.undecoded(); {
 	case r.record != nil:
 		return append(b, r.record...), nil
 	case r.unreadable != nil:
@@ -83,8 +83,8 @@ func (s *state) Append(b []byte) ([]byte, error) {
 		return nil, fmt.Errorf("the state has %w", err)
 	}
 	size := len(b) - start - room
-	if s.more != nil {
-		s.more.measured(size)
+	if s.meta != nil {
+		s.meta.measured(size)
 	}
 	return slices.Replace(b, start, start+room, protowire.AppendVarint(length[:0], uint64(size))...), nil
 }
@@ -100,7 +100,7 @@ func (s *state) write(b []byte) (_ []byte, unknown *plan.Unknown, err error) {
 	if b, err = form.plan.AppendJSON(b, s.value()); err != nil {
 		return nil, nil, err
 	}
-	b, unknown = s.rare().unknown.Merge(b, start)
+	b, unknown = s.undecoded().unknown.Merge(b, start)
 	return b, unknown, nil
 }
 
@@ -116,5 +116,5 @@ func (s *state) empty() bool {
 		})
 		return empty
 	}
-	return s.rare().unknown == nil && plan.Empty(s.reflectValue())
+	return s.undecoded().unknown == nil && plan.Empty(s.reflectValue())
 }

@@ -44,7 +44,7 @@ func (s *state) divert(t *kind.Turn, err error, request proto.Message, m *method
 	if err != kind.ErrContained { //nolint:errorlint // Starting returns it bare
 		return err
 	}
-	record := s.rare().record
+	record := s.undecoded().record
 	if record == nil {
 		if err := s.Open(t); err != nil { // as in runAgain
 			return err
@@ -96,18 +96,18 @@ func (s *state) runOffShard(t *kind.Turn, request proto.Message, writes bool, ha
 }
 
 func (s *state) prepareRerun(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) (*rerun, error) {
-	h, q := s.sharedState, encodedCommand(request)
-	r, own := h.form.newRerun()
+	shared, q := s.sharedState, encodedCommand(request)
+	r, own := shared.form.newRerun()
 	r.handle, r.writes = handle, writes
 	r.state, r.shard = own, t.Detached()
-	if err := h.copy(r.state, s); err != nil {
+	if err := shared.copy(r.state, s); err != nil {
 		return nil, err
 	}
 	r.command.Kind = q.GetKind()
 	r.command.Method = q.GetMethod()
 	r.command.Request = bytes.Clone(q.GetRequest())
 	r.command.Encoding, r.command.Strict = q.GetEncoding(), q.GetStrict()
-	h.enter(&r.turn, &r.shard)
+	shared.enter(&r.turn, &r.shard)
 	return r, nil
 }
 

@@ -73,37 +73,37 @@ func (f *stateForm) newCoder() *coder {
 // memory, so a state must be allocated by a stateType and must not be copied.
 type state struct {
 	sharedState *sharedState
-	more        *more // &noRecord if the grain does not exist; nil for most states that have only numbers
+	meta        *stateMeta // &noRecord if the grain does not exist; nil for most states that have only numbers
 }
 
 // newState returns a zero state that has a record.
 func (m *machine) newState() *state {
 	s := m.form.newState()
-	s.sharedState = &m.shared
+	s.sharedState = &m.common
 	return s
 }
 
 // absentState returns the state of a grain that does not exist.
 func (m *machine) absentState() *state {
 	s := m.newState()
-	s.more = &noRecord
+	s.meta = &noRecord
 	return s
 }
 
 // noRecord is shared by the states of all grains that do not exist, and must not be changed. A grain exists
 // from the first turn that leaves data in its state, or that adds an entry if the kind is strict, until it is deleted.
 // If it is vacant, it also ends when its last entry expires.
-var noRecord more
+var noRecord stateMeta
 
 // absent reports whether the grain does not exist.
-func (s *state) absent() bool { return s.more == &noRecord }
+func (s *state) absent() bool { return s.meta == &noRecord }
 
 // vacant reports whether an entry has created the grain, and its state has never had data. The state must be open.
-func (s *state) vacant() bool { return s.more != nil && s.more.vacant }
+func (s *state) vacant() bool { return s.meta != nil && s.meta.vacant }
 
-// more holds metadata about a state.
-type more struct {
-	rare *rare
+// stateMeta holds metadata about a state.
+type stateMeta struct {
+	undecoded *undecoded
 	// size is the size of the encoded state when the state was last encoded or decoded, plus an
 	// upper bound on the growth since then.
 	size int32
@@ -115,9 +115,9 @@ type more struct {
 	vacant bool // see state.vacant
 }
 
-// rare holds the fields that few states need. A turn replaces the struct instead of modifying it,
-// so that a turn can be rolled back.
-type rare struct {
+// undecoded holds the parts of a record that are not in the state's value. Few states have any. A turn
+// replaces the struct instead of modifying it, so that a turn can be rolled back.
+type undecoded struct {
 	// unknown holds the members of the record for which the state type has no field.
 	unknown *plan.Unknown
 	// record is set while the state is sealed, which means loaded but not yet decoded.
@@ -128,15 +128,15 @@ type rare struct {
 	unreadable error
 }
 
-// rare returns the state's rare fields, which must not be changed.
-func (s *state) rare() *rare {
-	if s.more == nil || s.more.rare == nil {
-		return &nothingRare
+// undecoded returns the state's undecoded parts, which must not be changed.
+func (s *state) undecoded() *undecoded {
+	if s.meta == nil || s.meta.undecoded == nil {
+		return &allDecoded
 	}
-	return s.more.rare
+	return s.meta.undecoded
 }
 
-var nothingRare rare
+var allDecoded undecoded
 
 // asMessage returns a state's value as a proto.Message, or nil if the value is not a protobuf message.
 func (t *stateType) asMessage(s *state) proto.Message {
@@ -161,15 +161,15 @@ func (s *state) Due() int64 { return 0 }
 
 // Size implements kind.Sizer.
 func (s *state) Size() int {
-	if s.more == nil {
+	if s.meta == nil {
 		return 0
 	}
-	return int(s.more.size)
+	return int(s.meta.size)
 }
 
 // clear resets the state to that of a grain without a record.
 func (s *state) clear() {
-	s.more = &noRecord
+	s.meta = &noRecord
 	s.reflectValue().SetZero()
 }
 
@@ -185,14 +185,14 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	if t.Result != nil {
 		return s.taskEnded(t, encodedCommand(request))
 	}
-	h, m := s.sharedState, (*handler)(nil)
+	shared, m := s.sharedState, (*handler)(nil)
 	q, plain := request.(*command)
 	if plain {
-		if m = h.find(q.GetMethod()); m == nil && q.GetMethod() == handles.GrainFollow {
-			m = h.pages
+		if m = shared.find(q.GetMethod()); m == nil && q.GetMethod() == handles.GrainFollow {
+			m = shared.pages
 		}
 	} else if handed, ok := request.(*callRequest); ok {
-		m = h.find(handed.of.name)
+		m = shared.find(handed.of.name)
 	} else if in, ok := request.(*kind.Import); ok {
 		return s.takeImport(t, in)
 	} else if v, ok := request.(*kind.Visit); ok {
@@ -222,7 +222,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	case m.slow != nil:
 		return false, m.prepareSlow(s, t, request)
 	}
-	seen := h.face(t)
+	seen := shared.face(t)
 	if in, a := m.handedRequest(request), m.handableReply(reply); in != nil && a != nil {
 		err = seen.try(func() error { return m.runHanded(s, seen, in, a) })
 	} else {
@@ -258,7 +258,7 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 			return err
 		}
 	}
-	if s.more != nil { // otherwise the state is open
+	if s.meta != nil { // otherwise the state is open
 		if err := s.Open(t); err != nil {
 			return err
 		}
@@ -303,21 +303,21 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 // deleteUnreadable deletes a grain whose state is unreadable, and whose handlers therefore cannot
 // run. Any other grain can be deleted only by its own handlers.
 func (s *state) deleteUnreadable(t *kind.Turn, q *command, a *answer) (changed bool, err error) {
-	h := s.sharedState
+	shared := s.sharedState
 	if t.Ended != nil {
 		return s.end(t, a)
 	}
 	if s.readable(t) {
-		return false, failure.New(failure.ConditionFailed, "the state of %s/%s is readable, so only the grain's handlers may delete it", h.name, t.Key())
+		return false, failure.New(failure.ConditionFailed, "the state of %s/%s is readable, so only the grain's handlers may delete it", shared.name, t.Key())
 	}
-	if err := h.remember(s); err != nil {
+	if err := shared.remember(s); err != nil {
 		return false, err
 	}
-	seen := h.face(t)
+	seen := shared.face(t)
 	err = seen.try(func() error { return deleteGrain(s, seen, q, a) })
 	if errors.Is(err, kind.ErrMiss) {
 		s.Undo()
-		return false, h.newState().runAgain(t, q, true, deleteGrain)
+		return false, shared.newState().runAgain(t, q, true, deleteGrain)
 	}
 	if err != nil {
 		return false, err
@@ -381,27 +381,27 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 
 // returned runs the OnRefusal handler for a refused message that this grain sent.
 func (s *state) returned(t *kind.Turn, request proto.Message) (changed bool, err error) {
-	h, q := s.sharedState, encodedCommand(request)
+	shared, q := s.sharedState, encodedCommand(request)
 	if q.GetMethod() == fanout.MethodEntry {
 		return s.entryRefused(t, q)
 	}
-	r := h.refusalOf(q, t.Returned.Kinds)
-	fallback := slices.IndexFunc(h.refusals, func(r *refusal) bool { return r.method == &anyMethod })
+	r := shared.refusalOf(q, t.Returned.Kinds)
+	fallback := slices.IndexFunc(shared.refusals, func(r *refusal) bool { return r.method == &anyMethod })
 	if r == nil && fallback >= 0 && !fanout.IsMethod(q.GetMethod()) {
-		return s.returnedAny(t, q, h.refusals[fallback])
+		return s.returnedAny(t, q, shared.refusals[fallback])
 	}
 	if r == nil {
-		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s; with marks, add a method that takes a grains.Refused", h.name, q.GetKind(), q.GetMethod())
+		return false, failure.New(failure.UnknownMethod, "%s has no OnRefusal handler for %s/%s; with marks, add a method that takes a grains.Refused", shared.name, q.GetKind(), q.GetMethod())
 	}
 	back := t.Returned
-	return s.react(t, q, r.method, h.refusalIndex(r), func(s *state, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
+	return s.react(t, q, r.method, shared.refusalIndex(r), func(s *state, t *Turn, q *command, _ *answer) error { return r.run(s, t, q, back) })
 }
 
 // react runs a handler that receives the outcome of one of this grain's own requests. Such a
 // handler has no reply. The command holds that request, and m is its method. The index is the
 // argument for kind.Turn.Starting, or noHandler.
 func (s *state) react(t *kind.Turn, q *command, m *method, index int, handle encodedRun) (changed bool, err error) {
-	h := s.sharedState
+	shared := s.sharedState
 	if index != noHandler {
 		if err := t.Starting(index); err != nil {
 			return false, s.divert(t, err, q, m, true, handle)
@@ -419,10 +419,10 @@ func (s *state) react(t *kind.Turn, q *command, m *method, index int, handle enc
 	if t.Ended != nil {
 		return s.end(t, new(answer))
 	}
-	if err := h.remember(s); err != nil {
+	if err := shared.remember(s); err != nil {
 		return false, err
 	}
-	seen := h.face(t)
+	seen := shared.face(t)
 	err = seen.try(func() error { return handle(s, seen, q, nil) })
 	if err == kind.ErrMiss { //nolint:errorlint // as in Apply
 		return false, s.runAgain(t, q, true, handle)
@@ -441,24 +441,24 @@ func isBuiltInWrite(method string) bool {
 
 // show replies with the state as JSON. An unreadable state is shown in its stored form.
 func (s *state) show(t *kind.Turn, a *answer) (err error) {
-	h := s.sharedState
+	shared := s.sharedState
 	if a == nil {
-		return failure.New(failure.UnknownMethod, "the state of %s can be returned only in a GrainReply", h.name)
+		return failure.New(failure.UnknownMethod, "the state of %s can be returned only in a GrainReply", shared.name)
 	}
 	a.Encoding = asJSON
 	switch {
 	case !s.readable(t):
-		if s.rare().record == nil {
+		if s.undecoded().record == nil {
 			return s.Open(t)
 		}
-		a.Reply, err = showRecord(s.rare().record)
-	case h.form.message:
+		a.Reply, err = showRecord(s.undecoded().record)
+	case shared.form.message:
 		a.Reply, err = plan.AppendProtoJSON(nil, s.message())
 	default:
 		a.Reply, _, err = s.write(nil)
 	}
 	if err != nil {
-		return failure.Wrap(err, failure.HandlerFailed, "cannot encode the state of %s: %v", h.name, err)
+		return failure.Wrap(err, failure.HandlerFailed, "cannot encode the state of %s: %v", shared.name, err)
 	}
 	return nil
 }

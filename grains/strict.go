@@ -27,15 +27,15 @@ func (m *machine) undoesReads() bool { return m.strict && !m.tested }
 // endRead undoes the change of a read handler, if prepare has taken a snapshot. The reply may share memory with the
 // state, so it must have been encoded or copied.
 func (s *state) endRead(t *kind.Turn, read *handler) {
-	h := s.sharedState
-	if !h.armed {
+	shared := s.sharedState
+	if !shared.saved {
 		return
 	}
-	if s.differsFrom(h.snapshot) {
-		h.warn(t.Log(), t.Key(), changingRead, read)
+	if s.differsFrom(shared.snapshot) {
+		shared.warn(t.Log(), t.Key(), changingRead, read)
 		s.Undo()
 	}
-	h.armed = false // otherwise a refusal would clear the fields that are not stored
+	shared.saved = false // otherwise a refusal would clear the fields that are not stored
 }
 
 // readOnly calls a function that runs the program's code on the state, and then undoes its change like endRead. It has
@@ -82,6 +82,6 @@ func (s *state) create(t *kind.Turn) (created bool, err error) {
 	if invalid != nil {
 		return false, nil //nolint:nilerr // a zero value that cannot be encoded is stored as no record
 	}
-	s.more = &more{vacant: true}
+	s.meta = &stateMeta{vacant: true}
 	return true, s.grow(t, size)
 }

@@ -389,12 +389,12 @@ func (m *machine) Task(name string) kind.Task {
 
 // taskEnded runs the handler that receives the result of a task.
 func (s *state) taskEnded(t *kind.Turn, q *command) (changed bool, err error) {
-	h, name, result := s.sharedState, strings.TrimPrefix(q.GetMethod(), kind.TaskPrefix), t.Result
-	task := h.findTask(name)
+	shared, name, result := s.sharedState, strings.TrimPrefix(q.GetMethod(), kind.TaskPrefix), t.Result
+	task := shared.findTask(name)
 	if task == nil {
-		return false, failure.New(failure.UnknownMethod, "%s has no task %s", h.name, name)
+		return false, failure.New(failure.UnknownMethod, "%s has no task %s", shared.name, name)
 	}
-	return s.react(t, q, task.method, h.taskIndex(task), func(s *state, t *Turn, q *command, _ *answer) error {
+	return s.react(t, q, task.method, shared.taskIndex(task), func(s *state, t *Turn, q *command, _ *answer) error {
 		return task.deliver(s, t, q, result)
 	})
 }

@@ -15,67 +15,67 @@ import (
 // checking. The state is not encoded until the commit.
 
 // sharedState holds the data that all states of a kind in one shard share. States that have not
-// had a turn yet point to machine.shared instead, which is common to all shards and never changes.
+// had a turn yet point to machine.common instead, which is common to all shards and never changes.
 type sharedState struct {
 	*machine
 
-	// armed is true if the fields below hold the state as it was before the current turn.
-	armed bool
-	more  *more
-	was   more // a copy of the struct that the field named more points to
-	// If the state type contains no references, snapshot points to the field named own. For other types, the
+	// saved is true if the fields below hold the state as it was before the current turn.
+	saved      bool
+	metaAt     *stateMeta // the state's field meta
+	metaBefore stateMeta  // a copy of the struct that metaAt points to
+	// If the state type contains no references, snapshot points to ownSnapshot. For other types, the
 	// shard only borrows a snapshot for each turn, because a snapshot grows as large as the
 	// largest state that it has held. A few snapshots then serve all shards and stay in the CPU
 	// caches.
-	snapshot *plan.Snapshot
-	own      plan.Snapshot
-	release  func() // gives a borrowed snapshot back; nil if the snapshot is not borrowed
+	snapshot    *plan.Snapshot
+	ownSnapshot plan.Snapshot
+	release     func() // gives a borrowed snapshot back; nil if the snapshot is not borrowed
 }
 
 func newSharedState(m *machine) *sharedState {
-	// The storage for the snapshot in the field named own lies next to h, so that the snapshots of
+	// The storage for ownSnapshot lies next to the sharedState, so that the snapshots of
 	// different shards do not share a cache line.
-	h, spare := m.form.newShared()
-	h.machine = m
+	shared, spare := m.form.newShared()
+	shared.machine = m
 	if m.form.plan.Plain() {
-		h.own = m.form.plan.Snapshot(spare.value())
-		h.snapshot = &h.own
-		return h
+		shared.ownSnapshot = m.form.plan.Snapshot(spare.value())
+		shared.snapshot = &shared.ownSnapshot
+		return shared
 	}
-	h.release = func() {
-		if h.snapshot != nil {
-			m.snapshots.Put(h.snapshot)
-			h.snapshot, h.armed = nil, false
+	shared.release = func() {
+		if shared.snapshot != nil {
+			m.snapshots.Put(shared.snapshot)
+			shared.snapshot, shared.saved = nil, false
 		}
 	}
-	return h
+	return shared
 }
 
 // Begin implements kind.Undoer.
 func (s *state) Begin(log kind.State) {
-	l, _ := log.(*state)
-	h := l.sharedState
-	if h == &h.shared {
-		h = newSharedState(h.machine)
-		l.sharedState = h
+	holder, _ := log.(*state)
+	shared := holder.sharedState
+	if shared == &shared.common {
+		shared = newSharedState(shared.machine)
+		holder.sharedState = shared
 	}
-	if s.sharedState != h {
-		s.sharedState = h
+	if s.sharedState != shared {
+		s.sharedState = shared
 	}
-	h.armed = false
+	shared.saved = false
 }
 
 // remember takes a snapshot of a state that is about to be changed.
-func (h *sharedState) remember(s *state) error {
-	if h.snapshot == nil {
-		h.snapshot = h.borrowSnapshot()
+func (shared *sharedState) remember(s *state) error {
+	if shared.snapshot == nil {
+		shared.snapshot = shared.borrowSnapshot()
 	}
-	if err := h.snapshot.Save(s.value()); err != nil {
-		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
+	if err := shared.snapshot.Save(s.value()); err != nil {
+		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", shared.name, err)
 	}
-	h.armed, h.more = true, s.more
-	if s.more != nil {
-		h.was = *s.more
+	shared.saved, shared.metaAt = true, s.meta
+	if s.meta != nil {
+		shared.metaBefore = *s.meta
 	}
 	return nil
 }
@@ -90,23 +90,23 @@ func (m *machine) borrowSnapshot() *plan.Snapshot {
 // Copy implements kind.Detacher.
 func (s *state) Copy() (kind.State, error) {
 	m := s.sharedState.machine
-	own := m.newState()
-	if s.more != nil {
-		own.more = cloneMore(s.more, *s.more)
+	clone := m.newState()
+	if s.meta != nil {
+		clone.meta = cloneMeta(s.meta, *s.meta)
 	}
-	if r := s.rare(); r.record != nil || r.unreadable != nil { // the state has no value
-		return own, nil
+	if r := s.undecoded(); r.record != nil || r.unreadable != nil { // the state has no value
+		return clone, nil
 	}
 	snapshot := m.borrowSnapshot()
 	defer m.snapshots.Put(snapshot)
 	if err := snapshot.Save(s.value()); err != nil {
 		return nil, err
 	}
-	return own, snapshot.Clone(own.value())
+	return clone, snapshot.Clone(clone.value())
 }
 
-// cloneMore returns the metadata for a copy of a state, given the address and the value of the original's.
-func cloneMore(at *more, value more) *more {
+// cloneMeta returns the metadata for a copy of a state, given the address and the value of the original's.
+func cloneMeta(at *stateMeta, value stateMeta) *stateMeta {
 	if at == &noRecord {
 		return at
 	}
@@ -115,37 +115,37 @@ func cloneMore(at *more, value more) *more {
 
 // Undo implements kind.Undoer.
 func (s *state) Undo() {
-	h := s.sharedState
-	if !h.armed {
+	shared := s.sharedState
+	if !shared.saved {
 		return
 	}
-	h.armed = false
-	s.more = h.more
-	if s.more != nil && !s.absent() {
-		*s.more = h.was
+	shared.saved = false
+	s.meta = shared.metaAt
+	if s.meta != nil && !s.absent() {
+		*s.meta = shared.metaBefore
 	}
-	s.loseIf(h.snapshot.Restore(s.value()))
+	s.loseIf(shared.snapshot.Restore(s.value()))
 }
 
 // Detach implements kind.Detacher.
 func (s *state) Detach() kind.State {
-	h := s.sharedState
-	own := h.newState()
+	shared := s.sharedState
+	clone := shared.newState()
 	var err error
-	if !h.armed { // the handler is a read, or the record is being decoded
-		err = h.remember(s)
+	if !shared.saved { // the handler is a read, or the record is being decoded
+		err = shared.remember(s)
 	}
 	if err == nil {
-		err = h.snapshot.Clone(own.value())
+		err = shared.snapshot.Clone(clone.value())
 	}
-	if h.more != nil {
-		own.more = cloneMore(h.more, h.was)
+	if shared.metaAt != nil {
+		clone.meta = cloneMeta(shared.metaAt, shared.metaBefore)
 	}
-	if record := own.rare().record; record != nil {
-		own.seal(record, errDecodeHangs)
+	if record := clone.undecoded().record; record != nil {
+		clone.seal(record, errDecodeHangs)
 	}
-	own.loseIf(err)
-	return own
+	clone.loseIf(err)
+	return clone
 }
 
 // loseIf marks the state as unreadable if err says that the state's value could not be restored.
@@ -157,14 +157,14 @@ func (s *state) loseIf(err error) {
 }
 
 // copy copies the state s into the first argument, for use by a slow handler.
-func (h *sharedState) copy(to, s *state) error {
-	to.sharedState = &h.shared
-	if err := h.remember(s); err != nil {
+func (shared *sharedState) copy(to, s *state) error {
+	to.sharedState = &shared.common
+	if err := shared.remember(s); err != nil {
 		return err
 	}
-	h.armed = false
-	if err := h.snapshot.Clone(to.value()); err != nil {
-		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", h.name, err)
+	shared.saved = false
+	if err := shared.snapshot.Clone(to.value()); err != nil {
+		return failure.Wrap(err, failure.HandlerFailed, "the state of %s has %v", shared.name, err)
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func (s *state) replace(t *kind.Turn, other *state) error {
 		return err
 	}
 	s.take(other)
-	s.more = other.more
+	s.meta = other.meta
 	if s.empty() {
 		return nil
 	}
@@ -193,45 +193,45 @@ func (s *state) replace(t *kind.Turn, other *state) error {
 // survive. A freshly decoded state may not survive either, because decoding may have left a field
 // zero.
 func (s *state) checked() bool {
-	if s.more == nil {
+	if s.meta == nil {
 		return s.sharedState.form.flat != nil
 	}
-	return s.more.checked
+	return s.meta.checked
 }
 
 // check verifies that the state can be encoded and decoded after a turn, and reports whether the
 // turn changed the state.
-func (h *sharedState) check(s *state, t *kind.Turn) (changed bool, err error) {
+func (shared *sharedState) check(s *state, t *kind.Turn) (changed bool, err error) {
 	at := s.value()
-	if s.more == nil && h.form.fixed() && h.form.flat.Check(at) == nil {
-		return !h.snapshot.Unchanged(at), nil
+	if s.meta == nil && shared.form.fixed() && shared.form.flat.Check(at) == nil {
+		return !shared.snapshot.Unchanged(at), nil
 	}
 	if s.absent() {
-		return h.checkAbsent(s, t)
+		return shared.checkAbsent(s, t)
 	}
-	growth, err := h.snapshot.Check(at)
+	growth, err := shared.snapshot.Check(at)
 	if err == nil && growth == 0 {
 		return false, nil
 	}
 	if err == nil && !s.checked() {
-		growth, err = h.form.plan.Check(at)
+		growth, err = shared.form.plan.Check(at)
 	}
 	switch {
 	case err != nil && s.empty(): // a zero value that cannot be encoded is stored as no record
-		s.more = &noRecord
+		s.meta = &noRecord
 		return true, nil
 	case err != nil:
-		return false, failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", h.name, t.Key(), err)
+		return false, failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", shared.name, t.Key(), err)
 	}
 	return true, s.grow(t, growth)
 }
 
 // checkAbsent is like check, for a grain that did not exist before the turn or that the turn has deleted.
-func (h *sharedState) checkAbsent(s *state, t *kind.Turn) (changed bool, err error) {
-	s.more = nil
-	changed, err = h.check(s, t)
+func (shared *sharedState) checkAbsent(s *state, t *kind.Turn) (changed bool, err error) {
+	s.meta = nil
+	changed, err = shared.check(s, t)
 	if !changed || s.empty() {
-		s.more = &noRecord
+		s.meta = &noRecord
 	}
 	return changed, err
 }
@@ -243,15 +243,15 @@ func (f *stateForm) fixed() bool { return f.flat != nil && !f.flat.HasText() }
 // encoded in only two cases: if the size may have crossed a limit, or to drop unknown JSON members
 // whose enclosing structs may no longer exist.
 func (s *state) grow(t *kind.Turn, growth int) error {
-	if s.more == nil {
-		s.more = new(more)
+	if s.meta == nil {
+		s.meta = new(stateMeta)
 	}
-	m, size := s.more, int(s.more.size)+growth
+	m, size := s.meta, int(s.meta.size)+growth
 	m.checked = true
 	m.vacant = m.vacant && s.empty()
 	if size <= largeState || (m.large && size <= MaxStateBytes) {
 		m.size = int32(size)
-		if !s.rare().unknown.Nested() {
+		if !s.undecoded().unknown.Nested() {
 			return nil
 		}
 	}
@@ -273,14 +273,14 @@ func (s *state) grow(t *kind.Turn, growth int) error {
 }
 
 // measured records the exact size of the encoded state.
-func (m *more) measured(size int) {
+func (m *stateMeta) measured(size int) {
 	m.size, m.large = int32(min(size, math.MaxInt32)), size > largeState
 }
 
 // keep records the unknown members of a state that is not sealed.
-func (m *more) keep(unknown *plan.Unknown) {
-	m.rare = nil
+func (m *stateMeta) keep(unknown *plan.Unknown) {
+	m.undecoded = nil
 	if unknown != nil {
-		m.rare = &rare{unknown: unknown}
+		m.undecoded = &undecoded{unknown: unknown}
 	}
 }

@@ -77,13 +77,13 @@ func (s *state) rewrite(t *kind.Turn, v *kind.Visit, a *answer) (changed bool, e
 
 // visitEntries rewrites some entries like an ordinary handler, which runs again if it misses.
 func (s *state) visitEntries(t *kind.Turn, v *kind.Visit, a *answer) error {
-	h, q := s.sharedState, &command{Method: "a migration", Request: v.Position}
+	shared, q := s.sharedState, &command{Method: "a migration", Request: v.Position}
 	rewrite := func(t *Turn, q *command, a *answer) {
 		t.begin()
-		a.Reply = t.rewriteEntries(h.migrated(), q.GetRequest())
+		a.Reply = t.rewriteEntries(shared.migrated(), q.GetRequest())
 		t.end()
 	}
-	seen, own := h.face(t), new(answer) // a handler that hangs must not keep the reply
+	seen, own := shared.face(t), new(answer) // a handler that hangs must not keep the reply
 	err := seen.try(func() error {
 		rewrite(seen, q, own)
 		return nil
