@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/commit"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -304,9 +305,6 @@ func (gt *gate) undoAll(q *waitQueue, err error) {
 	s.box.ready.append(&again)
 }
 
-// storeRefused begins the message of each error that refusal returns, which may cross the network.
-const storeRefused = "the store refused the write"
-
 // refusal converts the error with which the store refused a commit into the error for the commit's
 // operations. The store's error can choose the failure reason by implementing a Reason method.
 func refusal(err error) error {
@@ -318,7 +316,7 @@ func refusal(err error) error {
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return errStopping
 	}
-	e := failure.Wrap(err, reason, "%s: %v", storeRefused, err)
+	e := tag.StoreRefused.On(failure.Wrap(err, reason, "the store refused the write: %v", err))
 	if e.Retryable() {
 		e = e.After(refusedRetryAfter)
 	}

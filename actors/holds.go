@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"runtime/debug"
 	"slices"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -15,6 +14,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/txn"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/invariants"
 	"github.com/quern-io/quern/keyspace"
@@ -391,7 +391,7 @@ func (n inspectedNode) ResolveHold(ctx context.Context, kind, key string, h *sto
 	finish := txn.FinishRequests(commits, name)[0]
 	n.sendHolds(ctx, []*handles.Operation{finish})
 	// Any other error leaves open whether the hold has already ended, in which case the answer means nothing.
-	if finish.Err == nil || !strings.HasPrefix(asFailure(finish.Err).Message, storeRefused) {
+	if finish.Err == nil || !tag.StoreRefused.In(asFailure(finish.Err)) {
 		return false, nil
 	}
 	return commits, finish.Err

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -40,7 +41,7 @@ const maxBlockedRetry = 30 * time.Second
 // isNotAdmitted reports whether err means that a handler was refused because it is blocked or has hung.
 func isNotAdmitted(err error) bool {
 	e, ok := err.(*failure.Error)
-	return ok && e.Cause == kind.ErrNotAdmitted //nolint:errorlint // a handler's own error may wrap that of another grain
+	return ok && tag.Cause(e) == kind.ErrNotAdmitted //nolint:errorlint // a handler's own error may wrap that of another grain
 }
 
 // isBlocked reports whether the last try of the message has met an operator's block.

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -166,7 +167,7 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, run *kind.TaskRun, reply 
 		ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 	case !asksForLater(e):
 		ml.failAttempt(g, msg, e, run.Excuses(e))
-	case kind.IsStuckLater(e):
+	case tag.Stuck.In(e):
 		ml.failAttempt(g, msg, e, true)
 	case g.taskCode(msg).Supervised():
 		state.Excused = true

@@ -6,7 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/cause/tag"
 )
 
 // Afresh returns an invoker for the writes that each attempt must make again, such as asking a rate limiter:
@@ -73,7 +73,7 @@ func (t *innerCalls) explainReplay(err error) error {
 	}
 	explained := *e
 	explained.Message += remark
-	return &explained
+	return tag.Replay.On(&explained)
 }
 
 // replayRemark returns the text that explainReplay adds, or "" if no write has been refused.
@@ -83,5 +83,5 @@ func (t *innerCalls) replayRemark() string {
 	if t.refusal == "" {
 		return ""
 	}
-	return " (" + t.refusal + "; " + kind.ReplayNote + ")"
+	return " (" + t.refusal + "; every retry gets a replay of that refusal; to ask again, make the call through t.Afresh())"
 }

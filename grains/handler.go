@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/jsonvalue"
 	"github.com/quern-io/quern/internal/values/plan"
@@ -306,7 +307,8 @@ func refused(m fmt.Stringer, err error) error {
 			hint = " (the wrapped refusal of another call counts as a failure; return it unwrapped to pass it on)"
 		}
 	}
-	return failure.New(failure.HandlerFailed, "%s: %s%s", m, excerpt(err), hint) // omit the cause, so that local and remote callers get the same error
+	// Omit the cause, so that local and remote callers get the same error.
+	return tag.Inherited(err).On(failure.New(failure.HandlerFailed, "%s: %s%s", m, excerpt(err), hint))
 }
 
 // refusalIn returns the refusal that a handler's error stands for, or nil if the error is a failure.

@@ -11,6 +11,7 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -129,7 +130,7 @@ func (t *innerCalls) nameRefused(err error) error {
 	}
 	named := *e
 	named.Cause = kind.RefusedWrite(t.last.name())
-	return &named
+	return tag.Of(e).On(&named)
 }
 
 // listedWork returns the ID under which stored results ask about a piece of work. It is a stored format.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -100,21 +101,27 @@ func (l Later) delay() time.Duration {
 // the task as stuck, or the job as failing.
 func (l Later) Stuck(reason string) error { return stuckLater{l, reason} }
 
+const stuckNote = ", but the work may never end"
+
 type stuckLater struct {
 	later  Later
 	reason string
 }
 
-func (s stuckLater) Error() string { return s.later.Error() + kind.StuckNote + ": " + s.reason }
+func (s stuckLater) Error() string { return s.later.Error() + stuckNote + ": " + s.reason }
 func (s stuckLater) Unwrap() error { return s.later }
 
 // forRuntime returns an error that wraps l as an error of kind.Task.Run. The remark is from innerCalls.replayRemark.
 func (l Later) forRuntime(err error, remark string) *failure.Error {
 	text := l.Error()
+	var tags tag.Set
+	if remark != "" {
+		text += stuckNote
+		tags = tag.Stuck | tag.Replay
+	}
 	if stuck, ok := errors.AsType[stuckLater](err); ok {
 		text = excerpt(stuck)
-	} else if remark != "" {
-		text += kind.StuckNote
+		tags |= tag.Stuck
 	}
-	return failure.Wrap(kind.ErrLater, failure.Overloaded, "%s%s", text, remark).After(l.delay())
+	return tags.On(failure.Wrap(kind.ErrLater, failure.Overloaded, "%s%s", text, remark).After(l.delay()))
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -248,7 +249,7 @@ func (task *boundTask) deliver(s *state, t *Turn, q *command, ended *kind.TaskRe
 	}
 	if ended.Err != nil {
 		r.Err = ended.Err
-		r.Stuck = kind.IsStuckLater(ended.Err)
+		r.Stuck = tag.Stuck.In(ended.Err)
 	}
 	t.begin() // an upgrade is the user's code
 	if work := task.workOf(r.Request); work != "" {
@@ -333,7 +334,7 @@ func (t *TaskTurn) attemptError(m *method, err error) error {
 	if later, ok := errors.AsType[Later](err); ok {
 		return later.forRuntime(err, t.replayRemark())
 	}
-	return failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err)).After(longestDelay(err))
+	return tag.Inherited(err).On(failure.New(failure.HandlerFailed, "%s: %s", m, excerpt(err)).After(longestDelay(err)))
 }
 
 // longestDelay returns the longest RetryAfter in the errors' trees.

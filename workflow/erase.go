@@ -18,6 +18,7 @@ const (
 // the run after the purge.
 const flushTag = "$flush"
 
+// erasedMessage is a stored format, by which all releases recognize the fault in a history.
 const erasedMessage = "the run was erased"
 
 func faultOfErasure() *Fault { return faultOf(Canceled.Refuse(erasedMessage)) }

@@ -166,7 +166,7 @@ func (r *turn) withdraw(id string) error {
 	return err
 }
 
-// withdrawal returns the reason with which a parent or a queue cancels its run.
+// withdrawal returns the reason with which a parent or a queue cancels its run. It is a stored format; see isWithdrawn.
 func (a *address) withdrawal() string { return "canceled by " + string(a.Kind) + "/" + a.Key }
 
 // done receives the result of a job or a child, or the end of a timer.

@@ -2,6 +2,7 @@ package grainstest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -40,15 +42,15 @@ type strictness struct {
 // replayedRefusal describes consecutive attempts that have failed after a write was refused.
 type replayedRefusal struct {
 	attempts int
-	err      error
+	err      *failure.Error
 }
 
 // attemptEnded notes the error of an attempt, which may be nil.
 func (s *strictness) attemptEnded(task kind.Identity, err error) {
 	stored, _ := s.replayed.LoadAndDelete(task)
 	earlier, _ := stored.(replayedRefusal)
-	if err != nil && strings.Contains(err.Error(), kind.ReplayNote) {
-		s.replayed.Store(task, replayedRefusal{earlier.attempts + 1, err})
+	if e, _ := errors.AsType[*failure.Error](err); tag.Replay.In(e) {
+		s.replayed.Store(task, replayedRefusal{earlier.attempts + 1, e})
 	}
 }
 
@@ -80,9 +82,14 @@ type taskName struct{ grain, task string }
 
 // isLost reports whether a stuck message is more than a task whose attempts are being retried.
 func (s *strictness) isLost(m StuckMessage) bool {
+	for _, stored := range s.replayed.Range {
+		if r, _ := stored.(replayedRefusal); strings.HasSuffix(m.Error, r.err.Message) { // m has failed with that error
+			return true
+		}
+	}
 	stored, _ := s.resultFailed.Load(taskName{m.To, m.Method})
 	failed, _ := stored.(bool)
-	return !m.Task || failed || strings.Contains(m.Error, kind.ReplayNote)
+	return !m.Task || failed
 }
 
 // StuckMessage is a message, a reminder or a task that has failed and waits for its next attempt, or a message

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind/locals"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 )
@@ -131,19 +132,11 @@ func (r *SlowRun) NoteError(err error) {
 	if e.Retryable() || e.Reason == failure.OutcomeUnknown {
 		r.transientErr = e
 	}
-	r.barred = r.barred || (e.Reason != failure.Refused && isOperatorRefusal(e.Error()))
+	r.barred = r.barred || byOperator.In(e)
 }
 
-// These texts begin the messages of the errors that an operator causes. A cause would not cross the network.
-const (
-	BlockedText  = "blocked by an operator"
-	ReadOnlyText = "an operator has made the cluster read-only"
-)
-
-// isOperatorRefusal reports whether the text of an error is, or quotes, that of a block or of read-only mode.
-func isOperatorRefusal(text string) bool {
-	return strings.Contains(text, "DENIED: "+BlockedText) || strings.Contains(text, "READ_ONLY: "+ReadOnlyText)
-}
+// byOperator has the tags of the errors that an operator causes.
+const byOperator = tag.Blocked | tag.ReadOnly
 
 // Excuses reports whether Quern has caused the error with which the run has failed. That is so if an operator has
 // stopped one of its calls, or if the error quotes that of a call which Quern could not serve for the time being.
@@ -151,7 +144,7 @@ func (r *SlowRun) Excuses(e *failure.Error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	quoted := r.transientErr != nil && r.transientErr.Retryable() && strings.Contains(e.Message, r.transientErr.Reason.Error())
-	return quoted || r.barred || isOperatorRefusal(e.Message)
+	return quoted || r.barred || byOperator.In(e)
 }
 
 // OpenWrites returns the writes that are in progress.
@@ -170,6 +163,3 @@ func (r *SlowRun) Close() OutsideEffects {
 	r.closed = !r.wrote && !inDoubt
 	return OutsideEffects{Wrote: !r.closed, InDoubt: inDoubt, TransientErr: r.transientErr}
 }
-
-// ReplayNote is part of the error of a task or a slow handler that has failed after one of its writes was refused.
-const ReplayNote = "every retry gets a replay of that refusal; to ask again, make the call through t.Afresh()"

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -45,14 +44,6 @@ type Task interface {
 
 // ErrLater is the cause of the error of an attempt that has not failed, but wants another after its RetryAfter.
 var ErrLater = errors.New("kind: the attempt has asked to be repeated later")
-
-// StuckNote is part of the message of such an error if the task must be reported, although it has not failed.
-const StuckNote = ", but the work may never end"
-
-// IsStuckLater reports whether the error of an attempt, which may be nil, has a StuckNote.
-func IsStuckLater(e *failure.Error) bool {
-	return e != nil && e.Reason == failure.Overloaded && strings.Contains(e.Message, StuckNote)
-}
 
 // RefusedWrite is the cause of the error of an attempt that has ended because its last write was refused. The
 // value names that write.

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -128,9 +129,10 @@ func streamError(e *failure.Error) *quernv1.StreamError {
 		RetryAfterMs: uint32(min(e.RetryAfter, time.Hour).Milliseconds()),
 		Code:         e.Reason.Code(),
 		Unknown:      e.Outcome() == failure.Unknown,
+		Details:      tag.Details(e),
 	}
 	if e.Reason == failure.Refused {
-		m.Refusal, m.Details = string(e.Refusal()), e.Details()
+		m.Refusal = string(e.Refusal())
 	}
 	if isNewReason(e.Reason) {
 		m.Code = failure.UnknownMethod.Code()
@@ -169,7 +171,7 @@ func failureOf(m *quernv1.StreamError) *failure.Error {
 	if o := m.GetOwner(); o != nil {
 		e.Owner = &failure.Owner{Shard: o.GetShard(), Node: o.GetNode(), Addr: o.GetAddr(), Epoch: o.GetEpoch()}
 	}
-	return e
+	return tag.FromDetails(m.GetDetails()).On(e)
 }
 
 // ResponseVisitor receives the fields of a node's frame. If a method returns an error, reading

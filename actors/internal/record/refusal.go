@@ -8,6 +8,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -29,7 +30,7 @@ func KeptRefusal(e *failure.Error) *failure.Error {
 
 func restoreRefusal(reason failure.Reason, message string, name failure.Refusal, details map[string]string) *failure.Error {
 	if reason != failure.Refused {
-		return &failure.Error{Reason: reason, Message: message}
+		return tag.FromDetails(details).On(&failure.Error{Reason: reason, Message: message})
 	}
 	return name.Restore(message, details)
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -89,9 +90,12 @@ func EndedTask(task *storev1.TaskRecord, reply []byte, err *failure.Error) *stor
 	ended := &storev1.TaskRecord{Attempt: task.GetAttempt(), Ended: true, Reply: reply, StoreId: task.GetStoreId()}
 	if err != nil {
 		ended.Error = StoredRefusal(KeptRefusal(err))
+		if tag.Stuck.In(err) {
+			ended.Error.Details = tag.Details(err)
+		}
 		ended.FirstRetryMs = uint32(min(max(err.RetryAfter.Milliseconds(), 0), math.MaxUint32))
 		ended.Excused = task.GetExcused()
-		if write, ok := err.Cause.(kind.RefusedWrite); ok {
+		if write, ok := tag.Cause(err).(kind.RefusedWrite); ok {
 			ended.RefusedWrite = string(write)
 		}
 	}

@@ -3,17 +3,16 @@ package web
 import (
 	"context"
 	"log/slog"
-	"strings"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 )
 
 const (
 	textFailed      = "the request has failed; the cause is in the server's log"
 	textUnavailable = "the request cannot be served now; try again"
 	textUnknown     = "the request may or may not have been applied"
-	// textBlocked is how the engine begins to describe an operator's block.
-	textBlocked = "blocked by an operator"
+	textBlocked     = "blocked by an operator"
 )
 
 // Conceal returns an error as the whole web may see it. A message that describes the request stays. One that
@@ -31,7 +30,7 @@ func Conceal(ctx context.Context, log *slog.Logger, source string, e *failure.Er
 	case failure.OutcomeUnknown:
 		shown.Message = textUnknown
 	case failure.Denied:
-		if !strings.Contains(e.Message, textBlocked) {
+		if !tag.Blocked.In(e) {
 			return e
 		}
 		shown.Message = textBlocked

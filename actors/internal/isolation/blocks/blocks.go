@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -62,8 +63,8 @@ func (s *Set) Has(b record.Block) bool {
 const damageText = `the record of this shard's blocks is damaged; see "quern top"`
 
 var (
-	errReadOnly = failure.New(failure.ReadOnly,
-		kind.ReadOnlyText+`; it accepts writes again after "quern cluster read-only off"`).After(time.Second)
+	errReadOnly = tag.ReadOnly.On(failure.New(failure.ReadOnly,
+		`an operator has made the cluster read-only; it accepts writes again after "quern cluster read-only off"`).After(time.Second))
 	errWriteUnknown = failure.New(failure.ReadOnly, damageText).After(time.Second)
 	errRunUnknown   = failure.Wrap(kind.ErrNotAdmitted, failure.Denied, damageText)
 )
@@ -188,14 +189,18 @@ func Refusal(all record.Blocks, name string, run record.Block) error {
 	}
 	for _, b := range [...]record.Block{{Kind: run.Kind, Key: run.Key}, {Kind: run.Kind, Method: run.Method}, run} {
 		if _, blocked := all[b]; blocked {
-			return failure.Wrap(kind.ErrNotAdmitted, failure.Denied, "%s: %s/%s may not run on %s; see quern grain blocks", kind.BlockedText, name, run.Method, run.Key)
+			return tag.Blocked.On(failure.Wrap(kind.ErrNotAdmitted, failure.Denied,
+				"%s: %s/%s may not run on %s; see quern grain blocks", blockedText, name, run.Method, run.Key))
 		}
 	}
 	return nil
 }
 
+// blockedText is a stored format: all releases write it into the records of blocked messages, and look for it there.
+const blockedText = "blocked by an operator"
+
 // Caused reports whether a stored failure of a message is the text of a [Refusal].
 func Caused(failed string) bool {
 	rest, denied := strings.CutPrefix(failed, failure.Denied.String())
-	return denied && strings.HasPrefix(rest, ": "+kind.BlockedText)
+	return denied && strings.HasPrefix(rest, ": "+blockedText)
 }

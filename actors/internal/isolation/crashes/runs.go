@@ -25,6 +25,7 @@ const (
 
 	// ParkedText begins the stored error of a parked message. That contains evidenceText, unless release 0.5.0 has
 	// parked the message, and becomes releasedText after a retry. The error of a suspect ends with delayedText.
+	// These texts are a stored format, which earlier releases read and write too.
 	ParkedText   = "CRASHES_NODE: "
 	evidenceText = " has ended a process with "
 	releasedText = "its handler has crashed nodes, and an operator has retried it"
