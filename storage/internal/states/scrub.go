@@ -21,6 +21,8 @@ import (
 const (
 	// The first pass begins scrubDelay after the start, and each other one scrubEvery after the previous one began.
 	scrubDelay, scrubEvery = 15 * time.Second, 24 * time.Hour
+	// scrubBrief limits the first pass, unless a whole one is due. So a start does not cost a read of a large store.
+	scrubBrief = time.Minute
 	// scrubRate limits the bytes read per second, to 1.4 TB a day. The scrub rests after each scrubBurst bytes.
 	scrubRate, scrubBurst = 16 << 20, 1 << 20
 	// recheckEvery is the interval at which the files that have failed a check are read again.
@@ -35,6 +37,8 @@ const (
 type scrubState struct {
 	// Below is the number of the last table that an unfinished pass has read, or 0.
 	Below uint64 `json:"below,omitempty"`
+	// Due is the Unix time in milliseconds of the next whole pass. It is set if a long pass reaches the oldest table.
+	Due int64 `json:"due,omitempty"`
 	// Damaged has the numbers of the damaged tables.
 	Damaged []uint64 `json:"damaged,omitempty"`
 }
@@ -42,8 +46,10 @@ type scrubState struct {
 // scrubber is the state of the goroutine that reads a store's directory regularly.
 type scrubber struct {
 	d     *DB
-	fs    vfs.FS // limits the rate
-	below uint64 // see scrubState
+	fs    vfs.FS        // limits the rate
+	below uint64        // see scrubState
+	due   int64         // see scrubState
+	brief time.Duration // see scrubBrief
 	// unread has the tables, or allParts, whose check has failed without a verdict.
 	unread []uint64
 
@@ -53,12 +59,13 @@ type scrubber struct {
 
 // newScrubber continues the work of the previous DB. Known damage is reported until a check disproves it.
 func newScrubber(d *DB) *scrubber {
-	s := &scrubber{d: d}
+	s := &scrubber{d: d, brief: scrubBrief}
 	content, err := files.Read(d.o.FS, d.o.FS.PathJoin(d.o.Dir, scrubFile), 1<<20)
 	if err != nil || json.Unmarshal(content, &s.saved) != nil {
 		s.saved = scrubState{}
 	}
 	s.below = s.saved.Below
+	s.due = s.saved.Due
 	for _, number := range s.saved.Damaged {
 		err := fmt.Errorf("%w: table %s has failed its last check", files.ErrCorrupt, d.o.FS.PathJoin(d.o.Dir, tableName(number)))
 		d.o.Logger.Error("the data directory is damaged", causeOf(err))
@@ -74,8 +81,7 @@ func (s *scrubber) run(ctx context.Context) {
 	s.fs = files.Uncached(s.d.o.FS, pace(ctx))
 	for next := time.Now().Add(scrubDelay); ctx.Err() == nil; {
 		if !time.Now().Before(next) {
-			next = time.Now().Add(scrubEvery)
-			s.pass(ctx)
+			next = s.pass(ctx)
 		}
 		s.recheck(ctx)
 		s.save()
@@ -97,23 +103,36 @@ func pace(ctx context.Context) func(size int) error {
 }
 
 // pass reads everything once, beginning where an interrupted pass has stopped. It goes from newer tables to older
-// ones, so that new tables cannot keep it from the old ones, however often it is interrupted.
-func (s *scrubber) pass(ctx context.Context) {
-	s.savedAt = time.Now()
+// ones, so that new tables cannot keep it from the old ones, however often it is interrupted. It returns the time of
+// the next pass.
+func (s *scrubber) pass(ctx context.Context) (next time.Time) {
+	began := time.Now()
+	next = began.Add(scrubEvery)
+	untilDue := time.UnixMilli(s.due).Sub(began)
+	early := untilDue > 0 && untilDue <= scrubEvery // a later time is from a wrong clock
+	s.savedAt = began
 	order := append([]uint64{allParts}, s.d.tables()...)
 	first := 1 + slices.IndexFunc(order[1:], func(number uint64) bool { return number < s.below })
 	for _, number := range slices.Concat(order[first:], order[:first]) {
 		s.check(ctx, number)
 		if ctx.Err() != nil {
-			return
+			return next
 		}
 		s.below = number
+		long := time.Since(began) > s.brief
+		if long && early {
+			return began.Add(untilDue)
+		}
+		if long && number == order[len(order)-1] {
+			s.due = next.UnixMilli()
+		}
 		s.recheck(ctx)
 		if time.Since(s.savedAt) >= scrubSaveEvery {
 			s.save()
 		}
 	}
 	s.below = 0
+	return next
 }
 
 func (s *scrubber) check(ctx context.Context, number uint64) {
@@ -152,8 +171,8 @@ func (s *scrubber) damaged() []uint64 {
 // save writes the state if it has changed. It leaves out allParts, which the next start reads anyway.
 func (s *scrubber) save() {
 	s.savedAt = time.Now()
-	now := scrubState{Below: s.below, Damaged: slices.DeleteFunc(s.damaged(), func(n uint64) bool { return n == allParts })}
-	if (now.Below == s.saved.Below && slices.Equal(now.Damaged, s.saved.Damaged)) || s.d.displaced() {
+	now := scrubState{Below: s.below, Due: s.due, Damaged: slices.DeleteFunc(s.damaged(), func(n uint64) bool { return n == allParts })}
+	if (now.Below == s.saved.Below && now.Due == s.saved.Due && slices.Equal(now.Damaged, s.saved.Damaged)) || s.d.displaced() {
 		return
 	}
 	content, _ := json.Marshal(now) // cannot fail: the state has only numbers

@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/storage/internal/files"
 )
 
 // addTable flushes a table with one record, and returns its path.
@@ -49,6 +51,34 @@ func TestScrubContinues(t *testing.T) {
 		}
 		if starts < 2 || s.Damage() == nil {
 			t.Errorf("after %d starts, the known damage is %v", starts, s.Damage())
+		}
+	})
+}
+
+func TestStartDoesNotRepeatALongScrub(t *testing.T) {
+	t.Parallel()
+	withStore(t, func(s *testStore) {
+		for key := range 3 {
+			s.addTable(key, scrubBurst)
+		}
+		s.shut()
+		s.open()
+		defer s.start()
+		firstPass := func() (whole bool, next time.Time) {
+			scrub := newScrubber(s.DB)
+			scrub.brief = time.Millisecond
+			scrub.fs = files.Uncached(s.disk, pace(s.tb.Context()))
+			next = scrub.pass(s.tb.Context())
+			scrub.save()
+			return scrub.below == 0, next
+		}
+		_, due := firstPass()
+		if whole, next := firstPass(); whole || next.After(due) {
+			t.Errorf("after a restart, whole is %t, and the next pass is at %v instead of %v", whole, next, due)
+		}
+		time.Sleep(time.Until(due))
+		if whole, _ := firstPass(); !whole {
+			t.Error("the pass of the next day has ended early")
 		}
 	})
 }
