@@ -55,8 +55,9 @@ type activation struct {
 	crashes        crashes.Ledger
 	blocks         blocks.Set
 
-	owner       *shard
-	errReadOnly error // nil unless the shard is read-only; see admission.update
+	owner         *shard
+	previousEpoch uint64 // see host.Shard
+	errReadOnly   error  // nil unless the shard is read-only; see admission.update
 }
 
 // part is embedded in the parts that use their shard.
@@ -150,6 +151,7 @@ func (h shardHost) ID() uint32              { return h.owner.id }
 func (h shardHost) Now() int64              { return h.owner.now() }
 func (h shardHost) Next() uint64            { return h.owner.numbers.next() }
 func (h shardHost) Epoch() uint64           { return h.owner.ownership.epoch() }
+func (h shardHost) PreviousEpoch() uint64   { return h.previousEpoch }
 func (h shardHost) Serving() bool           { return h.owner.ownership.is(serving) }
 func (h shardHost) Stopping() bool          { return h.owner.ownership.stopping() }
 func (h shardHost) ForceCommit()            { h.gate.force() }

@@ -106,6 +106,7 @@ func (r *Runtime) newPasses(shards int) *indexing.Node {
 	return indexing.NewNode(indexing.Config{
 		Kinds: &r.catalog, Shards: shards, Log: r.log,
 		MayStore:       func() bool { return r.cfg.UseFeature(featureIndexes) == nil },
+		Build:          func() string { return r.inspector.Build() },
 		Calls:          r.activity.Samples,
 		ChangedIndexes: r.ChangedIndexes,
 		Misindexed:     r.Misindexed,
@@ -217,7 +218,7 @@ func (r *Runtime) askPasses(ctx context.Context, ask func(*indexing.Passes, func
 // ReadEpochs tells the runtime that it belongs to a standalone node. It must be called before any shard
 // is served.
 func (r *Runtime) ReadEpochs(ctx context.Context) error {
-	if !r.HasIndexes() {
+	if !r.kinds.hasUserCode() {
 		return nil
 	}
 	requests := make([]storage.Raise, len(r.shards))
@@ -234,6 +235,7 @@ func (r *Runtime) ReadEpochs(ctx context.Context) error {
 			return fmt.Errorf("actors: cannot read the epoch of shard %d: %w", i, row.Err)
 		}
 		found[i] = row.Epoch
+		r.shards[i].ownership.noteFound(row.Epoch)
 	}
 	r.passes.SetFoundEpochs(found)
 	return nil

@@ -103,7 +103,10 @@ func (s *shard) endTurnlessQuantum() {
 }
 
 // epochRaised follows a raise of the epoch that the activation has survived.
-func (s *shard) epochRaised() { s.passes.EpochRaised() }
+func (s *shard) epochRaised() {
+	s.passes.EpochRaised()
+	s.failedMessages.EpochRaised()
+}
 
 // awaitsProof reports whether a feature has output that may leave only under a valid lease.
 func (s *shard) awaitsProof() bool { return s.watches.anyUnpublished() }
@@ -667,7 +670,7 @@ func (s *shard) loadEnded(l *loadList) {
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
 	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed() || s.blocks.Changed() ||
-		s.gate.joined()
+		s.failedMessages.Changed() || s.gate.joined()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
@@ -713,7 +716,9 @@ func (s *shard) encode(f *commit.Buffer) error {
 	s.decisions.Encode(f)
 	s.crashes.Encode(f)
 	s.blocks.Encode(f)
-	return cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
+	err := cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
+	s.failedMessages.Encode(f) // after all messages
+	return err
 }
 
 // encodeGrain adds to f the records that the parts keep for one dirty grain.

@@ -18,10 +18,14 @@ import (
 const ListedTroubles = messaging.MaxListed
 
 func (r *Runtime) newMessageMonitor(shards int) *messaging.Monitor {
+	var dropped []string
+	for _, k := range r.catalog.Dropped() {
+		dropped = append(dropped, k.Name())
+	}
 	return messaging.NewMonitor(messaging.MonitorConfig{
 		Shards: shards, Paused: r.mail.startsPaused.Load, Log: r.log,
 		HasInboxes: r.kinds.hasUserCode(),
-		Dropped:    func(name string) bool { return r.catalog.IsDropped(r.catalog.KnownIndex(name)) },
+		Dropped:    dropped,
 	})
 }
 

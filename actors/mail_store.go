@@ -104,7 +104,7 @@ func (ml *mail) addLoose(msg *message, kind, key string) {
 // encode adds to the commit the messages whose inboxes are not in memory, and the timers of overdue inboxes.
 func (ml *mail) encode(f *commit.Buffer) error {
 	for _, msg := range ml.loose {
-		if err := addMessage(f, msg.kind, msg.key, msg.message); err != nil {
+		if err := ml.addMessage(f, kind.Address{Kind: msg.kind, Key: msg.key}, msg.message); err != nil {
 			return err
 		}
 		ml.addTimer(f, keyID{msg.kind, msg.key}, msg.GetNextAtMs())
@@ -135,7 +135,7 @@ func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 	for _, msg := range ib.changed {
 		msg.change = 0
 		failed = failed || msg.failedOrRefused()
-		if err := addMessage(f, at.kind, at.key, msg); err != nil {
+		if err := ml.addMessage(f, kind.Address{Kind: at.kind, Key: at.key}, msg); err != nil {
 			return err
 		}
 		if msg.GetTask() != nil {
@@ -168,15 +168,16 @@ func (ml *mail) encodeInbox(f *commit.Buffer, g *grain, ib *inbox) error {
 
 // addMessage adds a record that writes a message, or deletes the message if it was removed from
 // its inbox.
-func addMessage(f *commit.Buffer, kind, key string, msg *message) (err error) {
+func (ml *mail) addMessage(f *commit.Buffer, inbox kind.Address, msg *message) (err error) {
 	start := len(f.Arena)
-	f.Arena = record.AppendMailKey(f.Arena, kind, key, msg.number)
+	f.Arena = record.AppendMailKey(f.Arena, inbox.Kind, inbox.Key, msg.number)
 	middle := len(f.Arena)
 	if !msg.gone {
 		if f.Arena, err = msg.encode(f.Arena); err != nil {
 			return err
 		}
 		msg.stored = true
+		ml.shard.failedMessages.Storing(inbox, &msg.MessageRecord)
 	}
 	f.Add(start, middle, msg.gone)
 	return nil

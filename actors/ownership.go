@@ -48,6 +48,10 @@ type ownership struct {
 	// Invariant: an active shard of a leased runtime has a term.
 	term         *epochs.LeaseTerm // the current lease term; nil if the runtime is not leased
 	durableEpoch atomic.Uint64
+	// takeover is the latest result of Runtime.Raise that has raised the epoch.
+	takeover atomic.Pointer[storage.Raised]
+	// foundEpoch is the epoch that a standalone node has found in the store, until the first activation.
+	foundEpoch atomic.Uint64
 	part
 	shutDownDone chan struct{} // closed when shutDown has finished; nil until shutDown is called
 
@@ -195,9 +199,27 @@ func (o *ownership) finishClaim() {
 	}
 }
 
+// noteFound sets foundEpoch. Any goroutine may call it.
+func (o *ownership) noteFound(epoch uint64) { o.foundEpoch.Store(epoch) }
+
+// epochBefore returns the result of host.Shard.PreviousEpoch for an activation that is beginning.
+func (o *ownership) epochBefore(epoch uint64) uint64 {
+	found := o.foundEpoch.Swap(0)
+	if raised := o.takeover.Load(); raised != nil && raised.Epoch == epoch {
+		found = raised.Previous
+	}
+	if found == 0 || found >= epoch {
+		return epoch - 1
+	}
+	return found
+}
+
 // activate starts serving the shard under a new epoch, which is already durable.
 func (o *ownership) activate(epoch uint64, lastTime int64) {
 	s := o.shard
+	if s.rt.gated {
+		s.previousEpoch = o.epochBefore(epoch)
+	}
 	o.durableEpoch.Store(epoch)
 	o.enter(serving)
 	s.clock.start(lastTime, s.rt.trueOrigin())

@@ -101,6 +101,9 @@ func (r *Runtime) Raise(ctx context.Context, requests []storage.Raise) ([]storag
 	}
 	for n, i := range remaining {
 		raised[i] = answers[n]
+		if answers[n].OK {
+			r.shards[requests[i].Shard].ownership.takeover.Store(new(answers[n]))
+		}
 	}
 	return raised, nil
 }

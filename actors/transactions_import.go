@@ -60,6 +60,7 @@ func (tx *transactions) importKey(g *grain, c *call, st *Step) error {
 	if err := tx.stateChunks.Join(g.storedAddress(), g.kind.kind, in); err != nil {
 		return err
 	}
+	s.passes.Importing(st.KindIndex)
 	var err error
 	switch {
 	case !in.GetMore():

@@ -2,8 +2,10 @@ package grains
 
 import (
 	"cmp"
+	"fmt"
 	"log/slog"
 	"reflect"
+	"runtime"
 	"slices"
 	"strings"
 	"unsafe"
@@ -73,6 +75,8 @@ type boundIndex struct {
 	// compute returns the address of the first of a state's values, and their number. It is nil if the
 	// user's function is.
 	compute func(state unsafe.Pointer) (first unsafe.Pointer, n int)
+	// source identifies the user's function within its executable.
+	source string
 }
 
 // OnIndex binds an index to the function that returns a grain's values. A grain with no values is not in
@@ -87,6 +91,8 @@ type boundIndex struct {
 func OnIndex[S any, K comparable](ix Index[S, K], values func(state *S) []K) Part[S] {
 	b := &boundIndex{index: ix.of}
 	if values != nil {
+		entry := reflect.ValueOf(values).Pointer()
+		b.source = fmt.Sprint(runtime.FuncForPC(entry).FileLine(entry))
 		b.compute = func(state unsafe.Pointer) (unsafe.Pointer, int) {
 			found := values((*S)(state))
 			return unsafe.Pointer(unsafe.SliceData(found)), len(found)

@@ -84,6 +84,7 @@ func (m *machine) Shape() shape.Kind {
 	}
 	for _, b := range m.indexes {
 		k.Indexes = append(k.Indexes, shape.Value{Place: shape.Index, Name: b.Name, Key: string(b.Type), KeyFields: b.values.shape()})
+		source = append(source, b.source)
 	}
 	slices.SortFunc(k.Indexes, func(a, b shape.Value) int { return cmp.Compare(a.Name, b.Name) })
 	for _, h := range m.handlers {

@@ -98,11 +98,12 @@ func (s *Store) Raise(ctx context.Context, requests []storage.Raise) ([]storage.
 func (sh *shard) raise(r *storage.Raise) storage.Raised {
 	sh.mu.Lock()
 	defer sh.mu.Unlock()
+	previous := sh.epoch
 	granted, changed := r.Decide(sh.epoch, sh.incarnation)
 	if changed {
 		sh.epoch, sh.incarnation = r.Epoch, r.Incarnation
 	}
-	return storage.Raised{OK: granted, Epoch: sh.epoch, Time: sh.time}
+	return storage.Raised{OK: granted, Epoch: sh.epoch, Previous: previous, Time: sh.time}
 }
 
 // Read looks up keys of one shard. It returns ErrClosed, ErrShard or the context's error. No lock

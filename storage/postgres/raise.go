@@ -20,13 +20,14 @@ type row struct {
 }
 
 func (r *row) raise(q *storage.Raise) storage.Raised {
+	previous := r.epoch
 	granted, changed := q.Decide(r.epoch, r.incarnation)
 	if changed {
 		r.epoch = q.Epoch
 		r.incarnation = q.Incarnation
 		r.changed = true
 	}
-	return storage.Raised{OK: granted, Epoch: r.epoch, Time: r.time}
+	return storage.Raised{OK: granted, Epoch: r.epoch, Previous: previous, Time: r.time}
 }
 
 // Raise raises epochs in one transaction, unless the table hot is large. Its row locks wait for commits in

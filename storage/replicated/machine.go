@@ -119,6 +119,7 @@ func (m *machine) raise(r *storage.Raise) storage.Raised {
 	} else {
 		now = m.disk.Row(r.Shard)
 	}
+	previous := now.Epoch
 	// Every granted request puts its row into the effects, even a retry that does not change the
 	// row.
 	granted, _ := r.Decide(now.Epoch, now.Incarnation)
@@ -131,7 +132,7 @@ func (m *machine) raise(r *storage.Raise) storage.Raised {
 		}
 		m.effects.rows[i].row = now
 	}
-	return storage.Raised{OK: granted, Epoch: now.Epoch, Time: now.Time}
+	return storage.Raised{OK: granted, Epoch: now.Epoch, Previous: previous, Time: now.Time}
 }
 
 func (m *machine) commit(b payload.Batch) storage.Verdict {

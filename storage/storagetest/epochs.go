@@ -64,6 +64,14 @@ func testRaiseCompareAndSet(f *fixture) {
 	}
 }
 
+// expected returns want, but without Previous if the store may omit that and has done so.
+func (f *fixture) expected(got, want storage.Raised) storage.Raised {
+	if _, shared := f.store.(storage.Witness); !shared && got.Previous == 0 {
+		want.Previous = 0
+	}
+	return want
+}
+
 func testRaiseMany(f *fixture) {
 	f.raise(3, 7)
 	requests := make([]storage.Raise, Shards)
@@ -78,9 +86,9 @@ func testRaiseMany(f *fixture) {
 	for i, r := range raised {
 		want := storage.Raised{OK: true, Epoch: 5}
 		if requests[i].Shard == 3 {
-			want = storage.Raised{Epoch: 7}
+			want = storage.Raised{Epoch: 7, Previous: 7}
 		}
-		if r != want {
+		if r != f.expected(r, want) {
 			f.Errorf("the raise of shard %d returned %+v, want %+v", requests[i].Shard, r, want)
 		}
 	}

@@ -29,10 +29,11 @@ func (m *model) raise(r storage.Raise) storage.Raised {
 	default:
 		ok = m.epoch[r.Shard] == r.From && r.From < r.Epoch
 	}
+	previous := m.epoch[r.Shard]
 	if ok {
 		m.epoch[r.Shard], m.incarnation[r.Shard] = r.Epoch, r.Incarnation
 	}
-	return storage.Raised{OK: ok, Epoch: m.epoch[r.Shard], Time: m.time[r.Shard]}
+	return storage.Raised{OK: ok, Epoch: m.epoch[r.Shard], Previous: previous, Time: m.time[r.Shard]}
 }
 
 func (m *model) commit(b storage.Batch) storage.Status {
@@ -107,7 +108,7 @@ func (p *player) raiseSome() {
 		p.Fatalf("raise: %v", err)
 	}
 	for i := range want {
-		if got[i] != want[i] {
+		if got[i] != p.expected(got[i], want[i]) {
 			p.Fatalf("Raise(%+v) = %+v, want %+v", requests[i], got[i], want[i])
 		}
 	}

@@ -90,7 +90,7 @@ func isBookkeeping(r *storage.Record) bool {
 	switch r.Key[0] {
 	case record.TableTimer:
 		return !r.Delete || !bytes.HasPrefix(r.Key, record.PurgeMarks())
-	case record.TableGuard, record.TableGarbage, record.TableDecisions, record.TableTaken,
+	case record.TableGuard, record.TableGarbage, record.TableDecisions, record.TableTaken, record.TableProof,
 		record.TablePause, record.TableBlocks, record.TableShape, record.TableMarker, record.TableLineage, record.TableLost:
 		return true
 	default:

@@ -21,6 +21,9 @@ type Shard interface {
 	Next() uint64
 	// Epoch returns the epoch under which the shard runs.
 	Epoch() uint64
+	// PreviousEpoch returns the last epoch in which the shard can have been written before this activation, or 0
+	// if the store may have lost some of those writes.
+	PreviousEpoch() uint64
 	// Serving reports whether the shard runs turns.
 	Serving() bool
 	// Stopping reports whether the node is stopping, so that no background work may start.

@@ -52,9 +52,13 @@ type fake struct {
 	node   *Node
 	passes *Passes
 
-	// mayStore and changed are the results of the node's functions.
+	// mayStore, changed and build are the results of the node's functions.
 	mayStore bool
 	changed  []string
+	build    string
+	// compared lists the states that were passed to Misindexed, which gives up if hangs is set.
+	compared         []string
+	hangs, lostAgain bool
 	// visit decides the outcome of a visit. If it is nil, all visits succeed.
 	visit    func(key string, command *kind.Visit, reply *quernv1.GrainReply) error
 	resident map[string]bool
@@ -89,7 +93,13 @@ func startFake(t *testing.T, s *hosttest.Shard, k *till) *fake {
 			return map[kind.Index]uint32{}, nil
 		},
 		ChangedIndexes: func(context.Context, kind.Indexer) ([]string, error) { return f.changed, nil },
-		Misindexed:     func(context.Context, kind.Indexer, []storage.Record) string { return "" },
+		Misindexed: func(_ context.Context, _ kind.Indexer, states []storage.Record) (string, bool) {
+			for _, state := range states {
+				f.compared = append(f.compared, string(state.Key))
+			}
+			return "", !f.hangs
+		},
+		Build: func() string { return f.build },
 	})
 	f.passes.Init(f, f.node)
 	return f
@@ -123,8 +133,8 @@ func (f *fake) Visit(_ int, key string, command *kind.Visit, reply *quernv1.Grai
 
 func (f *fake) Evict(_ int, key string) { delete(f.resident, key) }
 
-func (*fake) MayVerify() bool { return true }
-func (*fake) LostAgain() bool { return false }
+func (*fake) MayVerify() bool   { return true }
+func (f *fake) LostAgain() bool { return f.lostAgain }
 
 func (f *fake) NextChange(above uint64) uint64 {
 	f.change = max(f.change, above) + 1

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/proof"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -29,8 +30,12 @@ type marker struct {
 	rebuild    rebuildState
 	// spared is set while the kind is dropped, but has not ended. Its indexes and its pass then stay as they are.
 	spared bool
-	// unverified is set while the activation has yet to check the entries that it has taken over; see verify.go.
-	unverified bool
+	// inherited is the proof as it was read, and proof is the current one.
+	inherited   proof.Stored[proof.Kind]
+	proof       proof.Kind
+	proofWriter proof.Writer
+	// verifying is set while a page of the check is compared, and verified once the activation has finished one.
+	verifying, verified bool
 	// paging is set while a page of the pass is in progress.
 	paging bool
 	// resumeAt is the time on the shard's clock before which no page starts, and delay is the last pause.
@@ -76,9 +81,9 @@ func (p *Passes) advance() {
 			p.resolveUpgrade(m)
 		}
 		p.updateEpoch(m)
-		p.commitDue = p.commitDue || m.unstored
+		p.commitDue = p.commitDue || m.unstored || m.proofWriter.Unstored()
 		p.continuePass(m)
-		p.startVerifying(m)
+		p.continueCheck(m)
 		if pass := m.GetPass(); pass.GetFailedKey() != "" {
 			stuck = new(fmt.Sprintf("%s/%s cannot be indexed or migrated: %s",
 				m.kind.Name(), pass.GetFailedKey(), pass.GetFailure()))
@@ -123,7 +128,7 @@ func (m *marker) declare(declared []kind.Index) {
 // restart makes the pass begin at the first grain. A page in progress is ignored.
 func (m *marker) restart(reindexes bool, migratesTo string) {
 	m.Pass = nil
-	m.unverified = m.unverified && !reindexes
+	m.passBegins(reindexes, migratesTo != "")
 	unbuilt := slices.ContainsFunc(m.GetIndexes(), func(index *storev1.MarkedIndex) bool { return index.GetBuilt() == 0 })
 	if reindexes || migratesTo != "" || unbuilt {
 		m.Pass = &storev1.Pass{Reindexes: reindexes, MigratesTo: migratesTo}
@@ -140,6 +145,9 @@ func (p *Passes) Changed() bool { return p.commitDue }
 func (p *Passes) Encode(f *commit.Buffer) {
 	p.commitDue = false
 	for _, m := range p.markers {
+		if m.proofWriter.Unstored() {
+			m.proofWriter.Encode(f, record.KindProofKey(m.kind.Name()), p.shard.Epoch(), m.proof)
+		}
 		if !m.unstored {
 			continue
 		}
@@ -178,6 +186,10 @@ func (p *Passes) Committed() {
 			}
 			p.continuePass(m)
 		}
+		if !m.proofWriter.Durable() {
+			m.proofWriter.Committed()
+			p.continueCheck(m)
+		}
 	}
 }
 
@@ -191,6 +203,10 @@ func (p *Passes) Rollback() {
 		if m.committing {
 			m.unstored = true
 			m.committing = false
+			p.retryAfter(firstRetry)
+		}
+		if !m.proofWriter.Durable() {
+			m.proofWriter.Rollback()
 			p.retryAfter(firstRetry)
 		}
 	}
@@ -221,11 +237,12 @@ func (p *Passes) mayLackEntries(m *marker) bool {
 	}
 }
 
-// EpochRaised writes the shard's new epoch into the markers that need it.
+// EpochRaised writes the shard's new epoch into the proofs, and into the markers that need it.
 func (p *Passes) EpochRaised() {
 	for _, m := range p.markers {
 		p.updateEpoch(m)
-		p.commitDue = p.commitDue || m.unstored
+		m.proofWriter.Refresh()
+		p.commitDue = p.commitDue || m.unstored || m.proofWriter.Unstored()
 	}
 }
 

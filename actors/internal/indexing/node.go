@@ -17,12 +17,15 @@ type Config struct {
 	Shards int
 	// MayStore reports whether the cluster can store index entries yet. It must not block.
 	MayStore func() bool
+	// Build identifies the program, or returns "" if it cannot. The result is final once a shard is served.
+	Build func() string
 	// Calls returns a number that keeps changing while the node serves calls.
 	Calls func() uint64
 	// ChangedIndexes returns the indexes of a kind whose functions disagree with a sample of the stored entries.
 	ChangedIndexes func(context.Context, kind.Indexer) ([]string, error)
 	// Misindexed returns the key of one of the given states whose entries disagree with the functions, or "".
-	Misindexed func(context.Context, kind.Indexer, []storage.Record) string
+	// compared is false if it has had to give up.
+	Misindexed func(context.Context, kind.Indexer, []storage.Record) (key string, compared bool)
 	// KeptIndexes maps the indexes of a kind that an upgrade has not changed to their earlier version.
 	KeptIndexes func(context.Context, kind.Indexer) (map[kind.Index]uint32, error)
 	// DroppedGrace returns for how much longer the indexes of dropped kinds must stay, at least.

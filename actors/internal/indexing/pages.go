@@ -37,6 +37,7 @@ type page struct {
 	passes *Passes
 	marker *marker
 	pass   *storev1.Pass // the progress when the page began; never modified
+	checks bool          // the page belongs to the check, and not to the marker's pass; see verify.go
 
 	// The reader sets these fields. next is nil if the page is the last one.
 	visits []*visit
@@ -217,7 +218,9 @@ func (p *Passes) endPage(pg *page) {
 			failed = v
 		}
 	}
-	if m.GetPass() == pg.pass { // otherwise, the pass has started again
+	if pg.checks {
+		p.pageVerified(m, pg.next, failed != nil, pg.err)
+	} else if m.GetPass() == pg.pass { // otherwise, the pass has started again
 		p.conclude(m, pg, failed)
 	}
 	p.advance()
@@ -270,6 +273,7 @@ func (p *Passes) progress(m *marker, pg *page, failed *visit) {
 		pass.Next = []byte(pass.GetFailedKey())
 	} else {
 		m.Pass = nil
+		m.passEnded(was.GetMigratesTo() != "")
 	}
 	for _, index := range m.GetIndexes() {
 		if index.GetBuilt() == 0 && (m.Pass == nil || slices.Contains(pass.GetUnaffected(), index.GetName())) {

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/proof"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/op"
@@ -104,9 +105,11 @@ func (l *Load) Read(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, host.ReadTimeout)
 	defer cancel()
-	keys := make([][]byte, 0, 2*len(l.markers)+1)
+	const perKind = 3
+	keys := make([][]byte, 0, perKind*len(l.markers)+1)
 	for _, m := range l.markers {
-		keys = append(keys, record.MarkerKey(m.kind.Name()), record.SpanKey(m.kind.Name(), record.OpenSpan))
+		name := m.kind.Name()
+		keys = append(keys, record.MarkerKey(name), record.SpanKey(name, record.OpenSpan), record.KindProofKey(name))
 	}
 	store := l.shard.Records()
 	err := store.Read(ctx, l.shard.ID(), append(keys, []byte{record.TableLineage}), func(i int, value []byte) {
@@ -114,10 +117,13 @@ func (l *Load) Read(ctx context.Context) error {
 			l.lineage = lineageStored
 			return
 		}
-		m := l.markers[i/2]
-		if i%2 == 1 {
+		m := l.markers[i/perKind]
+		switch {
+		case i%perKind == 1:
 			m.spans.used = true
-		} else if proto.Unmarshal(value, m.Marker) != nil {
+		case i%perKind == 2:
+			m.inherited = proof.Decode[proof.Kind](value)
+		case proto.Unmarshal(value, m.Marker) != nil:
 			m.Marker = &storev1.Marker{Pass: &storev1.Pass{Reindexes: true}} // everything is built again
 			m.unstored = true
 		}
@@ -146,7 +152,7 @@ func (p *Passes) Loaded(l *Load) {
 		m.unstored = m.unstored || m.tracks() || m.spans.used
 		p.beginSpan(m)
 		p.startSample(m)
-		m.unverified = len(m.GetIndexes()) > 0 && hasDeclared(m.kind.Indexes())
+		p.adoptProof(m)
 		if p.mayLackEntries(m) {
 			m.restart(true, m.GetPass().GetMigratesTo())
 		}

@@ -136,7 +136,7 @@ func (ins *Inspector) ChangedIndexes(ctx context.Context, k kind.Indexer) ([]str
 }
 
 // Misindexed is like [query.Scanner.Misindexed].
-func (ins *Inspector) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) string {
+func (ins *Inspector) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) (key string, compared bool) {
 	return ins.scanner.Misindexed(ctx, k, states)
 }
 

@@ -64,6 +64,7 @@ type Inspector struct {
 	unrecorded *Unrecorded
 	retention  time.Duration
 	log        *slog.Logger
+	build      atomic.Pointer[string] // see Build
 	// firstVersions holds the result of firstVersion for each stored name, or 0. The map never changes.
 	firstVersions map[string]*atomic.Uint32
 }

@@ -58,6 +58,9 @@ func (ins *Inspector) CheckTypes(ctx context.Context, executable string, accept 
 	for try := 0; ; try++ {
 		c := &typeCheck{from: ins, accept: accept, program: ins.shapes()}
 		c.build.Build = buildID(executable, c.program)
+		if executable != "" {
+			ins.build.Store(new(c.build.Build))
+		}
 		c.run(ctx)
 		switch {
 		case c.failed == nil:
@@ -123,10 +126,10 @@ func (c *typeCheck) checkMissing(ctx context.Context) {
 	all := sourcesExcept(sourceEntries)
 	predates := !slices.ContainsFunc(c.program, func(k shape.Kind) bool { return !c.history.Predates(k) })
 	for _, name := range c.history.Missing(c.program) {
-		if !c.mayHave(ctx, name, all, func(*storedValue) bool { return true }) {
+		renamed := c.history.CheckMissing(c.program, name)
+		if !c.mayHave(ctx, question{kind: name, sources: all, matches: anyValue, onlyWarns: renamed == nil && !predates}) {
 			continue
 		}
-		renamed := c.history.CheckMissing(c.program, name)
 		c.add(renamed, false)
 		if renamed == nil {
 			c.add(fmt.Errorf("the store has data of %s, which this node does not serve; if that is intended, declare Drops(%q) on any kind", name, shape.DroppedKind(name)), true)
@@ -141,33 +144,23 @@ func (c *typeCheck) checkMissing(ctx context.Context) {
 
 // checkKind checks one kind. A change that is older than the check gets only a warning.
 func (c *typeCheck) checkKind(ctx context.Context, k *shape.Kind) {
-	stored := func(place *shape.Value) bool {
-		if place.Place == shape.Inner { // any grain may have such a value
-			return c.mayHave(ctx, k.Name, []source{sourceDecisions, sourceStates, sourceHeads}, func(*storedValue) bool { return true })
+	stored := func(onlyWarns bool) func(*shape.Value) bool {
+		return func(place *shape.Value) bool {
+			q := anyIn(k, place)
+			q.onlyWarns = onlyWarns
+			return c.mayHave(ctx, q)
 		}
-		return c.mayHave(ctx, k.Name, sourcesOf(place.Place), func(v *storedValue) bool {
-			converted := v.fed && (v.Place == shape.Collection || (v.version != 0 && k.Converts(place)))
-			return v.in(place) && !converted
-		})
 	}
-	retired := func(place *shape.Value) bool {
-		sources := sourcesOf(place.Place)
-		if place.Place == shape.Collection {
-			sources = []source{sourceDecisions, sourceEntries, sourceMail, sourceOutbox, sourceMail}
-		}
-		return c.mayHave(ctx, k.Name, sources, func(v *storedValue) bool {
-			ownVersion := v.version != 0 && (!v.fed || v.Place == shape.Collection)
-			return v.in(place) && ownVersion && v.version <= place.Retired
-		})
-	}
+	retired := func(place *shape.Value) bool { return c.mayHave(ctx, retiredIn(k, place)) }
 	addressed := func(alias string) bool {
-		return c.mayHave(ctx, alias, sourcesOf(shape.Request), func(v *storedValue) bool { return v.Place != shape.Collection })
+		isMessage := func(v *storedValue) bool { return v.Place != shape.Collection }
+		return c.mayHave(ctx, question{kind: alias, sources: sourcesOf(shape.Request), matches: isMessage})
 	}
 	predates := c.history.Predates(*k)
 	before := len(c.conflicts)
-	c.add(c.history.Check(*k, stored), predates)
-	c.add(c.history.CheckRevived(*k, stored), predates || c.known)
-	c.add(c.history.CheckMoved(*k, stored), c.known)
+	c.add(c.history.Check(*k, stored(false)), predates)
+	c.add(c.history.CheckRevived(*k, stored(c.known)), predates || c.known)
+	c.add(c.history.CheckMoved(*k, stored(c.known)), c.known)
 	c.add(c.history.CheckAlias(*k, addressed), c.known)
 	c.add(c.history.CheckRetired(*k, retired), false)
 	if c.accept || len(c.conflicts) == before {
@@ -176,17 +169,64 @@ func (c *typeCheck) checkKind(ctx context.Context, k *shape.Kind) {
 	k.Accepted = len(c.conflicts) > before
 }
 
-// mayHave reports whether a kind has a matching value in the sources. It returns true if it cannot tell.
-func (c *typeCheck) mayHave(ctx context.Context, name string, sources []source, matches func(*storedValue) bool) bool {
-	for _, src := range sources {
+// question asks whether a kind has a matching value in some sources.
+type question struct {
+	kind    string
+	sources []source
+	// matches looks only at the place and the version of a value.
+	matches func(*storedValue) bool
+	// retired is the place whose retired versions match, or nil.
+	retired *shape.Value
+	// onlyWarns is set if the answer decides only about a warning that each start repeats. A sample then suffices.
+	onlyWarns bool
+}
+
+func anyValue(*storedValue) bool { return true }
+
+// anyIn asks for the values that a change of a place affects.
+func anyIn(k *shape.Kind, place *shape.Value) question {
+	if place.Place == shape.Inner { // any grain may have such a value
+		return question{kind: k.Name, sources: []source{sourceDecisions, sourceStates, sourceHeads}, matches: anyValue}
+	}
+	return question{kind: k.Name, sources: sourcesOf(place.Place), matches: func(v *storedValue) bool {
+		converted := v.fed && (v.Place == shape.Collection || (v.version != 0 && k.Converts(place)))
+		return v.in(place) && !converted
+	}}
+}
+
+// retiredIn asks for the values of a place that have a retired version.
+func retiredIn(k *shape.Kind, place *shape.Value) question {
+	sources := sourcesOf(place.Place)
+	if place.Place == shape.Collection {
+		sources = []source{sourceDecisions, sourceEntries, sourceMail, sourceOutbox, sourceMail}
+	}
+	return question{kind: k.Name, sources: sources, retired: place, matches: func(v *storedValue) bool {
+		ownVersion := v.version != 0 && (!v.fed || v.Place == shape.Collection)
+		return v.in(place) && ownVersion && v.version <= place.Retired
+	}}
+}
+
+// mayHave answers a question. It returns true if it cannot tell.
+func (c *typeCheck) mayHave(ctx context.Context, q question) bool {
+	for _, src := range q.sources {
 		if c.failed != nil {
 			return true
 		}
-		err := c.from.searchValues(ctx, valueSearch{kind: name, source: src, found: matches})
+		search := valueSearch{kind: q.kind, source: src, found: q.matches}
+		if q.onlyWarns {
+			search.perShard = firstRecords
+		}
+		switch {
+		case src == sourceMail:
+			search.only = c.from.inboxesWith(ctx, q.kind, q.matches)
+		case q.retired != nil && (src == sourceStates || src == sourceEntries):
+			search.only = c.from.withoutMigrated(ctx, q.kind, q.retired)
+		}
+		err := c.from.searchValues(ctx, search)
 		if errors.Is(err, errFound) {
 			return true
 		}
-		c.fail(name, err)
+		c.fail(q.kind, err)
 	}
 	return c.failed != nil
 }

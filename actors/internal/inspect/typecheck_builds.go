@@ -43,6 +43,14 @@ func buildID(executable string, program []shape.Kind) string {
 	return fmt.Sprintf("%.16x", hash.Sum(nil))
 }
 
+// Build identifies the node's program. It returns "" unless CheckTypes has been told of the executable.
+func (ins *Inspector) Build() string {
+	if build := ins.build.Load(); build != nil {
+		return *build
+	}
+	return ""
+}
+
 // recordedTypes is the content of record.TableShape in all shards.
 type recordedTypes struct {
 	history shape.History

@@ -98,6 +98,7 @@ func (ins *Inspector) eachRecord(
 type valueSearch struct {
 	kind   string
 	source source
+	only   narrowed
 	// perShard limits the records that are read in each shard, unless it is 0.
 	perShard     int
 	wantsEntries func(collection string) bool // see valueReader
@@ -121,7 +122,7 @@ func (ins *Inspector) searchValues(ctx context.Context, s valueSearch) error {
 			defer mu.Unlock()
 			return s.wantsEntries != nil && s.wantsEntries(collection)
 		}
-		err := ins.eachRecord(ctx, shard, rd.keysOf(s.source), cmp.Or(s.perShard, firstRecords), func(stored storage.Record) error {
+		visit := func(stored storage.Record) error {
 			err := rd.read(ctx, shard, s.source, stored)
 			read++
 			switch {
@@ -132,7 +133,15 @@ func (ins *Inspector) searchValues(ctx context.Context, s valueSearch) error {
 			default:
 				return err
 			}
-		})
+		}
+		ranges, ok := s.only[shard]
+		if !ok {
+			ranges = []record.Range{rd.keysOf(s.source)}
+		}
+		var err error
+		for i := 0; i < len(ranges) && err == nil; i++ {
+			err = ins.eachRecord(ctx, shard, ranges[i], cmp.Or(s.perShard, firstRecords), visit)
+		}
 		if errors.Is(err, errShardDone) {
 			return nil
 		}
@@ -209,6 +218,10 @@ func (c *typeCheck) fillSamples(ctx context.Context, name string, samples []*val
 			return
 		}
 		search.source = src
+		search.only = nil
+		if src == sourceMail {
+			search.only = c.from.inboxesWith(ctx, name, func(v *storedValue) bool { return wanting(v) != nil })
+		}
 		err := c.from.searchValues(ctx, search)
 		if errors.Is(err, errFound) {
 			return

@@ -6,7 +6,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/sys/wake"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -59,9 +58,10 @@ type MonitoredShard interface {
 // exported methods must be called in a turn.
 type FailedMessages struct {
 	// changes take effect when their commit is durable. Only turns use this field.
-	changes []entry
-	shard   MonitoredShard
-	node    *Monitor
+	changes   []entry
+	inventory inventory
+	shard     MonitoredShard
+	node      *Monitor
 
 	mu     sync.Mutex // protects the fields below
 	grains map[kind.Address]FailureSummary
@@ -81,8 +81,9 @@ func (t *FailedMessages) Init(s MonitoredShard, n *Monitor) {
 // Start requests a survey, because the shard begins to serve.
 func (t *FailedMessages) Start() {
 	if t.node.cfg.HasInboxes {
-		t.reset(&survey{done: make(chan struct{}), outdated: make(map[kind.Address]bool)})
-		wake.Signal(t.node.pending)
+		v := &survey{done: make(chan struct{}), outdated: make(map[kind.Address]bool)}
+		t.reset(v)
+		t.loadProof(v)
 	}
 }
 
@@ -109,10 +110,14 @@ func (t *FailedMessages) Note(grain kind.Address, s FailureSummary) {
 }
 
 // Rollback discards the changes of a commit that was not written.
-func (t *FailedMessages) Rollback() { t.changes = nil }
+func (t *FailedMessages) Rollback() {
+	t.changes = nil
+	t.inventory.writer.Rollback()
+}
 
 // Committed applies the changes of a durable commit.
 func (t *FailedMessages) Committed() {
+	t.inventory.writer.Committed()
 	if len(t.changes) > 0 {
 		t.applyChanges()
 	}
@@ -123,6 +128,9 @@ func (t *FailedMessages) applyChanges() {
 	defer t.mu.Unlock()
 	for _, c := range t.changes {
 		t.set(c.grain, c.FailureSummary)
+		if c.FailureSummary == (FailureSummary{}) {
+			t.inventory.resolve(inboxPrefix(c.grain))
+		}
 		if t.survey != nil {
 			t.survey.outdated[c.grain] = true
 		}

@@ -27,9 +27,13 @@ type fake struct {
 
 func newFake(t *testing.T) *fake {
 	t.Helper()
-	f := &fake{Shard: hosttest.New(t)}
+	return startFake(hosttest.New(t))
+}
+
+func startFake(s *hosttest.Shard) *fake {
+	f := &fake{Shard: s}
 	f.node = NewMonitor(MonitorConfig{
-		Shards: 1, HasInboxes: true, Paused: func() bool { return false }, Dropped: func(string) bool { return false }, Log: f.Log(),
+		Shards: 1, HasInboxes: true, Paused: func() bool { return false }, Log: f.Log(),
 	})
 	f.table.Init(f, f.node)
 	f.Go(f.node.Run)
@@ -91,7 +95,9 @@ func TestCommitOverridesAnOlderSurvey(t *testing.T) {
 		proceed := make(chan struct{})
 		f.Store.OnScan(func(scan faultstore.Scan) error {
 			err := scan.Do()
-			<-proceed
+			if scan.From[0] == record.TableMail {
+				<-proceed
+			}
 			return err
 		})
 		f.table.Start()

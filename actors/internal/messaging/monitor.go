@@ -32,8 +32,8 @@ type MonitorConfig struct {
 	HasInboxes bool
 	// Paused reports whether the shards start with their grains paused. Any goroutine may call it.
 	Paused func() bool
-	// Dropped reports whether the program has dropped a kind. Any goroutine may call it.
-	Dropped func(kind string) bool
+	// Dropped names the kinds that the program has dropped.
+	Dropped []string
 	Log     *slog.Logger
 }
 

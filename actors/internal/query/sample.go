@@ -66,10 +66,11 @@ func (s *Scanner) ChangedIndexes(ctx context.Context, k kind.Indexer) (names []s
 // Misindexed runs the index functions on the records of some states, which have the keys of their grains. It returns the key
 // of a grain that has other entries, or "". Like the sample, it skips the states and functions that fail. While a function
 // of an earlier call hangs, it skips all states of the kind, because each call could leave another goroutine behind.
-func (s *Scanner) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) string {
+// compared is false after a hang, or if ctx has ended.
+func (s *Scanner) Misindexed(ctx context.Context, k kind.Indexer, states []storage.Record) (key string, compared bool) {
 	running := &s.memoOf(k.Name()).verifying
 	if running.Load() > 0 {
-		return ""
+		return "", false
 	}
 	var hits []*hit
 	for _, stored := range states {
@@ -88,9 +89,9 @@ func (s *Scanner) Misindexed(ctx context.Context, k kind.Indexer, states []stora
 		s.Log.ErrorContext(ctx, "cannot compare some grains with their indexes", slog.String("kind", k.Name()), slog.Any("err", err))
 	}
 	if h := found.Load(); h != nil {
-		return h.key
+		key = h.key
 	}
-	return ""
+	return key, err == nil && ctx.Err() == nil
 }
 
 // isMisindexed compares the entries of a hit that has its whole record.

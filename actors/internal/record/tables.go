@@ -38,6 +38,7 @@ var tables = []struct {
 	{TableLineage, 0},
 	{TableLost, 0},
 	{TablePause, 0},
+	{TableProof, 0},
 	{TableShape, 0},
 	{TableTaken, 0},
 	{TableTaskLabel, 0},

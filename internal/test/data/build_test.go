@@ -74,7 +74,7 @@ func TestPassVisitsEachGrain(t *testing.T) {
 		r.Deploy(orders(counted))
 		r.wantIn("Oslo", all)
 		bubble.Pass(time.Second)
-		if visits.Load() != 2*1300 { // another process has begun the pass, so this one verifies all grains afterwards
+		if visits.Load() != 1300 { // the same build has begun the pass, so no check follows
 			t.Errorf("%d visits", visits.Load())
 		}
 		var metrics strings.Builder

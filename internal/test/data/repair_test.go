@@ -37,7 +37,7 @@ func beforeRollback(r *rig) *rollback {
 }
 
 // restart starts the node again, lets its passes end, and returns the number of grains that they have visited.
-// It does not count the sample and the verification, which have the one grain "a" if the index is complete.
+// It does not count the sample, which has the one grain "a" if the index is complete.
 func (b *rollback) restart() (visits int64) {
 	b.t.Helper()
 	b.visits.Store(0)
@@ -46,7 +46,7 @@ func (b *rollback) restart() (visits int64) {
 		return []string{o.City}
 	})).TrackChanges())
 	bubble.Pass(time.Second)
-	return b.visits.Load() - 2
+	return b.visits.Load() - 1
 }
 
 // write stops the node, and stores the unlisted grain under a new epoch.

@@ -144,6 +144,9 @@ func (s *Shard) Ended() bool { return s.ended.Load() }
 // Go implements [host.Shard]. The context ends with the test.
 func (s *Shard) Go(work func(context.Context)) { go work(s.t.Context()) }
 
+// PreviousEpoch implements [host.Shard].
+func (s *Shard) PreviousEpoch() uint64 { return s.epoch - 1 }
+
 // Records implements [host.Shard].
 func (s *Shard) Records() storage.Reader { return s.Store }
 

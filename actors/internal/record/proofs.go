@@ -1,0 +1,10 @@
+package record
+
+// TableProof holds the results of checks; see package proof. Earlier releases never read it.
+const TableProof = 'v'
+
+// MailProofKey returns the key of the proof about a shard's inboxes.
+func MailProofKey() []byte { return []byte{TableProof} }
+
+// KindProofKey returns the key of the proof about a kind's grains.
+func KindProofKey(kind string) []byte { return AppendKindPrefix(nil, TableProof, kind) }
