@@ -63,7 +63,7 @@ func shrinks(ctx context.Context, store storage.Store, b *storage.Batch) bool {
 		switch r := latest[string(key)]; {
 		case r == nil || r.Delete:
 			growth -= len(key) + len(value)
-		case bytes.Equal(r.Value, value): // a grain's state is written with every change to its other records
+		case bytes.Equal(r.Value, value): // a record may be written again without a change
 			delete(latest, string(key))
 		case key[0] == record.TableDedup: // a purge must get to erase a result, even with a larger record
 			delete(latest, string(key))
