@@ -2,6 +2,7 @@ package states
 
 import (
 	"bytes"
+	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -12,18 +13,21 @@ import (
 )
 
 // The reads of a list run in order, on the caller's goroutine. If one of them has waited for the disk, helpers run the
-// next ones concurrently and drop the results, so that the caller finds their blocks in the cache. Results, errors and
-// their order therefore never depend on the helpers.
+// next ones concurrently, and the caller passes on their records in order. The helpers share one snapshot, so each read
+// still sees all that the earlier ones have seen.
+//
+// It would not be enough to load the blocks, because a full cache evicts a new block almost at once [source: clockpro.go,
+// coldTarget].
 
 const (
-	// repeatCost is about the CPU time of a read whose blocks are cached. A wait pays for one read ahead for each
-	// repeatCost, so a list that is mostly cached wastes no more time than it has waited.
-	repeatCost = 8 * time.Microsecond
+	// helperCost is about the CPU time that a helper adds to a read. A wait pays for one read ahead for each
+	// helperCost, so a list that is mostly cached wastes no more time than it has waited.
+	helperCost = 8 * time.Microsecond
 	// minWait is less than a disk takes for a read, and copyTime is more than the page cache takes for each byte.
 	minWait, copyTime = 64 * time.Microsecond, 2 * time.Nanosecond
 
 	// One wait leads to at most aheadReads reads, and to aheadRecords records of each range. Pebble reads ahead within
-	// a longer range. The helpers stop after aheadBytes, so that they do not evict each other's blocks.
+	// a longer range. The helpers keep at most aheadBytes.
 	aheadReads, aheadRecords, aheadBytes = 256, 256, 4 << 20
 
 	// minAhead is the least number of reads that are worth helpers. The load of one grain has fewer.
@@ -57,104 +61,112 @@ type waitHistory struct {
 // readAhead follows the reads of one list.
 type readAhead struct {
 	length  int
-	end     int           // the reads before this one have been read ahead, or are done
+	end     int           // helpers have already tried the reads before this one
+	credit  time.Duration // the waits that no helpers have followed yet
 	history *atomic.Int64 // an element of waitHistory, or nil
 }
 
-// begin reads ahead before read i, if the history says so.
-func (a *readAhead) begin(d *DB, i int, history *atomic.Int64, probe func(i int) storage.Probe) {
+// recall takes the credit of the latest list of the same sort.
+func (a *readAhead) recall(history *atomic.Int64) {
 	a.history = history
-	if a.worthwhile(i) && history.Load() != 0 {
-		a.after(d, i-1, time.Duration(history.Swap(0)), probe)
+	if a.length >= minAhead && history.Load() != 0 {
+		a.credit = time.Duration(history.Swap(0))
 	}
 }
 
-func (a *readAhead) worthwhile(first int) bool { return first >= a.end && a.length-first >= minAhead }
+// note takes the time for which a read has waited.
+func (a *readAhead) note(waited time.Duration) {
+	if waited >= minWait {
+		a.credit += waited
+	}
+}
 
-// after must be called after read i, with the time for which that has waited. probe describes any read of the list.
-func (a *readAhead) after(d *DB, i int, waited time.Duration, probe func(i int) storage.Probe) {
-	first := i + 1
-	if waited < minWait || !a.worthwhile(first) {
-		return
+// due reports whether helpers should run the reads from the given one on.
+func (a *readAhead) due(first int) bool {
+	return a.credit > 0 && first >= a.end && a.length-first >= minAhead
+}
+
+// run lets helpers run the reads from first on, passes their records to found, and returns the first read that is left
+// to the caller. That must continue with new tails and a new iterator. probe describes any read of the list.
+func (a *readAhead) run(ctx context.Context, d *DB, first int, probe func(i int) storage.Probe, found func(i int, key, value []byte)) int {
+	o := overlap{reads: make([]overlappedRead, min(a.length-first, int(min(a.credit/helperCost, aheadReads))))}
+	for n := range o.reads {
+		o.reads[n].probe = probe(first + n)
 	}
-	w := warming{db: d, probes: make([]storage.Probe, min(a.length-first, int(min(waited/repeatCost, aheadReads))))}
-	for n := range w.probes {
-		w.probes[n] = probe(first + n)
-	}
-	a.end = first + w.run()
+	o.run(ctx, d)
+	a.end = first + min(int(o.next.Load()), len(o.reads))
+	a.credit = time.Duration(o.waited.Load())
 	if a.history != nil {
-		a.history.Store(w.waited.Load())
+		a.history.Store(int64(a.credit))
 	}
+	for n, read := range o.reads {
+		if !read.complete {
+			return first + n
+		}
+		for _, r := range read.records {
+			found(first+n, r.Key, r.Value)
+		}
+	}
+	return a.end
 }
 
-// warming loads the blocks of some probes into the cache.
-type warming struct {
-	db     *DB
-	probes []storage.Probe
-	next   atomic.Int64 // the first probe that no helper has taken
+// overlap runs some reads concurrently.
+type overlap struct {
+	reads  []overlappedRead
+	next   atomic.Int64 // the first read that no helper has taken
 	bytes  atomic.Int64 // of the records that have been read
 	waited atomic.Int64 // the sum of the waits for the disk
 }
 
-// run returns the number of leading probes that have been read.
-func (w *warming) run() int {
+type overlappedRead struct {
+	probe   storage.Probe
+	records []storage.Record
+	// complete is false if the read has failed, has found too much, or has not run. The caller then repeats it, and
+	// meets any error itself.
+	complete bool
+}
+
+func (o *overlap) run(ctx context.Context, d *DB) {
+	if d.base == nil {
+		past, err := d.isolate()
+		if err != nil {
+			return
+		}
+		defer func() { _ = past.endIsolation() }() // its own iterator has read nothing
+		d = past
+	}
 	var all sync.WaitGroup
-	for range min(len(w.probes), listHelpers) {
+	for range min(len(o.reads), listHelpers) {
 		if helpers.Add(1) > maxHelpers {
 			helpers.Add(-1)
 			break
 		}
 		all.Go(func() {
 			defer helpers.Add(-1)
-			w.help()
+			o.help(ctx, d)
 		})
 	}
 	all.Wait()
-	return min(int(w.next.Load()), len(w.probes))
 }
 
-// help ignores errors, because the caller's own read will meet them.
-func (w *warming) help() {
-	for w.bytes.Load() < aheadBytes {
-		i := int(w.next.Add(1)) - 1
-		switch {
-		case i >= len(w.probes):
+func (o *overlap) help(ctx context.Context, d *DB) {
+	for o.bytes.Load() < aheadBytes {
+		i := int(o.next.Add(1)) - 1
+		if i >= len(o.reads) {
 			return
-		case w.probes[i].Limit == 0:
-			w.loadRecord(&w.probes[i])
-		default:
-			w.loadRange(&w.probes[i])
 		}
+		o.read(ctx, d, &o.reads[i])
 	}
 }
 
-func (w *warming) loadRecord(p *storage.Probe) {
-	found := func(_ int, value []byte) { w.bytes.Add(int64(len(value))) }
-	waited := func(_ int, wait time.Duration) { w.waited.Add(int64(wait)) }
-	_, _ = w.db.read(p.Shard, [][]byte{p.From}, false, found, waited)
-}
-
-func (w *warming) loadRange(p *storage.Probe) {
-	lower, upper := appendStateKey(nil, p.Shard, p.From), appendStateKey(nil, p.Shard, p.To)
-	if bytes.Compare(lower, upper) >= 0 || (!p.Values && w.db.tails.Load().keys.find(lower, upper) != nil) {
-		return
-	}
-	it, err := w.db.newIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
-	if err != nil {
-		return
-	}
-	defer it.Close()
-	move, advance := it.First, it.Next
-	if p.Backward {
-		move, advance = it.Last, it.Prev
-	}
-	for range min(p.Limit, aheadRecords) {
-		if !move() || w.bytes.Add(int64(len(it.Key())+len(it.Value()))) >= aheadBytes {
-			break
+func (o *overlap) read(ctx context.Context, d *DB, r *overlappedRead) {
+	s := survey{probes: []storage.Probe{r.probe}}
+	s.found = func(_ int, key, value []byte) {
+		s.abandoned = len(r.records) == aheadRecords || o.bytes.Add(int64(len(key)+len(value))) > aheadBytes
+		if !s.abandoned {
+			r.records = append(r.records, storage.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 		}
-		move = advance
 	}
-	if wait := new(diskTimer).lap(it); wait >= minWait {
-		w.waited.Add(int64(wait))
-	}
+	r.complete = s.run(ctx, d) == nil && !s.abandoned
+	o.waited.Add(int64(s.ahead.credit))
 }

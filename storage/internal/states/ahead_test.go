@@ -113,6 +113,63 @@ func TestColdReadsOverlap(t *testing.T) {
 	}
 }
 
+// TestHelpersDoNotRelyOnTheCache leaves no room in the cache, which a store that exceeds it hardly has for new blocks.
+func TestHelpersDoNotRelyOnTheCache(t *testing.T) {
+	for _, name := range []string{"read", "records", "ranges", "backward", "snapshot"} {
+		withColdStore(t, func(s *testStore, r Reader) {
+			defer s.cache.Reserve(1 << 30)()
+			keys, found := scatteredKeys(), 0
+			began := time.Now()
+			s.check(listReads[name](s.tb.Context(), r, keys, func(int) { found++ }))
+			if rounds := int(time.Since(began) / readTime); found != len(keys) || rounds > len(keys)/4 {
+				s.tb.Errorf("%s: found %d of %d keys, in the time of %d reads", name, found, len(keys), rounds)
+			}
+		})
+	}
+}
+
+func TestRangesThatHelpersAbandonAreComplete(t *testing.T) {
+	withColdStore(t, func(s *testStore, r Reader) {
+		want := slices.Concat([]int{1, 2, aheadRecords, aheadRecords + 1, 3, 1000}, slices.Repeat([]int{aheadRecords}, 40))
+		var probes []storage.Probe
+		for i, limit := range want {
+			probes = append(probes, storage.Probe{From: numbered(20 * i), To: numbered(coldRecords), Limit: limit, Values: true})
+		}
+		got := make([]int, len(want))
+		s.check(r.Survey(s.tb.Context(), probes, func(i int, key, _ []byte) {
+			if !slices.Equal(key, numbered(20*i+got[i])) {
+				s.tb.Fatalf("record %d of range %d is %s", got[i], i, key)
+			}
+			got[i]++
+		}))
+		if !slices.Equal(got, want) {
+			s.tb.Errorf("the ranges have %v records, want %v", got, want)
+		}
+	})
+}
+
+// TestLaterReadsAreNeverOlder changes all records again and again while helpers read them.
+func TestLaterReadsAreNeverOlder(t *testing.T) {
+	withColdStore(t, func(s *testStore, r Reader) {
+		var sizes []int
+		var reader sync.WaitGroup
+		reader.Go(func() {
+			s.check(r.Read(0, slices.Repeat(scatteredKeys(), 3), func(_ int, value []byte) { sizes = append(sizes, -len(value)) }))
+		})
+		for helpers.Load() == 0 {
+			time.Sleep(readTime / 3)
+		}
+		for size := 20; size > 10; size-- {
+			s.write(0, coldRecords, 10, size)
+			time.Sleep(readTime)
+		}
+		reader.Wait()
+		if !slices.IsSorted(sizes) || sizes[0] == sizes[len(sizes)-1] {
+			s.tb.Errorf("the records only shrink, but their negated sizes are %v", slices.Compact(sizes))
+		}
+	})
+}
+
 func TestOnlyAWaitLeadsToReadingAhead(t *testing.T) {
 	withColdStore(t, func(s *testStore, r Reader) {
 		keys := scatteredKeys()
@@ -123,7 +180,7 @@ func TestOnlyAWaitLeadsToReadingAhead(t *testing.T) {
 		}
 		cold := lookups()
 		lookups() // still expects cold keys
-		if warm := lookups(); warm > cold/2 || warm > int64(3*len(keys)) {
+		if warm := lookups(); warm >= cold || warm > int64(3*len(keys)) {
 			s.tb.Errorf("%d keys needed %d blocks when they were cold, and %d when they were cached", len(keys), cold, warm)
 		}
 	})
@@ -170,8 +227,9 @@ func TestHelpersAreLimited(t *testing.T) {
 		var lists sync.WaitGroup
 		for keys := range slices.Chunk(scatteredKeys(), listHelpers/2) {
 			lists.Go(func() {
-				ahead := readAhead{length: len(keys)}
-				ahead.after(s.DB, 0, time.Second, func(i int) storage.Probe { return storage.Probe{From: keys[i]} })
+				ahead := readAhead{length: len(keys), credit: time.Second}
+				probe := func(i int) storage.Probe { return storage.Probe{From: keys[i]} }
+				ahead.run(s.tb.Context(), s.DB, 0, probe, func(int, []byte, []byte) {})
 			})
 		}
 		synctest.Wait()

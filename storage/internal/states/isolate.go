@@ -23,8 +23,7 @@ func (r Reader) Isolate(ctx context.Context, read func(context.Context) error) e
 			return fmt.Errorf("take a snapshot: %w", err)
 		}
 		result = read(storage.WithSnapshot(ctx, past))
-		past.Active().isolated.Add(-1)
-		result = cmp.Or(result, past.base.Close())
+		result = cmp.Or(result, past.endIsolation())
 		return nil
 	})
 	return cmp.Or(err, result)
@@ -52,6 +51,12 @@ func (d *DB) isolate() (*DB, error) {
 	past.largeFilters.Store(d.largeFilters.Load())
 	past.tails.Store(&tails{active: t.active, frozen: t.frozen, keys: t.keys, limit: t.active.applied + 1})
 	return past, nil
+}
+
+// endIsolation releases a DB that isolate has returned.
+func (d *DB) endIsolation() error {
+	d.Active().isolated.Add(-1)
+	return d.base.Close()
 }
 
 // newIter returns an iterator over Pebble. The options may be nil.

@@ -65,7 +65,11 @@ func (s *keyScan) run(ctx context.Context, d *DB, shards []uint32) (err error) {
 			if err := s.scanRange(ctx, d, t, shard, i); err != nil {
 				return err
 			}
-			ahead.after(d, n*len(s.ranges)+i, disk.lap(it), probe)
+			ahead.note(disk.lap(it))
+			if next := n*len(s.ranges) + i + 1; ahead.due(next) {
+				// The helpers have another moment than s.active, so they only fill the operating system's cache.
+				ahead.run(ctx, d, next, probe, func(int, []byte, []byte) {})
+			}
 		}
 	}
 	return ctx.Err()

@@ -3,6 +3,7 @@ package states
 import (
 	"bytes"
 	"cmp"
+	"context"
 	"fmt"
 	"slices"
 	"time"
@@ -18,22 +19,28 @@ import (
 func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) (done int, err error) {
 	ahead := readAhead{length: len(keys)}
 	probe := func(i int) storage.Probe { return storage.Probe{Shard: shard, From: keys[i]} }
-	ahead.begin(d, 0, &d.waits.keys[int(shard)%len(d.waits.keys)], probe)
-	return d.read(shard, keys, ahead.end == 0, found, func(i int, wait time.Duration) { ahead.after(d, i, wait, probe) })
+	ahead.recall(&d.waits.keys[int(shard)%len(d.waits.keys)])
+	for done < len(keys) && err == nil {
+		if ahead.due(done) {
+			done = ahead.run(context.Background(), d, done, probe, func(i int, _, value []byte) { found(i, value) })
+		} else {
+			done, err = d.read(shard, keys[done:], done, &ahead, found)
+		}
+	}
+	return done, err
 }
 
-// read is like Read, but leaves it to the callback waited to read ahead. mayWalk must be false for keys that have been
-// read ahead, because a walk needs other blocks.
-func (d *DB) read(
-	shard uint32, keys [][]byte, mayWalk bool, found func(i int, value []byte), waited func(i int, wait time.Duration),
-) (done int, err error) {
+// read looks up the keys that a list has from the index first on, until helpers are due. It returns the index of the
+// list's next read, and passes such indexes to found too.
+func (d *DB) read(shard uint32, keys [][]byte, first int, ahead *readAhead, found func(i int, value []byte)) (next int, err error) {
 	// Load the tails before reading from Pebble. Any change that the tails no longer contain is
 	// then already in Pebble.
 	t := d.tails.Load()
-	c := cursor{walks: mayWalk}
+	c := cursor{walks: ahead.end == 0}
 	defer func() { err = cmp.Or(err, c.close()) }()
 	var buf []byte
-	for i, key := range keys {
+	for n, key := range keys {
+		i := first + n
 		value, deleted, ok := t.get(shard, key)
 		if ok {
 			if !deleted {
@@ -42,7 +49,7 @@ func (d *DB) read(
 			continue
 		}
 		if c.Iterator == nil {
-			if err := c.open(d, shard, keys[i:]); err != nil {
+			if err := c.open(d, shard, keys[n:]); err != nil {
 				return i, fmt.Errorf("read shard %d: %w", shard, err)
 			}
 		}
@@ -53,10 +60,13 @@ func (d *DB) read(
 		}
 		if wait >= minWait {
 			c.walks = false
-			waited(i, wait)
+			ahead.note(wait)
+			if ahead.due(i + 1) {
+				return i + 1, nil
+			}
 		}
 	}
-	return len(keys), nil
+	return first + len(keys), nil
 }
 
 const (

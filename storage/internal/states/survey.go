@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -15,16 +14,10 @@ import (
 func (r Reader) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
 	s := survey{probes: probes, found: found, ahead: readAhead{length: len(probes)}}
 	return r(func(d *DB) error {
-		for s.next < len(probes) {
-			run := s.scanRanges
-			if probes[s.next].Limit == 0 {
-				run = s.readKeys
-			}
-			if err := run(ctx, d); err != nil {
-				return err
-			}
+		if s.next < len(probes) && probes[s.next].Limit != 0 {
+			s.ahead.recall(&d.waits.ranges)
 		}
-		return nil
+		return s.run(ctx, d)
 	})
 }
 
@@ -36,24 +29,39 @@ type survey struct {
 	count  int    // the number of records that this probe has found
 	last   []byte // the key of the last of those records
 	ahead  readAhead
+	// abandoned ends the current range early. Only a helper sets it.
+	abandoned bool
 }
 
 func (s *survey) probe(i int) storage.Probe { return s.probes[i] }
 
-// readKeys runs the next probes, which read single records.
-func (s *survey) readKeys(_ context.Context, d *DB) error {
-	first := s.next
-	keys := storage.AscendingKeys(s.probes[first:])
-	found := func(i int, value []byte) { s.found(first+i, keys[i], value) }
-	waited := func(i int, wait time.Duration) { s.ahead.after(d, first+i, wait, s.probe) }
-	done, err := d.read(s.probes[first].Shard, keys, first >= s.ahead.end, found, waited)
-	s.next += done
+func (s *survey) run(ctx context.Context, d *DB) (err error) {
+	for s.next < len(s.probes) && err == nil {
+		switch {
+		case s.helpersDue():
+			s.next = s.ahead.run(ctx, d, s.next, s.probe, s.found)
+		case s.probes[s.next].Limit == 0:
+			err = s.readKeys(d)
+		default:
+			err = s.scanRanges(ctx, d)
+		}
+	}
 	return err
 }
 
-// scanRanges runs the next probes, up to one that reads a single record.
+// helpersDue is false within a range, because a helper would repeat its first records.
+func (s *survey) helpersDue() bool { return s.count == 0 && s.ahead.due(s.next) }
+
+// readKeys runs the next probes, which read single records.
+func (s *survey) readKeys(d *DB) (err error) {
+	keys := storage.AscendingKeys(s.probes[s.next:])
+	found := func(i int, value []byte) { s.found(i, s.probes[i].From, value) }
+	s.next, err = d.read(s.probes[s.next].Shard, keys, s.next, &s.ahead, found)
+	return err
+}
+
+// scanRanges runs the next probes, until one reads a single record or helpers are due.
 func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
-	s.ahead.begin(d, s.next, &d.waits.ranges, s.probe)
 	t := d.tails.Load()
 	it, err := d.newIter(nil)
 	if err != nil {
@@ -66,7 +74,7 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 	cached := &listIterator{cache: t.keys}
 	var lower, upper []byte
 	var disk diskTimer
-	for ; s.next < len(s.probes) && s.probes[s.next].Limit != 0; s.next++ {
+	for ; s.next < len(s.probes) && s.probes[s.next].Limit != 0 && !s.helpersDue(); s.next++ {
 		p := &s.probes[s.next]
 		keys := Range{Shard: p.Shard, From: p.From, To: p.To, Backward: p.Backward}
 		if s.count > 0 {
@@ -84,7 +92,7 @@ func (s *survey) scanRanges(ctx context.Context, d *DB) (err error) {
 				return err
 			}
 			if stored == it {
-				s.ahead.after(d, s.next, disk.lap(it), s.probe)
+				s.ahead.note(disk.lap(it))
 			}
 		}
 		s.count = 0
@@ -101,7 +109,7 @@ func (s *survey) yield(key, value []byte) bool {
 	s.found(s.next, key, value)
 	s.count++
 	s.last = append(s.last[:0], key...)
-	return s.count < p.Limit
+	return s.count < p.Limit && !s.abandoned
 }
 
 // scan yields the records of a range from the tails and from an iterator that has the range's bounds. It first
