@@ -4,6 +4,7 @@ import (
 	"crypto/sha256"
 	"io"
 	"os"
+	"regexp"
 	"sync"
 )
 
@@ -11,8 +12,6 @@ import (
 func ExecutableID() string { return executableID() }
 
 var executableID = sync.OnceValue(func() string {
-	// The Go linker puts a hash of the whole program near the start of the file.
-	const headBytes = 64 << 10
 	file, err := os.Open("/proc/self/exe") // unlike the path, it survives a replacement of the file
 	if err != nil {
 		path, _ := os.Executable()
@@ -22,9 +21,28 @@ var executableID = sync.OnceValue(func() string {
 		return ""
 	}
 	defer file.Close()
-	hash := sha256.New()
-	if _, err := io.CopyN(hash, file, headBytes); err != nil {
+	return hashExecutable(file)
+})
+
+// The Go toolchain puts a hash of the whole program near the start of the file, unless the linker's flag -buildid
+// replaces it, as is common in reproducible builds.
+const (
+	headBytes      = 64 << 10
+	buildIDPattern = `(/[\w-]{20}){3}`
+)
+
+// hashExecutable reads only the start of a file that has such a hash. It returns "" after an error.
+func hashExecutable(file io.Reader) string {
+	head := make([]byte, headBytes)
+	if _, err := io.ReadFull(file, head); err != nil {
 		return ""
 	}
+	hash := sha256.New()
+	hash.Write(head)
+	if !regexp.MustCompile(buildIDPattern).Match(head) {
+		if _, err := io.Copy(hash, file); err != nil {
+			return ""
+		}
+	}
 	return string(hash.Sum(nil))
-})
+}
