@@ -103,7 +103,7 @@ func plainCaller(t *testing.T, closed bool) func(changes ...func(*plainCall)) *p
 	var c *plainCall
 	handler := server.NewHandler(server.Config{
 		Kinds: []string{"Account"}, Closed: closed, MaxMessageBytes: plainLimit, Memory: server.NewMemory(clientMemory),
-		Logger: slog.New(slog.DiscardHandler), Metrics: metrics.NewSet(),
+		Logger: slog.New(slog.DiscardHandler), Metrics: metrics.NewSet(), IgnoresConnect: true,
 		Backend: &fake{answer: func(_ context.Context, op *handles.Operation) error {
 			fmt.Fprintln(&c.seen, op.Request)
 			op.Origin = origin
@@ -163,5 +163,27 @@ func TestPlainCallsBehaveLikeConnect(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+func TestInterceptorReachesHeadersThroughConnect(t *testing.T) {
+	t.Parallel()
+	handler := server.NewHandler(server.Config{
+		Kinds: []string{"Account"}, Logger: slog.New(slog.DiscardHandler), Metrics: metrics.NewSet(),
+		Backend: &fake{answer: func(context.Context, *handles.Operation) error { return nil }},
+		Intercept: func(ctx context.Context, _ server.Target, next func(context.Context) error) error {
+			if info, ok := connect.CallInfoForHandlerContext(ctx); ok {
+				info.ResponseHeader().Set("Set-Cookie", info.RequestHeader().Get("Cookie"))
+			}
+			return next(ctx)
+		},
+	})
+	r := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/Account/Add?key=a", strings.NewReader("10"))
+	r.Header.Set("Content-Type", "application/json")
+	r.Header.Set("Cookie", "session=1")
+	w := httptest.NewRecorder()
+	handler.ServeHTTP(w, r)
+	if got := w.Header().Get("Set-Cookie"); w.Code != http.StatusOK || got != "session=1" {
+		t.Errorf("got status %d and cookie %q, want 200 and the request's cookie", w.Code, got)
 	}
 }

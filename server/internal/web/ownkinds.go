@@ -57,7 +57,9 @@ func (rt *Routes) newOwnCalls() *ownCalls {
 // serve serves a POST.
 func (c *ownCalls) serve(w http.ResponseWriter, r *http.Request) {
 	to := grainOf(r)
-	if to.err == nil && !needsConnect(r.Header) {
+	_, inBatch := r.Body.(*callBody)
+	needsCallInfo := c.routes.cfg.NeedsCallInfo && !inBatch
+	if to.err == nil && !needsCallInfo && !needsConnect(r.Header) {
 		if request, ok := readPlain(r); ok {
 			c.servePlain(w, r, to, request)
 			return

@@ -52,6 +52,8 @@ type Config struct {
 	Invoker handles.Invoker
 	// Command runs a method of a user-defined kind through the given endpoint.
 	Command func(context.Context, *admit.Endpoint, *quernv1.GrainCommand) (*quernv1.GrainReply, error)
+	// NeedsCallInfo is set if an interceptor may use Connect's CallInfo to reach the headers of a single call.
+	NeedsCallInfo bool
 
 	APIs                    []kind.API
 	Watches                 func(kind, name string) bool
