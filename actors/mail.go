@@ -140,6 +140,7 @@ func inheritedInfo(t *Turn) *callinfo.Info {
 func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 	s := ml.shard
 	ib, inherited := g.extra.inbox, inheritedInfo(t)
+	revealsState := false
 	for i := range t.Sent {
 		sent := &t.Sent[i]
 		info := inherited
@@ -164,8 +165,9 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		}
 		msg := s.rt.pools.messages.get()
 		msg.value = sent.Value
-		if info != nil && !fanout.IsMethod(sent.Method) && sent.Method != kind.MethodExpire { // these serve the entries of many turns
+		if !fanout.IsMethod(sent.Method) && sent.Method != kind.MethodExpire { // these serve the entries of many turns
 			msg.info = info
+			revealsState = true
 		}
 		msg.Kind = sent.Kind
 		msg.Key = sent.Key
@@ -201,6 +203,9 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		}
 	}
 	s.gate.markMailOnly(g) // so that the reply waits until the messages are durable
+	if revealsState {
+		s.gate.markDirty(g) // even an unchanged state may differ from its record, as after an upgrade
+	}
 	return behind
 }
 
