@@ -34,6 +34,11 @@ func (lv *localValues) touch(g *grain) {
 	}
 }
 
+// has reports whether a grain has local values.
+func (lv *localValues) has(g *grain) bool {
+	return g.is(mayHaveLocals) && lv.valueSet.Has(g.localName())
+}
+
 // delete closes the values of a grain that a turn has deleted. The grain's tasks must have been
 // canceled first, or they could open new values. If the deletion is rolled back later, the grain
 // opens its values again.

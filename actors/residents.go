@@ -282,7 +282,7 @@ func (r *residents) noteDeleted(g *grain) {
 func (r *residents) deletedDue() int64 { return r.deletedAt.Load() }
 
 // evictDeleted evicts the deleted grains that have not been used since its last call. Otherwise they would fill
-// the memory budget, however few grains exist.
+// the memory budget, however few grains exist. A grain with local values stays until those are closed.
 func (r *residents) evictDeleted() {
 	now := r.shard.now()
 	if now < r.deletedAt.Load() { // the event was posted twice
@@ -291,7 +291,7 @@ func (r *residents) evictDeleted() {
 	for g := range r.deleted {
 		switch {
 		case g.is(dropped) || !g.is(recordless):
-		case g.is(touched | dirty | committing):
+		case g.is(touched|dirty|committing) || r.shard.locals.has(g):
 			g.clear(touched)
 			continue
 		case g.evictable(now, false):

@@ -203,6 +203,23 @@ func TestLocalValueStaysOpenUntilItsGrainIsIdle(t *testing.T) {
 	})
 }
 
+func TestLocalValueOutlastsTheCommitsOfAGrainWithoutState(t *testing.T) {
+	t.Parallel()
+	withDevices(t, actors.Config{Store: durableStore()}, func(t *testing.T, d *devices) {
+		go func() { _, _ = hold.IdempotencyKey("1").Call(t.Context(), d, "a", struct{}{}) }()
+		keyed := <-d.turns
+		d.of(keyed)
+		keyed.end()
+		time.Sleep(time.Minute)
+		d.expect("after a call with an idempotency key", "open a1")
+		d.taskTurn("a", "job").end()
+		time.Sleep(time.Minute)
+		d.expect("after a task", "")
+		time.Sleep(2 * time.Minute)
+		d.expect("once the grain is idle", "close a1")
+	})
+}
+
 func TestLocalValueIsClosedWhenItsGrainLeaves(t *testing.T) {
 	t.Parallel()
 	for name, leave := range map[string]func(*devices){

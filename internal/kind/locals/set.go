@@ -49,6 +49,13 @@ func NewSet(now func() int64, log *slog.Logger, counts *Counts) *Set {
 // Empty reports whether the set has no values. It takes no lock.
 func (s *Set) Empty() bool { return s.size.Load() == 0 }
 
+// Has reports whether a grain has a value that is not gone.
+func (s *Set) Has(g Grain) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.grains[g]) > 0
+}
+
 // Touch records that a grain is not idle.
 func (s *Set) Touch(g Grain) {
 	s.each(g, func(v *value) { v.activeAt = s.now() })
