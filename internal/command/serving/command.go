@@ -130,7 +130,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 			slog.String("advertise", k.Advertise), slog.String("listen", k.Listen))
 	}
 	logMemory(ctx, log)
-	machine.RelaxTimers()
+	machine.RelaxTimers(timerSlack(os.DirFS(k.dataDir()), machine.FindMemory().Bytes))
 	defer cli.TidyVariables("CONSUL_", "PG")() // the client libraries read these variables when the node opens
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

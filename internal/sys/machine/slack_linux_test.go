@@ -32,11 +32,11 @@ func TestRelaxTimers(t *testing.T) {
 		return errno == 0
 	}
 	defer setAll(inherited)
-	for before, want := range map[time.Duration]time.Duration{defaultSlack: timerSlack, time.Microsecond: time.Microsecond} {
+	for before, want := range map[time.Duration]time.Duration{defaultSlack: time.Millisecond, time.Microsecond: time.Microsecond} {
 		if !setAll(before) { // the test uses cgo
 			want = inherited
 		}
-		RelaxTimers()
+		RelaxTimers(time.Millisecond)
 		if got := slackElsewhere(t); got != want {
 			t.Errorf("a slack of %v became %v, want %v", before, got, want)
 		}

@@ -2,5 +2,7 @@
 
 package machine
 
+import "time"
+
 // RelaxTimers does nothing, because only Linux has a timer slack.
-func RelaxTimers() {}
+func RelaxTimers(time.Duration) {}
