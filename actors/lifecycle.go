@@ -344,6 +344,9 @@ func (s *shard) grainChanged(g *grain) {
 // grainCommitted follows the commit of a grain. The grain may be dirty again.
 func (s *shard) grainCommitted(g *grain) { s.mail.noteIdle(g) }
 
+// keepsEmptyGrain reports whether a feature still uses a grain that has no record.
+func (s *shard) keepsEmptyGrain(g *grain) bool { return s.locals.has(g) }
+
 // grainDropped frees what the features hold for a grain that has left memory, for whatever reason.
 func (s *shard) grainDropped(g *grain) {
 	g.collections().Close()

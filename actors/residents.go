@@ -291,7 +291,7 @@ func (r *residents) evictDeleted() {
 	for g := range r.deleted {
 		switch {
 		case g.is(dropped) || !g.is(recordless):
-		case g.is(touched|dirty|committing) || r.shard.locals.has(g):
+		case g.is(touched|dirty|committing) || r.shard.keepsEmptyGrain(g):
 			g.clear(touched)
 			continue
 		case g.evictable(now, false):
