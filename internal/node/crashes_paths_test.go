@@ -351,8 +351,8 @@ func TestCheckOfIndexesThatCrashesTheNodeIsRefused(t *testing.T) {
 	inMinefield(t, "outside the sample", func(t *testing.T, m *minefield) {
 		type mine struct{ Key string }
 		byKey := grains.NewIndex[mine, string]("Mine", "ByKey")
-		program := func(culprit string) *grains.Kind {
-			return grains.New("Mine",
+		program := func(culprit string, more ...grains.Part[mine]) *grains.Kind {
+			return grains.New("Mine", append(more,
 				grains.OnWrite(armMine, func(s *mine, t *grains.Turn, _ bool) (int, error) {
 					s.Key = t.Key()
 					return 0, nil
@@ -360,20 +360,22 @@ func TestCheckOfIndexesThatCrashesTheNodeIsRefused(t *testing.T) {
 				grains.OnIndex(byKey, func(s *mine) []string {
 					_ = m.blowUp(s.Key == culprit)
 					return []string{s.Key}
-				}))
+				}))...)
 		}
+		// Both programs share this executable, so only a further method makes the second one a new build.
+		added := grains.OnWrite(detonate, func(*mine, *grains.Turn, bool) (int, error) { return 0, nil })
 		m.deploy(program("none"))
 		for i := range 1100 {
 			m.arm("{a}" + strconv.Itoa(1000+i))
 		}
 		m.unmarked = 1
-		m.deploy(program("{a}1550"))
+		m.deploy(program("{a}1550", added))
 		m.settle()
 		if found := problemsOf(t, m.n); !strings.Contains(found, "Mine/{a}1550") || !strings.Contains(found, "crashes the node") {
 			t.Errorf("after %d crashes, the findings are: %s", m.crashes, found)
 		}
 		m.arm("{a}1000")
-		m.deploy(program("{a}1550"))
+		m.deploy(program("{a}1550", added))
 		if m.restart(10 * time.Minute) {
 			t.Error("the node has crashed after an orderly restart")
 		}

@@ -64,7 +64,7 @@ func newLoad(w *world) *load {
 		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
 		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
 		&rotas{w}, &lockers{w}, l.patrons, l.tellers, &l.cashiers, &catalog{world: w}, &w.mills,
-		&sleepers{world: w, blocked: make(map[string]bool)}, &w.trips, &w.trips.porters, &logbooks{w}, &relays{world: w}, crowds{w},
+		&sleepers{world: w, blocked: make(map[string]bool)}, &w.trips, &w.trips.porters, &logbooks{w}, &relays{world: w}, &crowds{w},
 	}
 	if w.wrongClocks {
 		l.workloads = append(l.workloads, newSundials(w))
