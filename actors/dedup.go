@@ -67,6 +67,9 @@ type dedupTable struct {
 	markChanged bool
 }
 
+// storesResults reports whether the next commit writes a result. The table may be nil.
+func (t *dedupTable) storesResults() bool { return t != nil && len(t.changed) > 0 }
+
 // dedupEntry is the state of one idempotency key in memory. The entry stays in its table for as
 // long as it has a user: a call with that key, a commit that is not durable yet, or the read of a
 // page. Every change of the key goes through its entry, so an entry whose field "known" is set is

@@ -738,7 +738,7 @@ func (s *shard) encodeGrain(f *commit.Buffer, g *grain) error {
 			s.indexes.encodeEntries(f, g)
 		}
 		s.moveTimer(f, g, record.TableState, &g.timer, g.due())
-	} else if g.is(recordless) { // such as a grain whose results have outlived it
+	} else if g.is(recordless) && !g.dedup().storesResults() { // such as a grain whose results have outlived it
 		s.residents.noteDeleted(g)
 	}
 	g.clear(mailOnly)
