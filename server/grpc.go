@@ -46,7 +46,7 @@ const (
 // newGRPC builds the gRPC server for a listener, with all services.
 //
 // gRPC adapts the flow control windows, which costs up to one ping for each call. No fixed size would do: a small one
-// slows the stream of a distant client, and a large one lets uploads arrive before listen.Inflow counts them.
+// slows the stream of a distant client, and a large one lets uploads arrive before listen.Inflow can refuse them.
 func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	cfg := &s.cfg
 	transport := newGRPCTransport()
@@ -127,7 +127,9 @@ func (c *core) admitGRPC(ctx context.Context, e *admit.Endpoint, recv func() (si
 	}
 	inflow := listen.InfoOf(ctx).Inflow
 	request := &listen.Request{End: func(why *failure.Error) bool { return endWaitingCall(ctx, why) }}
-	inflow.Await(use, request)
+	if refused := inflow.Await(use, ctx.Done(), request); refused != nil {
+		return listen.RequestBytes, e.Refuse(ctx, refused)
+	}
 	size, err := recv()
 	if refused := inflow.Received(size, request); refused != nil {
 		return listen.RequestBytes, e.Refuse(ctx, refused)
@@ -216,14 +218,19 @@ func (f stubTransport) Fail(ctx context.Context, e *failure.Error) error {
 }
 
 // screenCall rejects a plaintext call if the node requires TLS, and a call from a client of another cluster.
+// It runs on the goroutine that reads the connection.
 func (s *Server) screenCall(ctx context.Context, call *tap.Info) (context.Context, error) {
-	if s.cfg.tlsOnly() && !listen.InfoOf(ctx).TLS {
+	conn := listen.InfoOf(ctx)
+	if s.cfg.tlsOnly() && !conn.TLS {
 		return ctx, wire.Status(admit.ErrPlaintext).Err()
 	}
 	for _, meant := range call.Header[wire.HeaderCluster] {
 		if s.peers == nil || !wire.SameLineage([]byte(meant), s.peers.ClusterID()) {
 			return ctx, wire.Status(errOtherCluster).Err()
 		}
+	}
+	if !strings.HasPrefix(call.FullMethodName, "/grpc.") { // health and reflection never call Await
+		conn.Inflow.Expect(ctx.Done())
 	}
 	return ctx, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -159,12 +160,20 @@ func (f *grpcFrames) Send(b []byte) error {
 // Recv implements wire.Stream.
 func (f *grpcFrames) Recv() ([]byte, error) {
 	var raw wire.GRPCFrame
-	f.inflow.Await(listen.Call, nil)
+	done := f.Context().Done()
+	if refused := f.inflow.Await(listen.Call, done, nil); refused != nil {
+		// A status would not tell the client which operations have run.
+		if p, ok := peer.FromContext(f.Context()); ok {
+			f.lis.Disconnect(p.Addr)
+		}
+		return nil, io.ErrUnexpectedEOF
+	}
 	err := f.RecvMsg(&raw)
 	_ = f.inflow.Received(len(raw.Bytes), nil) // only requests are refused
 	if err != nil {
 		return nil, err
 	}
+	f.inflow.Expect(done)
 	return raw.Bytes, nil
 }
 

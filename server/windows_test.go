@@ -1,6 +1,9 @@
 package server_test
 
 import (
+	"bytes"
+	"encoding/binary"
+	"errors"
 	"io"
 	"sync"
 	"testing"
@@ -8,6 +11,7 @@ import (
 	"time"
 
 	"golang.org/x/net/http2"
+	"golang.org/x/net/http2/hpack"
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
@@ -29,6 +33,43 @@ func TestWindowsStartSmall(t *testing.T) {
 	if window, _ := frame.(*http2.SettingsFrame).Value(http2.SettingInitialWindowSize); window > 64<<10 {
 		t.Errorf("a call starts with a window of %d bytes", window)
 	}
+}
+
+// TestUploadAheadOfItsHandlerCounts sends the start of a message in one write with its headers.
+func TestUploadAheadOfItsHandlerCounts(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCrowd(t)
+		cost := func(frameBytes int) int64 {
+			var headers bytes.Buffer
+			encoder := hpack.NewEncoder(&headers)
+			all := bytes.NewBufferString(http2.ClientPreface)
+			framer := http2.NewFramer(all, nil)
+			err := errors.Join(
+				encoder.WriteField(hpack.HeaderField{Name: ":method", Value: "POST"}),
+				encoder.WriteField(hpack.HeaderField{Name: ":authority", Value: "localhost"}),
+				encoder.WriteField(hpack.HeaderField{Name: ":path", Value: "/quern.v1.GrainService/Write"}),
+				encoder.WriteField(hpack.HeaderField{Name: "content-type", Value: "application/grpc"}),
+				framer.WriteSettings(),
+				framer.WriteHeaders(http2.HeadersFrameParam{StreamID: 1, BlockFragment: headers.Bytes(), EndHeaders: true}),
+				framer.WriteData(1, false, binary.BigEndian.AppendUint32([]byte{0}, uploadBytes)),
+				framer.WriteData(1, false, make([]byte, frameBytes)),
+				framer.WriteData(1, false, make([]byte, frameBytes)),
+			)
+			if err != nil {
+				t.Fatal(err)
+			}
+			before := c.memory.Used()
+			if _, err := all.WriteTo(c.dial(memoryGRPC)); err != nil {
+				t.Fatal(err)
+			}
+			time.Sleep(time.Second)
+			return c.memory.Used() - before
+		}
+		if small, large := cost(1), cost(15_000); large < small+15_000 {
+			t.Errorf("a call with 2 bytes counts as %d, and one with 30,000 as %d", small, large)
+		}
+	})
 }
 
 func TestWindowsGrowForADistantStream(t *testing.T) {

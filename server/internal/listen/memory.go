@@ -2,6 +2,7 @@ package listen
 
 import (
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,18 +100,22 @@ func (m *Memory) countConn(delta int64) {
 // counts nothing. The methods may be called concurrently.
 //
 // gRPC does not tell how much of a message it has buffered. Inflow therefore counts the bytes that the
-// connection reads while calls wait for a message, and subtracts each message that they get.
+// connection reads while calls expect a message, and subtracts each message that they get. It reserves memory for
+// those bytes only while a handler waits, because no other call can be refused.
 type Inflow struct {
 	memory     *Memory
 	maxMessage int64
-	receivers  atomic.Int64 // the calls that wait for a message; written under mu
 
-	mu       sync.Mutex
-	use      Use   // the highest use of the connection's calls so far
-	buffered int64 // the bytes of incomplete messages
-	taken    int64 // the part of buffered that is reserved in memory
-	closed   bool
-	requests map[*Request]struct{} // the receivers that wait for their call's only message
+	mu sync.Mutex
+	// expecting has the Done channels of the calls whose handlers do not wait yet.
+	expecting []<-chan struct{}
+	receivers int   // the handlers that wait for a message
+	lastRead  int   // the bytes of the latest read that may belong to the next message
+	use       Use   // the highest use of the connection's calls so far
+	buffered  int64 // the bytes of incomplete messages
+	taken     int64 // the part of buffered that is reserved in memory
+	closed    bool
+	requests  map[*Request]struct{} // the receivers that wait for their call's only message
 }
 
 // Request is a gRPC call that waits for its only message. Nothing has run yet, so the call can be refused.
@@ -135,23 +140,43 @@ func (f *Inflow) Promote(u Use) {
 	f.use = max(f.use, u)
 }
 
-// Await records that a gRPC call begins to wait for a message. Received must follow. r is nil
-// for a stream of messages.
-func (f *Inflow) Await(u Use, r *Request) {
+// Expect records that a message of a gRPC call may arrive from now on. done identifies the call, and is closed at its end.
+func (f *Inflow) Expect(done <-chan struct{}) {
 	if f == nil {
 		return
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if f.calls() == 0 {
+		f.buffered = int64(f.lastRead) // the message may have begun in the same read
+	}
+	f.expecting = append(f.expecting, done)
+}
+
+// Await records that a gRPC call begins to wait for a message. r is nil for a stream of messages. If there is no room
+// for the bytes that have arrived already, Await returns the reason. Otherwise Received must follow.
+func (f *Inflow) Await(u Use, done <-chan struct{}, r *Request) *failure.Error {
+	if f == nil {
+		return nil
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.use = max(f.use, u)
-	f.receivers.Add(1)
+	if refused := f.resize(f.buffered); refused != nil {
+		return refused
+	}
+	if i := slices.Index(f.expecting, done); i >= 0 {
+		f.expecting = slices.Delete(f.expecting, i, i+1)
+	}
+	f.receivers++
 	if r == nil {
-		return
+		return nil
 	}
 	if f.requests == nil {
 		f.requests = make(map[*Request]struct{})
 	}
 	f.requests[r] = struct{}{}
+	return nil
 }
 
 // Received records that a gRPC call has received a message of the given size, which is 0 if it has failed. If
@@ -162,8 +187,9 @@ func (f *Inflow) Received(size int, r *Request) *failure.Error {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.receivers.Add(-1)
-	_ = f.resize(f.estimate(-int64(size + size/framingBytes + framingBytes))) // cannot fail, because it frees memory
+	f.receivers--
+	f.lastRead = min(f.lastRead, max(0, int(f.buffered)-size))
+	_ = f.adjust(-int64(size + size/framingBytes + framingBytes)) // cannot fail, because it frees memory
 	if r == nil {
 		return nil
 	}
@@ -174,7 +200,7 @@ func (f *Inflow) Received(size int, r *Request) *failure.Error {
 // arrived counts bytes that the connection has read. If there is no room for them, all calls that wait for a
 // message are ended, because it is unknown whose the bytes are. After an error, the connection must be closed.
 func (f *Inflow) arrived(n int) error {
-	if f == nil || f.receivers.Load() == 0 {
+	if f == nil || n <= 0 {
 		return nil
 	}
 	requests, refused := f.count(n)
@@ -196,8 +222,13 @@ func (f *Inflow) arrived(n int) error {
 func (f *Inflow) count(n int) (requests []*Request, refused *failure.Error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	refused = f.resize(f.estimate(int64(n)))
-	if refused == nil || int64(len(f.requests)) < f.receivers.Load() {
+	f.lastRead = n
+	f.expecting = slices.DeleteFunc(f.expecting, hasEnded)
+	if f.calls() == 0 {
+		return nil, nil
+	}
+	refused = f.adjust(int64(n))
+	if refused == nil || len(f.requests) < f.receivers {
 		return nil, refused
 	}
 	for r := range f.requests {
@@ -208,9 +239,27 @@ func (f *Inflow) count(n int) (requests []*Request, refused *failure.Error) {
 	return requests, refused
 }
 
-// estimate returns the size of the incomplete gRPC messages after a change. The caller must hold f.mu.
-func (f *Inflow) estimate(change int64) int64 {
-	return max(0, min(f.buffered+change, f.receivers.Load()*f.maxMessage))
+func hasEnded(done <-chan struct{}) bool {
+	select {
+	case <-done:
+		return true
+	default:
+		return false
+	}
+}
+
+// calls returns the number of calls that expect a message. The caller must hold f.mu.
+func (f *Inflow) calls() int { return f.receivers + len(f.expecting) }
+
+// adjust changes the size of the incomplete gRPC messages. The caller must hold f.mu.
+func (f *Inflow) adjust(change int64) *failure.Error {
+	buffered := max(0, min(f.buffered+change, int64(f.calls())*f.maxMessage))
+	if f.receivers > 0 {
+		return f.resize(buffered)
+	}
+	_ = f.resize(0) // cannot fail, because it frees memory
+	f.buffered = buffered
+	return nil
 }
 
 // Buffered implements wire.ConnConfig.Buffered.
