@@ -67,7 +67,11 @@ func TestDamagedLog(t *testing.T) {
 			continue
 		}
 		l.fail()
-		if err := errors.Join(l.check(disk), holds(l, r.saved, r.flushed)); err != nil {
+		d := &dirDisk{log: l}
+		for _, number := range slices.Backward(d.OldFiles()) {
+			err = errors.Join(err, d.CheckOldFile(disk, number))
+		}
+		if err := errors.Join(err, d.parts()[0].Check(t.Context(), disk), holds(l, r.saved, r.flushed)); err != nil {
 			t.Error(err)
 		}
 		whole++

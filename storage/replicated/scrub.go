@@ -80,14 +80,35 @@ func (d *dirDisk) Verify(ctx context.Context) error {
 // parts returns what a start needs apart from the state database.
 func (d *dirDisk) parts() []states.Part {
 	return []states.Part{
-		{Check: func(_ context.Context, fs vfs.FS) error { return d.log.check(fs) }},
+		{Check: func(_ context.Context, fs vfs.FS) error {
+			return d.log.check(fs, func(f logFile) bool { return !f.skipped })
+		}},
 		{Check: func(_ context.Context, fs vfs.FS) error { return datadir.Verify(fs, d.o.dir) }},
 	}
 }
 
-// check reads all files. If one that the start has skipped is corrupt, check drops the log up to there, like openLog.
-func (l *entryLog) check(fs vfs.FS) error {
+// OldFiles implements states.OldLog for the log files that the start has skipped.
+func (d *dirDisk) OldFiles() (numbers []uint64) {
+	for _, f := range d.log.currentFiles() {
+		if f.skipped {
+			numbers = append(numbers, f.Number)
+		}
+	}
+	return numbers
+}
+
+// CheckOldFile implements states.OldLog.
+func (d *dirDisk) CheckOldFile(fs vfs.FS, number uint64) error {
+	return d.log.check(fs, func(f logFile) bool { return f.Number == number })
+}
+
+// check reads the selected files. If one that the start has skipped is corrupt, check drops the log up to there,
+// like openLog.
+func (l *entryLog) check(fs vfs.FS, selected func(logFile) bool) error {
 	for _, f := range l.currentFiles() {
+		if !selected(f) {
+			continue
+		}
 		err := journal.Verify(fs, f.File, f.next)
 		same := func(now logFile) bool { return now.File == f.File }
 		if err == nil || !slices.ContainsFunc(l.currentFiles(), same) { // a dropped file is deleted or reused

@@ -53,6 +53,8 @@ type Options struct {
 	Found chan<- struct{}
 	// Parts are the store's own files, which are checked together with the database.
 	Parts []Part
+	// OldLog, if not nil, has further files of the store.
+	OldLog OldLog
 	// Flushed is called when a frozen tail has become durable, with the duration of the
 	// checkpoint.
 	Flushed func(f *Frozen, took time.Duration)

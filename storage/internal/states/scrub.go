@@ -35,7 +35,7 @@ const (
 )
 
 type scrubState struct {
-	// Below is the number of the last table that an unfinished pass has read, or 0.
+	// Below is the number of the last table or file of the OldLog that an unfinished pass has read, or 0.
 	Below uint64 `json:"below,omitempty"`
 	// Due is the Unix time in milliseconds of the next whole pass. It is set if a long pass reaches the oldest table.
 	Due int64 `json:"due,omitempty"`
@@ -50,7 +50,7 @@ type scrubber struct {
 	below uint64        // see scrubState
 	due   int64         // see scrubState
 	brief time.Duration // see scrubBrief
-	// unread has the tables, or allParts, whose check has failed without a verdict.
+	// unread has the files, or allParts, whose check has failed without a verdict.
 	unread []uint64
 
 	saved                scrubState
@@ -111,7 +111,7 @@ func (s *scrubber) pass(ctx context.Context) (next time.Time) {
 	untilDue := time.UnixMilli(s.due).Sub(began)
 	early := untilDue > 0 && untilDue <= scrubEvery // a later time is from a wrong clock
 	s.savedAt = began
-	order := append([]uint64{allParts}, s.d.tables()...)
+	order := slices.Concat([]uint64{allParts}, s.d.oldFiles(), s.d.tables())
 	first := 1 + slices.IndexFunc(order[1:], func(number uint64) bool { return number < s.below })
 	for _, number := range slices.Concat(order[first:], order[:first]) {
 		s.check(ctx, number)
@@ -137,10 +137,15 @@ func (s *scrubber) pass(ctx context.Context) (next time.Time) {
 
 func (s *scrubber) check(ctx context.Context, number uint64) {
 	var err error
-	if number == allParts {
-		err = s.d.checkParts(ctx, s.fs)
-	} else {
+	switch {
+	case number >= oldLogBase:
+		err = s.d.checkOldFile(s.fs, number)
+	case number != allParts:
 		err = s.d.checkTable(ctx, s.fs, number)
+	case slices.Contains(s.damaged(), allParts): // the damage may be in the OldLog
+		err = s.d.checkParts(ctx, s.fs, s.d.oldFiles())
+	default:
+		err = s.d.checkParts(ctx, s.fs, nil)
 	}
 	if err != nil && !errors.Is(err, files.ErrCorrupt) && !errors.Is(err, files.ErrStopped) && ctx.Err() == nil {
 		s.d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot check a file for damage, retrying", causeOf(err))

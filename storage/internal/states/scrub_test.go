@@ -1,7 +1,9 @@
 package states
 
 import (
+	"context"
 	"errors"
+	"slices"
 	"testing"
 	"time"
 
@@ -79,6 +81,50 @@ func TestStartDoesNotRepeatALongScrub(t *testing.T) {
 		time.Sleep(time.Until(due))
 		if whole, _ := firstPass(); !whole {
 			t.Error("the pass of the next day has ended early")
+		}
+	})
+}
+
+// threeFiles is an OldLog with the given check.
+type threeFiles func(number uint64) error
+
+func (threeFiles) OldFiles() []uint64 { return []uint64{1, 2, 3} }
+
+func (f threeFiles) CheckOldFile(_ vfs.FS, number uint64) error { return f(number) }
+
+func TestScrubContinuesInTheOldLog(t *testing.T) {
+	t.Parallel()
+	withStore(t, func(s *testStore) {
+		s.shut()
+		s.open()
+		defer s.start()
+		var read []uint64
+		var scrub *scrubber
+		for range 2 {
+			ctx, stop := context.WithCancel(s.tb.Context())
+			s.o.OldLog = threeFiles(func(number uint64) error {
+				read = append(read, number)
+				if len(read)%2 == 0 {
+					stop()
+				}
+				return ctx.Err()
+			})
+			scrub = newScrubber(s.DB)
+			scrub.fs = s.disk
+			scrub.pass(ctx)
+			scrub.save()
+			stop()
+		}
+		if want := []uint64{3, 2, 2, 1}; !slices.Equal(read, want) {
+			t.Errorf("two interrupted passes have read the files %v, want %v", read, want)
+		}
+		for _, want := range []error{files.ErrCorrupt, nil} {
+			s.o.OldLog = threeFiles(func(uint64) error { return want })
+			scrub.pass(s.tb.Context())
+			scrub.check(s.tb.Context(), allParts)
+			if !errors.Is(s.Damage(), want) {
+				t.Errorf("the known damage is %v, want %v", s.Damage(), want)
+			}
 		}
 	})
 }

@@ -27,6 +27,18 @@ type Part struct {
 	Repair func(ctx context.Context) error
 }
 
+// OldLog is a series of files that may grow with the data, so that the scrub must be able to stop between them.
+// Its damage counts as that of a Part.
+type OldLog interface {
+	// OldFiles returns the numbers of the files in ascending order.
+	OldFiles() []uint64
+	// CheckOldFile is like Part.Check for one file. It returns nil if the file has left the series.
+	CheckOldFile(fs vfs.FS, number uint64) error
+}
+
+// oldLogBase is added to the numbers of the OldLog's files, which puts them above those of all tables.
+const oldLogBase = 1 << 62
+
 // damagedRetry is the delay after a compaction has met damage.
 const damagedRetry = 10 * time.Second
 
@@ -45,7 +57,9 @@ func (d *DB) Verify(ctx context.Context) error {
 
 // VerifyParts is like Verify, but leaves out the tables, of which memory has no copy. A store calls it before it
 // gives up its memory.
-func (d *DB) VerifyParts(ctx context.Context) error { return d.checkParts(ctx, d.uncached(ctx)) }
+func (d *DB) VerifyParts(ctx context.Context) error {
+	return d.checkParts(ctx, d.uncached(ctx), d.oldFiles())
+}
 
 // Damage returns a files.ErrCorrupt while the directory has known damage, preferably that of a Part. It does not block.
 func (d *DB) Damage() error {
@@ -146,8 +160,38 @@ func (d *DB) checkTable(ctx context.Context, fs vfs.FS, number uint64) error {
 	return d.conclude(number, err)
 }
 
-func (d *DB) checkParts(ctx context.Context, fs vfs.FS) error {
-	return d.conclude(allParts, d.repair(ctx, fs, append(d.catalogParts(), d.o.Parts...)))
+// oldFiles returns the numbers of the OldLog's files plus oldLogBase, newest first.
+func (d *DB) oldFiles() (numbers []uint64) {
+	if d.o.OldLog == nil {
+		return nil
+	}
+	for _, number := range slices.Backward(d.o.OldLog.OldFiles()) {
+		numbers = append(numbers, oldLogBase+number)
+	}
+	return numbers
+}
+
+// checkOldFile records damage, but cannot disprove any.
+func (d *DB) checkOldFile(fs vfs.FS, number uint64) error {
+	if err := d.readOldFiles(fs, number); err != nil {
+		return d.conclude(allParts, err)
+	}
+	return nil
+}
+
+func (d *DB) readOldFiles(fs vfs.FS, numbers ...uint64) error {
+	for _, number := range numbers {
+		if err := confirmed(func() error { return d.o.OldLog.CheckOldFile(fs, number-oldLogBase) }); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// checkParts checks all parts, and the given files of the OldLog.
+func (d *DB) checkParts(ctx context.Context, fs vfs.FS, oldFiles []uint64) error {
+	err := d.repair(ctx, fs, append(d.catalogParts(), d.o.Parts...))
+	return d.conclude(allParts, errors.Join(err, d.readOldFiles(fs, oldFiles...)))
 }
 
 func (d *DB) catalogParts() (parts []Part) {
