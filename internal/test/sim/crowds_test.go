@@ -14,7 +14,10 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-const splitLock path = "read of a lock's fragments"
+const (
+	splitLock      path = "read of a lock's fragments"
+	inheritedProof path = "read of a stored proof"
+)
 
 // splitLocks makes most plans store even two or three holders or waiters in fragments.
 func (w *world) splitLocks(c *actors.Config) {
@@ -22,12 +25,17 @@ func (w *world) splitLocks(c *actors.Config) {
 	c.Kinds[at] = lock.Kind{MaxInline: uint16(w.seed % 3)}
 }
 
-// Scan notes the reads of the table of fragments.
+// Scan notes the reads of fragments and of proofs.
 func (s *jointStore) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
 	if len(from) > 0 && from[0] == 'f' {
 		s.process.world.take(splitLock)
 	}
-	return s.replicaStore.Scan(ctx, shard, from, to, yield)
+	return s.replicaStore.Scan(ctx, shard, from, to, func(key, value []byte) bool {
+		if key[0] == 'v' {
+			s.process.world.take(inheritedProof)
+		}
+		return yield(key, value)
+	})
 }
 
 // crowds is the workload for a lock with several shared holders. It checks that a hold lasts until its release,
