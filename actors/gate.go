@@ -37,6 +37,8 @@ type gate struct {
 	// forced makes the next commit happen even if that commit has no records, so that the store
 	// records that the states belong to this epoch.
 	forced bool
+	// usesReserve is set if the next commit may use the reserve of a full disk, whatever its records are.
+	usesReserve bool
 	// urgent is set if the shard has done more than change states since the last commit started. A
 	// feature may then be waiting for the next commit, which must not be postponed.
 	urgent bool
@@ -146,6 +148,22 @@ func (gt *gate) fill() { gt.weight = max(gt.weight, commitBytes) }
 // force makes the next commit happen even if it has no records.
 func (gt *gate) force() { gt.forced = true }
 
+// delaySwitch makes a switch stall during the commit in flight, whose refusal would undo the switch too. A call that
+// has waited before stalls only while the store is refusing commits, so that a busy shard cannot starve it.
+func (gt *gate) delaySwitch(c *call) {
+	if !c.accepted || gt.rolledBack {
+		gt.fill()
+	}
+}
+
+// useReserve lets the next commit succeed on a full disk. If the store is refusing commits, no further turn joins it.
+func (gt *gate) useReserve() {
+	gt.usesReserve = true
+	if gt.rolledBack {
+		gt.fill()
+	}
+}
+
 // requireAll makes the next commit take either all dirty states or none.
 func (gt *gate) requireAll() { gt.allOrNothing = true }
 
@@ -168,6 +186,8 @@ func (gt *gate) stall(c *call) { gt.stalled.add(&gt.shard.waiting, c) }
 // wait for the submitted commit.
 func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	s := gt.shard
+	usesReserve := gt.usesReserve
+	gt.usesReserve = false
 	gt.allOrNothing = false
 	gt.unrepeatable = false
 	gt.urgent = false
@@ -184,7 +204,7 @@ func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	}
 	gt.forced = false
 	batch := storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: slices.Clip(records)}
-	c := commit.Commit{Source: gt, Batch: batch, Calls: gt.carried}
+	c := commit.Commit{Source: gt, Batch: batch, Calls: gt.carried, UsesReserve: usesReserve}
 	if gt.joined() {
 		gt.member.Submit(c)
 	} else {
@@ -214,6 +234,7 @@ func (gt *gate) answerCommitted() {
 func (gt *gate) rollback(err error) {
 	gt.member.Leave()
 	gt.rolledBack = true
+	gt.usesReserve = false
 	for _, grains := range [][]*grain{gt.committingGrains, gt.dirtyGrains} {
 		for i, g := range grains {
 			if !g.is(dropped) {

@@ -17,11 +17,12 @@ type kindInfo struct {
 
 	parks    bool // the kind's calls may wait for a wake-up
 	userCode bool // the kind's handlers are the user's code
-	plain    bool // the kind's calls never wait for a wake-up, and the kind is not a Composer
+	plain    bool // the kind's calls never wait for a wake-up, and the kind has no switches and is not a Composer
 	keeps    bool // the kind declares collections, or may have done so before it was dropped
 	tasks    bool // the kind has tasks
 
 	repeatable []string // the write methods that are harmless to run twice
+	switches   []string // the methods that must succeed on a full disk
 
 	// Each of these fields holds the kind itself if the kind implements the field's interface, and
 	// is nil otherwise.
@@ -55,10 +56,13 @@ func newKindInfo(k Kind) kindInfo {
 			if m.Repeatable {
 				info.repeatable = append(info.repeatable, m.Name)
 			}
+			if m.Switch {
+				info.switches = append(info.switches, m.Name)
+			}
 		}
 	}
 	info.tasks = len(taskNames(k)) > 0
-	info.plain = !info.parks && info.composer == nil
+	info.plain = !info.parks && info.composer == nil && len(info.switches) == 0
 	return info
 }
 
@@ -72,6 +76,15 @@ func (k *kindInfo) reads(command proto.Message) bool {
 // that does not know a method sends it as a write. Calls that meet no obstacle need not ask.
 func (s *shard) isRead(c *call) bool {
 	return c.readOnly || (c.work == nil && s.rt.kinds[c.kindIndex].reads(c.command))
+}
+
+// isSwitch reports whether a call is an operation whose method is an operator's switch.
+func (s *shard) isSwitch(c *call) bool {
+	if c.command == nil || c.work != nil || len(s.rt.kinds[c.kindIndex].switches) == 0 {
+		return false
+	}
+	q, ok := c.command.(interface{ GetMethod() string })
+	return ok && slices.Contains(s.rt.kinds[c.kindIndex].switches, q.GetMethod())
 }
 
 // isRepeatable reports whether a command is harmless to run twice, as every read is. It then stores no result under

@@ -186,6 +186,9 @@ func (s *shard) handle(c *call) {
 		s.current = nil
 		return
 	}
+	if s.gate.busy() && s.isSwitch(c) {
+		s.gate.delaySwitch(c)
+	}
 	if !s.gate.stalls() {
 		c.release()
 	}

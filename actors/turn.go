@@ -80,6 +80,9 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 	}
 	c.wrote = changed || identified || s.effects.writes()
 	behind := s.effects.apply(s, g, changed, before)
+	if !c.plain && c.wrote && s.isSwitch(c) {
+		s.gate.useReserve()
+	}
 	if behind != nil && c.plain && !c.accepted && s.rt.mail.dispatcher.delayReply(behind, c) {
 		return // a sender that has waited for nothing else waits for its receivers
 	}

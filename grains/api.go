@@ -17,6 +17,7 @@ func (m *machine) API() kind.API {
 		api.Methods = append(api.Methods, kind.Signature{
 			Name: h.name, Write: h.write, Slow: h.slow != nil, Internal: h.internal, Request: h.request.goType, Reply: h.reply.goType,
 			Refusals: h.refusals, Reacher: h.method, Description: h.description, Repeatable: h.repeatable, Query: h.query != nil,
+			Switch: h.isSwitch,
 		})
 	}
 	for _, c := range m.collections {

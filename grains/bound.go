@@ -16,7 +16,7 @@ func (m *machine) Bind(request proto.Message) kind.Bound {
 	if h == nil || h.slow != nil {
 		return nil
 	}
-	if h.waits || h.query != nil {
+	if h.waits || h.query != nil || h.isSwitch {
 		return unbatched{}
 	}
 	if as, err := h.request.form(q.GetEncoding()); err != nil || as != h.request.own() {

@@ -31,6 +31,7 @@ type handler struct {
 
 	index    int    // in machine.handlers
 	internal bool   // only grains may call the method
+	isSwitch bool   // see Part.Switch
 	problem  string // the validation error for the function, if any
 	// keeps is true if the state could retain a pointer into a request or a reply. These
 	// must then not share an allocation with others.

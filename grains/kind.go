@@ -55,6 +55,7 @@ type part struct {
 	description *kind.TypeDescription
 	site        string
 	internal    bool
+	isSwitch    bool
 	notices     bool // see OnNotice
 	// keepsIndexes is set by Part.KeepsIndexes.
 	keepsIndexes bool
@@ -244,6 +245,8 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		switch {
 		case p.internal && p.handler == nil:
 			report(cmp.Or(p.site, k.site), "a Part of %s is marked as Internal, which applies only to OnWrite and OnRead", k.name)
+		case p.isSwitch && p.handler == nil:
+			report(cmp.Or(p.site, k.site), "a Part of %s is marked as a Switch, but is not the handler of a method", k.name)
 		case p.keepsIndexes && p.upgrade == nil:
 			report(cmp.Or(p.site, k.site), "a Part of %s is marked with KeepsIndexes, which applies only to Upgrade and Retire", k.name)
 		case p.notices && m.noticeMethod != "":
@@ -295,6 +298,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 func (m *machine) addHandler(p part, report func(site, format string, args ...any)) {
 	h := new(*p.handler) // the Part may be used for several kinds and nodes at once
 	h.index, h.internal = len(m.handlers), p.internal
+	h.isSwitch = p.isSwitch
 	if other := m.find(h.name); other != nil {
 		report(p.site, "%s has two handlers for %s; its methods are declared at %s and %s", m.name, h.name, other.site, h.site)
 	}

@@ -6,3 +6,13 @@ package grains
 //
 // Audience: libraries.
 func (v *View) Reserve(bytes int) (release func()) { return v.turn.Reserve(int64(bytes)) }
+
+// Switch returns a copy of an [OnWrite] part whose method is an operator's switch, such as the pause of a queue.
+// Direct calls of it succeed on a full disk, because their commits may use the store's reserve of free space. They
+// should be rare and write little.
+//
+// Audience: libraries.
+func (p Part[S]) Switch() Part[S] {
+	p.part.isSwitch = true
+	return p
+}

@@ -72,6 +72,8 @@ type Signature struct {
 	Query                 bool // see [Query]
 	// Repeatable is true if the calls of clients need no stored results.
 	Repeatable bool
+	// Switch is true if calls must succeed on a full disk.
+	Switch bool
 	// Request and Reply are either plain Go types or pointers to protobuf messages.
 	Request, Reply reflect.Type
 	// Refusals is empty if the method does not declare its refusals.

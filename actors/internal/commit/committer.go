@@ -41,6 +41,8 @@ type Commit struct {
 	Batch  storage.Batch
 	// Calls is the number of calls that waited for the commit when it started.
 	Calls int
+	// UsesReserve lets the commit use the reserve of a full disk even if it adds data.
+	UsesReserve bool
 }
 
 // Committer commits the changes of one lane's shards. Its methods may be called concurrently, and by a

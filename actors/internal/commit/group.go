@@ -118,7 +118,7 @@ func (g *group) write(ctx context.Context) {
 	g.verdicts = lanes.cfg.Store.Commit(ctx, g.batches)
 	g.stats.inStore = time.Since(began)
 	lanes.cfg.Observe(g.stats.inStore, len(g.commits))
-	retryShrinking(ctx, lanes.cfg.Store, g.batches, g.verdicts)
+	retryShrinking(ctx, lanes.cfg.Store, g.commits, g.batches, g.verdicts)
 }
 
 // deliver gives each source its verdict, and empties the group.
