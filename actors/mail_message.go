@@ -2,7 +2,6 @@ package actors
 
 import (
 	"math/rand/v2"
-	"strings"
 	"sync"
 	"time"
 
@@ -114,7 +113,7 @@ func (msg *message) firstDue() int64 { return record.FirstDue(&msg.MessageRecord
 // rolling upgrade, on a node that runs the older program. Such a message is treated as waiting
 // rather than failing.
 func (msg *message) awaitsMethod() bool {
-	return strings.HasPrefix(msg.GetFailure(), failure.UnknownMethod.String()+":")
+	return record.FailedWith(&msg.MessageRecord, failure.UnknownMethod)
 }
 
 // countFailure counts a failed run. The count stops at maxAttempts.

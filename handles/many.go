@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -64,7 +65,11 @@ func AddFailed(f *quernv1.AddManyFailure) *failure.Error {
 	if !known && !f.GetUnknown() {
 		reason = failure.ConditionFailed // substitute a known reason that also has the outcome NotDone
 	}
-	return &failure.Error{Reason: reason, Message: f.GetMessage()}
+	e := &failure.Error{Reason: reason, Message: f.GetMessage()}
+	if reason == failure.ReadOnly { // the reply has no field for tags
+		return tag.ReadOnly.On(e)
+	}
+	return e
 }
 
 // ManyError reports which keys of an [AddMany] call failed. The additions to all other keys took

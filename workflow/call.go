@@ -282,6 +282,7 @@ func commit(t *Attempt, request []byte) (json.RawMessage, error) {
 }
 
 // nameCall adds the grain and the method to the error of a call in a transaction, which has only its position.
+// The position at the start of the message is part of the API; see [handles.Txn.Commit].
 func nameCall(q *quernv1.TransactionServiceCommitRequest, err error) error {
 	e, ok := errors.AsType[*failure.Error](err)
 	for i, one := range q.GetOperations() {

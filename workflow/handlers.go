@@ -166,8 +166,11 @@ func (r *turn) withdraw(id string) error {
 	return err
 }
 
-// withdrawal returns the reason with which a parent or a queue cancels its run. It is a stored format; see isWithdrawn.
-func (a *address) withdrawal() string { return "canceled by " + string(a.Kind) + "/" + a.Key }
+// withdrawalPrefix is a stored format, by which all releases recognize a withdrawn run; see isWithdrawn.
+const withdrawalPrefix = "canceled by "
+
+// withdrawal returns the reason with which a parent or a queue cancels its run.
+func (a *address) withdrawal() string { return withdrawalPrefix + string(a.Kind) + "/" + a.Key }
 
 // done receives the result of a job or a child, or the end of a timer.
 func (r *turn) done(d rawDone) error {

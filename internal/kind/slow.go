@@ -72,7 +72,7 @@ type SlowRun struct {
 	inDoubt      []Write    // writes that ended with an unknown outcome
 	wrote        bool
 	transientErr *failure.Error
-	barred       bool // an operator's block or read-only mode has stopped a call
+	barred       tag.Set // see OutsideEffects.Barred
 	closed       bool
 }
 
@@ -88,6 +88,8 @@ type OutsideEffects struct {
 	InDoubt bool
 	// TransientErr is the latest retryable or OUTCOME_UNKNOWN error that a call returned, or nil.
 	TransientErr *failure.Error
+	// Barred has the tags of the calls that an operator's block or read-only mode has stopped.
+	Barred tag.Set
 }
 
 // BeginWrite records a write that is about to be made. BeginWrite returns false if the write must
@@ -132,7 +134,9 @@ func (r *SlowRun) NoteError(err error) {
 	if e.Retryable() || e.Reason == failure.OutcomeUnknown {
 		r.transientErr = e
 	}
-	r.barred = r.barred || byOperator.In(e)
+	if e.Reason != failure.Refused {
+		r.barred |= tag.Inherited(e) & byOperator
+	}
 }
 
 // byOperator has the tags of the errors that an operator causes.
@@ -144,7 +148,7 @@ func (r *SlowRun) Excuses(e *failure.Error) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	quoted := r.transientErr != nil && r.transientErr.Retryable() && strings.Contains(e.Message, r.transientErr.Reason.Error())
-	return quoted || r.barred || byOperator.In(e)
+	return quoted || r.barred != 0 || byOperator.In(e)
 }
 
 // OpenWrites returns the writes that are in progress.
@@ -161,5 +165,5 @@ func (r *SlowRun) Close() OutsideEffects {
 	defer r.mu.Unlock()
 	inDoubt := len(r.open) > 0 || len(r.inDoubt) > 0
 	r.closed = !r.wrote && !inDoubt
-	return OutsideEffects{Wrote: !r.closed, InDoubt: inDoubt, TransientErr: r.transientErr}
+	return OutsideEffects{Wrote: !r.closed, InDoubt: inDoubt, TransientErr: r.transientErr, Barred: r.barred}
 }

@@ -7,6 +7,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 )
 
 // These keys describe a shard's owner in the metadata of an ErrorInfo.
@@ -26,7 +27,7 @@ var reservedKeys = []string{metadataOutcome, metadataShard, metadataNode, metada
 // metadataOf returns the ErrorInfo metadata for a failure.
 func metadataOf(e *failure.Error) map[string]string {
 	m := make(map[string]string, 1+len(e.Details()))
-	maps.Copy(m, e.Details())
+	maps.Copy(m, tag.Details(e))
 	m[metadataOutcome] = e.Outcome().String()
 	if e.Reason == failure.Refused {
 		m[metadataCode] = string(e.Refusal())

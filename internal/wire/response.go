@@ -171,7 +171,7 @@ func failureOf(m *quernv1.StreamError) *failure.Error {
 	if o := m.GetOwner(); o != nil {
 		e.Owner = &failure.Owner{Shard: o.GetShard(), Node: o.GetNode(), Addr: o.GetAddr(), Epoch: o.GetEpoch()}
 	}
-	return tag.FromDetails(m.GetDetails()).On(e)
+	return tag.Restore(e, m.GetDetails())
 }
 
 // ResponseVisitor receives the fields of a node's frame. If a method returns an error, reading

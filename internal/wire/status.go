@@ -13,6 +13,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 )
 
 // Domain is the domain of every ErrorInfo that Quern writes.
@@ -121,7 +122,8 @@ func FromStatus(st *status.Status) (*failure.Error, bool) {
 	if reason == failure.Refused {
 		return refusalOf(st.Message(), info.GetMetadata()), true
 	}
-	return &failure.Error{Reason: reason, Message: st.Message(), RetryAfter: retry, Owner: ownerOf(info.GetMetadata())}, true
+	e := &failure.Error{Reason: reason, Message: st.Message(), RetryAfter: retry, Owner: ownerOf(info.GetMetadata())}
+	return tag.Restore(e, info.GetMetadata()), true
 }
 
 func parseDetails(details []*anypb.Any) (*errdetails.ErrorInfo, time.Duration) {

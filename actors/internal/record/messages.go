@@ -44,8 +44,12 @@ func FailedOrRefused(m *storev1.MessageRecord) bool { return m.GetFailure() != "
 func FirstDue(m *storev1.MessageRecord) int64 { return max(m.GetSentAtMs(), m.GetDueAtMs()) }
 
 // AwaitsKind reports whether a message has been marked by a node that does not serve its kind.
-func AwaitsKind(m *storev1.MessageRecord) bool {
-	return m.GetFailure() != "" && strings.HasPrefix(m.GetFailure(), failure.UnknownKind.String()+":")
+func AwaitsKind(m *storev1.MessageRecord) bool { return FailedWith(m, failure.UnknownKind) }
+
+// FailedWith reports whether the stored failure of a message has the given reason; see [FailureText].
+func FailedWith(m *storev1.MessageRecord, reason failure.Reason) bool {
+	name, _, found := strings.Cut(m.GetFailure(), ":")
+	return found && name == reason.String()
 }
 
 // Stuck reports whether a message needs an operator's attention.

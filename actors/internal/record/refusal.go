@@ -25,12 +25,12 @@ const (
 // KeptRefusal returns the error e as it will be after being stored and read back: without its
 // cause, and with a message that is valid UTF-8.
 func KeptRefusal(e *failure.Error) *failure.Error {
-	return restoreRefusal(e.Reason, strings.ToValidUTF8(e.Message, "\uFFFD"), e.Refusal(), e.Details())
+	return restoreRefusal(e.Reason, strings.ToValidUTF8(e.Message, "\uFFFD"), e.Refusal(), tag.Details(e))
 }
 
 func restoreRefusal(reason failure.Reason, message string, name failure.Refusal, details map[string]string) *failure.Error {
 	if reason != failure.Refused {
-		return tag.FromDetails(details).On(&failure.Error{Reason: reason, Message: message})
+		return tag.Restore(&failure.Error{Reason: reason, Message: message}, details)
 	}
 	return name.Restore(message, details)
 }
@@ -39,7 +39,7 @@ func restoreRefusal(reason failure.Reason, message string, name failure.Refusal,
 // results.
 func RefusalBytes(e *failure.Error) int {
 	n := len(e.Message) + len(e.Refusal())
-	for key, value := range e.Details() {
+	for key, value := range tag.Details(e) {
 		n += len(key) + len(value)
 	}
 	return n
@@ -51,7 +51,7 @@ func SizeRefusal(e *failure.Error) int {
 	if name := e.Refusal(); name != "" {
 		n += sizeString(string(name))
 	}
-	for key, value := range e.Details() {
+	for key, value := range tag.Details(e) {
 		n += tagBytes + protowire.SizeBytes(sizeString(key)+sizeString(value))
 	}
 	return n
@@ -63,7 +63,7 @@ func AppendRefusal(b []byte, e *failure.Error) []byte {
 	if name := e.Refusal(); name != "" {
 		b = appendString(b, refusalName, string(name))
 	}
-	details := e.Details()
+	details := tag.Details(e)
 	for _, key := range slices.Sorted(maps.Keys(details)) {
 		b = protowire.AppendTag(b, refusalDetails, protowire.BytesType)
 		b = protowire.AppendVarint(b, uint64(sizeString(key)+sizeString(details[key])))
@@ -78,7 +78,8 @@ func RefusalOf(r *storev1.Refusal) *failure.Error {
 	return restoreRefusal(reason, r.GetMessage(), failure.Refusal(r.GetName()), r.GetDetails())
 }
 
-// FailureText returns the text under which the error of a handler is stored.
+// FailureText returns the text under which the error of a handler is stored. The reason and the colon at its
+// start are a stored format.
 func FailureText(err error) string {
 	if e, ok := err.(*failure.Error); ok {
 		return strings.TrimSuffix(e.Reason.String()+": "+e.Message, ": ")

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
@@ -50,7 +51,7 @@ func (r *Result) Encode() ([]byte, error) {
 	if r.Refusal != nil {
 		m.Answer = &storev1.OnceRecord_Refusal{Refusal: &storev1.Refusal{
 			Reason: r.Refusal.Reason.String(), Message: r.Refusal.Message,
-			Name: string(r.Refusal.Refusal()), Details: r.Refusal.Details(),
+			Name: string(r.Refusal.Refusal()), Details: tag.Details(r.Refusal),
 		}}
 	} else {
 		m.Answer = &storev1.OnceRecord_Reply{Reply: r.Reply}

@@ -76,7 +76,7 @@ func ParseQueuedTask(key, value []byte) (_ QueuedTask, ok bool) {
 
 // StoredRefusal reverses [RefusalOf].
 func StoredRefusal(why *failure.Error) *storev1.Refusal {
-	return &storev1.Refusal{Reason: why.Reason.String(), Message: why.Message, Name: string(why.Refusal()), Details: why.Details()}
+	return &storev1.Refusal{Reason: why.Reason.String(), Message: why.Message, Name: string(why.Refusal()), Details: tag.Details(why)}
 }
 
 // HomeStore returns the ID of the store in which a task was started.
@@ -90,9 +90,6 @@ func EndedTask(task *storev1.TaskRecord, reply []byte, err *failure.Error) *stor
 	ended := &storev1.TaskRecord{Attempt: task.GetAttempt(), Ended: true, Reply: reply, StoreId: task.GetStoreId()}
 	if err != nil {
 		ended.Error = StoredRefusal(KeptRefusal(err))
-		if tag.Stuck.In(err) {
-			ended.Error.Details = tag.Details(err)
-		}
 		ended.FirstRetryMs = uint32(min(max(err.RetryAfter.Milliseconds(), 0), math.MaxUint32))
 		ended.Excused = task.GetExcused()
 		if write, ok := tag.Cause(err).(kind.RefusedWrite); ok {

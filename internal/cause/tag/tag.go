@@ -47,7 +47,7 @@ func (s Set) On(e *failure.Error) *failure.Error {
 		return e
 	}
 	with := *e
-	with.Cause = &tagged{s | attached(e), Cause(e)}
+	with.Cause = &tagged{s | Of(e), Cause(e)}
 	return &with
 }
 
@@ -59,18 +59,16 @@ func Of(e *failure.Error) Set {
 	if e == nil {
 		return 0
 	}
-	return attached(e) | ofEarlierRelease(e)
-}
-
-// Inherited returns the tags for the failure of a handler that has returned err.
-func Inherited(err error) Set {
-	e, _ := errors.AsType[*failure.Error](err)
-	return Of(e) & (Blocked | ReadOnly | Replay)
-}
-
-func attached(e *failure.Error) Set {
-	if t, ok := e.Cause.(*tagged); ok { //nolint:errorlint // see Of
+	if t, ok := e.Cause.(*tagged); ok { //nolint:errorlint // only the error's own tags
 		return t.tags
+	}
+	return 0
+}
+
+// Inherited returns the tags for a failure that err has caused. They come from the first error in its tree that has any.
+func Inherited(err error) Set {
+	if t, ok := errors.AsType[*tagged](err); ok {
+		return t.tags & (Blocked | ReadOnly | Replay)
 	}
 	return 0
 }
@@ -87,26 +85,27 @@ func Cause(e *failure.Error) error {
 // no tags. So earlier releases ignore the key.
 const detail = "tags"
 
-// Details returns the details with which an error is encoded.
+// Details returns the details with which an error is encoded. An empty set is left out, unless [Restore] would
+// then find tags in the message, which may quote a user.
 func Details(e *failure.Error) map[string]string {
-	tags := attached(e)
-	if e.Reason == failure.Refused || tags == 0 {
+	tags := Of(e)
+	if e.Reason == failure.Refused || (tags == 0 && ofEarlierRelease(e) == 0) {
 		return e.Details()
 	}
 	return map[string]string{detail: strconv.FormatUint(uint64(tags), 10)}
 }
 
-// FromDetails returns the tags in the details of an encoded error that is not a refusal.
-func FromDetails(details map[string]string) Set {
+// Restore returns a decoded error that is not a refusal, with the tags that it had when it was encoded with these details.
+func Restore(e *failure.Error, details map[string]string) *failure.Error {
 	text, ok := details[detail]
 	if !ok {
-		return 0
+		return ofEarlierRelease(e).On(e)
 	}
 	tags, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
-		return 0
+		return e
 	}
-	return Set(tags)
+	return Set(tags).On(e)
 }
 
 // ofEarlierRelease derives the tags from the words of release 0.7.0 and earlier, which had none. These texts must not

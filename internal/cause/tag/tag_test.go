@@ -16,9 +16,10 @@ func TestTagsDoNotDependOnWords(t *testing.T) {
 	for name, c := range map[string]struct{ got, want Set }{
 		"original":  {Of(plain), 0},
 		"tagged":    {Of(e), Blocked | StoreRefused},
-		"decoded":   {FromDetails(Details(e)), Blocked | StoreRefused},
+		"decoded":   {Of(Restore(plain, Details(e))), Blocked | StoreRefused},
 		"as cause":  {Of(failure.Wrap(e, failure.OutcomeUnknown, "other")), 0},
 		"inherited": {Inherited(fmt.Errorf("call: %w", e)), Blocked},
+		"wrapped":   {Inherited(failure.Wrap(e, failure.DeadlineExceeded, "other")), Blocked},
 		"foreign":   {Inherited(io.EOF), 0},
 	} {
 		if c.got != c.want {
@@ -41,7 +42,10 @@ func TestErrorsOfEarlierReleases(t *testing.T) {
 		failure.New(failure.Overloaded, "try again in 1s, but the work may never end"):   Stuck,
 		failure.Refusal("NO").Refuse("the store refused the write"):                      0,
 	} {
-		if got := Of(e); got != want {
+		if got := Of(Restore(e, Details(e))); got != 0 {
+			t.Errorf("%v: the same words in an error of this release give it the tags %b", e, got)
+		}
+		if got := Of(Restore(e, nil)); got != want {
 			t.Errorf("%v: got %b, want %b", e, got, want)
 		}
 	}

@@ -17,7 +17,6 @@ import (
 	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/storage/embedded/backup"
 )
 
 // findings is a list of problems.
@@ -319,11 +318,7 @@ func backupFindings(nodes []*quernv1.ClusterNode) (found findings) {
 	for _, n := range nodes {
 		every = max(every, n.GetBackups().GetEverySeconds())
 		if why := n.GetBackups().GetError(); why != "" {
-			cause := problem.BackupsFail
-			if strings.Contains(why, backup.ErrBusy.Error()) { // other nodes report only the text of their errors
-				cause = problem.BackupTargetBusy
-			}
-			failing := found.add(cause, "backups fail: %s", why)
+			failing := found.add(problem.BackupsFail, "backups fail: %s", why)
 			failing.Nodes = []string{n.GetNode()}
 		}
 	}

@@ -35,7 +35,7 @@ func TestOnlyNodesThatAnswerDifferInAccess(t *testing.T) {
 	}
 }
 
-// TestRemedyForFailedBackups checks that the advice for a failed backup fits its cause.
+// TestRemedyForFailedBackups checks that the advice for a failed backup covers its cause.
 func TestRemedyForFailedBackups(t *testing.T) {
 	t.Parallel()
 	for why, want := range map[string]string{

@@ -650,11 +650,9 @@ var (
 	AccessDiffers = &Condition{
 		Remedy: "Give all nodes the same access file.",
 	}
-	BackupTargetBusy = &Condition{
-		Remedy: "Wait until the other process has finished. If that process is frozen, resume it or stop it. Existing backups are not affected.",
-	}
 	BackupsFail = &Condition{
-		Remedy: "Check the target (--backup-dir) and its credentials, unless the store is damaged. Existing backups are not affected.",
+		Remedy: "Check the target (--backup-dir) and its credentials, unless the store is damaged. " +
+			"If another process is writing a backup, wait for it. If that process is frozen, resume it or stop it. Existing backups are not affected.",
 	}
 	BackupDamaged = &Condition{
 		Remedy: `New backups do not share the file. Check the target's disk, and the earlier backups with "quern restore --dry-run".`,

@@ -83,3 +83,11 @@ func TestDamagedRecordBlocksEverything(t *testing.T) {
 		}
 	})
 }
+
+func TestStoredTextDoesNotChange(t *testing.T) {
+	t.Parallel()
+	const stored = "DENIED: blocked by an operator"
+	if !blocks.Caused(stored) || blocks.Caused(stored[:len(stored)-1]) || blocks.Caused("HANDLER_FAILED: "+stored) {
+		t.Errorf("all releases must recognize a blocked message by the prefix %q", stored)
+	}
+}
