@@ -90,6 +90,18 @@ func (w *testCluster) stopTogether(nodes ...int) {
 	w.gone = nodes
 }
 
+// killZone kills the nodes of a zone at once.
+func (w *testCluster) killZone(zone string) {
+	var all sync.WaitGroup
+	for node := 1; node <= w.nodes; node++ {
+		if zoneOf(node) == zone {
+			all.Go(func() { w.cluster.Node(node).Kill() })
+			w.gone = append(w.gone, node)
+		}
+	}
+	all.Wait()
+}
+
 // bringBack starts the nodes that are gone.
 func (w *testCluster) bringBack() {
 	w.t.Helper()
@@ -134,12 +146,8 @@ func TestZoneLost(t *testing.T) {
 			for _, zone := range zones {
 				w.bringBack()
 				w.all([]event{{"kill -9 of zone " + zone, takeover, func(w *testCluster, _ *observed) {
-					for node := 1; node <= w.nodes; node++ {
-						if zoneOf(node) == zone {
-							w.cluster.Node(node).Kill()
-							w.gone = append(w.gone, node)
-						}
-					}
+					hold(w.t, 2*time.Second) // the clients learn of all nodes, and connect to them
+					w.killZone(zone)
 					hold(w.t, 15*time.Second)
 				}}})
 			}

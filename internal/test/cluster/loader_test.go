@@ -155,7 +155,8 @@ func (l *loader) begin(file string) (stop func() error) {
 func (l *loader) run(quit <-chan struct{}) {
 	random := rand.New(rand.NewPCG(l.config.Seed, l.owners.Add(1)))
 	every := time.Second / time.Duration(l.config.Rate)
-	ticker := time.NewTicker(2 * time.Millisecond)
+	due := clusterproc.Now()
+	ticker := time.NewTicker(max(every, 2*time.Millisecond)) // the idle ticks of many loaders would starve the nodes
 	defer ticker.Stop()
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -165,7 +166,6 @@ func (l *loader) run(quit <-chan struct{}) {
 		defer timer.Stop()
 		all.Wait()
 	}()
-	due := clusterproc.Now()
 	for {
 		for ; due <= clusterproc.Now(); due += int64(every) {
 			if l.under.Load() > maxOutstanding {
