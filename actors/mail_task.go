@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/isolation/blocks"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/failure"
@@ -166,7 +167,7 @@ func (ml *mail) endTaskAttempt(g *grain, msg *message, run *kind.TaskRun, reply 
 		ml.delayTask(g, msg, s.now())
 		ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 	case !asksForLater(e):
-		ml.failAttempt(g, msg, e, run.Excuses(e))
+		ml.failAttempt(g, msg, e, run.Excuses(e) || blocks.Quoted(e.Message))
 	case tag.Stuck.In(e):
 		ml.failAttempt(g, msg, e, true)
 	case g.taskCode(msg).Supervised():

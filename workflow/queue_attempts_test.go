@@ -229,6 +229,35 @@ func TestFailingAndDeadJobsAreFindings(t *testing.T) {
 	})
 }
 
+func TestQuotedErrorOfAnOperatorUsesUpNoAttempt(t *testing.T) {
+	t.Parallel()
+	for _, readOnly := range []bool{false, true} {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			n.Deploy(accounts, chores.Kind(oneAttempt, func(*workflow.Attempt, string) (string, error) {
+				if err := n.SetReadOnly(t.Context(), readOnly); err != nil {
+					return "", err
+				}
+				readOnly = false
+				_, err := add.Call(t.Context(), n, "a", 1)
+				if err = errors.Join(err, n.SetReadOnly(t.Context(), false)); err != nil {
+					return "", errors.New("cannot pay: " + err.Error())
+				}
+				return "", nil
+			}))
+			start := func() { do(t, n, chores.Add, "main", textJob{}) }
+			if readOnly {
+				start()
+			} else {
+				n.blockFor(10*time.Second, "Account", "Add", start)
+			}
+			n.Advance(time.Minute)
+			if got := cents(t, n, "a"); got != 1 {
+				t.Errorf("the balance is %d, want 1", got)
+			}
+		})
+	}
+}
+
 func TestBlockedWorkerUsesUpNoAttempt(t *testing.T) {
 	t.Parallel()
 	for method, left := range map[string]int{"Finish": 1, "Extend": 1, "Add": 0} {

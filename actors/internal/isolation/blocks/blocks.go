@@ -64,7 +64,7 @@ const damageText = `the record of this shard's blocks is damaged; see "quern top
 
 var (
 	errReadOnly = tag.ReadOnly.On(failure.New(failure.ReadOnly,
-		`an operator has made the cluster read-only; it accepts writes again after "quern cluster read-only off"`).After(time.Second))
+		`%s; it accepts writes again after "quern cluster read-only off"`, readOnlyText).After(time.Second))
 	errWriteUnknown = failure.New(failure.ReadOnly, damageText).After(time.Second)
 	errRunUnknown   = failure.Wrap(kind.ErrNotAdmitted, failure.Denied, damageText)
 )
@@ -203,4 +203,13 @@ const blockedText = "blocked by an operator"
 func Caused(failed string) bool {
 	rest, denied := strings.CutPrefix(failed, failure.Denied.String())
 	return denied && strings.HasPrefix(rest, ": "+blockedText)
+}
+
+const readOnlyText = "an operator has made the cluster read-only"
+
+// Quoted reports whether a text quotes the error of a block or of read-only mode, with its reason. Nothing else is
+// left of that error if a task calls through its own client, and then panics, times out or does not wrap the error.
+func Quoted(text string) bool {
+	return strings.Contains(text, failure.Denied.String()+": "+blockedText) ||
+		strings.Contains(text, failure.ReadOnly.String()+": "+readOnlyText)
 }
