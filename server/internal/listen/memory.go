@@ -162,11 +162,11 @@ func (f *Inflow) Await(u Use, done <-chan struct{}, r *Request) *failure.Error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.use = max(f.use, u)
-	if refused := f.resize(f.buffered); refused != nil {
-		return refused
-	}
 	if i := slices.Index(f.expecting, done); i >= 0 {
 		f.expecting = slices.Delete(f.expecting, i, i+1)
+	}
+	if refused := f.resize(f.buffered); refused != nil {
+		return refused
 	}
 	f.receivers++
 	if r == nil {
@@ -283,7 +283,9 @@ func (f *Inflow) resize(buffered int64) *failure.Error {
 		needed = 0
 	}
 	if needed > f.taken {
-		if refused := f.memory.Take(f.use.ForBody(buffered), needed-f.taken); refused != nil {
+		// Each call whose handler has yet to run may account for a small body.
+		use := f.use.ForBody(buffered - int64(len(f.expecting))*smallBody)
+		if refused := f.memory.Take(use, needed-f.taken); refused != nil {
 			return refused
 		}
 	} else if needed < f.taken {

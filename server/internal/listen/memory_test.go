@@ -50,3 +50,23 @@ func TestInflowCountsEarlyBytes(t *testing.T) {
 		}
 	}
 }
+
+func TestConcurrentSmallCallsAreNoUpload(t *testing.T) {
+	t.Parallel()
+	const eighth, size = 1 << 20, smallBody / 2
+	m := NewMemory(8 * eighth)
+	_ = m.Take(Always, 7*eighth)
+	f := &Inflow{memory: m, maxMessage: eighth, use: Call}
+	calls := make([]chan struct{}, 16)
+	for i := range calls {
+		calls[i] = make(chan struct{})
+		f.Expect(calls[i])
+		_ = f.arrived(size)
+	}
+	for i, call := range calls {
+		if refused := f.Await(Call, call, nil); refused != nil {
+			t.Fatalf("call %d: %v", i, refused)
+		}
+		_ = f.Received(size, nil)
+	}
+}
