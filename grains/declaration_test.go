@@ -97,6 +97,7 @@ var (
 		"Local.IdleFor":              func(s *specimen) { s.local.IdleFor(time.Hour) },
 		"Part.Internal":              func(s *specimen) { s.part.Internal() },
 		"Part.KeepsIndexes":          func(s *specimen) { s.part.KeepsIndexes() },
+		"Part.Switch":                func(s *specimen) { s.part.Switch() },
 		"Kind.Audit":                 func(s *specimen) { s.kind.Audit(func(context.Context, handles.Invoker) error { return nil }) },
 		"Kind.Describe":              func(s *specimen) { s.kind.Describe("text") },
 		"Kind.Drops":                 func(s *specimen) { s.kind.Drops("kind Pot") },
