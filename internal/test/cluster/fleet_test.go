@@ -24,18 +24,22 @@ var zones = []string{"a", "b", "c"}
 func zoneOf(node int) string { return zones[node%len(zones)] }
 
 // fleetRate returns the operations per second. Every write costs each of the many nodes a sync, so a busy machine
-// can afford only a few.
-func fleetRate() int {
-	if figure.Measuring() {
+// can afford only a few, and two idle cores are saturated by 300 on 16 nodes.
+func fleetRate(nodes int) int {
+	switch {
+	case !figure.Measuring():
+		return 45
+	case nodes > 9:
+		return 128
+	default:
 		return 300
 	}
-	return 45
 }
 
 // newFleet starts a replicated cluster in three zones.
 func newFleet(t *testing.T, nodes int, onLeader bool) *testCluster {
 	t.Helper()
-	w := newTestCluster(t, setting{nodes: nodes, replicated: true, onLeader: onLeader, consul: true, rate: fleetRate(), program: func(node int, args []string) *exec.Cmd {
+	w := newTestCluster(t, setting{nodes: nodes, replicated: true, onLeader: onLeader, consul: true, rate: fleetRate(nodes), program: func(node int, args []string) *exec.Cmd {
 		cmd := exec.CommandContext(t.Context(), binary, append(args, "--zone", zoneOf(node))...)
 		cmd.Env = clusterproc.Environ()
 		return cmd
@@ -161,7 +165,7 @@ func upgradeFive(t *testing.T) {
 	t.Helper()
 	t.Parallel()
 	program := releasedBank
-	w := newTestCluster(t, setting{nodes: 5, replicated: true, consul: true, rate: fleetRate(), program: func(node int, args []string) *exec.Cmd {
+	w := newTestCluster(t, setting{nodes: 5, replicated: true, consul: true, rate: fleetRate(5), program: func(node int, args []string) *exec.Cmd {
 		if program == presentBank {
 			args = append(args, "--zone", zoneOf(node))
 		}
