@@ -230,7 +230,11 @@ func (w *testCluster) ready(node int) {
 	w.t.Helper()
 	began := time.Now()
 	w.check(w.cluster.Ready(soon(w.t), node))
-	figure.Within(w.t, "start", time.Since(began), 3*takeover)
+	limit := 3 * takeover
+	if w.store == "replicated" { // new replicas are admitted one at a time, in any order
+		limit = max(limit, time.Duration(w.nodes)*2*time.Second)
+	}
+	figure.Within(w.t, "start", time.Since(began), limit)
 }
 
 func (w *testCluster) dial(node int) *client.Client {
