@@ -28,7 +28,7 @@ type Part struct {
 }
 
 // OldLog is a series of files that may grow with the data, so that the scrub must be able to stop between them.
-// Its damage counts as that of a Part.
+// A damaged file of the series is reported like a damaged Part.
 type OldLog interface {
 	// OldFiles returns the numbers of the files in ascending order.
 	OldFiles() []uint64
