@@ -61,8 +61,8 @@ func (ml *mail) retryNotAdmitted(g *grain, msg *message, why *failure.Error) {
 	ml.markChanged(g, msg)
 }
 
-// abandonTurn ends the turn of a handler that the shard has detached from g. If the handler had a message,
-// that message has failed.
+// abandonTurn ends the turn of a handler of g that the shard has detached, or that has ended its goroutine. If
+// the handler had a message, that message has failed.
 func (ml *mail) abandonTurn(g *grain, c *call) {
 	msg := ml.handling
 	ml.endTurn()

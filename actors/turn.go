@@ -292,7 +292,7 @@ func (s *shard) handlerFailed(g *grain, c *call, reason any) error {
 		return errDryRunFailed
 	}
 	if reason == nil {
-		s.mail.endTurn() // otherwise the next call would pass for a message from the same sender
+		s.mail.abandonTurn(g, c)
 	}
 	return s.panicked(g, c, reason, debug.Stack())
 }
@@ -314,6 +314,7 @@ func (s *shard) panicked(g *grain, c *call, reason any, stack []byte) error {
 		return err
 	}
 	s.current = nil
+	s.crashes.End()
 	switch {
 	case c.runner != nil:
 		s.abandonCommands(c, err)
