@@ -274,6 +274,11 @@ func (ss *sessions) accept(c *call) bool {
 	} else {
 		ss.use(g, s.now(), in.Settled, in.SettledOther)
 	}
+	if a := c.session.Abandoned; a != nil && (!ss.abandon(g, &ses.Default, a.NonBlocking) || !ss.abandon(g, &ses.Waits, a.Waits)) {
+		s.waits.abandonWait(c)
+		s.refuse(c, errWindow)
+		return false
+	}
 	n, window := c.session.Number, ses.Window(&c.session)
 	switch kept := window.Find(n); {
 	case n <= window.Settled():
@@ -300,6 +305,21 @@ func (ss *sessions) accept(c *call) bool {
 		return true
 	}
 	return false
+}
+
+// abandon keeps CANCELED as the result of each number that has none, so that a late request has no effect. It
+// returns false if a number is beyond the window.
+func (ss *sessions) abandon(g *grain, window *idempotency.Window, numbers []uint64) bool {
+	for _, n := range numbers {
+		switch {
+		case n <= window.Settled():
+		case n-window.Settled() > idempotency.WindowSize:
+			return false
+		case window.Find(n) == nil:
+			ss.keep(g, window, n, nil, errGivenUp)
+		}
+	}
+	return true
 }
 
 // sessionOf returns the grain of the call's session. The grain that is cached in the memo may have

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains/counter"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/reach"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -525,3 +526,32 @@ type renamed struct {
 }
 
 func (k renamed) Name() string { return k.name }
+
+// TestAbandonedNumbers checks that a listed number keeps its result if it has one, and otherwise never runs, even
+// after a crash.
+func TestAbandonedNumbers(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, newFaultStore())
+	id := r.mustOpen(t, "a")
+	for _, step := range []struct {
+		what   string
+		in     handles.Session
+		want   int64
+		reason error
+	}{
+		{"before the list", handles.Session{Number: 2}, 1, nil},
+		{"the list", handles.Session{Number: 5, Abandoned: &callinfo.Abandoned{NonBlocking: []uint64{0, 2, 3, 3}, Waits: []uint64{4}}}, 2, nil},
+		{"listed with a result", handles.Session{Number: 2}, 1, nil},
+		{"listed", handles.Session{Number: 3}, 0, failure.Canceled},
+		{"listed as blocking", handles.Session{Number: 4, Waits: true}, 0, failure.Canceled},
+		{"listed in the other sequence", handles.Session{Number: 4}, 3, nil},
+		{"beyond the window", handles.Session{Number: 6, Abandoned: &callinfo.Abandoned{Waits: []uint64{actors.SessionWindow + 1}}}, 0, failure.Overloaded},
+		{"not listed", handles.Session{Number: 1}, 4, nil},
+	} {
+		step.in.ID = id
+		if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {
+			t.Errorf("%s: got %d, %v; want %d, %v", step.what, got, err, step.want, step.reason)
+		}
+		r.Crash(r.shardOf("a"))
+	}
+}

@@ -97,7 +97,7 @@ func (st *stream) encodePiece(p piece) {
 				e.stats.Retries++
 			}
 		}
-		if single || c.request.len()+len(info)+wire.CommandBytes > limit {
+		if single || s.listsAbandoned(c) || c.request.len()+len(info)+wire.CommandBytes > limit {
 			st.encodeSingle(entry{r, i}, s, !p.inWindow())
 		} else {
 			st.addToBatch(entry{r, i}, s, info, limit)
@@ -190,6 +190,9 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool) {
 		o.Number = c.number
 		o.Settled = s.sequence(waits).settled
 		o.SettledOther = s.sequence(!waits).settled
+	}
+	if s.listsAbandoned(c) {
+		o.Abandoned = s.abandoned()
 	}
 	if r.hasCall(en.index) {
 		r.calls[en.index].batch = b

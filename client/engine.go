@@ -192,6 +192,7 @@ func (e *engine) abandon(c *call, err error) {
 		return
 	}
 	c.state = commandAbandoned
+	e.noteAbandoned(c.command, c.waits)
 	e.withdrawLater()
 	if c.waits {
 		c.batch.stream.cancel(c.batch.id)
@@ -374,6 +375,7 @@ func (e *engine) resumeWaiting(s *session) {
 // answer fails a call that is not in flight.
 func (e *engine) answer(c *call, err error) {
 	c.state = commandAnswered
+	e.noteAbandoned(c.command, c.waits)
 	e.settle(c.command, c.waits)
 	e.report(c, err)
 }

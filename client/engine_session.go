@@ -98,6 +98,7 @@ func (e *engine) renumber(s *session) {
 				continue
 			}
 			old.state = commandAbandoned
+			e.noteAbandoned(&old, true)
 			b.entries[0] = entry{of: &round{commands: []command{old}}}
 			st.cancel(b.id)
 			c := en.of.call(en.index)

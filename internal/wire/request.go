@@ -2,11 +2,13 @@ package wire
 
 import (
 	"errors"
+	"fmt"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -37,7 +39,8 @@ type Operation struct {
 	Session         uint32 // session reference; 0 selects the stream's own session
 	Hops            uint32
 	KeptFor         string
-	Info            []byte // an encoded CallInfo, or empty
+	Info            []byte              // an encoded CallInfo, or empty
+	Abandoned       *callinfo.Abandoned // usually nil
 }
 
 // The fields of StreamOperation.
@@ -53,6 +56,9 @@ const (
 	operationHops    = 9
 	operationKeptFor = 10
 	operationInfo    = 11
+
+	operationAbandoned      = 12
+	operationAbandonedWaits = 13
 )
 
 // AppendOperation appends an operation with the given request message, ignoring o.Request. If the
@@ -81,7 +87,23 @@ func (o *Operation) appendTrailer(b []byte) []byte {
 	if len(o.Info) > 0 {
 		b = appendBytes(b, operationInfo, o.Info)
 	}
+	if o.Abandoned != nil {
+		b = appendPacked(b, operationAbandoned, o.Abandoned.NonBlocking)
+		b = appendPacked(b, operationAbandonedWaits, o.Abandoned.Waits)
+	}
 	return appendUint(b, operationHops, uint64(o.Hops))
+}
+
+// appendPacked appends a list of numbers, unless it is empty.
+func appendPacked(b []byte, field protowire.Number, list []uint64) []byte {
+	if len(list) == 0 {
+		return b
+	}
+	b, start := begin(b, field)
+	for _, n := range list {
+		b = protowire.AppendVarint(b, n)
+	}
+	return end(b, start)
 }
 
 // AppendMethod assigns a reference number to a method.
@@ -401,7 +423,38 @@ func readOperation(b []byte, o *Operation) error {
 			o.KeptFor = string(c.value)
 		case operationInfo<<3 | message:
 			o.Info = c.value
+		case operationAbandoned<<3 | varint, operationAbandoned<<3 | message, operationAbandonedWaits<<3 | varint, operationAbandonedWaits<<3 | message:
+			if err := o.readAbandoned(&c); err != nil {
+				return err
+			}
 		}
 	}
 	return c.err
+}
+
+// maxAbandoned is the size of a session's window.
+const maxAbandoned = 1024
+
+var errAbandoned = fmt.Errorf("wire: an operation lists more than %d abandoned numbers of one sequence", maxAbandoned)
+
+// readAbandoned adds the current field, which is a number or a packed list, to o.Abandoned.
+func (o *Operation) readAbandoned(c *cursor) error {
+	if o.Abandoned == nil {
+		o.Abandoned = new(callinfo.Abandoned)
+	}
+	list := &o.Abandoned.NonBlocking
+	if c.tag>>3 == operationAbandonedWaits {
+		list = &o.Abandoned.Waits
+	}
+	add := func(n uint64) error {
+		if len(*list) == maxAbandoned {
+			return errAbandoned
+		}
+		*list = append(*list, n)
+		return nil
+	}
+	if c.tag&7 == varint {
+		return add(c.number)
+	}
+	return eachVarint(c.value, "abandoned numbers", add)
 }

@@ -21,8 +21,7 @@ const endlessLease = 24 * time.Hour
 // if it has waited through a restart, and a long read-only period may have kept it from repeating its request.
 //
 // A caller that gives up relies on its session to keep its request from arriving after its release. The
-// workload therefore needs a plan that keeps all sessions. Callers give up only if their client has one
-// connection, because a release on another connection could overtake the request.
+// workload therefore needs a plan that keeps all sessions.
 type queues struct {
 	world *world
 
@@ -51,7 +50,7 @@ func (q *queues) operate(k *worker) {
 	u := waiter{worker: k, queues: q, index: k.IntN(len(q.histories)), owner: fmt.Sprint("waiter", k.newID())}
 	u.lock = k.client.Lock(queueKey(u.index))
 	patience := longPatience
-	if s := q.world.standalone; s.rough && k.oneIn(4) && s.connections == 1 {
+	if q.world.standalone.rough && k.oneIn(4) {
 		patience = time.Millisecond + k.upTo(300*time.Millisecond)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)

@@ -1284,9 +1284,17 @@ type StreamOperation struct {
 	// long as that message is pending. Ignored if `hops` is 0.
 	KeptFor string `protobuf:"bytes,10,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	// An encoded CallInfo, or empty.
-	Info          []byte `protobuf:"bytes,11,opt,name=info,proto3" json:"info,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	Info []byte `protobuf:"bytes,11,opt,name=info,proto3" json:"info,omitempty"`
+	// The numbers of operations in the same session that the client has given up, and that must not
+	// be applied after this one. The shard stores CANCELED for those that have no result yet. A
+	// release lists the requests for locks that may still be on their way. Each list has at most
+	// 1,024 numbers, of which none is more than 1,024 above the `settled` value of its sequence.
+	// Ignored if `number` is 0.
+	Abandoned []uint64 `protobuf:"varint,12,rep,packed,name=abandoned,proto3" json:"abandoned,omitempty"`
+	// Like `abandoned`, for the sequence of blocking operations.
+	AbandonedWaits []uint64 `protobuf:"varint,13,rep,packed,name=abandoned_waits,json=abandonedWaits,proto3" json:"abandoned_waits,omitempty"`
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *StreamOperation) Reset() {
@@ -1392,6 +1400,20 @@ func (x *StreamOperation) GetKeptFor() string {
 func (x *StreamOperation) GetInfo() []byte {
 	if x != nil {
 		return x.Info
+	}
+	return nil
+}
+
+func (x *StreamOperation) GetAbandoned() []uint64 {
+	if x != nil {
+		return x.Abandoned
+	}
+	return nil
+}
+
+func (x *StreamOperation) GetAbandonedWaits() []uint64 {
+	if x != nil {
+		return x.AbandonedWaits
 	}
 	return nil
 }
@@ -2843,7 +2865,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
 	"\x05close\x18\x03 \x01(\bR\x05close\x12+\n" +
 	"\x05error\x18\x04 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x10\n" +
-	"\x03ref\x18\x05 \x01(\rR\x03ref\"\xa6\x02\n" +
+	"\x03ref\x18\x05 \x01(\rR\x03ref\"\xed\x02\n" +
 	"\x0fStreamOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x18\n" +
@@ -2857,7 +2879,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
-	"\x04info\x18\v \x01(\fR\x04info\"\xe1\x02\n" +
+	"\x04info\x18\v \x01(\fR\x04info\x12\x1c\n" +
+	"\tabandoned\x18\f \x03(\x04R\tabandoned\x12'\n" +
+	"\x0fabandoned_waits\x18\r \x03(\x04R\x0eabandonedWaits\"\xe1\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +

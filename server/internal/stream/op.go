@@ -214,7 +214,9 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	if session == nil {
 		return errNoSession(shard)
 	}
-	o.setSession(&session.Session, handles.Session{Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther})
+	o.setSession(&session.Session, handles.Session{
+		Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther, Abandoned: in.Abandoned,
+	})
 	return nil
 }
 
