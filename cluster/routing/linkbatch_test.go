@@ -33,6 +33,7 @@ type scriptedOwner struct {
 	sessions map[uint32]string // by reference number
 	batches  []wire.Batch
 	named    [][]string // for each batch, the session of each command
+	singles  []*quernv1.StreamOperation
 }
 
 // Send implements wire.Stream.
@@ -46,6 +47,7 @@ func (s *scriptedOwner) Send(frame []byte) error {
 	for _, session := range m.GetSessions() {
 		s.sessions[session.GetRef()] = string(session.GetId())
 	}
+	s.singles = append(s.singles, m.GetOperations()...)
 	for _, b := range m.GetBatches() {
 		var in wire.Batch
 		if encoded, err := proto.Marshal(b); err != nil || wire.ReadBatch(encoded, &in) != nil {
@@ -314,6 +316,24 @@ func TestForwardedCommandsKeepTheirCallers(t *testing.T) {
 		}
 		if want := []string{"0 ann", "2 bob", "3 ann"}; !slices.Equal(got, want) {
 			t.Errorf("the owner received the callers %q, want %q", got, want)
+		}
+	})
+}
+
+func TestAbandonedNumbersAreForwarded(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		n, s := linked(t, 5, true)
+		want := &callinfo.Abandoned{NonBlocking: []uint64{2}, Waits: []uint64{3, 4}}
+		o := addOf(keyOf(1, 0))
+		o.Session = handles.Session{ID: "one", Number: 5, Abandoned: want}
+		n.Submit(o, time.Time{}, nothing{})
+		synctest.Wait()
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		got := s.singles[len(s.singles)-1]
+		if !slices.Equal(got.GetAbandoned(), want.NonBlocking) || !slices.Equal(got.GetAbandonedWaits(), want.Waits) {
+			t.Errorf("the owner received %v, want the numbers %v", got, want)
 		}
 	})
 }
