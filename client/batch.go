@@ -97,8 +97,12 @@ func (st *stream) encodePiece(p piece) {
 				e.stats.Retries++
 			}
 		}
-		if single || s.listsAbandoned(c) || c.request.len()+len(info)+wire.CommandBytes > limit {
-			st.encodeSingle(entry{r, i}, s, !p.inWindow())
+		var abandoned *callinfo.Abandoned
+		if c.method.Kind == handles.KindLock && c.numbered {
+			abandoned = s.abandonedAt(c.hash)
+		}
+		if single || abandoned != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
+			st.encodeSingle(entry{r, i}, s, !p.inWindow(), abandoned)
 		} else {
 			st.addToBatch(entry{r, i}, s, info, limit)
 		}
@@ -179,7 +183,7 @@ func (st *stream) finishBatch() {
 
 // encodeSingle encodes a command as an operation of its own. s is the session on the command's
 // shard. The command fails if it exceeds the node's frame limit.
-func (st *stream) encodeSingle(en entry, s *session, waits bool) {
+func (st *stream) encodeSingle(en entry, s *session, waits bool, abandoned *callinfo.Abandoned) {
 	r, c := en.of, en.command()
 	b := st.newBatch()
 	b.entries = append(b.entries, en)
@@ -190,9 +194,7 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool) {
 		o.Number = c.number
 		o.Settled = s.sequence(waits).settled
 		o.SettledOther = s.sequence(!waits).settled
-	}
-	if s.listsAbandoned(c) {
-		o.Abandoned = s.abandoned()
+		o.Abandoned = abandoned
 	}
 	if r.hasCall(en.index) {
 		r.calls[en.index].batch = b

@@ -38,8 +38,8 @@ type sequence struct {
 	// marks is a bitmap of the numbers that were settled out of order. The bitmap is indexed by
 	// the sequence number modulo the window size.
 	marks [sessionWindow / 64]uint64
-	// abandoned holds the numbers of the requests for locks that were given up; see abandoned.go.
-	abandoned []uint64
+	// abandoned holds the writes to locks that were given up; see abandoned.go.
+	abandoned []abandonedWrite
 }
 
 // number makes sure that a command has a valid sequence number, and reports whether it succeeded.

@@ -1287,7 +1287,7 @@ type StreamOperation struct {
 	Info []byte `protobuf:"bytes,11,opt,name=info,proto3" json:"info,omitempty"`
 	// The numbers of operations in the same session that the client has given up, and that must not
 	// be applied after this one. The shard stores CANCELED for those that have no result yet. A
-	// release lists the requests for locks that may still be on their way. Each list has at most
+	// write to a lock lists the earlier ones that may still be on their way. Each list has at most
 	// 1,024 numbers, of which none is more than 1,024 above the `settled` value of its sequence.
 	// Ignored if `number` is 0.
 	Abandoned []uint64 `protobuf:"varint,12,rep,packed,name=abandoned,proto3" json:"abandoned,omitempty"`
