@@ -194,6 +194,7 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	before := g.size()
 	t.Message = true
 	t.From = msg.from()
+	t.Overtakes = ml.hasEarlier(ib, msg)
 	t.Result = msg.taskResult()
 	ml.handling = msg
 	changed, err := s.runHandler(g, c, c.command, c.reply)
@@ -228,6 +229,24 @@ func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 		s.rt.pools.messages.put(msg)
 	}
 	return true
+}
+
+// hasEarlier reports whether an earlier message or refusal from the same grain as msg waits for its turn.
+func (ml *mail) hasEarlier(ib *inbox, msg *message) bool {
+	if msg.inSchedule() || msg.ofFeed() {
+		return false
+	}
+	kinds := &ml.shard.rt.catalog
+	for _, earlier := range ib.messages {
+		if earlier == msg {
+			break
+		}
+		a, b := earlier.from(), msg.from()
+		if a.Key == b.Key && !earlier.ofFeed() && kinds.CurrentName(a.Kind) == kinds.CurrentName(b.Kind) {
+			return true
+		}
+	}
+	return false
 }
 
 // current returns the message of the running turn, or nil.

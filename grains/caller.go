@@ -87,6 +87,13 @@ func (v *View) Caller() Caller {
 	return Caller{User: v.info.UserName(), Kind: of, Key: key}
 }
 
+// Overtakes reports whether the turn handles a message or a refusal while an earlier one from the same grain is
+// still waiting. Messages and refusals do not wait for each other, and without Strict, neither waits for one that keeps failing.
+// Reminders, tasks and the entries of feeds do not count.
+//
+// Audience: libraries.
+func (t *Turn) Overtakes() bool { return t.turn.Message && t.turn.Overtakes }
+
 // Meta returns the value of an entry in the metadata of the call or the message, or an empty string
 // if there is no such entry; see [WithMeta]. Any client can send any metadata, so do not base
 // permissions on it.

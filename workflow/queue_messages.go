@@ -166,7 +166,9 @@ func (q *queueTurn) returned(r grains.Refused[grains.EncodedCall]) error {
 	}
 	m := jobBody{Request: r.In.Request, Requester: q.t.Requester(), To: &address{Kind: r.In.Kind, Key: r.To, Method: r.In.Method}}
 	if errors.Is(r.Why, failure.Overloaded) {
-		q.setTimer(new(queueTimerKey), q.now+resendDelay.Milliseconds(), queueTimer{Of: timerResend, Message: &m})
+		at := q.now + resendDelay.Milliseconds()
+		q.setTimer(new(queueTimerKey), at, queueTimer{Of: timerResend, Message: &m})
+		q.noteResend(&m, at)
 		return nil
 	}
 	done, err := grains.Unmarshal[rawDone](m.Request)
@@ -177,6 +179,13 @@ func (q *queueTurn) returned(r grains.Refused[grains.EncodedCall]) error {
 	q.bodies.Put(q.t, id, m)
 	q.dead.Put(q.t, id, jobState{Fault: faultOf(r.Why), Returned: true})
 	return nil
+}
+
+// noteResend records when a message that has come back is sent again; see hasResentSince.
+func (q *queueTurn) noteResend(m *jobBody, at int64) {
+	if m.To.Method == doneMethod {
+		q.s.Resent = max(q.s.Resent, at)
+	}
 }
 
 // runRefused handles a job whose run has not begun.

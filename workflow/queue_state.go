@@ -29,6 +29,7 @@ type queueState struct {
 	Begun    pace  `json:",omitempty"` // of the runs that have really begun; see queue_rates.go
 	Probed   int64 `json:",omitempty"` // when the latest probe ended; see awaitProbe
 	Hindered bool  `json:",omitempty"` // the result of that probe
+	Resent   int64 `json:",omitempty"` // the latest time at which a Done for a run was or will be sent again
 }
 
 type jobTable = grains.Table[string, jobState]

@@ -163,5 +163,6 @@ func (q *queueTurn) fire(timer queueTimer, at int64) {
 		}
 	case timerResend:
 		q.post(*timer.Message)
+		q.noteResend(timer.Message, q.now)
 	}
 }

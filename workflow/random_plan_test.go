@@ -155,7 +155,8 @@ func (p *planner) event(verb string) *clause {
 			c.body = append(c.body, p.operation("job", 0, nil))
 		}
 	case "hold":
-		c.object = p.oneOf("pause", "read-only", "queues", "Ledger/Post", "Ledger/Note", "Saga run1", "Saga/Work", "Jobs main", "Jobs/Finish", "Runs main")
+		c.object = p.oneOf("pause", "read-only", "queues", "Ledger/Post", "Ledger/Note", "Saga run1", "Saga/Work", "Jobs main", "Jobs/Finish", "Runs main",
+			"Saga/workflow_done", "Runs/workflow_done")
 	case "deploy":
 		c.object = p.oneOf("aliases", "upgrades", "removals", "removals", "rollback", "bad field", "bad field", "bad step", "bad signal", "bad code")
 		p.maybe(c, 2, "killed")

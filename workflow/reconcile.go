@@ -15,8 +15,11 @@ import (
 //   - A queue asks the run that has added a job whenever an attempt has failed, and drops a job that is not wanted.
 //   - A failed run asks its parent before it is deleted, because the parent may still retry it.
 //
-// Messages keep their order, so a check cannot overtake the job, and its refusal cannot overtake the job's Done. A run
-// that waits for nothing but steps, timers and signals sends no checks.
+// A check arrives after the job, and its refusal after the job's Done. But either can be handled first if the earlier
+// message has failed or is blocked. It then proves nothing, and the next check decides. A Done can also come back from a full
+// inbox, so a run asks a queue twice: the second check arrives after any Done that came back before the first refusal.
+//
+// A run that waits for nothing but steps, timers and signals sends no checks.
 
 // jobCheck asks whether the recipient knows the job with the given ID. Tag and At come back with a refusal, and tell
 // the sender which attempt is lost. They are zero if the sender is the grain that performs the job.
@@ -24,6 +27,8 @@ type jobCheck struct {
 	ID  string
 	Tag string `json:",omitempty"` // as in the job
 	At  int64  `json:",omitempty"`
+	// Second is set if a queue has refused the same check before. Only the sender reads it.
+	Second bool `json:",omitempty"`
 	// Queued tells a run that its job waits in the sender's queue. IfTaken is then that of the job.
 	Queued  bool    `json:",omitempty"`
 	IfTaken IfTaken `json:",omitempty"`
@@ -141,6 +146,7 @@ func (r *turn) answerCheck(in jobCheck) error {
 		for name := range r.Waits {
 			r.catchUp(name)
 		}
+	case in.Tag != "" && in.Tag != pingTag && r.t.Overtakes(): // the run may yet begin
 	case !r.mayRepeat(nil, in.ID):
 		return NotFound
 	}
@@ -159,7 +165,13 @@ func (r *turn) checkRefused(in jobCheck) {
 	if r.isQueuedAs(in.ID) {
 		r.halt(faultOf(Canceled.Refuse("the queue no longer has the run's job")))
 	}
-	if op, ok := r.awaited(in.Tag, in.ID); ok && op.Began <= in.At { // otherwise the job has been sent again since
+	switch op, ok := r.awaited(in.Tag, in.ID); {
+	case !ok, r.t.Overtakes():
+	case op.Began > in.At: // the job has been sent again since
+	case op.Type == typeJob && !in.Second:
+		in.Second = true
+		method[jobCheck](op.Kind, checkMethod).Send(r.t, op.Key, in, grains.After(0))
+	default:
 		op.Lost = true
 		r.amend(in.Tag, op, 0)
 	}
@@ -186,7 +198,17 @@ func (q *queueTurn) answerCheck(in jobCheck) error {
 	if _, ok := q.jobOfCaller(in.ID); ok || q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
 		return nil
 	}
+	if in.Tag != "" && (q.t.Overtakes() || q.hasResentSince(in.At)) {
+		return nil
+	}
 	return NotFound
+}
+
+// hasResentSince reports whether a Done for a run has been sent again since the given time of that run, or has yet to be.
+func (q *queueTurn) hasResentSince(at int64) bool {
+	const clockError = 60_000
+	next, _, ok := firstEntry(q.timers.All(q.t))
+	return q.s.Resent >= at-clockError || (ok && next.At <= q.s.Resent)
 }
 
 // watchRun sets the timer for the next job check about the run of a job. The caller stores the job.
@@ -208,7 +230,7 @@ func (q *queueTurn) checkRefused(in jobCheck) error {
 		q.pingReturned(in.ID)
 		return nil
 	}
-	if j, ok := q.attemptOf(in.Tag); ok {
+	if j, ok := q.attemptOf(in.Tag); ok && !q.t.Overtakes() {
 		q.finish(j, nil, faultOf(NotFound.Refuse("the run %s/%s no longer exists", j.Run, j.ID)), 0)
 	}
 	return nil

@@ -35,6 +35,8 @@ type Turn struct {
 	// Message is true if the command is a message, which an earlier version of the program may
 	// have sent.
 	Message bool
+	// Overtakes is true if an earlier message from the same grain still waits. The field is valid only if Message is true.
+	Overtakes bool
 	// Info holds the caller and the metadata of the call or the message, and may be nil. The messages
 	// that the turn sends inherit it.
 	Info *callinfo.Info
@@ -122,7 +124,7 @@ func TurnAt(key string, now int64) *Turn {
 func (t *Turn) Detached() Turn {
 	return Turn{
 		ReadOnly: t.ReadOnly, Identity: t.Identity, Due: t.Due, Message: t.Message, Info: t.Info, From: t.From, Seq: t.Seq,
-		MayWait: t.MayWait, WaitingSince: t.WaitingSince, shard: t.shard, key: t.key,
+		Overtakes: t.Overtakes, MayWait: t.MayWait, WaitingSince: t.WaitingSince, shard: t.shard, key: t.key,
 	}
 }
 
