@@ -224,7 +224,10 @@ func (j *judge) mustAwait(undo, op *judgedOp) bool {
 	if op.leased && op.is("deadline", "overrunning") { // the worker can outlast its lease
 		return false
 	}
-	abandoned := j.inherits(op.run, func(r *judgedRun) bool { return labelIsUnder(r.label, undone) && r.isAborted() })
+	abandoned := j.inherits(op.run, func(r *judgedRun) bool {
+		removedJob := j.removals && r.is("queued")
+		return labelIsUnder(r.label, undone) && (r.isAborted() || removedJob)
+	})
 	return !abandoned && (op.verb != "job" || !j.removals)
 }
 
