@@ -89,7 +89,7 @@ func (v *View) Caller() Caller {
 
 // Overtakes reports whether the turn handles a message or a refusal while an earlier one from the same grain is
 // still waiting. Messages and refusals do not wait for each other, and without Strict, neither waits for one that keeps failing.
-// Reminders, tasks and the entries of feeds do not count.
+// Reminders, tasks, the entries of feeds and the refusals that are kept for an operator do not count.
 //
 // Audience: libraries.
 func (t *Turn) Overtakes() bool { return t.turn.Message && t.turn.Overtakes }

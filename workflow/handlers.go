@@ -159,7 +159,10 @@ func (r *turn) create(request json.RawMessage, initial state) error {
 
 // withdraw cancels the run for its parent.
 func (r *turn) withdraw(id string) error {
-	if r.Phase.Final() || (!r.isParent(id) && !r.isQueuedAs(id)) {
+	if !r.isParent(id) && !r.isQueuedAs(id) {
+		return awaitEarlier(r.t)
+	}
+	if r.Phase.Final() {
 		return nil
 	}
 	_, err := r.cancel(cmp.Or(r.Queued, r.Parent).withdrawal())
@@ -201,6 +204,9 @@ func (r *turn) wake(none) error {
 		r.eraseSome(r.nextToErase())
 	case !r.hasExpired():
 		r.wakeAfter(r.expiry().Sub(r.t.Now()))
+	case r.Resending: // after an outage, the message has only just been sent again
+		r.Resending = false
+		r.wakeAfter(time.Minute)
 	case (r.mayRetry() || r.Queued != nil) && r.Parent != nil: // the parent may yet send the job
 		method[jobCheck](r.Parent.Kind, checkMethod).Send(r.t, r.Parent.Key, jobCheck{ID: r.Parent.ID})
 		r.wakeAfter(max(r.keep, time.Hour))
@@ -236,6 +242,7 @@ func (r *turn) refused(m grains.Refused[grains.EncodedCall]) error {
 	}
 	method[json.RawMessage](m.In.Kind, m.In.Method).Send(r.t, m.To, m.In.Request, grains.After(resendDelay))
 	if r.Phase.Final() {
+		r.Resending = true
 		r.wakeAfter(max(r.keep, time.Minute)) // the deletion would cancel the message
 	}
 	return nil

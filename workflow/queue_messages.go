@@ -91,7 +91,7 @@ func (q *queueTurn) runEnded(d rawDone) (err error) {
 func (q *queueTurn) withdraw(key string) error {
 	id, ok := q.jobOfCaller(key)
 	if !ok {
-		return nil
+		return awaitEarlier(q.t)
 	}
 	if j, table := q.find(q.t, id); !j.hasBegun() || j.Run != "" || j.Interruptible {
 		q.stop(j)
@@ -107,7 +107,7 @@ func (q *queueTurn) withdraw(key string) error {
 func (q *queueTurn) abandon(key string) error {
 	id, ok := q.jobOfCaller(key)
 	if !ok {
-		return nil
+		return awaitEarlier(q.t)
 	}
 	j, table := q.find(q.t, id) // a job with a sender never becomes dead
 	switch {
@@ -166,9 +166,8 @@ func (q *queueTurn) returned(r grains.Refused[grains.EncodedCall]) error {
 	}
 	m := jobBody{Request: r.In.Request, Requester: q.t.Requester(), To: &address{Kind: r.In.Kind, Key: r.To, Method: r.In.Method}}
 	if errors.Is(r.Why, failure.Overloaded) {
-		at := q.now + resendDelay.Milliseconds()
-		q.setTimer(new(queueTimerKey), at, queueTimer{Of: timerResend, Message: &m})
-		q.noteResend(&m, at)
+		q.setTimer(new(queueTimerKey), q.now+resendDelay.Milliseconds(), queueTimer{Of: timerResend, Message: &m})
+		q.noteResend(&m)
 		return nil
 	}
 	done, err := grains.Unmarshal[rawDone](m.Request)
@@ -179,13 +178,6 @@ func (q *queueTurn) returned(r grains.Refused[grains.EncodedCall]) error {
 	q.bodies.Put(q.t, id, m)
 	q.dead.Put(q.t, id, jobState{Fault: faultOf(r.Why), Returned: true})
 	return nil
-}
-
-// noteResend records when a message that has come back is sent again; see hasResentSince.
-func (q *queueTurn) noteResend(m *jobBody, at int64) {
-	if m.To.Method == doneMethod {
-		q.s.Resent = max(q.s.Resent, at)
-	}
 }
 
 // runRefused handles a job whose run has not begun.

@@ -29,7 +29,6 @@ type queueState struct {
 	Begun    pace  `json:",omitempty"` // of the runs that have really begun; see queue_rates.go
 	Probed   int64 `json:",omitempty"` // when the latest probe ended; see awaitProbe
 	Hindered bool  `json:",omitempty"` // the result of that probe
-	Resent   int64 `json:",omitempty"` // the latest time at which a Done for a run was or will be sent again
 }
 
 type jobTable = grains.Table[string, jobState]
@@ -121,6 +120,8 @@ type jobBody struct {
 	Requester grains.Requester `json:",omitzero"`
 	To        *address         `json:",omitempty"`
 	Repeats   []string         `json:",omitempty"` // see grains.TaskTurn.Repeat
+	// Resent is set only in an entry that belongs to no job, and is the timer that removes it; see noteResend.
+	Resent queueTimerKey `json:",omitzero"`
 }
 
 // groupState is the state of a group.
@@ -167,6 +168,7 @@ const (
 	timerGroup  = "group"
 	timerRun    = "run"
 	timerResend = "resend"
+	timerResent = "resent"
 	timerExpiry = "expiry"
 )
 

@@ -163,6 +163,8 @@ func (q *queueTurn) fire(timer queueTimer, at int64) {
 		}
 	case timerResend:
 		q.post(*timer.Message)
-		q.noteResend(timer.Message, q.now)
+		q.noteResend(timer.Message)
+	case timerResent:
+		q.bodies.Delete(q.t, resentKey(timer.Name))
 	}
 }

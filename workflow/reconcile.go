@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"errors"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -137,9 +138,10 @@ func (r *turn) answerCheck(in jobCheck) error {
 	case in.Queued:
 		r.accept(in)
 	case in.Erase:
-		if r.isParent(in.ID) {
-			r.eraseForParent()
+		if !r.isParent(in.ID) {
+			return awaitEarlier(r.t)
 		}
+		r.eraseForParent()
 	case r.isParent(in.ID):
 		r.Parent.Tag = in.Tag
 		r.sendResult() // the parent may have lost it
@@ -162,7 +164,7 @@ func (r *turn) checkRefused(in jobCheck) {
 		r.Queued = nil
 		r.wakeAfter(0)
 	}
-	if r.isQueuedAs(in.ID) {
+	if r.isQueuedAs(in.ID) && !r.t.Overtakes() {
 		r.halt(faultOf(Canceled.Refuse("the queue no longer has the run's job")))
 	}
 	switch op, ok := r.awaited(in.Tag, in.ID); {
@@ -180,12 +182,7 @@ func (r *turn) checkRefused(in jobCheck) {
 // answerCheck answers the run that has added a job, or the run that has performed it.
 func (q *queueTurn) answerCheck(in jobCheck) error {
 	if in.Erase {
-		if q.workflow != "" {
-			for _, id := range q.possibleIDs(in.ID) {
-				q.sendCheck(q.workflow, id, in)
-			}
-		}
-		return nil
+		return q.forwardErasure(in)
 	}
 	if in.Tag == flushTag {
 		j, table := q.find(q.t, q.t.Caller().Key)
@@ -198,17 +195,55 @@ func (q *queueTurn) answerCheck(in jobCheck) error {
 	if _, ok := q.jobOfCaller(in.ID); ok || q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
 		return nil
 	}
-	if in.Tag != "" && (q.t.Overtakes() || q.hasResentSince(in.At)) {
+	if in.Tag != "" && (q.t.Overtakes() || q.isResending(in.ID)) {
 		return nil
 	}
 	return NotFound
 }
 
-// hasResentSince reports whether a Done for a run has been sent again since the given time of that run, or has yet to be.
-func (q *queueTurn) hasResentSince(at int64) bool {
-	const clockError = 60_000
-	next, _, ok := firstEntry(q.timers.All(q.t))
-	return q.s.Resent >= at-clockError || (ok && next.At <= q.s.Resent)
+// forwardErasure passes a request for an erasure on to the run of a job, if runs perform the jobs.
+func (q *queueTurn) forwardErasure(in jobCheck) error {
+	if q.workflow == "" {
+		return nil
+	}
+	if err := awaitEarlier(q.t); err != nil {
+		return err
+	}
+	for _, id := range q.possibleIDs(in.ID) {
+		q.sendCheck(q.workflow, id, in)
+	}
+	return nil
+}
+
+// resentMemory is how long a queue answers for a job after it has last sent the job's Done again, in milliseconds.
+const resentMemory = 10 * queueCheck
+
+func resentKey(id string) string { return id + "/resent" }
+
+// noteResend is called when a message has come back from a full inbox, and when it is sent again. If it is a Done for a
+// run, the queue remembers its ID among the bodies, because earlier releases know no other table.
+func (q *queueTurn) noteResend(m *jobBody) {
+	if m.To.Method != doneMethod {
+		return
+	}
+	done, _ := grains.Unmarshal[rawDone](m.Request) // the queue has encoded it
+	note, _ := q.bodies.Get(q.t, resentKey(done.ID))
+	q.setTimer(&note.Resent, q.now+resentMemory, queueTimer{Of: timerResent, Name: done.ID})
+	q.bodies.Put(q.t, resentKey(done.ID), note)
+}
+
+// isResending reports whether the Done of a run's job may not have arrived yet.
+func (q *queueTurn) isResending(id string) bool {
+	note, ok := q.bodies.Get(q.t, resentKey(id))
+	return ok && q.timers.Has(q.t, note.Resent) // an earlier release removes only the timer
+}
+
+// awaitEarlier fails a message that stops or erases an unknown job, if it may have overtaken that job. It is then retried.
+func awaitEarlier(t *grains.Turn) error {
+	if t.Overtakes() && !t.Strict() {
+		return errors.New("an earlier message from the same sender keeps failing; fix or drop that one first")
+	}
+	return nil
 }
 
 // watchRun sets the timer for the next job check about the run of a job. The caller stores the job.

@@ -23,6 +23,27 @@ func briefErrands() *grains.Kind {
 	return errand.Kind(func(_ *workflow.Run, request string) (string, error) { return request, nil }, workflow.Keep(time.Second))
 }
 
+// wrongErrands returns a workflow that cannot read the requests for errands.
+func wrongErrands() *grains.Kind {
+	return workflow.New[int, string]("Errand").Kind(func(*workflow.Run, int) (string, error) { return "", nil })
+}
+
+// deployClog deploys the kinds. A call of peerSend then fills the inbox of the given grain.
+func (n *realNode) deployClog(kind grains.Name, key string, kinds ...*grains.Kind) (unclog func()) {
+	kinds = append(kinds, grains.New("Peer", grains.OnWrite(peerSend, func(_ *int, t *grains.Turn, unreadable int) (none, error) {
+		grains.Write[int, none](kind, "workflow_done").Send(t, key, unreadable)
+		return none{}, nil
+	})))
+	n.Env.Mail.Backlog = 1
+	n.Config.Strict = true // keeps the full inbox in memory
+	n.Deploy(kinds...)
+	return func() {
+		n.Env.Mail.Backlog = 0
+		n.Deploy(kinds...)
+		n.Settle()
+	}
+}
+
 func TestDelayedResultDoesNotBlockItsRun(t *testing.T) {
 	t.Parallel()
 	for request, result := range []string{"of a parent", "of a run's job"} {
@@ -79,9 +100,6 @@ func TestCanceledRunUndoesAJobWhoseResultIsDelayed(t *testing.T) {
 func TestUnreadableJobIsNotLost(t *testing.T) {
 	t.Parallel()
 	ofRuns := func() *grains.Kind { return chores.KindFor(workflow.Limits{}, errand) }
-	wrongErrands := func() *grains.Kind {
-		return workflow.New[int, string]("Errand").Kind(func(*workflow.Run, int) (string, error) { return "", nil })
-	}
 	for name, c := range map[string]struct {
 		request int
 		kinds   []*grains.Kind
@@ -109,14 +127,7 @@ func TestUnreadableJobIsNotLost(t *testing.T) {
 func TestResultThatFindsAFullInboxIsNotLost(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
-		clog := grains.New("Peer", grains.OnWrite(peerSend, func(_ *int, t *grains.Turn, unreadable int) (none, error) {
-			grains.Write[int, none]("Order", "workflow_done").Send(t, "o", unreadable)
-			return none{}, nil
-		}))
-		kinds := []*grains.Kind{clog, delegating(), forWorkers(workflow.Limits{})}
-		n.Env.Mail.Backlog = 1
-		n.Config.Strict = true // keeps the full inbox in memory
-		n.Deploy(kinds...)
+		unclog := n.deployClog("Order", "o", delegating(), forWorkers(workflow.Limits{}))
 		do(t, n, order.Start, "o", 1)
 
 		// The queue answers the first check before the result has come back, and the second one afterwards.
@@ -133,9 +144,82 @@ func TestResultThatFindsAFullInboxIsNotLost(t *testing.T) {
 			wantRun(t, n, workflow.Running, "")
 		}
 
-		n.Env.Mail.Backlog = 0
-		n.Deploy(kinds...)
-		n.Settle()
+		unclog()
 		wantRun(t, n, workflow.Succeeded, "well")
+		n.Advance(12 * time.Minute)
+		if info, err := chores.Describe.Call(t.Context(), n, "main", none{}); info.Exists || err != nil {
+			t.Errorf("the empty queue is %+v, %v", info, err)
+		}
 	})
+}
+
+func TestFullInboxHidesNoLossOfAnotherRun(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.deployClog("Order", "other", delegating(), forWorkers(workflow.Limits{}))
+		do(t, n, order.Start, "o", 1)
+		n.purge("Chores", "main")
+		do(t, n, order.Start, "other", 1)
+		do(t, n, peerSend, "p", 1)
+		n.Settle()
+		n.finishChore("well")
+		n.Advance(time.Minute)
+		wantRun(t, n, workflow.Blocked, "the outcome is unknown")
+	})
+}
+
+func TestRunStaysUntilItsResultHasFoundRoom(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		rest := func(w *workflow.Run, _ string) (string, error) { return "", w.Sleep("rest", 5*time.Second) }
+		unclog := n.deployClog("Chores", "main", errand.Kind(rest, workflow.Keep(time.Second)), chores.KindFor(workflow.Limits{}, errand))
+		do(t, n, chores.Add, "main", textJob{})
+		do(t, n, peerSend, "p", 1)
+		n.Advance(10 * time.Second)
+		n.must(n.PauseGrains(t.Context()))
+		n.Advance(2 * time.Minute)
+		n.must(n.ResumeGrains(t.Context()))
+		n.Advance(5 * time.Minute)
+		unclog()
+		n.wantJobs(workflow.Stats{})
+	})
+}
+
+func TestQueuedRunKeepsItsSignalsWhileItsJobIsDelayed(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(errands(doChore), chores.KindFor(workflow.Limits{}, errand))
+		do(t, n, chores.Add, "main", textJob{ID: "j", At: time.Now().Add(time.Hour)})
+		n.Settle()
+		do(t, n, errandEnds.WriteMethod, "j", "well")
+		n.blockFor(time.Second, "Errand", "workflow_begin", func() {
+			do(t, n, chores.Add, "main", textJob{ID: "j", IfTaken: workflow.Replace})
+			n.Settle()
+			do(t, n, errand.Retry, "j", none{})
+		})
+		n.Advance(time.Minute)
+		if s := status(t, n, errand, "j"); s.Result != "well" {
+			t.Errorf("the run is %+v", s)
+		}
+	})
+}
+
+func TestErasureWaitsForAnUnreadableJob(t *testing.T) {
+	t.Parallel()
+	for request, wrong := range []*grains.Kind{wrongErrands(), workflow.NewQueue[int, string]("Chores").Kind(workflow.Limits{}, nil)} {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			n.Env.Mail.FirstRetry = 10 * time.Millisecond
+			n.Deploy(delegating(), wrong)
+			do(t, n, order.Start, "o", request)
+			n.Advance(30 * time.Second)
+			do(t, n, order.Erase, "o", none{})
+			n.Settle()
+			n.Deploy(delegating(), errands(doChore), forWorkers(workflow.Limits{}))
+			n.Advance(10 * time.Minute)
+			n.wantJobs(workflow.Stats{})
+			if s := status(t, n, errand, "child"); s.Phase != "" {
+				t.Errorf("the child is %+v", s)
+			}
+		})
+	}
 }

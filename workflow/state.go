@@ -57,6 +57,8 @@ type state struct {
 	// that has been told.
 	Erasing bool   `json:"erasing,omitempty"`
 	Erased  string `json:"erased,omitempty"`
+	// Resending is true if a message of the ended run has come back since its deletion was last put off.
+	Resending bool `json:"resending,omitempty"`
 
 	Lingering  string          `json:"lingering,omitempty"` // see Status
 	Cancel     *Fault          `json:"cancel,omitempty"`    // is set by the method Cancel, or at the deadline
