@@ -233,7 +233,8 @@ func (w *world) checkFleet(l *load) bool {
 		ctx, cancel := context.WithTimeout(context.Background(), plannedBound)
 		err := write(ctx)
 		if err == nil && last {
-			err = w.worksWithout(ctx, members[0], leaving)
+			// Each replica updates its list of voters at its own tick, so a node that leaves can be the first to know.
+			err = poll(250*time.Millisecond, 50*time.Millisecond, func(ctx context.Context) error { return w.worksWithout(ctx, members[0], leaving) })
 		}
 		cancel()
 		if err != nil {
