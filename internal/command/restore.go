@@ -165,7 +165,11 @@ func followProgress(a *app, line *progress) func(reached time.Time, lag time.Dur
 		}
 		reported = time.Now()
 		line.clear()
-		fmt.Fprintf(a.stderr, "follow log: at %s, lag %v\n", moment.Format(reached), lag.Round(100*time.Millisecond))
+		fmt.Fprintf(a.stderr, "follow log: at %s, lag %v", moment.Format(reached), lag.Round(100*time.Millisecond))
+		if age := time.Since(reached); lag == 0 && age >= caughtUp {
+			fmt.Fprintf(a.stderr, "; the log has no commit from the last %v, so the cluster is idle or its continuous backup has stopped", age.Round(time.Second))
+		}
+		fmt.Fprintln(a.stderr)
 		if announces {
 			announced = true
 			fmt.Fprintln(a.stderr, "The copy has caught up. To finish it, run quern cluster read-only on.")

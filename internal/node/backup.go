@@ -47,8 +47,9 @@ type RestoreOptions struct {
 	// time, or to the time of the backup if it is given one specific backup.
 	At time.Time
 	// Follow, if not nil, makes a restore to one PostgreSQL server keep applying the continuous backup of a running
-	// store, until that store is read-only. No node can open the copy before then. Follow is called repeatedly with the
-	// time of the latest commit that has been read, and with its age, which is 0 if the log has no later one.
+	// store, until that store is read-only. The store must still be writable when the restore begins. No node can open
+	// the copy before the end. Follow is called repeatedly with the time of the latest commit that has been read, and
+	// with its age, which is 0 if the log has no later one.
 	Follow func(reached time.Time, lag time.Duration)
 }
 

@@ -34,6 +34,18 @@ func (o RestoreOptions) checkFollow(servers int) error {
 	}
 }
 
+// checkWritable refuses to follow a log that already ends in a read-only state. Nothing would tell that state from
+// an earlier one, after which the continuous backup has stopped and the original has accepted more writes.
+func checkWritable(ctx context.Context, restored storage.Store) error {
+	since, err := stored.ReadOnlySince(ctx, restored)
+	if err != nil || since.IsZero() {
+		return err
+	}
+	return fmt.Errorf("%w: the log ends with a store that is read-only since %s, so it may lack later writes: "+
+		"run quern backup and restore that without --follow, or make the cluster writable with --backup-continuous and begin again",
+		ErrConfig, moment.Format(since))
+}
+
 // follow copies a running store from its continuous backup; see node.RestoreOptions.Follow.
 func (r *restorer) follow(ctx context.Context, from string, to *postgres.Restorer) (Info, error) {
 	b, err := r.fromBackups(ctx, from)
@@ -73,11 +85,7 @@ func (f *follower) run(ctx context.Context) error {
 	if err := replayer.Claim(ctx); err != nil {
 		return err
 	}
-	atStart, err := stored.ReadOnlySince(ctx, f.store)
-	if err != nil {
-		return err
-	}
-	since, noticed := atStart, time.Now()
+	var since, noticed time.Time
 	for {
 		listed := time.Now()
 		atEnd, err := f.catchUp(ctx, replayer)
@@ -92,17 +100,12 @@ func (f *follower) run(ctx context.Context) error {
 			since, noticed = latest, time.Now()
 		}
 		if !since.IsZero() && listed.Sub(noticed) >= usualLag {
-			break
+			return nil
 		}
 		if !wake.After(followPoll, ctx.Done()) {
 			return ctx.Err()
 		}
 	}
-	if since.Equal(atStart) {
-		f.history.Warnings = append(f.history.Warnings, fmt.Sprintf("the original became read-only at %s, before this restore began; "+
-			"if it has accepted writes since, its continuous backup has stopped, and the copy lacks them", moment.Format(since)))
-	}
-	return nil
 }
 
 // catchUp applies what has been shipped since its last call; see segments.Tail.Read.

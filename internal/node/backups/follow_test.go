@@ -3,6 +3,7 @@ package backups
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,12 +34,10 @@ func TestFollowerEndsOnlyIfTheOriginalStaysReadOnly(t *testing.T) {
 		readOnly []uint32 // how many of two shards the log shows as read-only in each second, and then for good
 		gapUntil time.Duration
 		want     time.Duration
-		warnings int
 	}{
 		"one shard after the other": {readOnly: []uint32{0, 1, 1, 1, 1, 2}, want: 7 * time.Second},
 		"a short earlier period":    {readOnly: []uint32{0, 2, 0, 0, 2}, want: 6 * time.Second},
 		"before a gap":              {readOnly: []uint32{0, 2}, gapUntil: 8 * time.Second, want: 10*time.Second - followPoll},
-		"from the start":            {readOnly: []uint32{2}, want: 2 * time.Second, warnings: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -51,13 +50,25 @@ func TestFollowerEndsOnlyIfTheOriginalStaysReadOnly(t *testing.T) {
 				}
 				setReadOnly(t, f.store, c.readOnly[0])
 				err := f.run(t.Context())
-				if took := time.Since(began); err != nil || took != c.want || len(f.history.Warnings) != c.warnings {
-					t.Errorf("ended after %v with %v and the warnings %q", took, err, f.history.Warnings)
+				if took := time.Since(began); err != nil || took != c.want {
+					t.Errorf("ended after %v with %v", took, err)
 				}
 				if v := f.store.Commit(t.Context(), []storage.Batch{{Shard: 1, Epoch: 1}}); v[0].Status != storage.Fenced {
 					t.Error("the follower has not claimed the shards, so a server could lose its commits unnoticed")
 				}
 			})
 		})
+	}
+}
+
+func TestFollowRefusesALogThatEndsReadOnly(t *testing.T) {
+	t.Parallel()
+	r := restorer{RestoreOptions: RestoreOptions{Follow: func(time.Time, time.Duration) {}}}
+	for readOnly, want := range []error{nil, nil, ErrConfig} {
+		store := memory.NewIn([16]byte{1}, 2)
+		setReadOnly(t, store, uint32(readOnly))
+		if err := r.prepare(t.Context(), store); !errors.Is(err, want) {
+			t.Errorf("with %d of 2 shards read-only: got %v, want %v", readOnly, err, want)
+		}
 	}
 }

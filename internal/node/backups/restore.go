@@ -221,7 +221,7 @@ func (r *restorer) prepare(ctx context.Context, s storage.Store) error {
 		return err
 	}
 	if r.Follow != nil { // the copy is revived at its end
-		return nil
+		return checkWritable(ctx, s)
 	}
 	if err := revive(ctx, s); err != nil {
 		return err
