@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/telemetry"
 	"github.com/quern-io/quern/actors/internal/timers"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -68,7 +69,9 @@ type Ticket struct {
 	shard *shard
 	given atomic.Bool
 	// final is set if no client will retry the operation's number.
-	final  atomic.Bool
+	final atomic.Bool
+	// away is set if the operation's caller may come back; see Suspend.
+	away   atomic.Bool
 	parked *call // only the shard's turn may touch this field
 }
 
@@ -87,6 +90,17 @@ func (t *Ticket) Cancel(final bool) {
 		t.shard.box.post(func() { t.shard.waits.giveUp(t) })
 	}
 }
+
+// Suspend is like Cancel, but if final is false, a [kind.Suspender] keeps the operation's place for a retry.
+func (t *Ticket) Suspend(final bool) {
+	if t != nil && !final {
+		t.away.Store(true)
+	}
+	t.Cancel(final)
+}
+
+// suspended reports whether a canceled operation keeps its place. The ticket may be nil.
+func (t *Ticket) suspended() bool { return t != nil && t.away.Load() && !t.final.Load() }
 
 // giveUp ends a parked call that was canceled. A call that is not parked checks its
 // ticket at its next turn.
@@ -290,7 +304,7 @@ func (wt *waits) abandonWait(c *call) {
 	}
 }
 
-// cancel runs the turn that removes whatever a call has added to the state.
+// cancel runs the turn that removes whatever a call has added to the state, or suspends it.
 func (wt *waits) cancel(g *grain, c *call) {
 	s := wt.shard
 	canceler, ok := g.state.(Canceler)
@@ -314,7 +328,11 @@ func (wt *waits) cancel(g *grain, c *call) {
 		}
 	}()
 	s.turnArg.Enter(g.key)
-	changed := canceler.Cancel(&s.turnArg, c.command)
+	end := canceler.Cancel
+	if suspender, ok := canceler.(kind.Suspender); ok && c.ticket.suspended() {
+		end = suspender.Suspend
+	}
+	changed := end(&s.turnArg, c.command)
 	returned = true
 	s.effects.apply(s, g, changed, before)
 }

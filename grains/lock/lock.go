@@ -61,9 +61,11 @@ const (
 // the owner about the grant.
 //
 // A canceled call leaves the queue immediately. If the call's entry was granted in the meantime,
-// the grant is revoked. The lock cannot detect that a reply was lost on its way to the owner, so a
-// held entry stays until its owner releases the lock by owner name or the lease expires. The owner
-// can also repeat the Acquire to learn the token.
+// the grant is revoked. The entry of a suspended call is marked as away instead, as after a reload.
+//
+// The lock cannot detect that a reply was lost on its way to the owner, so a held entry stays until
+// its owner releases the lock by owner name or the lease expires. The owner can also repeat the
+// Acquire to learn the token.
 //
 // # Reloads
 //
@@ -394,4 +396,19 @@ func (l *lock) Cancel(t *kind.Turn, command proto.Message) (changed bool) {
 		changed = true
 	}
 	return l.arm(t.Now()) || changed
+}
+
+// Suspend implements kind.Suspender.
+func (l *lock) Suspend(t *kind.Turn, command proto.Message) (changed bool) {
+	q, ok := command.(*quernv1.LockServiceAcquireRequest)
+	if !ok {
+		return false
+	}
+	l.start(t.Now())
+	if e := l.find(q.GetOwner()); e != nil && e.state != held {
+		l.touch(e)
+		e.away = true
+		l.setDue(e, min(e.due, t.Now()+min(e.ttl, gracePeriod)))
+	}
+	return l.arm(t.Now())
 }

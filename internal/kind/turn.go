@@ -263,6 +263,14 @@ type Canceler interface {
 	Cancel(t *Turn, command proto.Message) (changed bool)
 }
 
+// Suspender is a Canceler whose commands can keep their places while their callers are away.
+type Suspender interface {
+	Canceler
+	// Suspend is called instead of Cancel if the caller may repeat the command. The state must remove the command's
+	// effects by itself if that does not happen soon.
+	Suspend(t *Turn, command proto.Message) (changed bool)
+}
+
 // TestTurn describes a turn for testing a kind without a runtime.
 type TestTurn struct {
 	Key string

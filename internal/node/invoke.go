@@ -244,7 +244,12 @@ func (n *Node) SubmitWait(op *handles.Operation, deadline time.Time, done op.Com
 		return n.runtime.SubmitPoll(shard, op.Info, in, out, done)
 	}
 	of := operation(op)
-	return n.runtime.Submit(shard, &of, deadline, done).Cancel
+	forwarded := op.Passage != nil && op.Passage.Hops > 0 // op may be recycled before Submit returns
+	ticket := n.runtime.Submit(shard, &of, deadline, done)
+	if forwarded { // the caller outlives the forwarding node, and then retries through another one
+		return ticket.Suspend
+	}
+	return ticket.Cancel
 }
 
 // SubmitCommands implements op.CommandSubmitter.

@@ -927,7 +927,7 @@ type GrainServiceStreamRequest struct {
 	// of being held.
 	Node string `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
 	// Like `cancels`, except that the clients may retry these operations with the same sequence
-	// numbers, so their positions in lock queues are kept for a while.
+	// numbers. Forwarded operations keep their positions in lock queues for a while.
 	Leaves []uint64 `protobuf:"varint,8,rep,packed,name=leaves,proto3" json:"leaves,omitempty"`
 	// Allowed only if the node's hello has `columns` set.
 	Columns []*StreamColumn `protobuf:"bytes,9,rep,name=columns,proto3" json:"columns,omitempty"`
