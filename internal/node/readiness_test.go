@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/storage/replicated"
 )
 
 const allAddrs = "10.0.0.1:7411,10.0.0.2:7411,10.0.0.3:7411"
@@ -173,6 +174,28 @@ func TestOnlyTheNodeThatIsCutOffSaysSo(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestSplitVoteCutsNobodyOff isolates each node in turn. Some of the elections are split, and take up to three seconds.
+func TestSplitVoteCutsNobodyOff(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		for turn := range 60 {
+			lost := turn % len(all)
+			heal := w.isolate(all[lost], lost+1)
+			for range 16 {
+				w.pass(200 * time.Millisecond)
+				for i, p := range all {
+					if err := p.CutOff(); errors.Is(err, replicated.ErrNoMajority) && i != lost {
+						w.Fatalf("turn %d: n%d is cut off: %v", turn, i+1, err)
+					}
+				}
+			}
+			heal()
+			w.pass(2 * time.Second)
+		}
+	})
 }
 
 func TestClientStaysWhileNoNodeIsReady(t *testing.T) {
