@@ -91,7 +91,7 @@ func (q *queueTurn) runEnded(d rawDone) (err error) {
 func (q *queueTurn) withdraw(key string) error {
 	id, ok := q.jobOfCaller(key)
 	if !ok {
-		return awaitEarlier(q.t)
+		return nil // if the job has been overtaken, the run repeats this message with its next check
 	}
 	if j, table := q.find(q.t, id); !j.hasBegun() || j.Run != "" || j.Interruptible {
 		q.stop(j)

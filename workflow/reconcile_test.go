@@ -1,11 +1,14 @@
 package workflow_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -222,4 +225,26 @@ func TestErasureWaitsForAnUnreadableJob(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestCanceledRunAddsNoStuckMessages(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Env.Mail.FirstRetry = 10 * time.Millisecond
+		n.Deploy(delegating(), workflow.NewQueue[int, string]("Chores").Kind(workflow.Limits{}, nil))
+		do(t, n, order.Start, "o", 1)
+		do(t, n, order.Cancel, "o", "")
+		n.Advance(10 * time.Minute)
+		q := &quernv1.GrainCommand{Kind: "Chores", Key: "main", Method: handles.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
+		var reply quernv1.GrainReply
+		n.must(n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: "main", Request: q, Reply: &reply}))
+		if count := strings.Count(string(reply.GetReply()), "Chores/workflow_withdraw"); count != 0 {
+			t.Errorf("%d withdrawals wait at the queue", count)
+		}
+
+		n.Deploy(delegating(), forWorkers(workflow.Limits{}))
+		n.Advance(30 * time.Minute)
+		wantRun(t, n, workflow.Stopped, "")
+		n.wantJobs(workflow.Stats{})
+	})
 }
