@@ -43,7 +43,7 @@ var parts = []struct {
 
 var headline = figures.Headline{
 	Table: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", "transfers, Go client", tpccLoad, ycsbA, ycsbC, ycsbE, ycsbTaggedE},
-	Chart: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", ycsbA},
+	Chart: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", "transfers, Go client", ycsbA},
 }
 
 // TestFigures measures the parts that bench/results lacks for the commit, and then publishes all parts. Without a
