@@ -172,7 +172,7 @@ func (r *callReply) UnmarshalVT(b []byte) error {
 }
 
 // Reset clears the reply. A reply that was passed as a value was never decoded and has no unknown
-// fields, so Reset skips GrainReply.Reset, which would add about 10% to the time of a turn.
+// fields, so Reset skips GrainReply.Reset, which would add noticeably to the time of a turn.
 func (r *callReply) Reset() {
 	if !r.handed {
 		r.GrainReply.Reset()

@@ -11,7 +11,7 @@ import "sync/atomic"
 // compare-and-swap on Outside.ended decides which method wins.
 type Outside struct {
 	// begun is the number of the latest call. Begin writes this field without a memory barrier,
-	// because a barrier would add about 10% to the time of a small turn. Omitting the barrier is
+	// because a barrier would add noticeably to the time of a small turn. Omitting the barrier is
 	// safe because the watchdog acts only seconds after it has read the field. By then, everything
 	// that the shard wrote before the call is visible.
 	begun uint64

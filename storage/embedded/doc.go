@@ -133,7 +133,7 @@
 //     as a tail, plus one increment of GrowBytes. A recovery adds one more file, and
 //     Options.KeepLog adds the kept ones.
 //   - A recovery reads at most two journal files and writes at most one record for each distinct
-//     key in those files. With the defaults, a recovery takes about a second on a 200 MB/s disk.
+//     key in those files.
 //   - An encoded batch is limited to MaxBatchBytes and a frame to MaxFrameBytes. Larger
 //     commits are split into several frames.
 //   - Pebble uses a block cache of CacheBytes, at most 1,000 open files, and memtables of up to

@@ -31,7 +31,8 @@ type right struct {
 	all       bool // the field key is a prefix, and the right covers all keys with that prefix
 }
 
-// String returns the right as a line of the access file, with quotes if YAML requires them.
+// String returns the right as a line of the access file, with quotes if YAML requires them. The console
+// recognizes a denied read by that syntax.
 func (r right) String() string {
 	switch r.verb {
 	case operate:

@@ -7,8 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// SinceBoot returns CLOCK_BOOTTIME, the time since the machine started. It makes a system call,
-// which takes about 0.2 µs.
+// SinceBoot returns CLOCK_BOOTTIME, the time since the machine started. It makes a system call.
 func SinceBoot() time.Duration {
 	var ts unix.Timespec
 	// The call never blocks, so the scheduler need not know about it. It fails only on kernels older

@@ -205,6 +205,7 @@ func Caused(failed string) bool {
 	return denied && strings.HasPrefix(rest, ": "+blockedText)
 }
 
+// readOnlyText must not change, because the nodes of other releases look for it; see Quoted.
 const readOnlyText = "an operator has made the cluster read-only"
 
 // Quoted reports whether a text quotes the error of a block or of read-only mode, with its reason. Nothing else is
