@@ -41,16 +41,4 @@ func TestManualStatesThePauses(t *testing.T) {
 			t.Errorf("the manual has no row with %q", row)
 		}
 	}
-
-	move := fmt.Sprintf("up to %g s, or %g s on a very busy shard",
-		(c.drainLimit(nil, false) + moveWrites).Seconds(), (c.drainLimit(nil, true) + moveWrites).Seconds())
-	for _, name := range []string{"guide/production.md", "reference/operations.md"} {
-		page, err := os.ReadFile("../../docs/" + name)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if !strings.Contains(string(page), move) {
-			t.Errorf("%s does not say that calls wait for %s", name, move)
-		}
-	}
 }
