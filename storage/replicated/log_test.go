@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -44,15 +45,16 @@ type logRig struct {
 	// The state database is durable up to the first of these indexes. Entries up to the second are
 	// never replaced.
 	flushed, committed uint64
-	fail               func(op, path string) error
+	// fail is also used by the journal's timer.
+	fail atomic.Pointer[func(op, path string) error]
 }
 
 var smallLog = logOptions{fileBytes: 3000, growBytes: 500, keepBytes: 6000, recentBytes: 1000}
 
 func (r *logRig) directory(disk *vfs.MemFS, hooks *journal.Hooks) *journal.Directory {
 	fs := faultfs.Wrap(disk, func(op, path string) error {
-		if r.fail != nil {
-			return r.fail(op, path)
+		if fail := r.fail.Load(); fail != nil {
+			return (*fail)(op, path)
 		}
 		return nil
 	})
@@ -116,7 +118,7 @@ func (r *logRig) step() error {
 		if err == nil {
 			break
 		}
-		if r.fail == nil || r.rng.IntN(3) == 0 {
+		if r.fail.Load() == nil || r.rng.IntN(3) == 0 {
 			return err // simulates a process that gives up and exits
 		}
 	}
@@ -177,17 +179,17 @@ func logRun(seed uint64, faults bool, hooks *journal.Hooks) error {
 	}
 	for range 4 {
 		if faults {
-			r.fail = faults1in(30, r.rng)
+			r.fail.Store(new(faults1in(30, rand.New(rand.NewPCG(seed, r.rng.Uint64())))))
 		}
 		for range r.rng.IntN(100) {
 			if err := r.step(); err != nil {
-				if r.fail == nil {
+				if r.fail.Load() == nil {
 					return err
 				}
 				break
 			}
 		}
-		r.fail = nil
+		r.fail.Store(nil)
 		r.log.fail()
 		r.disk = r.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: r.rng.IntN(3) * 50, RNG: r.rng})
 		if r.log, err = openLog(r.directory(r.disk, hooks), smallLog, slog.New(slog.DiscardHandler), r.flushed); err != nil {
@@ -206,7 +208,7 @@ func logRun(seed uint64, faults bool, hooks *journal.Hooks) error {
 	return nil
 }
 
-// faults1in fails one in n operations at random.
+// faults1in fails one in n operations at random. Nothing else may use rng, because any goroutine may draw from it.
 func faults1in(n int, rng *rand.Rand) func(op, path string) error {
 	var mu sync.Mutex
 	return func(_, _ string) error {

@@ -110,7 +110,7 @@ func TestPowerCutIsNoLoss(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		var syncErr error
-		r.before = func(op, path string) error {
+		r.intercept(func(op, path string) error {
 			for range 10 {
 				if err := replay(r.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: rng})); err != nil {
 					t.Errorf("before %s %s: %v", op, path, err)
@@ -120,7 +120,7 @@ func TestPowerCutIsNoLoss(t *testing.T) {
 				return syncErr
 			}
 			return nil
-		}
+		})
 		for range 3 {
 			r.commit(9)
 			r.check(r.journal.Rotate(make([]byte, frameSize)))
@@ -160,13 +160,13 @@ func TestEndCostsCommitsLittle(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
 		ops := map[string]int{}
-		r.before = func(op, path string) error {
+		r.intercept(func(op, path string) error {
 			ops[op]++
 			if op == "write" && strings.HasSuffix(path, journal.EndFile) {
 				return faultfs.ErrShort // must not fail the commit
 			}
 			return nil
-		}
+		})
 		r.commit(80)
 		bubble.Pass(time.Hour)
 		if ops["sync"] != 80 || ops["write"] != 90 {

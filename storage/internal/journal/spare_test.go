@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -16,20 +17,23 @@ import (
 type rig struct {
 	*testing.T
 	disk      *vfs.MemFS
-	before    func(op, path string) error // may be nil; see faultfs.Wrap
+	before    atomic.Pointer[func(op, path string) error] // see intercept
 	directory *journal.Directory
 	journal   *journal.Journal
 }
+
+// intercept sets the function for faultfs.Wrap, which the journal's timer may call at any time.
+func (r *rig) intercept(before func(op, path string) error) { r.before.Store(&before) }
 
 // newRig returns a journal whose only file has the number 1.
 func newRig(t *testing.T) *rig {
 	t.Helper()
 	r := &rig{T: t, disk: vfs.NewCrashableMem()}
 	r.directory = &journal.Directory{Dir: "/", FS: faultfs.Wrap(r.disk, func(op, path string) error {
-		if r.before == nil {
-			return nil
+		if before := r.before.Load(); before != nil {
+			return (*before)(op, path)
 		}
-		return r.before(op, path)
+		return nil
 	})}
 	r.begin(1)
 	t.Cleanup(func() { r.check(r.journal.Close()) })
@@ -88,11 +92,11 @@ func TestFileWithFailedSyncIsNotReused(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			r := newRig(t)
-			r.before = func(string, string) error { return faultfs.ErrLost }
+			r.intercept(func(string, string) error { return faultfs.ErrLost })
 			if err := r.journal.Sync(); err == nil {
 				t.Fatal("the sync did not fail")
 			}
-			r.before = nil
+			r.before.Store(nil)
 			r.check(r.journal.Close())
 			if reopen {
 				r.directory = &journal.Directory{Dir: "/", FS: r.directory.FS}
@@ -117,7 +121,7 @@ func TestDropWhileSpareIsTaken(t *testing.T) {
 	r.directory.Drop(2)
 	dropped := false
 	var got []uint64
-	r.before = func(op, path string) error {
+	r.intercept(func(op, path string) error {
 		switch {
 		case op == "rename" && strings.HasSuffix(path, "next.tmp"):
 			r.directory.Drop(3)
@@ -128,7 +132,7 @@ func TestDropWhileSpareIsTaken(t *testing.T) {
 			return errors.New("input/output error")
 		}
 		return nil
-	}
+	})
 	r.check(r.journal.Rotate())
 	if want := []uint64{2, 3}; !dropped || !slices.Equal(got, want) {
 		t.Errorf("the files are %v, want %v; the spare file was taken: %t", got, want, dropped)
