@@ -191,9 +191,17 @@ func logRun(seed uint64, faults bool, hooks *journal.Hooks) error {
 		}
 		r.fail.Store(nil)
 		r.log.fail()
+		kept := r.log.firstIndex()
 		r.disk = r.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: r.rng.IntN(3) * 50, RNG: r.rng})
 		if r.log, err = openLog(r.directory(r.disk, hooks), smallLog, slog.New(slog.DiscardHandler), r.flushed); err != nil {
 			return fmt.Errorf("open: %w", err)
+		}
+		// A power cut can bring back only some of the dropped files. The scrub, not the start, drops those again.
+		if err := r.log.check(r.disk, func(f logFile) bool { return f.skipped }); err != nil {
+			return fmt.Errorf("check: %w", err)
+		}
+		if first := r.log.firstIndex(); first > kept {
+			return fmt.Errorf("the log starts with entry %d, but had kept entry %d", first, kept)
 		}
 		if err := r.compare(r.log); err != nil {
 			return err

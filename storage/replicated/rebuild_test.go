@@ -197,7 +197,7 @@ func (g *rebuild) finish(each func()) {
 func (g *rebuild) wantShortLogs() {
 	g.Helper()
 	for i := range laggard {
-		if size := g.log(i).bytes(); size > 3*rebuildKeep {
+		if size := g.log(i).bytes(); size > 4*rebuildKeep { // two files, each of which has grown once
 			g.Errorf("replica %d still has %d bytes of log", i, size)
 		}
 	}
