@@ -319,6 +319,8 @@ type observed struct {
 	// The number of a side (a node's machine) whose clients could not reach a working node, or 0
 	// if there is none.
 	apart int
+	// The nodes that have left for good. A client that was given only one of them need not find the cluster again.
+	left []int
 	// The number of a node that must serve again, or 0 if there is none. The next two fields give
 	// the node's deadline, as a start time and a duration.
 	back   int
@@ -363,7 +365,10 @@ func (w *testCluster) run(t *testing.T, e event) {
 	hold(t, around)
 	ops := w.load.end()
 	v := w.witness.Judge(ops, w.read())
-	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool { return int(op.Side) != o.apart })
+	pause := clusterproc.LongestPause(ops, o.from, func(op *clusterproc.Op) bool {
+		stranded := op.Only && slices.Contains(o.left, int(op.Side))
+		return int(op.Side) != o.apart && !stranded
+	})
 	bound := e.bound + o.longer
 	if o.healing > 0 {
 		// An operation that was due shortly before the fault was healed may get its reply only

@@ -132,7 +132,8 @@ func TestMachinesLeave(t *testing.T) {
 			w := newFleet(t, test.nodes, test.onLeader)
 			w.all([]event{{"SIGTERM of all but three nodes", planned, func(w *testCluster, o *observed) {
 				o.longer = handedOver - planned
-				w.stopTogether(w.awaitVoters()[:w.nodes-3]...)
+				o.left = w.awaitVoters()[:w.nodes-3]
+				w.stopTogether(o.left...)
 			}}})
 		})
 	}
