@@ -174,11 +174,14 @@ func (a *attempt) queryWindow(op *handles.Operation, stored string) error {
 		window, err := a.qs.cfg.NewWindow(a.ctx, op.Request)
 		return &source{kind: stored, window: window}, err
 	})
-	if err != nil {
+	crowded := errors.Is(err, errNoRoom)
+	switch {
+	case err != nil && !crowded:
 		return err
-	}
-	if !a.first { // the window is for the next run
+	case !a.first: // any window is for the next run
 		return a.qs.cfg.Invoker.Invoke(a.moment.Join(a.life), op)
+	case crowded:
+		return a.moment.Restart()
 	}
 	found := a.resultOf(s)
 	if found.err == nil {
@@ -192,9 +195,10 @@ func (a *attempt) readGrain(ctx context.Context, op *handles.Operation, stored s
 	s, err := a.use(sourceID{grain: string(record.AppendStateKey(nil, stored, op.Key))}, func() (*source, error) {
 		return &source{kind: stored, shard: keyspace.Shard(op.Key, uint32(len(a.qs.hub.tables)))}, nil
 	})
-	if err != nil {
+	if err == nil {
+		a.saw(s, s.version.Load())
+	} else if !errors.Is(err, errNoRoom) {
 		return err
 	}
-	a.saw(s, s.version.Load())
 	return a.qs.cfg.Invoker.Invoke(ctx, op)
 }

@@ -51,6 +51,9 @@
 //  4. A further window is read together with the others. If that changes a result which the handler has, the handler runs
 //     again, and then queries one snapshot without windows, as it does for a call.
 //
+// If the sources have no room, the run of a watch that already has a reply reads as in step 4, and releases its sources.
+// It is then repeated once a second, until they have room again.
+//
 // The reads of query methods wait in one queue, which has a budget, as a topic does.
 //
 // # Concurrency

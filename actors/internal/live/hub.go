@@ -104,6 +104,7 @@ func (h *Hub) Wait() {
 	h.replying.Wait()
 	if h.queries != nil {
 		h.queries.goroutines.Wait()
+		h.queries.crowdedRuns.Flush()
 	}
 }
 

@@ -82,8 +82,8 @@ type query struct {
 	// topic's next change, but stay in that list until refresh moves them.
 	version        uint64
 	current, stale link[Poll]
-	// joined is set if a poll without a reply has been added since the latest read began.
-	joined bool
+	// joined and resumed are set if a poll without a reply, or with one, has been added since the latest read began.
+	joined, resumed bool
 }
 
 // Poll is a poll that has been submitted.
@@ -294,6 +294,7 @@ func (q *query) add(p *Poll) {
 	q.refresh()
 	p.query = q
 	q.joined = q.joined || len(p.digest) == 0
+	q.resumed = q.resumed || len(p.digest) > 0
 	if p.version == q.version {
 		q.current.push(&p.link)
 	} else {

@@ -15,6 +15,7 @@ import (
 	scan "github.com/quern-io/quern/actors/internal/query"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/observe/problem"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -45,7 +46,8 @@ type QueriesConfig struct {
 	NewWindow func(ctx context.Context, request proto.Message) (*scan.Window, error)
 	// Nodes returns the running nodes, including this one. A key identifies a process. Nodes must not block.
 	Nodes func() map[string]Fetch
-	// MaxBytes is the memory at which new watches are refused. Running ones may use twice as much.
+	// MaxBytes is the memory at which new watches are refused. Running ones may use twice as much, and beyond that
+	// they run at each sweep instead of keeping sources.
 	MaxBytes int64
 	// Now is the clock of presence.
 	Now func() time.Time
@@ -71,6 +73,7 @@ type Queries struct {
 	clock, collected atomic.Uint64
 	collecting       chan struct{}
 	runs             atomic.Uint64 // of watched handlers
+	crowdedRuns      *problem.Tally
 	// busy counts the reads and wake-ups that are in progress or queued. It falls only while mu is held.
 	busy atomic.Int64
 
@@ -123,6 +126,7 @@ func NewQueries(hub *Hub, cfg QueriesConfig) *Queries {
 		rooms: make(map[roomKey]*room), leaving: make(map[*visitor]time.Time), due: make(map[topicKey]*Table),
 	}
 	qs.ctx, qs.cancel = context.WithCancel(context.Background())
+	qs.crowdedRuns = problem.WindowsFull.Tally(cfg.Log, "watched query methods have run without windows, for lack of memory")
 	for _, k := range cfg.Kinds.All() {
 		declarer, ok := k.Kind.(kind.Declarer)
 		if !ok {
@@ -298,7 +302,7 @@ func (qs *Queries) Tick(now time.Time) {
 		watches = slices.Collect(maps.Values(qs.watches))
 	}
 	for _, w := range watches {
-		if w.last != nil && w.last.denied {
+		if w.last.needsSweep() {
 			qs.wake(w)
 		}
 	}

@@ -24,7 +24,7 @@ type Read struct {
 	// These fields are only for a query method, whose read waits in Queries instead of counting toward a load.
 	queries *Queries
 	began   time.Time
-	resumed bool // the first poll already has a reply
+	resumed bool // some poll already has a reply
 	joined  bool // some poll has no reply yet
 	// repeatAfter, if not 0, is the pause after which a failed read starts again.
 	repeatAfter atomic.Int64
@@ -92,8 +92,8 @@ func (r *Read) submit() {
 // newRead returns a read for the stale polls of a query.
 func (tb *Table) newRead(q *query) *Read {
 	t := q.topic
-	r := &Read{table: tb, query: q, version: t.version, queued: true, joined: q.joined}
-	q.joined = false
+	r := &Read{table: tb, query: q, version: t.version, queued: true, joined: q.joined, resumed: q.resumed}
+	q.joined, q.resumed = false, false
 	c := &r.Command
 	c.Kind = t.kind
 	c.Key = t.key
@@ -106,7 +106,6 @@ func (tb *Table) newRead(q *query) *Read {
 	r.polls.takeAll(&q.stale)
 	if p := r.polls.first(); p != nil {
 		r.Info = p.info
-		r.resumed = len(p.digest) > 0
 		if q.shared {
 			r.Info = p.info.Observing(&r.observed)
 		}

@@ -3,6 +3,7 @@ package live
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -34,6 +35,7 @@ var (
 	errTooManyReads = failure.New(failure.Limit, "too many queries and reads in one run of a query method: limit %d", maxRunReads)
 	errTooManyRows  = failure.New(failure.Limit, "too many rows or groups in one run of a query method: limit %d", maxRunRows)
 	errRunEnded     = failure.New(failure.Canceled, "the query method has ended")
+	errNoRoom       = errors.New("live: no room for the sources of a run")
 	errGathering    = failure.New(failure.StoreUnavailable, "the grain has moved, and waits for its watchers")
 )
 
@@ -77,7 +79,14 @@ type reader struct {
 	reply    []byte
 	// denied is set if the read of a grain was denied. No notice announces the removal of a block.
 	denied bool
+	// crowded is set if the sources had no room. The run has then read like a call, and keeps no sources.
+	crowded bool
+	// aborted is set if the run has ended early. It may then lack sources on which the replies of other polls depend.
+	aborted bool
 }
+
+// needsSweep reports whether the reply can change without a notice, so that each sweep must repeat the run. r may be nil.
+func (r *reader) needsSweep() bool { return r != nil && (r.denied || r.crowded || r.aborted) }
 
 // unread is the version of a source that a run has yet to read.
 const unread = ^uint64(0)
@@ -139,12 +148,17 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.Qu
 	}
 	qs.release(r.watch.last)
 	r.watch.last, r.watch.running = r.reader, nil
-	if r.restarted { // the snapshot may be older than some windows, which have then missed notices
+	if r.crowded {
+		r.volatile.Store(true)
+		qs.release(r.reader)
+		qs.crowdedRuns.Add(1)
+	} else if r.restarted { // the snapshot may be older than some windows, which have then missed notices
 		r.volatile.Store(true)
 		qs.wake(r.watch)
 	}
+	r.aborted = r.ctx.Err() != nil
 	// A query that callers share must not keep a reply that suits only one of them.
-	r.reusable = err == nil && r.ctx.Err() == nil && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
+	r.reusable = err == nil && !r.aborted && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
 	if r.reusable {
 		r.reply = reply
 		qs.bytes += int64(cap(reply))
@@ -211,6 +225,7 @@ func (qs *Queries) release(r *reader) {
 }
 
 // use makes the run a reader of a source, which it creates if necessary. From then on, the run misses no change.
+// If the error is errNoRoom, the run must go on without sources.
 func (r *run) use(id sourceID, create func() (*source, error)) (*source, error) {
 	s, since, err := r.join(id, nil)
 	if s == nil && err == nil {
@@ -232,18 +247,19 @@ func (r *run) join(id sourceID, fresh *source) (s *source, kindSince uint64, _ e
 	if r.sources == nil || r.watch.running != r.reader {
 		return nil, 0, errRunEnded
 	}
+	full := qs.bytes >= 2*qs.cfg.MaxBytes
+	r.crowded = r.crowded || (full && r.read.resumed)
+	if r.crowded {
+		return nil, 0, errNoRoom
+	}
 	s = qs.sources[id]
 	if s == nil && fresh == nil {
 		return nil, 0, nil
 	}
-	limit := 2 * qs.cfg.MaxBytes // windows can grow, so even a running watch may have to wait
-	if s == nil && !r.read.resumed {
-		limit = qs.cfg.MaxBytes
-	}
-	if qs.bytes >= limit {
-		full := failure.New(failure.TooManyFollowers,
+	if full || (s == nil && !r.read.resumed && qs.bytes >= qs.cfg.MaxBytes) {
+		refusal := failure.New(failure.TooManyFollowers,
 			"the watched queries of this node need too much memory: limit %d bytes, which is an eighth of the memory budget", qs.cfg.MaxBytes)
-		r.abort(full.After(time.Second))
+		r.abort(refusal.After(time.Second))
 		return nil, 0, errRunEnded
 	}
 	if s == nil {
@@ -278,7 +294,7 @@ func (r *run) ReadsClock() { r.volatile.Store(true) }
 func (r *run) Watchers() []string {
 	if r.read != nil {
 		s, err := r.use(sourceID{room: r.room}, func() (*source, error) { return new(source), nil })
-		if err == nil { // otherwise the run has ended
+		if err == nil { // otherwise the run has ended, or is crowded
 			r.saw(s, s.version.Load())
 		}
 	}

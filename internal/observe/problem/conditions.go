@@ -797,6 +797,9 @@ var (
 	TypesUnchecked = &Condition{
 		Remedy: "Restart the node without --accept-types once the store is reachable.",
 	}
+	WindowsFull = &Condition{
+		Remedy: "Raise --memory-budget, or watch fewer or smaller queries. Until then, some watchers get a reply only about once a second.",
+	}
 	DroppedLog = &Condition{
 		Remedy: "Repair whatever reads the node's log, such as a log collector, or the disk of its log file.",
 	}

@@ -527,6 +527,85 @@ func TestTheMemoryOfWindowsIsLimited(t *testing.T) {
 	})
 }
 
+func TestRunningWatchesOutlastTheMemoryOfWindows(t *testing.T) {
+	t.Parallel()
+	for _, snapshots := range []bool{false, true} {
+		bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
+			r.Env.Runtime = func(cfg *actors.Config) { cfg.MemoryBudget = 1 << 20 }
+			r.Store.OfferSnapshots(snapshots)
+			runs := r.deployViews(views{
+				"other": romeViews["other"],
+				"sum":   romeViews["sum"],
+				"both": func(o *order, q *grains.Query) (any, error) {
+					page, pageErr := romeViews["page"](o, q)
+					sum, sumErr := romeViews["sum"](o, q)
+					return fmt.Sprint(page, sum), errors.Join(pageErr, sumErr)
+				},
+			})
+			watchers := map[string]*watcher{"other": r.watch("other", ""), "sum": r.watch("sum", ""), "both": r.watch("both", "")}
+			bubble.Pass(time.Second)
+			wantCurrentAfter := func(d time.Duration) {
+				t.Helper()
+				bubble.Pass(d)
+				for name, w := range watchers {
+					if want, err := show.Call(t.Context(), r, "k0", name); w.last() != want || err != nil {
+						t.Fatalf("%s: the watcher has %s, but a call gets %s, %v", name, w.last(), want, err)
+					}
+				}
+			}
+
+			large := order{City: "Rome", Cents: 1, Labels: strings.Fields(strings.Repeat(strings.Repeat("x", 500)+" ", 80))}
+			for i := range 10 {
+				r.set(fmt.Sprint("large", i), large)
+			}
+			for cents := range int64(5) {
+				r.set("k1", order{City: "Rome", Cents: -cents})
+				wantCurrentAfter(2500 * time.Millisecond)
+			}
+			runs.Store(0)
+			bubble.Pass(10 * time.Second)
+			if n := runs.Load(); n == 0 || n > 60 {
+				t.Errorf("%d runs in 10 s without room for the windows, want a few in each second", n)
+			}
+
+			for i := range 10 {
+				r.remove(fmt.Sprint("large", i))
+			}
+			wantCurrentAfter(5 * time.Second)
+			runs.Store(0)
+			bubble.Pass(10 * time.Second)
+			if n := runs.Load(); n != 0 {
+				t.Errorf("%d runs without a change, after the windows have room again", n)
+			}
+			r.set("k1", order{City: "Rome", Cents: 7})
+			wantCurrentAfter(200 * time.Millisecond)
+		})
+	}
+}
+
+func TestAFailedRunForANewWatcherLeavesOthersCurrent(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+		var hangs atomic.Bool
+		r.deployViews(views{"sum": func(o *order, q *grains.Query) (any, error) {
+			_ = q.Now() // a new watcher causes a new run
+			if hangs.Swap(false) {
+				<-q.Done()
+			}
+			return romeViews["sum"](o, q)
+		}})
+		running := r.watch("sum", "")
+		running.want("0")
+		hangs.Store(true)
+		later := r.watch("sum", "")
+		bubble.Pass(11 * time.Second)
+		later.want("DEADLINE_EXCEEDED")
+		r.set("a", order{City: "Rome", Cents: 1})
+		bubble.Pass(2 * time.Second)
+		running.want("1")
+	})
+}
+
 func TestLongTotalsWaitWithoutASnapshot(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, withShards(8), func(t *testing.T, r *rig) {
