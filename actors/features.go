@@ -52,8 +52,8 @@ const featureJobOptions = "job-options"
 // because the program of an earlier release was written for the other rules, and may return.
 const featureStrictRuns = "strict-runs"
 
-// featureLargeLocks covers the fragments of locks. It is recorded only for those of holders, because an earlier release
-// can continue without the queue.
+// featureLargeLocks covers the fragments of locks, and the sparse form of sessions. It is recorded only for the fragments
+// of holders, because an earlier release can continue without the waiters.
 const featureLargeLocks = "large-locks"
 
 // Features returns the names of the features, which are forms of stored data that earlier releases

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -258,7 +259,7 @@ func (ss *sessions) accept(c *call) bool {
 	c.epoch = s.ownership.epoch()
 	_ = s.expire(g, c) // never fails for a session
 	ses := g.session()
-	if c.finished && !c.slow.rerun && (!ses.IsOpen() || c.session.Number <= ses.Window(&c.session).Settled()) {
+	if c.finished && !c.slow.rerun && (!ses.IsOpen() || ses.Window(&c.session).IsSettled(c.session.Number)) {
 		// The slow handler has already done its work, so the turn runs. No client will ask for the
 		// result, and the session's window has no slot for the result.
 		c.client = nil
@@ -269,21 +270,20 @@ func (ss *sessions) accept(c *call) bool {
 		s.gate.answer(g, 0, c, errNoSession)
 		return false
 	}
-	if in := &c.session; in.Waits {
-		ss.use(g, s.now(), in.SettledOther, in.Settled)
-	} else {
-		ss.use(g, s.now(), in.Settled, in.SettledOther)
+	nonBlocking, waits := c.session.Settled, c.session.SettledOther
+	if c.session.Waits {
+		nonBlocking, waits = waits, nonBlocking
 	}
-	if a := c.session.Abandoned; a != nil && (!ss.abandon(g, &ses.Default, a.NonBlocking) || !ss.abandon(g, &ses.Waits, a.Waits)) {
-		s.waits.abandonWait(c)
-		s.refuse(c, errWindow)
-		return false
+	ss.use(g, s.now(), nonBlocking, waits)
+	if ahead := c.session.SettledAhead; ahead != nil {
+		ss.settleAhead(g, &ses.Default, nonBlocking, ahead.NonBlocking)
+		ss.settleAhead(g, &ses.Waits, waits, ahead.Waits)
 	}
 	n, window := c.session.Number, ses.Window(&c.session)
 	switch kept := window.Find(n); {
-	case n <= window.Settled():
+	case window.IsSettled(n):
 		s.waits.abandonWait(c)
-		s.gate.answer(g, 0, c, errSettled)
+		s.gate.answer(g, 0, c, idempotency.ErrSettled)
 	case kept != nil:
 		s.waits.abandonWait(c)
 		s.counts.replays.Add(1)
@@ -307,19 +307,16 @@ func (ss *sessions) accept(c *call) bool {
 	return false
 }
 
-// abandon keeps CANCELED as the result of each number that has none, so that a late request has no effect. It
-// returns false if a number is beyond the window.
-func (ss *sessions) abandon(g *grain, window *idempotency.Window, numbers []uint64) bool {
-	for _, n := range numbers {
-		switch {
-		case n <= window.Settled():
-		case n-window.Settled() > idempotency.WindowSize:
-			return false
-		case window.Find(n) == nil:
-			ss.keep(g, window, n, nil, errGivenUp)
+// settleAhead settles the numbers at some offsets from settled+1. The window must be settled up to that number.
+func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, settled uint64, offsets callinfo.Offsets) {
+	weight := window.Weight()
+	for offset := range offsets.All() {
+		if n := settled + 1 + offset; offset < idempotency.WindowSize && !window.IsSettled(n) {
+			window.SettleAhead(n)
+			ss.shard.gate.markDirty(g)
 		}
 	}
-	return true
+	ss.shard.residents.charge(window.Weight() - weight)
 }
 
 // sessionOf returns the grain of the call's session. The grain that is cached in the memo may have

@@ -527,12 +527,13 @@ type renamed struct {
 
 func (k renamed) Name() string { return k.name }
 
-// TestAbandonedNumbers checks that a listed number keeps its result if it has one, and otherwise never runs, even
-// after a crash.
-func TestAbandonedNumbers(t *testing.T) {
+// TestNumbersSettledAhead checks that a listed number never runs, even after a crash, and that all others keep their
+// results. The many waits give the session its sparse form.
+func TestNumbersSettledAhead(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore())
 	id := r.mustOpen(t, "a")
+	ahead := &callinfo.SettledAhead{NonBlocking: []byte{0b110}, Waits: []byte{0b11111100, 0xff, 0xff}}
 	for _, step := range []struct {
 		what   string
 		in     handles.Session
@@ -540,13 +541,19 @@ func TestAbandonedNumbers(t *testing.T) {
 		reason error
 	}{
 		{"before the list", handles.Session{Number: 2}, 1, nil},
-		{"the list", handles.Session{Number: 5, Abandoned: &callinfo.Abandoned{NonBlocking: []uint64{0, 2, 3, 3}, Waits: []uint64{4}}}, 2, nil},
-		{"listed with a result", handles.Session{Number: 2}, 1, nil},
-		{"listed", handles.Session{Number: 3}, 0, failure.Canceled},
-		{"listed as blocking", handles.Session{Number: 4, Waits: true}, 0, failure.Canceled},
-		{"listed in the other sequence", handles.Session{Number: 4}, 3, nil},
-		{"beyond the window", handles.Session{Number: 6, Abandoned: &callinfo.Abandoned{Waits: []uint64{actors.SessionWindow + 1}}}, 0, failure.Overloaded},
-		{"not listed", handles.Session{Number: 1}, 4, nil},
+		{"a wait before the list", handles.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
+		{"the list", handles.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
+		{"listed with a result", handles.Session{Number: 2}, 0, failure.SessionExpired},
+		{"listed", handles.Session{Number: 3}, 0, failure.SessionExpired},
+		{"a listed wait", handles.Session{Number: 13, Waits: true}, 0, failure.SessionExpired},
+		{"the last listed wait", handles.Session{Number: 34, Waits: true}, 0, failure.SessionExpired},
+		{"listed in the other sequence", handles.Session{Number: 13}, 4, nil},
+		{"not listed", handles.Session{Number: 1}, 5, nil},
+		{"an earlier wait with a result", handles.Session{Number: 12, Waits: true}, 2, nil},
+		{"an earlier wait", handles.Session{Number: 11, Waits: true}, 6, nil},
+		{"its repetition", handles.Session{Number: 11, Waits: true}, 6, nil},
+		{"a later wait", handles.Session{Number: 35, Waits: true}, 7, nil},
+		{"a settled wait", handles.Session{Number: 10, Waits: true}, 0, failure.SessionExpired},
 	} {
 		step.in.ID = id
 		if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {

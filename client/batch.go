@@ -97,12 +97,12 @@ func (st *stream) encodePiece(p piece) {
 				e.stats.Retries++
 			}
 		}
-		var abandoned *callinfo.Abandoned
-		if c.method.Kind == handles.KindLock && c.numbered {
-			abandoned = s.abandonedAt(c.hash)
+		var ahead *callinfo.SettledAhead
+		if c.numbered && (c.method.Kind == handles.KindLock || s.waited) {
+			ahead = s.settledAhead(c)
 		}
-		if single || abandoned != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
-			st.encodeSingle(entry{r, i}, s, !p.inWindow(), abandoned)
+		if single || ahead != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
+			st.encodeSingle(entry{r, i}, s, !p.inWindow(), ahead)
 		} else {
 			st.addToBatch(entry{r, i}, s, info, limit)
 		}
@@ -183,7 +183,7 @@ func (st *stream) finishBatch() {
 
 // encodeSingle encodes a command as an operation of its own. s is the session on the command's
 // shard. The command fails if it exceeds the node's frame limit.
-func (st *stream) encodeSingle(en entry, s *session, waits bool, abandoned *callinfo.Abandoned) {
+func (st *stream) encodeSingle(en entry, s *session, waits bool, ahead *callinfo.SettledAhead) {
 	r, c := en.of, en.command()
 	b := st.newBatch()
 	b.entries = append(b.entries, en)
@@ -194,7 +194,7 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool, abandoned *call
 		o.Number = c.number
 		o.Settled = s.sequence(waits).settled
 		o.SettledOther = s.sequence(!waits).settled
-		o.Abandoned = abandoned
+		o.SettledAhead = ahead
 	}
 	if r.hasCall(en.index) {
 		r.calls[en.index].batch = b

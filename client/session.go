@@ -38,7 +38,9 @@ type sequence struct {
 	// marks is a bitmap of the numbers that were settled out of order. The bitmap is indexed by
 	// the sequence number modulo the window size.
 	marks [sessionWindow / 64]uint64
-	// abandoned holds the writes to locks that were given up; see abandoned.go.
+	// untold counts the marks of which the shard has not been told; see ahead.go.
+	untold int
+	// abandoned holds the writes to locks that were given up.
 	abandoned []abandonedWrite
 }
 
@@ -116,6 +118,7 @@ func (s *sequence) settle(n uint64) bool {
 		s.settled++
 		s.mark(s.settled, false)
 	}
+	s.untold = min(s.untold+1, int(s.last-s.settled)-s.open)
 	return s.settled != before
 }
 

@@ -156,8 +156,8 @@ type Session struct {
 	// SettledOther is like Settled, for the session's other sequence. A session has one sequence
 	// for blocking operations and another for all other operations.
 	SettledOther uint64
-	// Abandoned lists operations of the session that must not be applied after this one. It may be nil.
-	Abandoned *callinfo.Abandoned
+	// SettledAhead has the settled numbers above Settled and SettledOther. It may be nil.
+	SettledAhead *callinfo.SettledAhead
 }
 
 // Memo caches a shard's lookup of a session, so that later operations that carry the same Memo can skip

@@ -221,7 +221,7 @@ func (l *link) encodeOperation(j *job) *failure.Error {
 		o.Number = s.Number
 		o.Settled = s.Settled
 		o.SettledOther = s.SettledOther
-		o.Abandoned = s.Abandoned
+		o.SettledAhead = s.SettledAhead
 	}
 	o.TimeoutMS = l.timeout(j.deadline)
 	o.ID = l.assignID(j)

@@ -320,19 +320,19 @@ func TestForwardedCommandsKeepTheirCallers(t *testing.T) {
 	})
 }
 
-func TestAbandonedNumbersAreForwarded(t *testing.T) {
+func TestNumbersSettledAheadAreForwarded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, s := linked(t, 5, true)
-		want := &callinfo.Abandoned{NonBlocking: []uint64{2}, Waits: []uint64{3, 4}}
+		want := &callinfo.SettledAhead{NonBlocking: []byte{2}, Waits: []byte{3, 4}}
 		o := addOf(keyOf(1, 0))
-		o.Session = handles.Session{ID: "one", Number: 5, Abandoned: want}
+		o.Session = handles.Session{ID: "one", Number: 5, SettledAhead: want}
 		n.Submit(o, time.Time{}, nothing{})
 		synctest.Wait()
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		got := s.singles[len(s.singles)-1]
-		if !slices.Equal(got.GetAbandoned(), want.NonBlocking) || !slices.Equal(got.GetAbandonedWaits(), want.Waits) {
+		if !slices.Equal(got.GetSettledAhead(), want.NonBlocking) || !slices.Equal(got.GetWaitsSettledAhead(), want.Waits) {
 			t.Errorf("the owner received %v, want the numbers %v", got, want)
 		}
 	})

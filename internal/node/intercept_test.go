@@ -28,10 +28,17 @@ func openIntercepted(t *testing.T, kinds []*grains.Kind, chain ...grains.Interce
 
 func openServed(t *testing.T, shards uint32, kinds []*grains.Kind, chain ...grains.Interceptor) (*node.Node, *client.Client) {
 	t.Helper()
+	return openServedIn(t, node.Config{Shards: shards, Kinds: kinds, Interceptors: chain}, node.Environment{})
+}
+
+func openServedIn(t *testing.T, cfg node.Config, env node.Environment) (*node.Node, *client.Client) {
+	t.Helper()
 	network := memnet.New(1, time.Millisecond)
-	n, err := node.OpenIn(t.Context(), node.Config{
-		Store: node.StoreMemory, Shards: shards, Listen: "10.0.0.1:7411", Kinds: kinds, Interceptors: chain, Logger: slog.New(slog.DiscardHandler),
-	}, node.Environment{Bind: network.Host("10.0.0.1").Listen})
+	cfg.Store = node.StoreMemory
+	cfg.Listen = "10.0.0.1:7411"
+	cfg.Logger = slog.New(slog.DiscardHandler)
+	env.Bind = network.Host("10.0.0.1").Listen
+	n, err := node.OpenIn(t.Context(), cfg, env)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -47,10 +47,10 @@ func (r *requests) Operation(o *wire.Operation) error {
 	if r.announced < 0 {
 		return errors.New("there are more operations than was said")
 	}
-	abandoned := cmp.Or(o.Abandoned, new(callinfo.Abandoned))
+	ahead := cmp.Or(o.SettledAhead, new(callinfo.SettledAhead))
 	r.m.Operations = append(r.m.Operations, &quernv1.StreamOperation{
 		Id: o.ID, Method: o.Method, Request: o.Request, Number: o.Number, Settled: o.Settled, TimeoutMs: o.TimeoutMS, SettledOther: o.SettledOther,
-		Session: o.Session, Hops: o.Hops, Abandoned: abandoned.NonBlocking, AbandonedWaits: abandoned.Waits,
+		Session: o.Session, Hops: o.Hops, SettledAhead: ahead.NonBlocking, WaitsSettledAhead: ahead.Waits,
 	})
 	return nil
 }
@@ -111,7 +111,7 @@ func request(tb testing.TB, keyBytes int) ([]byte, *quernv1.GrainServiceStreamRe
 		Operations: []*quernv1.StreamOperation{
 			{Id: 1, Method: 1, Request: raw, Number: 9, Settled: 8, TimeoutMs: 1000},
 			{Id: 1 << 40, Method: 1, Request: raw},
-			{Id: 3, Method: 1, Request: raw, Number: 1, Session: 300, Hops: 2, Abandoned: []uint64{2, 1 << 40}, AbandonedWaits: []uint64{3}},
+			{Id: 3, Method: 1, Request: raw, Number: 1, Session: 300, Hops: 2, SettledAhead: []byte{2, 1}, WaitsSettledAhead: []byte{3}},
 		},
 		Ping:        5,
 		Withdrawals: []*quernv1.StreamWithdrawal{{Id: 1 << 40, Place: 1023}},
@@ -127,7 +127,7 @@ func request(tb testing.TB, keyBytes int) ([]byte, *quernv1.GrainServiceStreamRe
 		op := &wire.Operation{ID: o.GetId(), Method: o.GetMethod(), Number: o.GetNumber(), Settled: o.GetSettled(), TimeoutMS: o.GetTimeoutMs(), SettledOther: o.GetSettledOther(), Session: o.GetSession(), Hops: o.GetHops()}
 		if o.GetSession() != 0 {
 			op.Request = raw
-			op.Abandoned = &callinfo.Abandoned{NonBlocking: o.GetAbandoned(), Waits: o.GetAbandonedWaits()}
+			op.SettledAhead = &callinfo.SettledAhead{NonBlocking: o.GetSettledAhead(), Waits: o.GetWaitsSettledAhead()}
 			b = wire.AppendRawOperation(b, op)
 			continue
 		}
@@ -305,7 +305,7 @@ func TestUnknownReasonKeepsItsPromise(t *testing.T) {
 const sessionWindow = 1024
 
 func listsTooMany(o *quernv1.StreamOperation) bool {
-	return max(len(o.GetAbandoned()), len(o.GetAbandonedWaits())) > sessionWindow
+	return 8*max(len(o.GetSettledAhead()), len(o.GetWaitsSettledAhead())) > sessionWindow
 }
 
 // FuzzReadRequest checks that ReadRequest and package proto decode an input to the same message,
@@ -315,10 +315,9 @@ func FuzzReadRequest(f *testing.F) {
 		b, _ := request(f, n)
 		f.Add(b)
 	}
-	for _, n := range []int{sessionWindow, sessionWindow + 1} {
-		f.Add(wire.AppendRawOperation(nil, &wire.Operation{Abandoned: &callinfo.Abandoned{Waits: make([]uint64, n)}}))
+	for _, n := range []int{sessionWindow / 8, sessionWindow/8 + 1} {
+		f.Add(wire.AppendRawOperation(nil, &wire.Operation{SettledAhead: &callinfo.SettledAhead{Waits: make([]byte, n)}}))
 	}
-	f.Add([]byte{0x22, 0x04, 0x60, 0x01, 0x68, 0x02}) // abandoned numbers that are not packed
 	f.Add([]byte{0x22, 0x05, 0x08})
 	f.Add([]byte{0x00})
 	f.Fuzz(func(t *testing.T, b []byte) {

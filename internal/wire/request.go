@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"unicode/utf8"
@@ -39,8 +40,8 @@ type Operation struct {
 	Session         uint32 // session reference; 0 selects the stream's own session
 	Hops            uint32
 	KeptFor         string
-	Info            []byte              // an encoded CallInfo, or empty
-	Abandoned       *callinfo.Abandoned // usually nil
+	Info            []byte                 // an encoded CallInfo, or empty
+	SettledAhead    *callinfo.SettledAhead // usually nil
 }
 
 // The fields of StreamOperation.
@@ -57,8 +58,8 @@ const (
 	operationKeptFor = 10
 	operationInfo    = 11
 
-	operationAbandoned      = 12
-	operationAbandonedWaits = 13
+	operationAhead      = 14
+	operationWaitsAhead = 15
 )
 
 // AppendOperation appends an operation with the given request message, ignoring o.Request. If the
@@ -87,23 +88,11 @@ func (o *Operation) appendTrailer(b []byte) []byte {
 	if len(o.Info) > 0 {
 		b = appendBytes(b, operationInfo, o.Info)
 	}
-	if o.Abandoned != nil {
-		b = appendPacked(b, operationAbandoned, o.Abandoned.NonBlocking)
-		b = appendPacked(b, operationAbandonedWaits, o.Abandoned.Waits)
+	if ahead := o.SettledAhead; ahead != nil {
+		b = appendBytes(b, operationAhead, []byte(ahead.NonBlocking))
+		b = appendBytes(b, operationWaitsAhead, []byte(ahead.Waits))
 	}
 	return appendUint(b, operationHops, uint64(o.Hops))
-}
-
-// appendPacked appends a list of numbers, unless it is empty.
-func appendPacked(b []byte, field protowire.Number, list []uint64) []byte {
-	if len(list) == 0 {
-		return b
-	}
-	b, start := begin(b, field)
-	for _, n := range list {
-		b = protowire.AppendVarint(b, n)
-	}
-	return end(b, start)
 }
 
 // AppendMethod assigns a reference number to a method.
@@ -423,8 +412,8 @@ func readOperation(b []byte, o *Operation) error {
 			o.KeptFor = string(c.value)
 		case operationInfo<<3 | message:
 			o.Info = c.value
-		case operationAbandoned<<3 | varint, operationAbandoned<<3 | message, operationAbandonedWaits<<3 | varint, operationAbandonedWaits<<3 | message:
-			if err := o.readAbandoned(&c); err != nil {
+		case operationAhead<<3 | message, operationWaitsAhead<<3 | message:
+			if err := o.readAhead(&c); err != nil {
 				return err
 			}
 		}
@@ -432,29 +421,23 @@ func readOperation(b []byte, o *Operation) error {
 	return c.err
 }
 
-// maxAbandoned is the size of a session's window.
-const maxAbandoned = 1024
+// maxAheadBytes is the size of a set that covers a session's window.
+const maxAheadBytes = 1024 / 8
 
-var errAbandoned = fmt.Errorf("wire: an operation lists more than %d abandoned numbers of one sequence", maxAbandoned)
+var errAhead = fmt.Errorf("wire: a set of numbers that are settled ahead has more than %d bytes", maxAheadBytes)
 
-// readAbandoned adds the current field, which is a number or a packed list, to o.Abandoned.
-func (o *Operation) readAbandoned(c *cursor) error {
-	if o.Abandoned == nil {
-		o.Abandoned = new(callinfo.Abandoned)
+// readAhead copies the current field to o.SettledAhead.
+func (o *Operation) readAhead(c *cursor) error {
+	if len(c.value) > maxAheadBytes {
+		return errAhead
 	}
-	list := &o.Abandoned.NonBlocking
-	if c.tag>>3 == operationAbandonedWaits {
-		list = &o.Abandoned.Waits
+	if o.SettledAhead == nil {
+		o.SettledAhead = new(callinfo.SettledAhead)
 	}
-	add := func(n uint64) error {
-		if len(*list) == maxAbandoned {
-			return errAbandoned
-		}
-		*list = append(*list, n)
-		return nil
+	if c.tag>>3 == operationWaitsAhead {
+		o.SettledAhead.Waits = bytes.Clone(c.value)
+	} else {
+		o.SettledAhead.NonBlocking = bytes.Clone(c.value)
 	}
-	if c.tag&7 == varint {
-		return add(c.number)
-	}
-	return eachVarint(c.value, "abandoned numbers", add)
+	return nil
 }

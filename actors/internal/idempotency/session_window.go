@@ -26,6 +26,7 @@ type Window struct {
 	results []Result
 	top     uint64 // no number above top has a result; at most settled + len(results)
 	bytes   int    // total size of the results
+	ahead   int    // the number of results in the state resultSettled
 }
 
 // minResults is the least length of a ring buffer that has been allocated.
@@ -48,7 +49,11 @@ const (
 	resultNone resultState = iota
 	resultSmall
 	resultLarge
+	resultSettled // the number is settled, although a lower one is not
 )
+
+// ErrSettled is the result of a settled number.
+var ErrSettled = failure.New(failure.SessionExpired, "the client has already reported this operation as finished, so its result is no longer stored")
 
 type largeResult struct {
 	reply   []byte
@@ -58,6 +63,22 @@ type largeResult struct {
 
 // Settled returns the number up to which all numbers are settled.
 func (w *Window) Settled() uint64 { return w.settled }
+
+// IsSettled reports whether a number is settled, in order or ahead of others.
+func (w *Window) IsSettled(number uint64) bool {
+	r := w.Find(number)
+	return number <= w.settled || (r != nil && r.state == resultSettled)
+}
+
+// SettleAhead marks one number as settled, and drops its result. The number must exceed [Window.Settled] by at most
+// WindowSize.
+func (w *Window) SettleAhead(number uint64) {
+	if !w.IsSettled(number) {
+		w.Forget(number)
+		w.reserve(number, 0).state = resultSettled
+		w.ahead++
+	}
+}
 
 // Bytes returns the total size of the kept results.
 func (w *Window) Bytes() int { return w.bytes }
@@ -94,16 +115,20 @@ func (w *Window) Accepts(number uint64) bool {
 		(w.bytes < MaxWindowBytes || number == w.settled+1)
 }
 
-// Forget removes the result of a number, so that the number can be used again.
+// Forget removes the result of a number, so that the number can be used again. A settled number stays settled.
 func (w *Window) Forget(number uint64) {
-	if r := w.Find(number); r != nil {
+	if r := w.Find(number); r != nil && r.state != resultSettled {
 		w.drop(r)
 	}
 }
 
 func (w *Window) erase(upTo uint64) (changed bool) {
 	for n := min(upTo, w.top); n > w.settled; n-- {
-		if r := w.Find(n); r != nil && (r.large == nil || r.large.refusal == nil || r.large.refusal.Reason != failure.Purged) {
+		r := w.Find(n)
+		if r == nil || r.state == resultSettled {
+			continue
+		}
+		if _, refusal := r.Value(); refusal == nil || refusal.Reason != failure.Purged {
 			w.drop(r)
 			w.KeepRefusal(n, record.ErrPurged)
 			changed = true
@@ -116,6 +141,8 @@ func (w *Window) drop(r *Result) {
 	w.bytes -= int(r.size)
 	if r.large != nil {
 		w.bytes -= r.large.bytes
+	} else if r.state == resultSettled {
+		w.ahead--
 	}
 	*r = Result{}
 }
@@ -192,6 +219,9 @@ func (w *Window) size() int {
 func (r *Result) Value() (reply []byte, refusal *failure.Error) {
 	if r.large != nil {
 		return r.large.reply, r.large.refusal
+	}
+	if r.state == resultSettled {
+		return nil, ErrSettled
 	}
 	return r.small[:r.size], nil
 }

@@ -1285,16 +1285,15 @@ type StreamOperation struct {
 	KeptFor string `protobuf:"bytes,10,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	// An encoded CallInfo, or empty.
 	Info []byte `protobuf:"bytes,11,opt,name=info,proto3" json:"info,omitempty"`
-	// The numbers of operations in the same session that the client has given up, and that must not
-	// be applied after this one. The shard stores CANCELED for those that have no result yet. A
-	// write to a lock lists the earlier ones that may still be on their way. Each list has at most
-	// 1,024 numbers, of which none is more than 1,024 above the `settled` value of its sequence.
-	// Ignored if `number` is 0.
-	Abandoned []uint64 `protobuf:"varint,12,rep,packed,name=abandoned,proto3" json:"abandoned,omitempty"`
-	// Like `abandoned`, for the sequence of blocking operations.
-	AbandonedWaits []uint64 `protobuf:"varint,13,rep,packed,name=abandoned_waits,json=abandonedWaits,proto3" json:"abandoned_waits,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// Further settled numbers of the sequence of non-blocking operations, as a bitmap of at most 128
+	// bytes. Bit i % 8 of byte i / 8 stands for the number s + 1 + i, where s is the value of
+	// `settled` or `settled_other` that belongs to the sequence. As for any settled number, the shard
+	// drops the result, and refuses the operation if it arrives later. Ignored if `number` is 0.
+	SettledAhead []byte `protobuf:"bytes,14,opt,name=settled_ahead,json=settledAhead,proto3" json:"settled_ahead,omitempty"`
+	// Like `settled_ahead`, for the sequence of blocking operations.
+	WaitsSettledAhead []byte `protobuf:"bytes,15,opt,name=waits_settled_ahead,json=waitsSettledAhead,proto3" json:"waits_settled_ahead,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *StreamOperation) Reset() {
@@ -1404,16 +1403,16 @@ func (x *StreamOperation) GetInfo() []byte {
 	return nil
 }
 
-func (x *StreamOperation) GetAbandoned() []uint64 {
+func (x *StreamOperation) GetSettledAhead() []byte {
 	if x != nil {
-		return x.Abandoned
+		return x.SettledAhead
 	}
 	return nil
 }
 
-func (x *StreamOperation) GetAbandonedWaits() []uint64 {
+func (x *StreamOperation) GetWaitsSettledAhead() []byte {
 	if x != nil {
-		return x.AbandonedWaits
+		return x.WaitsSettledAhead
 	}
 	return nil
 }
@@ -2865,7 +2864,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x02id\x18\x02 \x01(\fR\x02id\x12\x14\n" +
 	"\x05close\x18\x03 \x01(\bR\x05close\x12+\n" +
 	"\x05error\x18\x04 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\x12\x10\n" +
-	"\x03ref\x18\x05 \x01(\rR\x03ref\"\xed\x02\n" +
+	"\x03ref\x18\x05 \x01(\rR\x03ref\"\x87\x03\n" +
 	"\x0fStreamOperation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
 	"\x06method\x18\x02 \x01(\rR\x06method\x12\x18\n" +
@@ -2879,9 +2878,9 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04hops\x18\t \x01(\rR\x04hops\x12\x19\n" +
 	"\bkept_for\x18\n" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
-	"\x04info\x18\v \x01(\fR\x04info\x12\x1c\n" +
-	"\tabandoned\x18\f \x03(\x04R\tabandoned\x12'\n" +
-	"\x0fabandoned_waits\x18\r \x03(\x04R\x0eabandonedWaits\"\xe1\x02\n" +
+	"\x04info\x18\v \x01(\fR\x04info\x12#\n" +
+	"\rsettled_ahead\x18\x0e \x01(\fR\fsettledAhead\x12.\n" +
+	"\x13waits_settled_ahead\x18\x0f \x01(\fR\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\xe1\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +

@@ -207,7 +207,7 @@ func (i *interceptor) reserve(ctx context.Context) *failure.Error {
 // exactly what the interceptor has allowed.
 func (i *interceptor) runInBatch(ctx context.Context) bool {
 	s, o := i.stream, &i.op
-	if s.service.commands == nil || o.Method.Many || o.Session.Abandoned != nil {
+	if s.service.commands == nil || o.Method.Many || o.Session.SettledAhead != nil {
 		return false
 	}
 	request, err := codec.Append(i.request[:0], o.Request)

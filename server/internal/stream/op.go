@@ -215,7 +215,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 		return errNoSession(shard)
 	}
 	o.setSession(&session.Session, handles.Session{
-		Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther, Abandoned: in.Abandoned,
+		Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther, SettledAhead: in.SettledAhead,
 	})
 	return nil
 }

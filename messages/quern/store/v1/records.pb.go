@@ -312,14 +312,21 @@ type SessionRecord struct {
 	Done uint64 `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
 	// The expiry time in Unix milliseconds on the shard's clock. It is never 0.
 	ExpiresAtMs int64 `protobuf:"varint,2,opt,name=expires_at_ms,json=expiresAtMs,proto3" json:"expires_at_ms,omitempty"`
-	// The stored results for sequence numbers above `done`, in ascending order.
+	// The stored results for sequence numbers above `done`, in ascending order. A number that is
+	// settled out of order has the refusal SESSION_EXPIRED.
 	Results []*SessionResult `protobuf:"bytes,3,rep,name=results,proto3" json:"results,omitempty"`
 	// The equivalents of `done` and `results` for blocking operations, which are numbered in a
 	// separate sequence.
-	WaitsDone     uint64           `protobuf:"varint,4,opt,name=waits_done,json=waitsDone,proto3" json:"waits_done,omitempty"`
-	Waits         []*SessionResult `protobuf:"bytes,5,rep,name=waits,proto3" json:"waits,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	WaitsDone uint64           `protobuf:"varint,4,opt,name=waits_done,json=waitsDone,proto3" json:"waits_done,omitempty"`
+	Waits     []*SessionResult `protobuf:"bytes,5,rep,name=waits,proto3" json:"waits,omitempty"`
+	// The exceptions to `waits_done`, if many numbers are settled out of order. Bit i % 8 of byte
+	// i / 8 is set if the number `waits_done` - i is not settled. A reader that ignores this field
+	// refuses those operations, and so applies none of them twice.
+	UnsettledWaits []byte `protobuf:"bytes,6,opt,name=unsettled_waits,json=unsettledWaits,proto3" json:"unsettled_waits,omitempty"`
+	// The stored results for those numbers, in ascending order.
+	UnsettledWaitResults []*SessionResult `protobuf:"bytes,7,rep,name=unsettled_wait_results,json=unsettledWaitResults,proto3" json:"unsettled_wait_results,omitempty"`
+	unknownFields        protoimpl.UnknownFields
+	sizeCache            protoimpl.SizeCache
 }
 
 func (x *SessionRecord) Reset() {
@@ -383,6 +390,20 @@ func (x *SessionRecord) GetWaitsDone() uint64 {
 func (x *SessionRecord) GetWaits() []*SessionResult {
 	if x != nil {
 		return x.Waits
+	}
+	return nil
+}
+
+func (x *SessionRecord) GetUnsettledWaits() []byte {
+	if x != nil {
+		return x.UnsettledWaits
+	}
+	return nil
+}
+
+func (x *SessionRecord) GetUnsettledWaitResults() []*SessionResult {
+	if x != nil {
+		return x.UnsettledWaitResults
 	}
 	return nil
 }
@@ -1413,14 +1434,16 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\adetails\x18\x04 \x03(\v2$.quern.store.v1.Refusal.DetailsEntryR\adetails\x1a:\n" +
 	"\fDetailsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd4\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xd2\x02\n" +
 	"\rSessionRecord\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\x04R\x04done\x12\"\n" +
 	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\x127\n" +
 	"\aresults\x18\x03 \x03(\v2\x1d.quern.store.v1.SessionResultR\aresults\x12\x1d\n" +
 	"\n" +
 	"waits_done\x18\x04 \x01(\x04R\twaitsDone\x123\n" +
-	"\x05waits\x18\x05 \x03(\v2\x1d.quern.store.v1.SessionResultR\x05waits\"~\n" +
+	"\x05waits\x18\x05 \x03(\v2\x1d.quern.store.v1.SessionResultR\x05waits\x12'\n" +
+	"\x0funsettled_waits\x18\x06 \x01(\fR\x0eunsettledWaits\x12S\n" +
+	"\x16unsettled_wait_results\x18\a \x03(\v2\x1d.quern.store.v1.SessionResultR\x14unsettledWaitResults\"~\n" +
 	"\rSessionResult\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x16\n" +
 	"\x05reply\x18\x02 \x01(\fH\x00R\x05reply\x123\n" +
@@ -1540,19 +1563,20 @@ var file_quern_store_v1_records_proto_depIdxs = []int32{
 	15, // 1: quern.store.v1.Refusal.details:type_name -> quern.store.v1.Refusal.DetailsEntry
 	4,  // 2: quern.store.v1.SessionRecord.results:type_name -> quern.store.v1.SessionResult
 	4,  // 3: quern.store.v1.SessionRecord.waits:type_name -> quern.store.v1.SessionResult
-	2,  // 4: quern.store.v1.SessionResult.refusal:type_name -> quern.store.v1.Refusal
-	6,  // 5: quern.store.v1.LockState.holders:type_name -> quern.store.v1.LockHolderState
-	7,  // 6: quern.store.v1.LockState.queue:type_name -> quern.store.v1.LockWaiterState
-	10, // 7: quern.store.v1.GuardRecord.marks:type_name -> quern.store.v1.GuardMark
-	2,  // 8: quern.store.v1.MessageRecord.refusal:type_name -> quern.store.v1.Refusal
-	13, // 9: quern.store.v1.MessageRecord.task:type_name -> quern.store.v1.TaskRecord
-	14, // 10: quern.store.v1.MessageRecord.repeat:type_name -> quern.store.v1.RepeatRecord
-	2,  // 11: quern.store.v1.TaskRecord.error:type_name -> quern.store.v1.Refusal
-	12, // [12:12] is the sub-list for method output_type
-	12, // [12:12] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	4,  // 4: quern.store.v1.SessionRecord.unsettled_wait_results:type_name -> quern.store.v1.SessionResult
+	2,  // 5: quern.store.v1.SessionResult.refusal:type_name -> quern.store.v1.Refusal
+	6,  // 6: quern.store.v1.LockState.holders:type_name -> quern.store.v1.LockHolderState
+	7,  // 7: quern.store.v1.LockState.queue:type_name -> quern.store.v1.LockWaiterState
+	10, // 8: quern.store.v1.GuardRecord.marks:type_name -> quern.store.v1.GuardMark
+	2,  // 9: quern.store.v1.MessageRecord.refusal:type_name -> quern.store.v1.Refusal
+	13, // 10: quern.store.v1.MessageRecord.task:type_name -> quern.store.v1.TaskRecord
+	14, // 11: quern.store.v1.MessageRecord.repeat:type_name -> quern.store.v1.RepeatRecord
+	2,  // 12: quern.store.v1.TaskRecord.error:type_name -> quern.store.v1.Refusal
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_quern_store_v1_records_proto_init() }
