@@ -42,10 +42,15 @@ func (n *realNode) purge(kind, key string) {
 // dropMessages drops the tasks and the reminders of the run "o".
 func (n *realNode) dropMessages() {
 	n.t.Helper()
+	n.dropMessagesOf("Order", "o")
+}
+
+func (n *realNode) dropMessagesOf(kind, key string) {
+	n.t.Helper()
 	call := func(method, request string) []byte {
-		q := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON}
+		q := &quernv1.GrainCommand{Kind: kind, Key: key, Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON}
 		var reply quernv1.GrainReply
-		n.must(n.Invoke(n.t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: "o", Request: q, Reply: &reply}))
+		n.must(n.Invoke(n.t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: key, Request: q, Reply: &reply}))
 		return reply.GetReply()
 	}
 	var messages []struct{ ID string }
@@ -397,4 +402,21 @@ func TestParentRetriesItsChild(t *testing.T) {
 	}
 	r.Advance(20 * 24 * time.Hour)
 	r.runIs(errand, "left", "", "")
+}
+
+func TestDroppedWithdrawalOfAChildIsRepeated(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+		n.Deploy(delegating(), errands(doChore))
+		do(t, n, order.Start, "o", 0)
+		n.Settle()
+		n.blockFor(time.Second, "Errand", "workflow_withdraw", func() {
+			do(t, n, order.Cancel, "o", "")
+			n.Settle()
+			n.dropMessagesOf("Errand", "child")
+		})
+		wantRun(t, n, workflow.Running, "")
+		n.Advance(10 * time.Minute)
+		wantRun(t, n, workflow.Stopped, "")
+	})
 }

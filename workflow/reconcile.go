@@ -30,6 +30,8 @@ type jobCheck struct {
 	At  int64  `json:",omitempty"`
 	// Second is set if a queue has refused the same check before. Only the sender reads it.
 	Second bool `json:",omitempty"`
+	// Withdrawn repeats the withdrawal of a child, which may have been dropped. Versions up to 0.7.0 ignore it.
+	Withdrawn bool `json:",omitempty"`
 	// Queued tells a run that its job waits in the sender's queue. IfTaken is then that of the job.
 	Queued  bool    `json:",omitempty"`
 	IfTaken IfTaken `json:",omitempty"`
@@ -89,9 +91,10 @@ func (r *turn) reconcile(in reconcileRequest) {
 	for path, op := range r.records.From(r.t, in.After+"\x00") {
 		switch {
 		case op.inFlight() && op.isDelegated() && !op.Lost:
-			method[jobCheck](op.Kind, checkMethod).Send(r.t, op.Key, jobCheck{ID: r.idOf(path), Tag: path, At: r.now()}, grains.After(0))
+			check := jobCheck{ID: r.idOf(path), Tag: path, At: r.now(), Withdrawn: op.Canceled && op.Type == typeChild}
+			method[jobCheck](op.Kind, checkMethod).Send(r.t, op.Key, check, grains.After(0))
 			r.reconcileAfter(nextCheckDelay(in.Delay))
-			if op.Canceled {
+			if op.Canceled && op.Type == typeJob {
 				r.stop(path, &op, withdrawMethod, grains.After(0))
 			}
 		case op.inFlight() && op.Due != 0:
@@ -147,6 +150,9 @@ func (r *turn) answerCheck(in jobCheck) error {
 		r.sendResult() // the parent may have lost it
 		for name := range r.Waits {
 			r.catchUp(name)
+		}
+		if in.Withdrawn {
+			return r.withdraw(in.ID)
 		}
 	case in.Tag != "" && in.Tag != pingTag && r.t.Overtakes(): // the run may yet begin
 	case !r.mayRepeat(nil, in.ID):

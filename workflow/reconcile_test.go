@@ -229,22 +229,31 @@ func TestErasureWaitsForAnUnreadableJob(t *testing.T) {
 
 func TestCanceledRunAddsNoStuckMessages(t *testing.T) {
 	t.Parallel()
-	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
-		n.Env.Mail.FirstRetry = 10 * time.Millisecond
-		n.Deploy(delegating(), workflow.NewQueue[int, string]("Chores").Kind(workflow.Limits{}, nil))
-		do(t, n, order.Start, "o", 1)
-		do(t, n, order.Cancel, "o", "")
-		n.Advance(10 * time.Minute)
-		q := &quernv1.GrainCommand{Kind: "Chores", Key: "main", Method: handles.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
-		var reply quernv1.GrainReply
-		n.must(n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: "main", Request: q, Reply: &reply}))
-		if count := strings.Count(string(reply.GetReply()), "Chores/workflow_withdraw"); count != 0 {
-			t.Errorf("%d withdrawals wait at the queue", count)
-		}
+	for request, performer := range []struct {
+		wrong     *grains.Kind
+		kind, key string
+		most      int
+	}{
+		{wrongErrands(), "Errand", "child", 1},
+		{workflow.NewQueue[int, string]("Chores").Kind(workflow.Limits{}, nil), "Chores", "main", 0},
+	} {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			n.Env.Mail.FirstRetry = 10 * time.Millisecond
+			n.Deploy(delegating(), performer.wrong)
+			do(t, n, order.Start, "o", request)
+			do(t, n, order.Cancel, "o", "")
+			n.Advance(10 * time.Minute)
+			q := &quernv1.GrainCommand{Kind: performer.kind, Key: performer.key, Method: handles.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
+			var reply quernv1.GrainReply
+			n.must(n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: performer.key, Request: q, Reply: &reply}))
+			if count := strings.Count(string(reply.GetReply()), "fix or drop that one first"); count > performer.most {
+				t.Errorf("%d withdrawals wait at %s", count, performer.kind)
+			}
 
-		n.Deploy(delegating(), forWorkers(workflow.Limits{}))
-		n.Advance(30 * time.Minute)
-		wantRun(t, n, workflow.Stopped, "")
-		n.wantJobs(workflow.Stats{})
-	})
+			n.Deploy(delegating(), errands(doChore), forWorkers(workflow.Limits{}))
+			n.Advance(30 * time.Minute)
+			wantRun(t, n, workflow.Stopped, "")
+			n.wantJobs(workflow.Stats{})
+		})
+	}
 }
