@@ -146,17 +146,21 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.Qu
 	if r.sources == nil { // a later run has taken over
 		return reply, err
 	}
-	qs.release(r.watch.last)
+	previous := r.watch.last
+	qs.release(previous)
 	r.watch.last, r.watch.running = r.reader, nil
-	if r.crowded {
+	r.aborted = r.ctx.Err() != nil
+	switch {
+	case r.crowded:
 		r.volatile.Store(true)
 		qs.release(r.reader)
 		qs.crowdedRuns.Add(1)
-	} else if r.restarted { // the snapshot may be older than some windows, which have then missed notices
+	case r.restarted: // the snapshot may be older than some windows, which have then missed notices
 		r.volatile.Store(true)
 		qs.wake(r.watch)
+	case previous.needsSweep() && !r.needsSweep(): // the polls that are not part of this read may have an older reply
+		qs.wake(r.watch)
 	}
-	r.aborted = r.ctx.Err() != nil
 	// A query that callers share must not keep a reply that suits only one of them.
 	r.reusable = err == nil && !r.aborted && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
 	if r.reusable {

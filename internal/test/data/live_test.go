@@ -706,6 +706,14 @@ func TestAWatchedQueryReadsABlockedGrain(t *testing.T) {
 		r.must(r.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Order", Key: "k1"}))
 		bubble.Pass(2 * time.Second)
 		later.want("true")
+
+		r.must(r.Block(t.Context(), &quernv1.MaintenanceServiceBlockRequest{Kind: "Order", Key: "k1"}))
+		last := r.watch("readable", "")
+		last.want("false")
+		r.must(r.Unblock(t.Context(), &quernv1.MaintenanceServiceUnblockRequest{Kind: "Order", Key: "k1"}))
+		r.firstReply("readable") // this run sees the change before the next sweep does
+		bubble.Pass(2 * time.Second)
+		last.want("true")
 	})
 }
 
