@@ -73,6 +73,14 @@ func (l *Log) Latest(except string) (latest time.Time) {
 // reached. It returns ErrUnreachable, an error of yield, or the place's error. If yield is nil, Follow fetches no
 // segment, and so cannot notice damage.
 func (l *Log) Follow(ctx context.Context, from Stop, to Goal, yield func(Commit) error) (Stop, error) {
+	for _, s := range l.from(from.Point) { // a segment that ends at the stop may show that nothing followed for a while
+		if s.end() != from.Point {
+			break
+		}
+		if !l.misdated(s) {
+			from.Time = later(from.Time, s.Until)
+		}
+	}
 	reached, err := l.walk(ctx, from, to.Position, func(Segment) bool { return yield != nil }, func(c Commit) error {
 		if c.Position > to.Position {
 			return nil

@@ -77,6 +77,27 @@ func TestFollowToEachTime(t *testing.T) {
 
 // TestClocksOfShards checks that a restore takes a prefix, whatever the times, and that a clock that is ahead
 // does not hide a commit.
+// TestBackupAtTheEndOfTheLog has a backup that waited for a leader, and so is dated before the segment that ends with it.
+func TestBackupAtTheEndOfTheLog(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
+		w.start(true)
+		w.work(3 * time.Second)
+		w.rest(2 * time.Second)
+		_, end, err := w.follow(w.backup(0), time.Time{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		later := Stop{end.Point, end.Time.Add(-100 * time.Millisecond)}
+		if keys, reached, err := w.follow(later, end.Time); err != nil || len(keys) > 0 || reached.Point != end.Point {
+			t.Errorf("the later backup leads to %v with %d commits, %v; want %v", reached, len(keys), err, end)
+		}
+		if _, _, err := w.follow(later, end.Time.Add(time.Millisecond)); !errors.Is(err, ErrUnreachable) {
+			t.Errorf("a time after the end has got %v", err)
+		}
+	})
+}
+
 func TestClocksOfShards(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
