@@ -52,7 +52,7 @@ const featureJobOptions = "job-options"
 // because the program of an earlier release was written for the other rules, and may return.
 const featureStrictRuns = "strict-runs"
 
-// featureLargeLocks covers the fragments of locks, and the sparse form of sessions. It is recorded only for the fragments
+// featureLargeLocks covers the fragments of locks, and the stragglers of sessions. It is recorded only for the fragments
 // of holders, because an earlier release can continue without the waiters.
 const featureLargeLocks = "large-locks"
 

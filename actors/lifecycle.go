@@ -123,7 +123,7 @@ func (s *shard) ownershipInDoubt() {
 // handoverBegins is the features' last chance to store something for the next owner. The handover
 // may still be canceled.
 func (s *shard) handoverBegins() {
-	s.residents.storeWhole()
+	s.residents.joinFragments()
 	s.crashes.Leave()
 }
 
@@ -134,7 +134,7 @@ func (s *shard) nodeStopping() {
 	s.tasks.stop()
 	s.holds.stop()
 	s.transactions.stop()
-	s.residents.storeWhole()
+	s.residents.joinFragments()
 	s.crashes.Leave()
 }
 

@@ -339,8 +339,6 @@ func (r *residents) encode(f *commit.Buffer, g *grain, header *record.StateHeade
 	var encoded []byte
 	if large != nil {
 		encoded = large.AppendHead(f.Arena)
-	} else if ses := g.session(); ses != nil && ses.IsSparse() && !r.shard.needsWholeStates() {
-		encoded = ses.AppendSparse(f.Arena)
 	} else {
 		encoded, err = g.state.Append(f.Arena)
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // A lock with many holders or waiters is stored in several records; see package fragment. It returns to a single
-// record if its next owner may run a release that reads only the head. The same goes for the sparse form of a session.
+// record if its next owner may run a release that reads only the head.
 
 // large returns the grain's state if that has or needs fragments, and nil otherwise.
 func (g *grain) large() fragment.State {
@@ -25,27 +25,16 @@ func (g *grain) large() fragment.State {
 	return nil
 }
 
-// needsWholeStates reports whether the shard's next owner may be unable to read fragments and sparse sessions.
+// needsWholeStates reports whether the shard's next owner may be unable to read fragments.
 func (s *shard) needsWholeStates() bool {
 	return s.ownership.stopping() || s.rt.life.noWaits.Load() || s.rt.cfg.LacksFeature(featureLargeLocks)
 }
 
-// storeWhole stores the sparse sessions and the large states in their plain forms if the next owner may need that, until
-// the commit is full.
-func (r *residents) storeWhole() {
+// joinFragments stores the large states as single records if the next owner may need that, until the commit is full.
+func (r *residents) joinFragments() {
 	s := r.shard
-	if !s.ownership.is(serving) || !s.needsWholeStates() {
-		return
-	}
-	for g := range r.sessions().grains.All {
-		if ses := g.session(); ses != nil && ses.IsSparse() && !s.gate.full() {
-			s.gate.markDirty(g)
-			s.gate.charge(ses.Size())
-			s.needsFlush = true
-		}
-	}
 	locks := s.rt.catalog.StoredIndex(handles.KindLock)
-	if locks < 0 {
+	if locks < 0 || !s.ownership.is(serving) || !s.needsWholeStates() {
 		return
 	}
 	for g := range r.kinds[locks].grains.All {

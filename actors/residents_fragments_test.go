@@ -17,7 +17,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
-	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -43,30 +42,6 @@ func (r *rig) leave(t *testing.T, owner string) {
 	if err := r.lock("l").ReleaseOwner(t.Context(), owner); err != nil {
 		t.Error(err)
 	}
-}
-
-// sparseSession opens a session, settles many waits after its first, and returns its ID.
-func (r *rig) sparseSession(t *testing.T) string {
-	t.Helper()
-	in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1, SettledAhead: &callinfo.SettledAhead{Waits: []byte{0xfe, 0xff}}}
-	if _, err := r.numbered("a", in, plus(1)); err != nil {
-		t.Fatal(err)
-	}
-	return in.ID
-}
-
-func storedSession(t *testing.T, store storage.Store, id string) *storev1.SessionRecord {
-	t.Helper()
-	stored, key := new(storev1.SessionRecord), actors.StateKey(actors.SessionKindName, id)
-	var invalid error
-	err := store.Scan(t.Context(), 0, key, record.PrefixEnd(key), func(_, value []byte) bool {
-		invalid = proto.Unmarshal(value, stored)
-		return false
-	})
-	if err != nil || invalid != nil || stored.GetExpiresAtMs() == 0 {
-		t.Fatalf("the session is %v: %v, %v", stored, err, invalid)
-	}
-	return stored
 }
 
 func countFragments(t *testing.T, store storage.Store) (n int) {
@@ -116,7 +91,7 @@ func TestHandoffCostsTheSameInACrowd(t *testing.T) {
 }
 
 // TestCrowdSurvivesItsOwner checks the queue after each way of losing a shard. If the next owner may run an earlier
-// release, the state's own record must have the whole queue, and a session must have its plain form.
+// release, the state's own record must have the whole queue.
 func TestCrowdSurvivesItsOwner(t *testing.T) {
 	t.Parallel()
 	drain := func(r leased) error { return r.Drain(context.Background(), 0, 1) }
@@ -145,16 +120,12 @@ func TestCrowdSurvivesItsOwner(t *testing.T) {
 				waiters := r.crowd(t, 200)
 				r.leave(t, waiters[100])
 				waiters = slices.Delete(waiters, 100, 101)
-				session := r.sparseSession(t)
 				mixed.Store(tt.mixed)
 				if err := tt.end(r); err != nil {
 					t.Fatal(err)
 				}
 				if n := countFragments(t, store); (n == 0) != tt.whole {
 					t.Errorf("%d fragments", n)
-				}
-				if done := storedSession(t, store, session).GetWaitsDone(); (done == 0) != tt.whole {
-					t.Errorf("an earlier release would take the waits up to %d for settled", done)
 				}
 				next := newLeased(t, store)
 				next.serve(t, "l", 2, time.Hour)

@@ -1,8 +1,10 @@
 package actors
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
@@ -270,20 +272,23 @@ func (ss *sessions) accept(c *call) bool {
 		s.gate.answer(g, 0, c, errNoSession)
 		return false
 	}
-	nonBlocking, waits := c.session.Settled, c.session.SettledOther
-	if c.session.Waits {
-		nonBlocking, waits = waits, nonBlocking
+	if in := &c.session; in.Waits {
+		ss.use(g, s.now(), in.SettledOther, in.Settled)
+	} else {
+		ss.use(g, s.now(), in.Settled, in.SettledOther)
 	}
-	ss.use(g, s.now(), nonBlocking, waits)
 	if ahead := c.session.SettledAhead; ahead != nil {
-		ss.settleAhead(g, &ses.Default, nonBlocking, ahead.NonBlocking)
-		ss.settleAhead(g, &ses.Waits, waits, ahead.Waits)
+		if err := cmp.Or(ss.settleAhead(g, &ses.Default, ahead.NonBlocking), ss.settleAhead(g, &ses.Waits, ahead.Waits)); err != nil {
+			s.waits.abandonWait(c)
+			s.refuse(c, err)
+			return false
+		}
 	}
 	n, window := c.session.Number, ses.Window(&c.session)
 	switch kept := window.Find(n); {
 	case window.IsSettled(n):
 		s.waits.abandonWait(c)
-		s.gate.answer(g, 0, c, idempotency.ErrSettled)
+		s.gate.answer(g, 0, c, errSettled)
 	case kept != nil:
 		s.waits.abandonWait(c)
 		s.counts.replays.Add(1)
@@ -291,7 +296,7 @@ func (ss *sessions) accept(c *call) bool {
 		c.numbered = true
 		c.wrote = true
 		s.gate.answer(g, 0, c, c.replay(kept))
-	case n-window.Settled() > idempotency.WindowSize:
+	case window.IsBeyond(n):
 		s.waits.abandonWait(c)
 		s.refuse(c, errWindow)
 	case window.Bytes() >= idempotency.MaxWindowBytes && n != window.Settled()+1 && !c.finished: // always accept the lowest unsettled number, because the client must settle that number to free room
@@ -307,16 +312,35 @@ func (ss *sessions) accept(c *call) bool {
 	return false
 }
 
-// settleAhead settles the numbers at some offsets from settled+1. The window must be settled up to that number.
-func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, settled uint64, offsets callinfo.Offsets) {
-	weight := window.Weight()
-	for offset := range offsets.All() {
-		if n := settled + 1 + offset; offset < idempotency.WindowSize && !window.IsSettled(n) {
-			window.SettleAhead(n)
-			ss.shard.gate.markDirty(g)
+// settleAhead applies one list of a callinfo.SettledAhead. Only the window for waits can become sparse, and only if all
+// nodes can read that. Otherwise a settled number gets the result CANCELED if it has none, so that a late request has no effect.
+func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list callinfo.Steps) *failure.Error {
+	s := ss.shard
+	numbers, ok := list.Numbers()
+	if !ok {
+		return errSettledAhead
+	}
+	if len(numbers) == 0 {
+		return nil
+	}
+	to, except := numbers[len(numbers)-1], numbers[:len(numbers)-1]
+	if window.IsSparse() || (window == &g.session().Waits && !s.rt.cfg.LacksFeature(featureLargeLocks)) {
+		weight := window.Weight()
+		if window.SettleExcept(to, except) {
+			s.residents.charge(window.Weight() - weight)
+			s.gate.markDirty(g)
+		}
+		return nil
+	}
+	if window.IsBeyond(to) {
+		return errWindow
+	}
+	for n := to; n > window.Settled(); n-- {
+		if _, open := slices.BinarySearch(except, n); !open && window.Find(n) == nil {
+			ss.keep(g, window, n, nil, errGivenUp)
 		}
 	}
-	ss.shard.residents.charge(window.Weight() - weight)
+	return nil
 }
 
 // sessionOf returns the grain of the call's session. The grain that is cached in the memo may have
@@ -440,7 +464,7 @@ func (ss *sessions) giveUpNumber(c *call, err *failure.Error) {
 		return
 	}
 	if g := c.client; final && g.session().IsOpen() && c.kept() == nil {
-		if l := g.session().Window(&c.session); c.session.Number > l.Settled() {
+		if l := g.session().Window(&c.session); !l.IsSettled(c.session.Number) {
 			ss.keep(g, l, c.session.Number, nil, err)
 			c.numbered = true
 		}

@@ -527,38 +527,48 @@ type renamed struct {
 
 func (k renamed) Name() string { return k.name }
 
-// TestNumbersSettledAhead checks that a listed number never runs, even after a crash, and that all others keep their
-// results. The many waits give the session its sparse form.
+// TestNumbersSettledAhead checks that a settled number never runs, even after a crash, and that all others keep their
+// results. If a node lacks the feature, the window must not become sparse.
 func TestNumbersSettledAhead(t *testing.T) {
 	t.Parallel()
-	r := newRig(t, newFaultStore())
-	id := r.mustOpen(t, "a")
-	ahead := &callinfo.SettledAhead{NonBlocking: []byte{0b110}, Waits: []byte{0b11111100, 0xff, 0xff}}
-	for _, step := range []struct {
-		what   string
-		in     handles.Session
-		want   int64
-		reason error
-	}{
-		{"before the list", handles.Session{Number: 2}, 1, nil},
-		{"a wait before the list", handles.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
-		{"the list", handles.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
-		{"listed with a result", handles.Session{Number: 2}, 0, failure.SessionExpired},
-		{"listed", handles.Session{Number: 3}, 0, failure.SessionExpired},
-		{"a listed wait", handles.Session{Number: 13, Waits: true}, 0, failure.SessionExpired},
-		{"the last listed wait", handles.Session{Number: 34, Waits: true}, 0, failure.SessionExpired},
-		{"listed in the other sequence", handles.Session{Number: 13}, 4, nil},
-		{"not listed", handles.Session{Number: 1}, 5, nil},
-		{"an earlier wait with a result", handles.Session{Number: 12, Waits: true}, 2, nil},
-		{"an earlier wait", handles.Session{Number: 11, Waits: true}, 6, nil},
-		{"its repetition", handles.Session{Number: 11, Waits: true}, 6, nil},
-		{"a later wait", handles.Session{Number: 35, Waits: true}, 7, nil},
-		{"a settled wait", handles.Session{Number: 10, Waits: true}, 0, failure.SessionExpired},
-	} {
-		step.in.ID = id
-		if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {
-			t.Errorf("%s: got %d, %v; want %d, %v", step.what, got, err, step.want, step.reason)
+	ahead := &callinfo.SettledAhead{NonBlocking: callinfo.StepsOf([]uint64{1, 3}), Waits: callinfo.StepsOf([]uint64{11, 12, 34})}
+	far := &callinfo.SettledAhead{Waits: callinfo.StepsOf([]uint64{11, 12, 5000})}
+	for _, mixed := range []bool{false, true} {
+		r := newRig(t, newFaultStore(), func(c *actors.Config) { c.LacksFeature = func(string) bool { return mixed } })
+		id := r.mustOpen(t, "a")
+		settled, beyond, last := error(failure.SessionExpired), error(nil), int64(8)
+		if mixed {
+			settled, beyond, last = failure.Canceled, failure.Overloaded, 0
 		}
-		r.Crash(r.shardOf("a"))
+		for _, step := range []struct {
+			what   string
+			in     handles.Session
+			want   int64
+			reason error
+		}{
+			{"before the list", handles.Session{Number: 2}, 1, nil},
+			{"a wait before the list", handles.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
+			{"the list", handles.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
+			{"settled with a result", handles.Session{Number: 2}, 1, nil},
+			{"settled", handles.Session{Number: 3}, 0, failure.Canceled},
+			{"a settled wait", handles.Session{Number: 13, Waits: true}, 0, settled},
+			{"the last settled wait", handles.Session{Number: 34, Waits: true}, 0, settled},
+			{"settled in the other sequence", handles.Session{Number: 13}, 4, nil},
+			{"not settled", handles.Session{Number: 1}, 5, nil},
+			{"an earlier wait", handles.Session{Number: 11, Waits: true}, 6, nil},
+			{"a later wait", handles.Session{Number: 35, Waits: true}, 7, nil},
+			{"a much later wait", handles.Session{Number: 5001, Waits: true, SettledAhead: far}, last, beyond},
+			{"a repeated wait", handles.Session{Number: 11, Waits: true}, 6, nil},
+			{"a wait with a result from before the list", handles.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
+			{"a wait that is settled in order", handles.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
+			{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: []uint64{1, 0}}}, 0, failure.InvalidField},
+			{"beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: []uint64{actors.SessionWindow + 1}}}, 0, failure.Overloaded},
+		} {
+			step.in.ID = id
+			if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {
+				t.Errorf("mixed %v, %s: got %d, %v; want %d, %v", mixed, step.what, got, err, step.want, step.reason)
+			}
+			r.Crash(r.shardOf("a"))
+		}
 	}
 }

@@ -1,23 +1,26 @@
 package client
 
 import (
+	"math/bits"
 	"slices"
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
-// An operation tells its shard only up to which number everything is settled. In two cases, it also carries the numbers
+// An operation tells its shard only up to which number everything is settled. In three cases, it also carries the numbers
 // that are settled ahead of that.
 //
 // A write to a lock can reach its shard after the caller has given up and made further calls: it may be on a
 // slower connection, or on one that the client considers broken. A late request would hold the lock for nobody,
 // and a late release would end the owner's next hold. So each write to the same lock reports the number as settled.
 //
-// And while one call waits for a long time, the shard would keep the results of all later waits, and write them with
+// While one call waits for a long time, the shard would keep the results of all later waits, and write them with
 // each commit of the session.
+//
+// And once the window has passed such a call, each later wait must tell the shard why its number is so high.
 
-// maxUntold is the number of waits, settled out of order, at which the next operation tells the shard about them.
+// maxUntold is the number of results that the shard may keep needlessly.
 const maxUntold = 8
 
 // abandonedWrite is a write to a lock whose result nobody waits for.
@@ -48,26 +51,51 @@ func (s *sequence) hasAbandoned(hash uint16) bool {
 	return slices.ContainsFunc(s.abandoned, func(w abandonedWrite) bool { return w.hash == hash })
 }
 
-// tellAhead returns the numbers above s.settled that are settled or abandoned.
-func (s *sequence) tellAhead() (offsets callinfo.Offsets) {
-	s.untold = 0
-	for n := s.last; n > s.settled; n-- {
-		if s.marked(n) {
-			offsets = offsets.With(n - s.settled - 1)
-		}
+// isDue counts a command, and reports whether it should free the shard of results. The operation that does so can get
+// lost, so it is repeated at growing intervals.
+func (s *sequence) isDue() bool {
+	if s.last-s.done() < uint64(s.open+len(s.stragglers)+maxUntold) {
+		s.untold = min(s.untold, maxUntold)
+		return false
 	}
-	s.pruneAbandoned()
-	for _, w := range s.abandoned {
-		offsets = offsets.With(w.number - s.settled - 1)
+	if s.untold >= maxUntold {
+		s.untold, s.since = 0, 0
 	}
-	return offsets
+	s.since++
+	return bits.OnesCount(s.since) == 1
 }
 
-// settledAhead returns what a numbered command must tell the shard. It returns nil if there is nothing.
-func (s *session) settledAhead(c *command) *callinfo.SettledAhead {
-	follows := c.method.Kind == handles.KindLock && (s.nonBlocking.hasAbandoned(c.hash) || s.waits.hasAbandoned(c.hash))
-	if !follows && s.waits.untold < maxUntold {
+// ahead returns a list for a callinfo.SettledAhead, in which the abandoned numbers are settled too.
+func (s *sequence) ahead() callinfo.Steps {
+	s.pruneAbandoned()
+	told := sequence{marks: s.marks}
+	for _, w := range s.abandoned {
+		told.mark(w.number, true)
+	}
+	highest := s.last
+	for highest > s.settled && !told.marked(highest) {
+		highest--
+	}
+	if highest == s.done() {
 		return nil
 	}
-	return &callinfo.SettledAhead{NonBlocking: s.nonBlocking.tellAhead(), Waits: s.waits.tellAhead()}
+	numbers := slices.Clone(s.stragglers) // the window passes a number only if a higher one is settled
+	for n := s.settled + 1; n < highest; n++ {
+		if !told.marked(n) {
+			numbers = append(numbers, n)
+		}
+	}
+	return callinfo.StepsOf(append(numbers, highest))
+}
+
+// settledAhead returns what a numbered command must tell the shard, or nil. The argument waits is the command's sequence.
+func (s *session) settledAhead(c *command, waits bool) *callinfo.SettledAhead {
+	follows := c.method.Kind == handles.KindLock && (s.nonBlocking.hasAbandoned(c.hash) || s.waits.hasAbandoned(c.hash))
+	if follows {
+		return &callinfo.SettledAhead{NonBlocking: s.nonBlocking.ahead(), Waits: s.waits.ahead()}
+	}
+	if s.waits.isDue() || (waits && len(s.waits.stragglers) > 0) {
+		return &callinfo.SettledAhead{Waits: s.waits.ahead()}
+	}
+	return nil
 }

@@ -99,10 +99,13 @@ func (st *stream) encodePiece(p piece) {
 		}
 		var ahead *callinfo.SettledAhead
 		if c.numbered && (c.method.Kind == handles.KindLock || s.waited) {
-			ahead = s.settledAhead(c)
+			ahead = s.settledAhead(c, !p.inWindow())
 		}
 		if single || ahead != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
 			st.encodeSingle(entry{r, i}, s, !p.inWindow(), ahead)
+			if c.numbered && s.waits.waiting.first != nil { // the window can pass only a call that has been sent
+				e.resumeWaiting(s)
+			}
 		} else {
 			st.addToBatch(entry{r, i}, s, info, limit)
 		}
@@ -130,7 +133,7 @@ func (st *stream) addToBatch(en entry, s *session, info []byte, limit int) {
 	if c.numbered {
 		out.Number, out.Settled = c.number, s.nonBlocking.settled
 		if s.waited {
-			out.SettledOther = s.waits.settled
+			out.SettledOther = s.waits.done()
 		}
 	}
 	d.commands.Add(&out)
@@ -192,8 +195,8 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool, ahead *callinfo
 	o := wire.Operation{ID: b.id, Method: uint32(st.ref(c.method)), Request: r.message(c), TimeoutMS: timeout(r.deadline), Info: r.info}
 	if c.numbered {
 		o.Number = c.number
-		o.Settled = s.sequence(waits).settled
-		o.SettledOther = s.sequence(!waits).settled
+		o.Settled = s.sequence(waits).done()
+		o.SettledOther = s.sequence(!waits).done()
 		o.SettledAhead = ahead
 	}
 	if r.hasCall(en.index) {

@@ -249,7 +249,7 @@ func (e *engine) ensureNumber(c *call) bool {
 	c.state = commandNeedsNumber
 	all.waiting.push(c)
 	e.open(s)
-	e.renumber(s)
+	e.resumeWaiting(s)
 	return false
 }
 
@@ -361,8 +361,7 @@ func (e *engine) drainQueue() {
 func (e *engine) resumeWaiting(s *session) {
 	for _, all := range [...]*sequence{&s.nonBlocking, &s.waits} {
 		for s.state == sessionOpen && all.waiting.first != nil {
-			if !all.room() {
-				e.renumber(s)
+			if !all.room() && (all != &s.waits || !e.passOldest(s)) {
 				break
 			}
 			c := all.waiting.pop()
@@ -400,7 +399,14 @@ func (e *engine) settle(c *command, waits bool) {
 	}
 	s, n := e.sessions[e.shard(c)], c.number
 	c.number = 0
-	if c.generation == s.generation && s.sequence(waits).settle(n) && (s.nonBlocking.waiting.first != nil || s.waited) {
+	if c.generation != s.generation {
+		return
+	}
+	if waits { // a number that is settled out of order can also let the window pass the oldest one
+		s.waits.settle(n)
+		s.waits.untold++
+		e.resumeWaiting(s)
+	} else if s.nonBlocking.settle(n) && (s.nonBlocking.waiting.first != nil || s.waited) {
 		e.resumeWaiting(s)
 	}
 }

@@ -72,17 +72,17 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 	}
 }
 
-// renumber gives the oldest unsettled call a new sequence number if that call alone keeps the
-// session's window from advancing. Without renumbering, a call that waits a long time for a lock
-// would block all later calls. The call is resent to the same owner with its new number, so that
-// the call keeps its position in the lock's queue, and the request with the old number is then
-// canceled. Calls to slow handlers are not renumbered, because the handler would run twice. Such
-// calls have a time limit, so they cannot block the window for long.
-func (e *engine) renumber(s *session) {
+// passOldest lets a full window advance if calls that wait for a long time keep it from that. They would otherwise block all
+// later waits. It reports whether there is room at once.
+//
+// A call to a lock is resent to the same owner with a new number, so that it keeps its position in the lock's queue, and
+// the request with the old number is then canceled. The handler of any other call could run twice, so that call
+// becomes a straggler instead, which releases up to 0.7.0 do not support.
+func (e *engine) passOldest(s *session) bool {
 	all := &s.waits
 	low := all.settled + 1
-	if all.waiting.first == nil || s.state != sessionOpen || all.last-all.settled != sessionWindow-1 || all.open >= sessionWindow-1 {
-		return
+	if all.last-all.settled != sessionWindow-1 || all.open+len(all.stragglers) >= sessionWindow-1 {
+		return false
 	}
 	for _, st := range e.streams {
 		if st == nil {
@@ -94,8 +94,13 @@ func (e *engine) renumber(s *session) {
 			}
 			en := b.entries[0]
 			old := *en.command()
-			if old.state != commandSent || old.method == handles.GrainWriteSlow || e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
+			if old.state != commandSent || e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
 				continue
+			}
+			if old.method == handles.GrainWriteSlow {
+				all.settle(low)
+				all.stragglers = append(all.stragglers, low)
+				return true
 			}
 			old.state = commandAbandoned
 			e.noteAbandoned(&old, true)
@@ -104,9 +109,10 @@ func (e *engine) renumber(s *session) {
 			c := en.of.call(en.index)
 			c.number = all.take()
 			e.dispatch(c)
-			return
+			return false
 		}
 	}
+	return false
 }
 
 // closeWait bounds how long Close waits for the node to close the sessions.

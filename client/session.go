@@ -1,5 +1,7 @@
 package client
 
+import "slices"
+
 // sessionWindow is how many unsettled sequence numbers a shard allows in a session.
 const sessionWindow = 1024
 
@@ -27,19 +29,25 @@ type session struct {
 // the numbered call has the result or has given up.
 type sequence struct {
 	// The field "last" is the highest number allocated. The field "settled" is the number up to
-	// which all numbers are settled.
+	// which all numbers are settled, except for the stragglers.
 	last, settled uint64
-	// open counts the sequence numbers that are not settled yet.
+	// open counts the sequence numbers above settled that are not settled yet.
 	open int
-	// reserved is the number of slots in the window that are set aside for engine.renumber.
+	// reserved is the number of slots in the window that are set aside for engine.passOldest.
 	reserved uint64
 	// waiting holds the calls that are waiting for a number.
 	waiting callList
 	// marks is a bitmap of the numbers that were settled out of order. The bitmap is indexed by
 	// the sequence number modulo the window size.
 	marks [sessionWindow / 64]uint64
-	// untold counts the marks of which the shard has not been told; see ahead.go.
-	untold int
+
+	// The remaining fields are explained in ahead.go.
+
+	// stragglers has the unsettled numbers that the window has passed, in ascending order.
+	stragglers []uint64
+	// untold counts the numbers that were settled out of order since the shard was last told, and since counts the
+	// commands from then on.
+	untold, since uint
 	// abandoned holds the writes to locks that were given up.
 	abandoned []abandonedWrite
 }
@@ -91,6 +99,14 @@ const (
 	sessionOpen
 )
 
+// done returns the number up to which all numbers are settled.
+func (s *sequence) done() uint64 {
+	if len(s.stragglers) > 0 {
+		return s.stragglers[0] - 1
+	}
+	return s.settled
+}
+
 // room reports whether there is a free number.
 func (s *sequence) room() bool { return s.last-s.settled < sessionWindow-s.reserved }
 
@@ -105,6 +121,7 @@ func (s *sequence) take() uint64 {
 // window.
 func (s *sequence) settle(n uint64) bool {
 	if n <= s.settled || n > s.last {
+		s.stragglers = slices.DeleteFunc(s.stragglers, func(other uint64) bool { return other == n })
 		return false
 	}
 	if n == s.settled+1 && uint64(s.open) == s.last-s.settled { // no number was settled out of order
@@ -118,7 +135,6 @@ func (s *sequence) settle(n uint64) bool {
 		s.settled++
 		s.mark(s.settled, false)
 	}
-	s.untold = min(s.untold+1, int(s.last-s.settled)-s.open)
 	return s.settled != before
 }
 

@@ -3,18 +3,13 @@ package node_test
 import (
 	"context"
 	"errors"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/test/rig/faultstore"
-	"github.com/quern-io/quern/storage"
 )
 
 // delayLateCalls acts like a slow connection for the calls that have a lateContext: they arrive after 3 s, even if
@@ -95,61 +90,4 @@ func TestAbandonedCallLeavesALaterHoldAlone(t *testing.T) {
 			})
 		})
 	}
-}
-
-// TestHandoffCostsTheSameAfterManyLaterWaits lets one call wait while the later waits of its client end in each way.
-func TestHandoffCostsTheSameAfterManyLaterWaits(t *testing.T) {
-	t.Parallel()
-	for name, later := range map[string]func(context.Context, *client.Client){
-		"abandoned": func(ctx context.Context, c *client.Client) {
-			ctx, cancel := context.WithTimeout(ctx, time.Second)
-			defer cancel()
-			_, _ = c.Lock("hot").Grant(ctx, handles.LockOptions{Owner: "later", TTL: time.Hour, Wait: time.Hour})
-		},
-		"timed out": func(ctx context.Context, c *client.Client) {
-			_, _ = c.Lock("hot").Grant(ctx, handles.LockOptions{Owner: "later", TTL: time.Hour, Wait: time.Second})
-		},
-		"served": func(ctx context.Context, c *client.Client) {
-			_, _ = c.Lock("other").Grant(ctx, handles.LockOptions{Owner: "later", TTL: time.Hour, Wait: time.Hour})
-		},
-	} {
-		if none, many := handoffBytes(t, 0, later), handoffBytes(t, 900, later); many > none+1000 {
-			t.Errorf("a handoff writes %d bytes after 900 later waits were %s, but %d after none", many, name, none)
-		}
-	}
-}
-
-func handoffBytes(t *testing.T, waits int, later func(context.Context, *client.Client)) int64 {
-	t.Helper()
-	var written atomic.Int64
-	synctest.Test(t, func(t *testing.T) {
-		store := faultstore.Durable(1)
-		_, c := openServedIn(t, node.Config{Shards: 1}, node.Environment{Store: store})
-		grant := func(owner string) error {
-			_, err := c.Lock("hot").Grant(t.Context(), handles.LockOptions{Owner: owner, TTL: time.Hour, Wait: time.Hour})
-			return err
-		}
-		if err := grant("first"); err != nil {
-			t.Fatal(err)
-		}
-		next := make(chan error)
-		go func() { next <- grant("second") }()
-		time.Sleep(time.Second)
-		for range waits {
-			later(t.Context(), c)
-		}
-		time.Sleep(time.Second)
-
-		store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
-			for _, one := range c.Batches[0].Records {
-				written.Add(int64(len(one.Key) + len(one.Value)))
-			}
-			return c.Do()
-		})
-		if err := errors.Join(c.Lock("hot").ReleaseOwner(t.Context(), "first"), <-next); err != nil {
-			t.Error(err)
-		}
-		store.OnCommit(nil)
-	})
-	return written.Load()
 }

@@ -28,12 +28,11 @@ func openIntercepted(t *testing.T, kinds []*grains.Kind, chain ...grains.Interce
 
 func openServed(t *testing.T, shards uint32, kinds []*grains.Kind, chain ...grains.Interceptor) (*node.Node, *client.Client) {
 	t.Helper()
-	return openServedIn(t, node.Config{Shards: shards, Kinds: kinds, Interceptors: chain}, node.Environment{})
+	return openServedIn(t, memnet.New(1, time.Millisecond), node.Config{Shards: shards, Kinds: kinds, Interceptors: chain}, node.Environment{})
 }
 
-func openServedIn(t *testing.T, cfg node.Config, env node.Environment) (*node.Node, *client.Client) {
+func openServedIn(t *testing.T, network *memnet.Network, cfg node.Config, env node.Environment) (*node.Node, *client.Client) {
 	t.Helper()
-	network := memnet.New(1, time.Millisecond)
 	cfg.Store = node.StoreMemory
 	cfg.Listen = "10.0.0.1:7411"
 	cfg.Logger = slog.New(slog.DiscardHandler)

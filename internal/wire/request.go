@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"unicode/utf8"
@@ -88,11 +87,23 @@ func (o *Operation) appendTrailer(b []byte) []byte {
 	if len(o.Info) > 0 {
 		b = appendBytes(b, operationInfo, o.Info)
 	}
-	if ahead := o.SettledAhead; ahead != nil {
-		b = appendBytes(b, operationAhead, []byte(ahead.NonBlocking))
-		b = appendBytes(b, operationWaitsAhead, []byte(ahead.Waits))
+	if o.SettledAhead != nil {
+		b = appendPacked(b, operationAhead, o.SettledAhead.NonBlocking)
+		b = appendPacked(b, operationWaitsAhead, o.SettledAhead.Waits)
 	}
 	return appendUint(b, operationHops, uint64(o.Hops))
+}
+
+// appendPacked appends a list of numbers, unless it is empty.
+func appendPacked(b []byte, field protowire.Number, list []uint64) []byte {
+	if len(list) == 0 {
+		return b
+	}
+	b, start := begin(b, field)
+	for _, n := range list {
+		b = protowire.AppendVarint(b, n)
+	}
+	return end(b, start)
 }
 
 // AppendMethod assigns a reference number to a method.
@@ -412,7 +423,7 @@ func readOperation(b []byte, o *Operation) error {
 			o.KeptFor = string(c.value)
 		case operationInfo<<3 | message:
 			o.Info = c.value
-		case operationAhead<<3 | message, operationWaitsAhead<<3 | message:
+		case operationAhead<<3 | varint, operationAhead<<3 | message, operationWaitsAhead<<3 | varint, operationWaitsAhead<<3 | message:
 			if err := o.readAhead(&c); err != nil {
 				return err
 			}
@@ -421,23 +432,29 @@ func readOperation(b []byte, o *Operation) error {
 	return c.err
 }
 
-// maxAheadBytes is the size of a set that covers a session's window.
-const maxAheadBytes = 1024 / 8
+// maxAhead limits each list of a SettledAhead. It is twice the size of a session's window.
+const maxAhead = 2048
 
-var errAhead = fmt.Errorf("wire: a set of numbers that are settled ahead has more than %d bytes", maxAheadBytes)
+var errAhead = fmt.Errorf("wire: an operation lists more than %d unsettled numbers of one sequence", maxAhead)
 
-// readAhead copies the current field to o.SettledAhead.
+// readAhead adds the current field, which is a number or a packed list, to o.SettledAhead.
 func (o *Operation) readAhead(c *cursor) error {
-	if len(c.value) > maxAheadBytes {
-		return errAhead
-	}
 	if o.SettledAhead == nil {
 		o.SettledAhead = new(callinfo.SettledAhead)
 	}
+	list := &o.SettledAhead.NonBlocking
 	if c.tag>>3 == operationWaitsAhead {
-		o.SettledAhead.Waits = bytes.Clone(c.value)
-	} else {
-		o.SettledAhead.NonBlocking = bytes.Clone(c.value)
+		list = &o.SettledAhead.Waits
 	}
-	return nil
+	add := func(n uint64) error {
+		if len(*list) == maxAhead {
+			return errAhead
+		}
+		*list = append(*list, n)
+		return nil
+	}
+	if c.tag&7 == varint {
+		return add(c.number)
+	}
+	return eachVarint(c.value, "unsettled numbers", add)
 }

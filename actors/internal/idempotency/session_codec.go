@@ -10,7 +10,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -31,55 +30,38 @@ func (s *Session) Append(b []byte) ([]byte, error) {
 	if !s.IsOpen() {
 		return b, nil
 	}
-	return s.append(b, s.Waits.settled), nil
-}
-
-// append appends an open session, without the blocking operations up to waitsDone.
-func (s *Session) append(b []byte, waitsDone uint64) []byte {
 	b = kind.AppendUint(b, fieldDone, s.Default.settled)
 	b = kind.AppendUint(b, fieldExpires, uint64(s.Expires))
-	b = s.Default.append(b, fieldResults, s.Default.settled)
-	b = kind.AppendUint(b, fieldWaitsDone, waitsDone)
-	return s.Waits.append(b, fieldWaits, waitsDone)
+	b = s.Default.append(b, fieldResults)
+	b = kind.AppendUint(b, fieldWaitsDone, s.Waits.settled)
+	b = s.Waits.append(b, fieldWaits)
+	if s.Waits.IsSparse() {
+		b = s.Waits.appendStragglers(b)
+	}
+	return b, nil
 }
 
-// maxPlainAhead is how many waits a session may have settled out of order without being sparse.
-const maxPlainAhead = 8
-
-// IsSparse reports whether [Session.AppendSparse] should replace Append.
-func (s *Session) IsSparse() bool { return s.Waits.ahead > maxPlainAhead }
-
-// AppendSparse is like Append for a sparse session, but needs only a bit for a wait that is settled out of order.
-// Releases up to 0.7.0 take all earlier waits for settled too.
-func (s *Session) AppendSparse(b []byte) []byte {
-	w := &s.Waits
-	done := w.top
-	for !w.IsSettled(done) {
-		done--
+func (w *Window) appendStragglers(b []byte) []byte {
+	var steps []byte
+	var last uint64
+	for _, s := range w.stragglers {
+		steps = protowire.AppendVarint(steps, s.number-last)
+		last = s.number
 	}
-	var unsettled callinfo.Offsets
-	var results []byte
-	for n := w.settled + 1; n < done; n++ {
-		if w.IsSettled(n) {
-			continue
-		}
-		unsettled = unsettled.With(done - n)
-		if r := w.Find(n); r != nil {
-			results = r.append(results, fieldUnsettledResults, n)
+	b = protowire.AppendTag(b, fieldUnsettled, protowire.BytesType)
+	b = protowire.AppendBytes(b, steps)
+	for _, s := range w.stragglers {
+		if s.state != resultNone {
+			b = s.append(b, fieldUnsettledResults, s.number)
 		}
 	}
-	b = s.append(b, done)
-	if len(unsettled) > 0 {
-		b = protowire.AppendTag(b, fieldUnsettled, protowire.BytesType)
-		b = protowire.AppendBytes(b, unsettled)
-	}
-	return append(b, results...)
+	return b
 }
 
-// append appends each result above a number as a field of the SessionRecord. These results make up most of
+// append appends each kept result as a field of the SessionRecord. These results make up most of
 // a typical commit, so small replies take a fast path.
-func (w *Window) append(b []byte, field protowire.Number, above uint64) []byte {
-	for n := above + 1; n > above && n <= w.top; n++ {
+func (w *Window) append(b []byte, field protowire.Number) []byte {
+	for n := w.settled + 1; n > w.settled && n <= w.top; n++ {
 		r := w.Find(n)
 		if r == nil {
 			continue
@@ -112,14 +94,8 @@ func (r *Result) encodeSmall(b *[maxSmall]byte, to protowire.Number, number uint
 	return n
 }
 
-// storedSettled is the stored form of ErrSettled. No handler's result has this reason without a message.
-var storedSettled = &failure.Error{Reason: failure.SessionExpired}
-
 func (r *Result) append(b []byte, to protowire.Number, number uint64) []byte {
 	reply, refusal := r.Value()
-	if r.state == resultSettled {
-		refusal = storedSettled
-	}
 	field, size := protowire.Number(fieldReply), len(reply)
 	if refusal != nil {
 		field, size = fieldRefusal, record.SizeRefusal(refusal)
@@ -136,8 +112,9 @@ func (r *Result) append(b []byte, to protowire.Number, number uint64) []byte {
 }
 
 var (
-	errNoExpiry = errors.New("actors: session record has no expiry")
-	errResult   = errors.New("actors: session record has a result that is empty, out of order or outside the window")
+	errNoExpiry  = errors.New("actors: session record has no expiry")
+	errResult    = errors.New("actors: session record has a result that is empty, out of order or outside the window")
+	errUnsettled = errors.New("actors: session record has unsettled numbers that are out of order")
 )
 
 // Decode implements kind.State.
@@ -154,35 +131,19 @@ func (s *Session) Decode(b []byte) error {
 	if err := s.Default.decode(r.GetResults()); err != nil {
 		return err
 	}
-	if err := s.Waits.settleExcept(r.GetWaitsDone(), r.GetUnsettledWaits()); err != nil {
-		return err
+	unsettled, ok := callinfo.Steps(r.GetUnsettledWaits()).Numbers()
+	if !ok || (len(unsettled) > 0 && unsettled[len(unsettled)-1] >= r.GetWaitsDone()) {
+		return errUnsettled
 	}
+	s.Waits.SettleExcept(r.GetWaitsDone(), unsettled)
 	return s.Waits.decode(slices.Concat(r.GetUnsettledWaitResults(), r.GetWaits()))
 }
 
-// settleExcept settles the numbers of an empty window up to done, except for those at some offsets below done.
-func (w *Window) settleExcept(done uint64, unsettled callinfo.Offsets) error {
-	var span uint64
-	for offset := range unsettled.All() {
-		span = offset + 1
-	}
-	if span > min(done, WindowSize) {
-		return errResult
-	}
-	w.Settle(done - span)
-	for offset := range span {
-		if !unsettled.Has(offset) {
-			w.SettleAhead(done - offset)
-		}
-	}
-	return nil
-}
-
 func (w *Window) decode(results []*storev1.SessionResult) error {
-	last := w.settled
+	var last uint64
 	for _, kept := range results {
 		n := kept.GetNumber()
-		if n <= last || n-w.settled > WindowSize || w.IsSettled(n) {
+		if n <= last || w.IsSettled(n) || w.IsBeyond(n) {
 			return errResult
 		}
 		last = n
@@ -190,12 +151,7 @@ func (w *Window) decode(results []*storev1.SessionResult) error {
 		case *storev1.SessionResult_Reply:
 			w.KeepReply(n, answer.Reply)
 		case *storev1.SessionResult_Refusal:
-			refusal := record.RefusalOf(answer.Refusal)
-			if refusal.Reason == storedSettled.Reason && refusal.Message == "" {
-				w.SettleAhead(n)
-			} else {
-				w.KeepRefusal(n, refusal)
-			}
+			w.KeepRefusal(n, record.RefusalOf(answer.Refusal))
 		default:
 			return errResult
 		}

@@ -19,63 +19,89 @@ func recode(b []byte) ([]byte, error) {
 	if err := s.Decode(b); err != nil {
 		return nil, err
 	}
-	if s.IsSparse() {
-		return s.AppendSparse(nil), nil
-	}
 	return s.Append(nil)
 }
 
-// TestSparseSessions compares both stored forms of random sessions with the originals. It also reads them as earlier
-// releases do, which must not run an operation that is settled or has a result.
+// TestSparseSessions compares a window with a model while numbers get results, and are settled in any order. It also reads
+// the stored session as earlier releases do, which must not run an operation that is settled or has a result.
 func TestSparseSessions(t *testing.T) {
 	t.Parallel()
-	for seed := range seeds.Each(t, 50) {
+	const numbers = 3000
+	for seed := range seeds.Each(t, 5) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		s := idempotency.Session{Expires: 1}
-		w := &s.Waits
-		low := random.Uint64N(3) * 1000
-		w.Settle(low)
-		for span := 20 + random.Uint64N(idempotency.WindowSize-19); !s.IsSparse() || random.IntN(300) > 0; {
-			if n := low + 1 + random.Uint64N(span); random.IntN(3) > 0 {
-				w.SettleAhead(n)
-			} else if w.Accepts(n) {
-				w.KeepReply(n, fmt.Append(nil, n))
+		model := make([]string, numbers+1)
+		model[0] = "settled"
+		for round := range uint64(40) {
+			for range 300 {
+				if n := random.Uint64N(numbers); model[n] == "" && !s.Waits.IsBeyond(n) {
+					model[n] = fmt.Sprintf("%0*d", random.IntN(40), n)
+					s.Waits.KeepReply(n, []byte(model[n]))
+				}
+			}
+			to := random.Uint64N(70 * (round + 1))
+			var except []uint64
+			for n := uint64(1); n <= to; n++ {
+				if round%10 < 9 && n < to && random.IntN(5) > 0 {
+					except = append(except, n)
+				} else {
+					model[n] = "settled"
+				}
+			}
+			if except == nil {
+				s.Waits.Settle(to)
+			} else {
+				s.Waits.SettleExcept(to, except)
+			}
+			compareStored(t, &s, model)
+		}
+		s.Erase(s.Highest())
+		for n := range uint64(numbers) {
+			if got := describe(&s.Waits, n); got != "settled" && got != "" {
+				t.Fatalf("number %d has the reply %s after an erasure", n, got)
 			}
 		}
-		plain, _ := s.Append(nil)
-		for _, encoded := range [][]byte{plain, s.AppendSparse(nil)} {
-			var stored storev1.SessionRecord
-			if err := proto.Unmarshal(encoded, &stored); err != nil {
-				t.Fatal(err)
-			}
-			stored.UnsettledWaits, stored.UnsettledWaitResults = nil, nil
-			known, _ := proto.Marshal(&stored)
-			var decoded, earlier idempotency.Session
-			if err := errors.Join(decoded.Decode(encoded), earlier.Decode(known)); err != nil {
-				t.Fatal(err)
-			}
-			for n := low; n <= low+idempotency.WindowSize; n++ {
-				want := describe(w, n)
-				if got := describe(&decoded.Waits, n); got != want {
-					t.Fatalf("number %d is %s, want %s", n, got, want)
-				}
-				if got := describe(&earlier.Waits, n); got != want && (got != "settled" || bytes.Equal(encoded, plain)) {
-					t.Fatalf("for an earlier release, number %d is %s, want %s", n, got, want)
-				}
-			}
+		s.Waits.Settle(numbers)
+		if s.Waits.Bytes() != 0 || s.Waits.IsSparse() {
+			t.Errorf("%d bytes remain", s.Waits.Bytes())
 		}
 	}
 }
 
-func describe(w *idempotency.Window, number uint64) string {
-	switch r := w.Find(number); {
-	case w.IsSettled(number):
-		return "settled"
-	case r == nil:
-		return "unused"
-	default:
-		return fmt.Sprint(r.Value())
+func compareStored(t *testing.T, s *idempotency.Session, model []string) {
+	t.Helper()
+	encoded, _ := s.Append(nil)
+	var stored storev1.SessionRecord
+	if err := proto.Unmarshal(encoded, &stored); err != nil {
+		t.Fatal(err)
 	}
+	stored.UnsettledWaits, stored.UnsettledWaitResults = nil, nil
+	known, _ := proto.Marshal(&stored)
+	var decoded, earlier idempotency.Session
+	if err := errors.Join(decoded.Decode(encoded), earlier.Decode(known)); err != nil {
+		t.Fatal(err)
+	}
+	for i, want := range model {
+		n := uint64(i)
+		if got, read := describe(&s.Waits, n), describe(&decoded.Waits, n); got != want || read != want {
+			t.Fatalf("number %d is %q, and %q when read; want %q", n, got, read, want)
+		}
+		if got := describe(&earlier.Waits, n); got != want && got != "settled" {
+			t.Fatalf("for an earlier release, number %d is %q, want %q", n, got, want)
+		}
+	}
+}
+
+// describe returns the reply of a number, or "settled".
+func describe(w *idempotency.Window, number uint64) string {
+	if w.IsSettled(number) {
+		return "settled"
+	}
+	var reply []byte
+	if r := w.Find(number); r != nil {
+		reply, _ = r.Value()
+	}
+	return string(reply)
 }
 
 // FuzzSessionRecord checks that the hand-written encoder produces the same bytes as package proto
@@ -88,11 +114,11 @@ func FuzzSessionRecord(f *testing.F) {
 		{ExpiresAtMs: 1, Done: 1<<64 - 2, Results: []*storev1.SessionResult{
 			{Number: 1<<64 - 1, Answer: &storev1.SessionResult_Reply{Reply: make([]byte, 22)}},
 		}},
-		{ExpiresAtMs: 1, WaitsDone: 20, UnsettledWaits: []byte{2, 0, 8}, UnsettledWaitResults: []*storev1.SessionResult{
+		{ExpiresAtMs: 1, WaitsDone: 2000, UnsettledWaits: []uint64{2, 17}, UnsettledWaitResults: []*storev1.SessionResult{
 			{Number: 19, Answer: &storev1.SessionResult_Reply{Reply: []byte("short")}},
 		}},
-		{ExpiresAtMs: 1, WaitsDone: 1<<64 - 1, UnsettledWaits: []byte{0, 0, 1}},
-		{ExpiresAtMs: 1, WaitsDone: 3, UnsettledWaits: []byte{8}},
+		{ExpiresAtMs: 1, WaitsDone: 1<<64 - 1, UnsettledWaits: []uint64{1, 1<<64 - 1}},
+		{ExpiresAtMs: 1, WaitsDone: 3, UnsettledWaits: []uint64{3}},
 		{ExpiresAtMs: 5, Done: 7, Results: []*storev1.SessionResult{
 			{Number: 8, Answer: &storev1.SessionResult_Reply{Reply: []byte("short")}},
 			{Number: 10, Answer: &storev1.SessionResult_Reply{Reply: make([]byte, 100)}},

@@ -1,6 +1,8 @@
 package idempotency
 
 import (
+	"cmp"
+	"slices"
 	"unsafe"
 
 	"github.com/quern-io/quern/actors/internal/record"
@@ -19,14 +21,22 @@ const (
 // Window holds the results of the numbers that the client has not settled yet. The zero value is
 // an empty window.
 type Window struct {
-	// settled is the highest settled number. All lower numbers are settled too.
+	// settled is the highest settled number. All lower numbers are settled too, except for the stragglers.
 	settled uint64
 	// results is a ring buffer that is indexed by number modulo its length. The length is a
 	// power of two and at most WindowSize.
 	results []Result
 	top     uint64 // no number above top has a result; at most settled + len(results)
 	bytes   int    // total size of the results
-	ahead   int    // the number of results in the state resultSettled
+	// stragglers has the unsettled numbers below settled, in ascending order.
+	stragglers []straggler
+}
+
+// straggler is a number with its result, which may be empty.
+type straggler struct {
+	Result
+
+	number uint64
 }
 
 // minResults is the least length of a ring buffer that has been allocated.
@@ -49,11 +59,7 @@ const (
 	resultNone resultState = iota
 	resultSmall
 	resultLarge
-	resultSettled // the number is settled, although a lower one is not
 )
-
-// ErrSettled is the result of a settled number.
-var ErrSettled = failure.New(failure.SessionExpired, "the client has already reported this operation as finished, so its result is no longer stored")
 
 type largeResult struct {
 	reply   []byte
@@ -62,22 +68,33 @@ type largeResult struct {
 }
 
 // Settled returns the number up to which all numbers are settled.
-func (w *Window) Settled() uint64 { return w.settled }
-
-// IsSettled reports whether a number is settled, in order or ahead of others.
-func (w *Window) IsSettled(number uint64) bool {
-	r := w.Find(number)
-	return number <= w.settled || (r != nil && r.state == resultSettled)
+func (w *Window) Settled() uint64 {
+	if w.IsSparse() {
+		return w.stragglers[0].number - 1
+	}
+	return w.settled
 }
 
-// SettleAhead marks one number as settled, and drops its result. The number must exceed [Window.Settled] by at most
-// WindowSize.
-func (w *Window) SettleAhead(number uint64) {
-	if !w.IsSettled(number) {
-		w.Forget(number)
-		w.reserve(number, 0).state = resultSettled
-		w.ahead++
+// IsSparse reports whether a number is settled although a lower one is not.
+func (w *Window) IsSparse() bool { return len(w.stragglers) > 0 }
+
+// IsSettled reports whether a number is settled.
+func (w *Window) IsSettled(number uint64) bool {
+	return number <= w.settled && w.straggler(number) == nil
+}
+
+// IsBeyond reports whether a number is too high for the window.
+func (w *Window) IsBeyond(number uint64) bool {
+	return number > w.settled && number-w.settled > WindowSize
+}
+
+// straggler returns the slot of a straggler, or nil if the number is none.
+func (w *Window) straggler(number uint64) *Result {
+	i, found := slices.BinarySearchFunc(w.stragglers, number, func(s straggler, n uint64) int { return cmp.Compare(s.number, n) })
+	if !found {
+		return nil
 	}
+	return &w.stragglers[i].Result
 }
 
 // Bytes returns the total size of the kept results.
@@ -87,27 +104,76 @@ func (w *Window) Bytes() int { return w.bytes }
 // the change of the window's weight.
 func (w *Window) Settle(to uint64) (delta int) {
 	before := w.Weight()
+	if w.IsSparse() {
+		w.dropStragglers(to, nil)
+	}
+	w.advance(to)
+	return w.Weight() - before
+}
+
+// SettleExcept settles the numbers up to a given one, except for some lower ones, which must be in ascending order. A
+// number that is settled stays so. SettleExcept reports whether the window has changed.
+func (w *Window) SettleExcept(to uint64, except []uint64) (changed bool) {
+	before := len(w.stragglers)
+	w.dropStragglers(to, except)
+	if to <= w.settled {
+		return len(w.stragglers) < before
+	}
+	for _, n := range except {
+		if n <= w.settled {
+			continue
+		}
+		added := straggler{number: n}
+		if r := w.Find(n); r != nil {
+			added.Result, *r = *r, Result{}
+		}
+		w.stragglers = append(w.stragglers, added)
+	}
+	w.advance(to)
+	return true
+}
+
+func (w *Window) dropStragglers(to uint64, except []uint64) {
+	w.stragglers = slices.DeleteFunc(w.stragglers, func(s straggler) bool {
+		for len(except) > 0 && except[0] < s.number {
+			except = except[1:]
+		}
+		settled := s.number <= to && (len(except) == 0 || except[0] != s.number)
+		if settled {
+			w.drop(&s.Result)
+		}
+		return settled
+	})
+	if len(w.stragglers) == 0 {
+		w.stragglers = nil
+	}
+}
+
+// advance raises w.settled.
+func (w *Window) advance(to uint64) {
 	for n := min(to, w.top); n > w.settled; n-- {
 		w.drop(w.at(n))
 	}
 	w.settled = max(w.settled, to)
 	w.top = max(w.top, w.settled)
-	return w.Weight() - before
 }
 
 // Find returns the result of a number, or nil if there is none. The result is valid until the
 // window changes.
 func (w *Window) Find(number uint64) *Result {
-	if number <= w.settled || number-w.settled > uint64(len(w.results)) {
+	var r *Result
+	if number <= w.settled {
+		r = w.straggler(number)
+	} else if number-w.settled <= uint64(len(w.results)) {
+		r = w.at(number)
+	}
+	if r == nil || r.state == resultNone {
 		return nil
 	}
-	if r := w.at(number); r.state != resultNone {
-		return r
-	}
-	return nil
+	return r
 }
 
-// Accepts reports whether number is unused and its result would fit in the window. The lowest
+// Accepts reports whether number is unused and its result would fit in a window that is not sparse. The lowest
 // unsettled number is exempt from MaxBytes, because the client must settle that number to free
 // space.
 func (w *Window) Accepts(number uint64) bool {
@@ -115,23 +181,27 @@ func (w *Window) Accepts(number uint64) bool {
 		(w.bytes < MaxWindowBytes || number == w.settled+1)
 }
 
-// Forget removes the result of a number, so that the number can be used again. A settled number stays settled.
+// Forget removes the result of a number, so that the number can be used again.
 func (w *Window) Forget(number uint64) {
-	if r := w.Find(number); r != nil && r.state != resultSettled {
+	if r := w.Find(number); r != nil {
 		w.drop(r)
 	}
 }
 
 func (w *Window) erase(upTo uint64) (changed bool) {
-	for n := min(upTo, w.top); n > w.settled; n-- {
-		r := w.Find(n)
-		if r == nil || r.state == resultSettled {
-			continue
-		}
-		if _, refusal := r.Value(); refusal == nil || refusal.Reason != failure.Purged {
+	one := func(n uint64) {
+		if r := w.Find(n); r != nil && (r.large == nil || r.large.refusal == nil || r.large.refusal.Reason != failure.Purged) {
 			w.drop(r)
 			w.KeepRefusal(n, record.ErrPurged)
 			changed = true
+		}
+	}
+	for n := min(upTo, w.top); n > w.settled; n-- {
+		one(n)
+	}
+	for _, s := range w.stragglers {
+		if s.number <= upTo {
+			one(s.number)
 		}
 	}
 	return changed
@@ -141,14 +211,12 @@ func (w *Window) drop(r *Result) {
 	w.bytes -= int(r.size)
 	if r.large != nil {
 		w.bytes -= r.large.bytes
-	} else if r.state == resultSettled {
-		w.ahead--
 	}
 	*r = Result{}
 }
 
 // KeepReply stores a copy of an encoded reply as the result of a number. The number must not have
-// a result yet, and must exceed [Window.Settled] by at least 1 and at most WindowSize.
+// a result yet, be settled, or be beyond the window.
 func (w *Window) KeepReply(number uint64, reply []byte) {
 	if len(reply) > smallReply {
 		w.keepLarge(number, &largeResult{reply: append([]byte(nil), reply...), bytes: len(reply)})
@@ -172,10 +240,13 @@ func (w *Window) keepLarge(number uint64, large *largeResult) {
 
 // reserve returns the empty slot for a result of the given size.
 func (w *Window) reserve(number uint64, bytes int) *Result {
+	w.bytes += bytes
+	if number <= w.settled {
+		return w.straggler(number)
+	}
 	if number-w.settled > uint64(len(w.results)) {
 		w.grow(number)
 	}
-	w.bytes += bytes
 	w.top = max(w.top, number)
 	return w.at(number)
 }
@@ -209,19 +280,16 @@ func (w *Window) grow(number uint64) {
 }
 
 // Weight returns the window's part of [Session.Weight].
-func (w *Window) Weight() int { return len(w.results)/4 + w.bytes/128 }
+func (w *Window) Weight() int { return (len(w.results)+len(w.stragglers))/4 + w.bytes/128 }
 
 func (w *Window) size() int {
-	return w.bytes + 24*int(min(w.top-w.settled, uint64(len(w.results))))
+	return w.bytes + 24*(int(min(w.top-w.settled, uint64(len(w.results))))+len(w.stragglers))
 }
 
 // Value returns the encoded reply or the refusal. The caller must not modify the returned values.
 func (r *Result) Value() (reply []byte, refusal *failure.Error) {
 	if r.large != nil {
 		return r.large.reply, r.large.refusal
-	}
-	if r.state == resultSettled {
-		return nil, ErrSettled
 	}
 	return r.small[:r.size], nil
 }

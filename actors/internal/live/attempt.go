@@ -158,7 +158,7 @@ func (a *attempt) invokeWatched(ctx context.Context, op *handles.Operation, stor
 		a.retry(host.Unreadable(err))
 	case errors.Is(err, failure.Denied):
 		a.qs.mu.Lock()
-		a.denied = true
+		a.swept = true // no notice announces the removal of a block
 		a.qs.mu.Unlock()
 	}
 	return err

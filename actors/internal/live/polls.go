@@ -82,8 +82,10 @@ type query struct {
 	// topic's next change, but stay in that list until refresh moves them.
 	version        uint64
 	current, stale link[Poll]
-	// joined and resumed are set if a poll without a reply, or with one, has been added since the latest read began.
-	joined, resumed bool
+	// joined is set if a poll without a reply has been added since the latest read began.
+	joined bool
+	// resumed is set once the query has had a poll with a reply.
+	resumed bool
 }
 
 // Poll is a poll that has been submitted.

@@ -302,7 +302,7 @@ func (qs *Queries) Tick(now time.Time) {
 		watches = slices.Collect(maps.Values(qs.watches))
 	}
 	for _, w := range watches {
-		if w.last.needsSweep() {
+		if w.last != nil && w.last.swept {
 			qs.wake(w)
 		}
 	}

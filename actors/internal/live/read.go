@@ -24,7 +24,7 @@ type Read struct {
 	// These fields are only for a query method, whose read waits in Queries instead of counting toward a load.
 	queries *Queries
 	began   time.Time
-	resumed bool // some poll already has a reply
+	resumed bool // as in the query
 	joined  bool // some poll has no reply yet
 	// repeatAfter, if not 0, is the pause after which a failed read starts again.
 	repeatAfter atomic.Int64
@@ -93,7 +93,7 @@ func (r *Read) submit() {
 func (tb *Table) newRead(q *query) *Read {
 	t := q.topic
 	r := &Read{table: tb, query: q, version: t.version, queued: true, joined: q.joined, resumed: q.resumed}
-	q.joined, q.resumed = false, false
+	q.joined = false
 	c := &r.Command
 	c.Kind = t.kind
 	c.Key = t.key

@@ -46,6 +46,8 @@ type watch struct {
 	// last is the latest run that has ended, and running is a later one. Either may be nil.
 	last, running *reader
 	used          time.Time
+	// version is the topic's version at the latest read that last has answered.
+	version uint64
 }
 
 // run is one run of a query method. It implements kind.QueryHost.
@@ -62,11 +64,14 @@ type run struct {
 	// The remaining fields are only for a watched run.
 	read *Read
 	*reader
+	version uint64 // of the read, which a repetition changes
 	// since is Queries.clock after the run has collected the notices.
 	since   uint64
 	results results
 	// volatile is set if the reply depends on more than the state and the sources.
 	volatile atomic.Bool
+	// crowded is set if the sources had no room. The run then reads like a call. Queries.mu guards it.
+	crowded bool
 }
 
 // reader is the part of a watched run that outlasts it. Queries.mu guards its fields.
@@ -77,23 +82,20 @@ type reader struct {
 	reusable bool
 	state    [sha256.Size]byte
 	reply    []byte
-	// denied is set if the read of a grain was denied. No notice announces the removal of a block.
-	denied bool
-	// crowded is set if the sources had no room. The run has then read like a call, and keeps no sources.
-	crowded bool
-	// aborted is set if the run has ended early. It may then lack sources on which the replies of other polls depend.
-	aborted bool
+	// swept is set if the reply can change without a notice, so that each sweep must repeat the run.
+	swept bool
 }
-
-// needsSweep reports whether the reply can change without a notice, so that each sweep must repeat the run. r may be nil.
-func (r *reader) needsSweep() bool { return r != nil && (r.denied || r.crowded || r.aborted) }
 
 // unread is the version of a source that a run has yet to read.
 const unread = ^uint64(0)
 
 // Host returns the host for one run of a query method. The read is nil unless the run is for watchers.
 func (qs *Queries) Host(storedKind, key, method string, read *Read) kind.QueryHost {
-	return &run{qs: qs, room: roomKey{storedKind, key, method}, read: read}
+	r := &run{qs: qs, room: roomKey{storedKind, key, method}, read: read}
+	if read != nil {
+		r.version = read.version
+	}
+	return r
 }
 
 // Evaluate implements kind.QueryHost.
@@ -146,23 +148,18 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.Qu
 	if r.sources == nil { // a later run has taken over
 		return reply, err
 	}
-	previous := r.watch.last
-	qs.release(previous)
-	r.watch.last, r.watch.running = r.reader, nil
-	r.aborted = r.ctx.Err() != nil
-	switch {
-	case r.crowded:
+	r.replaceLast()
+	if r.crowded {
 		r.volatile.Store(true)
+		r.swept = true
 		qs.release(r.reader)
 		qs.crowdedRuns.Add(1)
-	case r.restarted: // the snapshot may be older than some windows, which have then missed notices
+	} else if r.restarted { // the snapshot may be older than some windows, which have then missed notices
 		r.volatile.Store(true)
-		qs.wake(r.watch)
-	case previous.needsSweep() && !r.needsSweep(): // the polls that are not part of this read may have an older reply
 		qs.wake(r.watch)
 	}
 	// A query that callers share must not keep a reply that suits only one of them.
-	r.reusable = err == nil && !r.aborted && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
+	r.reusable = err == nil && r.ctx.Err() == nil && !r.volatile.Load() && !r.read.observed.Load() && qs.bytes < qs.cfg.MaxBytes
 	if r.reusable {
 		r.reply = reply
 		qs.bytes += int64(cap(reply))
@@ -170,12 +167,34 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.Qu
 	return reply, err
 }
 
+// replaceLast makes r the last run of its watch. Unless the topic has changed, other polls still have the reply of the
+// previous run, so r takes over what that depends on. qs.mu must be held.
+func (r *run) replaceLast() {
+	w, previous := r.watch, r.watch.last
+	if previous != nil && w.version == r.version {
+		r.swept = r.swept || previous.swept
+		for s, version := range previous.sources {
+			if !s.readers[r.reader] {
+				s.readers[r.reader] = true
+				r.sources[s] = version
+			}
+		}
+		if len(r.sources) > maxRunReads+1 { // more than one run can have
+			r.qs.wake(w)
+		}
+	}
+	r.qs.release(previous)
+	w.last, w.running = r.reader, nil
+	w.version = r.version
+}
+
 // reuse returns the reply of the previous run, unless anything that it depends on has changed. It reads all windows of
 // that run together, because the handler will probably need them again.
 func (r *run) reuse() (reply []byte, ok bool) {
 	var sources map[*source]uint64
 	r.qs.mu.Lock()
-	if w := r.qs.watches[r.read.query.queryKey]; w != nil && w.last != nil {
+	w := r.qs.watches[r.read.query.queryKey]
+	if w != nil && w.last != nil {
 		sources, reply = maps.Clone(w.last.sources), w.last.reply
 		ok = w.last.reusable && w.last.state == r.state
 		w.used = time.Now()
@@ -190,6 +209,11 @@ func (r *run) reuse() (reply []byte, ok bool) {
 		if s.id.grain != "" && r.read.joined { // the grain's method may depend on the time, or may have been blocked
 			return nil, false
 		}
+	}
+	if ok {
+		r.qs.mu.Lock()
+		w.version = r.version
+		r.qs.mu.Unlock()
 	}
 	return reply, ok
 }

@@ -583,27 +583,37 @@ func TestRunningWatchesOutlastTheMemoryOfWindows(t *testing.T) {
 	}
 }
 
-func TestAFailedRunForANewWatcherLeavesOthersCurrent(t *testing.T) {
+// TestARunForANewWatcherLeavesOthersCurrent lets that run end in each way before it has made the query on which the reply
+// of a running watcher depends.
+func TestARunForANewWatcherLeavesOthersCurrent(t *testing.T) {
 	t.Parallel()
-	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
-		var hangs atomic.Bool
-		r.deployViews(views{"sum": func(o *order, q *grains.Query) (any, error) {
-			_ = q.Now() // a new watcher causes a new run
-			if hangs.Swap(false) {
-				<-q.Done()
-			}
-			return romeViews["sum"](o, q)
-		}})
-		running := r.watch("sum", "")
-		running.want("0")
-		hangs.Store(true)
-		later := r.watch("sum", "")
-		bubble.Pass(11 * time.Second)
-		later.want("DEADLINE_EXCEEDED")
-		r.set("a", order{City: "Rome", Cents: 1})
-		bubble.Pass(2 * time.Second)
-		running.want("1")
-	})
+	for want, end := range map[string]func(*grains.Query) (any, error){
+		"closed":         func(*grains.Query) (any, error) { return "closed", nil },
+		"HANDLER_FAILED": func(*grains.Query) (any, error) { return nil, errors.New("broken") },
+		"DEADLINE_EXCEEDED": func(q *grains.Query) (any, error) {
+			<-q.Done()
+			return nil, q.Err()
+		},
+	} {
+		bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
+			var ends atomic.Bool
+			r.deployViews(views{"sum": func(o *order, q *grains.Query) (any, error) {
+				_ = q.Now() // a new watcher causes a new run
+				if ends.Swap(false) {
+					return end(q)
+				}
+				return romeViews["sum"](o, q)
+			}})
+			running := r.watch("sum", "")
+			running.want("0")
+			ends.Store(true)
+			later := r.watch("sum", "")
+			bubble.Pass(11 * time.Second)
+			later.want(want)
+			r.set("a", order{City: "Rome", Cents: 1})
+			running.want("1")
+		})
+	}
 }
 
 func TestLongTotalsWaitWithoutASnapshot(t *testing.T) {

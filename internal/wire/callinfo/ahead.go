@@ -1,42 +1,32 @@
 package callinfo
 
-import (
-	"iter"
-	"math/bits"
-)
-
-// SettledAhead has the numbers that a client has settled out of order, in the two sequences of its session. Offset 0
-// stands for the number after the one up to which the carrying operation settles that sequence.
+// SettledAhead has the numbers that a client has settled out of order, in the two sequences of its session. In each list,
+// all numbers up to the last one are settled, except for the others in the list. A list may be empty.
 type SettledAhead struct {
-	NonBlocking, Waits Offsets
+	NonBlocking, Waits Steps
 }
 
-// Offsets is a set of small numbers. It has i if bit i%8 of byte i/8 is set.
-type Offsets []byte
+// Steps is a list of ascending positive numbers. Each element is the difference between a number and the one before it, or 0.
+type Steps []uint64
 
-// With adds an offset to the set, and returns the set.
-func (s Offsets) With(offset uint64) Offsets {
-	for uint64(len(s)) <= offset/8 {
-		s = append(s, 0)
+// StepsOf converts ascending positive numbers in place.
+func StepsOf(numbers []uint64) Steps {
+	for i := len(numbers) - 1; i > 0; i-- {
+		numbers[i] -= numbers[i-1]
 	}
-	s[offset/8] |= 1 << (offset % 8)
-	return s
+	return numbers
 }
 
-// Has reports whether the set has an offset.
-func (s Offsets) Has(offset uint64) bool {
-	return offset/8 < uint64(len(s)) && s[offset/8]&(1<<(offset%8)) != 0
-}
-
-// All yields the offsets in ascending order.
-func (s Offsets) All() iter.Seq[uint64] {
-	return func(yield func(uint64) bool) {
-		for i, b := range s {
-			for ; b != 0; b &= b - 1 {
-				if !yield(uint64(8*i + bits.TrailingZeros8(b))) {
-					return
-				}
-			}
+// Numbers reverses StepsOf, into a new slice. It returns false if the numbers do not ascend.
+func (s Steps) Numbers() (numbers []uint64, ok bool) {
+	numbers = make([]uint64, len(s))
+	var last uint64
+	for i, step := range s {
+		if last+step <= last {
+			return nil, false
 		}
+		last += step
+		numbers[i] = last
 	}
+	return numbers, true
 }

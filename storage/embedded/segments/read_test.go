@@ -75,8 +75,6 @@ func TestFollowToEachTime(t *testing.T) {
 	})
 }
 
-// TestClocksOfShards checks that a restore takes a prefix, whatever the times, and that a clock that is ahead
-// does not hide a commit.
 // TestBackupAtTheEndOfTheLog has a backup that waited for a leader, and so is dated before the segment that ends with it.
 func TestBackupAtTheEndOfTheLog(t *testing.T) {
 	t.Parallel()
@@ -98,6 +96,8 @@ func TestBackupAtTheEndOfTheLog(t *testing.T) {
 	})
 }
 
+// TestClocksOfShards checks that a restore takes a prefix, whatever the times, and that a clock that is ahead
+// does not hide a commit.
 func TestClocksOfShards(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newWorld, func(t *testing.T, w *world) {
