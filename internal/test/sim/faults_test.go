@@ -5,6 +5,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/quern-io/quern/cluster"
 )
 
 // A fault is a kind of event. Its inject function returns when the fault is over, and reports
@@ -301,11 +303,23 @@ func (s strike) emptyConsul() bool {
 
 // restoreConsul takes a snapshot of Consul, and restores the snapshot when the fault is over.
 func (s strike) restoreConsul() bool {
-	snapshot := s.consul.Snapshot()
+	snapshot, restore := s.consul.Snapshot(), s.consul.Restore
 	if s.chance(0, 2) {
-		return s.until(func() { s.consul.RestoreWithMembers(snapshot) })
+		restore = s.consul.RestoreWithMembers
 	}
-	return s.until(func() { s.consul.Restore(snapshot) })
+	return s.until(func() {
+		restore(snapshot)
+		s.consulRestored.Store(new(time.Now()))
+	})
+}
+
+// awaitRestoredSessions waits until the sessions that a restore has brought back have expired. One of them may have the
+// leader's lock, and the limits on pauses do not hold before that is free.
+func (w *world) awaitRestoredSessions() bool {
+	if at := w.consulRestored.Load(); at != nil {
+		pass(max(0, time.Until(at.Add(2*cluster.SessionTTL+cluster.DefaultLockDelay))))
+	}
+	return true
 }
 
 func (s strike) cutConsul() bool {

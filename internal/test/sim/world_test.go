@@ -60,6 +60,8 @@ type world struct {
 	clocks     claim // held by the fault that changes the time of day
 	// readOnlySince is set from the success of the command until just before its reversal.
 	readOnlySince atomic.Pointer[time.Time]
+	// consulRestored is the time of the latest restore of Consul, or nil.
+	consulRestored atomic.Pointer[time.Time]
 	// longReadOnly is set if that period may have kept a lock's waiter from reclaiming its position after a restart.
 	longReadOnly atomic.Bool
 
@@ -169,6 +171,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.endReadOnly() &&
 		l.stop() &&
 		w.endTargetOutage() &&
+		w.awaitRestoredSessions() &&
 		w.checkSlowServer(l) &&
 		w.checkSlowNode(l) &&
 		w.checkBadLinks() &&
