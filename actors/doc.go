@@ -246,7 +246,8 @@
 //     closed; such a session is never new.
 //   - Results may arrive in any order within a window. The window covers the 1,024 numbers above
 //     the settled ones, and holds up to 256 KiB of results. An operation that does not fit in the
-//     window gets OVERLOADED.
+//     window gets OVERLOADED. The window for waits can pass numbers that are not settled; see
+//     sessions.settleAhead.
 //   - A handler's refusal is a result like any other. An operation that was not applied
 //     (OVERLOADED, HANDLER_FAILED and the like) has no result, and its number stays free.
 //   - A number is not tied to a request. A different request under the same number gets the result

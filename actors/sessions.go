@@ -332,10 +332,7 @@ func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list calli
 		}
 		return nil
 	}
-	if window.IsBeyond(to) {
-		return errWindow
-	}
-	for n := to; n > window.Settled(); n-- {
+	for n := min(to, window.Settled()+idempotency.WindowSize); n > window.Settled(); n-- {
 		if _, open := slices.BinarySearch(except, n); !open && window.Find(n) == nil {
 			ss.keep(g, window, n, nil, errGivenUp)
 		}

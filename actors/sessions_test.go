@@ -562,7 +562,7 @@ func TestNumbersSettledAhead(t *testing.T) {
 			{"a wait with a result from before the list", handles.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
 			{"a wait that is settled in order", handles.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
 			{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: []uint64{1, 0}}}, 0, failure.InvalidField},
-			{"beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: []uint64{actors.SessionWindow + 1}}}, 0, failure.Overloaded},
+			{"a list beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: []uint64{6, 1 << 60}}}, max(8, last+1), nil},
 		} {
 			step.in.ID = id
 			if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {

@@ -8,17 +8,16 @@ import (
 	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
-// An operation tells its shard only up to which number everything is settled. In three cases, it also carries the numbers
-// that are settled ahead of that.
+// An operation tells its shard up to which number everything is settled. Some operations also carry the numbers that are
+// settled ahead of that.
+//
+// Each wait does so. While one call waits for a long time, the shard would otherwise keep the results of all later waits,
+// and write them with each commit of the session. And it would refuse their numbers once the window has passed that call.
+// Other commands do so now and then, because no further wait may follow.
 //
 // A write to a lock can reach its shard after the caller has given up and made further calls: it may be on a
 // slower connection, or on one that the client considers broken. A late request would hold the lock for nobody,
 // and a late release would end the owner's next hold. So each write to the same lock reports the number as settled.
-//
-// While one call waits for a long time, the shard would keep the results of all later waits, and write them with
-// each commit of the session.
-//
-// And once the window has passed such a call, each later wait must tell the shard why its number is so high.
 
 // maxUntold is the number of results that the shard may keep needlessly.
 const maxUntold = 8
@@ -46,15 +45,19 @@ func (s *sequence) pruneAbandoned() {
 	s.abandoned = slices.DeleteFunc(s.abandoned, func(w abandonedWrite) bool { return w.number <= s.settled })
 }
 
-func (s *sequence) hasAbandoned(hash uint16) bool {
+// mayHaveAbandoned reports whether a write to a lock may have been abandoned with a number above s.done.
+func (s *sequence) mayHaveAbandoned(hash uint16) bool {
 	s.pruneAbandoned()
-	return slices.ContainsFunc(s.abandoned, func(w abandonedWrite) bool { return w.hash == hash })
+	return len(s.stragglers) > 0 || slices.ContainsFunc(s.abandoned, func(w abandonedWrite) bool { return w.hash == hash })
 }
+
+// countAhead returns how many numbers are settled out of order.
+func (s *sequence) countAhead() uint64 { return s.last - s.done() - uint64(s.open+len(s.stragglers)) }
 
 // isDue counts a command, and reports whether it should free the shard of results. The operation that does so can get
 // lost, so it is repeated at growing intervals.
 func (s *sequence) isDue() bool {
-	if s.last-s.done() < uint64(s.open+len(s.stragglers)+maxUntold) {
+	if s.countAhead() < maxUntold {
 		s.untold = min(s.untold, maxUntold)
 		return false
 	}
@@ -90,11 +93,10 @@ func (s *sequence) ahead() callinfo.Steps {
 
 // settledAhead returns what a numbered command must tell the shard, or nil. The argument waits is the command's sequence.
 func (s *session) settledAhead(c *command, waits bool) *callinfo.SettledAhead {
-	follows := c.method.Kind == handles.KindLock && (s.nonBlocking.hasAbandoned(c.hash) || s.waits.hasAbandoned(c.hash))
-	if follows {
+	if c.method.Kind == handles.KindLock && (s.nonBlocking.mayHaveAbandoned(c.hash) || s.waits.mayHaveAbandoned(c.hash)) {
 		return &callinfo.SettledAhead{NonBlocking: s.nonBlocking.ahead(), Waits: s.waits.ahead()}
 	}
-	if s.waits.isDue() || (waits && len(s.waits.stragglers) > 0) {
+	if (waits && s.waits.countAhead() > 0) || s.waits.isDue() {
 		return &callinfo.SettledAhead{Waits: s.waits.ahead()}
 	}
 	return nil

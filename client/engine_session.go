@@ -81,7 +81,7 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 func (e *engine) passOldest(s *session) bool {
 	all := &s.waits
 	low := all.settled + 1
-	if all.last-all.settled != sessionWindow-1 || all.open+len(all.stragglers) >= sessionWindow-1 {
+	if all.last-all.settled != maxWaits || all.open+len(all.stragglers) >= maxWaits {
 		return false
 	}
 	for _, st := range e.streams {
@@ -94,13 +94,16 @@ func (e *engine) passOldest(s *session) bool {
 			}
 			en := b.entries[0]
 			old := *en.command()
-			if old.state != commandSent || e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
+			if e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
 				continue
 			}
 			if old.method == handles.GrainWriteSlow {
 				all.settle(low)
 				all.stragglers = append(all.stragglers, low)
 				return true
+			}
+			if old.state != commandSent { // the node is about to confirm its cancellation
+				return false
 			}
 			old.state = commandAbandoned
 			e.noteAbandoned(&old, true)

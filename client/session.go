@@ -5,6 +5,9 @@ import "slices"
 // sessionWindow is how many unsettled sequence numbers a shard allows in a session.
 const sessionWindow = 1024
 
+// maxWaits is how many waits a session can always have open. One number is reserved for engine.passOldest.
+const maxWaits = sessionWindow - 1
+
 // session is this client's session on one shard. It is guarded by engine.mu. The fields that every
 // write uses come first, so that they share a cache line.
 type session struct {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -159,4 +161,38 @@ func TestLaterWaitsPassCallsThatWait(t *testing.T) {
 			t.Errorf("%d items are left, want 4: %v, %v", left, err, putErr)
 		}
 	})
+}
+
+// TestLaterWaitsPassASlowCall has replies that would soon fill the session, if it kept them.
+func TestLaterWaitsPassASlowCall(t *testing.T) {
+	t.Parallel()
+	fetch := grains.Write[int, string]("Source", "Fetch")
+	source := grains.New("Source", grains.OnWrite(fetch, func(_ *int, _ *grains.SlowTurn, size int) (string, error) {
+		if size < 0 {
+			time.Sleep(25 * time.Second)
+		}
+		return strings.Repeat("x", max(size, 0)), nil
+	}))
+	for _, canceled := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			_, c := openServed(t, 1, []*grains.Kind{source})
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			go func() { _, _ = fetch.Call(ctx, c, "slow", -1) }()
+			time.Sleep(time.Second)
+			if canceled {
+				cancel()
+			}
+			began := time.Now()
+			for _, size := range append(slices.Repeat([]int{60 << 10}, 10), make([]int, 1100)...) {
+				if _, err := fetch.Call(t.Context(), c, "quick", size); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if took := time.Since(began); took > 15*time.Second {
+				t.Errorf("canceled %v: the later calls took %v", canceled, took)
+			}
+			time.Sleep(time.Minute)
+		})
+	}
 }

@@ -172,12 +172,16 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.Qu
 func (r *run) replaceLast() {
 	w, previous := r.watch, r.watch.last
 	if previous != nil && w.version == r.version {
-		r.swept = r.swept || previous.swept
+		own := len(r.sources)
 		for s, version := range previous.sources {
 			if !s.readers[r.reader] {
 				s.readers[r.reader] = true
 				r.sources[s] = version
 			}
+		}
+		r.swept = r.swept || previous.swept
+		if r.swept || len(r.sources) > own { // the next run must get rid of them
+			r.volatile.Store(true)
 		}
 		if len(r.sources) > maxRunReads+1 { // more than one run can have
 			r.qs.wake(w)
