@@ -31,7 +31,7 @@ var (
 	errSessionsFull = failure.New(failure.Overloaded, "too many sessions on the shard: limit 8192; try again later").After(time.Minute)
 	errParkFull     = failure.New(failure.Overloaded, "too many waiting operations on this node; try again later").After(time.Second)
 	errNoSession    = failure.New(failure.SessionExpired, "unknown session: it has expired or was closed; open a new one")
-	errSettledAhead = failure.New(failure.InvalidField, "the numbers that the operation settles out of order do not ascend")
+	errSettledAhead = failure.New(failure.InvalidField, "the list of numbers that the operation settles out of order is malformed or too long")
 	errSettled      = failure.New(failure.SessionExpired, "the client has already reported this operation as finished, so its result is no longer stored")
 )
 

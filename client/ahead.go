@@ -88,7 +88,7 @@ func (s *sequence) ahead() callinfo.Steps {
 			numbers = append(numbers, n)
 		}
 	}
-	return callinfo.StepsOf(append(numbers, highest))
+	return callinfo.StepsOf(append(numbers, highest)...)
 }
 
 // settledAhead returns what a numbered command must tell the shard, or nil. The argument waits is the command's sequence.

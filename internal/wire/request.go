@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"unicode/utf8"
@@ -88,22 +89,10 @@ func (o *Operation) appendTrailer(b []byte) []byte {
 		b = appendBytes(b, operationInfo, o.Info)
 	}
 	if o.SettledAhead != nil {
-		b = appendPacked(b, operationAhead, o.SettledAhead.NonBlocking)
-		b = appendPacked(b, operationWaitsAhead, o.SettledAhead.Waits)
+		b = appendBytes(b, operationAhead, []byte(o.SettledAhead.NonBlocking))
+		b = appendBytes(b, operationWaitsAhead, []byte(o.SettledAhead.Waits))
 	}
 	return appendUint(b, operationHops, uint64(o.Hops))
-}
-
-// appendPacked appends a list of numbers, unless it is empty.
-func appendPacked(b []byte, field protowire.Number, list []uint64) []byte {
-	if len(list) == 0 {
-		return b
-	}
-	b, start := begin(b, field)
-	for _, n := range list {
-		b = protowire.AppendVarint(b, n)
-	}
-	return end(b, start)
 }
 
 // AppendMethod assigns a reference number to a method.
@@ -423,7 +412,7 @@ func readOperation(b []byte, o *Operation) error {
 			o.KeptFor = string(c.value)
 		case operationInfo<<3 | message:
 			o.Info = c.value
-		case operationAhead<<3 | varint, operationAhead<<3 | message, operationWaitsAhead<<3 | varint, operationWaitsAhead<<3 | message:
+		case operationAhead<<3 | message, operationWaitsAhead<<3 | message:
 			if err := o.readAhead(&c); err != nil {
 				return err
 			}
@@ -432,29 +421,20 @@ func readOperation(b []byte, o *Operation) error {
 	return c.err
 }
 
-// maxAhead limits each list of a SettledAhead. It is twice the size of a session's window.
-const maxAhead = 2048
+var errAhead = fmt.Errorf("wire: a list of unsettled numbers has more than %d bytes", callinfo.MaxStepsBytes)
 
-var errAhead = fmt.Errorf("wire: an operation lists more than %d unsettled numbers of one sequence", maxAhead)
-
-// readAhead adds the current field, which is a number or a packed list, to o.SettledAhead.
+// readAhead copies the current field to o.SettledAhead.
 func (o *Operation) readAhead(c *cursor) error {
+	if len(c.value) > callinfo.MaxStepsBytes {
+		return errAhead
+	}
 	if o.SettledAhead == nil {
 		o.SettledAhead = new(callinfo.SettledAhead)
 	}
-	list := &o.SettledAhead.NonBlocking
 	if c.tag>>3 == operationWaitsAhead {
-		list = &o.SettledAhead.Waits
+		o.SettledAhead.Waits = bytes.Clone(c.value)
+	} else {
+		o.SettledAhead.NonBlocking = bytes.Clone(c.value)
 	}
-	add := func(n uint64) error {
-		if len(*list) == maxAhead {
-			return errAhead
-		}
-		*list = append(*list, n)
-		return nil
-	}
-	if c.tag&7 == varint {
-		return add(c.number)
-	}
-	return eachVarint(c.value, "unsettled numbers", add)
+	return nil
 }

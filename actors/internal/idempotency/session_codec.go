@@ -42,14 +42,12 @@ func (s *Session) Append(b []byte) ([]byte, error) {
 }
 
 func (w *Window) appendStragglers(b []byte) []byte {
-	var steps []byte
-	var last uint64
-	for _, s := range w.stragglers {
-		steps = protowire.AppendVarint(steps, s.number-last)
-		last = s.number
+	numbers := make([]uint64, len(w.stragglers))
+	for i, s := range w.stragglers {
+		numbers[i] = s.number
 	}
 	b = protowire.AppendTag(b, fieldUnsettled, protowire.BytesType)
-	b = protowire.AppendBytes(b, steps)
+	b = protowire.AppendBytes(b, callinfo.StepsOf(numbers...))
 	for _, s := range w.stragglers {
 		if s.state != resultNone {
 			b = s.append(b, fieldUnsettledResults, s.number)

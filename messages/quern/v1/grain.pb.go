@@ -1285,14 +1285,14 @@ type StreamOperation struct {
 	KeptFor string `protobuf:"bytes,10,opt,name=kept_for,json=keptFor,proto3" json:"kept_for,omitempty"`
 	// An encoded CallInfo, or empty.
 	Info []byte `protobuf:"bytes,11,opt,name=info,proto3" json:"info,omitempty"`
-	// Settles numbers of the sequence of non-blocking operations out of order. The list has up to
-	// 2,048 ascending numbers, each as its difference from the one before. All numbers up to the last
-	// one are settled, except for the others in the list. No settled operation is applied after this
-	// one. Ignored if `number` is 0.
-	SettledAhead []uint64 `protobuf:"varint,14,rep,packed,name=settled_ahead,json=settledAhead,proto3" json:"settled_ahead,omitempty"`
+	// Settles numbers of the sequence of non-blocking operations out of order. It lists up to 2,048
+	// ascending numbers in up to 8 KiB, each as a varint of its difference from the one before. All
+	// numbers up to the last one are settled, except for the others in the list. No settled operation
+	// is applied after this one. Ignored if `number` is 0.
+	SettledAhead []byte `protobuf:"bytes,14,opt,name=settled_ahead,json=settledAhead,proto3" json:"settled_ahead,omitempty"`
 	// Like `settled_ahead`, for the sequence of blocking operations. Once all nodes support it, a
 	// `number` may also exceed the last one in this list by up to 1,024.
-	WaitsSettledAhead []uint64 `protobuf:"varint,15,rep,packed,name=waits_settled_ahead,json=waitsSettledAhead,proto3" json:"waits_settled_ahead,omitempty"`
+	WaitsSettledAhead []byte `protobuf:"bytes,15,opt,name=waits_settled_ahead,json=waitsSettledAhead,proto3" json:"waits_settled_ahead,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1404,14 +1404,14 @@ func (x *StreamOperation) GetInfo() []byte {
 	return nil
 }
 
-func (x *StreamOperation) GetSettledAhead() []uint64 {
+func (x *StreamOperation) GetSettledAhead() []byte {
 	if x != nil {
 		return x.SettledAhead
 	}
 	return nil
 }
 
-func (x *StreamOperation) GetWaitsSettledAhead() []uint64 {
+func (x *StreamOperation) GetWaitsSettledAhead() []byte {
 	if x != nil {
 		return x.WaitsSettledAhead
 	}
@@ -2880,8 +2880,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\bkept_for\x18\n" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
 	"\x04info\x18\v \x01(\fR\x04info\x12#\n" +
-	"\rsettled_ahead\x18\x0e \x03(\x04R\fsettledAhead\x12.\n" +
-	"\x13waits_settled_ahead\x18\x0f \x03(\x04R\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\xe1\x02\n" +
+	"\rsettled_ahead\x18\x0e \x01(\fR\fsettledAhead\x12.\n" +
+	"\x13waits_settled_ahead\x18\x0f \x01(\fR\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\xe1\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +

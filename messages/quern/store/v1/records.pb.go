@@ -318,10 +318,10 @@ type SessionRecord struct {
 	// separate sequence.
 	WaitsDone uint64           `protobuf:"varint,4,opt,name=waits_done,json=waitsDone,proto3" json:"waits_done,omitempty"`
 	Waits     []*SessionResult `protobuf:"bytes,5,rep,name=waits,proto3" json:"waits,omitempty"`
-	// The numbers below `waits_done` that are not settled after all, in ascending order, each as its
-	// difference from the one before. A reader that ignores this field refuses those operations, and
-	// so applies none of them twice.
-	UnsettledWaits []uint64 `protobuf:"varint,6,rep,packed,name=unsettled_waits,json=unsettledWaits,proto3" json:"unsettled_waits,omitempty"`
+	// The numbers below `waits_done` that are not settled after all, in ascending order, each as a
+	// varint of its difference from the one before. A reader that ignores this field refuses those
+	// operations, and so applies none of them twice.
+	UnsettledWaits []byte `protobuf:"bytes,6,opt,name=unsettled_waits,json=unsettledWaits,proto3" json:"unsettled_waits,omitempty"`
 	// The stored results for those numbers, in ascending order.
 	UnsettledWaitResults []*SessionResult `protobuf:"bytes,7,rep,name=unsettled_wait_results,json=unsettledWaitResults,proto3" json:"unsettled_wait_results,omitempty"`
 	unknownFields        protoimpl.UnknownFields
@@ -393,7 +393,7 @@ func (x *SessionRecord) GetWaits() []*SessionResult {
 	return nil
 }
 
-func (x *SessionRecord) GetUnsettledWaits() []uint64 {
+func (x *SessionRecord) GetUnsettledWaits() []byte {
 	if x != nil {
 		return x.UnsettledWaits
 	}
@@ -1441,7 +1441,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\n" +
 	"waits_done\x18\x04 \x01(\x04R\twaitsDone\x123\n" +
 	"\x05waits\x18\x05 \x03(\v2\x1d.quern.store.v1.SessionResultR\x05waits\x12'\n" +
-	"\x0funsettled_waits\x18\x06 \x03(\x04R\x0eunsettledWaits\x12S\n" +
+	"\x0funsettled_waits\x18\x06 \x01(\fR\x0eunsettledWaits\x12S\n" +
 	"\x16unsettled_wait_results\x18\a \x03(\v2\x1d.quern.store.v1.SessionResultR\x14unsettledWaitResults\"~\n" +
 	"\rSessionResult\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x16\n" +
