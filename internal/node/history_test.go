@@ -86,7 +86,7 @@ func (a *archive) ring(n handles.Invoker, key string, all ...int) time.Time {
 		a.must(err)
 		time.Sleep(100 * time.Millisecond)
 	}
-	return time.Now().Add(-time.Millisecond)
+	return time.Now().Add(-2 * time.Millisecond) // the clock of a shard counts whole milliseconds, and may lag by one
 }
 
 func (a *archive) wantTill(n handles.Invoker, key, want string) {
