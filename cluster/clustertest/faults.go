@@ -95,7 +95,7 @@ func (fc *FakeConsul) Restore(s Snapshot) {
 	fc.advance(now)
 	last, members, roster := fc.state.index, fc.state.members, fc.state.roster
 	fc.state = s.state.clone()
-	fc.state.index = last + 1
+	fc.state.index = max(last, fc.state.index) + 1
 	fc.state.members = members
 	fc.state.roster = roster
 	fc.replaced(now)
