@@ -88,7 +88,7 @@ func (w *Window) IsBeyond(number uint64) bool {
 	return number > w.settled && number-w.settled > WindowSize
 }
 
-// straggler returns the slot of a straggler, or nil if the number is none.
+// straggler returns the slot for the result of a number, or nil if that number is not a straggler.
 func (w *Window) straggler(number uint64) *Result {
 	i, found := slices.BinarySearchFunc(w.stragglers, number, func(s straggler, n uint64) int { return cmp.Compare(s.number, n) })
 	if !found {
