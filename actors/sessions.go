@@ -314,7 +314,7 @@ func (ss *sessions) accept(c *call) bool {
 
 // settleAhead applies one list of a callinfo.SettledAhead. Only the window for waits can become sparse, and only if all
 // nodes can read that. Otherwise a settled number gets the result CANCELED if it has none, so that a late request has no effect.
-func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list callinfo.Steps) *failure.Error {
+func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list callinfo.List) *failure.Error {
 	s := ss.shard
 	numbers, ok := list.Numbers()
 	if !ok {

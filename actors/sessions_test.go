@@ -531,8 +531,8 @@ func (k renamed) Name() string { return k.name }
 // results. If a node lacks the feature, the window must not become sparse.
 func TestNumbersSettledAhead(t *testing.T) {
 	t.Parallel()
-	ahead := &callinfo.SettledAhead{NonBlocking: callinfo.StepsOf(1, 3), Waits: callinfo.StepsOf(11, 12, 34)}
-	far := &callinfo.SettledAhead{Waits: callinfo.StepsOf(11, 12, 5000)}
+	ahead := &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(1, 3), Waits: callinfo.ListOf(11, 12, 34)}
+	far := &callinfo.SettledAhead{Waits: callinfo.ListOf(11, 12, 5000)}
 	for _, mixed := range []bool{false, true} {
 		r := newRig(t, newFaultStore(), func(c *actors.Config) { c.LacksFeature = func(string) bool { return mixed } })
 		id := r.mustOpen(t, "a")
@@ -561,8 +561,8 @@ func TestNumbersSettledAhead(t *testing.T) {
 			{"a repeated wait", handles.Session{Number: 11, Waits: true}, 6, nil},
 			{"a wait with a result from before the list", handles.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
 			{"a wait that is settled in order", handles.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
-			{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: callinfo.StepsOf(1, 1)}}, 0, failure.InvalidField},
-			{"a list beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: callinfo.StepsOf(6, 1<<60)}}, max(8, last+1), nil},
+			{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: callinfo.ListOf(1, 1)}}, 0, failure.InvalidField},
+			{"a list beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(6, 1<<60)}}, max(8, last+1), nil},
 		} {
 			step.in.ID = id
 			if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {

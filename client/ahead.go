@@ -69,7 +69,7 @@ func (s *sequence) isDue() bool {
 }
 
 // ahead returns a list for a callinfo.SettledAhead, in which the abandoned numbers are settled too.
-func (s *sequence) ahead() callinfo.Steps {
+func (s *sequence) ahead() callinfo.List {
 	s.pruneAbandoned()
 	told := sequence{marks: s.marks}
 	for _, w := range s.abandoned {
@@ -88,7 +88,7 @@ func (s *sequence) ahead() callinfo.Steps {
 			numbers = append(numbers, n)
 		}
 	}
-	return callinfo.StepsOf(append(numbers, highest)...)
+	return callinfo.ListOf(append(numbers, highest)...)
 }
 
 // settledAhead returns what a numbered command must tell the shard, or nil. The argument waits is the command's sequence.

@@ -324,7 +324,7 @@ func TestNumbersSettledAheadAreForwarded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, s := linked(t, 5, true)
-		want := &callinfo.SettledAhead{NonBlocking: callinfo.StepsOf(2), Waits: callinfo.StepsOf(3, 4)}
+		want := &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(2), Waits: callinfo.ListOf(3, 4)}
 		o := addOf(keyOf(1, 0))
 		o.Session = handles.Session{ID: "one", Number: 5, SettledAhead: want}
 		n.Submit(o, time.Time{}, nothing{})

@@ -111,7 +111,7 @@ func request(tb testing.TB, keyBytes int) ([]byte, *quernv1.GrainServiceStreamRe
 		Operations: []*quernv1.StreamOperation{
 			{Id: 1, Method: 1, Request: raw, Number: 9, Settled: 8, TimeoutMs: 1000},
 			{Id: 1 << 40, Method: 1, Request: raw},
-			{Id: 3, Method: 1, Request: raw, Number: 1, Session: 300, Hops: 2, SettledAhead: callinfo.StepsOf(2, 1<<40), WaitsSettledAhead: callinfo.StepsOf(3)},
+			{Id: 3, Method: 1, Request: raw, Number: 1, Session: 300, Hops: 2, SettledAhead: callinfo.ListOf(2, 1<<40), WaitsSettledAhead: callinfo.ListOf(3)},
 		},
 		Ping:        5,
 		Withdrawals: []*quernv1.StreamWithdrawal{{Id: 1 << 40, Place: 1023}},
@@ -303,7 +303,7 @@ func TestUnknownReasonKeepsItsPromise(t *testing.T) {
 }
 
 func listsTooMany(o *quernv1.StreamOperation) bool {
-	return max(len(o.GetSettledAhead()), len(o.GetWaitsSettledAhead())) > callinfo.MaxStepsBytes
+	return max(len(o.GetSettledAhead()), len(o.GetWaitsSettledAhead())) > callinfo.MaxListBytes
 }
 
 // FuzzReadRequest checks that ReadRequest and package proto decode an input to the same message,
@@ -313,7 +313,7 @@ func FuzzReadRequest(f *testing.F) {
 		b, _ := request(f, n)
 		f.Add(b)
 	}
-	for _, n := range []int{callinfo.MaxStepsBytes, callinfo.MaxStepsBytes + 1} {
+	for _, n := range []int{callinfo.MaxListBytes, callinfo.MaxListBytes + 1} {
 		f.Add(wire.AppendRawOperation(nil, &wire.Operation{SettledAhead: &callinfo.SettledAhead{Waits: make([]byte, n)}}))
 	}
 	f.Add([]byte{0x22, 0x05, 0x08})

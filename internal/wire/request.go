@@ -421,11 +421,11 @@ func readOperation(b []byte, o *Operation) error {
 	return c.err
 }
 
-var errAhead = fmt.Errorf("wire: a list of unsettled numbers has more than %d bytes", callinfo.MaxStepsBytes)
+var errAhead = fmt.Errorf("wire: a list of unsettled numbers has more than %d bytes", callinfo.MaxListBytes)
 
 // readAhead copies the current field to o.SettledAhead.
 func (o *Operation) readAhead(c *cursor) error {
-	if len(c.value) > callinfo.MaxStepsBytes {
+	if len(c.value) > callinfo.MaxListBytes {
 		return errAhead
 	}
 	if o.SettledAhead == nil {

@@ -47,7 +47,7 @@ func (w *Window) appendStragglers(b []byte) []byte {
 		numbers[i] = s.number
 	}
 	b = protowire.AppendTag(b, fieldUnsettled, protowire.BytesType)
-	b = protowire.AppendBytes(b, callinfo.StepsOf(numbers...))
+	b = protowire.AppendBytes(b, callinfo.ListOf(numbers...))
 	for _, s := range w.stragglers {
 		if s.state != resultNone {
 			b = s.append(b, fieldUnsettledResults, s.number)
@@ -129,7 +129,7 @@ func (s *Session) Decode(b []byte) error {
 	if err := s.Default.decode(r.GetResults()); err != nil {
 		return err
 	}
-	unsettled, ok := callinfo.Steps(r.GetUnsettledWaits()).Numbers()
+	unsettled, ok := callinfo.List(r.GetUnsettledWaits()).Numbers()
 	if !ok || (len(unsettled) > 0 && unsettled[len(unsettled)-1] >= r.GetWaitsDone()) {
 		return errUnsettled
 	}

@@ -115,11 +115,11 @@ func FuzzSessionRecord(f *testing.F) {
 		{ExpiresAtMs: 1, Done: 1<<64 - 2, Results: []*storev1.SessionResult{
 			{Number: 1<<64 - 1, Answer: &storev1.SessionResult_Reply{Reply: make([]byte, 22)}},
 		}},
-		{ExpiresAtMs: 1, WaitsDone: 2000, UnsettledWaits: callinfo.StepsOf(2, 19), UnsettledWaitResults: []*storev1.SessionResult{
+		{ExpiresAtMs: 1, WaitsDone: 2000, UnsettledWaits: callinfo.ListOf(2, 19), UnsettledWaitResults: []*storev1.SessionResult{
 			{Number: 19, Answer: &storev1.SessionResult_Reply{Reply: []byte("short")}},
 		}},
-		{ExpiresAtMs: 1, WaitsDone: 1<<64 - 1, UnsettledWaits: callinfo.StepsOf(1, 0)},
-		{ExpiresAtMs: 1, WaitsDone: 3, UnsettledWaits: callinfo.StepsOf(3)},
+		{ExpiresAtMs: 1, WaitsDone: 1<<64 - 1, UnsettledWaits: callinfo.ListOf(1, 0)},
+		{ExpiresAtMs: 1, WaitsDone: 3, UnsettledWaits: callinfo.ListOf(3)},
 		{ExpiresAtMs: 5, Done: 7, Results: []*storev1.SessionResult{
 			{Number: 8, Answer: &storev1.SessionResult_Reply{Reply: []byte("short")}},
 			{Number: 10, Answer: &storev1.SessionResult_Reply{Reply: make([]byte, 100)}},

@@ -5,22 +5,22 @@ import "encoding/binary"
 // SettledAhead has the numbers that a client has settled out of order, in the two sequences of its session. In each list,
 // all numbers up to the last one are settled, except for the others in the list. A list may be empty.
 type SettledAhead struct {
-	NonBlocking, Waits Steps
+	NonBlocking, Waits List
 }
 
-// The limits of a Steps. MaxSteps is twice the size of a session's window.
+// The limits of a List. maxListed is twice the size of a session's window.
 const (
-	MaxSteps      = 2048
-	MaxStepsBytes = 4 * MaxSteps
+	maxListed    = 2048
+	MaxListBytes = 4 * maxListed
 )
 
-// Steps is a list of ascending positive numbers. Each is a varint of its difference from the number before it, or from 0.
+// List is a list of ascending positive numbers. Each is a varint of its difference from the number before it, or from 0.
 // The list stays encoded, because a node keeps it for as long as the operation waits.
-type Steps []byte
+type List []byte
 
-// StepsOf encodes ascending positive numbers.
-func StepsOf(numbers ...uint64) Steps {
-	s := make(Steps, 0, len(numbers)+binary.MaxVarintLen64)
+// ListOf encodes ascending positive numbers.
+func ListOf(numbers ...uint64) List {
+	s := make(List, 0, len(numbers)+binary.MaxVarintLen64)
 	var last uint64
 	for _, n := range numbers {
 		s = binary.AppendUvarint(s, n-last)
@@ -29,15 +29,15 @@ func StepsOf(numbers ...uint64) Steps {
 	return s
 }
 
-// Numbers reverses StepsOf. It returns false if the list is malformed or has more than MaxSteps numbers.
-func (s Steps) Numbers() (numbers []uint64, ok bool) {
-	numbers = make([]uint64, 0, min(len(s), MaxSteps))
+// Numbers reverses ListOf. It returns false if the list is malformed or has more than maxListed numbers.
+func (s List) Numbers() (numbers []uint64, ok bool) {
+	numbers = make([]uint64, 0, min(len(s), maxListed))
 	for last := uint64(0); len(s) > 0; {
-		step, size := binary.Uvarint(s)
-		if size <= 0 || last+step <= last || len(numbers) == MaxSteps {
+		difference, size := binary.Uvarint(s)
+		if size <= 0 || last+difference <= last || len(numbers) == maxListed {
 			return nil, false
 		}
-		last += step
+		last += difference
 		numbers, s = append(numbers, last), s[size:]
 	}
 	return numbers, true
