@@ -567,6 +567,9 @@ func TestRunningWatchesOutlastTheMemoryOfWindows(t *testing.T) {
 			if n := runs.Load(); n == 0 || n > 60 {
 				t.Errorf("%d runs in 10 s without room for the windows, want a few in each second", n)
 			}
+			if found := r.finding(""); !strings.Contains(found, "without windows") || !strings.Contains(found, "--memory-budget") {
+				t.Errorf("the findings do not name the lack of room and its remedy: %q", found)
+			}
 
 			for i := range 10 {
 				r.remove(fmt.Sprint("large", i))
