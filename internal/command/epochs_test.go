@@ -78,9 +78,7 @@ func TestImportsBetweenStores(t *testing.T) {
 			t.Errorf("token %d follows %d", next, last)
 		}
 		command(t, 0, to, "import", file)
-		// An epoch that was just ahead of the clock needed no lead, and gets one once the clock has caught up.
-		leads := time.Until(time.Unix(int64(next>>32), 0)) > time.Hour
-		if again := epochOf(t, to); leads && again != next>>32 {
+		if again := epochOf(t, to); again != next>>32 {
 			t.Errorf("the repeated import moved the epoch from %d to %d", next>>32, again)
 		}
 		from, to = to, from

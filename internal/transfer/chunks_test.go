@@ -41,6 +41,17 @@ func (j *joining) Invoke(_ context.Context, op *handles.Operation) error {
 	return nil
 }
 
+func TestChunksNameTheirUpload(t *testing.T) {
+	t.Parallel()
+	record := &quernv1.KeyRecord{Key: "k", State: make([]byte, batchBytes+1)}
+	chunks, others := chunksOf(record), chunksOf(record)
+	for n, chunk := range chunks {
+		if id := chunk.GetUploadId(); id != chunks[0].GetUploadId() || id == others[n].GetUploadId() {
+			t.Errorf("chunk %d has the ID %q, want one that only the chunks of its upload share", n, id)
+		}
+	}
+}
+
 func TestLostChunksAreSentAgain(t *testing.T) {
 	t.Parallel()
 	state := bytes.Repeat([]byte("abc"), batchBytes)

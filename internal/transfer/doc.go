@@ -5,5 +5,5 @@
 // and must find every error that would stop [Importer.Write] halfway. If an import is interrupted,
 // running both phases again completes it.
 //
-// The tests that need a node are in internal/command (import_test.go, transfer*_test.go).
+// The tests that need a node are in internal/command (import*_test.go, transfer*_test.go).
 package transfer

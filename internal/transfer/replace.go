@@ -21,7 +21,22 @@ type Replacement struct {
 
 // Write imports a grain, whose parts export passes to yield as an export has them. It fails with
 // CONDITION_FAILED if the grain has another version. The grain is replaced in one turn, or not at all.
+// If the shard loses some parts, Write calls export again.
 func (r Replacement) Write(ctx context.Context, export func(yield func(*quernv1.KeyRecord) error) error) error {
+	again := retries{patience: r.Timeout, tries: uploadTries}
+	for {
+		err := r.writeOnce(ctx, export)
+		if !isLostUpload(err) {
+			return err
+		}
+		if err := again.pause(ctx, err); err != nil {
+			return err
+		}
+	}
+}
+
+// writeOnce sends all parts of the grain as one upload.
+func (r Replacement) writeOnce(ctx context.Context, export func(yield func(*quernv1.KeyRecord) error) error) error {
 	send := func(_ string, _ int, record *quernv1.KeyRecord) error { return r.writeRecord(ctx, record) }
 	parts := splitter{piece: send, key: send}
 	return export(func(part *quernv1.KeyRecord) error {

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"crypto/rand"
 	"slices"
 
@@ -113,11 +114,12 @@ func chunksOf(record *quernv1.KeyRecord) (chunks []*quernv1.KeyRecord) {
 		p.Messages = append(p.Messages, m)
 	}
 	whole := uint32(len(record.GetState()))
+	id := cmp.Or(record.GetUploadId(), rand.Text())
 	for state := range slices.Chunk(record.GetState(), batchBytes) {
-		chunks = append(chunks, &quernv1.KeyRecord{Key: record.GetKey(), More: true, State: state, StateSize: whole})
+		chunks = append(chunks, &quernv1.KeyRecord{Key: record.GetKey(), More: true, State: state, StateSize: whole, UploadId: id})
 	}
 	return append(chunks, &quernv1.KeyRecord{
 		Key: record.GetKey(), Guards: record.GetGuards(), StateSize: whole, More: record.GetMore(),
-		Collections: record.GetCollections(), Changed: record.GetChanged(), UploadId: record.GetUploadId(), Part: record.GetPart(),
+		Collections: record.GetCollections(), Changed: record.GetChanged(), UploadId: id, Part: record.GetPart(),
 	})
 }

@@ -33,8 +33,29 @@ func (i *Importer) Write(ctx context.Context) (Counts, error) {
 	return i.written, err
 }
 
-// writeKeys writes the keys in batches, grouped by shard.
+// writeKeys writes all keys. If a shard loses the pieces of a key, it reads the file again, and continues with that
+// key. The keys before it have been written, because a piece waits for them.
 func (i *Importer) writeKeys(ctx context.Context) error {
+	var again retries
+	first := 0
+	for {
+		err := i.writeFrom(ctx, first)
+		if !isLostUpload(err) {
+			return err
+		}
+		if i.number != first {
+			first = i.number
+			again = retries{patience: movingTries * movingPause, tries: uploadTries}
+			i.Warn(fmt.Sprintf("sending key %d of the file again, because its shard has moved or another import has interrupted it", first))
+		}
+		if err := again.pause(ctx, err); err != nil {
+			return err
+		}
+	}
+}
+
+// writeFrom writes the keys from the given position in the file on, in batches that are grouped by shard.
+func (i *Importer) writeFrom(ctx context.Context, first int) error {
 	shards := i.Shards()
 	batches := make([]*importBatch, shards) // the newest batch of each shard
 	var all []*importBatch
@@ -47,7 +68,7 @@ func (i *Importer) writeKeys(ctx context.Context) error {
 		return i.startAsync(func() error { return i.writeBatches(ctx, full) })
 	}
 	piece := func(of string, line int, record *quernv1.KeyRecord) error {
-		if i.number > i.lastWhole || (i.isPresent() && record.Collections != nil) {
+		if i.number < first || i.number > i.lastWhole || (i.isPresent() && record.Collections != nil) {
 			return nil
 		}
 		if err := flush(); err != nil {
@@ -56,6 +77,9 @@ func (i *Importer) writeKeys(ctx context.Context) error {
 		return i.writeChunks(ctx, of, line, record, false)
 	}
 	err := i.each(ctx, "imported", piece, func(of string, line int, record *quernv1.KeyRecord) error {
+		if i.number < first {
+			return nil
+		}
 		if i.isPresent() { // only its results, guards and messages are merged
 			record = &quernv1.KeyRecord{Key: record.GetKey(), More: true, Answers: record.GetAnswers(), Guards: record.GetGuards(), Messages: record.GetMessages()}
 		}

@@ -110,11 +110,12 @@ func CheckExport(q Origin, highest uint64, now time.Time) *failure.Error {
 // ForImport returns the epoch that a shard must have for an import, or the shard's current epoch
 // if that epoch is high enough. The result is above the export's epoch. For a durable store, the
 // result is also ahead of the clock, because the exporting store may have been restarted since the
-// export. An in-memory store takes its epoch from the clock again after a restart, so its epoch is
-// raised as little as possible.
+// export. The small lead of a new store does not count, because the clock would pass it during the import.
+// An in-memory store takes its epoch from the clock again after a restart, so its epoch is raised as little
+// as possible.
 func ForImport(q Origin, current uint64, durable bool, now time.Time) uint64 {
 	exported := q.GetEpoch()
-	if !durable || current > max(exported, clockEpoch(now)) {
+	if !durable || current > max(exported, clockEpoch(now)+restartLead) {
 		return max(current, exported+1)
 	}
 	reached := exported

@@ -69,9 +69,15 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 // maxPartialStates is how many partly received states a shard keeps.
 const maxPartialStates = 16
 
-// Chunks has the chunks that a shard has received so far of each state, or of an entry's large value. A grain may
-// be evicted between its chunks, so it is named by its stored address. The zero value is empty.
-type Chunks struct{ received map[kind.Address][]byte }
+// Chunks has the chunks that a shard has received so far of each state, or of an entry's large value. The zero value
+// is empty.
+type Chunks struct{ received map[partialState][]byte }
+
+// partialState names the chunks that belong together.
+type partialState struct {
+	grain  kind.Address // the stored address, because the grain may be evicted between its chunks
+	upload string       // keeps concurrent imports of one grain apart
+}
 
 // Join takes one record of a grain of the given kind. If that has the last chunk, Join stores the whole state or value
 // in the import. It fails with MOVING if it lacks earlier chunks.
@@ -79,15 +85,21 @@ func (cs *Chunks) Join(g kind.Address, of kind.Kind, in *kind.Import) (err error
 	if in.GetStateSize() == 0 {
 		return nil
 	}
-	before, isValue := cs.received[g], kind.HasUploadedValue(in.KeyRecord)
+	name := partialState{grain: g, upload: in.GetUploadId()}
+	isValue := kind.HasUploadedValue(in.KeyRecord)
 	if in.GetMore() && !isValue {
+		before := cs.received[name]
 		if len(cs.received) >= maxPartialStates || cs.received == nil {
-			cs.received = make(map[kind.Address][]byte)
+			cs.received = make(map[partialState][]byte)
 		}
-		cs.received[g] = slices.Concat(before, in.GetState())
+		cs.received[name] = slices.Concat(before, in.GetState())
 		return nil
 	}
-	delete(cs.received, g)
+	if cs.received[name] == nil { // releases up to 0.7.0 send the ID only with the last chunk
+		name.upload = ""
+	}
+	before := cs.received[name]
+	delete(cs.received, name)
 	if len(before)+len(in.GetState()) != int(in.GetStateSize()) {
 		return failure.New(failure.Moving, "part of the state is missing; send all parts again")
 	}

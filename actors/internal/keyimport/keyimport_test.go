@@ -3,6 +3,7 @@ package keyimport_test
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -39,6 +40,25 @@ func TestChunksAreJoined(t *testing.T) {
 		t.Errorf("the state is %q", last.GetState())
 	}
 	want(t, chunks.Join(a, nil, chunk("34", false)), failure.Moving)
+}
+
+// Two imports send different states of the same size to one grain.
+func TestChunksOfTwoImportsStayApart(t *testing.T) {
+	t.Parallel()
+	var chunks keyimport.Chunks
+	join := func(id, state string, more bool) string {
+		in := &kind.Import{KeyRecord: &quernv1.KeyRecord{UploadId: id, State: []byte(state), StateSize: 4, More: more}}
+		want(t, chunks.Join(kind.Address{Key: "k"}, nil, in), nil)
+		return string(in.GetState())
+	}
+	join("a", "aa", true)
+	join("b", "bb", true)
+	join("", "cc", true) // an earlier release names only its last request
+	for _, id := range []string{"a", "b", "c"} {
+		if got := join(id, id+id, false); got != strings.Repeat(id, 4) {
+			t.Errorf("import %s has the state %q", id, got)
+		}
+	}
 }
 
 func TestATaskMustBelongToItsGrain(t *testing.T) {

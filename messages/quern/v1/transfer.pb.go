@@ -114,7 +114,8 @@ type KeyRecord struct {
 	// messages may be from different moments. Only the value in the last part is final.
 	Changed bool `protobuf:"varint,9,opt,name=changed,proto3" json:"changed,omitempty"`
 	// If the entries of an import take several requests, these have the same upload_id, which the
-	// caller chooses, and `part` counts them from 0.
+	// caller chooses, and `part` counts them from 0. The parts of a large state should have it too,
+	// so that they cannot mix with those of another import.
 	UploadId string `protobuf:"bytes,10,opt,name=upload_id,json=uploadId,proto3" json:"upload_id,omitempty"`
 	Part     uint32 `protobuf:"varint,11,opt,name=part,proto3" json:"part,omitempty"`
 	// If set in an import's last part, the key fails with CONDITION_FAILED unless the grain's state and
