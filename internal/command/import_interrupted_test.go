@@ -26,6 +26,8 @@ type importTarget struct {
 	beforeEnd func(key string)
 	tries     map[string]int // how often each key has come that far
 	warnings  []string
+	// losesReply makes the outcome of the next request unknown.
+	losesReply bool
 }
 
 func newImportTarget(t *testing.T) *importTarget {
@@ -55,7 +57,12 @@ func (n *importTarget) Invoke(ctx context.Context, op *handles.Operation) error 
 			n.beforeEnd(r.GetKey())
 		}
 	}
-	return n.Rig.Invoke(ctx, op)
+	err := n.Rig.Invoke(ctx, op)
+	if n.losesReply {
+		n.losesReply = false
+		return failure.New(failure.OutcomeUnknown, "lost the connection to the owner")
+	}
+	return err
 }
 
 func (n *importTarget) InvokeAll(ctx context.Context, ops []*handles.Operation) {
@@ -143,28 +150,43 @@ func TestImportGivesUpAnUploadThatIsAlwaysLost(t *testing.T) {
 	})
 }
 
+// replace copies a room from the source, in the way in which a grain is put back.
+func (n *importTarget) replace(ctx context.Context, key string) error {
+	r := transfer.Replacement{Target: n, Kind: "Room", Timeout: time.Second}
+	return r.Write(ctx, func(yield func(*quernv1.KeyRecord) error) error {
+		q := &quernv1.TransferServiceExportRequest{Kind: "Room", Prefix: key, Parts: true}
+		for {
+			page, err := n.source.ExportKeys(ctx, q)
+			if err != nil {
+				return err
+			}
+			part := page.GetKeys()[0]
+			if err := yield(part); err != nil || !part.GetMore() {
+				return err
+			}
+			q.After = page.GetNext()
+		}
+	})
+}
+
 func TestReplacementRepeatsALostUpload(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, newImportTarget, func(t *testing.T, n *importTarget) {
+		n.losesReply = true
 		n.beforeEnd = n.restartOnce
-		r := transfer.Replacement{Target: n, Kind: "Room", Timeout: time.Second}
-		err := r.Write(t.Context(), func(yield func(*quernv1.KeyRecord) error) error {
-			q := &quernv1.TransferServiceExportRequest{Kind: "Room", Prefix: "b", Parts: true}
-			for {
-				page, err := n.source.ExportKeys(t.Context(), q)
-				if err != nil {
-					return err
-				}
-				part := page.GetKeys()[0]
-				if err := yield(part); err != nil || !part.GetMore() {
-					return err
-				}
-				q.After = page.GetNext()
-			}
-		})
-		if err != nil || n.tries["b"] != 2 {
+		if err := n.replace(t.Context(), "b"); err != nil || n.tries["b"] != 2 {
 			t.Fatalf("got %v after %d tries, want success after 2", err, n.tries["b"])
 		}
 		n.wantRooms(t, "b")
+	})
+}
+
+func TestReplacementReportsAnUnknownOutcome(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newImportTarget, func(t *testing.T, n *importTarget) {
+		n.beforeEnd = func(string) { n.losesReply = true }
+		if err := n.replace(t.Context(), "b"); !errors.Is(err, failure.OutcomeUnknown) || n.tries["b"] != 1 {
+			t.Errorf("got %v after %d tries, want OUTCOME_UNKNOWN after 1", err, n.tries["b"])
+		}
 	})
 }

@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"github.com/quern-io/quern/failure"
@@ -67,7 +68,11 @@ func (r Replacement) send(ctx context.Context, chunk *quernv1.KeyRecord) error {
 		Key: chunk.GetKey(), Kind: r.Kind, Keys: []*quernv1.KeyRecord{chunk}, Overwrite: true, StatesOnly: true,
 	}
 	reply := new(quernv1.TransferServiceImportResponse)
-	if err := r.Target.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply}); err != nil {
+	err := r.Target.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply})
+	if chunk.GetMore() && errors.Is(err, failure.OutcomeUnknown) { // only the last chunk can change the grain
+		return lostUploadError{err}
+	}
+	if err != nil {
 		return err
 	}
 	if failures := reply.GetFailures(); len(failures) > 0 {
