@@ -52,9 +52,9 @@ const featureJobOptions = "job-options"
 // because the program of an earlier release was written for the other rules, and may return.
 const featureStrictRuns = "strict-runs"
 
-// featureLargeLocks covers the fragments of locks, and the stragglers of sessions. It is recorded only for the fragments
+// FeatureLargeLocks covers the fragments of locks, and the stragglers of sessions. It is recorded only for the fragments
 // of holders, because an earlier release can continue without the waiters.
-const featureLargeLocks = "large-locks"
+const FeatureLargeLocks = "large-locks"
 
 // Features returns the names of the features, which are forms of stored data that earlier releases
 // cannot handle. The runtime calls Config.UseFeature before it writes data in such a form; see
@@ -63,6 +63,6 @@ const featureLargeLocks = "large-locks"
 func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
-		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions, featureStrictRuns, featureLargeLocks,
+		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions, featureStrictRuns, FeatureLargeLocks,
 	}
 }

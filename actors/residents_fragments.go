@@ -27,7 +27,7 @@ func (g *grain) large() fragment.State {
 
 // needsWholeStates reports whether the shard's next owner may be unable to read fragments.
 func (s *shard) needsWholeStates() bool {
-	return s.ownership.stopping() || s.rt.life.noWaits.Load() || s.rt.cfg.LacksFeature(featureLargeLocks)
+	return s.ownership.stopping() || s.rt.life.noWaits.Load() || s.rt.cfg.LacksFeature(FeatureLargeLocks)
 }
 
 // joinFragments stores the large states as single records if the next owner may need that, until the commit is full.
@@ -59,7 +59,7 @@ func (w fragmentWriter) MaySplit(essential bool) bool {
 	if s.rt.scattered() || s.needsWholeStates() {
 		return false
 	}
-	return !essential || s.rt.cfg.UseFeature(featureLargeLocks) == nil
+	return !essential || s.rt.cfg.UseFeature(FeatureLargeLocks) == nil
 }
 
 func (w fragmentWriter) NewID() uint64 { return w.shard.numbers.next() }

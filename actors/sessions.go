@@ -324,7 +324,7 @@ func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list calli
 		return nil
 	}
 	to, except := numbers[len(numbers)-1], numbers[:len(numbers)-1]
-	if window.IsSparse() || (window == &g.session().Waits && !s.rt.cfg.LacksFeature(featureLargeLocks)) {
+	if window.IsSparse() || (window == &g.session().Waits && !s.rt.cfg.LacksFeature(FeatureLargeLocks)) {
 		weight := window.Weight()
 		if window.SettleExcept(to, except) {
 			s.residents.charge(window.Weight() - weight)

@@ -35,6 +35,9 @@ func (e *engine) noteAbandoned(c *command, waits bool) {
 	}
 	if s := e.sessions[e.shard(c)]; c.generation == s.generation {
 		all := s.sequence(waits)
+		if c.number <= all.settled { // a straggler has no slot in the window, so it need not wait for the node's reply
+			all.settle(c.number)
+		}
 		all.pruneAbandoned()
 		all.abandoned = append(all.abandoned, abandonedWrite{c.number, c.hash})
 	}

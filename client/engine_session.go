@@ -75,9 +75,9 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 // passOldest lets a full window advance if calls that wait for a long time keep it from that. They would otherwise block all
 // later waits. It reports whether there is room at once.
 //
-// A call to a lock is resent to the same owner with a new number, so that it keeps its position in the lock's queue, and
-// the request with the old number is then canceled. The handler of any other call could run twice, so that call
-// becomes a straggler instead, which releases up to 0.7.0 do not support.
+// The oldest call becomes a straggler, which releases up to 0.7.0 do not support. For those, a call to a lock is resent
+// with a new number, and the request with the old number is then canceled. The call keeps its position in the lock's queue,
+// unless a move of the shard lets the cancellation run first. Other calls cannot be resent, because they could run twice.
 func (e *engine) passOldest(s *session) bool {
 	all := &s.waits
 	low := all.settled + 1
@@ -97,7 +97,7 @@ func (e *engine) passOldest(s *session) bool {
 			if e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
 				continue
 			}
-			if old.method == handles.GrainWriteSlow {
+			if old.method == handles.GrainWriteSlow || (old.state == commandSent && !e.renumbers) {
 				all.settle(low)
 				all.stragglers = append(all.stragglers, low)
 				return true
@@ -111,7 +111,8 @@ func (e *engine) passOldest(s *session) bool {
 			st.cancel(b.id)
 			c := en.of.call(en.index)
 			c.number = all.take()
-			e.dispatch(c)
+			c.state = commandPending
+			st.push(piece{of: c.of, from: c.index, to: c.index + 1, call: c}) // on another stream, it could arrive after the cancellation
 			return false
 		}
 	}

@@ -43,6 +43,7 @@ func (e *engine) onDisconnect(st *stream, err error) {
 func (e *engine) onConnect(st *stream) {
 	e.streams[st.index], e.dialErr = st, nil
 	e.stranded = e.stranded && st.index >= e.ownStreams
+	e.renumbers = !st.hello.GetStragglers()
 	e.stats.Connects++
 	for _, s := range e.sessions {
 		if s != nil && s.wanted() {

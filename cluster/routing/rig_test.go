@@ -335,6 +335,9 @@ func (n *node) Offer(context.Context, *quernv1.PeerServiceOfferRequest) (*quernv
 	return &quernv1.PeerServiceOfferResponse{}, nil
 }
 
+// KeepsStragglers implements server.Peer.
+func (*node) KeepsStragglers() bool { return true }
+
 // Read implements server.Peer.
 func (n *node) Read(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 	return &quernv1.PeerServiceReadResponse{}, nil

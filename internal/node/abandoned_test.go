@@ -3,6 +3,8 @@ package node_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -57,6 +59,36 @@ func TestReleaseOvertakesAnAbandonedRequest(t *testing.T) {
 			})
 		})
 	}
+}
+
+// TestReleaseOvertakesAnAbandonedStraggler lets the window of the session pass the delayed request first.
+func TestReleaseOvertakesAnAbandonedStraggler(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		_, c := openIntercepted(t, nil, delayLateCalls)
+		options := handles.LockOptions{Owner: "a", TTL: time.Hour, Wait: time.Minute}
+		ctx, cancel := context.WithTimeout(lateContext(t), 2*time.Second)
+		defer cancel()
+		var all sync.WaitGroup
+		all.Go(func() { _, _ = c.Lock("k").Grant(ctx, options) })
+		synctest.Wait()
+		for i := range 1030 {
+			all.Go(func() {
+				if _, err := c.Lock(fmt.Sprint("{k}", i)).Grant(t.Context(), options); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		all.Wait()
+		if err := c.Lock("k").ReleaseOwner(t.Context(), "a"); !errors.Is(err, failure.NotHolder) {
+			t.Fatalf("the release has got %v, want NOT_HOLDER", err)
+		}
+
+		time.Sleep(time.Minute)
+		if info, err := c.Lock("k").Get(t.Context()); err != nil || len(info.Holders) != 0 {
+			t.Errorf("the lock has the holders %v, %v; want none", info.Holders, err)
+		}
+	})
 }
 
 // TestAbandonedCallLeavesALaterHoldAlone delays a call until its caller has given up and acquired the lock again.

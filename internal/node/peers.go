@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/server"
 )
 
 // memberBackend implements server.Backend and server.Peer for a cluster node.
@@ -25,6 +26,9 @@ type memberBackend struct {
 	member *member
 }
 
+// The server takes a backend that lacks a method of Peer for a standalone node.
+var _ server.Peer = memberBackend{}
+
 // Invoke implements server.Backend. Unlike the router, it takes the caller and the metadata from ctx.
 func (b memberBackend) Invoke(ctx context.Context, op *handles.Operation) error {
 	return backend{b.member.node}.Invoke(ctx, op)
@@ -32,6 +36,11 @@ func (b memberBackend) Invoke(ctx context.Context, op *handles.Operation) error 
 
 // Ready implements server.Backend.
 func (b memberBackend) Ready() error { return b.member.ready() }
+
+// KeepsStragglers implements server.Peer.
+func (b memberBackend) KeepsStragglers() bool {
+	return !b.member.node.lacksFeature(actors.FeatureLargeLocks)
+}
 
 // Offer implements server.Peer.
 func (b memberBackend) Offer(_ context.Context, in *quernv1.PeerServiceOfferRequest) (*quernv1.PeerServiceOfferResponse, error) {

@@ -4,10 +4,13 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 )
@@ -73,6 +76,62 @@ func TestWaitersOutlastTheirNode(t *testing.T) {
 			})
 		})
 	}
+}
+
+// endWaits lets n waits of a client end in the shard of a key. After 1,022 of them, the window must pass an older wait.
+func (w *members) endWaits(c *client.Client, key string, n int) {
+	w.Helper()
+	var all sync.WaitGroup
+	for range n {
+		all.Go(func() {
+			if _, err := c.Lock("{"+key+"}free").Grant(w.Context(), handles.LockOptions{Owner: "other", TTL: time.Hour, Wait: time.Hour}); err != nil {
+				w.Error(err)
+			}
+		})
+	}
+	all.Wait()
+}
+
+// A waiter that is sent again can lose its place if its shard is moving at that moment.
+func TestPassedWaiterIsSentOnlyOnce(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		first, second := w.dialClient("10.0.0.3:7411", client.Options{}), w.dialClient(allAddrs, client.Options{})
+		keys, owners := w.queueAtEveryShard(w.Context(), all[2], []*client.Client{first, second})
+		for _, key := range keys {
+			w.endWaits(first, key, 1030)
+		}
+		if n := first.Stats().Retries; n != 0 {
+			w.Errorf("%d calls were sent again", n)
+		}
+		if err := all[0].Close(w.Context()); err != nil {
+			w.Error(err)
+		}
+		w.pass(time.Minute)
+		w.wantQueues(all[2], keys, owners)
+	})
+}
+
+// One node keeps no stragglers. The first waiter calls through another node, and later gets a slower stream to the
+// lock's owner.
+func TestRenumberedWaiterKeepsItsPlace(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		earlier := slices.DeleteFunc(actors.Features(), func(name string) bool { return name == actors.FeatureLargeLocks })
+		features := cluster.NewFeatures(actors.Features()...)
+		all := w.openAll(features, cluster.NewFeatures(earlier...), features)
+		connect := w.network.Reject("10.0.0.8", "10.0.0.1")
+		first := w.dialClient("10.0.0.3:7411", client.Options{Dial: w.network.Host("10.0.0.8").Dial})
+		keys, owners := w.queueAtEveryShard(w.Context(), all[2], []*client.Client{first, w.dialClient(allAddrs, client.Options{})})
+		connect()
+		w.network.Delay("10.0.0.8", "10.0.0.1", 20*time.Millisecond)
+		w.pass(5 * time.Second)
+		for _, key := range keys {
+			w.endWaits(first, key, 1030)
+		}
+		w.wantQueues(all[2], keys, owners)
+	})
 }
 
 func TestForwardedWaitersThatAreGoneLeaveTheQueue(t *testing.T) {

@@ -2121,7 +2121,9 @@ type StreamHello struct {
 	StoreCopy string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
 	// Whether batches may have `infos`, and their operations are traced. Such a node accepts wide
 	// batches from other nodes even if it does not offer batches to clients.
-	BatchInfos    bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
+	BatchInfos bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
+	// Whether all nodes now let the window of a session pass a waiting operation.
+	Stragglers    bool `protobuf:"varint,13,opt,name=stragglers,proto3" json:"stragglers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2236,6 +2238,13 @@ func (x *StreamHello) GetStoreCopy() string {
 func (x *StreamHello) GetBatchInfos() bool {
 	if x != nil {
 		return x.BatchInfos
+	}
+	return false
+}
+
+func (x *StreamHello) GetStragglers() bool {
+	if x != nil {
+		return x.Stragglers
 	}
 	return false
 }
@@ -2947,7 +2956,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
 	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\x12\x19\n" +
 	"\x05ready\x18\b \x01(\bH\x00R\x05ready\x88\x01\x01B\b\n" +
-	"\x06_ready\"\xe6\x02\n" +
+	"\x06_ready\"\x86\x03\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -2965,7 +2974,10 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
 	"store_copy\x18\v \x01(\tR\tstoreCopy\x12\x1f\n" +
 	"\vbatch_infos\x18\f \x01(\bR\n" +
-	"batchInfos\"N\n" +
+	"batchInfos\x12\x1e\n" +
+	"\n" +
+	"stragglers\x18\r \x01(\bR\n" +
+	"stragglers\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +

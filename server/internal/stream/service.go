@@ -51,6 +51,8 @@ type Peer interface {
 	ClusterID() []byte
 	// StoreCopy names this node's copy of the store; see wire.OtherCopy.
 	StoreCopy() string
+	// KeepsStragglers reports whether all nodes let the window of a session pass a waiting operation.
+	KeepsStragglers() bool
 }
 
 // Config configures a Service.
