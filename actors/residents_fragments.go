@@ -27,7 +27,7 @@ func (g *grain) large() fragment.State {
 
 // needsWholeStates reports whether the shard's next owner may be unable to read fragments.
 func (s *shard) needsWholeStates() bool {
-	return s.ownership.stopping() || s.rt.life.noWaits.Load() || s.rt.cfg.LacksFeature(FeatureLargeLocks)
+	return s.ownership.stopping() || s.rt.life.noWaits.Load() || s.rt.cfg.RunsWithout(FeatureLargeLocks)
 }
 
 // joinFragments stores the large states as single records if the next owner may need that, until the commit is full.

@@ -175,6 +175,9 @@ type Config struct {
 	// LacksFeature reports whether a member lacks a feature. Unlike UseFeature, it does not make the cluster
 	// record the feature. It must not block, and is nil if no member lacks any.
 	LacksFeature func(name string) bool
+	// RunsWithout is like LacksFeature, but ignores the members that are not running. It is for the stored forms
+	// that an earlier release can continue with. If it is nil, LacksFeature is used.
+	RunsWithout func(name string) bool
 	// TagsApart refuses the transactions that would get CROSS_SHARD if each tag had its own shard. It is for test worlds.
 	TagsApart bool
 	// LacksKinds reports whether another node may serve a kind that this one does not. No dropped kind ends
@@ -245,6 +248,9 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.LacksFeature == nil {
 		c.LacksFeature = func(string) bool { return false }
+	}
+	if c.RunsWithout == nil {
+		c.RunsWithout = c.LacksFeature
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -312,7 +312,7 @@ func (ss *sessions) accept(c *call) bool {
 	return false
 }
 
-// settleAhead applies one list of a callinfo.SettledAhead. Only the window for waits can become sparse, and only if all
+// settleAhead applies one list of a callinfo.SettledAhead. Only the window for waits can become sparse, and only if all running
 // nodes can read that. Otherwise a settled number gets the result CANCELED if it has none, so that a late request has no effect.
 func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list callinfo.List) *failure.Error {
 	s := ss.shard
@@ -324,7 +324,7 @@ func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list calli
 		return nil
 	}
 	to, except := numbers[len(numbers)-1], numbers[:len(numbers)-1]
-	if window.IsSparse() || (window == &g.session().Waits && !s.rt.cfg.LacksFeature(FeatureLargeLocks)) {
+	if window.IsSparse() || (window == &g.session().Waits && !s.rt.cfg.RunsWithout(FeatureLargeLocks)) {
 		weight := window.Weight()
 		if window.SettleExcept(to, except) {
 			s.residents.charge(window.Weight() - weight)

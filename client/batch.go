@@ -95,6 +95,7 @@ func (st *stream) encodePiece(p piece) {
 			p.call.tries = min(p.call.tries+1, maxCountedTries)
 			if p.call.tries > 1 {
 				e.stats.Retries++
+				p.call.resentAt = time.Now()
 			}
 		}
 		var ahead *callinfo.SettledAhead

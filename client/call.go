@@ -1,6 +1,10 @@
 package client
 
-import "github.com/quern-io/quern/handles"
+import (
+	"time"
+
+	"github.com/quern-io/quern/handles"
+)
 
 // call is the state of a command that blocks, that has to wait inside the client, or that has
 // failed. A call is guarded by engine.mu.
@@ -16,7 +20,9 @@ type call struct {
 	prev, next *call
 	// tries is the number of times that the command has been sent, up to maxCountedTries.
 	tries int32
-	waits bool // the call may block on other operations
+	// resentAt is when the latest try was sent, unless that was the first one.
+	resentAt time.Time
+	waits    bool // the call may block on other operations
 	// maybeApplied is true if an earlier try may have been applied.
 	maybeApplied bool
 }

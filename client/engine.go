@@ -47,7 +47,6 @@ type engine struct {
 	closed       bool
 	stranded     bool  // none of the client's own streams is open, and an attempt to open one has failed
 	withdrawing  bool  // a timer will make the streams send withdrawals
-	renumbers    bool  // according to the latest hello, some node keeps no stragglers; see passOldest
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
 	// timers holds the pending retry timers and their calls. A timer for anything else

@@ -97,7 +97,7 @@ func (e *engine) passOldest(s *session) bool {
 			if e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
 				continue
 			}
-			if old.method == handles.GrainWriteSlow || (old.state == commandSent && !e.renumbers) {
+			if old.method == handles.GrainWriteSlow || (old.state == commandSent && st.stragglers) {
 				all.settle(low)
 				all.stragglers = append(all.stragglers, low)
 				return true
@@ -111,6 +111,7 @@ func (e *engine) passOldest(s *session) bool {
 			st.cancel(b.id)
 			c := en.of.call(en.index)
 			c.number = all.take()
+			e.restorePatience(c, time.Now())
 			c.state = commandPending
 			st.push(piece{of: c.of, from: c.index, to: c.index + 1, call: c}) // on another stream, it could arrive after the cancellation
 			return false

@@ -18,6 +18,7 @@ func (e *engine) onDisconnect(st *stream, err error) {
 	var lost callList
 	st.eachCall(func(c *call) {
 		c.maybeApplied = c.maybeApplied || c.state == commandSent
+		e.restorePatience(c, now)
 		lost.push(c)
 	})
 	st.settleAbandoned()
@@ -43,7 +44,6 @@ func (e *engine) onDisconnect(st *stream, err error) {
 func (e *engine) onConnect(st *stream) {
 	e.streams[st.index], e.dialErr = st, nil
 	e.stranded = e.stranded && st.index >= e.ownStreams
-	e.renumbers = !st.hello.GetStragglers()
 	e.stats.Connects++
 	for _, s := range e.sessions {
 		if s != nil && s.wanted() {

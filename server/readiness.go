@@ -26,7 +26,7 @@ func (s *Server) followReadiness() {
 			return
 		}
 		switch now := time.Now(); {
-		case s.streams.AnnounceReadiness():
+		case s.streams.Announce():
 			dismissAt = time.Time{}
 		case dismissAt.IsZero():
 			dismissAt = now.Add(dismissAfter)

@@ -69,6 +69,16 @@ func (n *Node) lacksFeature(name string) bool {
 	return ctl == nil || ctl.Lacks(name)
 }
 
+// runsWithout implements actors.Config.RunsWithout.
+func (n *Node) runsWithout(name string) bool {
+	lacks := n.lacksFeature(name)
+	if !lacks || n.member == nil {
+		return lacks
+	}
+	ctl := n.member.controller.Load()
+	return ctl == nil || !ctl.View().Supports(name)
+}
+
 // lacksKinds implements actors.Config.LacksKinds. Members do not announce the stored names of their kinds, so any
 // kind that this node lacks may be one that it drops.
 func (n *Node) lacksKinds() bool {

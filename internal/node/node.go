@@ -213,6 +213,7 @@ func (n *Node) nextEpoch(found uint64) uint64 { return actors.NextEpoch(found, n
 func (n *Node) start(ctx context.Context) error {
 	cfg := actors.Config{
 		Store: n.store, Node: n.cfg.Node, Invoker: n, UseFeature: n.UseFeature, LacksFeature: n.lacksFeature, LacksKinds: n.lacksKinds,
+		RunsWithout:   n.runsWithout,
 		Kinds:         append([]actors.Kind{counter.Kind{}, lock.Kind{}, mapentry.Kind{}, transaction.Kind{}, many.Kind{}}, n.kinds...),
 		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, Filters: &n.filters, FollowerLimit: n.cfg.MaxFollowers,
 		TaskLimit: n.cfg.TaskLimit, TaskGrace: n.cfg.TaskGrace, Paused: n.cfg.Paused, RestrictsImport: n.access.Restricts,

@@ -39,7 +39,7 @@ func (b memberBackend) Ready() error { return b.member.ready() }
 
 // KeepsStragglers implements server.Peer.
 func (b memberBackend) KeepsStragglers() bool {
-	return !b.member.node.lacksFeature(actors.FeatureLargeLocks)
+	return !b.member.node.runsWithout(actors.FeatureLargeLocks)
 }
 
 // Offer implements server.Peer.

@@ -15,6 +15,11 @@ import (
 	"github.com/quern-io/quern/internal/node"
 )
 
+var (
+	withLargeLocks    = cluster.NewFeatures(actors.Features()...)
+	withoutLargeLocks = withLargeLocks.Without(cluster.NewFeatures(actors.FeatureLargeLocks))
+)
+
 // queueAtEveryShard holds enough locks to cover all shards, and lets the callers queue for each, in their order.
 func (w *members) queueAtEveryShard(ctx context.Context, holder *process, callers []*client.Client) (keys, owners []string) {
 	w.Helper()
@@ -118,9 +123,7 @@ func TestPassedWaiterIsSentOnlyOnce(t *testing.T) {
 func TestRenumberedWaiterKeepsItsPlace(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
-		earlier := slices.DeleteFunc(actors.Features(), func(name string) bool { return name == actors.FeatureLargeLocks })
-		features := cluster.NewFeatures(actors.Features()...)
-		all := w.openAll(features, cluster.NewFeatures(earlier...), features)
+		all := w.openAll(withLargeLocks, withoutLargeLocks, withLargeLocks)
 		connect := w.network.Reject("10.0.0.8", "10.0.0.1")
 		first := w.dialClient("10.0.0.3:7411", client.Options{Dial: w.network.Host("10.0.0.8").Dial})
 		keys, owners := w.queueAtEveryShard(w.Context(), all[2], []*client.Client{first, w.dialClient(allAddrs, client.Options{})})
@@ -131,6 +134,77 @@ func TestRenumberedWaiterKeepsItsPlace(t *testing.T) {
 			w.endWaits(first, key, 1030)
 		}
 		w.wantQueues(all[2], keys, owners)
+	})
+}
+
+// TestPassingFollowsTheRunningNodes stops one node, rolls it back and upgrades it, while a client stays connected to
+// another. The client may renumber its waiters only while an earlier release runs.
+func TestPassingFollowsTheRunningNodes(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll(withLargeLocks, withLargeLocks, withLargeLocks)
+		c := w.dialClient("10.0.0.3:7411", client.Options{OneNode: true})
+		wantRenumbered := func(when string, want bool) {
+			w.pass(20 * time.Second)
+			ctx, cancel := context.WithCancel(w.Context())
+			defer cancel()
+			keys, owners := w.queueAtEveryShard(ctx, all[2], []*client.Client{c})
+			before := c.Stats().Retries
+			w.endWaits(c, keys[0], 1030)
+			if got := c.Stats().Retries > before; got != want {
+				w.Errorf("%s: renumbered is %v, want %v", when, got, want)
+			}
+			w.wantQueues(all[2], keys, owners)
+		}
+		for _, features := range []cluster.Features{withoutLargeLocks, withLargeLocks} {
+			err := all[0].Close(w.Context())
+			if err != nil {
+				w.Fatal(err)
+			}
+			wantRenumbered("without the node", false)
+			if all[0], err = w.open(1, features); err != nil {
+				w.Fatal(err)
+			}
+			wantRenumbered("after its return", features == withoutLargeLocks)
+		}
+	})
+}
+
+// TestOldWaitersOutlastRestarts has waiters without a deadline, which have waited for longer than their client's
+// patience. Some of them still wait in the client, because their session has no more numbers.
+func TestOldWaitersOutlastRestarts(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		c := w.dialClient(allAddrs, client.Options{})
+		for i := range 12 { // so that the client connects to each owner
+			w.endWaits(c, fmt.Sprint(i), 1)
+		}
+		w.pass(time.Second)
+		keys, owners := w.queueAtEveryShard(w.Context(), all[2], []*client.Client{c, c})
+		for i := range 1030 {
+			go func() {
+				_, _ = c.Lock(keys[0]).Grant(w.Context(), handles.LockOptions{Owner: fmt.Sprint(i), TTL: time.Hour, Wait: time.Hour})
+			}()
+		}
+		for i, p := range all {
+			w.pass(time.Minute)
+			if i == 1 {
+				p.kill()
+			} else if err := p.Close(w.Context()); err != nil {
+				w.Fatal(err)
+			}
+			w.pass(30 * time.Second)
+			var err error
+			if all[i], err = w.open(i+1, ""); err != nil {
+				w.Fatal(err)
+			}
+		}
+		w.pass(time.Minute)
+		if n := c.Stats().Failed; n != 0 {
+			w.Errorf("%d calls have failed", n)
+		}
+		w.wantQueues(all[2], keys[1:], owners)
 	})
 }
 

@@ -15,14 +15,15 @@ import (
 
 // The fields of GrainServiceStreamResponse.
 const (
-	responseHello    = 1
-	responseOrigins  = 2
-	responseSessions = 3
-	responseReplies  = 4
-	responsePong     = 5
-	responseColumns  = 6
-	responseBatches  = 7
-	responseReady    = 8
+	responseHello      = 1
+	responseOrigins    = 2
+	responseSessions   = 3
+	responseReplies    = 4
+	responsePong       = 5
+	responseColumns    = 6
+	responseBatches    = 7
+	responseReady      = 8
+	responseStragglers = 9
 )
 
 // The fields of StreamReply and StreamOrigin.
@@ -119,6 +120,12 @@ func AppendReady(b []byte, ready bool) []byte {
 	return protowire.AppendVarint(b, protowire.EncodeBool(ready))
 }
 
+// AppendStragglers appends whether all running nodes keep the stragglers of sessions.
+func AppendStragglers(b []byte, kept bool) []byte {
+	b = protowire.AppendTag(b, responseStragglers, protowire.VarintType)
+	return protowire.AppendVarint(b, protowire.EncodeBool(kept))
+}
+
 // notText replaces an error message that is not valid UTF-8.
 const notText = "(not UTF-8)"
 
@@ -201,6 +208,12 @@ type ReadyVisitor interface {
 	Ready(ready bool)
 }
 
+// StragglersVisitor is a ResponseVisitor that numbers operations.
+type StragglersVisitor interface {
+	// Stragglers is called with the argument of AppendStragglers.
+	Stragglers(kept bool)
+}
+
 // ReadResponse decodes a node's frame and passes its fields to v in the order in which they appear.
 func ReadResponse(b []byte, v ResponseVisitor) error {
 	c := cursor{rest: b}
@@ -225,6 +238,10 @@ func ReadResponse(b []byte, v ResponseVisitor) error {
 		case responseReady<<3 | varint:
 			if r, ok := v.(ReadyVisitor); ok {
 				r.Ready(c.number != 0)
+			}
+		case responseStragglers<<3 | varint:
+			if s, ok := v.(StragglersVisitor); ok {
+				s.Stragglers(c.number != 0)
 			}
 		}
 		if err != nil {

@@ -2003,7 +2003,10 @@ type GrainServiceStreamResponse struct {
 	// Set if the readiness of a cluster's node has changed. A node counts as ready until it says
 	// otherwise, which it may do in the frame of its hello. A node that is not ready still accepts
 	// operations, but may be unable to finish them, so the client should prefer any other node.
-	Ready         *bool `protobuf:"varint,8,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
+	Ready *bool `protobuf:"varint,8,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
+	// Whether all running nodes let the window of a session pass a waiting operation. It counts as
+	// false until the node sets it, in the frame of its hello or when it changes.
+	Stragglers    *bool `protobuf:"varint,9,opt,name=stragglers,proto3,oneof" json:"stragglers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2094,6 +2097,13 @@ func (x *GrainServiceStreamResponse) GetReady() bool {
 	return false
 }
 
+func (x *GrainServiceStreamResponse) GetStragglers() bool {
+	if x != nil && x.Stragglers != nil {
+		return *x.Stragglers
+	}
+	return false
+}
+
 // StreamHello describes the node and its limits to the client.
 type StreamHello struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2121,9 +2131,7 @@ type StreamHello struct {
 	StoreCopy string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
 	// Whether batches may have `infos`, and their operations are traced. Such a node accepts wide
 	// batches from other nodes even if it does not offer batches to clients.
-	BatchInfos bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
-	// Whether all nodes now let the window of a session pass a waiting operation.
-	Stragglers    bool `protobuf:"varint,13,opt,name=stragglers,proto3" json:"stragglers,omitempty"`
+	BatchInfos    bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2238,13 +2246,6 @@ func (x *StreamHello) GetStoreCopy() string {
 func (x *StreamHello) GetBatchInfos() bool {
 	if x != nil {
 		return x.BatchInfos
-	}
-	return false
-}
-
-func (x *StreamHello) GetStragglers() bool {
-	if x != nil {
-		return x.Stragglers
 	}
 	return false
 }
@@ -2946,7 +2947,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"StreamPuts\x12\x1a\n" +
 	"\bversions\x18\x01 \x03(\x04R\bversions\x124\n" +
 	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x18\n" +
-	"\acreated\x18\x03 \x03(\rR\acreated\"\x87\x03\n" +
+	"\acreated\x18\x03 \x03(\rR\acreated\"\xbb\x03\n" +
 	"\x1aGrainServiceStreamResponse\x12+\n" +
 	"\x05hello\x18\x01 \x01(\v2\x15.quern.v1.StreamHelloR\x05hello\x120\n" +
 	"\aorigins\x18\x02 \x03(\v2\x16.quern.v1.StreamOriginR\aorigins\x123\n" +
@@ -2955,8 +2956,12 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
 	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
 	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\x12\x19\n" +
-	"\x05ready\x18\b \x01(\bH\x00R\x05ready\x88\x01\x01B\b\n" +
-	"\x06_ready\"\x86\x03\n" +
+	"\x05ready\x18\b \x01(\bH\x00R\x05ready\x88\x01\x01\x12#\n" +
+	"\n" +
+	"stragglers\x18\t \x01(\bH\x01R\n" +
+	"stragglers\x88\x01\x01B\b\n" +
+	"\x06_readyB\r\n" +
+	"\v_stragglers\"\xe6\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
@@ -2974,10 +2979,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
 	"store_copy\x18\v \x01(\tR\tstoreCopy\x12\x1f\n" +
 	"\vbatch_infos\x18\f \x01(\bR\n" +
-	"batchInfos\x12\x1e\n" +
-	"\n" +
-	"stragglers\x18\r \x01(\bR\n" +
-	"stragglers\"N\n" +
+	"batchInfos\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +

@@ -2,20 +2,28 @@ package stream
 
 import "github.com/quern-io/quern/internal/wire"
 
-// This file tells the streams whether the node is ready. A standalone node tells them nothing, because its
-// clients have no other node.
+// This file tells the streams whether the node is ready, and whether its cluster keeps stragglers. A standalone node
+// always counts as ready, because its clients have no other node.
 
-// AnnounceReadiness reports whether the node is ready, and tells all streams if that has changed.
-func (g *Service) AnnounceReadiness() (ready bool) {
+// Announce tells all streams about any change, and reports whether the node is ready.
+func (g *Service) Announce() (ready bool) {
 	g.announcing.Lock()
 	defer g.announcing.Unlock()
 	ready = g.cfg.Peer == nil || g.backend.Ready() == nil
-	if wasReady := !g.unready.Swap(!ready); wasReady == ready {
+	var news []byte
+	if wasReady := !g.unready.Swap(!ready); wasReady != ready {
+		news = wire.AppendReady(news, ready)
+	}
+	if kept := g.cfg.Peer == nil || g.cfg.Peer.KeepsStragglers(); kept != g.stragglers {
+		g.stragglers = kept
+		news = wire.AppendStragglers(news, kept)
+	}
+	if news == nil {
 		return ready
 	}
 	for s := range g.open.Range {
 		if s, ok := s.(*stream); ok {
-			s.announce(ready)
+			s.announce(news)
 		}
 	}
 	return ready
@@ -24,21 +32,22 @@ func (g *Service) AnnounceReadiness() (ready bool) {
 // Unready reports whether the last announcement was that the node is not ready.
 func (g *Service) Unready() bool { return g.unready.Load() }
 
-// register sends a new stream's hello together with the node's readiness, and adds the stream to g.open.
+// register sends a new stream's hello together with the latest announcements, and adds the stream to g.open.
 func (g *Service) register(s *stream) {
-	g.AnnounceReadiness() // the node may have become ready a moment ago
+	g.Announce() // the node may have become ready a moment ago
 	g.announcing.Lock()
 	defer g.announcing.Unlock()
 	g.open.Store(s, nil)
+	var news []byte
 	if g.Unready() {
-		s.announce(false)
+		news = wire.AppendReady(news, false)
 	}
-	s.wakeWriter()
+	s.announce(wire.AppendStragglers(news, g.stragglers))
 }
 
-func (s *stream) announce(ready bool) {
+func (s *stream) announce(news []byte) {
 	s.mu.Lock()
-	s.out.origins = wire.AppendReady(s.out.origins, ready)
+	s.out.origins = append(s.out.origins, news...)
 	s.mu.Unlock()
 	s.wakeWriter()
 }

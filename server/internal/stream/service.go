@@ -51,7 +51,7 @@ type Peer interface {
 	ClusterID() []byte
 	// StoreCopy names this node's copy of the store; see wire.OtherCopy.
 	StoreCopy() string
-	// KeepsStragglers reports whether all nodes let the window of a session pass a waiting operation.
+	// KeepsStragglers reports whether all running nodes let the window of a session pass a waiting operation.
 	KeepsStragglers() bool
 }
 
@@ -83,8 +83,9 @@ type Service struct {
 	hosts    hostWatch
 	batches  sync.Pool // holds *batch values
 
-	announcing sync.Mutex  // held while unready changes, and while a stream is added to open
+	announcing sync.Mutex  // held while the fields below change, and while a stream is added to open
 	unready    atomic.Bool // what the streams in open have been told
+	stragglers bool        // likewise, for Peer.KeepsStragglers
 }
 
 // New returns a service without streams.

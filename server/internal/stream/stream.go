@@ -183,7 +183,6 @@ func (s *stream) hello() error {
 		Window: streamWindow, MaxFrameBytes: uint32(s.service.cfg.MaxFrame),
 		Columns: true, ColumnPuts: s.service.takesPuts(), ClusterId: cluster, StoreCopy: storeCopy, Polls: true,
 		Batches: batches, WideBatches: batches, BatchInfos: s.service.commands != nil,
-		Stragglers: s.service.cfg.Peer == nil || s.service.cfg.Peer.KeepsStragglers(),
 	})
 	return err
 }
