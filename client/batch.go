@@ -103,8 +103,9 @@ func (st *stream) encodePiece(p piece) {
 			ahead = s.settledAhead(c, !p.inWindow())
 		}
 		if single || ahead != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
+			// This can fail the command, whose caller may then reuse c at once.
 			st.encodeSingle(entry{r, i}, s, !p.inWindow(), ahead)
-			if c.numbered && s.waits.waiting.first != nil { // the window can pass only a call that has been sent
+			if s != nil && s.waits.waiting.first != nil { // the window can pass only a call that has been sent
 				e.resumeWaiting(s)
 			}
 		} else {
