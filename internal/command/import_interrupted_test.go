@@ -132,8 +132,8 @@ func TestImportRepeatsLostUploads(t *testing.T) {
 		if err != nil || counts.Added != 5 || counts.Total() != 5 {
 			t.Fatalf("got %+v, %v; want 5 added keys", counts, err)
 		}
-		if n.tries["b"] != 2 || n.tries["d"] != 2 || len(n.warnings) != 2 {
-			t.Errorf("got the tries %v and the warnings %q; want two tries and one warning for each key", n.tries, n.warnings)
+		if n.tries["b"] != 2 || n.tries["d"] != 2 || len(n.warnings) != 2 || !strings.HasPrefix(n.warnings[0], "line ") {
+			t.Errorf("got the tries %v and the warnings %q; want two tries and one warning with its line for each key", n.tries, n.warnings)
 		}
 		n.wantRooms(t, "a", "b", "c", "d", "e")
 	})

@@ -22,10 +22,9 @@ func (e lostUploadError) Unwrap() error { return e.error }
 
 func isLostUpload(err error) bool { return errors.As(err, new(lostUploadError)) }
 
-// retries limits how often something is tried. It gives up once both of its limits are reached.
+// retries limits how often a key is sent. It gives up once both its patience and uploadTries are exhausted.
 type retries struct {
 	patience time.Duration // counted from the first failure
-	tries    int
 
 	failures int
 	deadline time.Time
@@ -37,7 +36,7 @@ func (r *retries) pause(ctx context.Context, err error) error {
 	if r.failures == 1 {
 		r.deadline = time.Now().Add(r.patience)
 	}
-	if r.failures >= r.tries && time.Now().After(r.deadline) {
+	if r.failures >= uploadTries && time.Now().After(r.deadline) {
 		return err
 	}
 	if !wake.After(movingPause, ctx.Done()) {
@@ -47,7 +46,7 @@ func (r *retries) pause(ctx context.Context, err error) error {
 }
 
 // sendChunks sends the chunks of one record in order. It tries again for the same reasons as [Importer.Write],
-// until patience has elapsed since the first failure.
+// within the limits of [retries].
 //
 // After MOVING, it starts again at the first chunk. A node keeps the chunks of a state only in memory, so it may
 // have lost them, and it discards them if their sizes do not add up. If the record follows other pieces of its key,

@@ -70,6 +70,12 @@ func TestLostChunksAreSentAgain(t *testing.T) {
 				j.received = append(j.received, j.received...)
 			}
 		}},
+		"lost twice, in long outages": {mishap: func(j *joining) {
+			if j.requests == 2 || j.requests == 6 {
+				j.received = nil
+				time.Sleep(time.Minute)
+			}
+		}},
 		"always lost": {mishap: func(j *joining) { j.received = nil }, want: failure.Moving},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -24,7 +24,7 @@ type Replacement struct {
 // CONDITION_FAILED if the grain has another version. The grain is replaced in one turn, or not at all.
 // If the shard loses some parts, Write calls export again.
 func (r Replacement) Write(ctx context.Context, export func(yield func(*quernv1.KeyRecord) error) error) error {
-	again := retries{patience: r.Timeout, tries: uploadTries}
+	again := retries{patience: r.Timeout}
 	for {
 		err := r.writeOnce(ctx, export)
 		if !isLostUpload(err) {

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/sys/wake"
+	"github.com/quern-io/quern/internal/transfer/keyfile"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -45,13 +46,22 @@ func (i *Importer) writeKeys(ctx context.Context) error {
 		}
 		if i.number != first {
 			first = i.number
-			again = retries{patience: movingTries * movingPause, tries: uploadTries}
-			i.Warn(fmt.Sprintf("sending key %d of the file again, because its shard has moved or another import has interrupted it", first))
+			again = retries{patience: movingTries * movingPause}
+			i.warnLost(err)
 		}
 		if err := again.pause(ctx, err); err != nil {
 			return err
 		}
 	}
+}
+
+// warnLost reports that a key is sent again.
+func (i *Importer) warnLost(err error) {
+	message := "sending a key again, because its shard has moved or another import has interrupted it"
+	if at, ok := errors.AsType[*keyfile.LineError](err); ok {
+		message = fmt.Sprintf("line %d: %s", at.Line, message)
+	}
+	i.Warn(message)
 }
 
 // writeFrom writes the keys from the given position in the file on, in batches that are grouped by shard.
