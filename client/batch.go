@@ -95,7 +95,9 @@ func (st *stream) encodePiece(p piece) {
 			p.call.tries = min(p.call.tries+1, maxCountedTries)
 			if p.call.tries > 1 {
 				e.stats.Retries++
-				p.call.resentAt = time.Now()
+			}
+			if p.call.waits {
+				p.call.sentAt = time.Now()
 			}
 		}
 		var ahead *callinfo.SettledAhead

@@ -20,11 +20,13 @@ type call struct {
 	prev, next *call
 	// tries is the number of times that the command has been sent, up to maxCountedTries.
 	tries int32
-	// resentAt is when the latest try was sent, unless that was the first one.
-	resentAt time.Time
-	waits    bool // the call may block on other operations
+	waits bool // the call may block on other operations
 	// maybeApplied is true if an earlier try may have been applied.
 	maybeApplied bool
+	// sentAt is when the latest try of a blocking call was sent.
+	sentAt time.Time
+	// retryUntil replaces the retry deadline of the round, unless it is zero.
+	retryUntil time.Time
 }
 
 // resent reports whether an earlier try of the call may have crashed a node. Such a call is sent as a single

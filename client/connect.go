@@ -188,22 +188,6 @@ func (e *engine) waitRetry(ctx context.Context, pause time.Duration) bool {
 	}
 }
 
-// expireWaiting fails the waiting calls whose retry deadline has passed, if no stream is usable.
-func (e *engine) expireWaiting() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.hasOtherNode() {
-		return
-	}
-	now := time.Now()
-	e.failWaiting(func(c *call) error {
-		if now.Before(c.of.retryUntil) {
-			return nil
-		}
-		return unreached(c, e.dialErr)
-	})
-}
-
 var streamDesc = grpc.StreamDesc{StreamName: "Stream", ServerStreams: true, ClientStreams: true}
 
 // opener returns the function that opens the stream with the given index. That stream leads to one

@@ -49,6 +49,8 @@ type engine struct {
 	withdrawing  bool  // a timer will make the streams send withdrawals
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
+	// reachedAt is when a stream was last known to be open. It is current only while a stream is down.
+	reachedAt time.Time
 	// timers holds the pending retry timers and their calls. A timer for anything else
 	// has a nil call.
 	timers map[*time.Timer]*call
@@ -365,6 +367,9 @@ func (e *engine) resumeWaiting(s *session) {
 				break
 			}
 			c := all.waiting.pop()
+			if e.awaitsFirstNumber(c) {
+				c.extendPatience(time.Now().Add(e.options.Patience))
+			}
 			c.number, c.generation = all.take(), s.generation
 			e.dispatch(c)
 		}

@@ -49,7 +49,7 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 		s.failures = min(s.failures+1, maxCountedTries)
 		pause := e.pause(err, s.failures)
 		s.remove(func(c *call) bool {
-			late := time.Now().Add(pause).After(c.of.retryUntil)
+			late := time.Now().Add(pause).After(c.retryDeadline())
 			if late {
 				e.answer(c, c.verdict(err))
 			} else {
@@ -111,7 +111,7 @@ func (e *engine) passOldest(s *session) bool {
 			st.cancel(b.id)
 			c := en.of.call(en.index)
 			c.number = all.take()
-			e.restorePatience(c, time.Now())
+			e.restorePatience(c, time.Now(), true)
 			c.state = commandPending
 			st.push(piece{of: c.of, from: c.index, to: c.index + 1, call: c}) // on another stream, it could arrive after the cancellation
 			return false

@@ -12,18 +12,19 @@ import (
 func (e *engine) onDisconnect(st *stream, err error) {
 	now := time.Now()
 	e.streams[st.index] = nil
+	e.reachedAt = now
 	if e.anyStream() == nil {
 		e.dialErr = err
 	}
 	var lost callList
 	st.eachCall(func(c *call) {
 		c.maybeApplied = c.maybeApplied || c.state == commandSent
-		e.restorePatience(c, now)
+		e.restorePatience(c, now, true)
 		lost.push(c)
 	})
 	st.settleAbandoned()
 	for c := lost.pop(); c != nil; c = lost.pop() {
-		if now.After(c.of.retryUntil) {
+		if now.After(c.retryDeadline()) {
 			e.answer(c, unreached(c, err))
 		} else {
 			e.begin(c)

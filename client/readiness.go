@@ -257,9 +257,7 @@ func (st *stream) checkReady(now time.Time) error {
 		return nil
 	}
 	st.eachCall(func(c *call) { // a long wait, as for a lock, must not fail because the client has ended it
-		if c.of.deadline.IsZero() {
-			c.of.retryUntil = now.Add(e.options.Patience)
-		}
+		c.extendPatience(now.Add(e.options.Patience))
 	})
 	return errUnready
 }

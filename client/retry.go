@@ -12,6 +12,8 @@ import (
 
 // onError handles a failed try by either retrying or failing the call.
 func (e *engine) onError(c *call, err *failure.Error) {
+	interrupted := err.Reason == failure.Stopping || err.Reason == failure.OutcomeUnknown || err.Reason == failure.SessionExpired
+	e.restorePatience(c, time.Now(), interrupted)
 	switch {
 	case err.Reason == failure.SessionExpired && c.numbered:
 		e.onSessionExpired(c, err)
@@ -27,29 +29,12 @@ func (e *engine) onError(c *call, err *failure.Error) {
 		e.answer(c, c.verdict(err))
 		return
 	}
-	if err.Reason == failure.Stopping || err.Reason == failure.OutcomeUnknown {
-		e.restorePatience(c, time.Now())
-	}
 	pause := e.pause(err, int(c.tries))
-	if time.Now().Add(pause).After(c.of.retryUntil) {
+	if time.Now().Add(pause).After(c.retryDeadline()) {
 		e.answer(c, c.verdict(err))
 		return
 	}
 	e.retry(c, pause, err)
-}
-
-// restorePatience gives a blocking write back the time for which it has waited at a node that has gone away. The time
-// between its tries still counts, so the retries end if no node takes the call.
-func (e *engine) restorePatience(c *call, now time.Time) {
-	r := c.of
-	if !c.waits || !c.method.Write || c.state != commandSent || !r.deadline.IsZero() {
-		return
-	}
-	left := e.options.Patience
-	if !c.resentAt.IsZero() {
-		left = min(left, r.retryUntil.Sub(c.resentAt))
-	}
-	r.retryUntil = now.Add(left)
 }
 
 // sendSlow resends a call whose method turned out to have a slow handler. The call is resent as
@@ -100,7 +85,7 @@ func (e *engine) onSessionExpired(c *call, err *failure.Error) {
 		}
 	}
 	c.number = 0
-	if c.maybeApplied || time.Now().After(c.of.retryUntil) {
+	if c.maybeApplied || time.Now().After(c.retryDeadline()) {
 		e.answer(c, c.verdict(err))
 		return
 	}

@@ -1,0 +1,126 @@
+package client_test
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// keepWaiting opens sessions and answers pings for a while. It returns the operations that have arrived.
+func (s *fakeStream) keepWaiting(d time.Duration) (arrived []*quernv1.StreamOperation) {
+	for end := time.After(d); ; {
+		select {
+		case m := <-s.in:
+			s.grant(m, sessionOne)
+			s.send(&quernv1.GrainServiceStreamResponse{Pong: m.GetPing()})
+			arrived = append(arrived, m.GetOperations()...)
+		case <-end:
+			return arrived
+		}
+	}
+}
+
+// interrupt breaks a stream, and returns the one that the client opens after an outage of the given length.
+func (g *fakeNode) interrupt(s *fakeStream, d time.Duration) *fakeStream {
+	g.fail(errRefused)
+	s.Close()
+	time.Sleep(d)
+	g.fail(nil)
+	return <-g.streams
+}
+
+// startWaiters lets n callers without deadlines wait for a lock.
+func startWaiters(t *testing.T, c *client.Client, n int) {
+	t.Helper()
+	t.Cleanup(func() { _ = c.Close() })
+	for i := range n {
+		go func() {
+			_, _ = c.Lock("k").Grant(t.Context(), handles.LockOptions{Owner: fmt.Sprint(i), Wait: time.Hour})
+		}()
+	}
+}
+
+func wantFailed(t *testing.T, c *client.Client, when string, want uint64) {
+	t.Helper()
+	if got := c.Stats().Failed; got != want {
+		t.Fatalf("%s, %d calls have failed, want %d", when, got, want)
+	}
+}
+
+// The outages add up to more than the patience. Some of the waits have no room in the session's window.
+func TestWaitsOutlastShortOutages(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const waiters = 2100
+		g := newFakeNode(t)
+		c, s := g.dial(client.Options{})
+		startWaiters(t, c, waiters)
+		s.keepWaiting(2 * time.Minute)
+		for outage := range 4 {
+			s = g.interrupt(s, 4*time.Second)
+			s.keepWaiting(2 * time.Minute)
+			wantFailed(t, c, fmt.Sprint("after outage ", outage), 0)
+		}
+		g.fail(errRefused)
+		s.Close()
+		time.Sleep(11 * time.Second)
+		wantFailed(t, c, "after an outage beyond the patience", waiters)
+	})
+}
+
+func TestWaitIsRetriedAfterItHasWaitedForANumber(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		startWaiters(t, c, 1024)
+		for _, o := range s.keepWaiting(2 * time.Minute) {
+			s.reply(o, new(quernv1.LockServiceAcquireResponse))
+		}
+		last := s.keepWaiting(time.Second)
+		s.refuse(last[len(last)-1], &quernv1.StreamError{Reason: failure.Moving.String()})
+		if again := s.keepWaiting(time.Second); len(again) != 1 {
+			t.Errorf("%d calls were sent again, want 1", len(again))
+		}
+	})
+}
+
+// A node of release 0.7.0 takes the number of a straggler for settled.
+func TestWaitContinuesInANewSession(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		startWaiters(t, c, 1)
+		s.refuse(s.keepWaiting(30 * time.Second)[0], &quernv1.StreamError{Reason: failure.SessionExpired.String()})
+		if again := s.keepWaiting(time.Second); len(again) != 1 {
+			t.Errorf("%d calls were sent again, want 1", len(again))
+		}
+	})
+}
+
+// The time that one wait gets back must not keep the others of its round alive.
+func TestWaitsOfOneRoundRunOutOfPatience(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		defer c.Close()
+		ops := make([]*handles.Operation, 50)
+		for i := range ops {
+			ops[i] = &handles.Operation{
+				Method: handles.GrainWriteSlow, Key: "k", Request: &quernv1.GrainCommand{Key: "k"}, Reply: new(quernv1.GrainReply),
+			}
+		}
+		go c.InvokeAll(t.Context(), ops)
+		for range 300 {
+			for _, o := range s.keepWaiting(100 * time.Millisecond) {
+				s.refuse(o, &quernv1.StreamError{Reason: failure.Stopping.String()})
+			}
+		}
+		wantFailed(t, c, "after 30 s", uint64(len(ops)))
+	})
+}
