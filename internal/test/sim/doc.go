@@ -149,6 +149,9 @@
 // faults, each shard skips to just below the limit of its epoch's numbers about twice a second. With a remainder below 3,
 // the run also begins in 2038, seconds before the Unix time exceeds 31 bits. All checks apply unchanged.
 //
+// If the seed leaves a remainder below 8 when divided by 23, calls wait at a grain while more than a thousand later waits of
+// their client pass them, also on a standalone node. Each must be applied as its outcome says.
+//
 // # Continuous backup
 //
 // If the seed is a multiple of 4, the nodes of most plans ship their log to a shared directory, as does a

@@ -80,6 +80,7 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.favorsJoints && p.entryCache != 1 }, fetchedEntries)
 	add(func(p plan) bool { return p.seed%3 != 0 && p.lanes == 0 }, splitLock)
 	add(func(p plan) bool { return p.lanes == 0 }, inheritedProof)
+	add(plan.rushes, passedWait)
 	add(func(p plan) bool { return p.seed%3 == 1 }, shedCall)
 	add(func(p plan) bool { return p.seed%3 == 1 && p.favorsJoints }, costlyTransaction)
 	add(func(p plan) bool { return p.seed%2 == 1 }, blockedRun)

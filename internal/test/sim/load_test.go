@@ -69,6 +69,9 @@ func newLoad(w *world) *load {
 	if w.wrongClocks {
 		l.workloads = append(l.workloads, newSundials(w))
 	}
+	if w.rushes() {
+		l.workloads = append(l.workloads, &turnstiles{world: w})
+	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
 		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
 	}

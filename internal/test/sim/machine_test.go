@@ -148,13 +148,13 @@ func (m *machine) start() {
 func (p *process) kinds() []*grains.Kind {
 	w, upgraded := p.world, p.upgraded.Load()
 	if w.standalone != nil {
-		return append(program(upgraded), sundialKind(), vaultKind(), stationKind())
+		return append(program(upgraded), sundialKind(), vaultKind(), stationKind(), turnstileKind())
 	}
 	release := w.release.Load()
 	return append(append(program(upgraded), w.trips.kinds(p)...),
 		logbookKind(upgraded), lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
-		purseKind(), stationKind(), sundialKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
+		purseKind(), stationKind(), sundialKind(), turnstileKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.

@@ -73,8 +73,8 @@ func TestStandalone(t *testing.T) {
 			taken[p] += n
 		}
 	}
-	// Without these paths, which occur dozens of times, the checks would pass for the wrong reason.
-	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit, messageAhead} {
+	// Without these paths, which most suitable runs take, the checks would pass for the wrong reason.
+	for _, p := range []path{repeatedNumber, inlineCommand, jointCommit, messageAhead, passedWait} {
 		if taken[p] == 0 && os.Getenv(seeds.Variable) == "" && !t.Failed() {
 			t.Errorf("no run has had a %s", p)
 		}
@@ -205,6 +205,9 @@ func newStandaloneLoad(w *world) *load {
 	}
 	if w.continuous != nil || (w.shards > 1 && !keepsQueues) {
 		l.workloads = append(l.workloads, l.tellers)
+	}
+	if w.rushes() && !w.standalone.narrow {
+		l.workloads = append(l.workloads, &turnstiles{world: w})
 	}
 	return l
 }
