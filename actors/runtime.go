@@ -175,8 +175,8 @@ type Config struct {
 	// LacksFeature reports whether a member lacks a feature. Unlike UseFeature, it does not make the cluster
 	// record the feature. It must not block, and is nil if no member lacks any.
 	LacksFeature func(name string) bool
-	// RunsWithout is like LacksFeature, but ignores the members that are not running. It is for the stored forms
-	// that an earlier release can continue with. If it is nil, LacksFeature is used.
+	// RunsWithout is like LacksFeature, but ignores a stopped member unless that is known to lack the feature. It is for the
+	// stored forms that an earlier release can continue with. If it is nil, LacksFeature is used.
 	RunsWithout func(name string) bool
 	// TagsApart refuses the transactions that would get CROSS_SHARD if each tag had its own shard. It is for test worlds.
 	TagsApart bool

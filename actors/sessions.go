@@ -312,7 +312,7 @@ func (ss *sessions) accept(c *call) bool {
 	return false
 }
 
-// settleAhead applies one list of a callinfo.SettledAhead. Only the window for waits can become sparse, and only if all running
+// settleAhead applies one list of a callinfo.SettledAhead. Only the window for waits can become sparse, and only if all
 // nodes can read that. Otherwise a settled number gets the result CANCELED if it has none, so that a late request has no effect.
 func (ss *sessions) settleAhead(g *grain, window *idempotency.Window, list callinfo.List) *failure.Error {
 	s := ss.shard

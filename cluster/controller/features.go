@@ -62,6 +62,11 @@ func (v *View) Supports(name string) bool {
 	return len(nodes) > 0 && !slices.ContainsFunc(nodes, func(m cluster.Member) bool { return !m.Features.Has(name) })
 }
 
+// StoppedWithout reports whether a stopped node that has a replica lacked a feature when this process last saw it.
+func (v *View) StoppedWithout(name string) bool {
+	return slices.ContainsFunc(v.stopped, func(m cluster.Member) bool { return !m.Features.Has(name) })
+}
+
 // ServesOnly reports whether the nodes serve no other kinds than the given ones. The result is false until the members
 // have been read, and while a node that has a replica is not running.
 func (v *View) ServesOnly(kinds []string) bool {

@@ -369,6 +369,7 @@ func (c *core) publish() {
 		Sick: cmp.Or(c.health.aside, c.health.sick), Aside: c.status.aside,
 	}
 	v.index()
+	v.rememberStopped(c.ctl.View())
 	c.ctl.arrivals.observe(v)
 	close(c.ctl.view.Swap(v).changed)
 }

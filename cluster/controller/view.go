@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"slices"
 	"time"
 
 	"github.com/quern-io/quern/cluster"
@@ -39,6 +40,8 @@ type View struct {
 	changed chan struct{}
 	// owners holds, for each shard, the index of its owner in Members, or -1.
 	owners []int32
+	// stopped has the last known process of each node that has a replica but is not among the members.
+	stopped []cluster.Member
 }
 
 // Route identifies the owner of a shard. The zero Route means that the shard has no owner, or that
@@ -76,6 +79,17 @@ func (v *View) Owned() []int {
 		}
 	}
 	return owned
+}
+
+// rememberStopped fills v.stopped from the previous view.
+func (v *View) rememberStopped(previous *View) {
+	nodes := v.Nodes()
+	for _, m := range slices.Concat(previous.Nodes(), previous.stopped) {
+		_, hasReplica := v.Replicas[m.Name]
+		if hasReplica && !slices.ContainsFunc(nodes, func(other cluster.Member) bool { return other.Name == m.Name }) {
+			v.stopped = append(v.stopped, m)
+		}
+	}
 }
 
 // index builds the lookup table for Owner.

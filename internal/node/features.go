@@ -76,7 +76,11 @@ func (n *Node) runsWithout(name string) bool {
 		return lacks
 	}
 	ctl := n.member.controller.Load()
-	return ctl == nil || !ctl.View().Supports(name)
+	if ctl == nil {
+		return true
+	}
+	v := ctl.View()
+	return !v.Supports(name) || v.StoppedWithout(name)
 }
 
 // lacksKinds implements actors.Config.LacksKinds. Members do not announce the stored names of their kinds, so any

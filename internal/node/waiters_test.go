@@ -137,9 +137,9 @@ func TestRenumberedWaiterKeepsItsPlace(t *testing.T) {
 	})
 }
 
-// TestPassingFollowsTheRunningNodes stops one node, rolls it back and upgrades it, while a client stays connected to
-// another. The client may renumber its waiters only while an earlier release runs.
-func TestPassingFollowsTheRunningNodes(t *testing.T) {
+// TestPassingFollowsTheReleases stops one node, rolls it back and upgrades it, while a client stays connected to
+// another. The client renumbers its waiters as long as the node was last seen with an earlier release.
+func TestPassingFollowsTheReleases(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		all := w.openAll(withLargeLocks, withLargeLocks, withLargeLocks)
@@ -161,7 +161,7 @@ func TestPassingFollowsTheRunningNodes(t *testing.T) {
 			if err != nil {
 				w.Fatal(err)
 			}
-			wantRenumbered("without the node", false)
+			wantRenumbered("without the node", features == withLargeLocks) // an earlier release may return
 			if all[0], err = w.open(1, features); err != nil {
 				w.Fatal(err)
 			}

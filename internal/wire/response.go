@@ -120,7 +120,7 @@ func AppendReady(b []byte, ready bool) []byte {
 	return protowire.AppendVarint(b, protowire.EncodeBool(ready))
 }
 
-// AppendStragglers appends whether all running nodes keep the stragglers of sessions.
+// AppendStragglers appends whether all nodes keep the stragglers of sessions.
 func AppendStragglers(b []byte, kept bool) []byte {
 	b = protowire.AppendTag(b, responseStragglers, protowire.VarintType)
 	return protowire.AppendVarint(b, protowire.EncodeBool(kept))

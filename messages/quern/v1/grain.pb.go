@@ -2004,7 +2004,7 @@ type GrainServiceStreamResponse struct {
 	// otherwise, which it may do in the frame of its hello. A node that is not ready still accepts
 	// operations, but may be unable to finish them, so the client should prefer any other node.
 	Ready *bool `protobuf:"varint,8,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
-	// Whether all running nodes let the window of a session pass a waiting operation. It counts as
+	// Whether all nodes let the window of a session pass a waiting operation. It counts as
 	// false until the node sets it, in the frame of its hello or when it changes.
 	Stragglers    *bool `protobuf:"varint,9,opt,name=stragglers,proto3,oneof" json:"stragglers,omitempty"`
 	unknownFields protoimpl.UnknownFields

@@ -51,7 +51,7 @@ type Peer interface {
 	ClusterID() []byte
 	// StoreCopy names this node's copy of the store; see wire.OtherCopy.
 	StoreCopy() string
-	// KeepsStragglers reports whether all running nodes let the window of a session pass a waiting operation.
+	// KeepsStragglers reports whether all nodes let the window of a session pass a waiting operation.
 	KeepsStragglers() bool
 }
 
