@@ -2,6 +2,7 @@ package client
 
 import (
 	"bytes"
+	"cmp"
 	"slices"
 	"time"
 
@@ -98,6 +99,7 @@ func (st *stream) encodePiece(p piece) {
 			}
 			if p.call.waits {
 				p.call.sentAt = time.Now()
+				p.call.firstSentAt = cmp.Or(p.call.firstSentAt, p.call.sentAt)
 			}
 		}
 		var ahead *callinfo.SettledAhead
@@ -205,6 +207,7 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool, ahead *callinfo
 	}
 	if r.hasCall(en.index) {
 		r.calls[en.index].batch = b
+		o.Request = r.calls[en.index].request()
 		if r.calls[en.index].resent() {
 			o.Info = callinfo.AppendResent(slices.Clip(r.info))
 		}

@@ -23,8 +23,8 @@ type call struct {
 	waits bool // the call may block on other operations
 	// maybeApplied is true if an earlier try may have been applied.
 	maybeApplied bool
-	// sentAt is when the latest try of a blocking call was sent.
-	sentAt time.Time
+	// firstSentAt and sentAt are when the first and the latest try of a blocking call were sent.
+	firstSentAt, sentAt time.Time
 	// retryUntil replaces the retry deadline of the round, unless it is zero.
 	retryUntil time.Time
 }

@@ -49,7 +49,7 @@ type engine struct {
 	withdrawing  bool  // a timer will make the streams send withdrawals
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
-	// reachedAt is when a stream was last known to be open. It is current only while a stream is down.
+	// reachedAt is when a stream was last seen to be open; see patience.go.
 	reachedAt time.Time
 	// timers holds the pending retry timers and their calls. A timer for anything else
 	// has a nil call.
@@ -367,9 +367,7 @@ func (e *engine) resumeWaiting(s *session) {
 				break
 			}
 			c := all.waiting.pop()
-			if e.awaitsFirstNumber(c) {
-				c.extendPatience(time.Now().Add(e.options.Patience))
-			}
+			e.excuseWaitForNumber(c)
 			c.number, c.generation = all.take(), s.generation
 			e.dispatch(c)
 		}

@@ -111,7 +111,7 @@ func (e *engine) passOldest(s *session) bool {
 			st.cancel(b.id)
 			c := en.of.call(en.index)
 			c.number = all.take()
-			e.restorePatience(c, time.Now(), true)
+			e.restorePatience(c, time.Now())
 			c.state = commandPending
 			st.push(piece{of: c.of, from: c.index, to: c.index + 1, call: c}) // on another stream, it could arrive after the cancellation
 			return false

@@ -19,7 +19,7 @@ func (e *engine) onDisconnect(st *stream, err error) {
 	var lost callList
 	st.eachCall(func(c *call) {
 		c.maybeApplied = c.maybeApplied || c.state == commandSent
-		e.restorePatience(c, now, true)
+		e.restorePatience(c, now)
 		lost.push(c)
 	})
 	st.settleAbandoned()

@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -100,6 +102,37 @@ func TestWaitContinuesInANewSession(t *testing.T) {
 		if again := s.keepWaiting(time.Second); len(again) != 1 {
 			t.Errorf("%d calls were sent again, want 1", len(again))
 		}
+	})
+}
+
+func TestResentLockRequestWaitsForTheRest(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		g := newFakeNode(t)
+		c, s := g.dial(client.Options{})
+		startWaiters(t, c, 1)
+		for _, want := range []time.Duration{time.Hour, 20 * time.Minute, time.Millisecond} {
+			var q quernv1.LockServiceAcquireRequest
+			if err := proto.Unmarshal(s.keepWaiting(40 * time.Minute)[0].GetRequest(), &q); err != nil {
+				t.Fatal(err)
+			}
+			if got := q.GetWait().AsDuration(); got <= 0 || got > want || got < want-5*time.Second || q.GetOwner() != "0" {
+				t.Errorf("got the request %v, want a wait of %v", &q, want)
+			}
+			s = g.interrupt(s, 0)
+		}
+	})
+}
+
+// A wait whose result the store refuses must not earn its next try by waiting again.
+func TestRefusalEndsALongWait(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		startWaiters(t, c, 1)
+		s.refuse(s.keepWaiting(2 * time.Minute)[0], &quernv1.StreamError{Reason: failure.Overloaded.String()})
+		s.keepWaiting(time.Second)
+		wantFailed(t, c, "after the refusal", 1)
 	})
 }
 

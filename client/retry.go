@@ -12,8 +12,9 @@ import (
 
 // onError handles a failed try by either retrying or failing the call.
 func (e *engine) onError(c *call, err *failure.Error) {
-	interrupted := err.Reason == failure.Stopping || err.Reason == failure.OutcomeUnknown || err.Reason == failure.SessionExpired
-	e.restorePatience(c, time.Now(), interrupted)
+	if err.Reason == failure.Stopping || err.Reason == failure.OutcomeUnknown || err.Reason == failure.SessionExpired {
+		e.restorePatience(c, time.Now())
+	}
 	switch {
 	case err.Reason == failure.SessionExpired && c.numbered:
 		e.onSessionExpired(c, err)
