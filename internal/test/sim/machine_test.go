@@ -215,6 +215,10 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		p.log.Warn("messages wait for the newer program, so it starts instead", "err", err)
 		p.upgraded.Store(true)
 		go p.restart()
+	case w.mixed && w.servers != nil && strings.Contains(err.Error(), "cannot read the recorded types"):
+		p.log.Warn("no shard within reach has had an owner with this program, so the other one starts instead", "err", err)
+		p.upgraded.Store(!p.upgraded.Load())
+		go p.restart()
 	case p.files.hasFailed():
 		p.log.Warn("the start failed on a faulty disk", "err", err)
 		go p.restart()
