@@ -3,13 +3,13 @@ package collection
 import (
 	"bytes"
 	"context"
-	"errors"
 	"log/slog"
 	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
+	"github.com/quern-io/quern/storage"
 )
 
 // pause is how many milliseconds a sweep waits after a failure, or after finding that a handler may still
@@ -158,9 +158,10 @@ func (sw *Sweep) StartOver() {
 	sw.retryAt.Store(1)
 }
 
-// One batch of the sweep deletes at most sweepRecords records, and reads about sweepBytes.
+// One batch of the sweep deletes at most sweepRecords records of at most sweepRanges ranges, and reads about sweepBytes.
 const (
 	sweepRecords = 1024
+	sweepRanges  = sweepRecords / 2
 	sweepBytes   = 4 << 20
 )
 
@@ -191,33 +192,62 @@ type garbageRange struct {
 func (s *Shard) ReadGarbage(ctx context.Context, from []byte) (*Garbage, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.ReadTimeout)
 	defer cancel()
+	found, list, err := s.listGarbage(ctx, from)
+	if err != nil {
+		return found, err
+	}
+	ranges := host.Ranges{Store: s.Store, Shard: s.ID, List: list}
+	records, size := 0, 0
+	full := func() bool { return records >= sweepRecords || size >= sweepBytes }
+	for i := range found.ranges {
+		r := &found.ranges[i]
+		err := ranges.Scan(ctx, i, func(key, value []byte) bool {
+			if full() {
+				r.rest = record.Range{From: bytes.Clone(key), To: list[i].To}
+				return false
+			}
+			r.entries = append(r.entries, bytes.Clone(key))
+			records++
+			size += len(key) + len(value)
+			return true
+		})
+		records++
+		if err != nil || full() {
+			found.ranges, found.More = found.ranges[:i+1], true
+			found.Next = r.key
+			if r.rest.From == nil {
+				found.Next = successor(r.key)
+			}
+			return found, err
+		}
+	}
+	return found, nil
+}
+
+// listGarbage reads the next records of the table of garbage. It returns a batch without entries, and the keys of its ranges.
+func (s *Shard) listGarbage(ctx context.Context, from []byte) (found *Garbage, list []storage.KeyRange, err error) {
 	table := []byte{record.TableGarbage}
 	if from == nil {
 		from = table
 	}
-	found, records, size := &Garbage{Next: from}, 0, 0
-	var failed error
-	err := s.Store.Scan(ctx, s.ID, from, record.PrefixEnd(table), func(key, value []byte) bool {
+	found = &Garbage{Next: from}
+	err = s.Store.Scan(ctx, s.ID, from, record.PrefixEnd(table), func(key, value []byte) bool {
 		number, whole, ok := record.ParseGarbage(key, bytes.Clone(value))
+		if !ok && len(list) > 0 { // the batch may end earlier, and the record would then be counted twice
+			found.More = true
+			return false
+		}
 		found.Next = successor(key)
 		if !ok {
 			found.Malformed++
 			return true
 		}
-		r := garbageRange{key: bytes.Clone(key), number: number}
-		failed = s.Store.Scan(ctx, s.ID, whole.From, whole.To, func(key, value []byte) bool {
-			if records >= sweepRecords || size >= sweepBytes {
-				r.rest, found.Next = record.Range{From: bytes.Clone(key), To: whole.To}, r.key
-				return false
-			}
-			r.entries, records, size = append(r.entries, bytes.Clone(key)), records+1, size+len(key)+len(value)
-			return true
-		})
-		found.ranges, records = append(found.ranges, r), records+1
-		found.More = records >= sweepRecords || size >= sweepBytes
-		return failed == nil && !found.More
+		found.ranges = append(found.ranges, garbageRange{key: bytes.Clone(key), number: number})
+		list = append(list, storage.KeyRange(whole))
+		found.More = len(list) == sweepRanges
+		return !found.More
 	})
-	return found, errors.Join(err, failed)
+	return found, list, err
 }
 
 // Sweep adds the deletion of garbage to the next commit, and returns the number of bytes by which

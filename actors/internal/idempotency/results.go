@@ -79,15 +79,20 @@ func (r *ResultReader) Read(ctx context.Context, pages []ResultPage) {
 }
 
 func (r *ResultReader) scan(ctx context.Context, pages []ResultPage) {
+	ranges := host.Ranges{Store: r.Store, Shard: r.Shard, List: make([]storage.KeyRange, len(pages))}
+	for i := range pages {
+		p := &pages[i]
+		prefix := record.AppendDedupPrefix(nil, p.Kind, p.Key)
+		ranges.List[i] = storage.KeyRange{From: append(slices.Clip(prefix), p.From...), To: record.PrefixEnd(prefix)}
+	}
 	records := r.Records
 	bytes := readBytes
 	for i := 0; i < len(pages) && records > 0 && bytes > 0; i++ {
 		p := &pages[i]
-		prefix := record.AppendDedupPrefix(nil, p.Kind, p.Key)
-		from := append(slices.Clip(prefix), p.From...)
+		prefixBytes := len(ranges.List[i].From) - len(p.From)
 		p.Read = true
-		p.Err = r.Store.Scan(ctx, r.Shard, from, record.PrefixEnd(prefix), func(key, value []byte) bool {
-			id := string(key[len(prefix):])
+		p.Err = ranges.Scan(ctx, i, func(key, value []byte) bool {
+			id := string(key[prefixBytes:])
 			if records == 0 || bytes <= 0 || (p.Limit > 0 && len(p.Records) == p.Limit) {
 				p.Next = id
 				return false

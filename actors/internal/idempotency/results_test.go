@@ -124,3 +124,33 @@ func TestPagesDoubleAsLookupsPayForThem(t *testing.T) {
 		t.Errorf("the pages have %v records, want %v", pages, want)
 	}
 }
+
+// countedStore counts the scans that are not part of a survey.
+type countedStore struct {
+	storage.Reader
+
+	scans int
+}
+
+func (s *countedStore) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
+	s.scans++
+	return s.Reader.Scan(ctx, shard, from, to, yield)
+}
+
+func (s *countedStore) Survey(ctx context.Context, probes []storage.Probe, found func(probe int, key, value []byte)) error {
+	return storage.Survey(ctx, s.Reader, probes, found)
+}
+
+func TestSmallPagesAreReadTogether(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newReader(t, map[string]record.Result{"a": {At: 5}, "b": {At: 5}})
+		store := &countedStore{Reader: r.Store}
+		r.Store, r.Records = store, 100
+		pages := slices.Repeat([]ResultPage{{Kind: "K", Key: "g", From: "b"}}, 20)
+		r.Read(t.Context(), pages)
+		if last := pages[19]; store.scans != 1 || len(last.Records) != 1 || last.Records[0].ID != "b" {
+			t.Errorf("after %d scans, the last page is %+v; want one scan, and the result b", store.scans, last)
+		}
+	})
+}

@@ -14,8 +14,8 @@ import (
 const (
 	// A read is cold if it takes coldWait longer than byteTime for each of its bytes.
 	coldWait, byteTime = 300 * time.Microsecond, 10 * time.Nanosecond
-	// entryBytes is the number of bytes that take as long as a key.
-	entryBytes = 100
+	// entryBytes is the number of bytes that take as long as a key, and seekBytes take as long as a seek.
+	entryBytes, seekBytes = 100, 2000
 	// aheadProbes and aheadRecords limit the probes of readAhead, and the records of each.
 	aheadProbes, aheadRecords = 512, 256
 )

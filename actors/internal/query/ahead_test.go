@@ -75,3 +75,15 @@ func TestOnlyColdQueriesReadAhead(t *testing.T) {
 		}
 	}
 }
+
+func TestColdExportSearchesSeveralShardsAtOnce(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := &coldShards{wait: time.Millisecond}
+		p := exporter{s: &Scanner{Records: store, Shards: len(store.cached)}, name: "K", q: &quernv1.TransferServiceExportRequest{Limit: 50}}
+		began := time.Now()
+		if _, _, err := p.find(t.Context()); err != nil || time.Since(began) > 8*store.wait {
+			t.Errorf("64 reads of %v have taken %v, error %v", store.wait, time.Since(began), err)
+		}
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/keyspace"
@@ -78,24 +79,14 @@ func (s *Scanner) storedKinds(ctx context.Context) ([]string, error) {
 func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err error) {
 	q := &Query{Prefix: p.q.GetPrefix(), After: p.after, Most: int(p.q.GetLimit())}
 	chunks := make([][]chunk, p.s.Shards)
-	err = p.s.eachShard(func(shard uint32) error {
-		chunks[shard] = make([]chunk, 1)
-		if err := p.s.readStates(ctx, shard, p.name, q, &chunks[shard][0]); err != nil {
-			return err
+	err = p.s.eachOverlapping(p.s.Shards, func(shard int) (waited bool, err error) {
+		began, bytes := time.Now(), 0
+		chunks[shard], err = p.findIn(ctx, uint32(shard), q)
+		for i := range chunks[shard] {
+			c := &chunks[shard][i]
+			bytes += len(c.states) + (1+len(c.ends))*seekBytes
 		}
-		// A hold may have the grain's only entries or messages, which no other table shows yet.
-		chunks[shard] = append(chunks[shard], chunkOf(chunks[shard][0].stillHeld))
-		// Read the other tables after the states, so that no record that was committed with one of
-		// those states is missed.
-		for _, table := range p.tables() {
-			t := tableScan{s: p.s, shard: shard, table: table, base: record.AppendKindPrefix(nil, table, p.name), q: q}
-			more, err := t.keys(ctx)
-			if err != nil {
-				return err
-			}
-			chunks[shard] = append(chunks[shard], more...)
-		}
-		return nil
+		return cold(began, bytes), err
 	})
 	if err != nil {
 		return nil, false, err
@@ -107,6 +98,27 @@ func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err 
 		found[i] = all.at(i)
 	}
 	return slices.CompactFunc(found, func(a, b entry) bool { return a.key == b.key }), complete, nil
+}
+
+// findIn finds the keys of a page in one shard.
+func (p *exporter) findIn(ctx context.Context, shard uint32, q *Query) ([]chunk, error) {
+	chunks := make([]chunk, 1)
+	if err := p.s.readStates(ctx, shard, p.name, q, &chunks[0]); err != nil {
+		return nil, err
+	}
+	// A hold may have the grain's only entries or messages, which no other table shows yet.
+	chunks = append(chunks, chunkOf(chunks[0].stillHeld))
+	// Read the other tables after the states, so that no record that was committed with one of
+	// those states is missed.
+	for _, table := range p.tables() {
+		t := tableScan{s: p.s, shard: shard, table: table, base: record.AppendKindPrefix(nil, table, p.name), q: q}
+		more, err := t.keys(ctx)
+		if err != nil {
+			return nil, err
+		}
+		chunks = append(chunks, more...)
+	}
+	return chunks, nil
 }
 
 // tables returns the tables, other than the states, that can have records of the kind.

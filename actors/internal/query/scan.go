@@ -81,17 +81,30 @@ func (s *Scanner) each(n int, read func(i int) error) error {
 	if n == 1 {
 		return read(0)
 	}
-	var next atomic.Int64
+	return s.eachOverlapping(n, func(i int) (bool, error) { return false, read(i) })
+}
+
+// eachOverlapping is like each, but adds a reader whenever a call reports that it has waited for the disk, up to
+// remoteReaders. It is for calls whose reads depend on each other, and so cannot be a survey.
+func (s *Scanner) eachOverlapping(n int, read func(i int) (waited bool, err error)) error {
+	var next, started atomic.Int64
 	var failed atomic.Pointer[error]
 	var readers sync.WaitGroup
-	for range min(s.readers(), n) {
-		readers.Go(func() {
-			for i := int(next.Add(1)) - 1; i < n && failed.Load() == nil; i = int(next.Add(1)) - 1 {
-				if err := read(i); err != nil {
-					failed.CompareAndSwap(nil, &err)
-				}
+	var reader func()
+	reader = func() {
+		for i := int(next.Add(1)) - 1; i < n && failed.Load() == nil; i = int(next.Add(1)) - 1 {
+			waited, err := read(i)
+			if err != nil {
+				failed.CompareAndSwap(nil, &err)
+			} else if waited && started.Add(1) <= remoteReaders {
+				readers.Go(reader)
 			}
-		})
+		}
+	}
+	first := min(s.readers(), n)
+	started.Store(int64(first))
+	for range first {
+		readers.Go(reader)
 	}
 	readers.Wait()
 	if err := failed.Load(); err != nil {
