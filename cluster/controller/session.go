@@ -71,9 +71,6 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 		case <-ctx.Done():
 			return nil
 		case <-check:
-			if why := ctl.cfg.Failing(); why != nil && !ctl.filling.Load() && ctl.othersCanTakeOver() {
-				return why
-			}
 		case gone := <-ctl.lostSessions:
 			if gone == session {
 				return cluster.ErrSessionLost
@@ -92,6 +89,12 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 			ctl.noteCall("keep_alive", err)
 			if errors.Is(err, cluster.ErrSessionLost) {
 				return cluster.ErrSessionLost
+			}
+		}
+		// This also follows each renewal, because while those time out, the next one is always due.
+		if ctl.cfg.Failing != nil && ctx.Err() == nil {
+			if why := ctl.cfg.Failing(); why != nil && !ctl.filling.Load() && ctl.othersCanTakeOver() {
+				return why
 			}
 		}
 	}

@@ -76,13 +76,18 @@ func TestLeftBehind(t *testing.T) {
 		n := w.startMonitored()[1]
 		n.client.Stall()
 		w.run(3 * time.Second)
-		for _, why := range []error{errPlanted, errCutOff} {
-			n.fail(why)
-			w.run(4 * time.Second)
-			owns := slices.ContainsFunc(n.controller.View().Shards, func(r controller.Route) bool { return r.Member == n.member.Incarnation })
-			if owns != errors.Is(why, errPlanted) {
-				t.Errorf("with the error %q, it owns shards: %t", why, owns)
-			}
+		owns := func() bool {
+			return slices.ContainsFunc(n.controller.View().Shards, func(r controller.Route) bool { return r.Member == n.member.Incarnation })
+		}
+		n.fail(errPlanted)
+		w.run(4 * time.Second)
+		if !owns() {
+			t.Error("it has left its shards, although the others may be unable to take them")
+		}
+		n.fail(errCutOff)
+		w.run(time.Second) // one renewal may have to time out first
+		if owns() {
+			t.Error("it still owns shards, although it has been left behind")
 		}
 	})
 }
