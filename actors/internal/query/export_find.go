@@ -102,12 +102,12 @@ func (p *exporter) find(ctx context.Context) (found []entry, complete bool, err 
 
 // findIn finds the keys of a page in one shard.
 func (p *exporter) findIn(ctx context.Context, shard uint32, q *Query) ([]chunk, error) {
-	chunks := make([]chunk, 1)
-	if err := p.s.readStates(ctx, shard, p.name, q, &chunks[0]); err != nil {
+	var states chunk
+	if err := p.s.readStates(ctx, shard, p.name, q, &states); err != nil {
 		return nil, err
 	}
 	// A hold may have the grain's only entries or messages, which no other table shows yet.
-	chunks = append(chunks, chunkOf(chunks[0].stillHeld))
+	chunks := []chunk{states, chunkOf(states.stillHeld)}
 	// Read the other tables after the states, so that no record that was committed with one of
 	// those states is missed.
 	for _, table := range p.tables() {
