@@ -10,9 +10,6 @@ import (
 // ageEvery is the longest pause before the shards of an old node skip to the end of their epoch's numbers.
 const ageEvery = time.Second
 
-// old reports whether the shards use up their numbers during the faults.
-func (p plan) old() bool { return p.seed%19 < 9 }
-
 // beginning returns the time at which the run begins. It is later than the argument, the start of the process,
 // because the engine measures time from there.
 func (p plan) beginning(now time.Time) time.Time {
@@ -21,7 +18,7 @@ func (p plan) beginning(now time.Time) time.Time {
 	if p.standalone != nil {
 		late = time.Unix(math.MaxInt32, 0).Add(-standaloneStorm)
 	}
-	if p.seed%19 < 3 && late.After(now) {
+	if p.uses(year2038) && late.After(now) {
 		return late
 	}
 	return now.Add(time.Minute)

@@ -17,20 +17,20 @@ const timePrecision = 2 * time.Millisecond
 
 // books holds the results of all writes that move money.
 type books struct {
-	orders, forwards map[int]result // see ledger
-	transfers        map[int]result // see tellers
+	orders, forwards map[int]result // see payments
+	transfers        map[int]result // see transactions
 }
 
 // books returns a copy of the results. No worker may be running.
 func (l *load) books() books {
-	return books{maps.Clone(l.ledger.orders), maps.Clone(l.ledger.forwards), maps.Clone(l.tellers.results)}
+	return books{maps.Clone(l.payments.orders), maps.Clone(l.payments.forwards), maps.Clone(l.transactions.results)}
 }
 
 // setBooks replaces the results. No worker may be running.
 func (l *load) setBooks(b books) {
-	l.ledger.orders = b.orders
-	l.ledger.forwards = b.forwards
-	l.tellers.results = b.transfers
+	l.payments.orders = b.orders
+	l.payments.forwards = b.forwards
+	l.transactions.results = b.transfers
 }
 
 // between returns the books of a store that has all writes that were acknowledged by the time from, and none
@@ -75,8 +75,8 @@ func (l *load) compare(what string, n handles.Invoker, b books) bool {
 	var deposits int64
 	arrived := w.eventually("all money has arrived in "+what, func(ctx context.Context) (err error) {
 		deposits = 0
-		for round := 1; round <= l.tellers.rounds; round++ {
-			sum, err := l.tellers.audit(ctx, n, round)
+		for round := 1; round <= l.transactions.rounds; round++ {
+			sum, err := l.transactions.audit(ctx, n, round)
 			if err != nil {
 				return err
 			}
@@ -85,10 +85,10 @@ func (l *load) compare(what string, n handles.Invoker, b books) bool {
 			}
 			deposits += sum.Deposits
 		}
-		if _, err := l.cashiers.auditAll(ctx, n); err != nil {
+		if _, err := l.jointTransfers.auditAll(ctx, n); err != nil {
 			return err
 		}
-		states, err = l.ledger.read(ctx, n)
+		states, err = l.payments.read(ctx, n)
 		if err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func (l *load) compare(what string, n handles.Invoker, b books) bool {
 	if !arrived {
 		return false
 	}
-	applied, deposited := l.ledger.count(states)
+	applied, deposited := l.payments.count(states)
 	w.compareCounts(what, b.orders, applied)
 	w.compareCounts(what, b.forwards, deposited)
 	transfers := make(map[outcome]int64)

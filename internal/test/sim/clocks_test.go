@@ -53,7 +53,6 @@ func (c *wallClock) now() time.Time {
 // withClockFaults returns the plan with faults of clocks in its first phase, which has the given length.
 func (p plan) withClockFaults(length time.Duration) plan {
 	d := newDice(p.seed, 3)
-	p.wrongClocks = true
 	kinds := []*fault{&jumpForward, &jumpBack}
 	if p.standalone == nil {
 		kinds = append(kinds, &loneClock, &loneClock)
@@ -73,7 +72,7 @@ func (p plan) withClockFaults(length time.Duration) plan {
 
 // lead returns the most by which the time of a shard may be ahead of the true time.
 func (p plan) lead() time.Duration {
-	if p.wrongClocks {
+	if p.uses(wrongClocks) {
 		return longestLead
 	}
 	return 0
@@ -138,20 +137,20 @@ func sundialKind() *grains.Kind {
 	}))
 }
 
-// sundials checks that the time of a grain never goes back, follows no clock that is far apart from the others,
+// grainTimes checks that the time of a grain never goes back, follows no clock that is far apart from the others,
 // and becomes right again.
-type sundials struct {
+type grainTimes struct {
 	world *world
 	keys  func() []string
 }
 
-func newSundials(w *world) *sundials {
-	return &sundials{w, sync.OnceValue(func() []string { return keyOfEachShard(w.shards, 4) })}
+func newGrainTimes(w *world) *grainTimes {
+	return &grainTimes{w, sync.OnceValue(func() []string { return keyOfEachShard(w.shards, 4) })}
 }
 
-func (*sundials) begin() int { return 1 }
+func (*grainTimes) begin() int { return 1 }
 
-func (l *sundials) ask(ctx context.Context, c *client.Client, key string) (lead time.Duration, _ error) {
+func (l *grainTimes) ask(ctx context.Context, c *client.Client, key string) (lead time.Duration, _ error) {
 	got, err := tellTime.Call(ctx, c, key, none{})
 	if err != nil {
 		return 0, err
@@ -165,14 +164,14 @@ func (l *sundials) ask(ctx context.Context, c *client.Client, key string) (lead 
 	return got.Lead, nil
 }
 
-func (l *sundials) operate(k *worker) {
+func (l *grainTimes) operate(k *worker) {
 	k.try(func(ctx context.Context) error {
 		_, err := l.ask(ctx, k.client, oneOf(k.dice, l.keys()...))
 		return err
 	})
 }
 
-func (l *sundials) check(c *client.Client) bool {
+func (l *grainTimes) check(c *client.Client) bool {
 	return l.world.eventually("the time of all shards is right", func(ctx context.Context) error {
 		for _, key := range l.keys() {
 			lead, err := l.ask(ctx, c, key)

@@ -40,14 +40,9 @@ var (
 	}
 )
 
-// damages reports whether world.checkDamage runs. A rebuilt replica has no log for a continuous backup.
-func (p plan) damages() bool {
-	return p.seed%3 == 1 && p.lanes == 0 && (p.continuous == nil || !p.continuous.keepsLog)
-}
-
 // checkDamage first shortens the log of one voter, and then harms a random file of one.
 func (w *world) checkDamage() bool {
-	if !w.damages() {
+	if !w.uses(damagedFiles) {
 		return true
 	}
 	d := newDice(w.seed, 1)

@@ -23,7 +23,7 @@
 // Two workers speak the stream's protocol themselves. They send wide batches, and the batches that
 // clients of release 0.2.0 send, to any node, and repeat them. The replies show which commands ran
 // in their batches.
-// Every third seed gives the nodes ample memory, because a batch only uses resident grains.
+// Some plans give the nodes ample memory, because a batch only uses resident grains.
 //
 // Tellers move money among vaults in transactions, which also change tables and send messages. A
 // transaction that only reads audits the total, also after a restore or an import. Tellers also shift money
@@ -91,7 +91,10 @@
 //
 // # Variations
 //
-// If the seed is a multiple of 5, the nodes share a store of two to four servers instead of the
+// A seed draws each variation by its name, independently of the others. variations_test.go has their
+// frequencies, and says which of them cannot be combined. A failure prints the variations of its plan.
+//
+// In some plans, the nodes share a store of one to four servers instead of the
 // replicated store. A server can be down, hang, be slow, or be out of one node's reach, and shards move
 // between the servers. The placement follows the servers. In most of these plans, one server stays down
 // after the other faults. The shards on the other servers must then recover, and survive the loss of a
@@ -107,54 +110,54 @@
 // In a quarter of the plans with replicas, one disk becomes slow after the faults. Within 30 s, its node must delay no
 // write and must not lead, and after the repair it must return.
 //
-// If the seed leaves a remainder of 7 or more when divided by 11, the replicated store has its shards on the leader.
-// With a remainder of 6, 8 or 9, memory is ample and no handler hangs, so that transactions within a node take joints.
+// In some plans, the replicated store has its shards on the leader.
+// In some, memory is ample and no handler hangs, so that transactions within a node take joints.
 // In all these plans, some faults wait for a joint. They raise the epoch of one of its shards just before the commit, or
 // strike its node just afterwards.
 //
-// A shared store has all shards on one node if that remainder is 9 or 10. With 9, it has only one server, and favors
-// joints too. After the faults, that node crashes. One other node must serve all shards within seconds, and keep them.
+// A shared store can have all shards on one node too. After the faults, that node crashes.
+// One other node must serve all shards within seconds, and keep them.
 //
-// If the seed leaves a remainder of 1 when divided by 3, the faults include an overload. A crowd calls a few grains
+// The faults may include an overload. A crowd calls a few grains
 // whose handlers take long, so that most calls are shed or withdrawn. Each must be applied as its outcome says.
 // In the plans that favor joints, those calls are transactions.
 //
-// If the seed is a multiple of 17, the cluster starts with eight or nine nodes, so the nodes read
+// A large cluster starts with eight or nine nodes, so the nodes read
 // excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.
 // After the faults, a node must keep its session behind a firewall, and through resets during a pause or a
 // one-way cut. It then crashes, a challenge must end its session, and its shards must be served again within
-// seconds. These checks also run if the seed leaves a remainder of 3 when divided by 6.
+// seconds. Some small clusters get these checks too.
 //
-// If the seed leaves a remainder of 16 or more when divided by 19, a replicated cluster has three to nine machines in
+// A fleet is a replicated cluster of three to nine machines in
 // three zones. During the other faults, several are added at once, several stop for good, and a zone loses its power.
 // Afterwards, nine nodes must survive the loss of a zone. Six then get SIGTERM, which must delay no write by 3 s.
 //
-// If the seed is a multiple of 7, most plans go on to change the number of shards. The operator pauses
+// Some plans go on to change the number of shards. The operator pauses
 // the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
 // the same keys, pass the checks for the calls to the old cluster, and run a second schedule.
 //
-// If the seed plus one is a multiple of 9, the time of day is wrong in most plans, also on a standalone node. All
+// The time of day is wrong in some plans, also on a standalone node. All
 // clocks jump forward or back and return, one clock is apart by up to a year, or the clocks start ten minutes
 // slow and are corrected one by one. The time of a grain must never go back, must not follow a clock that is far
 // apart, and must become right again. Reminders may be early by the jump; all other checks apply unchanged.
 //
-// If the seed leaves a remainder of 3 or 7 when divided by 11, the operator makes the cluster or the standalone
+// In some plans, the operator makes the cluster or the standalone
 // node read-only for some seconds during the faults. No new write may then be acknowledged, and no message or
 // reminder may change an account. All other checks apply unchanged.
 //
-// If the seed leaves a remainder below 8 when divided by 13, the nodes commit as if they had many idle processors,
+// In most plans, the nodes commit as if they had many idle processors,
 // and so does a standalone node. Random numbers of workers encode, index and reply.
 //
-// If the seed leaves a remainder below 9 when divided by 19, the nodes are old, and so is a standalone node. During the
-// faults, each shard skips to just below the limit of its epoch's numbers about twice a second. With a remainder below 3,
-// the run also begins in 2038, seconds before the Unix time exceeds 31 bits. All checks apply unchanged.
+// In half of the plans, the nodes are old, and so is a standalone node. During the
+// faults, each shard skips to just below the limit of its epoch's numbers about twice a second. Some
+// runs begin in 2038, seconds before the Unix time exceeds 31 bits. All checks apply unchanged.
 //
-// If the seed leaves a remainder below 8 when divided by 23, calls wait at a grain while more than a thousand later waits of
+// In a third of the plans, calls wait at a grain while more than a thousand later waits of
 // their client pass them, also on a standalone node. Each must be applied as its outcome says.
 //
 // # Continuous backup
 //
-// If the seed is a multiple of 4, the nodes of most plans ship their log to a shared directory, as does a
+// The nodes of some plans ship their log to a shared directory, as does a
 // standalone node on the embedded store. That target is down, hangs or fails now and then, for all nodes or for
 // the one that ships. In a third of these plans it stays down long after the load, for an hour on a standalone node.
 //

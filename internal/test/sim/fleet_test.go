@@ -30,7 +30,7 @@ var (
 // withFleet gives the machines zones, and lets their number change during the other faults.
 func (p plan) withFleet() plan {
 	d := newDice(p.seed, 40)
-	p.fleet, p.maxNodes = true, fleetSize
+	p.maxNodes = fleetSize
 	p.nodes = 3 + d.IntN(fleetSize-2)
 	for _, kind := range []*fault{&scaleOut, &scaleOut, &scaleIn, &scaleIn, &scaleIn, &loseZone} {
 		p.schedule = append(p.schedule, event{
@@ -42,7 +42,7 @@ func (p plan) withFleet() plan {
 
 // zone is empty unless the plan has a fleet.
 func (m *machine) zone() string {
-	if !m.world.fleet {
+	if !m.world.uses(fleet) {
 		return ""
 	}
 	return fmt.Sprint("z", slices.Index(m.world.machines, m)%fleetZones)
@@ -191,7 +191,7 @@ func (s strike) loseZone() bool {
 // checkFleet grows a calm cluster to nine nodes. It must survive the loss of a zone. Six nodes then get SIGTERM,
 // and must take no vote with them.
 func (w *world) checkFleet(l *load) bool {
-	if !w.fleet {
+	if !w.uses(fleet) {
 		return true
 	}
 	d := newDice(w.seed, 41)

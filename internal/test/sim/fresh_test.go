@@ -65,31 +65,31 @@ func allGoals() (goals []*goal) {
 	add(func(p plan) bool { return p.lastingOutage != nil && p.shards == 16 },
 		refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer)
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)
-	add(func(p plan) bool { return p.fleet }, scaledIn, shrunkFleet)
-	add(func(p plan) bool { return p.damages() }, rebuiltReplica)
+	add(func(p plan) bool { return p.uses(fleet) }, scaledIn, shrunkFleet)
+	add(func(p plan) bool { return p.uses(damagedFiles) }, rebuiltReplica)
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)
-	add(func(p plan) bool { return p.faultyRelease }, fixedFault, refusedStart, purgedRetry, compactedReplica)
+	add(func(p plan) bool { return p.uses(badRelease) }, fixedFault, refusedStart, purgedRetry, compactedReplica)
 	add(func(p plan) bool { return p.has(&jumpForward) && !p.has(&correctClock) }, followedClock)
 	add(func(p plan) bool { return p.continuous != nil }, restoredTime, equalReplay, nextShipper, rivalShippers)
 	add(func(p plan) bool { return p.has(&loseTarget) && p.replica.LogKeepBytes == shortLog }, closedGap, refusedTime)
 	add(func(p plan) bool { return p.continuous != nil && restores(p) }, wentBack)
 	add(func(p plan) bool { return p.has(&makeReadOnly) }, frozenAccounts)
-	add(func(p plan) bool { return p.favorsJoints && p.onLeader && p.lanes == 0 }, leaderJoint, fencedJoint, struckJoint, messageAhead)
-	add(func(p plan) bool { return p.onLeader && p.lanes > 0 }, soleOwnerLost)
-	add(func(p plan) bool { return p.lanes == 0 && !p.onLeader }, replicatedJoint, heldGrains)
-	add(func(p plan) bool { return p.favorsJoints && p.entryCache != 1 }, fetchedEntries)
-	add(func(p plan) bool { return p.seed%3 != 0 && p.lanes == 0 }, splitLock)
+	add(func(p plan) bool { return p.uses(favorsJoints) && p.uses(onLeader) && p.lanes == 0 }, leaderJoint, fencedJoint, struckJoint, messageAhead)
+	add(func(p plan) bool { return p.uses(onLeader) && p.lanes > 0 }, soleOwnerLost)
+	add(func(p plan) bool { return p.lanes == 0 && !p.uses(onLeader) }, replicatedJoint, heldGrains)
+	add(func(p plan) bool { return p.uses(favorsJoints) && p.entryCache != 1 }, fetchedEntries)
+	add(func(p plan) bool { return p.uses(smallFragments) && p.lanes == 0 }, splitLock)
 	add(func(p plan) bool { return p.lanes == 0 }, inheritedProof)
-	add(plan.rushes, passedWait)
-	add(func(p plan) bool { return p.seed%3 == 1 }, shedCall)
-	add(func(p plan) bool { return p.seed%3 == 1 && p.favorsJoints }, costlyTransaction)
-	add(func(p plan) bool { return p.seed%2 == 1 }, blockedRun)
+	add(func(p plan) bool { return p.uses(rushedWaits) }, passedWait)
+	add(func(p plan) bool { return p.uses(crowding) }, shedCall)
+	add(func(p plan) bool { return p.uses(crowding) && p.uses(favorsJoints) }, costlyTransaction)
+	add(func(p plan) bool { return p.uses(mixedWorkflows) }, blockedRun)
 	add(func(plan) bool { return true }, compensatedRun, revivedJob, fullQueue)
 	add(func(plan) bool { return true }, calmStop, movedMoney)
 	for _, name := range batchCases() {
 		goals = append(goals, &goal{
 			name:    name + " in a batch",
-			suits:   func(p plan) bool { return p.ampleMemory },
+			suits:   func(p plan) bool { return p.uses(ampleMemory) },
 			reached: func(sum report) bool { return sum.Batched[name] >= leastBatched },
 		})
 	}

@@ -103,7 +103,7 @@ func (s *jointStore) Commit(ctx context.Context, batches []storage.Batch) []stor
 	case slices.ContainsFunc(verdicts[first:end], func(v storage.Verdict) bool { return v.Status == storage.Fenced }):
 		w.take(fencedJoint)
 	case verdicts[first].Status != storage.Done:
-	case w.onLeader && s.process.leads():
+	case w.uses(onLeader) && s.process.leads():
 		w.take(leaderJoint)
 	default:
 		w.take(replicatedJoint)

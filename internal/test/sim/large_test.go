@@ -55,7 +55,7 @@ var countPolls = fault{"Consul stopped, with counted polls", func(s strike) bool
 // clusters are checked too, for the sake of challenges.
 func (w *world) checkTakeover() bool {
 	members := w.members()
-	if len(members) < largeNodes && (!w.challenges || len(members) < 3) {
+	if len(members) < largeNodes && (!w.uses(challenges) || len(members) < 3) {
 		return true
 	}
 	if !w.eventually("only running processes have sessions", w.noStaleSessions) {

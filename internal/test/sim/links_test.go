@@ -60,7 +60,7 @@ func (w *world) breakLinks(d dice, victim, second *machine) (what string, heals 
 // checkBadLinks checks that the cluster makes progress while a linkFault lasts, and is whole after the repair.
 func (w *world) checkBadLinks() bool {
 	members := w.members()
-	if !w.breaksLinks || len(members) < 3 {
+	if !w.uses(lastingLinks) || len(members) < 3 {
 		return true
 	}
 	d := newDice(w.seed, 31)

@@ -35,45 +35,45 @@ type workload interface {
 
 // A load runs all workloads concurrently.
 type load struct {
-	world     *world
-	quitter   *quitter
-	ledger    *ledger
-	tellers   *tellers
-	cashiers  cashiers
-	magazines *magazines
-	patrons   *patrons
-	workloads []workload
-	lastID    atomic.Int64
-	workers   uint64 // the number of workers started so far
-	stopping  atomic.Bool
-	working   atomic.Int32
+	world          *world
+	quitter        *quitter
+	payments       *payments
+	transactions   *transactions
+	jointTransfers jointTransfers
+	subscriptions  *subscriptions
+	purges         *purges
+	workloads      []workload
+	lastID         atomic.Int64
+	workers        uint64 // the number of workers started so far
+	stopping       atomic.Bool
+	working        atomic.Int32
 
 	mu      sync.Mutex // guards the elements of clients while the fault closeClient can occur
 	clients []*client.Client
 }
 
 func newLoad(w *world) *load {
-	l := &load{world: w, clients: make([]*client.Client, len(clientIPs)), quitter: new(quitter), ledger: newLedger(w)}
-	l.tellers = newTellers(w)
-	l.cashiers.world = w
-	l.magazines = &magazines{world: w}
-	l.patrons = &patrons{world: w}
+	l := &load{world: w, clients: make([]*client.Client, len(clientIPs)), quitter: new(quitter), payments: newPayments(w)}
+	l.transactions = newTransactions(w)
+	l.jointTransfers.world = w
+	l.subscriptions = &subscriptions{world: w}
+	l.purges = &purges{world: w}
 	l.connect()
 	l.workloads = []workload{
-		l.ledger, &registers{world: w, workers: 3}, newLocks(w), &watches{world: w, clients: l.clients}, &alarms{w}, &clerks{world: w}, &w.modems, &w.chores, &w.depots,
-		&shelves{world: w, of: plainShelves}, &shelves{world: w, of: racks}, &archives{world: w, quitter: l.quitter}, &tills{world: w},
-		&followers{world: w, clients: l.clients}, l.magazines, &tallies{world: w, name: "tally"}, &tallies{world: w, name: "tally2"},
-		&rotas{w}, &lockers{w}, l.patrons, l.tellers, &l.cashiers, &catalog{world: w}, &w.mills,
-		&sleepers{world: w, blocked: make(map[string]bool)}, &w.trips, &w.trips.porters, &logbooks{w}, &relays{world: w}, &crowds{w},
+		l.payments, &registers{world: w, workers: 3}, newLocks(w), &watches{world: w, clients: l.clients}, &reminders{w}, &slowHandlers{world: w}, &w.localValues, &w.tasks, &w.stuckMessages,
+		&inPlaceWrites{world: w, of: plainShelves}, &inPlaceWrites{world: w, of: racks}, &collections{world: w, quitter: l.quitter}, &idempotencyKeys{world: w},
+		&followers{world: w, clients: l.clients}, l.subscriptions, &streamBatches{world: w, name: "tally"}, &streamBatches{world: w, name: "tally2"},
+		&schedules{w}, &kindRenames{w}, l.purges, l.transactions, &l.jointTransfers, &indexes{world: w}, &w.overloads,
+		&hungHandlers{world: w, blocked: make(map[string]bool)}, &w.workflows, &w.workflows.jobQueues, &expiries{w}, &messageChains{world: w}, &sharedLocks{w},
 	}
-	if w.wrongClocks {
-		l.workloads = append(l.workloads, newSundials(w))
+	if w.uses(wrongClocks) {
+		l.workloads = append(l.workloads, newGrainTimes(w))
 	}
-	if w.rushes() {
-		l.workloads = append(l.workloads, &turnstiles{world: w})
+	if w.uses(rushedWaits) {
+		l.workloads = append(l.workloads, &waitingCalls{world: w})
 	}
 	if w.dedup.Retention == briefRetention { // the other workloads retry for longer than this retention period
-		l.workloads = []workload{&tills{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
+		l.workloads = []workload{&idempotencyKeys{world: w}, newLocks(w), &watches{world: w, clients: l.clients}}
 	}
 	return l
 }
@@ -213,7 +213,7 @@ func (l *load) check() bool {
 
 // rewind prepares for restoring a backup that was taken at the given logical time; see
 // world.clock. Writes that were acknowledged after that time get an unknown outcome.
-func (l *load) rewind(to int64) { l.ledger.rewind(to) }
+func (l *load) rewind(to int64) { l.payments.rewind(to) }
 
 // A worker performs operations sequentially.
 type worker struct {

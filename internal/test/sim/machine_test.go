@@ -151,10 +151,10 @@ func (p *process) kinds() []*grains.Kind {
 		return append(program(upgraded), sundialKind(), vaultKind(), stationKind(), turnstileKind())
 	}
 	release := w.release.Load()
-	return append(append(program(upgraded), w.trips.kinds(p)...),
-		logbookKind(upgraded), lockerKind(upgraded), advertKind(upgraded, w.seed), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
+	return append(append(program(upgraded), w.workflows.kinds(p)...),
+		logbookKind(upgraded), lockerKind(upgraded), advertKind(upgraded, w.uses(lateTracking)), rotaKind(), alarmKind(), clerkKind(), sleeperKind(), shelfKind(), rackKind(),
 		archiveKind(), magazineKind(release), patronKind(release), subscriberKind(), bulletinKind(), tallyKind(), millKind(), vaultKind(),
-		purseKind(), stationKind(), sundialKind(), turnstileKind(), w.chores.kind(), w.stops.kind(p.machine), w.modems.kind(p), w.depots.kind(p))
+		purseKind(), stationKind(), sundialKind(), turnstileKind(), w.tasks.kind(), w.stops.kind(p.machine), w.localValues.kind(p), w.stuckMessages.kind(p))
 }
 
 // hesitate is an interceptor that allows all calls. For some keys, it blocks before or after the call.
@@ -173,20 +173,20 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	w := p.world
 	cfg := node.Config{
 		DataDir: dataDir, Listen: p.addr(), Consul: "consul:8500", Cluster: clusterName, Node: p.name, Zone: p.zone(),
-		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.tasks, Kinds: kinds, Logger: p.log,
+		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.taskLimit, Kinds: kinds, Logger: p.log,
 		TracerProvider: p.telemetry.provider(),
 	}
-	cfg.Strict = w.strict && !p.dissents()
+	cfg.Strict = w.uses(strictNodes) && !p.dissents()
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
 	}
-	if w.onLeader && !p.dissents() {
+	if w.uses(onLeader) && !p.dissents() {
 		cfg.Placement = node.PlacementLeader
 	}
-	if w.intercepts && p.seed%3 != 0 {
+	if w.uses(interceptors) && p.seed%3 != 0 {
 		cfg.Interceptors = []grains.Interceptor{hesitate}
 	}
-	if w.scheduled {
+	if w.uses(scheduledBackups) {
 		cfg.BackupDir = backupDir
 		cfg.BackupEvery = backupEvery
 		cfg.BackupKeep = 1

@@ -6,6 +6,7 @@ import (
 	"os"
 	"runtime"
 	"runtime/pprof"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -57,9 +58,18 @@ type report struct {
 
 // TestSimulation runs a seed in the test's own process.
 func TestSimulation(t *testing.T) {
-	for seed := range seeds.Each(t, 1) {
+	for _, seed := range chosenSeeds(t, fixedClusters[:1]) {
 		runLogged(t, drawPlan(seed), func(p plan, log *os.File) report { return runHere(t, p, log, func() {}) })
 	}
+}
+
+// chosenSeeds returns the fixed seeds, unless the long tier or the environment chooses others.
+func chosenSeeds(t *testing.T, fixed []uint64) []uint64 {
+	t.Helper()
+	if tier.Long || os.Getenv(seeds.Variable) != "" {
+		return slices.Collect(seeds.Each(t, 1))
+	}
+	return fixed
 }
 
 // runLogged runs a plan with a new log file. If the run has violations, it fails the test and keeps the file.
@@ -96,7 +106,7 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 		p.processors = 1
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(p.processors))
-	defer parallel.Randomize(parallel.Randomize(p.spreads()))
+	defer parallel.Randomize(parallel.Randomize(p.uses(parallelCommits)))
 	defer abandonBubble(p, &r)
 
 	limit, interval := runLimit, 10*time.Millisecond

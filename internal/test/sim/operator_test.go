@@ -266,7 +266,7 @@ func (o *operator) takeBackup(m *machine) bool {
 // checkSchedule checks that the scheduled backups go on after the faults, and that the newest one is
 // intact.
 func (o *operator) checkSchedule() bool {
-	return !o.world.scheduled || o.world.eventually("a recent backup is intact", func(ctx context.Context) error {
+	return !o.world.uses(scheduledBackups) || o.world.eventually("a recent backup is intact", func(ctx context.Context) error {
 		errs := []error{errors.New("no node has a recent backup")}
 		for _, m := range o.world.members() {
 			b, err := node.RestoreDataIn(ctx, m.last().files.fs, backupDir, "", node.RestoreOptions{DryRun: true})

@@ -18,7 +18,7 @@ func (p *process) dissents() bool { return p.seed%16 == 0 }
 // checkSoleOwner checks that the shards gather on one node, pass together to another if it crashes, and stay
 // there when it returns.
 func (w *world) checkSoleOwner() bool {
-	if !w.onLeader || w.servers == nil {
+	if !w.uses(onLeader) || w.servers == nil {
 		return true
 	}
 	if !w.agreeOnPlacement() || !w.eventually("only running processes have sessions", w.noStaleSessions) {

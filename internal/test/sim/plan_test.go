@@ -17,7 +17,8 @@ const stormTime = 40 * time.Second
 
 // A plan is everything that a seed determines.
 type plan struct {
-	seed uint64
+	seed       uint64
+	variations []*variation
 	settings
 
 	// standalone is nil if the plan has a cluster.
@@ -33,24 +34,6 @@ type plan struct {
 	// must then recover without any calls from the clients. Such calls cause traffic between the
 	// nodes, which could mask a bug.
 	idleFrom time.Duration
-	// ampleMemory is true if no limit on memory keeps commands out of their batches.
-	ampleMemory bool
-	// faultyRelease is true if the run ends with a faulty release and its fix.
-	faultyRelease bool
-	// wrongClocks is true if the first phase has faults of the time of day.
-	wrongClocks bool
-	// slowsNode is true if one node becomes slow after the other faults; see world.checkSlowNode.
-	slowsNode bool
-	// breaksLinks is true if links stay bad for a while after the other faults; see world.checkBadLinks.
-	breaksLinks bool
-	// challenges is true if world.checkTakeover runs even in a small cluster.
-	challenges bool
-	// fleet is true if up to nine machines in three zones come and go; see plan.withFleet.
-	fleet bool
-	// onLeader is true if nearly all processes want the shards on one node.
-	onLeader bool
-	// favorsJoints is true if neither a lack of memory nor a handler that hangs makes transactions use holds.
-	favorsJoints bool
 	// tearsJoints plants a bug: the replicated store gets the batches of a joint as independent ones.
 	tearsJoints bool
 	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
@@ -75,13 +58,10 @@ type settings struct {
 	resident   int
 	budget     int64
 	entryCache int
-	tasks      int  // the number of tasks that a node runs at the same time
+	taskLimit  int  // the number of tasks that a node runs at the same time
 	confirmed  bool // reads are confirmed by the store
 	standby    bool // the first node is drained before the faults begin, so that it holds only a replica
 	mixed      bool // some nodes start with the older program
-	scheduled  bool // the nodes write scheduled backups, each to its own disk
-	strict     bool // nearly all processes are strict
-	intercepts bool // most processes have an interceptor
 	mail       actors.MailLimits
 	dedup      actors.DedupLimits // the field Retention is either zero or briefRetention
 	replica    replicated.Limits
@@ -93,9 +73,6 @@ type settings struct {
 	accounts   int
 	processors int
 }
-
-// spreads reports whether the nodes commit as if they had many idle processors.
-func (p plan) spreads() bool { return p.seed%13 < 8 }
 
 // An event is one fault in a schedule. Not every kind of fault uses every field.
 type event struct {
@@ -131,109 +108,104 @@ func drawPlan(seed uint64) plan {
 		return drawStandalonePlan(seed)
 	}
 	d := newDice(seed, 0)
-	p := plan{seed: seed, settings: drawSettings(d)}
-	// Only some seeds have these variations, which use their own dice to leave the other seeds unchanged.
-	laned, large, reshards, own := seed%5 == 0, seed%17 == 0, seed%7 == 0, newDice(seed, 2)
+	p := plan{seed: seed, variations: drawVariations(seed), settings: drawSettings(d)}
+	p.varySettings()
 	faults := families
-	if laned {
-		p.lanes = 2 + own.IntN(3)
-		if seed%11 == 9 {
-			p.lanes = 1
-		}
+	if p.lanes > 0 {
 		faults = slices.Clone(families)
 		faults[diskFamily] = serverFaults
 	}
 	p.schedule = drawSchedule(d, faults, stormTime)
 	p.mixed = slices.ContainsFunc(p.schedule, func(e event) bool { return e.kind == &changeProgram })
-	if d.oneIn(6) && !laned {
-		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), kind: &takeBackup, node: d.IntN(60)})
-		p.secondSchedule = drawSchedule(d, faults, stormTime/4)
-	}
-	if d.oneIn(3) {
-		p.idleFrom = stormTime - d.upTo(stormTime/2)
-	}
-	p.budget = oneOf[int64](d, 4<<10, 64<<10, 1<<30, 1<<30)
-	p.dedup = actors.DedupLimits{
-		Retention: oneOf(d, 0, 0, 0, 0, 0, briefRetention),
-		Page:      oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0), HeldBytes: oneOf(d, 300, 0, 0),
-	}
-	p.entryCache = oneOf(d, 1, 1, 8<<10, 0)
-	p.tasks = oneOf(d, 1, 3, 0)
-	p.mail.Window = oneOf(d, 1, 4, 16, 0)
-	// A command runs in its batch only if its grain is resident and its idempotency key is known to be
-	// new. Any one of these three limits can prevent that, so few plans would allow it by chance.
-	p.ampleMemory = seed%3 == 0
-	if p.ampleMemory {
-		p.resident = 100_000
-		p.budget = 1 << 30
-		p.dedup.FilterBytes = 0
-	}
-	p.favorsJoints = slices.Contains([]uint64{6, 8, 9}, seed%11) && p.lanes <= 1
-	if p.favorsJoints {
-		p.resident = 100_000
-		p.budget = 1 << 30
-		p.dedup.Retention = 0 // the cashiers need it
-	}
-	if seed%3 == 1 && p.dedup.Retention != briefRetention {
-		crowd := newDice(seed, 11)
-		p.schedule = append(p.schedule, event{at: crowd.upTo(stormTime / 3), lasts: 4 * time.Second, kind: &overload, variant: crowd.IntN(1 << 10)})
-	}
-	p.strict = seed%13%2 == 1
-	p.intercepts = seed%7 == 2
-	p.faultyRelease = seed%4 == 3
-	p.challenges = seed%6 == 3
-	p.slowsNode = seed%4 == 2 && !laned
-	if p.slowsNode && p.replica.InflightMessages == 1 {
-		p.replica.AppendBytes = 0 // over slow links, one small append for each round trip never catches up with the load
-	}
-	p.breaksLinks = seed%2 == 1
-	if links := newDice(seed, 30); links.oneIn(3) {
-		p.schedule = append(p.schedule, event{
-			at: links.upTo(stormTime), lasts: links.upTo(stormTime / 2), kind: &badLinks, node: links.IntN(60), other: links.IntN(60), variant: links.IntN(1 << 10),
-		})
-	}
-	p.onLeader = seed%11 >= 9 || (seed%11 >= 7 && !laned)
-	p.scheduled = seed%4 == 1 && p.secondSchedule == nil && !laned
-	if laned {
-		p.schedule = append(p.schedule, drawServerFaults(own)...)
-	}
-	if p.lanes > 1 && p.idleFrom == 0 { // The checks during the outage make calls.
-		p.lastingOutage = &plannedOutage{at: stormTime - own.upTo(stormTime/2), lane: own.IntN(p.lanes), hangs: own.oneIn(2), emptiesConsul: own.oneIn(2)}
-	}
-	if large {
-		p.nodes = largeNodes + own.IntN(2)
-		p.maxNodes = largeNodes + 2
-		p.shards = max(p.shards, 16)
-		p.schedule = append(p.schedule, event{at: own.upTo(stormTime), lasts: 6 * time.Second, kind: &countPolls})
-	}
-	if seed%19 >= 16 && !laned && !large {
+	p.addFaults()
+	p.addSecondPhase(faults)
+	if p.uses(fleet) {
 		p = p.withFleet()
 	}
-	// With a brief retention, no workload sends messages, and results would expire during the export.
-	if reshards && p.secondSchedule == nil && p.dedup.Retention == 0 {
-		p.newShards = oneOf(own, slices.DeleteFunc([]uint32{1, 2, 4, 8, 16, 64}, func(n uint32) bool { return n == p.shards })...)
-		p.secondSchedule = drawSchedule(own, faults, stormTime/8)
-	}
-	// The model of several servers has no clock, a new store starts its time anew, and a brief retention would
-	// end with every jump.
-	if seed%9 == 8 && !laned && p.newShards == 0 && p.dedup.Retention == 0 {
+	if p.uses(wrongClocks) {
 		p = p.withClockFaults(stormTime)
 	}
-	// The check of a restore needs the ledger, and compares its times with those in the log.
-	if seed%4 == 0 && !laned && p.newShards == 0 && p.dedup.Retention == 0 && !p.wrongClocks {
-		if p.secondSchedule == nil && own.oneIn(4) {
-			p.secondSchedule = drawSchedule(own, faults, stormTime/4)
-		}
+	if p.uses(continuousBackup) {
 		p = p.withContinuousBackup(stormTime)
 	}
-	if p.onLeader || p.favorsJoints {
+	if p.uses(onLeader) || p.uses(favorsJoints) {
 		p = p.withJointFaults(stormTime)
 	}
-	if readOnlySeed(seed) && p.lastingOutage == nil { // the command needs all shards
+	if p.uses(readOnlyPeriod) {
 		p = p.withReadOnly(stormTime)
 	}
 	slices.SortFunc(p.schedule, byTime)
 	return p
+}
+
+// varySettings changes the settings of a cluster as its variations require.
+func (p *plan) varySettings() {
+	if p.uses(severalServers) {
+		p.lanes = 2 + severalServers.dice(p.seed).IntN(3)
+	}
+	if p.uses(oneServer) {
+		p.lanes = 1
+	}
+	if p.uses(largeCluster) {
+		p.nodes = largeNodes + largeCluster.dice(p.seed).IntN(2)
+		p.maxNodes = largeNodes + 2
+		p.shards = max(p.shards, 16)
+	}
+	if p.uses(briefResults) {
+		p.dedup.Retention = briefRetention
+	}
+	if p.uses(ampleMemory) || p.uses(favorsJoints) {
+		p.resident = 100_000
+		p.budget = 1 << 30
+	}
+	if p.uses(ampleMemory) {
+		p.dedup.FilterBytes = 0
+	}
+	if p.uses(slowNode) && p.replica.InflightMessages == 1 {
+		p.replica.AppendBytes = 0 // over slow links, one small append for each round trip never catches up with the load
+	}
+	if p.uses(idleClients) {
+		p.idleFrom = stormTime - idleClients.dice(p.seed).upTo(stormTime/2)
+	}
+}
+
+// addFaults adds the faults of a cluster's simpler variations to its first phase.
+func (p *plan) addFaults() {
+	if p.lanes > 0 {
+		p.schedule = append(p.schedule, drawServerFaults(newDice(p.seed, 2))...)
+	}
+	if d := longOutage.dice(p.seed); p.uses(longOutage) {
+		p.lastingOutage = &plannedOutage{at: stormTime - d.upTo(stormTime/2), lane: d.IntN(p.lanes), hangs: d.oneIn(2), emptiesConsul: d.oneIn(2)}
+	}
+	if d := largeCluster.dice(p.seed); p.uses(largeCluster) {
+		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), lasts: 6 * time.Second, kind: &countPolls})
+	}
+	if d := crowding.dice(p.seed); p.uses(crowding) {
+		p.schedule = append(p.schedule, event{at: d.upTo(stormTime / 3), lasts: 4 * time.Second, kind: &overload, variant: d.IntN(1 << 10)})
+	}
+	if d := linksInStorm.dice(p.seed); p.uses(linksInStorm) {
+		p.schedule = append(p.schedule, event{
+			at: d.upTo(stormTime), lasts: d.upTo(stormTime / 2), kind: &badLinks, node: d.IntN(60), other: d.IntN(60), variant: d.IntN(1 << 10),
+		})
+	}
+}
+
+// addSecondPhase draws what follows the first phase of a cluster, if anything does.
+func (p *plan) addSecondPhase(faults [][]*fault) {
+	switch {
+	case p.uses(restoredBackup):
+		d := restoredBackup.dice(p.seed)
+		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), kind: &takeBackup, node: d.IntN(60)})
+		p.secondSchedule = drawSchedule(d, faults, stormTime/4)
+	case p.uses(resharding):
+		d := resharding.dice(p.seed)
+		p.newShards = oneOf(d, slices.DeleteFunc([]uint32{1, 2, 4, 8, 16, 64}, func(n uint32) bool { return n == p.shards })...)
+		p.secondSchedule = drawSchedule(d, faults, stormTime/8)
+	case p.uses(continuousBackup):
+		if d := continuousBackup.dice(p.seed); d.oneIn(4) {
+			p.secondSchedule = drawSchedule(d, faults, stormTime/4)
+		}
+	}
 }
 
 // drawServerFaults draws every kind of fault of a server once, because a schedule has only a few kinds.
@@ -251,14 +223,21 @@ func byTime(a, b event) int { return cmp.Compare(a.at, b.at) }
 func drawSettings(d dice) settings {
 	const ms = time.Millisecond
 	s := settings{
-		nodes:     oneOf(d, 3, 3, 4, 5, 5),
-		maxNodes:  5,
-		shards:    oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
-		resident:  oneOf(d, 8, 8, 100, 100_000),
-		confirmed: d.oneIn(6),
-		standby:   d.oneIn(3),
+		nodes:      oneOf(d, 3, 3, 4, 5, 5),
+		maxNodes:   5,
+		shards:     oneOf[uint32](d, 2, 2, 4, 4, 8, 8, 16, 16, 64, 256),
+		resident:   oneOf(d, 8, 8, 100, 100_000),
+		budget:     oneOf[int64](d, 4<<10, 64<<10, 1<<30, 1<<30),
+		entryCache: oneOf(d, 1, 1, 8<<10, 0),
+		taskLimit:  oneOf(d, 1, 3, 0),
+		confirmed:  d.oneIn(6),
+		standby:    d.oneIn(3),
 		mail: actors.MailLimits{
 			Parcel: oneOf(d, 1, 3, 0), Backlog: oneOf(d, 4, 30, 0), FirstRetry: oneOf(d, 10*ms, 100*ms, 0), Chain: runawayChain,
+			Window: oneOf(d, 1, 4, 16, 0),
+		},
+		dedup: actors.DedupLimits{
+			Page: oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0), HeldBytes: oneOf(d, 300, 0, 0),
 		},
 		replica: replicated.Limits{
 			TailBytes:        oneOf[uint32](d, 8<<10, 8<<10, 64<<10, 1<<20),
@@ -334,8 +313,9 @@ func drawSchedule(d dice, families [][]*fault, length time.Duration) (events []e
 
 func (p plan) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "seed %d\nnodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, task limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
-		p.seed, p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.tasks, p.confirmed, p.mixed, p.lostAfter)
+	fmt.Fprintf(&b, "seed %d\nvariations %q\n", p.seed, p.variations)
+	fmt.Fprintf(&b, "nodes %d, standby %t, shards %d, resident limit %d, memory budget %d, entry cache %d, task limit %d, confirmed reads %t, mixed programs %t, voters lost after %v\n",
+		p.nodes, p.standby, p.shards, p.resident, p.budget, p.entryCache, p.taskLimit, p.confirmed, p.mixed, p.lostAfter)
 	if p.standalone != nil {
 		fmt.Fprintf(&b, "standalone %+v\n", *p.standalone)
 	}

@@ -66,7 +66,7 @@ func TestTornJointsAreNoticed(t *testing.T) {
 	const enough = 10
 	var p plan
 	for run := 1; run <= enough; run++ {
-		p = findPlan(p.seed+1, func(p plan) bool { return p.favorsJoints && p.onLeader && p.lanes == 0 })
+		p = findPlan(p.seed+1, func(p plan) bool { return p.uses(favorsJoints) && p.uses(onLeader) && p.lanes == 0 })
 		p.tearsJoints = true
 		if r := runHere(t, p, io.Discard, func() {}); len(r.Violations) > 0 {
 			t.Logf("noticed in run %d: %s", run, r.Violations[0])
@@ -81,7 +81,7 @@ func notice(t *testing.T, b bug, memory bool) {
 	const enough = 150
 	for seed, runs := uint64(standaloneSeeds), 0; runs < enough; seed++ {
 		p := drawPlan(seed)
-		if p.standalone.memory != memory || !b.fits(p) {
+		if p.uses(memoryStore) != memory || !b.fits(p) {
 			continue
 		}
 		runs++

@@ -15,8 +15,6 @@ const frozenAccounts path = "accounts that are read twice while read-only"
 
 var makeReadOnly = fault{"read-only", strike.makeReadOnly}
 
-func readOnlySeed(seed uint64) bool { return seed%11 == 3 || seed%11 == 7 }
-
 // withReadOnly returns the plan with one read-only period in its first phase, which has the given length.
 // With two periods, a delayed request of the first could end the second.
 func (p plan) withReadOnly(length time.Duration) plan {
@@ -72,7 +70,7 @@ func (s strike) checkFrozen(d dice) {
 		}
 
 		ctx, cancel = context.WithTimeout(context.Background(), s.lasts/2)
-		states, err := s.load.ledger.read(ctx, c)
+		states, err := s.load.payments.read(ctx, c)
 		cancel()
 		if err != nil {
 			continue

@@ -44,7 +44,7 @@ func issuesOf(release int32) grains.Feed[issue] {
 // deployFaultyRelease deploys a release that cannot upgrade some of the issues that wait to be sent,
 // and then its fix. The operator must see the fault, and no subscriber may miss an issue.
 func (l *load) deployFaultyRelease() {
-	w, c, use := l.world, l.clients[0], l.magazines
+	w, c, use := l.world, l.clients[0], l.subscriptions
 	if !slices.Contains(l.workloads, workload(use)) || !w.eventually("the grains are paused", c.PauseGrains) {
 		return
 	}
@@ -71,7 +71,7 @@ func (l *load) deployFaultyRelease() {
 }
 
 // showFault succeeds if each magazine has a message that has failed because of a torn issue.
-func (l *magazines) showFault(ctx context.Context, c *client.Client) error {
+func (l *subscriptions) showFault(ctx context.Context, c *client.Client) error {
 	for i := range magazineKeys {
 		key, reply := magazineKey(l.round, i), new(quernv1.GrainReply)
 		q := &quernv1.GrainCommand{Key: key, Kind: "Magazine", Method: handles.GrainMessages}

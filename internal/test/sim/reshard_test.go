@@ -80,9 +80,9 @@ func (l *load) pauseUnderLoad() bool {
 	l.stopping.Store(false)
 	for _, use := range l.workloads {
 		switch use.(type) {
-		case *ledger:
+		case *payments:
 			l.employ(use, 8)
-		case *alarms, *chores, *clerks, *magazines, *tellers, *trips:
+		case *reminders, *tasks, *slowHandlers, *subscriptions, *transactions, *workflows:
 			l.employ(use, 1)
 		}
 	}

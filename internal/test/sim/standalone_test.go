@@ -37,10 +37,6 @@ const (
 
 // standaloneSettings are the settings that only a standalone node has.
 type standaloneSettings struct {
-	memory      bool // the node uses the memory store instead of the embedded one, and is never stopped
-	rough       bool // the streams have faults
-	narrow      bool // the node admits only a few calls at a time
-	unbatched   bool // every second process rejects batches, as the first release does
 	connections int  // of each client
 	lastCut     bool // the power is cut before the checks
 	bug         bug
@@ -61,9 +57,9 @@ var (
 // TestStandalone runs the seeds of a standalone node in the test's own process.
 func TestStandalone(t *testing.T) {
 	taken := make(map[path]int)
-	fixed := 24
-	if tier.Race { // only a third of the seeds run, and the first eight have hardly any joints
-		fixed = 48
+	fixed := fixedStandalones
+	if tier.Race { // only a third of the seeds run
+		fixed *= 3
 	}
 	for seed := range seeds.Each(t, tier.Size(fixed, 400)) {
 		r := runLogged(t, drawPlan(standaloneSeeds+seed%standaloneSeeds), func(p plan, log *os.File) report {
@@ -82,31 +78,26 @@ func TestStandalone(t *testing.T) {
 	t.Logf("paths: %v", taken)
 }
 
-// drawStandalonePlan derives the variations from the seed's remainders, so that a few consecutive seeds
-// have all of them.
 func drawStandalonePlan(seed uint64) plan {
 	const ms = time.Millisecond
 	d := newDice(seed, 0)
-	p := plan{seed: seed, settings: settings{
+	p := plan{seed: seed, variations: drawVariations(seed), settings: settings{
 		nodes: 1, maxNodes: 1, shards: oneOf[uint32](d, 1, 4, 4), resident: 8,
 		latency: ms, syncTime: oneOf(d, ms, 5*ms), thinkTime: oneOf(d, 100*ms, 300*ms), accounts: 3, processors: oneOf(d, 1, 2),
 	}}
 	p.mail.Chain = runawayChain
-	p.standalone = &standaloneSettings{
-		memory: seed%5 == 4, rough: seed%4 != 0, narrow: seed%7 == 5, unbatched: seed%3 == 1,
-		connections: 1 + d.IntN(3), lastCut: seed%5 != 4 && d.oneIn(2),
-	}
+	p.standalone = &standaloneSettings{connections: 1 + d.IntN(3), lastCut: d.oneIn(2) && !p.uses(memoryStore)}
 	p.schedule = drawStandaloneSchedule(d, p)
-	if seed%16 == 9 {
+	if p.uses(expiredSessions) {
 		p.secondSchedule = drawStandaloneSchedule(d, p)
 	}
-	if seed%9 == 8 {
+	if p.uses(wrongClocks) {
 		p = p.withClockFaults(standaloneStorm)
 	}
-	if !p.standalone.rough && !p.standalone.memory && !p.wrongClocks {
+	if p.uses(continuousBackup) {
 		p = p.withContinuousBackup(standaloneStorm)
 	}
-	if readOnlySeed(seed) {
+	if p.uses(readOnlyPeriod) {
 		p = p.withReadOnly(standaloneStorm)
 	}
 	return p
@@ -122,16 +113,16 @@ func drawStandaloneSchedule(d dice, p plan) []event {
 			})
 		}
 	}
-	if !p.standalone.memory {
+	if !p.uses(memoryStore) {
 		add(1+d.IntN(4), processFaults...)
 	}
-	if !p.standalone.memory && p.standalone.rough && p.seed%3 == 0 {
+	if p.uses(failingCommits) {
 		add(4, &failCommits)
 	}
-	if p.seed%8 == 2 || p.seed%8 == 6 {
+	if p.uses(lostSessions) {
 		add(6, &forgetSessions)
 	}
-	if p.seed%8 == 3 {
+	if p.uses(closedClients) {
 		add(4, &forgetSessions, &closeClient)
 	}
 	slices.SortFunc(events, byTime)
@@ -185,29 +176,29 @@ func (w *world) connectStandalone() (c *client.Client) {
 }
 
 func newStandaloneLoad(w *world) *load {
-	l := &load{world: w, ledger: newLedger(w), tellers: newTellers(w)}
+	l := &load{world: w, payments: newPayments(w), transactions: newTransactions(w)}
 	for range clientIPs {
 		l.clients = append(l.clients, w.connectStandalone())
 	}
 	l.workloads = []workload{newCounters(w), &registers{world: w, workers: 6}}
-	if w.wrongClocks {
-		l.workloads = append(l.workloads, newSundials(w))
+	if w.uses(wrongClocks) {
+		l.workloads = append(l.workloads, newGrainTimes(w))
 	}
-	if w.shards > 1 && !w.standalone.memory {
-		l.workloads = append(l.workloads, &relays{world: w})
+	if w.shards > 1 && !w.uses(memoryStore) {
+		l.workloads = append(l.workloads, &messageChains{world: w})
 	}
-	keepsQueues := w.keepsSessions() && !w.has(&failCommits) && !w.standalone.narrow
+	keepsQueues := w.keepsSessions() && !w.has(&failCommits) && !w.uses(narrowAdmission)
 	if keepsQueues {
-		l.workloads = append(l.workloads, &queues{world: w})
+		l.workloads = append(l.workloads, &lockWaiters{world: w})
 	}
 	if !keepsQueues || w.continuous != nil {
-		l.workloads = append(l.workloads, l.ledger)
+		l.workloads = append(l.workloads, l.payments)
 	}
 	if w.continuous != nil || (w.shards > 1 && !keepsQueues) {
-		l.workloads = append(l.workloads, l.tellers)
+		l.workloads = append(l.workloads, l.transactions)
 	}
-	if w.rushes() && !w.standalone.narrow {
-		l.workloads = append(l.workloads, &turnstiles{world: w})
+	if w.uses(rushedWaits) {
+		l.workloads = append(l.workloads, &waitingCalls{world: w})
 	}
 	return l
 }
@@ -245,7 +236,7 @@ func (w *world) runStandalone() {
 // standalonePhase is like phase, for a standalone node.
 func (w *world) standalonePhase(schedule []event) bool {
 	m, l := w.machines[0], w.load
-	if w.standalone.rough {
+	if w.uses(roughStreams) {
 		w.streams.Disturb()
 	}
 	l.start()
@@ -257,11 +248,11 @@ func (w *world) standalonePhase(schedule []event) bool {
 	if !w.eventually("the node runs", m.started) || !w.endReadOnly() || !l.stop() {
 		return false
 	}
-	if w.standalone.rough {
+	if w.uses(roughStreams) {
 		pass(latestFrame)
 	}
 	if w.standalone.lastCut {
-		m.last().crash(int(w.seed % keepAll))
+		m.last().crash(newDice(w.seed, 10).IntN(keepAll))
 		m.start()
 	}
 	return w.eventually("the node runs", m.started) && l.check() && w.endTargetOutage() && l.checkPast()

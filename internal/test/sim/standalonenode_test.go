@@ -50,7 +50,7 @@ func (p *process) openStandalone(ctx context.Context, cfg node.Config) (*node.No
 			}
 		}
 	}
-	if s.memory {
+	if p.world.uses(memoryStore) {
 		cfg.Store, cfg.DataDir = node.StoreMemory, ""
 		return node.OpenIn(ctx, cfg, env)
 	}
@@ -113,7 +113,7 @@ func (p *process) decideBatch(b storage.Batch) (_ storage.Status, written bool) 
 
 func (p *process) adjustServer(c *server.Config) {
 	s := p.world.standalone
-	if s.narrow {
+	if p.world.uses(narrowAdmission) {
 		c.MaxInFlight = 6
 	}
 	var b batchBackend = checkedBackend{c.Backend.(batchBackend), p}
@@ -121,7 +121,7 @@ func (p *process) adjustServer(c *server.Config) {
 		b = s.bug.backend(b)
 	}
 	c.Backend = b
-	if s.unbatched && p.life%2 == 0 {
+	if p.world.uses(unbatched) && p.life%2 == 0 {
 		c.Backend = struct{ server.Backend }{b}
 	}
 }
@@ -173,7 +173,7 @@ func (b checkedBackend) SubmitCommands(c *op.Commands, places []uint32) {
 	copied.Done = finisher(func(places []uint32) {
 		for _, place := range places {
 			cmd := &c.List[place]
-			if !cmd.Left && w.standalone.memory {
+			if !cmd.Left && w.uses(memoryStore) {
 				w.take(inlineCommand)
 			}
 			if !cmd.Left && cmd.Session != nil && cmd.Err == nil {

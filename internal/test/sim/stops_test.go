@@ -13,7 +13,7 @@ import (
 )
 
 // stops checks that a calm cluster repeats no task and skips no result if shards leave their nodes
-// gracefully. The workload chores covers the stops that coincide with other faults.
+// gracefully. The workload tasks covers the stops that coincide with other faults.
 type stops struct {
 	mu       sync.Mutex
 	attempts map[string]int // by key
@@ -91,7 +91,7 @@ func (s *stops) hear(message string) {
 // checkStops takes the shards from a node, by a restart or by a drain, while tasks are running. After a
 // drain, the shards also return during tasks.
 func (w *world) checkStops() bool {
-	if w.seed%2 == 0 {
+	if !w.uses(drainedTasks) {
 		return w.duringTasks("a restart", func(_ context.Context, runner *machine) error {
 			runner.last().terminate()
 			runner.start()

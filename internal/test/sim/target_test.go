@@ -52,7 +52,8 @@ func (p plan) withContinuousBackup(length time.Duration) plan {
 	if p.standalone == nil {
 		c.every = 2 * backupEvery
 		c.outlasts = 20 * time.Second
-		c.keepsLog = c.keepsLog && !slices.ContainsFunc(slices.Concat(p.schedule, p.secondSchedule), func(e event) bool {
+		// A replica that is rebuilt after damage has no log.
+		c.keepsLog = c.keepsLog && !p.uses(damagedFiles) && !slices.ContainsFunc(slices.Concat(p.schedule, p.secondSchedule), func(e event) bool {
 			return slices.Contains(logDroppers, e.kind.name)
 		})
 		// A replica keeps a few times this much for the shipper, which must be enough for some seconds of load.

@@ -28,28 +28,28 @@ const (
 type world struct {
 	plan
 
-	began    time.Time
-	output   io.Writer
-	log      *slog.Logger
-	network  *memnet.Network
-	consul   *clustertest.FakeConsul
-	servers  *servers // nil if the nodes use the replicated store
-	target   *target  // nil without continuous backup
-	machines []*machine
-	load     *load
-	streams  *faultstream.Network // between the clients and a standalone node; nil for a cluster
-	replies  firstReplies
-	operator operator
-	prompter prompter
-	joints   chan startingJoint // unbuffered; see strike.awaitJoint
-	modems   modems
-	chores   chores
-	stops    stops
-	depots   depots
-	mills    mills
-	trips    trips
-	past     past
-	suspects *suspects
+	began         time.Time
+	output        io.Writer
+	log           *slog.Logger
+	network       *memnet.Network
+	consul        *clustertest.FakeConsul
+	servers       *servers // nil if the nodes use the replicated store
+	target        *target  // nil without continuous backup
+	machines      []*machine
+	load          *load
+	streams       *faultstream.Network // between the clients and a standalone node; nil for a cluster
+	replies       firstReplies
+	operator      operator
+	prompter      prompter
+	joints        chan startingJoint // unbuffered; see strike.awaitJoint
+	localValues   localValues
+	tasks         tasks
+	stops         stops
+	stuckMessages stuckMessages
+	overloads     overloads
+	workflows     workflows
+	past          past
+	suspects      *suspects
 	// This logical clock counts the calls and returns of operations. It orders events that have
 	// the same time on the bubble's clock.
 	clock      atomic.Int64
@@ -84,12 +84,12 @@ func simulate(p plan, output io.Writer) report {
 	w.clocks = newClaim()
 	w.joints = make(chan startingJoint)
 	w.suspects = newSuspects(p.shards)
-	w.modems.world = w
-	w.chores.world = w
-	w.depots.world = w
-	w.mills.world = w
-	w.trips.world = w
-	w.trips.porters.world = w
+	w.localValues.world = w
+	w.tasks.world = w
+	w.stuckMessages.world = w
+	w.overloads.world = w
+	w.workflows.world = w
+	w.workflows.jobQueues.world = w
 	w.servers = newServers(w)
 	w.target = newTarget(p)
 	for i := range w.maxNodes {
@@ -148,7 +148,7 @@ func (w *world) run() {
 			w.phase(l, w.secondSchedule, nil)
 		}
 	}
-	if w.faultyRelease && !w.failed() {
+	if w.uses(badRelease) && !w.failed() {
 		l.deployFaultyRelease()
 	}
 }
@@ -193,9 +193,9 @@ func (w *world) storm(schedule []event) {
 	w.storming.Store(true)
 	defer w.storming.Store(false)
 	var faults sync.WaitGroup
-	if w.old() && w.standalone != nil {
+	if w.uses(oldShards) && w.standalone != nil {
 		faults.Go(func() { w.age(standaloneStorm) })
-	} else if w.old() && len(schedule) > 0 {
+	} else if w.uses(oldShards) && len(schedule) > 0 {
 		faults.Go(func() { w.age(schedule[len(schedule)-1].at) })
 	}
 	began := time.Now()

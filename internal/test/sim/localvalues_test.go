@@ -11,10 +11,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// modems is the workload for local values. A value must never be closed twice, or while it is
+// localValues is the workload for local values. A value must never be closed twice, or while it is
 // in use. A grain must not open a second value while it has an unused one. In the end, every value
 // must be closed.
-type modems struct {
+type localValues struct {
 	world *world
 
 	mu     sync.Mutex // guards the fields below, and the fields of every line
@@ -54,7 +54,7 @@ var (
 )
 
 // kind returns the kind Modem for one process.
-func (m *modems) kind(p *process) *grains.Kind {
+func (m *localValues) kind(p *process) *grains.Kind {
 	local := func(permanent bool) grains.Local[*line] {
 		return grains.NewLocal(func(_ context.Context, key string) (*line, error) {
 			return m.open(lineOwner{p, key, permanent})
@@ -90,7 +90,7 @@ func (m *modems) kind(p *process) *grains.Kind {
 		}))
 }
 
-func (m *modems) open(owner lineOwner) (*line, error) {
+func (m *localValues) open(owner lineOwner) (*line, error) {
 	m.mu.Lock()
 	m.opens++
 	fails := m.opens%7 == 0
@@ -114,7 +114,7 @@ func (m *modems) open(owner lineOwner) (*line, error) {
 	return l, nil
 }
 
-func (m *modems) close(l *line) {
+func (m *localValues) close(l *line) {
 	defer pass(50 * time.Millisecond)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -124,7 +124,7 @@ func (m *modems) close(l *line) {
 	delete(m.unshut, l)
 }
 
-func (m *modems) addUser(l *line, user lineOwner, n int) {
+func (m *localValues) addUser(l *line, user lineOwner, n int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !m.unshut[l] || l.lineOwner != user {
@@ -134,9 +134,9 @@ func (m *modems) addUser(l *line, user lineOwner, n int) {
 	l.usedAt = time.Now()
 }
 
-func (m *modems) begin() int { return 1 }
+func (m *localValues) begin() int { return 1 }
 
-func (m *modems) operate(k *worker) {
+func (m *localValues) operate(k *worker) {
 	defer pass(k.upTo(500 * time.Millisecond))
 	key := fmt.Sprint("modem", k.IntN(modemKeys))
 	in := talk{Takes: oneOf(k.dice, 0, 50*time.Millisecond, time.Second), Permanent: k.oneIn(2), Discard: k.oneIn(8)}
@@ -159,7 +159,7 @@ func (m *modems) operate(k *worker) {
 
 // check deletes all grains. A deletion reaches only a grain's current owner, so the lines on other
 // nodes must have been closed when the grain moved.
-func (m *modems) check(by *client.Client) bool {
+func (m *localValues) check(by *client.Client) bool {
 	return m.world.eventually("all lines of modems are closed", func(ctx context.Context) error {
 		for i := range modemKeys {
 			if _, err := deleteModem.Call(ctx, by, fmt.Sprint("modem", i), none{}); err != nil {

@@ -14,11 +14,11 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// shelves is the workload for states that contain a map, a slice and a time. Every write
+// inPlaceWrites is the workload for states that contain a map, a slice and a time. Every write
 // modifies all three values in place. Many writes are then refused, fail, or leave a value that
 // cannot be stored. Those writes must leave no trace, and the successful writes must survive every
 // restart.
-type shelves struct {
+type inPlaceWrites struct {
 	world *world
 	of    furniture
 
@@ -27,7 +27,7 @@ type shelves struct {
 	acknowledged map[string][]int
 }
 
-// furniture describes a kind that the shelves workload can use.
+// furniture describes a kind that the workload inPlaceWrites can use.
 type furniture struct {
 	name  string
 	stock func(ctx context.Context, to handles.Invoker, key, idempotencyKey string, in stocking) error
@@ -146,12 +146,12 @@ func (s *shelf) contradiction() string {
 	return ""
 }
 
-func (l *shelves) begin() int {
+func (l *inPlaceWrites) begin() int {
 	l.acknowledged = make(map[string][]int) // a restore may have dropped the previous round's writes
 	return 1
 }
 
-func (l *shelves) operate(k *worker) {
+func (l *inPlaceWrites) operate(k *worker) {
 	key := fmt.Sprint(l.of.name, k.IntN(shelfKeys))
 	in := stocking{ID: k.newID(), Ends: oneOf(k.dice, endsWell, endsWell, endsWell, endsRefused, endsRefused, endsInError, endsUnstorable)}
 	call := func(ctx context.Context, id string) error { return l.of.stock(ctx, k.client, key, id, in) }
@@ -172,7 +172,7 @@ func (l *shelves) operate(k *worker) {
 	pass(k.upTo(300 * time.Millisecond))
 }
 
-func (l *shelves) check(c *client.Client) bool {
+func (l *inPlaceWrites) check(c *client.Client) bool {
 	return l.world.eventually("all shelves can be read", func(ctx context.Context) error {
 		for i := range shelfKeys {
 			key := fmt.Sprint(l.of.name, i)

@@ -17,19 +17,19 @@ import (
 	"github.com/quern-io/quern/workflow"
 )
 
-// trips is the workload for workflows. A trip books its legs one after another, each with another sort of operation, and
+// workflows is the workload for workflows. A trip books its legs one after another, each with another sort of operation, and
 // then waits for an approval. Without one, or after a cancellation, it refunds them.
 //
 // Each leg and each refund makes one note in the trip's diary, and each attempt returns another ticket. A note has the ticket
 // of the leg before it. So the diary shows an effect that was lost or repeated, and a result that has changed after it was used.
 //
 // The newer program has inserted a step and removed a timer. So it continues all runs, and the older one blocks some of them.
-// If the seed is odd, half of all processes have the older workflow until the check, so most moves of a shard deploy or roll back.
-type trips struct {
-	world   *world
-	porters porters
-	mixed   atomic.Bool // a process has run the older workflow
-	settled atomic.Bool // all processes run the newer workflow
+// With mixedWorkflows, half of all processes have the older workflow until the check, so most moves of a shard deploy or roll back.
+type workflows struct {
+	world     *world
+	jobQueues jobQueues
+	mixed     atomic.Bool // a process has run the older workflow
+	settled   atomic.Bool // all processes run the newer workflow
 
 	mu sync.Mutex // guards unchecked
 	// unchecked has the keys of the runs that were started since the last check. A restore can remove earlier ones.
@@ -82,8 +82,8 @@ var (
 	refundLeg = workflow.NewStep[booking, int64]("Refund").With(quickly)
 )
 
-func (l *trips) kinds(p *process) []*grains.Kind {
-	upgraded := p.upgraded.Load() && (l.world.seed%2 == 0 || (slices.Index(l.world.machines, p.machine)+p.life)%2 == 1)
+func (l *workflows) kinds(p *process) []*grains.Kind {
+	upgraded := p.upgraded.Load() && (!l.world.uses(mixedWorkflows) || (slices.Index(l.world.machines, p.machine)+p.life)%2 == 1)
 	if !upgraded {
 		l.mixed.Store(true)
 	}
@@ -91,10 +91,10 @@ func (l *trips) kinds(p *process) []*grains.Kind {
 		pass(300 * time.Millisecond) // so that the runs of Charter reach its limits
 		return l.world.attemptBooking(a, e)
 	})
-	return append(l.porters.kinds(), diaryKind(), l.tripKind(upgraded), detour.Kind(bookLeg.Do, book))
+	return append(l.jobQueues.kinds(), diaryKind(), l.tripKind(upgraded), detour.Kind(bookLeg.Do, book))
 }
 
-func (l *trips) tripKind(upgraded bool) *grains.Kind {
+func (l *workflows) tripKind(upgraded bool) *grains.Kind {
 	attempt := l.world.attemptBooking
 	code := func(w *workflow.Run, in itinerary) (int64, error) { return travel(w, in, upgraded || l.settled.Load()) }
 	return trip.Kind(code, workflow.OnSignal(approveTrip),
@@ -176,12 +176,12 @@ func (w *world) attemptBooking(a *workflow.Attempt, e booking) (int64, error) {
 	}
 }
 
-func (l *trips) begin() int {
+func (l *workflows) begin() int {
 	l.settled.Store(false)
 	return 1
 }
 
-func (l *trips) operate(k *worker) {
+func (l *workflows) operate(k *worker) {
 	key := fmt.Sprint("trip-", k.newID())
 	in := itinerary{Long: k.oneIn(4)}
 	for i := range 1 + k.IntN(3) {
@@ -214,7 +214,7 @@ func (l *trips) operate(k *worker) {
 func diaryOf(key string) string { return "diary of " + key }
 
 // findBlocked returns the blocked runs. Only the older program may block any.
-func (l *trips) findBlocked(ctx context.Context, c *client.Client) (keys []string, _ error) {
+func (l *workflows) findBlocked(ctx context.Context, c *client.Client) (keys []string, _ error) {
 	for key, err := range trip.List(ctx, c, workflow.Blocked) {
 		if err != nil {
 			return nil, err
@@ -229,7 +229,7 @@ func (l *trips) findBlocked(ctx context.Context, c *client.Client) (keys []strin
 	return keys, nil
 }
 
-func (l *trips) check(c *client.Client) bool {
+func (l *workflows) check(c *client.Client) bool {
 	l.settled.Store(true)
 	w, newer := l.world, l.tripKind(true)
 	ended := func(ctx context.Context) error {
@@ -241,7 +241,7 @@ func (l *trips) check(c *client.Client) bool {
 		for _, key := range blocked { // this only saves a minute
 			_, _ = trip.Retry.Call(ctx, c, key, none{})
 		}
-		l.porters.drain(ctx, c)
+		l.jobQueues.drain(ctx, c)
 		for _, phase := range []workflow.Phase{workflow.Blocked, workflow.Running} {
 			for key, err := range trip.List(ctx, c, phase) {
 				records, _ := trip.History.Call(ctx, c, key, "")
@@ -278,7 +278,7 @@ func (l *trips) check(c *client.Client) bool {
 }
 
 // compare compares the records of a run that has ended with its diary.
-func (l *trips) compare(ctx context.Context, c *client.Client, key string, phase workflow.Phase) error {
+func (l *workflows) compare(ctx context.Context, c *client.Client, key string, phase workflow.Phase) error {
 	records, unread := trip.History.Call(ctx, c, key, "") // in the order of the legs
 	d, err := readDiary.Call(ctx, c, diaryOf(key), none{})
 	if err := errors.Join(unread, err); err != nil {

@@ -25,7 +25,7 @@ var (
 	showRack  = grains.Read[*racksv1.Crate, *racksv1.Rack]("racks.v1.Rack", "Show")
 )
 
-// This value adapts the shelves workload to the kind Rack.
+// This value adapts the workload inPlaceWrites to the kind Rack.
 var racks = furniture{
 	name: "rack",
 	stock: func(ctx context.Context, to handles.Invoker, key, id string, in stocking) error {

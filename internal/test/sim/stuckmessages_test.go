@@ -16,11 +16,11 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// depots is the workload for stuck messages. Its worker makes a few messages get stuck, lists them, drops
+// stuckMessages is the workload for stuck messages. Its worker makes a few messages get stuck, lists them, drops
 // one of them, and retries the rest. The workload checks that a listing has exactly the stuck messages,
 // that a dropped message is never applied, and that the retried messages are applied once and in the
 // listed order. Each message must also keep the trace of the call that sent it.
-type depots struct {
+type stuckMessages struct {
 	world *world
 	open  sync.Map // holds the key of each grain that accepts its messages
 
@@ -35,7 +35,7 @@ var (
 	showDepot = grains.Read[none, account]("Depot", "Show")
 )
 
-func (d *depots) kind(p *process) *grains.Kind {
+func (d *stuckMessages) kind(p *process) *grains.Kind {
 	return grains.New("Depot",
 		grains.OnWrite(ship, func(_ *account, t *grains.Turn, o order) (none, error) {
 			for i := range o.Times {
@@ -64,12 +64,12 @@ func (d *depots) kind(p *process) *grains.Kind {
 
 func traceOf(ctx context.Context) string { return trace.SpanContextFromContext(ctx).TraceID().String() }
 
-func (d *depots) begin() int {
+func (d *stuckMessages) begin() int {
 	d.want = make(map[string][]int)
 	return 1
 }
 
-func (d *depots) operate(k *worker) {
+func (d *stuckMessages) operate(k *worker) {
 	id := k.newID()
 	prefix := fmt.Sprint("depot", id, "-")
 	o := order{ID: id, To: prefix + "to", Times: 1 + k.IntN(3)}
@@ -106,7 +106,7 @@ func (d *depots) operate(k *worker) {
 }
 
 // list returns the stuck messages with a key prefix, from pages of a random size.
-func (d *depots) list(k *worker, prefix string) (all []*quernv1.StuckMessage) {
+func (d *stuckMessages) list(k *worker, prefix string) (all []*quernv1.StuckMessage) {
 	q := &quernv1.MessageServiceListRequest{Kind: oneOf(k.dice, "", "Depot"), Prefix: prefix, Limit: oneOf[uint32](k.dice, 1, 0)}
 	for more := true; more; more = q.GetAfter() != "" {
 		k.insist("", func(ctx context.Context, _ string) error {
@@ -126,7 +126,7 @@ func (d *depots) list(k *worker, prefix string) (all []*quernv1.StuckMessage) {
 }
 
 // change retries or drops messages, until a call has no failures.
-func (*depots) change(k *worker, how func(*client.Client, context.Context, []*quernv1.MessageRef) (*quernv1.MessageResults, error), messages []*quernv1.StuckMessage) {
+func (*stuckMessages) change(k *worker, how func(*client.Client, context.Context, []*quernv1.MessageRef) (*quernv1.MessageResults, error), messages []*quernv1.StuckMessage) {
 	var refs []*quernv1.MessageRef
 	for _, m := range messages {
 		refs = append(refs, m.GetRef())
@@ -152,7 +152,7 @@ func numbersOf(messages []*quernv1.StuckMessage) (numbers []int) {
 	return numbers
 }
 
-func (d *depots) check(by *client.Client) bool {
+func (d *stuckMessages) check(by *client.Client) bool {
 	d.mu.Lock()
 	want := d.want
 	d.mu.Unlock()

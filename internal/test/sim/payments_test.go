@@ -12,10 +12,10 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// ledger is the workload for the kinds in program_test.go. The workload checks that money is
+// payments is the workload for the kinds in program_test.go. The workload checks that money is
 // conserved, that messages between two grains arrive once and in order, that reminders run once
 // and never early, and that callers get correct outcomes.
-type ledger struct {
+type payments struct {
 	world                     *world
 	accounts, vaults, tellers []string
 
@@ -25,22 +25,22 @@ type ledger struct {
 	orders, forwards map[int]result
 }
 
-func newLedger(w *world) *ledger {
+func newPayments(w *world) *payments {
 	keys := func(prefix string, n int) (all []string) {
 		for i := range n {
 			all = append(all, fmt.Sprint(prefix, i))
 		}
 		return all
 	}
-	return &ledger{
+	return &payments{
 		world: w, accounts: keys("account", w.accounts), vaults: keys("vault", 2), tellers: keys("teller", 3),
 		orders: make(map[int]result), forwards: make(map[int]result),
 	}
 }
 
-func (*ledger) begin() int { return 5 }
+func (*payments) begin() int { return 5 }
 
-func (l *ledger) operate(k *worker) {
+func (l *payments) operate(k *worker) {
 	from := k.IntN(len(l.accounts))
 	key := l.accounts[from]
 	o := order{
@@ -75,14 +75,14 @@ func (l *ledger) operate(k *worker) {
 	l.record(l.orders, o.ID, k.write(call(method)))
 }
 
-func (l *ledger) record(in map[int]result, id int, r result) {
+func (l *payments) record(in map[int]result, id int, r result) {
 	l.world.checkWritable(id, r)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	in[id] = r
 }
 
-func (l *ledger) rewind(step int64) {
+func (l *payments) rewind(step int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, results := range []map[int]result{l.orders, l.forwards} {
@@ -95,7 +95,7 @@ func (l *ledger) rewind(step int64) {
 	}
 }
 
-func (l *ledger) check(c *client.Client) bool {
+func (l *payments) check(c *client.Client) bool {
 	var states map[string]account
 	arrived := l.world.eventually("all messages and reminders have arrived", func(ctx context.Context) (err error) {
 		if states, err = l.read(ctx, c); err != nil {
@@ -115,7 +115,7 @@ func (l *ledger) check(c *client.Client) bool {
 }
 
 // count returns how often each order was applied, and how often a teller has deposited it.
-func (l *ledger) count(states map[string]account) (applied, deposited map[int]int) {
+func (l *payments) count(states map[string]account) (applied, deposited map[int]int) {
 	applied, deposited = make(map[int]int), make(map[int]int)
 	for _, a := range states {
 		for _, id := range a.Applied {
@@ -133,7 +133,7 @@ func (l *ledger) count(states map[string]account) (applied, deposited map[int]in
 
 // read returns the states of all grains, and reports any violations that the grains' handlers have
 // recorded.
-func (l *ledger) read(ctx context.Context, c handles.Invoker) (map[string]account, error) {
+func (l *payments) read(ctx context.Context, c handles.Invoker) (map[string]account, error) {
 	states := make(map[string]account)
 	for _, keys := range [][]string{l.accounts, l.vaults, l.tellers} {
 		for _, key := range keys {
@@ -183,7 +183,7 @@ func underWay(states map[string]account) error {
 
 // checkOutcomes compares the outcome that each caller got with the number of times that the
 // caller's operation was applied.
-func (l *ledger) checkOutcomes(results map[int]result, counts map[int]int) {
+func (l *payments) checkOutcomes(results map[int]result, counts map[int]int) {
 	for id, r := range results {
 		switch n := counts[id]; {
 		case n > 1:

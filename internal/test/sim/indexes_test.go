@@ -18,14 +18,14 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// catalog is the workload for indexes and changes. Each seller owns some adverts, and repeats every write
+// indexes is the workload for indexes and changes. Each seller owns some adverts, and repeats every write
 // until it is acknowledged. It therefore knows what each of its queries must find among those adverts. A
 // follower keeps a copy of all adverts. An agency creates further adverts in transactions, and never changes
 // them, so the follower has only one chance to see each.
 //
-// Both programs have the indexes byTown and byStall, and each has one that the other lacks. In half of the seeds, only
+// Both programs have the indexes byTown and byStall, and each has one that the other lacks. With lateTracking, only
 // the newer program tracks changes.
-type catalog struct {
+type indexes struct {
 	world *world
 	// roles holds the steps that no worker is running.
 	roles chan func(*worker)
@@ -79,7 +79,7 @@ var (
 	advertWords = []string{"a", "ab", "b", "c"}
 )
 
-func advertKind(upgraded bool, seed uint64) *grains.Kind {
+func advertKind(upgraded, tracksLate bool) *grains.Kind {
 	own := byFirstLabel
 	if upgraded {
 		own = byLabel
@@ -99,13 +99,13 @@ func advertKind(upgraded bool, seed uint64) *grains.Kind {
 		grains.OnQuery(listAdverts, onListAdverts),
 		grains.OnIndex(byStall, func(a *advert) []stall { return []stall{{a.Seller, a.Town}} }),
 		grains.OnIndex(byTown.Index, byTown.values), grains.OnIndex(own.Index, own.values))
-	if upgraded || seed%2 == 0 {
+	if upgraded || !tracksLate {
 		k.TrackChanges()
 	}
 	return k
 }
 
-func (c *catalog) begin() int {
+func (c *indexes) begin() int {
 	c.roles = make(chan func(*worker), sellers+2)
 	c.screens = make([]*screen, sellers)
 	for i := range sellers {
@@ -119,7 +119,7 @@ func (c *catalog) begin() int {
 }
 
 // place creates two adverts of the agency.
-func (c *catalog) place(k *worker) {
+func (c *indexes) place(k *worker) {
 	id := k.newID()
 	keys := []string{fmt.Sprint(agencyPrefix, id, "-home"), fmt.Sprint(agencyPrefix, id, "-other")}
 	placed := k.try(func(ctx context.Context) error {
@@ -138,15 +138,15 @@ func (c *catalog) place(k *worker) {
 }
 
 // unseen returns the keys of the agency's acknowledged adverts that the follower lacks.
-func (c *catalog) unseen() []string {
+func (c *indexes) unseen() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.DeleteFunc(slices.Clone(c.placed), c.hasSeen)
 }
 
-func (c *catalog) hasSeen(key string) bool { return c.versions[key] != 0 }
+func (c *indexes) hasSeen(key string) bool { return c.versions[key] != 0 }
 
-func (c *catalog) operate(k *worker) {
+func (c *indexes) operate(k *worker) {
 	step := <-c.roles
 	step(k)
 	c.roles <- step
@@ -278,7 +278,7 @@ func compareMatches(w *world, matches iter.Seq2[grains.Match[advert, string], er
 }
 
 // follow updates the copy until it has caught up.
-func (c *catalog) follow(ctx context.Context, to *client.Client) error {
+func (c *indexes) follow(ctx context.Context, to *client.Client) error {
 	if c.cursor == "" {
 		c.copied, c.versions = make(map[string]advert), make(map[string]uint64)
 	}
@@ -316,7 +316,7 @@ func (c *catalog) follow(ctx context.Context, to *client.Client) error {
 }
 
 // check runs when all nodes have the newer program, and no write is in progress.
-func (c *catalog) check(to *client.Client) bool {
+func (c *indexes) check(to *client.Client) bool {
 	defer func() { // a restore or an import may follow
 		c.mayBeVoid = true
 		c.placed = nil

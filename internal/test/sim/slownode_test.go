@@ -17,7 +17,7 @@ const (
 // checkSlowNode checks that one slow disk, or one node's slow links to the others, soon delay no write, that
 // the node does not lead, and that it returns after the repair.
 func (w *world) checkSlowNode(l *load) bool {
-	if !w.slowsNode {
+	if !w.uses(slowNode) {
 		return true
 	}
 	members := w.members()

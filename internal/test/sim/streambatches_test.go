@@ -20,7 +20,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// tallies is the workload for batches on the stream, which it speaks without package client. It
+// streamBatches is the workload for batches on the stream, which it speaks without package client. It
 // reads and increments counters and grains of the kind Tally. Each increment has a number or an
 // idempotency key. The workload sends the commands to any node, either in one wide batch or in a
 // batch for each shard, as clients of release 0.2.0 do. It repeats the commands, in either form,
@@ -31,7 +31,7 @@ import (
 // increment gets its first reply, that no increment is answered before it can be durable, that no
 // read is stale, and that the replies count each grain up without a gap. It also counts the
 // commands that ran in their batches; see batchCases.
-type tallies struct {
+type streamBatches struct {
 	world *world
 	name  string
 	round int
@@ -154,7 +154,7 @@ func (one *tally) decode(reply []byte) (int64, error) {
 	}
 }
 
-func (r *tallies) begin() int {
+func (r *streamBatches) begin() int {
 	r.round, r.declared = r.round+1, false
 	r.targets = nil
 	r.recent = nil
@@ -169,7 +169,7 @@ func (r *tallies) begin() int {
 
 // step sends a few batches without a pause. The first batch loads the grains and sessions, which
 // the next ones then find in memory even if the plan keeps few grains resident.
-func (r *tallies) operate(k *worker) {
+func (r *streamBatches) operate(k *worker) {
 	targets := r.targets[k.IntN(len(r.targets)):]
 	targets = targets[:1+k.IntN(len(targets))]
 	for range 1 + k.IntN(3) {
@@ -182,7 +182,7 @@ func (r *tallies) operate(k *worker) {
 	}
 }
 
-func (r *tallies) newTally(k *worker, target *tallyTarget) *tally {
+func (r *streamBatches) newTally(k *worker, target *tallyTarget) *tally {
 	one := &tally{target: target}
 	switch session := r.sessions[target.shard]; k.IntN(5) {
 	case 0, 1:
@@ -196,7 +196,7 @@ func (r *tallies) newTally(k *worker, target *tallyTarget) *tally {
 
 // complete sends the commands until each has a reply. It repeats only a few of the increments that
 // have a reply, because a repeat would apply a lost increment again, and so hide the loss.
-func (r *tallies) complete(k *worker, all []*tally) {
+func (r *streamBatches) complete(k *worker, all []*tally) {
 	for slices.ContainsFunc(all, func(one *tally) bool { return !one.answered }) {
 		repeats := k.oneIn(3)
 		some := slices.DeleteFunc(slices.Concat(r.recent, all), func(one *tally) bool {
@@ -218,7 +218,7 @@ func (r *tallies) complete(k *worker, all []*tally) {
 
 // settle checks the values that the commands of a batch have returned, and settles the numbers of
 // the increments that are no longer recent.
-func (r *tallies) settle(all []*tally) {
+func (r *streamBatches) settle(all []*tally) {
 	reads := slices.DeleteFunc(slices.Clone(all), func(one *tally) bool { return !one.reads() })
 	for _, one := range reads {
 		if one.value < one.target.value {
@@ -247,7 +247,7 @@ func (r *tallies) settle(all []*tally) {
 }
 
 // attempt sends the commands once, and waits for all of their results.
-func (r *tallies) attempt(ctx context.Context, k *worker, all []*tally) error {
+func (r *streamBatches) attempt(ctx context.Context, k *worker, all []*tally) error {
 	w := r.world
 	if r.stream == nil {
 		m := oneOf(k.dice, w.machines...)
@@ -297,7 +297,7 @@ func (r *tallies) attempt(ctx context.Context, k *worker, all []*tally) error {
 }
 
 // note checks and records a reply. The argument batched is true if the command ran in its batch.
-func (r *tallies) note(one *tally, batched bool, reply []byte) {
+func (r *streamBatches) note(one *tally, batched bool, reply []byte) {
 	w, key := r.world, one.target.key
 	value, err := one.decode(reply)
 	if err != nil {
@@ -331,7 +331,7 @@ func (r *tallies) note(one *tally, batched bool, reply []byte) {
 	}
 }
 
-func (r *tallies) receive() (*quernv1.GrainServiceStreamResponse, error) {
+func (r *streamBatches) receive() (*quernv1.GrainServiceStreamResponse, error) {
 	frame, err := r.stream.Recv()
 	if err != nil {
 		return nil, fmt.Errorf("the stream has ended: %v", err) //nolint:errorlint // the reason says nothing about the commands
@@ -345,7 +345,7 @@ func (r *tallies) receive() (*quernv1.GrainServiceStreamResponse, error) {
 }
 
 // openSessions opens the sessions that do not exist yet.
-func (r *tallies) openSessions() error {
+func (r *streamBatches) openSessions() error {
 	missing := new(quernv1.GrainServiceStreamRequest)
 	for shard, session := range r.sessions {
 		if session.id == nil {
@@ -376,7 +376,7 @@ func (r *tallies) openSessions() error {
 }
 
 // frame encodes the commands, and returns the position of each.
-func (r *tallies) frame(all []*tally, wide bool) (frame []byte, places map[tallyPlace]*tally) {
+func (r *streamBatches) frame(all []*tally, wide bool) (frame []byte, places map[tallyPlace]*tally) {
 	m := new(quernv1.GrainServiceStreamRequest)
 	if !r.declared {
 		r.declared = true
@@ -450,7 +450,7 @@ func eachAnswer(m *quernv1.GrainServiceStreamResponse, answer func(at tallyPlace
 	}
 }
 
-func (r *tallies) check(to *client.Client) bool {
+func (r *streamBatches) check(to *client.Client) bool {
 	w := r.world
 	for _, target := range r.targets {
 		var value int64

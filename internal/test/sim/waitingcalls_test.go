@@ -24,10 +24,10 @@ const (
 	stillClosed = failure.Refusal("STILL_CLOSED")
 )
 
-// turnstiles is the workload for calls that wait. Some visitors wait at a turnstile, while their client rushes so many
+// waitingCalls is the workload for calls that wait. Some visitors wait at a turnstile, while their client rushes so many
 // later waits through the same shard that the session's window must pass theirs. That also happens to the other
 // workloads' waiters and slow calls. Once the turnstile is open, each visitor must have entered as its outcome says.
-type turnstiles struct {
+type waitingCalls struct {
 	world *world
 	// visits belongs to the only worker, and between the phases to check.
 	visits map[string][]visit
@@ -67,15 +67,12 @@ func turnstileKind() *grains.Kind {
 		grains.OnRead(showTurnstile, func(s *turnstile, _ *grains.View, _ none) ([]int, error) { return s.Entered, nil }))
 }
 
-// rushes reports whether the plan has the workload turnstiles, which makes many calls.
-func (p plan) rushes() bool { return p.seed%23 < 8 }
-
-func (s *turnstiles) begin() int {
+func (s *waitingCalls) begin() int {
 	s.visits = make(map[string][]visit)
 	return 1
 }
 
-func (s *turnstiles) operate(k *worker) {
+func (s *waitingCalls) operate(k *worker) {
 	tag := "{" + queueKey(k.IntN(2)) + "}" // a standalone node checks the order of the waiters in these shards
 	key := fmt.Sprint(tag, k.newID())
 	c := k.client
@@ -122,14 +119,14 @@ func rush(c *client.Client, tag string) bool {
 }
 
 // checkPatient checks that a visitor who has not left learns the outcome, if the plan loses no session.
-func (s *turnstiles) checkPatient(key string, err error) {
+func (s *waitingCalls) checkPatient(key string, err error) {
 	w := s.world
 	if err != nil && failure.OutcomeOf(err) == failure.Unknown && w.standalone != nil && w.keepsSessions() {
 		w.violate("a patient visitor of %s has got %v", key, err)
 	}
 }
 
-func (s *turnstiles) check(c *client.Client) bool {
+func (s *waitingCalls) check(c *client.Client) bool {
 	w := s.world
 	return w.eventually("the turnstiles are read", func(ctx context.Context) error {
 		for key, visits := range s.visits {

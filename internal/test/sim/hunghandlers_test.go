@@ -11,10 +11,10 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// sleepers is the workload for handlers that hang, and for blocks. Calls, messages, reminders and transactions
+// hungHandlers is the workload for handlers that hang, and for blocks. Calls, messages, reminders and transactions
 // reach a handler that hangs for some of them. An abandoned run must leave no trace, and every nap that was
 // acknowledged must be taken exactly once, whatever was blocked meanwhile.
-type sleepers struct {
+type hungHandlers struct {
 	world *world
 	keys  []string // each phase uses new keys, so that a restore does not affect them
 	phase int
@@ -76,19 +76,19 @@ func sleeperKind() *grains.Kind {
 		grains.OnRead(showSleeper, func(s *sleeper, _ *grains.View, _ none) (sleeper, error) { return *s, nil }))
 }
 
-func (s *sleepers) begin() int {
+func (s *hungHandlers) begin() int {
 	s.phase++
 	s.keys, s.naps = nil, make(map[int]result)
 	for i := range sleeperKeys {
 		s.keys = append(s.keys, fmt.Sprintf("sleeper%d-%d", s.phase, i))
 	}
-	if s.world.seed%3 == 2 && !s.world.favorsJoints {
+	if s.world.uses(hangingCalls) {
 		s.hangsUntil = time.Now().Add(20 * time.Second)
 	}
 	return 1
 }
 
-func (s *sleepers) operate(k *worker) {
+func (s *hungHandlers) operate(k *worker) {
 	defer pass(k.upTo(500 * time.Millisecond))
 	pair := k.Perm(len(s.keys))
 	key, n := s.keys[pair[0]], nap{ID: k.newID(), To: s.keys[pair[1]]}
@@ -122,7 +122,7 @@ func (s *sleepers) operate(k *worker) {
 }
 
 // changeBlock blocks or unblocks a grain.
-func (s *sleepers) changeBlock(k *worker, key string) {
+func (s *hungHandlers) changeBlock(k *worker, key string) {
 	if !k.oneIn(3) {
 		k.try(func(ctx context.Context) error { return unblockSleeper(ctx, k.client, key) })
 		return
@@ -137,7 +137,7 @@ func unblockSleeper(ctx context.Context, by *client.Client, key string) error {
 	return by.Unblock(ctx, &quernv1.MaintenanceServiceUnblockRequest{Kind: "Sleeper", Key: key})
 }
 
-func (s *sleepers) check(by *client.Client) bool {
+func (s *hungHandlers) check(by *client.Client) bool {
 	var taken map[int]int
 	ended := s.world.eventually("all naps of sleepers are taken", func(ctx context.Context) error {
 		for key := range s.blocked {

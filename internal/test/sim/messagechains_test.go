@@ -10,9 +10,9 @@ import (
 
 const messageAhead path = "message that ran ahead"
 
-// relays is the workload for messages that run ahead. The first station numbers the batons, and each station passes
+// messageChains is the workload for messages that run ahead. The first station numbers the batons, and each station passes
 // them to the next. They come in bursts, so that some run ahead while others are in an outbox.
-type relays struct {
+type messageChains struct {
 	world *world
 	// Each round has its own keys, because a restore undoes calls.
 	rounds int
@@ -53,12 +53,12 @@ func stationKind() *grains.Kind {
 		grains.OnRead(readStation, func(s *station, _ *grains.View, _ none) (station, error) { return *s, nil }))
 }
 
-func (l *relays) begin() int {
+func (l *messageChains) begin() int {
 	l.rounds++
 	return 1
 }
 
-func (l *relays) operate(k *worker) {
+func (l *messageChains) operate(k *worker) {
 	for range batonsInARow {
 		k.try(func(ctx context.Context) error {
 			_, err := passBaton.Call(ctx, k.client, stationKey(l.rounds, 0), baton{Round: l.rounds})
@@ -74,7 +74,7 @@ func (l *relays) operate(k *worker) {
 }
 
 // audit reads the stations from the last to the first, and returns the number of batons that are on their way.
-func (l *relays) audit(ctx context.Context, c *client.Client) (missing int, _ error) {
+func (l *messageChains) audit(ctx context.Context, c *client.Client) (missing int, _ error) {
 	var batons [stations + 1]int
 	for n := stations - 1; n >= 0; n-- {
 		s, err := readStation.Call(ctx, c, stationKey(l.rounds, n), none{})
@@ -89,7 +89,7 @@ func (l *relays) audit(ctx context.Context, c *client.Client) (missing int, _ er
 	return batons[0] - batons[stations-1], nil
 }
 
-func (l *relays) check(c *client.Client) bool {
+func (l *messageChains) check(c *client.Client) bool {
 	return l.world.eventually("all batons have arrived", func(ctx context.Context) error {
 		missing, err := l.audit(ctx, c)
 		if missing != 0 {

@@ -12,12 +12,12 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// chores is the workload for tasks and periodic reminders. Every task that is not canceled must
+// tasks is the workload for tasks and periodic reminders. Every task that is not canceled must
 // end exactly once, with the right result. A task must keep its ID, and must not repeat an attempt
 // number. A grain must see neither the writes nor the results of canceled or superseded attempts.
 // The ticks of a periodic reminder must keep their phase, and must never be early or repeated.
 // They must stop when the reminder is canceled.
-type chores struct {
+type tasks struct {
 	world *world
 
 	mu       sync.Mutex
@@ -66,7 +66,7 @@ var (
 	showChores  = grains.Read[none, choreList]("Chores", "Show")
 )
 
-func (c *chores) kind() *grains.Kind {
+func (c *tasks) kind() *grains.Kind {
 	on := func(method grains.WriteMethod[choreOrder, none], handle func(*choreList, *grains.Turn, choreOrder)) grains.Part[choreList] {
 		return grains.OnWrite(method, func(l *choreList, t *grains.Turn, o choreOrder) (none, error) {
 			handle(l, t, o)
@@ -98,7 +98,7 @@ func (l *choreList) cancel(t *grains.Turn, o choreOrder) {
 
 // attempt runs one attempt of a task. It reports to the task's grain before and after doing
 // the work.
-func (c *chores) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) {
+func (c *tasks) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) {
 	c.note(o.ID, t)
 	report, ctx := choreReport{o.Name, o.ID, t.Attempt()}, context.Context(t)
 	if o.Deaf {
@@ -125,7 +125,7 @@ func (c *chores) attempt(t *grains.TaskTurn, o choreOrder) (choreReport, error) 
 	}
 }
 
-func (c *chores) note(order int, t *grains.TaskTurn) {
+func (c *tasks) note(order int, t *grains.TaskTurn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ids == nil {
@@ -190,9 +190,9 @@ func (l *choreList) tick(t *grains.Turn, o choreOrder) {
 	l.Tick = due
 }
 
-func (*chores) begin() int { return 1 }
+func (*tasks) begin() int { return 1 }
 
-func (*chores) operate(k *worker) {
+func (*tasks) operate(k *worker) {
 	key := fmt.Sprint("chores", k.IntN(choreKeys))
 	o := choreOrder{
 		ID: k.newID(), Name: fmt.Sprint("task", k.IntN(3)), Fails: oneOf(k.dice, 0, 0, 1, 2), Attempts: 1 + k.IntN(3),
@@ -206,7 +206,7 @@ func (*chores) operate(k *worker) {
 	pass(k.upTo(400 * time.Millisecond))
 }
 
-func (c *chores) check(reader *client.Client) bool {
+func (c *tasks) check(reader *client.Client) bool {
 	defer func() { // a restored cluster repeats the attempts that ran after its backup
 		c.mu.Lock()
 		defer c.mu.Unlock()

@@ -11,12 +11,12 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// magazines is the workload for subscriptions. A magazine appends entries, called issues, to its
+// subscriptions is the workload for subscriptions. A magazine appends entries, called issues, to its
 // feed and trims the feed. It also subscribes and unsubscribes readers. The magazine's state lists
 // the issues that each reader is owed, and each reader lists the issues that it has applied. In
 // the end, the lists must be equal, although readers sometimes fail for a while or refuse an
 // issue, and one magazine is often deleted.
-type magazines struct {
+type subscriptions struct {
 	world *world
 	round int // part of each key, because a restore lets sequence numbers repeat
 }
@@ -145,12 +145,12 @@ func (s *subscriber) read(t grains.AnyTurn, i issue) error {
 	return nil
 }
 
-func (l *magazines) begin() int {
+func (l *subscriptions) begin() int {
 	l.round++
 	return 1
 }
 
-func (l *magazines) operate(k *worker) {
+func (l *subscriptions) operate(k *worker) {
 	e := edition{
 		Round: l.round, Reader: k.IntN(readerKeys), Issues: oneOf(k.dice, 0, 1, 1, 2, 6), Keeps: oneOf(k.dice, 0, 2, 1000),
 		Issue: issue{Magazine: k.IntN(magazineKeys), Refused: k.oneIn(15)},
@@ -169,7 +169,7 @@ func (l *magazines) operate(k *worker) {
 	pass(k.upTo(400 * time.Millisecond))
 }
 
-func (l *magazines) check(c *client.Client) bool {
+func (l *subscriptions) check(c *client.Client) bool {
 	return l.world.eventually("all subscribers have their issues", func(ctx context.Context) error {
 		for i := range magazineKeys * readerKeys {
 			if err := l.compare(ctx, c, i/readerKeys, i%readerKeys); err != nil {
@@ -182,7 +182,7 @@ func (l *magazines) check(c *client.Client) bool {
 
 // compare returns an error if a reader still lacks issues of a magazine. It reports a violation if
 // the reader has any issues that it is not owed.
-func (l *magazines) compare(ctx context.Context, c *client.Client, of, reader int) error {
+func (l *subscriptions) compare(ctx context.Context, c *client.Client, of, reader int) error {
 	from, to := magazineKey(l.round, of), subscriberKey(l.round, reader)
 	s, err := showSubscriber.Call(ctx, c, to, none{})
 	if err != nil {

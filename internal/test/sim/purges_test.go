@@ -17,10 +17,10 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// patrons is the workload for purges and migrations. It enrolls patrons, and purges half of them. After a
+// purges is the workload for purges and migrations. It enrolls patrons, and purges half of them. After a
 // purge, no retry may run or get its old reply, and no export may have the patron's name. Replicas compact
 // their files meanwhile. The other patrons are left for the migration; see load.migrate.
-type patrons struct {
+type purges struct {
 	world *world
 
 	mu sync.Mutex
@@ -90,12 +90,12 @@ func patronKind(release int32) *grains.Kind {
 		}))...).Keeps(cards, visits)
 }
 
-func (l *patrons) begin() int {
+func (l *purges) begin() int {
 	l.prefix, l.kept = l.prefix+"p", nil
 	return 1
 }
 
-func (l *patrons) operate(k *worker) {
+func (l *purges) operate(k *worker) {
 	defer pass(k.upTo(time.Second))
 	key, name := fmt.Sprint(l.prefix, "-", k.newID()), oneOf(k.dice, erasedName, "Somebody")
 	inTransaction := k.oneIn(2)
@@ -139,10 +139,10 @@ func (l *patrons) operate(k *worker) {
 	}
 }
 
-func (l *patrons) check(c *client.Client) bool { return l.checkPoints(c, 3*enrollments) }
+func (l *purges) check(c *client.Client) bool { return l.checkPoints(c, 3*enrollments) }
 
 // checkPoints checks the patrons who were not purged, and that an export has nothing of the others.
-func (l *patrons) checkPoints(c *client.Client, want int) bool {
+func (l *purges) checkPoints(c *client.Client, want int) bool {
 	w := l.world
 	return w.eventually("the patrons are read", func(ctx context.Context) error {
 		for in := (&quernv1.TransferServiceExportRequest{Kind: "Patron", Prefix: l.prefix + "-", Parts: true}); ; {
@@ -173,7 +173,7 @@ func (l *patrons) checkPoints(c *client.Client, want int) bool {
 // migrate has a node refuse to retire the first version. It then migrates the patrons while the nodes are
 // killed and stopped, and retires that version.
 func (l *load) migrate() bool {
-	w, c, use := l.world, l.clients[0], l.patrons
+	w, c, use := l.world, l.clients[0], l.purges
 	if len(use.kept) == 0 {
 		return true
 	}

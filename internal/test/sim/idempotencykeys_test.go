@@ -17,12 +17,12 @@ const briefRetention = 6 * time.Second
 // A call that takes at least retriedAfter may have been retried by a client or a node.
 const retriedAfter = 100 * time.Millisecond
 
-// tills is the workload for idempotency keys on busy counters. It sends batches of increments,
+// idempotencyKeys is the workload for idempotency keys on busy counters. It sends batches of increments,
 // some with new keys and some with keys that were used before. The reply to an increment
 // identifies the turn that ran it. The workload checks that a repeated key gets the first reply
 // during the retention period, and a new reply after that period. It also checks that the calls
 // account for the counter's final value.
-type tills struct {
+type idempotencyKeys struct {
 	world *world
 	round int
 
@@ -51,7 +51,7 @@ type tillKey struct {
 	doubt time.Time
 }
 
-func (r *tills) begin() int {
+func (r *idempotencyKeys) begin() int {
 	r.round++
 	for i := range r.counters {
 		r.counters[i] = &till{key: fmt.Sprintf("till-%d-%d", r.round, i), replies: make(map[int64]string)}
@@ -59,7 +59,7 @@ func (r *tills) begin() int {
 	return 2
 }
 
-func (r *tills) operate(k *worker) {
+func (r *idempotencyKeys) operate(k *worker) {
 	c := oneOf(k.dice, r.counters[:]...)
 	taken := r.take(k, c)
 	batch, answers := handles.NewBatch(k.client), make([]handles.CounterAnswer, len(taken))
@@ -78,7 +78,7 @@ func (r *tills) operate(k *worker) {
 }
 
 // take returns a few keys, about half of them new.
-func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
+func (r *idempotencyKeys) take(k *worker, c *till) (taken []*tillKey) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for range 1 + k.IntN(6) {
@@ -94,7 +94,7 @@ func (r *tills) take(k *worker, c *till) (taken []*tillKey) {
 }
 
 // note checks and records the result of an increment that was sent at the given time.
-func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err error) {
+func (r *idempotencyKeys) note(c *till, one *tillKey, began time.Time, value int64, err error) {
 	const rounding = 5 * time.Millisecond // allows for rounding in the shards' clocks
 	w, now := r.world, time.Now()
 	retention := cmp.Or(w.dedup.Retention, 24*time.Hour)
@@ -129,7 +129,7 @@ func (r *tills) note(c *till, one *tillKey, began time.Time, value int64, err er
 	}
 }
 
-func (r *tills) check(to *client.Client) bool {
+func (r *idempotencyKeys) check(to *client.Client) bool {
 	w := r.world
 	for _, c := range r.counters {
 		var value int64

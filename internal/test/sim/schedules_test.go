@@ -9,10 +9,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// rotas is the workload for schedules that a program sets again at each start. Its calls go on during
+// schedules is the workload for schedules that a program sets again at each start. Its calls go on during
 // outages, so they often reach a shard that has just started, and whose ticks are overdue. No tick may
 // be skipped, moved or repeated.
-type rotas struct{ world *world }
+type schedules struct{ world *world }
 
 const (
 	rotaKeys   = 4
@@ -79,9 +79,9 @@ func (r *rota) end(t *grains.Turn, _ none) (rota, error) {
 	return *r, nil
 }
 
-func (*rotas) begin() int { return 1 }
+func (*schedules) begin() int { return 1 }
 
-func (*rotas) operate(k *worker) {
+func (*schedules) operate(k *worker) {
 	k.try(func(ctx context.Context) error {
 		_, err := setRota.Call(ctx, k.client, fmt.Sprint("rota", k.IntN(rotaKeys)), k.IntN(3))
 		return err
@@ -89,7 +89,7 @@ func (*rotas) operate(k *worker) {
 	pass(k.upTo(300 * time.Millisecond))
 }
 
-func (l *rotas) check(c *client.Client) bool {
+func (l *schedules) check(c *client.Client) bool {
 	return l.world.eventually("the schedules have ended", func(ctx context.Context) error {
 		for i := range rotaKeys {
 			key := fmt.Sprint("rota", i)

@@ -16,13 +16,13 @@ import (
 // endlessLease is the TTL of a lease that must not expire during a run.
 const endlessLease = 24 * time.Hour
 
-// queues is the workload for locks with waiters. It checks that each lock's history is linearizable.
+// lockWaiters is the workload for locks with waiters. It checks that each lock's history is linearizable.
 // If the streams are reliable, the order of the waiters is checked too. A waiter may then lose its position only
 // if it has waited through a restart, and a long read-only period may have kept it from repeating its request.
 //
 // A caller that gives up relies on its session to keep its request from arriving after its release. The
 // workload therefore needs a plan that keeps all sessions.
-type queues struct {
+type lockWaiters struct {
 	world *world
 
 	mu          sync.Mutex // guards the fields below
@@ -34,23 +34,23 @@ type queues struct {
 type waiter struct {
 	*worker
 
-	queues *queues
-	index  int // of the lock's history
-	lock   handles.Lock
-	owner  string
+	lockWaiters *lockWaiters
+	index       int // of the lock's history
+	lock        handles.Lock
+	owner       string
 }
 
 func queueKey(index int) string { return fmt.Sprint("queue", index) }
 
-func (*queues) begin() int { return 6 }
+func (*lockWaiters) begin() int { return 6 }
 
 // operate either reads a lock, or acquires and releases it.
-func (q *queues) operate(k *worker) {
+func (q *lockWaiters) operate(k *worker) {
 	q.world.operations.Add(1)
-	u := waiter{worker: k, queues: q, index: k.IntN(len(q.histories)), owner: fmt.Sprint("waiter", k.newID())}
+	u := waiter{worker: k, lockWaiters: q, index: k.IntN(len(q.histories)), owner: fmt.Sprint("waiter", k.newID())}
 	u.lock = k.client.Lock(queueKey(u.index))
 	patience := longPatience
-	if q.world.standalone.rough && k.oneIn(4) {
+	if q.world.uses(roughStreams) && k.oneIn(4) {
 		patience = time.Millisecond + k.upTo(300*time.Millisecond)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
@@ -71,15 +71,15 @@ func (q *queues) operate(k *worker) {
 }
 
 // now returns the next logical time.
-func (u waiter) now() int64 { return u.queues.world.clock.Add(1) }
+func (u waiter) now() int64 { return u.lockWaiters.world.clock.Add(1) }
 
 // record adds events that have happened, in any order, since the logical time called.
 func (u waiter) record(called int64, events ...lockEvent) {
 	r := result{outcome: done, called: called, returned: u.now()}
-	u.queues.mu.Lock()
-	defer u.queues.mu.Unlock()
+	u.lockWaiters.mu.Lock()
+	defer u.lockWaiters.mu.Unlock()
 	for _, e := range events {
-		u.queues.histories[u.index].add(e, r)
+		u.lockWaiters.histories[u.index].add(e, r)
 	}
 }
 
@@ -90,7 +90,7 @@ func (u waiter) acquire(ctx context.Context) (token uint64, acquired bool) {
 		o.Wait = -1
 	}
 	called := u.now()
-	machine := u.queues.world.machines[0]
+	machine := u.lockWaiters.world.machines[0]
 	began, first := time.Now(), machine.last()
 	g, err := u.lock.Grant(ctx, o)
 	for err != nil && ctx.Err() == nil {
@@ -104,15 +104,15 @@ func (u waiter) acquire(ctx context.Context) (token uint64, acquired bool) {
 		u.record(called, lockEvent{what: maybeGranted, owner: u.owner}, lockEvent{what: left, owner: u.owner})
 	case g.Held:
 		if machine.last() != first && time.Since(began) > longestDowntime {
-			u.queues.mu.Lock()
-			u.queues.interrupted = append(u.queues.interrupted, u.owner)
-			u.queues.mu.Unlock()
+			u.lockWaiters.mu.Lock()
+			u.lockWaiters.interrupted = append(u.lockWaiters.interrupted, u.owner)
+			u.lockWaiters.mu.Unlock()
 		}
 		u.record(called, lockEvent{what: joined, owner: u.owner}, lockEvent{what: granted, owner: u.owner, token: g.Token})
 	case o.Wait < 0:
 		u.record(called, lockEvent{what: busy})
 	case time.Until(deadline) >= time.Millisecond: // the shard counts whole milliseconds
-		u.queues.world.violate("the wait of %s ended %v early", u.owner, time.Until(deadline))
+		u.lockWaiters.world.violate("the wait of %s ended %v early", u.owner, time.Until(deadline))
 	}
 	return g.Token, err == nil && g.Held
 }
@@ -138,7 +138,7 @@ func (u waiter) insistOnRelease(token uint64) lockNews {
 		case err == nil:
 			return notHolder
 		case ctx.Err() != nil:
-			u.queues.world.violate("%s cannot release its lock: %v", u.owner, err)
+			u.lockWaiters.world.violate("%s cannot release its lock: %v", u.owner, err)
 			return left
 		}
 		uncertain = uncertain || failure.OutcomeOf(err) != failure.NotDone
@@ -167,7 +167,7 @@ func (u waiter) look(ctx context.Context) {
 		return
 	}
 	if len(info.Holders) > 1 {
-		u.queues.world.violate("%s has %d holders", queueKey(u.index), len(info.Holders))
+		u.lockWaiters.world.violate("%s has %d holders", queueKey(u.index), len(info.Holders))
 	}
 	e := lockEvent{what: looked, queue: strings.Join(info.Queue, " ")}
 	for _, h := range info.Holders {
@@ -176,14 +176,14 @@ func (u waiter) look(ctx context.Context) {
 	u.record(called, e)
 }
 
-func (q *queues) check(*client.Client) bool {
+func (q *lockWaiters) check(*client.Client) bool {
 	w := q.world
 	var excused []string
 	if w.longReadOnly.Load() {
 		excused = q.interrupted
 	}
 	for i, h := range q.histories {
-		if w.standalone.rough {
+		if w.uses(roughStreams) {
 			checkHistory(w, queueKey(i), h, lease.applyInAnyOrder)
 		} else {
 			checkHistory(w, queueKey(i), h, inOrderExcept(excused))

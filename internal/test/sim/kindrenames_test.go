@@ -10,10 +10,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// lockers is the workload for a rolling rename. The newer program calls the kind Locker "Cabinet", and
+// kindRenames is the workload for a rolling rename. The newer program calls the kind Locker "Cabinet", and
 // sends its messages to that name, which the older program does not know. Each message must be applied
 // exactly once.
-type lockers struct{ world *world }
+type kindRenames struct{ world *world }
 
 const lockerKeys = 6
 
@@ -57,9 +57,9 @@ func lockerKind(upgraded bool) *grains.Kind {
 
 func lockerKey(i int) string { return fmt.Sprint("locker", i) }
 
-func (*lockers) begin() int { return 1 }
+func (*kindRenames) begin() int { return 1 }
 
-func (*lockers) operate(k *worker) {
+func (*kindRenames) operate(k *worker) {
 	o := order{To: lockerKey(k.IntN(lockerKeys)), Takes: k.upTo(3 * time.Second)}
 	k.try(func(ctx context.Context) error {
 		_, err := postToLocker.Call(ctx, k.client, lockerKey(k.IntN(lockerKeys)), o)
@@ -68,7 +68,7 @@ func (*lockers) operate(k *worker) {
 	pass(k.upTo(400 * time.Millisecond))
 }
 
-func (l *lockers) check(c *client.Client) bool {
+func (l *kindRenames) check(c *client.Client) bool {
 	return l.world.eventually("all messages to the renamed kind have arrived", func(ctx context.Context) (err error) {
 		all := make(map[string]locker)
 		for i := range lockerKeys {

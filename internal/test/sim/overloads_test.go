@@ -14,9 +14,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// mills is the workload of the fault overload. A crowd calls a few grains whose handlers take long, and most of
+// overloads is the workload of the fault overload. A crowd calls a few grains whose handlers take long, and most of
 // the crowd gives up or is shed. Each call must be applied at most once, and as its outcome says.
-type mills struct {
+type overloads struct {
 	world *world
 
 	mu       sync.Mutex
@@ -37,7 +37,7 @@ const (
 )
 
 var (
-	overload = fault{"overload", func(s strike) bool { return s.mills.overload(s) }}
+	overload = fault{"overload", func(s strike) bool { return s.overloads.overload(s) }}
 
 	grind    = grains.Write[int, none]("Mill", "Grind")
 	crush    = grains.Write[int, none]("Mill", "Crush")
@@ -63,7 +63,7 @@ func millKind() *grains.Kind {
 
 func millKey(id int) string { return fmt.Sprint("mill", id%millKeys) }
 
-func (l *mills) overload(s strike) bool {
+func (l *overloads) overload(s strike) bool {
 	var crowd sync.WaitGroup
 	began := time.Now()
 	for i := range uint64(millCrowd) {
@@ -80,11 +80,11 @@ func (l *mills) overload(s strike) bool {
 }
 
 // begin starts no workers, because the fault brings its own.
-func (*mills) begin() int { return 0 }
+func (*overloads) begin() int { return 0 }
 
-func (l *mills) operate(k *worker) {
+func (l *overloads) operate(k *worker) {
 	id := k.newID()
-	inTransaction := l.world.favorsJoints
+	inTransaction := l.world.uses(favorsJoints)
 	k.abandonNext(400 * time.Millisecond)
 	r := k.try(func(ctx context.Context) error {
 		if inTransaction {
@@ -110,7 +110,7 @@ func (l *mills) operate(k *worker) {
 	pass(10 * time.Millisecond)
 }
 
-func (l *mills) check(c *client.Client) bool {
+func (l *overloads) check(c *client.Client) bool {
 	applied := make(map[int]int)
 	read := l.world.eventually("the mills can be read", func(ctx context.Context) error {
 		clear(applied)

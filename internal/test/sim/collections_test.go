@@ -16,12 +16,12 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// archives is the workload for collections. An archive has a table and a feed, and its state
+// collections is the workload for collections. An archive has a table and a feed, and its state
 // holds a copy of both. Ordinary handlers, slow handlers and messages make the same changes to the
 // collections and to the copies. Many of those turns are then refused or fail. An entry that is
 // lost, doubled, resurrected or out of order therefore contradicts the state. The clients also
 // check the state against the sequence numbers that they were given.
-type archives struct {
+type collections struct {
 	world   *world
 	quitter *quitter
 	keys    []string // new in each round, because a restore lets sequence numbers repeat
@@ -283,7 +283,7 @@ func reversed[E any](s []E) []E {
 	return s
 }
 
-func (l *archives) begin() int {
+func (l *collections) begin() int {
 	l.round++
 	l.keys, l.calls = nil, make(map[string][]filingCall)
 	for i := range archiveKeys {
@@ -303,7 +303,7 @@ func drawEdit(d dice) edit {
 	return e
 }
 
-func (l *archives) operate(k *worker) {
+func (l *collections) operate(k *worker) {
 	i := k.IntN(archiveKeys)
 	key := l.keys[i]
 	f := filing{
@@ -341,7 +341,7 @@ func (l *archives) operate(k *worker) {
 // abandon gives up on a filing whose handler is off the shard, and immediately makes further
 // filings through the same client. None of those filings may get the result of the abandoned
 // filing.
-func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing) {
+func (l *collections) abandon(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing) {
 	hangsUp := !k.oneIn(3)
 	if hangsUp {
 		k.client = l.quitter.client
@@ -362,7 +362,7 @@ func (l *archives) abandon(k *worker, method grains.WriteMethod[filing, uint64],
 
 // crowd fills an archive's table, so that its lookups read single keys. It then makes concurrent
 // filings, which get trials if the first of them has missed.
-func (l *archives) crowd(k *worker, key string) {
+func (l *collections) crowd(k *worker, key string) {
 	l.file(k, file, key, filing{ID: k.newID(), Lines: 1, Edits: []edit{{opPut, -folderKeys / 2, folderKeys}}}, true)
 	filings := make([]filing, 5)
 	for i := range filings {
@@ -379,7 +379,7 @@ func (l *archives) crowd(k *worker, key string) {
 }
 
 // file calls a filing handler, and records the outcome.
-func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing, mayHaveKey bool) {
+func (l *collections) file(k *worker, method grains.WriteMethod[filing, uint64], key string, f filing, mayHaveKey bool) {
 	c := filingCall{id: f.ID}
 	call := func(ctx context.Context, id string) (err error) {
 		c.seq, err = once(method, id).Call(ctx, k.client, key, f)
@@ -406,7 +406,7 @@ func (l *archives) file(k *worker, method grains.WriteMethod[filing, uint64], ke
 }
 
 // inspect reads an archive, and reports the contradictions that this read or any write has found.
-func (l *archives) inspect(ctx context.Context, c *client.Client, key string, e edit) (archive, error) {
+func (l *collections) inspect(ctx context.Context, c *client.Client, key string, e edit) (archive, error) {
 	found, err := inspect.Call(ctx, c, key, e)
 	if wrong := cmp.Or(found.State.Wrong, found.Contradiction); wrong != "" {
 		l.world.violate("%s: %s", key, wrong)
@@ -416,7 +416,7 @@ func (l *archives) inspect(ctx context.Context, c *client.Client, key string, e 
 	return found.State, err
 }
 
-func (l *archives) check(c *client.Client) bool {
+func (l *collections) check(c *client.Client) bool {
 	return l.world.eventually("all archives can be read", func(ctx context.Context) error {
 		for i, key := range l.keys {
 			a, err := l.inspect(ctx, c, key, edit{N: 1 << 20})
@@ -431,7 +431,7 @@ func (l *archives) check(c *client.Client) bool {
 
 // checkCalls compares the outcomes of the calls to an archive with each other, and with the
 // archive's final state.
-func (l *archives) checkCalls(key string, a *archive, mayBeDeleted bool) {
+func (l *collections) checkCalls(key string, a *archive, mayBeDeleted bool) {
 	filed := make(map[int]uint64)
 	for _, line := range a.Filed {
 		if filed[line.ID] != 0 {

@@ -10,9 +10,9 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// cashiers is the workload for joints. Unlike the vaults of the tellers, its purses have no messages or slow
+// jointTransfers is the workload for joints. Unlike the vaults of the tellers, its purses have no messages or slow
 // handlers, and use entries only if the cache can keep them. So a transaction within a node needs no holds.
-type cashiers struct {
+type jointTransfers struct {
 	world *world
 	// Each round has its own keys, because a restore undoes transfers.
 	rounds int
@@ -69,13 +69,13 @@ func purseKind() *grains.Kind {
 
 func purseKey(round, n int) string { return fmt.Sprint("purse-", round, "-", n) }
 
-func (l *cashiers) begin() int {
+func (l *jointTransfers) begin() int {
 	l.rounds++
 	l.want = balances{}
 	return 3
 }
 
-func (l *cashiers) operate(k *worker) {
+func (l *jointTransfers) operate(k *worker) {
 	if k.oneIn(8) {
 		k.try(func(ctx context.Context) error {
 			_, err := l.audit(ctx, k.client, l.rounds)
@@ -88,7 +88,7 @@ func (l *cashiers) operate(k *worker) {
 }
 
 // transfer pays from one purse into one or two others.
-func (l *cashiers) transfer(k *worker) {
+func (l *jointTransfers) transfer(k *worker) {
 	order, amount := k.Perm(purses), 1+k.Int64N(15)
 	from, to := order[0], order[1:oneOf(k.dice, 2, 2, 3)]
 	paid := amount * int64(len(to))
@@ -119,7 +119,7 @@ func (l *cashiers) transfer(k *worker) {
 }
 
 // audit returns the balances of a round, and checks that no money has appeared or disappeared.
-func (l *cashiers) audit(ctx context.Context, c handles.Invoker, round int) (got balances, err error) {
+func (l *jointTransfers) audit(ctx context.Context, c handles.Invoker, round int) (got balances, err error) {
 	txn := handles.NewTxn(c, purseKey(round, 0))
 	var replies [purses]grains.Reply[int64]
 	for n := range replies {
@@ -140,14 +140,14 @@ func (l *cashiers) audit(ctx context.Context, c handles.Invoker, round int) (got
 }
 
 // auditAll audits all rounds, and returns the balances of the last.
-func (l *cashiers) auditAll(ctx context.Context, c handles.Invoker) (last balances, err error) {
+func (l *jointTransfers) auditAll(ctx context.Context, c handles.Invoker) (last balances, err error) {
 	for round := 1; round <= l.rounds && err == nil; round++ {
 		last, err = l.audit(ctx, c, round)
 	}
 	return last, err
 }
 
-func (l *cashiers) check(c *client.Client) bool {
+func (l *jointTransfers) check(c *client.Client) bool {
 	return l.world.eventually("the purses can be audited", func(ctx context.Context) error {
 		got, err := l.auditAll(ctx, c)
 		if err == nil && got != l.want {

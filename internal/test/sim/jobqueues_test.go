@@ -16,12 +16,12 @@ import (
 	"github.com/quern-io/quern/workflow"
 )
 
-// porters is the workload for queues. A function performs the jobs of Ferry, runs perform those of Charter, and the
+// jobQueues is the workload for queues. A function performs the jobs of Ferry, runs perform those of Charter, and the
 // workload's own workers lease those of Porter. The jobs come from trips, from diaries, and from clients.
 //
 // Each job must make its note once. If a diary has added the job, it must also get one Done. No queue may have more
 // attempts than its limits allow, apart from those that it has given up.
-type porters struct {
+type jobQueues struct {
 	world *world
 
 	mu        sync.Mutex                         // guards the fields below
@@ -104,12 +104,12 @@ func diaryKind() *grains.Kind {
 }
 
 // startGap returns the time between two starts of Porter. A short one leaves it to the limits on running attempts.
-func (l *porters) startGap() time.Duration {
+func (l *jobQueues) startGap() time.Duration {
 	return oneOf(newDice(l.world.seed, 71), 60*time.Millisecond, 500*time.Millisecond)
 }
 
 // kinds returns the queues of one process.
-func (l *porters) kinds() []*grains.Kind {
+func (l *jobQueues) kinds() []*grains.Kind {
 	var mu sync.Mutex
 	running := make(map[*workflow.Attempt]string) // the groups of the process's attempts
 	cross := func(a *workflow.Attempt, e booking) (int64, error) {
@@ -134,7 +134,7 @@ func (l *porters) kinds() []*grains.Kind {
 }
 
 // checkRunning takes the groups of the attempts that a queue is running.
-func (l *porters) checkRunning(queue string, groups []string) {
+func (l *jobQueues) checkRunning(queue string, groups []string) {
 	slices.Sort(groups)
 	if len(groups) == queueLimits.Total.Running {
 		l.world.take(fullQueue)
@@ -144,12 +144,12 @@ func (l *porters) checkRunning(queue string, groups []string) {
 	}
 }
 
-func (l *porters) begin() int {
+func (l *jobQueues) begin() int {
 	l.leases, l.unchecked = make(map[string]workflow.Lease[booking]), make(map[string]map[string]diaryNote)
 	return 2
 }
 
-func (l *porters) operate(k *worker) {
+func (l *jobQueues) operate(k *worker) {
 	if k.oneIn(6) {
 		l.post(k)
 		return
@@ -173,7 +173,7 @@ func (l *porters) operate(k *worker) {
 
 // checkCharters checks the limits of Charter against its runs, not against the queue's own account. A run that is listed
 // twice has been running in between, at the same time as all other such runs.
-func (l *porters) checkCharters(ctx context.Context, c *client.Client) error {
+func (l *jobQueues) checkCharters(ctx context.Context, c *client.Client) error {
 	type run struct {
 		ID     string                 `json:"id"`
 		Parent *struct{ Kind string } `json:"parent"`
@@ -219,7 +219,7 @@ func groupOfRun(ctx context.Context, c *client.Client, key, id string) string {
 }
 
 // post makes a diary add some jobs to one queue, or adds a job that dies.
-func (l *porters) post(k *worker) {
+func (l *jobQueues) post(k *worker) {
 	key, sort := fmt.Sprint("post-", k.newID()), oneOf(k.dice, byFerry, byPorter, byPorter, byCharter)
 	want := make(map[string]diaryNote)
 	if k.oneIn(5) {
@@ -250,7 +250,7 @@ func (l *porters) post(k *worker) {
 }
 
 // receive checks new leases against those that have certainly not ended. With wrong clocks, any lease may have expired.
-func (l *porters) receive(leases []workflow.Lease[booking]) {
+func (l *jobQueues) receive(leases []workflow.Lease[booking]) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, lease := range leases {
@@ -259,7 +259,7 @@ func (l *porters) receive(leases []workflow.Lease[booking]) {
 	}
 	var groups []string
 	for _, lease := range l.leases {
-		if time.Until(lease.Until) > clockPrecision && !l.world.wrongClocks {
+		if time.Until(lease.Until) > clockPrecision && !l.world.uses(wrongClocks) {
 			groups = append(groups, lease.Group)
 		}
 	}
@@ -267,7 +267,7 @@ func (l *porters) receive(leases []workflow.Lease[booking]) {
 }
 
 // finish ends a lease, in one transaction with its note.
-func (l *porters) finish(ctx context.Context, c *client.Client, lease workflow.Lease[booking]) error {
+func (l *jobQueues) finish(ctx context.Context, c *client.Client, lease workflow.Lease[booking]) error {
 	l.mu.Lock()
 	delete(l.leases, lease.Token)
 	l.mu.Unlock()
@@ -286,7 +286,7 @@ func (l *porters) finish(ctx context.Context, c *client.Client, lease workflow.L
 }
 
 // drain performs jobs until none may start, after the workers have stopped.
-func (l *porters) drain(ctx context.Context, c *client.Client) {
+func (l *jobQueues) drain(ctx context.Context, c *client.Client) {
 	for more := true; more; {
 		leases, _ := porterJobs.Take.Call(ctx, c, mainQueue, workflow.Take{Max: 3, Wait: 2 * l.startGap()}) // the caller tries again
 		l.receive(leases)
@@ -297,7 +297,7 @@ func (l *porters) drain(ctx context.Context, c *client.Client) {
 	}
 }
 
-func (l *porters) check(c *client.Client) bool {
+func (l *jobQueues) check(c *client.Client) bool {
 	w := l.world
 	empty := func(ctx context.Context) error {
 		l.drain(ctx, c)

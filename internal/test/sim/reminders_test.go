@@ -11,11 +11,11 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// alarms is the workload for reminders. The workload checks that a canceled or replaced
+// reminders is the workload for reminders. The workload checks that a canceled or replaced
 // reminder never runs, even if it was already due. The workload also checks that a runaway (an
 // endless chain of reminders without delay) does not starve its shard, and that a reminder does
 // not wait behind a failing message.
-type alarms struct{ world *world }
+type reminders struct{ world *world }
 
 const (
 	alarmKeys = 4
@@ -142,9 +142,9 @@ func (a *alarm) timeOut(_ *grains.Turn, o alarmOrder) {
 	a.Trying = slices.DeleteFunc(a.Trying, func(id int) bool { return id == o.ID })
 }
 
-func (*alarms) begin() int { return 1 }
+func (*reminders) begin() int { return 1 }
 
-func (*alarms) operate(k *worker) {
+func (*reminders) operate(k *worker) {
 	key := fmt.Sprint("alarm", k.IntN(alarmKeys))
 	o := alarmOrder{
 		ID: k.newID(), Ticks: 1 + k.IntN(5), Delete: k.oneIn(2),
@@ -161,7 +161,7 @@ func (*alarms) operate(k *worker) {
 	pass(k.upTo(200 * time.Millisecond))
 }
 
-func (l *alarms) check(c *client.Client) bool {
+func (l *reminders) check(c *client.Client) bool {
 	return l.world.eventually("all alarms have rung", func(ctx context.Context) error {
 		for i := range alarmKeys {
 			key := fmt.Sprint("alarm", i)

@@ -11,11 +11,11 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// clerks is the workload for slow handlers that fail and that call each other. The workload
+// slowHandlers is the workload for slow handlers that fail and that call each other. The workload
 // checks that a write made by such a handler is applied exactly once. If the handler's caller was
 // told that the call was not done, the write must not be applied at all. The workload also checks
 // that messages whose handlers deadlock are eventually applied.
-type clerks struct {
+type slowHandlers struct {
 	world *world
 	keys  []string // each round uses new keys, so that a restore does not affect the round's keys
 	round int
@@ -83,7 +83,7 @@ func (c *clerk) run(t *grains.SlowTurn, e errand) (none, error) {
 	return none{}, nil
 }
 
-func (c *clerks) begin() int {
+func (c *slowHandlers) begin() int {
 	c.round++
 	c.keys, c.calls = nil, make(map[int]result)
 	for i := range 8 {
@@ -92,7 +92,7 @@ func (c *clerks) begin() int {
 	return 1
 }
 
-func (c *clerks) operate(k *worker) {
+func (c *slowHandlers) operate(k *worker) {
 	defer pass(k.upTo(time.Second)) // each deadlock takes time, so a faster pace would only build a backlog
 	pair := k.Perm(len(c.keys))
 	e := errand{ID: k.newID(), At: c.keys[pair[0]], To: c.keys[pair[1]], FailsUntil: time.Now().Add(oneOf(k.dice, 0, time.Second, 3*time.Second))}
@@ -117,7 +117,7 @@ func (c *clerks) operate(k *worker) {
 	c.calls[e.ID] = r
 }
 
-func (c *clerks) check(by *client.Client) bool {
+func (c *slowHandlers) check(by *client.Client) bool {
 	var stamps, finished map[int]int
 	ended := c.world.eventually("all errands of clerks are done", func(ctx context.Context) error {
 		sent, returned := make(map[int]int), make(map[int]int)

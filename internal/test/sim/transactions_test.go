@@ -14,10 +14,10 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// tellers is the workload for transactions across shards. Tellers move money among a few vaults and
+// transactions is the workload for transactions across shards. Tellers move money among a few vaults and
 // counters, while a transaction that only reads audits the total. Each deposit also books a line in a table
 // and sends a receipt, so the audit and the final check notice a part that is lost or applied twice.
-type tellers struct {
+type transactions struct {
 	world *world
 
 	// Each round has its own keys, because a restore undoes transfers. The audits of later rounds also cover
@@ -29,7 +29,9 @@ type tellers struct {
 	results map[int]result // of the transfers of all rounds, by ID
 }
 
-func newTellers(w *world) *tellers { return &tellers{world: w, results: make(map[int]result)} }
+func newTransactions(w *world) *transactions {
+	return &transactions{world: w, results: make(map[int]result)}
+}
 
 const (
 	vaults = 5
@@ -99,13 +101,13 @@ func vaultKind() *grains.Kind {
 
 func vaultKey(round, n int) string { return fmt.Sprint("vault-", round, "-", n) }
 
-func (l *tellers) begin() int {
+func (l *transactions) begin() int {
 	l.rounds++
 	l.transfers.Store(0)
 	return 3
 }
 
-func (l *tellers) operate(k *worker) {
+func (l *transactions) operate(k *worker) {
 	switch k.IntN(8) {
 	case 0:
 		k.try(func(ctx context.Context) error {
@@ -125,7 +127,7 @@ func (l *tellers) operate(k *worker) {
 
 // shift moves money between two counters. They are never busy and have no entries, so it needs no holds if one node
 // has both.
-func (l *tellers) shift(ctx context.Context, k *worker) error {
+func (l *transactions) shift(ctx context.Context, k *worker) error {
 	order, amount := k.Perm(vaultCounters), 1+k.Int64N(15)
 	from, to := vaultKey(l.rounds, vaults+order[0]), vaultKey(l.rounds, vaults+order[1])
 	txn := handles.NewTxn(k.client, from)
@@ -135,7 +137,7 @@ func (l *tellers) shift(ctx context.Context, k *worker) error {
 }
 
 // transfer moves money between two vaults, and pays a fee into the counter.
-func (l *tellers) transfer(k *worker) {
+func (l *transactions) transfer(k *worker) {
 	order, amount, line := k.Perm(vaults), 1+k.Int64N(15), k.IntN(6)
 	from, to, home := vaultKey(l.rounds, order[0]), vaultKey(l.rounds, order[1]), vaultKey(l.rounds, order[k.IntN(3)])
 	fee := k.Int64N(3) - 1
@@ -158,7 +160,7 @@ func (l *tellers) transfer(k *worker) {
 }
 
 // audit returns the sum of a round's vaults, and checks that no money has appeared or disappeared.
-func (l *tellers) audit(ctx context.Context, c handles.Invoker, round int) (sum vault, err error) {
+func (l *transactions) audit(ctx context.Context, c handles.Invoker, round int) (sum vault, err error) {
 	txn := handles.NewTxn(c, vaultKey(round, 0))
 	var counters [vaultCounters]handles.CounterAnswer
 	for n := range counters {
@@ -188,7 +190,7 @@ func (l *tellers) audit(ctx context.Context, c handles.Invoker, round int) (sum 
 	return sum, nil
 }
 
-func (l *tellers) check(c *client.Client) bool {
+func (l *transactions) check(c *client.Client) bool {
 	return l.world.eventually("every deposit has its receipt", func(ctx context.Context) error {
 		for round := 1; round <= l.rounds; round++ {
 			switch sum, err := l.audit(ctx, c, round); {

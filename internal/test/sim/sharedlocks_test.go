@@ -21,8 +21,11 @@ const (
 
 // splitLocks makes most plans store even two or three holders or waiters in fragments.
 func (w *world) splitLocks(c *actors.Config) {
+	if !w.uses(smallFragments) {
+		return
+	}
 	at := slices.IndexFunc(c.Kinds, func(k actors.Kind) bool { return k.Name() == handles.KindLock })
-	c.Kinds[at] = lock.Kind{MaxInline: uint16(w.seed % 3)}
+	c.Kinds[at] = lock.Kind{MaxInline: oneOf[uint16](smallFragments.dice(w.seed), 1, 2)}
 }
 
 // Scan notes the reads of fragments and of proofs.
@@ -38,13 +41,13 @@ func (s *jointStore) Scan(ctx context.Context, shard uint32, from, to []byte, yi
 	})
 }
 
-// crowds is the workload for a lock with several shared holders. It checks that a hold lasts until its release,
+// sharedLocks is the workload for a lock with several shared holders. It checks that a hold lasts until its release,
 // and no longer.
-type crowds struct{ world *world }
+type sharedLocks struct{ world *world }
 
-func (crowds) begin() int { return 1 }
+func (sharedLocks) begin() int { return 1 }
 
-func (c crowds) operate(k *worker) {
+func (c sharedLocks) operate(k *worker) {
 	shared := k.client.Lock("crowd")
 	var tokens []uint64
 	for range 4 {
@@ -69,7 +72,7 @@ func (c crowds) operate(k *worker) {
 	}
 }
 
-func (c crowds) check(from *client.Client) bool {
+func (c sharedLocks) check(from *client.Client) bool {
 	return c.world.eventually("the shared lock can be freed", func(ctx context.Context) error {
 		_, err := from.Lock("crowd").ForceRelease(ctx, "the phase has ended")
 		return err

@@ -9,10 +9,10 @@ import (
 	"github.com/quern-io/quern/grains"
 )
 
-// logbooks is the workload for feeds that expire, and for tables that have times in their keys. Each entry of a
+// expiries is the workload for feeds that expire, and for tables that have times in their keys. Each entry of a
 // feed has a row in a table, which a later write deletes as part of a range once the entry has gone. No entry may
 // go early, and all must go without any further write.
-type logbooks struct{ world *world }
+type expiries struct{ world *world }
 
 const (
 	logbookKeys = 4
@@ -79,9 +79,9 @@ func (b *logbook) write(t *grains.Turn, feed grains.Feed[bool]) {
 	}
 }
 
-func (*logbooks) begin() int { return 1 }
+func (*expiries) begin() int { return 1 }
 
-func (*logbooks) operate(k *worker) {
+func (*expiries) operate(k *worker) {
 	k.try(func(ctx context.Context) error {
 		_, err := writeLogbook.Call(ctx, k.client, fmt.Sprint("logbook", k.IntN(logbookKeys)), k.oneIn(4))
 		return err
@@ -89,7 +89,7 @@ func (*logbooks) operate(k *worker) {
 	pass(k.upTo(time.Second))
 }
 
-func (l *logbooks) check(c *client.Client) bool {
+func (l *expiries) check(c *client.Client) bool {
 	return l.world.eventually("all entries have expired", func(ctx context.Context) error {
 		for i := range logbookKeys {
 			key := fmt.Sprint("logbook", i)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// This file has the sequential models of the workload queues.
+// This file has the sequential models of the workload lockWaiters.
 
 // A lockEvent is something that a caller has learned about a lock.
 type lockEvent struct {
