@@ -21,13 +21,19 @@ import (
 
 // These are the commits of the releases. The tests build programs from these commits, and so need
 // a clone with the full history.
-const firstRelease, lastRelease = "f27e645", "1b8eb044"
+const (
+	firstRelease = "f27e645"
+	// The nodes of release 0.7.0 have no zones, and do not hand over their votes.
+	zonelessRelease = "1b8eb044"
+	lastRelease     = "fbf4c5b4"
+)
 
 // These are the file names of the programs that build creates.
 const (
 	firstQuern    = "quern-" + firstRelease
 	firstClient   = "exact-" + firstRelease
 	presentClient = "exact"
+	zonelessBank  = "bank-" + zonelessRelease
 	releasedBank  = "bank-" + lastRelease
 	presentBank   = "bank"
 )
@@ -43,8 +49,9 @@ var programs = []struct {
 	{firstQuern, "cmd/quern", firstRelease, []string{"TestReleased", "TestReleasedMemory"}},
 	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
+	{zonelessBank, testdata + "/bank", zonelessRelease, []string{"TestUpgradeToZones"}},
 	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
-	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
+	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestUpgradeToZones", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,

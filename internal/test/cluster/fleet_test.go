@@ -160,14 +160,17 @@ func TestZoneLost(t *testing.T) {
 	}
 }
 
-// upgradeFive upgrades five nodes from the last release, and rolls them back. Unlike three nodes, they change
+// TestUpgradeToZones mixes the current code with nodes that have no zones, and that exit with their votes.
+func TestUpgradeToZones(t *testing.T) { upgradeFive(t, zonelessBank) }
+
+// upgradeFive upgrades five nodes from a release, and rolls them back. Unlike three nodes, they change
 // their voters on the way.
-func upgradeFive(t *testing.T) {
+func upgradeFive(t *testing.T, released string) {
 	t.Helper()
 	t.Parallel()
-	program := releasedBank
+	program := released
 	w := newTestCluster(t, setting{nodes: 5, replicated: true, consul: true, rate: fleetRate(5), program: func(node int, args []string) *exec.Cmd {
-		if program == presentBank {
+		if program != zonelessBank {
 			args = append(args, "--zone", zoneOf(node))
 		}
 		cmd := exec.CommandContext(t.Context(), filepath.Join(built, program), args[1:]...) // the program has no subcommand "serve"
@@ -186,5 +189,5 @@ func upgradeFive(t *testing.T) {
 			}
 		}
 	}
-	w.all([]event{{"upgrade", planned, restartAs(presentBank)}, {"rollback", planned, restartAs(releasedBank)}})
+	w.all([]event{{"upgrade", planned, restartAs(presentBank)}, {"rollback", planned, restartAs(released)}})
 }

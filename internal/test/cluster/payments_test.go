@@ -68,7 +68,7 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
 	t.Run("postgres", func(t *testing.T) { upgradeAndRollBack(t, setting{postgres: true}) })
-	t.Run("five", upgradeFive)
+	t.Run("five", func(t *testing.T) { upgradeFive(t, releasedBank) })
 }
 
 func upgradeAndRollBack(t *testing.T, s setting) {

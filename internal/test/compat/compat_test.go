@@ -51,7 +51,7 @@ func TestEmbedded(t *testing.T) {
 				t.Parallel()
 				c, cfg := r.load(t, "embedded.json"), quern.Config{DataDir: r.unpack(t, "embedded-"+end+".tar.gz")}
 				withNode(t, cfg, c.check, c.resume)
-				withNode(t, cfg, c.check, c.resume, c.deliver)
+				withNode(t, cfg, c.check, c.resume, c.deliver, c.finishOpenWait)
 			})
 		}
 	})
@@ -68,7 +68,7 @@ func TestCluster(t *testing.T) {
 		withNode(t, cfg, c.check, c.refuseCursor)
 
 		cfg.Consul, cfg.Cluster = r.consul(t, "consul.json"), cluster
-		withNode(t, cfg, c.check, c.refuseCursor, c.deliver)
+		withNode(t, cfg, c.check, c.refuseCursor, c.deliver, c.finishOpenWait)
 	})
 }
 
@@ -113,7 +113,7 @@ func TestBackup(t *testing.T) {
 		t.Helper()
 		c, data := r.load(t, "embedded.json"), filepath.Join(t.TempDir(), "data")
 		run(t, present(t), "restore", r.unpack(t, "backup.tar.gz"), "--data", data)
-		withNode(t, quern.Config{DataDir: data}, c.check, c.refuseCursor, c.deliver)
+		withNode(t, quern.Config{DataDir: data}, c.check, c.refuseCursor, c.deliver, c.finishOpenWait)
 	})
 }
 

@@ -48,9 +48,21 @@ type operation struct {
 	// Number is 0 if the operation is not in a session.
 	Number  uint64          `json:"number,omitempty"`
 	Request json.RawMessage `json:"request"`
+	// WaitsSettledAhead is that field of a StreamOperation. It is not recorded, because a retry with it
+	// would restore the state that the tests check.
+	WaitsSettledAhead []byte `json:"-"`
 	// Either Reply or Refusal holds the result.
 	Reply   json.RawMessage `json:"reply,omitempty"`
 	Refusal string          `json:"refusal,omitempty"`
+}
+
+func write(t *testing.T, method string, request proto.Message) operation {
+	t.Helper()
+	text, err := protojson.Marshal(request)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return operation{Method: method, Request: text}
 }
 
 // newConversation returns an empty conversation in a release's protocol. Like that release's
@@ -118,7 +130,7 @@ func (c *conversation) frame(t *testing.T, sessions []session, operations []oper
 			t.Fatal(err)
 		}
 		f.Operations = append(f.Operations, &quernv1.StreamOperation{
-			Id: uint64(i) + 1, Method: uint32(at) + 1, Request: encoded, Number: o.Number,
+			Id: uint64(i) + 1, Method: uint32(at) + 1, Request: encoded, Number: o.Number, WaitsSettledAhead: o.WaitsSettledAhead,
 		})
 	}
 	return f
@@ -212,6 +224,10 @@ func (c *conversation) check(t *testing.T, addr string) {
 	}
 	if c.release.hasLedgers() {
 		checkLedgers(t, dial(t, addr))
+	}
+	if c.release.hasCrowds() {
+		checkCrowd(t, dial(t, addr))
+		guardedWrites(t, dial(t, addr))
 	}
 }
 

@@ -51,7 +51,9 @@
 // result and a purged grain. The backlogs, the continuous backup and the crashes begin with the fifth release,
 // and have only the kinds in testdata/notes/mill. The kilns begin with the sixth; see testdata/notes/kiln.
 // The looms, and the carry of a beat in PostgreSQL, begin with the seventh; see testdata/notes/loom. No recording has
-// a range deletion, because Pebble compacts it away at once in a store of this size.
+// a range deletion, because Pebble compacts it away at once in a store of this size. From the eighth release on, the data
+// contains a lock in fragments, a session with open waits, guarded writes with idempotency keys, proofs, and the recorded
+// ends of journals.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

@@ -127,6 +127,9 @@ func TestRecordReplicated(t *testing.T) {
 		return nil
 	})
 	record(t, addr, "replicated.json")
+	if recorded.hasCrowds() {
+		splitCrowd(t, c, agent.Addr())
+	}
 	saveConsul(t, agent.Addr(), "replicated-consul.json")
 	for _, node := range nodes {
 		node.Kill()
@@ -220,12 +223,16 @@ func startWriter(t *testing.T, data, name string, args ...string) *nodeproc.Proc
 // saveConsul writes the cluster's keys in Consul to a file.
 func saveConsul(t *testing.T, addr, name string) {
 	t.Helper()
+	save(t, name, consulKeys(t, addr))
+}
+
+func consulKeys(t *testing.T, addr string) (pairs []pair) {
+	t.Helper()
 	resp, err := http.Get("http://" + addr + "/v1/kv/quern/?recurse")
 	must(t, err)
 	defer resp.Body.Close()
-	var pairs []pair
 	must(t, json.NewDecoder(resp.Body).Decode(&pairs))
-	save(t, name, pairs)
+	return pairs
 }
 
 func (r release) write(t *testing.T, name string, content []byte) {
@@ -284,6 +291,11 @@ func record(t *testing.T, addr, name string) {
 		}
 	}
 	c.Reads = c.ask(t, addr, nil, reads(t, c.Writes))
+	if recorded.hasCrowds() {
+		c.recordWaits(t, addr)
+		c.recordCrowd(t, addr)
+		guardedWrites(t, dial(t, addr))
+	}
 	if recorded.hasLedgers() {
 		c.Cursors = recordLedgers(t, dial(t, addr))
 	}
@@ -361,15 +373,6 @@ func open(t *testing.T, s quernv1.GrainService_StreamClient) []session {
 	return all
 }
 
-func write(t *testing.T, method string, request proto.Message) operation {
-	t.Helper()
-	text, err := protojson.Marshal(request)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return operation{Method: method, Request: text}
-}
-
 // writes returns the writes to record, in order. Each write without an idempotency key gets a
 // number in the session of its key's shard.
 func writes(t *testing.T) []operation {
@@ -395,17 +398,20 @@ func writes(t *testing.T) []operation {
 		{"CounterService.GetAndSet", &quernv1.CounterServiceGetAndSetRequest{Key: "counter:guarded", Value: 5, Guard: lock}},
 		{"CounterService.CompareAndSet", &quernv1.CounterServiceCompareAndSetRequest{Key: "counter:guarded", Expected: 5, Value: 6, Guard: lock}},
 		{"CounterService.Set", &quernv1.CounterServiceSetRequest{Key: "counter:guarded", Guard: &quernv1.Guard{Lock: lock.GetLock(), Token: 6}}},
+		{"CounterService.Add", &quernv1.CounterServiceAddRequest{Key: "counter:guarded", Guard: lock, IdempotencyKey: "guarded"}},
 		{"CounterService.Add", &quernv1.CounterServiceAddRequest{Key: "counter:reset"}},
 		{"CounterService.Reset", &quernv1.CounterServiceResetRequest{Key: "counter:reset", IdempotencyKey: "reset"}},
 		{"LockService.Acquire", &quernv1.LockServiceAcquireRequest{Key: "lock:held", Owner: "holds", Ttl: day}},
 		{"LockService.Acquire", &quernv1.LockServiceAcquireRequest{Key: "lock:shared", Owner: "a", Ttl: day, Shared: true}},
 		{"LockService.Acquire", &quernv1.LockServiceAcquireRequest{Key: "lock:shared", Owner: "b", Ttl: day, Shared: true}},
 		{"LockService.Acquire", &quernv1.LockServiceAcquireRequest{Key: "lock:permits", Owner: "a", Ttl: day, Permits: 3}},
+		{"LockService.Acquire", &quernv1.LockServiceAcquireRequest{Key: "lock:guarded", Owner: "a", Ttl: day, Guard: lock, IdempotencyKey: "acquire"}},
 		{"LockService.Acquire", &quernv1.LockServiceAcquireRequest{Key: "lock:free", Owner: "held", Ttl: day}},
 		{"LockService.Release", &quernv1.LockServiceReleaseRequest{Key: "lock:free", Owner: "held"}},
 		{"MapService.Put", &quernv1.MapServicePutRequest{Key: "entry", Value: []byte("first")}},
 		{"MapService.Put", &quernv1.MapServicePutRequest{Key: "entry", Value: []byte{0, 255}, IdempotencyKey: "put"}},
 		{"MapService.Put", &quernv1.MapServicePutRequest{Key: "entry", IfAbsent: true, IdempotencyKey: "refused"}},
+		{"MapService.Put", &quernv1.MapServicePutRequest{Key: "entry:guarded", Value: []byte("v"), Guard: lock, IdempotencyKey: "guarded"}},
 		{"MapService.Put", &quernv1.MapServicePutRequest{Key: "entry:expires", Value: []byte("v"), Ttl: year}},
 		{"MapService.Put", &quernv1.MapServicePutRequest{Key: "entry:deleted", Value: []byte("v")}},
 		{"MapService.Delete", &quernv1.MapServiceDeleteRequest{Key: "entry:deleted"}},

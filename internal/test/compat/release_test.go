@@ -42,6 +42,8 @@ const (
 	fifth release = "1a6863b3"
 	// sixth has no strict nodes, and no protobuf messages in runs.
 	sixth release = "d988fec6"
+	// seventh has no fragments of locks, open waits in sessions, proofs, or recorded ends of journals.
+	seventh release = "1b8eb044"
 )
 
 // early reports whether r is one of the first two releases.
@@ -58,6 +60,9 @@ func (r release) hasKilns() bool { return r.hasMills() && r != fifth }
 
 // hasLooms reports whether r is later than the sixth release.
 func (r release) hasLooms() bool { return r.hasKilns() && r != sixth }
+
+// hasCrowds reports whether r is later than the seventh release.
+func (r release) hasCrowds() bool { return r.hasLooms() && r != seventh }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
