@@ -28,8 +28,9 @@ func (i *invocation) Completed(epoch uint64, err error) {
 }
 
 // invokeRemote runs an operation whose shard is owned by another node. The argument "refused" is
-// the error from the local runtime, or nil if the operation was not tried locally.
-func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard uint32, refused error) error {
+// the error from the local runtime, or nil if the operation was not tried locally. The argument "began" is the
+// result of waitBegins.
+func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard uint32, began time.Time, refused error) error {
 	if err := keyspace.Check(op.Key); err != nil {
 		return err
 	}
@@ -44,7 +45,7 @@ func (r *Router) invokeRemote(ctx context.Context, op *handles.Operation, shard 
 	i.op.Origin = handles.Origin{Shard: shard}
 	i.op.Passage = nil
 	j := &i.job
-	*j = job{router: r, op: &i.op, shard: shard, done: i, canceler: new(canceler)}
+	*j = job{router: r, op: &i.op, shard: shard, done: i, canceler: new(canceler), waitCounted: began}
 	j.deadline, _ = ctx.Deadline()
 	if refused != nil {
 		j.noteRefusal(r, r.self, refused)

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
@@ -14,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/op"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // jobKind distinguishes operations from requests to open or close a session.
@@ -55,6 +57,9 @@ type job struct {
 	refusedBy    string    // the node that last rejected the job: its address, or this node's name
 	refusedEpoch uint64    // the epoch at that time
 	retryAt      time.Time // when the same owner may be tried again
+
+	// waitCounted is the time up to which the wait of a request for a lock has been shortened. It is zero for other jobs.
+	waitCounted time.Time
 
 	// id and the fields below are used while a link holds the job: its ID on the link, the frame that
 	// carries it, and the reply.
@@ -103,6 +108,7 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 	j.op = op
 	j.deadline = deadline
 	j.done = done
+	j.waitCounted = waitBegins(op)
 	op.Origin = handles.Origin{Shard: shard}
 	if p := op.Passage; p != nil {
 		j.hops = p.Hops
@@ -112,6 +118,27 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 		p.Routed = true
 	}
 	return j
+}
+
+// waitBegins returns the current time if the operation waits for a lock, and otherwise zero. A request with an
+// idempotency key does not count, because it must not change.
+func waitBegins(op *handles.Operation) time.Time {
+	if op.Method != handles.LockAcquire || op.IdempotencyKey != "" || !op.MayWait() {
+		return time.Time{}
+	}
+	return time.Now()
+}
+
+// shortenWait lets a request for a lock wait only for the rest of its time in its next try. The wait stays positive,
+// because it selects the request's sequence in a session.
+func (j *job) shortenWait(now time.Time) {
+	if j.waitCounted.IsZero() {
+		return
+	}
+	if q, ok := j.op.Request.(*quernv1.LockServiceAcquireRequest); ok {
+		q.Wait = durationpb.New(max(q.GetWait().AsDuration()-now.Sub(j.waitCounted), time.Millisecond))
+		j.waitCounted = now
+	}
 }
 
 // noteLost records that a try was sent and got no reply. The next owner is told, because the try may have

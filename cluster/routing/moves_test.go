@@ -97,6 +97,34 @@ func TestWaitMovesOften(t *testing.T) {
 	})
 }
 
+func TestWaitForALockRunsThroughMoves(t *testing.T) {
+	t.Parallel()
+	for name, submit := range map[string]func(*node, *handles.Operation){
+		"Invoke":     func(n *node, op *handles.Operation) { _ = n.Invoke(context.Background(), op) },
+		"SubmitWait": func(n *node, op *handles.Operation) { n.SubmitWait(op, time.Time{}, completer(func(uint64, error) {})) },
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := alone(t, nil)
+			defer n.end(t)
+			taken := make(chan hung, 1)
+			n.local.hang.Store(&taken)
+			n.own(1, 1)
+			go submit(n, acquireOf(keyOf(1, 0)))
+			for epoch, want := range []time.Duration{time.Minute, 35 * time.Second, 10 * time.Second, time.Millisecond} {
+				h := <-taken
+				q, _ := h.op.Request.(*quernv1.LockServiceAcquireRequest)
+				if got := q.GetWait().AsDuration(); got <= 0 || got > want || got < want-time.Second {
+					t.Errorf("%s: try %d waits for %v, want %v", name, epoch+1, got, want)
+				}
+				time.Sleep(25 * time.Second)
+				n.own(1, uint64(epoch+2))
+				h.done.Completed(uint64(epoch+1), errMoving)
+			}
+			(<-taken).done.Completed(5, nil)
+		})
+	}
+}
+
 // numbered gives an operation a sequence number in a session that every node knows.
 func (n *node) numbered(op *handles.Operation, number uint64) *handles.Operation {
 	n.testCluster.mu.Lock()

@@ -225,6 +225,7 @@ func (r *Router) runRetries() {
 		}
 		for _, j := range ready {
 			j.dequeuedAt = now
+			j.shortenWait(now)
 			r.route(j)
 		}
 		r.flush()

@@ -309,14 +309,15 @@ func (r *Router) Invoke(ctx context.Context, op *handles.Operation) error {
 		return op.Err
 	}
 	shard := keyspace.Shard(op.Key, r.shards)
+	began := waitBegins(op)
 	if !r.Serving(shard) {
-		return r.invokeRemote(ctx, op, shard, nil)
+		return r.invokeRemote(ctx, op, shard, began, nil)
 	}
 	err := r.local.Invoke(ctx, op)
 	if err == nil || !isNotOwner(err) {
 		return err
 	}
-	return r.invokeRemote(ctx, op, shard, err)
+	return r.invokeRemote(ctx, op, shard, began, err)
 }
 
 // isNotOwner reports whether an operation was refused because its shard belongs to
