@@ -17,14 +17,30 @@ const (
 	// maxPause is the longest pause between tries. It is well below 5 s, because after a shard
 	// moves, a waiter must repeat its request within 5 s to keep its position in the queue.
 	maxPause = time.Second
-	// cleanupTimeout bounds the time spent releasing a lock that an abandoned Acquire call may
-	// have obtained.
-	cleanupTimeout = 5 * time.Second
 )
 
 // handler is the [Invoker] through which a grain's slow handler makes calls. The result of ID
 // stays the same if the slow handler runs again.
 type handler interface{ ID() string }
+
+// naming tells where the name of an owner comes from, and so which other calls may use it.
+type naming uint8
+
+const (
+	randomName  naming = iota // no other call
+	handlerName               // the calls of any run of the handler
+	givenName                 // any call
+)
+
+func (o LockOptions) naming(to Invoker) naming {
+	if o.Owner != "" {
+		return givenName
+	}
+	if _, ok := to.(handler); ok {
+		return handlerName
+	}
+	return randomName
+}
 
 func (o LockOptions) withDefaults(to Invoker) LockOptions {
 	if o.TTL == 0 {
@@ -70,38 +86,45 @@ func (l Lock) Try(ctx context.Context, o LockOptions) (*Lease, error) {
 // loses its position if the connection breaks.
 //
 // If ctx is done or the outcome is unknown, Acquire may have obtained the lock without knowing it,
-// so Acquire releases the lock in the background. Acquire skips this release if the options name
-// an owner, because that owner may hold the lock through another call.
+// so Acquire releases the lock, in the background if that takes more than 100 ms. It skips this
+// release in a handler and if the options name an owner, because that owner may hold the lock
+// through another call.
 func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
-	_, named := l.to.(handler)
-	named = named || o.Owner != ""
+	naming := o.naming(l.to)
 	o, l.once = o.withDefaults(l.to), ""
-	w := waiting{lock: l, o: o, began: time.Now()}
+	w := waiting{lock: l, o: o, naming: naming, began: time.Now()}
 	lease, err := w.run(ctx)
-	if err != nil && w.maybeHeld && !named {
-		go l.releaseAbandoned(context.WithoutCancel(ctx), o)
+	if err != nil && w.maybeHeld && naming == randomName {
+		l.releaseAbandoned(ctx, o)
 	}
 	return lease, err
 }
 
 // waiting is the state of one Acquire call.
 type waiting struct {
-	lock  Lock
-	o     LockOptions
-	began time.Time
+	lock   Lock
+	o      LockOptions
+	began  time.Time
+	naming naming
 	// maybeHeld is true if the owner may hold the lock or have a position in the queue.
 	maybeHeld bool
 	lastPause time.Duration // before RetryAfter and jitter
 }
 
 func (w *waiting) run(ctx context.Context) (*Lease, error) {
+	var g LockGrant
 	for {
 		started := time.Now()
-		g, err := w.lock.grant(ctx, w.o, w.o.remainingWait(ctx, w.began))
+		var wait time.Duration
+		if !g.Held { // otherwise the request could stand in a client, behind the waiters for this very lock
+			wait = w.o.remainingWait(ctx, w.began)
+		}
+		var err error
+		g, err = w.lock.grantAnew(ctx, w.o, wait)
 		w.maybeHeld = (w.maybeHeld && err != nil) || g.Held || failure.OutcomeOf(err) == failure.Unknown
 		switch {
 		case g.Held && time.Since(started) <= w.o.TTL/2:
-			return newLease(ctx, w.lock, g, started), nil
+			return newLease(ctx, w.lock, g, w.naming, started), nil
 		case g.Held:
 			// The lock was granted at some point during a long wait, so the lease may already have
 			// expired. Repeating the request as the same owner restarts the lease.
@@ -137,18 +160,4 @@ func (w *waiting) pause(ctx context.Context, err error) bool {
 		return false
 	}
 	return wake.After(d, ctx.Done())
-}
-
-// releaseAbandoned releases the lock in case the owner holds it, or removes the owner from the
-// queue. It retries until it gets a definite result. The release is best effort: if it fails, the
-// lease expires on its own.
-func (l Lock) releaseAbandoned(ctx context.Context, o LockOptions) {
-	ctx, cancel := context.WithTimeout(ctx, min(o.TTL, cleanupTimeout))
-	defer cancel()
-	for {
-		err := l.unguarded().ReleaseOwner(ctx, o.Owner)
-		if err == nil || !shouldRetry(err) || !wake.After(jitter(4*minPause), ctx.Done()) {
-			return
-		}
-	}
 }

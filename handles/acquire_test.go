@@ -37,6 +37,7 @@ func TestAcquire(t *testing.T) {
 		refused  failure.Reason
 		attempts int           // expected number of attempts; -n means at most n
 		after    time.Duration // latest time at which Acquire may return
+		repeat   int           // the attempt that only restarts the lease, or 0
 		given    int           // expected number of ReleaseOwner calls afterwards
 	}{
 		{
@@ -54,7 +55,7 @@ func TestAcquire(t *testing.T) {
 			},
 		},
 		{
-			name: "a granted wait that took long is asked again", attempts: 2, after: 6 * time.Second,
+			name: "a granted wait that took long is asked again", attempts: 2, repeat: 2, after: 6 * time.Second,
 			answer: func(_ context.Context, n int, a *quernv1.LockServiceAcquireResponse) error {
 				if n == 1 {
 					time.Sleep(6 * time.Second)
@@ -143,8 +144,8 @@ func TestAcquire(t *testing.T) {
 				if tt.refused != 0 && !errors.Is(err, tt.refused) || tt.refused == 0 && err != nil {
 					t.Fatalf("got %v, want %v", err, tt.refused)
 				}
-				for _, a := range attempts {
-					if a.owner != attempts[0].owner || a.owner == "" || tt.options.Wait > 0 && a.at+a.wait > tt.options.Wait || (a.wait == 0) != (tt.options.Wait < 0) {
+				for i, a := range attempts {
+					if a.owner != attempts[0].owner || a.owner == "" || tt.options.Wait > 0 && a.at+a.wait > tt.options.Wait || (a.wait == 0) != (tt.options.Wait < 0 || i+1 == tt.repeat) {
 						t.Errorf("attempts %v", attempts)
 					}
 				}

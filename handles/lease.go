@@ -30,10 +30,11 @@ const maxLeaseMargin = 500 * time.Millisecond
 // network delay does not affect safety. A renewal is sent after a third of the TTL and times out
 // after another third. The clocks of this machine and the node must run at nearly the same rate.
 type Lease struct {
-	lock  Lock
-	token uint64
-	owner string
-	ttl   time.Duration
+	lock   Lock
+	token  uint64
+	owner  string
+	ttl    time.Duration
+	naming naming
 
 	stop  context.CancelFunc // stops the renewals
 	lost  chan struct{}
@@ -46,15 +47,16 @@ type Lease struct {
 		err           error // why the lease was lost
 		released      bool
 		maybeReleased bool // a release was attempted and its outcome is unknown
+		cleaning      bool // the release has continued in the background
 	}
 }
 
 // newLease returns a lease for a grant and starts renewing it. The argument "started" is the time
 // at which the grant was requested.
-func newLease(ctx context.Context, lock Lock, g LockGrant, started time.Time) *Lease {
+func newLease(ctx context.Context, lock Lock, g LockGrant, naming naming, started time.Time) *Lease {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &Lease{
-		lock: lock, token: g.Token, owner: g.Owner, ttl: g.TTL,
+		lock: lock, token: g.Token, owner: g.Owner, ttl: g.TTL, naming: naming,
 		stop: cancel, lost: make(chan struct{}), ended: make(chan struct{}),
 	}
 	trusted := l.trust(started)
@@ -95,38 +97,71 @@ func (l *Lease) Err() error {
 	return l.mu.err
 }
 
-// Release stops the renewals and releases the lock. It fails with NOT_HOLDER if the lock had
-// already been taken away. After any other error, the lock may stay held until the lease expires,
-// and Release can be called again. Once Release has succeeded, further calls do nothing.
+// Release stops the renewals and releases the lock. It tries for 2 s even if ctx is done, so it can
+// be deferred with the context of a request or a handler. It fails with NOT_HOLDER if the lock had
+// already been taken away. Once Release has succeeded, further calls do nothing.
+//
+// After any other error, the lock may stay held until the lease expires, and Release can be called
+// again. If the owner is a random name, the release also continues in the background for up to a
+// minute. A release that has failed never ends a hold that the owner later acquires through the same
+// node, client or handler.
+//
+// A handler that names its owner shares the token with its later runs. So if such a run has been
+// interrupted by a move or a stop, or is more than 2 s past its timeout, Release does obey ctx.
 func (l *Lease) Release(ctx context.Context) error {
 	l.end(nil)
 	l.stop()
+	err := l.insist(ctx, l.release)
+	if isUnsettled(err) {
+		l.followUp(ctx)
+	}
+	l.awaitRenewals(ctx)
+	return err
+}
+
+// release makes one attempt to release the lock, unless an earlier attempt has done so.
+func (l *Lease) release(ctx context.Context) error {
 	l.mu.Lock()
 	released := l.mu.released
 	l.mu.Unlock()
-	var err error
-	if !released {
-		err = l.settle(l.lock.unguarded().Release(ctx, l.token))
+	if released {
+		return nil
 	}
+	return l.settle(l.lock.unguarded().Release(ctx, l.token))
+}
+
+// followUp handles a release that has no final result.
+func (l *Lease) followUp(ctx context.Context) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.naming == randomName && !l.mu.cleaning {
+		l.mu.cleaning, l.mu.maybeReleased = true, true
+		go cleanUp(ctx, l.ttl, l.release)
+	}
+	if l.mu.maybeReleased {
+		doubted.add(l)
+	}
+}
+
+// awaitRenewals waits until no renewal is in flight, or ctx is done.
+func (l *Lease) awaitRenewals(ctx context.Context) {
 	select {
 	case <-l.ended:
 	case <-ctx.Done():
 	}
-	return err
 }
 
 // Leave stops the renewals but keeps the lock held for the duration d, at most 24 h, instead of
 // releasing the lock. No other owner can acquire the lock during that time, even if this process
-// exits. If Leave fails, the lock is freed when the lease expires. Release can still be called to
-// free the lock early.
+// exits. Like Release, it tries for 2 s even if ctx is done. If Leave fails, the lock is freed when
+// the lease expires. Release can still be called to free the lock early.
 func (l *Lease) Leave(ctx context.Context, d time.Duration) error {
 	l.end(nil)
 	l.stop()
-	select {
-	case <-l.ended: // wait for any renewal in flight, which could reset the duration from d to the TTL
-	case <-ctx.Done():
-	}
-	return l.lock.Renew(ctx, l.token, d)
+	return l.insist(ctx, func(ctx context.Context) error {
+		l.awaitRenewals(ctx) // a renewal could reset the duration from d to the TTL
+		return l.lock.Renew(ctx, l.token, d)
+	})
 }
 
 // settle records the result of a call of Release and returns the error for the caller.

@@ -77,8 +77,8 @@ type LockOptions struct {
 	// TTL is the time after which a holder loses the lock if it does not renew its lease. The
 	// default is 30 s and the maximum is 24 h.
 	TTL time.Duration
-	// Wait is how long to wait for the lock. Zero means until the context is done, and a negative
-	// value means not at all.
+	// Wait is how long to wait for the lock, counted from the call. Zero means until the context
+	// is done, and a negative value means not at all.
 	Wait time.Duration
 	// Shared requests the lock in shared mode, in which several owners can hold the lock at the
 	// same time, like a read lock.
@@ -112,7 +112,7 @@ type LockGrant struct {
 // and retries automatically.
 func (l Lock) Grant(ctx context.Context, o LockOptions) (LockGrant, error) {
 	o = o.withDefaults(l.to)
-	return l.grant(ctx, o, o.remainingWait(ctx, time.Now()))
+	return l.grantAnew(ctx, o, o.remainingWait(ctx, time.Now()))
 }
 
 func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (LockGrant, error) {
