@@ -2,7 +2,6 @@ package client
 
 import (
 	"bytes"
-	"cmp"
 	"slices"
 	"time"
 
@@ -73,8 +72,8 @@ func (st *stream) encodePiece(p piece) {
 	if !infos && bytes.Equal(info, unsampledInfo) { // such a node has no use for it
 		info = nil
 	}
-	// A blocking call needs its own id, so that it can be canceled.
-	single := !st.hello.GetWideBatches() || !p.inWindow() || (len(info) > 0 && !infos) || p.call.resent()
+	// A blocking call needs its own id, so that it can be canceled, and a probe has its own request.
+	single := !st.hello.GetWideBatches() || (p.call != nil && p.call.blocks()) || (len(info) > 0 && !infos) || p.call.resent()
 	limit := min(fullFrame, int(st.hello.GetMaxFrameBytes())/2)
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]
@@ -97,9 +96,8 @@ func (st *stream) encodePiece(p piece) {
 			if p.call.tries > 1 {
 				e.stats.Retries++
 			}
-			if p.call.waits {
+			if p.call.blocks() {
 				p.call.sentAt = time.Now()
-				p.call.firstSentAt = cmp.Or(p.call.firstSentAt, p.call.sentAt)
 			}
 		}
 		var ahead *callinfo.SettledAhead
@@ -109,7 +107,7 @@ func (st *stream) encodePiece(p piece) {
 		if single || ahead != nil || c.request.len()+len(info)+wire.CommandBytes > limit {
 			// This can fail the command, whose caller may then reuse c at once.
 			st.encodeSingle(entry{r, i}, s, !p.inWindow(), ahead)
-			if s != nil && s.waits.waiting.first != nil { // the window can pass only a call that has been sent
+			if s != nil && s.crowd.first() != nil { // the window can pass only a call that has been sent
 				e.resumeWaiting(s)
 			}
 		} else {

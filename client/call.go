@@ -21,13 +21,24 @@ type call struct {
 	// tries is the number of times that the command has been sent, up to maxCountedTries.
 	tries int32
 	waits bool // the call may block on other operations
+	// probing is true while a request for a lock is sent without its wait; see crowd.go. waits is false meanwhile.
+	probing bool
+	// doubts counts the tries that have renewed the patience without proof of a wait; see patience.go.
+	doubts uint8
 	// maybeApplied is true if an earlier try may have been applied.
 	maybeApplied bool
-	// firstSentAt and sentAt are when the first and the latest try of a blocking call were sent.
-	firstSentAt, sentAt time.Time
+	// began is when a blocking call was made, and sentAt when its latest try was sent.
+	began, sentAt time.Time
+	place         *place // nil unless the call has joined a crowd
 	// retryUntil replaces the retry deadline of the round, unless it is zero.
 	retryUntil time.Time
 }
+
+// blocks reports whether the caller has asked for an operation that may block.
+func (c *call) blocks() bool { return c.waits || c.probing }
+
+// ended reports whether the caller has a result or has given up.
+func (c *call) ended() bool { return c.state == commandAnswered || c.state == commandAbandoned }
 
 // resent reports whether an earlier try of the call may have crashed a node. Such a call is sent as a single
 // operation, which can say so. c may be nil.
@@ -38,14 +49,21 @@ func (c *call) resent() bool {
 // callList is a first-in, first-out list of calls.
 type callList struct{ first, last *call }
 
-func (l *callList) push(c *call) {
-	c.list, c.prev = l, l.last
-	if l.last == nil {
-		l.first = c
+func (l *callList) push(c *call) { l.insertAfter(l.last, c) }
+
+// insertAfter adds c behind prev, or at the front if prev is nil.
+func (l *callList) insertAfter(prev, c *call) {
+	c.list, c.prev = l, prev
+	if prev == nil {
+		c.next, l.first = l.first, c
 	} else {
-		l.last.next = c
+		c.next, prev.next = prev.next, c
 	}
-	l.last = c
+	if c.next == nil {
+		l.last = c
+	} else {
+		c.next.prev = c
+	}
 }
 
 func (l *callList) pop() *call {

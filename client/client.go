@@ -51,6 +51,7 @@ type Client struct {
 	preference atomic.Pointer[preference]
 	doubts     chan struct{} // capacity 1; wakes followReadiness
 	dials      dialErrors
+	unaryWaits chan struct{} // has an element for each blocking write that is in flight as a unary call
 	// engine is nil if Options.Unary is set.
 	engine   *engine
 	cancel   context.CancelFunc
@@ -89,6 +90,7 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{options: o.withDefaults(), tokens: all, addrs: strings.Join(addrs, ", "), targets: addrs, doubts: make(chan struct{}, 1)}
+	c.unaryWaits = make(chan struct{}, maxUnaryWaits)
 	c.preference.Store(newPreference(addrs))
 	for range c.options.Connections {
 		ch, err := c.newChannel(addrs)

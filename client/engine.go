@@ -49,8 +49,6 @@ type engine struct {
 	withdrawing  bool  // a timer will make the streams send withdrawals
 	dialErr      error // the last connection error, while no stream is open
 	stats        Stats
-	// reachedAt is when a stream was last seen to be open; see patience.go.
-	reachedAt time.Time
 	// timers holds the pending retry timers and their calls. A timer for anything else
 	// has a nil call.
 	timers map[*time.Timer]*call
@@ -244,7 +242,8 @@ func (e *engine) ensureNumber(c *call) bool {
 	}
 	c.number = 0
 	all := s.sequence(c.waits)
-	if s.state == sessionOpen && all.waiting.first == nil && all.room() {
+	crowded := c.waits && (s.crowd.first() != nil || !s.hasOrdinary())
+	if s.state == sessionOpen && all.waiting.first == nil && all.room() && !crowded {
 		c.number, c.generation = all.take(), s.generation
 		return true
 	}
@@ -361,17 +360,19 @@ func (e *engine) drainQueue() {
 
 // resumeWaiting sends the calls that were waiting for the session or for a sequence number.
 func (e *engine) resumeWaiting(s *session) {
-	for _, all := range [...]*sequence{&s.nonBlocking, &s.waits} {
-		for s.state == sessionOpen && all.waiting.first != nil {
-			if !all.room() && (all != &s.waits || !e.passOldest(s)) {
-				break
-			}
-			c := all.waiting.pop()
-			e.excuseWaitForNumber(c)
-			c.number, c.generation = all.take(), s.generation
-			e.dispatch(c)
-		}
+	if s.state != sessionOpen {
+		return
 	}
+	for all := &s.nonBlocking; all.waiting.first != nil && all.room(); {
+		e.sendNumbered(s, all.waiting.pop())
+	}
+	e.resumeWaits(s)
+}
+
+// sendNumbered gives a call the next number of its sequence, which must have room, and sends the call.
+func (e *engine) sendNumbered(s *session, c *call) {
+	c.number, c.generation = s.sequence(c.waits).take(), s.generation
+	e.dispatch(c)
 }
 
 // answer fails a call that is not in flight.

@@ -77,7 +77,7 @@ func (e *engine) onSession(shard uint32, id string, closed bool, err *failure.Er
 //
 // The oldest call becomes a straggler, which releases up to 0.7.0 do not support. For those, a call to a lock is resent
 // with a new number, and the request with the old number is then canceled. The call keeps its position in the lock's queue,
-// unless a move of the shard lets the cancellation run first. Other calls cannot be resent, because they could run twice.
+// unless a move of the shard lets the cancellation run first. Other calls could run twice if they were resent, so they keep blocking the window.
 func (e *engine) passOldest(s *session) bool {
 	all := &s.waits
 	low := all.settled + 1
@@ -97,12 +97,13 @@ func (e *engine) passOldest(s *session) bool {
 			if e.shard(&old) != s.shard || old.number != low || old.generation != s.generation {
 				continue
 			}
-			if old.method == handles.GrainWriteSlow || (old.state == commandSent && st.stragglers) {
+			slow := old.method == handles.GrainWriteSlow
+			if st.stragglers && (slow || old.state == commandSent) {
 				all.settle(low)
 				all.stragglers = append(all.stragglers, low)
 				return true
 			}
-			if old.state != commandSent { // the node is about to confirm its cancellation
+			if slow || old.state != commandSent { // it cannot be resent, or the node is about to confirm its cancellation
 				return false
 			}
 			old.state = commandAbandoned
@@ -111,7 +112,7 @@ func (e *engine) passOldest(s *session) bool {
 			st.cancel(b.id)
 			c := en.of.call(en.index)
 			c.number = all.take()
-			e.restorePatience(c, time.Now())
+			e.renewPatience(c, time.Now())
 			c.state = commandPending
 			st.push(piece{of: c.of, from: c.index, to: c.index + 1, call: c}) // on another stream, it could arrive after the cancellation
 			return false

@@ -12,14 +12,13 @@ import (
 func (e *engine) onDisconnect(st *stream, err error) {
 	now := time.Now()
 	e.streams[st.index] = nil
-	e.reachedAt = now
 	if e.anyStream() == nil {
 		e.dialErr = err
 	}
 	var lost callList
 	st.eachCall(func(c *call) {
 		c.maybeApplied = c.maybeApplied || c.state == commandSent
-		e.restorePatience(c, now)
+		e.restorePatience(c, failure.Unreachable, now)
 		lost.push(c)
 	})
 	st.settleAbandoned()

@@ -149,6 +149,9 @@ func (st *stream) complete(b *batch, index int, reply []byte, failed *failure.Er
 		st.onFailure(r.call(en.index), failed)
 		return nil
 	}
+	if r.hasCall(en.index) && r.calls[en.index].probing && e.standAgain(r.call(en.index), reply) {
+		return nil
+	}
 	c.state, c.reply.from = commandAnswered, uint32(len(r.replies))
 	r.replies = append(r.replies, reply...)
 	c.reply.to = uint32(len(r.replies))

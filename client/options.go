@@ -30,10 +30,9 @@ type Options struct {
 	// its context is done.
 	FailFast bool
 	// Patience is the retry timeout for operations whose context has no deadline. The default is
-	// 10 s. This timeout does not interrupt a try that a node is working on. If a node goes away
-	// while a write waits there, as for a lock, that wait does not count, and if it has lasted a
-	// minute, the timeout begins again. With a negative value, the client makes a single try and does
-	// not wait for an unreachable node, regardless of the context's deadline.
+	// 10 s. This timeout does not interrupt a try that a node is working on. It begins again for a write
+	// that has waited for a second or more, as for a lock. With a negative value, the client makes a
+	// single try and does not wait for an unreachable node, regardless of the context's deadline.
 	Patience time.Duration
 	// Connections is the number of connections to the node that Dial connects to. The default is
 	// 1. With a few more connections, that node can use more of its CPU cores to serve one busy

@@ -5,17 +5,39 @@ import (
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/values/codec"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// A call without a deadline is retried for Options.Patience. A blocking write may wait for much longer although nothing is
-// wrong, either at a node or for a number. That time must not use up its patience. The time between its tries
-// does count, so the retries end if no node takes the call.
+// A call without a deadline is retried for Options.Patience, so that it fails if no node serves it. A blocking write may
+// wait for much longer although nothing is wrong. If that time counted, the first hiccup after a long wait would end the
+// call, often at the very moment at which it is served. So a call that has waited is treated like one that has just arrived:
+// it has its whole patience again. A caller's own deadline is never extended.
+//
+// A call waits in two places. While it stands in the client (see crowd.go), its patience is renewed for as long as the session is
+// open and a node is usable. While it is parked at a node, the client hears nothing, and can only judge by how the try ends:
+//
+//   - A try that was shorter than minParked has not waited. Otherwise a node that drops every call would keep it alive.
+//   - A node that stops, loses the connection or the session, or becomes read-only does not hold a call back first. So a
+//     longer try that ends in that way was parked.
+//   - A node can also hold a call that it cannot serve, for example while the shard has no owner. It gives up before
+//     healthyWait, so a try that lasted longer was parked too.
+//   - Any other try may or may not have been parked, and gets the benefit of the doubt maxDoubts times. OVERLOADED is
+//     always doubtful: on a full disk, each try of a call can wait for its timeout, only to have its result refused.
+//
+// A try that was cut off without a refusal costs no patience, even if it earns none. The pauses between tries always count.
+//
+// The time that a request for a lock may wait is never renewed. It runs from the call, wherever the request spends it.
 
-// healthyWait is longer than a node keeps a call that it cannot serve.
-const healthyWait = time.Minute
+const (
+	minParked   = time.Second
+	healthyWait = time.Minute
+	maxDoubts   = 3
+	// waitSlack is the delay up to which a request for a lock is not encoded again.
+	waitSlack = 10 * time.Millisecond
+)
 
 // retryDeadline returns the time after which the call is not retried.
 func (c *call) retryDeadline() time.Time {
@@ -32,44 +54,63 @@ func (c *call) extendPatience(until time.Time) {
 	}
 }
 
-// restorePatience gives a blocking write back the time of a try that was interrupted, for example because its node has gone
-// away. After a healthy wait, the call has its whole patience again.
-func (e *engine) restorePatience(c *call, now time.Time) {
-	if !c.waits || !c.method.Write || c.state != commandSent {
-		return
+// renewPatience lets the patience of a call begin at the given time, unless retries are turned off.
+func (e *engine) renewPatience(c *call, from time.Time) {
+	if e.options.Patience > 0 {
+		c.extendPatience(from.Add(e.options.Patience))
 	}
-	left := e.options.Patience
-	if now.Sub(c.sentAt) < healthyWait {
-		left = min(left, c.retryDeadline().Sub(c.sentAt))
-	}
-	c.extendPatience(now.Add(left))
 }
 
-// excuseWaitForNumber lets the patience of a blocking write begin when a node was last reached, if the write has a session
-// and has never been sent for lack of a number.
-func (e *engine) excuseWaitForNumber(c *call) {
-	if !c.waits || !c.sentAt.IsZero() || c.state != commandNeedsNumber || e.sessions[e.shard(c.command)].state != sessionOpen {
+// restorePatience renews the patience of a blocking write whose try has waited. The reason tells how the try has ended,
+// and is UNREACHABLE for a broken connection.
+func (e *engine) restorePatience(c *call, reason failure.Reason, now time.Time) {
+	if !c.blocks() || !c.method.Write || c.state != commandSent {
 		return
 	}
-	if e.hasOtherNode() {
-		e.reachedAt = time.Now()
+	took := now.Sub(c.sentAt)
+	interrupted := reason == failure.Unreachable || reason == failure.Stopping || reason == failure.SessionExpired || reason == failure.ReadOnly
+	proven := interrupted || (took >= healthyWait && reason != failure.Overloaded)
+	switch {
+	case took >= minParked && proven:
+		c.doubts = 0
+		e.renewPatience(c, now)
+	case took >= minParked && c.doubts < maxDoubts:
+		c.doubts++
+		e.renewPatience(c, now)
+	case interrupted, reason == failure.OutcomeUnknown:
+		c.extendPatience(now.Add(min(e.options.Patience, c.retryDeadline().Sub(c.sentAt))))
 	}
-	c.extendPatience(e.reachedAt.Add(e.options.Patience))
 }
 
-// request returns the encoded request for the call's next try. A request for a lock that is sent again waits only for the
-// rest of its time.
-func (c *call) request() []byte {
-	encoded := c.of.message(c.command)
-	if c.method != handles.LockAcquire || !c.waits || !c.numbered || c.tries < 2 {
-		return encoded
+// lockRequest decodes the request of a call that asks for a lock. It returns nil for any other call.
+func (c *call) lockRequest() *quernv1.LockServiceAcquireRequest {
+	if c.method != handles.LockAcquire {
+		return nil
 	}
 	q := new(quernv1.LockServiceAcquireRequest)
-	if codec.Unmarshal(encoded, q) != nil {
+	if codec.Unmarshal(c.of.message(c.command), q) != nil {
+		return nil
+	}
+	return q
+}
+
+// request returns the encoded request for the call's next try. A request for a lock waits only for the rest of its time,
+// and a probe not at all. A request with an idempotency key must not change.
+func (c *call) request() []byte {
+	encoded := c.of.message(c.command)
+	spent := c.sentAt.Sub(c.began)
+	if !c.blocks() || !c.numbered || (!c.probing && spent <= waitSlack) {
 		return encoded
 	}
-	// A request that does not wait would leave its owner in the queue.
-	q.Wait = durationpb.New(max(q.GetWait().AsDuration()-c.sentAt.Sub(c.firstSentAt), time.Millisecond))
+	q := c.lockRequest()
+	if q == nil {
+		return encoded
+	}
+	if c.probing {
+		q.Wait = nil
+	} else { // without any wait, the request would get another sequence, and leave its owner in the queue
+		q.Wait = durationpb.New(max(q.GetWait().AsDuration()-spent, time.Millisecond))
+	}
 	shortened, err := codec.Append(nil, q)
 	if err != nil {
 		return encoded
@@ -81,13 +122,11 @@ func (c *call) request() []byte {
 func (e *engine) expireWaiting() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	now := time.Now()
 	if e.hasOtherNode() {
-		e.reachedAt = now
 		return
 	}
+	now := time.Now()
 	e.failWaiting(func(c *call) error {
-		e.excuseWaitForNumber(c)
 		if now.Before(c.retryDeadline()) {
 			return nil
 		}

@@ -1,6 +1,8 @@
 package client_test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
@@ -66,7 +68,7 @@ func TestWaitsOutlastShortOutages(t *testing.T) {
 		s.keepWaiting(2 * time.Minute)
 		for outage := range 4 {
 			s = g.interrupt(s, 4*time.Second)
-			s.keepWaiting(2 * time.Minute)
+			s.keepWaiting(3 * time.Second)
 			wantFailed(t, c, fmt.Sprint("after outage ", outage), 0)
 		}
 		g.fail(errRefused)
@@ -124,16 +126,112 @@ func TestResentLockRequestWaitsForTheRest(t *testing.T) {
 	})
 }
 
-// A wait whose result the store refuses must not earn its next try by waiting again.
-func TestRefusalEndsALongWait(t *testing.T) {
+// Each try waits for longer than the patience, and is then refused. A wait on a full disk, or for a shard without an owner,
+// must not earn its next try for ever.
+func TestRefusalsOfLongWaits(t *testing.T) {
+	t.Parallel()
+	const always = 10
+	for _, tt := range []struct {
+		reason  failure.Reason
+		after   time.Duration
+		retries int
+	}{
+		{failure.Overloaded, 2 * time.Minute, 3},
+		{failure.Moving, 15 * time.Second, 3},
+		{failure.Moving, 2 * time.Minute, always},
+		{failure.StoreUnavailable, 2 * time.Minute, always},
+		{failure.ReadOnly, 15 * time.Second, always},
+		{failure.Stopping, 15 * time.Second, always},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			c, s := newFakeNode(t).dial(client.Options{})
+			startWaiters(t, c, 1)
+			retries := 0
+			for sent := s.keepWaiting(tt.after); retries < always; retries++ {
+				s.refuse(sent[0], &quernv1.StreamError{Reason: tt.reason.String()})
+				if sent = s.keepWaiting(tt.after); len(sent) == 0 {
+					break
+				}
+			}
+			if retries != tt.retries {
+				t.Errorf("%v after %v: %d retries, want %d", tt.reason, tt.after, retries, tt.retries)
+			}
+		})
+	}
+}
+
+// The client learns from its own clock that the retry would be too late, so the caller gets the node's reason.
+func TestWaitDoesNotExtendTheCallersDeadline(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c, s := newFakeNode(t).dial(client.Options{})
-		startWaiters(t, c, 1)
-		s.refuse(s.keepWaiting(2 * time.Minute)[0], &quernv1.StreamError{Reason: failure.Overloaded.String()})
-		s.keepWaiting(time.Second)
-		wantFailed(t, c, "after the refusal", 1)
+		defer c.Close()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		got := make(chan error)
+		go func() {
+			_, err := c.Lock("k").Grant(ctx, handles.LockOptions{})
+			got <- err
+		}()
+		s.refuse(s.keepWaiting(59 * time.Second)[0], &quernv1.StreamError{Reason: failure.ReadOnly.String(), RetryAfterMs: 5000})
+		if err := <-got; !errors.Is(err, failure.ReadOnly) || ctx.Err() != nil {
+			t.Errorf("got %v, want READ_ONLY before the deadline", err)
+		}
 	})
+}
+
+// The session is lost while calls stand in the client, and the next one cannot be opened at once.
+func TestStandingCallsOutlastTheirSession(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		startWaiters(t, c, 1200)
+		s.refuse(s.keepWaiting(time.Minute)[0], &quernv1.StreamError{Reason: failure.SessionExpired.String()})
+		for len(s.next().GetOpenSessions()) == 0 {
+			continue
+		}
+		s.send(&quernv1.GrainServiceStreamResponse{Sessions: []*quernv1.StreamSession{{Error: &quernv1.StreamError{Reason: failure.Moving.String()}}}})
+		s.keepWaiting(time.Second)
+		wantFailed(t, c, "in the next session", 0)
+	})
+}
+
+// A node that keeps no stragglers refuses the numbers beyond its window.
+func TestSlowCallsStayInTheWindowOfAnOldNode(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		defer c.Close()
+		ops := slowCalls(1200)
+		go c.InvokeAll(t.Context(), ops)
+		// answer replies to all calls but the first, and returns how many have arrived.
+		answer := func() (n int) {
+			for range 5 {
+				for _, o := range s.keepWaiting(time.Second) {
+					n++
+					if o.GetNumber() > 1 {
+						s.reply(o, new(quernv1.GrainReply))
+					}
+				}
+			}
+			return n
+		}
+		before := answer()
+		s.send(&quernv1.GrainServiceStreamResponse{Stragglers: new(true)})
+		if after := answer(); before != 1023 || before+after != len(ops) {
+			t.Errorf("%d calls were sent while the node kept no stragglers, and %d afterwards", before, after)
+		}
+	})
+}
+
+func slowCalls(n int) []*handles.Operation {
+	ops := make([]*handles.Operation, n)
+	for i := range ops {
+		ops[i] = &handles.Operation{
+			Method: handles.GrainWriteSlow, Key: "k", Request: &quernv1.GrainCommand{Key: "k"}, Reply: new(quernv1.GrainReply),
+		}
+	}
+	return ops
 }
 
 // The time that one wait gets back must not keep the others of its round alive.
@@ -142,12 +240,7 @@ func TestWaitsOfOneRoundRunOutOfPatience(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, s := newFakeNode(t).dial(client.Options{})
 		defer c.Close()
-		ops := make([]*handles.Operation, 50)
-		for i := range ops {
-			ops[i] = &handles.Operation{
-				Method: handles.GrainWriteSlow, Key: "k", Request: &quernv1.GrainCommand{Key: "k"}, Reply: new(quernv1.GrainReply),
-			}
-		}
+		ops := slowCalls(50)
 		go c.InvokeAll(t.Context(), ops)
 		for range 300 {
 			for _, o := range s.keepWaiting(100 * time.Millisecond) {
@@ -155,5 +248,37 @@ func TestWaitsOfOneRoundRunOutOfPatience(t *testing.T) {
 			}
 		}
 		wantFailed(t, c, "after 30 s", uint64(len(ops)))
+	})
+}
+
+// A call can wait behind the slow handlers of its grain before it learns that it is slow itself.
+func TestSlowCallBeginsWithItsWholePatience(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{})
+		defer c.Close()
+		ops := slowCalls(1)
+		ops[0].Method = handles.GrainWrite
+		go c.InvokeAll(t.Context(), ops)
+		s.refuse(s.keepWaiting(time.Minute)[0], &quernv1.StreamError{Reason: failure.Slow.String()})
+		s.refuse(s.operation(sessionOne), &quernv1.StreamError{Reason: failure.Overloaded.String()})
+		if again := s.keepWaiting(time.Second); len(again) != 1 {
+			t.Errorf("%d calls were sent again, want 1", len(again))
+		}
+	})
+}
+
+// The answer to a probe arrives after its session has been given up, and no other call asks for a new one.
+func TestProbedCallOpensTheNextSession(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c, s := newFakeNode(t).dial(client.Options{Patience: -1})
+		startWaiters(t, c, 1009)
+		sent := s.keepWaiting(time.Second)
+		s.refuse(sent[0], &quernv1.StreamError{Reason: failure.SessionExpired.String()})
+		s.reply(sent[1008], new(quernv1.LockServiceAcquireResponse))
+		if again := s.keepWaiting(time.Second); len(again) != 1 {
+			t.Errorf("%d calls were sent again, want 1", len(again))
+		}
 	})
 }

@@ -12,9 +12,7 @@ import (
 
 // onError handles a failed try by either retrying or failing the call.
 func (e *engine) onError(c *call, err *failure.Error) {
-	if err.Reason == failure.Stopping || err.Reason == failure.OutcomeUnknown || err.Reason == failure.SessionExpired {
-		e.restorePatience(c, time.Now())
-	}
+	e.restorePatience(c, err.Reason, time.Now())
 	switch {
 	case err.Reason == failure.SessionExpired && c.numbered:
 		e.onSessionExpired(c, err)
@@ -46,6 +44,7 @@ func (e *engine) sendSlow(c *call) {
 	c.method = handles.GrainWriteSlow
 	c.waits = true
 	c.maybeApplied = false
+	e.renewPatience(c, time.Now()) // the call may have waited behind other slow handlers
 	e.begin(c)
 }
 

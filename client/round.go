@@ -92,7 +92,8 @@ func (r *round) add(i int, op *handles.Operation) error {
 	c.method, c.numbered = op.Method, op.Method.Write && op.IdempotencyKey == ""
 	c.hash = uint16(keyspace.Shard(op.Key, keyspace.MaxShards))
 	if op.Method.Waits && op.MayWait() {
-		r.call(i).waits = true
+		blocking := r.call(i)
+		blocking.waits, blocking.began = true, time.Now()
 	}
 	return nil
 }

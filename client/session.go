@@ -26,6 +26,7 @@ type session struct {
 	opener *stream
 	// failures is the number of consecutive failed attempts to open the session, up to maxCountedTries.
 	failures int
+	crowd    crowd
 }
 
 // A sequence allocates the sequence numbers of a session. A number is settled once the caller of
@@ -38,7 +39,7 @@ type sequence struct {
 	open int
 	// reserved is the number of slots in the window that are set aside for engine.passOldest.
 	reserved uint64
-	// waiting holds the calls that are waiting for a number.
+	// waiting holds the calls that are waiting for a number. In an open session, blocking calls move on to its crowd.
 	waiting callList
 	// marks is a bitmap of the numbers that were settled out of order. The bitmap is indexed by
 	// the sequence number modulo the window size.
@@ -84,11 +85,14 @@ func (s *session) sequence(waits bool) *sequence {
 
 // wanted reports whether any call is waiting for a number.
 func (s *session) wanted() bool {
-	return s.nonBlocking.waiting.first != nil || s.waits.waiting.first != nil
+	return s.nonBlocking.waiting.first != nil || s.waits.waiting.first != nil || s.crowd.first() != nil
 }
 
 // remove removes the waiting calls for which the callback returns true.
 func (s *session) remove(drop func(*call) bool) {
+	for _, list := range s.crowd.lists() {
+		list.remove(drop)
+	}
 	s.nonBlocking.waiting.remove(drop)
 	s.waits.waiting.remove(drop)
 }

@@ -26,6 +26,9 @@ import (
 func (c *Client) unary(ctx context.Context, op *handles.Operation) error {
 	if op.Method.Write {
 		defer c.whileWaiting(c.doubt)()
+		if op.MayWait() {
+			return c.unaryWait(ctx, op)
+		}
 		return c.unaryOnce(ctx, op)
 	}
 	defer c.whileWaiting(c.checkNode)()

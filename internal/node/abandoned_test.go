@@ -73,6 +73,9 @@ func TestReleaseOvertakesAnAbandonedStraggler(t *testing.T) {
 		all.Go(func() { _, _ = c.Lock("k").Grant(ctx, options) })
 		synctest.Wait()
 		for i := range 1030 {
+			if i == 1000 {
+				time.Sleep(100 * time.Millisecond) // the end of a larger burst would get its locks without numbers for waits
+			}
 			all.Go(func() {
 				if _, err := c.Lock(fmt.Sprint("{k}", i)).Grant(t.Context(), options); err != nil {
 					t.Error(err)

@@ -87,7 +87,10 @@ func TestWaitersOutlastTheirNode(t *testing.T) {
 func (w *members) endWaits(c *client.Client, key string, n int) {
 	w.Helper()
 	var all sync.WaitGroup
-	for range n {
+	for i := range n {
+		if i%500 == 0 {
+			all.Wait() // the end of a larger burst would get the lock without numbers for waits
+		}
 		all.Go(func() {
 			if _, err := c.Lock("{"+key+"}free").Grant(w.Context(), handles.LockOptions{Owner: "other", TTL: time.Hour, Wait: time.Hour}); err != nil {
 				w.Error(err)

@@ -98,7 +98,7 @@ var limitSections = []struct {
 		{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},
 		{"such calls with large replies, or to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
 		{"calls waiting for locks or changes per node", "server/internal/admit", "waitingLimit", count, "`OVERLOADED`"},
-		{"such calls and slow calls of one Go client in one shard", "client", "maxWaits", count, "the client waits"},
+		{"such calls and slow calls of one Go client in one shard", "client", "maxWaits", count, "[the client waits](counters.md#locks)"},
 		{"queued calls per shard", "actors", "defaultQueueLimit", count, "`OVERLOADED`"},
 		{"Go client sessions per shard", "actors", "sessionLimit", count, "`OVERLOADED`"},
 		{"frames without a call that a Go client sends per second", "server/internal/stream", "emptyPerSecond", count, "the client is throttled"},
