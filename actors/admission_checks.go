@@ -35,7 +35,7 @@ func (ad *admission) checkReadOnly(r *admissionRequest) (result admissionResult)
 		if s.errReadOnly != nil && !visits && !s.isRead(r.call) {
 			result.refusal = s.errReadOnly
 		}
-	case atTransaction, atJoint, atSteps:
+	case atTransaction, atJoint, atSteps, atToken:
 		result.refusal = s.errReadOnly
 	default:
 	}

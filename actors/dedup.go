@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/resident"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/sys/prefetch"
 	"github.com/quern-io/quern/internal/values/codec"
@@ -177,8 +178,14 @@ func (d *dedup) retention() int64 { return d.shard.rt.cfg.Dedup.Retention.Millis
 // hasResult reports whether the call's idempotency key has a result. The key must have been looked
 // up.
 func (d *dedup) hasResult(g *grain, c *call) bool {
-	_, found, _ := d.result(g.dedup().entries.Get(c.idempotencyKey))
+	_, found := d.resultFor(g, c)
 	return found
+}
+
+// resultFor is like hasResult, but also returns the result. That is the zero Result if it cannot be decoded.
+func (d *dedup) resultFor(g *grain, c *call) (_ record.Result, found bool) {
+	r, found, _ := d.result(g.dedup().entries.Get(c.idempotencyKey))
+	return r, found
 }
 
 // answerRepeat completes a call with the kept result if the call's idempotency key has a result, or
@@ -195,7 +202,11 @@ func (d *dedup) answerRepeat(g *grain, c *call) bool {
 	case err != nil:
 		c.complete(err)
 	case found:
-		s.gate.answer(g, 0, c, d.replay(e, &r, c))
+		err = d.replay(e, &r, c)
+		if err == nil && c.guard != nil && c.steps == nil {
+			err = s.guards.raise(g, c, c.guard)
+		}
+		s.gate.answer(g, 0, c, err)
 	case c.finished: // the call was already admitted before its slow handler ran
 		return false
 	case d.boundToOther(e, c):
@@ -230,6 +241,9 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	} else if !c.differsByUpgrade(r) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
 	}
+	if err := d.shard.guards.refuseEarlier(c, r.Tokens); err != nil {
+		return err
+	}
 	if r.User != "" {
 		c.info.Observe() // the result may become part of a slow handler's result
 	}
@@ -259,12 +273,18 @@ func (c *call) differsByUpgrade(r *record.Result) bool {
 	return c.keptFor == work || r.KeptFor == work
 }
 
-// keepAnswer keeps the result of the turn that has just run under the call's idempotency key. It
-// does not keep failures that are independent of the state, so that a retry runs again. If the reply
+// isKept reports whether an idempotency key keeps the error of a turn, which may be nil. It keeps neither a failure
+// that is independent of the state nor a refusal that a fencing token has caused, so that a retry runs again.
+func isKept(err error) bool {
+	e, _ := err.(*failure.Error)
+	return !isNoAnswer(err) && !tag.Token.In(e)
+}
+
+// keepAnswer keeps the result of the turn that has just run under the call's idempotency key. If the reply
 // cannot be encoded, it undoes the turn.
 func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, error) {
 	e := g.dedup().entries.Get(c.idempotencyKey)
-	if isNoAnswer(err) {
+	if !isKept(err) {
 		d.share(e, c)
 		return changed, err
 	}
@@ -275,6 +295,7 @@ func (d *dedup) keepAnswer(g *grain, c *call, changed bool, err error) (bool, er
 		return false, invalid
 	}
 	r := record.Result{At: d.shard.now(), KeptFor: c.keptFor, User: d.resultOwner(e, c), Hash: c.hash.Stored()}
+	r.Tokens = d.shard.guards.toStore(c)
 	if err != nil {
 		r.Refusal, _ = err.(*failure.Error)
 	} else if r.Reply, err = codec.Append(kind.AppendVersion(nil, d.shard.rt.replyVersion(c.kindIndex, c.command)), c.reply); err != nil {
@@ -390,6 +411,9 @@ func (r *Runtime) hash(op *Operation, index int, steps []Step) (kind.Hash, error
 	}
 	if slices.ContainsFunc(steps, isCall) {
 		return r.kinds.hashSteps(steps)
+	}
+	if op.Guard != nil || hasTokens(steps) {
+		return record.HashGuarded(op.Method, op.Command)
 	}
 	return record.HashRequest(op.Method, op.Command)
 }

@@ -1,5 +1,7 @@
 package actors
 
+import "github.com/quern-io/quern/internal/kind"
+
 // featureManyResults lets a grain keep results for more idempotency keys than earlier releases can
 // load.
 const featureManyResults = "many-results"
@@ -64,5 +66,6 @@ func Features() []string {
 	return []string{
 		featureManyResults, FeatureCollections, featureBackground, featureSubscriptions, featureManyReminders, featureVersions, featureIndexes,
 		featurePurges, featureTransactions, featureJoints, featureRequesters, featureJobOptions, featureStrictRuns, FeatureLargeLocks,
+		kind.FeatureTokens,
 	}
 }

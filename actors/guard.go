@@ -18,8 +18,7 @@ import (
 // A guard is checked in the operation's turn, and recorded only if the handler succeeds. An
 // operation that waits for a lock records its guard when the wait starts, and the guard is checked
 // again when the operation resumes. If the second check fails, the operation leaves the lock's
-// queue. A retry gets the first result, even if the guard's token has become stale in the meantime.
-// Package record has the rules for the tokens.
+// queue. Package record has the rules for the tokens, and guard_repeat.go has the rules for repeats.
 
 // guards is the part that checks fencing tokens. The tokens themselves are in the guardTable
 // of each grain, and are committed and rolled back with that grain.

@@ -81,7 +81,7 @@ func TestGuards(t *testing.T) {
 func second[T any](_ T, err error) error { return err }
 
 // TestGuardOfARepeat checks that a retry gets the first result even if its token has become stale,
-// and that a different guard counts as a different request.
+// and that another lock or a missing guard counts as a different request.
 func TestGuardOfARepeat(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore())
@@ -107,7 +107,7 @@ func TestGuardOfARepeat(t *testing.T) {
 		if err := second(k.IdempotencyKey("b").Guarded(under("l", 5)).Add(t.Context(), 1)); !errors.Is(err, failure.FencedToken) {
 			t.Error(err)
 		}
-		if err := second(k.IdempotencyKey("a").Guarded(under("l", 6)).Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {
+		if err := second(k.IdempotencyKey("a").Guarded(under("m", 5)).Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {
 			t.Error(err)
 		}
 		if err := second(k.IdempotencyKey("a").Add(t.Context(), 1)); !errors.Is(err, failure.IDReused) {

@@ -23,6 +23,7 @@ import (
 //   - Outcome asks the home whether a hold has committed.
 //   - Erase and AwaitPurge extend the purge of a grain to the stored results of its transactions; see
 //     dedup_purge.go.
+//   - Fence records the token under which a transaction is repeated; see guard_repeat.go.
 
 // holdCall is the work of a HoldRequest. The call's command for a Prepare is the grain's part of the
 // transaction.
@@ -79,6 +80,8 @@ func (hc *holdCall) turn(s *shard, _ *grain, c *call) {
 		hs.finish(c, in.GetFinish())
 	case in.GetErase() != nil:
 		s.dedup.eraseTurn(c, in.GetErase())
+	case in.GetFence() != nil:
+		hs.fenceTurn(s.residents.find(c.kindIndex, c.key), c, in.GetFence())
 	case in.GetPrepare() == nil:
 		hs.awaitPurge(s.residents.find(c.kindIndex, c.key), c)
 	case s.residents.memoryFull(c.kindIndex, c.key):

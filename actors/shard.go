@@ -104,6 +104,7 @@ func newShard(rt *Runtime, id uint32) *shard {
 		Reserve:  rt.budget.Reserve,
 
 		LacksFeature: rt.cfg.LacksFeature,
+		RunsWithout:  rt.cfg.RunsWithout,
 	})
 	s.effects.turn = &s.turnArg
 	s.turnArg.Outside = &kind.Outside{Long: s.watchdog.handlerWasLong}

@@ -160,6 +160,7 @@ func (ts *tasks) claim(a *taskAttempt, g *grain, msg *message) {
 	a.name, a.timeout = msg.handler(), time.Duration(msg.GetTask().GetTimeoutMs())*time.Millisecond
 	run := &a.run
 	run.Identity = msg.identity()
+	run.Number = s.numbers.next()
 	run.Message = messageName(g, msg)
 	run.Info = msg.callInfo()
 	run.Kind = s.rt.catalog.CurrentName(msg.GetKind())

@@ -348,7 +348,7 @@ func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 // encoded.
 func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 	released, exact := make([]byte, 0, 256), make([]byte, 0, 256)
-	unpacked, hasAny := make([]byte, 0, 256), false
+	normal, hasNormal := make([]byte, 0, 256), false
 	for i := range steps {
 		st := &steps[i]
 		one, err := t.hashStep(st)
@@ -358,15 +358,15 @@ func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 		released = binary.BigEndian.AppendUint64(released, one.Released)
 		released = append(binary.AppendUvarint(released, uint64(len(st.Key))), st.Key...)
 		exact = binary.BigEndian.AppendUint64(exact, one.Exact)
-		unpacked = binary.BigEndian.AppendUint64(unpacked, cmp.Or(one.Unpacked, one.Exact, one.Released))
-		unpacked = append(binary.AppendUvarint(unpacked, uint64(len(st.Key))), st.Key...)
-		hasAny = hasAny || one.Unpacked != 0
+		normal = binary.BigEndian.AppendUint64(normal, cmp.Or(one.Normal, one.Exact, one.Released))
+		normal = append(binary.AppendUvarint(normal, uint64(len(st.Key))), st.Key...)
+		hasNormal = hasNormal || one.Normal != 0
 	}
 	first, second := sha256.Sum256(released), sha256.Sum256(append(exact, released...))
 	hash := kind.Hash{Released: binary.BigEndian.Uint64(first[:]), Exact: binary.BigEndian.Uint64(second[:])}
-	if hasAny {
-		third := sha256.Sum256(unpacked)
-		hash.Unpacked = binary.BigEndian.Uint64(third[:])
+	if hasNormal {
+		third := sha256.Sum256(normal)
+		hash.Normal = binary.BigEndian.Uint64(third[:])
 	}
 	return hash, nil
 }
@@ -374,6 +374,9 @@ func (t kindTable) hashSteps(steps []Step) (kind.Hash, error) {
 func (t kindTable) hashStep(st *Step) (kind.Hash, error) {
 	if hasher := t[st.KindIndex].hasher; hasher != nil && st.Call != nil {
 		return hasher.Hash(st.Command)
+	}
+	if tokenOf(st) != nil {
+		return record.HashGuarded(string(proto.MessageName(st.Command)), st.Command)
 	}
 	return record.HashRequest(string(proto.MessageName(st.Command)), st.Command)
 }
@@ -530,15 +533,23 @@ func (tx *transactions) mayLackReceipt(t *transaction) bool {
 	return t.refusal != nil && (t.home != tx || t.unmatchedReceipts != tx.unmatchedReceipts)
 }
 
-// awaitPurges delays a retry until the purges of its grains have reached the stored result. A purge is
-// acknowledged before that, and so is a transaction whose hold will purge.
-func (tx *transactions) awaitPurges(c *call) {
+// prepareReplay reports whether a repeat has to wait for its grains before it gets the stored result. They must record
+// its later fencing tokens. Their purges must have reached the result, because a purge is acknowledged before that,
+// and so is a transaction whose hold will purge.
+func (tx *transactions) prepareReplay(own *grain, c *call) (waits bool) {
 	s, t := tx.shard, c.txn
-	var ops []*handles.Operation
+	r, found := s.dedup.resultFor(own, c)
+	if !found {
+		return false
+	}
+	ops := tx.fenceRequests(c, &r)
 	for _, p := range t.participants {
 		if s.rt.kinds[p.kindIndex].userCode {
 			ops = append(ops, txn.AwaitPurgeRequest(p.id.Kind, p.id.Key))
 		}
+	}
+	if len(ops) == 0 {
+		return false
 	}
 	t.abort()
 	tx.beginAttempt(t)
@@ -547,22 +558,23 @@ func (tx *transactions) awaitPurges(c *call) {
 		s.rt.sendHolds(ctx, ops)
 		return func() {
 			if t.attempt == attempt {
-				tx.purgesEnded(c, ops)
+				tx.replayPrepared(c, ops)
 			}
 		}
 	})
+	return true
 }
 
-// purgesEnded continues a retry with the replies of its grains.
-func (tx *transactions) purgesEnded(c *call, ops []*handles.Operation) {
+// replayPrepared continues a repeat with the replies of its grains.
+func (tx *transactions) replayPrepared(c *call, ops []*handles.Operation) {
 	c.txn.abort()
 	for _, o := range ops {
-		// A release that does not know the request does not follow receipts either.
+		// A release that does not know a request does not make the promise that the request keeps.
 		if o.Err != nil && !errors.Is(o.Err, failure.InvalidField) {
-			c.complete(failure.New(failure.Overloaded, "the transaction has run before, but its result is withheld while %s may be being purged: %v", o.Key, o.Err).After(time.Second))
+			c.complete(failure.New(failure.Overloaded, "the transaction has run before, but its result is withheld until %s has replied: %v", o.Key, o.Err).After(time.Second))
 			return
 		}
 	}
-	c.txn.purgesAwaited = true
+	c.txn.mayReplay = true
 	tx.shard.box.ready.push(c)
 }

@@ -75,9 +75,9 @@ type transaction struct {
 	refusedStep uint32
 	// unmatchedReceipts is the value of home.unmatchedReceipts when the last attempt began; see mayLackReceipt.
 	unmatchedReceipts uint64
-	// purgesAwaited is set once a retry has waited for the purges of the participants, and may get the stored result.
-	purgesAwaited bool
-	fetches       fetches
+	// mayReplay is set once a repeat has waited for the participants; see prepareReplay.
+	mayReplay bool
+	fetches   fetches
 
 	// borrowedShards are the shards that the running turn has borrowed; see transactions_joint.go.
 	borrowedShards []*shard

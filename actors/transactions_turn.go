@@ -25,8 +25,7 @@ func (tx *transactions) turn(own *grain, c *call) {
 	if t.call == nil {
 		tx.begin(c)
 	}
-	if own != nil && t.calls && !t.purgesAwaited && s.dedup.hasResult(own, c) {
-		tx.awaitPurges(c)
+	if own != nil && !t.mayReplay && tx.prepareReplay(own, c) {
 		return
 	}
 	if own != nil && s.dedup.answerRepeat(own, c) {
@@ -129,6 +128,9 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	var err error
 	if first.err != nil {
 		err = blame(c.steps, int(first.step), first.err)
+		if isTokenRefusal(&c.steps[first.step], first.err) {
+			err = s.guards.blameToken(err)
+		}
 	} else {
 		size := effectBytes(captures)
 		if size > maxEffectBytes && t.borrows() { // each hold has a limit of its own
@@ -142,7 +144,7 @@ func (tx *transactions) decidingTurn(own *grain, c *call) {
 	s.counts.turns.Add(uint64(len(c.steps)))
 	if !first.transient {
 		_, err = s.keepResult(own, c, false, err)
-		if own != nil && t.calls && !isNoAnswer(err) {
+		if own != nil && t.calls && isKept(err) {
 			tx.keepReceipts(c, err != nil)
 		}
 	}

@@ -51,7 +51,7 @@ func (s *shard) turn(g *grain, c *call, refusal error) {
 			return
 		}
 		if c.guard != nil && err == nil {
-			err = s.effects.guard(s, g, c.guard) // a stale token is a result, like a handler's refusal
+			err = s.guards.blameToken(s.effects.guard(s, g, c.guard))
 		}
 	}
 	before := g.size()

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -209,15 +210,28 @@ func (ws *watches) newEvent(g *grain) *handles.Event {
 // encode captures the event of a grain that is being committed. Watchers get this state when the
 // commit is durable, even if later turns have changed the grain again.
 func (ws *watches) encode(g *grain) {
-	if t := g.kind.topics[g.key]; t != nil && !ws.shard.rt.openWatches {
+	t := g.kind.topics[g.key]
+	if t == nil || ws.shard.rt.openWatches {
+		return
+	}
+	if _, mayBeQuiet := g.state.(kind.Quieter); t.Noted || !mayBeQuiet {
 		ws.topicSet.Encode(t, ws.newEvent(g))
 	}
+	t.Noted = false
 }
 
-// noteChanged lists a changed grain for publishNoted, if events do not wait for commits.
+// noteChanged notes that a changed grain needs an event. If events do not wait for commits, it lists the grain for
+// publishNoted.
 func (ws *watches) noteChanged(g *grain) {
-	if t := g.kind.topics[g.key]; t != nil && ws.shard.rt.openWatches && !t.Noted {
-		t.Noted = true
+	t := g.kind.topics[g.key]
+	if t == nil || t.Noted {
+		return
+	}
+	if state, ok := g.state.(kind.Quieter); ok && state.Quiet() {
+		return
+	}
+	t.Noted = true
+	if ws.shard.rt.openWatches {
 		ws.noted = append(ws.noted, g)
 	}
 }

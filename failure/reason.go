@@ -30,7 +30,7 @@ const (
 	NotHolder
 	// FencedToken means that a later holder of the lock has already written the key. Stop the work that
 	// the lock protects. A task gets FencedToken from its own grain if the task was canceled, or if the
-	// attempt was superseded.
+	// attempt was superseded. A handler gets it from a lock that its later run has taken over.
 	FencedToken
 	// CrossShard means that a transaction has a condition on a lock outside its home shard. Use the
 	// lock's key as the transaction's key.

@@ -67,7 +67,7 @@ func (c *coder) hash(prefix []byte, in unsafe.Pointer) (kind.Hash, error) {
 		}
 		hash := kind.Hash{Released: digest(text)}
 		if normal, found := packed.Normalize(text[len(prefix):]); found {
-			hash.Unpacked = digest(append(prefix, normal...))
+			hash.Normal = digest(append(prefix, normal...))
 		}
 		return hash, nil
 	}
@@ -84,7 +84,7 @@ func (c *coder) hash(prefix []byte, in unsafe.Pointer) (kind.Hash, error) {
 		}
 	}
 	if text, found := c.plan.AppendUnpacked(prefix, in); found {
-		hash.Unpacked = digest(text)
+		hash.Normal = digest(text)
 	}
 	return hash, nil
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/packed"
 	"github.com/quern-io/quern/internal/wire"
@@ -34,7 +35,7 @@ func (t *SlowTurn) ID() string { return t.Turn.ID() }
 // runs again and makes the same writes to each grain in the same order, the handler gets the
 // original results. A write whose request differs from the corresponding request in the earlier
 // run fails with ID_REUSED. If a write fails without a definite result, the next identical write
-// is treated as a retry of the failed write. A transaction that only reads is not a write, so each
+// is treated as a retry of the failed write. Fencing tokens may differ between runs and retries. A transaction that only reads is not a write, so each
 // run gets a new snapshot. For a write that each run must make again, use [SlowTurn.Afresh].
 //
 // The other grain sees this grain as its [Caller], with the user and the metadata of this turn.
@@ -157,7 +158,7 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 // isResult reports whether a write has ended with a reply, or with an error that its retries get too.
 func isResult(err error) bool {
 	e, ok := errors.AsType[*failure.Error](err)
-	return err == nil || (ok && wire.Recorded(e.Reason))
+	return err == nil || (ok && wire.Recorded(e.Reason) && !tag.Token.In(e))
 }
 
 // write performs a write and records the write for the runtime.
@@ -201,6 +202,9 @@ func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempo
 	if q, ok := op.Request.(*quernv1.LockServiceAcquireRequest); ok {
 		for _, one := range path {
 			q.Callers = append(q.Callers, one.GetId())
+		}
+		if q.GetRun() != 0 { // the owner is the handler's default
+			q.Run = t.run.Number
 		}
 		return func() { q.Callers = nil }
 	}
@@ -272,7 +276,9 @@ type namedWrite struct {
 // new key, the numbers would depend on which attempts happened to fail.
 func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: id}
-	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(unsigned(op.Request)) // the write itself reports any error
+	request := unsigned(op.Request)
+	kind.ClearTokens(request)                                                 // the handler may take its lock again before it retries
+	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(request) // the write itself reports any error
 	t.naming.Lock()
 	defer t.naming.Unlock()
 	for i, failed := range t.failed {

@@ -140,8 +140,8 @@ func TestInnerCallsAreNotRepeated(t *testing.T) {
 	})
 }
 
-// TestHandlerThatBeginsAnewHasItsLock checks that a handler that runs again gets its lock with the
-// same token, without waiting for the first run to release the lock.
+// TestHandlerThatBeginsAnewHasItsLock checks that a handler that runs again gets its lock with a
+// new token, without waiting for the first run to release the lock.
 func TestHandlerThatBeginsAnewHasItsLock(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -162,7 +162,7 @@ func TestHandlerThatBeginsAnewHasItsLock(t *testing.T) {
 		for range 2 {
 			_, err = enter.IdempotencyKey("visit").Call(t.Context(), node, "alice", "")
 		}
-		if err != nil || len(tokens) != 2 || tokens[0] == 0 || tokens[0] != tokens[1] {
+		if err != nil || len(tokens) != 2 || tokens[0] == 0 || tokens[0] >= tokens[1] {
 			t.Errorf("tokens %v, %v", tokens, err)
 		}
 	})

@@ -98,7 +98,7 @@ func (of *valueType) hashValue(value unsafe.Pointer) (hash, unpacked uint64, err
 	}
 	if of.hashed.message {
 		h, err := of.hashed.hash(nil, value)
-		return h.Released, cmp.Or(h.Unpacked, h.Released), err
+		return h.Released, cmp.Or(h.Normal, h.Released), err
 	}
 	text, _, err := of.plan.AppendCanonical(nil, value)
 	hash = digest(text)

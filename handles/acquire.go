@@ -42,17 +42,19 @@ func (o LockOptions) naming(to Invoker) naming {
 	return randomName
 }
 
-func (o LockOptions) withDefaults(to Invoker) LockOptions {
+// withDefaults returns the handle and the options for one request for the lock.
+func (l Lock) withDefaults(o LockOptions) (Lock, LockOptions) {
 	if o.TTL == 0 {
 		o.TTL = DefaultLockTTL
 	}
-	if h, ok := to.(handler); ok && o.Owner == "" {
+	if h, ok := l.to.(handler); ok && o.Owner == "" {
 		o.Owner = h.ID()
+		l.byHandler = true
 	}
 	if o.Owner == "" {
 		o.Owner = rand.Text()
 	}
-	return o
+	return l, o
 }
 
 // remainingWait returns how much longer the caller may wait for the lock. The argument "began" is
@@ -91,7 +93,8 @@ func (l Lock) Try(ctx context.Context, o LockOptions) (*Lease, error) {
 // through another call.
 func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
 	naming := o.naming(l.to)
-	o, l.once = o.withDefaults(l.to), ""
+	l, o = l.withDefaults(o)
+	l.once = ""
 	w := waiting{lock: l, o: o, naming: naming, began: time.Now()}
 	lease, err := w.run(ctx)
 	if err != nil && w.maybeHeld && naming == randomName {

@@ -76,8 +76,8 @@ func (l *Lease) TTL() time.Duration { return l.ttl }
 
 // Lost returns a channel that is closed when the lease ends, which happens if it could not be
 // renewed in time, the lock was taken away, or Release was called. The channel is closed before
-// another owner can acquire the lock. The exception is a forced release, which the holder detects
-// only at its next renewal.
+// another owner can acquire the lock. The exceptions are a forced release, and a takeover by a later
+// run of the same handler. The holder detects those only at its next renewal.
 func (l *Lease) Lost() <-chan struct{} { return l.lost }
 
 // Until returns the time at which the lease ends unless it is renewed. Each renewal makes that

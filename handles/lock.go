@@ -48,6 +48,8 @@ type Lock struct {
 	key   string
 	once  string
 	guard *Guard
+	// byHandler is set while the handle requests the lock for a handler's default owner.
+	byHandler bool
 }
 
 // NewLock returns a handle to the lock with the given key on a node, a client or another
@@ -90,6 +92,10 @@ type LockOptions struct {
 	// except that a call from a grain's handler uses the handler's ID. An owner that already holds
 	// the lock gets the same token again. Acquisitions are not counted, so a single Release ends
 	// the hold.
+	//
+	// If a handler leaves Owner empty and runs again, the later run takes over the hold at once, with
+	// a new token. An earlier run that is still active loses its lease, and its requests for the lock
+	// fail with FENCED_TOKEN. A named owner keeps its token.
 	Owner string
 }
 
@@ -111,7 +117,7 @@ type LockGrant struct {
 // the lock, and for retrying with the same owner if the outcome is unknown. [Lock.Acquire] renews
 // and retries automatically.
 func (l Lock) Grant(ctx context.Context, o LockOptions) (LockGrant, error) {
-	o = o.withDefaults(l.to)
+	l, o = l.withDefaults(o)
 	return l.grantAnew(ctx, o, o.remainingWait(ctx, time.Now()))
 }
 
@@ -121,6 +127,10 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 	k.request.Owner = o.Owner
 	k.request.Shared = o.Shared
 	k.request.Permits = o.Permits
+	k.request.Run = 0
+	if l.byHandler {
+		k.request.Run = 1 // the handler puts in the number of its run
+	}
 	d := k.durations()
 	k.request.Ttl, k.reply.Ttl = put(&d.ttl, o.TTL), put(&d.granted, 0)
 	if wait > 0 {

@@ -6,11 +6,17 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-var _ kind.Watchable = (*lock)(nil)
+var (
+	_ kind.Watchable = (*lock)(nil)
+	_ kind.Quieter   = (*lock)(nil)
+)
 
 // maxEventHolders is the maximum number of holders that an event lists. The limit is low because
 // every commit builds an event.
 const maxEventHolders = 100
+
+// Quiet implements kind.Quieter.
+func (l *lock) Quiet() bool { return l.quiet }
 
 // Event implements kind.Watchable.
 func (l *lock) Event(at handles.Place, now int64) handles.WatchMessage {

@@ -6,7 +6,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// applyImport imports the holders and waiters of a lock and restarts their leases. It never
+// applyImport imports the holders and waiters of a lock and continues their leases. It never
 // overwrites a lock that has holders or waiters, because only a holder itself or an operator may
 // end a hold.
 func (l *lock) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
@@ -29,7 +29,10 @@ func (l *lock) applyImport(t *kind.Turn, q *kind.Import) (bool, error) {
 	if !q.Replaces(true, !next.Pinned()) {
 		return false, nil
 	}
-	_ = l.Decode(q.GetState()) // cannot fail, because the same Decode succeeded above
+	_ = l.Decode(q.GetState())      // cannot fail, because the same Decode succeeded above
+	for _, e := range l.deadlines { // an export omits the runs, and every run in this store is a later one
+		e.handlerRun = 1
+	}
 	l.start(t.Now())
 	return true, nil
 }

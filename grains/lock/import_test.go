@@ -50,3 +50,24 @@ func TestImportedLock(t *testing.T) {
 		t.Errorf("%v, %v", &got, err)
 	}
 }
+
+// TestImportedRun checks that every run of the new store takes over an imported hold of its owner.
+func TestImportedRun(t *testing.T) {
+	t.Parallel()
+	s := newLockSim(t)
+	s.token = 100
+	record, err := proto.Marshal(&storev1.LockState{
+		Permits: 1, DueAtMs: 1, Holders: []*storev1.LockHolderState{{Owner: "task", TtlMs: 60_000, Token: 7}},
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.call(&kind.Import{KeyRecord: &quernv1.KeyRecord{Key: "k", State: record}}, nil); err != nil {
+		t.Fatal(err)
+	}
+	q, a := acquireBy("task", time.Minute, 0), new(quernv1.LockServiceAcquireResponse)
+	q.Run = 2
+	if err := s.call(q, a); err != nil || a.GetToken() <= 7 {
+		t.Errorf("%v, %v", a, err)
+	}
+}

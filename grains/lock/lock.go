@@ -69,20 +69,18 @@ const (
 //
 // # Reloads
 //
-// The record stores durations rather than deadlines, except for the time of the lock's next turn.
-// A renewal with the same TTL therefore does not have to be stored.
+// The record stores durations rather than deadlines, except for the time of the lock's next turn,
+// so that a wrong clock cannot end a lease early. lease.go explains how a lease still ends on time.
 //
-// The first turn after a reload restarts the timers from the stored durations. A lease gets its
-// full TTL again, so a reload extends the lease by at most one TTL and never shortens the lease. A
-// grant gets min(ttl, 5 s) again. A waiter is marked as away, and is removed unless it calls again
+// The first turn after a reload restarts the timers from the stored durations. A lease continues
+// with its stored rest. A grant gets min(ttl, 5 s) again. A waiter is marked as away, and is removed unless it calls again
 // within its own min(ttl, 5 s). Until that deadline, the waiter keeps its position and can be
 // granted the lock, but a grant does not extend the deadline.
 //
 // The shard's timer table wakes a lock that receives no calls. The timer is set to the time that
 // Due returns, which may be earlier than the next deadline so that a renewal does not have to move
 // the timer. When the timer fires, it is set again, to the next deadline. After a crash, the timer
-// still fires by the time at which the old lease would have ended, and causes the first turn. So
-// even a lease that nobody calls about ends at most one TTL late.
+// causes the first turn, even if nobody calls the lock.
 //
 // # Crowds
 //
@@ -106,7 +104,14 @@ func (l *lock) Apply(t *kind.Turn, command, reply proto.Message) (bool, error) {
 	if _, parked := err.(*kind.Parked); err != nil && !parked {
 		return false, err
 	}
-	return l.arm(t.Now()) || changed, err
+	return l.endTurn(t.Now(), changed), err
+}
+
+// endTurn sets the timer, and reports whether the record has changed. The argument changed says whether the turn has
+// changed the holders or the waiters.
+func (l *lock) endTurn(now int64, changed bool) bool {
+	l.quiet = !changed
+	return l.arm(now) || changed
 }
 
 func (l *lock) command(t *kind.Turn, command, reply proto.Message) (bool, error) {
@@ -136,6 +141,7 @@ type acquireArgs struct {
 	ttl, wait int64 // milliseconds
 	permits   uint32
 	shared    bool
+	run       uint64   // see lockEntry.handlerRun
 	callers   []string // owner names of the handlers that are waiting for this call
 }
 
@@ -189,7 +195,18 @@ func (l *lock) acquire(t *kind.Turn, q *quernv1.LockServiceAcquireRequest, a *qu
 	if err != nil {
 		return false, err
 	}
+	if q.GetRun() != 0 && !t.RunsWithout(kind.FeatureTokens) {
+		w.run = q.GetRun()
+	}
 	e := l.find(w.owner)
+	if e != nil && e.handlerRun != w.run {
+		return l.admitOtherRun(t, e, w, a)
+	}
+	return l.admit(t, e, w, a)
+}
+
+// admit handles an Acquire. The argument e is the owner's entry, or nil.
+func (l *lock) admit(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockServiceAcquireResponse) (bool, error) {
 	switch {
 	case e == nil && t.Resumed(): // the wait timed out, or the grant was released by force
 		l.replyNotHeld(w, a)
@@ -204,7 +221,7 @@ func (l *lock) acquire(t *kind.Turn, q *quernv1.LockServiceAcquireRequest, a *qu
 	case e.state == queued:
 		return l.stay(t, e, w, a)
 	default:
-		changed := l.confirm(t, e, w.ttl)
+		changed := l.confirm(t, e, w.ttl, false)
 		l.replyHeld(e, a)
 		return changed, nil
 	}
@@ -228,8 +245,9 @@ func (l *lock) enter(t *kind.Turn, w acquireArgs, a *quernv1.LockServiceAcquireR
 		return false, failure.New(failure.Overloaded, "the lock is at its limit with %d holders and %d waiters; try again later",
 			l.holders.n, l.queue.n).After(queueRetryAfter)
 	case free:
-		e := l.add(&l.holders, w, held, t.Now()+w.ttl)
-		e.since = t.Now()
+		step := firstStep(w.ttl, w.ttl)
+		e := l.add(&l.holders, w, held, t.Now()+step)
+		e.since, e.afterDue = t.Now(), w.ttl-step
 		l.setToken(e, t.Next())
 		l.replyHeld(e, a)
 		return true, nil
@@ -265,23 +283,10 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 	if changed {
 		l.rewrite(e.run)
 	}
-	e.ttl = w.ttl
+	e.ttl, e.stored = w.ttl, w.ttl
 	e.away = false
 	l.setDue(e, t.Now()+w.wait)
 	return changed, t.Park(w.owner)
-}
-
-// confirm marks an entry as held and starts or restarts the entry's lease.
-func (l *lock) confirm(t *kind.Turn, e *lockEntry, ttl int64) (changed bool) {
-	l.touch(e)
-	changed = e.ttl != ttl || e.state != held
-	if changed {
-		l.rewrite(e.run)
-	}
-	e.ttl = ttl
-	e.state, e.away = held, false
-	l.setDue(e, t.Now()+ttl)
-	return changed
 }
 
 func (l *lock) replyHeld(e *lockEntry, a *quernv1.LockServiceAcquireResponse) {
@@ -311,7 +316,7 @@ func (l *lock) renew(t *kind.Turn, q *quernv1.LockServiceRenewRequest, a *quernv
 	if e == nil {
 		return false, notHolder(q.GetToken())
 	}
-	changed := l.confirm(t, e, ttl)
+	changed := l.confirm(t, e, ttl, true)
 	a.Token = e.token
 	a.Owner = e.owner
 	a.Waiters = l.queue.n
@@ -368,7 +373,7 @@ func (l *lock) get(t *kind.Turn, _ *quernv1.LockServiceGetRequest, a *quernv1.Lo
 // listHolders returns up to limit holders, as they appear in replies and events.
 func (l *lock) listHolders(now int64, limit int) (list []*quernv1.LockHolder) {
 	for e := l.holders.first; e != nil && len(list) < limit; e = e.next {
-		remaining := max(0, e.due-now)
+		remaining := max(0, e.due+e.afterDue-now)
 		if e.state == granted || l.reloaded {
 			remaining = e.ttl // the lease starts when the grant is confirmed, or with the first turn after a reload
 		}
@@ -395,7 +400,7 @@ func (l *lock) Cancel(t *kind.Turn, command proto.Message) (changed bool) {
 		l.promote(t)
 		changed = true
 	}
-	return l.arm(t.Now()) || changed
+	return l.endTurn(t.Now(), changed)
 }
 
 // Suspend implements kind.Suspender.
@@ -410,5 +415,5 @@ func (l *lock) Suspend(t *kind.Turn, command proto.Message) (changed bool) {
 		e.away = true
 		l.setDue(e, min(e.due, t.Now()+min(e.ttl, gracePeriod)))
 	}
-	return l.arm(t.Now())
+	return l.endTurn(t.Now(), false)
 }

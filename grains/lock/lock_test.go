@@ -117,32 +117,6 @@ func TestLockBoundsItsRecord(t *testing.T) {
 	}
 }
 
-// TestLockDueTurnKeepsTheTimer checks two properties that the timer table relies on. First, a
-// renewal or a read of a freshly loaded lock does not move the timer. Second, when the timer
-// fires, the resulting turn sets the timer again.
-func TestLockDueTurnKeepsTheTimer(t *testing.T) {
-	t.Parallel()
-	s := newLockSim(t)
-	if err := s.call(acquireBy("a", 10*time.Second, 0), &quernv1.LockServiceAcquireResponse{}); err != nil {
-		t.Fatal(err)
-	}
-	due := s.lock.Due()
-	s.now += 9000
-	renew := &quernv1.LockServiceRenewRequest{Token: 1, Ttl: seconds(10 * time.Second)}
-	if changed, err := s.lock.Apply(s.turn(false), renew, &quernv1.LockServiceRenewResponse{}); changed || err != nil || s.lock.Due() != due {
-		t.Errorf("a renewal: %v, %v, due %d", changed, err, s.lock.Due()-now)
-	}
-	s.reload()
-	s.get()
-	if s.lock.Due() != due {
-		t.Errorf("a read after a reload: due %d", s.lock.Due()-now)
-	}
-	s.now = due
-	if changed, err := s.lock.Apply(s.turn(false), nil, nil); !changed || err != nil || s.lock.Due() != now+19_000 {
-		t.Errorf("the due turn: %v, %v, due %d", changed, err, s.lock.Due()-now)
-	}
-}
-
 // TestRefusalsDoNotProlongLeases checks that refused calls do not extend leases. The first turn
 // after a reload restarts the leases, and undoing that turn must not make the next turn restart
 // the leases again.
@@ -232,11 +206,11 @@ func TestLockCodecIsTheSchemas(t *testing.T) {
 	t.Parallel()
 	for _, state := range []*storev1.LockState{
 		{},
-		{Permits: 1, DueAtMs: 5, Holders: []*storev1.LockHolderState{{Owner: "a", TtlMs: 1, Token: 1}}},
+		{Permits: 1, DueAtMs: 5, Holders: []*storev1.LockHolderState{{Owner: "a", TtlMs: 1, Token: 1, SinceMs: 4, Run: 7}}},
 		{
 			Permits: 3, DueAtMs: math.MaxInt64,
 			Holders: []*storev1.LockHolderState{{Owner: "a", TtlMs: 300, Token: 1 << 40, Shared: true}, {Owner: "b", TtlMs: 86_400_000, Token: math.MaxUint64, Shared: true, Unconfirmed: true}},
-			Queue:   []*storev1.LockWaiterState{{Owner: strings.Repeat("x", 128), TtlMs: 1}, {Owner: "d", TtlMs: 1000, Shared: true}},
+			Queue:   []*storev1.LockWaiterState{{Owner: strings.Repeat("x", 128), TtlMs: 1}, {Owner: "d", TtlMs: 1000, Shared: true, Run: 1 << 60}},
 		},
 	} {
 		record, err := proto.MarshalOptions{Deterministic: true}.Marshal(state)

@@ -35,6 +35,7 @@ type lockCore struct {
 	permits        uint32
 	maxInline      uint16 // see Kind
 	reloaded       bool   // the lock has had no turn since it was decoded
+	quiet          bool   // the latest turn has changed nothing that watchers see
 }
 
 type entryState uint8
@@ -51,8 +52,12 @@ type lockEntry struct {
 	run        *run // nil unless the entry is stored in a fragment
 	owner      string
 	token      uint64
+	// handlerRun is the number of the handler's run that has the entry, or 0 if the owner was named; see takeover.go.
+	handlerRun uint64
 	ttl        int64 // milliseconds
-	due        int64 // deadline at which the lock removes the entry
+	stored     int64 // the duration in the record. Invariant: it equals ttl unless the entry is held
+	due        int64 // the end of a lease's step, or else the deadline at which the lock removes the entry
+	afterDue   int64 // the part of a lease that follows due; see lease.go
 	since      int64 // time at which a holder got the lock, or 0 if unknown
 	heapIndex  int32 // index in the heap
 	state      entryState
@@ -124,7 +129,7 @@ func (l *lock) add(to *entryList, w acquireArgs, state entryState, due int64) *l
 	if l.lookup != nil { // otherwise Undo does not need the entry
 		l.touch(e)
 	}
-	*e = lockEntry{owner: w.owner, ttl: w.ttl, shared: w.shared, state: state, due: due}
+	*e = lockEntry{owner: w.owner, handlerRun: w.run, ttl: w.ttl, stored: w.ttl, shared: w.shared, state: state, due: due}
 	l.permits = w.permits
 	l.bytes += len(e.owner) + entryBytes
 	l.link(to, e)
@@ -248,7 +253,12 @@ func (l *lock) promote(t *kind.Turn) {
 // order, so a waiter still gets the lock if the holder's lease ended before the waiter's timeout.
 func (l *lock) expire(t *kind.Turn) (changed bool) {
 	for len(l.deadlines) > 0 && l.deadlines[0].due <= t.Now() {
-		l.leave(t, l.deadlines[0])
+		e := l.deadlines[0]
+		if e.afterDue > 0 {
+			l.endStep(e, t.Now())
+			continue
+		}
+		l.leave(t, e)
 		l.promote(t)
 		changed = true
 	}
@@ -263,8 +273,9 @@ func (l *lock) start(now int64) {
 	}
 	l.reloaded = false
 	for _, e := range l.deadlines {
-		e.due = now + e.ttl
-		if e.state != held {
+		if e.state == held {
+			e.due = e.beginStep(now, e.stored)
+		} else {
 			e.away, e.due = true, now+min(e.ttl, gracePeriod)
 		}
 	}
@@ -292,8 +303,8 @@ func (l *lock) arm(now int64) (moved bool) {
 // Due implements kind.State.
 func (l *lock) Due() int64 { return l.armed }
 
-// Pinned implements kind.Pinner. A lock that is in use must stay in memory. A reload restarts the
-// leases, so a lock that was evicted and reloaded repeatedly would never expire.
+// Pinned implements kind.Pinner. A lock that is in use must stay in memory. Each reload extends the
+// leases, so a lock that was evicted and reloaded repeatedly might never expire.
 func (l *lock) Pinned() bool { return l.holders.n > 0 || l.queue.n > 0 }
 
 // Postpone implements kind.Postponer. The timer keeps its time, because it may fire early.

@@ -117,6 +117,7 @@ const (
 
 	entryOwner = protowire.Number(1)
 	entryTTL   = protowire.Number(2)
+	entryRun   = protowire.Number(7)
 
 	holderToken       = protowire.Number(3)
 	holderShared      = protowire.Number(4)
@@ -165,7 +166,10 @@ func (l *lock) appendRecord(b []byte, holders, queue *lockEntry) []byte {
 // recordSize returns the size of the entry's encoded message. Each field tag in that message takes
 // one byte.
 func (e *lockEntry) recordSize() int {
-	n := 1 + protowire.SizeBytes(len(e.owner)) + 1 + protowire.SizeVarint(uint64(e.ttl))
+	n := 1 + protowire.SizeBytes(len(e.owner)) + 1 + protowire.SizeVarint(uint64(e.stored))
+	if e.handlerRun != 0 {
+		n += 1 + protowire.SizeVarint(e.handlerRun)
+	}
 	if e.shared {
 		n += 2
 	}
@@ -191,14 +195,16 @@ func (e *lockEntry) appendTo(b []byte) []byte {
 	b = protowire.AppendVarint(b, uint64(e.recordSize()))
 	b = protowire.AppendTag(b, entryOwner, protowire.BytesType)
 	b = protowire.AppendString(b, e.owner)
-	b = kind.AppendUint(b, entryTTL, uint64(e.ttl))
+	b = kind.AppendUint(b, entryTTL, uint64(e.stored))
 	if e.state == queued {
-		return appendBool(b, waiterShared, e.shared)
+		b = appendBool(b, waiterShared, e.shared)
+	} else {
+		b = kind.AppendUint(b, holderToken, e.token)
+		b = appendBool(b, holderShared, e.shared)
+		b = appendBool(b, holderUnconfirmed, e.state == granted)
+		b = kind.AppendUint(b, holderSince, uint64(e.since))
 	}
-	b = kind.AppendUint(b, holderToken, e.token)
-	b = appendBool(b, holderShared, e.shared)
-	b = appendBool(b, holderUnconfirmed, e.state == granted)
-	return kind.AppendUint(b, holderSince, uint64(e.since))
+	return kind.AppendUint(b, entryRun, e.handlerRun)
 }
 
 func appendBool(b []byte, field protowire.Number, v bool) []byte {
@@ -258,7 +264,9 @@ func (l *lock) decodeEntry(to *entryList, record []byte, r *run) bool {
 		case field == entryOwner && b != nil:
 			e.owner = string(b)
 		case field == entryTTL && b == nil:
-			e.ttl = int64(v)
+			e.ttl, e.stored = int64(v), int64(v)
+		case field == entryRun && b == nil:
+			e.handlerRun = v
 		case !holder && field == waiterShared && b == nil, holder && field == holderShared && b == nil:
 			e.shared = v != 0
 		case holder && field == holderToken && b == nil:

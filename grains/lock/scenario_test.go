@@ -13,7 +13,7 @@ import (
 
 // TestLockScenarios runs the scenario files in testdata/lock. They use these commands:
 //
-//	acquire OWNER [ttl=10s] [wait=0s] [shared] [permits=N]
+//	acquire OWNER [ttl=10s] [wait=0s] [shared] [permits=N] [run=N]
 //	renew TOKEN [ttl=10s]
 //	release TOKEN|OWNER
 //	force REASON
@@ -110,6 +110,8 @@ func parseAcquire(t *testing.T, args []string) *quernv1.LockServiceAcquireReques
 			q.Shared = true
 		case "permits":
 			q.Permits = uint32(number(t, value))
+		case "run":
+			q.Run = number(t, value)
 		default:
 			t.Fatalf("no option %q", arg)
 		}

@@ -32,6 +32,8 @@ type lockSim struct {
 	undo  kind.State
 	now   int64
 	token uint64
+	// the number of turns that have changed the record, and of those that watchers see
+	commits, events int
 	// the waiting calls, in the order in which they parked
 	parked []*quernv1.LockServiceAcquireRequest
 	// the owners whose calls run next
@@ -79,6 +81,12 @@ func (s *lockSim) apply(resumed bool, command, reply proto.Message) error {
 	if err != nil && !errors.As(err, &parked) {
 		undoer.Undo()
 		changed = false
+	}
+	if changed {
+		s.commits++
+		if !s.lock.(kind.Quieter).Quiet() {
+			s.events++
+		}
 	}
 	if !changed && (!bytes.Equal(before, s.record()) || s.lock.Due() != due) {
 		s.tb.Fatalf("%T changed the record and says it did not", command)

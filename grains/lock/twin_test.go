@@ -31,7 +31,9 @@ type twinLock struct {
 type twinEntry struct {
 	owner                     string
 	ttl, due                  int64
+	run                       uint64
 	shared, away, unconfirmed bool
+	renewing                  bool // the lease began with a Renew, and has not been reloaded since
 }
 
 func (w *twinLock) admits(shared bool) bool {
@@ -53,17 +55,21 @@ func of(list []twinEntry, owner string) int {
 func (w *twinLock) acquire(q *quernv1.LockServiceAcquireRequest) string {
 	ttl, wait := q.GetTtl().AsDuration().Milliseconds(), q.GetWait().AsDuration().Milliseconds()
 	permits := max(1, q.GetPermits())
+	hold := twinEntry{owner: q.GetOwner(), ttl: ttl, due: w.now + ttl, shared: q.GetShared(), run: q.GetRun()}
+	if i := of(w.holders, q.GetOwner()); i >= 0 && hold.run != 0 && w.holders[i].run != 0 && hold.run != w.holders[i].run {
+		return w.otherRun(q, hold, i)
+	}
 	i, j := of(w.holders, q.GetOwner()), of(w.queue, q.GetOwner())
 	switch {
 	case len(w.holders) > 0 && permits != w.permits,
 		i >= 0 && w.holders[i].shared != q.GetShared(), j >= 0 && w.queue[j].shared != q.GetShared():
 		return failure.InvalidField.String()
 	case i >= 0:
-		w.holders[i] = twinEntry{owner: q.GetOwner(), ttl: ttl, due: w.now + ttl, shared: q.GetShared()}
+		w.holders[i] = hold
 		return "held"
 	case j < 0 && len(w.queue) == 0 && w.admits(q.GetShared()):
 		w.permits = permits
-		w.holders = append(w.holders, twinEntry{owner: q.GetOwner(), ttl: ttl, due: w.now + ttl, shared: q.GetShared()})
+		w.holders = append(w.holders, hold)
 		return "held"
 	case wait == 0:
 		return "no"
@@ -73,6 +79,23 @@ func (w *twinLock) acquire(q *quernv1.LockServiceAcquireRequest) string {
 	default:
 		w.queue[j] = twinEntry{owner: q.GetOwner(), ttl: ttl, due: w.now + wait, shared: q.GetShared()}
 		return "waits"
+	}
+}
+
+// otherRun models an Acquire that finds the ith hold with another run of its owner.
+func (w *twinLock) otherRun(q *quernv1.LockServiceAcquireRequest, hold twinEntry, i int) string {
+	earlier, samePermits := w.holders[i], max(1, q.GetPermits()) == w.permits
+	switch {
+	case hold.run < earlier.run:
+		return failure.FencedToken.String()
+	case hold.shared == earlier.shared && samePermits:
+		w.holders = append(slices.Delete(w.holders, i, i+1), hold)
+		return "held"
+	case !samePermits && len(w.holders)+len(w.queue) > 1:
+		return failure.InvalidField.String()
+	default:
+		w.drop(hold.owner)
+		return w.acquire(q)
 	}
 }
 
@@ -121,13 +144,23 @@ func (w *twinLock) advance(until int64) {
 	}
 }
 
-func (w *twinLock) reload() {
+// reload takes the rest of each lease from the real lock, and fails the test if that rest breaks the promise.
+func (w *twinLock) reload(tb testing.TB, real []*quernv1.LockHolder) {
+	tb.Helper()
 	for i := range w.holders {
 		e := &w.holders[i]
-		e.due = w.now + e.ttl
 		if e.unconfirmed {
 			e.away, e.due = true, w.now+min(e.ttl, 5000)
+			continue
 		}
+		due, latest := w.now+real[i].GetTtl().AsDuration().Milliseconds(), e.due+max(e.ttl/16, 1000)
+		if e.renewing {
+			latest = w.now + e.ttl
+		}
+		if due < e.due || due > latest {
+			tb.Fatalf("a reload has moved the end of %+v to %d", *e, due)
+		}
+		e.due, e.renewing = due, false
 	}
 	for i := range w.queue {
 		w.queue[i].away, w.queue[i].due = true, w.now+min(w.queue[i].ttl, 5000)
@@ -137,7 +170,7 @@ func (w *twinLock) reload() {
 // renewed models a Renew.
 func (w *twinLock) renewed(owner string, ttl int64) {
 	e := &w.holders[of(w.holders, owner)]
-	*e = twinEntry{owner: owner, ttl: ttl, due: w.now + ttl, shared: e.shared}
+	*e = twinEntry{owner: owner, ttl: ttl, due: w.now + ttl, shared: e.shared, run: e.run, renewing: true}
 }
 
 // This method models a ForceRelease.
@@ -214,6 +247,7 @@ func TestLockAgainstTwin(t *testing.T) {
 func (d *lockDuel) undoTurn(owner string) {
 	commands := []proto.Message{
 		acquireBy(owner, time.Second, time.Second),
+		&quernv1.LockServiceAcquireRequest{Owner: owner, Ttl: seconds(time.Second), Run: 9},
 		&quernv1.LockServiceReleaseRequest{Owner: owner},
 		&quernv1.LockServiceForceReleaseRequest{Reason: "r"},
 	}
@@ -234,17 +268,16 @@ func (d *lockDuel) step(owner string) string {
 		q := acquireBy(owner, ttl, wait*time.Duration(min(1, d.r.IntN(4))))
 		q.Shared = d.r.IntN(3) == 0
 		q.Permits = uint32(d.r.IntN(3)) * uint32(d.r.IntN(2))
-		want := d.twin.acquire(q)
-		a := &quernv1.LockServiceAcquireResponse{}
-		if got := d.heard(a, d.call(q, a)); got != want {
-			d.tb.Fatalf("%v: %s, want %s", q, got, want)
-		}
+		d.acquire(q)
 		return q.String()
 	case n < 60:
 		d.twin.advance(d.twin.now + wait.Milliseconds()/4)
 		d.advance(time.Duration(wait.Milliseconds()/4) * time.Millisecond)
 		return fmt.Sprintf("%v/4 pass", wait)
 	case n < 68:
+		if i := of(d.twin.holders, owner); i >= 0 && n%2 == 0 {
+			ttl = time.Duration(d.twin.holders[i].ttl) * time.Millisecond
+		}
 		d.renew(owner, ttl)
 		return "renew of " + owner
 	case n < 88:
@@ -264,7 +297,7 @@ func (d *lockDuel) step(owner string) string {
 		return "deaf: " + owner
 	case n < 98:
 		d.reload()
-		d.twin.reload()
+		d.twin.reload(d.tb, d.get().GetHolders())
 		return "reload"
 	default:
 		d.twin.forced()
@@ -272,6 +305,29 @@ func (d *lockDuel) step(owner string) string {
 			d.tb.Fatal(err)
 		}
 		return "force"
+	}
+}
+
+// acquire makes a request, often for a run of a handler. The scenarios cover the runs that wait.
+func (d *lockDuel) acquire(q *quernv1.LockServiceAcquireRequest) {
+	d.tb.Helper()
+	owner := q.GetOwner()
+	if of(d.twin.queue, owner) < 0 && d.r.IntN(2) == 0 {
+		q.Run, q.Wait = 1+d.r.Uint64N(4), nil
+	}
+	var earlier uint64
+	if i := of(d.twin.holders, owner); i >= 0 {
+		earlier = d.twin.holders[i].run
+	}
+	token, holds := d.tokenOf(owner)
+	want := d.twin.acquire(q)
+	a := &quernv1.LockServiceAcquireResponse{}
+	if got := d.heard(a, d.call(q, a)); got != want {
+		d.tb.Fatalf("%v: %s, want %s", q, got, want)
+	}
+	takesOver := earlier != 0 && q.GetRun() > earlier
+	if holds && a.GetHeld() && takesOver == (a.GetToken() == token) {
+		d.tb.Fatalf("%v: token %d after token %d of run %d", q, a.GetToken(), token, earlier)
 	}
 }
 

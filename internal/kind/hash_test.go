@@ -5,7 +5,7 @@ import "testing"
 func TestHashesWithAnAnyMatchAcrossReleases(t *testing.T) {
 	for _, earlier := range []Hash{{Released: 1}, {Released: 1, Exact: 2}} {
 		current := earlier
-		current.Unpacked = 3
+		current.Normal = 3
 		if !earlier.Matches(current) || !current.Stored().Matches(earlier) {
 			t.Errorf("%+v does not match after an upgrade or a rollback", current)
 		}

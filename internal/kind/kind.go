@@ -130,6 +130,12 @@ type Watchable interface {
 	Event(at handles.Place, now int64) handles.WatchMessage
 }
 
+// Quieter is a Watchable whose record can change although its watchers have nothing to learn.
+type Quieter interface {
+	// Quiet reports whether the change of the latest turn needs no event.
+	Quiet() bool
+}
+
 // Hasher is a Kind that hashes its own requests. All retries of a request must have the same hash,
 // regardless of the transport and encoding that each retry uses.
 type Hasher interface {
@@ -147,27 +153,27 @@ type Hash struct {
 	// is 0 if Released already distinguishes the requests, and in results that were stored by
 	// older releases.
 	Exact uint64
-	// Unpacked is 0 unless the request contains a protobuf Any. It is then as exact as the other fields, but does
-	// not depend on how the Any was packed.
-	Unpacked uint64
+	// Normal is 0 unless the request contains a protobuf Any or a fencing token. It is then as exact as the other
+	// fields, but depends neither on the token nor on how the Any was packed.
+	Normal uint64
 }
 
-// Stored returns the two fields that a result stores. Releases up to 0.7.0 compare only one of them, so Unpacked
+// Stored returns the two fields that a result stores. Releases up to 0.7.0 compare only one of them, so Normal
 // takes the place of the other.
 func (h Hash) Stored() Hash {
 	switch {
-	case h.Unpacked == 0:
+	case h.Normal == 0:
 		return h
 	case h.Exact == 0:
-		return Hash{Released: h.Released, Exact: h.Unpacked}
+		return Hash{Released: h.Released, Exact: h.Normal}
 	default:
-		return Hash{Released: h.Unpacked, Exact: h.Exact}
+		return Hash{Released: h.Normal, Exact: h.Exact}
 	}
 }
 
 // Matches reports whether h, which is stored, belongs to the request that has the other hash.
 func (h Hash) Matches(other Hash) bool {
-	if other.Unpacked != 0 && (other.Unpacked == h.Released || other.Unpacked == h.Exact) {
+	if other.Normal != 0 && (other.Normal == h.Released || other.Normal == h.Exact) {
 		return true
 	}
 	if h.Exact != 0 && other.Exact != 0 {

@@ -52,6 +52,8 @@ type Slow interface {
 type SlowRun struct {
 	// Identity identifies the call that started the run.
 	Identity Identity
+	// Number is higher than the number of each earlier run that has the same ID, because the shard draws it.
+	Number uint64
 	// Message identifies the message that caused the run, directly or through other handlers. The
 	// field is empty if no message caused the run.
 	Message string

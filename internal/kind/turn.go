@@ -109,6 +109,8 @@ type Shard struct {
 	Reserve func(bytes int64) (release func())
 	// LacksFeature reports whether a node of the cluster lacks a feature. Any goroutine may call it.
 	LacksFeature func(name string) bool
+	// RunsWithout is like LacksFeature, but ignores a stopped node unless that is known to lack the feature.
+	RunsWithout func(name string) bool
 }
 
 // NewTurn returns a Turn that the shard reuses for all its turns by calling [Turn.Enter].
@@ -201,6 +203,11 @@ func (t *Turn) Lifetime() context.Context {
 // HasFeature returns the opposite of Shard.LacksFeature.
 func (t *Turn) HasFeature(name string) bool {
 	return t.shard.LacksFeature == nil || !t.shard.LacksFeature(name)
+}
+
+// RunsWithout returns the result of Shard.RunsWithout.
+func (t *Turn) RunsWithout(name string) bool {
+	return t.shard.RunsWithout != nil && t.shard.RunsWithout(name)
 }
 
 // Reserve returns the result of Shard.Reserve.

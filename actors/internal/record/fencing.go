@@ -65,6 +65,39 @@ func WithMark(marks []GuardMark, guard *handles.Guard, now int64) []GuardMark {
 	return marks
 }
 
+// HasSeen reports whether the marks have a guard's token, or a later token of its lock.
+func HasSeen(marks []GuardMark, guard *handles.Guard) bool {
+	i := find(marks, guard.Lock)
+	return i >= 0 && marks[i].Token >= guard.Token
+}
+
+// Tokens has the highest token of each lock under which one operation is made.
+type Tokens []handles.Guard
+
+// With adds a token, which may be nil. Like append, it may modify t.
+func (t Tokens) With(guard *handles.Guard) Tokens {
+	if guard == nil {
+		return t
+	}
+	for i := range t {
+		if t[i].Lock == guard.Lock {
+			t[i].Token = max(t[i].Token, guard.Token)
+			return t
+		}
+	}
+	return append(t, *guard)
+}
+
+// Of returns the token of a lock, or 0.
+func (t Tokens) Of(lock string) uint64 {
+	for _, one := range t {
+		if one.Lock == lock {
+			return one.Token
+		}
+	}
+	return 0
+}
+
 // MergeMarks returns the marks after an import, with the highest token of each lock. It skips invalid marks, and
 // keeps the most recently used ones if there are too many.
 func MergeMarks(marks []GuardMark, imported []*storev1.GuardMark, now int64) []GuardMark {

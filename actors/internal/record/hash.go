@@ -21,3 +21,19 @@ func HashRequest(method string, command proto.Message) (kind.Hash, error) {
 	sum := sha256.Sum256(b)
 	return kind.Hash{Released: binary.BigEndian.Uint64(sum[:8])}, nil
 }
+
+// HashGuarded is like HashRequest for a request that may have fencing tokens. It also matches the repeats that have
+// other tokens.
+func HashGuarded(method string, command proto.Message) (kind.Hash, error) {
+	hash, err := HashRequest(method, command)
+	if err != nil {
+		return hash, err
+	}
+	bare := proto.Clone(command)
+	if !kind.ClearTokens(bare) {
+		return hash, nil
+	}
+	normal, err := HashRequest(method, bare)
+	hash.Normal = normal.Released
+	return hash, err
+}

@@ -7,6 +7,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -24,6 +25,8 @@ type Result struct {
 	KeptFor string
 	// User is the user who made the call, or empty.
 	User string
+	// Tokens is nil if the operation had no fencing token, or if its tokens are unknown.
+	Tokens Tokens
 	// Reply is the encoded reply. Reply is used only if Refusal is nil.
 	Reply   []byte
 	Refusal *failure.Error
@@ -44,10 +47,13 @@ const (
 
 // Encode returns the result's record.
 func (r *Result) Encode() ([]byte, error) {
-	if r.Refusal == nil && r.KeptFor == "" {
+	if r.Refusal == nil && r.KeptFor == "" && r.Tokens == nil {
 		return r.encodeReply(), nil
 	}
 	m := &storev1.OnceRecord{AtMs: r.At, KeptFor: r.KeptFor, User: r.User, RequestHash: r.Hash.Released, ExactHash: r.Hash.Exact}
+	for _, t := range r.Tokens {
+		m.Tokens = append(m.Tokens, &storev1.GuardMark{Lock: t.Lock, Token: t.Token})
+	}
 	if r.Refusal != nil {
 		m.Answer = &storev1.OnceRecord_Refusal{Refusal: &storev1.Refusal{
 			Reason: r.Refusal.Reason.String(), Message: r.Refusal.Message,
@@ -128,6 +134,9 @@ func DecodeResult(b []byte) (Result, error) {
 	}
 	r := Result{At: m.GetAtMs(), KeptFor: m.GetKeptFor(), User: m.GetUser(), Reply: m.GetReply()}
 	r.Hash = kind.Hash{Released: m.GetRequestHash(), Exact: m.GetExactHash()}
+	for _, t := range m.GetTokens() {
+		r.Tokens = append(r.Tokens, handles.Guard{Lock: t.GetLock(), Token: t.GetToken()})
+	}
 	if refusal := m.GetRefusal(); refusal != nil {
 		r.Refusal = RefusalOf(refusal)
 	}

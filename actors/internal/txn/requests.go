@@ -88,6 +88,13 @@ func AwaitPurgeRequest(kind, key string) *handles.Operation {
 	return o
 }
 
+// FenceRequest returns the operation that makes a grain record a fencing token.
+func FenceRequest(kind, key string, guard *handles.Guard) *handles.Operation {
+	o, in := NewRequest(kind, key)
+	in.Step = &quernv1.HoldRequest_Fence{Fence: &quernv1.Guard{Lock: guard.Lock, Token: guard.Token}}
+	return o
+}
+
 // EraseRequest returns the operation that erases the result that a receipt names.
 func EraseRequest(receipt *record.Receipt) *handles.Operation {
 	o, in := NewRequest("", receipt.Home)

@@ -24,6 +24,8 @@ const (
 	Stuck
 	// Replay means that a handler has failed after a refused write, and that each retry gets the same refusal.
 	Replay
+	// Token means that a fencing token has caused the refusal, so no idempotency key has stored it.
+	Token
 )
 
 // tagged is the Cause of an error with tags. Its own cause may be nil.

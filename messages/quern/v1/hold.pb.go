@@ -99,6 +99,7 @@ type HoldRequest struct {
 	//	*HoldRequest_Outcome
 	//	*HoldRequest_Erase
 	//	*HoldRequest_AwaitPurge
+	//	*HoldRequest_Fence
 	Step          isHoldRequest_Step `protobuf_oneof:"step"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -200,6 +201,15 @@ func (x *HoldRequest) GetAwaitPurge() bool {
 	return false
 }
 
+func (x *HoldRequest) GetFence() *Guard {
+	if x != nil {
+		if x, ok := x.Step.(*HoldRequest_Fence); ok {
+			return x.Fence
+		}
+	}
+	return nil
+}
+
 type isHoldRequest_Step interface {
 	isHoldRequest_Step()
 }
@@ -227,6 +237,11 @@ type HoldRequest_AwaitPurge struct {
 	AwaitPurge bool `protobuf:"varint,7,opt,name=await_purge,json=awaitPurge,proto3,oneof"`
 }
 
+type HoldRequest_Fence struct {
+	// Records a fencing token, because a transaction has been repeated under that token.
+	Fence *Guard `protobuf:"bytes,8,opt,name=fence,proto3,oneof"`
+}
+
 func (*HoldRequest_Prepare) isHoldRequest_Step() {}
 
 func (*HoldRequest_Finish) isHoldRequest_Step() {}
@@ -236,6 +251,8 @@ func (*HoldRequest_Outcome) isHoldRequest_Step() {}
 func (*HoldRequest_Erase) isHoldRequest_Step() {}
 
 func (*HoldRequest_AwaitPurge) isHoldRequest_Step() {}
+
+func (*HoldRequest_Fence) isHoldRequest_Step() {}
 
 // HoldPrepare asks a grain to run its part of a transaction, and to hold the effects.
 type HoldPrepare struct {
@@ -524,7 +541,7 @@ var File_quern_v1_hold_proto protoreflect.FileDescriptor
 
 const file_quern_v1_hold_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/hold.proto\x12\bquern.v1\x1a\x1aquern/store/v1/holds.proto\x1a\x1cquern/store/v1/records.proto\x1a\x1aquern/v1/transaction.proto\"\xa6\x02\n" +
+	"\x13quern/v1/hold.proto\x12\bquern.v1\x1a\x1aquern/store/v1/holds.proto\x1a\x1cquern/store/v1/records.proto\x1a\x14quern/v1/guard.proto\x1a\x1aquern/v1/transaction.proto\"\xcf\x02\n" +
 	"\vHoldRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x121\n" +
@@ -533,7 +550,8 @@ const file_quern_v1_hold_proto_rawDesc = "" +
 	"\aoutcome\x18\x05 \x01(\v2\x18.quern.store.v1.DecisionH\x00R\aoutcome\x12-\n" +
 	"\x05erase\x18\x06 \x01(\v2\x15.quern.v1.HoldReceiptH\x00R\x05erase\x12!\n" +
 	"\vawait_purge\x18\a \x01(\bH\x00R\n" +
-	"awaitPurgeB\x06\n" +
+	"awaitPurge\x12'\n" +
+	"\x05fence\x18\b \x01(\v2\x0f.quern.v1.GuardH\x00R\x05fenceB\x06\n" +
 	"\x04step\"\xcf\x01\n" +
 	"\vHoldPrepare\x121\n" +
 	"\aattempt\x18\x01 \x01(\v2\x17.quern.store.v1.AttemptR\aattempt\x12 \n" +
@@ -587,25 +605,27 @@ var file_quern_v1_hold_proto_goTypes = []any{
 	(*HoldFinish)(nil),                       // 4: quern.v1.HoldFinish
 	(*HoldResponse)(nil),                     // 5: quern.v1.HoldResponse
 	(*v1.Decision)(nil),                      // 6: quern.store.v1.Decision
-	(*v1.Attempt)(nil),                       // 7: quern.store.v1.Attempt
-	(*TransactionServiceCommitResponse)(nil), // 8: quern.v1.TransactionServiceCommitResponse
-	(*v1.Refusal)(nil),                       // 9: quern.store.v1.Refusal
+	(*Guard)(nil),                            // 7: quern.v1.Guard
+	(*v1.Attempt)(nil),                       // 8: quern.store.v1.Attempt
+	(*TransactionServiceCommitResponse)(nil), // 9: quern.v1.TransactionServiceCommitResponse
+	(*v1.Refusal)(nil),                       // 10: quern.store.v1.Refusal
 }
 var file_quern_v1_hold_proto_depIdxs = []int32{
-	2, // 0: quern.v1.HoldRequest.prepare:type_name -> quern.v1.HoldPrepare
-	4, // 1: quern.v1.HoldRequest.finish:type_name -> quern.v1.HoldFinish
-	6, // 2: quern.v1.HoldRequest.outcome:type_name -> quern.store.v1.Decision
-	3, // 3: quern.v1.HoldRequest.erase:type_name -> quern.v1.HoldReceipt
-	7, // 4: quern.v1.HoldPrepare.attempt:type_name -> quern.store.v1.Attempt
-	3, // 5: quern.v1.HoldPrepare.receipt:type_name -> quern.v1.HoldReceipt
-	0, // 6: quern.v1.HoldResponse.status:type_name -> quern.v1.HoldStatus
-	8, // 7: quern.v1.HoldResponse.results:type_name -> quern.v1.TransactionServiceCommitResponse
-	9, // 8: quern.v1.HoldResponse.refusal:type_name -> quern.store.v1.Refusal
-	9, // [9:9] is the sub-list for method output_type
-	9, // [9:9] is the sub-list for method input_type
-	9, // [9:9] is the sub-list for extension type_name
-	9, // [9:9] is the sub-list for extension extendee
-	0, // [0:9] is the sub-list for field type_name
+	2,  // 0: quern.v1.HoldRequest.prepare:type_name -> quern.v1.HoldPrepare
+	4,  // 1: quern.v1.HoldRequest.finish:type_name -> quern.v1.HoldFinish
+	6,  // 2: quern.v1.HoldRequest.outcome:type_name -> quern.store.v1.Decision
+	3,  // 3: quern.v1.HoldRequest.erase:type_name -> quern.v1.HoldReceipt
+	7,  // 4: quern.v1.HoldRequest.fence:type_name -> quern.v1.Guard
+	8,  // 5: quern.v1.HoldPrepare.attempt:type_name -> quern.store.v1.Attempt
+	3,  // 6: quern.v1.HoldPrepare.receipt:type_name -> quern.v1.HoldReceipt
+	0,  // 7: quern.v1.HoldResponse.status:type_name -> quern.v1.HoldStatus
+	9,  // 8: quern.v1.HoldResponse.results:type_name -> quern.v1.TransactionServiceCommitResponse
+	10, // 9: quern.v1.HoldResponse.refusal:type_name -> quern.store.v1.Refusal
+	10, // [10:10] is the sub-list for method output_type
+	10, // [10:10] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_hold_proto_init() }
@@ -613,6 +633,7 @@ func file_quern_v1_hold_proto_init() {
 	if File_quern_v1_hold_proto != nil {
 		return
 	}
+	file_quern_v1_guard_proto_init()
 	file_quern_v1_transaction_proto_init()
 	file_quern_v1_hold_proto_msgTypes[0].OneofWrappers = []any{
 		(*HoldRequest_Prepare)(nil),
@@ -620,6 +641,7 @@ func file_quern_v1_hold_proto_init() {
 		(*HoldRequest_Outcome)(nil),
 		(*HoldRequest_Erase)(nil),
 		(*HoldRequest_AwaitPurge)(nil),
+		(*HoldRequest_Fence)(nil),
 	}
 	type x struct{}
 	out := protoimpl.TypeBuilder{

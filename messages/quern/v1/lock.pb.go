@@ -43,7 +43,11 @@ type LockServiceAcquireRequest struct {
 	Permits uint32 `protobuf:"varint,8,opt,name=permits,proto3" json:"permits,omitempty"`
 	// The owners that are waiting for this call. If one of them holds the lock, the call fails
 	// with DEADLOCK instead of waiting.
-	Callers       []string `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
+	Callers []string `protobuf:"bytes,9,rep,name=callers,proto3" json:"callers,omitempty"`
+	// Set only if the owner is the default owner of a handler. Each run of that handler has a
+	// higher number. A later run takes over the owner's position, or its hold with a new token.
+	// The request of an earlier run then fails with FENCED_TOKEN.
+	Run           uint64 `protobuf:"varint,10,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -139,6 +143,13 @@ func (x *LockServiceAcquireRequest) GetCallers() []string {
 		return x.Callers
 	}
 	return nil
+}
+
+func (x *LockServiceAcquireRequest) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
 }
 
 type LockServiceAcquireResponse struct {
@@ -1292,7 +1303,7 @@ var File_quern_v1_lock_proto protoreflect.FileDescriptor
 
 const file_quern_v1_lock_proto_rawDesc = "" +
 	"\n" +
-	"\x13quern/v1/lock.proto\x12\bquern.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14quern/v1/guard.proto\"\xbb\x02\n" +
+	"\x13quern/v1/lock.proto\x12\bquern.v1\x1a\x1egoogle/protobuf/duration.proto\x1a\x14quern/v1/guard.proto\"\xcd\x02\n" +
 	"\x19LockServiceAcquireRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12%\n" +
@@ -1302,7 +1313,9 @@ const file_quern_v1_lock_proto_rawDesc = "" +
 	"\x04wait\x18\x06 \x01(\v2\x19.google.protobuf.DurationR\x04wait\x12\x16\n" +
 	"\x06shared\x18\a \x01(\bR\x06shared\x12\x18\n" +
 	"\apermits\x18\b \x01(\rR\apermits\x12\x18\n" +
-	"\acallers\x18\t \x03(\tR\acallers\"\xbf\x01\n" +
+	"\acallers\x18\t \x03(\tR\acallers\x12\x10\n" +
+	"\x03run\x18\n" +
+	" \x01(\x04R\x03run\"\xbf\x01\n" +
 	"\x1aLockServiceAcquireResponse\x12\x12\n" +
 	"\x04held\x18\x01 \x01(\bR\x04held\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +

@@ -38,10 +38,11 @@ const (
 // grant has a fencing token, which is higher than all earlier tokens for the key, even across
 // restarts.
 //
-// Leases and queue positions survive a crash or a move of the key's shard. Each lease then
-// restarts, so it may last up to one ttl longer but never ends early. To keep its position, a
-// waiter must repeat its Acquire, with the same owner, within its ttl or 5 s, whichever is
-// shorter.
+// Leases and queue positions survive a crash or a move of the key's shard. A lease never ends
+// early. Each crash or move extends it by at most the downtime and a sixteenth of its ttl, which
+// counts as at least 1 s and at most 10 min. A holder that has been renewing may get one more ttl,
+// once. To keep its position, a waiter must repeat its Acquire, with the same owner, within its
+// ttl or 5 s, whichever is shorter.
 //
 // A guard in these requests refers to a different lock, and rejects callers that have lost that
 // lock. The guard of an Acquire is checked when the request arrives and again when its wait
@@ -187,10 +188,11 @@ type LockService_WatchClient = grpc.ServerStreamingClient[LockServiceWatchRespon
 // grant has a fencing token, which is higher than all earlier tokens for the key, even across
 // restarts.
 //
-// Leases and queue positions survive a crash or a move of the key's shard. Each lease then
-// restarts, so it may last up to one ttl longer but never ends early. To keep its position, a
-// waiter must repeat its Acquire, with the same owner, within its ttl or 5 s, whichever is
-// shorter.
+// Leases and queue positions survive a crash or a move of the key's shard. A lease never ends
+// early. Each crash or move extends it by at most the downtime and a sixteenth of its ttl, which
+// counts as at least 1 s and at most 10 min. A holder that has been renewing may get one more ttl,
+// once. To keep its position, a waiter must repeat its Acquire, with the same owner, within its
+// ttl or 5 s, whichever is shorter.
 //
 // A guard in these requests refers to a different lock, and rejects callers that have lost that
 // lock. The guard of an Acquire is checked when the request arrives and again when its wait

@@ -107,7 +107,10 @@ type OnceRecord struct {
 	// releases take the record for an expired result.
 	BoundAtMs int64 `protobuf:"varint,8,opt,name=bound_at_ms,json=boundAtMs,proto3" json:"bound_at_ms,omitempty"`
 	// If not 0, other users may use the reserved key for the request that has this request_hash.
-	SharedHash    uint64 `protobuf:"fixed64,9,opt,name=shared_hash,json=sharedHash,proto3" json:"shared_hash,omitempty"`
+	SharedHash uint64 `protobuf:"fixed64,9,opt,name=shared_hash,json=sharedHash,proto3" json:"shared_hash,omitempty"`
+	// The highest fencing token of each lock under which the operation was made, without a time of
+	// use. Exports omit the tokens.
+	Tokens        []*GuardMark `protobuf:"bytes,10,rep,name=tokens,proto3" json:"tokens,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -214,6 +217,13 @@ func (x *OnceRecord) GetSharedHash() uint64 {
 		return x.SharedHash
 	}
 	return 0
+}
+
+func (x *OnceRecord) GetTokens() []*GuardMark {
+	if x != nil {
+		return x.Tokens
+	}
+	return nil
 }
 
 type isOnceRecord_Answer interface {
@@ -500,7 +510,7 @@ func (*SessionResult_Reply) isSessionResult_Answer() {}
 func (*SessionResult_Refusal) isSessionResult_Answer() {}
 
 // LockState is the state of one lock. A lock without holders or waiters has no record. Leases
-// are stored as durations instead of deadlines, so they restart when the record is loaded.
+// are stored as durations instead of deadlines, and continue when the record is loaded.
 type LockState struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The number of exclusive owners that can hold the lock at once.
@@ -576,15 +586,18 @@ func (x *LockState) GetDueAtMs() int64 {
 
 // LockHolderState is one hold of a lock.
 type LockHolderState struct {
-	state  protoimpl.MessageState `protogen:"open.v1"`
-	Owner  string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	TtlMs  int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Token  uint64                 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
-	Shared bool                   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Owner string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	// The rest of the lease when it was last stored.
+	TtlMs  int64  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Token  uint64 `protobuf:"varint,3,opt,name=token,proto3" json:"token,omitempty"`
+	Shared bool   `protobuf:"varint,4,opt,name=shared,proto3" json:"shared,omitempty"`
 	// The lock was granted to a waiter that has not claimed it yet.
 	Unconfirmed bool `protobuf:"varint,5,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`
 	// The time of the grant, in Unix milliseconds on the shard's clock. 0 means unknown.
-	SinceMs       int64 `protobuf:"varint,6,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	SinceMs int64 `protobuf:"varint,6,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
+	// The run of the handler that has the hold, or 0; see quern.v1.LockServiceAcquireRequest.
+	Run           uint64 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -661,13 +674,22 @@ func (x *LockHolderState) GetSinceMs() int64 {
 	return 0
 }
 
+func (x *LockHolderState) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
+}
+
 // LockWaiterState is one waiter in a lock's queue. Its maximum wait is not stored, because the
 // waiter sends it again when it repeats its request.
 type LockWaiterState struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	TtlMs         int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
-	Shared        bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Owner  string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	TtlMs  int64                  `protobuf:"varint,2,opt,name=ttl_ms,json=ttlMs,proto3" json:"ttl_ms,omitempty"`
+	Shared bool                   `protobuf:"varint,3,opt,name=shared,proto3" json:"shared,omitempty"`
+	// As in LockHolderState.
+	Run           uint64 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -721,6 +743,13 @@ func (x *LockWaiterState) GetShared() bool {
 		return x.Shared
 	}
 	return false
+}
+
+func (x *LockWaiterState) GetRun() uint64 {
+	if x != nil {
+		return x.Run
+	}
+	return 0
 }
 
 // MapState is the state of one map entry. An entry that does not exist has no record.
@@ -1411,7 +1440,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x1cquern/store/v1/records.proto\x12\x0equern.store.v1\"H\n" +
 	"\fCounterState\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x12R\x05value\x12\"\n" +
-	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xaa\x02\n" +
+	"\rexpires_at_ms\x18\x02 \x01(\x03R\vexpiresAtMs\"\xdd\x02\n" +
 	"\n" +
 	"OnceRecord\x12\x13\n" +
 	"\x05at_ms\x18\x01 \x01(\x03R\x04atMs\x12!\n" +
@@ -1424,7 +1453,9 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x04user\x18\a \x01(\tR\x04user\x12\x1e\n" +
 	"\vbound_at_ms\x18\b \x01(\x03R\tboundAtMs\x12\x1f\n" +
 	"\vshared_hash\x18\t \x01(\x06R\n" +
-	"sharedHashB\b\n" +
+	"sharedHash\x121\n" +
+	"\x06tokens\x18\n" +
+	" \x03(\v2\x19.quern.store.v1.GuardMarkR\x06tokensB\b\n" +
 	"\x06answer\"\xcb\x01\n" +
 	"\aRefusal\x12\x16\n" +
 	"\x06reason\x18\x01 \x01(\tR\x06reason\x12\x18\n" +
@@ -1452,18 +1483,20 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\apermits\x18\x01 \x01(\rR\apermits\x129\n" +
 	"\aholders\x18\x02 \x03(\v2\x1f.quern.store.v1.LockHolderStateR\aholders\x125\n" +
 	"\x05queue\x18\x03 \x03(\v2\x1f.quern.store.v1.LockWaiterStateR\x05queue\x12\x1a\n" +
-	"\tdue_at_ms\x18\x04 \x01(\x03R\adueAtMs\"\xa9\x01\n" +
+	"\tdue_at_ms\x18\x04 \x01(\x03R\adueAtMs\"\xbb\x01\n" +
 	"\x0fLockHolderState\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x16\n" +
 	"\x06shared\x18\x04 \x01(\bR\x06shared\x12 \n" +
 	"\vunconfirmed\x18\x05 \x01(\bR\vunconfirmed\x12\x19\n" +
-	"\bsince_ms\x18\x06 \x01(\x03R\asinceMs\"V\n" +
+	"\bsince_ms\x18\x06 \x01(\x03R\asinceMs\x12\x10\n" +
+	"\x03run\x18\a \x01(\x04R\x03run\"h\n" +
 	"\x0fLockWaiterState\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x16\n" +
-	"\x06shared\x18\x03 \x01(\bR\x06shared\"^\n" +
+	"\x06shared\x18\x03 \x01(\bR\x06shared\x12\x10\n" +
+	"\x03run\x18\a \x01(\x04R\x03run\"^\n" +
 	"\bMapState\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\x12\"\n" +
@@ -1559,23 +1592,24 @@ var file_quern_store_v1_records_proto_goTypes = []any{
 }
 var file_quern_store_v1_records_proto_depIdxs = []int32{
 	2,  // 0: quern.store.v1.OnceRecord.refusal:type_name -> quern.store.v1.Refusal
-	15, // 1: quern.store.v1.Refusal.details:type_name -> quern.store.v1.Refusal.DetailsEntry
-	4,  // 2: quern.store.v1.SessionRecord.results:type_name -> quern.store.v1.SessionResult
-	4,  // 3: quern.store.v1.SessionRecord.waits:type_name -> quern.store.v1.SessionResult
-	4,  // 4: quern.store.v1.SessionRecord.unsettled_wait_results:type_name -> quern.store.v1.SessionResult
-	2,  // 5: quern.store.v1.SessionResult.refusal:type_name -> quern.store.v1.Refusal
-	6,  // 6: quern.store.v1.LockState.holders:type_name -> quern.store.v1.LockHolderState
-	7,  // 7: quern.store.v1.LockState.queue:type_name -> quern.store.v1.LockWaiterState
-	10, // 8: quern.store.v1.GuardRecord.marks:type_name -> quern.store.v1.GuardMark
-	2,  // 9: quern.store.v1.MessageRecord.refusal:type_name -> quern.store.v1.Refusal
-	13, // 10: quern.store.v1.MessageRecord.task:type_name -> quern.store.v1.TaskRecord
-	14, // 11: quern.store.v1.MessageRecord.repeat:type_name -> quern.store.v1.RepeatRecord
-	2,  // 12: quern.store.v1.TaskRecord.error:type_name -> quern.store.v1.Refusal
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	10, // 1: quern.store.v1.OnceRecord.tokens:type_name -> quern.store.v1.GuardMark
+	15, // 2: quern.store.v1.Refusal.details:type_name -> quern.store.v1.Refusal.DetailsEntry
+	4,  // 3: quern.store.v1.SessionRecord.results:type_name -> quern.store.v1.SessionResult
+	4,  // 4: quern.store.v1.SessionRecord.waits:type_name -> quern.store.v1.SessionResult
+	4,  // 5: quern.store.v1.SessionRecord.unsettled_wait_results:type_name -> quern.store.v1.SessionResult
+	2,  // 6: quern.store.v1.SessionResult.refusal:type_name -> quern.store.v1.Refusal
+	6,  // 7: quern.store.v1.LockState.holders:type_name -> quern.store.v1.LockHolderState
+	7,  // 8: quern.store.v1.LockState.queue:type_name -> quern.store.v1.LockWaiterState
+	10, // 9: quern.store.v1.GuardRecord.marks:type_name -> quern.store.v1.GuardMark
+	2,  // 10: quern.store.v1.MessageRecord.refusal:type_name -> quern.store.v1.Refusal
+	13, // 11: quern.store.v1.MessageRecord.task:type_name -> quern.store.v1.TaskRecord
+	14, // 12: quern.store.v1.MessageRecord.repeat:type_name -> quern.store.v1.RepeatRecord
+	2,  // 13: quern.store.v1.TaskRecord.error:type_name -> quern.store.v1.Refusal
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_quern_store_v1_records_proto_init() }

@@ -1,0 +1,135 @@
+package actors_test
+
+import (
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// guardedAdds has the ways to add 1 to the counter "k" under an idempotency key and a guard.
+var guardedAdds = map[string]func(*testing.T, *rig, string, handles.Guard) error{
+	"single": func(t *testing.T, r *rig, id string, g handles.Guard) error {
+		t.Helper()
+		return second(r.counter("k").IdempotencyKey(id).Guarded(g).Add(t.Context(), 1))
+	},
+	"transaction at home": func(t *testing.T, r *rig, id string, g handles.Guard) error {
+		t.Helper()
+		txn := r.txn("k").IdempotencyKey(id).Guarded(g)
+		txn.CounterAdd("k", 1)
+		return txn.Commit(t.Context())
+	},
+	"transaction from another shard": func(t *testing.T, r *rig, id string, g handles.Guard) error {
+		t.Helper()
+		txn := r.txn("elsewhere").IdempotencyKey(id).Guarded(g)
+		txn.CounterAdd("elsewhere", 1)
+		txn.CounterAdd("k", 1)
+		return txn.Commit(t.Context())
+	},
+}
+
+// TestRepeatUnderAnotherToken checks the rules of guard_repeat.go. Each step begins with a crash, so the steps before
+// it must have been durable.
+func TestRepeatUnderAnotherToken(t *testing.T) {
+	t.Parallel()
+	for name, add := range guardedAdds {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			r := newRig(t, newFaultStore(), withTransactions)
+			for _, step := range []struct {
+				what, id string
+				token    uint64
+				fails    error
+				value    int64
+			}{
+				{"the first try", "a", 5, nil, 1},
+				{"a later token gets a replay", "a", 7, nil, 1},
+				{"which records that token", "b", 6, failure.FencedToken, 1},
+				{"the refusal stays for its token", "b", 6, failure.FencedToken, 1},
+				{"but not for the next holder", "b", 8, nil, 2},
+				{"an earlier token gets no replay", "b", 6, failure.FencedToken, 2},
+				{"the first token does, although it is stale", "a", 5, nil, 2},
+				{"and so does a later one that is stale", "a", 7, nil, 2},
+				{"which lowers nothing", "c", 7, failure.FencedToken, 2},
+			} {
+				r.Crash(r.shardOf("k"))
+				err := add(t, r, step.id, under("l", step.token))
+				value, _ := r.counter("k").Get(t.Context())
+				if !errors.Is(err, step.fails) || value != step.value {
+					t.Errorf("%s: %v, and the counter is %d", step.what, err, value)
+				}
+			}
+		})
+	}
+}
+
+// TestOtherRefusalIsReplayedUnderALaterToken checks that a refusal of the handler is a result for every holder, and
+// that its replay records no token.
+func TestOtherRefusalIsReplayedUnderALaterToken(t *testing.T) {
+	t.Parallel()
+	k := newRig(t, newFaultStore()).counter("k")
+	take := func(token uint64) error {
+		return second(k.IdempotencyKey("a").Guarded(under("l", token)).AddBounded(t.Context(), -1, handles.AddOptions{Min: new(int64(0))}))
+	}
+	for _, token := range []uint64{5, 7} {
+		if err := take(token); !errors.Is(err, failure.Limit) {
+			t.Errorf("token %d: %v", token, err)
+		}
+		if _, err := k.Guarded(under("l", 6)).Add(t.Context(), 1); err != nil {
+			t.Error(err)
+		}
+	}
+}
+
+func TestRepeatWithAConditionOnALock(t *testing.T) {
+	t.Parallel()
+	r := newRig(t, newFaultStore(), withTransactions, withLock)
+	var tokens []uint64
+	nextHolder := func() {
+		_ = r.lock("k").ReleaseOwner(t.Context(), "a") // nobody has the lock at first
+		tokens = append(tokens, r.hold(t, "k", "a", time.Hour))
+	}
+	add := func(id string, holder int, fails error, want int64) {
+		t.Helper()
+		txn := r.txn("k").IdempotencyKey(id).IfHeld(under("k", tokens[holder]))
+		txn.CounterAdd("k", 1)
+		err := txn.Commit(t.Context())
+		if value, _ := r.counter("k").Get(t.Context()); !errors.Is(err, fails) || value != want {
+			t.Errorf("%v, and the counter is %d", err, value)
+		}
+	}
+	nextHolder()
+	add("a", 0, nil, 1)
+	nextHolder()
+	add("a", 1, nil, 1)
+	add("b", 0, failure.ConditionFailed, 1)
+	add("b", 1, nil, 2)
+	add("b", 0, failure.ConditionFailed, 2)
+	add("a", 0, nil, 2)
+}
+
+// TestRefusalIsStoredBesideAnEarlierRelease checks that a refusal stays the result of its idempotency key if a handler
+// of an earlier release may have gone on with the next key.
+func TestRefusalIsStoredBesideAnEarlierRelease(t *testing.T) {
+	t.Parallel()
+	for name, add := range guardedAdds {
+		var upgraded atomic.Bool
+		r := newRig(t, newFaultStore(), withTransactions, func(c *actors.Config) {
+			c.RunsWithout = func(name string) bool { return name == kind.FeatureTokens && !upgraded.Load() }
+		})
+		if err := add(t, r, "a", under("l", 7)); err != nil {
+			t.Fatal(err)
+		}
+		for _, token := range []uint64{5, 8} {
+			if err := add(t, r, "b", under("l", token)); !errors.Is(err, failure.FencedToken) {
+				t.Errorf("%s, token %d: %v", name, token, err)
+			}
+			upgraded.Store(true)
+		}
+	}
+}
