@@ -363,6 +363,7 @@ func (g *generator) step(to string, method spec.Method) spec.Step {
 		calls := g.innerCalls(later)
 		s.Script = g.script(to, nil)
 		s.Script.Actions = append(calls, s.Script.Actions...)
+		s.Script.Locked = s.Script.ID%3 == 0
 		if calls != nil && g.oneIn(2) {
 			s.Script.Actions = append(s.Script.Actions, spec.Action{Op: spec.Note})
 		}
@@ -476,6 +477,8 @@ func (g *generator) taskOf(key string) spec.Action {
 	if g.oneIn(2) {
 		a.Script.Resumable = true
 		g.works[key] = append(g.works[key], work{a, before - max(0, g.offspring)})
+	} else {
+		a.Script.Locked = a.Script.ID%3 != 0
 	}
 	return a
 }

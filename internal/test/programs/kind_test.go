@@ -56,6 +56,7 @@ type interpreter struct {
 	waits bool
 	// periods is as in setup.
 	periods [2]int
+	locks   lockedRuns
 }
 
 // now is the clock of the grains.
@@ -158,7 +159,7 @@ func workOf(script spec.Script) string {
 func (p performer[S, V]) onSlowWrite(s *S, t *grains.SlowTurn, script spec.Script) (answer, error) {
 	p.jobs.Add(1)
 	defer p.jobs.Add(-1)
-	seen, wrote, err := makeCalls(t, &script)
+	seen, wrote, err := p.makeCalls(t, &script)
 	if err != nil {
 		return answer{}, err
 	}
@@ -173,7 +174,7 @@ func (p performer[S, V]) attempt(t *grains.TaskTurn, script spec.Script) (answer
 	p.jobs.Add(1)
 	defer p.jobs.Add(-1)
 	p.performed.Store(script.ID, true)
-	seen, _, err := makeCalls(t, &script)
+	seen, _, err := p.makeCalls(t, &script)
 	if err != nil {
 		return answer{}, err
 	}
@@ -346,12 +347,17 @@ func end(script *spec.Script, hour int, refuses bool, seen []string) (answer, er
 type jobTurn interface {
 	context.Context
 	handles.Invoker
+	ID() string
 	Afresh() handles.Invoker
 }
 
 // makeCalls makes the calls of a script, and repeats each until it has a reply. It reports whether a write has
 // succeeded, and fails if the job is interrupted.
-func makeCalls(t jobTurn, script *spec.Script) (seen []string, wrote bool, err error) {
+func (in *interpreter) makeCalls(t jobTurn, script *spec.Script) (seen []string, wrote bool, err error) {
+	locked, err := in.locks.begin(t, script)
+	if err != nil {
+		return nil, false, err
+	}
 	for _, a := range script.Actions {
 		if a.Call == nil {
 			continue
@@ -360,37 +366,53 @@ func makeCalls(t jobTurn, script *spec.Script) (seen []string, wrote bool, err e
 		if a.Op == spec.Afresh {
 			to = t.Afresh()
 		}
-		out, err := invoke(t, to, a.Call)
+		out, err := invokeGuarded(t, to, a.Call, locked.guardOf(a))
 		for isTransient(err) && t.Err() == nil {
 			time.Sleep(retryPause)
-			out, err = invoke(t, to, a.Call)
+			out, err = invokeGuarded(t, to, a.Call, locked.guardOf(a))
 		}
 		if isTransient(err) || errors.Is(err, failure.FencedToken) {
 			return nil, false, err
 		}
 		wrote = wrote || (err == nil && a.Call.Writes())
 		seen = append(seen, string(replyOf(out, err)))
+		if err == nil {
+			locked.wrote(a)
+		}
+	}
+	if script.Locked {
+		seen = append(seen, locked.end(script))
 	}
 	return seen, wrote, nil
 }
 
 // invoke makes one try of a call.
 func invoke(ctx context.Context, to handles.Invoker, c *spec.Call) (answer, error) {
+	return invokeGuarded(ctx, to, c, nil)
+}
+
+// invokeGuarded is like invoke, with a guard that may be nil.
+func invokeGuarded(ctx context.Context, to handles.Invoker, c *spec.Call, guard *handles.Guard) (answer, error) {
 	if c.User != "" {
 		ctx = grains.WithUser(ctx, c.User)
 	}
 	switch s := c.Steps[0]; {
 	case c.Home != "":
-		return transact(ctx, to, c)
+		return transact(ctx, to, c, guard)
 	case s.Method == spec.Read:
 		return read.Call(ctx, to, s.To, *s.Script)
+	case guard != nil:
+		return writes[s.Method].Guarded(*guard).Call(ctx, to, s.To, *s.Script)
 	default:
 		return writes[s.Method].IdempotencyKey(c.IdempotencyKey).Call(ctx, to, s.To, *s.Script)
 	}
 }
 
-func transact(ctx context.Context, to handles.Invoker, c *spec.Call) (all answer, err error) {
+func transact(ctx context.Context, to handles.Invoker, c *spec.Call, guard *handles.Guard) (all answer, err error) {
 	txn := handles.NewTxn(to, c.Home).IdempotencyKey(c.IdempotencyKey)
+	if guard != nil {
+		txn.Guarded(*guard)
+	}
 	var replies []grains.Reply[answer]
 	for _, s := range c.Steps {
 		if s.Method == spec.Read {

@@ -179,6 +179,9 @@ func describeCall(c *spec.Call) string {
 
 func describeScript(s *spec.Script) string {
 	var actions []string
+	if s.Locked {
+		actions = append(actions, "lock")
+	}
 	for _, a := range s.Actions {
 		actions = append(actions, describeAction(a))
 	}

@@ -39,6 +39,9 @@
 // and keep writing to their grain after a cancellation or a move. After the faults, a node is
 // restarted or drained during tasks, each of which must run once and deliver one result.
 //
+// Further tasks take a lock, and make guarded writes. Their attempts fail or overlap. Each attempt must have a
+// token of its own, and each task must write once.
+//
 // One worker keeps setting the same schedules again, which must not skip or move a tick. Another sends
 // messages between the grains of a kind that the newer program has renamed.
 //

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/client"
@@ -82,7 +83,7 @@ func (l *load) pauseUnderLoad() bool {
 		switch use.(type) {
 		case *payments:
 			l.employ(use, 8)
-		case *reminders, *tasks, *slowHandlers, *subscriptions, *transactions, *workflows:
+		case *reminders, *tasks, *lockedTasks, *slowHandlers, *subscriptions, *transactions, *workflows:
 			l.employ(use, 1)
 		}
 	}
@@ -136,8 +137,8 @@ func exportKeys(ctx context.Context, c *client.Client) (export, error) {
 	return e, nil
 }
 
-// neededField matches a field of feeds that an import may lower; see docs/reference/moving.md.
-var neededField = regexp.MustCompile(`"needed":\d+`)
+// fallingField matches the fields that may become lower: one of feeds, and the rest of a lease. See docs/reference/moving.md.
+var fallingField = regexp.MustCompile(`"(needed|ttl_ms)":\d+`)
 
 // compare succeeds if a cluster has exactly the keys of the export.
 func (e export) compare(ctx context.Context, c *client.Client) error {
@@ -146,7 +147,10 @@ func (e export) compare(ctx context.Context, c *client.Client) error {
 		return err
 	}
 	for _, key := range slices.AppendSeq(slices.Collect(maps.Keys(e.lines)), maps.Keys(now.lines)) {
-		if !bytes.Equal(neededField.ReplaceAll(e.lines[key], nil), neededField.ReplaceAll(now.lines[key], nil)) {
+		if key[0] == handles.KindLock && strings.HasPrefix(key[1], pressPrefix) { // its short lease may expire at any time
+			continue
+		}
+		if !bytes.Equal(fallingField.ReplaceAll(e.lines[key], nil), fallingField.ReplaceAll(now.lines[key], nil)) {
 			return fmt.Errorf("%v was %s and is %s", key, e.lines[key], now.lines[key])
 		}
 	}

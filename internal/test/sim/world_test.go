@@ -44,6 +44,7 @@ type world struct {
 	joints        chan startingJoint // unbuffered; see strike.awaitJoint
 	localValues   localValues
 	tasks         tasks
+	lockedTasks   lockedTasks
 	stops         stops
 	stuckMessages stuckMessages
 	overloads     overloads
@@ -86,6 +87,7 @@ func simulate(p plan, output io.Writer) report {
 	w.suspects = newSuspects(p.shards)
 	w.localValues.world = w
 	w.tasks.world = w
+	w.lockedTasks.world = w
 	w.stuckMessages.world = w
 	w.overloads.world = w
 	w.workflows.world = w

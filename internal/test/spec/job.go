@@ -85,6 +85,13 @@ func (w *world) continueJob(id string) {
 		}
 	}
 
+	// Each run gets the job's lock at once, with a token of its own. An earlier run can then neither renew, release nor
+	// regain the lock, and cannot write to a grain that has accepted a write of the later run, if only as a replay.
+	// Tokens have no other effect: a write is replayed under any later token.
+	if c == nil && j.script.Locked {
+		j.seen = append(slices.Clone(j.seen), SoleHolder)
+	}
+
 	switch {
 	case c != nil:
 		w.jobs[id] = w.callFrom(j)

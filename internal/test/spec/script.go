@@ -15,6 +15,8 @@ type Script struct {
 	Actions []Action `json:",omitempty"`
 	// Resumable makes all tasks that one grain starts with this script one piece of work, which stays unfinished.
 	Resumable bool `json:",omitempty"`
+	// Locked makes a slow handler or a task that is not resumable take a lock of its own, and guard its writes with it.
+	Locked bool `json:",omitempty"`
 }
 
 // Has reports whether one of the script's own actions has the given operation.
@@ -136,6 +138,9 @@ const (
 
 // Saw returns the reply of a handler that has seen the given things.
 func Saw(seen []string) Reply { return Reply("(" + strings.Join(seen, ", ") + ")") }
+
+// SoleHolder is what a run sees of its lock if no earlier run of its job can still use that lock.
+const SoleHolder = "sole holder"
 
 // Poison is the value of a feed's entry that every subscriber refuses.
 const Poison = 9
