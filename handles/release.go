@@ -31,15 +31,18 @@ func (l *Lease) insist(ctx context.Context, try func(context.Context) error) err
 	if l.naming == givenName && mayHaveRunAgain(l.lock.to) {
 		return try(ctx) // the next run would have the same token
 	}
-	end := time.Now().Add(releaseGrace)
+	began := time.Now()
 	if ctx.Err() == nil {
 		err := try(ctx)
+		if !isUnsettled(err) {
+			return err
+		}
 		interrupted := ctx.Err() != nil || errors.Is(err, failure.DeadlineExceeded)
-		if !interrupted || !isUnsettled(err) || !time.Now().Before(end) {
+		if !interrupted || time.Since(began) >= releaseGrace {
 			return err
 		}
 	}
-	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), end)
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), began.Add(releaseGrace))
 	defer cancel()
 	return try(ctx)
 }

@@ -108,6 +108,7 @@ func endedContext(t *testing.T) context.Context {
 func TestReleaseAndLeaveWithAnEndedContext(t *testing.T) {
 	t.Parallel()
 	forEachOwner(t, func(t *testing.T, acquire acquirer, _ bool) {
+		t.Helper()
 		f := newFlakyLink()
 		lease := acquire(t, f)
 		if err := lease.Leave(endedContext(t), 5*time.Hour); err != nil || f.holders(t)[0].TTL != 5*time.Hour {
@@ -122,6 +123,7 @@ func TestReleaseAndLeaveWithAnEndedContext(t *testing.T) {
 func TestReleaseWhoseContextEndsMeanwhile(t *testing.T) {
 	t.Parallel()
 	forEachOwner(t, func(t *testing.T, acquire acquirer, _ bool) {
+		t.Helper()
 		f := newFlakyLink()
 		lease := acquire(t, f)
 		f.setDown(true)
@@ -137,6 +139,7 @@ func TestReleaseWhoseContextEndsMeanwhile(t *testing.T) {
 func TestReleaseContinuesOnlyForARandomOwner(t *testing.T) {
 	t.Parallel()
 	forEachOwner(t, func(t *testing.T, acquire acquirer, random bool) {
+		t.Helper()
 		f := newFlakyLink()
 		lease := acquire(t, f)
 		f.setDown(true)
@@ -159,6 +162,7 @@ func TestReleaseContinuesOnlyForARandomOwner(t *testing.T) {
 func TestLateReleaseSparesTheNextHold(t *testing.T) {
 	t.Parallel()
 	forEachOwner(t, func(t *testing.T, acquire acquirer, random bool) {
+		t.Helper()
 		f := newFlakyLink()
 		first := acquire(t, f)
 		f.setDown(true)
