@@ -135,7 +135,7 @@ func (r *commandRunner) command(s *shard, b *commandBatch, place uint32) bool {
 		b.fail(cmd, err)
 	}
 	switch { // keep the result, so that a repeat gets the same one
-	case cmd.Err != nil && isNoAnswer(cmd.Err):
+	case cmd.Err != nil && isNoAnswer(cmd.Err) && (client == nil || cmd.Err != errSlow): // see sessions.refuseAsSlow
 	case client != nil:
 		s.sessions.keep(client, &client.session().Default, cmd.Number, cmd.Reply, cmd.Err)
 		r.flags |= client.flags

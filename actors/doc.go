@@ -249,7 +249,8 @@
 //     window gets OVERLOADED. The window for waits can pass numbers that are not settled; see
 //     sessions.settleAhead.
 //   - A handler's refusal is a result like any other. An operation that was not applied
-//     (OVERLOADED, HANDLER_FAILED and the like) has no result, and its number stays free.
+//     (OVERLOADED, HANDLER_FAILED and the like) has no result, and its number stays free. SLOW is
+//     a result, because the client continues under another number.
 //   - A number is not tied to a request. A different request under the same number gets the result
 //     of the first request.
 //   - A session expires by the shard's clock, an hour after its last use. Later operations are

@@ -36,7 +36,7 @@ var (
 )
 
 // isNoAnswer reports whether err is a failure of the runtime rather than a result of the handler.
-// Such an error reveals nothing about the state, and is not kept for retries.
+// Such an error reveals nothing about the state, and is not kept for retries, except by sessions.refuseAsSlow.
 func isNoAnswer(err error) bool {
 	e, ok := err.(*failure.Error)
 	if !ok {

@@ -386,14 +386,14 @@ func (gt *gate) noteChange(g *grain, before int) {
 // answer sends the reply of a call, or keeps the reply at the gate until the state that the call
 // read or changed is durable. The argument g is nil for a call on several grains. The second
 // argument combines the flags of all other grains that the call touched. Errors that reveal nothing
-// about a state are sent immediately.
+// about a state are sent immediately, unless a session keeps them.
 func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	s := gt.shard
 	if g != nil {
 		flags |= g.flags
 	}
 	switch {
-	case !s.rt.gated || flags&(dirty|committing) == 0 || isNoAnswer(err):
+	case !s.rt.gated || flags&(dirty|committing) == 0 || (isNoAnswer(err) && !c.numbered):
 		s.ownership.reply(c, err)
 		return
 	case flags&dirty != 0:

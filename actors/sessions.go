@@ -400,6 +400,20 @@ func (ss *sessions) keepResult(g *grain, c *call, changed bool, err error) (bool
 	return changed, err
 }
 
+// refuseAsSlow fails a short call with SLOW. The client then sends the call again under another number, so SLOW must be
+// the durable result of this number. Otherwise a late copy of the call might not have to wait, and be applied too.
+func (ss *sessions) refuseAsSlow(c *call) {
+	g := c.client
+	if g == nil {
+		c.complete(errSlow)
+		return
+	}
+	ss.keep(g, g.session().Window(&c.session), c.session.Number, nil, errSlow)
+	c.numbered = true
+	c.wrote = true
+	ss.shard.gate.answer(g, 0, c, errSlow)
+}
+
 // replay copies a kept reply into the call, or returns the kept refusal.
 func (c *call) replay(r *idempotency.Result) error {
 	reply, refusal := r.Value()

@@ -497,10 +497,12 @@ func (wt *waits) awaitChange(g *grain, c *call, wait *Parked) {
 		wt.restartSlow(c)
 		c.client = client
 	}
-	refused := wt.parkRefusal(p.call != nil)
 	if c.short {
-		refused = errSlow
-	} else if c.givenUp() || op.Gone(c.done) {
+		s.sessions.refuseAsSlow(c)
+		return
+	}
+	refused := wt.parkRefusal(p.call != nil)
+	if c.givenUp() || op.Gone(c.done) {
 		refused = errGivenUp
 	}
 	if refused != nil {

@@ -1,6 +1,7 @@
 package actors_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -12,7 +13,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -89,4 +92,66 @@ func TestCanceledCallsLeaveABusyGrain(t *testing.T) {
 			t.Errorf("got %v, %v; want [1 3]", got, err)
 		}
 	})
+}
+
+// TestSlowIsTheResultOfItsNumber checks that no copy of a call gets SLOW before that result is durable, and that the
+// number then never runs. A later release of the program may have a handler that is not slow.
+func TestSlowIsTheResultOfItsNumber(t *testing.T) {
+	t.Parallel()
+	for _, inBatch := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			store := faultstore.Durable(1)
+			slow := grains.OnWrite(takeNew, func(b *inbox, _ *grains.SlowTurn, n int) (struct{}, error) { return b.take(nil, n) })
+			r := newRig(t, store, withInboxes(t, slow))
+			b, id := &batcher{rig: r}, r.mustOpen(t, "bob")
+			request := func(method string) *quernv1.GrainCommand {
+				return &quernv1.GrainCommand{Kind: "Inbox", Key: "bob", Method: method, Request: []byte("7")}
+			}
+			alone := func(number uint64, method string) error {
+				_, err := r.Runtime.Invoke(t.Context(), 0, &actors.Operation{
+					Kind: "Inbox", Key: "bob", Short: true, Session: handles.Session{ID: id, Number: number}, Memo: &b.session(id).Memo,
+					Command: request(method), Reply: new(quernv1.GrainReply),
+				})
+				return err
+			}
+			if err := alone(1, "Old"); err != nil { // a batch needs a resident grain and a known session
+				t.Fatal(err)
+			}
+
+			commit := make(chan struct{})
+			store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+				<-commit
+				return c.Do()
+			})
+			results := make(chan error, 2)
+			go func() {
+				if !inBatch {
+					results <- alone(2, "New")
+					return
+				}
+				all := []*command{{method: handles.GrainWrite, key: "bob", request: request("New"), reply: new(quernv1.GrainReply)}}
+				results <- cmp.Or(b.together(b.batch(handles.Session{ID: id, Number: 2}, all), all), all[0].err)
+			}()
+			synctest.Wait()
+			go func() { results <- alone(2, "Old") }()
+			synctest.Wait()
+			if n := len(results); n > 0 {
+				t.Errorf("batch %v: %d copies were answered before the commit", inBatch, n)
+			}
+			close(commit)
+			for range 2 {
+				if err := <-results; !errors.Is(err, failure.Slow) {
+					t.Errorf("batch %v: a copy has got %v, want SLOW", inBatch, err)
+				}
+			}
+
+			r.Crash(0)
+			if err := alone(2, "Old"); !errors.Is(err, failure.Slow) {
+				t.Errorf("batch %v: the copy after the crash has got %v, want SLOW", inBatch, err)
+			}
+			if got, err := gotNumbers.Call(t.Context(), r, "bob", struct{}{}); err != nil || len(got) != 1 {
+				t.Errorf("batch %v: got %v, %v; want only the first write", inBatch, got, err)
+			}
+		})
+	}
 }

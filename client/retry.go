@@ -38,7 +38,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 
 // sendSlow resends a call whose method turned out to have a slow handler. The call is resent as
 // WriteSlow, with a number from the sequence for blocking calls. The call's old number can be
-// settled, because the shard did not start the call.
+// settled, because the shard keeps SLOW as its result, so no copy of the call can run under it.
 func (e *engine) sendSlow(c *call) {
 	e.settle(c.command, false)
 	c.method = handles.GrainWriteSlow
