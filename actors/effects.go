@@ -99,6 +99,14 @@ func (e *effects) useEntries(tx *collection.Tx) {
 // same transaction.
 func (e *effects) hasEntries() bool { return e.entries != nil }
 
+// entryBytes returns the approximate size of the changes to collections.
+func (e *effects) entryBytes() int {
+	if e.entries == nil {
+		return 0
+	}
+	return e.entries.Written()
+}
+
 // wake notes a wake-up; see kind.Turn.Wake.
 func (e *effects) wake(waiter string) { e.woken = append(e.woken, waiter) }
 

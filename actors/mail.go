@@ -202,6 +202,7 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 			ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
 		}
 	}
+	ml.paceLoop(g, ib, t.Sent)
 	s.gate.markMailOnly(g) // so that the reply waits until the messages are durable
 	if revealsState {
 		s.gate.markDirty(g) // even an unchanged state may differ from its record, as after an upgrade
@@ -300,6 +301,9 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 	msg.stored = false
 	msg.change = 0
 	before := ib.weight()
+	if len(ib.messages) == 0 {
+		ib.movedAt = s.now()
+	}
 	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
 	ib.noteFailure(g, msg) // an import can bring a failed message
 	s.residents.charge(ib.weight() - before)
@@ -311,6 +315,9 @@ func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
 func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	s := ml.shard
 	before := ib.weight()
+	if !msg.inSchedule() {
+		ib.movedAt = s.now()
+	}
 	ib.remove(g, msg)
 	s.residents.charge(ib.weight() - before)
 	ml.noteBacklog(g, ib)

@@ -37,6 +37,10 @@ type inbox struct {
 	failing  failingSenders
 
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
+	// movedAt is when a message last left the field messages, or that field was empty, by the shard's clock.
+	movedAt int64
+	looping int       // the number of messages that have the flag loops
+	loop    *heldLoop // nil unless the grain's loop has been held
 
 	idle  bool  // the inbox is listed in mail.idle
 	timer int64 // the inbox's due time in the timer table; 0 if none is known
@@ -60,9 +64,11 @@ func (g *grain) ownInbox() *inbox {
 	return x.inbox
 }
 
-// inUse reports whether outgoing messages or attempts refer to the inbox, which must then stay in
-// memory.
-func (ib *inbox) inUse() bool { return ib.away > 0 || ib.attempts > 0 }
+// inUse reports whether outgoing messages, attempts or the polls of a loop refer to the inbox, which must
+// then stay in memory.
+func (ib *inbox) inUse() bool {
+	return ib.away > 0 || ib.attempts > 0 || (ib.loop != nil && ib.loop.held)
+}
 
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
 func (ib *inbox) count(g *grain, msg *message, n int) {
@@ -71,6 +77,9 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 	if msg.ofFeed() {
 		ib.fed += n
 		ib.fedBytes += n * msg.bytes
+	}
+	if msg.loops {
+		ib.looping += n
 	}
 	ib.replyBytes += n * msg.replyBytes()
 	if msg.scheduled() {
@@ -102,6 +111,7 @@ func (ib *inbox) all(yield func(*message) bool) {
 // add adds a message that has been waiting since the given time.
 func (ib *inbox) add(g *grain, msg *message, since int64) {
 	msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil && msg.sentBy(g)
+	msg.loops = msg.continuesLoop(g)
 	ib.count(g, msg, 1)
 	if msg.belongsInSchedule() {
 		ib.schedule.Add(msg, msg.number, since, msg.status())
@@ -208,7 +218,7 @@ func (ib *inbox) costly() bool { return ib.read && ib.schedule.Len() > mailLimit
 // long to fail cannot starve other messages.
 func (ib *inbox) next(now int64) (found *message) {
 	ib.each(func(msg *message) bool {
-		if msg.GetNextAtMs() > now {
+		if msg.GetNextAtMs() > now || (msg.loops && ib.holdsLoop()) {
 			return true
 		}
 		if found == nil || msg.overtakes(found) {

@@ -35,6 +35,7 @@ type message struct {
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.
 	// The flag is not set for a refused message that has returned to its sender's inbox.
 	reminder bool
+	loops    bool // the result of continuesLoop, while the message is in an inbox
 	// chain is the number of earlier messages in this message's chain, as far as this process
 	// knows. The field "rested" is set once a runaway chain has paused before this message. See
 	// mail_pace.go. If chain wraps, the runaway counts as a new chain, and is soon detected again.

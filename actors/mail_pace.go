@@ -113,12 +113,13 @@ func (ml *mail) isRunaway(msg *message) bool {
 	return int64(msg.chain) >= int64(ml.shard.rt.cfg.Mail.Chain) && msg.chain%runawayBurst == 0
 }
 
-// reportRunaway records and logs that g is processing a message of a runaway. If the chain seems
+// reportRunaway records that g is processing a message of a runaway. It warns only of a reminder, because a ring or a
+// loop of ordinary messages is usually intended. If the chain seems
 // endless, reportRunaway also fails the waiting calls of RunUntilIdle.
 func (ml *mail) reportRunaway(g *grain, msg *message) {
 	s := ml.shard
 	name := g.kind.kind.Name()
-	if s.runaways.Note(Runaway{Kind: name, Key: g.key, Method: msg.GetMethod()}) {
+	if s.runaways.Note(Runaway{Kind: name, Key: g.key, Method: msg.GetMethod(), Reminder: msg.GetDueAtMs() != 0}) {
 		s.rt.log.Warn("runaway chain of messages: each one sends the next without a delay; check the period of the grain's reminder",
 			slog.String("kind", name), slog.String("key", g.key), slog.String("method", msg.GetMethod()), slog.Any("messages", msg.chain))
 	}

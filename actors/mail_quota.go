@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
+	"github.com/quern-io/quern/keyspace"
 )
 
 // This file limits the messages that one grain has sent. A scheduled message was sent with a time,
@@ -73,6 +74,9 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	if err := ml.refuseScheduled(g, t, ib, of); err != nil {
 		return err
 	}
+	if err := ml.refuseOversized(g, t); err != nil {
+		return err
+	}
 	waiting := ib.own
 	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
 		waiting.n += ib.away
@@ -93,6 +97,57 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	default:
 		return ml.overloaded("%d messages from %s/%s are already waiting; run quern grain show to see why", waiting.n, g.kind.kind.Name(), g.key)
 	}
+}
+
+// refuseOversized returns an error if the messages of a turn would make the next commit too large for the store. The
+// store would refuse the changes of all grains in the shard, and also the record of the turn's failure.
+func (ml *mail) refuseOversized(g *grain, t *Turn) error {
+	s := ml.shard
+	limit := s.rt.maxBatchBytes
+	if limit == 0 || len(t.Sent) <= mailLimit { // the other limits of a turn keep so few messages small enough
+		return nil
+	}
+	size := g.size() + s.effects.entryBytes() + ml.storedBytes(g, t)
+	others := s.gate.size() * 3 / 2 // the gate does not count the names of kinds and methods
+	switch {
+	case size > limit:
+		return failure.New(failure.Limit, "the turn sends too many messages: %d would take about %d bytes in one commit, limit %d; "+
+			"send some, and continue with a message to this grain", len(t.Sent), size, limit)
+	case size+others > limit:
+		return ml.overloaded("the turn's %d messages do not fit into one commit beside the other changes of its shard: limit %d bytes", len(t.Sent), limit)
+	default:
+		return nil
+	}
+}
+
+// storedBytes estimates the size of the records of a turn's messages, and errs on the high side.
+func (ml *mail) storedBytes(g *grain, t *Turn) (size int) {
+	const (
+		outboxBytes = 16 // beyond recordOverhead
+		inboxBytes  = 16 // beyond outboxBytes, without the names in the key
+		timerBytes  = 32 // of an inbox's timer, without the names in the key
+		taskBytes   = 96 // of a task and its entry in the queue
+	)
+	s, from := ml.shard, len(g.kind.kind.Name())+len(g.key)
+	infoBytes := inheritedInfo(t).Size()
+	for i := range t.Sent {
+		one := &t.Sent[i]
+		to := len(one.Kind) + len(one.Key)
+		size += recordOverhead + outboxBytes + from + to + len(one.Method) + len(one.Name)
+		size += len(one.Request) + one.Size + max(infoBytes, len(one.Info))
+		switch {
+		case one.Timeout != 0:
+			size += inboxBytes + taskBytes + 2*from
+		case one.Due != 0:
+			size += inboxBytes + from + len(kind.TickPrefix) + len(one.Schedule)
+		case keyspace.Shard(one.Key, uint32(len(s.rt.shards))) != s.id:
+		case i > 0 && one.Key == t.Sent[i-1].Key:
+			size += inboxBytes + to
+		default:
+			size += inboxBytes + timerBytes + 2*to
+		}
+	}
+	return size
 }
 
 // useFeatures returns a retryable error if a message needs a feature that the cluster cannot use yet.

@@ -194,6 +194,7 @@ func (ml *mail) install(g *grain, read []*message) {
 		return
 	}
 	ib.read = true
+	ib.movedAt = s.now()
 	firstArrived := uint64(math.MaxUint64)
 	for msg := range ib.all {
 		firstArrived = min(firstArrived, msg.number)

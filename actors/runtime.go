@@ -273,6 +273,7 @@ type Runtime struct {
 	gated         bool   // replies wait for their commit
 	joins         bool   // transactions may join the commits of shards; see transactions_joint.go
 	jointIsFormat bool   // see storage.Info
+	maxBatchBytes int    // see storage.Info
 	openWatches   bool   // watch events do not wait for their commit
 	leases        epochs.LeaseRules
 	life          life
@@ -359,6 +360,7 @@ func New(cfg Config) (*Runtime, error) {
 	}
 	r.joins = info.Joint && info.Shards > 1 && (info.Durable || !cfg.Leased)
 	r.jointIsFormat = info.JointIsFormat
+	r.maxBatchBytes = info.MaxBatchBytes
 	r.borrower = make(chan struct{}, 1)
 	logWarnings(r.log, cfg.Kinds)
 	r.catalog, err = catalog.New(cfg.Node, cfg.Kinds)

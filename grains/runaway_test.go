@@ -39,7 +39,7 @@ func (l *mailLog) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l,
 
 // TestRunawayTakesTurns checks that calls, commits and a pause still make progress during an
 // endless chain of messages, even after a restart. It also checks that the grain is reported as a
-// runaway.
+// runaway, and that only a reminder causes a warning.
 func TestRunawayTakesTurns(t *testing.T) {
 	t.Parallel()
 	const enough = 50_000 // number of turns after which the shard counts as starved
@@ -86,7 +86,8 @@ func TestRunawayTakesTurns(t *testing.T) {
 				if turns.Load() >= enough {
 					t.Fatal("the shard has served nothing else until the messages ended")
 				}
-				if len(named) != 1 || !strings.HasPrefix(named[0].Key, "wild") || !strings.Contains(log.String(), "kind=Script key=wild") {
+				warned, reminds := strings.Contains(log.String(), "kind=Script key=wild"), strings.HasPrefix(name, "a ")
+				if len(named) != 1 || !strings.HasPrefix(named[0].Key, "wild") || warned != reminds {
 					t.Fatalf("the runaways are %v, and the log is:\n%s", named, &log)
 				}
 			}

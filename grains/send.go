@@ -33,7 +33,10 @@ const (
 // The turn fails if the message cannot be sent, for example because the key is invalid, or because the
 // method belongs to the sender's own kind, which has not bound it. The turn also fails if the grain
 // already has 1,000 pending messages, or 1 MiB of pending messages. Messages that are scheduled for a
-// time have a separate limit of 150,000 messages or 32 MiB.
+// time have a separate limit of 150,000 messages or 32 MiB. These limits count the messages of earlier turns.
+//
+// To send very many messages, send a few hundred in each turn, and continue with a message to the grain
+// itself. That message waits while the recipients are behind.
 //
 // A message has neither an idempotency key nor a guard. If m has one, the turn fails under quern.Config.Strict.
 func (m WriteMethod[Q, A]) Send(t AnyTurn, key string, in Q, options ...SendOption) {

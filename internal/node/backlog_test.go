@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -99,6 +100,51 @@ func TestBacklogSlowsSendersOnOtherNodes(t *testing.T) {
 		w.pass(2 * time.Second)
 		if err := send(hot); err != nil {
 			w.Errorf("after the backlog has gone, the sender got %v", err)
+		}
+	})
+}
+
+func TestLoopWaitsForARecipientOnAnotherNode(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreMemory, func(w *members) {
+		const chunk, total = 100, 6000
+		var ground atomic.Int64
+		pour := grains.Write[string, int]("Mill", "Pour")
+		grind := grains.Write[int, int]("Mill", "Grind")
+		w.kinds = []*grains.Kind{grains.New("Mill",
+			grains.OnWrite(pour, func(poured *int, t *grains.Turn, to string) (int, error) {
+				for range chunk {
+					grind.Send(t, to, 0)
+				}
+				*poured += chunk
+				if *poured < total {
+					pour.Send(t, t.Key(), to)
+				}
+				return 0, nil
+			}),
+			grains.OnWrite(grind, func(*int, *grains.SlowTurn, int) (int, error) {
+				time.Sleep(5 * time.Millisecond)
+				ground.Add(1)
+				return 0, nil
+			}),
+		)}
+		first, _ := w.openSmall(1), w.openSmall(2)
+		w.pass(10 * time.Second)
+		keys := make(map[string]string) // by their nodes
+		for i := 0; len(keys) < 2; i++ {
+			key := fmt.Sprint("k", i)
+			at, err := first.Where(w.Context(), key)
+			if err != nil {
+				w.Fatal(err)
+			}
+			keys[at.GetNode()] = key
+		}
+		if _, err := pour.Call(w.Context(), first, keys["n1"], keys["n2"]); err != nil {
+			w.Fatal(err)
+		}
+		w.pass(time.Minute)
+		if n := ground.Load(); n != total {
+			w.Errorf("%d of %d messages have been applied", n, total)
 		}
 	})
 }

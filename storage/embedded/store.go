@@ -99,7 +99,7 @@ func Open(ctx context.Context, o Options) (*Store, error) {
 	}
 	s := &Store{
 		o: o, lock: lock,
-		info:    storage.Info{Name: "embedded", Durable: true, Exclusive: true, Joint: true},
+		info:    storage.Info{Name: "embedded", Durable: true, Exclusive: true, Joint: true, MaxBatchBytes: o.MaxBatchBytes},
 		space:   files.NewSpace(o.FS, o.Dir, o.MinFreeBytes, o.Logger),
 		metrics: newStoreMetrics(o.Metrics),
 		write:   make(chan struct{}, 1), broken: make(chan struct{}, 1), snapshots: make(chan struct{}, 1),

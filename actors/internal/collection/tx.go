@@ -276,6 +276,9 @@ func (tx *Tx) Unsent() (feeds []string) {
 	return feeds
 }
 
+// Written returns the size of the changes so far, as it counts against the limit of the turn.
+func (tx *Tx) Written() int { return tx.written }
+
 // charge counts a change of the given size against the limit of the turn.
 func (tx *Tx) charge(name string, size int) error {
 	tx.written += tx.overhead + size

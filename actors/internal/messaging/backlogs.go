@@ -19,7 +19,25 @@ type Backlog struct {
 	Messages  int
 	// Slows is set if the calls that send to the grain are refused.
 	Slows bool
+	// Large is set if the inbox is so full that the loops of other nodes must wait too.
+	Large bool
+	// Moved is about the time at which the grain last took a message, or had none.
+	Moved time.Time
 }
+
+// StuckAfter is how long a backlog may make no progress before senders stop waiting for it.
+const StuckAfter = 3 * time.Second
+
+// Moving returns the size of the backlog if the grain has taken a message lately, and 0 otherwise.
+func (b Backlog) Moving() int {
+	if b.Messages == 0 || time.Since(b.Moved) >= StuckAfter {
+		return 0
+	}
+	return b.Messages
+}
+
+// isReported reports whether operators are told of the backlog.
+func (b Backlog) isReported() bool { return b.Messages >= reportedMessages || b.Slows }
 
 // Backlogs is a node's table of the inboxes in memory that have a large backlog. The zero value is an
 // empty table. Its methods may be called concurrently.
@@ -38,20 +56,24 @@ const (
 	reportedMessages = 10_000
 	// backlogPrecision is the number of messages by which a listed size may be off.
 	backlogPrecision = 100
+	// movePrecision is the time by which a listed move may be off.
+	movePrecision = 100 * time.Millisecond
 )
 
 // ReportedBacklog is an inbox's note of its entry in the table, so that most changes need no lock.
 type ReportedBacklog struct {
-	messages int32 // 0 if the inbox has no entry
-	slows    bool
+	messages     int32 // 0 if the inbox has no entry
+	slows, large bool
+	moved        int64 // in milliseconds
 }
 
 // Listed reports whether the inbox has an entry.
 func (r *ReportedBacklog) Listed() bool { return r.messages != 0 }
 
-// Update adds, changes or removes the entry of a grain, given its current backlog.
-func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog) {
-	if now.Messages == 0 || (now.Messages < reportedMessages && !now.Slows) {
+// Update adds, changes or removes the entry of a grain, given its current backlog. It derives the field Moved from
+// the time of the last move and the present, which are in milliseconds on the shard's clock.
+func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, moved, present int64) {
+	if now.Messages == 0 || (!now.isReported() && !now.Large) {
 		if was.Listed() {
 			*was = ReportedBacklog{}
 			b.change(func() { delete(b.grains, at) })
@@ -59,8 +81,10 @@ func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog) {
 		return
 	}
 	change := now.Messages - int(was.messages)
-	if now.Slows != was.slows || max(change, -change) >= backlogPrecision {
-		*was = ReportedBacklog{int32(now.Messages), now.Slows}
+	hasMoved := moved-was.moved >= movePrecision.Milliseconds()
+	if now.Slows != was.slows || now.Large != was.large || max(change, -change) >= backlogPrecision || hasMoved {
+		*was = ReportedBacklog{int32(now.Messages), now.Slows, now.Large, moved}
+		now.Moved = time.Now().Add(-time.Duration(min(present-moved, StuckAfter.Milliseconds())) * time.Millisecond)
 		b.change(func() { b.grains[at] = now })
 	}
 }
@@ -89,13 +113,14 @@ func (b *Backlogs) Find(at kind.Address) Backlog {
 	return b.grains[at]
 }
 
-// Largest returns up to limit entries, largest first.
+// Largest returns up to limit entries for operators, largest first.
 func (b *Backlogs) Largest(limit int) []Backlog {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	all := slices.SortedFunc(maps.Values(b.grains), func(x, y Backlog) int {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
 	})
+	all = slices.DeleteFunc(all, func(one Backlog) bool { return !one.isReported() })
 	return all[:min(len(all), limit)]
 }
 
@@ -119,9 +144,14 @@ func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBackl
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for at, one := range b.grains {
-		if one.Slows && len(all) < maxResponseBacklogs && in(one.Shard) {
-			all = append(all, &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Messages: uint32(one.Messages)})
+		if (!one.Slows && !one.Large) || len(all) == maxResponseBacklogs || !in(one.Shard) {
+			continue
 		}
+		told := &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving())}
+		if one.Slows {
+			told.Messages = uint32(one.Messages)
+		}
+		all = append(all, told)
 	}
 	return all
 }
@@ -136,23 +166,23 @@ type RemoteBacklogs struct {
 }
 
 type remoteShard struct {
-	messages     map[kind.Address]int // by the stored name of the kind
+	backlogs     map[kind.Address]*quernv1.PeerBacklog // by the stored name of the kind
 	heard, asked time.Time
 }
 
 // Len returns the number of shards that have such grains, without locking the table.
 func (r *RemoteBacklogs) Len() int { return int(r.n.Load()) }
 
-// Update replaces a shard's backlogs with those in a response. It ignores the backlogs of other shards.
+// Update replaces a shard's backlogs with those in a response, which it keeps. It ignores the backlogs of other shards.
 func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 	if len(told) == 0 && r.Len() == 0 {
 		return
 	}
 	now := time.Now()
-	news := &remoteShard{messages: make(map[kind.Address]int), heard: now, asked: now}
+	news := &remoteShard{backlogs: make(map[kind.Address]*quernv1.PeerBacklog), heard: now, asked: now}
 	for _, one := range told {
 		if one.GetShard() == shard {
-			news.messages[kind.Address{Kind: one.GetKind(), Key: one.GetKey()}] = int(one.GetMessages())
+			news.backlogs[kind.Address{Kind: one.GetKind(), Key: one.GetKey()}] = one
 		}
 	}
 	r.mu.Lock()
@@ -161,20 +191,20 @@ func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 		r.shards = make(map[uint32]*remoteShard)
 	}
 	r.shards[shard] = news
-	if len(news.messages) == 0 {
+	if len(news.backlogs) == 0 {
 		delete(r.shards, shard)
 	}
 	r.n.Store(int32(len(r.shards)))
 }
 
-// Messages returns the size of a grain's backlog, or 0 if the grain is not in the table.
-func (r *RemoteBacklogs) Messages(shard uint32, at kind.Address) int {
+// Find returns the entry of a grain, or nil.
+func (r *RemoteBacklogs) Find(shard uint32, at kind.Address) *quernv1.PeerBacklog {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if s := r.shards[shard]; s != nil {
-		return s.messages[at]
+		return s.backlogs[at]
 	}
-	return 0
+	return nil
 }
 
 // Due returns the shards that the caller must ask now, and forgets those that have stopped responding.

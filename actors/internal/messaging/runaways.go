@@ -12,6 +12,7 @@ const runawayReported = time.Minute
 // Runaway is a grain whose messages keep causing further messages without a delay.
 type Runaway struct {
 	Kind, Key, Method string
+	Reminder          bool // the message was sent with a time
 	seen              time.Time
 }
 
@@ -25,7 +26,7 @@ type Runaways struct {
 func (r *Runaways) Note(seen Runaway) (warn bool) {
 	seen.seen = time.Now()
 	r.last.Store(&seen)
-	if seen.seen.Sub(r.logged) < runawayReported {
+	if !seen.Reminder || seen.seen.Sub(r.logged) < runawayReported {
 		return false
 	}
 	r.logged = seen.seen

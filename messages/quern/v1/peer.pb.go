@@ -1920,9 +1920,12 @@ type PeerBacklog struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Shard uint32                 `protobuf:"varint,1,opt,name=shard,proto3" json:"shard,omitempty"`
 	// The name under which the kind is stored.
-	Kind          string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
-	Key           string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	Messages      uint32 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
+	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
+	Key  string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
+	// The number of those messages if calls may not send to the grain, or else 0.
+	Messages uint32 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
+	// The number of those messages if the grain has taken one lately, so that loops wait for it, or else 0.
+	Moving        uint32 `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1981,6 +1984,13 @@ func (x *PeerBacklog) GetKey() string {
 func (x *PeerBacklog) GetMessages() uint32 {
 	if x != nil {
 		return x.Messages
+	}
+	return 0
+}
+
+func (x *PeerBacklog) GetMoving() uint32 {
+	if x != nil {
+		return x.Moving
 	}
 	return 0
 }
@@ -2246,12 +2256,13 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\bbacklogs\x18\x03 \x03(\v2\x15.quern.v1.PeerBacklogR\bbacklogs\x1a;\n" +
 	"\rFailuresEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"e\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
 	"\vPeerBacklog\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
-	"\bmessages\x18\x04 \x01(\rR\bmessages\"i\n" +
+	"\bmessages\x18\x04 \x01(\rR\bmessages\x12\x16\n" +
+	"\x06moving\x18\x05 \x01(\rR\x06moving\"i\n" +
 	"\x06Permit\x12*\n" +
 	"\x05reads\x18\x01 \x03(\v2\x14.quern.v1.PermitReadR\x05reads\x12\x16\n" +
 	"\x06lapsed\x18\x02 \x01(\bR\x06lapsed\x12\x1b\n" +
