@@ -71,7 +71,7 @@ func (r *commandRunner) procedure(rt *Runtime, m *handles.Method) *procedure {
 			p.wait, p.arguments = f.Number(), append(p.arguments, f.Number())
 		case "delta", "min", "max", "saturate", "value", "expected", "ttl", // for counters
 			"if_version", "if_absent", "expected_version", // for maps
-			"owner", "shared", "permits", "run", "token", "reason": // for locks
+			"owner", "shared", "permits", "run", "token", "claim", "reason": // for locks
 			p.arguments = append(p.arguments, f.Number())
 		}
 	}

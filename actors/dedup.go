@@ -238,6 +238,7 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 	}
 	if r.Hash.Matches(c.hash) {
 		d.adopt(e, r, c.keptFor)
+		d.rehash(e, r, c)
 	} else if !c.differsByUpgrade(r) {
 		return failure.New(failure.IDReused, "idempotency key %q was already used for a different request; use a new key", c.idempotencyKey)
 	}
@@ -261,6 +262,21 @@ func (d *dedup) replay(e *dedupEntry, r *record.Result, c *call) error {
 		return replayer.Replay(c.command, c.reply, version)
 	}
 	return nil
+}
+
+// rehash gives a result the hash of a repeat that has a later token, or whose result does not know its token. Earlier
+// releases match a result only under one token. So one that they have stored must learn to match all tokens before the
+// work takes its lock again, and after a rollback the work continues under its latest token.
+func (d *dedup) rehash(e *dedupEntry, r *record.Result, c *call) {
+	s, hash := d.shard, c.hash.Stored()
+	hasReceipts := c.txn != nil && c.txn.calls // they name the field Released
+	if hash == r.Hash || (hasReceipts && hash.Released != r.Hash.Released) || !c.hasLaterTokens(r.Tokens) {
+		return
+	}
+	if s.admission.decide(&admissionRequest{at: atToken}).admitted() {
+		r.Hash = hash
+		_ = d.keep(e, r) // it was decoded, so it can be encoded
+	}
 }
 
 // differsByUpgrade reports whether a result belongs to the same work as the call, and one of the two had its request

@@ -53,6 +53,11 @@ func (c *call) tokens() (tokens record.Tokens) {
 	return tokens
 }
 
+// hasLaterTokens reports whether a call has a token that is later than the stored one of its lock, if there is one.
+func (c *call) hasLaterTokens(stored record.Tokens) bool {
+	return slices.ContainsFunc(c.tokens(), func(own handles.Guard) bool { return own.Token > stored.Of(own.Lock) })
+}
+
 // toStore returns the tokens that the result of a call keeps.
 func (gs *guards) toStore(c *call) record.Tokens {
 	tokens := c.tokens()

@@ -6,10 +6,16 @@ import (
 	"testing"
 	"time"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/actors"
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // guardedAdds has the ways to add 1 to the counter "k" under an idempotency key and a guard.
@@ -131,5 +137,37 @@ func TestRefusalIsStoredBesideAnEarlierRelease(t *testing.T) {
 			}
 			upgraded.Store(true)
 		}
+	}
+}
+
+// TestResultOfAnEarlierReleaseLearnsOtherTokens begins with the result that release 0.8.0 stores, which matches only
+// one token. In the end, that release must match the latest token.
+func TestResultOfAnEarlierReleaseLearnsOtherTokens(t *testing.T) {
+	t.Parallel()
+	store := faultstore.Durable(1)
+	r := newRig(t, store)
+	hashUnder := func(token uint64) uint64 {
+		q := &quernv1.CounterServiceAddRequest{Key: "k", IdempotencyKey: "a", Delta: new(int64(1)), Guard: &quernv1.Guard{Lock: "l", Token: token}}
+		hash, _ := record.HashRequest(handles.CounterAdd.Procedure, q)
+		return hash.Released
+	}
+	key := append(record.AppendDedupPrefix(nil, handles.KindCounter, "k"), "a"...)
+	reply, _ := proto.Marshal(&quernv1.CounterServiceAddResponse{Value: 41})
+	old, _ := (&record.Result{At: time.Now().UnixMilli(), Hash: kind.Hash{Released: hashUnder(5)}, Reply: reply}).Encode()
+	store.Commit(t.Context(), []storage.Batch{{Epoch: r.epoch("k"), Records: []storage.Record{{Key: key, Value: old}}}})
+
+	for _, token := range []uint64{5, 7} {
+		if got, err := r.counter("k").IdempotencyKey("a").Guarded(under("l", token)).Add(t.Context(), 1); got != 41 || err != nil {
+			t.Errorf("token %d: %d, %v", token, got, err)
+		}
+		r.Crash(0)
+	}
+	var stored record.Result
+	err := store.Scan(t.Context(), 0, key, record.PrefixEnd(key), func(_, value []byte) bool {
+		stored, _ = record.DecodeResult(value)
+		return false
+	})
+	if err != nil || stored.Hash.Released != hashUnder(7) {
+		t.Errorf("%+v, %v", stored, err)
 	}
 }

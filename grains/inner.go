@@ -134,6 +134,8 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 	if !purged && !isResult(err) {
 		t.naming.Lock()
 		defer t.naming.Unlock()
+		e, _ := errors.AsType[*failure.Error](err)
+		w.unused = tag.Token.In(e)
 		t.failed = append(t.failed, *w)
 		return err
 	}
@@ -147,7 +149,7 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 		return err
 	case taken == nil:
 		return failure.New(failure.IDReused, "an earlier run of this handler sent a different request to %s; "+
-			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers or state that can change", w.grain)
+			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers, fencing tokens or state that can change", w.grain)
 	}
 	if err := t.renumber(ctx, to, from, w, taken); err != nil {
 		return err
@@ -267,6 +269,7 @@ type namedWrite struct {
 	idempotencyKey string
 	fresh          bool // no later run repeats the key
 	optional       bool // made through Afresh, so a later run may omit it
+	unused         bool // a token has caused its refusal, so its key has no result
 	many           bool // a bulk write, of which some keys may have succeeded
 }
 
@@ -286,6 +289,12 @@ func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
 			t.failed = slices.Delete(t.failed, i, i+1)
 			return failed
 		}
+	}
+	// A handler may act on a refusal with another write. If that had a new key, a later run could make both.
+	if i := slices.IndexFunc(t.failed, func(f namedWrite) bool { return f.unused && f.grain == w.grain }); i >= 0 && !op.Method.Many {
+		w.idempotencyKey = t.failed[i].idempotencyKey
+		t.failed = slices.Delete(t.failed, i, i+1)
+		return w
 	}
 	if t.writes == nil {
 		t.writes = make(map[string]int64)

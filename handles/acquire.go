@@ -23,25 +23,6 @@ const (
 // stays the same if the slow handler runs again.
 type handler interface{ ID() string }
 
-// naming tells where the name of an owner comes from, and so which other calls may use it.
-type naming uint8
-
-const (
-	randomName  naming = iota // no other call
-	handlerName               // the calls of any run of the handler
-	givenName                 // any call
-)
-
-func (o LockOptions) naming(to Invoker) naming {
-	if o.Owner != "" {
-		return givenName
-	}
-	if _, ok := to.(handler); ok {
-		return handlerName
-	}
-	return randomName
-}
-
 // withDefaults returns the handle and the options for one request for the lock.
 func (l Lock) withDefaults(o LockOptions) (Lock, LockOptions) {
 	if o.TTL == 0 {
@@ -92,12 +73,12 @@ func (l Lock) Try(ctx context.Context, o LockOptions) (*Lease, error) {
 // release in a handler and if the options name an owner, because that owner may hold the lock
 // through another call.
 func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
-	naming := o.naming(l.to)
+	given := o.Owner != ""
 	l, o = l.withDefaults(o)
 	l.once = ""
-	w := waiting{lock: l, o: o, naming: naming, began: time.Now()}
+	w := waiting{lock: l, o: o, named: given || l.byHandler, began: time.Now()}
 	lease, err := w.run(ctx)
-	if err != nil && w.maybeHeld && naming == randomName {
+	if err != nil && w.maybeHeld && !w.named {
 		l.releaseAbandoned(ctx, o)
 	}
 	return lease, err
@@ -105,17 +86,17 @@ func (l Lock) Acquire(ctx context.Context, o LockOptions) (*Lease, error) {
 
 // waiting is the state of one Acquire call.
 type waiting struct {
-	lock   Lock
-	o      LockOptions
-	began  time.Time
-	naming naming
+	lock  Lock
+	o     LockOptions
+	began time.Time
+	named bool // other calls may use the same owner
 	// maybeHeld is true if the owner may hold the lock or have a position in the queue.
 	maybeHeld bool
 	lastPause time.Duration // before RetryAfter and jitter
 }
 
 func (w *waiting) run(ctx context.Context) (*Lease, error) {
-	var g LockGrant
+	var g claimedGrant
 	for {
 		started := time.Now()
 		var wait time.Duration
@@ -127,7 +108,7 @@ func (w *waiting) run(ctx context.Context) (*Lease, error) {
 		w.maybeHeld = (w.maybeHeld && err != nil) || g.Held || failure.OutcomeOf(err) == failure.Unknown
 		switch {
 		case g.Held && time.Since(started) <= w.o.TTL/2:
-			return newLease(ctx, w.lock, g, w.naming, started), nil
+			return newLease(ctx, w.lock, g, w.named, started), nil
 		case g.Held:
 			// The lock was granted at some point during a long wait, so the lease may already have
 			// expired. Repeating the request as the same owner restarts the lease.

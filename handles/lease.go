@@ -30,11 +30,12 @@ const maxLeaseMargin = 500 * time.Millisecond
 // network delay does not affect safety. A renewal is sent after a third of the TTL and times out
 // after another third. The clocks of this machine and the node must run at nearly the same rate.
 type Lease struct {
-	lock   Lock
-	token  uint64
-	owner  string
-	ttl    time.Duration
-	naming naming
+	lock  Lock
+	token uint64
+	owner string
+	ttl   time.Duration
+	claim uint64
+	named bool // other calls may use the same owner
 
 	stop  context.CancelFunc // stops the renewals
 	lost  chan struct{}
@@ -53,10 +54,10 @@ type Lease struct {
 
 // newLease returns a lease for a grant and starts renewing it. The argument "started" is the time
 // at which the grant was requested.
-func newLease(ctx context.Context, lock Lock, g LockGrant, naming naming, started time.Time) *Lease {
+func newLease(ctx context.Context, lock Lock, g claimedGrant, named bool, started time.Time) *Lease {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	l := &Lease{
-		lock: lock, token: g.Token, owner: g.Owner, ttl: g.TTL, naming: naming,
+		lock: lock, token: g.Token, owner: g.Owner, ttl: g.TTL, claim: g.claim, named: named,
 		stop: cancel, lost: make(chan struct{}), ended: make(chan struct{}),
 	}
 	trusted := l.trust(started)
@@ -106,8 +107,8 @@ func (l *Lease) Err() error {
 // minute. A release that has failed never ends a hold that the owner later acquires through the same
 // node, client or handler.
 //
-// A handler that names its owner shares the token with its later runs. So if such a run has been
-// interrupted by a move or a stop, or is more than 2 s past its timeout, Release does obey ctx.
+// If ctx is done and the owner has acquired the lock again meanwhile, Release leaves the hold to
+// that later caller, and fails with NOT_HOLDER.
 func (l *Lease) Release(ctx context.Context) error {
 	l.end(nil)
 	l.stop()
@@ -120,23 +121,23 @@ func (l *Lease) Release(ctx context.Context) error {
 }
 
 // release makes one attempt to release the lock, unless an earlier attempt has done so.
-func (l *Lease) release(ctx context.Context) error {
+func (l *Lease) release(ctx context.Context, claim uint64) error {
 	l.mu.Lock()
 	released := l.mu.released
 	l.mu.Unlock()
 	if released {
 		return nil
 	}
-	return l.settle(l.lock.unguarded().Release(ctx, l.token))
+	return l.settle(l.lock.unguarded().release(ctx, l.token, claim, ""))
 }
 
 // followUp handles a release that has no final result.
 func (l *Lease) followUp(ctx context.Context) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.naming == randomName && !l.mu.cleaning {
+	if !l.named && !l.mu.cleaning {
 		l.mu.cleaning, l.mu.maybeReleased = true, true
-		go cleanUp(ctx, l.ttl, l.release)
+		go cleanUp(ctx, l.ttl, func(ctx context.Context) error { return l.release(ctx, 0) })
 	}
 	if l.mu.maybeReleased {
 		doubted.add(l)
@@ -158,9 +159,9 @@ func (l *Lease) awaitRenewals(ctx context.Context) {
 func (l *Lease) Leave(ctx context.Context, d time.Duration) error {
 	l.end(nil)
 	l.stop()
-	return l.insist(ctx, func(ctx context.Context) error {
+	return l.insist(ctx, func(ctx context.Context, claim uint64) error {
 		l.awaitRenewals(ctx) // a renewal could reset the duration from d to the TTL
-		return l.lock.Renew(ctx, l.token, d)
+		return l.lock.renew(ctx, l.token, claim, d)
 	})
 }
 

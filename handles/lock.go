@@ -118,16 +118,23 @@ type LockGrant struct {
 // and retries automatically.
 func (l Lock) Grant(ctx context.Context, o LockOptions) (LockGrant, error) {
 	l, o = l.withDefaults(o)
-	return l.grantAnew(ctx, o, o.remainingWait(ctx, time.Now()))
+	g, err := l.grantAnew(ctx, o, o.remainingWait(ctx, time.Now()))
+	return g.LockGrant, err
 }
 
-func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (LockGrant, error) {
+// claimedGrant is a grant with its claim; see quernv1.LockServiceAcquireResponse.
+type claimedGrant struct {
+	LockGrant
+
+	claim uint64
+}
+
+func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (claimedGrant, error) {
 	k := lockAcquires.get(l.key, "")
 	k.request.Key, k.request.Guard = l.key, l.guard.message()
 	k.request.Owner = o.Owner
 	k.request.Shared = o.Shared
 	k.request.Permits = o.Permits
-	k.request.Run = 0
 	if l.byHandler {
 		k.request.Run = 1 // the handler puts in the number of its run
 	}
@@ -137,9 +144,10 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 		k.request.Wait = put(&d.wait, wait)
 	}
 	if err := l.to.Invoke(ctx, &k.op); err != nil {
-		return LockGrant{}, err
+		return claimedGrant{}, err
 	}
-	g := LockGrant{
+	g := claimedGrant{claim: k.reply.GetClaim()}
+	g.LockGrant = LockGrant{
 		Held: k.reply.GetHeld(), Token: k.reply.GetToken(), Owner: o.Owner,
 		TTL: k.reply.GetTtl().AsDuration(), Waiters: int(k.reply.GetWaiters()),
 	}
@@ -150,12 +158,17 @@ func (l Lock) grant(ctx context.Context, o LockOptions, wait time.Duration) (Loc
 // Renew restarts the lease of a token with the given ttl, at most 24 h. It fails with NOT_HOLDER
 // if the token no longer holds the lock.
 func (l Lock) Renew(ctx context.Context, token uint64, ttl time.Duration) error {
+	return l.renew(ctx, token, 0, ttl)
+}
+
+func (l Lock) renew(ctx context.Context, token, claim uint64, ttl time.Duration) error {
 	k := lockRenewals.get(l.key, l.once)
 	k.request.Key = l.key
 	k.request.IdempotencyKey = l.once
 	k.request.Guard = l.guard.message()
 	d := k.durations()
 	k.request.Token, k.request.Ttl = token, put(&d.ttl, ttl)
+	k.request.Claim = claim
 	k.reply.Ttl = put(&d.granted, 0)
 	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return err
@@ -166,18 +179,21 @@ func (l Lock) Renew(ctx context.Context, token uint64, ttl time.Duration) error 
 
 // Release ends the hold of a token. It fails with NOT_HOLDER if the token no longer holds the
 // lock.
-func (l Lock) Release(ctx context.Context, token uint64) error { return l.release(ctx, token, "") }
+func (l Lock) Release(ctx context.Context, token uint64) error { return l.release(ctx, token, 0, "") }
 
 // ReleaseOwner ends an owner's hold or removes the owner from the queue. It fails with NOT_HOLDER
 // if the owner is neither holding nor waiting.
-func (l Lock) ReleaseOwner(ctx context.Context, owner string) error { return l.release(ctx, 0, owner) }
+func (l Lock) ReleaseOwner(ctx context.Context, owner string) error {
+	return l.release(ctx, 0, 0, owner)
+}
 
-func (l Lock) release(ctx context.Context, token uint64, owner string) error {
+func (l Lock) release(ctx context.Context, token, claim uint64, owner string) error {
 	k := lockReleases.get(l.key, l.once)
 	k.request.Key = l.key
 	k.request.IdempotencyKey = l.once
 	k.request.Guard = l.guard.message()
 	k.request.Token, k.request.Owner = token, owner
+	k.request.Claim = claim
 	if err := l.to.Invoke(ctx, &k.op); err != nil {
 		return err
 	}

@@ -27,37 +27,26 @@ const (
 )
 
 // insist calls try. If ctx ends that call within releaseGrace, or has already ended, try gets the rest of that time.
-func (l *Lease) insist(ctx context.Context, try func(context.Context) error) error {
-	if l.naming == givenName && mayHaveRunAgain(l.lock.to) {
-		return try(ctx) // the next run would have the same token
+// The work of an ended context may have a successor that shares the hold, so that try gets the claim to which it
+// must be limited. The claim is 0 otherwise.
+func (l *Lease) insist(ctx context.Context, try func(ctx context.Context, claim uint64) error) error {
+	if l.named && l.claim == 0 { // the node could not spare a successor
+		return try(ctx, 0)
 	}
-	began := time.Now()
+	end := time.Now().Add(releaseGrace)
 	if ctx.Err() == nil {
-		err := try(ctx)
-		if !isUnsettled(err) {
-			return err
-		}
+		err := try(ctx, 0)
 		interrupted := ctx.Err() != nil || errors.Is(err, failure.DeadlineExceeded)
-		if !interrupted || time.Since(began) >= releaseGrace {
+		if !interrupted || !isUnsettled(err) || !time.Now().Before(end) {
 			return err
 		}
 	}
-	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), began.Add(releaseGrace))
+	ctx, cancel := context.WithDeadline(context.WithoutCancel(ctx), end)
 	defer cancel()
-	return try(ctx)
-}
-
-// mayHaveRunAgain reports whether an Invoker is a run of a handler whose next run may begin within releaseGrace.
-func mayHaveRunAgain(to Invoker) bool {
-	run, ok := to.(context.Context)
-	if _, isHandler := to.(handler); !ok || !isHandler || run.Err() == nil {
-		return false
+	if !l.named {
+		return try(ctx, 0)
 	}
-	cause := context.Cause(run)
-	if deadline, ok := run.Deadline(); ok && errors.Is(cause, context.DeadlineExceeded) {
-		return time.Since(deadline) > releaseGrace // a node waits for more than twice as long before it abandons a run
-	}
-	return !errors.Is(cause, failure.Canceled) // a canceled task is over
+	return try(ctx, l.claim)
 }
 
 // isUnsettled reports whether a call has failed without a final answer from the lock.
@@ -143,13 +132,13 @@ func (d *doubtedHolds) has(l Lock, g LockGrant) bool {
 
 // grantAnew is like grant, but never returns a hold that a failed [Lease.Release] could still end. It completes that
 // release and asks again, which yields a new token.
-func (l Lock) grantAnew(ctx context.Context, o LockOptions, wait time.Duration) (LockGrant, error) {
+func (l Lock) grantAnew(ctx context.Context, o LockOptions, wait time.Duration) (claimedGrant, error) {
 	g, err := l.grant(ctx, o, wait)
-	if !g.Held || !doubted.has(l, g) {
+	if !g.Held || !doubted.has(l, g.LockGrant) {
 		return g, err
 	}
 	if err := l.unguarded().Release(ctx, g.Token); err != nil && !errors.Is(err, failure.NotHolder) {
-		return LockGrant{}, err
+		return claimedGrant{}, err
 	}
 	doubted.remove(l.holdID(g.Owner, g.Token))
 	return l.grant(ctx, o, wait)

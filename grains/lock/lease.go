@@ -55,9 +55,14 @@ func (l *lock) endStep(e *lockEntry, now int64) {
 func (l *lock) storeRest(e *lockEntry, rest int64) {
 	if e.stored != rest {
 		e.stored = rest
-		l.rewrite(e.run)
-		l.armed = 0 // so that arm reports the change, and moves the timer in the same commit
+		l.storeQuietly(e)
 	}
+}
+
+// storeQuietly makes the turn store an entry whose change watchers do not see.
+func (l *lock) storeQuietly(e *lockEntry) {
+	l.rewrite(e.run)
+	l.armed = 0 // so that arm reports the change, and moves the timer in the same commit
 }
 
 // confirm marks an entry as held, and starts or restarts its lease. It reports whether the state or the TTL has changed.

@@ -221,8 +221,9 @@ func (l *lock) admit(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockS
 	case e.state == queued:
 		return l.stay(t, e, w, a)
 	default:
+		l.countRepeat(e)
 		changed := l.confirm(t, e, w.ttl, false)
-		l.replyHeld(e, a)
+		l.replyHeld(t, e, a)
 		return changed, nil
 	}
 }
@@ -249,7 +250,7 @@ func (l *lock) enter(t *kind.Turn, w acquireArgs, a *quernv1.LockServiceAcquireR
 		e := l.add(&l.holders, w, held, t.Now()+step)
 		e.since, e.afterDue = t.Now(), w.ttl-step
 		l.setToken(e, t.Next())
-		l.replyHeld(e, a)
+		l.replyHeld(t, e, a)
 		return true, nil
 	case l.heldByCaller(w):
 		return false, failure.New(failure.Deadlock, "lock %q is held by a handler that is waiting for this call", t.Key())
@@ -289,8 +290,9 @@ func (l *lock) stay(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockSe
 	return changed, t.Park(w.owner)
 }
 
-func (l *lock) replyHeld(e *lockEntry, a *quernv1.LockServiceAcquireResponse) {
+func (l *lock) replyHeld(t *kind.Turn, e *lockEntry, a *quernv1.LockServiceAcquireResponse) {
 	a.Held = true
+	a.Claim = e.claim(t)
 	a.Token = e.token
 	a.Owner = e.owner
 	setTTL(&a.Ttl, e.ttl)
@@ -316,6 +318,9 @@ func (l *lock) renew(t *kind.Turn, q *quernv1.LockServiceRenewRequest, a *quernv
 	if e == nil {
 		return false, notHolder(q.GetToken())
 	}
+	if err := e.checkClaim(q.GetClaim()); err != nil {
+		return false, err
+	}
 	changed := l.confirm(t, e, ttl, true)
 	a.Token = e.token
 	a.Owner = e.owner
@@ -337,6 +342,9 @@ func (l *lock) release(t *kind.Turn, q *quernv1.LockServiceReleaseRequest, a *qu
 		if e = l.find(owner); e == nil {
 			return false, failure.New(failure.NotHolder, "owner %q neither holds the lock nor is waiting for it", owner)
 		}
+	}
+	if err := e.checkClaim(q.GetClaim()); err != nil {
+		return false, err
 	}
 	a.Owner = e.owner
 	l.leave(t, e)

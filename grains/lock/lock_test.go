@@ -206,7 +206,7 @@ func TestLockCodecIsTheSchemas(t *testing.T) {
 	t.Parallel()
 	for _, state := range []*storev1.LockState{
 		{},
-		{Permits: 1, DueAtMs: 5, Holders: []*storev1.LockHolderState{{Owner: "a", TtlMs: 1, Token: 1, SinceMs: 4, Run: 7}}},
+		{Permits: 1, DueAtMs: 5, Holders: []*storev1.LockHolderState{{Owner: "a", TtlMs: 1, Token: 1, SinceMs: 4, Run: 7, Repeats: 300}}},
 		{
 			Permits: 3, DueAtMs: math.MaxInt64,
 			Holders: []*storev1.LockHolderState{{Owner: "a", TtlMs: 300, Token: 1 << 40, Shared: true}, {Owner: "b", TtlMs: 86_400_000, Token: math.MaxUint64, Shared: true, Unconfirmed: true}},

@@ -54,12 +54,13 @@ type lockEntry struct {
 	token      uint64
 	// handlerRun is the number of the handler's run that has the entry, or 0 if the owner was named; see takeover.go.
 	handlerRun uint64
-	ttl        int64 // milliseconds
-	stored     int64 // the duration in the record. Invariant: it equals ttl unless the entry is held
-	due        int64 // the end of a lease's step, or else the deadline at which the lock removes the entry
-	afterDue   int64 // the part of a lease that follows due; see lease.go
-	since      int64 // time at which a holder got the lock, or 0 if unknown
-	heapIndex  int32 // index in the heap
+	repeats    uint64 // counts the later requests that share the hold; see takeover.go
+	ttl        int64  // milliseconds
+	stored     int64  // the duration in the record. Invariant: it equals ttl unless the entry is held
+	due        int64  // the end of a lease's step, or else the deadline at which the lock removes the entry
+	afterDue   int64  // the part of a lease that follows due; see lease.go
+	since      int64  // time at which a holder got the lock, or 0 if unknown
+	heapIndex  int32  // index in the heap
 	state      entryState
 	shared     bool
 	away       bool // the entry predates a reload, and its owner has not called since

@@ -123,6 +123,7 @@ const (
 	holderShared      = protowire.Number(4)
 	holderUnconfirmed = protowire.Number(5)
 	holderSince       = protowire.Number(6)
+	holderRepeats     = protowire.Number(8)
 	waiterShared      = protowire.Number(3)
 )
 
@@ -170,6 +171,9 @@ func (e *lockEntry) recordSize() int {
 	if e.handlerRun != 0 {
 		n += 1 + protowire.SizeVarint(e.handlerRun)
 	}
+	if e.repeats != 0 {
+		n += 1 + protowire.SizeVarint(e.repeats)
+	}
 	if e.shared {
 		n += 2
 	}
@@ -204,7 +208,8 @@ func (e *lockEntry) appendTo(b []byte) []byte {
 		b = appendBool(b, holderUnconfirmed, e.state == granted)
 		b = kind.AppendUint(b, holderSince, uint64(e.since))
 	}
-	return kind.AppendUint(b, entryRun, e.handlerRun)
+	b = kind.AppendUint(b, entryRun, e.handlerRun)
+	return kind.AppendUint(b, holderRepeats, e.repeats)
 }
 
 func appendBool(b []byte, field protowire.Number, v bool) []byte {
@@ -278,6 +283,8 @@ func (l *lock) decodeEntry(to *entryList, record []byte, r *run) bool {
 			}
 		case holder && field == holderSince && b == nil:
 			e.since = int64(v)
+		case holder && field == holderRepeats && b == nil:
+			e.repeats = v
 		default:
 			return field > holderSince || (!holder && field > waiterShared)
 		}

@@ -118,6 +118,7 @@ func TestCommitsDoNotGrowWithTheCrowd(t *testing.T) {
 			for i := range n {
 				s.run(request(i, time.Hour))
 			}
+			s.commit() // each holder has got another claim
 			measure := func(what string, command proto.Message) {
 				s.run(command)
 				if estimate, written := s.lock.(kind.Sizer).Size(), s.commit(); max(estimate, written) > limit {

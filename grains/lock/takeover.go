@@ -11,14 +11,20 @@ import (
 // tell them apart, and the release of one would end the hold of another. So a request for a default owner has the
 // number of its run, and an entry belongs to the latest run that has asked.
 //
-// A request without a number names its owner, or comes from an earlier release. It keeps the token, and the entry then
-// belongs to no run. The next run to ask keeps the token too, because the hold may be its own.
+// A request without a number names its owner, or comes from an earlier release. It keeps the token, and the entry
+// belongs to no run from then on. All later runs keep that token too: the hold may be their own, and the results that
+// an earlier release has stored under the token match no other.
+//
+// Those who share such a hold can still tell who has asked last, because each request gets a higher claim. A caller
+// whose context has ended releases only its own claim, since its successor may be at work.
 
 // admitOtherRun handles an Acquire whose run is not the run of the owner's entry.
 func (l *lock) admitOtherRun(t *kind.Turn, e *lockEntry, w acquireArgs, a *quernv1.LockServiceAcquireResponse) (bool, error) {
 	switch {
-	case w.run == 0 || e.handlerRun == 0:
-		l.assign(e, w.run)
+	case e.handlerRun == 0:
+		return l.admit(t, e, w, a)
+	case w.run == 0:
+		l.assign(e, 0)
 	case w.run < e.handlerRun:
 		return false, failure.New(failure.FencedToken, "a later run of this handler holds or is waiting for lock %q; stop this run", t.Key())
 	case e.shared != w.shared || l.permits != w.permits: // the earlier run had come further, or had another program
@@ -35,6 +41,31 @@ func (l *lock) admitOtherRun(t *kind.Turn, e *lockEntry, w acquireArgs, a *quern
 	}
 	_, err := l.admit(t, e, w, a)
 	return true, err
+}
+
+// countRepeat gives the next claim to a request that shares a hold. The requests of one run share their claim.
+func (l *lock) countRepeat(e *lockEntry) {
+	if e.state == held && e.handlerRun == 0 {
+		l.touch(e)
+		e.repeats++
+		l.storeQuietly(e)
+	}
+}
+
+// claim returns the claim of the latest request for a hold, or 0 if some node would ignore it.
+func (e *lockEntry) claim(t *kind.Turn) uint64 {
+	if t.RunsWithout(kind.FeatureTokens) {
+		return 0
+	}
+	return e.repeats + 1
+}
+
+// checkClaim returns an error unless a request has the latest claim, or none.
+func (e *lockEntry) checkClaim(claim uint64) error {
+	if claim != 0 && claim != e.repeats+1 {
+		return failure.New(failure.NotHolder, "owner %q has acquired the lock again, so the hold is left to that caller", e.owner)
+	}
+	return nil
 }
 
 // assign gives an entry to a run.

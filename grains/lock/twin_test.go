@@ -65,6 +65,7 @@ func (w *twinLock) acquire(q *quernv1.LockServiceAcquireRequest) string {
 		i >= 0 && w.holders[i].shared != q.GetShared(), j >= 0 && w.queue[j].shared != q.GetShared():
 		return failure.InvalidField.String()
 	case i >= 0:
+		hold.run = min(hold.run, w.holders[i].run)
 		w.holders[i] = hold
 		return "held"
 	case j < 0 && len(w.queue) == 0 && w.admits(q.GetShared()):

@@ -148,6 +148,59 @@ func TestFencedWriteKeepsItsIdempotencyKey(t *testing.T) {
 	})
 }
 
+// The first attempt answers a refusal with another write. The second must not add the refused write to that one.
+func TestWriteAfterAFencedOneTakesItsIdempotencyKey(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
+		p := newPrinter(t)
+		n.Deploy(p.kind())
+		first := p.start(n)
+		current := p.grant(first, "")
+		if _, err := handles.NewCounter(n, "sheets").Guarded(current).Add(t.Context(), 10); err != nil {
+			t.Fatal(err)
+		}
+		p.add(first, handles.Guard{Lock: "l", Token: 1}, 0, failure.FencedToken)
+		if _, err := handles.NewCounter(first, "sheets").Guarded(current).Add(t.Context(), 2); err != nil {
+			t.Fatal(err)
+		}
+		second := <-p.attempts
+		p.add(second, p.grant(second, ""), 0, failure.IDReused)
+	})
+}
+
+// A request is canceled, and its retry acquires the lock under the same name before the first has cleaned up.
+func TestEndedContextSparesTheOwnersLaterHold(t *testing.T) {
+	t.Parallel()
+	ends := map[string]func(*handles.Lease, context.Context) error{
+		"Release": (*handles.Lease).Release,
+		"Leave":   func(l *handles.Lease, ctx context.Context) error { return l.Leave(ctx, time.Millisecond) },
+	}
+	for name, end := range ends {
+		bubble.Subtest(t, name, func(t *testing.T) {
+			n := testnode.New(t)
+			n.Deploy()
+			lock := handles.NewLock(n, "l")
+			ended, cancel := context.WithCancel(t.Context())
+			cancel()
+			var leases [2]*handles.Lease
+			for i := range leases {
+				var err error
+				if leases[i], err = lock.Acquire(t.Context(), handles.LockOptions{Owner: "order"}); err != nil {
+					t.Fatal(err)
+				}
+			}
+			n.Deploy()
+			for i, want := range []error{failure.NotHolder, nil} {
+				err := end(leases[i], ended)
+				bubble.Pass(time.Second)
+				if info, _ := lock.Get(t.Context()); !errors.Is(err, want) || info.Holds != 1-i {
+					t.Errorf("lease %d: %v, and the lock has %d holders", i, err, info.Holds)
+				}
+			}
+		})
+	}
+}
+
 func TestAttemptsShareTheirTokenBesideAnEarlierRelease(t *testing.T) {
 	t.Parallel()
 	current := cluster.NewFeatures(actors.Features()...)
@@ -158,8 +211,18 @@ func TestAttemptsShareTheirTokenBesideAnEarlierRelease(t *testing.T) {
 				p := newPrinter(w.T)
 				w.kinds = []*grains.Kind{p.kind()}
 				first := p.start(w.openAll(current, current, third)[0])
-				if before, after := p.grant(first, ""), p.grant(<-p.attempts, ""); (before == after) != (name == "mixed") {
-					w.Errorf("%v after %v", after, before)
+				lease, err := handles.NewLock(first, "l").Acquire(w.Context(), handles.LockOptions{})
+				if err != nil {
+					w.Fatal(err)
+				}
+				second := <-p.attempts
+				later := p.grant(second, "")
+				if (lease.Guard() == later) != (name == "mixed") {
+					w.Errorf("%v after %v", later, lease.Guard())
+				}
+				_ = lease.Release(first) // its context has ended
+				if err := handles.NewLock(second, "l").Renew(w.Context(), later.Token, time.Hour); err != nil {
+					w.Error(err)
 				}
 			})
 		})

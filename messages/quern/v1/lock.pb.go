@@ -164,7 +164,10 @@ type LockServiceAcquireResponse struct {
 	Waiters uint32 `protobuf:"varint,5,opt,name=waiters,proto3" json:"waiters,omitempty"`
 	// If the lock was not acquired, the position in the queue (starting at 1) that a new waiter
 	// would get now.
-	Position      uint32 `protobuf:"varint,6,opt,name=position,proto3" json:"position,omitempty"`
+	Position uint32 `protobuf:"varint,6,opt,name=position,proto3" json:"position,omitempty"`
+	// Tells this request from the later ones of the same owner that get the same token. It is 0 if
+	// the lock was not acquired, and while the cluster has a node that does not check claims.
+	Claim         uint64 `protobuf:"varint,7,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -237,6 +240,13 @@ func (x *LockServiceAcquireResponse) GetWaiters() uint32 {
 func (x *LockServiceAcquireResponse) GetPosition() uint32 {
 	if x != nil {
 		return x.Position
+	}
+	return 0
+}
+
+func (x *LockServiceAcquireResponse) GetClaim() uint64 {
+	if x != nil {
+		return x.Claim
 	}
 	return 0
 }
@@ -424,7 +434,9 @@ type LockServiceRenewRequest struct {
 	Guard          *Guard                 `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
 	Token          uint64                 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
 	// More than 0 and at most 24 h.
-	Ttl           *durationpb.Duration `protobuf:"bytes,5,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	Ttl *durationpb.Duration `protobuf:"bytes,5,opt,name=ttl,proto3" json:"ttl,omitempty"`
+	// As in Release.
+	Claim         uint64 `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -492,6 +504,13 @@ func (x *LockServiceRenewRequest) GetTtl() *durationpb.Duration {
 		return x.Ttl
 	}
 	return nil
+}
+
+func (x *LockServiceRenewRequest) GetClaim() uint64 {
+	if x != nil {
+		return x.Claim
+	}
+	return 0
 }
 
 type LockServiceRenewResponse struct {
@@ -572,8 +591,11 @@ type LockServiceReleaseRequest struct {
 	Guard          *Guard                 `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
 	Token          uint64                 `protobuf:"varint,4,opt,name=token,proto3" json:"token,omitempty"`
 	Owner          string                 `protobuf:"bytes,5,opt,name=owner,proto3" json:"owner,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// If not 0, the request fails with NOT_HOLDER if the owner has acquired the lock again since it
+	// got this claim.
+	Claim         uint64 `protobuf:"varint,6,opt,name=claim,proto3" json:"claim,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *LockServiceReleaseRequest) Reset() {
@@ -639,6 +661,13 @@ func (x *LockServiceReleaseRequest) GetOwner() string {
 		return x.Owner
 	}
 	return ""
+}
+
+func (x *LockServiceReleaseRequest) GetClaim() uint64 {
+	if x != nil {
+		return x.Claim
+	}
+	return 0
 }
 
 type LockServiceReleaseResponse struct {
@@ -1315,14 +1344,15 @@ const file_quern_v1_lock_proto_rawDesc = "" +
 	"\apermits\x18\b \x01(\rR\apermits\x12\x18\n" +
 	"\acallers\x18\t \x03(\tR\acallers\x12\x10\n" +
 	"\x03run\x18\n" +
-	" \x01(\x04R\x03run\"\xbf\x01\n" +
+	" \x01(\x04R\x03run\"\xd5\x01\n" +
 	"\x1aLockServiceAcquireResponse\x12\x12\n" +
 	"\x04held\x18\x01 \x01(\bR\x04held\x12\x14\n" +
 	"\x05token\x18\x02 \x01(\x04R\x05token\x12\x14\n" +
 	"\x05owner\x18\x03 \x01(\tR\x05owner\x12+\n" +
 	"\x03ttl\x18\x04 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x18\n" +
 	"\awaiters\x18\x05 \x01(\rR\awaiters\x12\x1a\n" +
-	"\bposition\x18\x06 \x01(\rR\bposition\"\xf5\x01\n" +
+	"\bposition\x18\x06 \x01(\rR\bposition\x12\x14\n" +
+	"\x05claim\x18\a \x01(\x04R\x05claim\"\xf5\x01\n" +
 	"\x16LockServiceHoldRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12%\n" +
 	"\x05guard\x18\x03 \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x14\n" +
@@ -1336,24 +1366,26 @@ const file_quern_v1_lock_proto_rawDesc = "" +
 	"\bsequence\x18\x02 \x01(\x04R\bsequence\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x04R\x05token\x12\x14\n" +
 	"\x05owner\x18\x04 \x01(\tR\x05owner\x12+\n" +
-	"\x03ttl\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\xbe\x01\n" +
+	"\x03ttl\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\xd4\x01\n" +
 	"\x17LockServiceRenewRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12%\n" +
 	"\x05guard\x18\x03 \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x04R\x05token\x12+\n" +
-	"\x03ttl\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\x8d\x01\n" +
+	"\x03ttl\x18\x05 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x14\n" +
+	"\x05claim\x18\x06 \x01(\x04R\x05claim\"\x8d\x01\n" +
 	"\x18LockServiceRenewResponse\x12\x14\n" +
 	"\x05token\x18\x01 \x01(\x04R\x05token\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\tR\x05owner\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x12\x18\n" +
-	"\awaiters\x18\x04 \x01(\rR\awaiters\"\xa9\x01\n" +
+	"\awaiters\x18\x04 \x01(\rR\awaiters\"\xbf\x01\n" +
 	"\x19LockServiceReleaseRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12%\n" +
 	"\x05guard\x18\x03 \x01(\v2\x0f.quern.v1.GuardR\x05guard\x12\x14\n" +
 	"\x05token\x18\x04 \x01(\x04R\x05token\x12\x14\n" +
-	"\x05owner\x18\x05 \x01(\tR\x05owner\"L\n" +
+	"\x05owner\x18\x05 \x01(\tR\x05owner\x12\x14\n" +
+	"\x05claim\x18\x06 \x01(\x04R\x05claim\"L\n" +
 	"\x1aLockServiceReleaseResponse\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x18\n" +
 	"\awaiters\x18\x02 \x01(\rR\awaiters\"\x9a\x01\n" +

@@ -597,7 +597,9 @@ type LockHolderState struct {
 	// The time of the grant, in Unix milliseconds on the shard's clock. 0 means unknown.
 	SinceMs int64 `protobuf:"varint,6,opt,name=since_ms,json=sinceMs,proto3" json:"since_ms,omitempty"`
 	// The run of the handler that has the hold, or 0; see quern.v1.LockServiceAcquireRequest.
-	Run           uint64 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"`
+	Run uint64 `protobuf:"varint,7,opt,name=run,proto3" json:"run,omitempty"`
+	// How often the owner has acquired the lock again during this hold, unless the hold has a run.
+	Repeats       uint64 `protobuf:"varint,8,opt,name=repeats,proto3" json:"repeats,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -677,6 +679,13 @@ func (x *LockHolderState) GetSinceMs() int64 {
 func (x *LockHolderState) GetRun() uint64 {
 	if x != nil {
 		return x.Run
+	}
+	return 0
+}
+
+func (x *LockHolderState) GetRepeats() uint64 {
+	if x != nil {
+		return x.Repeats
 	}
 	return 0
 }
@@ -1483,7 +1492,7 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\apermits\x18\x01 \x01(\rR\apermits\x129\n" +
 	"\aholders\x18\x02 \x03(\v2\x1f.quern.store.v1.LockHolderStateR\aholders\x125\n" +
 	"\x05queue\x18\x03 \x03(\v2\x1f.quern.store.v1.LockWaiterStateR\x05queue\x12\x1a\n" +
-	"\tdue_at_ms\x18\x04 \x01(\x03R\adueAtMs\"\xbb\x01\n" +
+	"\tdue_at_ms\x18\x04 \x01(\x03R\adueAtMs\"\xd5\x01\n" +
 	"\x0fLockHolderState\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x14\n" +
@@ -1491,7 +1500,8 @@ const file_quern_store_v1_records_proto_rawDesc = "" +
 	"\x06shared\x18\x04 \x01(\bR\x06shared\x12 \n" +
 	"\vunconfirmed\x18\x05 \x01(\bR\vunconfirmed\x12\x19\n" +
 	"\bsince_ms\x18\x06 \x01(\x03R\asinceMs\x12\x10\n" +
-	"\x03run\x18\a \x01(\x04R\x03run\"h\n" +
+	"\x03run\x18\a \x01(\x04R\x03run\x12\x18\n" +
+	"\arepeats\x18\b \x01(\x04R\arepeats\"h\n" +
 	"\x0fLockWaiterState\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x15\n" +
 	"\x06ttl_ms\x18\x02 \x01(\x03R\x05ttlMs\x12\x16\n" +
