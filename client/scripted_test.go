@@ -123,7 +123,7 @@ func (s *fakeStream) next() *quernv1.GrainServiceStreamRequest {
 	for {
 		select {
 		case m := <-s.in:
-			if m.GetPing() != 0 && len(m.GetOperations())+len(m.GetBatches())+len(m.GetSessions()) == 0 {
+			if m.GetPing() != 0 && len(m.GetOperations())+len(m.GetBatches())+len(m.GetSessions())+len(m.GetOpenSessions()) == 0 {
 				s.send(&quernv1.GrainServiceStreamResponse{Pong: m.GetPing()})
 				continue
 			}
