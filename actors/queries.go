@@ -8,7 +8,6 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/sys/machine"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -24,8 +23,8 @@ const windowShare = 8
 func (r *Runtime) newQueries() *live.Queries {
 	cfg := live.QueriesConfig{
 		Kinds: &r.catalog, Invoker: r.cfg.Invoker, NewWindow: r.NewWindow,
-		MaxBytes: r.cfg.MemoryBudget / windowShare, Now: r.cfg.Now, CPUTime: machine.CPUTime, Log: r.log,
-		Processors: machine.Processors(),
+		MaxBytes: r.cfg.MemoryBudget / windowShare, Now: r.cfg.Now, CPUTime: r.cfg.CPUTime, Log: r.log,
+		Processors: r.cfg.Processors,
 	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now

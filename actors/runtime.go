@@ -137,6 +137,10 @@ type Config struct {
 	// TimeOfDay is what the shards' clocks follow unless Now is set. It may jump in either direction. Nil
 	// means the system clock.
 	TimeOfDay func() time.Time
+	// CPUTime returns the CPU time that the process has used, or 0 if that is unknown. Processors is how many
+	// processors it can keep busy. By default, both are those of the real process.
+	CPUTime    func() time.Duration
+	Processors float64
 
 	// sweepEvery overrides the constant of the same name in tests that simulate days of waiting.
 	sweepEvery time.Duration
@@ -202,6 +206,12 @@ var (
 func (c Config) withDefaults() (Config, error) {
 	if c.Store == nil {
 		return c, errNoStore
+	}
+	if c.CPUTime == nil {
+		c.CPUTime = machine.CPUTime
+	}
+	if c.Processors == 0 {
+		c.Processors = machine.Processors()
 	}
 	for _, n := range []struct {
 		name  string
@@ -399,7 +409,7 @@ func New(cfg Config) (*Runtime, error) {
 	r.loader.Init(loaderWorkers)
 	name := func(i int) string { return r.catalog.CurrentName(r.kinds[i].kind.Name()) }
 	r.overload.Init(overload.Config{
-		Kinds: len(r.kinds), Name: name, Go: r.workers.Schedule, CPUTime: machine.CPUTime, Unpaced: cfg.Now != nil, Log: r.log,
+		Kinds: len(r.kinds), Name: name, Go: r.workers.Schedule, CPUTime: cfg.CPUTime, Unpaced: cfg.Now != nil, Log: r.log,
 	})
 	r.taskSlots = taskpool.Pool{Limit: cfg.TaskLimit, Go: r.overload.StartTasks, Unpaced: cfg.Now != nil}
 	for _, k := range r.kinds {

@@ -34,8 +34,12 @@ type Environment struct {
 	Now func() time.Time
 	// TimeOfDay is the machine's clock, which may be wrong. Grains follow it unless Now is set.
 	TimeOfDay func() time.Time
-	// Usage returns the CPU time of the process, and the number of processors that it may use.
-	Usage func() (cpu time.Duration, processors float64)
+	// CPUTime and ResidentBytes return what the process uses, and Processors how many processors it may use.
+	CPUTime       func() time.Duration
+	ResidentBytes func() uint64
+	Processors    func() float64
+	// ExecutableID identifies the program's build, or returns "" if it cannot.
+	ExecutableID func() string
 	// Seed, if not zero, determines the random pauses between requests to the authority.
 	Seed uint64
 	// Mail holds the limits for messages between grains.
@@ -76,8 +80,17 @@ func (e Environment) withDefaults() Environment {
 	if e.TimeOfDay == nil {
 		e.TimeOfDay = func() time.Time { return clock.TimeOfDay(time.Now()) }
 	}
-	if e.Usage == nil {
-		e.Usage = func() (time.Duration, float64) { return machine.CPUTime(), machine.Processors() }
+	if e.CPUTime == nil {
+		e.CPUTime = machine.CPUTime
+	}
+	if e.ResidentBytes == nil {
+		e.ResidentBytes = machine.ResidentBytes
+	}
+	if e.Processors == nil {
+		e.Processors = machine.Processors
+	}
+	if e.ExecutableID == nil {
+		e.ExecutableID = machine.ExecutableID
 	}
 	if e.Features == "" {
 		e.Features = releaseFeatures()

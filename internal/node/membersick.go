@@ -7,6 +7,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/controller"
@@ -69,7 +70,7 @@ type echoer interface {
 func (m *member) probeLinks(ctx context.Context) {
 	p, padding := &m.prober, make([]byte, replicated.PaddingBytes)
 	p.Nodes = m.runningNodes
-	p.Usage = m.node.env.Usage
+	p.Usage = func() (time.Duration, float64) { return m.node.env.CPUTime(), m.node.env.Processors() }
 	p.Ask = func(ctx context.Context, peer cluster.Member) (*quernv1.PeerServiceDescribeResponse, error) {
 		return m.router.Probe(ctx, peer.Name, peer.Addr, padding)
 	}

@@ -218,6 +218,7 @@ func (n *Node) start(ctx context.Context) error {
 		ResidentLimit: n.cfg.ResidentLimit, MemoryBudget: n.cfg.MemoryBudget, Filters: &n.filters, FollowerLimit: n.cfg.MaxFollowers,
 		TaskLimit: n.cfg.TaskLimit, TaskGrace: n.cfg.TaskGrace, Paused: n.cfg.Paused, RestrictsImport: n.access.Restricts,
 		Now: n.env.Now, TimeOfDay: n.env.TimeOfDay, Mail: n.env.Mail, Dedup: n.env.Dedup, EntryCacheBytes: n.env.EntryCacheBytes,
+		CPUTime: n.env.CPUTime, Processors: n.env.Processors(),
 		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics, Tracer: n.tracer, NextEpoch: n.nextEpoch,
 	}
 	cfg.Dedup.Retention = cmp.Or(cfg.Dedup.Retention, n.cfg.IdempotencyRetention)

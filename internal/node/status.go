@@ -59,7 +59,7 @@ func (n *Node) describeSelf(to *quernv1.ClusterNode) {
 		n.member.describeMoves(to)
 		n.member.replica.Describe(to)
 	}
-	to.CpuSeconds, to.MemoryBytes = machine.CPUTime().Seconds(), machine.ResidentBytes()
+	to.CpuSeconds, to.MemoryBytes = n.env.CPUTime().Seconds(), n.env.ResidentBytes()
 	to.Release = machine.Release()
 	if n.cfg.DataDir != "" {
 		if usage, err := n.env.FS.GetDiskUsage(n.cfg.DataDir); err == nil {

@@ -7,7 +7,6 @@ import (
 	"log/slog"
 
 	"github.com/quern-io/quern/internal/observe/problem"
-	"github.com/quern-io/quern/internal/sys/machine"
 )
 
 // ErrTypes means that a node has not started because its kinds do not fit the store's data.
@@ -16,7 +15,7 @@ var ErrTypes = errors.New("the program's types would misread or lose stored data
 // checkTypes fails if the node's kinds would misread or lose stored data, or if the store does not let it
 // tell. It must be called when the store is readable, and before the node may own a shard.
 func (n *Node) checkTypes(ctx context.Context) error {
-	executable := machine.ExecutableID()
+	executable := n.env.ExecutableID()
 	if executable == "" && len(n.kinds) > 0 {
 		n.cfg.Logger.WarnContext(ctx, "cannot read the executable, so a new build with the same types is checked only like a restart",
 			problem.ExecutableUnreadable.Lasting())

@@ -133,8 +133,9 @@ func (r *rig) open(i int) {
 	}
 	env := node.Environment{
 		FS: r.disks[i], Bind: host.Listen, Connect: host.Dial,
-		SinceBoot: func() time.Duration { return time.Hour + time.Since(r.booted) },
-		Usage:     func() (time.Duration, float64) { return 0, 8 },
+		SinceBoot:  func() time.Duration { return time.Hour + time.Since(r.booted) },
+		CPUTime:    func() time.Duration { return 0 },
+		Processors: func() float64 { return 8 },
 	}
 	if r.database != nil {
 		cfg.Store = node.StoreMemory

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/replicated"
@@ -234,11 +235,10 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 	if w.servers != nil {
 		cfg.Store, store = serversURL, w.servers.connect(p)
 	}
-	return node.OpenIn(ctx, cfg, node.Environment{
+	return node.OpenIn(ctx, cfg, testnode.Simulated(node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
 		EntryCacheBytes: w.entryCache, Seed: p.seed, TimeOfDay: p.wall.now,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
-		Usage:     func() (time.Duration, float64) { return 0, 1 },
 		Runtime: func(c *actors.Config) {
 			c.CountsCrashes = true
 			w.splitLocks(c)
@@ -251,7 +251,7 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 			o.Before = p.before
 			o.TimeOfDay = p.wall.now
 		},
-	})
+	}))
 }
 
 // attach lets the streams reach a standalone node, unless it has crashed during its start.

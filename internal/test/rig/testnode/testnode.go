@@ -15,6 +15,7 @@ import (
 	"context"
 	"log/slog"
 	"testing"
+	"time"
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
@@ -89,4 +90,14 @@ func (r *Rig) Stop() {
 	default:
 		r.t.Error("stopping the node:", err)
 	}
+}
+
+// Simulated returns the environment with constants for all that a node would read about the real process. Such
+// readings differ between two runs of a seed.
+func Simulated(env node.Environment) node.Environment {
+	env.CPUTime = func() time.Duration { return 0 }
+	env.ResidentBytes = func() uint64 { return 0 }
+	env.Processors = func() float64 { return 1 }
+	env.ExecutableID = func() string { return "simulated" }
+	return env
 }
