@@ -110,17 +110,26 @@ test-long: $(if $(LIST),,services redis etcd chromium shells nats kubernetes pro
 limits: $(if $(LIST),,services) ## Check the manual's limits on real processes; needs an idle machine (ONLY=PATTERN LIST=1 LANES=… TESTFLAGS=…)
 	@$(QUICK) scripts/limits.sh $(if $(LIST),-n) '$(value ONLY)' $(TESTFLAGS)
 
+# With the overlay of scripts/replay.sh, a seed repeats its run. STOCK=1 and RACE=1 use Go's own runtime instead. All
+# these targets have the tag invariants, so that they share one build, and each repeats a failure of another.
+FRESH = $(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/$(if $(RACE)$(STOCK),test,replay).sh $(if $(RACE),-race) \
+  -tags=long,invariants -vet=off -count=1 -timeout=0 -v
+
+.PHONY: test-seeds
+test-seeds: ## Run the fixed seeds of sim, programs and workflows in fixed orders, and check that they repeat
+	@$(QUICK) scripts/seeds.sh -tags=system,invariants -vet=off -count=1 -p=$(JOBS) -timeout=1h $(TESTFLAGS)
+
 .PHONY: sim
-sim: ## Simulate clusters under faults with random seeds for SIMTIME, or repeat SEED=… until it fails (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/sim -sim.time=$(SIMTIME)
+sim: ## Simulate clusters under faults with new seeds for SIMTIME, or repeat the run of SEED=… (STOCK=1 RACE=1 TESTFLAGS=…)
+	@$(FRESH) ./internal/test/sim -sim.time=$(SIMTIME) $(TESTFLAGS)
 
 .PHONY: programs
-programs: ## Compare random programs with the model for SIMTIME, or run SEED=… (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./internal/test/programs -programs.time=$(SIMTIME)
+programs: ## Compare random programs with the model for SIMTIME, or repeat the run of SEED=… (STOCK=1 RACE=1 TESTFLAGS=…)
+	@$(FRESH) ./internal/test/programs -programs.time=$(SIMTIME) $(TESTFLAGS)
 
 .PHONY: workflows
-workflows: ## Disturb random workflows for SIMTIME, or run SEED=… (RACE=1)
-	$(if $(SEED),QUERN_SEED=$(SEED)) $(QUICK) scripts/test.sh $(if $(RACE),-race) -tags=long,invariants -vet=off -count=1 -timeout=0 -v ./workflow -workflows.time=$(SIMTIME)
+workflows: ## Disturb random workflows for SIMTIME, or repeat the run of SEED=… (STOCK=1 RACE=1 TESTFLAGS=…)
+	@$(FRESH) ./workflow -workflows.time=$(SIMTIME) $(TESTFLAGS)
 
 .PHONY: services
 services: consul postgres pgbouncer grpcio grpcurl prometheus seaweedfs typescript

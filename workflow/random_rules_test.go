@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -34,7 +35,8 @@ type judge struct {
 
 	mu        sync.Mutex // guards the fields below, and is held in all methods but with
 	history   []string
-	verdict   string // the first rule that was broken
+	digest    *replay.Digest // of the history
+	verdict   string         // the first rule that was broken
 	ops       map[string]*judgedOp
 	runs      map[string]*judgedRun
 	jobs      []*judgedOp // that clients have added, in order
@@ -100,6 +102,7 @@ func (j *judge) with(f func(*judge)) {
 func (j *judge) log(format string, args ...any) {
 	if j.verdict == "" {
 		j.history = append(j.history, fmt.Sprintf("%8.3f  ", time.Since(j.began).Seconds())+fmt.Sprintf(format, args...))
+		fmt.Fprint(j.digest, j.history[len(j.history)-1])
 	}
 }
 

@@ -17,7 +17,9 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -35,24 +37,64 @@ func TestMain(m *testing.M) {
 }
 
 // TestRandomWorkflows runs random workflows on a node in virtual time, disturbs them, and checks the rules in
-// random_rules_test.go. A seed determines the plan, but not the order of goroutines or the jitter of retries, so
-// a failure may need -count to repeat.
+// random_rules_test.go. With make workflows, a seed repeats its whole run; see package replay. Under go test, it
+// determines the plan, but not the order of goroutines or the jitter of retries, so a failure may need -count to repeat.
 func TestRandomWorkflows(t *testing.T) {
+	replay.Serve(t, func(seed uint64) seedResult { return trySeed(t, seed) })
+	replay.SkipIfLeftToOverlay(t)
 	t.Parallel()
+	try := trySeed
+	if replay.Enabled() {
+		try = tryRepeatably
+	}
 	began, plans := time.Now(), 0
 	for seed := range seeds.Each(t, tier.Size(10, 1<<30)) {
-		p := drawPlan(seed)
 		plans++
-		if j := tryPlan(t, p); j.verdict != "" {
-			t.Logf("shrinking the plan of seed %d", seed)
-			j = shrinkPlan(t, j)
-			t.Errorf("this rule is broken: %s\n\n%s\n%s", j.verdict, p.root.format(""), strings.Join(j.history, "\n"))
+		if r := try(t, seed); r.Failure != "" {
+			t.Error(r.Failure)
 		}
 		if tier.Long && time.Since(began) > cmp.Or(*searchTime, 30*time.Second) {
 			break
 		}
 	}
 	t.Logf("%d plans in %v", plans, time.Since(began).Round(time.Second))
+}
+
+// TestRandomWorkflowsRepeat runs some seeds twice with the overlay.
+func TestRandomWorkflowsRepeat(t *testing.T) {
+	t.Parallel()
+	replay.Check(t, 5, func(seed uint64) string { return tryRepeatably(t, seed).Digest })
+}
+
+// A seedResult is what has become of a plan. It can be passed between processes.
+type seedResult struct {
+	Failure string // empty unless a rule is broken
+	Digest  string
+}
+
+// trySeed tries the plan of a seed, and shrinks it if it fails.
+func trySeed(t *testing.T, seed uint64) seedResult {
+	t.Helper()
+	p := drawPlan(seed)
+	j := tryPlan(t, p)
+	r := seedResult{Digest: j.digest.String()}
+	if j.verdict != "" {
+		t.Logf("shrinking the plan of seed %d", seed)
+		j = shrinkPlan(t, j)
+		r.Failure = fmt.Sprintf("this rule is broken: %s\n\n%s\n%s", j.verdict, p.root.format(""), strings.Join(j.history, "\n"))
+	}
+	return r
+}
+
+// tryRepeatably is like trySeed, in a new process.
+func tryRepeatably(t *testing.T, seed uint64) seedResult {
+	t.Helper()
+	r, err := replay.Spawn[seedResult](t, "TestRandomWorkflows", seed, t.Output())
+	if err != nil {
+		r.Failure = err.Error()
+	}
+	replay.Report(t, r.Digest)
+	return r
 }
 
 // shrinkPlan shrinks the plan of a judge who has found a fault, and returns the judge of the result.
@@ -89,7 +131,7 @@ type trial struct {
 
 func tryPlan(t *testing.T, p plan) *judge {
 	t.Helper()
-	j := &judge{plan: p, ops: map[string]*judgedOp{}, runs: map[string]*judgedRun{}}
+	j := &judge{plan: p, digest: replay.NewDigest(), ops: map[string]*judgedOp{}, runs: map[string]*judgedRun{}}
 	synctest.Test(t, func(t *testing.T) {
 		j.began, j.attempts = time.Now(), make(chan none)
 		tr := &trial{t: t, judge: j, store: faultstore.Durable(2)}
@@ -391,7 +433,7 @@ func (tr *trial) open(e edition) (err error) {
 	tr.program = e.compile(process, tr.judge)
 	cfg := node.Config{Node: "test", Store: node.StoreMemory, Shards: 2, Kinds: tr.program.kinds(), TaskGrace: 300 * time.Millisecond}
 	cfg.Logger = slog.New(slog.DiscardHandler)
-	tr.Node, err = node.OpenIn(tr.t.Context(), cfg, node.Environment{Store: tr.store})
+	tr.Node, err = node.OpenIn(tr.t.Context(), cfg, testnode.Simulated(node.Environment{Store: tr.store}))
 	if err == nil && tr.judge.root.is("workers") {
 		go tr.program.work(tr.Node)
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -125,7 +126,7 @@ func (c *cluster) start(i int) error {
 
 	ctx, cancel := context.WithTimeout(life, patience)
 	defer cancel()
-	n, err := node.OpenIn(ctx, cfg, env)
+	n, err := node.OpenIn(ctx, cfg, testnode.Simulated(env))
 	if err != nil {
 		p.kill()
 		return fmt.Errorf("%s does not start: %w", name, err)

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/spec"
 	"github.com/quern-io/quern/internal/transfer"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -90,6 +91,7 @@ func (r *runner) mustSucceed(err error) { r.record(func(*spec.Model) error { ret
 // open starts a new cluster on a store.
 func (r *runner) open(s setup, st *store) error {
 	s.shards = st.records.Info().Shards
+	st.digest = r.digest
 	c := &cluster{
 		setup:   s,
 		store:   st,
@@ -379,7 +381,8 @@ func (r *runner) checkTypes() error {
 
 	life, end := context.WithCancel(r.life)
 	defer end()
-	n, refusal := node.OpenIn(life, cfg, node.Environment{Store: copied.connect(&process{life: life}, setup{}), Now: c.now})
+	env := node.Environment{Store: copied.connect(&process{life: life}, setup{}), Now: c.now}
+	n, refusal := node.OpenIn(life, cfg, testnode.Simulated(env))
 	switch {
 	case refusal == nil:
 		return n.Close(life)

@@ -15,10 +15,10 @@
 //
 // A failure prints the seed, and the program after everything that the failure does not need has been removed:
 //
-//	QUERN_SEED=17 go test -tags=invariants -run=TestPrograms ./internal/test/programs
+//	make programs SEED=17
 //
-// With -programs.log, the nodes' logs are printed too. The seed determines the program, but not the order of
-// goroutines, so a failure may need several runs. With -v, the test prints how often each combination was reached.
+// With TESTFLAGS=-programs.log, the nodes' logs are printed too. That target repeats the whole run; see package replay. Under
+// go test, the seed determines only the program, so a failure may need several runs. With -v, the test prints how often each combination was reached.
 // With the tag long, it runs fresh seeds until they have reached every combination, and for at least -programs.time.
 //
 // To add a feature, state its rules in package spec, perform it in kind_test.go, and let generate_test.go choose it.

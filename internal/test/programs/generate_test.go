@@ -116,9 +116,9 @@ func generate(seed uint64) *program {
 		p.shards = 4
 	}
 	p.timeless = g.oneIn(8) || (p.shards == 1 && g.oneIn(3))
-	p.watched = seed%2 == 0
-	p.strict = seed%3 == 0
-	p.lagging = seed%4 == 0
+	p.watched = g.oneIn(2)
+	p.strict = g.oneIn(3)
+	p.lagging = g.oneIn(4)
 	p.smallCache = g.oneIn(3)
 	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
 	p.periods = oneOf(g, [2]int{}, [2]int{1, 1}, [2]int{2, 2}, [2]int{0, 1}, [2]int{3, 1})

@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
 	"github.com/quern-io/quern/internal/test/rig/tier"
@@ -22,10 +23,18 @@ import (
 )
 
 var (
-	timeFlag     = flag.Duration("programs.time", 0, "with the tag long, the minimum time for which to run fresh seeds")
+	timeFlag     = flag.Duration("programs.time", 0, "with the tag long, run only TestPrograms, and for at least so long")
 	logFlag      = flag.Bool("programs.log", false, "print the nodes' logs for the shrunken program")
 	failuresFlag = flag.Int("programs.failures", 1, "the number of failures after which to stop")
 )
+
+func TestMain(m *testing.M) {
+	flag.Parse()
+	if *timeFlag != 0 && flag.Lookup("test.run").Value.String() == "" {
+		_ = flag.Set("test.run", "^TestPrograms$")
+	}
+	m.Run()
+}
 
 // fixedSeeds is the number of programs in the first tier.
 const fixedSeeds = 70
@@ -36,6 +45,8 @@ const enoughPrograms = 3000
 
 // TestPrograms runs programs on all processors, and compares them with the model.
 func TestPrograms(t *testing.T) {
+	replay.Serve(t, func(seed uint64) result { return runSeed(t, seed) })
+	replay.SkipIfLeftToOverlay(t)
 	t.Setenv("GODEBUG", "tracebacklabels=1,"+os.Getenv("GODEBUG"))
 	// Each node allocates megabytes. With a small heap, the runtime would keep returning them to the system.
 	defer debug.SetGCPercent(debug.SetGCPercent(-1))
@@ -107,32 +118,80 @@ func (c *campaign) hasTriedEnough() bool {
 	return c.programs >= enoughPrograms || c.reached.missing() == nil
 }
 
+// A result is what has become of a program. It can be passed between processes.
+type result struct {
+	Reached []reachedCount
+	TooWide bool
+	Failure string // empty unless the program disagrees with the model
+	Digest  string
+}
+
+// A reachedCount is an entry of a coverage.
+type reachedCount struct {
+	Table       int // an index of tables
+	Row, Column string
+	Times       int
+}
+
+// runSeed runs the program of a seed, and shrinks it if it fails.
+func runSeed(t *testing.T, seed uint64) (r result) {
+	t.Helper()
+	p, digest := generate(seed), replay.NewDigest()
+	reached, err := runInto(t, p, slog.New(slog.NewTextHandler(digest, nil)), digest)
+	fmt.Fprint(digest, err)
+	r.Digest = digest.String()
+	for c, n := range reached {
+		r.Reached = append(r.Reached, reachedCount{slices.Index(tables, c.table), c.row, c.column, n})
+	}
+	r.TooWide = errors.Is(err, spec.ErrTooManyOrders)
+	if disagrees(err) {
+		r.Failure = explain(t, p, err)
+	}
+	return r
+}
+
+// runRepeatably is like runSeed, in a new process.
+func runRepeatably(t *testing.T, seed uint64) result {
+	t.Helper()
+	r, err := replay.Spawn[result](t, "TestPrograms", seed, t.Output())
+	if err != nil {
+		r.Failure = err.Error()
+	}
+	replay.Report(t, r.Digest)
+	return r
+}
+
 func (c *campaign) try(seed uint64) {
-	p := generate(seed)
-	reached, err := run(c.t, p, silent)
+	run := runSeed
+	if replay.Enabled() {
+		run = runRepeatably
+	}
+	r := run(c.t, seed)
 
 	c.mu.Lock()
+	defer c.mu.Unlock()
 	c.programs++
-	for combination, n := range reached {
-		c.reached[combination] += n
+	for _, n := range r.Reached {
+		c.reached[combination{tables[n.Table], n.Row, n.Column}] += n.Times
 	}
-	switch {
-	case disagrees(err):
-		c.failed++
-	case err != nil:
+	if r.TooWide {
 		c.tooWide++
 	}
-	elapsed := time.Since(c.began).Round(time.Second / 10)
-	found := fmt.Sprintf("%s=%d, program %d of this run, after %v", seeds.Variable, seed, c.programs, elapsed)
-	c.mu.Unlock()
-
-	if disagrees(err) {
-		c.t.Log(found + ", " + c.explain(p, err))
+	if r.Failure != "" {
+		c.failed++
+		elapsed := time.Since(c.began).Round(time.Second / 10)
+		c.t.Logf("%s=%d, program %d of this run, after %v, %s", seeds.Variable, seed, c.programs, elapsed, r.Failure)
 	}
 }
 
+// TestProgramsRepeat runs some seeds twice with the overlay.
+func TestProgramsRepeat(t *testing.T) {
+	replay.Check(t, 20, func(seed uint64) string { return runRepeatably(t, seed).Digest })
+}
+
 // explain shrinks a program that has failed with the given error, and describes the result.
-func (c *campaign) explain(p *program, err error) string {
+func explain(t *testing.T, p *program, err error) string {
+	t.Helper()
 	const (
 		samples  = 8
 		maxTries = 10
@@ -142,14 +201,14 @@ func (c *campaign) explain(p *program, err error) string {
 	var log logBuffer
 	failsOnce := func() bool {
 		var lines logBuffer
-		_, again := run(c.t, p, lines.logger())
+		_, again := run(t, p, lines.logger())
 		if disagrees(again) {
 			err, log.lines = again, lines.lines
 		}
 		return disagrees(again)
 	}
 
-	// The order of goroutines differs between runs, so a rare failure gets several tries.
+	// The order of goroutines differs between the runs of one process, so a rare failure gets several tries.
 	repeats := 0
 	for range samples {
 		if failsOnce() {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/spec"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -35,6 +36,7 @@ type runner struct {
 	interpreter
 
 	log     *slog.Logger
+	digest  *replay.Digest
 	listens bool
 	cluster atomic.Pointer[cluster]
 	release atomic.Int32
@@ -74,11 +76,18 @@ type runner struct {
 // first disagreement with the model.
 func run(t *testing.T, p *program, log *slog.Logger) (reached coverage, err error) {
 	t.Helper()
+	return runInto(t, p, log, replay.NewDigest())
+}
+
+// runInto is like run, and adds the commits and the events of the model to a digest.
+func runInto(t *testing.T, p *program, log *slog.Logger, digest *replay.Digest) (reached coverage, err error) {
+	t.Helper()
 	synctest.Test(t, func(*testing.T) {
 		time.Sleep(time.Until(origin))
 		life, end := context.WithCancel(context.Background())
 		r := &runner{
 			log:      log,
+			digest:   digest,
 			listens:  p.needsListeners(),
 			model:    spec.New(),
 			follower: make(chan *follower, 1),
@@ -185,6 +194,7 @@ func (r *runner) record(tell func(*spec.Model) error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.history = append(r.history, tell)
+	r.digest.Add(nil)
 }
 
 // note is like record, for an event that the model cannot reject.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -52,6 +53,7 @@ var harms = []harm{crashBefore, crashAfter, refused, refusedOne, lostCommit, lat
 // It knows just enough of the stored format to see holds, decisions and messages between shards. That knowledge
 // only times the faults and tells when the nodes are idle. No check depends on it.
 type store struct {
+	digest  *replay.Digest // gets every record that a node tries to commit
 	records *memory.Store
 
 	mu     sync.Mutex // guards the fields below, and is locked while records change
@@ -90,7 +92,7 @@ type (
 )
 
 func newStore(records *memory.Store) *store {
-	return &store{records: records, held: map[string]bool{}, posted: map[parcel]bool{}, taken: map[route]uint64{}}
+	return &store{digest: replay.NewDigest(), records: records, held: map[string]bool{}, posted: map[parcel]bool{}, taken: map[route]uint64{}}
 }
 
 // connect returns a process's connection, which fails once the process has been killed.
@@ -229,6 +231,12 @@ func (s *store) write(p *process, c faultstore.Commit) []storage.Verdict {
 	defer s.mu.Unlock()
 	if p.killed() {
 		return c.Fail(storage.Unclear)
+	}
+	for _, b := range c.Batches {
+		for _, r := range b.Records {
+			s.digest.Add(r.Key)
+			s.digest.Add(r.Value)
+		}
 	}
 	s.changed = time.Now()
 	var h harm

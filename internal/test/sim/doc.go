@@ -97,11 +97,10 @@
 // A seed draws each variation by its name, independently of the others. variations_test.go has their
 // frequencies, and says which of them cannot be combined. A failure prints the variations of its plan.
 //
-// In some plans, the nodes share a store of one to four servers instead of the
-// replicated store. A server can be down, hang, be slow, or be out of one node's reach, and shards move
-// between the servers. The placement follows the servers. In most of these plans, one server stays down
-// after the other faults. The shards on the other servers must then recover, and survive the loss of a
-// node. A slow server must not delay their writes either.
+// In some plans, the nodes share a store of one to four servers instead of the replicated store. A server can be down,
+// hang, be slow, or be out of one node's reach, and shards move between the servers. The placement follows the servers.
+// In most of these plans, one server stays down after the other faults. The shards on the other servers must then
+// recover, and survive the loss of a node. A slow server must not delay their writes either.
 //
 // In every second plan, one link or all links of a node go bad after the faults: they are cut in one direction or both,
 // refuse connections or lose large frames. From 15 s on, while that lasts, all nodes but one must be ready and reach every shard.
@@ -113,56 +112,53 @@
 // In a quarter of the plans with replicas, one disk becomes slow after the faults. Within 30 s, its node must delay no
 // write and must not lead, and after the repair it must return.
 //
-// In some plans, the replicated store has its shards on the leader.
-// In some, memory is ample and no handler hangs, so that transactions within a node take joints.
-// In all these plans, some faults wait for a joint. They raise the epoch of one of its shards just before the commit, or
-// strike its node just afterwards.
+// In some plans, the replicated store has its shards on the leader. In some, memory is ample and no handler hangs, so
+// that transactions within a node take joints. In all these plans, some faults wait for a joint. They raise the epoch
+// of one of its shards just before the commit, or strike its node just afterwards.
 //
-// A shared store can have all shards on one node too. After the faults, that node crashes.
-// One other node must serve all shards within seconds, and keep them.
+// A shared store can have all shards on one node too. After the faults, that node crashes. One other node must serve
+// all shards within seconds, and keep them.
 //
-// The faults may include an overload. A crowd calls a few grains
-// whose handlers take long, so that most calls are shed or withdrawn. Each must be applied as its outcome says.
-// In the plans that favor joints, those calls are transactions.
+// The faults may include an overload. A crowd calls a few grains whose handlers take long, so that most calls are shed
+// or withdrawn. Each must be applied as its outcome says. In the plans that favor joints, those calls are transactions.
 //
-// A large cluster starts with eight or nine nodes, so the nodes read
-// excerpts of Consul's table. While Consul is stopped, each node may poll only a few of its peers.
-// After the faults, a node must keep its session behind a firewall, and through resets during a pause or a
-// one-way cut. It then crashes, a challenge must end its session, and its shards must be served again within
-// seconds. Some small clusters get these checks too.
+// A large cluster starts with eight or nine nodes, so the nodes read excerpts of Consul's table. While Consul is
+// stopped, each node may poll only a few of its peers. After the faults, a node must keep its session behind a
+// firewall, and through resets during a pause or a one-way cut. It then crashes, a challenge must end its session, and
+// its shards must be served again within seconds. Some small clusters get these checks too.
 //
-// A fleet is a replicated cluster of three to nine machines in
-// three zones. During the other faults, several are added at once, several stop for good, and a zone loses its power.
-// Afterwards, nine nodes must survive the loss of a zone. Six then get SIGTERM, which must delay no write by 3 s.
+// A fleet is a replicated cluster of three to nine machines in three zones. During the other faults, several are added
+// at once, several stop for good, and a zone loses its power. Afterwards, nine nodes must survive the loss of a zone.
+// Six then get SIGTERM, which must delay no write by 3 s.
 //
-// Some plans go on to change the number of shards. The operator pauses
-// the grains under load, exports all keys, and imports them into a new cluster. That cluster must have
-// the same keys, pass the checks for the calls to the old cluster, and run a second schedule.
+// Some plans go on to change the number of shards. The operator pauses the grains under load, exports all keys, and
+// imports them into a new cluster. That cluster must have the same keys, pass the checks for the calls to the old
+// cluster, and run a second schedule.
 //
-// The time of day is wrong in some plans, also on a standalone node. All
-// clocks jump forward or back and return, one clock is apart by up to a year, or the clocks start ten minutes
-// slow and are corrected one by one. The time of a grain must never go back, must not follow a clock that is far
-// apart, and must become right again. Reminders may be early by the jump; all other checks apply unchanged.
+// The time of day is wrong in some plans, also on a standalone node. All clocks jump forward or back and return, one
+// clock is apart by up to a year, or the clocks start ten minutes slow and are corrected one by one. The time of a
+// grain must never go back, must not follow a clock that is far apart, and must become right again. Reminders may be
+// early by the jump; all other checks apply unchanged.
 //
-// In some plans, the operator makes the cluster or the standalone
-// node read-only for some seconds during the faults. No new write may then be acknowledged, and no message or
-// reminder may change an account. All other checks apply unchanged.
+// In some plans, the operator makes the cluster or the standalone node read-only for some seconds during the faults. No
+// new write may then be acknowledged, and no message or reminder may change an account. All other checks apply
+// unchanged.
 //
-// In most plans, the nodes commit as if they had many idle processors,
-// and so does a standalone node. Random numbers of workers encode, index and reply.
+// In most plans, the nodes commit as if they had many idle processors, and so does a standalone node. Random numbers of
+// workers encode, index and reply.
 //
-// In half of the plans, the nodes are old, and so is a standalone node. During the
-// faults, each shard skips to just below the limit of its epoch's numbers about twice a second. Some
-// runs begin in 2038, seconds before the Unix time exceeds 31 bits. All checks apply unchanged.
+// In half of the plans, the nodes are old, and so is a standalone node. During the faults, each shard skips to just
+// below the limit of its epoch's numbers about twice a second. Some runs begin in 2038, seconds before the Unix time
+// exceeds 31 bits. All checks apply unchanged.
 //
-// In a third of the plans, calls wait at a grain while more than a thousand later waits of
-// their client pass them, also on a standalone node. Each must be applied as its outcome says.
+// In a third of the plans, calls wait at a grain while more than a thousand later waits of their client pass them, also
+// on a standalone node. Each must be applied as its outcome says.
 //
 // # Continuous backup
 //
-// The nodes of some plans ship their log to a shared directory, as does a
-// standalone node on the embedded store. That target is down, hangs or fails now and then, for all nodes or for
-// the one that ships. In a third of these plans it stays down long after the load, for an hour on a standalone node.
+// The nodes of some plans ship their log to a shared directory, as does a standalone node on the embedded store. That
+// target is down, hangs or fails now and then, for all nodes or for the one that ships. In a third of these plans it
+// stays down long after the load, for an hour on a standalone node.
 //
 // After each phase, the target is restored to its end and to the edges of random writes. A node on each result
 // must have every payment and transfer that was acknowledged before that time, none that began after it, and all
@@ -187,19 +183,20 @@
 // # Tiers
 //
 // Without a build tag, fixed seeds for one cluster and for some standalone nodes run in the test's
-// process. The tag system adds fixed seeds for the variations. Neither tier requires that a run takes a
+// process. The tag system adds fixed seeds for all variations. Neither tier requires that a run takes a
 // rare path. The tag long runs new seeds. It also chooses seeds until they have taken every path that
 // the variations exist for, and have run every sort of command in a batch. Finally, it plants bugs in a
 // standalone node and in the joints of a cluster, to show that the checks can fail.
 //
 // # Reproducing a failure
 //
-//	make sim            # run new seeds for SIMTIME
-//	make sim SEED=17    # repeat one seed until it fails
+//	make sim                    # run new seeds for SIMTIME
+//	make sim SEED=17            # repeat the run of one seed
+//	make sim SEED=17 STOCK=1    # try its plan in other orders, until it fails
 //
-// A seed determines the settings and the schedule, but not the order in which goroutines run. These
-// commands run each seed in its own process, so a panic or a hang affects only that seed. If a seed
-// fails, the nodes' logs are kept in a file.
+// A seed determines the settings and the schedule. With the overlay of package replay, which make uses, it also
+// determines the order in which goroutines run. These commands run each seed in its own process, so a panic or a
+// hang affects only that seed. If a seed fails, or with TESTFLAGS=-sim.keep, the nodes' logs are kept in a file.
 //
 // # The model
 //

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
 
@@ -17,19 +18,22 @@ var timeFlag = flag.Duration("sim.time", 0, "run only TestFreshSeeds, and for so
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if *timeFlag != 0 {
+	if *timeFlag != 0 && flag.Lookup("test.run").Value.String() == "" {
 		_ = flag.Set("test.run", "^TestFreshSeeds$")
 	}
 	m.Run()
 }
 
 // TestFreshSeeds starts new seeds for a minute, or for -sim.time. If QUERN_SEED selects the seeds, it
-// repeats them for that long. Otherwise every second run has a standalone node.
+// repeats them for that long, or runs them once with the overlay. Otherwise every second run has a standalone node.
 func TestFreshSeeds(t *testing.T) {
 	all := slices.Collect(seeds.Each(t, 1_000_000))
 	end := time.Now().Add(cmp.Or(*timeFlag, time.Minute))
 	runCampaign(t, func(c *campaign) (uint64, bool) {
 		seed := all[c.started%len(all)]
+		if replay.Enabled() && os.Getenv(seeds.Variable) != "" {
+			return seed, c.started < len(all)
+		}
 		if os.Getenv(seeds.Variable) == "" {
 			seed = all[c.started/2%len(all)] + uint64(c.started%2)*standaloneSeeds
 		}

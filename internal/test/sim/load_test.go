@@ -278,6 +278,7 @@ func (k *worker) try(call func(context.Context) error) result {
 	r.err = call(ctx)
 	r.returned = w.clock.Add(1)
 	r.ended = time.Now()
+	fmt.Fprintln(w.digest, r.called, r.returned, r.err)
 	switch {
 	case r.err == nil:
 		r.outcome = done

@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"flag"
 	"fmt"
 	"io"
 	"os"
@@ -8,17 +9,28 @@ import (
 	"runtime/pprof"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	host "github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/sys/parallel"
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
-// runLimit is the simulated time after which a run is considered hung.
-const runLimit = time.Hour
+const (
+	// runLimit is the simulated time after which a run is considered hung.
+	runLimit = time.Hour
+	// stallLimit is the real time for which the bubble's clock may stand still before a run is considered hung.
+	stallLimit = time.Minute
+	// beatsPerDigest is how often the log gets the digest so far, which shows where two runs part.
+	beatsPerDigest = 10
+)
+
+var keepFlag = flag.Bool("sim.keep", false, "keep the logs of the seeds that pass too")
 
 // A path is something that only some plans can make happen.
 type path string
@@ -54,13 +66,59 @@ type report struct {
 	Batched    map[string]int // the number of commands that ran in their batches; see batchCases
 	Taken      map[path]int   // how often the run took each path
 	Violations []string
+	Digest     string // of the history; see world.digest
 }
 
-// TestSimulation runs a seed in the test's own process.
+// TestSimulation runs one seed of a cluster. It is also the test that the process of any seed runs.
 func TestSimulation(t *testing.T) {
+	replay.Serve(t, func(seed uint64) report {
+		var beats atomic.Int64
+		go watchClock(&beats)
+		return runHere(t, drawPlan(seed), os.Stderr, func() { beats.Add(1) })
+	})
+	replay.SkipIfLeftToOverlay(t)
 	for _, seed := range chosenSeeds(t, fixedClusters[:1]) {
-		runLogged(t, drawPlan(seed), func(p plan, log *os.File) report { return runHere(t, p, log, func() {}) })
+		runLogged(t, drawPlan(seed), runQuickly)
 	}
+}
+
+// runQuickly runs a plan in the test's own process, unless it can repeat in a new one.
+func runQuickly(t *testing.T, p plan, log *os.File) report {
+	t.Helper()
+	if replay.Enabled() {
+		return runApart(t, p, log)
+	}
+	return runHere(t, p, log, func() {})
+}
+
+// runApart runs a plan in a new process.
+func runApart(t *testing.T, p plan, log *os.File) report {
+	t.Helper()
+	r, err := replay.Spawn[report](t, "TestSimulation", p.seed, log)
+	if err != nil {
+		r.Violations = []string{fmt.Sprintf("%v\nthe log ends with its stacks", err)}
+	}
+	return r
+}
+
+// watchClock runs outside the bubble, and exits the process if the bubble's clock stops advancing. A process that
+// merely gets little of a busy machine is neither idle for stallLimit, nor does it compute for half that time.
+func watchClock(beats *atomic.Int64) {
+	const idle = 100 * time.Millisecond
+	var atLastBeat time.Duration
+	for {
+		last, before := beats.Load(), host.CPUTime()
+		time.Sleep(stallLimit)
+		now := host.CPUTime()
+		if beats.Load() != last {
+			atLastBeat = now
+		} else if now-before < idle || now-atLastBeat > stallLimit/2 {
+			break
+		}
+	}
+	_ = pprof.Lookup("goroutine").WriteTo(os.Stderr, 2)
+	fmt.Print("the clock stands still: a goroutine spins, or waits for a mutex whose holder waits")
+	os.Exit(1)
 }
 
 // chosenSeeds returns the fixed seeds, unless the long tier or the environment chooses others.
@@ -73,7 +131,7 @@ func chosenSeeds(t *testing.T, fixed []uint64) []uint64 {
 }
 
 // runLogged runs a plan with a new log file. If the run has violations, it fails the test and keeps the file.
-func runLogged(t *testing.T, p plan, run func(plan, *os.File) report) report {
+func runLogged(t *testing.T, p plan, run func(*testing.T, plan, *os.File) report) report {
 	t.Helper()
 	log, err := newLog(p.seed)
 	if err != nil {
@@ -81,9 +139,14 @@ func runLogged(t *testing.T, p plan, run func(plan, *os.File) report) report {
 		return report{Violations: []string{err.Error()}}
 	}
 	defer log.Close()
-	r := run(p, log)
+	r := run(t, p, log)
+	replay.Report(t, r.Digest)
 	if len(r.Violations) == 0 {
-		_ = os.Remove(log.Name())
+		if *keepFlag {
+			t.Log("logs:", log.Name())
+		} else {
+			_ = os.Remove(log.Name())
+		}
 		return r
 	}
 	first := r.Violations[:min(len(r.Violations), 5)]
@@ -100,9 +163,9 @@ func newLog(seed uint64) (*os.File, error) {
 // of the whole process, so no other test may run at the same time.
 func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 	t.Helper()
-	if tier.Race {
+	if tier.Race || replay.Enabled() {
 		// In Go 1.26, all timers of a bubble share one context of the race detector, which crashes
-		// if two threads run timers at once.
+		// if two threads run timers at once. The overlay needs a single processor too.
 		p.processors = 1
 	}
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(p.processors))
@@ -113,12 +176,20 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 	if p.standalone != nil { // Such a run spends most of its time waiting.
 		limit, interval = runLimit+sessionExpiry, time.Second
 	}
+	if p.continuous != nil {
+		limit += p.continuous.outlasts
+	}
 	present := p.beginning(time.Now())
 	synctest.Test(t, func(*testing.T) {
 		pass(time.Until(present))
 		ended := make(chan report, 1)
-		go func() { ended <- simulate(p, log) }()
-		for time.Since(present) < limit {
+		digest := replay.NewDigest()
+		go func() { ended <- simulate(p, log, digest) }()
+		for beats := 1; time.Since(present) < limit; beats++ {
+			if replay.Enabled() && beats%beatsPerDigest == 0 {
+				digest.Add(nil)
+				fmt.Fprintf(log, "t=%.3f digest=%v\n", time.Since(present).Seconds(), digest)
+			}
 			select {
 			case r = <-ended:
 				return
@@ -128,6 +199,7 @@ func runHere(t *testing.T, p plan, log io.Writer, beat func()) (r report) {
 		}
 		_ = pprof.Lookup("goroutine").WriteTo(log, 2)
 		r.Violations = []string{"the run does not end; the log ends with its stacks"}
+		r.Digest = digest.String()
 	})
 	return r
 }

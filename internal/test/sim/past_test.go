@@ -14,6 +14,7 @@ import (
 
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/node/backups"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage/embedded/segments"
 )
 
@@ -228,7 +229,13 @@ func (l *load) checkRestore(c targetCopy, at time.Time, listed bool) {
 	w.log.Info("restored", "what", what, "from", b.Path, "replayed", b.History.Replayed, "left_out", b.History.LeftOut)
 
 	cfg := node.Config{DataDir: "/" + name, MinFreeBytes: -1, Kinds: append(program(true), vaultKind(), purseKind(), stationKind(), turnstileKind()), Logger: w.logger(name)}
-	n, err := node.OpenIn(ctx, cfg, node.Environment{FS: c.files, Mail: w.mail})
+	env := testnode.Simulated(node.Environment{FS: c.files, Mail: w.mail})
+	n, err := node.OpenIn(ctx, cfg, env)
+	// This node has only the kinds that the check reads. If one of them has no data yet, that looks like a rename.
+	if errors.Is(err, node.ErrTypes) && strings.Contains(err.Error(), "is its new name") {
+		cfg.AcceptTypes = true
+		n, err = node.OpenIn(ctx, cfg, env)
+	}
 	if err != nil {
 		w.violate("no node starts on %s: %v", what, err)
 		return

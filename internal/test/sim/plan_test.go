@@ -109,7 +109,7 @@ func drawPlan(seed uint64) plan {
 	}
 	d := newDice(seed, 0)
 	p := plan{seed: seed, variations: drawVariations(seed), settings: drawSettings(d)}
-	p.varySettings()
+	p = p.withVariedSettings()
 	faults := families
 	if p.lanes > 0 {
 		faults = slices.Clone(families)
@@ -117,8 +117,7 @@ func drawPlan(seed uint64) plan {
 	}
 	p.schedule = drawSchedule(d, faults, stormTime)
 	p.mixed = slices.ContainsFunc(p.schedule, func(e event) bool { return e.kind == &changeProgram })
-	p.addFaults()
-	p.addSecondPhase(faults)
+	p = p.withVariedFaults().withSecondPhase(faults)
 	if p.uses(fleet) {
 		p = p.withFleet()
 	}
@@ -138,8 +137,8 @@ func drawPlan(seed uint64) plan {
 	return p
 }
 
-// varySettings changes the settings of a cluster as its variations require.
-func (p *plan) varySettings() {
+// withVariedSettings returns a cluster's plan with the settings that its variations require.
+func (p plan) withVariedSettings() plan {
 	if p.uses(severalServers) {
 		p.lanes = 2 + severalServers.dice(p.seed).IntN(3)
 	}
@@ -167,10 +166,11 @@ func (p *plan) varySettings() {
 	if p.uses(idleClients) {
 		p.idleFrom = stormTime - idleClients.dice(p.seed).upTo(stormTime/2)
 	}
+	return p
 }
 
-// addFaults adds the faults of a cluster's simpler variations to its first phase.
-func (p *plan) addFaults() {
+// withVariedFaults returns a cluster's plan with the faults of its simpler variations.
+func (p plan) withVariedFaults() plan {
 	if p.lanes > 0 {
 		p.schedule = append(p.schedule, drawServerFaults(newDice(p.seed, 2))...)
 	}
@@ -188,10 +188,11 @@ func (p *plan) addFaults() {
 			at: d.upTo(stormTime), lasts: d.upTo(stormTime / 2), kind: &badLinks, node: d.IntN(60), other: d.IntN(60), variant: d.IntN(1 << 10),
 		})
 	}
+	return p
 }
 
-// addSecondPhase draws what follows the first phase of a cluster, if anything does.
-func (p *plan) addSecondPhase(faults [][]*fault) {
+// withSecondPhase returns a cluster's plan with what follows its first phase, if anything does.
+func (p plan) withSecondPhase(faults [][]*fault) plan {
 	switch {
 	case p.uses(restoredBackup):
 		d := restoredBackup.dice(p.seed)
@@ -206,6 +207,7 @@ func (p *plan) addSecondPhase(faults [][]*fault) {
 			p.secondSchedule = drawSchedule(d, faults, stormTime/4)
 		}
 	}
+	return p
 }
 
 // drawServerFaults draws every kind of fault of a server once, because a schedule has only a few kinds.

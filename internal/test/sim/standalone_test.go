@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
+	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
@@ -56,15 +57,14 @@ var (
 
 // TestStandalone runs the seeds of a standalone node in the test's own process.
 func TestStandalone(t *testing.T) {
+	replay.SkipIfLeftToOverlay(t)
 	taken := make(map[path]int)
 	fixed := fixedStandalones
 	if tier.Race { // only a third of the seeds run
 		fixed *= 3
 	}
 	for seed := range seeds.Each(t, tier.Size(fixed, 400)) {
-		r := runLogged(t, drawPlan(standaloneSeeds+seed%standaloneSeeds), func(p plan, log *os.File) report {
-			return runHere(t, p, log, func() {})
-		})
+		r := runLogged(t, drawPlan(standaloneSeeds+seed%standaloneSeeds), runQuickly)
 		for p, n := range r.Taken {
 			taken[p] += n
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
@@ -40,7 +41,9 @@ type batchBackend interface {
 func (p *process) openStandalone(ctx context.Context, cfg node.Config) (*node.Node, error) {
 	s := p.world.standalone
 	cfg.Consul, cfg.Cluster = "", ""
-	env := node.Environment{FS: p.files.fs, Bind: p.host.Listen, Mail: p.world.mail, Server: p.adjustServer, TimeOfDay: p.wall.now}
+	env := testnode.Simulated(node.Environment{
+		FS: p.files.fs, Bind: p.host.Listen, Mail: p.world.mail, Server: p.adjustServer, TimeOfDay: p.wall.now,
+	})
 	env.Runtime = func(c *actors.Config) {
 		c.CountsCrashes = true
 		p.world.splitLocks(c)

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/replay"
 )
 
 const (
@@ -30,6 +31,7 @@ type world struct {
 
 	began         time.Time
 	output        io.Writer
+	digest        *replay.Digest // has the log, the result of each call, and all bytes on the network
 	log           *slog.Logger
 	network       *memnet.Network
 	consul        *clustertest.FakeConsul
@@ -74,12 +76,14 @@ type world struct {
 }
 
 // simulate runs a plan in the caller's bubble, and writes the logs of all nodes to output.
-func simulate(p plan, output io.Writer) report {
+func simulate(p plan, output io.Writer, digest *replay.Digest) report {
 	w := &world{
-		plan: p, began: time.Now(), output: output, injected: make(map[string]int), batched: make(map[string]int), taken: make(map[path]int),
+		plan: p, began: time.Now(), output: io.MultiWriter(output, digest), digest: digest,
+		injected: make(map[string]int), batched: make(map[string]int), taken: make(map[path]int),
 		network: memnet.New(p.seed, p.latency), consul: clustertest.New(),
 	}
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
+	w.network.Tap = digest.Add
 	w.operator = operator{world: w, busy: newClaim()}
 	w.replies.encoded = make(map[handles.Session]string)
 	w.clocks = newClaim()
@@ -111,7 +115,10 @@ func simulate(p plan, output io.Writer) report {
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return report{int(w.operations.Load()), maps.Clone(w.injected), maps.Clone(w.batched), maps.Clone(w.taken), slices.Clone(w.violations)}
+	return report{
+		Operations: int(w.operations.Load()), Faults: maps.Clone(w.injected), Batched: maps.Clone(w.batched), Taken: maps.Clone(w.taken),
+		Violations: slices.Clone(w.violations), Digest: digest.String(),
+	}
 }
 
 func (w *world) run() {

@@ -130,6 +130,9 @@ func (c *conn) Write(p []byte) (int, error) {
 		return 0, c.failure("write", syscall.EPIPE)
 	}
 	if len(p) > 0 {
+		if tap := c.host.network.Tap; tap != nil {
+			tap(p)
+		}
 		c.send(bytes.Clone(p))
 	}
 	return len(p), nil

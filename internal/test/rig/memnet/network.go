@@ -20,6 +20,9 @@ const KeepAlive = 3 * time.Second
 
 // Network connects machines. The methods of a Network may be called concurrently.
 type Network struct {
+	// Tap, if it is set before the first connection, sees the data of each write. It must not use the network.
+	Tap func(data []byte)
+
 	latency time.Duration
 
 	// mu guards the fields below and the fields of all hosts, listeners and connections. No

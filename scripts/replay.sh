@@ -1,0 +1,14 @@
+#!/usr/bin/env bash
+# scripts/replay.sh GO-TEST-ARGUMENTS… runs go test with the overlay that lets a seed repeat its run; see
+# internal/test/rig/replay. If the overlay does not fit the installed Go, it says so and runs the tests without it.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+# No later command runs these tests instead.
+unset QUERN_ONLY_REPLAYS
+if go run ./internal/test/rig/replay/overlay .tools/replay; then
+	set -- -overlay=.tools/replay/overlay.json "$@"
+else
+	echo "The overlay does not fit $(go env GOVERSION), so a seed determines its plan, but not the order of goroutines." >&2
+fi
+scripts/progress.sh 'Compiling and running the tests. The first build with the overlay takes a few minutes.' go test "$@"
