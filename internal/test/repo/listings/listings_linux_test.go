@@ -350,7 +350,7 @@ func (l *process) end(t *testing.T, by syscall.Signal) {
 // made reports whether .ci/run builds a make target, directly or as a prerequisite.
 func made(t *testing.T, name string) bool {
 	t.Helper()
-	if regexp.MustCompile(`(?m)^\s*run "make\b.* ` + name + `[ "]`).MatchString(read(t, ".ci/run")) {
+	if regexp.MustCompile(`(?m)^\s*(run \w+ |\[\w+\]=)"make\b.* ` + name + `[ "]`).MatchString(read(t, ".ci/run")) {
 		return true
 	}
 	needs := regexp.MustCompile(`(?m)^([\w-]+):[^#\n]* `+name+`\b`).FindAllStringSubmatch(read(t, "Makefile"), -1)
