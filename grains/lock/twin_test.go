@@ -146,7 +146,7 @@ func (w *twinLock) advance(until int64) {
 }
 
 // reload takes the rest of each lease from the real lock, and fails the test if that rest breaks the promise.
-func (w *twinLock) reload(tb testing.TB, real []*quernv1.LockHolder) {
+func (w *twinLock) reload(tb testing.TB, holders []*quernv1.LockHolder) {
 	tb.Helper()
 	for i := range w.holders {
 		e := &w.holders[i]
@@ -154,7 +154,7 @@ func (w *twinLock) reload(tb testing.TB, real []*quernv1.LockHolder) {
 			e.away, e.due = true, w.now+min(e.ttl, 5000)
 			continue
 		}
-		due, latest := w.now+real[i].GetTtl().AsDuration().Milliseconds(), e.due+max(e.ttl/16, 1000)
+		due, latest := w.now+holders[i].GetTtl().AsDuration().Milliseconds(), e.due+max(e.ttl/16, 1000)
 		if e.renewing {
 			latest = w.now + e.ttl
 		}

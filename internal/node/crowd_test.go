@@ -133,6 +133,7 @@ func TestCrowdOfOneClientIsServed(t *testing.T) {
 	t.Parallel()
 	for name, o := range map[string]client.Options{"stream": {}, "unary": {Unary: true}} {
 		runCrowd(t, name, o, func(t *testing.T, r *crowdRig) {
+			t.Helper()
 			const waiters = 5000
 			release := r.hold("k")
 			served := r.start(waiters, func(ctx context.Context, _ int) error {
@@ -186,6 +187,7 @@ func TestOtherCallsPassACrowd(t *testing.T) {
 func TestLongWaitsWithLargeReplies(t *testing.T) {
 	t.Parallel()
 	runCrowd(t, "stream", client.Options{}, func(t *testing.T, r *crowdRig) {
+		t.Helper()
 		const waiters = 1100
 		served := r.start(waiters, func(ctx context.Context, _ int) error {
 			_, err := awaitNote.Call(ctx, r.c, "k", time.Hour)
@@ -202,6 +204,7 @@ func TestLongWaitsWithLargeReplies(t *testing.T) {
 func TestWaitEndsOnAFullDisk(t *testing.T) {
 	t.Parallel()
 	runCrowd(t, "stream", client.Options{}, func(t *testing.T, r *crowdRig) {
+		t.Helper()
 		r.want("the first write", 0, nil, r.write("other", "text"))
 		r.store.OnCommit(faultstore.Refuse)
 		defer r.store.OnCommit(nil)
