@@ -30,7 +30,7 @@ var searchTime = flag.Duration("workflows.time", 0, "with the tag long, run only
 
 func TestMain(m *testing.M) {
 	flag.Parse()
-	if *searchTime != 0 {
+	if *searchTime != 0 && flag.Lookup("test.run").Value.String() == "" {
 		_ = flag.Set("test.run", "^TestRandomWorkflows$")
 	}
 	m.Run()

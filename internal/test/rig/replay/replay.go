@@ -21,8 +21,10 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/cryptotest"
+	"time"
 
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
@@ -80,14 +82,33 @@ func Spawn[R any](t *testing.T, test string, seed uint64, log io.Writer) (result
 		child.Env = append(child.Env, "GOMAXPROCS=1")
 	}
 	child.Stderr = log
-	out, err := child.Output()
+	var out bytes.Buffer
+	child.Stdout = &out
+	err = runWithin(child, seedLimit)
 	if err == nil {
-		err = json.Unmarshal(out, &result)
+		err = json.Unmarshal(out.Bytes(), &result)
 	}
 	if err != nil {
-		return result, fmt.Errorf("the process of seed %d has failed: %w\n%s", seed, err, bytes.TrimSpace(out))
+		return result, fmt.Errorf("the process of seed %d has failed: %w\n%s", seed, err, bytes.TrimSpace(out.Bytes()))
 	}
 	return result, nil
+}
+
+// seedLimit is the real time after which a seed counts as hanging. It is far above that of the slowest seed.
+const seedLimit = 30 * time.Minute
+
+// runWithin runs a Go program. If that takes longer than the limit, the program prints its stacks and ends. The limit
+// is kept here, because no timer fires in a process whose only running goroutine is never preempted.
+func runWithin(child *exec.Cmd, limit time.Duration) error {
+	if err := child.Start(); err != nil {
+		return err
+	}
+	hangs := time.AfterFunc(limit, func() { _ = child.Process.Signal(syscall.SIGQUIT) }) // it may just have ended
+	err := child.Wait()
+	if !hangs.Stop() && err != nil {
+		return fmt.Errorf("it has not ended within %v: %w", limit, err)
+	}
+	return err
 }
 
 // ownFlags returns the flags of this process that are not those of package testing.
