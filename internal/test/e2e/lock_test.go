@@ -255,7 +255,7 @@ func TestLockOverHTTP(t *testing.T) {
 	if err := node.Lock("k").Release(t.Context(), token.Token); err != nil {
 		t.Fatal(err)
 	}
-	want := `{"held":true,"token":"` + strconv.FormatUint(token.Token+1, 10) + `","owner":"me","ttl":"60s","waiters":0,"position":0}`
+	want := `{"held":true,"token":"` + strconv.FormatUint(token.Token+1, 10) + `","owner":"me","ttl":"60s","waiters":0,"position":0,"claim":"1"}`
 	if text := <-got; text != want {
 		t.Errorf("got  %s\nwant %s", text, want)
 	}
