@@ -292,3 +292,20 @@ func TestSingleNodeUsesItsFeatures(t *testing.T) {
 		t.Errorf("a feature that it has: %v; one that it lacks: %v", has, lacks)
 	}
 }
+
+// TestRemovalWhileConsulIsEmpty checks that a node which knows of no replicas does not call a name unknown. An operator
+// would conclude that nothing is left to remove.
+func TestRemovalWhileConsulIsEmpty(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		w.consul.Empty()
+		for range 20_000 {
+			if errors.Is(all[0].SetNodeState(w.Context(), "n4", "removed"), failure.StoreUnavailable) {
+				return
+			}
+			w.pass(time.Millisecond / 2) // half of Consul's latency
+		}
+		w.Error("the node has always called n4 unknown")
+	})
+}

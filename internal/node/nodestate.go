@@ -137,6 +137,9 @@ func (m *member) remove(ctx context.Context, name string) error {
 	if m.replica == nil {
 		return failure.New(failure.ConditionFailed, "this cluster does not use the replicated store, so a stopped node leaves nothing to remove")
 	}
+	if len(all) == 0 {
+		return failure.New(failure.StoreUnavailable, "Consul lists no replicas, as for a moment after it has lost its data; nothing was changed").After(time.Second)
+	}
 	if _, found := all[name]; !found {
 		return failure.New(failure.InvalidField, "unknown node %q; known nodes: %s", name, strings.Join(slices.Sorted(maps.Keys(all)), ", "))
 	}
