@@ -38,15 +38,21 @@ func (d *lockStore) Put(_ uint64, f fragment.Fragment) {
 	}
 }
 
-// commit stores the lock as the shard would, and returns the bytes written.
+// commit stores the lock as the shard would, and returns the bytes written. If a fragment is written, the head must
+// change too, because a query compares two copies of the head to notice a commit during its read.
 func (s *lockSim) commit() int {
+	s.tb.Helper()
 	d := &s.store
 	d.written = 0
+	previous := d.head
 	if state := s.lock.(fragment.State); state.Large() {
 		state.Split(d)
 		d.head = state.AppendHead(nil)
 	} else {
 		d.head = s.record()
+	}
+	if d.written > 0 && bytes.Equal(d.head, previous) {
+		s.tb.Fatalf("a commit wrote %d bytes of fragments, but left the head as it was", d.written)
 	}
 	return d.written + len(d.head)
 }
