@@ -53,6 +53,6 @@
 //	case errors.Is(err, BadAmount):
 //		fmt.Println("refused, and nothing has changed")
 //	case quern.OutcomeOf(err) == quern.Unknown:
-//		fmt.Println("perhaps applied")
+//		fmt.Println("may have been applied")
 //	}
 package quern

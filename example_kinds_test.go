@@ -40,7 +40,7 @@ func Example_kinds() {
 	case errors.Is(err, wallet.BadAmount):
 		fmt.Println("refused, and nothing has changed")
 	case quern.OutcomeOf(err) == quern.Unknown:
-		fmt.Println("perhaps applied")
+		fmt.Println("may have been applied")
 	}
 	// Output:
 	// 100 <nil>
