@@ -11,7 +11,7 @@ import (
 
 // A session has maxWaits numbers for blocking calls, and a call keeps its number for as long as it waits at the node. Further
 // calls stand in the client. If they only took turns, the waiters for one lock would hold up every other blocking call of the
-// shard, perhaps even the call that the lock's holder must make before it releases the lock. Two things prevent that.
+// shard, possibly even the call that the lock's holder must make before it releases the lock. Two things prevent that.
 //
 // The last numbers are spares. The calls of one method to one key form a line, and a line gets at most one spare. So however
 // long one line is, the first call of another line goes to the node at once.

@@ -104,7 +104,7 @@ func (w *waiting) run(ctx context.Context) (*Lease, error) {
 			wait = w.o.remainingWait(ctx, w.began)
 		}
 		var err error
-		g, err = w.lock.grantAnew(ctx, w.o, wait)
+		g, err = w.lock.grantFresh(ctx, w.o, wait)
 		w.maybeHeld = (w.maybeHeld && err != nil) || g.Held || failure.OutcomeOf(err) == failure.Unknown
 		switch {
 		case g.Held && time.Since(started) <= w.o.TTL/2:

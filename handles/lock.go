@@ -118,7 +118,7 @@ type LockGrant struct {
 // and retries automatically.
 func (l Lock) Grant(ctx context.Context, o LockOptions) (LockGrant, error) {
 	l, o = l.withDefaults(o)
-	g, err := l.grantAnew(ctx, o, o.remainingWait(ctx, time.Now()))
+	g, err := l.grantFresh(ctx, o, o.remainingWait(ctx, time.Now()))
 	return g.LockGrant, err
 }
 

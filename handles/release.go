@@ -97,7 +97,7 @@ func (l Lock) holdID(owner string, token uint64) holdID {
 }
 
 // doubtedHolds has the holds for which a release may still be on its way. It belongs to the process, because a Lock is
-// a value that each caller may create anew.
+// a value, and each caller may create its own.
 type doubtedHolds struct {
 	mu  sync.RWMutex
 	ids map[holdID]struct{} // guarded by mu
@@ -130,9 +130,9 @@ func (d *doubtedHolds) has(l Lock, g LockGrant) bool {
 	return ok
 }
 
-// grantAnew is like grant, but never returns a hold that a failed [Lease.Release] could still end. It completes that
+// grantFresh is like grant, but never returns a hold that a failed [Lease.Release] could still end. It completes that
 // release and asks again, which yields a new token.
-func (l Lock) grantAnew(ctx context.Context, o LockOptions, wait time.Duration) (claimedGrant, error) {
+func (l Lock) grantFresh(ctx context.Context, o LockOptions, wait time.Duration) (claimedGrant, error) {
 	g, err := l.grant(ctx, o, wait)
 	if !g.Held || !doubted.has(l, g.LockGrant) {
 		return g, err

@@ -21,7 +21,7 @@ func Keep(d time.Duration) Part {
 }
 
 // Timeout limits each run that begins from now on to d, over all its rounds; 0 means no limit. A run that takes longer
-// is canceled, and so undone, and its fault is TimedOut. A failed run that is retried gets the time anew. To limit
+// is canceled, and so undone, and its fault is TimedOut. A failed run that is retried gets the whole time again. To limit
 // one attempt of a step, as [grains.Timeout] does for a task, set the Timeout of its [Retries].
 func Timeout(d time.Duration) Part {
 	return Part{bind: func(e *engine) {

@@ -130,7 +130,7 @@ func (q *queueTurn) isDue(id string) bool {
 	return j.Since != 0
 }
 
-// groupRules returns a value that changes whenever the groups must be placed anew, also for a node of 0.5.0.
+// groupRules returns a value that changes whenever the groups must be placed again, also for a node of 0.5.0.
 func (k *queueKind) groupRules() Limit {
 	rules := k.limits.Group
 	if k.limits.Ordered {

@@ -49,7 +49,7 @@ type jobEnding struct {
 
 	Skipped bool `json:",omitempty"` // the function was not called, so there was no attempt
 	Held    bool `json:",omitempty"` // the task was skipped only because it began at the wrong time
-	Resumed bool `json:",omitempty"` // the skipped task had been interrupted, perhaps after calling the function
+	Resumed bool `json:",omitempty"` // the skipped task had been interrupted, possibly after calling the function
 }
 
 var errHeld = errors.New("the node has held the attempt back")

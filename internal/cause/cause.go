@@ -1,5 +1,4 @@
-// Package cause creates sentinel errors that name the reason to report to callers. It is part of Quern's
-// engine; programs do not import it.
+// Package cause creates sentinel errors that name the reason to report to callers.
 package cause
 
 // New returns a sentinel error with the given text. If an operation fails with this error and has changed

@@ -1,5 +1,4 @@
-// Package kind defines the contract between the runtime and the kinds of grains that it runs. The
-// package is part of Quern's engine; programs do not import it.
+// Package kind defines the contract between the runtime and the kinds of grains that it runs.
 //
 // Kinds depend on this package instead of on the runtime, so a client that shares a kind's
 // declaration does not link the runtime.

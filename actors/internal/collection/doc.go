@@ -1,6 +1,5 @@
-// Package collection keeps the tables and feeds of grains: it caches their entries, isolates the
-// changes of each turn, and produces the records that commits write. It is part of Quern's engine;
-// programs do not import it. It treats keys and values as opaque bytes.
+// Package collection keeps the tables and feeds of grains: it caches their entries, isolates the changes of each
+// turn, and produces the records that commits write. It treats keys and values as opaque bytes.
 //
 // # Pages
 //

@@ -1,5 +1,5 @@
-// Package overload divides a node's processors among calls, messages and tasks, and sheds the calls that
-// would be answered too late. It is part of Quern's engine; programs do not import it.
+// Package overload divides a node's processors among calls, messages and tasks, and sheds the calls that would be
+// answered too late.
 //
 // # Costly kinds
 //

@@ -1,5 +1,5 @@
-// Package record defines the keys of a shard's records and encodes the values that the runtime
-// stores beside a grain's state. It is part of Quern's engine; programs do not import it.
+// Package record defines the keys of a shard's records and encodes the values that the runtime stores beside a
+// grain's state.
 //
 // The first byte of a key selects a table:
 //

@@ -1,5 +1,5 @@
-// Package taskpool divides a node's capacity for task attempts among the declared tasks, and gives the
-// attempts goroutines. The package is part of Quern's engine; programs do not import it.
+// Package taskpool divides a node's capacity for task attempts among the declared tasks, and gives the attempts
+// goroutines.
 //
 // A slot is never taken back, so the rules must keep slots free for tasks that need them later:
 //

@@ -1,5 +1,5 @@
 // Package tag attaches to an error the facts on which the engine acts, and which its reason does not tell. Unlike
-// a cause, tags pass between nodes. It is part of Quern's engine; programs do not import it.
+// a cause, tags pass between nodes.
 package tag
 
 import (

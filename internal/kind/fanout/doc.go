@@ -1,7 +1,6 @@
-// Package fanout sends the entries of a feed to the grains that subscribe to it. It is part of
-// Quern's engine; programs do not import it. The package has no state of its own and does no I/O:
-// its code runs in turns of the publisher, which is the grain that owns the feed, and changes only
-// that grain's collections. See docs/adr/0041-subscriptions.md for the reasons behind the design.
+// Package fanout sends the entries of a feed to the grains that subscribe to it. The package has no state of its
+// own and does no I/O: its code runs in turns of the publisher, which is the grain that owns the feed, and changes
+// only that grain's collections. See docs/adr/0041-subscriptions.md for the reasons behind the design.
 //
 // # State
 //

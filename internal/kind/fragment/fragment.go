@@ -1,6 +1,5 @@
 // Package fragment lets a large state be stored in several records, so that a commit writes only those that have
-// changed. Unlike a collection, such a state is loaded as a whole. The package is part of Quern's engine; programs
-// do not import it.
+// changed. Unlike a collection, such a state is loaded as a whole.
 //
 // The record under the grain's key is the head, which begins with a [Mark]. The rest of the head, followed by the
 // fragments in the order of their numbers, is an ordinary record of the state.

@@ -1,5 +1,4 @@
 // Package invariants lets code check its own consistency in tests. A normal build skips the checks.
-// The package is part of Quern's engine; programs do not import it.
 package invariants
 
 import (

@@ -1,5 +1,5 @@
-// Package tracing creates the OpenTelemetry spans of nodes and clients. It is part of Quern's engine;
-// programs do not import it. It depends only on the OpenTelemetry API, not on the SDK.
+// Package tracing creates the OpenTelemetry spans of nodes and clients. It depends only on the OpenTelemetry API,
+// not on the SDK.
 //
 // Between spans, a trace travels as W3C text in a [callinfo.Info]. A call from Go whose trace is not
 // sampled carries only that decision ([AsUnsampled]), which costs no allocation.

@@ -1,5 +1,4 @@
-// Package linger decides whether a group commit waits for the senders that it has just answered. It is
-// part of Quern's engine; programs do not import it.
+// Package linger decides whether a group commit waits for the senders that it has just answered.
 //
 // Senders that wait for each reply fall into groups that take turns, so that each commit is a fraction
 // of what it could be. A short wait joins those groups. It is pure delay, though, if the senders do not

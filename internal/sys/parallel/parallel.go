@@ -1,5 +1,4 @@
-// Package parallel spreads the iterations of a loop over idle processors. It is part of Quern's engine;
-// programs do not import it.
+// Package parallel spreads the iterations of a loop over idle processors.
 //
 // The package does not measure how busy the processors are. Instead, each worker that finds an iteration to run
 // starts two more workers. The Go scheduler moves those to other processors only if these have nothing else to

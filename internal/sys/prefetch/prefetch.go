@@ -1,5 +1,4 @@
 // Package prefetch brings memory into the processor's cache before it is needed.
-// The package is part of Quern's engine; programs do not import it.
 //
 // Another goroutine may own the memory. Each load reads at most one machine word, for which the Go
 // memory model guarantees a value that was really written. That value may be stale, so it must be

@@ -1,5 +1,4 @@
-// Package stack grows the stack of a goroutine before it is needed. It is part of Quern's engine;
-// programs do not import it.
+// Package stack grows the stack of a goroutine before it is needed.
 //
 // The runtime doubles a stack that is too small, and adjusts each of its frames. For a new goroutine that
 // makes one call, this can take a third of the CPU time. It takes much less while there are few frames.

@@ -1,5 +1,4 @@
-// Package moment reads times in the past as people type them, and writes times so that they can be read
-// again. It is part of Quern's engine; programs do not import it.
+// Package moment reads times in the past as people type them, and writes times so that they can be read again.
 package moment
 
 import (

@@ -1,5 +1,4 @@
-// Package shell writes text so that a shell reads it back unchanged. It is part of Quern's engine; programs do
-// not import it.
+// Package shell writes text so that a shell reads it back unchanged.
 package shell
 
 import (

@@ -1,6 +1,5 @@
 // Package jsonvalue reads JSON by its meaning, not by its spelling. Other tools reorder the members of
-// objects, and write the integer 1000 as 1000.0 or 1e3. It is part of Quern's engine; programs do not
-// import it.
+// objects, and write the integer 1000 as 1000.0 or 1e3.
 package jsonvalue
 
 import (

@@ -1,5 +1,4 @@
 // Package plan copies, compares, validates and encodes the states, requests and replies of grains.
-// The package is part of Quern's engine; programs do not import it.
 //
 // A [Plan] is compiled once for each Go type or protobuf message. A Plan is a tree of nodes that
 // mirrors the type, and the Plan's methods work on unsafe pointers to values of that type.

@@ -1,5 +1,4 @@
-// Package schema describes the JSON of requests and replies in JSON Schema. It is part of Quern's
-// engine; programs do not import it.
+// Package schema describes the JSON of requests and replies in JSON Schema.
 //
 // The schemas use the 2020-12 dialect, which is that of OpenAPI 3.1. This package derives them from
 // protobuf descriptors. Package plan derives them from Go types, with the same description of a type

@@ -72,9 +72,9 @@ func (c *conflict) describe(k *Kind, of *Value) string {
 	default:
 		convert = fmt.Sprintf("declare %s.UpgradeReply(UpgradeValue(%d, …))", of.Name, c.version)
 	}
-	keys, anew := "keys", "declare a collection with a new name"
+	keys, remedy := "keys", "declare a collection with a new name"
 	if of.Place == Index {
-		keys, anew = "values", "give the index a new name"
+		keys, remedy = "values", "give the index a new name"
 	}
 	switch {
 	case c.problem == removed && c.path == Root && of.Place == Collection && k.Marked:
@@ -97,9 +97,9 @@ func (c *conflict) describe(k *Kind, of *Value) string {
 	case c.problem == shadowed:
 		return fmt.Sprintf("%s matches the fields %s, which differ only in case and can be confused; give the new field another name in a json tag", name, c.is)
 	case c.problem == rekeyed:
-		return fmt.Sprintf("%s is stored with the %s (%s), but now has the %[2]s (%[4]s); %s", name, keys, c.was, c.is, anew)
+		return fmt.Sprintf("%s is stored with the %s (%s), but now has the %[2]s (%[4]s); %s", name, keys, c.was, c.is, remedy)
 	case c.problem == confusable:
-		return fmt.Sprintf("%s is stored with the %s (%s), but now has the %[2]s (%[4]s), whose order may differ; rename one field per release, or %s", name, keys, c.was, c.is, anew)
+		return fmt.Sprintf("%s is stored with the %s (%s), but now has the %[2]s (%[4]s), whose order may differ; rename one field per release, or %s", name, keys, c.was, c.is, remedy)
 	case c.problem == skipped:
 		return fmt.Sprintf("%s may be stored in version %d, which has no upgrade; %s", name, c.version, convert)
 	case c.problem == outdated:

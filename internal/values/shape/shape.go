@@ -1,5 +1,5 @@
-// Package shape describes the stored types of a kind, and finds the changes that would misread or lose
-// stored data. It is part of Quern's engine; programs do not import it.
+// Package shape describes the stored types of a kind, and finds the changes that would misread or lose stored
+// data.
 //
 // A shape has only what decides how a value is stored. It omits the names of Go types, pointers, and the
 // order of fields that are stored by name. The JSON of a [Kind] is a stored format, in stores and in the

@@ -38,7 +38,7 @@ type Info struct {
 	Personal bool
 	// Unprivileged is set if an access file denies the client the right to operate.
 	Unprivileged bool
-	// Resent is set if an earlier try of the call got no reply, perhaps because it crashed a node.
+	// Resent is set if an earlier try of the call got no reply, possibly because it crashed a node.
 	Resent bool
 	// Permit is empty, or the encoded permit of a call from the web that may wait; see package permit.
 	Permit string

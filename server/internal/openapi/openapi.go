@@ -1,5 +1,4 @@
-// Package openapi describes the HTTP routes of user-defined kinds as an OpenAPI 3.1 document. It is
-// part of Quern's engine; programs do not import it.
+// Package openapi describes the HTTP routes of user-defined kinds as an OpenAPI 3.1 document.
 package openapi
 
 import (

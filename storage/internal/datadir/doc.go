@@ -1,5 +1,4 @@
-// Package datadir creates, locks and identifies the data directory of a store. It is part of
-// Quern's engine; programs do not import it.
+// Package datadir creates, locks and identifies the data directory of a store.
 //
 // A data directory is locked by one process at a time. The format file, FORMAT, records which
 // store the directory belongs to. While the directory is being created, that file is named

@@ -1,5 +1,4 @@
-// Package journal appends frames to files and reads them back after a crash. It is part of Quern's
-// engine; programs do not import it.
+// Package journal appends frames to files and reads them back after a crash.
 //
 // # Format
 //

@@ -1,5 +1,4 @@
-// Package payload encodes the shard rows and the batches of records that stores write. It is part
-// of Quern's engine; programs do not import it.
+// Package payload encodes the shard rows and the batches of records that stores write.
 //
 // A payload is a sequence of entries. All numbers are little endian, and sizes are in bytes:
 //

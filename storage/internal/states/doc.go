@@ -1,5 +1,4 @@
-// Package states is the state database for stores that have their own log. It is part of Quern's
-// engine; programs do not import it.
+// Package states is the state database for stores that have their own log.
 //
 // Recent changes are kept in memory, in tails, and older data is kept in Pebble. A tail holds the
 // latest value of each key that has changed since a checkpoint. The store adds each change to the

@@ -1,5 +1,4 @@
-// Package throttle spaces out the writes of a store whose background work is behind. It is part of Quern's
-// engine; programs do not import it.
+// Package throttle spaces out the writes of a store whose background work is behind.
 package throttle
 
 import (

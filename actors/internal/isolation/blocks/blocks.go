@@ -1,5 +1,4 @@
-// Package blocks keeps the grains and methods that operators have blocked in one shard. The package is part
-// of Quern's engine; programs do not import it.
+// Package blocks keeps the grains and methods that operators have blocked in one shard.
 //
 // The blocks are one record of the shard, so they apply to every later owner. The block of a grain is in
 // that grain's shard, and the block of a method is in all shards. The record is read together with the first

@@ -1,5 +1,4 @@
 // Package hangs keeps track of a node's handlers that do not return, and limits the harm that they do.
-// The package is part of Quern's engine; programs do not import it.
 //
 // Go cannot stop a goroutine, so a run that hangs can only be abandoned. The first hang of an ordinary
 // handler blocks its shard. From then on, the node protects itself in three ways:
