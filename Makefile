@@ -132,11 +132,15 @@ workflows: ## Disturb random workflows for SIMTIME, or repeat the run of SEED=â€
 	@$(FRESH) ./workflow -workflows.time=$(SIMTIME) $(TESTFLAGS)
 
 .PHONY: services
-services: consul postgres pgbouncer grpcio grpcurl prometheus seaweedfs typescript
+services: consul postgres pgbouncer grpcio grpcurl prometheus seaweedfs typescript ## Find or fetch the programs of the system tier; make consul, and so on, fetches one
 
-.PHONY: consul
-consul: ## Find or fetch Consul, for the cluster tests
-	@scripts/consul.sh
+.PHONY: alternatives chromium consul etcd grpcio kubernetes nats pgbouncer postgres prometheus proxies redis seaweedfs shells typescript
+alternatives chromium consul etcd grpcio kubernetes nats pgbouncer postgres prometheus proxies redis seaweedfs shells typescript:
+	@$(QUICK) scripts/fetch.sh $@
+
+.PHONY: grpcurl
+grpcurl:
+	@scripts/tool.sh github.com/fullstorydev/grpcurl/cmd/grpcurl 1.9.3
 
 .PHONY: lint
 lint: lint-go lint-proto ## Run lint-go and lint-proto
@@ -207,66 +211,6 @@ ratchet: ## Fail if a call takes 5 % more instructions than in the last release;
 .PHONY: figures
 figures: redis etcd consul postgres alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (TESTFLAGS=â€¦)
 	@$(QUICK) scripts/figures.sh $(TESTFLAGS)
-
-.PHONY: redis
-redis: ## Find or fetch Redis, for the benchmarks
-	@scripts/redis.sh
-
-.PHONY: alternatives
-alternatives: ## Fetch workerd, Restate and DBOS, for the benchmarks
-	@$(QUICK) scripts/alternatives.sh
-
-.PHONY: etcd
-etcd: ## Find or fetch etcd, for the benchmarks
-	@scripts/etcd.sh
-
-.PHONY: nats
-nats: ## Build the NATS server, for the test of examples/ingest
-	@$(QUICK) scripts/nats.sh
-
-.PHONY: kubernetes
-kubernetes: ## Find or fetch Kubernetes' API server and kubectl, for the test of the manifest
-	@scripts/kubernetes.sh
-
-.PHONY: shells
-shells: ## Fetch zsh, fish and bash-completion, for the test of shell completion
-	@scripts/shells.sh
-
-.PHONY: postgres
-postgres: ## Find or fetch a PostgreSQL server, for the tests
-	@scripts/postgres.sh
-
-.PHONY: pgbouncer
-pgbouncer: ## Find or fetch PgBouncer, for the tests of the PostgreSQL store
-	@scripts/pgbouncer.sh
-
-.PHONY: proxies
-proxies: ## Fetch nginx and HAProxy, for the test of their configurations
-	@scripts/proxies.sh
-
-.PHONY: grpcio
-grpcio: ## Find or fetch Python's gRPC tools, for the tests of examples/bank and examples/depot
-	@scripts/grpcio.sh
-
-.PHONY: prometheus
-prometheus: ## Find or fetch Prometheus, for the alert tests
-	@scripts/prometheus.sh
-
-.PHONY: chromium
-chromium: ## Find or fetch Chromium and axe-core, for the console tests
-	@scripts/chromium.sh
-
-.PHONY: seaweedfs
-seaweedfs: ## Find or fetch SeaweedFS, the S3 server for the backup tests
-	@scripts/seaweedfs.sh
-
-.PHONY: typescript
-typescript: ## Fetch Node.js, TypeScript and React, for the tests of generated types and the JavaScript module
-	@scripts/typescript.sh
-
-.PHONY: grpcurl
-grpcurl: ## Fetch grpcurl, for the tests of the manual's listings
-	@scripts/tool.sh github.com/fullstorydev/grpcurl/cmd/grpcurl 1.9.3
 
 ##@ Change
 

@@ -71,8 +71,8 @@ echo "Building for $(wc -l <<<"$selected") parts; the logs are in $logs."
 go build -buildvcs=false -o "$QUERN_TEST_BINARY" ./cmd/quern
 for dir in $(xargs -n1 dirname <<<"$selected" | sort -u); do
 	case $dir in
-	*/console | */web) scripts/chromium.sh ;;
-	*/kubernetes) scripts/kubernetes.sh ;;
+	*/console | */web) scripts/fetch.sh chromium ;;
+	*/kubernetes) scripts/fetch.sh kubernetes ;;
 	esac
 	go test -c -vet=off -tags=system,long -o "$logs/${dir//\//_}.test" "./$dir"
 done

@@ -28,7 +28,7 @@ func TestPython(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(python); err != nil {
-		testservice.Lacking(t, service, "scripts/grpcio.sh fetches it: "+err.Error())
+		testservice.Lacking(t, service, "make grpcio fetches it: "+err.Error())
 	}
 	stubs := t.TempDir()
 	var environ []string

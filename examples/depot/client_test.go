@@ -17,7 +17,7 @@ func TestPython(t *testing.T) {
 	t.Parallel()
 	const service, python = "grpcio", "../../.tools/grpcio/python"
 	if _, err := os.Stat(python); err != nil {
-		testservice.Lacking(t, service, "scripts/grpcio.sh fetches it: "+err.Error())
+		testservice.Lacking(t, service, "make grpcio fetches it: "+err.Error())
 	}
 	stubs := t.TempDir()
 	run := func(args ...string) string {

@@ -37,7 +37,7 @@ func TestProxies(t *testing.T) {
 	}
 	root := filepath.Join(nodeproc.Tools(), "proxies")
 	if _, err := os.Stat(root); err != nil {
-		testservice.Lacking(t, "nginx and HAProxy", "run scripts/proxies.sh to download them")
+		testservice.Lacking(t, "nginx and HAProxy", "run make proxies to download them")
 	}
 	testservice.Used(t, "nginx and HAProxy", "Debian's builds")
 	warmUp := "0s"

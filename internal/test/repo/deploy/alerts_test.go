@@ -385,7 +385,7 @@ func TestAlertCases(t *testing.T) {
 	t.Parallel()
 	server, err := nodeproc.Find("prometheus", "prometheus")
 	if err != nil {
-		testservice.Lacking(t, "prometheus", err.Error()+"; run scripts/prometheus.sh to download it")
+		testservice.Lacking(t, "prometheus", err.Error()+"; run make prometheus to download it")
 	}
 	tool := filepath.Join(filepath.Dir(server), "promtool")
 	if _, err := os.Stat(tool); err != nil {

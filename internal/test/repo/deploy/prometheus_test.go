@@ -54,7 +54,7 @@ func start(t *testing.T, rules []byte, nodes ...string) *prometheus {
 	t.Helper()
 	program, err := nodeproc.Find("prometheus", "prometheus")
 	if err != nil {
-		testservice.Lacking(t, "prometheus", err.Error()+"; run scripts/prometheus.sh to download it")
+		testservice.Lacking(t, "prometheus", err.Error()+"; run make prometheus to download it")
 	}
 	folder := t.TempDir()
 	config := "global: {scrape_interval: 500ms, scrape_timeout: 500ms, evaluation_interval: 500ms}\nrule_files: [rules.yaml]\nscrape_configs:\n"

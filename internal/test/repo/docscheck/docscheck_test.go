@@ -34,8 +34,8 @@ var (
 	indented = regexp.MustCompile(`(?m)^(?:    |\t).*$`)
 	// This pattern matches inline code.
 	span = regexp.MustCompile("`[^`\n]+`")
-	// This pattern matches a target in the Makefile.
-	target = regexp.MustCompile(`(?m)^([A-Za-z0-9_-]+):(?:[^=]|$)`)
+	// This pattern matches the targets of a rule in the Makefile.
+	target = regexp.MustCompile(`(?m)^([A-Za-z0-9_ -]+):(?:[^=]|$)`)
 )
 
 // TestReferences checks that every Go file mentioned in a document exists. If the document also
@@ -174,7 +174,9 @@ func TestMakeTargets(t *testing.T) {
 	t.Parallel()
 	targets := make(map[string]bool)
 	for _, m := range target.FindAllStringSubmatch(read(t, "Makefile"), -1) {
-		targets[m[1]] = true
+		for name := range strings.FieldsSeq(m[1]) {
+			targets[name] = true
+		}
 	}
 	for _, doc := range documents(t) {
 		text := read(t, doc)

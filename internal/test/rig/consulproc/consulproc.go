@@ -76,11 +76,11 @@ type Process struct {
 }
 
 // Find returns the path of the consul binary. Find searches PATH first, and then the directory
-// into which scripts/consul.sh downloads the binary.
+// into which make consul downloads the binary.
 func Find() (string, error) {
 	path, err := nodeproc.Find("consul", "consul")
 	if err != nil {
-		return "", fmt.Errorf("consul: %w; run scripts/consul.sh to download it", err)
+		return "", fmt.Errorf("consul: %w; run make consul to download it", err)
 	}
 	return path, nil
 }

@@ -12,10 +12,10 @@ import (
 )
 
 // ErrMissing means that PostgreSQL is not installed.
-var ErrMissing = errors.New("pgproc: PostgreSQL's initdb not found on PATH, in /usr/lib/postgresql/*/bin or in .tools/postgresql; run scripts/postgres.sh to download it")
+var ErrMissing = errors.New("pgproc: PostgreSQL's initdb not found on PATH, in /usr/lib/postgresql/*/bin or in .tools/postgresql; run make postgres to download it")
 
 // ErrNoBouncer means that PgBouncer is not installed.
-var ErrNoBouncer = errors.New("pgproc: PgBouncer not found on PATH, in /usr/sbin or in .tools/pgbouncer; run scripts/pgbouncer.sh to download it")
+var ErrNoBouncer = errors.New("pgproc: PgBouncer not found on PATH, in /usr/sbin or in .tools/pgbouncer; run make pgbouncer to download it")
 
 // binEnv is the environment variable that overrides the directory of initdb and postgres.
 const binEnv = "QUERN_POSTGRES_BIN"

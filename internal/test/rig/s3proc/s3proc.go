@@ -40,7 +40,7 @@ func Start(tb testing.TB) *Server {
 	tb.Helper()
 	binary, err := nodeproc.Find("weed", "seaweedfs")
 	if err != nil {
-		testservice.Lacking(tb, "seaweedfs", err.Error()+"; run scripts/seaweedfs.sh to download it")
+		testservice.Lacking(tb, "seaweedfs", err.Error()+"; run make seaweedfs to download it")
 	}
 	ports, err := freeport.Ports(8)
 	if err != nil {
