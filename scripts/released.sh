@@ -63,3 +63,14 @@ go build -C tools -buildvcs=false -o "$work/apicheck" ./apicheck
 
 RELEASED_PACKAGES=$(<"$work/packages") QUERN_REQUIRE_SERVICES=1 \
 	go test -vet=off -count=1 -tags=system,invariants,released -run='^TestRecord[A-Z]' ./internal/test/compat
+
+# The new API replaces each earlier one whose declarations all compile against this release. A declaration that
+# disappears later is then missing from the new API too. Any other API stays, and "make breaking" keeps checking it.
+for api in "${recording%/*}"/*/api; do
+	[[ $api != "$recording/api" ]] || continue
+	if go build -C "$RELEASED_TREE" -buildvcs=false "$api/api.go"; then
+		rm -r "$api" "$api.tar.gz"
+	else
+		echo "$api stays, because $ref lacks the declarations above"
+	fi
+done

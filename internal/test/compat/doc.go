@@ -42,6 +42,9 @@
 //	kilns.*                  a data directory with floats in an index, a table that expires, and options of jobs and runs
 //	looms*.tar.gz            a data directory and its backup, with strict runs, equal values, a failing index and deleted entries
 //
+// A release's API includes that of every earlier release, so "make released" removes the earlier api/ and
+// api.tar.gz once it has compiled that package against the new release.
+//
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
 // with messages that are paused, were refused or have failed. From the third release on, it contains
