@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"strings"
 
@@ -23,11 +24,16 @@ var topics = []string{
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have
-// only one of the two. The text is empty if there is no such topic.
+// only one of the two. The topic "earlier" includes the page of each earlier release. The text is empty if
+// there is no such topic.
 func topicText(name string) string {
+	paths := []string{"guide/" + name + ".md", "reference/" + name + ".md", "internals/" + name + ".md", name + ".md"}
+	if name == "earlier" {
+		paths, _ = fs.Glob(docs.Pages, "releases/*.md") // the pattern is valid
+	}
 	var pages []string
-	for _, folder := range []string{"guide/", "reference/", "internals/", ""} {
-		if page, err := docs.Pages.ReadFile(folder + name + ".md"); err == nil {
+	for _, path := range paths {
+		if page, err := docs.Pages.ReadFile(path); err == nil {
 			pages = append(pages, string(page))
 		}
 	}

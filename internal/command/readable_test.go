@@ -45,3 +45,12 @@ func TestHelpTopics(t *testing.T) {
 		}
 	}
 }
+
+func TestHelpPrintsEveryEarlierRelease(t *testing.T) {
+	got := newFake().try(t, "help", "earlier").stdout
+	for _, title := range []string{"# Upgrade from an earlier release\n", "# Upgrade from 0.1.0\n", "# Upgrade from 0.7.0\n"} {
+		if !strings.Contains(got, title) {
+			t.Errorf("help earlier lacks %q", title)
+		}
+	}
+}
