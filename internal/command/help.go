@@ -17,7 +17,7 @@ import (
 // topics lists the topics of the manual in reading order.
 var topics = []string{
 	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
-	"invariants", "recipes", "web", "login", "tenants", "embedding", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
+	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "counters", "callers", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "earlier", "formats", "benchmarks", "verification", "architecture",
@@ -28,8 +28,11 @@ var topics = []string{
 // there is no such topic.
 func topicText(name string) string {
 	paths := []string{"guide/" + name + ".md", "reference/" + name + ".md", "internals/" + name + ".md", name + ".md"}
-	if name == "earlier" {
+	switch name {
+	case "earlier":
 		paths, _ = fs.Glob(docs.Pages, "releases/*.md") // the pattern is valid
+	case "embedding": // a synonym, which released commands accept
+		paths = []string{"reference/process.md"}
 	}
 	var pages []string
 	for _, path := range paths {

@@ -22,7 +22,7 @@ func TestReadable(t *testing.T) {
 // Every page of the manual is a help topic. Apart from code listings, all lines of a page must fit
 // the output width.
 func TestHelpTopics(t *testing.T) {
-	pages, err := filepath.Glob("../../docs/[gr]*/*.md") // the guide and the reference
+	pages, err := filepath.Glob("../../docs/[gr]*e/*.md") // the guide and the reference
 	if err != nil || len(pages) == 0 {
 		t.Fatal(err)
 	}
@@ -43,6 +43,12 @@ func TestHelpTopics(t *testing.T) {
 				t.Errorf("help %s has a long line: %s", name, line)
 			}
 		}
+	}
+}
+
+func TestHelpAcceptsTheTopicEmbedding(t *testing.T) {
+	if got := newFake().try(t, "help", "embedding"); !strings.HasPrefix(got.stdout, "# Embed a node\n") {
+		t.Errorf("help embedding: %v", got)
 	}
 }
 

@@ -5,7 +5,8 @@
 //
 // The limits on the numbers of calls also bound their waiting time, as long as handlers take microseconds.
 // A kind is costly while its handlers take 100 µs on average; see cost.go. Only the calls and messages of
-// costly kinds pass through this package, so other calls pay for one atomic load.
+// costly kinds pass through this package, so other calls pay for one atomic load. The time of a slow handler
+// counts only while the processors are busy.
 //
 // # One queue
 //
@@ -20,10 +21,10 @@
 // A queued call is dropped if its caller has gone or its deadline has passed. Nothing else is shed until
 // calls have kept getting lost in that way, so a burst that fits its callers' deadlines is served in full.
 //
-// Once calls keep getting lost, the node is overloaded. A first-in, first-out queue would then serve each
-// call just as its caller gives up. So a call is shed when it has used half of its time, or has only a
+// Once calls have kept getting lost for about 300 ms, the node is overloaded. A first-in, first-out queue would then
+// serve each call just as its caller gives up. So a call is shed when it has used half of its time, or has only a
 // second left, whichever is later. The time of a call without a deadline is the time after which other such
-// callers have recently left; see policy.go.
+// callers have left within the last ten seconds; see policy.go.
 //
 // A waiting call costs memory, and over HTTP a connection. So a queue that has just shed a call refuses similar
 // calls as they arrive, for as long as it has enough others to keep the processors busy.

@@ -9,10 +9,15 @@
 //   - Each run off the shard takes one of the handler's slots, and an abandoned run keeps its slot until
 //     it returns. If abandoned runs have all slots, the handler is refused for all keys.
 //
-// Code that cannot leave the shard is confined instead; see confine.go.
+// A contained run is abandoned after 5 s, or after up to 35 s if its kind has collections, whose reads take time.
+//
+// An upgrade, an unmarshaler or an index function is contained with the method for which it runs. Code that cannot
+// leave the shard is confined instead, and gets only about 0.2 s after its first hang. That applies to migrations,
+// the build of an index, imports, slow handlers, subscriptions and followers; see confine.go.
 //
 // A run that waits costs only memory, but one that spins takes its share of the processors forever. A
-// handler that spins therefore has few slots, and does not start again on a grain on which it still runs.
+// handler therefore has 10,000 slots, but only 8 plus 4 for each processor if it spins. It then also does not
+// start again on a grain on which it still runs.
 //
 // Nothing is stored, because a restart ends the abandoned runs, and may bring a corrected program.
 //

@@ -17,5 +17,8 @@
 // with a file name, the listing is saved to that file. A text listing is the expected output of
 // the preceding commands. The README repeats a listing of that page, which runs only there.
 //
+// The manual gives restores and moves as numbered steps. testdata/procedures.md has a script for each, and
+// runs like a page.
+//
 // The listings use fixed ports, so the tests run in their own network namespace.
 package listings

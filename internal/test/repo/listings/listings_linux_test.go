@@ -31,6 +31,8 @@ import (
 
 const (
 	root = "../../../.."
+	// procedures has a script for each procedure that the manual gives as numbered steps.
+	procedures = "internal/test/repo/listings/testdata/procedures.md"
 	// binaryEnv is the environment variable that holds the path of the quern binary, which is
 	// built before the tests enter their network namespace.
 	binaryEnv = "LISTINGS_BINARY"
@@ -103,7 +105,7 @@ func TestListings(t *testing.T) {
 		t.Run(doc, func(t *testing.T) {
 			database := sync.OnceValue(func() *pgx.Conn { return administrator(t) })
 			node := &sharedNode{t: t}
-			if doc == "docs/reference/backup.md" || doc == "docs/reference/moving.md" { // these pages assume an existing database
+			if doc == procedures { // its scripts assume an existing database
 				administer(t, database(), createDatabase)
 			}
 			for _, text := range heading.Split(read(t, doc), -1) {
@@ -147,14 +149,14 @@ func TestListings(t *testing.T) {
 	}
 }
 
-// pages returns the README and the pages of the manual, except those that TestStart and internal/test/kubernetes follow.
+// pages returns the README, the procedures and the pages of the manual, except those that TestStart and internal/test/kubernetes follow.
 func pages(t *testing.T) []string {
 	t.Helper()
 	found, err := fs.Glob(docs.Pages, "*/*.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	all := []string{"README.md"}
+	all := []string{"README.md", procedures}
 	for _, page := range found {
 		if "docs/"+page != tutorial && page != "reference/kubernetes.md" {
 			all = append(all, "docs/"+page)
