@@ -17,7 +17,7 @@ const (
 	// maxDecisionBytes is the size of the open decisions at which a shard starts no attempt.
 	maxDecisionBytes = 1 << 20
 	// RetryDelay is the pause after a failure. It is also how long a forgotten decision stays in the store
-	// if nothing else is committed.
+	// if there is no new one.
 	RetryDelay = time.Second
 )
 
@@ -45,7 +45,7 @@ type Decisions struct {
 	loaded, loading bool
 	// changed is set if the record differs from the open decisions.
 	changed bool
-	// commitDue is set if that change needs a commit of its own.
+	// commitDue is set if the next commit must write the record.
 	// Invariant: it is set only while changed is set.
 	commitDue bool
 	finishers int // the calls of Shard.Finish that are in progress
@@ -181,9 +181,10 @@ func (s *Decisions) drop(match func(*decision) bool) {
 // Changed reports whether the decisions need a commit.
 func (s *Decisions) Changed() bool { return s.commitDue }
 
-// Encode adds the record of the decisions to the commit that is starting, if the record has changed.
+// Encode adds the record of the decisions to the commit that is starting, if that is due. Forgotten decisions
+// alone add no record: they leave the store with the next new decision, or after Retry.
 func (s *Decisions) Encode(b *commit.Buffer) {
-	if s.changed {
+	if s.commitDue {
 		s.encode(b)
 	}
 }

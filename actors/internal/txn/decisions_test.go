@@ -120,6 +120,35 @@ func TestHoldsLearnOfADecisionOnlyOnceItIsDurable(t *testing.T) {
 	})
 }
 
+// wantNoneStored commits if the decisions ask for it, and checks that a new activation finds no decision.
+func (h *home) wantNoneStored(t *testing.T) {
+	t.Helper()
+	if h.set.Changed() {
+		h.commit()
+	}
+	if next := activate(h.Restart(), true); len(next.finishes) > 0 {
+		t.Errorf("the store still has decisions with the holds %v", next.finishes[0].holds)
+	}
+}
+
+func TestForgottenDecisionAddsNoRecordToOtherCommits(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		h := activate(hosttest.New(t), true)
+		h.set.Decide(decision(1, "a"))
+		h.commit()
+		h.answer(confirm)
+		var b commit.Buffer
+		h.set.Encode(&b)
+		if len(b.Records) != 0 {
+			t.Errorf("the next commit has got %d records, want none", len(b.Records))
+		}
+		h.set.Committed()
+		h.retry()
+		h.wantNoneStored(t)
+	})
+}
+
 func TestDecisionDoesNotWaitForAStoreThatIsNotDurable(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -286,12 +315,7 @@ func TestOutcomesAreFinal(t *testing.T) {
 					t.Errorf("attempt %d has a hold that was never finished", attempt)
 				}
 			}
-			if h.set.Changed() {
-				h.commit()
-			}
-			if next := activate(h.Restart(), true); len(next.finishes) > 0 {
-				t.Errorf("the store still has decisions with the holds %v", next.finishes[0].holds)
-			}
+			h.wantNoneStored(t)
 		})
 	}
 }
