@@ -216,6 +216,9 @@ func (tx *transactions) conflicts(c *call) bool {
 	default:
 		t.conflictScore++
 	}
+	if t.attempt != 0 { // a call that has not begun an attempt only waits
+		s.counts.retried.Add(1)
+	}
 	t.abort()
 	if t.conflictScore > maxConflictScore && len(t.participants) > 1 && s.rt.mayPrepare(c.command, p.kindIndex) {
 		t.useHolds()

@@ -240,6 +240,33 @@ func TestATryThatMayHaveOtherHoldsDoesNotWait(t *testing.T) {
 	})
 }
 
+// While a transfer gets its hold, a transaction of another home takes the grain in the transfer's home. That grain sorts
+// before the held one, so the transfer must give up its hold instead of waiting with it.
+func TestAnAttemptThatItsHomeAbortsIsCounted(t *testing.T) {
+	withHolds(t, func(t *testing.T, r *rig) {
+		const payee = 1
+		to := keyIn(payee, 0)
+		for n := 1; to < ann; n++ {
+			to = keyIn(payee, n)
+		}
+		r.add(ann, 10)
+		r.delayReads(payee, 100*time.Millisecond)
+		transfer := start(func() error { return r.transfer(ann, to, 1).Commit(t.Context()) })
+		hold := r.prepare(ann, &storev1.Attempt{Home: cat, Number: 1, BeganMs: 1})
+		bubble.Pass(500 * time.Millisecond)
+		if err := r.finish(ann, hold.GetNumber(), false); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-transfer; err != nil {
+			t.Fatal(err)
+		}
+		r.want(balance, map[string]int{ann: 9, to: 1})
+		if got := r.Metrics().GetOrCreateGauge("quern_shard_transaction_retries_total", nil).Get(); got != 1 {
+			t.Errorf("%v retries are counted, want 1", got)
+		}
+	})
+}
+
 // TestPowerFailure cuts the power after each number of batches in turn.
 func TestPowerFailure(t *testing.T) {
 	for cut, reached := 0, true; reached; cut++ {
