@@ -390,7 +390,8 @@
 //
 // With Config.Witness, a shard keeps serving after its lease has ended. The shard's replies then
 // wait until the store has confirmed the shard's epoch; see ownership_confirm.go. If the shard gets
-// a lease again, it raises its epoch between two commits and keeps its activation.
+// a lease again, it raises its epoch between two commits and keeps its activation. Replies also wait
+// while a node of another Consul takes shards; see ownership_rivals.go.
 //
 // A frozen shard runs no turns, but commits the turns that have already run and sends the replies
 // of those turns. Waiting calls keep waiting, and continue if the shard is not handed over after

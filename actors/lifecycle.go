@@ -768,8 +768,7 @@ func (s *shard) onVerdict(verdict storage.Verdict) {
 	case storage.Refused:
 		s.rollback(refusal(verdict.Err))
 	case storage.Fenced:
-		s.counts.fenced.Add(1)
-		s.ownership.onFenced(verdict.Err, 0)
+		s.ownership.onRejected(verdict.Err)
 	case storage.Unclear:
 		s.rt.log.Warn("commit outcome unknown; reloading the shard", slog.Any("shard", s.id), slog.Any("err", verdict.Err))
 		s.ownership.reload(failure.Wrap(verdict.Err, failure.OutcomeUnknown, "the outcome of the commit is unknown; the operation may have been applied"))

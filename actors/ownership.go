@@ -188,7 +188,7 @@ func (o *ownership) raised(epoch uint64, result storage.Raised) {
 			s.rt.ownershipEvents.Raised(s.id, epoch)
 		}
 	default:
-		o.onFenced(result.Err, result.Epoch)
+		o.onRaiseRefused(result)
 	}
 }
 

@@ -6,8 +6,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// checkEvery is the interval at which shards without a lease are checked even if no reply is
-// waiting for a check.
+// checkEvery is the interval at which the epochs of shards are checked even if no reply is waiting
+// for a check.
 const checkEvery = 500 * time.Millisecond
 
 // askWitness adds the shard to the next check of the store, and returns the number of that check.
@@ -37,10 +37,15 @@ func (r *Runtime) confirmIdle() {
 		if t := s.ownership.granted.Load(); t == nil || !s.ownership.ready.Load() || t.Revoked() || t.Lasts(now) {
 			continue
 		}
-		s.box.post(func() {
-			if s.ownership.phase == serving {
-				s.ownership.askWitness()
-			}
-		})
+		s.checkEpoch()
 	}
+}
+
+// checkEpoch adds the shard to the next check of the store, if it is serving. Any goroutine may call it.
+func (s *shard) checkEpoch() {
+	s.box.post(func() {
+		if s.ownership.phase == serving {
+			s.ownership.askWitness()
+		}
+	})
 }

@@ -217,7 +217,7 @@ func (o *ownership) closeTerm() {
 // committed to the shard since the lease term began.
 func (r *Runtime) HasLease(shard uint32) bool {
 	t := r.shards[shard].ownership.grantedTerm()
-	return t != nil && t.Lasts(r.cfg.Clock())
+	return t != nil && t.Lasts(r.cfg.Clock()) && !r.leases.Doubted.Load()
 }
 
 // onLeaseExpired withholds the replies of the quantum, and blocks turns until the lease is extended.

@@ -123,7 +123,7 @@ func (o *ownership) finishLiveRaise(result storage.Raised) {
 		notify(&result)
 	}
 	if !result.OK {
-		o.onFenced(result.Err, result.Epoch)
+		o.onRaiseRefused(result)
 	}
 }
 

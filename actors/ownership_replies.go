@@ -117,8 +117,7 @@ func (rs *replies) checked(epoch, check uint64, verdict storage.Verdict) {
 	case s.transitions.liveRaise != nil || epoch != s.ownership.epoch(): // the store may already have this node's next epoch
 		s.ownership.askWitness()
 	default:
-		s.counts.fenced.Add(1)
-		s.ownership.onFenced(verdict.Err, 0)
+		s.ownership.onRejected(verdict.Err)
 	}
 }
 

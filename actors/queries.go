@@ -91,7 +91,7 @@ func (r *Runtime) provenEpochs(ctx context.Context) []uint64 {
 	for i, s := range r.shards {
 		switch {
 		case !s.ownership.isReady():
-		case !r.cfg.Leased || (!r.cfg.ConfirmAll && s.servedTerm(now) != nil):
+		case !r.cfg.Leased || (r.leases.Trusts() && s.servedTerm(now) != nil):
 			epochs[i] = s.ownership.epoch()
 		case r.cfg.Witness != nil:
 			unleased = append(unleased, storage.ShardEpoch{Shard: s.id, Epoch: s.ownership.epoch()})

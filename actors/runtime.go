@@ -127,6 +127,9 @@ type Config struct {
 	// leases.
 	Witness    storage.Witness
 	ConfirmAll bool
+	// Exclusive says that no other node may take a shard while this node's lease is valid. The runtime
+	// then watches for nodes that do; see ownership_rivals.go. Exclusive needs Witness.
+	Exclusive bool
 	// Clock is the clock for leases. It must keep running while the process or the machine is
 	// suspended. Nil means CLOCK_BOOTTIME.
 	Clock func() time.Duration
@@ -286,6 +289,7 @@ type Runtime struct {
 	maxBatchBytes int    // see storage.Info
 	openWatches   bool   // watch events do not wait for their commit
 	leases        epochs.LeaseRules
+	rivals        rivals
 	life          life
 
 	// The shards share these resources.
@@ -443,6 +447,7 @@ func (r *Runtime) Start(ctx context.Context) error {
 	r.life.background.Go(func() { r.epochRaiser.Run(ctx) })
 	if r.cfg.Witness != nil {
 		r.confirmer.Start(ctx, r.cfg.Witness)
+		r.rivals.glances.Start(func() { r.glance(ctx) })
 	}
 	r.loader.Start(ctx, &r.life.background)
 	r.watchNotifier.Start()
@@ -561,6 +566,7 @@ func (r *Runtime) sweepAll(ctx context.Context) {
 		if r.cfg.Witness != nil && now.Sub(checked) >= checkEvery {
 			checked = now
 			r.confirmIdle()
+			r.watchForRivals()
 		}
 		r.refuseDeferred(now)
 		r.mail.dispatcher.watch()
@@ -643,6 +649,7 @@ func (r *Runtime) end() error {
 		}
 	}
 	if r.cfg.Witness != nil {
+		r.rivals.glances.End()
 		r.confirmer.End()
 	}
 	r.life.background.Wait()

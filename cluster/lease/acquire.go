@@ -110,7 +110,7 @@ func (m *Machine) acquire(s *state) {
 // nextEpoch returns an epoch that is higher than the base and than every known epoch.
 func (m *Machine) nextEpoch(s *state) uint64 {
 	next := 1 + max(s.highest, m.base, s.ahead.epoch)
-	if m.cfg.NextEpoch != nil && s.highest != s.memoryEpoch {
+	if m.cfg.NextEpoch != nil && (s.highest != s.memoryEpoch || s.handedOver) {
 		next = max(next, m.cfg.NextEpoch(s.highest))
 	}
 	return next

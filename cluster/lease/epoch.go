@@ -99,6 +99,7 @@ func (m *Machine) serve(s *state) {
 	h.serving = true
 	h.handoff = ""
 	s.confirmed = 0
+	s.handedOver = false
 	h.lastServed, s.memoryEpoch = h.epoch, h.epoch
 	m.decide(Serve{Shard: s.shard, Epoch: h.epoch, Until: h.until, Inherit: i})
 }

@@ -23,6 +23,7 @@ func (m *Machine) GiveUp(at time.Duration, shard uint32, c Clean) []Decision {
 func (m *Machine) release(s *state, c Clean) {
 	h := s.held
 	m.drop(s, GivenUp)
+	s.handedOver = s.handedOver || c != Clean{}
 	m.unlock(s, h.index, Value{Epoch: h.epoch, Owner: m.cfg.Incarnation, Clean: c})
 }
 

@@ -43,6 +43,9 @@ type state struct {
 	offered time.Duration
 	// ahead is the last epoch that was raised before the lock was held.
 	ahead ahead
+	// handedOver is set from a clean release until this node serves the shard again. The receiver may still have an
+	// early raise in flight, which the next epoch of this node must outrank.
+	handedOver bool
 	// pending is the serial number of the request in progress, or 0 if there is none. The next
 	// request may start at retryAt.
 	pending uint64

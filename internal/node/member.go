@@ -126,6 +126,7 @@ func (m *member) configure(cfg *actors.Config) {
 	}
 	cfg.Carrier = m
 	cfg.Witness = m.witness()
+	cfg.Exclusive = cfg.Witness != nil
 	cfg.ReadAtOwner = func(ctx context.Context, in *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 		return m.router.ReadAtOwner(ctx, in)
 	}

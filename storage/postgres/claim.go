@@ -67,6 +67,11 @@ func (s *Store) checkClaim(shard uint32, stored, used uint64, timeline string) e
 	return nil
 }
 
+// lossError is an error of checkClaim in a Fenced verdict.
+type lossError struct{ error }
+
+func (e lossError) Unwrap() []error { return []error{e.error, storage.ErrLostCommits} }
+
 // checkTimeline returns an error unless the server may be used and is still on the given timeline.
 func (s *Store) checkTimeline(timeline string) error {
 	now := s.history.verdict.Load()

@@ -250,7 +250,7 @@ func (s *Store) fence(it *item, epoch uint64, found bool, timeline string) {
 		return
 	}
 	if err := s.checkClaim(shard, epoch, it.batch.Epoch, timeline); err != nil {
-		it.settle(storage.Fenced, err)
+		it.settle(storage.Fenced, lossError{err})
 		return
 	}
 	if epoch != it.batch.Epoch {

@@ -53,6 +53,11 @@ func TestConfirm(t *testing.T) {
 	if got[0].Status != storage.Refused || got[1].Status != storage.Done {
 		t.Errorf("while another one is raising: %+v", got)
 	}
+	got = confirm(storage.Glancing(t.Context()), s,
+		storage.ShardEpoch{Shard: 1, Epoch: 5}, storage.ShardEpoch{Shard: 2, Epoch: 5}, storage.ShardEpoch{Shard: 3, Epoch: 1})
+	if got[0].Status != storage.Done || got[1].Status != storage.Fenced || got[2].Status != storage.Done {
+		t.Errorf("a glance at a locked row, a later epoch and an earlier one: %+v", got)
+	}
 	if err := taker.Commit(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -61,5 +66,12 @@ func TestConfirm(t *testing.T) {
 	}
 	if got := confirm(t.Context(), s, storage.ShardEpoch{Shard: 1, Epoch: 7}); got[0].Status != storage.Done {
 		t.Errorf("the next owner: %+v", got)
+	}
+	if _, err := conn.Exec(t.Context(), `UPDATE confirm.shards SET epoch = 3 WHERE shard = 2`); err != nil {
+		t.Fatal(err)
+	}
+	got = confirm(t.Context(), s, storage.ShardEpoch{Shard: 1, Epoch: 5}, storage.ShardEpoch{Shard: 2, Epoch: 6})
+	if errors.Is(got[0].Err, storage.ErrLostCommits) || !errors.Is(got[1].Err, storage.ErrLostCommits) {
+		t.Errorf("a later owner, and a lost raise: %+v", got)
 	}
 }

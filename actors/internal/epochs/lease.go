@@ -86,6 +86,8 @@ type LeaseRules struct {
 	Clock func() time.Duration
 	// ConfirmAll says that no lease proves anything, so that the store must confirm every reply.
 	ConfirmAll bool
+	// Doubted has the effect of ConfirmAll for as long as it is set.
+	Doubted atomic.Bool
 	// IgnoreEnd is for tests: replies are sent even after the lease has ended.
 	IgnoreEnd bool
 }
@@ -96,11 +98,14 @@ func (r *LeaseRules) Valid(t *LeaseTerm) bool {
 	if t == nil || r.IgnoreEnd {
 		return true
 	}
-	return !r.ConfirmAll && t.Lasts(r.Clock())
+	return r.Trusts() && t.Lasts(r.Clock())
 }
+
+// Trusts reports whether a valid lease proves ownership.
+func (r *LeaseRules) Trusts() bool { return !r.ConfirmAll && !r.Doubted.Load() }
 
 // Covers reports whether the replies of turns that ran under a term may be sent. now is a reading of the clock
 // from after those turns.
 func (r *LeaseRules) Covers(t *LeaseTerm, now time.Duration) bool {
-	return (t.Lasts(now) && !r.ConfirmAll) || t.validToEnd.Load() || r.IgnoreEnd
+	return (t.Lasts(now) && r.Trusts()) || t.validToEnd.Load() || r.IgnoreEnd
 }

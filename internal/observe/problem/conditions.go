@@ -750,6 +750,11 @@ var (
 	ConsulDenied = &Condition{
 		Remedy: "Give the node's Consul token the permission that the error names.",
 	}
+	SecondConsul = &Condition{
+		Urgent: true,
+		Remedy: `Compare "consul operator raft list-peers" on the machines of all nodes, and stop the Consul servers or the nodes that should not be in use. ` +
+			`Until then, calls pause often, and the store confirms this node's reads. See "Change Consul" in the manual.`,
+	}
 	DataMismatch = &Condition{
 		Remedy: `Correct the program, or repair the data. "Change your types" in the manual has the rules.`,
 	}

@@ -127,6 +127,9 @@
 // firewall, and through resets during a pause or a one-way cut. It then crashes, a challenge must end its session, and
 // its shards must be served again within seconds. Some small clusters get these checks too.
 //
+// After the faults, one node may restart with a second Consul. No read may then be stale for more than a second, and
+// the nodes must name the cause, which they may do at no other time.
+//
 // A fleet is a replicated cluster of three to nine machines in three zones. During the other faults, several are added
 // at once, several stop for good, and a zone loses its power. Afterwards, nine nodes must survive the loss of a zone.
 // Six then get SIGTERM, which must delay no write by 3 s.

@@ -1,6 +1,7 @@
 package sim_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -45,6 +46,8 @@ type machine struct {
 	disk     *disk
 	wall     wallClock
 	link     targetLink
+	// otherConsul, if not nil, is the Consul of the next process instead of the world's.
+	otherConsul atomic.Pointer[clustertest.FakeConsul]
 
 	mu      sync.Mutex // guards the fields below
 	process *process   // the latest process
@@ -133,7 +136,8 @@ func (m *machine) start() {
 	defer m.mu.Unlock()
 	w := m.world
 	m.lives++
-	p := &process{machine: m, life: m.lives, host: w.network.Host(m.ip), consul: w.consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
+	consul := cmp.Or(m.otherConsul.Load(), w.consul)
+	p := &process{machine: m, life: m.lives, host: w.network.Host(m.ip), consul: consul.Connect(clusterName, 0), files: m.disk.mount(), opened: make(chan struct{})}
 	p.log = slog.New(watchedLog{w.logger(fmt.Sprintf("%s.%d", m.name, m.lives)).Handler(), p, nil})
 	p.telemetry, p.seed = newTelemetry(), xxhash.Sum64String(fmt.Sprint(w.seed, m.name, m.lives))
 	if w.target != nil {
@@ -399,6 +403,7 @@ func (l watchedLog) Handle(ctx context.Context, r slog.Record) error {
 	}
 	l.process.world.prompter.hear(r.Message)
 	l.process.world.stops.hear(r.Message)
+	l.process.world.hearRival(l.process, r.Message)
 	if r.Message == suspectLogged {
 		l.process.world.suspects.add(l.process, l.attrs)
 	}

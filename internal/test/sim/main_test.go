@@ -47,6 +47,7 @@ const (
 	timedTakeover       path = "timed takeover"
 	answeredChallenge   path = "answered challenge"
 	endedSession        path = "session ended after a challenge"
+	namedRival          path = "report of a second Consul"
 	fewPolls            path = "polls of a few peers"
 	exportedMessages    path = "export with messages"
 	movedMoney          path = "transaction across shards"

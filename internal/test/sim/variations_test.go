@@ -128,6 +128,8 @@ var (
 	// world.checkTakeover runs even in a small cluster.
 	challenges   = vary(variation{name: "challenges", cluster: 17})
 	damagedFiles = vary(variation{name: "damaged files", cluster: 33, unless: anyOf(severalServers, oneServer)})
+	// One node uses another Consul for a while.
+	secondConsul = vary(variation{name: "second Consul", cluster: 25})
 	// world.checkStops drains a node instead of restarting it.
 	drainedTasks = vary(variation{name: "drain during tasks", cluster: 50})
 	// The run ends with a faulty release and its fix.

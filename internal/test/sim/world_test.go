@@ -65,6 +65,8 @@ type world struct {
 	readOnlySince atomic.Pointer[time.Time]
 	// consulRestored is the time of the latest restore of Consul, or nil.
 	consulRestored atomic.Pointer[time.Time]
+	// twoConsuls is set while nodes may find that there is a second Consul.
+	twoConsuls atomic.Bool
 	// longReadOnly is set if that period may have kept a lock's waiter from reclaiming its position after a restart.
 	longReadOnly atomic.Bool
 
@@ -194,6 +196,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.checkTelemetry() &&
 		w.operator.checkSchedule() &&
 		w.checkStops() &&
+		w.checkSecondConsul() &&
 		w.checkReplicasEqual()
 }
 

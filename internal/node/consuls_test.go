@@ -1,0 +1,158 @@
+package node_test
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+const secondConsul = "a second Consul"
+
+// inSharedStore runs a cluster whose nodes share a store that confirms epochs.
+func inSharedStore(t *testing.T, test func(w *members, store faultstore.Witness)) {
+	t.Helper()
+	inMembers(t, "postgres://shared", func(w *members) {
+		store := faultstore.Witness{Store: faultstore.Durable(4)}
+		w.shared = unclosed{store}
+		test(w, store)
+	})
+}
+
+type unclosed struct{ storage.Witness }
+
+func (unclosed) Close(context.Context) error { return nil }
+
+// addThrough adds 1 to a counter, and returns its value.
+func (w *members) addThrough(p *process) int64 {
+	w.Helper()
+	ctx, cancel := context.WithTimeout(w.Context(), time.Minute)
+	defer cancel()
+	value, err := handles.NewCounter(p, "k").Add(ctx, 1)
+	if err != nil {
+		w.Fatal(err)
+	}
+	return value
+}
+
+// readThrough returns the value of that counter, unless the node has no prompt reply.
+func (w *members) readThrough(p *process) (int64, error) {
+	ctx, cancel := context.WithTimeout(w.Context(), 100*time.Millisecond)
+	defer cancel()
+	return handles.NewCounter(p, "k").Get(ctx)
+}
+
+func TestSecondConsulIsNoticed(t *testing.T) {
+	t.Parallel()
+	inSharedStore(t, func(w *members, store faultstore.Witness) {
+		reader := w.openAll("")[0]
+		w.addThrough(reader)
+		w.consul = clustertest.New()
+		rival, err := w.open(2, "")
+		if err != nil {
+			w.Fatal(err)
+		}
+		written := w.addThrough(rival)
+		w.pass(time.Second)
+		if got, err := w.readThrough(reader); err == nil && got < written {
+			w.Fatalf("a second after the write of %d, the first node read %d", written, got)
+		}
+		if got := problemsOf(w.T, reader.Node); !strings.Contains(got, secondConsul) {
+			w.Errorf("the problems are %q", got)
+		}
+
+		// From now on, no read is stale, although the nodes keep taking the shard from each other.
+		for end := time.Now().Add(3 * time.Minute); time.Now().Before(end); w.pass(30 * time.Millisecond) {
+			written := w.addThrough(rival)
+			if got, err := w.readThrough(reader); err == nil && got < written {
+				w.Fatalf("after the write of %d, the first node read %d", written, got)
+			}
+		}
+
+		rival.kill()
+		w.pass(time.Minute)
+		if got := problemsOf(w.T, reader.Node); strings.Contains(got, secondConsul) {
+			w.Errorf("without the other node, the problems are %q", got)
+		}
+		w.addThrough(reader)
+		store.OnConfirm(func(call faultstore.Confirm) []storage.Verdict { return call.Fail(storage.Refused) })
+		if _, err := w.readThrough(reader); err != nil {
+			w.Errorf("the lease does not serve reads again: %v", err)
+		}
+	})
+}
+
+func TestLeaseServesWhileTheStoreHangs(t *testing.T) {
+	t.Parallel()
+	inSharedStore(t, func(w *members, store faultstore.Witness) {
+		p := w.openAll("")[0]
+		w.addThrough(p)
+		var asked atomic.Bool
+		store.OnConfirm(func(call faultstore.Confirm) []storage.Verdict {
+			asked.Store(true)
+			w.pass(5 * time.Second)
+			return call.Fail(storage.Refused)
+		})
+		defer store.OnConfirm(nil)
+		for range 40 {
+			w.pass(300 * time.Millisecond)
+			if got, err := w.readThrough(p); got != 1 || err != nil {
+				w.Fatalf("the read returned %d, %v", got, err)
+			}
+		}
+		if !asked.Load() {
+			w.Error("the node did not look at the store")
+		}
+	})
+}
+
+func TestLostCommitsAreNoSecondConsul(t *testing.T) {
+	t.Parallel()
+	inSharedStore(t, func(w *members, store faultstore.Witness) {
+		p := w.openAll("")[0]
+		store.OnConfirm(func(call faultstore.Confirm) []storage.Verdict {
+			verdicts := call.Fail(storage.Fenced)
+			for i := range verdicts {
+				verdicts[i].Err = storage.ErrLostCommits
+			}
+			return verdicts
+		})
+		w.pass(time.Second)
+		if got, err := w.readThrough(p); err == nil {
+			w.Errorf("a fenced shard returned %d", got)
+		}
+		if got := problemsOf(w.T, p.Node); strings.Contains(got, secondConsul) {
+			w.Errorf("the problems are %q", got)
+		}
+	})
+}
+
+func TestOneConsulIsNotTakenForTwo(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		snapshot := w.consul.Snapshot()
+		for _, event := range []func(){
+			func() { _ = all[0].SetNodeState(w.Context(), "n2", "draining") },
+			func() { _ = all[0].SetNodeState(w.Context(), "n2", "ready") },
+			all[1].client.Cut,
+			all[1].client.Heal,
+			func() { w.consul.Restore(snapshot) },
+			w.consul.Empty,
+			all[2].kill,
+		} {
+			event()
+			if got := problemsOf(w.T, all[0].Node); strings.Contains(got, secondConsul) {
+				w.Fatalf("the problems are %q", got)
+			}
+			w.addThrough(all[0])
+		}
+	})
+}
