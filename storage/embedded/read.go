@@ -97,3 +97,8 @@ func (s *Store) ScanKeys(
 func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) error {
 	return s.reader(ctx).Isolate(ctx, read)
 }
+
+// Gather implements storage.Gatherer.
+func (*Store) Gather(ctx context.Context, key []byte, found func(shard uint32, value []byte)) error {
+	return states.Gather(ctx, key, found)
+}

@@ -3,7 +3,10 @@ package postgres
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -89,6 +92,10 @@ func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn, pinned *pin) 
 	return &readTransaction{store: s, conn: conn, errs: errs}, nil
 }
 
+// allEpochsQuery returns the number and the epoch of each shard, all in one row. It has no parameter, so the server plans it
+// only once. The condition makes it use the primary key.
+const allEpochsQuery = `SELECT string_agg(int4send(shard) || int8send(epoch), '') FROM $shards WHERE shard >= 0`
+
 // sendWithEpochs sends a batch with a last query for the rows of all shards, and returns the result of judgeShards.
 func (s *Store) sendWithEpochs(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) (map[uint32]error, error) {
 	shards := make([]int32, s.info.Shards)
@@ -96,7 +103,14 @@ func (s *Store) sendWithEpochs(ctx context.Context, conn *pgx.Conn, b *pgx.Batch
 		shards[i] = int32(i)
 	}
 	epochs := make(map[uint32]uint64, len(shards))
-	queueEpochs(b, s.sql.epochs, shards, epochs)
+	b.Queue(s.sql.allEpochs).QueryRow(func(row pgx.Row) error {
+		var packed []byte
+		err := row.Scan(&packed)
+		for one := range slices.Chunk(packed, 4+8) {
+			epochs[binary.BigEndian.Uint32(one)] = binary.BigEndian.Uint64(one[4:])
+		}
+		return err
+	})
 	if err := sendWithGrace(ctx, conn, b); err != nil {
 		return nil, err
 	}
@@ -109,6 +123,14 @@ func (s *Store) snapshotOf(ctx context.Context) *readTransaction {
 		return taken
 	}
 	return nil
+}
+
+// anyUnreadable returns the error of the first shard that cannot be read, or nil.
+func (t *readTransaction) anyUnreadable() error {
+	if len(t.errs) == 0 {
+		return nil
+	}
+	return t.errs[slices.Min(slices.Collect(maps.Keys(t.errs)))]
 }
 
 // lookup is like Store.lookup.

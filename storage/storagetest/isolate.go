@@ -16,20 +16,9 @@ func testIsolate(f *fixture) {
 	f.commit(0, 1, set("a", "1"), set("b", "1"), set("c", "1"))
 	f.commit(0, 1, del("c"))
 	f.commit(1, 1, set("a", "1"))
-	isolate := func(read func(context.Context)) {
-		err := storage.Isolate(f.ctx, f.store, func(ctx context.Context) error {
-			if storage.SnapshotOf(ctx) != nil {
-				read(ctx)
-			}
-			return nil
-		})
-		if err != nil {
-			f.Fatalf("Isolate: %v", err)
-		}
-	}
-	isolate(func(first context.Context) {
+	f.inSnapshot(func(first context.Context) {
 		f.commit(0, 1, set("a", "2"), del("b"), set("c", "2"), set("d", "2"))
-		isolate(func(second context.Context) {
+		f.inSnapshot(func(second context.Context) {
 			f.commit(0, 1, set("a", "3"), set("b", "3"), del("d"))
 			records := []storage.Record{del("a")}
 			for i := range many {
@@ -43,6 +32,19 @@ func testIsolate(f *fixture) {
 		f.wantSnapshot(first, 1, "a=1")
 		f.wantSnapshot(f.ctx, 0, "a=4", "b=3", "c=2")
 	})
+}
+
+// inSnapshot calls read with a snapshot, unless the store has none.
+func (f *fixture) inSnapshot(read func(context.Context)) {
+	err := storage.Isolate(f.ctx, f.store, func(ctx context.Context) error {
+		if storage.SnapshotOf(ctx) != nil {
+			read(ctx)
+		}
+		return nil
+	})
+	if err != nil {
+		f.Fatalf("Isolate: %v", err)
+	}
 }
 
 // testPin keeps more moments of a storage.Pinner than a pool has connections, and reads each after all commits.

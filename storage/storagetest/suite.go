@@ -64,6 +64,7 @@ func Run(t *testing.T, target Target) {
 		{"ScanKeys", testScanKeys},
 		{"Isolate", testIsolate},
 		{"Pin", testPin},
+		{"Gather", testGather},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},
 		{"Concurrent", testConcurrent},

@@ -31,6 +31,8 @@ type round struct {
 	holds storage.KeyRange
 	// sieves has an element for each shard if the round sweeps. Each belongs to the probe of that sweep.
 	sieves []sieve
+	// states has the records of the first matches, if the round has found them together with their keys.
+	states [][]byte
 
 	// The next survey has the probes, which ask for cost entries. roles has an element for each probe.
 	probes []storage.Probe
@@ -85,12 +87,19 @@ func (s *Scanner) findHits(ctx context.Context, q *query, limit int, readsHolds 
 	}
 	skipped := min(q.skip, int64(len(r.matches.entries)))
 	q.skip -= skipped
-	for _, e := range r.matches.after(int(skipped)) {
+	rest := r.matches.after(int(skipped))
+	all := make([]hit, len(rest)) // one allocation for all
+	hits = make([]*hit, len(rest))
+	for i, e := range rest {
 		position := bytes.Clone(r.matches.at(e).position)
 		if !q.where.split(position) {
 			return nil, nil, ErrEntry
 		}
-		hits = append(hits, &hit{shard: e.shard, position: position, key: string(q.where.Key())})
+		all[i] = hit{shard: e.shard, position: position, key: string(q.where.Key())}
+		if i < len(r.states) {
+			all[i].record = r.states[i]
+		}
+		hits[i] = &all[i]
 	}
 	return hits, r.matches.end.position, nil
 }
@@ -119,6 +128,9 @@ func (r *round) read(ctx context.Context) error {
 	ranges := q.ranges()
 	if q.index.Name == "" && q.where.merges() {
 		return r.readKeys(ctx, ranges)
+	}
+	if q.index.Name == "" && len(q.shards) == 1 && isolated(ctx) {
+		return r.readOwnStates(ctx, ranges[0])
 	}
 	sweeps, sampled, err := sweepPays(ctx, r.scanner.Records, q.shards[0], ranges)
 	q.examined += int64(sampled)
@@ -234,19 +246,20 @@ func (r *round) found(role probeRole, shard uint32, key []byte, last bool) {
 	}
 }
 
-// offer ranks an entry if it matches.
-func (r *round) offer(shard uint32, p sortKey) {
+// offer ranks an entry if it matches, and reports whether it does.
+func (r *round) offer(shard uint32, p sortKey) bool {
 	q := r.query
 	if r.matches.beyondEnd(p) || q.passed(p) {
-		return
+		return false
 	}
 	if q.where.filters() {
 		if matches, err := q.where.Match(p.position); !matches {
 			r.err = cmp.Or(r.err, err)
-			return
+			return false
 		}
 	}
 	r.matches.add(shard, p)
+	return true
 }
 
 // removeOutdated removes the matches that their grains do not have. If the round knows the held grains, it checks only those.

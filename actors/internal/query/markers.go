@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // Progress sums up the markers of one kind.
@@ -60,6 +61,13 @@ type markers []*storev1.Marker
 func (s *Scanner) readMarkers(ctx context.Context, name string, shards []uint32) (markers, error) {
 	read := make(markers, s.Shards)
 	return read, s.readGroup(ctx, name, nil, shards, read)
+}
+
+// gatherMarkers reads the markers of all shards at once. It returns the errors of storage.Gather.
+func (s *Scanner) gatherMarkers(ctx context.Context, name string, into markers) error {
+	memo := s.memoOf(name)
+	clear(into)
+	return storage.Gather(ctx, s.Records, record.MarkerKey(name), func(shard uint32, value []byte) { into[shard] = memo.marker(shard, value) })
 }
 
 // complete reports whether an index is complete in the given shards.
@@ -137,7 +145,7 @@ func (c *completeness) include(index kind.Index, shards []uint32) bool {
 func (c *completeness) confirm(after markers) error {
 	for _, index := range c.indexes {
 		for _, shard := range c.shards {
-			if c.before.built(shard, index) != after.built(shard, index) {
+			if c.before[shard] != after[shard] && c.before.built(shard, index) != after.built(shard, index) {
 				return failure.New(failure.IndexNotReady, "shard %d is building the index %s of %s again",
 					shard, index.Name, c.name).After(readyRetryAfter)
 			}

@@ -23,6 +23,8 @@ type hit struct {
 	// position is the entry's key after the prefix of its index: the value, followed by the grain's key.
 	position []byte
 	key      string
+	// record is the grain's record in the query's snapshot, or nil if that has not been read yet.
+	record []byte
 
 	// readHits sets header and state, and present replaces state with its form for the client.
 	header record.StateHeader
@@ -81,13 +83,23 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 	if len(hits)+len(shards) == 0 {
 		return nil
 	}
+	if len(shards) == s.Shards {
+		switch err := s.gatherMarkers(ctx, name, marked); {
+		case err == nil:
+			shards, marked = nil, nil
+		case !errors.Is(err, errors.ErrUnsupported):
+			return err
+		}
+	}
 	type read struct {
 		order uint64 // twice the shard, plus 1 for its marker
 		hit   *hit   // nil for a marker
 	}
 	reads := make([]read, 0, len(hits)+len(shards))
 	for _, h := range hits {
-		reads = append(reads, read{2 * uint64(h.shard), h})
+		if h.record == nil {
+			reads = append(reads, read{2 * uint64(h.shard), h})
+		}
 	}
 	for _, shard := range shards {
 		reads = append(reads, read{2*uint64(shard) + 1, nil})
@@ -112,7 +124,7 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 		var size atomic.Int64
 		clear(marked)
 		for _, h := range hits {
-			h.state = nil
+			h.state = h.record
 		}
 		err := s.survey(ctx, probes, func(i int, _, value []byte) {
 			if h := reads[i].hit; h == nil {

@@ -25,6 +25,7 @@ var _ interface {
 	storage.Surveyor
 	storage.KeyScanner
 	storage.Isolator
+	storage.Gatherer
 	storage.Compacter
 	storage.Logged
 	backup.Store
@@ -128,4 +129,9 @@ func (r *renewable) Clock(ctx context.Context) (time.Time, error) { return r.Loa
 // Isolate implements storage.Isolator.
 func (r *renewable) Isolate(ctx context.Context, read func(context.Context) error) error {
 	return r.Load().Isolate(ctx, read)
+}
+
+// Gather implements storage.Gatherer.
+func (r *renewable) Gather(ctx context.Context, key []byte, found func(shard uint32, value []byte)) error {
+	return r.Load().Gather(ctx, key, found)
 }

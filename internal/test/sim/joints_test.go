@@ -62,6 +62,7 @@ type replicaStore interface {
 	storage.Lagging
 	storage.KeyScanner
 	storage.Isolator
+	storage.Gatherer
 }
 
 // jointStore counts the joints of a process, and hands them to the faults that wait for one.

@@ -23,6 +23,8 @@ type keyCache struct {
 	size  int
 	// refused adds up the sizes of the lists for which there was no room.
 	refused int
+	// gathered has the results of DB.gatherStored. They are few and small, so they do not count toward size.
+	gathered map[string][][]byte
 }
 
 const (

@@ -24,21 +24,23 @@ func (d *DB) Read(shard uint32, keys [][]byte, found func(i int, value []byte)) 
 		if ahead.due(done) {
 			done = ahead.run(context.Background(), d, done, probe, func(i int, _, value []byte) { found(i, value) })
 		} else {
-			done, err = d.read(shard, keys[done:], done, &ahead, found)
+			done, err = d.read(shard, keys[done:], done, &ahead, nil, found)
 		}
 	}
 	return done, err
 }
 
 // read looks up the keys that a list has from the index first on, until helpers are due. It returns the index of the
-// list's next read, and passes such indexes to found too.
-func (d *DB) read(shard uint32, keys [][]byte, first int, ahead *readAhead, found func(i int, value []byte)) (next int, err error) {
+// list's next read, and passes such indexes to found too. If c is nil, read uses a cursor of its own.
+func (d *DB) read(shard uint32, keys [][]byte, first int, ahead *readAhead, c *cursor, found func(i int, value []byte)) (next int, err error) {
 	// Load the tails before reading from Pebble. Any change that the tails no longer contain is
 	// then already in Pebble.
 	t := d.tails.Load()
-	c := cursor{walks: ahead.end == 0}
-	defer func() { err = cmp.Or(err, c.close()) }()
-	var buf []byte
+	own := cursor{walks: ahead.end == 0}
+	defer func() { err = cmp.Or(err, own.close()) }()
+	if c == nil {
+		c = &own
+	}
 	for n, key := range keys {
 		i := first + n
 		value, deleted, ok := t.get(shard, key)
@@ -53,9 +55,9 @@ func (d *DB) read(shard uint32, keys [][]byte, first int, ahead *readAhead, foun
 				return i, fmt.Errorf("read shard %d: %w", shard, err)
 			}
 		}
-		buf = appendStateKey(slices.Grow(buf[:0], statePrefix+len(key)), shard, key)
-		wait := c.seek(buf)
-		if err := yieldAt(c.Iterator, buf, i, found); err != nil {
+		c.sought = appendStateKey(slices.Grow(c.sought[:0], statePrefix+len(key)), shard, key)
+		wait := c.seek(c.sought)
+		if err := yieldAt(c.Iterator, c.sought, i, found); err != nil {
 			return i, fmt.Errorf("read shard %d: %w", shard, err)
 		}
 		if wait >= minWait {
@@ -80,7 +82,8 @@ const (
 type cursor struct {
 	*pebble.Iterator
 
-	disk diskTimer
+	disk   diskTimer
+	sought []byte // a buffer
 	// walks is set for many keys in ascending order, as an import has them. A missing key then usually costs only one
 	// comparison. A walk cannot use the filters, so it ends once it has waited for the disk.
 	walks bool
@@ -189,7 +192,10 @@ func (r Reader) Read(shard uint32, keys [][]byte, found func(i int, value []byte
 
 // get returns the latest value of key, if a tail contains the key.
 func (t *tails) get(shard uint32, key []byte) (value []byte, deleted, ok bool) {
-	hash := xxhash.Sum64(key)
+	return t.getHashed(shard, xxhash.Sum64(key), key)
+}
+
+func (t *tails) getHashed(shard uint32, hash uint64, key []byte) (value []byte, deleted, ok bool) {
 	value, deleted, ok = t.active.get(shard, hash, key, t.limit)
 	if !ok && t.frozen != nil {
 		value, deleted, ok = t.frozen.get(shard, hash, key, noLimit)

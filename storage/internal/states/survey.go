@@ -2,6 +2,7 @@ package states
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,11 +32,14 @@ type survey struct {
 	ahead  readAhead
 	// abandoned ends the current range early. Only a helper sets it.
 	abandoned bool
+	// lookups serves the single records of all shards in a snapshot, whose tails and tables never change.
+	lookups cursor
 }
 
 func (s *survey) probe(i int) storage.Probe { return s.probes[i] }
 
 func (s *survey) run(ctx context.Context, d *DB) (err error) {
+	defer func() { err = cmp.Or(err, s.lookups.close()) }()
 	for s.next < len(s.probes) && err == nil {
 		switch {
 		case s.helpersDue():
@@ -56,7 +60,11 @@ func (s *survey) helpersDue() bool { return s.count == 0 && s.ahead.due(s.next) 
 func (s *survey) readKeys(d *DB) (err error) {
 	keys := storage.AscendingKeys(s.probes[s.next:])
 	found := func(i int, value []byte) { s.found(i, s.probes[i].From, value) }
-	s.next, err = d.read(s.probes[s.next].Shard, keys, s.next, &s.ahead, found)
+	var shared *cursor
+	if d.base != nil && len(keys) < manyKeys {
+		shared = &s.lookups
+	}
+	s.next, err = d.read(s.probes[s.next].Shard, keys, s.next, &s.ahead, shared, found)
 	return err
 }
 

@@ -1,0 +1,85 @@
+package query
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+
+	"github.com/quern-io/quern/storage"
+)
+
+// This file has the rounds whose entries arrive in the query's order, so that they can stop at their last match.
+
+// readOwnStates is read for a range of states in one shard of a snapshot. It takes each state with its key.
+func (r *round) readOwnStates(ctx context.Context, keys storage.KeyRange) error {
+	q, store := r.query, r.scanner.Records
+	shard, more := q.shards[0], true
+	in := orderedRead{round: r, limit: r.depth}
+	take := func(key, value []byte) bool {
+		more = more && in.take(0, shard, key, value)
+		return more
+	}
+	var err error
+	switch {
+	case bytes.Compare(keys.From, keys.To) >= 0:
+	case r.scanner.distant(): // a scan would take further round trips
+		p := storage.Probe{Shard: shard, From: keys.From, To: keys.To, Limit: in.limit, Backward: q.GetBackward(), Values: r.fetchesStates(in.limit)}
+		err = storage.Survey(ctx, store, []storage.Probe{p}, func(_ int, key, value []byte) { take(key, value) })
+	case q.GetBackward():
+		err = store.ScanBackward(ctx, shard, keys.From, keys.To, take)
+	default:
+		err = store.Scan(ctx, shard, keys.From, keys.To, take)
+	}
+	return cmp.Or(err, r.err)
+}
+
+// fetchesStates reports whether a number of entries are states that are worth sending over the network with their keys.
+func (r *round) fetchesStates(entries int) bool {
+	return r.keepsStates() && int64(entries) <= 2*r.scanner.memoOf(r.query.kind.Name()).firstHits.Load()
+}
+
+// keepsStates reports whether the entries are states, and the first matches become the hits.
+func (r *round) keepsStates() bool { return r.query.index.Name == "" && r.query.skip == 0 }
+
+// orderedRead passes the entries of one range after another to a round.
+type orderedRead struct {
+	*round
+
+	limit int // of the entries in each range
+
+	current       int // the index of the range
+	read, matched int // in that range
+	stateBytes    int // of round.states
+}
+
+// take takes the next entry of a range, whose value may be missing. It reports whether the round needs more of that range.
+func (o *orderedRead) take(inRange int, shard uint32, key, value []byte) (more bool) {
+	if inRange != o.current {
+		o.current = inRange
+		o.read, o.matched = 0, 0
+	}
+	o.read++
+	o.query.examined++
+	p := o.query.sortKeyOf(key[len(o.query.prefix):])
+	if o.matches.beyondEnd(p) {
+		return false
+	}
+	if o.offer(shard, p) {
+		o.keep(value)
+		o.matched++
+	}
+	if o.read == o.limit || o.matched > o.matches.most { // one more match shows that there is a next page
+		o.matches.endAt(p)
+		return false
+	}
+	return o.err == nil
+}
+
+// keep adds the value of the next match to round.states, if the page can show it.
+func (o *orderedRead) keep(value []byte) {
+	fits := o.matched < o.matches.most && o.stateBytes < hitBytes
+	if fits && len(value) > 0 && len(o.states) == o.matched && o.keepsStates() {
+		o.states = append(o.states, bytes.Clone(value))
+		o.stateBytes += len(value)
+	}
+}
