@@ -106,6 +106,7 @@ func (s *shard) endTurnlessQuantum() {
 func (s *shard) epochRaised() {
 	s.passes.EpochRaised()
 	s.failedMessages.EpochRaised()
+	s.tasks.epochRaised()
 }
 
 // awaitsProof reports whether a feature has output that may leave only under a valid lease.
@@ -673,7 +674,7 @@ func (s *shard) loadEnded(l *loadList) {
 // hasChanges reports whether a feature needs a commit even if no grain is dirty.
 func (s *shard) hasChanges() bool {
 	return s.mail.changed() || s.collections.changed() || s.passes.Changed() || s.decisions.Changed() || s.blocks.Changed() ||
-		s.failedMessages.Changed() || s.gate.joined()
+		s.failedMessages.Changed() || s.tasks.proofDue() || s.gate.joined()
 }
 
 // startCommit hands the changes of all parts to the committer, if a commit is due. It is
@@ -721,6 +722,7 @@ func (s *shard) encode(f *commit.Buffer) error {
 	s.blocks.Encode(f)
 	err := cmp.Or(s.outbox.Encode(f), s.mail.encode(f))
 	s.failedMessages.Encode(f) // after all messages
+	s.tasks.encodeProof(f)
 	return err
 }
 

@@ -44,6 +44,7 @@ type tasks struct {
 	// Invariant: committing is empty unless a commit is in flight.
 	changed, committing []taskTransition
 	queue               taskQueue
+	proof               queueProof
 	// next is a lower bound of the time at which tasks.sweep has work to do, by the shard's clock,
 	// or 0 if it has none. awaited is set while RunUntilIdle waits for an attempt. The sweeper reads both
 	// fields.
@@ -76,7 +77,11 @@ const (
 
 // start is called when the shard begins to serve. The stored queue holds both the tasks that were
 // waiting and the tasks that were running when the last activation ended.
-func (ts *tasks) start() { ts.queue.more = ts.shard.rt.kinds.hasTasks() }
+func (ts *tasks) start() {
+	if ts.shard.rt.kinds.hasTasks() {
+		ts.loadProof()
+	}
+}
 
 // anyUnstored reports whether an attempt is in progress, or has a result for the next commit.
 func (ts *tasks) anyUnstored() bool { return len(ts.attempts)+len(ts.changed) > 0 }
@@ -108,6 +113,7 @@ func (ts *tasks) encode() {
 // canceled or finished.
 func (ts *tasks) committed() {
 	ts.queue.committed()
+	ts.proof.committed()
 	ts.apply(&ts.committing)
 }
 
@@ -130,6 +136,7 @@ func (ts *tasks) apply(transitions *[]taskTransition) {
 
 // rollback undoes all transitions that are not durable.
 func (ts *tasks) rollback() {
+	ts.proof.rollback()
 	for _, transitions := range [][]taskTransition{ts.committing, ts.changed} {
 		for _, transition := range transitions {
 			ts.undo(transition)
@@ -165,6 +172,7 @@ func (ts *tasks) interrupt(a *taskAttempt) {
 		cause = errTaskStopping
 	}
 	a.context.EndWith(cause)
+	ts.proof.interrupted = true
 	ts.forget(a)
 }
 

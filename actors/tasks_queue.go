@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/commit"
+	"github.com/quern-io/quern/actors/internal/proof"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/internal/sys/backoff"
@@ -19,7 +20,8 @@ import (
 //
 // The shard reads to the end of the queue even if no slot is free, and sorts the entries into subqueues by
 // their labels, so that no task waits behind tasks of another name. A subqueue that is full only remembers
-// the range of the entries that it has skipped, and reads that range again when it has room.
+// the range of the entries that it has skipped, and reads that range again when it has room. The next
+// activation inherits the subqueues; see tasks_proof.go.
 
 const (
 	// These times are in milliseconds; see tasks.rescan and tasks.rescanIfDue.
@@ -160,28 +162,34 @@ func (ts *tasks) distribute(page []record.QueuedTask) {
 	q.more = q.more || len(page) == taskpool.PageSize
 	for _, entry := range page {
 		q.cursor = entry.Ticket
-		slotQueue := ts.slotQueueOf(entry)
-		if slotQueue == nil {
-			continue
+		class := proof.TaskClassOf(entry)
+		switch slotQueue := ts.slotQueueFor(class); {
+		case slotQueue == nil:
+			ts.proof.addUnserved(proof.TaskSpan{TaskClass: class, After: entry.Ticket - 1, Last: entry.Ticket})
+		case ts.attempts[entry.Ticket] == nil:
+			ts.useSubqueue(slotQueue).Add(entry)
 		}
-		l := q.subqueue(slotQueue)
-		if l == nil {
-			l = &taskSubqueue{activation: ts.shard.activation, slotQueue: slotQueue}
-			q.subqueues = append(q.subqueues, l)
-		}
-		l.Add(entry)
 	}
 }
 
-// slotQueueOf returns the slot queue in which an entry waits. It returns nil if the task already has an attempt, or
-// belongs to a kind that this node does not serve.
-func (ts *tasks) slotQueueOf(entry record.QueuedTask) *taskpool.SlotQueue {
+// useSubqueue returns the subqueue of a slot queue, which it adds if necessary.
+func (ts *tasks) useSubqueue(slotQueue *taskpool.SlotQueue) *taskSubqueue {
+	l := ts.queue.subqueue(slotQueue)
+	if l == nil {
+		l = &taskSubqueue{activation: ts.shard.activation, slotQueue: slotQueue}
+		ts.queue.subqueues = append(ts.queue.subqueues, l)
+	}
+	return l
+}
+
+// slotQueueFor returns the slot queue in which the entries of a class wait, or nil if this node does not serve their kind.
+func (ts *tasks) slotQueueFor(class proof.TaskClass) *taskpool.SlotQueue {
 	rt := ts.shard.rt
-	kindIndex := rt.catalog.Index(entry.Kind)
-	if kindIndex < 0 || ts.attempts[entry.Ticket] != nil {
+	kindIndex := rt.catalog.Index(class.Kind)
+	if kindIndex < 0 {
 		return nil
 	}
-	return rt.taskSlots.Find(kindIndex, entry.Label.Task).SlotQueue(entry.Label.Retry)
+	return rt.taskSlots.Find(kindIndex, class.Task).SlotQueue(class.Retry)
 }
 
 // readPage starts to read the entries after a ticket, and sets *reading until that read has ended.
@@ -206,6 +214,7 @@ func (ts *tasks) readPage(after uint64, reading *bool, take func([]record.Queued
 			}
 			if q.scan == scan {
 				take(page)
+				ts.noteRead(len(page))
 			}
 		}
 	})
@@ -275,7 +284,9 @@ func (l *taskSubqueue) advance() {
 		}
 	}
 	if after, last := l.Lacks(); after < last && !l.reading {
-		own := func(entry record.QueuedTask) bool { return ts.slotQueueOf(entry) == l.slotQueue }
+		own := func(entry record.QueuedTask) bool {
+			return ts.attempts[entry.Ticket] == nil && ts.slotQueueFor(proof.TaskClassOf(entry)) == l.slotQueue
+		}
 		ts.readPage(after, &l.reading, func(page []record.QueuedTask) { l.CatchUp(page, last, own) })
 	}
 }

@@ -65,9 +65,9 @@ func (w *Writer) Unstored() bool { return w.unstored }
 // Durable reports whether all changes are durable.
 func (w *Writer) Durable() bool { return !w.unstored && !w.committing }
 
-// Encode adds a [Kind] or a [Mail] to a commit that is starting.
+// Encode adds a [Kind], a [Mail] or a [Tasks] to a commit that is starting.
 func (w *Writer) Encode(f *commit.Buffer, key []byte, epoch uint64, proof any) {
-	value, _ := json.Marshal(Stored[any]{epoch, proof}) // both types can always be encoded
+	value, _ := json.Marshal(Stored[any]{epoch, proof}) // these types can always be encoded
 	f.Records = append(f.Records, storage.Record{Key: key, Value: value})
 	*w = Writer{used: true, committing: true}
 }

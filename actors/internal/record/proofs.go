@@ -6,5 +6,8 @@ const TableProof = 'v'
 // MailProofKey returns the key of the proof about a shard's inboxes.
 func MailProofKey() []byte { return []byte{TableProof} }
 
+// TasksProofKey returns the key of the proof about a shard's task queue. It is that of a kind without a name.
+func TasksProofKey() []byte { return KindProofKey("") }
+
 // KindProofKey returns the key of the proof about a kind's grains.
 func KindProofKey(kind string) []byte { return AppendKindPrefix(nil, TableProof, kind) }

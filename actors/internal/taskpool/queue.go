@@ -3,8 +3,10 @@ package taskpool
 import (
 	"context"
 	"log/slog"
+	"slices"
 
 	"github.com/quern-io/quern/actors/internal/host"
+	"github.com/quern-io/quern/actors/internal/proof"
 	"github.com/quern-io/quern/actors/internal/record"
 )
 
@@ -56,6 +58,8 @@ type Subqueue struct {
 	// If cursor is below lastSkipped, the subqueue has further entries in the store, whose tickets are above
 	// cursor and at most lastSkipped.
 	cursor, lastSkipped uint64
+	// skipped has the classes of those entries.
+	skipped []proof.TaskClass
 }
 
 func (l *Subqueue) behind() bool { return l.cursor < l.lastSkipped }
@@ -65,13 +69,23 @@ func (l *Subqueue) HasEntries() bool { return len(l.Page) > 0 || l.behind() }
 
 // Add takes an entry whose ticket is higher than those of all earlier entries.
 func (l *Subqueue) Add(entry record.QueuedTask) {
-	switch {
-	case l.behind():
-		l.lastSkipped = entry.Ticket
-	case len(l.Page) >= PageSize:
-		l.cursor, l.lastSkipped = entry.Ticket-1, entry.Ticket
-	default:
+	if l.behind() || len(l.Page) >= PageSize {
+		l.Skip(proof.TaskSpan{TaskClass: proof.TaskClassOf(entry), After: entry.Ticket - 1, Last: entry.Ticket})
+	} else {
 		l.Page = append(l.Page, entry)
+	}
+}
+
+// Skip takes entries that stay in the store.
+func (l *Subqueue) Skip(span proof.TaskSpan) {
+	if l.behind() {
+		span.Include(proof.TaskSpan{After: l.cursor, Last: l.lastSkipped})
+	} else {
+		l.skipped = l.skipped[:0]
+	}
+	l.cursor, l.lastSkipped = span.After, span.Last
+	if !slices.Contains(l.skipped, span.TaskClass) {
+		l.skipped = append(l.skipped, span.TaskClass)
 	}
 }
 
