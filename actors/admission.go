@@ -136,8 +136,8 @@ func (ad *admission) updateFlag() {
 }
 
 // admitsUnstored reports whether the messages of other shards may run before they are stored. They may not after a
-// loss, because a message that ends the process can be parked only if it is in the store.
-func (ad *admission) admitsUnstored() bool { return !ad.shard.crashes.Active() }
+// repeated loss, because a message that ends the process can be parked only if it is in the store.
+func (ad *admission) admitsUnstored() bool { return !ad.shard.crashes.Wary() }
 
 // checksHandlers reports whether handlers must ask at atHandler and atOffShard.
 func (ad *admission) checksHandlers() bool { return ad.shard.turnArg.Observer == ad }

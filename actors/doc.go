@@ -304,12 +304,8 @@
 // receiver sends, and the removal of the processed message go into one commit, so each message is
 // applied once.
 //
-// A message to another shard goes through the outbox; package messaging describes the design.
-// The turn that delivers a message to its inbox also runs the message's handler, unless earlier
-// messages are waiting in the inbox.
-// Within a node, a message may run ahead of its sender's commit; see mail_ahead.go.
-// On a single node whose store is not durable, messages pass between shards in memory; see
-// mail_local.go.
+// A message is stored only if it is still in flight at a commit. The file mail.go follows a message from
+// its sender to its handler, and explains why it is applied exactly once.
 //
 // A reminder is a message that waits in its sender's inbox until its due time. The timer table
 // holds the due times of inboxes as well as expiry times, so an inbox in which nothing is due need

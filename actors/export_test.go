@@ -254,14 +254,14 @@ func (r *Runtime) LocalDeliveries() (deliveries [][]uint64) {
 	k := r.manualDispatcher()
 	pass := func(numbers ...uint64) {
 		for _, n := range numbers {
-			k.sendLocal(0, &message{number: n})
+			k.sendLocal(0, localMessage{message: &message{number: n}}, false)
 		}
 	}
 	deliver := func(answer error, meanwhile ...uint64) {
 		queue, _ := k.take().(*localQueue)
 		var numbers []uint64
-		for _, msg := range queue.sent {
-			numbers = append(numbers, msg.number)
+		for _, one := range queue.sent {
+			numbers = append(numbers, one.message.number)
 		}
 		deliveries = append(deliveries, numbers)
 		pass(meanwhile...)
@@ -289,7 +289,7 @@ func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 	c.plain = true
 	var behind *localQueue
 	for range messages {
-		behind = k.sendLocal(0, new(message))
+		behind = k.sendLocal(0, localMessage{message: new(message)}, false)
 	}
 	atOnce = behind == nil || !k.delayReply(behind, c)
 	queue, _ := k.take().(*localQueue)
@@ -307,7 +307,7 @@ func (r *Runtime) SenderWaits(messages int, answer error) (atOnce, then bool) {
 // at two moments: while the message is in transit, and after the message has arrived.
 func (r *Runtime) LocalQueuesFull(bytes int) (before, after bool) {
 	k := r.manualDispatcher()
-	k.sendLocal(0, &message{bytes: bytes})
+	k.sendLocal(0, localMessage{message: &message{bytes: bytes}}, false)
 	queue, _ := k.take().(*localQueue)
 	queue.Completed(0, errMemoryFull)
 	before = k.local.full()
@@ -361,4 +361,10 @@ func (r *Runtime) MessagesAhead() (n uint64) {
 		n += s.counts.ahead.Load()
 	}
 	return n
+}
+
+// PauseShard is like PauseGrains for one shard.
+func (r *Runtime) PauseShard(ctx context.Context, id uint32) error {
+	_, err := workOnShards(ctx, r.shards[id:id+1], pauseTurn{paused: true})
+	return err
 }

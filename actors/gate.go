@@ -70,6 +70,8 @@ type gate struct {
 
 	// Invariant: if the next commit is in a joint, forced and allOrNothing are set.
 	member commit.Member
+	// awaited is set if something waits for the next commit; see await.
+	awaited bool
 	// rolledBack is set from a rollback until the next commit that succeeds.
 	rolledBack bool
 	// unrepeatable is set if the next commit may have the result of a slow handler, which a broken joint would discard.
@@ -190,6 +192,7 @@ func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	gt.usesReserve = false
 	gt.allOrNothing = false
 	gt.unrepeatable = false
+	gt.awaited = false
 	gt.urgent = false
 	gt.intervals = 0
 	clear(gt.dirtyGrains)
@@ -388,6 +391,13 @@ func (gt *gate) noteChange(g *grain, before int) {
 // argument combines the flags of all other grains that the call touched. Errors that reveal nothing
 // about a state are sent immediately, unless a session keeps them.
 func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
+	if gt.answerUnhurried(g, flags, c, err) {
+		gt.await()
+	}
+}
+
+// answerUnhurried is like answer, but does not hurry the next commit. It reports whether the reply waits for that commit.
+func (gt *gate) answerUnhurried(g *grain, flags grainFlags, c *call, err error) bool {
 	s := gt.shard
 	if g != nil {
 		flags |= g.flags
@@ -395,7 +405,7 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	switch {
 	case !s.rt.gated || flags&(dirty|committing) == 0 || (isNoAnswer(err) && !c.numbered):
 		s.ownership.reply(c, err)
-		return
+		return false
 	case flags&dirty != 0:
 		gt.dirtyCalls.addReply(&s.waiting, c, err)
 	default:
@@ -405,6 +415,7 @@ func (gt *gate) answer(g *grain, flags grainFlags, c *call, err error) {
 	if s.rt.traces(c.info) {
 		s.meter.traceCommit(c, err)
 	}
+	return flags&dirty != 0
 }
 
 // answerSwitch is like answer for an operator's switch. A full disk refuses a switch that shares its commit with
@@ -432,6 +443,8 @@ func (gt *gate) delaySlice(p *commandSlice, flags grainFlags) bool {
 	q, closed := &gt.dirtyCalls, 0
 	if flags&dirty == 0 {
 		q, closed = &gt.committingCalls, gt.carried // the commit proves nothing about a later turn; see answerCarried
+	} else {
+		gt.await()
 	}
 	if c := q.last(); q.len() > closed && len(c.slices) > 0 && len(c.slices) < sharedSlices {
 		c.slices = append(c.slices, p)
@@ -478,6 +491,7 @@ func (gt *gate) awaitCommit(done chan<- struct{}) {
 	}
 	if len(gt.dirtyGrains) > 0 || gt.forced {
 		after++
+		gt.await()
 	}
 	gt.commitWaiters = append(gt.commitWaiters, commitWaiter{after, done})
 	gt.notifyCommitWaiters()
@@ -685,19 +699,44 @@ func (gt *gate) join(others []*shard) commit.JoinResult {
 	return result
 }
 
-// joinHop is like join for messages that run ahead to another shard. It reports whether the commits are joined.
-func (gt *gate) joinHop(receiver *gate) bool {
-	if commit.JoinHop(gt.candidate(), receiver.candidate()) != commit.Joined {
+// openOffers puts the next commit into a joint, which stays open for the receivers of messages. It reports whether it could.
+func (gt *gate) openOffers() bool {
+	if !commit.Offer(gt.candidate()) {
 		return false
 	}
-	if receiver.request == notRequested && !receiver.inFlight && receiver.member.Defer(receiver) {
-		receiver.request = requested // an announcement would wake the committer in vain
+	gt.enterHop()
+	return true
+}
+
+// joinSender adds the next commit to the joint of a shard that has offered a message. It reports whether it could.
+func (gt *gate) joinSender(sender *gate) bool {
+	if !commit.Take(&sender.member, gt.candidate()) {
+		return false
+	}
+	gt.enterHop()
+	return true
+}
+
+func (gt *gate) enterHop() {
+	if gt.request == notRequested && !gt.inFlight && gt.member.Defer(gt) {
+		gt.request = requested // an announcement would wake the committer in vain
 	}
 	gt.enterJoint()
-	receiver.enterJoint()
 	gt.hopsUntil = gt.nextCommit()
-	receiver.hopsUntil = receiver.nextCommit()
-	return true
+}
+
+// answered lets the joint close, because no offer of the shard waits for an answer. Any goroutine may call it.
+func (gt *gate) answered() { gt.member.Answered() }
+
+// declined hurries the joint, because a message that a receiver has declined waits for it. Any goroutine may call it.
+func (gt *gate) declined() { gt.member.Await() }
+
+// await notes that something waits for the next commit, so that messages keep its joint open only briefly.
+func (gt *gate) await() {
+	if !gt.awaited {
+		gt.awaited = true
+		gt.member.Await()
+	}
 }
 
 // nextCommit returns the value that gate.commits has when the next commit has ended.
@@ -713,23 +752,21 @@ func (gt *gate) delaySlow(g *grain, c *call, handler error) {
 	gt.answer(g, 0, c, handler)
 }
 
-// received lets the joint close, after the turns of the messages that have run ahead to this shard.
-func (gt *gate) received() { gt.member.Received() }
+// receiving reports whether the joint stays open for the turns of messages that have run ahead to this shard.
+func (gt *gate) receiving() bool { return gt.member.Receiving() }
+
+// received must be called after each quantum while the shard is receiving. The argument reports whether those turns have ended.
+func (gt *gate) received(all bool) { gt.member.Received(gt.weight, all) }
 
 // noteUnrepeatable must be called when a turn adopts the result of a slow handler.
 func (gt *gate) noteUnrepeatable() { gt.unrepeatable = true }
 
-// mayHop reports whether messages may run ahead from or to the next commit. Under load, joints would
-// make many calls wait for the slowest shard.
-func (gt *gate) mayHop() bool {
-	s := gt.shard
-	hasSlow := gt.unrepeatable || gt.commits < gt.slowUntil
-	return !hasSlow && gt.weight <= smallCommit && s.rt.lanes.Of(s.id).LightlyLoaded()
-}
+// hasSlow reports whether the next commit may have the result of a slow handler, or precede the start of one.
+func (gt *gate) hasSlow() bool { return gt.unrepeatable || gt.commits < gt.slowUntil }
 
 func (gt *gate) candidate() commit.Candidate {
 	s := gt.shard
-	return commit.Candidate{Member: &gt.member, Lane: s.rt.lanes.Of(s.id), Behind: gt.inFlight, Bytes: gt.weight}
+	return commit.Candidate{Member: &gt.member, Lane: s.rt.lanes.Of(s.id), Behind: gt.inFlight, Bytes: gt.weight, Awaited: gt.awaited}
 }
 
 func (gt *gate) enterJoint() {

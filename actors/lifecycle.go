@@ -51,8 +51,8 @@ func (s *shard) beginActivation(hasCommits bool) {
 // shard may skip endQuantum if needsFlush is not set and the shard is not leased.
 func (s *shard) endQuantum() {
 	s.residents.trim()
-	s.mail.runAhead()
-	s.gate.received() // after the next hop, which keeps the joint open
+	s.mail.offer()
+	s.mail.endReceiving() // after the offers, which keep the joint open
 	s.mail.publishOutbox()
 	if !s.ownership.is(serving) {
 		if s.ownership.turnless() {
@@ -78,9 +78,10 @@ func (s *shard) endQuantum() {
 		s.ownership.raiseForImport()
 	}
 	s.idleWaiters.advance()
-	// The next page of timers, a shutdown, RunUntilIdle and an import all wait for calls to finish. While
+	// The next page of timers, a shutdown, RunUntilIdle, an import and a joint all wait for calls to finish. While
 	// any of them is waiting, endQuantum must also run after the next quantum.
-	s.needsFlush = s.timers.HasBacklog() || s.ownership.stopping() || s.idleWaiters.any() || s.transitions.importWaits()
+	s.needsFlush = s.timers.HasBacklog() || s.ownership.stopping() || s.idleWaiters.any() || s.transitions.importWaits() ||
+		s.gate.receiving()
 	if s.ownership.stopping() && s.quiet() {
 		s.ownership.close()
 	}

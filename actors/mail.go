@@ -2,138 +2,64 @@ package actors
 
 import (
 	"cmp"
-	"slices"
-	"sync/atomic"
-	"time"
-
-	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
-	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
-// Messages between grains. A message becomes durable together with the turn that sends it. The
-// message then waits in the inbox of its receiver, which processes the message in a separate turn.
-// That turn's changes, the messages that the turn sends and the removal of the processed message go
-// into one commit, so each message is applied once.
+// This file follows a message from the turn that sends it to the turn that handles it, in the order of its functions.
 //
-// Messages to other shards go through the outbox; see mail_outbox.go and mail_ahead.go. A message
-// that is due later waits in the inbox of its sender, and so does a message that was refused and came back.
-
-const (
-	// inboxMessages and inboxBytes limit the size of an inbox, which grows if its grain is slow to
-	// process the messages from other grains.
-	inboxMessages = 100_000
-	inboxBytes    = 64 << 20
-	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to lastRetry.
-	lastRetry       = int64(5 * time.Minute / time.Millisecond)
-	orderedFailures = record.OrderedFailures
-)
-
-// mail is the part that sends messages and delivers them to grains. Waiting messages are kept in
-// the inbox of each grain, and are committed and rolled back with that grain.
-type mail struct {
-	part
-	pace mailPace
-	// handling is the message whose handler is running in the shard's turn, or nil.
-	handling *message
-	// loose holds the messages for inboxes that are not in memory. The next commit stores those
-	// messages.
-	loose []looseMessage
-	// overdue holds the timers of inboxes that the next commit writes again; see package messaging.
-	overdue map[kind.Address]int64
-	// unloaded is dirty or committing while a grain that could not be loaded has messages that are not
-	// durable yet. No load may start until they are, because the load would miss them.
-	unloaded grainFlags
-	// outboxWaiters contains the calls that need the stored outbox.
-	// Invariant: empty once that is loaded.
-	outboxWaiters waitQueue
-	skippedTimer  bool // an inbox's turn was skipped because the outbox was not loaded
-	orphans       int  // the loaded messages of the outbox that are not linked to their senders' inboxes
-	// moves is nil until moveInbox is called, and after a rollback.
-	moves *aliasMoves
-	// idle lists the idle inboxes that may be dropped from memory, oldest first. idleNext is
-	// when the first of those inboxes is checked, by the shard's clock, or 0 if the list is empty.
-	// The sweeper reads idleNext.
-	idle     []idleInbox
-	idleNext atomic.Int64
-	// manyReminders is set once the cluster has allowed featureManyReminders.
-	manyReminders bool
-}
-
-func (ml *mail) audit(a *audit) {
-	a.waiting += ml.outboxWaiters.len()
-	a.require("mail.outboxWaiters", ml.outboxWaiters.len() == 0 || !ml.shard.outbox.Loaded())
-}
-
-// sharedMail holds what the mail of all shards shares.
-type sharedMail struct {
-	local        bool // messages go between shards in memory
-	fanout       *kind.Fanout
-	delay        *metrics.PrometheusHistogram // nil without metrics
-	startsPaused atomic.Bool                  // Config.Paused, until the grains are resumed
-	aheadFrom    atomic.Int64                 // the time since clockOrigin until which no message runs ahead, or 0
-	notices      notices
-	backlogs     messaging.Backlogs
-	dispatcher   dispatcher
-}
-
-// changed reports whether messages need a commit even if no grain is dirty.
-func (ml *mail) changed() bool {
-	return len(ml.loose) > 0 || len(ml.overdue) > 0 || ml.shard.outbox.Changed()
-}
-
-// committed lets loads start again, if they have waited for the commit; see mail.unloaded.
-func (ml *mail) committed() {
-	ml.unloaded &^= committing
-}
-
-// rollback discards the changes that do not belong to a resident grain.
-func (ml *mail) rollback() {
-	ml.loose = nil
-	ml.overdue = nil
-	ml.unloaded = 0
-	ml.moves = nil
-}
-
-// reset passes the calls that wait for the outbox to the next activation.
-func (ml *mail) reset() {
-	ml.shard.rt.mail.backlogs.RemoveShard(ml.shard.id)
-	ml.shard.ownership.deferAll(&ml.outboxWaiters)
-}
-
-// busy reports whether a runaway chain of messages (see mail_pace.go) is pausing. Such a chain
-// continues by itself.
-func (ml *mail) busy() bool { return ml.pace.resting > 0 }
-
-// awaitInbox queues a call to run again once its grain's inbox has been loaded, or else the outbox.
-func (ml *mail) awaitInbox(g *grain, c *call) {
-	s := ml.shard
-	c.rewind(s.rt)
-	if ib := g.inbox(); ib != nil && ib.read && ml.awaitOutbox(c) {
-		return
-	}
-	s.residents.needsLoad(g, false, true)
-	g.extras().loadWaiters.add(&s.waiting, c)
-	s.needsFlush = true
-}
-
-// inheritedInfo returns the user, the metadata and the trace context for the messages of a turn.
-// If the copies in all those messages would exceed mailBytes, the messages get only the user. The turn
-// must not fail instead, because a client's metadata could then make a message fail forever.
-func inheritedInfo(t *Turn) *callinfo.Info {
-	info := t.Info.Inherited()
-	if info.Size()*len(t.Sent) <= mailBytes {
-		return info
-	}
-	return (&callinfo.Info{User: info.User}).OrNil()
-}
+//	send ─► route ─┬─ same shard ─────────────────────────────────────────────┬─► deliver ─► take
+//	               └─ outbox ─► offer ─┬─ takeOffers, before the next commit ─┤
+//	                                   └─ commit ─► sendOutbox ─► receive ────┘
+//
+// There is one rule for storing: a message gets a record only if it is still in flight when a commit starts. That record
+// is in the outbox of its sender's shard, or in the inbox of its recipient. Most messages within a node are applied
+// before then, and leave only the states that they have changed.
+//
+// # Why a message is applied exactly once
+//
+// Look only at the store, and call a message alive if the turn that sent it is durable, and the turn that applies it is
+// not. The invariant is that exactly the alive messages have a record that counts. A record in an inbox always counts. A
+// record in an outbox counts unless the receiving shard has stored a number at least as high as accepted. After a crash,
+// a move or a rollback, the shards continue from those records, so no message is lost and none is repeated.
+//
+// A message makes up to three steps, and each keeps the invariant because it is atomic in the store:
+//
+//  1. It is sent. The commit of the sender's turn has the message's record, or else the next step too.
+//  2. It changes shards, in one of two ways. The receiver may take an offer: the next commits of both shards then form a
+//     joint, which is written all or none, so together they act like the commit of one shard. The outbox decides under
+//     one mutex between that and its own commit, so the message is either taken or stored, and never both. Or the
+//     message is stored, and leaves in a delivery once it is durable. The receiver records its number in the commit that
+//     has the message, and skips that number from then on. A delivery can therefore be repeated at any time and by any
+//     owner, and the record in the outbox can be deleted later.
+//  3. It is applied. One commit has the recipient's changes, the messages that it sends, and the deletion of the record.
+//
+// A handler may thus run for a message that never becomes alive, or run again after a rollback. Nobody can tell, because
+// replies, watchers, slow handlers, tasks and deliveries all wait for the commit that makes the run durable.
+//
+// # Why messages stay in order
+//
+// The messages from one shard to another form a single sequence. A receiver answers offers in order, and after it has
+// declined one, it takes no later one of that commit. It takes an offer only once it has accepted all stored messages of
+// the sequence, and a stored message leaves only after the joint of the earlier offers is durable. An inbox keeps the
+// order of arrival.
+//
+// # The other files
+//
+// A reminder or a task waits in the inbox of its sender until it is due, and a refused message returns there. Neither
+// needs another mechanism. The remaining files have the details, none of which the argument above depends on:
+//
+//	mail_ahead.go       when a message may not be offered or taken
+//	mail_outbox.go      deliveries; package messaging has the outbox itself
+//	mail_dispatcher.go  the workers that carry offers and deliveries, to mail_local.go or to another node
+//	mail_inbox.go       inboxes; mail_store.go stores and loads them
+//	mail_turn.go        the turns of messages that have had to wait, and the retries of those that fail
+//	mail_quota.go       the limits on senders; also mail_backlog.go, mail_loops.go and mail_pace.go
 
 // send routes or cancels the messages that a turn of g has sent. If one of those messages
 // joined a local queue that is backed up, send returns that queue.
@@ -150,56 +76,18 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, info) {
 			continue
 		}
-		if sent.Cancel || sent.Name != "" {
-			ml.cancelSent(g, ib, sent)
-		}
-		if sent.Cancel {
-			if sent.Name == "" { // only a deletion cancels all messages
-				s.locals.delete(g)
-			}
-			if sent.Purge {
-				ml.purge(g, ib, sent.Ran.Number)
-				s.dedup.purge(g)
-			}
+		if (sent.Cancel || sent.Name != "") && ml.cancelEarlier(g, ib, sent) {
 			continue
 		}
-		msg := s.rt.pools.messages.get()
-		msg.value = sent.Value
-		if !fanout.IsMethod(sent.Method) && sent.Method != kind.MethodExpire { // these serve the entries of many turns
-			msg.info = info
-			revealsState = true
-		}
-		msg.Kind = sent.Kind
-		msg.Key = sent.Key
-		msg.Method = sent.Method
-		msg.Request, msg.Name = sent.Request, sent.Name
-		msg.FromKind, msg.FromKey = g.kind.kind.Name(), g.key
-		msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()
-		msg.SentAtMs, msg.DueAtMs = s.now(), sent.Due
-		if sent.Due != 0 && sent.Ran.At != 0 { // reminders that became due during a hold keep their order
-			msg.SentAtMs = sent.Ran.At
-		}
-		msg.bytes = msg.measure() + sent.Size
-		if sent.Due <= s.now() {
-			msg.chain = ml.pace.chain
-			msg.marked = s.crashes.MarksSent(sent, msg.chain) || ml.mayCrashUnstored(msg)
-		}
+		msg := ml.compose(g, sent, info)
+		revealsState = revealsState || !servesEntries(sent)
 		switch {
 		case sent.Due == 0:
 			behind = cmp.Or(ml.route(msg, ib), behind)
-			continue
 		case sent.Timeout != 0:
 			ml.startTask(g, ib, msg, sent)
-			continue
-		case sent.Schedule != "":
-			msg.Method, msg.Repeat = kind.TickPrefix+sent.Method, &storev1.RepeatRecord{Schedule: sent.Schedule}
-		}
-		// Even a reminder that is already due first waits in its sender's inbox, so that the sender
-		// can cancel the reminder.
-		msg.NextAtMs = sent.Due
-		ml.keep(g, ib, msg)
-		if sent.Due <= s.now() {
-			ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
+		default:
+			ml.keepUntilDue(g, ib, msg, sent)
 		}
 	}
 	ml.paceLoop(g, ib, t.Sent)
@@ -208,17 +96,6 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 		s.gate.markDirty(g) // even an unchanged state may differ from its record, as after an upgrade
 	}
 	return behind
-}
-
-// cancelSent removes the waiting messages that a newly sent message cancels or replaces.
-func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
-	var one [1]*message
-	for _, msg := range slices.Backward(ib.appendCancelled(one[:0], g, by)) {
-		ml.remove(g, ib, msg)
-		if msg.reminder && msg.GetTask() == nil { // an attempt may still refer to a task
-			ml.shard.rt.pools.messages.put(msg)
-		}
-	}
 }
 
 // route sends a message toward its receiver's inbox. While the message is in the outbox, the
@@ -234,24 +111,99 @@ func (ml *mail) route(msg *message, sender *inbox) (behind *localQueue) {
 	switch {
 	case to == s.id && !msg.ofFeed(): // a feed's messages pass through the outbox even within a shard, because it paces their publisher
 		ml.deliver(msg, nil)
-	case s.rt.mail.local:
+	case s.rt.mail.local: // nothing is durable, so there is no outbox
 		s.counts.deliveries.Add(1)
-		return s.rt.mail.dispatcher.sendLocal(to, msg)
+		return s.rt.mail.dispatcher.sendLocal(to, localMessage{message: msg}, s.box.onDispatcher())
 	default:
 		ml.addToOutbox(to, msg, sender)
 	}
 	return nil
 }
 
-// mayCrashUnstored reports whether a message may be the cause of the shard's repeated losses, although it is new. Within
-// a shard, a message runs before it is stored, so each retry of the call that sends it would make another one.
-func (ml *mail) mayCrashUnstored(msg *message) bool {
+// addToOutbox adds a message to the outbox. It counts against the limit of the given inbox, which may be nil.
+func (ml *mail) addToOutbox(to uint32, msg *message, sender *inbox) {
 	s := ml.shard
-	if msg.chain > 0 || !s.crashes.LostAgain() {
-		return false
+	e := outgoing{Message: msg, Number: s.numbers.next(), Bytes: msg.bytes}
+	if sender != nil {
+		e.Away = &sender.away
 	}
-	_, key := msg.recipient()
-	return keyspace.Shard(key, uint32(len(s.rt.shards))) == s.id
+	s.outbox.Add(to, e)
+	s.gate.charge(msg.bytes)
+	s.needsFlush = true
+}
+
+// offer offers the new messages of the outbox to their shards. It must be called between turns.
+func (ml *mail) offer() {
+	s := ml.shard
+	ml.settle()
+	if s.ownership.is(serving) {
+		ml.sendOutbox() // offers can follow stored messages only once those are on their way
+	}
+	if !s.outbox.Unexamined() {
+		return
+	}
+	if !s.rt.runsAhead() || !ml.mayJoin() || s.outbox.Offer() {
+		s.gate.await()
+	}
+}
+
+// takeOffers answers the next offers of the shard's local queue, and delivers the messages that it takes.
+func (ml *mail) takeOffers(queue *localQueue, c *call) {
+	s := ml.shard
+	wanted := ml.mayJoin() && s.admission.admitsUnstored() && !ml.suspended()
+	var from, joined *activation
+	join := func() bool {
+		if wanted && from != joined && s.gate.joinSender(&from.gate) {
+			joined = from // all offers of this turn that are still open belong to the same commit
+		}
+		return from == joined
+	}
+	for _, one := range queue.batch() {
+		if s.gate.full() {
+			return
+		}
+		from = one.from
+		msg, answer := from.outbox.Take(one.offer, s.outbox.Accepted(from.owner.id), join)
+		if answer == messaging.Early && !queue.early { // the delivery is usually right behind this queue
+			queue.early = true
+			return
+		}
+		queue.advance()
+		switch answer {
+		case messaging.Taken:
+			s.counts.ahead.Add(1)
+			if ml.isRunaway(msg) {
+				ml.deliver(msg, nil) // it must rest first
+			} else {
+				ml.deliver(msg, c)
+			}
+		case messaging.Early:
+			one.decline()
+		case messaging.Declined:
+			from.gate.declined()
+		case messaging.Withdrawn:
+		}
+	}
+}
+
+// sendOutbox starts the deliveries of messages that no receiver has taken, and that are durable now.
+func (ml *mail) sendOutbox() {
+	if s := ml.shard; s.outbox.Ready() && !s.ownership.leaseExpired() {
+		s.outbox.Send()
+	}
+}
+
+// receive passes on those messages of a delivery that the shard has not accepted before. It returns the flags of
+// the commits for which the acknowledgment must wait.
+func (ml *mail) receive(d *delivery, c *call) grainFlags {
+	from := ml.shard.outbox.From(d.origin)
+	for i, msg := range d.messages {
+		d.messages[i] = nil
+		if from.Accept(msg.number) { // before the delivery, because the handler may never return
+			ml.deliver(msg, c)
+		}
+	}
+	return flagsOf(from.Pending())
 }
 
 // deliver adds a message to the inbox of a grain on this shard. The second argument is the call
@@ -288,117 +240,78 @@ func (ml *mail) deliver(msg *message, by *call) {
 	ml.take(g, ib, msg, by)
 }
 
-// canTake reports whether the turn that has delivered a message may also run its handler.
-func (ml *mail) canTake(g *grain, ib *inbox) bool {
+// take runs the handler of a message, or adopts the changes of the message's slow handler if that
+// handler has ended. It returns false if the handler has yet to run, because it is slow or needs a mark; c must
+// then not be completed.
+func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
-	return ib.read && g.flags&(loading|busy|held|purgePending) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
-}
-
-// keep adds a message to an inbox.
-func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
-	s := ml.shard
-	msg.number = s.numbers.next()
-	msg.stored = false
-	msg.change = 0
-	before := ib.weight()
-	if len(ib.messages) == 0 {
-		ib.movedAt = s.now()
+	if !c.finished && msg.ofFeed() && s.subscriptions.intercept(g, ib, msg) {
+		ml.scheduleNext(g, ib, c)
+		return true
 	}
-	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
-	ib.noteFailure(g, msg) // an import can bring a failed message
-	s.residents.charge(ib.weight() - before)
-	ml.noteBacklog(g, ib)
-	ml.addToCommit(g, ib, msg)
-}
-
-// remove removes a message from an inbox.
-func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
-	s := ml.shard
-	before := ib.weight()
-	if !msg.inSchedule() {
-		ib.movedAt = s.now()
+	if !c.finished && (s.checksActive() || msg.GetFailures() > 0) {
+		if result := ml.admitMessage(g, ib, msg, c); !result.admitted() {
+			return !result.wait
+		}
 	}
-	ib.remove(g, msg)
-	s.residents.charge(ib.weight() - before)
-	ml.noteBacklog(g, ib)
-	msg.gone = true
-	if msg.queued() {
-		s.tasks.cancel(g, msg)
+	failures, next := msg.GetFailures(), msg.GetNextAtMs()
+	var opened openedMessage
+	if c.finished {
+		opened = c.slow.of
+	} else {
+		if msg.GetFailures() > 0 {
+			msg.Failure = cmp.Or(msg.GetFailure(), "its handler did not return")
+			ml.markChanged(g, msg) // store the last failure, since this run may not return either
+		}
+		opened = ml.beginRun(msg, c)
+		ib.update(msg)
+		if ml.isRunaway(msg) {
+			ml.reportRunaway(g, msg)
+		}
 	}
-	if !msg.stored { // the store has no record to delete
-		ib.forgetChange(msg)
-		s.gate.charge(-msg.bytes - len(msg.GetName()))
-		return
+	t := &s.turnArg
+	t.Due = msg.GetDueAtMs()
+	if msg.GetRefusal() != nil {
+		t.Returned = &kind.Returned{
+			To: msg.GetKey(), Name: msg.GetName(), Kinds: s.rt.catalog.Names(msg.GetKind()), Identity: msg.identity(), Why: record.RefusalOf(msg.GetRefusal()),
+		}
 	}
-	ml.addToCommit(g, ib, msg)
-}
-
-// markChanged must be called after a message in g's inbox has changed. The next commit then writes
-// the message.
-func (ml *mail) markChanged(g *grain, msg *message) {
-	if msg.gone {
-		return
+	before := g.size()
+	t.Message = true
+	t.From = msg.from()
+	t.Overtakes = ml.hasEarlier(ib, msg)
+	t.Result = msg.taskResult()
+	ml.handling = msg
+	changed, err := s.runHandler(g, c, c.command, c.reply)
+	ml.endTurn()
+	if waits, ok := err.(kind.Slow); ok {
+		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
+		ml.markChanged(g, msg)
+		if !c.takesMessage() { // c has more messages to deliver, so the handler needs its own call
+			c = s.splitOff(c, inboxTurn{})
+		}
+		s.waits.beginSlow(g, c, waits, opened)
+		s.crashes.End()
+		return false
 	}
-	ib := g.extra.inbox
-	before := ib.weight()
-	ib.update(msg)
-	ib.noteFailure(g, msg)
-	ml.shard.residents.charge(ib.weight() - before)
-	ml.addToCommit(g, ib, msg)
-}
-
-// addToCommit makes the next commit write or delete a message.
-func (ml *mail) addToCommit(g *grain, ib *inbox, msg *message) {
-	s := ml.shard
-	s.needsFlush = true // so that the commit of the inbox's timer is not postponed
-	if msg.change == 0 {
-		ib.changed = append(ib.changed, msg)
-		msg.change = len(ib.changed)
-		s.gate.charge(msg.bytes + len(msg.GetName()) + len(msg.GetFailure()))
+	if c.finished {
+		ml.endSlowRun(g, c, err)
+	} else {
+		ml.endRun(g, ib, msg, err)
 	}
-	s.gate.markMailOnly(g)
-}
-
-// scheduleTurn queues a call that processes the grain's next message, unless such a call is
-// already queued or messages are suspended.
-func (ml *mail) scheduleTurn(index int, g *grain) {
-	if ib := g.extra.inbox; !ib.called && !ml.suspended() {
-		ib.called = true
-		ib.caller = ml.shard.queue(index, g.key, inboxTurn{}, nil)
+	ml.pace.chain = msg.chain
+	if !msg.publishes() { // a publisher may need any number of turns for one entry
+		ml.pace.chain++
 	}
-}
-
-// MailLimits holds the limits for messages between grains. A simulation lowers the limits, so that
-// full deliveries, backlogs and late retries become common. A zero field selects the default.
-type MailLimits struct {
-	// Parcel is the maximum number of messages in a delivery to another shard. The default
-	// is 1,000.
-	Parcel int
-	// Backlog is the number of messages that may wait for a failing handler. Further messages of the
-	// failing senders are returned to them. The default is 1,000.
-	Backlog int
-	// FirstRetry is the delay after the first failure of a message's handler. The delay doubles
-	// with each further failure, up to five minutes, and jitter shortens the delay by up to half.
-	// The default is one second.
-	FirstRetry time.Duration
-	// Chain is the length at which a chain of messages is reported as a runaway. In a chain, each
-	// message is sent without a delay by the handler of the previous message. The default is
-	// 10,000.
-	Chain int
-	// Window is the number of a feed's entries that may be on their way to one subscriber. The default
-	// is 256.
-	Window int
-	// Lag is the number of entries by which a subscriber may fall behind before its subscription ends.
-	// The default is 1,000,000.
-	Lag int
-	// Entries is the number of messages of subscriptions that may wait in one inbox. Beyond that
-	// number, an entry whose handler keeps failing ends its subscription. The default is 100,000.
-	Entries int
-}
-
-func (l MailLimits) withDefaults() MailLimits {
-	return MailLimits{
-		cmp.Or(l.Parcel, 1000), cmp.Or(l.Backlog, 1000), cmp.Or(l.FirstRetry, time.Second), cmp.Or(l.Chain, 10_000),
-		cmp.Or(l.Window, defaultWindow), cmp.Or(l.Lag, defaultLag), cmp.Or(l.Entries, defaultEntries),
+	s.effects.apply(s, g, changed, before)
+	ml.pace.chain = 0
+	s.crashes.End()
+	ml.scheduleNext(g, ib, c)
+	if opened.value != nil {
+		opened.value.Close()
 	}
+	if err == nil {
+		s.rt.pools.messages.put(msg)
+	}
+	return true
 }

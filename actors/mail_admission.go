@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -95,4 +96,15 @@ func (ml *mail) dropsAtOnce(g *grain, c *call) bool {
 	}
 	r.call.complete(nil)
 	return true
+}
+
+// mayCrashUnstored reports whether a message may be the cause of the shard's repeated losses, although it is new. Within
+// a shard, a message runs before it is stored, so each retry of the call that sends it would make another one.
+func (ml *mail) mayCrashUnstored(msg *message) bool {
+	s := ml.shard
+	if msg.chain > 0 || !s.crashes.LostAgain() {
+		return false
+	}
+	_, key := msg.recipient()
+	return keyspace.Shard(key, uint32(len(s.rt.shards))) == s.id
 }

@@ -6,13 +6,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 )
 
-// A message to another shard of the same node can run ahead of its sender's commit. At the end of a quantum, the sending
-// shard enters the receiving one, puts the next commits of both into a joint, and moves the message from its outbox to
-// the receiver's inbox. From then on it is like a message within one shard: the receiving grain is dirty, so its
-// replies, slow handlers, tasks and outgoing deliveries wait for the joint, and a rollback of either shard undoes both.
-//
-// Joined shards share delays and failures, so a message runs ahead only if its handler can start at once and is
-// likely to be quick. Otherwise it stays in the outbox. Package commit limits the length of a chain in one joint.
+// A message runs ahead if its receiver takes it before the sender's commit; see mail.go. The two shards are then in a
+// joint, and share its delays and its failures. This file has the cases in which that would do harm, so that the
+// message waits for the commit instead. Package commit limits the time for which messages keep a joint open.
 
 // aheadBackoff is how long no message runs ahead after a handler has blocked a shard for maxJointDelay.
 const aheadBackoff = 10 * time.Minute
@@ -27,73 +23,65 @@ func (r *Runtime) runsAhead() bool {
 	return r.joins && (from == 0 || from <= int64(time.Since(clockOrigin)))
 }
 
-// runAhead delivers those new messages of the outbox that may run ahead. It must be called between turns. It waits
-// for no shard, and leaves the handlers to workers.
-func (ml *mail) runAhead() {
+// settle stops counting the messages that other shards have taken.
+func (ml *mail) settle() {
 	s := ml.shard
-	queues := s.outbox.Offer()
-	if len(queues) == 0 || !s.rt.runsAhead() || !ml.mayJoin() {
-		return
-	}
-	for _, queue := range queues {
-		if to := s.rt.shards[queue.To()]; len(queue.Unstored()) > 0 && to.ownership.isReady() {
-			s.box.visitNext(to.box, func() { to.mail.receiveAhead(s, queue) })
-		}
-	}
+	s.gate.charge(-s.outbox.Settle())
 }
 
 // mayJoin reports whether messages may run ahead from or to the shard. They may not if a broken joint would discard
 // the work of a slow handler or a task, whose outside effects would then be repeated.
 func (ml *mail) mayJoin() bool {
 	s := ml.shard
-	return s.transactions.mayJoin() && s.outbox.MayRunAhead() && s.gate.mayHop() && !s.waits.anySlow() && !s.tasks.anyUnstored()
+	return s.transactions.mayJoin() && !s.outbox.Waits() && !s.gate.hasSlow() && !s.waits.anySlow() && !s.tasks.anyUnstored()
 }
 
-// receiveAhead takes all unstored messages of another shard's queue, or none. The caller is the runner of both shards.
-func (ml *mail) receiveAhead(from *shard, queue *messaging.OutboxQueue[*message]) {
+// MayOffer implements messaging.OutboxShard. The outbox paces the publishers of feeds, and a crash in a marked message
+// must not count against its sender.
+func (h outboxHost) MayOffer(to uint32, msg *message) bool {
+	rt := h.owner.rt
+	if msg.ofFeed() || msg.marked || !rt.shards[to].ownership.isReady() {
+		return false
+	}
+	index, _ := rt.inboxHolder(msg.recipient())
+	return index != rt.kinds.standInIndex() && rt.overload.QuickMessages(index)
+}
+
+func (h outboxHost) OpenOffers() bool {
+	rt := h.owner.rt
+	return (!rt.jointIsFormat || rt.cfg.UseFeature(featureJoints) == nil) && h.gate.openOffers()
+}
+
+func (h outboxHost) Pass(to uint32, offer messaging.Offer) {
+	s := h.owner
+	s.rt.mail.dispatcher.sendLocal(to, localMessage{from: h.activation, offer: offer}, s.box.onDispatcher())
+}
+
+func (h outboxHost) Answered() { h.gate.answered() }
+
+// decline leaves an offered message to its sender's commit.
+func (one localMessage) decline() {
+	if one.from.outbox.Decline(one.offer) == messaging.Declined {
+		one.from.gate.declined()
+	}
+}
+
+// declineAll declines the offers of a dispatch that the shard has rejected.
+func (queue *localQueue) declineAll() {
+	for _, one := range queue.sent[queue.arrived:] {
+		queue.advance()
+		one.decline()
+	}
+}
+
+// endReceiving lets the shard's joint close, unless messages that the shard has taken may still be waiting for their turns.
+func (ml *mail) endReceiving() {
 	s := ml.shard
-	s.clock.begin()
-	if !ml.acceptsAhead(from, queue) || !from.gate.joinHop(&s.gate) {
+	if !s.gate.receiving() {
 		return
 	}
-	for _, e := range queue.Unstored() {
-		from.gate.charge(-e.Bytes)
-		from.counts.ahead.Add(1)
-		ml.deliver(ml.forward(e.Message), nil)
+	if s.tasks.anyUnstored() {
+		s.gate.await()
 	}
-	queue.Withdraw()
-	from.counts.deliveries.Add(1)
-	if s.box.empty() { // the inboxes have returned all messages, so no quantum follows
-		s.endQuantum()
-	}
-	s.checkInvariants()
-}
-
-func (ml *mail) acceptsAhead(from *shard, queue *messaging.OutboxQueue[*message]) bool {
-	s := ml.shard
-	if !ml.mayJoin() || !s.admission.admitsUnstored() || s.residents.overfull() || queue.Overtakes(s.outbox.From(from.id).Highest()) {
-		return false
-	}
-	for _, e := range queue.Unstored() {
-		if !ml.readyFor(e.Message) {
-			return false
-		}
-	}
-	return !s.rt.jointIsFormat || s.rt.cfg.UseFeature(featureJoints) == nil
-}
-
-// readyFor reports whether the handler of a message could start now, and is likely to end soon.
-func (ml *mail) readyFor(msg *message) bool {
-	s := ml.shard
-	// The outbox paces the publishers of feeds. A crash in a marked message must not count against its sender.
-	if msg.ofFeed() || msg.marked {
-		return false
-	}
-	index, key := s.rt.inboxHolder(msg.recipient())
-	g := s.residents.lookup(index, key)
-	if g == nil || g.unserved() || !s.rt.overload.QuickMessages(index) {
-		return false
-	}
-	ib := g.inbox()
-	return ib != nil && len(ib.messages) == 0 && ml.canTake(g, ib)
+	s.gate.received(s.box.ready.n+s.box.yielded.n == 0 && !s.residents.awaitsLoad() && !ml.busy())
 }

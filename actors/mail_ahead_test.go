@@ -57,21 +57,168 @@ func (r aheadRig) sendNew(t *testing.T, n int) error {
 	return err
 }
 
-// TestChainSharesCommits also checks that a long chain does not keep its joint open. The chain visits each shard
-// once, because a shard that is busy would end a joint early.
-func TestChainSharesCommits(t *testing.T) {
+func TestChainSharesOneCommit(t *testing.T) {
 	t.Parallel()
-	for hops, want := range map[int]int64{10: 1, 65: 2} {
+	synctest.Test(t, func(t *testing.T) {
+		r := newAheadRig(t, 128)
+		before := r.disk.commits.Load()
+		if _, err := relayNumber.Call(t.Context(), r, r.keys[0], relay{1, r.keys[1:]}); err != nil {
+			t.Fatal(err)
+		}
+		r.expectNumbers(t, r.keys[127], 0, 1)
+		if got := r.disk.commits.Load() - before; got != 1 {
+			t.Errorf("the chain took %d commits, want 1", got)
+		}
+	})
+}
+
+// TestMessagesRunAheadUnderLoad lets many callers send many messages each, also to grains that are not in memory.
+func TestMessagesRunAheadUnderLoad(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const senders, calls, each = 32, 4, 100
+		r := newAheadRig(t, senders)
+		r.disk.OnCommit(func(call faultstore.Commit) []storage.Verdict {
+			pass(time.Millisecond)
+			return call.Do()
+		})
+		recipient := func(sender int) string { return r.keys[(sender+1)%senders] + "new" }
+		var callers sync.WaitGroup
+		for i := range senders {
+			callers.Go(func() {
+				for n := 0; n < calls*each; n += each {
+					if _, err := sendNumbers.Call(t.Context(), r, r.keys[i], numbers{To: recipient(i), First: n, Last: n + each - 1}); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		callers.Wait()
+		want := make([]int, calls*each)
+		for n := range want {
+			want[n] = n
+		}
+		for i := range senders {
+			r.expectNumbers(t, recipient(i), want...)
+		}
+		if got := r.MessagesAhead(); got < senders*calls*each/2 { // a commit can catch some in flight
+			t.Errorf("%d of %d messages have run ahead", got, senders*calls*each)
+		}
+	})
+}
+
+// TestMessagesRunAheadAgainBehindStoredOnes makes the first message of a steady stream wait in the outbox.
+func TestMessagesRunAheadAgainBehindStoredOnes(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		slow := grains.Write[string, struct{}]("Inbox", "Slow")
+		r := newAheadRig(t, 2, grains.OnWrite(slow, func(_ *inbox, t *grains.SlowTurn, to string) (none struct{}, _ error) {
+			takeOld.Send(t, to, 1)
+			return none, nil
+		}))
+		r.disk.OnCommit(func(call faultstore.Commit) []storage.Verdict {
+			pass(time.Millisecond)
+			return call.Do()
+		})
+		var callers sync.WaitGroup
+		callers.Go(func() {
+			if _, err := slow.Call(t.Context(), r, r.keys[0], r.keys[1]); err != nil {
+				t.Error(err)
+			}
+		})
+		want := []int{0, 1}
+		for n := 2; n < 100; n++ {
+			pass(300 * time.Microsecond)
+			want = append(want, n)
+			callers.Go(func() {
+				if _, err := sendNumbers.Call(t.Context(), r, r.keys[0], numbers{To: r.keys[1], First: n, Last: n}); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		callers.Wait()
+		pass(time.Second)
+		r.expectNumbers(t, r.keys[1], want...)
+		if n := r.MessagesAhead(); n < 80 {
+			t.Errorf("only %d of 99 messages have run ahead", n)
+		}
+	})
+}
+
+// TestEndlessChainDelaysNoCall calls a neighbor of two grains that pass a message back and forth.
+func TestEndlessChainDelaysNoCall(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const hop = 20 * time.Microsecond
+		var stop atomic.Bool
+		r := newAheadRig(t, 2, grains.OnWrite(takeNew, func(_ *inbox, t *grains.Turn, n int) (none struct{}, _ error) {
+			pass(hop)
+			if !stop.Load() {
+				takeNew.Send(t, t.Caller().Key, n)
+			}
+			return none, nil
+		}))
+		defer stop.Store(true)
+		if err := r.sendNew(t, 1); err != nil {
+			t.Fatal(err)
+		}
+		before := r.disk.commits.Load()
+		pass(50 * time.Millisecond)
+		if n := r.disk.commits.Load() - before; n < 5 || n > 20 {
+			t.Errorf("the chain took %d commits in 50 ms, want about 10", n)
+		}
+		for range 10 {
+			pass(1100 * time.Microsecond)
+			began := time.Now()
+			_, err := takeOld.Call(t.Context(), r, r.keys[0]+"neighbor", 1)
+			if took := time.Since(began); err != nil || took > 20*hop {
+				t.Errorf("a call took %v: %v", took, err)
+			}
+		}
+	})
+}
+
+// TestNoMessageRunsAheadToAnAttempt checks that a broken joint cannot discard the result of a task.
+func TestNoMessageRunsAheadToAnAttempt(t *testing.T) {
+	t.Parallel()
+	task := grains.NewTask[int, struct{}]("Inbox", "Task")
+	synctest.Test(t, func(t *testing.T) {
+		r := newAheadRig(t, 2,
+			grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+				if n == 1 {
+					task.Start(t, n)
+				}
+				return b.take(t, n)
+			}),
+			grains.OnTask(task, func(*grains.TaskTurn, int) (none struct{}, _ error) {
+				pass(3 * time.Second)
+				return none, nil
+			}, func(*inbox, *grains.Turn, grains.Result[int, struct{}]) error { return nil }))
+		for n, ahead := range []uint64{1, 1, 2} {
+			if err := r.sendNew(t, n+1); err != nil || r.MessagesAhead() != ahead {
+				t.Errorf("after call %d, %d messages have run ahead, want %d: %v", n+1, r.MessagesAhead(), ahead, err)
+			}
+			pass(2 * time.Second)
+		}
+		r.expectNumbers(t, r.keys[1], 0, 1, 2, 3)
+	})
+}
+
+func TestNoMessageRunsAheadDuringAPause(t *testing.T) {
+	t.Parallel()
+	for paused := range 2 {
 		synctest.Test(t, func(t *testing.T) {
-			r := newAheadRig(t, 128)
-			before := r.disk.commits.Load()
-			if _, err := relayNumber.Call(t.Context(), r, r.keys[0], relay{1, r.keys[1 : 1+hops]}); err != nil {
+			r := newAheadRig(t, 2, grains.OnWrite(takeNew, (*inbox).take))
+			if err := errors.Join(r.PauseShard(t.Context(), r.shardOf(r.keys[paused])), r.sendNew(t, 1)); err != nil {
 				t.Fatal(err)
 			}
-			r.expectNumbers(t, r.keys[hops], 0, 1)
-			if got := r.disk.commits.Load() - before; got != want {
-				t.Errorf("%d hops took %d commits, want %d", hops, got, want)
+			pass(time.Second)
+			r.expectNumbers(t, r.keys[1], 0)
+			if _, err := r.ResumeGrains(t.Context()); err != nil || r.MessagesAhead() != 0 {
+				t.Errorf("with shard %d paused, %d messages have run ahead: %v", paused, r.MessagesAhead(), err)
 			}
+			pass(time.Second)
+			r.expectNumbers(t, r.keys[1], 0, 1)
 		})
 	}
 }

@@ -13,6 +13,10 @@ import (
 // against those senders' limits. A grain that sends in a loop has no caller, and is slowed by mail_loops.go.
 
 const (
+	// inboxMessages and inboxBytes limit the size of an inbox, which grows if its grain is slow to
+	// process the messages from other grains.
+	inboxMessages = 100_000
+	inboxBytes    = 64 << 20
 	// slowingFullness is the fullness of an inbox from which calls may not send to it.
 	slowingFullness = 0.75
 	// largeFullness is the fullness from which all loops wait for it. The rest takes their messages in transit.

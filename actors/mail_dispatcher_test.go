@@ -232,6 +232,7 @@ func TestMessageHandlersRunInParallel(t *testing.T) {
 				t.Errorf("durable %t: %d handlers run at once, want %d", durable, n, parallelism)
 			}
 			close(free)
+			pass(time.Second) // the handlers have broken their joint, so the messages are delivered again
 			for _, key := range keys[1:] {
 				r.expectNumbers(t, key, 0, 1, 2)
 			}

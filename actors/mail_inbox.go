@@ -7,6 +7,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
+	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // inbox holds the messages that wait at a grain.
@@ -412,4 +413,111 @@ func (ml *mail) discard(g *grain, ib *inbox, msg *message) {
 		ml.route(s.subscriptions.newMessage(g.address(), keyID{msg.GetKind(), msg.GetKey()}, fanout.MethodCancel, fanout.Encode(h)), nil)
 	}
 	ml.remove(g, ib, msg)
+}
+
+// keep adds a message to an inbox.
+func (ml *mail) keep(g *grain, ib *inbox, msg *message) {
+	s := ml.shard
+	msg.number = s.numbers.next()
+	msg.stored = false
+	msg.change = 0
+	before := ib.weight()
+	if len(ib.messages) == 0 {
+		ib.movedAt = s.now()
+	}
+	ib.add(g, msg, min(msg.GetSentAtMs(), s.now()))
+	ib.noteFailure(g, msg) // an import can bring a failed message
+	s.residents.charge(ib.weight() - before)
+	ml.noteBacklog(g, ib)
+	ml.addToCommit(g, ib, msg)
+}
+
+// remove removes a message from an inbox.
+func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
+	s := ml.shard
+	before := ib.weight()
+	if !msg.inSchedule() {
+		ib.movedAt = s.now()
+	}
+	ib.remove(g, msg)
+	s.residents.charge(ib.weight() - before)
+	ml.noteBacklog(g, ib)
+	msg.gone = true
+	if msg.queued() {
+		s.tasks.cancel(g, msg)
+	}
+	if !msg.stored { // the store has no record to delete
+		ib.forgetChange(msg)
+		s.gate.charge(-msg.bytes - len(msg.GetName()))
+		return
+	}
+	ml.addToCommit(g, ib, msg)
+}
+
+// cancelSent removes the waiting messages that a newly sent message cancels or replaces.
+func (ml *mail) cancelSent(g *grain, ib *inbox, by *kind.Message) {
+	var one [1]*message
+	for _, msg := range slices.Backward(ib.appendCancelled(one[:0], g, by)) {
+		ml.remove(g, ib, msg)
+		if msg.reminder && msg.GetTask() == nil { // an attempt may still refer to a task
+			ml.shard.rt.pools.messages.put(msg)
+		}
+	}
+}
+
+// markChanged must be called after a message in g's inbox has changed. The next commit then writes
+// the message.
+func (ml *mail) markChanged(g *grain, msg *message) {
+	if msg.gone {
+		return
+	}
+	ib := g.extra.inbox
+	before := ib.weight()
+	ib.update(msg)
+	ib.noteFailure(g, msg)
+	ml.shard.residents.charge(ib.weight() - before)
+	ml.addToCommit(g, ib, msg)
+}
+
+// addToCommit makes the next commit write or delete a message.
+func (ml *mail) addToCommit(g *grain, ib *inbox, msg *message) {
+	s := ml.shard
+	s.needsFlush = true // so that the commit of the inbox's timer is not postponed
+	if msg.change == 0 {
+		ib.changed = append(ib.changed, msg)
+		msg.change = len(ib.changed)
+		s.gate.charge(msg.bytes + len(msg.GetName()) + len(msg.GetFailure()))
+	}
+	s.gate.markMailOnly(g)
+}
+
+// cancelEarlier removes what a turn of g has canceled or replaced. It reports whether sent is only a cancellation.
+func (ml *mail) cancelEarlier(g *grain, ib *inbox, sent *kind.Message) bool {
+	s := ml.shard
+	ml.cancelSent(g, ib, sent)
+	if !sent.Cancel {
+		return false
+	}
+	if sent.Name == "" { // only a deletion cancels all messages
+		s.locals.delete(g)
+	}
+	if sent.Purge {
+		ml.purge(g, ib, sent.Ran.Number)
+		s.dedup.purge(g)
+	}
+	return true
+}
+
+// keepUntilDue adds a reminder or a delayed message to the inbox of its sender. Even one that is already due waits
+// there first, so that the sender can cancel it.
+func (ml *mail) keepUntilDue(g *grain, ib *inbox, msg *message, sent *kind.Message) {
+	s := ml.shard
+	if sent.Schedule != "" {
+		msg.Method, msg.Repeat = kind.TickPrefix+sent.Method, &storev1.RepeatRecord{Schedule: sent.Schedule}
+	}
+	msg.NextAtMs = sent.Due
+	ml.keep(g, ib, msg)
+	if sent.Due <= s.now() {
+		ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)
+	}
 }

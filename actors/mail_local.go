@@ -7,16 +7,24 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 )
 
-// On a single node whose store is not durable, messages pass between shards in memory, without an
-// outbox record or an acknowledgment. If such a node crashes, all its shards lose their data
-// together, so no message can be lost or repeated between two of its shards.
+// Each shard has a local queue, through which the other shards of the node pass it messages in memory. If the store is
+// durable, those are offers; see mail_ahead.go. A single node whose store is not durable passes the messages themselves,
+// without an outbox. If such a node crashes, all its shards lose their data together, so no message can be lost or
+// repeated between two of its shards.
+
+// localMessage is either a message or an offer.
+type localMessage struct {
+	message *message
+	from    *activation
+	offer   messaging.Offer
+}
 
 // localQueues holds the local queues of a runtime.
 type localQueues struct {
 	to      []localQueue  // indexed by destination shard
 	refused []*localQueue // retried by the next dispatcher.watch; protected by dispatcher.mu
-	n       atomic.Int64
-	bytes   atomic.Int64
+	// n and bytes count the messages, but not the offers.
+	n, bytes atomic.Int64
 }
 
 // localQueue holds the messages that are on their way to one shard. It implements dispatchable,
@@ -25,17 +33,18 @@ type localQueue struct {
 	of *dispatcher
 	to uint32
 
-	// mu protects the fields below, except that the receiving shard uses sent, arrived, n and bytes during a
+	// mu protects the fields below, except that the receiving shard uses sent, arrived, early, n and bytes during a
 	// dispatch. It may be locked while dispatcher.mu is held, but not the other way around.
 	mu      sync.Mutex
-	refused bool       // the shard has rejected the last dispatch
-	queued  bool       // the queue is waiting for a worker, or is being dispatched
-	pending []*message // messages added since the field sent was last filled
+	refused bool           // the shard has rejected the last dispatch
+	queued  bool           // the queue is waiting for a worker, or is being dispatched
+	pending []localMessage // messages added since the field sent was last filled
 	// sent holds the messages that are being dispatched. The field "arrived" counts how
 	// many of those messages have been delivered. The delivered messages are at the start of the
-	// slice, and have been set to nil.
-	sent     []*message
+	// slice, and have been cleared.
+	sent     []localMessage
 	arrived  int
+	early    bool     // the next offer has already waited once for a delivery
 	n, bytes int      // number and size of the messages delivered since the last Completed
 	senders  callList // calls whose replies are delayed until the queue has caught up
 }
@@ -53,14 +62,17 @@ func (local *localQueues) init(dp *dispatcher) {
 	}
 }
 
-// sendLocal sends a message to another shard of this runtime. It returns that shard's queue if the
-// queue is backed up, and nil otherwise.
-func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
-	dp.local.n.Add(1)
-	dp.local.bytes.Add(int64(msg.bytes))
-	queue := &dp.local.to[to]
+// sendLocal adds to the local queue of a shard. It returns that queue if it is backed up, and nil otherwise. The last
+// argument is that of dispatcher.wake.
+func (dp *dispatcher) sendLocal(to uint32, one localMessage, byWorker bool) (behind *localQueue) {
+	local := &dp.local
+	if one.message != nil {
+		local.n.Add(1)
+		local.bytes.Add(int64(one.message.bytes))
+	}
+	queue := &local.to[to]
 	queue.mu.Lock()
-	queue.pending = append(queue.pending, msg)
+	queue.pending = append(queue.pending, one)
 	if len(queue.pending) > localDelivery {
 		behind = queue
 	}
@@ -68,18 +80,18 @@ func (dp *dispatcher) sendLocal(to uint32, msg *message) (behind *localQueue) {
 	queue.queued = true
 	queue.mu.Unlock()
 	if !wasQueued {
-		queue.awaitWorker()
+		queue.awaitWorker(byWorker)
 	}
 	return behind
 }
 
-// awaitWorker passes the queue to the dispatcher.
-func (queue *localQueue) awaitWorker() {
+// awaitWorker passes the queue to the dispatcher. The argument is that of dispatcher.wake.
+func (queue *localQueue) awaitWorker(byWorker bool) {
 	dp := queue.of
 	dp.mu.Lock()
 	defer dp.mu.Unlock()
 	dp.waiting = append(dp.waiting, queue)
-	dp.wake()
+	dp.wake(byWorker)
 }
 
 // delayReply delays the reply to a plain call until the queue has caught up. It returns false, and does
@@ -117,38 +129,63 @@ func (queue *localQueue) dispatch(dp *dispatcher) { dp.rt.shards[queue.to].hostW
 func (*localQueue) needs() needs { return needsWorker }
 
 func (queue *localQueue) turn(s *shard, _ *grain, c *call) {
-	if s.mail.acceptDelivery(c) {
-		s.mail.beginDelivery(c)
+	ml := &s.mail
+	switch {
+	case !ml.acceptDelivery(c):
+		return
+	case s.rt.mail.local:
+		ml.beginDelivery(c)
 		queue.arrive(s, c)
-		s.mail.endDelivery(c, 0)
+	case s.gate.inClosedJoint():
+		s.gate.stall(c)
+		return
+	default:
+		ml.beginDelivery(c)
+		ml.takeOffers(queue, c)
 	}
+	ml.endDelivery(c, 0)
+}
+
+// batch returns the part of the queue for one turn.
+func (queue *localQueue) batch() []localMessage {
+	return queue.sent[queue.arrived:min(queue.arrived+localDelivery, len(queue.sent))]
+}
+
+// advance removes the next message. It must precede the delivery, because the handler may never return.
+func (queue *localQueue) advance() {
+	queue.sent[queue.arrived] = localMessage{}
+	queue.arrived++
+	queue.early = false
 }
 
 // arrive delivers up to localDelivery messages, or messaging.DeliveryBytes. It runs in a turn of the receiving shard.
 func (queue *localQueue) arrive(s *shard, c *call) {
-	for range min(localDelivery, len(queue.sent)-queue.arrived) {
+	for _, one := range queue.batch() {
 		if queue.bytes >= messaging.DeliveryBytes {
 			return
 		}
-		msg := queue.sent[queue.arrived]
-		queue.sent[queue.arrived] = nil
-		queue.arrived++ // count the message before the delivery, because the handler may never return
+		queue.advance()
 		queue.n++
-		queue.bytes += msg.bytes
-		s.mail.deliver(msg, c)
+		queue.bytes += one.message.bytes
+		s.mail.deliver(one.message, c)
 	}
 }
 
-// Completed implements op.Completer. Messages that were not delivered are dispatched again.
+// Completed implements op.Completer. Messages that were not delivered are dispatched again. If the shard has rejected
+// the dispatch, its offers are declined instead.
 func (queue *localQueue) Completed(_ uint64, err error) {
 	dp := queue.of
+	if err != nil && !dp.rt.mail.local {
+		queue.declineAll()
+		err = nil
+	}
 	senders, more := queue.completed(err)
 	if err != nil {
 		dp.mu.Lock()
 		dp.local.refused = append(dp.local.refused, queue)
 		dp.mu.Unlock()
 	} else if more {
-		queue.awaitWorker()
+		queue.awaitWorker(true)
 	}
 	for senders.n > 0 {
 		senders.pop().complete(nil)
@@ -164,9 +201,11 @@ func (queue *localQueue) completed(err error) (senders callList, more bool) {
 	if queue.refused || len(queue.pending) <= localDelivery {
 		senders = queue.senders.take()
 	}
-	queue.of.local.n.Add(-int64(queue.n))
-	queue.of.local.bytes.Add(-int64(queue.bytes))
-	queue.n, queue.bytes = 0, 0
+	if queue.n > 0 {
+		queue.of.local.n.Add(-int64(queue.n))
+		queue.of.local.bytes.Add(-int64(queue.bytes))
+		queue.n, queue.bytes = 0, 0
+	}
 	queue.queued = queue.refused || len(queue.pending) > 0 || queue.arrived < len(queue.sent)
 	return senders, queue.queued
 }
@@ -177,5 +216,5 @@ func (local *localQueues) retry(dp *dispatcher) {
 		dp.waiting = append(dp.waiting, refused)
 	}
 	local.refused = nil
-	dp.wake()
+	dp.wake(false)
 }

@@ -87,6 +87,7 @@ func (ml *mail) pollLoop(g *grain, ib *inbox) {
 	if loop.recipient.Key != "" && ml.movingBacklog(loop.recipient) == 0 {
 		loop.recipient = kind.Address{}
 	}
+	ml.settle()
 	loop.held = ml.awaitsTransit(ib) || loop.recipient.Key != ""
 	if !loop.held {
 		return

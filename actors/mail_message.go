@@ -47,8 +47,6 @@ type message struct {
 	// storedTicket is the key of the task's entry in the stored task queue, once the commit in flight
 	// is durable, or 0 if there is no such entry.
 	storedTicket uint64
-	// sender is the inbox against whose limit the message counts while it is in the outbox, or nil.
-	sender *inbox
 }
 
 // messagePool recycles messages that are no longer referenced.
@@ -211,4 +209,46 @@ func decodeMessage(number uint64, b []byte) (*message, error) {
 	err := record.DecodeMessage(b, &msg.MessageRecord)
 	msg.bytes, msg.storedTicket = msg.measure(), msg.GetTask().GetTicket()
 	return msg, err
+}
+
+// inheritedInfo returns the user, the metadata and the trace context for the messages of a turn.
+// If the copies in all those messages would exceed mailBytes, the messages get only the user. The turn
+// must not fail instead, because a client's metadata could then make a message fail forever.
+func inheritedInfo(t *Turn) *callinfo.Info {
+	info := t.Info.Inherited()
+	if info.Size()*len(t.Sent) <= mailBytes {
+		return info
+	}
+	return (&callinfo.Info{User: info.User}).OrNil()
+}
+
+// compose builds the message that a turn of g has sent. The argument info is what the message carries from its caller.
+func (ml *mail) compose(g *grain, sent *kind.Message, info *callinfo.Info) *message {
+	s := ml.shard
+	msg := s.rt.pools.messages.get()
+	msg.value = sent.Value
+	if !servesEntries(sent) {
+		msg.info = info
+	}
+	msg.Kind = sent.Kind
+	msg.Key = sent.Key
+	msg.Method = sent.Method
+	msg.Request, msg.Name = sent.Request, sent.Name
+	msg.FromKind, msg.FromKey = g.kind.kind.Name(), g.key
+	msg.OriginShard, msg.OriginNumber = s.id, s.numbers.next()
+	msg.SentAtMs, msg.DueAtMs = s.now(), sent.Due
+	if sent.Due != 0 && sent.Ran.At != 0 { // reminders that became due during a hold keep their order
+		msg.SentAtMs = sent.Ran.At
+	}
+	msg.bytes = msg.measure() + sent.Size
+	if sent.Due <= s.now() {
+		msg.chain = ml.pace.chain
+		msg.marked = s.crashes.MarksSent(sent, msg.chain) || ml.mayCrashUnstored(msg)
+	}
+	return msg
+}
+
+// servesEntries reports whether a collection has sent the message, for the entries of any number of turns.
+func servesEntries(sent *kind.Message) bool {
+	return fanout.IsMethod(sent.Method) || sent.Method == kind.MethodExpire
 }

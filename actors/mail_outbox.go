@@ -64,9 +64,6 @@ func (h outboxHost) Send(queue *messaging.OutboxQueue[*message], batch []outgoin
 
 func (h outboxHost) Released(entries []outgoing) {
 	for _, e := range entries {
-		if sender := e.Message.sender; sender != nil {
-			sender.away--
-		}
 		h.owner.rt.pools.messages.put(e.Message)
 	}
 }
@@ -106,18 +103,6 @@ func (ml *mail) awaitOutbox(c *call) bool {
 	return true
 }
 
-// addToOutbox adds a message to the outbox. It counts against the limit of the given inbox, which may be nil.
-func (ml *mail) addToOutbox(to uint32, msg *message, sender *inbox) {
-	s := ml.shard
-	msg.sender = sender
-	if sender != nil {
-		sender.away++
-	}
-	s.outbox.Add(to, outgoing{Message: msg, Number: s.numbers.next(), Bytes: msg.bytes})
-	s.gate.charge(msg.bytes)
-	s.needsFlush = true
-}
-
 // adoptOrphans links g's messages in the outbox to g's inbox, so that those messages count against g's
 // limit. Only messages that were loaded before the inbox need to be linked in this way.
 func (ml *mail) adoptOrphans(g *grain, ib *inbox) {
@@ -125,8 +110,8 @@ func (ml *mail) adoptOrphans(g *grain, ib *inbox) {
 		return
 	}
 	for _, e := range ml.shard.outbox.All() {
-		if msg := e.Message; msg.sender == nil && msg.GetRefusal() == nil && msg.sentBy(g) {
-			msg.sender = ib
+		if msg := e.Message; e.Away == nil && msg.GetRefusal() == nil && msg.sentBy(g) {
+			e.Away = &ib.away
 			ib.away++
 			ml.orphans--
 		}
@@ -141,13 +126,6 @@ func (ml *mail) crowded() bool {
 	n := int64(s.outbox.Len()) + local.n.Load()
 	bytes := int64(s.outbox.Bytes()) + local.bytes.Load()
 	return n >= messaging.MaxOutboxMessages/4 || bytes >= messaging.MaxOutboxBytes/4
-}
-
-// sendOutbox starts the deliveries that are ready.
-func (ml *mail) sendOutbox() {
-	if s := ml.shard; s.outbox.Ready() && !s.ownership.leaseExpired() {
-		s.outbox.Send()
-	}
 }
 
 // retryOutbox repeats the deliveries and the load that have failed. An inactive shard must not load its
@@ -188,6 +166,9 @@ func (t *deliveryTurn) turn(s *shard, _ *grain, c *call) {
 	for _, d := range t.deliveries {
 		flags |= ml.receive(d, c)
 	}
+	if flags&dirty != 0 && t.deliveries[0].queue == nil { // another node waits for the acknowledgment
+		s.gate.await()
+	}
 	ml.endDelivery(c, flags)
 }
 
@@ -218,20 +199,7 @@ func (ml *mail) beginDelivery(c *call) {
 // endDelivery answers that call, once the changes with the given flags are durable.
 func (ml *mail) endDelivery(c *call, flags grainFlags) {
 	c.identity = kind.Identity{} // clear the identity of the last message
-	ml.shard.gate.answer(nil, flags, c, nil)
-}
-
-// receive passes on those messages of a delivery that the shard has not accepted before. It returns the flags of
-// the commits for which the acknowledgment must wait.
-func (ml *mail) receive(d *delivery, c *call) grainFlags {
-	from := ml.shard.outbox.From(d.origin)
-	for i, msg := range d.messages {
-		d.messages[i] = nil
-		if from.Accept(msg.number) { // before the delivery, because the handler may never return
-			ml.deliver(msg, c)
-		}
-	}
-	return flagsOf(from.Pending())
+	ml.shard.gate.answerUnhurried(nil, flags, c, nil)
 }
 
 // flagsOf returns the flags that a grain would have if it had changes in the given commits.

@@ -106,7 +106,7 @@ func (ib *inbox) find(id string) *message {
 func (ml *mail) findOutgoing(g *grain, id string) (_ uint32, _ outgoing, found bool) {
 	for to, e := range ml.shard.outbox.All() {
 		if msg := e.Message; msg.GetRefusal() == nil && msg.sentBy(g) && msg.id() == id {
-			return to, e, true
+			return to, *e, true
 		}
 	}
 	return 0, outgoing{}, false
@@ -181,7 +181,7 @@ func (ml *mail) describeInbox(g *grain, ib *inbox) []inspect.MessageInfo {
 		infos = append(infos, ml.describe(g, msg))
 	}
 	for _, e := range s.outbox.All() {
-		if e.Message.sender == ib {
+		if e.Away == &ib.away {
 			one := ml.describe(g, e.Message)
 			one.Status = "sent"
 			one.DueAt = nil

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"log/slog"
+	"time"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
@@ -13,6 +14,12 @@ import (
 )
 
 // This file processes the messages in a grain's inbox, one per turn.
+
+const (
+	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to lastRetry.
+	lastRetry       = int64(5 * time.Minute / time.Millisecond)
+	orderedFailures = record.OrderedFailures
+)
 
 // inboxTurn is the work that processes the next message of an inbox. It has no fields, so that a message
 // costs no allocation.
@@ -153,82 +160,6 @@ func (ml *mail) scheduleNext(g *grain, ib *inbox, c *call) {
 	if ib.next(ml.shard.now()) != nil {
 		ml.scheduleTurn(c.kindIndex, g)
 	}
-}
-
-// take runs the handler of a message, or adopts the changes of the message's slow handler if that
-// handler has ended. It returns false if the handler has yet to run, because it is slow or needs a mark; c must
-// then not be completed.
-func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
-	s := ml.shard
-	if !c.finished && msg.ofFeed() && s.subscriptions.intercept(g, ib, msg) {
-		ml.scheduleNext(g, ib, c)
-		return true
-	}
-	if !c.finished && (s.checksActive() || msg.GetFailures() > 0) {
-		if result := ml.admitMessage(g, ib, msg, c); !result.admitted() {
-			return !result.wait
-		}
-	}
-	failures, next := msg.GetFailures(), msg.GetNextAtMs()
-	var opened openedMessage
-	if c.finished {
-		opened = c.slow.of
-	} else {
-		if msg.GetFailures() > 0 {
-			msg.Failure = cmp.Or(msg.GetFailure(), "its handler did not return")
-			ml.markChanged(g, msg) // store the last failure, since this run may not return either
-		}
-		opened = ml.beginRun(msg, c)
-		ib.update(msg)
-		if ml.isRunaway(msg) {
-			ml.reportRunaway(g, msg)
-		}
-	}
-	t := &s.turnArg
-	t.Due = msg.GetDueAtMs()
-	if msg.GetRefusal() != nil {
-		t.Returned = &kind.Returned{
-			To: msg.GetKey(), Name: msg.GetName(), Kinds: s.rt.catalog.Names(msg.GetKind()), Identity: msg.identity(), Why: record.RefusalOf(msg.GetRefusal()),
-		}
-	}
-	before := g.size()
-	t.Message = true
-	t.From = msg.from()
-	t.Overtakes = ml.hasEarlier(ib, msg)
-	t.Result = msg.taskResult()
-	ml.handling = msg
-	changed, err := s.runHandler(g, c, c.command, c.reply)
-	ml.endTurn()
-	if waits, ok := err.(kind.Slow); ok {
-		msg.Failures, msg.NextAtMs = failures, next // do not count a failure in advance, because a shard move or a shutdown may interrupt the handler
-		ml.markChanged(g, msg)
-		if !c.takesMessage() { // c has more messages to deliver, so the handler needs its own call
-			c = s.splitOff(c, inboxTurn{})
-		}
-		s.waits.beginSlow(g, c, waits, opened)
-		s.crashes.End()
-		return false
-	}
-	if c.finished {
-		ml.endSlowRun(g, c, err)
-	} else {
-		ml.endRun(g, ib, msg, err)
-	}
-	ml.pace.chain = msg.chain
-	if !msg.publishes() { // a publisher may need any number of turns for one entry
-		ml.pace.chain++
-	}
-	s.effects.apply(s, g, changed, before)
-	ml.pace.chain = 0
-	s.crashes.End()
-	ml.scheduleNext(g, ib, c)
-	if opened.value != nil {
-		opened.value.Close()
-	}
-	if err == nil {
-		s.rt.pools.messages.put(msg)
-	}
-	return true
 }
 
 // hasEarlier reports whether an earlier message or refusal from the same grain as msg waits for its turn.
@@ -417,4 +348,19 @@ func (ml *mail) endSlowRun(g *grain, c *call, err error) {
 	msg := c.slow.of.message
 	msg.countFailure()
 	ml.endRun(g, g.extra.inbox, msg, err)
+}
+
+// scheduleTurn queues a call that processes the grain's next message, unless such a call is
+// already queued or messages are suspended.
+func (ml *mail) scheduleTurn(index int, g *grain) {
+	if ib := g.extra.inbox; !ib.called && !ml.suspended() {
+		ib.called = true
+		ib.caller = ml.shard.queue(index, g.key, inboxTurn{}, nil)
+	}
+}
+
+// canTake reports whether the turn that has delivered a message may also run its handler.
+func (ml *mail) canTake(g *grain, ib *inbox) bool {
+	s := ml.shard
+	return ib.read && g.flags&(loading|busy|held|purgePending) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
 }

@@ -63,12 +63,8 @@ type mailbox struct {
 	noBorrowUntil atomic.Int64
 	// costlyBorrower has a value while a costly transaction waits for the shard. Any goroutine may use it.
 	costlyBorrower chan struct{}
-	// successor is another shard of which the runner has become the runner during the current quantum; see visitNext.
-	// A successor is accepted only while wantsSuccessor is set.
-	successor      *mailbox
-	wantsSuccessor bool
 
-	busy call // a sentinel, of which only the address is used; see head and drive
+	busy, works call // sentinels, of which only the addresses are used; see head and drive
 }
 
 // inlineCalls is the number of calls that a caller runs, including its own, before it hands the
@@ -93,6 +89,8 @@ func (m *mailbox) submit(c *call) bool {
 				case c.event != nil && !c.runsAny:
 					// A goroutine that posts an event runs only that event, and no user code.
 					m.drive(1, nil)
+				case c.runsAny && c.work != nil:
+					m.drive(inlineCalls, &m.works)
 				case c.finished, c.runsAny: // the goroutine may run the handlers of other callers
 					m.drive(inlineCalls, &m.busy)
 				case c.done != nil, len(c.slices) > 0: // the caller does not wait for the reply, so no user code may block it
@@ -138,39 +136,18 @@ func (m *mailbox) leave() {
 // visit runs an event as the runner of an idle shard, or returns false if the shard is busy. Calls
 // that arrive meanwhile are left to a worker.
 func (m *mailbox) visit(event func()) (entered bool) {
-	entered = m.enter()
-	if entered && m.runEvent(event) {
-		m.schedule()
+	if !m.enter() {
+		return false
 	}
-	return entered
-}
-
-// visitNext is like next.visit, for the runner of m at the end of a quantum. If that runner is a worker and m has no
-// further calls, it goes on to run the calls of next itself. So a chain of messages does not wake a thread for each hop.
-func (m *mailbox) visitNext(next *mailbox, event func()) {
-	if !m.wantsSuccessor || m.successor != nil {
-		next.visit(event)
-	} else if next.enter() && next.runEvent(event) {
-		m.successor = next
-	}
-}
-
-// runEvent runs an event in a shard that the caller has entered. It reports whether calls are waiting, in which case
-// the caller is still the runner.
-func (m *mailbox) runEvent(event func()) (more bool) {
+	entered = true // also if the event panics
 	finished := false
 	defer m.unwind(&finished)
 	event()
 	finished = true
-	return !m.empty() || !m.release()
-}
-
-// takeSuccessor returns the successor or nil, and accepts no further one. The caller must run or schedule it.
-func (m *mailbox) takeSuccessor() *mailbox {
-	m.wantsSuccessor = false
-	next := m.successor
-	m.successor = nil
-	return next
+	if !m.empty() || !m.release() {
+		m.schedule()
+	}
+	return entered
 }
 
 // post runs or queues an event. Events are exempt from the limit, because each event comes from one
@@ -190,7 +167,7 @@ func (m *mailbox) pop() *call {
 	switch {
 	case c == nil:
 		return nil
-	case c.userCode && c != m.own && m.own != &m.busy:
+	case c.userCode && !m.mayRun(c):
 		m.quota = 0 // leave the remaining calls to a worker
 		return nil
 	case resumed:
@@ -203,20 +180,22 @@ func (m *mailbox) pop() *call {
 	return c
 }
 
-// driveMore continues a run on a worker, and then runs the successors.
-func (m *mailbox) driveMore() {
-	for next := m; next != nil; {
-		next = next.run(inlineCalls, &next.busy, true)
-	}
+// mayRun reports whether the runner may run the user code of a call.
+func (m *mailbox) mayRun(c *call) bool {
+	return c == m.own || m.own == &m.busy || (m.onDispatcher() && c.work != nil)
 }
+
+// onDispatcher reports whether the runner is a worker of the dispatcher. It runs the handlers of messages, but leaves
+// those of callers to another goroutine, because the messages of other shards are waiting for it.
+func (m *mailbox) onDispatcher() bool { return m.own == &m.works }
+
+// driveMore continues a run on a worker.
+func (m *mailbox) driveMore() { m.drive(inlineCalls, &m.busy) }
 
 // drive runs the shard until its queue is empty or the quota is used up, in which case a worker
 // continues. The caller must be the runner. The argument "own" is the only call that may run user
-// code on this goroutine. The special value &m.busy allows all calls to run user code.
-func (m *mailbox) drive(quota int, own *call) { m.run(quota, own, false) }
-
-// run implements drive. On a worker, it may return a successor, which the caller must run.
-func (m *mailbox) run(quota int, own *call, onWorker bool) (successor *mailbox) {
+// code on this goroutine. The special value &m.busy allows all calls to run user code, and &m.works all works.
+func (m *mailbox) drive(quota int, own *call) {
 	m.quota, m.own = quota, own
 	finished := false
 	defer m.unwind(&finished)
@@ -254,18 +233,9 @@ func (m *mailbox) run(quota int, own *call, onWorker bool) (successor *mailbox) 
 			continue
 		}
 		m.unwound = false
-		m.wantsSuccessor = onWorker
 		m.invoker.InvokeUserMessage(m)
-		if next := m.takeSuccessor(); next != nil {
-			if m.borrower == nil && m.empty() && m.release() {
-				successor = next
-				break
-			}
-			next.schedule()
-		}
 	}
 	finished = true
-	return successor
 }
 
 // unwind is deferred by a runner. It recovers the shard unless the runner has finished.
@@ -348,9 +318,6 @@ func (m *mailbox) recover(reason any) {
 // takeOver replaces a runner that has ended or is stuck in a handler. The caller must have taken the shard from
 // that runner.
 func (m *mailbox) takeOver() {
-	if next := m.takeSuccessor(); next != nil {
-		next.schedule()
-	}
 	m.unwound = true
 	m.schedule()
 }

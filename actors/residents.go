@@ -147,6 +147,9 @@ func (r *residents) all(yield func(*grain) bool) {
 // busy reports whether a load is in progress.
 func (r *residents) busy() bool { return r.load.inProgress }
 
+// awaitsLoad reports whether a load is in progress or has been requested.
+func (r *residents) awaitsLoad() bool { return r.load.inProgress || r.load.next != nil }
+
 // charge accounts for a change in the weight of a resident grain. delta may be negative.
 func (r *residents) charge(delta int) { r.weight += delta }
 

@@ -115,7 +115,7 @@ func (s *shard) submitWork(kindIndex int, key string, w work, done op.Completer)
 }
 
 // hostWork is like submitWork for work that concerns no single grain. If the shard is idle, the calling
-// goroutine runs the work's handlers, which may never return.
+// goroutine runs the work's handlers, which may never return. It must be a worker of the dispatcher.
 func (s *shard) hostWork(w work, done op.Completer) {
 	c := s.newWork(0, "", w, done)
 	c.runsAny = true

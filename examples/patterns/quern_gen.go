@@ -2435,6 +2435,472 @@ func (h BoardCaller) Top() ([]Score, error) {
 	return workflow.Read(h.turn, BoardMethods.Top, h.key, struct{}{})
 }
 
+// SurveyKind is the kind's name.
+const SurveyKind grains.Name = "Survey"
+
+// SurveyMethods are the methods of Survey.
+var SurveyMethods = struct {
+	Open grains.WriteMethod[int, struct{}]
+	// ask sends to 500 voters, and continues in a later turn.
+	ask    grains.WriteMethod[struct{}, struct{}]
+	count  grains.WriteMethod[bool, struct{}]
+	Result grains.ReadMethod[struct{}, Survey]
+}{
+	grains.Write[int, struct{}](SurveyKind, "Open"),
+	grains.Write[struct{}, struct{}](SurveyKind, "Ask"),
+	grains.Write[bool, struct{}](SurveyKind, "Count"),
+	grains.Read[struct{}, Survey](SurveyKind, "Result"),
+}
+
+// NewSurveyKind returns the kind, with the methods of Survey as its handlers.
+func NewSurveyKind(more ...grains.Part[Survey]) *grains.Kind {
+	parts := []grains.Part[Survey]{
+		grains.OnWrite(SurveyMethods.Open, func(state *Survey, t *grains.Turn, in int) (struct{}, error) {
+			state.Open(t, in)
+			return struct{}{}, nil
+		}),
+		grains.OnWrite(SurveyMethods.ask, func(state *Survey, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.ask(t)
+			return struct{}{}, nil
+		}).Internal(),
+		grains.OnWrite(SurveyMethods.count, func(state *Survey, t *grains.Turn, in bool) (struct{}, error) {
+			state.count(t, in)
+			return struct{}{}, nil
+		}).Internal(),
+		grains.OnRead(SurveyMethods.Result, func(state *Survey, t *grains.View, in struct{}) (Survey, error) {
+			return state.Result(t), nil
+		}),
+		grains.DescribeType[Survey, Survey]("Survey asks any number of voters, whose keys are numbers.", nil),
+	}
+	k := grains.New(SurveyKind, append(parts, more...)...)
+	k.Describe("Survey asks any number of voters, whose keys are numbers.")
+	k.Invalid(generated.CheckReply[Survey]("Result"))
+	return k.Invalid(generated.Check[Survey]("Open", "Result"))
+}
+
+var _ func(*Survey, *grains.Turn, int) = (*Survey).Open
+var _ func(*Survey, *grains.Turn) = (*Survey).ask
+var _ func(*Survey, *grains.Turn, bool) = (*Survey).count
+
+// This function stops compiling if Survey gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ openRefused, OpenRefused, askRefused, AskRefused, countRefused, CountRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Survey
+		absent3
+	}
+	_ = []runQuernGenerate{has.openRefused, has.OpenRefused, has.askRefused, has.AskRefused, has.countRefused, has.CountRefused}
+}
+
+// SurveyHandle calls one grain of Survey.
+type SurveyHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// SurveyAt returns a handle for the grain with the given key.
+func SurveyAt(to handles.Invoker, key string) SurveyHandle { return SurveyHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h SurveyHandle) IdempotencyKey(id string) SurveyHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h SurveyHandle) Once(id string) SurveyHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h SurveyHandle) Guarded(g handles.Guard) SurveyHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+func (h SurveyHandle) Open(ctx context.Context, voters int) error {
+	m := SurveyMethods.Open.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, voters)
+	return err
+}
+
+// ask sends to 500 voters, and continues in a later turn.
+func (h SurveyHandle) ask(ctx context.Context) error {
+	m := SurveyMethods.ask.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+func (h SurveyHandle) count(ctx context.Context, yes bool) error {
+	m := SurveyMethods.count.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, yes)
+	return err
+}
+
+func (h SurveyHandle) Result(ctx context.Context) (Survey, error) {
+	return SurveyMethods.Result.Call(ctx, h.to, h.key, struct{}{})
+}
+
+// WatchResult yields the reply of Result, and then a new reply after each change that alters it.
+func (h SurveyHandle) WatchResult(ctx context.Context) iter.Seq2[Survey, error] {
+	return SurveyMethods.Result.Watch(ctx, h.to, h.key, struct{}{})
+}
+
+// SurveySender sends messages to one grain of Survey.
+type SurveySender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToSurvey returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToSurvey(t grains.AnyTurn, key string) SurveySender { return SurveySender{t, key} }
+
+func (h SurveySender) Open(voters int, options ...grains.SendOption) {
+	SurveyMethods.Open.Send(h.turn, h.key, voters, options...)
+}
+
+// ask sends to 500 voters, and continues in a later turn.
+func (h SurveySender) ask(options ...grains.SendOption) {
+	SurveyMethods.ask.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+func (h SurveySender) count(yes bool, options ...grains.SendOption) {
+	SurveyMethods.count.Send(h.turn, h.key, yes, options...)
+}
+
+// SurveyTxn adds calls of one grain of Survey to a transaction.
+type SurveyTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// SurveyIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func SurveyIn(txn *handles.Txn, key string) SurveyTxn { return SurveyTxn{txn, key} }
+
+func (h SurveyTxn) Open(voters int) grains.Reply[struct{}] {
+	return SurveyMethods.Open.In(h.txn, h.key, voters)
+}
+
+// ask sends to 500 voters, and continues in a later turn.
+func (h SurveyTxn) ask() grains.Reply[struct{}] {
+	return SurveyMethods.ask.In(h.txn, h.key, struct{}{})
+}
+
+func (h SurveyTxn) count(yes bool) grains.Reply[struct{}] {
+	return SurveyMethods.count.In(h.txn, h.key, yes)
+}
+
+func (h SurveyTxn) Result() grains.Reply[Survey] {
+	return SurveyMethods.Result.In(h.txn, h.key, struct{}{})
+}
+
+// SurveyCaller calls one grain of Survey from a workflow.
+type SurveyCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// SurveyFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func SurveyFrom(w *workflow.Run, key string) SurveyCaller { return SurveyCaller{w, key} }
+
+func (h SurveyCaller) Open(voters int) error {
+	_, err := workflow.Call(h.turn, SurveyMethods.Open, h.key, voters)
+	return err
+}
+
+// ask sends to 500 voters, and continues in a later turn.
+func (h SurveyCaller) ask() error {
+	_, err := workflow.Call(h.turn, SurveyMethods.ask, h.key, struct{}{})
+	return err
+}
+
+func (h SurveyCaller) count(yes bool) error {
+	_, err := workflow.Call(h.turn, SurveyMethods.count, h.key, yes)
+	return err
+}
+
+func (h SurveyCaller) Result() (Survey, error) {
+	return workflow.Read(h.turn, SurveyMethods.Result, h.key, struct{}{})
+}
+
+// VoterKind is the kind's name.
+const VoterKind grains.Name = "Voter"
+
+// VoterMethods are the methods of Voter.
+var VoterMethods = struct {
+	consider grains.WriteMethod[struct{}, struct{}]
+	persuade grains.WriteMethod[struct{}, struct{}]
+}{
+	grains.Write[struct{}, struct{}](VoterKind, "Consider"),
+	grains.Write[struct{}, struct{}](VoterKind, "Persuade"),
+}
+
+// NewVoterKind returns the kind, with the methods of Voter as its handlers.
+func NewVoterKind(more ...grains.Part[Voter]) *grains.Kind {
+	parts := []grains.Part[Voter]{
+		grains.OnWrite(VoterMethods.consider, func(state *Voter, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.consider(t)
+			return struct{}{}, nil
+		}).Internal(),
+		grains.OnWrite(VoterMethods.persuade, func(state *Voter, t *grains.Turn, in struct{}) (struct{}, error) {
+			state.persuade(t)
+			return struct{}{}, nil
+		}).Internal(),
+	}
+	k := grains.New(VoterKind, append(parts, more...)...)
+	return k.Invalid(generated.Check[Voter]())
+}
+
+var _ func(*Voter, *grains.Turn) = (*Voter).consider
+var _ func(*Voter, *grains.Turn) = (*Voter).persuade
+
+// This function stops compiling if Voter gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ considerRefused, ConsiderRefused, persuadeRefused, PersuadeRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Voter
+		absent3
+	}
+	_ = []runQuernGenerate{has.considerRefused, has.ConsiderRefused, has.persuadeRefused, has.PersuadeRefused}
+}
+
+// VoterHandle calls one grain of Voter.
+type VoterHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// VoterAt returns a handle for the grain with the given key.
+func VoterAt(to handles.Invoker, key string) VoterHandle { return VoterHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h VoterHandle) IdempotencyKey(id string) VoterHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h VoterHandle) Once(id string) VoterHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h VoterHandle) Guarded(g handles.Guard) VoterHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+func (h VoterHandle) consider(ctx context.Context) error {
+	m := VoterMethods.consider.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+func (h VoterHandle) persuade(ctx context.Context) error {
+	m := VoterMethods.persuade.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, struct{}{})
+	return err
+}
+
+// VoterSender sends messages to one grain of Voter.
+type VoterSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToVoter returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToVoter(t grains.AnyTurn, key string) VoterSender { return VoterSender{t, key} }
+
+func (h VoterSender) consider(options ...grains.SendOption) {
+	VoterMethods.consider.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+func (h VoterSender) persuade(options ...grains.SendOption) {
+	VoterMethods.persuade.Send(h.turn, h.key, struct{}{}, options...)
+}
+
+// VoterTxn adds calls of one grain of Voter to a transaction.
+type VoterTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// VoterIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func VoterIn(txn *handles.Txn, key string) VoterTxn { return VoterTxn{txn, key} }
+
+func (h VoterTxn) consider() grains.Reply[struct{}] {
+	return VoterMethods.consider.In(h.txn, h.key, struct{}{})
+}
+
+func (h VoterTxn) persuade() grains.Reply[struct{}] {
+	return VoterMethods.persuade.In(h.txn, h.key, struct{}{})
+}
+
+// VoterCaller calls one grain of Voter from a workflow.
+type VoterCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// VoterFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func VoterFrom(w *workflow.Run, key string) VoterCaller { return VoterCaller{w, key} }
+
+func (h VoterCaller) consider() error {
+	_, err := workflow.Call(h.turn, VoterMethods.consider, h.key, struct{}{})
+	return err
+}
+
+func (h VoterCaller) persuade() error {
+	_, err := workflow.Call(h.turn, VoterMethods.persuade, h.key, struct{}{})
+	return err
+}
+
+// CourierKind is the kind's name.
+const CourierKind grains.Name = "Courier"
+
+// CourierMethods are the methods of Courier.
+var CourierMethods = struct {
+	// Persuade returns when the message is durable, even if the voter is busy.
+	Persuade grains.WriteMethod[string, struct{}]
+}{
+	grains.Write[string, struct{}](CourierKind, "Persuade").
+		Describe("Persuade returns when the message is durable, even if the voter is busy."),
+}
+
+// NewCourierKind returns the kind, with the methods of Courier as its handlers.
+func NewCourierKind(more ...grains.Part[Courier]) *grains.Kind {
+	parts := []grains.Part[Courier]{
+		grains.OnWrite(CourierMethods.Persuade, func(state *Courier, t *grains.Turn, in string) (struct{}, error) {
+			state.Persuade(t, in)
+			return struct{}{}, nil
+		}),
+	}
+	k := grains.New(CourierKind, append(parts, more...)...)
+	k.Describe("Courier lets a program send messages.")
+	return k.Invalid(generated.Check[Courier]("Persuade"))
+}
+
+var _ func(*Courier, *grains.Turn, string) = (*Courier).Persuade
+
+// This function stops compiling if Courier gains one of these receivers.
+func _() {
+	type (
+		runQuernGenerate bool
+		absent0          struct{ persuadeRefused, PersuadeRefused runQuernGenerate }
+		absent1          struct{ absent0 }
+		absent2          struct{ absent1 }
+		absent3          struct{ absent2 }
+	)
+	var has struct {
+		Courier
+		absent3
+	}
+	_ = []runQuernGenerate{has.persuadeRefused, has.PersuadeRefused}
+}
+
+// CourierHandle calls one grain of Courier.
+type CourierHandle struct {
+	to        handles.Invoker
+	key, once string
+	guard     *handles.Guard
+}
+
+// CourierAt returns a handle for the grain with the given key.
+func CourierAt(to handles.Invoker, key string) CourierHandle { return CourierHandle{to: to, key: key} }
+
+// IdempotencyKey returns a handle whose writes carry the idempotency key id.
+func (h CourierHandle) IdempotencyKey(id string) CourierHandle { h.once = id; return h }
+
+// Once is a synonym for IdempotencyKey.
+//
+// Deprecated: use IdempotencyKey.
+func (h CourierHandle) Once(id string) CourierHandle { return h.IdempotencyKey(id) }
+
+// Guarded returns a handle whose writes carry the fencing token in g.
+func (h CourierHandle) Guarded(g handles.Guard) CourierHandle {
+	h.to = generated.CheckGuards(h.to, h.guard, g)
+	h.guard = &g
+	return h
+}
+
+// Persuade returns when the message is durable, even if the voter is busy.
+func (h CourierHandle) Persuade(ctx context.Context, voter string) error {
+	m := CourierMethods.Persuade.IdempotencyKey(h.once)
+	if h.guard != nil {
+		m = m.Guarded(*h.guard)
+	}
+	_, err := m.Call(ctx, h.to, h.key, voter)
+	return err
+}
+
+// CourierSender sends messages to one grain of Courier.
+type CourierSender struct {
+	turn grains.AnyTurn
+	key  string
+}
+
+// SendToCourier returns a handle whose methods send messages from the turn t to the grain with the given key.
+func SendToCourier(t grains.AnyTurn, key string) CourierSender { return CourierSender{t, key} }
+
+// Persuade returns when the message is durable, even if the voter is busy.
+func (h CourierSender) Persuade(voter string, options ...grains.SendOption) {
+	CourierMethods.Persuade.Send(h.turn, h.key, voter, options...)
+}
+
+// CourierTxn adds calls of one grain of Courier to a transaction.
+type CourierTxn struct {
+	txn *handles.Txn
+	key string
+}
+
+// CourierIn returns a handle whose methods add calls of the grain with the given key to a transaction.
+func CourierIn(txn *handles.Txn, key string) CourierTxn { return CourierTxn{txn, key} }
+
+// Persuade returns when the message is durable, even if the voter is busy.
+func (h CourierTxn) Persuade(voter string) grains.Reply[struct{}] {
+	return CourierMethods.Persuade.In(h.txn, h.key, voter)
+}
+
+// CourierCaller calls one grain of Courier from a workflow.
+type CourierCaller struct {
+	turn *workflow.Run
+	key  string
+}
+
+// CourierFrom returns a handle whose methods are operations of the run w on the grain with the given key.
+func CourierFrom(w *workflow.Run, key string) CourierCaller { return CourierCaller{w, key} }
+
+// Persuade returns when the message is durable, even if the voter is busy.
+func (h CourierCaller) Persuade(voter string) error {
+	_, err := workflow.Call(h.turn, CourierMethods.Persuade, h.key, voter)
+	return err
+}
+
 // AuthorKind is the kind's name.
 const AuthorKind grains.Name = "Author"
 
@@ -2911,6 +3377,7 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Comment/Create
 //quern:serves Comment/Read
 //quern:serves Comment/Remove
+//quern:serves Courier/Persuade
 //quern:serves Login/Expire
 //quern:serves Login/Extend
 //quern:serves Login/Who
@@ -2928,8 +3395,14 @@ func (h TrafficCaller) Recent() (int, error) {
 //quern:serves Subscription/Renew
 //quern:serves Subscription/Subscribe
 //quern:serves Subscription/Unsubscribe
+//quern:serves Survey/Ask
+//quern:serves Survey/Count
+//quern:serves Survey/Open
+//quern:serves Survey/Result
 //quern:serves Timeline/Deliver
 //quern:serves Timeline/Latest
 //quern:serves Traffic/Recent
 //quern:serves Traffic/Visit
-//quern:sum 32d2e37643da3317
+//quern:serves Voter/Consider
+//quern:serves Voter/Persuade
+//quern:sum 8e090401f407c296

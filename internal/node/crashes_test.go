@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -308,7 +309,7 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 	} {
 		inMinefield(t, name, func(t *testing.T, m *minefield) {
 			m.offerJoints(strings.HasPrefix(name, "running ahead"))
-			if name == "in the shard, retried by the program" {
+			if strings.HasSuffix(name, "retried by the program") {
 				m.unmarked = 1
 			}
 			if err := m.call(row.lay); err != nil {
@@ -446,6 +447,26 @@ func TestKillsCostCallsNoCommit(t *testing.T) {
 			if reads != 0 || writes != 100 {
 				t.Errorf("after %d kills, 100 reads cost %d commits, and 100 writes %d", m.crashes, reads, writes)
 			}
+		}
+	})
+}
+
+func TestOneKillCostsMessagesNoCommit(t *testing.T) {
+	t.Parallel()
+	inMinefield(t, "one", func(t *testing.T, m *minefield) {
+		m.exits = true
+		m.offerJoints(true)
+		m.wantCount(0)
+		_ = m.blowUp(true)
+		m.restart(0)
+		for range 10 {
+			if _, err := layMine.Call(t.Context(), m.n, elsewhere, "harmless"); err != nil {
+				t.Fatal(err)
+			}
+			m.quiesce()
+		}
+		if n := m.n.Metrics().GetOrCreateGauge(string(reach.MessageAhead), nil).Get(); m.crashes != 1 || n != 10 {
+			t.Errorf("after %d kills, %v of 10 messages have run ahead", m.crashes, n)
 		}
 	})
 }

@@ -3,7 +3,6 @@ package commit
 import (
 	"context"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/internal/sys/linger"
@@ -48,9 +47,6 @@ type Commit struct {
 // Committer commits the changes of one lane's shards. Its methods may be called concurrently, and by a
 // source that the committer is calling.
 type Committer struct {
-	// recentCalls is the most calls that a recent group has served. It halves with each further group.
-	recentCalls atomic.Int64
-
 	lanes   *Lanes
 	backoff linger.Backoff // belongs to the committer's goroutine
 
@@ -62,16 +58,13 @@ type Committer struct {
 	// wakeAt is the total length of the three lists at which wake is signaled, or 0.
 	// Invariant: it is 0, or greater than that length.
 	wakeAt int
+	// watched has the joints whose windows ticker checks. Invariant: ticker is running unless the list is empty.
+	watched []*joint
+	ticker  *time.Timer
 
 	wake  chan struct{}
 	hurry chan struct{} // ends the pause between two commits
 }
-
-// lightCalls is the largest number of calls in a group that counts as a light load.
-const lightCalls = 8
-
-// LightlyLoaded reports whether the recent groups have served few calls each.
-func (k *Committer) LightlyLoaded() bool { return k.recentCalls.Load() <= lightCalls }
 
 // Announce makes the committer ask a source for its changes when the next commit starts.
 func (k *Committer) Announce(source Source) {

@@ -126,9 +126,6 @@ func (g *group) deliver() groupStats {
 	g.now = g.committer.now()
 	g.delivering.Run(len(g.commits))
 	stats := g.stats
-	if k := g.committer; stats.shards > 0 {
-		k.recentCalls.Store(max(int64(stats.calls), k.recentCalls.Load()/2))
-	}
 
 	clear(g.commits)
 	g.commits = g.commits[:0]

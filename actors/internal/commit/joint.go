@@ -2,7 +2,6 @@ package commit
 
 import (
 	"sync/atomic"
-	"time"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -39,30 +38,21 @@ type joint struct {
 	// deferred has the sources that have deferred their commits. Invariant: empty if the joint is closed.
 	deferred []Source
 
-	// hops counts the calls of JoinHop, and firstHop is the time of the first.
-	hops     int
-	firstHop time.Time
-	// receivers counts the members that have yet to call Received. All members defer their commits until then.
-	receivers int
+	window window
 }
 
 // jointBytes is the size at which a joint is closed, so that it stays well within what a store can write at once.
 const jointBytes = 4 << 20
 
-// These limits keep a chain of messages from delaying the replies that wait for its joint.
-const (
-	maxHops   = 64
-	hopWindow = time.Millisecond // the time after the first hop during which further hops keep the joint open
-)
-
 // A Member is a source's place in a joint. The zero value is in no joint. Only the source may call the methods,
-// except for Break.
+// unless they say otherwise.
 type Member struct {
 	// committer is nil unless the source is in a joint. The committer's mutex guards the other fields.
 	committer atomic.Pointer[Committer]
 	joint     *joint
 	behind    bool
-	receiving bool // counted in joint.receivers
+	offering  bool // see Offer
+	receiving bool // see Take
 	bytes     int
 }
 
@@ -76,6 +66,8 @@ type Candidate struct {
 	Behind bool
 	// Bytes is the size of the source's next commit so far.
 	Bytes int
+	// Awaited is set if something waits for that commit; see [Member.Await].
+	Awaited bool
 }
 
 // JoinResult is the result of [Join].
@@ -89,8 +81,6 @@ const (
 	Closed
 	// DifferentLanes means that nothing has changed, because the sources are in different lanes.
 	DifferentLanes
-	// TooManyHops means that nothing has changed, because messages have run far enough ahead of the store.
-	TooManyHops
 )
 
 // Join puts the next commits of some sources into one joint. The caller must act for all of them.
@@ -102,42 +92,6 @@ func Join(candidates []Candidate) JoinResult {
 	k.mu.Lock()
 	defer k.unlockAndWake()
 	return k.join(candidates)
-}
-
-// JoinHop is like [Join] for messages that run ahead from one source to another. The joint stays open for the
-// messages that their handlers send in turn, so the receiver must call [Member.Received] after its next turns.
-func JoinHop(sender, receiver Candidate) JoinResult {
-	candidates := []Candidate{sender, receiver}
-	k := commonLane(candidates)
-	if k == nil {
-		return DifferentLanes
-	}
-	now := time.Now()
-	k.mu.Lock()
-	defer k.unlockAndWake()
-	for _, c := range candidates {
-		if c.joint != nil && c.joint.hops >= maxHops {
-			return TooManyHops
-		}
-	}
-	if result := k.join(candidates); result != Joined {
-		return result
-	}
-	j := receiver.joint
-	j.addHops(1, now)
-	if !receiver.receiving && now.Sub(j.firstHop) < hopWindow {
-		receiver.receiving = true
-		j.receivers++
-	}
-	return Joined
-}
-
-// addHops counts n hops, of which the first happened at the given time.
-func (j *joint) addHops(n int, first time.Time) {
-	if n > 0 && (j.hops == 0 || first.Before(j.firstHop)) {
-		j.firstHop = first
-	}
-	j.hops += n
 }
 
 // commonLane returns the committer of all candidates, or nil if they have different ones.
@@ -174,16 +128,26 @@ func (k *Committer) join(candidates []Candidate) JoinResult {
 		} else if c.joint != j {
 			j.absorb(c.joint)
 		}
-		j.bytes += c.Bytes - c.bytes
-		c.bytes = c.Bytes
+		j.window.awaited = j.window.awaited || c.Awaited
 	}
+	for _, c := range candidates {
+		k.resize(c.Member, c.Bytes)
+	}
+	k.announceDeferred(j)
+	if len(j.deferred) > 0 {
+		k.watch(j)
+	}
+	return Joined
+}
+
+// resize records the size of a member's commit, and closes a joint that has become large. k.mu must be held.
+func (k *Committer) resize(m *Member, bytes int) {
+	j := m.joint
+	j.bytes += bytes - m.bytes
+	m.bytes = bytes
 	if j.bytes >= jointBytes {
 		k.close(j)
 	}
-	if j.overdue {
-		k.announceDeferred(j)
-	}
-	return Joined
 }
 
 func (j *joint) add(k *Committer, c Candidate) {
@@ -206,14 +170,20 @@ func (j *joint) absorb(other *joint) {
 	j.bytes += other.bytes
 	j.behind += other.behind
 	j.overdue = j.overdue || other.overdue
-	j.receivers += other.receivers
-	j.addHops(other.hops, other.firstHop)
+	j.window.absorb(&other.window)
+	other.deferred = nil
 }
 
-// announceDeferred announces the sources that have deferred their commits, unless the joint stays open for a
-// receiver. k.mu must be held.
+// defers reports whether the members must keep their commits for now.
+func (j *joint) defers() bool {
+	awaitsVerdict := j.behind > 0 && !j.overdue
+	return !j.closed && (awaitsVerdict || j.window.keepsOpen())
+}
+
+// announceDeferred announces the sources that have deferred their commits, unless they must go on doing so. k.mu must
+// be held.
 func (k *Committer) announceDeferred(j *joint) {
-	if j.receivers > 0 && !j.closed {
+	if len(j.deferred) == 0 || j.defers() {
 		return
 	}
 	k.announced = append(k.announced, j.deferred...)
@@ -243,11 +213,11 @@ func (m *Member) Defer(source Source) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	j := m.joint
-	awaitsVerdict := j.behind > 0 && !j.overdue
-	if j.closed || (!awaitsVerdict && j.receivers == 0) {
+	if !j.defers() {
 		return false
 	}
 	j.deferred = append(j.deferred, source)
+	k.watch(j)
 	return true
 }
 
@@ -266,19 +236,6 @@ func (m *Member) CaughtUp() {
 		j.overdue = true
 		k.announceDeferred(j)
 	}
-}
-
-// Received notes that the source no longer keeps its joint open; see [JoinHop].
-func (m *Member) Received() {
-	if !m.receiving {
-		return
-	}
-	k := m.committer.Load()
-	k.mu.Lock()
-	defer k.unlockAndWake()
-	m.receiving = false
-	m.joint.receivers--
-	k.announceDeferred(m.joint)
 }
 
 // Submit is like [Committer.Submit] for a source in a joint, which it then leaves. The commit may wait for a later
@@ -300,9 +257,11 @@ func (m *Member) Submit(c Commit) {
 	if len(j.commits) < len(j.members) {
 		return
 	}
-	k.joints++
-	for i := range j.commits {
-		j.commits[i].Batch.Joint = k.joints
+	if len(j.commits) > 1 { // otherwise no offer has been taken
+		k.joints++
+		for i := range j.commits {
+			j.commits[i].Batch.Joint = k.joints
+		}
 	}
 	k.submitted = append(k.submitted, j.commits...)
 }
@@ -321,22 +280,31 @@ func (m *Member) Leave() {
 // Break breaks the joint of a source that is stuck, if it has one, so that the other members can go on. The source
 // stays in that joint, and its next commit is refused too. Any goroutine may call Break.
 func (m *Member) Break() {
-	k := m.committer.Load()
-	if k == nil {
-		return
-	}
-	k.mu.Lock()
-	defer k.unlockAndWake()
-	if m.committer.Load() == k { // otherwise the source has just left
+	if k := m.lockJoint(); k != nil {
+		defer k.unlockAndWake()
 		k.breakJoint(m.joint)
 	}
+}
+
+// lockJoint locks the committer of the source's joint and returns it. It returns nil if the source is in no joint.
+func (m *Member) lockJoint() *Committer {
+	k := m.committer.Load()
+	if k == nil {
+		return nil
+	}
+	k.mu.Lock()
+	if m.committer.Load() != k { // the source has just left
+		k.mu.Unlock()
+		return nil
+	}
+	return k
 }
 
 // depart takes the source out of its joint, which it returns. The committer's mutex must be held.
 func (m *Member) depart() *joint {
 	j := m.joint
 	m.joint = nil
-	m.receiving = false // the caller closes the joint, after which its receivers do not matter
+	m.offering, m.receiving = false, false // the caller closes the joint, after which its window does not matter
 	m.committer.Store(nil)
 	return j
 }

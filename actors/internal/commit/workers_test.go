@@ -57,7 +57,6 @@ func TestWorkIsSpreadOnlyIfThatPays(t *testing.T) {
 				lanes.Of(0).Announce(&hotShard{lane: lanes.Of(0), commits: 8, encode: encode, done: sources.Done})
 			}
 			sources.Wait()
-			want(t, lanes.Of(0).LightlyLoaded(), false)
 			if workers != row.workers {
 				t.Errorf("%s: %d workers, want %d", name, workers, row.workers)
 			}

@@ -23,9 +23,9 @@
 //
 // If the store is not durable, messages do not wait for their commit, and a rollback does not remove them.
 //
-// Within a node, a message can also run ahead: it leaves the outbox before it is stored there, and the next commits
-// of the two shards form a joint. It then needs no record, no number and no acknowledgment. It may do so only if the
-// receiver has accepted all earlier messages of its queue. Later ones leave only after the joint is durable.
+// Otherwise a new message is in transit until the next commit starts. If its receiver is on the same node, the outbox
+// offers it; see [Outbox.Offer]. A message that is taken runs ahead: it is never stored, and needs no acknowledgment.
+// The file actors/mail.go explains why it is still applied once, and in order.
 //
 // The outbox does not look into messages. Their type is the parameter M.
 //

@@ -27,8 +27,18 @@ type OutboxShard[M any] interface {
 	Loaded(added []OutboxEntry[M], err error)
 	// Send starts a delivery. The shard must call q.Finish once, when the delivery has ended.
 	Send(q *OutboxQueue[M], batch []OutboxEntry[M])
-	// Released reports that messages have left the outbox, because they were delivered, dropped or rolled back.
+	// Released reports that stored or withdrawn messages have left the outbox, because they were delivered, dropped or
+	// rolled back.
 	Released(entries []OutboxEntry[M])
+
+	// MayOffer reports whether a message may run ahead to the given shard.
+	MayOffer(to uint32, message M) bool
+	// OpenOffers puts the next commit into a joint that stays open until Answered is called. It reports whether it could.
+	OpenOffers() bool
+	// Pass makes the given shard answer an offer.
+	Pass(to uint32, offer Offer)
+	// Answered reports that no offer waits for an answer. Any goroutine may call it.
+	Answered()
 }
 
 // OutboxConfig has the settings that all outboxes of a node share.
@@ -46,6 +56,9 @@ type OutboxEntry[M any] struct {
 	Number uint64
 	// Bytes is the approximate size of the message in memory.
 	Bytes int
+	// Away points to the number of messages that the sending grain has in the outbox, which the outbox keeps up to date.
+	// It may be nil.
+	Away *int
 }
 
 // entryID names a message of the outbox.
@@ -80,9 +93,9 @@ func (q *OutboxQueue[M]) To() uint32 { return q.to }
 
 // Outbox is the outbox of one activation. Its methods must be called in a turn, unless they say otherwise.
 type Outbox[M any] struct {
-	// Invariant: these are the totals of the queues.
+	// Invariant: these are the totals of the queues and of the transit.
 	n, bytes int
-	added    bool // see Offer
+	transit  transit[M] // empty if the store is not durable
 	// Invariant: a queue is listed if it has entries that wait for the next commit.
 	changed []*OutboxQueue[M]
 	// Invariant: empty unless a commit is in flight.
@@ -140,6 +153,12 @@ func (o *Outbox[M]) Audit(committing bool, limit int) string {
 			bytes += e.Bytes
 		}
 	}
+	for _, list := range [][]departure[M]{o.transit.offered[o.transit.settled:], o.transit.unoffered} {
+		for i := range list {
+			n++
+			bytes += list[i].Bytes
+		}
+	}
 	if n != o.n || bytes != o.bytes {
 		return "outbox.n"
 	}
@@ -168,12 +187,14 @@ func (o *Outbox[M]) Full() bool { return o.n >= MaxOutboxMessages || o.bytes >= 
 // Busy reports whether the outbox is being loaded or has deliveries in progress.
 func (o *Outbox[M]) Busy() bool { return o.loading || o.inFlight > 0 || len(o.ready) > 0 }
 
-// All yields each entry with the shard to which it goes. The entries for one shard are in order.
-func (o *Outbox[M]) All() iter.Seq2[uint32, OutboxEntry[M]] {
-	return func(yield func(uint32, OutboxEntry[M]) bool) {
+// All yields each entry with the shard to which it goes. The entries for one shard are in order. All withdraws the
+// offers, because a message that has been taken belongs to its receiver.
+func (o *Outbox[M]) All() iter.Seq2[uint32, *OutboxEntry[M]] {
+	return func(yield func(uint32, *OutboxEntry[M]) bool) {
+		o.withdraw()
 		for _, q := range o.queues {
-			for _, e := range q.entries {
-				if !yield(q.to, e) {
+			for i := range q.entries {
+				if !yield(q.to, &q.entries[i]) {
 					return
 				}
 			}
@@ -195,11 +216,27 @@ func (o *Outbox[M]) queue(to uint32) *OutboxQueue[M] {
 
 // Add adds a message for the given shard to the outbox and to the next commit.
 func (o *Outbox[M]) Add(to uint32, e OutboxEntry[M]) {
+	o.count(&e, 1)
+	if o.cfg.Durable {
+		o.transit.unoffered = append(o.transit.unoffered, departure[M]{OutboxEntry: e, to: to})
+	} else {
+		o.enqueue(to, e)
+	}
+}
+
+// count updates the totals for a message that has been added (n is 1) or has left (n is -1).
+func (o *Outbox[M]) count(e *OutboxEntry[M], n int) {
+	o.n += n
+	o.bytes += n * e.Bytes
+	if e.Away != nil {
+		*e.Away += n
+	}
+}
+
+// enqueue adds a message to its queue, so that the next commit stores it.
+func (o *Outbox[M]) enqueue(to uint32, e OutboxEntry[M]) {
 	q := o.queue(to)
 	q.entries = append(q.entries, e)
-	o.added = true
-	o.n++
-	o.bytes += e.Bytes
 	if !q.isChanged {
 		q.isChanged = true
 		o.changed = append(o.changed, q)
@@ -211,9 +248,8 @@ func (o *Outbox[M]) Add(to uint32, e OutboxEntry[M]) {
 
 // remove removes the entries from index i up to index j.
 func (o *Outbox[M]) remove(q *OutboxQueue[M], i, j int) {
-	for _, e := range q.entries[i:j] {
-		o.n--
-		o.bytes -= e.Bytes
+	for at := i; at < j; at++ {
+		o.count(&q.entries[at], -1)
 	}
 	o.shard.Released(q.entries[i:j])
 	q.entries = slices.Delete(q.entries, i, j)
@@ -224,7 +260,8 @@ func (o *Outbox[M]) remove(q *OutboxQueue[M], i, j int) {
 // Changed reports whether the outbox needs a commit. The deletion of delivered messages usually needs none,
 // because the receiver skips those messages if they are sent again.
 func (o *Outbox[M]) Changed() bool {
-	return len(o.changed) > 0 || len(o.origins.dirty) > 0 || o.pause.pending&Dirty != 0 || o.hurried
+	inTransit := len(o.transit.unoffered)+len(o.transit.offered) > 0
+	return inTransit || len(o.changed) > 0 || len(o.origins.dirty) > 0 || o.pause.pending&Dirty != 0 || o.hurried
 }
 
 // HurryDeletions makes the deletion of the messages that have been delivered a reason for a commit. It returns
@@ -243,6 +280,7 @@ func (o *Outbox[M]) HurryDeletions() (pending Pending) {
 // Encode adds the changes since the last commit to the commit that is starting. If it fails, the shard must
 // roll back.
 func (o *Outbox[M]) Encode(b *commit.Buffer) error {
+	o.withdraw()
 	encodeDeletions(b, o.deletions)
 	o.deletionsCommitting = o.deletions
 	o.deletions = nil
@@ -309,6 +347,7 @@ func (o *Outbox[M]) Committed() (resumed bool) {
 
 // Rollback discards all changes that are not durable.
 func (o *Outbox[M]) Rollback() {
+	o.withdraw()
 	for _, q := range o.queues {
 		if o.cfg.Durable {
 			o.remove(q, q.committed, len(q.entries))
@@ -333,6 +372,7 @@ func (o *Outbox[M]) Rollback() {
 // Reset is called when the activation ends. The outbox then counts as not loaded, so that it keeps
 // messages waiting while the other parts are reset.
 func (o *Outbox[M]) Reset() {
+	o.withdraw()
 	o.loaded = false
 	o.queues = nil
 }

@@ -12,7 +12,7 @@ func TestAuditNotices(t *testing.T) {
 		{"", func(*Outbox[string], *OutboxQueue[string]) {}},
 		{"outbox.committing", func(o *Outbox[string], q *OutboxQueue[string]) { o.committing = append(o.committing, q) }},
 		{"outbox.dropped", func(o *Outbox[string], q *OutboxQueue[string]) { o.dropped = []entryID[string]{{queue: q, number: 1}} }},
-		{"outbox.queues", func(o *Outbox[string], _ *OutboxQueue[string]) { o.Add(7, OutboxEntry[string]{Number: 1}) }},
+		{"outbox.queues", func(o *Outbox[string], _ *OutboxQueue[string]) { o.enqueue(7, OutboxEntry[string]{Number: 1}) }},
 		{"outbox.queues", func(_ *Outbox[string], q *OutboxQueue[string]) { q.committed = 1 }},
 		{"outbox.queues", func(_ *Outbox[string], q *OutboxQueue[string]) { q.sending = 1 }},
 		{"outbox.queues", func(_ *Outbox[string], q *OutboxQueue[string]) { q.isChanged = false }},
@@ -22,6 +22,8 @@ func TestAuditNotices(t *testing.T) {
 		var o Outbox[string]
 		o.Init(nil, OutboxConfig{Durable: true})
 		o.Add(7, OutboxEntry[string]{Number: 1})
+		o.withdraw()
+		o.Add(7, OutboxEntry[string]{Number: 2})
 		row.plant(&o, o.queue(7))
 		if got := o.Audit(false, 100); got != row.field {
 			t.Errorf("got a violation of %q, want %q", got, row.field)

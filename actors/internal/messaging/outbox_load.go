@@ -82,9 +82,8 @@ func (o *Outbox[M]) install(found stored[M], err error) {
 		q.committed += len(entries)
 		q.encoded += len(entries)
 	}
-	for _, e := range added {
-		o.n++
-		o.bytes += e.Bytes
+	for i := range added {
+		o.count(&added[i], 1)
 	}
 	for _, q := range o.queues {
 		o.markReady(q)

@@ -61,8 +61,13 @@ func (from *Origin) Accept(number uint64) bool {
 	return true
 }
 
-// Highest returns the highest number that has been accepted.
-func (from *Origin) Highest() uint64 { return from.highest }
+// Accepted returns the highest number that the shard has accepted from another one.
+func (o *Outbox[M]) Accepted(shard uint32) uint64 {
+	if from := o.origins.all[shard]; from != nil {
+		return from.highest
+	}
+	return 0
+}
 
 // Pending returns the commits for which the acknowledgment of a delivery must wait, even if all its messages
 // were repeated.

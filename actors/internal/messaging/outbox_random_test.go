@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 )
@@ -28,6 +29,8 @@ type model struct {
 	got [receivers][]uint64
 	// highest is the highest number that has arrived in a delivery.
 	highest [receivers]uint64
+	taken   int // the number of messages that have run ahead
+	away    int // see OutboxEntry.Away
 }
 
 // change adds a message, or drops it.
@@ -42,10 +45,11 @@ type change struct {
 // slow loads, lost deliveries, lost acknowledgments, pauses, drops, and messages that run ahead.
 func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 	t.Parallel()
+	taken := 0
 	for seed := range seeds.Each(t, 300) {
 		synctest.Test(t, func(t *testing.T) {
 			h := &model{shard: newShard(t, durable), random: rand.New(rand.NewPCG(seed, 0))}
-			for range 200 {
+			for range 400 {
 				h.act()
 				h.send()
 			}
@@ -55,19 +59,29 @@ func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 					t.Errorf("shard %d has accepted\n%v\nwant\n%v", to, h.got[to], h.want[to])
 				}
 			}
-			if h.box.Len() != 0 || h.box.Busy() {
-				t.Errorf("%d messages are left, and Busy is %t", h.box.Len(), h.box.Busy())
+			taken += h.taken
+			if h.box.Len() != 0 || h.away != 0 || h.box.Busy() {
+				t.Errorf("%d messages are left, %d count as away, and Busy is %t", h.box.Len(), h.away, h.box.Busy())
 			}
 		})
+	}
+	if taken == 0 {
+		t.Error("no message has run ahead")
 	}
 }
 
 func (h *model) act() {
-	switch action := h.random.IntN(16); {
+	to := uint32(h.random.IntN(receivers))
+	switch action := h.random.IntN(28) - 12; {
+	case action < -8:
+		h.box.Settle()
+		if !h.box.Waits() {
+			h.box.Offer()
+		}
+	case action < -2:
+		h.answer(to)
 	case action < 3:
-		to := uint32(h.random.IntN(receivers))
-		h.dirty = append(h.dirty, change{to: to, number: h.add(to, strconv.Itoa(action))})
-		h.runAhead()
+		h.sendNew(to)
 	case action < 7 && h.inFlight == nil:
 		h.begin()
 	case action < 7:
@@ -76,25 +90,44 @@ func (h *model) act() {
 		arrives := h.random.IntN(4) > 0
 		h.deliver(h.random.IntN(len(h.batches)), arrives, arrives && h.random.IntN(3) > 0)
 	case action < 12 && h.box.Loaded():
-		h.box.SetPaused(h.random.IntN(2) == 0)
-	case action < 15:
+		h.box.SetPaused(h.random.IntN(3) == 0)
+	case action < 14:
 		h.drop()
 	default:
 		h.Advance(time.Second)
 	}
 }
 
-// runAhead lets the receivers take some of the messages that the outbox offers.
-func (h *model) runAhead() {
-	for _, q := range h.box.Offer() {
-		if h.random.IntN(2) == 0 || q.Overtakes(h.highest[q.To()]) {
-			continue
-		}
-		for _, e := range q.Unstored() {
-			h.dirty[slices.Index(h.dirty, change{to: q.To(), number: e.Number})].ahead = true
-		}
-		q.Withdraw()
+// answer lets a receiver answer its oldest offer.
+func (h *model) answer(to uint32) {
+	if len(h.offers[to]) == 0 {
+		return
 	}
+	message, answer := h.box.Take(h.offers[to][0], h.highest[to], func() bool { return h.random.IntN(8) > 0 })
+	switch answer {
+	case messaging.Early:
+		if h.random.IntN(2) == 0 {
+			return
+		}
+		h.box.Decline(h.offers[to][0])
+	case messaging.Taken:
+		number, _ := strconv.ParseUint(message, 10, 64)
+		h.dirty[slices.Index(h.dirty, change{to: to, number: number})].ahead = true
+		h.taken++
+	case messaging.Declined, messaging.Withdrawn:
+	}
+	h.offers[to] = h.offers[to][1:]
+}
+
+// sendNew adds a message whose text is its number, unless it is costly.
+func (h *model) sendNew(to uint32) {
+	number := h.Next()
+	message := strconv.FormatUint(number, 10)
+	if h.random.IntN(8) == 0 {
+		message = costly
+	}
+	h.box.Add(to, messaging.OutboxEntry[string]{Message: message, Number: number, Bytes: 1, Away: &h.away})
+	h.dirty = append(h.dirty, change{to: to, number: number})
 }
 
 func (h *model) begin() {
@@ -124,6 +157,7 @@ func (h *model) end(written, known bool) {
 		h.Commit(h.inFlight.Records...)
 	}
 	h.shard = h.restart()
+	h.away = 0
 }
 
 func (h *model) apply(c change) {

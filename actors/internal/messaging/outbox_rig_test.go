@@ -23,6 +23,9 @@ type shard struct {
 	batches  []batch        // the deliveries in flight, oldest first
 	released []string
 	loads    []error
+
+	offers [receivers][]messaging.Offer // those without an answer, oldest first
+	open   bool                         // the joint stays open for them
 }
 
 type batch struct {
@@ -86,6 +89,20 @@ func (s *shard) Released(entries []messaging.OutboxEntry[string]) {
 	}
 }
 
+// A message with this text may not run ahead.
+const costly = "costly"
+
+func (*shard) MayOffer(_ uint32, message string) bool { return !strings.HasPrefix(message, costly) }
+
+func (s *shard) OpenOffers() bool {
+	s.open = true
+	return true
+}
+
+func (s *shard) Pass(to uint32, offer messaging.Offer) { s.offers[to] = append(s.offers[to], offer) }
+
+func (s *shard) Answered() { s.open = false }
+
 // add adds messages, and returns the number of the last one.
 func (s *shard) add(to uint32, messages ...string) (number uint64) {
 	for _, message := range messages {
@@ -99,6 +116,9 @@ func (s *shard) startCommit() {
 	s.inFlight = new(commit.Buffer)
 	if err := s.box.Encode(s.inFlight); err != nil {
 		s.t.Fatal(err)
+	}
+	if s.open {
+		s.t.Error("the joint is still kept open")
 	}
 }
 

@@ -51,6 +51,9 @@ func (o *Outbox[M]) Send() {
 			o.inFlight++
 			o.shard.Send(q, q.entries[:q.sending])
 		}
+		if q.sending == len(q.entries) {
+			o.transit.caughtUp(q.to)
+		}
 	}
 	o.ready = o.ready[:0]
 }

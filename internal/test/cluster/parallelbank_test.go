@@ -19,7 +19,7 @@ const (
 
 func parallelBankMain() {
 	manycores.Force()
-	serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults)...)
+	serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults, ledger.Peers)...)
 }
 
 // awaitParallel waits until a node that runs parallelBank has taken each parallel path.

@@ -68,6 +68,7 @@ func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
 	t.Run("postgres", func(t *testing.T) { upgradeAndRollBack(t, setting{postgres: true}) })
+	t.Run("pings", upgradeDuringPings)
 	t.Run("five", func(t *testing.T) { upgradeFive(t, releasedBank) })
 }
 

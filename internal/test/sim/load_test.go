@@ -70,6 +70,9 @@ func newLoad(w *world) *load {
 	if w.uses(wrongClocks) {
 		l.workloads = append(l.workloads, newGrainTimes(w))
 	}
+	if w.uses(floodsOfMessages) {
+		l.workloads = append(l.workloads, &floods{world: w})
+	}
 	if w.uses(rushedWaits) {
 		l.workloads = append(l.workloads, &waitingCalls{world: w})
 	}

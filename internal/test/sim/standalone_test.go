@@ -187,6 +187,9 @@ func newStandaloneLoad(w *world) *load {
 	if w.shards > 1 && !w.uses(memoryStore) {
 		l.workloads = append(l.workloads, &messageChains{world: w})
 	}
+	if w.uses(floodsOfMessages) {
+		l.workloads = append(l.workloads, &floods{world: w})
+	}
 	keepsQueues := w.keepsSessions() && !w.has(&failCommits) && !w.uses(narrowAdmission)
 	if keepsQueues {
 		l.workloads = append(l.workloads, &lockWaiters{world: w})

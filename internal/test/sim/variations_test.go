@@ -74,6 +74,8 @@ var (
 	hangingCalls = vary(variation{name: "handlers that hang", cluster: 33, unless: anyOf(favorsJoints, briefResults)})
 	// The workload waitingCalls runs, which makes more calls than a narrow node admits.
 	rushedWaits = vary(variation{name: "rushed waits", cluster: 35, standalone: 35, unless: anyOf(narrowAdmission, briefResults)})
+	// The workload floods runs. Messages run ahead only between the shards of a durable store.
+	floodsOfMessages = vary(variation{name: "floods of messages", cluster: 40, standalone: 40, unless: anyOf(briefResults, memoryStore)})
 	// Half of all processes have the older workflow until the check.
 	mixedWorkflows = vary(variation{name: "mixed workflows", cluster: 50})
 	// Only the newer program tracks the changes of the kind Advert.

@@ -102,6 +102,9 @@ func (l *Ledger) Init(s Shard, n *Node) {
 // Active reports whether the ledger may want to hold up, refuse or trace a run.
 func (l *Ledger) Active() bool { return l.record.awaited || len(l.losses) > 0 || len(l.entries) > 0 }
 
+// Wary is like Active, but ignores a single loss, which is more often due to the machine than to a handler.
+func (l *Ledger) Wary() bool { return l.record.awaited || len(l.losses) > 1 || len(l.entries) > 0 }
+
 // Watches reports whether all calls of a grain must be admitted, and not only the resent ones.
 func (l *Ledger) Watches(grain kind.Address) bool { return l.record.awaited || l.grains[grain] > 0 }
 

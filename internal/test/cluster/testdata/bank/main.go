@@ -7,4 +7,4 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
-func main() { serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults)...) }
+func main() { serve.Main(append(ledger.Loans(), ledger.Kind, ledger.Vaults, ledger.Peers)...) }
