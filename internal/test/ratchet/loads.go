@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"time"
 
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -78,6 +79,21 @@ var loads = []load{
 	{"http/batch", func(ctx context.Context, d *doors, n int) error { return d.postBatch(ctx, d.httpAddr, n) }},
 	{"web/keyed", func(ctx context.Context, d *doors, n int) error { return d.postKeyed(ctx, d.webAddr, n) }},
 	{"web/batch", func(ctx context.Context, d *doors, n int) error { return d.postBatch(ctx, d.webAddr, n) }},
+	{embedded + "message", func(ctx context.Context, d *doors, n int) error {
+		return awaitWork(pass.Call(ctx, d.invoker, keyOf(n), token{At: n, Hops: 1}))
+	}},
+	{embedded + "chain", func(ctx context.Context, d *doors, n int) error {
+		return awaitWork(pass.Call(ctx, d.invoker, keyOf(n), token{At: n, Hops: chainHops}))
+	}},
+	{embedded + "reminder", func(ctx context.Context, d *doors, n int) error {
+		return errorOf(remind.Call(ctx, d.invoker, keyOf(n), time.Hour+time.Duration(n)*time.Second))
+	}},
+	{embedded + "overdue", func(ctx context.Context, d *doors, n int) error {
+		return awaitWork(remind.Call(ctx, d.invoker, keyOf(n), -time.Second))
+	}},
+	{embedded + "task", func(ctx context.Context, d *doors, n int) error {
+		return awaitWork(delegate.Call(ctx, d.invoker, keyOf(n), n))
+	}},
 	{embedded + "job", func(ctx context.Context, d *doors, n int) error {
 		return awaitWork(jobs.Add.Call(ctx, d.invoker, "main", workflow.Job[int]{Request: n}))
 	}},
@@ -101,7 +117,7 @@ var (
 	flow     = workflow.New[int, int]("Flow")
 	step     = workflow.NewStep[int, int]("Step")
 
-	// performed has a value for each job or step that has run, until a caller takes it.
+	// performed has a value for each piece of background work that has run, until a caller takes it.
 	performed = make(chan struct{}, callerCount)
 )
 
@@ -125,6 +141,7 @@ func kinds() []*grains.Kind {
 				sum.Value += in.GetValue()
 				return &amount{Value: sum.GetValue()}, nil
 			})),
+		relayKind(),
 		jobs.Kind(workflow.Limits{}, perform),
 		flow.Kind(func(w *workflow.Run, n int) (int, error) { return step.Do(w, n) }, workflow.OnStep(step, perform)),
 	}
@@ -136,7 +153,7 @@ func idOf(n int) string { return "call-" + strconv.Itoa(n) }
 
 func errorOf[T any](_ T, err error) error { return err }
 
-// awaitWork takes the results of a call that starts a job or a step, and waits until one has run.
+// awaitWork takes the results of a call that starts background work, and waits until one piece of it has run.
 func awaitWork[T any](_ T, err error) error {
 	if err == nil {
 		<-performed
