@@ -2,7 +2,6 @@ package bench
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"slices"
 	"sync"
@@ -163,37 +162,3 @@ func reply[T proto.Message](op *handles.Operation) T {
 }
 
 var errLost = errors.New("connection lost")
-
-// This target replies immediately, so that only the generator's own cost remains.
-type null struct {
-	value int64
-	fixed bool // every add returns 1
-}
-
-func (n *null) Invoke(_ context.Context, op *handles.Operation) error {
-	switch m := op.Reply.(type) {
-	case *quernv1.CounterServiceAddResponse:
-		n.value++
-		if n.fixed {
-			n.value = 1
-		}
-		m.Value = n.value
-	case *quernv1.CounterServiceGetResponse:
-		m.Value = n.value
-	default:
-		if _, a := grainMessages(op); a != nil {
-			n.value++
-			a.Reply = binary.AppendUvarint(append(a.Reply[:0], 1<<3), uint64(n.value))
-		}
-	case *quernv1.MapServicePutResponse:
-		n.value++
-		m.Version = uint64(n.value)
-	}
-	return nil
-}
-
-func (n *null) InvokeAll(ctx context.Context, ops []*handles.Operation) {
-	for _, op := range ops {
-		op.Err = n.Invoke(ctx, op)
-	}
-}
