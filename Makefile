@@ -209,8 +209,8 @@ ratchet: ## Fail if a call takes 5 % more instructions than in the last release;
 	@$(QUICK) scripts/ratchet.sh '$(value ONLY)'
 
 .PHONY: figures
-figures: redis etcd consul postgres alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (TESTFLAGS=…)
-	@$(QUICK) scripts/figures.sh $(TESTFLAGS)
+figures: redis etcd consul postgres alternatives ## Measure the published figures, and write them into the pages; needs an idle machine (ONLY=PATTERN TESTFLAGS=…)
+	@$(QUICK) scripts/figures.sh '$(value ONLY)' $(TESTFLAGS)
 
 ##@ Change
 

@@ -275,6 +275,7 @@ fetch_alternatives() {
 	fetch restate-server @restatedev/restate-server-linux-x64@1.8.1
 	go build -C bench/peers/testdata/restate -o "$to/usr/bin/restatebank" || unavailable alternatives "cannot build the bank for Restate"
 	go build -C bench/peers/testdata/dbos -o "$to/usr/bin/dbossteps" || unavailable alternatives "cannot build the workflow for DBOS"
+	go build -C bench/peers/testdata/savina -o "$to/usr/bin/" ./cmd/... || unavailable alternatives "cannot build the actors for Proto.Actor and Hollywood"
 	echo "alternatives: in .tools/alternatives"
 }
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# scripts/figures.sh [FLAG…] measures the published figures at the current commit, and writes them into README.md,
-# docs/reference/benchmarks.md and docs/speed.svg. "make figures" runs it, and CONTRIBUTING.md describes the flags.
+# scripts/figures.sh PATTERN [FLAG…] measures the parts of the published figures that match the pattern, which may be
+# empty. It writes them into README.md, docs/reference/benchmarks.md and docs/speed.svg. "make figures" runs it, and
+# CONTRIBUTING.md describes the flags.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -27,4 +28,4 @@ isolate=(unshare --net)
 ((EUID == 0)) || isolate+=(--map-current-user --keep-caps)
 cd bench/peers
 TMPDIR=$scratch "${isolate[@]}" sh -c 'ip link set lo up && exec "$@"' sh \
-	../../bin/test/peers -test.v -test.timeout=30m -test.run='^TestFigures$' -commit="$commit" "$@"
+	../../bin/test/peers -test.v -test.timeout=30m -test.run="^TestFigures$/(${1:-})" -commit="$commit" "${@:2}"

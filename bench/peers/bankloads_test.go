@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5/pgxpool"
 
@@ -23,36 +24,46 @@ import (
 
 const (
 	bankAccounts = 1000
-	openingCents = 1 << 40
 	hotAccount   = 0
 	outside      = -1 // the source of a deposit
+
+	// Each account is opened with several deposits, because Quern reads the store for a grain's first
+	// idempotency keys. Only later ones show the cost of an account that is in use.
+	openingDeposits = 4
+	openingCents    = 1 << 40
 )
 
-// A bankLoad chooses the indexes of the accounts of a write.
-type bankLoad func(chance *rand.Rand) (from, to int)
+// A bankLoad chooses the accounts of a write, as indexes below n.
+type bankLoad func(chance *rand.Rand, n int) (from, to int)
 
-func deposits(chance *rand.Rand) (from, to int) { return outside, chance.IntN(bankAccounts) }
+func deposits(chance *rand.Rand, n int) (from, to int) { return outside, chance.IntN(n) }
 
-func transfers(chance *rand.Rand) (from, to int) {
-	from = chance.IntN(bankAccounts)
-	return from, otherThan(from, chance)
+func transfers(chance *rand.Rand, n int) (from, to int) {
+	from = chance.IntN(n)
+	return from, otherThan(from, chance, n)
 }
 
-func depositsToOne(*rand.Rand) (from, to int) { return outside, hotAccount }
+func depositsToOne(*rand.Rand, int) (from, to int) { return outside, hotAccount }
 
-func transfersToOne(chance *rand.Rand) (from, to int) {
-	return otherThan(hotAccount, chance), hotAccount
+func transfersToOne(chance *rand.Rand, n int) (from, to int) {
+	return otherThan(hotAccount, chance, n), hotAccount
 }
 
-func transfersFromOne(chance *rand.Rand) (from, to int) {
-	return hotAccount, otherThan(hotAccount, chance)
+func transfersFromOne(chance *rand.Rand, n int) (from, to int) {
+	return hotAccount, otherThan(hotAccount, chance, n)
 }
 
-func otherThan(account int, chance *rand.Rand) int {
-	return (account + 1 + chance.IntN(bankAccounts-1)) % bankAccounts
+func otherThan(account int, chance *rand.Rand, n int) int {
+	return (account + 1 + chance.IntN(n-1)) % n
 }
 
 // measureBank compares each way to call Quern with the same way to call PostgreSQL.
+//
+//   - Go client: all callers share one client of Quern, or one pool of pgx, with one round trip for a write.
+//   - gRPC: grpc-go makes unary calls with protobuf messages, on one connection to each node.
+//   - HTTP: the callers post JSON over HTTP/1.1, on 64 connections that are spread over the nodes.
+//
+// For PostgreSQL, gRPC and HTTP go to a Go service that uses pgx.
 func measureBank(t *trial) {
 	server := t.startPostgres()
 	pool := t.pool(server)
@@ -88,6 +99,41 @@ func measureBank(t *trial) {
 	t.audit(slices.Concat(allStores, overGRPC, overHTTP))
 }
 
+const (
+	crowd           = 2048
+	crowdedDeposits = "deposits, 2,048 callers"
+	// accountsOfCaller keeps most transfers of a crowd from waiting for each other.
+	accountsOfCaller = 8
+)
+
+// measureCapacity has so many callers that many writes share each commit, whose fixed cost then no longer hides the
+// work that each node does for a write.
+func measureCapacity(t *trial) {
+	many := t.scaled(crowd)
+	accounts := numbered("account", many*accountsOfCaller)
+	server := t.startPostgres()
+	pool := t.pool(server)
+	t.execute(pool, bankSchema)
+	banks := []*auditedBank{t.openAccounts(server.system, sqlBank{pool}, accounts, many)}
+	nodes := [][]func() time.Duration{{server.cpu}}
+	t.execute(pool, "ANALYZE")
+	for _, d := range t.startDeployments() {
+		banks = append(banks, t.openAccounts(d.system, grainBank{d.client}, accounts, many))
+		nodes = append(nodes, d.nodes)
+	}
+	t.meter.Turn *= 2 // so that each caller makes several requests in a turn
+	compare := func(name string, choose bankLoad) {
+		contenders := t.writing(choose, banks)
+		for i := range contenders {
+			contenders[i].Nodes = nodes[i]
+		}
+		t.compare(figures.Load{Table: "capacity", Name: name, Callers: many, WarmUp: 2 * crowd}, contenders...)
+	}
+	compare(crowdedDeposits, deposits)
+	compare("transfers, 2,048 callers", transfers)
+	t.audit(banks)
+}
+
 // runService serves the bank in PostgreSQL over gRPC and HTTP, with a node's settings of the garbage collector.
 func runService(url, grpcAddr, httpAddr string) error {
 	machine.TuneGC()
@@ -115,28 +161,40 @@ type auditedBank struct {
 	bank
 
 	accounts []string
-	want     [bankAccounts]atomic.Int64
+	want     []atomic.Int64
 }
 
-// openBank funds the accounts of a bank. Banks that share a server need different prefixes.
+// openBank opens the usual number of accounts. Banks that share a server need different prefixes.
 func (t *trial) openBank(s system, prefix string, of bank) *auditedBank {
-	b := &auditedBank{system: s, bank: of, accounts: numbered(prefix, bankAccounts)}
-	fund := func(i int) error {
-		b.want[i].Store(openingCents)
-		return b.deposit(t.Context(), "open-"+b.accounts[i], b.accounts[i], openingCents)
+	return t.openAccounts(s, of, numbered(prefix, bankAccounts), callers)
+}
+
+// openAccounts funds the accounts of a bank.
+func (t *trial) openAccounts(s system, of bank, accounts []string, callers int) *auditedBank {
+	b := &auditedBank{system: s, bank: of, accounts: accounts, want: make([]atomic.Int64, len(accounts))}
+	fund := func(n int) error {
+		account := accounts[n%len(accounts)]
+		return b.deposit(t.Context(), fmt.Sprint("open-", account, "-", n), account, openingCents)
 	}
-	t.inParallel(callers, bankAccounts, fund)
+	t.inParallel(callers, openingDeposits*len(accounts), fund)
 	_ = fund(0) // a retry may fail, but the audit shows that it is not applied
+	for i := range b.want {
+		b.want[i].Store(openingDeposits * openingCents)
+	}
 	return b
 }
 
 func (t *trial) compareBanks(table, name string, choose bankLoad, banks []*auditedBank) {
+	t.compare(figures.Load{Table: table, Name: name}, t.writing(choose, banks)...)
+}
+
+// writing returns a contender for each bank.
+func (t *trial) writing(choose bankLoad, banks []*auditedBank) (contenders []figures.Contender) {
 	ctx := t.Context()
-	var contenders []figures.Contender
 	for _, b := range banks {
 		contenders = append(contenders, b.doing(func(_ int, chance *rand.Rand) (int, error) {
 			id := strconv.FormatUint(chance.Uint64(), 36)
-			from, to := choose(chance)
+			from, to := choose(chance, len(b.accounts))
 			b.want[to].Add(1)
 			if from == outside {
 				return 1, b.deposit(ctx, id, b.accounts[to], 1)
@@ -145,13 +203,13 @@ func (t *trial) compareBanks(table, name string, choose bankLoad, banks []*audit
 			return 1, b.transfer(ctx, id, b.accounts[from], b.accounts[to], 1)
 		}))
 	}
-	t.compare(figures.Load{Table: table, Name: name}, contenders...)
+	return contenders
 }
 
 // audit checks all balances.
 func (t *trial) audit(banks []*auditedBank) {
 	for _, b := range banks {
-		t.inParallel(callers, bankAccounts, func(i int) error {
+		t.inParallel(callers, len(b.accounts), func(i int) error {
 			got, err := b.balance(t.Context(), b.accounts[i])
 			if want := b.want[i].Load(); err == nil && got != want {
 				return fmt.Errorf("%s: %s has %d cents, want %d", b.name, b.accounts[i], got, want)

@@ -30,7 +30,7 @@ func (t *trial) startRedis(fsync Fsync) (system, *RedisClient) {
 	t.Cleanup(c.Close)
 	name := "Redis"
 	if fsync == NoFile {
-		name += ", not durable"
+		name += notDurable
 	}
 	return system{name, figures.CPUOf(redis.server.PID())}, c
 }
@@ -47,7 +47,7 @@ func measureCounters(t *trial) {
 				return batch, to.Incr(caller, batch, func() string { return keys[chance.IntN(len(keys))] })
 			}
 		}
-		t.compare(figures.Load{Table: "counters", Name: name, Callers: callers},
+		t.compare(figures.Load{Table: "counters", Name: name, Callers: callers, WarmUp: 4 * len(keys)},
 			durable.doing(incr(toDurable)), volatile.doing(incr(toVolatile)), node.doing(adds(t.Context(), node.client, batch, keys)))
 	}
 	compare("increments, one caller", 1, 1)

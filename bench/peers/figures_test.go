@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	commit   = flag.String("commit", "", "measure all parts as the figures of this commit; scripts/figures.sh sets it")
+	commit   = flag.String("commit", "", "measure the parts as the figures of this commit; scripts/figures.sh sets it")
 	rehearse = flag.Int("rehearse", 0, "divide times and sizes by this number, accept a busy machine, and write the pages beside the results")
 )
 
@@ -25,6 +25,8 @@ const (
 	root = "../.."
 	// callers is the number of concurrent requests in most loads.
 	callers = 64
+	// warmUp is the number of requests with which most loads warm up each system.
+	warmUp = 1000
 )
 
 var parts = []struct {
@@ -35,6 +37,8 @@ var parts = []struct {
 }{
 	{"ycsb", measureYCSB, true},
 	{"bank", measureBank, false},
+	{"capacity", measureCapacity, false},
+	{"messages", measureMessages, false},
 	{"tpcc", measureTPCC, false},
 	{"alternatives", measureAlternatives, true},
 	{"counters", measureCounters, false},
@@ -42,12 +46,12 @@ var parts = []struct {
 }
 
 var headline = figures.Headline{
-	Table: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", "transfers, Go client", tpccLoad, ycsbA, ycsbC, ycsbE, ycsbTaggedE},
-	Chart: []string{"deposits, Go client", "deposits, gRPC", "deposits, HTTP", "transfers, Go client", ycsbA},
+	Table: []string{"deposits, Go client", "deposits, HTTP", crowdedDeposits, bigLoad, "transfers, Go client", ycsbE},
+	Chart: []string{"deposits, Go client", "deposits, HTTP", "transfers, Go client"},
 }
 
-// TestFigures measures the parts that bench/results lacks for the commit, and then publishes all parts. Without a
-// commit, it only checks that the unprivileged parts work.
+// TestFigures measures the parts that bench/results lacks for the commit, and publishes each as soon as it is
+// complete. Without a commit, it only checks that the unprivileged parts work.
 func TestFigures(t *testing.T) {
 	if *rehearse < 0 || *rehearse > 100 {
 		t.Fatalf("-rehearse=%d is not between 0 and 100", *rehearse)
@@ -67,7 +71,6 @@ func TestFigures(t *testing.T) {
 	setup := figures.Setup{Commit: *commit, Machine: figures.Machine(), Rounds: meter.Rounds, Turn: meter.Turn}
 
 	var done []figures.Part
-	var missing []string
 	for _, p := range parts {
 		if p.privileged && *commit == "" {
 			continue
@@ -82,17 +85,11 @@ func TestFigures(t *testing.T) {
 		}
 		if part, ok := figures.Saved(path, setup); ok {
 			done = append(done, part)
-		} else {
-			missing = append(missing, p.name)
+		}
+		if *commit != "" {
+			must(t, figures.Publish(root, pages, headline, done))
 		}
 	}
-	if *commit == "" {
-		return
-	}
-	if len(missing) > 0 {
-		t.Fatalf("nothing is published, because the parts %v are missing; the next run measures only those", missing)
-	}
-	must(t, figures.Publish(root, pages, headline, done))
 }
 
 // A trial is the test that measures one part. Each failure must be fatal, so that the part is not saved.
@@ -100,18 +97,22 @@ type trial struct {
 	*testing.T
 
 	meter   figures.Meter
-	divisor int // of the sizes of stores; 1 except in a rehearsal
+	divisor int // of the sizes of stores and loads; 1 except in a rehearsal
 	part    figures.Part
 }
 
 // compare measures a load, and adds the result to the part.
 func (t *trial) compare(load figures.Load, contenders ...figures.Contender) {
 	load.Callers = cmp.Or(load.Callers, callers)
+	load.WarmUp = t.scaled(cmp.Or(load.WarmUp, warmUp))
 	c, err := t.meter.Compare(load, contenders...)
 	must(t, err)
 	t.part.Comparisons = append(t.part.Comparisons, c)
 	fmt.Fprintln(t.Output(), figures.Tables([]figures.Comparison{c})[load.Table])
 }
+
+// scaled returns a size, which is smaller in a rehearsal.
+func (t *trial) scaled(size int) int { return max(size/t.divisor, 1) }
 
 // uses records the version of a peer, which is the first number in a text.
 func (t *trial) uses(peer, text string) {

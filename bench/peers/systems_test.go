@@ -23,6 +23,7 @@ import (
 	"github.com/quern-io/quern/bench/peers/tpcc"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
+	"github.com/quern-io/quern/internal/test/rig/freeport"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -41,7 +42,8 @@ func TestMain(m *testing.M) {
 	switch flag.Arg(0) {
 	case nodeRole:
 		os.Args = slices.Delete(os.Args, 1, 2)
-		serve.Program{Kinds: append(tpcc.Kinds(), accountKind(), vaultKind(), userKind()), Strict: true}.Main()
+		kinds := append(tpcc.Kinds(), accountKind(), vaultKind(), userKind(), playerKind(), refereeKind())
+		serve.Program{Kinds: kinds, Strict: true}.Main()
 	case serviceRole:
 		log.Fatal(runService(flag.Arg(1), flag.Arg(2), flag.Arg(3)))
 	case workflowRole:
@@ -51,6 +53,9 @@ func TestMain(m *testing.M) {
 		m.Run()
 	}
 }
+
+// notDurable ends the name of a system that stores nothing.
+const notDurable = ", not durable"
 
 // A system is the servers of Quern or of a peer.
 type system struct {
@@ -110,6 +115,7 @@ type deployment struct {
 
 	client     *client.Client
 	grpc, http []string
+	nodes      []func() time.Duration // the CPU time of each
 }
 
 func (t *trial) nodeCommand(data string, flags ...string) *exec.Cmd {
@@ -126,6 +132,7 @@ func (t *trial) connect(name string, nodes ...*nodeproc.Process) (d deployment) 
 		must(t, err)
 		d.grpc = append(d.grpc, at.GRPC)
 		d.http = append(d.http, at.HTTP)
+		d.nodes = append(d.nodes, figures.CPUOf(node.PID()))
 		pids = append(pids, node.PID())
 	}
 	c, err := client.Dial(t.Context(), strings.Join(d.grpc, ","))
@@ -139,6 +146,19 @@ func (t *trial) connect(name string, nodes ...*nodeproc.Process) (d deployment) 
 func (t *trial) startNode() deployment {
 	data := t.TempDir()
 	return t.connect(figures.OneNode, t.start(t.nodeCommand(data), data))
+}
+
+// startInMemory starts a node that stores nothing. It has no directory in which to announce its addresses.
+func (t *trial) startInMemory() (d deployment) {
+	addr := freeport.Addr(t)
+	node := t.start(t.self(nodeRole, "--store", quern.StoreMemory, "--listen", addr, "--http", "127.0.0.1:0"), "")
+	t.await(node, func(ctx context.Context) (err error) {
+		d.client, err = client.Dial(ctx, addr)
+		return err
+	})
+	t.Cleanup(func() { _ = d.client.Close() })
+	d.system = system{figures.OneNode + notDurable, figures.CPUOf(node.PID())}
+	return d
 }
 
 // startDeployments starts a single node, and a replicated cluster with each placement.

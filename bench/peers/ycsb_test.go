@@ -26,6 +26,8 @@ const (
 	fieldSize   = 100
 	longestScan = 100
 	shards      = 64 // a node's default
+
+	cacheFillingReads = 40_000
 )
 
 const (
@@ -38,6 +40,14 @@ const (
 )
 
 // measureYCSB runs the core workloads of the Yahoo! Cloud Serving Benchmark (Cooper et al., SoCC 2010), except D.
+//
+// A record has ten fields of 100 random characters, and is a grain or a row. An update changes one field, without an
+// idempotency key. In E, 95% of the operations scan 1 to 100 records in the order of their keys, and the others insert
+// one. Each shard has one tag, and PostgreSQL runs the same query with and without it. The generator is not YCSB's
+// own, and never draws the key of a record that E has inserted.
+//
+// Both stores are loaded without the limit on memory, compacted or vacuumed, and restarted with empty caches. A quarter
+// of PostgreSQL's memory is for shared_buffers. The workloads then run one after another on the same data.
 func measureYCSB(t *trial) {
 	records := ycsbRecords / t.divisor
 	ours, theirs := t.limitMemory("node", ycsbMemory), t.limitMemory("postgres", ycsbMemory)
@@ -76,17 +86,17 @@ func measureYCSB(t *trial) {
 		return []figures.Contender{postgres.doing(on(rows)), node.doing(on(states))}
 	}
 
-	for _, c := range slices.Repeat(mix(read, 0, nil), 2) { // fills the caches
-		_, err := t.meter.Run(callers, c)
-		must(t, err)
+	for _, c := range mix(read, 0, nil) {
+		must(t, t.meter.WarmUp(callers, t.scaled(cacheFillingReads), c))
 	}
 	load := func(name string) figures.Load { return figures.Load{Table: "ycsb", Name: name} }
 	t.compare(load(ycsbA), mix(read, 0.5, update)...)
 	t.compare(load(ycsbB), mix(read, 0.05, update)...)
 	t.compare(load(ycsbC), mix(read, 0, nil)...)
 	t.compare(load(ycsbF), mix(read, 0.5, readAndUpdate)...)
-	t.compare(load(ycsbE), mix(scan, 0.05, insert)...)
-	t.compare(load(ycsbTaggedE), mix(scanTag, 0.05, insert)...)
+	scans := func(name string) figures.Load { return figures.Load{Table: "ycsb", Name: name, WarmUp: 2 * callers} }
+	t.compare(scans(ycsbE), mix(scan, 0.05, insert)...)
+	t.compare(scans(ycsbTaggedE), mix(scanTag, 0.05, insert)...)
 }
 
 // As in YCSB, ranks follow Zipf's distribution over a fixed number of items, and are then scrambled onto the records.

@@ -19,14 +19,14 @@ var barColors = map[string]string{Postgres: "#8c959f", OneNode: "#0b5cad", Leade
 
 // chart draws the rates and the CPU times as bars in SVG. All bars of a panel have one scale, which starts at zero.
 // The chart has its own background, so that it is legible on a dark page too.
-func chart(all []Comparison) string {
+func chart(all []outcome) string {
 	panels := []struct {
 		left        float64
 		title, hint string
-		figure      func(Series) float64
+		figure      func(score) float64
 	}{
-		{220, "Operations per second", "more is better", Series.rate},
-		{545, "Server CPU µs per operation", "less is better", Series.cost},
+		{220, "Operations per second", "more is better", func(s score) float64 { return s.rate }},
+		{545, "Server CPU µs per operation", "less is better", func(s score) float64 { return s.cost }},
 	}
 	var body strings.Builder
 	write := func(x float64, y int, weight, text string) {
@@ -34,16 +34,16 @@ func chart(all []Comparison) string {
 	}
 
 	type line struct {
-		y      int
-		series Series
+		y     int
+		score score
 	}
 	var lines []line
 	const top = margin + barHeight
 	y := top + lineHeight/2
 	for _, c := range all {
 		y += lineHeight * 3 / 2
-		write(margin, y, "bold", c.Load.Name)
-		for _, system := range headlineSystems {
+		write(margin, y, "bold", c.load)
+		for _, system := range append([]string{Postgres}, headlineSystems...) {
 			if s, ok := c.of(system); ok {
 				y += lineHeight
 				write(margin, y, "normal", system)
@@ -57,13 +57,13 @@ func chart(all []Comparison) string {
 		write(p.left, top+lineHeight, "normal", p.hint)
 		largest := 1.0
 		for _, l := range lines {
-			largest = max(largest, p.figure(l.series))
+			largest = max(largest, p.figure(l.score))
 		}
 		for _, l := range lines {
-			length := longestBar * p.figure(l.series) / largest
+			length := longestBar * p.figure(l.score) / largest
 			fmt.Fprintf(&body, `<rect x="%.0f" y="%d" width="%.1f" height="%d" fill="%s"/>`+"\n",
-				p.left, l.y-barHeight+2, length, barHeight, barColors[l.series.System])
-			write(p.left+length+6, l.y, "normal", round(p.figure(l.series)))
+				p.left, l.y-barHeight+2, length, barHeight, barColors[l.score.system])
+			write(p.left+length+6, l.y, "normal", round(p.figure(l.score)))
 		}
 	}
 

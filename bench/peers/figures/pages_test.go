@@ -15,12 +15,12 @@ func samplePart(commit, table string) Part {
 	series := func(system string, rates ...int64) Series {
 		s := Series{System: system}
 		for _, rate := range rates {
-			s.Turns = append(s.Turns, Turn{rate, time.Second, time.Second})
+			s.Turns = append(s.Turns, Turn{rate, time.Second, time.Second, time.Second / 2})
 		}
 		return s
 	}
 	return Part{Setup{commit, "a machine", 3, time.Second}, []string{"PostgreSQL 15"}, []Comparison{{
-		Load{table, "a & b", 64},
+		Load{Table: table, Name: table + " & b"},
 		[]Series{series(Postgres, 1000, 1000, 1000), series(OneNode, 2000, 7000, 3000), series(Spread, 500, 500, 500)},
 	}}}
 }
@@ -36,50 +36,76 @@ func samplePages(t *testing.T) string {
 		return &fstest.MapFile{Data: []byte(text)}
 	}
 	dir := t.TempDir()
-	pages := fstest.MapFS{pagePaths[0]: page("setup", "headline"), pagePaths[1]: page("setup", "bank", "losses", "method")}
+	pages := fstest.MapFS{readmePath: page("headline"), manualPath: page("bank", "locks", "losses")}
 	if err := os.CopyFS(dir, pages); err != nil {
 		t.Fatal(err)
 	}
 	return dir
 }
 
-func TestPublish(t *testing.T) {
-	dir, loads := samplePages(t), []string{"a & b"}
-	if err := Publish(dir, dir, Headline{loads, loads}, []Part{samplePart("abc", "bank")}); err != nil {
+// publish publishes parts in a directory, and returns all files by their paths.
+func publish(t *testing.T, dir string, parts ...Part) map[string]string {
+	t.Helper()
+	loads := []string{"bank & b", "locks & b"}
+	if err := Publish(dir, dir, Headline{loads, loads}, parts); err != nil {
 		t.Fatal(err)
 	}
-	read := func(path string) string {
+	files := make(map[string]string)
+	for _, path := range []string{readmePath, manualPath, chartPath} {
 		content, err := os.ReadFile(filepath.Join(dir, path))
 		if err != nil {
 			t.Fatal(err)
 		}
-		return string(content)
+		files[path] = string(content)
 	}
+	return files
+}
+
+func TestPublish(t *testing.T) {
+	files := publish(t, samplePages(t), samplePart("abc", "bank"), samplePart("abc", "locks"))
 	for want, path := range map[string]string{
-		"commit abc on a machine.\n<!-- end -->\nprose\n":                               pagePaths[0],
-		"| a & b | **1,000** (1,000 µs) | **3,000** (250 µs) |  | **500** (2,000 µs) |": pagePaths[0],
-		"| Quern, one node | 3,000 | 250 | **3.00** (2.00 to 7.00) |":                   pagePaths[1],
-		"-:|\n| a & b | PostgreSQL | Quern, three nodes, spread | 2.00 |\n<!-- end":     pagePaths[1],
+		"measured commit abc on a machine.\n<!-- end -->\n":                                            readmePath,
+		"| bank & b | PostgreSQL: **1,000** (1,000 µs) | **3,000** (250 µs) |  | **500** (2,000 µs) |": readmePath,
+		"| Quern, one node | 3,000 | 250 | 125 | **3.00** (2.00 to 7.00) |":                            manualPath,
+		"-|\n| bank & b | PostgreSQL | three nodes, spread (2.00) |\n| locks & b |":                    manualPath,
 		`width="83.3"`: chartPath,
 	} {
-		if got := read(path); !strings.Contains(got, want) || strings.Contains(got, "stale") {
+		if got := files[path]; !strings.Contains(got, want) || strings.Contains(got, "stale") {
 			t.Errorf("%s is stale or lacks %q:\n%s", path, want, got)
 		}
 	}
-	if err := xml.Unmarshal([]byte(read(chartPath)), new(struct{})); err != nil {
+	if err := xml.Unmarshal([]byte(files[chartPath]), new(struct{})); err != nil {
 		t.Errorf("the chart: %v", err)
 	}
 }
 
+func TestEachTableKeepsItsCommit(t *testing.T) {
+	dir := samplePages(t)
+	if readme := publish(t, dir, samplePart("abc", "bank"))[readmePath]; strings.Contains(readme, "locks") {
+		t.Errorf("the README has a load that was not measured:\n%s", readme)
+	}
+	files := publish(t, dir, samplePart("def", "locks"))
+	for want, path := range map[string]string{
+		"commit abc on a machine. Peers: PostgreSQL 15.\n<!-- end -->\nprose\n<!-- figures: locks":  manualPath,
+		"commit def on a machine. Peers: PostgreSQL 15.\n<!-- end -->\nprose\n<!-- figures: losses": manualPath,
+		"| bank & b | PostgreSQL | three nodes, spread (2.00) |":                                    manualPath,
+		"commit abc on a machine, and for other rows commit def on a machine.":                      readmePath,
+	} {
+		if !strings.Contains(files[path], want) {
+			t.Errorf("%s lacks %q:\n%s", path, want, files[path])
+		}
+	}
+}
+
 func TestPublishWritesAllOrNothing(t *testing.T) {
+	bank := samplePart("abc", "bank")
 	for want, parts := range map[string][]Part{
-		"different setups":                  {samplePart("abc", "bank"), samplePart("def", "bank")},
-		`nothing measures the block "bank"`: {samplePart("abc", "locks")},
-		`no page has the blocks ["locks"]`:  {samplePart("abc", "bank"), samplePart("abc", "locks")},
-		`"a & b" was not measured`:          {{}},
+		`two parts measure the table "bank"`: {bank, bank},
+		`lacks the block "queues"`:           {bank, samplePart("abc", "queues")},
+		`the headline's load "typo"`:         {bank, samplePart("abc", "locks")},
 	} {
 		to := t.TempDir()
-		err := Publish(samplePages(t), to, Headline{Table: []string{"a & b"}}, parts)
+		err := Publish(samplePages(t), to, Headline{Table: []string{"typo"}}, parts)
 		written, _ := os.ReadDir(to)
 		if err == nil || !strings.Contains(err.Error(), want) || len(written) > 0 {
 			t.Errorf("got %v and the files %v, want only the error %q", err, written, want)
@@ -107,7 +133,7 @@ func TestOnlyAWholePartOfTheSameSetupIsReused(t *testing.T) {
 }
 
 func TestRound(t *testing.T) {
-	for v, want := range map[float64]string{0.034: "0.03", 9.999: "10.0", 99.97: "100", 999.7: "1,000", 24_349: "24,300", 1_085_001: "1,090,000"} {
+	for v, want := range map[float64]string{0.00042: "0.0004", 0.00097: "0.001", 0.034: "0.03", 9.999: "10.0", 99.97: "100", 999.7: "1,000", 24_349: "24,300", 1_085_001: "1,090,000"} {
 		if got := round(v); got != want {
 			t.Errorf("%v is %s, want %s", v, got, want)
 		}

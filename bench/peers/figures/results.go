@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// These are the systems that the README shows. The name of every deployment of Quern begins with "Quern".
+// These are the most common systems. The name of every deployment of Quern begins with "Quern, ".
 const (
 	Postgres = "PostgreSQL"
 	OneNode  = "Quern, one node"
@@ -15,7 +15,7 @@ const (
 	Spread   = "Quern, three nodes, spread"
 )
 
-// Setup is what all published figures have in common.
+// Setup is what all figures of a part have in common.
 type Setup struct {
 	Commit, Machine string
 	Rounds          int
@@ -45,6 +45,7 @@ type Series struct {
 type Turn struct {
 	Operations   int64
 	Elapsed, CPU time.Duration
+	Busiest      time.Duration // the CPU time of the busiest node; zero unless the contender has Nodes
 }
 
 // Save writes the part to a file.
@@ -77,10 +78,15 @@ func (s Series) rate() float64 {
 }
 
 // cost returns the mean CPU time of an operation in microseconds. A median would miss work that comes in bursts.
-func (s Series) cost() float64 {
+func (s Series) cost() float64 { return s.mean(func(t Turn) time.Duration { return t.CPU }) }
+
+// busiest returns the busiest node's share of the cost.
+func (s Series) busiest() float64 { return s.mean(func(t Turn) time.Duration { return t.Busiest }) }
+
+func (s Series) mean(cpu func(Turn) time.Duration) float64 {
 	var microseconds, operations int64
 	for _, t := range s.Turns {
-		microseconds += t.CPU.Microseconds()
+		microseconds += cpu(t).Microseconds()
 		operations += t.Operations
 	}
 	return float64(microseconds) / float64(operations)
@@ -92,15 +98,6 @@ func (s Series) ratios(to Series) (ratios []float64) {
 		ratios = append(ratios, t.rate()/to.Turns[round].rate())
 	}
 	return ratios
-}
-
-func (c Comparison) of(system string) (Series, bool) {
-	for _, s := range c.Series {
-		if s.System == system {
-			return s, true
-		}
-	}
-	return Series{}, false
 }
 
 func median(values []float64) float64 {
