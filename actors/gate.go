@@ -604,14 +604,18 @@ func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
 }
 
 // contribute responds to a committer that has come for the changes. A small commit goes into the
-// committer's buffer. Such a commit has delayed nothing, so endQuantum can wait for its verdict.
+// committer's buffer, unless it is in a joint. If it has delayed no call, endQuantum can wait for its verdict.
 func (gt *gate) contribute(k *commit.Committer, shared *commit.Buffer) {
 	s := gt.shard
 	gt.request = asked
-	shares := gt.weight <= smallCommit && shared.HasRoom() && s.rt.lanes.Of(s.id) == k && !gt.joined()
-	if shares && s.ownership.is(serving) && gt.commitDue() {
-		s.commitTo(k, shared)
-		if gt.inFlight && !s.needsFlush {
+	small := gt.weight <= smallCommit && shared.HasRoom() && s.rt.lanes.Of(s.id) == k
+	if small && s.ownership.is(serving) && gt.commitDue() {
+		buffer := shared
+		if gt.joined() {
+			buffer = gt.ownBuffer()
+		}
+		s.commitTo(k, buffer)
+		if gt.inFlight && !s.needsFlush && gt.stalled.len() == 0 {
 			return
 		}
 	}

@@ -152,6 +152,7 @@ func (ml *mail) takeOffers(queue *localQueue, c *call) {
 	s := ml.shard
 	wanted := ml.mayJoin() && s.admission.admitsUnstored() && !ml.suspended()
 	var from, joined *activation
+	accepted := func() uint64 { return s.outbox.Accepted(from.owner.id) }
 	join := func() bool {
 		if wanted && from != joined && s.gate.joinSender(&from.gate) {
 			joined = from // all offers of this turn that are still open belong to the same commit
@@ -163,7 +164,7 @@ func (ml *mail) takeOffers(queue *localQueue, c *call) {
 			return
 		}
 		from = one.from
-		msg, answer := from.outbox.Take(one.offer, s.outbox.Accepted(from.owner.id), join)
+		msg, answer := from.outbox.Take(one.offer, accepted, join)
 		if answer == messaging.Early && !queue.early { // the delivery is usually right behind this queue
 			queue.early = true
 			return

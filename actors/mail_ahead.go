@@ -40,7 +40,11 @@ func (ml *mail) mayJoin() bool {
 // must not count against its sender.
 func (h outboxHost) MayOffer(to uint32, msg *message) bool {
 	rt := h.owner.rt
-	if msg.ofFeed() || msg.marked || !rt.shards[to].ownership.isReady() {
+	receiver := rt.shards[to]
+	if msg.ofFeed() || msg.marked || !receiver.ownership.isReady() {
+		return false
+	}
+	if receiver.published.Load().waits.anySlow() { // it would decline
 		return false
 	}
 	index, _ := rt.inboxHolder(msg.recipient())

@@ -74,7 +74,11 @@ func (msg *message) recipient() (kind, key string) { return record.Recipient(&ms
 
 // identity returns the identity that all attempts to process the message share.
 func (msg *message) identity() kind.Identity {
-	return kind.Identity{Of: originOf(msg.GetOriginShard()) + msg.tick(), Number: msg.GetOriginNumber(), Store: string(msg.GetStoreId())}
+	of := originOf(msg.GetOriginShard())
+	if msg.GetRepeat() != nil {
+		of += msg.tick()
+	}
+	return kind.Identity{Of: of, Number: msg.GetOriginNumber(), Store: string(msg.GetStoreId())}
 }
 
 // callInfo returns the user, the metadata and the trace context that the message carries, or nil.

@@ -67,13 +67,17 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	if of.publishes() { // the publisher has already waited for room in the outbox
 		return nil
 	}
+	schedules := false
 	for i := range sent {
 		if err := ml.useFeatures(&sent[i]); err != nil {
 			return err
 		}
+		schedules = schedules || sent[i].Due != 0
 	}
-	if err := ml.refuseScheduled(g, t, ib, of); err != nil {
-		return err
+	if schedules {
+		if err := ml.refuseScheduled(g, t, ib, of); err != nil {
+			return err
+		}
 	}
 	if err := ml.refuseOversized(g, t); err != nil {
 		return err
@@ -193,9 +197,6 @@ func (t *volume) reachesMailLimit(of *message) bool {
 // grain's waiting messages count too, because a reminder that is refused becomes one of them.
 func (ml *mail) refuseScheduled(g *grain, t *Turn, ib *inbox, of *message) error {
 	s := ml.shard
-	if !slices.ContainsFunc(t.Sent, func(one kind.Message) bool { return one.Due != 0 }) {
-		return nil
-	}
 	name := g.kind.kind.Name()
 	limit := min(scheduledLimit, deletionBytes/(len(name)+len(g.key)+deletionOverhead))
 	_, growth := ml.added(g, t, of)

@@ -45,6 +45,7 @@ func (k *Kind) KeepsCollections() bool {
 type Catalog struct {
 	// names has the stored name of each kind, followed by its aliases.
 	names   []named
+	current []string // the last name of each kind
 	kinds   []Kind
 	dropped []Dropped
 	node    string
@@ -71,6 +72,7 @@ func New(node string, kinds []kind.Kind) (Catalog, error) {
 			}
 			c.names = append(c.names, named{name, i})
 		}
+		c.current = append(c.current, names[len(names)-1])
 		_, userCode := k.New().(kind.Detacher)
 		c.kinds = append(c.kinds, Kind{Kind: k, UserCode: userCode})
 	}
@@ -166,11 +168,8 @@ func (c *Catalog) StoredName(name string) string {
 // CurrentName returns the name that the program declares for the kind with the given stored name. It returns
 // its argument if the node does not serve that kind.
 func (c *Catalog) CurrentName(stored string) string {
-	index := c.Index(stored)
-	for _, n := range slices.Backward(c.names) {
-		if n.index == index {
-			return n.name
-		}
+	if index := c.Index(stored); index >= 0 {
+		return c.current[index]
 	}
 	return stored
 }

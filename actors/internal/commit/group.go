@@ -49,6 +49,14 @@ func newGroup(k *Committer) *group {
 // collect asks the sources that have announced changes for their commits. It reports whether a source has
 // postponed its commit.
 func (g *group) collect() (postponed bool) {
+	g.collectAnnounced()
+	for began := g.now; g.committer.awaitJoints(began); {
+		g.collectAnnounced()
+	}
+	return g.postponed.Swap(false)
+}
+
+func (g *group) collectAnnounced() {
 	k := g.committer
 	k.mu.Lock()
 	g.asked, k.announced = k.announced, g.asked[:0]
@@ -67,7 +75,6 @@ func (g *group) collect() (postponed bool) {
 	if g.busy.Swap(false) {
 		k.gather() // give the busy sources time to respond
 	}
-	return g.postponed.Swap(false)
 }
 
 func (g *group) collectOne(worker, i int) {

@@ -57,7 +57,8 @@ func (k *Committer) checkWindow(j *joint, now time.Duration) {
 	k.announceDeferred(j)
 }
 
-// watch makes the committer check the window of a joint in which a source has deferred its commit. k.mu must be held.
+// watch makes the committer check the window of a joint in which a source has deferred or submitted its commit. k.mu must
+// be held.
 func (k *Committer) watch(j *joint) {
 	if j.window.watched || !j.window.offered {
 		return
@@ -72,13 +73,28 @@ func (k *Committer) watch(j *joint) {
 	}
 }
 
+// pending reports whether the committer has come for the joint, and has yet to get all its commits.
+func (j *joint) pending() bool {
+	return len(j.deferred) > 0 || (len(j.commits) > 0 && len(j.commits) < len(j.members))
+}
+
+// imminent returns the number of members in the watched joints that should be complete in a moment. k.mu must be held.
+func (k *Committer) imminent() (members int) {
+	for _, j := range k.watched {
+		if w := &j.window; j.pending() && (j.closed || w.awaited) {
+			members += len(j.members)
+		}
+	}
+	return members
+}
+
 func (k *Committer) tick() {
 	k.mu.Lock()
 	defer k.unlockAndWake()
 	now := k.now()
 	k.watched = slices.DeleteFunc(k.watched, func(j *joint) bool {
 		k.checkWindow(j, now)
-		j.window.watched = len(j.deferred) > 0 && !j.window.ended
+		j.window.watched = j.pending()
 		return !j.window.watched
 	})
 	if len(k.watched) > 0 {

@@ -1,6 +1,7 @@
 package messaging
 
 import (
+	"math"
 	"slices"
 	"sync"
 )
@@ -63,9 +64,13 @@ func (o *Outbox[M]) Offer() (anyWaits bool) {
 // examine moves the messages that may run ahead from unoffered to offered.
 func (o *Outbox[M]) examine() (anyWaits bool) {
 	t := &o.transit
+	anyQueued := o.n > len(t.offered)-t.settled+len(t.unoffered)
 	opened := false
 	for _, d := range t.unoffered[t.examined:] {
-		q := o.queues[d.to]
+		var q *OutboxQueue[M]
+		if anyQueued {
+			q = o.queues[d.to]
+		}
 		switch {
 		case t.passed.has(d.to):
 		case t.declined.has(d.to) || !o.shard.MayOffer(d.to, d.Message):
@@ -119,10 +124,10 @@ const (
 	Early
 )
 
-// Take passes an offered message to its receiver, on whose goroutine it runs. The argument accepted is the receiver's
-// [Outbox.Accepted]. That need not be durable, because the joint fails if it is rolled back. Take calls join, which must
-// put the next commits of both shards into one joint, or return false. The sender's commit cannot start meanwhile.
-func (o *Outbox[M]) Take(offer Offer, accepted uint64, join func() bool) (message M, _ Answer) {
+// Take passes an offered message to its receiver, on whose goroutine it runs. The function accepted returns the
+// receiver's [Outbox.Accepted]. That need not be durable, because the joint fails if it is rolled back. The function join
+// must put the next commits of both shards into one joint, or return false. The sender's commit cannot start meanwhile.
+func (o *Outbox[M]) Take(offer Offer, accepted func() uint64, join func() bool) (message M, _ Answer) {
 	t := &o.transit
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -133,7 +138,7 @@ func (o *Outbox[M]) Take(offer Offer, accepted uint64, join func() bool) (messag
 	answer := Declined
 	switch {
 	case t.declined.has(d.to):
-	case accepted < d.after:
+	case d.after != 0 && accepted() < d.after:
 		return message, Early
 	case join():
 		message, answer = d.Message, Taken
@@ -150,7 +155,7 @@ func (o *Outbox[M]) Take(offer Offer, accepted uint64, join func() bool) (messag
 
 // Decline is like Take for a receiver that cannot join the sender. Any goroutine may call it.
 func (o *Outbox[M]) Decline(offer Offer) Answer {
-	_, answer := o.Take(offer, ^uint64(0), func() bool { return false })
+	_, answer := o.Take(offer, func() uint64 { return math.MaxUint64 }, func() bool { return false })
 	return answer
 }
 

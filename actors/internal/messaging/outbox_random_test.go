@@ -103,7 +103,8 @@ func (h *model) answer(to uint32) {
 	if len(h.offers[to]) == 0 {
 		return
 	}
-	message, answer := h.box.Take(h.offers[to][0], h.highest[to], func() bool { return h.random.IntN(8) > 0 })
+	accepted := func() uint64 { return h.highest[to] }
+	message, answer := h.box.Take(h.offers[to][0], accepted, func() bool { return h.random.IntN(8) > 0 })
 	switch answer {
 	case messaging.Early:
 		if h.random.IntN(2) == 0 {
