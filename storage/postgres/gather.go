@@ -6,7 +6,6 @@ import (
 	"errors"
 
 	"github.com/jackc/pgx/v5"
-	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -24,7 +23,16 @@ const packedValues = `string_agg(int4send(shard) || int4send(length(value)) || v
 const gatherQuery = `SELECT ` + packedValues + ` FROM generate_series(0, $2::integer - 1) n CROSS JOIN LATERAL (
 	SELECT shard, value FROM $states x WHERE x.shard = n AND x.key = $1 LIMIT 1) s`
 
-// Gather implements [storage.Gatherer] with one statement, which returns one row.
+// gatherIndexedQuery is like gatherQuery, but takes one search in the index by key. It finds nothing if that is not usable.
+const gatherIndexedQuery = `SELECT ` + packedValues + ` FROM $states WHERE key = $1 AND shard < $2 AND ` + indexedKeys + ` AND ` + keyIndexUsable
+
+// gathered is the result of gatherIndexedQuery in a snapshot.
+type gathered struct {
+	key    string
+	packed []byte
+}
+
+// Gather implements [storage.Gatherer] with one statement, which returns one row, unless Merge has fetched that already.
 func (s *Store) Gather(ctx context.Context, key []byte, found func(shard uint32, value []byte)) error {
 	t := s.snapshotOf(ctx)
 	if t == nil {
@@ -33,22 +41,39 @@ func (s *Store) Gather(ctx context.Context, key []byte, found func(shard uint32,
 	if err := t.anyUnreadable(); err != nil {
 		return err
 	}
-	var b pgx.Batch
-	b.Queue(s.sql.gather, notNil(key), s.info.Shards).Query(func(rows pgx.Rows) error {
-		var packed pgtype.DriverBytes
-		_, err := pgx.ForEachRow(rows, []any{&packed}, func() error {
-			for rest := packed; len(rest) > 0; {
-				shard, size := binary.BigEndian.Uint32(rest), binary.BigEndian.Uint32(rest[4:])
-				if shard < s.info.Shards {
-					found(shard, rest[8:][:size:size])
-				}
-				rest = rest[8:][size:]
-			}
-			return nil
-		})
-		return err
+	var packed []byte
+	if ahead := t.gathered.Load(); ahead != nil && ahead.key == string(key) && ahead.packed != nil {
+		packed = ahead.packed
+	} else {
+		var b pgx.Batch
+		b.Queue(s.sql.gather, notNil(key), s.info.Shards).QueryRow(func(row pgx.Row) error { return row.Scan(&packed) })
+		if err := t.send(ctx, &b); err != nil {
+			return err
+		}
+	}
+	for len(packed) > 0 {
+		shard, size := binary.BigEndian.Uint32(packed), binary.BigEndian.Uint32(packed[4:])
+		if shard < s.info.Shards {
+			found(shard, packed[8:][:size:size])
+		}
+		packed = packed[8:][size:]
+	}
+	return nil
+}
+
+// gatherAhead adds the statement of a later call of Gather to a batch. That call ignores an empty result.
+func (t *readTransaction) gatherAhead(b *pgx.Batch, key []byte) {
+	if len(key) == 0 || !isIndexed(key) || t.gathered.Load() != nil {
+		return
+	}
+	b.Queue(t.store.sql.gatherIndexed, key, t.store.info.Shards).QueryRow(func(row pgx.Row) error {
+		ahead := &gathered{key: string(key)}
+		if err := row.Scan(&ahead.packed); err != nil {
+			return err
+		}
+		t.gathered.Store(ahead)
+		return nil
 	})
-	return t.send(ctx, &b)
 }
 
 // Gather is [Store.Gather] on the server that has taken the snapshot.

@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -28,6 +29,8 @@ type readTransaction struct {
 	store *Store
 	// errs has the shards that cannot be read; see Store.judgeShards.
 	errs map[uint32]error
+	// gathered is nil until gatherAhead has a result.
+	gathered atomic.Pointer[gathered]
 
 	mu   sync.Mutex
 	conn *pgx.Conn

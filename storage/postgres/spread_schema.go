@@ -10,7 +10,7 @@ import (
 )
 
 // tableNames matches the placeholders that Store.expand replaces.
-var tableNames = regexp.MustCompile(`\$(meta|shards|states|server|list|homes|history|commits|hot|cool)\b`)
+var tableNames = regexp.MustCompile(`\$(meta|shards|states|states_by_key|hot_by_key|server|list|homes|history|commits|hot|cool)\b`)
 
 // expand replaces placeholders such as $homes with the qualified names of the tables.
 func (s *Store) expand(statement string) string {

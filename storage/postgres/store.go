@@ -55,6 +55,7 @@ type Store struct {
 	// isolating limits the snapshots; see snapshotShare.
 	isolating turnstile
 	exporters exporters
+	keyIndex  keyIndex
 	// sessions tracks the connections of the pool and of the lockKeeper.
 	sessions sessions
 	pooler   pooler
@@ -367,6 +368,7 @@ func (s *Store) end(ctx context.Context) {
 	if s.lone != nil {
 		s.lone.stop()
 	}
+	s.keyIndex.wait()
 	s.lookups.end()
 	s.pool.Close()
 	if s.probes != nil {

@@ -91,10 +91,14 @@ func (s *Store) survey(ctx context.Context, probes []storage.Probe, found func(p
 func (s *Store) queueSurvey(b *pgx.Batch, l *lookup) {
 	v := l.survey
 	v.rows = nil // the round trip may be a retry
-	b.Queue(s.sql.survey, v.shards, v.lows, v.highs, v.limits, v.values).Query(func(rows pgx.Rows) error {
-		var ordinal int64
-		var r record
-		_, err := pgx.ForEachRow(rows, []any{&ordinal, &r.key, &r.value}, func() error {
+	var ordinal int64
+	var r record
+	query, args, columns := s.sql.survey, []any{v.shards, v.lows, v.highs, v.limits, v.values}, []any{&ordinal, &r.key, &r.value}
+	if !slices.ContainsFunc(v.limits, func(n int32) bool { return n != 0 }) { // single records need only a simpler plan
+		query, args, columns = s.sql.read, args[:2], []any{&ordinal, &r.value}
+	}
+	b.Queue(query, args...).Query(func(rows pgx.Rows) error {
+		_, err := pgx.ForEachRow(rows, columns, func() error {
 			v.rows = append(v.rows, surveyed{int(ordinal - 1), r})
 			r = record{}
 			return nil

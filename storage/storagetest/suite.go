@@ -65,6 +65,7 @@ func Run(t *testing.T, target Target) {
 		{"Isolate", testIsolate},
 		{"Pin", testPin},
 		{"Gather", testGather},
+		{"Merge", testMerge},
 		{"ShardsAreApart", testShardsAreApart},
 		{"Context", testContext},
 		{"Concurrent", testConcurrent},

@@ -19,7 +19,8 @@
 // states reads the index kind.Held instead, as a total does.
 //
 // A page takes one or more rounds, each of which reads the next entries of all shards into a ranking. A round that finds too
-// few matches makes the next one read deeper.
+// few matches makes the next one read deeper. If the store has the keys of all shards in one order (storage.Merger), a round
+// takes one search for each range, and stops at its last match; see find_ordered.go and demand.go.
 //
 // # Snapshots and windows
 //

@@ -64,6 +64,9 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err
 	}
+	if in.GetAfter() == "" || next == nil { // a reader that keeps its cursor always gets the last page
+		s.memoOf(k.Name()).demand.note(q)
+	}
 	cost.Results = len(hits)
 	out, err := s.respond(ctx, q, hits, next)
 	return out, false, err

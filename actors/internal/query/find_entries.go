@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"math"
 	"slices"
 	"sync"
@@ -21,7 +22,7 @@ const (
 	surveyEntries = 1 << 19
 )
 
-// round reads the next entries of a query from each shard.
+// round reads the next entries of a query from all its shards.
 type round struct {
 	scanner *Scanner
 	query   *query
@@ -132,6 +133,17 @@ func (r *round) read(ctx context.Context) error {
 	if q.index.Name == "" && len(q.shards) == 1 && isolated(ctx) {
 		return r.readOwnStates(ctx, ranges[0])
 	}
+	if len(q.shards) > 1 && len(ranges) > 0 && isolated(ctx) {
+		if err := r.readMerged(ctx, ranges); !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
+	return r.readEachShard(ctx, ranges)
+}
+
+// readEachShard is read for any store.
+func (r *round) readEachShard(ctx context.Context, ranges []storage.KeyRange) error {
+	q := r.query
 	sweeps, sampled, err := sweepPays(ctx, r.scanner.Records, q.shards[0], ranges)
 	q.examined += int64(sampled)
 	if err != nil || len(ranges) == 0 {

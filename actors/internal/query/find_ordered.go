@@ -4,11 +4,73 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
+	"math"
+	"slices"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/storage"
 )
 
 // This file has the rounds whose entries arrive in the query's order, so that they can stop at their last match.
+
+// readMerged is read for a store that has the keys of all shards in one order. If it returns errors.ErrUnsupported, it
+// has not changed the ranking.
+func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error {
+	q := r.query
+	m := storage.Merge{Prefix: q.prefix, Limit: r.mergeLimit(), Backward: q.GetBackward()}
+	m.Values = r.fetchesStates(m.Limit)
+	if q.index.Name != "" && !r.scanner.Exclusive {
+		m.Gathers = record.MarkerKey(q.kind.Name())
+	}
+	m.Build = r.scanner.memoOf(q.kind.Name()).demand.repeated(q)
+	knowsHolds, err := r.mergeHolds(ctx, m.Build)
+	if err != nil {
+		return err
+	}
+	for m.Ranges = range slices.Chunk(ranges, max(1, surveyEntries/(seekCost+m.Limit))) {
+		in := orderedRead{round: r, limit: m.Limit}
+		if err := cmp.Or(m.Run(ctx, r.scanner.Records, in.take), r.err); err != nil {
+			r.matches.clear()
+			return err
+		}
+	}
+	if knowsHolds {
+		return nil
+	}
+	for _, shard := range q.shards {
+		r.probe(ctx, probeHolds, shard, r.holds, math.MaxInt32)
+	}
+	r.survey(ctx)
+	return r.err
+}
+
+// mergeHolds fills r.held from an order of all shards. It reports false if the round must read each shard for that.
+func (r *round) mergeHolds(ctx context.Context, build bool) (done bool, _ error) {
+	if r.held == nil {
+		return true, nil
+	}
+	m := storage.Merge{Prefix: r.holds.From, Ranges: []storage.KeyRange{r.holds}, Limit: math.MaxInt32, Build: build}
+	err := m.Run(ctx, r.scanner.Records, func(_ int, shard uint32, key, _ []byte) bool {
+		r.found(probeHolds, shard, key, false)
+		return true
+	})
+	if errors.Is(err, errors.ErrUnsupported) {
+		return false, nil
+	}
+	return true, err
+}
+
+// mergeLimit returns the number of entries to read from each range of all shards. A distant store sends them all, even if the
+// round stops earlier.
+func (r *round) mergeLimit() int {
+	q := r.query
+	limit := min(r.depth, surveyEntries/len(q.shards)) * len(q.shards)
+	if !q.where.filters() || (q.where.merges() && q.doublings == 0 && r.scanner.distant()) { // most sets are the only condition
+		return min(limit, r.matches.most+1)
+	}
+	return limit
+}
 
 // readOwnStates is read for a range of states in one shard of a snapshot. It takes each state with its key.
 func (r *round) readOwnStates(ctx context.Context, keys storage.KeyRange) error {

@@ -25,6 +25,7 @@ type memo struct {
 	empty atomic.Pointer[[]kind.Index]
 	// warned has the names of the indexes whose equal values have been logged.
 	warned sync.Map
+	demand demand
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 }

@@ -51,6 +51,12 @@ func newRanking(most int, backward bool) *ranking {
 	return r
 }
 
+// clear removes all positions, and the end.
+func (r *ranking) clear() {
+	r.entries, r.text = r.entries[:0], r.text[:0]
+	r.end = sortKey{}
+}
+
 // release makes the results of at invalid.
 func (r *ranking) release() { rankings.Put(r) }
 

@@ -26,6 +26,7 @@ var _ interface {
 	storage.KeyScanner
 	storage.Isolator
 	storage.Gatherer
+	storage.Merger
 	storage.Compacter
 	storage.Logged
 	backup.Store
@@ -134,4 +135,9 @@ func (r *renewable) Isolate(ctx context.Context, read func(context.Context) erro
 // Gather implements storage.Gatherer.
 func (r *renewable) Gather(ctx context.Context, key []byte, found func(shard uint32, value []byte)) error {
 	return r.Load().Gather(ctx, key, found)
+}
+
+// Merge implements storage.Merger.
+func (r *renewable) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
+	return r.Load().Merge(ctx, m, found)
 }

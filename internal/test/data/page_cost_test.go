@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -42,6 +43,14 @@ func (s *searchedStore) Survey(ctx context.Context, probes []storage.Probe, foun
 func (s *searchedStore) Scan(ctx context.Context, shard uint32, from, to []byte, yield func(key, value []byte) bool) error {
 	s.count(ctx, 1)
 	return s.Store.Scan(ctx, shard, from, to, yield)
+}
+
+func (s *searchedStore) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
+	err := s.Store.Merge(ctx, m, found)
+	if err == nil {
+		s.count(ctx, len(m.Ranges))
+	}
+	return err
 }
 
 // searchedRig is a node on a searchedStore with 200 orders, half of which have the tag t.
@@ -99,6 +108,55 @@ func TestPageLooksUpNoMarkers(t *testing.T) {
 	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
 		if n := searches(r, byCity, grains.Range[string]{}, "k00", "k10"); n != searchedShards+3 { // Page asks for one more match
 			t.Errorf("the page took %d searches, want one for each shard and each state", n)
+		}
+	})
+}
+
+func TestRepeatedPagesDoNotSearchEachShard(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
+		for name, page := range map[string]func() int{
+			"by key": func() int {
+				return searches(r, grains.ByKey[order]("Order"), grains.Range[string]{From: new("k50")}, "k50", "k51")
+			},
+			"one value": func() int {
+				return searches(r, byCity, grains.Range[string]{From: new("c3"), To: new("c3"), KeysOnly: true}, "k03", "k13")
+			},
+			"a set": func() int {
+				some := byRank.Where("City", "in", []string{"c1", "c4", "none"})
+				return searches(r, some, grains.Range[rank]{Backward: true}, "k94", "k91")
+			},
+		} {
+			if n := page(); n < searchedShards {
+				t.Errorf("%s: the first page took only %d searches", name, n)
+			}
+			for range 20 {
+				page()
+			}
+			bubble.Pass(time.Second)
+			if n := page(); n > 6 {
+				t.Errorf("%s: a repeated page took %d searches, want one for each range and each state", name, n)
+			}
+		}
+	})
+}
+
+func TestOneLongListingBuildsNoOrder(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
+		for in := (grains.Range[string]{}); ; {
+			_, next, err := byCity.Page(t.Context(), r, in, 2)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if next == "" {
+				break
+			}
+			in.After = next
+		}
+		bubble.Pass(time.Second)
+		if n := searches(r, byCity, grains.Range[string]{}, "k00"); n < searchedShards {
+			t.Errorf("the next page took only %d searches", n)
 		}
 	})
 }

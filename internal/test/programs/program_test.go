@@ -39,6 +39,8 @@ type setup struct {
 	strict bool
 	// periods has the hours for which each release keeps the entries of its feed and its readings, or 0.
 	periods [2]int
+	// losesEntries plants a bug: each read of a merged order lacks its first key.
+	losesEntries bool
 }
 
 // A verb says what a command does. The comments name the fields of the command that it uses.

@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/encoding/protowire"
@@ -124,13 +125,14 @@ func (s *store) connect(p *process, of setup) storage.Store {
 		}
 		return confirm.Do()
 	})
+	merges := merging{c, new(atomic.Int64), of.losesEntries}
 	switch {
 	case of.lanes:
 		return laned{c}
 	case of.lagging:
-		return replica{c}
+		return replica{merges}
 	default:
-		return c
+		return merges
 	}
 }
 
@@ -138,7 +140,7 @@ func (s *store) connect(p *process, of setup) storage.Store {
 const commitTime, catchUpTime = 2 * time.Millisecond, 20 * time.Millisecond
 
 // replica shows a query method only the commits from before its call of CatchUp.
-type replica struct{ faultstore.Witness }
+type replica struct{ merging }
 
 func (r replica) CatchUp(ctx context.Context) (context.Context, error) {
 	if ctx.Value(kind.QueryMethodKey{}) == nil {

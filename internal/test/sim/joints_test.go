@@ -63,6 +63,7 @@ type replicaStore interface {
 	storage.KeyScanner
 	storage.Isolator
 	storage.Gatherer
+	storage.Merger
 }
 
 // jointStore counts the joints of a process, and hands them to the faults that wait for one.

@@ -36,6 +36,8 @@ type plan struct {
 	idleFrom time.Duration
 	// tearsJoints plants a bug: the replicated store gets the batches of a joint as independent ones.
 	tearsJoints bool
+	// losesEntries plants a bug: each read of a merged order lacks its first key.
+	losesEntries bool
 	// continuous is nil unless the nodes have continuous backup. A cluster's second phase then follows a
 	// restore to a time.
 	continuous *continuity

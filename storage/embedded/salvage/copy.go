@@ -65,7 +65,7 @@ func (s *Source) CopyTo(ctx context.Context, into storage.Store, progress func(s
 
 func (s *Source) reportHole(h *hole) {
 	switch {
-	case h.onlyDeletions || states.BeforeRecords(h.to):
+	case h.onlyDeletions || states.BeforeRecords(h.to) || states.AfterRecords(h.from):
 		s.lost("%s is damaged outside its records: %v", h.path, h.cause)
 	default:
 		s.lost("%s has lost its records %s: %v", h.path, s.rangeName(h), h.cause)

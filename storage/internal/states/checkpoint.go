@@ -94,19 +94,25 @@ func (d *DB) checkpoint(f *Frozen) error {
 	return nil
 }
 
-// writeStates writes f into Pebble's memtables, ordered by shard and key. The last batch carries
+// writeStates writes f into Pebble's memtables, ordered by shard and key, and then into the merged orders. The last batch carries
 // the rows and the position. So if only some of the batches survive a crash, Pebble still has the
 // old position, and the journal is replayed from that position.
 func (d *DB) writeStates(f *Frozen, garbage int64) error {
 	w := stateWriter{d: d, batch: d.pebble.NewBatch()}
 	defer func() { _ = w.batch.Close() }()
+	listed := make([][]Item, len(d.merged.all))
 	for shard := range f.shards {
 		w.items = f.Collect(w.items[:0], uint32(shard))
 		for i := range w.items {
-			if err := w.put(uint32(shard), &w.items[i]); err != nil {
+			w.key = appendStateKey(w.key[:0], uint32(shard), w.items[i].Key)
+			if err := w.write(&w.items[i]); err != nil {
 				return err
 			}
 		}
+		d.merged.collect(listed, w.items, uint32(shard))
+	}
+	if err := w.writeListed(listed); err != nil {
+		return err
 	}
 	var buf []byte
 	for shard := range f.Rows {
@@ -121,10 +127,20 @@ func (d *DB) writeStates(f *Frozen, garbage int64) error {
 	if err := w.batch.Set(metaGarbage, encodeGarbage(garbage), nil); err != nil {
 		return err
 	}
-	if err := w.batch.Set(metaPosition, encodePosition(d.o.Cluster, f.Position), nil); err != nil {
+	position := encodePosition(d.o.Cluster, f.Position)
+	if len(d.merged.all) > 0 {
+		if err := d.merged.addTo(w.batch, position); err != nil {
+			return err
+		}
+	}
+	if err := w.batch.Set(metaPosition, position, nil); err != nil {
 		return err
 	}
-	return w.flush()
+	if err := w.flush(); err != nil {
+		return err
+	}
+	d.merged.position = position
+	return nil
 }
 
 type stateWriter struct {
@@ -134,8 +150,8 @@ type stateWriter struct {
 	items []Item
 }
 
-func (w *stateWriter) put(shard uint32, it *Item) error {
-	w.key = appendStateKey(w.key[:0], shard, it.Key)
+// write stores an item under w.key.
+func (w *stateWriter) write(it *Item) error {
 	var err error
 	if it.Deleted {
 		err = w.batch.Delete(w.key, nil)

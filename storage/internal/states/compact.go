@@ -84,7 +84,7 @@ func (d *DB) Compact(ctx context.Context) (manifests []string, err error) {
 // compact moves all old records to the bottom level. A table of that level can still hold deleted data
 // if Pebble has moved it there without rewriting it, or while a View was open.
 func (d *DB) compact(ctx context.Context) error {
-	if err := d.betweenCheckpoints(ctx, func() error { return d.flushBridges(ctx) }); err != nil {
+	if err := d.betweenCheckpoints(ctx, func() error { return errors.Join(d.rewindBuilds(), d.flushBridges(ctx)) }); err != nil {
 		return err
 	}
 	var newest pebble.SeqNum

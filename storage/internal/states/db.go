@@ -86,8 +86,11 @@ type DB struct {
 	tails  atomic.Pointer[tails]
 	// base takes the place of pebble in the result of isolate, and is nil otherwise.
 	base *pebble.Iterator
-	// waits is shared with the results of isolate.
-	waits *waitHistory
+	// complete has the orders that base can read.
+	complete completeOrders
+	// waits and merged are shared with the results of isolate.
+	waits  *waitHistory
+	merged *mergedOrders
 	// snapshot is the pending request for the checkpointer to take a snapshot, or nil.
 	snapshot atomic.Pointer[snapshotRequest]
 
@@ -96,7 +99,7 @@ type DB struct {
 	views      atomic.Int32 // the number of open Views
 	compacting atomic.Int32 // the number of running calls of Compact
 
-	// upkeep counts the goroutines that deal with deleted data, and the scrubber.
+	// upkeep counts the goroutines that deal with deleted data and merged orders, and the scrubber.
 	upkeep sync.WaitGroup
 	gaps   *gapReports
 	// reclaim buffers the estimate of garbage for which a search should start. It is empty unless reclaiming is set.
@@ -189,6 +192,8 @@ func New(o Options) *DB {
 		stop: make(chan struct{}), backgroundFailed: make(chan struct{}, 1), compacted: make(chan struct{}, 1),
 		gaps: &gapReports{slowed: make(chan struct{}, 1)}, reclaim: make(chan int64, 1), found: make(chan struct{}, 1),
 	}
+	d.merged = &mergedOrders{asked: make(chan struct{}, 1)}
+	d.merged.publish()
 	d.mu.room = make(chan struct{})
 	d.mu.damage = make(map[uint64]error)
 	return d

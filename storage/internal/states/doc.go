@@ -15,6 +15,21 @@
 // Between checkpoints, scans that need no values find recently read keys in a cache; see keycache.go. The reads of one
 // call overlap if they wait for the disk; see ahead.go.
 //
+// # Merged orders
+//
+// Pebble sorts records by shard first, so a range of all shards takes a seek in each. A merged order lists the keys with
+// one prefix again, with the shard at the end (merged.go). It is derived from the records in Pebble. No log and no View
+// has it, and earlier releases ignore it.
+//
+// A reader asks for an order, and reads each shard until it is complete. The build (merged_build.go) lists a few records
+// at a time between checkpoints, and stores its position with them. From its start, each checkpoint also writes the
+// entries of its own keys. A crash can leave a part of a checkpoint, but the replayed tail then hides all those keys. Each
+// tail sorts its own keys when they are first read (merged_tail.go).
+//
+// An opening keeps the orders only if they name the database's position, and if the previous opening has maintained them.
+// Otherwise it deletes them. After each start and then daily, they are compared with the records, and those that nobody
+// reads are removed (merged_check.go).
+//
 // # Deleted data
 //
 // A deletion is a record too. It slows down the scans that pass it, and the old value keeps its space until a

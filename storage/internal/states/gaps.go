@@ -80,17 +80,25 @@ type scanCost struct {
 
 // report notes a scan of r if most of its work was for deleted keys. The iterator is where the scan has left it.
 func (g *gapReports) report(c scanCost, active *Tail, r *Range, it iterator) {
+	if g.note(c, active) {
+		g.addPassed(appendStateKey(nil, r.Shard, r.From), upperBound(r.Shard, r.To), r.Backward, it)
+	}
+}
+
+// note counts the deletions that a scan has passed in the active tail, and reports whether it has passed a gap in Pebble.
+func (g *gapReports) note(c scanCost, active *Tail) bool {
 	if c.deletions >= minTailGap+c.yielded {
 		active.passed.Add(c.deletions)
 		wake.Signal(g.slowed)
 	}
-	if c.entries <= minGap+4*c.stored { // a live key may have an old version in each of a few levels
-		return
-	}
-	from, to := appendStateKey(nil, r.Shard, r.From), upperBound(r.Shard, r.To)
+	return c.entries > minGap+4*c.stored // a live key may have an old version in each of a few levels
+}
+
+// addPassed adds the part of its bounds that an iterator has passed.
+func (g *gapReports) addPassed(from, to []byte, backward bool, it iterator) {
 	switch {
 	case !it.Valid():
-	case r.Backward:
+	case backward:
 		from = it.Key()
 	default:
 		to = it.Key()

@@ -45,7 +45,7 @@ type placedRef struct {
 }
 
 // weigh adds a tail's new records to its weight. It returns the estimate, and the number of bytes by which the
-// tail has grown. Pebble must have all earlier tails.
+// tail has grown. Pebble must have all earlier tails, and d.writing must be held.
 func (d *DB) weigh(t *Tail) (frees, grown int64) {
 	t.applying.Lock()
 	last := t.applied
@@ -119,6 +119,9 @@ func (d *DB) freedBy(chunks [][]byte, s *sample) int64 {
 		key = appendStateKey(key[:0], r.shard, item.Key)
 		if item.Deleted {
 			freed += int64(len(key))
+		}
+		if item.Deleted && d.merged.lists(item.Key) { // the entry, and its deletion
+			freed += 2 * int64(len(key))
 		}
 		replaced := len(item.Value)
 		if d.views.Load() > 0 {

@@ -33,7 +33,7 @@ const (
 	archiveSublevels = 16
 )
 
-// Each key in Pebble starts with one of these bytes.
+// Each key in Pebble starts with one of these bytes, or with kindMerged.
 const (
 	kindMeta  = 'm'
 	kindRow   = 'r' // followed by the shard, big endian
@@ -222,23 +222,24 @@ func (d *DB) loadRows(rows []payload.Row) (err error) {
 // Pin makes Pebble write and sync a new MANIFEST, and from then on allows Pebble to delete files.
 // After a failed sync, the MANIFEST that Pebble read may exist only in the page cache. The caller
 // must therefore call Pin before deleting the part of the store's log that the database includes.
+//
+// Pin also counts the opening, and adopts or deletes the merged orders.
 func (d *DB) Pin() error {
-	value, closer, err := d.pebble.Get(metaOpened)
-	var opened uint64
-	switch {
-	case err == nil:
-		if len(value) == 8 {
-			opened = binary.LittleEndian.Uint64(value)
-		}
-		err = closer.Close()
-	case errors.Is(err, pebble.ErrNotFound):
-		err = nil
+	batch := d.pebble.NewBatch()
+	defer batch.Close()
+	value, err := d.meta(metaOpened)
+	if err == nil {
+		err = d.inheritOrders(batch, value)
 	}
 	if err != nil {
 		return fmt.Errorf("read states: %w", asCorrupt(err))
 	}
+	var opened uint64
+	if len(value) == 8 {
+		opened = binary.LittleEndian.Uint64(value)
+	}
 	count := binary.LittleEndian.AppendUint64(nil, opened+1)
-	if err := d.pebble.Set(metaOpened, count, pebble.NoSync); err != nil {
+	if err := errors.Join(batch.Set(metaOpened, count, nil), batch.Set(metaMaintained, count, nil), batch.Commit(pebble.NoSync)); err != nil {
 		return fmt.Errorf("write states: %w", err)
 	}
 	if err := d.flush(); err != nil {

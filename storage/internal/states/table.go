@@ -59,6 +59,9 @@ func IsDamage(err error) bool { return errors.Is(asDamage(err), files.ErrCorrupt
 // BeforeRecords reports whether a key of a table sorts before the keys of all records.
 func BeforeRecords(key []byte) bool { return len(key) == 0 || key[0] < kindState }
 
+// AfterRecords reports whether a key of a table sorts after the keys of all records.
+func AfterRecords(key []byte) bool { return len(key) > 0 && key[0] > kindState }
+
 // ParsePosition decodes the entry that has the database's position. The result ok is false for any other entry.
 func ParsePosition(key, value []byte) (cluster [16]byte, p Position, ok bool) {
 	if !bytes.Equal(key, metaPosition) || len(value) < 24 {

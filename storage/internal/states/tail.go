@@ -54,6 +54,8 @@ type Tail struct {
 	applied  uint64
 	// isolated counts the readers that have a limit; see isolate.go. It rises only while applying is held.
 	isolated atomic.Int32
+	// merged has the orders that have been read. It is replaced only while applying is held.
+	merged atomic.Pointer[[]*tailOrder]
 
 	// passed counts the deletions that slow scans have passed while the tail was active.
 	passed atomic.Int64
@@ -90,6 +92,7 @@ func NewTail(shards int) *Tail {
 	t.indexing.Body = t.applyBatch
 	t.chunks.Store(&[][]byte{})
 	t.weight.Store(&weight{})
+	t.merged.Store(&[]*tailOrder{})
 	return t
 }
 
@@ -179,8 +182,8 @@ func (s *shardTail) get(chunks [][]byte, hash uint64, key []byte, limit uint64) 
 	return nil, false, false
 }
 
-// put maps key to ref. s.mu must be held.
-func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
+// put maps key to ref, and reports whether the key is new. s.mu must be held.
+func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) bool {
 	if s.count*4 >= len(s.slots)*3 {
 		s.grow()
 	}
@@ -192,7 +195,7 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 				s.superseded[ref] = s.slots[i].ref
 			}
 			s.slots[i].ref = ref
-			return
+			return false
 		}
 	}
 	s.slots[i] = slot{hash: hash, ref: ref}
@@ -200,6 +203,7 @@ func (s *shardTail) put(chunks [][]byte, hash uint64, key []byte, ref uint64) {
 	if s.added != nil {
 		s.added = append(s.added, ref)
 	}
+	return true
 }
 
 func (s *shardTail) grow() {
@@ -230,6 +234,7 @@ type Item struct {
 
 	Key, Value []byte
 	Deleted    bool
+	shard      uint32 // is set only in a merged order
 }
 
 func itemAt(chunks [][]byte, ref uint64) Item {
@@ -306,6 +311,7 @@ func (t *Tail) Apply(rows []payload.Row, content []byte, ref uint64) (ended bool
 		t.applied = ref + uint64(len(content)) - 1
 	}
 	t.applier = applier{shards: t.shards, rows: rows, ref: ref, chunks: *t.chunks.Load(), isolated: t.isolated.Load() > 0}
+	t.applier.merged = *t.merged.Load()
 	if !parallel.Enabled() || !t.split(content) {
 		err = t.applier.walk(content)
 		return t.applier.ended, err
@@ -355,6 +361,8 @@ type applier struct {
 	ref      uint64 // where the payload is stored
 	chunks   [][]byte
 	cur      *shardTail // the shard that is currently locked
+	shard    uint32     // the number of cur
+	merged   []*tailOrder
 	ended    bool
 	isolated bool // the tail has isolated readers
 }
@@ -381,7 +389,7 @@ func (a *applier) Batch(shard uint32, epoch uint64, time int64, _ int) error {
 		return fmt.Errorf("shard %d has epoch %d, but its batch has epoch %d", shard, r.Epoch, epoch)
 	}
 	r.Time = time
-	a.cur = &a.shards[shard]
+	a.cur, a.shard = &a.shards[shard], shard
 	a.cur.mu.Lock()
 	if !a.isolated {
 		a.cur.superseded = nil
@@ -392,7 +400,15 @@ func (a *applier) Batch(shard uint32, epoch uint64, time int64, _ int) error {
 }
 
 func (a *applier) Record(offset int, key []byte) {
-	a.cur.put(a.chunks, xxhash.Sum64(key), key, a.ref+uint64(offset))
+	ref := a.ref + uint64(offset)
+	if !a.cur.put(a.chunks, xxhash.Sum64(key), key, ref) {
+		return
+	}
+	for _, o := range a.merged {
+		if bytes.HasPrefix(key, o.prefix) {
+			o.add(placedRef{a.shard, ref})
+		}
+	}
 }
 
 func (a *applier) Row(shard uint32, r payload.Row) error {

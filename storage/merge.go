@@ -1,0 +1,45 @@
+package storage
+
+import (
+	"context"
+	"errors"
+)
+
+// Merger is an [Isolator] that can keep the keys of all shards in one order, so that a short range of all shards takes one
+// search.
+type Merger interface {
+	// Merge passes the keys of one range after another to found, ordered by key and then by shard. If found returns
+	// false, Merge continues with the next range. The key and the value are valid only during that call.
+	//
+	// Merge returns errors.ErrUnsupported, and finds nothing, unless ctx has a snapshot of this store in which the order
+	// of m.Prefix is complete. The caller must then read each shard.
+	Merge(ctx context.Context, m Merge, found MergeFunc) error
+}
+
+// MergeFunc takes a key of a [Merger], together with the index of its range and its shard.
+type MergeFunc func(inRange int, shard uint32, key, value []byte) (more bool)
+
+// Merge is a read of a [Merger].
+type Merge struct {
+	// Prefix selects the order. All keys in the ranges have that prefix, which must not be empty.
+	Prefix []byte
+	Ranges []KeyRange
+	// Limit is the positive number of keys after which each range ends.
+	Limit    int
+	Backward bool
+	// Values asks for the values too. They are still nil if each would take a further search.
+	Values bool
+	// Gathers, if not nil, is a key that the caller will pass to [Gatherer.Gather] in the same snapshot. A distant store
+	// fetches it in the same round trip.
+	Gathers []byte
+	// Build asks the store to build the order in the background, if it lacks it. That makes later writes of such keys dearer.
+	Build bool
+}
+
+// Run calls [Merger.Merge]. It returns errors.ErrUnsupported if r is not a Merger.
+func (m Merge) Run(ctx context.Context, r Reader, found MergeFunc) error {
+	if merger, ok := r.(Merger); ok && SnapshotOf(ctx) != nil {
+		return merger.Merge(ctx, m, found)
+	}
+	return errors.ErrUnsupported
+}

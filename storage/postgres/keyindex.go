@@ -1,0 +1,163 @@
+package postgres
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/internal/sys/backoff"
+)
+
+// The primary key begins with the shard, so a range of all shards takes a search in each of them. The index by key has the
+// records that pages read in one order. The server maintains it, whichever release writes, and no result depends on it.
+// A store creates it when a reader first asks for that, so other programs do not pay for it.
+
+// indexedKeys is the predicate of the index. It selects index entries, markers and states, except for those of unindexedKinds.
+// The planner uses the index only for statements that repeat it. It must never change, unless the index gets a new name.
+const indexedKeys = `substr(key, 1, 1) IN ('i', 'j', 's') AND substr(key, 1, 9) <> '\x7307'::bytea || 'counter' AND ` +
+	`substr(key, 1, 5) <> '\x7303'::bytea || 'map' AND substr(key, 1, 6) <> '\x7304'::bytea || 'lock' AND ` +
+	`substr(key, 1, 10) <> '\x7308'::bytea || '$session'`
+
+// unindexedKinds has the prefixes of the states that indexedKeys excludes.
+var unindexedKinds = []string{"s\x07counter", "s\x03map", "s\x04lock", "s\x08$session"}
+
+// isIndexed reports whether all keys with a prefix meet indexedKeys.
+func isIndexed(prefix []byte) bool {
+	for _, excluded := range unindexedKinds {
+		if n := min(len(prefix), len(excluded)); string(prefix[:n]) == excluded[:n] {
+			return false
+		}
+	}
+	return strings.IndexByte("ijs", prefix[0]) >= 0
+}
+
+// keyIndexUsable is an SQL condition that holds if the index is valid. The table of hot records needs one too.
+const keyIndexUsable = `EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('$states_by_key') AND indisvalid) AND
+	(to_regclass('$hot') IS NULL OR EXISTS (SELECT FROM pg_index WHERE indexrelid = to_regclass('$hot_by_key') AND indisvalid))`
+
+const (
+	// keyIndexRecheck is how long a store assumes that a missing index is still missing.
+	keyIndexRecheck = time.Second
+	// keyIndexPatience is how long a build waits for older transactions. It keeps vacuum from the table meanwhile.
+	keyIndexPatience = time.Minute
+	// The delay between two builds doubles from the first of these to the second while they fail.
+	firstKeyIndexRetry, lastKeyIndexRetry = 10 * time.Second, time.Hour
+)
+
+// keyIndex is what a store knows about the index by key.
+type keyIndex struct {
+	builder sync.WaitGroup
+
+	mu        sync.Mutex
+	missingAt time.Time // when a read last found no usable index
+	building  bool
+	nextBuild time.Time
+	delay     time.Duration // after the last failure
+}
+
+func (k *keyIndex) knownMissing() bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return time.Since(k.missingAt) < keyIndexRecheck
+}
+
+func (k *keyIndex) noteMissing() {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.missingAt = time.Now()
+}
+
+// wait returns once no build is running. The store's context must have ended.
+func (k *keyIndex) wait() {
+	k.mu.Lock() // a build that has not seen the end of the context is counted by now
+	building := k.building
+	k.mu.Unlock()
+	if building {
+		k.builder.Wait()
+	}
+}
+
+// startKeyIndex starts a build, unless one is running or has just ended. It starts none during a long snapshot, for whose
+// end the build would have to wait.
+func (s *Store) startKeyIndex() {
+	k := &s.keyIndex
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.building || time.Now().Before(k.nextBuild) || s.times.appending.Load() || s.quit.Err() != nil {
+		return
+	}
+	k.building = true
+	k.builder.Go(func() {
+		err := s.buildKeyIndex(s.quit)
+		if err != nil && s.quit.Err() == nil {
+			s.options.Logger.WarnContext(s.quit, "cannot create the index states_by_key, so pages search each shard; the role must own Quern's tables and have CREATE on their schema",
+				slog.Any("err", err))
+		}
+		k.mu.Lock()
+		defer k.mu.Unlock()
+		k.building = false
+		if err != nil {
+			k.delay = backoff.Grow(k.delay, firstKeyIndexRetry, lastKeyIndexRetry)
+		} else {
+			k.delay = 0
+			k.missingAt = time.Time{}
+		}
+		k.nextBuild = time.Now().Add(max(k.delay, keyIndexRecheck))
+	})
+}
+
+// buildKeyIndex creates the indexes that are missing or invalid, without blocking commits. It does nothing while another
+// process does that. It has its own connection, because it lasts long and changes the session's settings.
+func (s *Store) buildKeyIndex(ctx context.Context) error {
+	conn, err := s.dial(ctx, s.pool.Config().ConnConfig)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		closing, cancel := context.WithTimeout(context.WithoutCancel(ctx), sharedTimeout)
+		defer cancel()
+		_ = conn.Close(closing) // the server releases the lock in any case
+	}()
+	if err := s.afterConnect(ctx, conn); err != nil {
+		return err
+	}
+	var alone bool
+	if err := conn.QueryRow(ctx, `SELECT pg_try_advisory_lock($1)`, s.advisory("index by key")).Scan(&alone); err != nil || !alone {
+		return err
+	}
+	if _, err := conn.Exec(ctx, fmt.Sprintf(`SET statement_timeout = 0; SET lock_timeout = %d`, keyIndexPatience.Milliseconds())); err != nil {
+		return err
+	}
+	for _, table := range []string{"states", "hot"} {
+		if err := s.indexTable(ctx, conn, table); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// indexTable gives a table a valid index by key, if the table exists.
+func (s *Store) indexTable(ctx context.Context, conn *pgx.Conn, name string) error {
+	const query = `SELECT to_regclass($1) IS NOT NULL, (SELECT indisvalid FROM pg_index WHERE indexrelid = to_regclass($1 || '_by_key'))`
+	table := s.expand("$" + name)
+	var exists bool
+	var valid *bool // nil if there is no index
+	if err := conn.QueryRow(ctx, query, table).Scan(&exists, &valid); err != nil || !exists || (valid != nil && *valid) {
+		return err
+	}
+	if valid != nil { // an earlier build was interrupted
+		if _, err := conn.Exec(ctx, `DROP INDEX CONCURRENTLY `+table+`_by_key`); err != nil {
+			return err
+		}
+	}
+	if _, err := conn.Exec(ctx, `CREATE INDEX CONCURRENTLY `+name+`_by_key ON `+table+` (key, shard) WHERE `+indexedKeys); err != nil {
+		return err
+	}
+	s.options.Logger.InfoContext(ctx, "created an index for pages", slog.String("index", table+"_by_key"))
+	return nil
+}

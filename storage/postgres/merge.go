@@ -1,0 +1,114 @@
+package postgres
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/storage"
+)
+
+var (
+	_ storage.Merger = (*Store)(nil)
+	_ storage.Merger = (*Spread)(nil)
+)
+
+// mergeQuery returns the statement that reads the first $3 keys of each range from the index by key. Its result has at
+// least one row, whose first column says whether that index is usable. If it is not, the statement reads nothing.
+func mergeQuery(direction string) string {
+	return `WITH o AS MATERIALIZED (SELECT ` + keyIndexUsable + ` AS usable)
+SELECT o.usable, coalesce(s.i, 0), coalesce(s.shard, 0), s.key, s.value FROM o LEFT JOIN LATERAL (
+	SELECT k.i, r.* FROM unnest($1::bytea[], $2::bytea[]) WITH ORDINALITY AS k(low, high, i) CROSS JOIN LATERAL (
+		SELECT shard, key, CASE WHEN $4::boolean THEN value END AS value FROM $states WHERE key >= k.low AND key < k.high AND ` + indexedKeys + `
+		ORDER BY key ` + direction + `, shard ` + direction + ` LIMIT CASE WHEN o.usable THEN $3::bigint ELSE 0 END) r) s ON true`
+}
+
+// mergedRow is a row of mergeQuery.
+type mergedRow struct {
+	record
+
+	inRange int
+	shard   uint32
+}
+
+// Merge implements [storage.Merger] with one round trip. One index has the order of all prefixes, except for the states of
+// built-in kinds.
+func (s *Store) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
+	t := s.snapshotOf(ctx)
+	if t == nil || !isIndexed(m.Prefix) {
+		return errors.ErrUnsupported
+	}
+	if err := t.anyUnreadable(); err != nil {
+		return err
+	}
+	var rows []mergedRow
+	err := errors.ErrUnsupported
+	if !s.keyIndex.knownMissing() {
+		rows, err = t.merge(ctx, m)
+	}
+	if m.Build && errors.Is(err, errors.ErrUnsupported) {
+		s.startKeyIndex()
+	}
+	if err != nil {
+		return err
+	}
+	ended := -1
+	for _, row := range rows {
+		if row.inRange != ended && row.shard < s.info.Shards && !found(row.inRange, row.shard, row.key, row.value) {
+			ended = row.inRange
+		}
+	}
+	return nil
+}
+
+// merge runs mergeQuery, and sorts its rows. It returns errors.ErrUnsupported if the index is not usable.
+func (t *readTransaction) merge(ctx context.Context, m storage.Merge) (all []mergedRow, _ error) {
+	lows, highs := make([][]byte, len(m.Ranges)), make([][]byte, len(m.Ranges))
+	for i, r := range m.Ranges {
+		lows[i], highs[i] = r.From, r.To
+	}
+	query, sign := t.store.sql.mergeUp, 1
+	if m.Backward {
+		query, sign = t.store.sql.mergeDown, -1
+	}
+	var usable bool
+	var b pgx.Batch
+	b.Queue(`SET LOCAL plan_cache_mode = force_generic_plan`) // planning this and the page's next statements takes longer than running them
+	b.Queue(query, lows, highs, m.Limit, m.Values).Query(func(rows pgx.Rows) error {
+		var ordinal int64
+		var shard int32
+		var r record
+		_, err := pgx.ForEachRow(rows, []any{&usable, &ordinal, &shard, &r.key, &r.value}, func() error {
+			if ordinal != 0 {
+				all = append(all, mergedRow{record: r, inRange: int(ordinal - 1), shard: uint32(shard)})
+			}
+			r = record{}
+			return nil
+		})
+		return err
+	})
+	t.gatherAhead(&b, m.Gathers)
+	if err := t.send(ctx, &b); err != nil {
+		return nil, err
+	}
+	if !usable {
+		t.store.keyIndex.noteMissing()
+		return nil, errors.ErrUnsupported
+	}
+	slices.SortFunc(all, func(a, b mergedRow) int { // a join promises no order
+		return cmp.Or(cmp.Compare(a.inRange, b.inRange), sign*bytes.Compare(a.key, b.key), sign*cmp.Compare(a.shard, b.shard))
+	})
+	return all, nil
+}
+
+// Merge is [Store.Merge] on the server that has taken the snapshot.
+func (*Spread) Merge(ctx context.Context, m storage.Merge, found storage.MergeFunc) error {
+	if t, ok := storage.SnapshotOf(ctx).(*readTransaction); ok {
+		return t.store.Merge(ctx, m, found)
+	}
+	return errors.ErrUnsupported
+}
