@@ -100,6 +100,8 @@ var loads = []load{
 	{embedded + "workflow", func(ctx context.Context, d *doors, n int) error {
 		return awaitWork(flow.Start.Call(ctx, d.invoker, idOf(n), n))
 	}},
+	{"go/page", readNewest},
+	{"http/page", postNewest},
 }
 
 type (
@@ -142,6 +144,7 @@ func kinds() []*grains.Kind {
 				return &amount{Value: sum.GetValue()}, nil
 			})),
 		relayKind(),
+		orderKind(),
 		jobs.Kind(workflow.Limits{}, perform),
 		flow.Kind(func(w *workflow.Run, n int) (int, error) { return step.Do(w, n) }, workflow.OnStep(step, perform)),
 	}
