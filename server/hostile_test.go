@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"io"
 	"net"
@@ -14,6 +15,7 @@ import (
 	"golang.org/x/net/http2"
 	"golang.org/x/net/http2/hpack"
 
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
 
@@ -51,6 +53,17 @@ func requestHeaders(tb testing.TB, path string) []byte {
 		}
 	}
 	return b.Bytes()
+}
+
+// large is a backend whose Status response is large.
+type large struct {
+	fake
+
+	store string
+}
+
+func (l *large) Status(context.Context) (*quernv1.ClusterServiceStatusResponse, error) {
+	return &quernv1.ClusterServiceStatusResponse{Store: l.store}, nil
 }
 
 // TestUnreadReply checks that the server does not wait for a client that requests a large reply,

@@ -3,6 +3,7 @@
 package e2e
 
 import (
+	"context"
 	"errors"
 	"math"
 	"slices"
@@ -10,11 +11,29 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
+
+// remote opens a node on the memory store, and returns a client with the given number of connections to it.
+func remote(t *testing.T, connections int) *client.Client {
+	t.Helper()
+	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, DataDir: t.TempDir(), Listen: "127.0.0.1:0"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = node.Close(context.Background()) })
+	c, err := client.DialWith(t.Context(), node.GRPCAddr(), client.Options{Connections: connections})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = c.Close() })
+	return c
+}
 
 // TestAddManyOverTheNetwork checks that each key of a bulk add succeeds or fails independently,
 // with and without an idempotency key.
