@@ -49,7 +49,7 @@ func (c *Client) KeepAlive(ctx context.Context, s cluster.Session) error {
 		return noSession("keep alive")
 	}
 	fc := c.consul
-	err := c.write(ctx, "pass the check", func(now time.Time) error {
+	err := c.request(ctx, "pass the check", inMemory, func(now time.Time) error {
 		m, found := fc.state.members[self]
 		if !found {
 			return noSession("pass the check")
@@ -65,7 +65,7 @@ func (c *Client) KeepAlive(ctx context.Context, s cluster.Session) error {
 	if err != nil || !due {
 		return err
 	}
-	err = c.write(ctx, "renew the session", func(now time.Time) error {
+	err = c.request(ctx, "renew the session", inMemory, func(now time.Time) error {
 		held, found := fc.state.sessions[s]
 		if !found {
 			return noSession("renew the session")
@@ -361,7 +361,7 @@ func (c *Client) PutPlacement(ctx context.Context, s cluster.Session, index uint
 
 // Create implements cluster.Locks.
 func (c *Client) Create(ctx context.Context, locks []cluster.LockWrite) ([]cluster.Result, error) {
-	return c.each(ctx, "create locks", locks, maxOps, func(k key, l cluster.LockWrite, _ time.Time) (cluster.Verdict, uint64) {
+	return c.each(ctx, "create locks", logged, locks, maxOps, func(k key, l cluster.LockWrite, _ time.Time) (cluster.Verdict, uint64) {
 		if _, found := c.consul.state.entries[k]; found {
 			return cluster.Moved, 0
 		}
@@ -372,7 +372,7 @@ func (c *Client) Create(ctx context.Context, locks []cluster.LockWrite) ([]clust
 // Acquire implements cluster.Locks.
 func (c *Client) Acquire(ctx context.Context, s cluster.Session, locks []cluster.LockWrite) ([]cluster.Result, error) {
 	const what = "acquire locks"
-	return c.each(ctx, what, locks, maxOps/2, func(k key, l cluster.LockWrite, now time.Time) (cluster.Verdict, uint64) {
+	return c.each(ctx, what, logged, locks, maxOps/2, func(k key, l cluster.LockWrite, now time.Time) (cluster.Verdict, uint64) {
 		e, found := c.consul.state.entries[k]
 		switch {
 		// Like Consul, check the lock-delay before anything else.
@@ -391,7 +391,7 @@ func (c *Client) Acquire(ctx context.Context, s cluster.Session, locks []cluster
 // Release implements cluster.Locks.
 func (c *Client) Release(ctx context.Context, s cluster.Session, locks []cluster.LockWrite) ([]cluster.Result, error) {
 	const what = "release locks"
-	return c.each(ctx, what, locks, maxOps/2, func(k key, l cluster.LockWrite, _ time.Time) (cluster.Verdict, uint64) {
+	return c.each(ctx, what, logged, locks, maxOps/2, func(k key, l cluster.LockWrite, _ time.Time) (cluster.Verdict, uint64) {
 		switch e := c.consul.state.entries[k]; {
 		case e.holder != s:
 			return cluster.Gone, 0
@@ -410,7 +410,7 @@ func (c *Client) CheckHeld(ctx context.Context, s cluster.Session, shards []uint
 	for i, shard := range shards {
 		locks[i].Shard = shard
 	}
-	return c.each(ctx, what, locks, maxOps, func(k key, _ cluster.LockWrite, _ time.Time) (cluster.Verdict, uint64) {
+	return c.each(ctx, what, consistent, locks, maxOps, func(k key, _ cluster.LockWrite, _ time.Time) (cluster.Verdict, uint64) {
 		if c.consul.state.entries[k].holder != s {
 			return cluster.Gone, 0
 		}
@@ -452,7 +452,7 @@ func noSession(what string) error {
 // together parameter. If one lock is refused, the whole transaction that contains the lock is
 // refused. If check is not nil, it runs first and can refuse the transaction.
 func (c *Client) each(
-	ctx context.Context, what string, locks []cluster.LockWrite, together int,
+	ctx context.Context, what string, use diskUse, locks []cluster.LockWrite, together int,
 	do func(key, cluster.LockWrite, time.Time) (cluster.Verdict, uint64), check func() error,
 ) ([]cluster.Result, error) {
 	ctx, cancel := bounded(ctx)
@@ -464,7 +464,7 @@ func (c *Client) each(
 	for from := 0; from < len(locks); from += together {
 		chunk := locks[from:min(len(locks), from+together)]
 		got := make([]cluster.Result, len(chunk))
-		err := c.write(ctx, what, func(now time.Time) error {
+		err := c.request(ctx, what, use, func(now time.Time) error {
 			if check != nil {
 				if err := check(); err != nil {
 					return err

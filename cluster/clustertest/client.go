@@ -129,9 +129,14 @@ func fault(what string, err error) error {
 // FakeConsul's mutex held, possibly long after write has failed, so read the results of carryOut
 // only if write succeeds.
 func (c *Client) write(ctx context.Context, what string, carryOut func(now time.Time) error) error {
+	return c.request(ctx, what, logged, carryOut)
+}
+
+// request is like write for a request that may have another use of the disk.
+func (c *Client) request(ctx context.Context, what string, use diskUse, carryOut func(now time.Time) error) error {
 	var err error
 	sent := func() { err = carryOut(time.Now()) }
-	if failed := c.send(ctx, sendOptions{mayBeLate: true}, sent); failed != nil {
+	if failed := c.send(ctx, sendOptions{mayBeLate: true, use: use}, sent); failed != nil {
 		return fault(what, failed)
 	}
 	if c.replyLost() {
@@ -144,6 +149,7 @@ func (c *Client) write(ctx context.Context, what string, carryOut func(now time.
 type sendOptions struct {
 	mayBeLate bool // the request may still be executed after the caller has abandoned it
 	counted   bool // the request has already been counted in Requests
+	use       diskUse
 }
 
 // send executes a request as soon as no injected fault blocks it.
@@ -185,9 +191,7 @@ func (c *Client) send(ctx context.Context, a sendOptions, carryOut func()) error
 	if fc.down {
 		return errors.New("connection refused")
 	}
-	fc.advance(time.Now())
-	carryOut()
-	return nil
+	return fc.execute(ctx, a.use, carryOut)
 }
 
 // watch waits until the index exceeds w.Index, and then calls the function "read".

@@ -42,7 +42,8 @@ type FakeConsul struct {
 	abandoned    []func()      // writes abandoned during a stall, which Resume executes
 	changes      chan struct{} // closed and replaced on every change
 	sessionCount int           // used to name sessions
-	requests     int           // the number of requests, whether executed or refused; see Requests
+	disk         disk
+	requests     int // the number of requests, whether executed or refused; see Requests
 }
 
 // state is the content of a snapshot.

@@ -22,6 +22,8 @@ const (
 	// callTimeout bounds one call to the authority, and raiseTimeout one call to the store.
 	callTimeout  = 5 * time.Second
 	raiseTimeout = 5 * time.Second
+	// patientTimeout bounds a read for which a busy authority has needed more than the usual timeout.
+	patientTimeout = 10 * time.Second
 	// peerTimeout bounds the queries to peers before an epoch is raised.
 	peerTimeout = 500 * time.Millisecond
 	// leaveTimeout bounds the call that deregisters this node.
@@ -59,14 +61,24 @@ type pendingCalls struct {
 	raises   []lease.Raise
 	renewals []lease.Renew
 	inFlight [callKinds]int
+	// creates holds the shards whose creation is queued or in flight. The lease machine repeats that request
+	// without waiting for its outcome.
+	creates map[uint32]bool
+	// patient counts the renewals in flight that have patientTimeout.
+	patient int
 }
 
 // add queues a request.
 func (w *pendingCalls) add(c *core, d lease.Decision) {
 	switch d := d.(type) {
 	case lease.Create:
+		if w.creates[d.Shard] {
+			return
+		}
+		w.creates[d.Shard] = true
 		w.writes[creating] = append(w.writes[creating], write{
-			lock: cluster.LockWrite{Shard: d.Shard}, answer: func(*core, lease.Outcome, uint64) {},
+			lock:   cluster.LockWrite{Shard: d.Shard},
+			answer: func(c *core, _ lease.Outcome, _ uint64) { delete(c.pending.creates, d.Shard) },
 		})
 	case lease.Acquire:
 		w.writes[acquiring] = append(w.writes[acquiring], write{
@@ -166,7 +178,12 @@ func (c *core) sendWrites(ctx context.Context, k callKind) {
 			results, err = ctl.cfg.Authority.Release(ctx, session, locks)
 			ctl.noteCall("release", err)
 		}
-		return func(c *core) { c.lockWritesDone(session, writes, results, err) }
+		return func(c *core) {
+			if k != releasing {
+				c.health.locking.note(locks[0], err, c.now())
+			}
+			c.lockWritesDone(session, writes, results, err)
+		}
 	})
 }
 
@@ -180,8 +197,11 @@ func (c *core) lockWritesDone(session cluster.Session, writes []write, results [
 		}
 		writes[i].answer(c, outcome, index)
 	}
-	if errors.Is(err, cluster.ErrSessionLost) {
+	switch {
+	case errors.Is(err, cluster.ErrSessionLost):
 		c.sessionFoundLost(session)
+	case errors.Is(err, cluster.ErrUnreachable) && !errors.Is(err, context.DeadlineExceeded):
+		c.rereadTable() // the next try waits for a read; after a timeout, noteLeader starts one
 	}
 }
 
@@ -199,7 +219,12 @@ func leaseOutcome(v cluster.Verdict) lease.Outcome {
 // sendRenewal renews leases in batches. The result of each batch is handled separately.
 func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 	ctl := c.ctl
-	if ctl.large() && ctl.unanswered.Load() && c.pending.inFlight[renewing] > 0 && c.leaseEnd() == never {
+	// Few renewals are patient, because the timeouts of the others reveal a former leader.
+	timeout, patient := ctl.lockTimeout(), p.LateCounts && c.pending.patient == 0
+	if patient {
+		timeout = patientTimeout
+	}
+	if !patient && ctl.large() && ctl.unanswered.Load() && c.pending.inFlight[renewing] > 0 && c.leaseEnd() == never {
 		// No lease is left to save, so one renewal at a time is enough to notice that the
 		// authority is back.
 		ctl.stats.renewalsFailed.Inc()
@@ -214,14 +239,22 @@ func (c *core) sendRenewal(ctx context.Context, p lease.Renew) {
 			ctl.stats.renewalsFailed.Inc()
 			continue
 		}
-		c.call(ctx, renewing, ctl.lockTimeout(), func(ctx context.Context) func(*core) {
+		if patient {
+			c.pending.patient++
+		}
+		c.call(ctx, renewing, timeout, func(ctx context.Context) func(*core) {
 			shards := make([]uint32, len(locks))
 			for i, h := range locks {
 				shards[i] = h.Shard
 			}
 			results, err := ctl.cfg.Authority.CheckHeld(ctx, cluster.Session(p.Session), shards)
 			ctl.noteCall("prove", err)
-			return func(c *core) { c.renewalDone(batch, results) }
+			return func(c *core) {
+				if patient {
+					c.pending.patient--
+				}
+				c.renewalDone(batch, results)
+			}
 		})
 	}
 }

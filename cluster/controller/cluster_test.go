@@ -54,6 +54,8 @@ type testCluster struct {
 	onLeader    bool
 	leaderless  bool // no node leads the store
 	storeLeader atomic.Pointer[string]
+	// If this flag is set, nodes that boot from now on choose epochs by the clock, as real nodes do.
+	skipsEpochs bool
 	// protocol is the protocol version of the nodes that boot from now on.
 	protocol uint32
 	// These two fields apply to nodes that boot from now on. They are the features that such a
@@ -157,6 +159,9 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	}
 	if w.shared || w.earlier {
 		cfg.Copies = nil
+	}
+	if w.skipsEpochs {
+		cfg.NextEpoch = func(found uint64) uint64 { return found + 1 + uint64(w.clock()/time.Second) }
 	}
 	if w.servers != nil {
 		cfg.Servers = func() []int { return w.servers(name) }

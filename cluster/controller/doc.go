@@ -17,7 +17,7 @@
 // the result is not known. A lease is measured from the decision to make the call that grants the
 // lease, so a call that concerns locks times out when that lease would end.
 //
-// Four more goroutines watch the table, watch the members, keep the member and its session alive,
+// More goroutines watch the table, watch the members and their sessions, keep the member and its session alive,
 // and measure the clock skew. A read of the table waits up to 10 s for a change while every lock
 // is held. While any lock is free, a read waits for only two fifths of the lock-delay, because the
 // lease machine needs frequent reads while waiting for a free lock. After an error, or after a
@@ -158,6 +158,17 @@
 // The owner notifies the receiver of each stage. The watches on the authority deliver the same
 // information, but later.
 //
+// # Slow writes
+//
+// If the authority's leader has a slow disk, a write takes seconds, and holds up the reads of all nodes, whose leases
+// then end. Consul also writes by itself every few seconds. The timeout of writes stays short, for the sake of those that
+// hang on a former leader, but no node repeats or undoes a write that the table shows as applied. The reads for which a
+// takeover waits get more time after a timeout. With Config.Witness, the new owner then starts without a lease; see package
+// lease. Otherwise it needs a lock-delay in which nobody writes.
+//
+// A move costs several writes, and a pause of its shards for all of them. So before the leader writes a placement that
+// only balances the shards, it makes a trial write, and postpones the placement if that takes half a lock-delay.
+//
 // # States of a node
 //
 //	joining ──► ready ◄──► cordoned ◄── clock skew
@@ -188,6 +199,7 @@
 // A node is sick if Config.Sick says so, or if it cannot acquire shards for any reason. To find that out, a
 // node that has waited too long for a shard rehearses an acquisition every second, with values that change
 // nothing. The rehearsals go on while the node is sick, so it notices its recovery without risking a shard.
+// They write to the authority only while the node stands aside, or its last such write has failed.
 //
 // A node returns as soon as it is well. After a relapse, it must first be well for a time that doubles with
 // each relapse, unless Config.Crowds ends that time. A sick node also returns if no other member accepts shards.

@@ -29,6 +29,11 @@ const (
 	maxProbation = 4 * time.Minute
 	// A node flaps if it drops out of the cluster within flapWithin of its return.
 	flapWithin = time.Minute
+	// rehearsalPause is the pause after the authority has let a rehearsal time out.
+	rehearsalPause = 10 * time.Second
+	// slowFor is how long writes to the authority may time out before that counts against this node, and not
+	// against the authority.
+	slowFor = time.Minute
 	// stuckAfter is how long a node that has stepped aside may keep other nodes from taking its shards.
 	stuckAfter = 5 * time.Second
 )
@@ -49,7 +54,8 @@ type health struct {
 	// checks counts the checks, so that they take turns among the shards and among the peers.
 	checks uint
 	// sick is the result of the last check.
-	sick error
+	sick    error
+	locking locking
 	// waitingSince is when this node began to wait for a shard that no other node has locked.
 	waitingSince time.Duration
 	// peer has been well in every check since peerSince, and this node has been sick. peerFor is the
@@ -73,6 +79,42 @@ type health struct {
 	// running counts the other running members, and shrankAt is when that number last fell.
 	running  int
 	shrankAt time.Duration
+}
+
+// locking says whether this node can write locks.
+type locking struct {
+	// failed is the last write that was meant to take a lock. err is its error, or that of a later rehearsal.
+	failed cluster.LockWrite
+	err    error
+	// failingSince is the time of the first failure.
+	failingSince time.Duration
+	// rehearseAt is the earliest time of the next rehearsal.
+	rehearseAt time.Duration
+}
+
+// note records the result of a write that was meant to take a lock.
+func (l *locking) note(write cluster.LockWrite, err error, now time.Duration) {
+	if err == nil || errors.Is(err, cluster.ErrSessionLost) {
+		*l = locking{}
+		return
+	}
+	l.failed, l.err = write, err
+	l.failingSince = cmp.Or(l.failingSince, now)
+}
+
+// fault returns the error that speaks against this node, or nil.
+func (l *locking) fault(now time.Duration) error {
+	if errors.Is(l.err, context.DeadlineExceeded) && now-l.failingSince < slowFor {
+		return nil
+	}
+	return l.err
+}
+
+// read ends the doubt if the table shows that the failed write was merely slow.
+func (l *locking) read(t *cluster.Table) {
+	if lock, found := t.Lock(l.failed.Shard); l.err != nil && found && lock.Value == l.failed.Value {
+		*l = locking{}
+	}
 }
 
 // since returns the time since which a condition has held, given the previous result.
@@ -113,14 +155,22 @@ func (c *core) checkHealth(ctx context.Context) {
 	shard, found := c.unservedShard()
 	rehearses := found && (h.sick != nil || h.aside != nil || c.lasted(h.waitingSince, c.delay()+checkEvery))
 	peer, asks := c.peerToAsk()
-	session := c.session
+	session, lockErr := c.session, h.locking.fault(now)
+	rehearsesLock := (lockErr != nil || h.aside != nil) && now >= h.locking.rehearseAt
 	ctl.running.Go(func() {
 		var sick error
 		if ctl.cfg.Sick != nil {
 			sick = ctl.cfg.Sick()
 		}
 		if rehearses && !errors.Is(sick, ErrBadLink) {
-			sick = cmp.Or(ctl.rehearse(ctx, session, shard), sick)
+			if rehearsesLock {
+				lockErr = ctl.rehearseLock(ctx, session, shard)
+			}
+			if lockErr != nil {
+				sick = fmt.Errorf("the node cannot lock shards in Consul: %w", lockErr)
+			} else {
+				sick = cmp.Or(ctl.rehearseRaise(ctx, shard), sick)
+			}
 		}
 		well := sick != nil && asks && !errors.Is(sick, ErrBadLink) && ctl.isWell(ctx, peer)
 		ctl.events.post(func(c *core) { c.checked(sick, peer.Incarnation, well) })
@@ -179,21 +229,32 @@ func (c *core) unservedShard() (shard uint32, found bool) {
 	return all[c.health.checks%uint(len(all))], true
 }
 
-// rehearse makes the two writes that acquire a shard, with values that the authority and the store must
-// refuse. It returns an error if either of them does not get that far.
-func (ctl *Controller) rehearse(ctx context.Context, session cluster.Session, shard uint32) error {
+// rehearseLock tries to acquire a lock with an index that the authority must refuse. It returns an error if the
+// write does not get that far.
+func (ctl *Controller) rehearseLock(ctx context.Context, session cluster.Session, shard uint32) error {
 	try, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
 	defer cancel()
-	self := ctl.cfg.Member.Incarnation
-	lock := cluster.LockWrite{Shard: shard, Index: math.MaxInt64, Value: cluster.LockValue{Owner: self}}
+	lock := cluster.LockWrite{Shard: shard, Index: math.MaxInt64, Value: cluster.LockValue{Owner: ctl.cfg.Member.Incarnation}}
 	_, err := ctl.cfg.Authority.Acquire(try, session, []cluster.LockWrite{lock})
 	ctl.noteCall("acquire", err)
-	if err != nil {
-		return fmt.Errorf("the node cannot lock shards in Consul: %w", err)
-	}
-	try, cancel = context.WithTimeout(ctx, raiseTimeout)
+	timedOut := try.Err() != nil
+	ctl.events.post(func(c *core) {
+		l := &c.health.locking
+		if l.err != nil {
+			l.note(l.failed, err, c.now())
+		}
+		if err != nil && timedOut {
+			l.rehearseAt = c.now() + rehearsalPause
+		}
+	})
+	return err
+}
+
+// rehearseRaise is like rehearseLock for the raise of an epoch in the store.
+func (ctl *Controller) rehearseRaise(ctx context.Context, shard uint32) error {
+	try, cancel := context.WithTimeout(ctx, raiseTimeout)
 	defer cancel()
-	raised, err := ctl.cfg.Store.Raise(try, []EpochRaise{{Shard: shard, Incarnation: self}})
+	raised, err := ctl.cfg.Store.Raise(try, []EpochRaise{{Shard: shard, Incarnation: ctl.cfg.Member.Incarnation}})
 	if err == nil {
 		err = raised[0].Err
 	}

@@ -29,6 +29,8 @@ type core struct {
 	tableApplied bool
 	// passing maps the members whose health checks are passing to their names.
 	passing map[cluster.Incarnation]string
+	// departed holds the members that have no session, although their health checks may be passing.
+	departed map[cluster.Incarnation]bool
 	// latest maps each node's name to the listed process that joined last, which need not be the
 	// node's current process.
 	latest map[string]cluster.Member
@@ -86,6 +88,7 @@ func newCore(ctl *Controller) (*core, error) {
 	}
 	c.status.filling = ctl.cfg.Filling
 	c.status.unmeasured = ctl.cfg.Skew != nil
+	c.pending.creates = make(map[uint32]bool)
 	c.placement.known = placement.New(n)
 	c.placement.missing.reset(0)
 	c.moves.inProgress = make(map[uint32]string)
@@ -364,7 +367,7 @@ func (c *core) publish() {
 	}
 	c.dirty = false
 	v := &View{
-		Self: c.ctl.self(), Record: c.record, Members: c.listed(), Shards: slices.Clone(c.routes), Replicas: c.replicas(),
+		Self: c.ctl.self(), Record: c.record, Members: c.withDepartures(c.listed()), Shards: slices.Clone(c.routes), Replicas: c.replicas(),
 		Fresh: c.fresh, Skew: c.status.skew, Skewed: c.status.skewed, Err: c.recordErr, changed: make(chan struct{}),
 		Sick: cmp.Or(c.health.aside, c.health.sick), Aside: c.status.aside,
 	}

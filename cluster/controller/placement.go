@@ -58,10 +58,15 @@ type placementState struct {
 	writing     bool
 	campaignAt  time.Duration
 	campaigning bool
+	// campaignUnsure is set from a campaign without a response until the next table, which shows its outcome.
+	campaignUnsure bool
+	// sessionsTimeout is the timeout of the next read of the sessions, or 0 if the last one has not timed out.
+	sessionsTimeout time.Duration
 	// layout is the store's layout at the last computation. layoutAt is the time of the next comparison
 	// with it, or 0 if none is scheduled.
-	layout   layout
-	layoutAt time.Duration
+	layout    layout
+	layoutAt  time.Duration
+	balancing balancing
 
 	// authorityBackAt is when this node last established or regained contact with the authority.
 	// Members whose health checks are not passing keep their shards until keepUntil.
@@ -138,7 +143,7 @@ func (p *placementState) due() time.Duration {
 	due := earliest(p.campaignAt, p.establishAt, p.missing.probeAt)
 	// While a call is in flight, the call's result triggers the next cycle.
 	if p.leader && !p.writing {
-		due = earliest(due, p.writeAt, p.keepUntil, p.layoutAt)
+		due = earliest(due, p.writeAt, p.keepUntil, p.layoutAt, p.balancing.trialAt)
 	}
 	return due
 }
@@ -199,7 +204,7 @@ func (c *core) lead(ctx context.Context) {
 	case p.leader:
 		c.computePlacement(ctx)
 		c.raiseProtocol(ctx)
-	case c.table.Record != nil && c.table.Leader == "" && !p.campaigning && p.campaignAt == 0:
+	case c.table.Record != nil && c.table.Leader == "" && !p.campaigning && !p.campaignUnsure && p.campaignAt == 0:
 		c.campaign(ctx)
 	}
 }
@@ -289,6 +294,9 @@ func (c *core) campaign(ctx context.Context) {
 			switch {
 			case errors.Is(err, cluster.ErrSessionLost):
 				c.sessionFoundLost(session)
+			case errors.Is(err, context.DeadlineExceeded):
+				c.placement.campaignUnsure = true
+				c.rereadTable()
 			case leads && session == c.session:
 				c.table.Leader = session
 			}
@@ -302,6 +310,9 @@ func (c *core) computePlacement(ctx context.Context) {
 	p, now := &c.placement, c.now()
 	if p.keepUntil != 0 && now >= p.keepUntil {
 		p.keepUntil, p.recompute = 0, true
+	}
+	if at := p.balancing.trialAt; at != 0 && now >= at {
+		p.balancing.trialAt, p.recompute = 0, true
 	}
 	if c.ctl.hasLayout() && now >= p.layoutAt {
 		p.layoutAt = now + layoutEvery
@@ -341,13 +352,19 @@ func (c *core) anyAbandoned() bool {
 // askSessions reads which members have a session, and passes the result to placeShards.
 func (c *core) askSessions(ctx context.Context) {
 	ctl := c.ctl
-	c.placement.writing = true
+	timeout := cmp.Or(c.placement.sessionsTimeout, ctl.lockTimeout())
+	c.placement.writing, c.placement.sessionsTimeout = true, 0
 	ctl.running.Go(func() {
-		try, cancel := context.WithTimeout(ctx, ctl.lockTimeout())
+		try, cancel := context.WithTimeout(ctx, timeout)
 		alive, err := ctl.cfg.Authority.Sessions(try)
 		cancel()
 		ctl.noteCall("sessions", err)
-		ctl.events.post(func(c *core) { c.placeShards(ctx, alive, err) })
+		ctl.events.post(func(c *core) {
+			if errors.Is(err, context.DeadlineExceeded) {
+				c.placement.sessionsTimeout = min(2*timeout, patientTimeout)
+			}
+			c.placeShards(ctx, alive, err)
+		})
 	})
 }
 
@@ -372,7 +389,7 @@ func (c *core) placeShards(ctx context.Context, alive map[cluster.Incarnation]bo
 	if len(p.sessionless) > 0 {
 		p.writeAt = c.now() + sessionRetry
 	}
-	if next == p.known && p.present {
+	if p.present && (next == p.known || (c.onlyBalances(next) && !c.mayBalance(ctx))) {
 		return
 	}
 	value, err := next.Encode()

@@ -20,7 +20,7 @@ func (ctl *Controller) raiseEpochs(ctx context.Context, raises []lease.Raise) fu
 	answers := make([]raiseResult, len(raises))
 	requests, at := make([]EpochRaise, 0, len(raises)), make([]int, 0, len(raises))
 	for i, r := range raises {
-		if known[i] >= r.Epoch || (r.From != 0 && known[i] > r.From) {
+		if r.Epoch != 0 && (known[i] >= r.Epoch || (r.From != 0 && known[i] > r.From)) {
 			answers[i] = raiseResult{outcome: lease.Refused, storeEpoch: known[i]}
 			continue
 		}

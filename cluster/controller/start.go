@@ -88,6 +88,7 @@ func (ctl *Controller) start(ctx, life context.Context) error {
 		return err
 	}
 	ctl.running.Go(func() { ctl.watchMembers(life) })
+	ctl.running.Go(func() { ctl.watchDepartures(life) })
 	ctl.running.Go(func() { ctl.pollLeader(life) })
 	ctl.running.Go(func() { ctl.keepSession(life, session) })
 	if ctl.cfg.Network != nil && ctl.cfg.Peers != nil && ctl.cfg.Witness {

@@ -110,7 +110,11 @@ func (w *tableWatch) await(ctx context.Context, call string, wait time.Duration,
 	if w.blocks {
 		watch.Index = w.last.Index
 	}
-	try, cancel := context.WithTimeout(ctx, wait+wait/16+callTimeout)
+	timeout := callTimeout
+	if w.ctl.unanswered.Load() { // the read is interrupted as soon as another call succeeds
+		timeout = patientTimeout
+	}
+	try, cancel := context.WithTimeout(ctx, wait+wait/16+timeout)
 	defer cancel()
 	stop := w.ctl.cancelOn(try, cancel, w.ctl.rereadTableNow)
 	err = read(try, watch)

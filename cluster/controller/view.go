@@ -16,7 +16,7 @@ type View struct {
 	// Members lists the processes that the authority knows, plus the processes that are still
 	// serving shards although the authority no longer lists them. A node may have several
 	// processes in the list. The node's current process comes last, and is the only one that can
-	// be marked as passing; see Nodes.
+	// be marked as passing; see Nodes. A process that has had no session for seconds is not passing.
 	Members []cluster.Member
 	// Shards holds the route for each shard.
 	Shards []Route

@@ -51,6 +51,8 @@ func (c *core) readTable(r reading) {
 	c.haveTable = true
 	c.table = t
 	c.tableApplied = true
+	c.placement.campaignUnsure = false
+	c.health.locking.read(&c.table)
 	c.challenged = t.Challenge.Member == c.ctl.cfg.Member.Incarnation
 	c.readRecord(t.Record)
 	locks := make([]lease.Lock, c.ctl.record.Shards)

@@ -41,11 +41,22 @@ func (m *Machine) observe(s *state, lock Lock, restart bool) {
 	switch {
 	case s.held != nil:
 		m.confirm(s, lock)
-	case restart || !s.observed || s.lock != lock:
+	case !s.observed || s.lock != lock:
 		s.observed = true
 		s.lock = lock
+		s.observedAt, s.unchangedSince = m.now, m.now
+	case restart:
 		s.observedAt = m.now
 	}
+}
+
+// slowReadDelays is the number of delays after which an unchanged lock is acquired even if its wait keeps starting over.
+const slowReadDelays = 3
+
+// acquireAt returns the time at which a free lock is acquired. If reads are too slow to ever complete the wait, the
+// rest of the wait follows the acquisition.
+func (m *Machine) acquireAt(s *state) time.Duration {
+	return min(s.observedAt+m.cfg.Delay, s.unchangedSince+slowReadDelays*m.cfg.Delay)
 }
 
 // confirm handles a read of a lock that this node holds. Renewals check whether the lock is still
@@ -86,18 +97,21 @@ func (m *Machine) isHandoff(s *state, v Value) bool {
 
 // acquire requests a lock that has been free for long enough. A read may instead show that this
 // session already holds the lock, although the machine has no record of acquiring the lock. In
-// that case, acquire releases the lock.
+// that case, acquire releases the lock, unless it shows a write that got no answer.
 func (m *Machine) acquire(s *state) {
 	switch {
 	case !s.observed || m.session == "":
 	case s.lock.Session == m.session:
+		if m.keepUnanswered(s) {
+			return
+		}
 		m.unlock(s, s.lock.Index, Value{Epoch: s.lock.Value.Epoch, Owner: s.lock.Value.Owner})
 		s.observed = false
-	case s.lock.Session != "" || !s.wanted || m.now > s.readAt+m.cfg.Delay:
+	case s.lock.Session != "" || !s.wanted || m.now > s.readAt+m.cfg.Delay || s.awaitsRead():
 	case s.lock.Index == 0:
 		s.retryAt = m.now + m.cfg.Retry
 		m.decide(Create{Shard: s.shard})
-	case m.omit.wait || m.now >= s.observedAt+m.cfg.Delay || m.skipsWait(s, s.lock.Value, s.highest):
+	case m.omit.wait || m.now >= m.acquireAt(s) || m.skipsWait(s, s.lock.Value, s.highest):
 		s.pending = m.nextSerial()
 		m.decide(Acquire{
 			Shard: s.shard, Index: s.lock.Index, Session: m.session,
@@ -124,6 +138,9 @@ func (m *Machine) Acquired(at time.Duration, a Acquire, outcome Outcome, index u
 		case !s.takeAnswer(a.serial):
 		case outcome != Done:
 			s.retryAt = m.now + m.cfg.Retry
+			if outcome == Unknown {
+				m.noteUnanswered(s, unanswered{index: a.Index, epoch: a.Value.Epoch, lastServed: a.found.Epoch, known: a.known})
+			}
 		default:
 			m.acquired(s, a, index)
 		}
@@ -140,6 +157,7 @@ func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 		acquisitionID: m.nextSerial(), index: index, epoch: a.Value.Epoch, lastServed: v.Epoch, known: a.known,
 		until: m.leaseEnd(a.start), waitUntil: a.since + m.cfg.Delay,
 	}
+	h.proof.notBefore = m.now + 2*m.cfg.Delay // a lease nearly always comes sooner
 	h.noteKnown(s.highest)
 	if m.skipsWait(s, v, h.known) {
 		h.noWaitUntil = s.offered + m.cfg.Delay
@@ -156,10 +174,9 @@ func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 	if m.omit.wait {
 		h.waitUntil = 0
 	}
-	s.held, s.highest = h, max(s.highest, h.epoch)
+	lastRead := s.lock
+	s.hold(h)
+	s.unanswered = nil
 	s.takeAhead()
-	m.confirm(s, s.lock)
-	s.observed = false
-	s.lock = Lock{}
-	s.offer = Offer{}
+	m.confirm(s, lastRead)
 }

@@ -39,7 +39,7 @@ func (m *Machine) Freed(at time.Duration, shard uint32, l Lock) []Decision {
 			s.highest = max(s.highest, l.Value.Epoch)
 			s.observed = true
 			s.lock = l
-			s.observedAt = m.now
+			s.observedAt, s.unchangedSince = m.now, m.now
 		}
 	})
 }
@@ -70,6 +70,7 @@ func (s *state) raisedAhead(r Raise, outcome Outcome, storeEpoch uint64) {
 
 // takeAhead applies the early raise, if there is one, to a lock that was just acquired.
 func (s *state) takeAhead() {
+	s.held.offered = s.ahead.epoch == s.held.epoch
 	switch {
 	case s.ahead.handoff == "" || s.ahead.epoch != s.held.epoch:
 	case s.ahead.raised:

@@ -47,6 +47,8 @@
 // that the states in memory can be kept. The shard is stopped if the store has a different epoch,
 // or on [Machine.GiveUp].
 //
+// If no lease lasts long enough, a new owner also starts in this way, with a [Serve] whose lease has ended; see unleased.go.
+//
 // # States of a shard
 //
 //	          seen free for a delay,            the store has
@@ -61,10 +63,15 @@
 //
 // The next successful renewal does not revive a lease that has lapsed. The renewal would find the
 // same session and value even if another node had held the lock in between and the authority had
-// then been restored to an older state. So the node waits for a delay from the first response
-// after the gap, and writes a new epoch into the lock ([Rewrite]). The node then raises the
+// then been restored to an older state. So at the first response after the gap, the node writes a
+// new epoch into the lock ([Rewrite]), and waits for a delay. The node then raises the
 // store's epoch by compare-and-set from the node's own last epoch. If the compare-and-set
 // succeeds, the node's states in memory are still current.
+//
+// A further gap restarts the wait, but needs no further epoch unless the store has been offered the last
+// one. The store refuses that epoch if an owner in between has used a higher one. The order matters if the
+// authority is so slow that each write ends the leases of all nodes: they then all write at once, and no
+// write disturbs the wait that follows.
 //
 // # Waiting for a free lock
 //
@@ -74,7 +81,8 @@
 // counts only for the locks that it includes. If one of the three events occurs between the
 // last read and the acquisition, the first read after the acquisition detects the event, and the
 // wait starts over at that read. If the store or a peer knows a higher epoch than the lock had,
-// the wait starts at the acquisition.
+// the wait starts at the acquisition. A lock that slow reads have found unchanged for three delays is
+// acquired before the wait is over.
 //
 // There is no wait after a clean release, in which the owner names this incarnation as the
 // receiver. This exception applies only if the owner offered the shard less than a delay ago and no
@@ -85,9 +93,9 @@
 //
 // The caller passes every request back to the machine with the request's outcome. Requests carry a
 // serial number, so late outcomes have no effect. If the outcome of an acquisition or a rewrite is
-// unknown, the lock does not count as held. If a later read shows that this session does hold the
-// lock, the machine releases the lock without naming a receiver. A release is final whatever its
-// outcome.
+// unknown, the lock does not count as held. If a later read shows that write, or the value that the rewrite
+// was to replace, the lock is held with a lease that has lapsed. If it shows that this session holds the lock with any other value, the machine
+// releases the lock without naming a receiver. A release is final whatever its outcome.
 //
 // # Limits
 //

@@ -5,17 +5,16 @@ import "time"
 // rewrite requests that a new epoch be written into a held lock.
 func (m *Machine) rewrite(s *state) {
 	h := s.held
-	s.pending, h.rewriteValid = m.nextSerial(), true
+	s.pending = m.nextSerial()
 	m.decide(Rewrite{
 		Shard: s.shard, Index: h.index, Session: m.session,
 		Value: Value{Epoch: m.nextEpoch(s), Owner: m.cfg.Incarnation}, serial: s.pending,
-		known: s.highest,
+		known: s.highest, fresh: true,
 	})
 }
 
 // Rewritten handles the outcome of a rewrite. If the outcome is Done, index is the lock's new
-// index. After any other outcome the node does not know the lock's state, and releases the lock if
-// a read shows that it is still held.
+// index. After any other outcome the node does not know the lock's state until it has read the lock.
 func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index uint64) []Decision {
 	return m.on(at, r.Shard, func(s *state) {
 		h := s.held
@@ -25,11 +24,16 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 			m.lockUpdated(s, r, outcome, index)
 		case outcome != Done:
 			m.drop(s, NotHeld)
+			if outcome == Unknown && r.fresh {
+				m.noteUnanswered(s, unanswered{index: r.Index, epoch: r.Value.Epoch, lastServed: h.lastServed, known: r.known})
+			}
 		default:
+			s.unanswered = nil
 			h.index = index
 			h.epoch = r.Value.Epoch
 			h.known = r.known
-			h.needsEpoch = !h.rewriteValid
+			h.offered = !r.fresh || h.epoch <= s.memoryEpoch
+			h.needsEpoch = h.offered
 			h.noteKnown(s.highest)
 			s.highest = max(s.highest, h.epoch)
 		}
@@ -39,7 +43,7 @@ func (m *Machine) Rewritten(at time.Duration, r Rewrite, outcome Outcome, index 
 // raise requests that the store's epoch be raised to the epoch in the lock. The states in memory
 // remain current if the store still has the epoch under which those states were last served.
 func (m *Machine) raise(s *state) {
-	s.pending = m.nextSerial()
+	s.pending, s.held.offered = m.nextSerial(), true
 	m.decide(Raise{Shard: s.shard, Epoch: s.held.epoch, From: s.memoryEpoch, serial: s.pending})
 }
 
@@ -53,6 +57,8 @@ func (m *Machine) Raised(at time.Duration, r Raise, outcome Outcome, storeEpoch 
 			return
 		}
 		switch {
+		case r.unleased:
+			m.proved(s, r, outcome, storeEpoch)
 		case outcome == Unknown:
 			s.retryAt = m.now + m.cfg.Retry
 		case outcome == Done:

@@ -110,6 +110,8 @@ type Renew struct {
 	// By is the time at which the first of the leases expires. A result that arrives later cannot
 	// renew that lease.
 	By time.Duration
+	// LateCounts means that a result is of use even after By.
+	LateCounts bool
 
 	start time.Duration
 }
@@ -130,10 +132,12 @@ type Rewrite struct {
 
 	serial uint64
 	known  uint64
+	fresh  bool // the epoch is new, and not one under which the shard is already served
 }
 
 // Raise requests a new epoch in the store. Pass the outcome to [Machine.Raised]. A shard that is
-// served without a lease continues under the new epoch.
+// served without a lease continues under the new epoch. If Epoch is 0, the store must refuse the request, and
+// report its epoch.
 //
 // If the store is not shared, also ask the other members for their highest epochs. The raise is
 // refused if a member knows an epoch of at least Epoch. If From is set, the raise is also refused
@@ -144,7 +148,8 @@ type Raise struct {
 	// From, if not zero, is the epoch that the store must currently have.
 	From uint64
 
-	serial uint64
+	serial   uint64
+	unleased bool // the request is a step of a proof
 }
 
 // Serve says that the shard may be served under Epoch until the time in the field Until.

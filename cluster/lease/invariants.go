@@ -20,7 +20,8 @@ func (m *Machine) checkInvariants(s *state) {
 	}
 	require(m.session != "" && !s.observed, "state.held")
 	require(h.epoch <= s.highest, "state.highest")
-	require(!h.lapsed || h.needsEpoch, "heldLock.lapsed")
+	require(!h.lapsed || !h.offered || h.needsEpoch, "heldLock.lapsed")
+	require(!h.raised || h.offered, "heldLock.offered")
 	require(!h.needsEpoch || !h.raised, "heldLock.raised")
 	if h.serving {
 		require(m.now < h.until && !h.lapsed && h.raised, "heldLock.serving")

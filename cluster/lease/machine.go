@@ -89,6 +89,8 @@ type Machine struct {
 	index uint64
 	// renewDue is when the next renewal starts.
 	renewDue time.Duration
+	// restUntil is the end of the pause after a slow write; see restDelays.
+	restUntil time.Duration
 	// serial is a counter that numbers requests and acquisitions, so that late outcomes can be
 	// recognized.
 	serial uint64

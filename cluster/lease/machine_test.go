@@ -111,8 +111,8 @@ func TestRenewalIsPerShard(t *testing.T) {
 			t.Errorf("at 4 s shard %d: %t", shard, ok)
 		}
 	}
-	// The rest of the result arrives too late, after the leases have lapsed.
-	if got := m.Renewed(4*second, rest, nil); len(got) != 3 {
+	// The rest of the result arrives too late, after the leases have lapsed. Both shards stop and get new epochs.
+	if got := m.Renewed(4*second, rest, nil); len(got) != 5 {
 		t.Errorf("decided %+v", got)
 	}
 	for shard := range uint32(4) {

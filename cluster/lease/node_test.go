@@ -122,6 +122,9 @@ func ask[T any](n *node, store bool, request func() T, done func(*T)) {
 			if w.now < n.slow {
 				back += w.between(500*time.Millisecond, 1500*time.Millisecond)
 			}
+			if w.now < w.busy && !store {
+				back += w.between(1200*time.Millisecond, 1750*time.Millisecond)
+			}
 			n.later(back, func() { tell(&answer) })
 		}
 	}
@@ -432,6 +435,9 @@ func (n *node) serve(s lease.Serve) {
 	last := &w.last[s.Shard]
 	w.note("%s serves %d#%d, %+v", n.id, s.Shard, s.Epoch, i)
 	w.count["served"]++
+	if s.Until == 0 {
+		w.count["served without a lease"]++
+	}
 	if n.confirmed[s.Shard] != 0 {
 		w.count["leased again"]++
 		n.confirmed[s.Shard] = 0

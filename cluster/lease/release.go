@@ -28,7 +28,7 @@ func (m *Machine) release(s *state, c Clean) {
 }
 
 func (m *Machine) unlock(s *state, index uint64, v Value) {
-	s.pending = m.nextSerial()
+	s.pending, s.unanswered = m.nextSerial(), nil
 	m.decide(Release{Shard: s.shard, Index: index, Session: m.session, Value: v, serial: s.pending})
 }
 

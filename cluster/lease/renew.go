@@ -25,12 +25,12 @@ func (m *Machine) checkLease(s *state) {
 
 // endLease ends the lease of a held lock. A later renewal cannot prove that no other node held the
 // lock in the meantime. So this node must wait for the lock-delay like any other node, and then
-// use a new epoch.
+// raise an epoch that is new to the store. The lock's epoch will do if it has not been offered to the store.
 func (m *Machine) endLease(s *state, why Reason) {
 	m.stop(s, why)
 	h := s.held
-	h.lapsed, h.needsEpoch = true, true
-	h.rewriteValid, h.raised = false, false
+	h.lapsed, h.raised = true, false
+	h.needsEpoch = h.needsEpoch || h.offered || why == Superseded
 	h.keepMemory, h.lockBehind = false, false
 	h.noWaitUntil, h.handoff = 0, ""
 }
@@ -42,6 +42,7 @@ func (m *Machine) stop(s *state, why Reason) {
 		return
 	}
 	h.serving = false
+	h.proof = proof{notBefore: m.now + 2*m.cfg.Delay}
 	if m.cfg.Witness && why != GivenUp && s.memoryEpoch != 0 {
 		s.confirmed = h.epoch
 		m.decide(Confirm{Shard: s.shard, Epoch: h.epoch, Reason: why})
@@ -80,6 +81,7 @@ func (m *Machine) renew() {
 			if !h.lapsed {
 				p.By = min(p.By, h.until)
 			}
+			p.LateCounts = p.LateCounts || (h.proof.step > 0 && h.proof.step < provenStep)
 		}
 	}
 	if len(p.Locks) > 0 {
@@ -108,8 +110,11 @@ func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decisio
 		if lost[held.Shard] {
 			s.pending = 0
 			m.drop(s, NotHeld)
-		} else if m.renewed(s, extended.Until) {
-			extended.Shards = append(extended.Shards, held.Shard)
+		} else {
+			s.held.proof.renewed(p.start, m.now, m.cfg.Delay)
+			if m.renewed(s, extended.Until) {
+				extended.Shards = append(extended.Shards, held.Shard)
+			}
 		}
 		m.advance(s)
 	}

@@ -17,6 +17,9 @@ func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 	w.run(6 * time.Second)
 	for end := w.now + 2*time.Minute; w.now < end && w.wrong == ""; {
 		w.fault()
+		if w.witness && w.chance(8) {
+			w.busy = w.now + 30*time.Second
+		}
 		// Some faults hit a cluster that is still recovering, and other faults hit a cluster that
 		// has recovered.
 		if w.chance(50) {
@@ -26,7 +29,7 @@ func play(seed uint64, omit lease.Omitted, blind bool) *simulation {
 		}
 	}
 	w.calm = true
-	w.locks.stalled = 0
+	w.locks.stalled, w.busy = 0, 0
 	for _, n := range w.nodes {
 		n.paused = 0
 		n.cut = 0

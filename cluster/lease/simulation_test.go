@@ -34,6 +34,8 @@ type simulation struct {
 	nodes      []*node
 	locks      *authority
 	store      [simShards]uint64
+	// Until this time, the authority answers so late that no lease lasts.
+	busy time.Duration
 	// If this flag is set, delays are short and no messages are lost.
 	calm bool
 	// For each shard, this array holds the incarnation that last served it and the epoch that was

@@ -31,6 +31,8 @@ type state struct {
 	observed   bool
 	lock       Lock
 	observedAt time.Duration
+	// unchangedSince is like observedAt, but is not moved by a long pause between two reads.
+	unchangedSince time.Duration
 	// readAt is the time of the last reading that included the lock and was not stale. The field
 	// "read" reports whether there has been such a reading.
 	read   bool
@@ -50,6 +52,9 @@ type state struct {
 	// request may start at retryAt.
 	pending uint64
 	retryAt time.Duration
+	// unanswered is nil unless a write of a new epoch may still show up in the lock. It is cleared as soon as any such
+	// write is known to have been applied, and by a release.
+	unanswered *unanswered
 	// held is the lock that this node has acquired. The field is nil if the node has not acquired
 	// the lock or does not know the lock's state.
 	//
@@ -74,8 +79,8 @@ type heldLock struct {
 	// The field "until" is when the lease ends. The field "lapsed" reports whether the lease has
 	// ended without being renewed.
 	//
-	// Invariant: if lapsed is set, needsEpoch is set. A shard is therefore never leased again under an
-	// epoch that another owner may have outlived.
+	// Invariant: if lapsed and offered are set, needsEpoch is set. After a lapse, a shard is therefore leased
+	// only under an epoch that the store accepts afterwards, and that no other owner has outlived.
 	until  time.Duration
 	lapsed bool
 	// waitUntil is when the previous owner's lease is certain to have ended. The field "confirmed"
@@ -83,13 +88,13 @@ type heldLock struct {
 	// there is no need to wait, so both fields are ignored until noWaitUntil.
 	waitUntil, noWaitUntil time.Duration
 	confirmed              bool
-	// needsEpoch means that a new epoch must be written before the shard is served. rewriteValid
-	// means that the rewrite in progress started during the current lease. The field "raised" means
+	// needsEpoch means that a new epoch must be written before the shard is served. The field "offered"
+	// means that the store has been asked to accept the current epoch. The field "raised" means
 	// that the store has the epoch. keepMemory means that the states in memory are current under
 	// that epoch.
 	//
 	// Invariant: raised is not set together with needsEpoch.
-	needsEpoch, rewriteValid, raised, keepMemory bool
+	needsEpoch, offered, raised, keepMemory bool
 	// Invariant: after each event, serving implies that the lease has not ended, that the store has the
 	// epoch, and that the epoch equals both state.highest and state.memoryEpoch. The guarantee in doc.go
 	// rests on this.
@@ -97,6 +102,8 @@ type heldLock struct {
 	// lockBehind reports whether the epoch in the lock is lower than the epoch under which the
 	// shard is served. While the outcome of a rewrite is unknown, index is 0.
 	lockBehind bool
+	// proof lets the node serve the shard although its leases keep lapsing.
+	proof proof
 }
 
 // noteKnown raises h.known to the given epoch. It ignores the lock's own epoch, which the caller
@@ -105,6 +112,14 @@ func (h *heldLock) noteKnown(highest uint64) {
 	if highest != h.epoch {
 		h.known = max(h.known, highest)
 	}
+}
+
+// hold records that the lock is held, and forgets what was known about it before.
+func (s *state) hold(h *heldLock) {
+	s.held, s.highest = h, max(s.highest, h.epoch)
+	s.observed = false
+	s.lock = Lock{}
+	s.offer = Offer{}
 }
 
 // restartCount discards the observed lock and the offer, so that the wait for the free lock starts
@@ -127,9 +142,14 @@ func (m *Machine) advance(s *state) {
 		m.updateLock(s)
 	case !s.wanted:
 		m.release(s, Clean{})
-	case h.lapsed, m.now >= h.noWaitUntil && (m.now < h.waitUntil || !h.confirmed):
+	case m.proofIsDue(s):
+		m.prove(s)
+	case h.lapsed, m.now >= h.noWaitUntil && !h.confirmed:
 	case h.needsEpoch:
-		m.rewrite(s)
+		if m.now >= m.rewriteAt(s) {
+			m.rewrite(s)
+		}
+	case m.now >= h.noWaitUntil && m.now < h.waitUntil:
 	case !h.raised:
 		m.raise(s)
 	default:
@@ -165,19 +185,22 @@ func (m *Machine) due(s *state) time.Duration {
 	case s.pending != 0:
 		return due
 	case h != nil && h.serving && h.lockBehind && h.index != 0:
+	case h != nil && m.proofIsDue(s):
 	case h != nil && s.wanted && (h.serving || h.lapsed || (!h.confirmed && m.now >= h.noWaitUntil)):
 		return due
 	case h != nil && h.serving:
 		return due
+	case h != nil && s.wanted && h.needsEpoch:
+		next = m.rewriteAt(s)
 	case h != nil:
 		if s.wanted && m.now >= h.noWaitUntil {
 			next = h.waitUntil
 		}
 	case s.observed && s.lock.Session != "" && s.lock.Session == m.session:
-	case !s.wanted || !s.observed || s.lock.Session != "" || m.session == "" || m.now > s.readAt+m.cfg.Delay:
+	case !s.wanted || !s.observed || s.lock.Session != "" || m.session == "" || m.now > s.readAt+m.cfg.Delay || s.awaitsRead():
 		return due
 	case s.lock.Index != 0 && !m.skipsWait(s, s.lock.Value, s.highest):
-		next = s.observedAt + m.cfg.Delay
+		next = m.acquireAt(s)
 	}
 	return min(due, max(next, s.retryAt))
 }

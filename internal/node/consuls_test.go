@@ -2,12 +2,16 @@ package node_test
 
 import (
 	"context"
+	"errors"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/cluster/clustertest"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
@@ -153,6 +157,36 @@ func TestOneConsulIsNotTakenForTwo(t *testing.T) {
 				w.Fatalf("the problems are %q", got)
 			}
 			w.addThrough(all[0])
+		}
+	})
+}
+
+// TestDeadNodeWithAPassingCheck has Consul list a dead process as passing, as it does if the process's token is gone.
+func TestDeadNodeWithAPassingCheck(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		all := w.openAll("", "", "")
+		table, err := all[0].client.Table(w.Context(), cluster.Watch{})
+		if err != nil {
+			w.Fatal(err)
+		}
+		dead := all[2].client.Incarnation()
+		lock := table.Locks[slices.IndexFunc(table.Locks, func(l cluster.ShardLock) bool { return l.Value.Owner == dead })]
+		snapshot := w.consul.Snapshot()
+		all[2].kill()
+		w.consul.RestoreWithMembers(snapshot)
+		w.consul.EndSession(lock.Holder)
+		w.pass(25 * time.Second)
+		for _, p := range all[:2] {
+			status, err := p.Status(w.Context())
+			if err != nil || status.GetNodes()[2].GetState() != "unreachable" {
+				w.Errorf("the status is %v, %v", status.GetNodes(), err)
+			}
+		}
+		ctx, cancel := context.WithTimeout(w.Context(), time.Second)
+		defer cancel()
+		if err := all[0].SetNodeState(ctx, "n3", "removed"); errors.Is(err, failure.ConditionFailed) {
+			w.Error(err)
 		}
 	})
 }

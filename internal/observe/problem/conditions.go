@@ -750,6 +750,9 @@ var (
 	ConsulDenied = &Condition{
 		Remedy: "Give the node's Consul token the permission that the error names.",
 	}
+	ConsulSlow = &Condition{
+		Remedy: "Check the disks of Consul's servers. Until they are quick again, a new node gets no shards, and a takeover can take a minute.",
+	}
 	SecondConsul = &Condition{
 		Urgent: true,
 		Remedy: `Compare "consul operator raft list-peers" on the machines of all nodes, and stop the Consul servers or the nodes that should not be in use. ` +

@@ -15,7 +15,41 @@ const (
 	staleBound = time.Second
 	// rivalLogged is a part of the message with which it reports that.
 	rivalLogged = "a second Consul"
+	// slowTakeoverBound is the time within which all shards must have owners if each write to Consul takes slowWrite.
+	slowTakeoverBound = time.Minute
+	slowWrite         = 2 * time.Second
 )
+
+var slowConsul = fault{"slow writes to Consul", func(s strike) bool {
+	s.consul.SlowWrites(time.Second + time.Duration(2*s.variant)*time.Millisecond)
+	return s.until(func() { s.consul.SlowWrites(0) })
+}}
+
+// checkSlowTakeover crashes a node while Consul's writes are slow.
+func (w *world) checkSlowTakeover() bool {
+	members := w.members()
+	if !w.uses(slowTakeover) || len(members) < 3 {
+		return true
+	}
+	if !w.eventually("the cluster is healthy before Consul becomes slow", w.operator.healthy) {
+		return false
+	}
+	lost, other := members[len(members)-1], members[0].running()
+	w.consul.SlowWrites(slowWrite)
+	lost.last().crash(keepAll)
+	err := poll(slowTakeoverBound, time.Second, func(ctx context.Context) error {
+		return eachKey(keyOfEachShard(w.shards, 0), func(_ int, key string) error {
+			_, err := handles.NewCounter(other, key).Add(ctx, 1)
+			return err
+		})
+	})
+	if err != nil {
+		w.violate("the shards of %s have no owners after %v of slow writes to Consul: %v", lost.name, slowTakeoverBound, err)
+	}
+	w.consul.SlowWrites(0)
+	lost.start()
+	return w.eventually("the cluster is healthy after a slow takeover", w.operator.healthy)
+}
 
 // checkSecondConsul restarts one node with another Consul for a while. Reads may then be stale only briefly, and the
 // nodes must name the cause.

@@ -128,6 +128,9 @@
 // firewall, and through resets during a pause or a one-way cut. It then crashes, a challenge must end its session, and
 // its shards must be served again within seconds. Some small clusters get these checks too.
 //
+// Consul's writes may take seconds, among the other faults or while one node crashes after them. Its shards must then
+// be served again within a minute.
+//
 // After the faults, one node may restart with a second Consul. No read may then be stale for more than a second, and
 // the nodes must name the cause, which they may do at no other time.
 //

@@ -185,6 +185,9 @@ func (p plan) withVariedFaults() plan {
 	if d := crowding.dice(p.seed); p.uses(crowding) {
 		p.schedule = append(p.schedule, event{at: d.upTo(stormTime / 3), lasts: 4 * time.Second, kind: &overload, variant: d.IntN(1 << 10)})
 	}
+	if d := slowConsulInStorm.dice(p.seed); p.uses(slowConsulInStorm) {
+		p.schedule = append(p.schedule, event{at: d.upTo(stormTime), lasts: d.upTo(stormTime / 2), kind: &slowConsul, variant: d.IntN(1 << 10)})
+	}
 	if d := linksInStorm.dice(p.seed); p.uses(linksInStorm) {
 		p.schedule = append(p.schedule, event{
 			at: d.upTo(stormTime), lasts: d.upTo(stormTime / 2), kind: &badLinks, node: d.IntN(60), other: d.IntN(60), variant: d.IntN(1 << 10),

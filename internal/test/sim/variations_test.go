@@ -93,8 +93,9 @@ var (
 
 // The faults of the first phase.
 var (
-	crowding     = vary(variation{name: "overload", cluster: 33, unless: anyOf(briefResults)})
-	linksInStorm = vary(variation{name: "bad links among the faults", cluster: 33})
+	crowding          = vary(variation{name: "overload", cluster: 33, unless: anyOf(briefResults)})
+	slowConsulInStorm = vary(variation{name: "slow Consul among the faults", cluster: 33})
+	linksInStorm      = vary(variation{name: "bad links among the faults", cluster: 33})
 	// One server stays down after the other faults. The checks during the outage make calls.
 	longOutage = vary(variation{name: "lasting outage", cluster: 80, needs: severalServers, unless: anyOf(idleClients)})
 	// The command needs all shards.
@@ -130,6 +131,8 @@ var (
 	// world.checkTakeover runs even in a small cluster.
 	challenges   = vary(variation{name: "challenges", cluster: 17})
 	damagedFiles = vary(variation{name: "damaged files", cluster: 33, unless: anyOf(severalServers, oneServer)})
+	// A node crashes while Consul's writes are slow.
+	slowTakeover = vary(variation{name: "takeover with slow writes", cluster: 25})
 	// One node uses another Consul for a while.
 	secondConsul = vary(variation{name: "second Consul", cluster: 25})
 	// world.checkStops drains a node instead of restarting it.

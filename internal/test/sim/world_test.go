@@ -196,6 +196,7 @@ func (w *world) phase(l *load, schedule []event, outage *plannedOutage) bool {
 		w.checkTelemetry() &&
 		w.operator.checkSchedule() &&
 		w.checkStops() &&
+		w.checkSlowTakeover() &&
 		w.checkSecondConsul() &&
 		w.checkReplicasEqual()
 }
