@@ -55,7 +55,7 @@ type web struct {
 	accepting sync.WaitGroup
 
 	starting, closed atomic.Bool
-	conns            atomic.Int64
+	conns            connections
 }
 
 // webError is the error with which the server has ended by itself.
@@ -102,26 +102,16 @@ func (k *Command) startProgram(ctx context.Context, n node, w *web) error {
 	if handler != nil {
 		w.addr = k.Web
 		w.server = &http.Server{
-			Handler: handler, ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelWarn), ConnState: w.count,
+			Handler: handler, ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelWarn),
 			ReadHeaderTimeout: webHeaderTimeout, ReadTimeout: webReadTimeout, IdleTimeout: webIdleTimeout,
 		}
+		w.conns.attach(w.server)
 		if err := w.openPort(ctx); err != nil {
 			return fmt.Errorf("%w; choose another address with --web", err)
 		}
 	}
 	w.starting.Store(false)
 	return nil
-}
-
-// count implements http.Server.ConnState.
-func (w *web) count(_ net.Conn, state http.ConnState) {
-	switch state {
-	case http.StateNew:
-		w.conns.Add(1)
-	case http.StateClosed, http.StateHijacked:
-		w.conns.Add(-1)
-	default:
-	}
 }
 
 func (w *web) openPort(ctx context.Context) error {
@@ -131,6 +121,7 @@ func (w *web) openPort(ctx context.Context) error {
 	}
 	w.listener, w.addr = listener, listener.Addr().String()
 	w.server.SetKeepAlivesEnabled(true)
+	w.conns.setEnded(false)
 	w.accepting.Go(func() {
 		if err := w.server.Serve(listener); !errors.Is(err, net.ErrClosed) {
 			w.fail(err)
@@ -140,7 +131,8 @@ func (w *web) openPort(ctx context.Context) error {
 	return nil
 }
 
-// closePort refuses new connections, and ends the others after their current request.
+// closePort refuses new connections, and ends the others after their current request. The requests of
+// hijacked connections have no end of their own, so their contexts end.
 func (w *web) closePort(ctx context.Context) {
 	if w.listener == nil {
 		return
@@ -152,6 +144,7 @@ func (w *web) closePort(ctx context.Context) {
 	w.listener = nil
 	w.accepting.Wait()
 	w.server.SetKeepAlivesEnabled(false)
+	w.conns.setEnded(true)
 }
 
 // followNode keeps the port closed while the node is cut off. It returns when ctx ends.
@@ -166,6 +159,10 @@ func (w *web) followNode(ctx context.Context) {
 		case why != nil && w.listener != nil:
 			w.closePort(ctx)
 			w.log.WarnContext(ctx, "web port is closed while the node is cut off", slog.Any("err", why))
+			w.finish(ctx, finishTimeout, false)
+			if ctx.Err() == nil { // otherwise leave waits again
+				w.conns.closeHijacked()
+			}
 		case why == nil && w.listener == nil:
 			err := w.openPort(ctx)
 			if err == nil {
@@ -178,16 +175,24 @@ func (w *web) followNode(ctx context.Context) {
 	}
 }
 
-// leave closes the port. In a cluster, whose callers should not notice a stop, it then gives the accepted requests up to
-// the timeout to finish while the node still serves.
+// leave closes the port, and gives the hijacked connections up to the timeout to finish while the node still serves. In a
+// cluster, whose callers should not notice a stop, all accepted requests get that time.
 func (w *web) leave(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	w.closePort(ctx)
-	if w.link.CutOff == nil {
-		return
-	}
-	for w.conns.Load() > 0 && wake.After(finishPoll, ctx.Done()) {
+	w.finish(ctx, timeout, w.link.CutOff != nil)
+}
+
+// finish waits up to the timeout for the end of the hijacked connections, or of all.
+func (w *web) finish(ctx context.Context, timeout time.Duration, all bool) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for {
+		served, hijacked := w.conns.count()
+		if (hijacked == 0 && (served == 0 || !all)) || !wake.After(finishPoll, ctx.Done()) {
+			return
+		}
 	}
 }
 

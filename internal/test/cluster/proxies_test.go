@@ -54,6 +54,7 @@ func TestProxies(t *testing.T) {
 
 	for name := range s.proxies {
 		s.leaveWhileWaiting(name)
+		s.echoThroughSocket(name)
 	}
 
 	warmUp = "15s"
@@ -207,4 +208,28 @@ func (s *site) leaveWhileWaiting(proxy string) {
 	hold(s.t, around) // the grain may be on another node
 	s.put(proxy, proxy, 1)
 	s.put(proxy, proxy, 2)
+}
+
+// echoThroughSocket checks that the proxy lets a request become a WebSocket.
+func (s *site) echoThroughSocket(proxy string) {
+	r, err := http.NewRequestWithContext(soon(s.t), http.MethodGet, s.proxies[proxy]+"/socket", nil)
+	s.check(err)
+	r.Header.Set("Connection", "Upgrade")
+	r.Header.Set("Upgrade", "websocket")
+	r.Header.Set("Sec-WebSocket-Version", "13")
+	r.Header.Set("Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA==")
+	response, err := visitor.RoundTrip(r)
+	s.check(err)
+	defer response.Body.Close()
+	socket, ok := response.Body.(io.ReadWriter)
+	if !ok {
+		s.t.Fatalf("%s answers the handshake with %s", proxy, response.Status)
+	}
+	const sent = "echo"
+	_, err = io.WriteString(socket, sent)
+	s.check(err)
+	got, err := io.ReadAll(io.LimitReader(socket, int64(len(sent))))
+	if string(got) != sent {
+		s.t.Errorf("through %s, the socket returns %q, %v", proxy, got, err)
+	}
 }

@@ -4,9 +4,13 @@ package cluster
 
 import (
 	"context"
+	"crypto/sha1"
+	"encoding/base64"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -40,6 +44,23 @@ func (m *mailbox) pop(t *grains.Turn, _ struct{}) (int, error) {
 	return m.Letters, nil
 }
 
+// echoSocket makes the handshake of a WebSocket, and then returns all bytes. A proxy does not look at those.
+func echoSocket(w http.ResponseWriter, r *http.Request) {
+	if r.Header.Get("Upgrade") != "websocket" || !strings.EqualFold(r.Header.Get("Connection"), "upgrade") {
+		w.WriteHeader(http.StatusUpgradeRequired)
+		return
+	}
+	conn, _, err := http.NewResponseController(w).Hijack()
+	if err != nil {
+		return
+	}
+	defer conn.Close()
+	accept := sha1.Sum([]byte(r.Header.Get("Sec-WebSocket-Key") + "258EAFA5-E914-47DA-95CA-C5AB0DC85B11")) // RFC 6455, section 4.2.2
+	fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\nSec-WebSocket-Accept: %s\r\n\r\n",
+		base64.StdEncoding.EncodeToString(accept[:]))
+	_, _ = io.Copy(conn, conn)
+}
+
 func siteMain(warmUp string) {
 	_ = os.Unsetenv(siteEnv) // or the node would report it as unknown
 	start := func(_ context.Context, node *quern.Node) (http.Handler, error) {
@@ -49,6 +70,7 @@ func siteMain(warmUp string) {
 		var running atomic.Int32
 		mux := http.NewServeMux()
 		mux.HandleFunc("/running", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, running.Load()) })
+		mux.HandleFunc("/socket", echoSocket)
 		mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 			running.Add(1)
 			defer running.Add(-1)
