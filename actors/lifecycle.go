@@ -343,6 +343,13 @@ func (s *shard) grainChanged(g *grain) {
 	}
 }
 
+// unstoredChanged is like grainChanged for the fields of a state that are not stored.
+func (s *shard) unstoredChanged(g *grain) {
+	if s.polls.InUse() {
+		s.polls.ChangedUnstored(g.kind.kind.Name(), g.key)
+	}
+}
+
 // grainCommitted follows the commit of a grain. The grain may be dirty again.
 func (s *shard) grainCommitted(g *grain) { s.mail.noteIdle(g) }
 
@@ -354,6 +361,7 @@ func (s *shard) grainDropped(g *grain) {
 	g.collections().Close()
 	s.locals.evict(g)
 	s.holds.dropped(g)
+	s.residents.dropUnstored(g)
 	s.mail.forgetBacklog(g)
 }
 

@@ -26,6 +26,10 @@ func (r *Runtime) newQueries() *live.Queries {
 		MaxBytes: r.cfg.MemoryBudget / windowShare, Now: r.cfg.Now, CPUTime: r.cfg.CPUTime, Log: r.log,
 		Processors: r.cfg.Processors,
 	}
+	cfg.Unstored = make(map[string]bool)
+	for _, k := range r.kinds {
+		cfg.Unstored[k.kind.Name()] = kind.HasUnstored(k.kind.New())
+	}
 	if cfg.Now == nil {
 		cfg.Now = time.Now
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/bits"
+	"slices"
 	"strings"
 	"sync/atomic"
 
@@ -30,6 +31,10 @@ type residents struct {
 	// deleted holds the grains that were deleted recently. deletedAt is the time for evictDeleted, or 0.
 	deleted   map[*grain]struct{}
 	deletedAt atomic.Int64
+	// written holds the grains that may have data in fields that are not stored; see residents_unstored.go.
+	written map[*grain]struct{}
+	// behind lists the kinds for which the warning about states from a newer version has been logged.
+	behind []*kindGrains
 	// Invariant: each grain is at its ringIndex and in kinds. The ring is empty unless the shard is active.
 	ring   []*grain
 	hand   int
@@ -80,7 +85,7 @@ type kindGrains struct {
 	sends    bool            // the grains send messages, so their inboxes are loaded with them
 	keeps    bool            // the kind declares collections, whose heads are loaded with the grains
 	tasks    bool            // the kind has tasks
-	behind   bool            // the warning about states from a newer version has been logged
+	unstored bool            // the states have fields that are not stored
 	topics   live.TopicTable // topics outlive the eviction of their grains
 	kind     Kind
 
@@ -100,6 +105,7 @@ func (r *residents) init(s *shard) {
 		_, of.undoes = undo.(Undoer)
 		_, of.pins = undo.(Pinner)
 		_, of.detaches = undo.(kind.Detacher)
+		of.unstored = kind.HasUnstored(undo)
 		of.firstSeries, of.firstSize = s.rt.methods.Locate(i)
 	}
 }
@@ -117,7 +123,7 @@ func (r *residents) reset() {
 		r.kinds[i].grains.Clear()
 	}
 	r.ring, r.bytes.total = nil, 0
-	r.deleted = nil
+	r.deleted, r.written = nil, nil
 	r.publishBytes(0)
 	s.counts.resident.Store(0)
 }
@@ -509,8 +515,8 @@ func (r *residents) failLoad(g *grain, err error) {
 	case reported(err):
 	case !errors.Is(err, failure.StateTooNew):
 		s.rt.log.Error("cannot load grain", attrs...)
-	case !g.kind.behind: // log only once, because callers retry until the node is upgraded
-		g.kind.behind = true
+	case !slices.Contains(r.behind, g.kind): // log only once, because callers retry until the node is upgraded
+		r.behind = append(r.behind, g.kind)
 		s.rt.log.Warn("grains were stored by a newer version of their kind; this node cannot serve them until it is upgraded", attrs...)
 	}
 	var waiting waitQueue

@@ -200,6 +200,9 @@ func (s *shard) runHandler(g *grain, c *call, command, reply proto.Message) (cha
 		if g.is(keeps) && !s.effects.hasEntries() {
 			s.effects.useEntries(s.collections.begin(g, c))
 		}
+		if g.kind.unstored {
+			s.residents.mayChangeUnstored(g, c)
+		}
 		s.meter.begin(g, c)
 		last = s.turnArg.Outside.Last()
 	}

@@ -156,6 +156,9 @@ func (s *state) reflectValue() reflect.Value {
 // Undo instead.
 func (s *state) Assign(kind.State) {}
 
+// HasUnstored implements kind.Forgetter.
+func (s *state) HasUnstored() bool { return s.sharedState.form.plan.HasUnstored() }
+
 // Due implements kind.State.
 func (s *state) Due() int64 { return 0 }
 

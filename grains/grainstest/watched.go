@@ -116,6 +116,7 @@ func (task repeated) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error)
 // grain is a state as package grains implements it.
 type grain interface {
 	kind.Detacher
+	kind.Forgetter
 	kind.Sizer
 	kind.Opener
 	kind.Indexed

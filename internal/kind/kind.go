@@ -97,6 +97,21 @@ type Detacher interface {
 	Copy() (State, error)
 }
 
+// Forgetter is a State that may have fields that are not stored. Apply does not report changes of those.
+type Forgetter interface {
+	// HasUnstored returns the same result for all states of a kind.
+	HasUnstored() bool
+}
+
+// HasUnstored reports whether a state has fields that are not stored.
+func HasUnstored(s State) bool {
+	f, ok := s.(Forgetter)
+	return ok && f.HasUnstored()
+}
+
+// EncodedSizes explains the number in an error about a size.
+const EncodedSizes = "sizes count the encoded form, and JSON makes bytes a third larger"
+
 // Opener is a State whose Decode method only saves the record, because decoding the record runs a
 // program's code. Apply decodes the record when a command first needs the state, and
 // [Turn.Outside] supervises the decoding.

@@ -200,5 +200,11 @@ func (a *attempt) readGrain(ctx context.Context, op *handles.Operation, stored s
 	} else if !errors.Is(err, errNoRoom) {
 		return err
 	}
+	if a.qs.cfg.Unstored[stored] { // only commits leave notices
+		a.volatile.Store(true)
+		a.qs.mu.Lock()
+		a.swept = true
+		a.qs.mu.Unlock()
+	}
 	return a.qs.cfg.Invoker.Invoke(ctx, op)
 }

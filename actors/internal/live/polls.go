@@ -219,6 +219,15 @@ func (tb *Table) Changed(kind, key string) {
 	tb.startReads()
 }
 
+// ChangedUnstored is like Changed for the fields of a state that are not stored. Those do not concern followers.
+func (tb *Table) ChangedUnstored(kind, key string) {
+	tb.mu.Lock()
+	if t := tb.topics[topicKey{kind, key, false}]; t != nil {
+		tb.change(t)
+	}
+	tb.startReads()
+}
+
 // InUse reports whether any grain of the shard has a topic. If none has, a turn need not call
 // Changed.
 func (tb *Table) InUse() bool { return tb.inUse.Load() }

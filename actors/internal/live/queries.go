@@ -41,6 +41,8 @@ const (
 // QueriesConfig configures a Queries.
 type QueriesConfig struct {
 	Kinds *catalog.Catalog
+	// Unstored has the stored names of the kinds whose states have fields that are not stored.
+	Unstored map[string]bool
 	// Invoker runs the reads of handlers, and the queries of those that are not watched.
 	Invoker   handles.Invoker
 	NewWindow func(ctx context.Context, request proto.Message) (*scan.Window, error)

@@ -128,6 +128,9 @@ func (r *run) evaluateWatched(state func([]byte) ([]byte, error), handle kind.Qu
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot encode the state: %v", err)
 	}
 	r.reader = &reader{state: sha256.Sum256(encoded)}
+	if qs.cfg.Unstored[r.room.kind] { // an equal encoding does not mean an equal state
+		r.volatile.Store(true)
+	}
 	if err := qs.collect(r.ctx); err != nil {
 		return nil, err
 	}

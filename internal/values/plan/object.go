@@ -142,7 +142,9 @@ func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool
 	n.plain = true
 	n.inline = prefix != ""
 	for f := range n.typ.Fields() {
-		switch t := parseTag(f); {
+		t := parseTag(f)
+		c.unstored = c.unstored || (t.skipped && f.Name != "_")
+		switch {
 		case t.skipped && plainData(f.Type):
 			n.add(f, field{role: kept, node: c.compile(f.Type, inMemory)})
 		case t.skipped:

@@ -13,6 +13,8 @@ type Plan struct {
 	root   *node
 	losses []string
 	flat   *Flat
+	// unstored is true if a value can contain a field with the role kept or cleared.
+	unstored bool
 	// hasMessages is true if a value can contain a node with kindProtoJSON.
 	hasMessages bool
 	// scratch pools empty snapshots, whose memory is used for sorting map entries.
@@ -47,6 +49,7 @@ func newPlan(t reflect.Type) *Plan {
 	}
 	p.root = p.compiler.complete(t, m)
 	p.losses, p.flat = p.compiler.losses, flatten(p.root)
+	p.unstored = p.compiler.unstored
 	for _, n := range p.compiler.nodes {
 		p.hasMessages = p.hasMessages || n.kind == kindProtoJSON
 	}
@@ -59,6 +62,9 @@ func newPlan(t reflect.Type) *Plan {
 // Losses describes the fields that encoding/json omits even though they are not tagged json:"-", and the
 // methods and tags that the plan ignores.
 func (p *Plan) Losses() []string { return p.losses }
+
+// HasUnstored reports whether a value can contain a field that is tagged json:"-".
+func (p *Plan) HasUnstored() bool { return p.unstored }
 
 // Plain reports whether a shallow copy of a value is also a deep copy.
 func (p *Plan) Plain() bool { return p.root.plain }
@@ -180,6 +186,8 @@ type compiler struct {
 	// complete.
 	later  []func()
 	losses []string
+	// unstored is set once a field with the tag json:"-" has been compiled.
+	unstored bool
 	// bareMessages makes protobuf messages in JSON count as ordinary structs, as they do for encoding/json.
 	bareMessages bool
 }

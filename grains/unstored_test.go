@@ -1,0 +1,108 @@
+package grains_test
+
+import (
+	"context"
+	"strconv"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
+)
+
+type easel struct {
+	Title   string
+	Typist  string            `json:"-"`
+	Cursors map[string]string `json:"-"`
+}
+
+const smudged failure.Refusal = "SMUDGED"
+
+var (
+	pointAt    = grains.Write[string, struct{}]("Easel", "Point").Repeatable()
+	pointLater = grains.Write[string, struct{}]("Easel", "PointLater")
+	showEasel  = grains.Read[struct{}, string]("Easel", "Show")
+	queryEasel = grains.Read[struct{}, string]("Easel", "Query")
+	queryOther = grains.Read[string, string]("Easel", "Other")
+)
+
+func easels() *grains.Kind {
+	return grains.New("Easel",
+		grains.OnWrite(pointAt, func(e *easel, _ *grains.Turn, at string) (struct{}, error) {
+			if at == "" {
+				return struct{}{}, smudged
+			}
+			e.Typist, e.Cursors = at, map[string]string{"ann": at}
+			return struct{}{}, nil
+		}),
+		grains.OnWrite(pointLater, func(_ *easel, t *grains.Turn, at string) (struct{}, error) {
+			pointAt.Send(t, "main", at)
+			return struct{}{}, nil
+		}),
+		grains.OnRead(showEasel, func(e *easel, _ *grains.View, _ struct{}) (string, error) {
+			return e.Typist + "/" + e.Cursors["ann"], nil
+		}),
+		grains.OnQuery(queryEasel, func(e *easel, _ *grains.Query, _ struct{}) (string, error) { return e.Typist, nil }),
+		grains.OnQuery(queryOther, func(_ *easel, q *grains.Query, key string) (string, error) {
+			return showEasel.Call(q, q, key, struct{}{})
+		}),
+	)
+}
+
+func TestWatchersSeeFieldsThatAreNotStored(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		store := faultstore.Durable(1)
+		cfg := node.Config{Store: node.StoreMemory, Shards: 1, ResidentLimit: 4, Strict: true, Kinds: []*grains.Kind{easels()}}
+		n, err := node.OpenIn(t.Context(), cfg, node.Environment{Store: store})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(context.Background())
+		same := func(reply string) string { return reply }
+		read := listen(showEasel.Watch(t.Context(), n, "main", struct{}{}), same)
+		own := listen(queryEasel.Watch(t.Context(), n, "main", struct{}{}), same)
+		other := listen(queryOther.Watch(t.Context(), n, "gallery", "main"), same)
+		want := func(event, typist, cursor string) {
+			t.Helper()
+			bubble.Pass(3 * time.Second)
+			for l, want := range map[*listener]string{read: typist + "/" + cursor, own: typist, other: typist + "/" + cursor} {
+				l.mu.Lock()
+				if got := l.seen[len(l.seen)-1]; got != want || l.err != nil {
+					t.Errorf("after %s, a watcher has %q, %v; want %q", event, got, l.err, want)
+				}
+				l.mu.Unlock()
+			}
+		}
+		call := func(m grains.WriteMethod[string, struct{}], key, at string) {
+			t.Helper()
+			if _, err := m.Call(t.Context(), n, key, at); (err != nil) != (at == "") {
+				t.Fatal(err)
+			}
+		}
+		want("the start", "", "")
+
+		store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
+			t.Errorf("a cursor was stored: %v", c.Batches)
+			return c.Do()
+		})
+		call(pointAt, "main", "1")
+		want("a call", "1", "1")
+		store.OnCommit(nil)
+
+		call(pointLater, "sender", "2")
+		want("a message", "2", "2")
+		call(pointAt, "main", "")
+		want("a refusal", "2", "")
+
+		for i := range 50 {
+			call(pointAt, strconv.Itoa(i), "x")
+		}
+		want("an eviction", "", "")
+	})
+}
