@@ -221,7 +221,7 @@ func (st *stream) encodeSingle(en entry, s *session, waits bool, ahead *callinfo
 	b.take(0)
 	st.release(b)
 	failed := r.call(en.index)
-	err := failure.New(failure.Limit, "operation is too large: %d bytes, but the node's limit is %d", size, limit)
+	err := failure.New(failure.Limit, "operation is too large: %d bytes, but the node's limit is %d; sizes count the encoded form", size, limit)
 	if failed.maybeApplied && c.method.Write {
 		err = failure.New(failure.OutcomeUnknown, "the operation may have been applied; it cannot be sent again: %s", err.Message)
 	}

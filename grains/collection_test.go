@@ -90,7 +90,7 @@ func TestBadUseFailsWholeTurn(t *testing.T) {
 		use    func(t grains.AnyTurn)
 	}{
 		{failure.Limit, "a key of Library/books is too long: 1025 bytes, limit 1024", func(t grains.AnyTurn) { books.Put(t, big[:1025], "") }},
-		{failure.Limit, "a value of Library/books is too large: 1048577 bytes, limit 1048576", func(t grains.AnyTurn) { books.Put(t, "a", big+"x") }},
+		{failure.Limit, "a value of Library/books is too large: 1048577 bytes, limit 1048576; sizes count the encoded form", func(t grains.AnyTurn) { books.Put(t, "a", big+"x") }},
 		{failure.Limit, "limit 4194304", func(t grains.AnyTurn) {
 			for range 4 {
 				loans.Append(t, big)

@@ -285,7 +285,7 @@ func (m *method) maxReply() int {
 }
 
 func (m *method) replyTooLarge(size int) error {
-	return failure.New(failure.Limit, "the reply of %s is too large: %d bytes, limit %d", m, size, m.maxReply())
+	return failure.New(failure.Limit, "the reply of %s is too large: %d bytes, limit %d; %s", m, size, m.maxReply(), kind.EncodedSizes)
 }
 
 // Limits on the size of a handler's error, as returned to the caller.

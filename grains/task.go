@@ -321,7 +321,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	case err != nil:
 		return nil, failure.New(failure.Limit, "cannot encode the reply of the task %s: %v", m, err)
 	case len(reply) > MaxTaskReplyBytes:
-		return nil, failure.New(failure.Limit, "the reply of the task %s is too large: %d bytes, limit %d", m, len(reply), MaxTaskReplyBytes)
+		return nil, failure.New(failure.Limit, "the reply of the task %s is too large: %d bytes, limit %d; %s", m, len(reply), MaxTaskReplyBytes, kind.EncodedSizes)
 	}
 	return reply, nil
 }

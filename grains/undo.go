@@ -261,8 +261,8 @@ func (s *state) grow(t *kind.Turn, growth int) error {
 	case err != nil:
 		return failure.Wrap(err, failure.HandlerFailed, "the new state of %s/%s has %v; the change was undone", name, t.Key(), err)
 	case len(b) > MaxStateBytes:
-		return failure.New(failure.Limit, "the state of %s/%s would be too large: %.1f MiB, limit 1 MiB; store its items under separate keys",
-			name, t.Key(), math.Ceil(10*float64(len(b))/MaxStateBytes)/10)
+		return failure.New(failure.Limit, "the state of %s/%s would be too large: %.1f MiB, limit 1 MiB; store its items under separate keys; %s",
+			name, t.Key(), math.Ceil(10*float64(len(b))/MaxStateBytes)/10, kind.EncodedSizes)
 	case len(b) > largeState && !m.large:
 		t.Log().Warn("a grain's state is large", slog.String("kind", string(name)), slog.String("key", t.Key()),
 			slog.Int("bytes", len(b)), slog.Int("limit", MaxStateBytes))

@@ -94,7 +94,7 @@ func (c *collection) encode(b []byte, value unsafe.Pointer, at int64, unknown *p
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot store a value in %s: %v; the change was undone", c, err)
 	}
 	if b, _ = unknown.Merge(b, start); len(b)-start > MaxEntryBytes {
-		return nil, failure.New(failure.Limit, "a value of %s is too large: %d bytes, limit %d", c, len(b)-start, MaxEntryBytes)
+		return nil, failure.New(failure.Limit, "a value of %s is too large: %d bytes, limit %d; %s", c, len(b)-start, MaxEntryBytes, kind.EncodedSizes)
 	}
 	return b, nil
 }

@@ -100,5 +100,5 @@ func clipDetails(details map[string]string) map[string]string {
 
 // errLimit returns the error for a value that exceeds maxValueBytes.
 func errLimit(what string, size int) *failure.Error {
-	return failure.New(failure.Limit, "%s is too large: %d bytes, limit %d", what, size, maxValueBytes)
+	return failure.New(failure.Limit, "%s is too large: %d bytes, limit %d; sizes count the encoded form", what, size, maxValueBytes)
 }

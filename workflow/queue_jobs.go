@@ -138,7 +138,7 @@ func (q *queueTurn) checkJob(in rawJob, to *address) error {
 	}
 	switch {
 	case len(in.Request) > limit:
-		return TooLarge.Refuse("the request is too large: %d bytes, limit %d", len(in.Request), limit)
+		return TooLarge.Refuse("the request is too large: %d bytes, limit %d; sizes count the encoded form", len(in.Request), limit)
 	case len(in.ID) > jobNameBytes:
 		return TooLarge.Refuse("the ID is too long: %d bytes, limit %d", len(in.ID), jobNameBytes)
 	case len(in.Group) > jobNameBytes:

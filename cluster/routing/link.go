@@ -275,7 +275,7 @@ func (l *link) limitFrame(j *job, before int) *failure.Error {
 	l.operations = l.operations[:before]
 	if len(alone) > limit {
 		l.releaseID(j)
-		return failure.New(failure.Limit, "operation too large for the shard's owner: %d bytes, limit %d", len(alone), limit)
+		return failure.New(failure.Limit, "operation too large for the shard's owner: %d bytes, limit %d; sizes count the encoded form", len(alone), limit)
 	}
 	l.seal()
 	l.operations = append(l.operations, alone...)

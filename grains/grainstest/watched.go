@@ -178,6 +178,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	if command == nil {
 		return s.grain.Apply(t, request, reply)
 	}
+	s.of.logLargeRequest(t, command)
 	var decoded []any
 	t.Decoded = func(in any) { decoded = append(decoded, in) }
 	defer func() { // this function must not touch t, because the shard may have abandoned the handler

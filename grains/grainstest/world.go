@@ -44,6 +44,7 @@ const (
 //     other worlds only log that. Locks, refused writes and those through Afresh are exempt.
 //   - A slow handler that calls Now has a further run, a millisecond ahead, so a write that depends on the time is noticed.
 //   - A workflow's wait for a signal with a timeout of 0 expires at once. In the other worlds it has no limit.
+//   - A request that only the grain's own node would accept, because of its size, is logged.
 //   - A transaction's condition on a lock fails with CROSS_SHARD unless the lock has the tag of the transaction's key.
 func Production(tb testing.TB, kinds ...*grains.Kind) *World {
 	tb.Helper()

@@ -75,7 +75,7 @@ func checkTransaction(q *quernv1.TransactionServiceCommitRequest) error {
 		return failure.New(failure.InvalidField, "too many operations: %d, limit %d", operations, grains.MaxTransactionSteps)
 	}
 	if n := q.SizeVT(); n > grains.MaxTransactionBytes {
-		return failure.New(failure.Limit, "transaction too large: %d bytes, limit %d", n, grains.MaxTransactionBytes)
+		return failure.New(failure.Limit, "transaction too large: %d bytes, limit %d; %s", n, grains.MaxTransactionBytes, kind.EncodedSizes)
 	}
 	return nil
 }

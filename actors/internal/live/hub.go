@@ -73,7 +73,7 @@ func (h *Hub) admit(in *quernv1.GrainServicePollRequest, weight int32) error {
 	case strings.HasPrefix(method, "$") && method != handles.GrainState && method != handles.GrainFollow:
 		return failure.New(failure.UnknownMethod, "cannot watch %.200s: the only built-in method that can be watched is %s", method, handles.GrainState)
 	case len(in.GetRequest()) > MaxRequestBytes:
-		return failure.New(failure.Limit, "the request of a watch is too large: %d bytes, limit %d", len(in.GetRequest()), MaxRequestBytes)
+		return failure.New(failure.Limit, "the request of a watch is too large: %d bytes, limit %d; sizes count the encoded form", len(in.GetRequest()), MaxRequestBytes)
 	case len(in.GetDigest()) > maxDigestBytes:
 		return failure.New(failure.InvalidField, "the digest of a poll is too long: %d bytes, limit %d", len(in.GetDigest()), maxDigestBytes)
 	case len(in.GetDigest()) > 0:

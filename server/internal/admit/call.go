@@ -208,5 +208,5 @@ var ErrPlaintext = failure.New(failure.Unauthenticated,
 
 // TooLarge returns the error for a message that exceeds the size limit.
 func TooLarge(limit int) *failure.Error {
-	return failure.New(failure.Limit, "message too large: limit %d bytes", limit)
+	return failure.New(failure.Limit, "message too large: limit %d bytes; sizes count the encoded form", limit)
 }

@@ -28,6 +28,7 @@ func TestConstantsAgree(t *testing.T) {
 	}{
 		{"keyspace.MaxShards", math.MaxUint16 + 1, "wire.Command.Hash selects the shard"},
 		{"keyspace.MaxShards", 1 << of("internal/kind/fanout.positionShift"), "a message's position follows the bits of its shard"},
+		{"grains/grainstest.maxRequestBytes", of("server.defaultMaxMessageBytes"), "a test world logs the requests that a node would refuse"},
 		{"internal/wire.MaxBatch", math.MaxUint16, "commandBatch.sliceOf has 16 bits"},
 		{"internal/wire/callinfo.MaxMetaBytes", math.MaxUint16, "a length in the metadata has two bytes"},
 		{"server/internal/stream.streamMethods", math.MaxUint16 - 1, "the highest wire.Command.Method is never assigned"},
