@@ -31,6 +31,8 @@ func topicText(name string) string {
 	switch name {
 	case "earlier":
 		paths, _ = fs.Glob(docs.Pages, "releases/*.md") // the pattern is valid
+	case "websocket", "websockets":
+		paths = []string{"guide/web.md"}
 	case "embedding": // a synonym, which released commands accept
 		paths = []string{"reference/process.md"}
 	}

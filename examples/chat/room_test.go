@@ -1,0 +1,37 @@
+package main
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/grains/grainstest"
+)
+
+func TestRepeatedLinesCountOnce(t *testing.T) {
+	w := grainstest.Production(t, kinds()...)
+	say := func(user string, drafts ...Draft) error {
+		return RoomAt(w, "lobby").Say(grains.WithUser(t.Context(), user), drafts)
+	}
+	one, two := Draft{Client: "c", Number: 1, Text: "one"}, Draft{Client: "c", Number: 2, Text: "two"}
+	if err := errors.Join(say("ann", one), say("ann", one, two), say("ann", one), say("bob", one)); err != nil {
+		t.Fatal(err)
+	}
+	if err := say("", one); !errors.Is(err, NotAdmitted) {
+		t.Errorf("an anonymous line got %v", err)
+	}
+	want := []Line{{one, "ann"}, {two, "ann"}, {one, "bob"}}
+	var got []Line
+	for entry, err := range Lines.Follow(t.Context(), w, "lobby", 0) {
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got = append(got, entry.Value); len(got) == len(want) {
+			break
+		}
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("the lines are %v, want %v", got, want)
+	}
+}
