@@ -58,9 +58,11 @@ type Committer struct {
 	// wakeAt is the total length of the three lists at which wake is signaled, or 0.
 	// Invariant: it is 0, or greater than that length.
 	wakeAt int
-	// watched has the joints whose windows ticker checks. Invariant: ticker is running unless the list is empty.
+	// watched has the joints of messages for which the committer has come; see watch.
+	// Invariant: ticking is set, and ticker will fire, if one of them is in its window.
 	watched []*joint
 	ticker  *time.Timer
+	ticking bool
 
 	wake  chan struct{}
 	hurry chan struct{} // ends the pause between two commits
