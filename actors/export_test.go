@@ -368,3 +368,10 @@ func (r *Runtime) PauseShard(ctx context.Context, id uint32) error {
 	_, err := workOnShards(ctx, r.shards[id:id+1], pauseTurn{paused: true})
 	return err
 }
+
+// Orphans returns mail.orphans of an idle shard.
+func (r *Runtime) Orphans(id uint32) (n int) {
+	s := r.shards[id]
+	s.box.visit(func() { n = s.mail.orphans })
+	return n
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/actors/internal/commit"
@@ -65,8 +66,11 @@ type gate struct {
 	// begun and commits count the commits that have started and ended. A live raise counts as neither.
 	begun, commits uint64
 	commitWaiters  []commitWaiter
-	// onAsked is the event with which the committer asks a busy shard for the next commit.
-	onAsked func()
+	// A committer that finds the shard busy sets a flag in notes, and posts the event onNotes. It writes verdict before
+	// it sets noteVerdict. Only these two fields may be written from outside the shard.
+	notes   atomic.Uint32
+	verdict storage.Verdict
+	onNotes func()
 
 	// Invariant: if the next commit is in a joint, forced and allOrNothing are set.
 	member commit.Member
@@ -108,7 +112,7 @@ func (gt *gate) auditGrains(a *audit) {
 
 func (gt *gate) init(s *shard, a *activation) {
 	gt.shard, gt.activation = s, a
-	gt.onAsked = func() { gt.request = asked }
+	gt.onNotes = gt.readNotes
 }
 
 // Size limits of a commit. A commit takes all dirty states, because a session's results must be
@@ -580,7 +584,7 @@ func (gt *gate) Collect(now time.Duration, k *commit.Committer, shared *commit.B
 		s.checkInvariants()
 	})
 	if !visited {
-		gt.activation.post(gt.onAsked)
+		gt.leaveNote(noteAsked)
 		return commit.Busy
 	}
 	return response
@@ -599,9 +603,36 @@ func (gt *gate) Deliver(now time.Duration, verdict storage.Verdict) {
 		s.checkInvariants()
 	})
 	if !visited {
-		gt.activation.post(func() { s.onVerdict(verdict) })
+		gt.verdict = verdict
+		gt.leaveNote(noteVerdict)
 	}
 }
+
+// The flags of gate.notes.
+const (
+	noteAsked uint32 = 1 << iota
+	noteVerdict
+)
+
+func (gt *gate) leaveNote(note uint32) {
+	gt.notes.Or(note)
+	gt.activation.post(gt.onNotes)
+}
+
+// readNotes does what the committer has asked of the shard while it was busy.
+func (gt *gate) readNotes() {
+	notes := gt.notes.Swap(0)
+	if notes&noteAsked != 0 {
+		gt.request = asked
+	}
+	if notes&noteVerdict != 0 {
+		gt.shard.onVerdict(gt.verdict)
+	}
+}
+
+// keepsJointWaiting reports whether the shard must read its notes before the calls that are ahead of them. Each of those
+// could take long, and a joint of messages may have all shards of the node.
+func (gt *gate) keepsJointWaiting() bool { return gt.commits < gt.hopsUntil && gt.notes.Load() != 0 }
 
 // contribute responds to a committer that has come for the changes. A small commit goes into the
 // committer's buffer, unless it is in a joint. If it has delayed no call, endQuantum can wait for its verdict.

@@ -143,7 +143,7 @@ func TestEmptyCommitReleasesItsGrains(t *testing.T) {
 	msg := new(message)
 	s.mail.keep(g, g.ownInbox(), msg)
 	s.mail.remove(g, g.inbox(), msg)
-	s.gate.onAsked()
+	s.gate.request = asked
 	s.startCommit()
 	if field := s.audit(); field != "" || !g.evictable(0, false) {
 		t.Errorf("the grain has the flags %b, with a violation of %q", g.flags, field)

@@ -7,7 +7,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -69,17 +68,13 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 	revealsState := false
 	for i := range t.Sent {
 		sent := &t.Sent[i]
-		info := inherited
-		if sent.Info != nil {
-			info, _ = callinfo.DecodeExtended(sent.Info) // the kind has validated it
-		}
-		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, info) {
+		if sent.Schedule != "" && ml.continueSchedule(g, ib, sent, infoOf(sent, inherited)) {
 			continue
 		}
 		if (sent.Cancel || sent.Name != "") && ml.cancelEarlier(g, ib, sent) {
 			continue
 		}
-		msg := ml.compose(g, sent, info)
+		msg := ml.compose(g, sent, inherited)
 		revealsState = revealsState || !servesEntries(sent)
 		switch {
 		case sent.Due == 0:

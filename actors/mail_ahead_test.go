@@ -178,6 +178,59 @@ func TestEndlessChainDelaysNoCall(t *testing.T) {
 	})
 }
 
+// TestLongCallsDoNotHoldUpAJoint queues many long calls in a shard that has taken a message.
+func TestLongCallsDoNotHoldUpAJoint(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const hop, longCall, takes = 1, 2, 20 * time.Millisecond
+		queued := make(chan struct{})
+		r := newAheadRig(t, 2, grains.OnWrite(takeNew, func(b *inbox, t *grains.Turn, n int) (struct{}, error) {
+			if n == hop {
+				<-queued
+				takeOld.Send(t, t.Key(), 0) // keeps the joint open
+			} else {
+				pass(takes)
+			}
+			return b.take(t, n)
+		}))
+		began := time.Now()
+		var calls sync.WaitGroup
+		calls.Go(func() {
+			if err := r.sendNew(t, hop); err != nil || time.Since(began) > 3*takes {
+				t.Errorf("the sender has waited for %v: %v", time.Since(began), err)
+			}
+		})
+		synctest.Wait()
+		for range 20 {
+			calls.Go(func() { _, _ = takeNew.Call(t.Context(), r, r.keys[1], longCall) })
+		}
+		synctest.Wait()
+		close(queued)
+		calls.Wait()
+	})
+}
+
+// TestLoadedMessagesStopNoOffers restarts with a stored message, whose sender is not loaded again.
+func TestLoadedMessagesStopNoOffers(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		r := newAheadRig(t, 2, grains.OnWrite(takeNew, (*inbox).take))
+		if err := errors.Join(r.PauseShard(t.Context(), r.shardOf(r.keys[0])), r.sendNew(t, 1)); err != nil {
+			t.Fatal(err)
+		}
+		r.LosePower()
+		pass(time.Second)
+		if _, err := r.ResumeGrains(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		pass(time.Second)
+		r.expectNumbers(t, r.keys[1], 0, 1)
+		if n := r.Orphans(r.shardOf(r.keys[0])); n != 0 {
+			t.Errorf("each load of an inbox withdraws the offers, to search for %d messages", n)
+		}
+	})
+}
+
 // TestNoMessageRunsAheadToAnAttempt checks that a broken joint cannot discard the result of a task.
 func TestNoMessageRunsAheadToAnAttempt(t *testing.T) {
 	t.Parallel()

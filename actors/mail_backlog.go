@@ -20,7 +20,7 @@ const (
 	// slowingFullness is the fullness of an inbox from which calls may not send to it.
 	slowingFullness = 0.75
 	// largeFullness is the fullness from which all loops wait for it. The rest takes their messages in transit.
-	largeFullness = 0.5
+	largeFullness = 0.25
 )
 
 // fullness returns the part of an inbox that its backlog fills. The result is at least 1 if the inbox is
@@ -46,7 +46,7 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	}
 	s, name := ml.shard, g.kind.kind.Name()
 	n, _ := ib.backlog()
-	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n}
+	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n, Reached: ib.reached}
 	fullness := ml.fullness(ib)
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
 	moved := ib.movedAt

@@ -7,7 +7,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
-	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
 // inbox holds the messages that wait at a grain.
@@ -28,9 +27,9 @@ type inbox struct {
 	// of tasks. Replies do not count toward the limits on messages; see waitingReplyBytes.
 	bytes, replyBytes int
 	// The fields "own" and "scheduled" count the waiting and the scheduled messages here that the grain
-	// sent itself; see mail_quota.go. The field "away" is the number of its messages in the outbox.
+	// sent itself; see mail_quota.go. The field "away" counts its messages in the outbox.
 	own, scheduled volume
-	away           int
+	away           messaging.Away
 	// fed and fedBytes are the number and size of the messages here that belong to subscriptions.
 	fed, fedBytes int
 	// attempts is the number of attempts that the tasks in this inbox have in progress.
@@ -40,6 +39,7 @@ type inbox struct {
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
 	// movedAt is when a message last left the field messages, or that field was empty, by the shard's clock.
 	movedAt int64
+	reached int64     // the latest time at which a message that has left that field was sent
 	looping int       // the number of messages that have the flag loops
 	loop    *heldLoop // nil unless the grain's loop has been held
 
@@ -68,7 +68,7 @@ func (g *grain) ownInbox() *inbox {
 // inUse reports whether outgoing messages, attempts or the polls of a loop refer to the inbox, which must
 // then stay in memory.
 func (ib *inbox) inUse() bool {
-	return ib.away > 0 || ib.attempts > 0 || (ib.loop != nil && ib.loop.held)
+	return ib.away.Messages > 0 || ib.attempts > 0 || (ib.loop != nil && ib.loop.held)
 }
 
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
@@ -438,6 +438,7 @@ func (ml *mail) remove(g *grain, ib *inbox, msg *message) {
 	before := ib.weight()
 	if !msg.inSchedule() {
 		ib.movedAt = s.now()
+		ib.reached = max(ib.reached, msg.GetSentAtMs())
 	}
 	ib.remove(g, msg)
 	s.residents.charge(ib.weight() - before)
@@ -512,10 +513,7 @@ func (ml *mail) cancelEarlier(g *grain, ib *inbox, sent *kind.Message) bool {
 // there first, so that the sender can cancel it.
 func (ml *mail) keepUntilDue(g *grain, ib *inbox, msg *message, sent *kind.Message) {
 	s := ml.shard
-	if sent.Schedule != "" {
-		msg.Method, msg.Repeat = kind.TickPrefix+sent.Method, &storev1.RepeatRecord{Schedule: sent.Schedule}
-	}
-	msg.NextAtMs = sent.Due
+	msg.makeDelayed(sent)
 	ml.keep(g, ib, msg)
 	if sent.Due <= s.now() {
 		ml.scheduleTurn(s.rt.catalog.StoredIndex(g.kind.kind.Name()), g)

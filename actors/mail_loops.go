@@ -15,6 +15,7 @@ import (
 // and so do the messages of other grains.
 //
 // The recipients are behind if many of the grain's messages are still in transit, or if one recipient has a backlog.
+// Others may keep that backlog large for ever, so the loop also goes on once the recipient has reached its last messages.
 // A loop is held only while that recipient, or the transit, makes progress. So a stuck recipient delays a broadcast
 // once, by messaging.StuckAfter, and grains that hold each other's loops cannot deadlock.
 //
@@ -25,6 +26,8 @@ const (
 	// The pause between two polls grows from firstPoll to lastPoll.
 	firstPoll = time.Millisecond
 	lastPoll  = sweepEvery
+	// unheldMessages is the number of messages that a loop may add to backlogs before it is held.
+	unheldMessages = 32
 	// stuckTransitFor is how long a loop ignores messages in transit that have made no progress, in milliseconds.
 	stuckTransitFor = int64(30 * time.Second / time.Millisecond)
 )
@@ -35,6 +38,9 @@ type heldLoop struct {
 	pause time.Duration
 	// recipient had the largest backlog when the grain last sent to it. Its key is empty if there was none.
 	recipient kind.Address
+	// added counts the messages of the turns that have sent to a backlog since the last hold. The last was at addedAt.
+	added   int
+	addedAt int64
 	// fewest is the lowest number of messages in transit since the hold began, which was reached at movedAt.
 	fewest  int
 	movedAt int64
@@ -68,7 +74,11 @@ func (ml *mail) paceLoop(g *grain, ib *inbox, sent []kind.Message) {
 	}
 	loop := ib.loop
 	if recipient.Key != "" {
-		loop.recipient = recipient
+		loop.added += len(sent)
+		loop.addedAt = s.now()
+		if loop.added >= unheldMessages {
+			loop.recipient = recipient
+		}
 	}
 	if loop.held {
 		return
@@ -84,8 +94,11 @@ func (ml *mail) paceLoop(g *grain, ib *inbox, sent []kind.Message) {
 // pollLoop decides whether a loop stays held, and if so arranges for the next poll.
 func (ml *mail) pollLoop(g *grain, ib *inbox) {
 	s, loop := ml.shard, ib.loop
-	if loop.recipient.Key != "" && ml.movingBacklog(loop.recipient) == 0 {
-		loop.recipient = kind.Address{}
+	if loop.recipient.Key != "" {
+		if n, reached := ml.movingBacklog(loop.recipient); n == 0 || reached > loop.addedAt {
+			loop.recipient = kind.Address{}
+			loop.added = 0
+		}
 	}
 	ml.settle()
 	loop.held = ml.awaitsTransit(ib) || loop.recipient.Key != ""
@@ -122,12 +135,12 @@ func (ml *mail) awaitsTransit(ib *inbox) bool {
 // inTransit returns the number of a grain's messages in the outbox. Messages that pass between shards in memory
 // are not counted by sender, so all of those count.
 func (ml *mail) inTransit(ib *inbox) int {
-	return ib.away + int(ml.shard.rt.mail.dispatcher.local.n.Load())
+	return ib.away.Messages + int(ml.shard.rt.mail.dispatcher.local.n.Load())
 }
 
 func (ml *mail) transitIsBehind(ib *inbox) bool {
 	transit := ml.inTransit(ib)
-	return transit >= mailLimit || (transit > 0 && ml.crowded())
+	return transit >= mailLimit || ib.away.Bytes >= mailBytes/2 || (transit > 0 && ml.crowded())
 }
 
 // slowestRecipient returns the recipient that has the largest moving backlog, if any has one. It also reports whether
@@ -143,16 +156,18 @@ func (ml *mail) slowestRecipient(g *grain, sent []kind.Message) (slowest kind.Ad
 		if !rt.mail.anyBacklog() {
 			break
 		}
-		if n := ml.movingBacklog(to); n > largest {
+		if n, _ := ml.movingBacklog(to); n > largest {
 			slowest, largest = to, n
 		}
 	}
 	return slowest, sendsOut
 }
 
-// movingBacklog returns the size of a grain's backlog, or 0 if the grain has none or is stuck.
-func (ml *mail) movingBacklog(at kind.Address) int {
+// movingBacklog returns the size of a grain's backlog, or 0 if the grain has none or is stuck. For the second result,
+// see Backlog.Reached.
+func (ml *mail) movingBacklog(at kind.Address) (size int, reached int64) {
 	rt := ml.shard.rt
 	remote := rt.mail.dispatcher.backlogs.Find(keyspace.Shard(at.Key, uint32(len(rt.shards))), at)
-	return max(rt.mail.backlogs.Find(at).Moving(), int(remote.GetMoving()))
+	here := rt.mail.backlogs.Find(at)
+	return max(here.Moving(), int(remote.GetMoving())), max(here.Reached, remote.GetReachedMs())
 }

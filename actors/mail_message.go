@@ -226,13 +226,13 @@ func inheritedInfo(t *Turn) *callinfo.Info {
 	return (&callinfo.Info{User: info.User}).OrNil()
 }
 
-// compose builds the message that a turn of g has sent. The argument info is what the message carries from its caller.
-func (ml *mail) compose(g *grain, sent *kind.Message, info *callinfo.Info) *message {
+// compose builds the message that a turn of g has sent. The argument inherited comes from inheritedInfo.
+func (ml *mail) compose(g *grain, sent *kind.Message, inherited *callinfo.Info) *message {
 	s := ml.shard
 	msg := s.rt.pools.messages.get()
 	msg.value = sent.Value
 	if !servesEntries(sent) {
-		msg.info = info
+		msg.info = infoOf(sent, inherited)
 	}
 	msg.Kind = sent.Kind
 	msg.Key = sent.Key
@@ -250,6 +250,23 @@ func (ml *mail) compose(g *grain, sent *kind.Message, info *callinfo.Info) *mess
 		msg.marked = s.crashes.MarksSent(sent, msg.chain) || ml.mayCrashUnstored(msg)
 	}
 	return msg
+}
+
+// infoOf returns the user, the metadata and the trace context of a message that a turn has sent.
+func infoOf(sent *kind.Message, inherited *callinfo.Info) *callinfo.Info {
+	if sent.Info == nil {
+		return inherited
+	}
+	info, _ := callinfo.DecodeExtended(sent.Info) // the kind has validated it
+	return info
+}
+
+// makeDelayed adds the fields of a reminder or a delayed message to a message that compose has built.
+func (msg *message) makeDelayed(sent *kind.Message) {
+	if sent.Schedule != "" {
+		msg.Method, msg.Repeat = kind.TickPrefix+sent.Method, &storev1.RepeatRecord{Schedule: sent.Schedule}
+	}
+	msg.NextAtMs = sent.Due
 }
 
 // servesEntries reports whether a collection has sent the message, for the entries of any number of turns.

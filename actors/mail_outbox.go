@@ -64,6 +64,9 @@ func (h outboxHost) Send(queue *messaging.OutboxQueue[*message], batch []outgoin
 
 func (h outboxHost) Released(entries []outgoing) {
 	for _, e := range entries {
+		if isOrphan(&e) {
+			h.mail.orphans--
+		}
 		h.owner.rt.pools.messages.put(e.Message)
 	}
 }
@@ -85,7 +88,7 @@ func (h outboxHost) Loaded(added []outgoing, err error) {
 		ml.scheduleResidents()
 	}
 	for _, e := range added {
-		if !e.Message.ofFeed() {
+		if isOrphan(&e) {
 			ml.orphans++
 		}
 	}
@@ -103,6 +106,12 @@ func (ml *mail) awaitOutbox(c *call) bool {
 	return true
 }
 
+// isOrphan reports whether a message has been loaded, and should count against the limit of its sender, but does not yet.
+func isOrphan(e *outgoing) bool {
+	msg := e.Message
+	return msg.stored && e.Away == nil && msg.GetRefusal() == nil && !msg.ofFeed()
+}
+
 // adoptOrphans links g's messages in the outbox to g's inbox, so that those messages count against g's
 // limit. Only messages that were loaded before the inbox need to be linked in this way.
 func (ml *mail) adoptOrphans(g *grain, ib *inbox) {
@@ -110,9 +119,10 @@ func (ml *mail) adoptOrphans(g *grain, ib *inbox) {
 		return
 	}
 	for _, e := range ml.shard.outbox.All() {
-		if msg := e.Message; e.Away == nil && msg.GetRefusal() == nil && msg.sentBy(g) {
+		if isOrphan(e) && e.Message.sentBy(g) {
 			e.Away = &ib.away
-			ib.away++
+			ib.away.Messages++
+			ib.away.Bytes += e.Bytes
 			ml.orphans--
 		}
 	}

@@ -6,10 +6,12 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/storage"
 )
 
 // This file limits the messages that one grain has sent. A scheduled message was sent with a time,
@@ -84,10 +86,7 @@ func (ml *mail) refuseSend(g *grain, t *Turn) error {
 	}
 	waiting := ib.own
 	if of == nil { // Count the outbox only if a call caused the turn. A rejected caller can retry as soon as the outbox has emptied, but a rejected message would wait out its retry delay.
-		if ib.away > 0 {
-			ml.settle()
-		}
-		waiting.n += ib.away
+		waiting.n += ml.awayForCalls(ib)
 		if err := ml.refuseBacklogged(sent); err != nil {
 			return err
 		}
@@ -115,12 +114,12 @@ func (ml *mail) refuseOversized(g *grain, t *Turn) error {
 	if limit == 0 || len(t.Sent) <= mailLimit { // the other limits of a turn keep so few messages small enough
 		return nil
 	}
-	size := g.size() + s.effects.entryBytes() + ml.storedBytes(g, t)
+	size := ml.storedBytes(g, t, limit) + g.size() + s.effects.entryBytes()
 	others := s.gate.size() * 3 / 2 // the gate does not count the names of kinds and methods
 	switch {
 	case size > limit:
-		return failure.New(failure.Limit, "the turn sends too many messages: %d would take about %d bytes in one commit, limit %d; "+
-			"send some, and continue with a message to this grain", len(t.Sent), size, limit)
+		return failure.New(failure.Limit, "the turn sends too many messages: %d do not fit into one commit, limit %d bytes; "+
+			"send some, and continue with a message to this grain", len(t.Sent), limit)
 	case size+others > limit:
 		return ml.overloaded("the turn's %d messages do not fit into one commit beside the other changes of its shard: limit %d bytes", len(t.Sent), limit)
 	default:
@@ -128,34 +127,61 @@ func (ml *mail) refuseOversized(g *grain, t *Turn) error {
 	}
 }
 
-// storedBytes estimates the size of the records of a turn's messages, and errs on the high side.
-func (ml *mail) storedBytes(g *grain, t *Turn) (size int) {
-	const (
-		outboxBytes = 16 // beyond recordOverhead
-		inboxBytes  = 16 // beyond outboxBytes, without the names in the key
-		timerBytes  = 32 // of an inbox's timer, without the names in the key
-		taskBytes   = 96 // of a task and its entry in the queue
-	)
-	s, from := ml.shard, len(g.kind.kind.Name())+len(g.key)
-	infoBytes := inheritedInfo(t).Size()
-	for i := range t.Sent {
-		one := &t.Sent[i]
-		to := len(one.Kind) + len(one.Key)
-		size += recordOverhead + outboxBytes + from + to + len(one.Method) + len(one.Name)
-		size += len(one.Request) + one.Size + max(infoBytes, len(one.Info))
-		switch {
-		case one.Timeout != 0:
-			size += inboxBytes + taskBytes + 2*from
-		case one.Due != 0:
-			size += inboxBytes + from + len(kind.TickPrefix) + len(one.Schedule)
-		case keyspace.Shard(one.Key, uint32(len(s.rt.shards))) != s.id:
-		case i > 0 && one.Key == t.Sent[i-1].Key:
-			size += inboxBytes + to
-		default:
-			size += inboxBytes + timerBytes + 2*to
+// storedBytes returns the size of the records of a turn's messages, or any size above the limit. It encodes them, because
+// an estimate would either refuse turns that fit, or admit turns that do not.
+func (ml *mail) storedBytes(g *grain, t *Turn, limit int) (size int) {
+	const framing = storage.RecordOverhead
+	s, sender := ml.shard, g.address()
+	inherited := inheritedInfo(t)
+	timers := make(map[keyID]bool)
+	var b []byte
+	for i := 0; i < len(t.Sent) && size <= limit; i++ {
+		sent := &t.Sent[i]
+		if sent.Cancel {
+			continue
 		}
+		msg, holder := ml.compose(g, sent, inherited), sender
+		switch {
+		case sent.Timeout != 0:
+			ml.makeTask(msg, sent)
+			if sent.Due <= s.now() {
+				msg.Task.Ticket = msg.GetOriginNumber()
+				size += s.tasks.entryBytes(g, msg)
+			}
+		case sent.Due != 0:
+			msg.makeDelayed(sent)
+		case keyspace.Shard(sent.Key, uint32(len(s.rt.shards))) == s.id:
+			msg.NextAtMs = s.now()
+			holder = keyID{s.rt.catalog.StoredName(sent.Kind), sent.Key}
+		default:
+			holder = keyID{}
+		}
+		b = record.AppendOutboxKey(b[:0], 0, 0)
+		if holder != (keyID{}) {
+			b = record.AppendMailKey(b[:0], holder.kind, holder.key, 0)
+			if !timers[holder] {
+				timers[holder] = true
+				b = record.AppendTimerKey(b, 0, record.TableMail, holder.kind, holder.key)
+				size += framing
+			}
+		}
+		b, _ = msg.encode(b) // the request was checked when it was sent
+		size += framing + len(b)
+		s.rt.pools.messages.put(msg)
 	}
 	return size
+}
+
+// awayForCalls returns how many of a grain's messages in the outbox count against a call that sends more. A loop is held
+// only once it has reached mailLimit, and must not make the calls of its grain fail.
+func (ml *mail) awayForCalls(ib *inbox) int {
+	if ib.away.Messages > 0 {
+		ml.settle()
+	}
+	if ib.looping > 0 {
+		return max(0, ib.away.Messages-2*mailLimit)
+	}
+	return ib.away.Messages
 }
 
 // useFeatures returns a retryable error if a message needs a feature that the cluster cannot use yet.

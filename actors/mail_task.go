@@ -51,15 +51,20 @@ func (msg *message) replyBytes() int { return len(msg.GetTask().GetReply()) }
 
 // startTask adds a task that the running turn has started to the grain's inbox.
 func (ml *mail) startTask(g *grain, ib *inbox, msg *message, sent *kind.Message) {
-	now, store := ml.shard.now(), ml.shard.turnArg.Cluster()
-	msg.Method, msg.Task = kind.TaskPrefix+sent.Method, &storev1.TaskRecord{TimeoutMs: sent.Timeout, MaxAttempts: sent.Attempts, StoreId: store[:]}
-	msg.Task.FirstRetryMs, msg.Task.LastRetryMs = sent.FirstRetry, sent.LastRetry
-	msg.DueAtMs = max(sent.Due, now)
-	msg.NextAtMs = msg.GetDueAtMs()
+	ml.makeTask(msg, sent)
 	ml.keep(g, ib, msg)
-	if sent.Due <= now && !g.ofDroppedKind() { // a hold can start a task after its kind was dropped
+	if sent.Due <= ml.shard.now() && !g.ofDroppedKind() { // a hold can start a task after its kind was dropped
 		ml.enqueueTask(g, msg)
 	}
+}
+
+// makeTask adds the fields of a task to a message that compose has built.
+func (ml *mail) makeTask(msg *message, sent *kind.Message) {
+	store := ml.shard.turnArg.Cluster()
+	msg.Method, msg.Task = kind.TaskPrefix+sent.Method, &storev1.TaskRecord{TimeoutMs: sent.Timeout, MaxAttempts: sent.Attempts, StoreId: store[:]}
+	msg.Task.FirstRetryMs, msg.Task.LastRetryMs = sent.FirstRetry, sent.LastRetry
+	msg.DueAtMs = max(sent.Due, ml.shard.now())
+	msg.NextAtMs = msg.GetDueAtMs()
 }
 
 // enqueueTask adds a task that is due to the shard's queue.

@@ -144,6 +144,11 @@ func (s *shard) run() {
 			s.needsFlush = true // The flag may still be unset, because a dirty grain does not set it.
 			break
 		}
+		if s.gate.keepsJointWaiting() {
+			s.gate.readNotes()
+			s.needsFlush = true
+			break
+		}
 		c := s.box.pop()
 		if c == nil {
 			break

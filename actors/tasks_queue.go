@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/actors/internal/taskpool"
 	"github.com/quern-io/quern/internal/sys/backoff"
+	"github.com/quern-io/quern/storage"
 )
 
 // Each shard stores a queue with one entry for each task that is waiting for a slot or running. An
@@ -135,6 +136,16 @@ func (ts *tasks) encodeLabel(f *commit.Buffer, g *grain, msg *message, ticket ui
 		f.Arena = label.Append(f.Arena)
 		f.Add(start, middle, false)
 	}
+}
+
+// entryBytes returns the size of the records that encodeEntry writes for a new task.
+func (ts *tasks) entryBytes(g *grain, msg *message) int {
+	rt, name := ts.shard.rt, g.kind.kind.Name()
+	size := storage.RecordOverhead + len(record.AppendTaskQueueValue(record.AppendTaskQueueKey(nil, 0), name, g.key))
+	if rt.taskSlots.HasSeveral(rt.catalog.StoredIndex(name)) {
+		size += storage.RecordOverhead + len(msg.label().Append(record.AppendTaskLabelKey(nil, 0)))
+	}
+	return size
 }
 
 // advance starts waiting tasks for as long as slots are free. It is called at the end of a batch.

@@ -113,6 +113,35 @@ func TestLoopWaitsForASlowRecipient(t *testing.T) {
 	}
 }
 
+// TestOthersCannotStarveALoop keeps the backlog of the recipient large with messages from calls.
+func TestOthersCannotStarveALoop(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
+		consumer := keyIn(1, "consumer")
+		p := newProducer(t, store, consumer, func(*grains.SlowTurn) { time.Sleep(10 * time.Millisecond) })
+		var others atomic.Int64
+		p.steps["other"] = func(t *grains.Turn) error {
+			for range producedChunk {
+				linger.Send(t, consumer, "")
+			}
+			others.Add(producedChunk)
+			return nil
+		}
+		for second := range 100 {
+			for others.Load()+p.sent.Load()-p.consumed.Load() < 2000 {
+				p.run(keyIn(0, "other"), "other")
+			}
+			if second == 0 {
+				p.run(p.key, "loop")
+			}
+			bubble.Pass(time.Second)
+		}
+		if n := p.sent.Load(); n < 3*producedChunk || n > 10*producedChunk || p.returned.Load() != 0 {
+			t.Errorf("the loop has sent %d messages, and %d have returned", n, p.returned.Load())
+		}
+	})
+}
+
 func TestHeldLoopSurvivesACrash(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
@@ -152,6 +181,11 @@ func TestStuckRecipientStopsNoLoop(t *testing.T) {
 		if n := p.sent.Load(); n > 1000+producedChunk {
 			t.Errorf("%d messages are in transit", n)
 		}
+		p.steps["send"] = func(t *grains.Turn) error {
+			act.Send(t, keyIn(1, "bystander"), "")
+			return nil
+		}
+		p.run(p.key, "send") // the loop's messages do not count against a call
 		bubble.Pass(4 * time.Second)
 		if n := p.sent.Load(); n != produced {
 			t.Errorf("%d messages are sent", n)
@@ -196,7 +230,7 @@ func TestTurnThatIsTooLargeFailsAlone(t *testing.T) {
 			store.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 				size := 0
 				for _, r := range b.Records {
-					size += len(r.Key) + len(r.Value) + 10
+					size += len(r.Key) + len(r.Value) + storage.RecordOverhead
 				}
 				largest.Store(max(largest.Load(), int64(size)))
 				return storage.Done, true
@@ -217,7 +251,7 @@ func TestTurnThatIsTooLargeFailsAlone(t *testing.T) {
 			if !errors.Is(err, failure.Limit) || !strings.Contains(err.Error(), fmt.Sprint("limit ", batchLimit)) {
 				t.Errorf("the last turn has ended with %v", err)
 			}
-			if n := largest.Load(); n > batchLimit || n < batchLimit/2 {
+			if n := largest.Load(); n > batchLimit || n < batchLimit*8/10 {
 				t.Errorf("the largest commit had %d bytes", n)
 			}
 		})

@@ -23,6 +23,8 @@ type Backlog struct {
 	Large bool
 	// Moved is about the time at which the grain last took a message, or had none.
 	Moved time.Time
+	// Reached is the latest time at which a message that the grain has taken was sent, in Unix milliseconds.
+	Reached int64
 }
 
 // StuckAfter is how long a backlog may make no progress before senders stop waiting for it.
@@ -147,7 +149,7 @@ func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBackl
 		if (!one.Slows && !one.Large) || len(all) == maxResponseBacklogs || !in(one.Shard) {
 			continue
 		}
-		told := &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving())}
+		told := &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving()), ReachedMs: one.Reached}
 		if one.Slows {
 			told.Messages = uint32(one.Messages)
 		}

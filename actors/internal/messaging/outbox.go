@@ -56,10 +56,12 @@ type OutboxEntry[M any] struct {
 	Number uint64
 	// Bytes is the approximate size of the message in memory.
 	Bytes int
-	// Away points to the number of messages that the sending grain has in the outbox, which the outbox keeps up to date.
-	// It may be nil.
-	Away *int
+	// Away belongs to the sending grain, and may be nil. The outbox keeps it up to date.
+	Away *Away
 }
+
+// Away counts the messages that one grain has in the outbox.
+type Away struct{ Messages, Bytes int }
 
 // entryID names a message of the outbox.
 type entryID[M any] struct {
@@ -229,7 +231,8 @@ func (o *Outbox[M]) count(e *OutboxEntry[M], n int) {
 	o.n += n
 	o.bytes += n * e.Bytes
 	if e.Away != nil {
-		*e.Away += n
+		e.Away.Messages += n
+		e.Away.Bytes += n * e.Bytes
 	}
 }
 

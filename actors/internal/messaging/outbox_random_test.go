@@ -30,7 +30,7 @@ type model struct {
 	// highest is the highest number that has arrived in a delivery.
 	highest [receivers]uint64
 	taken   int // the number of messages that have run ahead
-	away    int // see OutboxEntry.Away
+	away    messaging.Away
 }
 
 // change adds a message, or drops it.
@@ -60,8 +60,8 @@ func TestEveryDurableMessageArrivesOnceAndInOrder(t *testing.T) {
 				}
 			}
 			taken += h.taken
-			if h.box.Len() != 0 || h.away != 0 || h.box.Busy() {
-				t.Errorf("%d messages are left, %d count as away, and Busy is %t", h.box.Len(), h.away, h.box.Busy())
+			if h.box.Len() != 0 || h.away != (messaging.Away{}) || h.box.Busy() {
+				t.Errorf("%d messages are left, %+v count as away, and Busy is %t", h.box.Len(), h.away, h.box.Busy())
 			}
 		})
 	}
@@ -158,7 +158,7 @@ func (h *model) end(written, known bool) {
 		h.Commit(h.inFlight.Records...)
 	}
 	h.shard = h.restart()
-	h.away = 0
+	h.away = messaging.Away{}
 }
 
 func (h *model) apply(c change) {

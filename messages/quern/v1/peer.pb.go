@@ -1925,7 +1925,9 @@ type PeerBacklog struct {
 	// The number of those messages if calls may not send to the grain, or else 0.
 	Messages uint32 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
 	// The number of those messages if the grain has taken one lately, so that loops wait for it, or else 0.
-	Moving        uint32 `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
+	Moving uint32 `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
+	// The latest time at which a message that the grain has taken was sent, in Unix milliseconds.
+	ReachedMs     int64 `protobuf:"varint,6,opt,name=reached_ms,json=reachedMs,proto3" json:"reached_ms,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1991,6 +1993,13 @@ func (x *PeerBacklog) GetMessages() uint32 {
 func (x *PeerBacklog) GetMoving() uint32 {
 	if x != nil {
 		return x.Moving
+	}
+	return 0
+}
+
+func (x *PeerBacklog) GetReachedMs() int64 {
+	if x != nil {
+		return x.ReachedMs
 	}
 	return 0
 }
@@ -2256,13 +2265,15 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\bbacklogs\x18\x03 \x03(\v2\x15.quern.v1.PeerBacklogR\bbacklogs\x1a;\n" +
 	"\rFailuresEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"}\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x01\n" +
 	"\vPeerBacklog\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
 	"\x03key\x18\x03 \x01(\tR\x03key\x12\x1a\n" +
 	"\bmessages\x18\x04 \x01(\rR\bmessages\x12\x16\n" +
-	"\x06moving\x18\x05 \x01(\rR\x06moving\"i\n" +
+	"\x06moving\x18\x05 \x01(\rR\x06moving\x12\x1d\n" +
+	"\n" +
+	"reached_ms\x18\x06 \x01(\x03R\treachedMs\"i\n" +
 	"\x06Permit\x12*\n" +
 	"\x05reads\x18\x01 \x03(\v2\x14.quern.v1.PermitReadR\x05reads\x12\x16\n" +
 	"\x06lapsed\x18\x02 \x01(\bR\x06lapsed\x12\x1b\n" +

@@ -22,7 +22,7 @@ const (
 	RowEntrySize = 1 + 4 + rowSize
 	rowSize      = 8 + 16 + 8
 	// RecordOverhead is an upper bound on the size of a record without its key and value.
-	RecordOverhead = 2 * binary.MaxVarintLen64
+	RecordOverhead = storage.RecordOverhead
 )
 
 // ErrMalformed means that the bytes are not a valid payload.
