@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -85,7 +86,7 @@ func testMerge(f *fixture) {
 		case time.Now().After(deadline):
 			f.Fatal("the store has not built the order")
 		default:
-			time.Sleep(5 * time.Millisecond)
+			wake.After(5*time.Millisecond, f.ctx.Done()) // a store does not signal the end of a build
 		}
 		if merged == 50 && before == 49 && f.target.Durable {
 			f.reopen()

@@ -94,7 +94,7 @@ func (d *DB) buildSome(ctx context.Context) (more bool, _ error) {
 	if i < 0 {
 		return false, nil
 	}
-	if d.Frozen() || d.backlog.sublevels.Load() >= l0PacedSublevels/2 || d.o.Spare() != nil { // writes come first
+	if d.strained() {
 		return true, nil
 	}
 	o := d.merged.all[i]
@@ -106,6 +106,11 @@ func (d *DB) buildSome(ctx context.Context) (more bool, _ error) {
 	d.tablesChanged.Store(true)
 	_, err := d.pebble.AsyncFlush()
 	return true, err
+}
+
+// strained reports whether a piece of a build could delay writes, or take their disk space.
+func (d *DB) strained() bool {
+	return d.Frozen() || d.backlog.sublevels.Load() >= l0PacedSublevels/2 || d.o.Spare() != nil
 }
 
 // addOrder begins the build of an order, unless its keys overlap those of another. d.writing must be held.
