@@ -17,7 +17,7 @@
 // # The stages of a turn
 //
 // Four drivers run turns: shard.turn for a single call, commandRunner.command for a command of a
-// batch, mail.take for a message, and transactions.go for the steps of a call. They use these stages:
+// batch, mail.handle for a message, and transactions.go for the steps of a call. They use these stages:
 //
 //	accept  The driver waits until the grain is ready, and asks admission.decide whether the handler may
 //	        run. shard.dispatch and shard.turn know all rules for operations. acceptCommand knows only the

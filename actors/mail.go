@@ -12,7 +12,7 @@ import (
 
 // This file follows a message from the turn that sends it to the turn that handles it, in the order of its functions.
 //
-//	send ─► route ─┬─ same shard ─────────────────────────────────────────────┬─► deliver ─► take
+//	send ─► route ─┬─ same shard ─────────────────────────────────────────────┬─► deliver ─► handle
 //	               └─ outbox ─► offer ─┬─ takeOffers, before the next commit ─┤
 //	                                   └─ commit ─► sendOutbox ─► receive ────┘
 //
@@ -228,18 +228,18 @@ func (ml *mail) deliver(msg *message, by *call) {
 		return
 	}
 	ml.keep(g, ib, msg)
-	if by == nil || ib.size() > 1 || ib.called || !ml.canTake(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index, false)) {
+	if by == nil || ib.size() > 1 || ib.called || !ml.canHandle(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index, false)) {
 		ml.scheduleTurn(index, g)
 		return
 	}
 	by.kindIndex, by.key = index, g.key
-	ml.take(g, ib, msg, by)
+	ml.handle(g, ib, msg, by)
 }
 
-// take runs the handler of a message, or adopts the changes of the message's slow handler if that
+// handle runs the handler of a message, or adopts the changes of the message's slow handler if that
 // handler has ended. It returns false if the handler has yet to run, because it is slow or needs a mark; c must
 // then not be completed.
-func (ml *mail) take(g *grain, ib *inbox, msg *message, c *call) bool {
+func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
 	if !c.finished && msg.ofFeed() && s.subscriptions.intercept(g, ib, msg) {
 		ml.scheduleNext(g, ib, c)

@@ -103,7 +103,7 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 	}
 	switch {
 	case c.finished:
-		if ml.take(g, ib, c.slow.of.message, c) {
+		if ml.handle(g, ib, c.slow.of.message, c) {
 			c.complete(nil)
 		}
 		return
@@ -129,7 +129,7 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 		ml.route(ml.forward(msg), ib) // a reminder for another grain is now due
 		ml.scheduleNext(g, ib, c)
 	default:
-		if !ml.take(g, ib, msg, c) {
+		if !ml.handle(g, ib, msg, c) {
 			return
 		}
 	}
@@ -359,8 +359,8 @@ func (ml *mail) scheduleTurn(index int, g *grain) {
 	}
 }
 
-// canTake reports whether the turn that has delivered a message may also run its handler.
-func (ml *mail) canTake(g *grain, ib *inbox) bool {
+// canHandle reports whether the turn that has delivered a message may also run its handler.
+func (ml *mail) canHandle(g *grain, ib *inbox) bool {
 	s := ml.shard
 	return ib.read && g.flags&(loading|busy|held|purgePending) == 0 && !s.gate.full() && !ml.suspended() && !s.ownership.stopping()
 }

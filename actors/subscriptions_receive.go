@@ -215,12 +215,12 @@ func (sb *subscriptions) run(index int, g *grain, n int, by *call) {
 	}
 	by.kindIndex, by.key = index, g.key
 	for range n {
-		if !s.mail.canTake(g, ib) {
+		if !s.mail.canHandle(g, ib) {
 			s.mail.scheduleTurn(index, g)
 			return
 		}
 		msg := ib.next(s.now())
-		if msg == nil || !msg.ofFeed() || !s.mail.take(g, ib, msg, by) {
+		if msg == nil || !msg.ofFeed() || !s.mail.handle(g, ib, msg, by) {
 			return
 		}
 	}
