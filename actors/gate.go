@@ -192,7 +192,7 @@ func (gt *gate) stall(c *call) { gt.stalled.add(&gt.shard.waiting, c) }
 // wait for the submitted commit.
 func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	s := gt.shard
-	usesReserve := gt.usesReserve
+	usesReserve, awaited := gt.usesReserve, gt.awaited
 	gt.usesReserve = false
 	gt.allOrNothing = false
 	gt.unrepeatable = false
@@ -211,7 +211,7 @@ func (gt *gate) submit(k *commit.Committer, records []storage.Record) {
 	}
 	gt.forced = false
 	batch := storage.Batch{Shard: s.id, Epoch: s.ownership.epoch(), Time: s.now(), Records: slices.Clip(records)}
-	c := commit.Commit{Source: gt, Batch: batch, Calls: gt.carried, UsesReserve: usesReserve}
+	c := commit.Commit{Source: gt, Batch: batch, Calls: gt.carried, Awaited: awaited, UsesReserve: usesReserve}
 	if gt.joined() {
 		gt.member.Submit(c)
 	} else {

@@ -13,6 +13,10 @@ import (
 // aheadBackoff is how long no message runs ahead after a handler has blocked a shard for maxJointDelay.
 const aheadBackoff = 10 * time.Minute
 
+// While many callers share each sync, a shard stores the messages of calls unless it has more than fewMessages. Their
+// records then cost less than the waits for their receivers, which would divide the callers among more syncs.
+const fewMessages = 64
+
 // suspendRunAhead keeps a handler that blocks its shard again and again from breaking a joint each time.
 func (r *Runtime) suspendRunAhead(now time.Time) {
 	r.mail.aheadFrom.Store(moment(now.Add(aheadBackoff)))
@@ -42,6 +46,9 @@ func (h outboxHost) MayOffer(to uint32, msg *message) bool {
 	rt := h.owner.rt
 	receiver := rt.shards[to]
 	if msg.ofFeed() || msg.marked || !receiver.ownership.isReady() {
+		return false
+	}
+	if msg.chain == 0 && h.outbox.Len() <= fewMessages && rt.lanes.Of(h.owner.id).SharesSyncs() {
 		return false
 	}
 	if receiver.published.Load().waits.anySlow() { // it would decline

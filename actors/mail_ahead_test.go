@@ -107,6 +107,33 @@ func TestMessagesRunAheadUnderLoad(t *testing.T) {
 	})
 }
 
+// TestSingleMessagesOfManyCallersShareSyncs lets each of many callers send one message at a time.
+func TestSingleMessagesOfManyCallersShareSyncs(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		const senders, calls = 16, 20
+		r := newAheadRig(t, 2*senders)
+		r.disk.OnCommit(func(call faultstore.Commit) []storage.Verdict {
+			pass(time.Millisecond)
+			return call.Do()
+		})
+		var callers sync.WaitGroup
+		for i := range senders {
+			callers.Go(func() {
+				for n := range calls {
+					if _, err := sendNumbers.Call(t.Context(), r, r.keys[i], numbers{To: r.keys[senders+i], First: n, Last: n}); err != nil {
+						t.Error(err)
+					}
+				}
+			})
+		}
+		callers.Wait()
+		if got := r.MessagesAhead(); got > senders*calls/2 {
+			t.Errorf("%d of %d messages have run ahead", got, senders*calls)
+		}
+	})
+}
+
 // TestMessagesRunAheadAgainBehindStoredOnes makes the first message of a steady stream wait in the outbox.
 func TestMessagesRunAheadAgainBehindStoredOnes(t *testing.T) {
 	t.Parallel()

@@ -3,6 +3,7 @@ package commit
 import (
 	"context"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/quern-io/quern/internal/sys/linger"
@@ -40,6 +41,8 @@ type Commit struct {
 	Batch  storage.Batch
 	// Calls is the number of calls that waited for the commit when it started.
 	Calls int
+	// Awaited is set if something outside the node's shards waits for the commit.
+	Awaited bool
 	// UsesReserve lets the commit use the reserve of a full disk even if it adds data.
 	UsesReserve bool
 }
@@ -47,6 +50,9 @@ type Commit struct {
 // Committer commits the changes of one lane's shards. Its methods may be called concurrently, and by a
 // source that the committer is calling.
 type Committer struct {
+	// recentlyAwaited is the most awaited commits that a recent group had. It halves with each further group.
+	recentlyAwaited atomic.Int64
+
 	lanes   *Lanes
 	backoff linger.Backoff // belongs to the committer's goroutine
 
@@ -58,15 +64,19 @@ type Committer struct {
 	// wakeAt is the total length of the three lists at which wake is signaled, or 0.
 	// Invariant: it is 0, or greater than that length.
 	wakeAt int
-	// watched has the joints of messages for which the committer has come; see watch.
-	// Invariant: ticking is set, and ticker will fire, if one of them is in its window.
+	// watched has the joints whose windows ticker checks. Invariant: ticker is running unless the list is empty.
 	watched []*joint
 	ticker  *time.Timer
-	ticking bool
 
 	wake  chan struct{}
 	hurry chan struct{} // ends the pause between two commits
 }
+
+// manyCallers is the number of awaited commits in a group above which its sync counts as well shared.
+const manyCallers = 4
+
+// SharesSyncs reports whether the recent groups have each served the callers of many shards.
+func (k *Committer) SharesSyncs() bool { return k.recentlyAwaited.Load() > manyCallers }
 
 // Announce makes the committer ask a source for its changes when the next commit starts.
 func (k *Committer) Announce(source Source) {

@@ -7,8 +7,7 @@
 //
 //	await    It sleeps until a source has announced changes or submitted a commit.
 //	gather   It yields to other goroutines for as long as they keep adding changes.
-//	collect  It calls [Source.Collect] on each source that has announced changes, and waits briefly for
-//	         a large joint of messages that is about to be complete.
+//	collect  It calls [Source.Collect] on each source that has announced changes.
 //	seal     The commits that have been submitted by now become the group.
 //	write    It passes the group to the store in one call.
 //	deliver  It calls [Source.Deliver] with the verdict on each commit of the group.
@@ -30,7 +29,7 @@
 //
 // A joint is the next commits of several sources, which the store must write all or none. [Join] forms one. Each of
 // them submits its commit through its [Member], and the committer keeps those commits until it has all of them. No
-// other commit waits meanwhile, except in the stage collect. The file joint.go describes the states of a joint, and
+// other commit waits meanwhile. The file joint.go describes the states of a joint, and
 // window.go how messages keep one open.
 //
 // # Invariants

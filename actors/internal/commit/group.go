@@ -35,8 +35,8 @@ type group struct {
 
 // groupStats describes a group that has been delivered.
 type groupStats struct {
-	shards, calls int
-	inStore       time.Duration // the duration of write
+	shards, calls, awaited int
+	inStore                time.Duration // the duration of write
 }
 
 func newGroup(k *Committer) *group {
@@ -49,14 +49,6 @@ func newGroup(k *Committer) *group {
 // collect asks the sources that have announced changes for their commits. It reports whether a source has
 // postponed its commit.
 func (g *group) collect() (postponed bool) {
-	g.collectAnnounced()
-	for began := g.now; g.committer.awaitJoints(began); {
-		g.collectAnnounced()
-	}
-	return g.postponed.Swap(false)
-}
-
-func (g *group) collectAnnounced() {
 	k := g.committer
 	k.mu.Lock()
 	g.asked, k.announced = k.announced, g.asked[:0]
@@ -75,6 +67,7 @@ func (g *group) collectAnnounced() {
 	if g.busy.Swap(false) {
 		k.gather() // give the busy sources time to respond
 	}
+	return g.postponed.Swap(false)
 }
 
 func (g *group) collectOne(worker, i int) {
@@ -112,6 +105,9 @@ func (g *group) write(ctx context.Context) {
 		c := &g.commits[i]
 		g.batches = append(g.batches, c.Batch)
 		g.stats.calls += c.Calls
+		if c.Awaited {
+			g.stats.awaited++
+		}
 		records += len(c.Batch.Records)
 	}
 	g.stats.shards = len(g.commits)
@@ -133,6 +129,9 @@ func (g *group) deliver() groupStats {
 	g.now = g.committer.now()
 	g.delivering.Run(len(g.commits))
 	stats := g.stats
+	if k := g.committer; stats.shards > 0 {
+		k.recentlyAwaited.Store(max(int64(stats.awaited), k.recentlyAwaited.Load()/2))
+	}
 
 	clear(g.commits)
 	g.commits = g.commits[:0]

@@ -255,7 +255,6 @@ func (m *Member) Submit(c Commit) {
 	}
 	j.commits = append(j.commits, c)
 	if len(j.commits) < len(j.members) {
-		k.watch(j)
 		return
 	}
 	if len(j.commits) > 1 { // otherwise no offer has been taken

@@ -8,7 +8,7 @@ import (
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
-// This file has the five ways in which a committer waits before a commit.
+// This file has the four ways in which a committer waits before a commit.
 
 // await waits until a source has changes. It returns false if ctx ends first.
 func (k *Committer) await(ctx context.Context) bool {
@@ -48,33 +48,6 @@ func (k *Committer) gather() {
 			return
 		}
 	}
-}
-
-// awaitJoints keeps a small group from being written just before a larger joint of messages is complete, which would
-// then need a sync of its own. It waits for the next change, and reports whether there is more to collect. The argument
-// is the time at which the collection began.
-func (k *Committer) awaitJoints(began time.Duration) bool {
-	k.mu.Lock()
-	worthwhile := len(k.submitted) > 0 && k.imminent() > len(k.submitted)
-	next := k.length() - len(k.announced) + 1
-	k.mu.Unlock()
-	if !worthwhile {
-		return false
-	}
-	left := awaitedWindow - (k.now() - began)
-	if left <= 0 {
-		return false
-	}
-	if !k.wakeAfter(next) {
-		return true
-	}
-	timer := time.NewTimer(left)
-	defer timer.Stop()
-	select {
-	case <-k.wake:
-	case <-timer.C:
-	}
-	return true
 }
 
 // A commit over the network costs far more than its writes. Callers that wait for each reply would fall into

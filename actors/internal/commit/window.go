@@ -57,62 +57,33 @@ func (k *Committer) checkWindow(j *joint, now time.Duration) {
 	k.announceDeferred(j)
 }
 
-// watch lists a joint of messages in which a source has deferred or submitted its commit. k.mu must be held.
+// watch makes the committer check the window of a joint in which a source has deferred its commit. k.mu must be held.
 func (k *Committer) watch(j *joint) {
-	if j.window.watched || !j.window.offered {
+	if w := &j.window; w.watched || !w.offered || w.ended {
 		return
 	}
 	j.window.watched = true
 	k.watched = append(k.watched, j)
-	if j.inWindow() && !k.ticking {
-		k.startTicker()
-	}
-}
-
-func (j *joint) inWindow() bool { return !j.closed && !j.window.ended }
-
-func (k *Committer) startTicker() {
-	k.ticking = true
-	if k.ticker == nil {
+	switch {
+	case k.ticker == nil:
 		k.ticker = time.AfterFunc(windowTick, k.tick)
-	} else {
+	case len(k.watched) == 1:
 		k.ticker.Reset(windowTick)
 	}
 }
 
-// tick checks the windows of the watched joints.
 func (k *Committer) tick() {
 	k.mu.Lock()
 	defer k.unlockAndWake()
-	k.ticking = false
 	now := k.now()
-	for _, j := range k.watched {
-		k.checkWindow(j, now)
-	}
-	k.pruneWatched()
-	if slices.ContainsFunc(k.watched, (*joint).inWindow) {
-		k.startTicker()
-	}
-}
-
-// pruneWatched keeps only the joints that have deferred commits, or only some of their commits. k.mu must be held.
-func (k *Committer) pruneWatched() {
 	k.watched = slices.DeleteFunc(k.watched, func(j *joint) bool {
-		incomplete := len(j.commits) > 0 && len(j.commits) < len(j.members)
-		j.window.watched = len(j.deferred) > 0 || incomplete
+		k.checkWindow(j, now)
+		j.window.watched = len(j.deferred) > 0 && !j.window.ended
 		return !j.window.watched
 	})
-}
-
-// imminent returns the number of members in the watched joints that should be complete in a moment. k.mu must be held.
-func (k *Committer) imminent() (members int) {
-	k.pruneWatched()
-	for _, j := range k.watched {
-		if j.closed || j.window.awaited {
-			members += len(j.members)
-		}
+	if len(k.watched) > 0 {
+		k.ticker.Reset(windowTick)
 	}
-	return members
 }
 
 // Offer puts a source's next commit into a joint, which stays open until [Member.Answered] is called. It reports

@@ -108,30 +108,3 @@ func TestAnOfferEndsWithItsJoint(t *testing.T) {
 		want(t, groups(), "[[0]]")
 	})
 }
-
-// TestASmallGroupWaitsForALargerJoint writes in one shard while a joint of three is still open.
-func TestASmallGroupWaitsForALargerJoint(t *testing.T) {
-	t.Parallel()
-	for _, row := range []struct {
-		awaited bool
-		open    time.Duration
-		want    string
-	}{
-		{awaited: true, open: 100 * time.Microsecond, want: "[[0+1+2 7]]"},
-		{awaited: true, open: 400 * time.Microsecond, want: "[[7] [0+1+2]]"},
-		{awaited: false, open: 100 * time.Microsecond, want: "[[7] [0+1+2]]"},
-	} {
-		synctest.Test(t, func(t *testing.T) {
-			s, groups := startRecorded(t)
-			s[0].offer(row.awaited)
-			for _, receiver := range s[1:3] {
-				receiver.take(s[0])
-				receiver.received(0, true)
-			}
-			s[7].write("alone")
-			pass(row.open)
-			s[0].member.Answered()
-			want(t, groups(), row.want)
-		})
-	}
-}

@@ -227,8 +227,8 @@ func emptied[M any](list []departure[M]) []departure[M] {
 // shardSet is a set of shards, with one bit for each.
 type shardSet []uint64
 
-func (s shardSet) has(shard uint32) bool {
-	return int(shard/64) < len(s) && s[shard/64]&(1<<(shard%64)) != 0
+func (s *shardSet) has(shard uint32) bool {
+	return int(shard/64) < len(*s) && (*s)[shard/64]&(1<<(shard%64)) != 0
 }
 
 func (s *shardSet) add(shard uint32) {
