@@ -371,7 +371,7 @@ func TestRights(t *testing.T) {
 			t.Fatal(err)
 		}
 		return connect(t, consul.Config{
-			Cluster: "c", CheckTTL: time.Minute,
+			Cluster: "polls", CheckTTL: time.Minute,
 			API: &api.Config{Address: p.Addr(), Token: token.SecretID, Transport: conf.Transport},
 		})
 	}
@@ -380,6 +380,9 @@ func TestRights(t *testing.T) {
 		service  = `service_prefix "quern-" { policy = "write" }`
 		node     = `node_prefix "" { policy = "read" }`
 		sessions = `session_prefix "" { policy = "write" }`
+		// These two suffice for one cluster.
+		ownKeys    = `key_prefix "quern/polls/" { policy = "write" }`
+		ownService = `service "quern-polls" { policy = "write" }`
 	)
 	denied := func(what string, err error, names string) {
 		t.Helper()
@@ -403,7 +406,7 @@ func TestRights(t *testing.T) {
 	_, err = with(keys, service, node).Join(t.Context(), member("a"), time.Second)
 	denied("join without sessions", err, "session_prefix")
 
-	full := with(keys, service, node, sessions)
+	full := with(ownKeys, ownService, node, sessions)
 	session := join(t, full, "full")
 	if _, err := full.Establish(t.Context(), cluster.Record{}); err != nil {
 		t.Fatal(err)
@@ -438,7 +441,7 @@ func TestRights(t *testing.T) {
 
 	// One unreadable lock fails the whole CheckHeld transaction, because Consul evaluates none of
 	// the operations.
-	part := with(keys, `key "quern/c/shards/00001" { policy = "deny" }`)
+	part := with(keys, `key "quern/polls/shards/00001" { policy = "deny" }`)
 	results, err = part.CheckHeld(t.Context(), session, upTo(3))
 	denied("check", err, "key_prefix")
 	for _, r := range results {
