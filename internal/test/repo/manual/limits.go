@@ -103,7 +103,7 @@ var limitSections = []struct {
 		{"followers and watchers per connection of a Go client", "server/internal/stream", "streamPolls", count, "`TOO_MANY_FOLLOWERS`"},
 		{"followers and watchers per node that use unary calls", "server/internal/admit", "unaryPolls", count, "`TOO_MANY_FOLLOWERS`"},
 		{"watches over HTTP or gRPC at a node's own ports", "server", "defaultMaxWatches", count, "`OVERLOADED`"},
-		{"such watches per connection", "server", "defaultWatchesPerConn", count, "`OVERLOADED`"},
+		{"watches over HTTP or gRPC per connection", "server", "defaultWatchesPerConn", count, "`OVERLOADED`"},
 	}},
 	{"Counters, map entries and locks", []bound{
 		{"value of a map entry", "grains", "MaxValueBytes", size, "`LIMIT`"},
@@ -119,9 +119,9 @@ var limitSections = []struct {
 	{"Nodes and connections", []bound{
 		{"calls in flight per node", "server", "defaultMaxInFlight", count, "`OVERLOADED`"},
 		{"calls in flight per connection", "server", "defaultMaxStreams", count, "the client waits"},
-		{"such calls with large replies, or to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
+		{"calls in flight per connection that have large replies, or go to your kinds; a batch counts as at most 16", "server/internal/stream", "streamReplies", count, "the client waits"},
 		{"calls waiting for locks or changes per node", "server/internal/admit", "waitingLimit", count, "`OVERLOADED`"},
-		{"such calls and slow calls of one Go client in one shard", "client", "maxWaits", count, "[the client waits](counters.md#locks)"},
+		{"waiting and slow calls of one Go client in one shard", "client", "maxWaits", count, "[the client waits](counters.md#locks)"},
 		{"queued calls per shard", "actors", "defaultQueueLimit", count, "`OVERLOADED`"},
 		{"Go client sessions per shard", "actors", "sessionLimit", count, "`OVERLOADED`"},
 		{"frames without a call that a Go client sends per second", "server/internal/stream", "emptyPerSecond", count, "the client is throttled"},
