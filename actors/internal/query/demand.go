@@ -1,8 +1,11 @@
 package query
 
 import (
+	"context"
 	"sync"
 	"time"
+
+	"github.com/quern-io/quern/storage"
 )
 
 // A store may keep the keys of all shards in one order, which makes pages cheaper and writes dearer; see storage.Merger. A
@@ -20,8 +23,9 @@ type demand struct {
 }
 
 // note counts a listing. Its caller must leave out the pages in the middle of one.
-func (d *demand) note(q *query) {
-	if len(q.shards) == 1 {
+func (d *demand) note(ctx context.Context, q *query) {
+	namesKeys := q.index.Name == "" && q.where.merges() // each key is looked up in its own shard
+	if len(q.shards) == 1 || namesKeys || storage.IsIncidental(ctx) {
 		return
 	}
 	d.mu.Lock()

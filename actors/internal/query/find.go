@@ -65,7 +65,7 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		return nil, building, err
 	}
 	if in.GetAfter() == "" || next == nil { // a reader that keeps its cursor always gets the last page
-		s.memoOf(k.Name()).demand.note(q)
+		s.memoOf(k.Name()).demand.note(ctx, q)
 	}
 	cost.Results = len(hits)
 	out, err := s.respond(ctx, q, hits, next)

@@ -160,3 +160,20 @@ func TestOneLongListingBuildsNoOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestLookupsOfKeysBuildNoOrder(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newSearchedRig, func(t *testing.T, r *searchedRig) {
+		for range 20 {
+			if _, err := grains.States[order](t.Context(), r, "Order", []string{"k01", "k02"}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		for range 2 {
+			if n := searches(r, grains.ByKey[order]("Order"), grains.Range[string]{}, "k00"); n < searchedShards {
+				t.Errorf("a page took only %d searches", n)
+			}
+			bubble.Pass(time.Second)
+		}
+	})
+}
