@@ -43,6 +43,14 @@ func Waiting(s *Store) int {
 	return len(s.lookups.waiting)
 }
 
+// FinishKeyIndex waits for the build of the index by key, if one is running, and lets the next one start at once.
+func FinishKeyIndex(s *Store) {
+	s.keyIndex.builder.Wait()
+	s.keyIndex.mu.Lock()
+	defer s.keyIndex.mu.Unlock()
+	s.keyIndex.nextBuild = time.Time{}
+}
+
 // Warm makes a store have at least n connections.
 func Warm(ctx context.Context, s *Store, n int32) { s.warm(ctx, s.pool.current.Load(), n, 0) }
 

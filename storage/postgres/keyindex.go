@@ -95,8 +95,7 @@ func (s *Store) startKeyIndex() {
 	k.builder.Go(func() {
 		err := s.buildKeyIndex(s.quit)
 		if err != nil && s.quit.Err() == nil {
-			s.options.Logger.WarnContext(s.quit, "cannot create the index states_by_key, so pages search each shard; the role must own Quern's tables and have CREATE on their schema",
-				slog.Any("err", err))
+			s.warnOfKeyIndex(err)
 		}
 		k.mu.Lock()
 		defer k.mu.Unlock()
@@ -109,6 +108,16 @@ func (s *Store) startKeyIndex() {
 		}
 		k.nextBuild = time.Now().Add(max(k.delay, keyIndexRecheck))
 	})
+}
+
+// warnOfKeyIndex logs the failure of a build.
+func (s *Store) warnOfKeyIndex(err error) {
+	log := s.options.Logger.With(slog.Any("err", err))
+	if sqlState(err) == codeNoPrivilege {
+		log.WarnContext(s.quit, "cannot create the index states_by_key, so pages search each shard; the role must own Quern's tables and have CREATE on their schema")
+	} else {
+		log.WarnContext(s.quit, "cannot create the index states_by_key, retrying; until then, pages search each shard")
+	}
 }
 
 // buildKeyIndex creates the indexes that are missing or invalid, without blocking commits. It does nothing while another

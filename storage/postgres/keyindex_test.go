@@ -9,7 +9,6 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -70,10 +69,10 @@ func (s indexedStore) merges(build bool) bool {
 
 func (s indexedStore) awaitIndex() {
 	s.t.Helper()
-	for deadline := time.Now().Add(time.Minute); !s.merges(true); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			s.t.Fatal("the store has not built its index")
-		}
+	s.merges(true)
+	postgres.FinishKeyIndex(s.Store)
+	if !s.merges(false) {
+		s.t.Fatal("the store has not built its index")
 	}
 }
 
@@ -143,4 +142,23 @@ func TestARoleThatMayNotCreateTheIndexWorksWithoutIt(t *testing.T) {
 	if s.merges(true) || !s.Usable() {
 		t.Error("the store merges, or has become unusable")
 	}
+}
+
+func TestAnotherFailureOfTheBuildDoesNotBlameTheRole(t *testing.T) {
+	t.Parallel()
+	server := testservice.Postgres(t)
+	logged := make(lines, 100)
+	s := openIndexed(t, postgres.Options{URL: server.URL("schema=q"), Logger: slog.New(slog.NewTextHandler(logged, nil))})
+	admin(t, server, `CREATE TABLE q.states_by_key ()`)
+	s.merges(true)
+	line := <-logged
+	for !strings.Contains(line, "cannot create the index states_by_key") {
+		line = <-logged
+	}
+	if strings.Contains(line, "the role") {
+		t.Errorf("the store has logged %s", line)
+	}
+	admin(t, server, `DROP TABLE q.states_by_key`)
+	postgres.FinishKeyIndex(s.Store)
+	s.awaitIndex()
 }
