@@ -35,6 +35,9 @@ func (s *searchedStore) Info() storage.Info {
 	return info
 }
 
+// Close does nothing, so that the records outlive a deployment.
+func (*searchedStore) Close(context.Context) error { return nil }
+
 func (s *searchedStore) Survey(ctx context.Context, probes []storage.Probe, found func(int, []byte, []byte)) error {
 	s.count(ctx, len(probes))
 	return s.Store.Survey(ctx, probes, found)
@@ -68,6 +71,7 @@ func newSearchedRig(t *testing.T) *searchedRig {
 	if err != nil {
 		t.Fatal(err)
 	}
+	t.Cleanup(func() { _ = store.Close(context.Background()) })
 	r := &searchedRig{newRig(t, searchedShards), &searchedStore{Store: store}}
 	r.Env.Store = r.store
 	r.Deploy(orders(cities, ranks))
