@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -202,6 +203,45 @@ func TestSalvageOfADamagedOrderLosesNothing(t *testing.T) {
 		bubble.Pass(time.Second)
 		if !s.merges(false) {
 			t.Error("the order is not complete")
+		}
+	})
+}
+
+// crampedFS is a disk with a given amount of free space.
+type crampedFS struct {
+	vfs.FS
+
+	free atomic.Uint64
+}
+
+func (fs *crampedFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: fs.free.Load(), TotalBytes: 1 << 40}, nil
+}
+
+func TestABuildLeavesRoomForCommits(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, newMergedStore, func(t *testing.T, s *mergedStore) {
+		const reserve = 1 << 20
+		s.stop()
+		fs, o := &crampedFS{FS: s.fs}, s.options("/data")
+		fs.free.Store(reserve + 4<<10)
+		o.FS, o.MinFreeBytes = fs, reserve
+		opened, err := embedded.Open(t.Context(), o)
+		s.must(err)
+		s.Store = opened
+		for _, stage := range []string{"start", "continue"} {
+			fs.free.Store(reserve + 4<<10)
+			s.merges(true)
+			bubble.Pass(time.Second)
+			if s.merges(true) {
+				t.Fatalf("a build can %s on a disk that is nearly full", stage)
+			}
+			fs.free.Store(1 << 40)
+			bubble.Pass(time.Minute - time.Second + 50*time.Millisecond)
+		}
+		bubble.Pass(time.Minute)
+		if !s.merges(false) {
+			t.Error("the build has not continued")
 		}
 	})
 }

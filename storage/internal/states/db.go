@@ -43,6 +43,8 @@ type Options struct {
 	// Spare is called before Pebble creates a table. Spare returns an error while the disk is
 	// nearly full, so that the remaining space is saved for Pebble's MANIFEST and the log.
 	Spare func() error
+	// Room, if not nil, returns the number of bytes that can be written before the store refuses commits, or NaN.
+	Room func() float64
 	// Failed is called with the error that ended the DB. Failed may be called from any goroutine,
 	// even while Pebble holds its locks.
 	Failed func(error)

@@ -22,9 +22,9 @@
 // has it, and earlier releases ignore it.
 //
 // A reader asks for an order, and reads each shard until it is complete. The build (merged_build.go) lists a few records
-// at a time between checkpoints, and stores its position with them. From its start, each checkpoint also writes the
-// entries of its own keys. A crash can leave a part of a checkpoint, but the replayed tail then hides all those keys. Each
-// tail sorts its own keys when they are first read (merged_tail.go).
+// at a time between checkpoints while the disk has room, and stores its position with them. From its start, each checkpoint
+// also writes the entries of its own keys. A crash can leave a part of a checkpoint, but the replayed tail then hides all
+// those keys. Each tail sorts its own keys when they are first read (merged_tail.go).
 //
 // An opening keeps the orders only if they name the database's position, and if the previous opening has maintained them.
 // Otherwise it deletes them. After each start and then daily, they are compared with the records, and those that nobody

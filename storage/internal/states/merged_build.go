@@ -22,9 +22,13 @@ const (
 	piecePause = 10 * time.Millisecond
 	// maxWanted limits the prefixes that wait for a build. Further ones are dropped, and a later read repeats them.
 	maxWanted = 64
+	// A build waits unless commits have room for 1/roomShare of the tables' size, so that reads never fill the disk.
+	roomShare = 4
 	// An order that nobody has read for unreadAfter is removed. It must outlast a monthly report.
 	unreadAfter = 40 * 24 * time.Hour
 )
+
+var errNoRoom = errors.New("too little free disk space")
 
 // pieceBytes returns the size of a piece, which follows the store's memory.
 func (o *Options) pieceBytes() int {
@@ -59,6 +63,7 @@ func (d *DB) buildOrders(ctx context.Context) {
 			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot erase the outdated order of keys; the next purge will", causeOf(err))
 		}
 	}
+	warnedOfRoom := false
 	for ctx.Err() == nil {
 		var more bool
 		rest := piecePause
@@ -69,6 +74,12 @@ func (d *DB) buildOrders(ctx context.Context) {
 			return err
 		})
 		switch {
+		case errors.Is(err, errNoRoom):
+			if !warnedOfRoom {
+				d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "pages search each shard until the disk has room to sort the keys of all shards")
+			}
+			warnedOfRoom = true
+			wake.After(upkeepRetry, ctx.Done())
 		case err != nil && ctx.Err() == nil:
 			d.o.Logger.LogAttrs(ctx, slog.LevelWarn, "cannot sort the keys of all shards, retrying", causeOf(err))
 			wake.After(upkeepRetry, ctx.Done())
@@ -85,12 +96,17 @@ func (d *DB) buildOrders(ctx context.Context) {
 
 // buildSome does one step of the builds, and reports whether there may be another. d.writing must be held.
 func (d *DB) buildSome(ctx context.Context) (more bool, _ error) {
-	for _, prefix := range d.merged.takeWanted() {
+	wanted := d.merged.takeWanted()
+	building := func(o *mergedOrder) bool { return o.Next != nil }
+	if (len(wanted) > 0 || slices.ContainsFunc(d.merged.all, building)) && d.lacksRoom() {
+		return false, errNoRoom
+	}
+	for _, prefix := range wanted {
 		if err := d.addOrder([]byte(prefix)); err != nil {
 			return false, err
 		}
 	}
-	i := slices.IndexFunc(d.merged.all, func(o *mergedOrder) bool { return o.Next != nil })
+	i := slices.IndexFunc(d.merged.all, building)
 	if i < 0 {
 		return false, nil
 	}
@@ -108,9 +124,14 @@ func (d *DB) buildSome(ctx context.Context) (more bool, _ error) {
 	return true, err
 }
 
-// strained reports whether a piece of a build could delay writes, or take their disk space.
+// strained reports whether a piece of a build could delay writes.
 func (d *DB) strained() bool {
-	return d.Frozen() || d.backlog.sublevels.Load() >= l0PacedSublevels/2 || d.o.Spare() != nil
+	return d.Frozen() || d.backlog.sublevels.Load() >= l0PacedSublevels/2
+}
+
+// lacksRoom reports whether a build could take the disk space of writes. The latest pieces are still in a memtable.
+func (d *DB) lacksRoom() bool {
+	return d.o.Room != nil && d.o.Room() < float64(d.TableBytes()/roomShare+int64(d.o.memTableBytes()))
 }
 
 // addOrder begins the build of an order, unless its keys overlap those of another. d.writing must be held.

@@ -365,7 +365,7 @@ func TestErasureReachesTheOrder(t *testing.T) {
 		"at the position of a build": func(s *listedStore) {
 			s.build(piecePause / 2)
 			s.check(s.betweenCheckpoints(s.t.Context(), func() error {
-				s.o.Spare = func() error { return errors.New("the build must wait") }
+				s.o.Room = func() float64 { return 0 } // the build must wait
 				if !bytes.Contains(s.merged.all[0].Next, []byte(secret)) {
 					return errors.New("the build is elsewhere")
 				}
