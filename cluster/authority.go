@@ -85,6 +85,9 @@ type Membership interface {
 	// EndSession is like Leave, but the session may be that of any member, which stays registered. The
 	// lock-delay applies to the session's shard locks.
 	EndSession(ctx context.Context, s Session) error
+	// Ping returns nil if the authority knows of a leader. Unlike a read, it waits for no write in progress, and its
+	// result may be stale.
+	Ping(ctx context.Context) error
 	// Members waits for a change as specified by w, and returns all members.
 	Members(ctx context.Context, w Watch) (Members, error)
 	// Sessions returns the set of members that currently have a session. Even a member whose

@@ -144,6 +144,16 @@ func (c *Client) endSession(s cluster.Session, now time.Time) {
 	c.consul.endSession(s, now)
 }
 
+// Ping implements cluster.Membership.
+func (c *Client) Ping(ctx context.Context) error {
+	ctx, cancel := bounded(ctx)
+	defer cancel()
+	if err := c.send(ctx, sendOptions{use: inMemory}, func() {}); err != nil {
+		return fault("ask for the leader", err)
+	}
+	return nil
+}
+
 // Members implements cluster.Membership.
 func (c *Client) Members(ctx context.Context, w cluster.Watch) (members cluster.Members, err error) {
 	fc := c.consul

@@ -245,6 +245,7 @@ func TestSilence(t *testing.T) {
 			_, err := a.Join(ctx, member("a"), time.Second)
 			return err
 		},
+		"ping":       func(ctx context.Context, a *consul.Authority) error { return a.Ping(ctx) },
 		"keep alive": func(ctx context.Context, a *consul.Authority) error { return a.KeepAlive(ctx, "s") },
 		"announce":   func(ctx context.Context, a *consul.Authority) error { return a.Announce(ctx, "s", cluster.Ready) },
 		"leave":      func(ctx context.Context, a *consul.Authority) error { return a.Leave(ctx, "s") },

@@ -94,6 +94,10 @@ type Authority struct {
 	as      string          // the token used for that registration, if it came from a file
 	session cluster.Session // the session that was last renewed
 	renewed time.Time
+	// ttl is the TTL of the member's check, or 0 if it is unknown. A long TTL stays until slowUntil; see ttl.go.
+	ttl          time.Duration
+	slowUntil    time.Time
+	joinedSlowly bool // the last attempt to join took slowWrite or longer
 }
 
 // scope is the namespace and partition of the keys, in the Consul editions that support them.

@@ -49,7 +49,8 @@
 // In a large cluster, nodes watch only the table's index, and read excerpts of the table. An excerpt
 // is one read-only transaction in consistent mode, so it is a consistent snapshot too.
 //
-// A member that has lost its session registers again only if its registration no longer stands.
+// A member that has lost its session registers again only if its registration no longer stands, or if
+// writes are so slow that its check needs a longer TTL; see ttl.go.
 //
 // With default settings, a node with 86 shards sends about 6 requests per second: 4 to renew
 // leases, 1.5 for its health check, 0.2 for its session, and 0.2 for the two watches.

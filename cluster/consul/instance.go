@@ -62,7 +62,7 @@ func (a *Authority) instance(m cluster.Member) string {
 
 func checkID(instance string) string { return "check-" + instance }
 
-func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistration, error) {
+func (a *Authority) registration(m cluster.Member, ttl time.Duration) (*api.AgentServiceRegistration, error) {
 	host, text, err := net.SplitHostPort(m.Addr)
 	if err != nil {
 		return nil, fmt.Errorf("cluster/consul: address of member %s: %w", m.Name, err)
@@ -79,7 +79,7 @@ func (a *Authority) registration(m cluster.Member) (*api.AgentServiceRegistratio
 			metaProtocol: strconv.FormatUint(uint64(m.Protocol), 10),
 		},
 		Check: &api.AgentServiceCheck{
-			CheckID: checkID(id), TTL: a.checkTTL.String(), Status: api.HealthPassing,
+			CheckID: checkID(id), TTL: ttl.String(), Status: api.HealthPassing,
 			DeregisterCriticalServiceAfter: deregisterAfter.String(),
 		},
 	}

@@ -29,11 +29,17 @@ func (a *Authority) Join(ctx context.Context, m cluster.Member, lockDelay time.D
 	again := a.id == id
 	a.id = id
 	a.mu.Unlock()
+	began := time.Now()
+	defer func() {
+		a.mu.Lock()
+		defer a.mu.Unlock()
+		a.joinedSlowly = time.Since(began) >= slowWrite
+	}()
 	var (
 		stands bool
 		err    error
 	)
-	if again {
+	if again && !a.needsLongTTL() {
 		stands, err = a.resume(ctx, m)
 	}
 	if err == nil && !stands {
@@ -102,28 +108,25 @@ func (a *Authority) Announce(ctx context.Context, s cluster.Session, state clust
 	return a.register(ctx, what, func(self *cluster.Member) { self.State = state })
 }
 
-// register applies the given function to the member as it was last registered, and registers the
-// result.
-func (a *Authority) register(ctx context.Context, what string, change func(self *cluster.Member)) error {
-	a.registering.Lock()
-	defer a.registering.Unlock()
-	a.mu.Lock()
-	m := a.self
-	a.mu.Unlock()
-	change(&m)
-	registration, err := a.registration(m)
+// registerWith sends one registration. The caller must hold a.registering.
+func (a *Authority) registerWith(ctx context.Context, what string, m cluster.Member, ttl time.Duration) error {
+	registration, err := a.registration(m, ttl)
 	if err != nil {
 		return err
 	}
-	token := ""
+	token, began := "", time.Now()
 	ctx = context.WithValue(ctx, tokenUsed{}, &token)
 	err = a.api.Agent().ServiceRegisterOpts(registration, api.ServiceRegisterOpts{}.WithContext(ctx))
-	if err == nil {
-		a.mu.Lock()
-		a.self, a.as = m, token
-		a.mu.Unlock()
+	a.noteWrite(ctx, began, err)
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if err != nil {
+		a.ttl = 0
+		return classify(what, needsService, err)
 	}
-	return classify(what, needsService, err)
+	a.self, a.as = m, token
+	a.ttl = ttl
+	return nil
 }
 
 // renewRegistration registers the member again if the token has changed. The agent keeps the token
@@ -214,4 +217,15 @@ func (a *Authority) EndSession(ctx context.Context, s cluster.Session) error {
 	_, _, releaseErr := a.api.KV().Release(lead, write(ctx))
 	_, destroyErr := a.api.Session().Destroy(string(s), write(ctx))
 	return errors.Join(classify("give up leadership", needsKeys, releaseErr), classify("end the session", needsSessions, destroyErr))
+}
+
+// Ping implements cluster.Membership.
+func (a *Authority) Ping(ctx context.Context) error {
+	ctx, cancel := a.bounded(ctx)
+	defer cancel()
+	leader, err := a.api.Status().LeaderWithQueryOptions((&api.QueryOptions{}).WithContext(ctx))
+	if err == nil && leader == "" {
+		err = errors.New("the servers have no leader")
+	}
+	return classify("ask for the leader", needsService, err)
 }

@@ -43,6 +43,9 @@ func (a *Authority) KeepAlive(ctx context.Context, s cluster.Session) error {
 	if err == nil {
 		err = a.renewRegistration(ctx)
 	}
+	if err == nil && a.restoreIsDue() {
+		_ = a.register(ctx, "restore the TTL of the member's check", func(*cluster.Member) {}) // a later call tries again
+	}
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("%w: %w", cluster.ErrOnlyChecked, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/consul/api"
 
@@ -147,7 +148,9 @@ func setVerdicts(units []lockOps, v cluster.Verdict) {
 func (a *Authority) writeBatch(ctx context.Context, units []lockOps) error {
 	pending := slices.Clone(units)
 	for len(pending) > 0 {
+		began := time.Now()
 		found, refusals, err := a.txn(ctx, nil, opsOf(pending))
+		a.noteWrite(ctx, began, err)
 		if err != nil {
 			return err
 		}

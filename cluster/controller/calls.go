@@ -26,8 +26,10 @@ const (
 	patientTimeout = 10 * time.Second
 	// peerTimeout bounds the queries to peers before an epoch is raised.
 	peerTimeout = 500 * time.Millisecond
-	// leaveTimeout bounds the call that deregisters this node.
+	// leaveTimeout bounds each of the last steps of Leave once the caller's context has ended.
 	leaveTimeout = 2 * time.Second
+	// membershipTimeout bounds a call that joins, announces a state or leaves, while the authority is slow.
+	membershipTimeout = 20 * time.Second
 )
 
 // callKind is a category of calls. Each category has its own concurrency limit.

@@ -187,12 +187,40 @@ func (ctl *Controller) Leave(ctx context.Context) error {
 	ctl.mu.Lock()
 	session := ctl.session
 	ctl.mu.Unlock()
-	// Deregister the member even if the drain timeout has expired.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+	return errors.Join(append(errs, ctl.deregister(ctx, session))...)
+}
+
+// deregister removes the member from the authority. It tries for leaveTimeout even if ctx has ended. It waits longer
+// while the authority has a leader, whose writes may merely be slow.
+func (ctl *Controller) deregister(ctx context.Context, session cluster.Session) error {
+	try, giveUp := context.WithTimeout(context.WithoutCancel(ctx), membershipTimeout)
+	defer giveUp()
+	left := make(chan error, 1)
+	go func() { left <- ctl.cfg.Authority.Leave(try, session) }()
+	for pause := leaveTimeout; ; pause = checkEvery {
+		select {
+		case err := <-left:
+			ctl.noteCall("leave", err)
+			return err
+		case <-time.After(pause):
+		}
+		if ctl.hasLeader(ctx) {
+			continue
+		}
+		giveUp()
+		err := <-left
+		if errors.Is(err, context.Canceled) {
+			err = fmt.Errorf("controller: leave the cluster: %w: %w", cluster.ErrUnreachable, context.DeadlineExceeded)
+		}
+		ctl.noteCall("leave", err)
+		return err
+	}
+}
+
+func (ctl *Controller) hasLeader(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, leaveTimeout/2)
 	defer cancel()
-	err := ctl.cfg.Authority.Leave(ctx, session)
-	ctl.noteCall("leave", err)
-	return errors.Join(append(errs, err)...)
+	return ctx.Err() == nil && ctl.cfg.Authority.Ping(ctx) == nil
 }
 
 // handOverAll hands over all shards, and waits until this node holds no locks.

@@ -166,6 +166,9 @@
 // takeover waits get more time after a timeout. With Config.Witness, the new owner then starts without a lease; see package
 // lease. Otherwise it needs a lock-delay in which nobody writes.
 //
+// Joining, announcing a state and leaving take several writes each, and get more time too. The authority lengthens the TTL
+// of the health check meanwhile; see package consul.
+//
 // A move costs several writes, and a pause of its shards for all of them. So before the leader writes a placement that
 // only balances the shards, it makes a trial write, and postpones the placement if that takes half a lock-delay.
 //

@@ -83,7 +83,7 @@ type health struct {
 
 // locking says whether this node can write locks.
 type locking struct {
-	// failed is the last write that was meant to take a lock. err is its error, or that of a later rehearsal.
+	// failed is the last write that was meant to take a lock. err is the error of that write or of a later rehearsal.
 	failed cluster.LockWrite
 	err    error
 	// failingSince is the time of the first failure.

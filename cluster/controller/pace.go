@@ -108,9 +108,24 @@ func (ctl *Controller) campaignPause() time.Duration {
 	return ctl.jitter.between(0, 2*ctl.stretch(campaignEvery))
 }
 
+// patience chooses the timeouts of the tries of a call that changes the membership. The try after a timeout gets more
+// time, in case writes are slow. If that try times out too, the next is short again, in case requests hang on a former leader.
+type patience struct{ long bool }
+
+func (p *patience) timeout() time.Duration {
+	if p.long {
+		return membershipTimeout
+	}
+	return callTimeout
+}
+
+// note records the result of a try.
+func (p *patience) note(err error) { p.long = !p.long && errors.Is(err, context.DeadlineExceeded) }
+
 // joinBackoff is the pause between attempts to join.
 type joinBackoff struct {
 	retryPause
+	patience
 
 	overloaded time.Duration // the upper limit of the last pause after a timeout
 }
@@ -121,6 +136,7 @@ type joinBackoff struct {
 // agent still makes the health check pass, and later lets it expire. Both steps are writes that
 // delay the health checks of all other members, so in a large cluster the pause grows much longer.
 func (p *joinBackoff) after(ctx context.Context, ctl *Controller, err error) bool {
+	p.note(err)
 	if !ctl.large() || !errors.Is(err, context.DeadlineExceeded) || ctl.unanswered.Load() {
 		return p.wait(ctx, ctl.jitter)
 	}

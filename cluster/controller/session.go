@@ -42,7 +42,7 @@ func (ctl *Controller) keepSession(ctx context.Context, session cluster.Session)
 		}
 		var again joinBackoff
 		for {
-			next, err := ctl.join(ctx)
+			next, err := ctl.join(ctx, again.timeout())
 			if err == nil {
 				session = next
 				break
@@ -101,8 +101,8 @@ func (ctl *Controller) keepAlive(ctx context.Context, session cluster.Session, d
 }
 
 // join registers this node and passes its new session to the loop.
-func (ctl *Controller) join(ctx context.Context) (cluster.Session, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+func (ctl *Controller) join(ctx context.Context, timeout time.Duration) (cluster.Session, error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	self := ctl.self()
 	session, err := ctl.cfg.Authority.Join(ctx, self, ctl.record.LockDelay)

@@ -2,6 +2,7 @@ package controller_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -21,7 +22,9 @@ func TestSlowWrites(t *testing.T) {
 		"stop": func(w *testCluster, nodes []*node) {
 			ctx, cancel := context.WithTimeout(w.Context(), 30*time.Second)
 			defer cancel()
-			_ = nodes[0].leave(ctx) // the last writes time out
+			if err := nodes[0].leave(ctx); err != nil {
+				w.Errorf("the stop was not clean: %v", err)
+			}
 		},
 		"drain": func(w *testCluster, nodes []*node) { _ = nodes[1].controller.Announce(w.Context(), cluster.Draining) },
 		"restart": func(w *testCluster, nodes []*node) {
@@ -59,6 +62,20 @@ func TestSlowWrites(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestStopDoesNotWaitForASilentAuthority(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		w.confirms = true
+		a := w.start("a")
+		w.settle(20*time.Second, a)
+		a.client.Stall()
+		began := time.Now()
+		if err := a.leave(w.Context()); !errors.Is(err, cluster.ErrUnreachable) || time.Since(began) > 5*time.Second {
+			w.Errorf("the stop took %v: %v", time.Since(began), err)
+		}
+	})
 }
 
 func TestBalancingWaitsForQuickWrites(t *testing.T) {

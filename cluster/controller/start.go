@@ -136,7 +136,7 @@ const maxJoinRetries = 5
 
 func (ctl *Controller) retryJoin(ctx context.Context) (cluster.Session, error) {
 	for again := (joinBackoff{}); ; {
-		session, err := ctl.join(ctx)
+		session, err := ctl.join(ctx, again.timeout())
 		if err == nil {
 			return session, nil
 		}

@@ -32,6 +32,7 @@ type nodeStatus struct {
 	announcing bool
 	announceAt time.Duration
 	waiting    []chan struct{}
+	patience   patience
 	// The field "order" is the operator's order for this node. The field "lost" is set if the
 	// authority has lost the order, which must then be written again. putDue is set while that
 	// write is due, and the field "putting" is set while the write is in progress.
@@ -171,9 +172,9 @@ func (c *core) announce(ctx context.Context) {
 		return
 	}
 	m.announcing, m.announceAt = true, never
-	ctl, session := c.ctl, c.session
+	ctl, session, timeout := c.ctl, c.session, m.patience.timeout()
 	ctl.running.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(ctx, timeout)
 		err := ctl.cfg.Authority.Announce(ctx, session, state)
 		cancel()
 		ctl.noteCall("announce", err)
@@ -183,6 +184,7 @@ func (c *core) announce(ctx context.Context) {
 
 func (c *core) announceDone(session cluster.Session, state cluster.State, err error) {
 	c.status.announcing, c.status.announceAt = false, 0
+	c.status.patience.note(err)
 	switch {
 	case session != c.session:
 	case err != nil:

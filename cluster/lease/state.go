@@ -114,7 +114,7 @@ func (h *heldLock) noteKnown(highest uint64) {
 	}
 }
 
-// hold records that the lock is held, and forgets what was known about it before.
+// hold records that the lock is held, and clears the earlier observation of the lock and any offer.
 func (s *state) hold(h *heldLock) {
 	s.held, s.highest = h, max(s.highest, h.epoch)
 	s.observed = false
