@@ -7,6 +7,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
@@ -52,6 +54,41 @@ func easels() *grains.Kind {
 			return showEasel.Call(q, q, key, struct{}{})
 		}),
 	)
+}
+
+func TestWatchersSeeAFieldBesideAMessage(t *testing.T) {
+	t.Parallel()
+	type typed struct {
+		wrapperspb.StringValue
+
+		Typist string `json:"-"`
+	}
+	synctest.Test(t, func(t *testing.T) {
+		k := grains.New("Easel",
+			grains.OnWrite(pointAt, func(e *typed, _ *grains.Turn, at string) (struct{}, error) {
+				e.Value, e.Typist = "stored", at
+				return struct{}{}, nil
+			}),
+			grains.OnRead(showEasel, func(e *typed, _ *grains.View, _ struct{}) (string, error) { return e.Typist, nil }),
+		)
+		n, err := node.Open(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Strict: true, Kinds: []*grains.Kind{k}})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer n.Close(context.Background())
+		l := listen(showEasel.Watch(t.Context(), n, "main", struct{}{}), func(reply string) string { return reply })
+		for _, at := range []string{"1", "2"} {
+			if _, err := pointAt.Call(t.Context(), n, "main", at); err != nil {
+				t.Fatal(err)
+			}
+			bubble.Pass(time.Second)
+			l.mu.Lock()
+			if got := l.seen[len(l.seen)-1]; got != at {
+				t.Errorf("the watcher has %q, want %q", got, at)
+			}
+			l.mu.Unlock()
+		}
+	})
 }
 
 func TestWatchersSeeFieldsThatAreNotStored(t *testing.T) {

@@ -71,8 +71,8 @@ type state struct {
 	// Cached is the ticket of the run's execution in the cache, or 0. It is not stored, so a state that has been
 	// loaded, imported or edited has none. An undone turn restores a ticket that has already been used.
 	// Signaled is the path of a wait whose end that execution has yet to learn.
-	Cached   uint64 `json:"-"`
-	Signaled string `json:"-"`
+	Cached   uint64 `json:"-" querncache:"true"`
+	Signaled string `json:"-" querncache:"true"`
 }
 
 // featureStrictRuns says that a node obeys state.Strict.

@@ -27,6 +27,13 @@ func (c *compiler) compileMessage(n *node) {
 		n.kind = kindMarshaler
 		n.refs = 1
 		n.marshaler = &marshaler{embedded: EmbeddedMessage(n.typ)}
+		outer := n.typ
+		for _, step := range n.marshaler.embedded {
+			for f := range outer.Fields() {
+				c.noteUnstored(f)
+			}
+			outer = pointee(step.Type)
+		}
 		return
 	}
 	c.compileFields(n)

@@ -25,6 +25,10 @@ type member struct {
 	goName   string
 }
 
+// cacheTag marks a field of Quern's own packages that is not stored, and on which no reply depends. Watchers need not
+// read again when it changes.
+const cacheTag = "querncache"
+
 // tag describes how encoding/json treats a field.
 type tag struct {
 	name    string // the member's name
@@ -142,9 +146,8 @@ func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool
 	n.plain = true
 	n.inline = prefix != ""
 	for f := range n.typ.Fields() {
-		t := parseTag(f)
-		c.unstored = c.unstored || (t.skipped && f.Name != "_")
-		switch {
+		c.noteUnstored(f)
+		switch t := parseTag(f); {
 		case t.skipped && plainData(f.Type):
 			n.add(f, field{role: kept, node: c.compile(f.Type, inMemory)})
 		case t.skipped:
@@ -171,6 +174,11 @@ func (c *compiler) compileInline(n *node, prefix string, visible map[string]bool
 			n.add(f, field{role: lost})
 		}
 	}
+}
+
+// noteUnstored sets c.unstored if the field holds data that is not stored, and that replies may depend on.
+func (c *compiler) noteUnstored(f reflect.StructField) {
+	c.unstored = c.unstored || (parseTag(f).skipped && f.Name != "_" && f.Tag.Get(cacheTag) == "")
 }
 
 // lose records a field that is not stored.

@@ -13,7 +13,7 @@ type Plan struct {
 	root   *node
 	losses []string
 	flat   *Flat
-	// unstored is true if a value can contain a field with the role kept or cleared.
+	// unstored is the result of HasUnstored.
 	unstored bool
 	// hasMessages is true if a value can contain a node with kindProtoJSON.
 	hasMessages bool
@@ -63,7 +63,7 @@ func newPlan(t reflect.Type) *Plan {
 // methods and tags that the plan ignores.
 func (p *Plan) Losses() []string { return p.losses }
 
-// HasUnstored reports whether a value can contain a field that is tagged json:"-".
+// HasUnstored reports whether a value can contain a field that is tagged json:"-", and has no cacheTag.
 func (p *Plan) HasUnstored() bool { return p.unstored }
 
 // Plain reports whether a shallow copy of a value is also a deep copy.
@@ -186,7 +186,7 @@ type compiler struct {
 	// complete.
 	later  []func()
 	losses []string
-	// unstored is set once a field with the tag json:"-" has been compiled.
+	// unstored is set once a field with the tag json:"-" and without a cacheTag has been compiled.
 	unstored bool
 	// bareMessages makes protobuf messages in JSON count as ordinary structs, as they do for encoding/json.
 	bareMessages bool
