@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	keepLines    = 24 * time.Hour
+	day          = 24 * time.Hour
 	keepCursors  = 10 * time.Second
 	maxNameBytes = 40
 )
@@ -38,10 +38,16 @@ type Line struct {
 }
 
 // Lines has what was said.
-var Lines = grains.NewFeed[Line](RoomKind, "lines").Public().KeepFor(keepLines)
+var Lines = grains.NewFeed[Line](RoomKind, "lines").Public().KeepFor(day)
 
-// LastNumbers has the number of each client's last line. It keeps one small entry for each page that has ever said anything.
-var LastNumbers = grains.NewTable[string, int64](RoomKind, "last_numbers")
+// Sender is a client on a certain day. It includes the user, so that nobody can use up the numbers of another.
+type Sender struct {
+	Day          time.Time
+	User, Client string
+}
+
+// LastNumbers has the number of each sender's last line. An entry expires at the end of the next day, when its lines have too.
+var LastNumbers = grains.NewTable[Sender, int64](RoomKind, "last_numbers").KeepFor(2 * day)
 
 func (*Room) admits(user string) bool { return user != "" && len(user) <= maxNameBytes }
 
@@ -56,9 +62,14 @@ func (r *Room) Say(t *grains.Turn, drafts []Draft) error {
 	if !r.admits(user) {
 		return NotAdmitted
 	}
+	today := t.Now().Truncate(day)
 	for _, d := range drafts {
-		sender := user + "/" + d.Client // nobody can use up the numbers of another user
-		if last, _ := LastNumbers.Get(t, sender); d.Number > last {
+		sender := Sender{Day: today, User: user, Client: d.Client}
+		last, found := LastNumbers.Get(t, sender)
+		if !found {
+			last, _ = LastNumbers.Get(t, Sender{Day: today.Add(-day), User: user, Client: d.Client})
+		}
+		if d.Number > last {
 			LastNumbers.Put(t, sender, d.Number)
 			Lines.Append(t, Line{Draft: d, User: user})
 		}

@@ -35,3 +35,23 @@ func TestRepeatedLinesCountOnce(t *testing.T) {
 		t.Errorf("the lines are %v, want %v", got, want)
 	}
 }
+
+func TestNumbersOutlastTheirLinesAndThenExpire(t *testing.T) {
+	count := grains.Read[struct{}, [2]int](RoomKind, "Count")
+	w := grainstest.Production(t, NewRoomKind(grains.OnRead(count, func(_ *Room, v *grains.View, _ struct{}) ([2]int, error) {
+		return [2]int{Lines.Len(v), LastNumbers.Len(v)}, nil
+	})))
+	for range 24 { // one of these hours begins a day
+		if err := RoomAt(w, "lobby").Say(grains.WithUser(t.Context(), "ann"), []Draft{{Client: "c", Number: 1}}); err != nil {
+			t.Fatal(err)
+		}
+		if got, err := count.Call(t.Context(), w, "lobby", struct{}{}); got != [2]int{1, 1} || err != nil {
+			t.Fatalf("the room has %v lines and numbers: %v", got, err)
+		}
+		w.Advance(day / 23 * 99 / 100)
+	}
+	w.Advance(2 * day)
+	if got, err := count.Call(t.Context(), w, "lobby", struct{}{}); got != [2]int{} || err != nil {
+		t.Errorf("after three days, the room has %v lines and numbers: %v", got, err)
+	}
+}
