@@ -8,8 +8,8 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -97,16 +97,25 @@ func TestSocketsWorkAfterThePortHasReopened(t *testing.T) {
 }
 
 func TestStopWaitsForSocketHandlers(t *testing.T) {
-	var stored atomic.Bool
+	stored := make(chan struct{})
 	w := serveWeb(t, hijacking(func(ctx context.Context, conn net.Conn) {
 		<-ctx.Done()
 		conn.Close()
-		time.Sleep(10 * finishPoll)
-		stored.Store(true)
+		<-stored
 	}), nil)
-	upgrade(t, w, "websocket")
+	rest := upgrade(t, w, "websocket")
+	w.closePort(t.Context())
+	rest() // only the handler is left
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		w.leave(t.Context(), time.Second)
+		if waited := time.Since(began); waited != time.Second {
+			t.Errorf("the node has waited %v for a handler that has not returned", waited)
+		}
+	})
+	close(stored)
 	w.leave(t.Context(), time.Minute)
-	if !stored.Load() {
+	if _, hijacked := w.conns.count(); hijacked != 0 {
 		t.Error("the node would stop before the handler has returned")
 	}
 }
