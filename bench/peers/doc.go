@@ -6,8 +6,8 @@
 // those in testdata. The other files of this package are small clients for Redis, etcd and Consul.
 //
 // The comment of each part's function has the details of its loads: measureBank and measureCapacity in
-// bankloads_test.go, measureMessages in savina_test.go, and measureYCSB in ycsb_test.go. Package tpcc lists its
-// departures from TPC-C.
+// bankloads_test.go, measureMessages in savina_test.go, measurePages in pages_test.go, and measureYCSB in ycsb_test.go.
+// Package tpcc lists its departures from TPC-C.
 //
 // The package needs the build tag long, and its tests need Linux.
 package peers

@@ -39,6 +39,7 @@ var parts = []struct {
 	{"bank", measureBank, false},
 	{"capacity", measureCapacity, false},
 	{"messages", measureMessages, false},
+	{"pages", measurePages, false},
 	{"tpcc", measureTPCC, false},
 	{"alternatives", measureAlternatives, true},
 	{"counters", measureCounters, false},
@@ -46,7 +47,7 @@ var parts = []struct {
 }
 
 var headline = figures.Headline{
-	Table: []string{"deposits, Go client", "deposits, HTTP", crowdedDeposits, bigLoad, "transfers, Go client", ycsbE},
+	Table: []string{"deposits, Go client", "deposits, HTTP", crowdedDeposits, bigLoad, "transfers, Go client", newestLoad, ycsbE},
 	Chart: []string{"deposits, Go client", "deposits, HTTP", "transfers, Go client"},
 }
 

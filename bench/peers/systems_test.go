@@ -42,7 +42,7 @@ func TestMain(m *testing.M) {
 	switch flag.Arg(0) {
 	case nodeRole:
 		os.Args = slices.Delete(os.Args, 1, 2)
-		kinds := append(tpcc.Kinds(), accountKind(), vaultKind(), userKind(), playerKind(), refereeKind())
+		kinds := append(tpcc.Kinds(), accountKind(), vaultKind(), userKind(), purchaseKind(), playerKind(), refereeKind())
 		serve.Program{Kinds: kinds, Strict: true}.Main()
 	case serviceRole:
 		log.Fatal(runService(flag.Arg(1), flag.Arg(2), flag.Arg(3)))

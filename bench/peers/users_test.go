@@ -61,7 +61,7 @@ func userKind() *grains.Kind {
 type grainUsers struct{ to *client.Client }
 
 // loadNode fills and compacts a store, and then restarts its node in a group, with empty caches.
-func (t *trial) loadNode(records int, group memoryGroup) (system, users) {
+func (t *trial) loadNode(records int, group memoryGroup) (system, grainUsers) {
 	data := t.TempDir()
 	process := t.start(t.nodeCommand(data, "--resident-limit", "20000"), data)
 	loader := grainUsers{t.connect(figures.OneNode, process).client}

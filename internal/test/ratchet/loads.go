@@ -100,6 +100,7 @@ var loads = []load{
 	{embedded + "workflow", func(ctx context.Context, d *doors, n int) error {
 		return awaitWork(flow.Start.Call(ctx, d.invoker, idOf(n), n))
 	}},
+	{"go/indexed", placeOrder},
 	{"go/page", readNewest},
 	{"http/page", postNewest},
 }

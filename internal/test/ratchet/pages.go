@@ -34,6 +34,11 @@ func orderKind() *grains.Kind {
 		grains.OnIndex(byTime, func(o *order) []int64 { return []int64{o.At} }))
 }
 
+// placeOrder creates a grain that has an index. Its time is below those of placeOrders, so that no page shows it.
+func placeOrder(ctx context.Context, d *doors, n int) error {
+	return errorOf(place.Call(ctx, d.invoker, "old-"+idOf(n), order{At: -int64(n), Note: strings.Repeat("n", 200)}))
+}
+
 // placeOrders stores the orders during the first round, which is not counted.
 func (d *doors) placeOrders(ctx context.Context) error {
 	placeOnce.Do(func() {

@@ -1,0 +1,154 @@
+//go:build long && linux
+
+package peers
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/quern-io/quern/bench/peers/figures"
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+const (
+	purchases = 30_000
+	pageRows  = 20
+
+	newestLoad = "the newest 20"
+)
+
+type purchase struct {
+	At   int64
+	Note string
+}
+
+var (
+	makePurchase    = grains.Write[purchase, struct{}]("Purchase", "Make")
+	purchasesByTime = grains.NewIndex[purchase, int64]("Purchase", "ByTime")
+)
+
+func purchaseKind() *grains.Kind {
+	return grains.New("Purchase",
+		grains.OnWrite(makePurchase, func(p *purchase, _ *grains.Turn, in purchase) (struct{}, error) {
+			*p = in
+			return struct{}{}, nil
+		}),
+		grains.OnIndex(purchasesByTime, func(p *purchase) []int64 { return []int64{p.At} }))
+}
+
+// A pageReader returns the rows of a page whose times are at most until, newest first.
+type pageReader func(ctx context.Context, until int64) ([]purchase, error)
+
+// measurePages reads pages of an index while nothing is written. Purchase n has the time n, a random key, and a note
+// of 200 characters. The callers decode and check each page.
+func measurePages(t *trial) {
+	count := t.scaled(purchases)
+	var systems []system
+	var readers []pageReader
+	add := func(s system, read pageReader) {
+		systems = append(systems, s)
+		readers = append(readers, read)
+	}
+	server := t.startPostgres()
+	add(server.system, t.purchaseRows(server, count))
+	for _, d := range t.startDeployments() {
+		add(d.system, t.purchaseGrains(d.client, count))
+	}
+	store := t.startPostgres()
+	data := t.TempDir()
+	d := t.connect("Quern, one node on PostgreSQL", t.start(t.nodeCommand(data, "--store", store.URL()), data))
+	add(d.with(store.cpu), t.purchaseGrains(d.client, count))
+	t.execute(t.pool(store), "VACUUM ANALYZE")
+
+	compare := func(name string, choose func(chance *rand.Rand) int) {
+		var contenders []figures.Contender
+		for i, read := range readers {
+			contenders = append(contenders, systems[i].doing(func(_ int, chance *rand.Rand) (int, error) {
+				return 1, read.check(t.Context(), int64(choose(chance)))
+			}))
+		}
+		t.compare(figures.Load{Table: "pages", Name: name}, contenders...)
+	}
+	compare(newestLoad, func(*rand.Rand) int { return count })
+	compare("20 before a random time", func(chance *rand.Rand) int { return pageRows + chance.IntN(count-pageRows) })
+}
+
+// check reads a page, and fails unless it has the right purchases.
+func (read pageReader) check(ctx context.Context, until int64) error {
+	page, err := read(ctx, until)
+	if err == nil && (len(page) != pageRows || page[0].At != until || page[pageRows-1].At != until-pageRows+1) {
+		return fmt.Errorf("the page until %d is wrong: %v", until, page)
+	}
+	return err
+}
+
+func newPurchase(i int) (key string, p purchase) {
+	return strconv.FormatUint(scramble(uint64(i)), 36), purchase{At: int64(i + 1), Note: randomField() + randomField()}
+}
+
+func (t *trial) purchaseRows(server postgres, count int) pageReader {
+	pool := t.pool(server)
+	t.execute(pool, "CREATE TABLE purchases (key text PRIMARY KEY, at bigint, note text)")
+	rows := pgx.CopyFromSlice(count, func(i int) ([]any, error) {
+		key, p := newPurchase(i)
+		return []any{key, p.At, p.Note}, nil
+	})
+	_, err := pool.CopyFrom(t.Context(), pgx.Identifier{"purchases"}, []string{"key", "at", "note"}, rows)
+	must(t, err)
+	t.execute(pool, "CREATE INDEX ON purchases (at, key)")
+	t.execute(pool, "VACUUM ANALYZE purchases")
+	query := fmt.Sprint("SELECT * FROM purchases WHERE at <= $1 ORDER BY at DESC, key DESC LIMIT ", pageRows)
+	return func(ctx context.Context, until int64) ([]purchase, error) {
+		rows, _ := pool.Query(ctx, query, until) // CollectRows returns the error
+		return pgx.CollectRows(rows, func(row pgx.CollectableRow) (p purchase, err error) {
+			var key string
+			err = row.Scan(&key, &p.At, &p.Note)
+			return p, err
+		})
+	}
+}
+
+func (t *trial) purchaseGrains(c *client.Client, count int) pageReader {
+	t.inParallel(8*callers, count, func(i int) error {
+		key, p := newPurchase(i)
+		_, err := makePurchase.Call(t.Context(), c, key, p)
+		return err
+	})
+	read := pageReader(func(ctx context.Context, until int64) ([]purchase, error) {
+		matches, _, err := purchasesByTime.Page(ctx, c, grains.Range[int64]{To: &until, Backward: true}, pageRows)
+		page := make([]purchase, len(matches))
+		for i, m := range matches {
+			page[i] = *m.State
+		}
+		return page, err
+	})
+	t.awaitOrder(c, func() error { return read.check(t.Context(), int64(count)) })
+	return read
+}
+
+// awaitOrder reads pages of pageRows rows until all nodes have an order across shards for them. Nothing may
+// have read another index.
+func (t *trial) awaitOrder(c *client.Client, readPage func() error) {
+	var before, now *quernv1.IndexActivity // the nodes update their counts only now and then
+	for deadline := time.Now().Add(startTimeout); time.Now().Before(deadline); time.Sleep(time.Second) {
+		t.inParallel(callers, callers, func(int) error { return readPage() })
+		activity, err := c.Activity(t.Context())
+		must(t, err)
+		before = now
+		for _, index := range activity.GetIndexes() {
+			now = index
+		}
+		pages := now.GetQueries() - before.GetQueries()
+		if pages >= callers && now.GetEntries()-before.GetEntries() <= pages*(pageRows+2) {
+			return
+		}
+	}
+	t.Fatalf("pages still search each shard after %v", startTimeout)
+}
