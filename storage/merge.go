@@ -36,17 +36,6 @@ type Merge struct {
 	Build bool
 }
 
-type incidentalKey struct{}
-
-// Incidental returns a context for the reads that a node makes for itself. They are no reason to build an order, however
-// often they are repeated, because the program would pay for it with each write.
-func Incidental(ctx context.Context) context.Context {
-	return context.WithValue(ctx, incidentalKey{}, true)
-}
-
-// IsIncidental reports whether ctx comes from [Incidental].
-func IsIncidental(ctx context.Context) bool { return ctx.Value(incidentalKey{}) != nil }
-
 // Run calls [Merger.Merge]. It returns errors.ErrUnsupported if r is not a Merger.
 func (m Merge) Run(ctx context.Context, r Reader, found MergeFunc) error {
 	if merger, ok := r.(Merger); ok && SnapshotOf(ctx) != nil {

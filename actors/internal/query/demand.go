@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/internal/wire/callinfo"
 )
 
 // A store may keep the keys of all shards in one order, which makes pages cheaper and writes dearer; see storage.Merger. A
@@ -25,7 +25,7 @@ type demand struct {
 // note counts a listing. Its caller must leave out the pages in the middle of one.
 func (d *demand) note(ctx context.Context, q *query) {
 	namesKeys := q.index.Name == "" && q.where.merges() // each key is looked up in its own shard
-	if len(q.shards) == 1 || namesKeys || storage.IsIncidental(ctx) {
+	if len(q.shards) == 1 || namesKeys || callinfo.IsIncidental(ctx) {
 		return
 	}
 	d.mu.Lock()

@@ -97,9 +97,18 @@ func Unary[Q, R any](rt *Routes, m *handles.Method, call func(context.Context, *
 	e := rt.endpoint(m)
 	serve := func(ctx context.Context, in *Q) (*R, error) {
 		adoptIdempotencyKey(ctx, in)
+		if m.Kind == handles.KindKey && isIncidental(ctx) {
+			ctx = callinfo.Incidental(ctx)
+		}
 		return call(ctx, e, in)
 	}
 	rt.mux.Handle(m.Procedure, typed(connect.NewUnaryHandlerSimple(m.Procedure, serve, rt.options...)))
+}
+
+// isIncidental reports whether a call has the header wire.HeaderIncidental.
+func isIncidental(ctx context.Context) bool {
+	info, ok := connect.CallInfoForHandlerContext(ctx)
+	return ok && info.RequestHeader().Get(wire.HeaderIncidental) != ""
 }
 
 // adoptIdempotencyKey copies the header Idempotency-Key of a call into its request.
