@@ -129,7 +129,7 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 		return d.string((*string)(p))
 	case kindTime:
 		token := d.token()
-		return len(token) > 2 && ordinary(view(token[1:])) == len(token)-2 && (*time.Time)(p).UnmarshalJSON(token) == nil
+		return len(token) > 2 && Ordinary(view(token[1:])) == len(token)-2 && (*time.Time)(p).UnmarshalJSON(token) == nil
 	case kindMarshaler:
 		token := d.token()
 		d.uncertain = d.uncertain || (n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{")))
@@ -289,7 +289,7 @@ func (d *decoder) plainString() (string, bool) {
 		return "", false
 	}
 	text := view(d.text)[d.at:]
-	for i := ordinary(text); i < len(text); i += ordinary(text[i:]) {
+	for i := Ordinary(text); i < len(text); i += Ordinary(text[i:]) {
 		if text[i] == '"' {
 			d.at += i + 1
 			return text[:i], true

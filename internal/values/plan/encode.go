@@ -320,9 +320,9 @@ func appendFloat(b []byte, f float64, width int) ([]byte, error) {
 	return b, nil
 }
 
-// ordinary returns the length of the longest prefix of s that has no quote, backslash, control
+// Ordinary returns the length of the longest prefix of s that has no quote, backslash, control
 // character or byte outside of ASCII.
-func ordinary(s string) int {
+func Ordinary(s string) int {
 	const ones, highs = 0x0101010101010101, 0x8080808080808080
 	data, i := unsafe.Slice(unsafe.StringData(s), len(s)), 0
 	for ; i+8 <= len(data); i += 8 {
@@ -343,7 +343,7 @@ func appendString(b []byte, s string) ([]byte, error) {
 	const short, letters = "\"\\\b\f\n\r\t", `"\bfnrt`
 	b = append(b, '"')
 	for {
-		run := ordinary(s)
+		run := Ordinary(s)
 		if b, s = append(b, s[:run]...), s[run:]; s == "" {
 			return append(b, '"'), nil
 		}

@@ -21,10 +21,16 @@ func skipSpace(b []byte, i int) int {
 // stringEnd returns the index after the string that starts at i.
 func stringEnd(b []byte, i int) int {
 	for i++; i < len(b); i++ {
-		switch b[i] {
-		case '\\':
-			i++
-		case '"':
+		n := bytes.IndexByte(b[i:], '"')
+		if n < 0 {
+			break
+		}
+		backslashes := 0
+		for backslashes < n && b[i+n-1-backslashes] == '\\' {
+			backslashes++
+		}
+		i += n
+		if backslashes%2 == 0 {
 			return i + 1
 		}
 	}

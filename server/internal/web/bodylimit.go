@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"connectrpc.com/connect"
+	fastgzip "github.com/klauspost/compress/gzip"
 
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -74,7 +75,13 @@ func boundedGzip(limit int) connect.HandlerOption {
 			d.ReadCloser, d.err = &d.reader, tooLarge
 			return d
 		},
-		func() connect.Compressor { return gzip.NewWriter(io.Discard) })
+		newCompressor)
+}
+
+// newCompressor returns a compressor for replies. The standard library's would take longer than everything else for a page.
+func newCompressor() connect.Compressor {
+	z, _ := fastgzip.NewWriterLevel(io.Discard, fastgzip.BestSpeed) // fails only for an invalid level
+	return z
 }
 
 // boundedGunzip reads from its gzip.Reader through a boundedBody.

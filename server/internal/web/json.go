@@ -44,10 +44,15 @@ func (c jsonCodec) Marshal(message any) ([]byte, error) {
 	if m, ok := m.(sharedMessage); ok {
 		return m.Encoded("json", marshalJSON)
 	}
-	if a, ok := m.(*quernv1.TransactionServiceCommitResponse); ok {
-		if b := writeCommitted(a); b != nil {
-			return b, nil
-		}
+	var usual []byte
+	switch a := m.(type) {
+	case *quernv1.TransactionServiceCommitResponse:
+		usual = writeCommitted(a)
+	case *quernv1.KeyServiceFindResponse:
+		usual = writeFound(a)
+	}
+	if usual != nil {
+		return usual, nil
 	}
 	return marshalJSON(m)
 }

@@ -5,15 +5,15 @@ import (
 	"encoding/json"
 	"slices"
 	"strconv"
-	"strings"
 	"unicode/utf8"
 
+	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Package protojson needs about as long for a transaction's request and reply as the runtime needs to commit it.
-// This file therefore reads and writes the usual transaction, which consists of calls with requests in JSON. It
-// gives the same results as protojson, and leaves everything else to that package, including all errors.
+// Package protojson needs about as long for a transaction or a page as the runtime needs to commit or to read it.
+// This file therefore reads and writes the usual transaction, which consists of calls with requests in JSON, and writes
+// the usual page. It gives the same results as protojson, and leaves everything else to that package, including all errors.
 
 // readCommit reads a request into q, and reports whether it could. If not, the contents of q are undefined.
 func readCommit(data []byte, q *quernv1.TransactionServiceCommitRequest) bool {
@@ -173,35 +173,92 @@ func (in *plainJSON) raw(field *json.RawMessage) bool {
 // writeCommitted returns a reply as marshalJSON would, or nil.
 func writeCommitted(a *quernv1.TransactionServiceCommitResponse) []byte {
 	const usualResult = 96
-	b := append(make([]byte, 0, usualResult*len(a.GetResults())), `{"results":[`...)
+	w := replyWriter{text: make([]byte, 0, usualResult*len(a.GetResults()))}
+	w.raw(`{"results":[`)
 	for i, result := range a.GetResults() {
 		call := result.GetCall()
-		if call == nil || len(call.GetReply()) > 0 || !isPlain(call.GetJson()) || !isPlain(call.GetKind()) {
+		if call == nil || len(call.GetReply()) > 0 {
 			return nil
 		}
 		if i > 0 {
-			b = append(b, ',')
+			w.raw(",")
 		}
-		b = appendQuoted(append(b, `{"call":{"json":`...), call.GetJson())
-		b = strconv.AppendUint(append(b, `,"reply":"","version":`...), uint64(call.GetVersion()), 10)
-		b = appendQuoted(append(b, `,"kind":`...), call.GetKind())
-		b = append(b, "}}"...)
+		w.quoted(`{"call":{"json":`, call.GetJson())
+		w.number(`,"reply":"","version":`, call.GetVersion())
+		w.quoted(`,"kind":`, call.GetKind())
+		w.raw("}}")
 	}
-	return append(b, "]}"...)
+	w.raw("]}")
+	return w.result()
 }
 
-// isPlain reports whether appendQuoted can write a string.
-func isPlain(s string) bool {
-	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' })
+// writeFound is like writeCommitted for a page.
+func writeFound(a *quernv1.KeyServiceFindResponse) []byte {
+	size := a.SizeVT()
+	w := replyWriter{text: make([]byte, 0, size+size/4+96*len(a.GetGrains()))} // with room for escapes and names
+	w.raw(`{"grains":[`)
+	for i, g := range a.GetGrains() {
+		if len(g.GetBinaryState())+len(g.GetBinaryValue()) > 0 {
+			return nil
+		}
+		if i > 0 {
+			w.raw(",")
+		}
+		w.quoted(`{"key":`, g.GetKey())
+		w.quoted(`,"value":`, g.GetValue())
+		w.quoted(`,"state":`, g.GetState())
+		w.quoted(`,"binaryState":"","cursor":`, g.GetCursor())
+		w.number(`,"stateVersion":`, g.GetStateVersion())
+		w.raw(`,"binaryValue":""}`)
+	}
+	w.quoted(`],"next":`, a.GetNext())
+	w.raw("}")
+	return w.result()
 }
 
-func appendQuoted(b []byte, s string) []byte {
-	b = append(b, '"')
-	for _, c := range []byte(s) {
-		if c == '"' || c == '\\' {
-			b = append(b, '\\')
+// replyWriter builds JSON.
+type replyWriter struct {
+	text []byte
+	// unusual is set if a string has a control character or is not UTF-8.
+	unusual bool
+}
+
+func (w *replyWriter) raw(text string) { w.text = append(w.text, text...) }
+
+// number appends some text, and then a number.
+func (w *replyWriter) number(before string, n uint32) {
+	w.raw(before)
+	w.text = strconv.AppendUint(w.text, uint64(n), 10)
+}
+
+// quoted appends some text, and then a string.
+func (w *replyWriter) quoted(before, s string) {
+	w.raw(before)
+	w.raw(`"`)
+	for {
+		run := plan.Ordinary(s)
+		w.raw(s[:run])
+		s = s[run:]
+		if s == "" {
+			break
 		}
-		b = append(b, c)
+		r, size := utf8.DecodeRuneInString(s)
+		switch {
+		case r == '"' || r == '\\':
+			w.raw(`\`)
+		case size == 1:
+			w.unusual = true
+		}
+		w.raw(s[:size])
+		s = s[size:]
 	}
-	return append(b, '"')
+	w.raw(`"`)
+}
+
+// result returns the JSON, or nil if it is unusual.
+func (w *replyWriter) result() []byte {
+	if w.unusual {
+		return nil
+	}
+	return w.text
 }

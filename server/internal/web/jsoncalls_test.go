@@ -81,6 +81,31 @@ func FuzzWriteCommitted(f *testing.F) {
 	})
 }
 
+func FuzzWriteFound(f *testing.F) {
+	for _, text := range []string{"", "1", `{"a":"\\ é"}`, "<&>\u2028\x7f\uFFFD", "\n", "\xff"} {
+		f.Add(text, "c", []byte{}, uint32(1))
+		f.Add("k", text, []byte{}, uint32(0))
+		f.Add("k", "c", []byte(text), uint32(2))
+	}
+	f.Fuzz(func(t *testing.T, text, cursor string, binary []byte, version uint32) {
+		grains := []*quernv1.FoundGrain{
+			{Key: text, Value: text + "v", State: text + "s", Cursor: cursor, StateVersion: version},
+			{BinaryState: binary[:len(binary)/2], BinaryValue: binary},
+		}
+		for n := range len(grains) + 1 {
+			a := &quernv1.KeyServiceFindResponse{Grains: grains[:n], Next: cursor}
+			want, err := marshalJSON(a)
+			got := writeFound(a)
+			if got != nil && !bytes.Equal(got, want) {
+				t.Fatalf("wrote %s, but protojson writes %s, %v", got, want, err)
+			}
+			if got == nil && err == nil && len(binary) == 0 && !bytes.Contains(want, []byte(`\`)) {
+				t.Fatalf("left the usual page %s to protojson", want)
+			}
+		}
+	})
+}
+
 func FuzzPlainCalls(f *testing.F) {
 	for _, usual := range []string{
 		`[{"key":"a","idempotencyKey":"1","request":{"A":[1,{"B":"},\"\\"}]}},{"key":"é\""}]`,
