@@ -162,10 +162,7 @@ func (m *machine) StateVersion() uint32 { return m.states.version }
 
 // Present implements kind.Indexer.
 func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool, err error) {
-	as := asJSON
-	if binary {
-		as = m.states.coder.own()
-	}
+	as := m.presentedAs(binary)
 	record, _ = kind.CutMark(record)
 	e, err := m.envelope(record)
 	if err != nil {
@@ -176,6 +173,24 @@ func (m *machine) Present(record []byte, binary bool) (state []byte, isJSON bool
 		return err
 	})
 	return state, as == asJSON, err
+}
+
+// PresentAsStored implements kind.Indexer.
+func (m *machine) PresentAsStored(record []byte, binary bool) (state []byte, isJSON bool) {
+	as := m.presentedAs(binary)
+	record, _ = kind.CutMark(record)
+	e, err := m.envelope(record)
+	if err != nil || !m.states.presentable(e, as) {
+		return nil, false
+	}
+	return e.Value, as == asJSON
+}
+
+func (m *machine) presentedAs(binary bool) encoding {
+	if binary {
+		return m.states.coder.own()
+	}
+	return asJSON
 }
 
 // List implements kind.Indexed. A sealed state stays sealed, so that an index does not upgrade the records

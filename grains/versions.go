@@ -166,7 +166,7 @@ func (c *coder) decodeStored(b []byte, at unsafe.Pointer) (complete bool, err er
 // present encodes a value for a client, with exactly the fields of the current type. The result may
 // share memory with e.
 func (v *versions) present(e kind.Entry, as encoding) ([]byte, error) {
-	if e.Version == v.version && e.Type == v.hash() && as == v.coder.own() && v.fits(e.Value) {
+	if v.presentable(e, as) {
 		return e.Value, nil
 	}
 	value, _, err := v.read(e, v.coder.empty())
@@ -182,6 +182,11 @@ func (v *versions) present(e kind.Entry, as encoding) ([]byte, error) {
 		return nil, err
 	}
 	return encodeMessage(known)
+}
+
+// presentable reports whether a value is already stored as present would encode it.
+func (v *versions) presentable(e kind.Entry, as encoding) bool {
+	return e.Version == v.version && e.Type == v.hash() && as == v.coder.own() && v.fits(e.Value)
 }
 
 // fits reports whether an encoded value is known to have exactly the fields of the type.

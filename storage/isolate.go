@@ -6,7 +6,7 @@ import "context"
 type Isolator interface {
 	// Isolate calls read once, and returns its error unchanged. The reads that use its context see the store as it
 	// was at one moment: after every commit that Read would have seen before the call, and with whole joints.
-	// They must end before read returns. Commits do not wait for them.
+	// They must end before read returns. Commits do not wait for them. [Brief] relaxes this contract.
 	Isolate(ctx context.Context, read func(context.Context) error) error
 }
 
@@ -16,6 +16,34 @@ func Isolate(ctx context.Context, store any, read func(context.Context) error) e
 		return isolator.Isolate(ctx, read)
 	}
 	return read(ctx)
+}
+
+type (
+	briefKey struct{}
+	finalKey struct{}
+)
+
+// Brief returns a context for a call of Isolate that makes a few reads, one after another. A distant store may then take
+// the snapshot together with the first read, and release it together with the last; see [WithFinal]. If that goes wrong, the store calls
+// read again with a new snapshot. So read must show nothing before Isolate has returned, and must discard earlier results.
+func Brief(ctx context.Context) context.Context { return context.WithValue(ctx, briefKey{}, true) }
+
+// IsBrief reports whether ctx comes from [Brief].
+func IsBrief(ctx context.Context) bool { return ctx.Value(briefKey{}) != nil }
+
+// WithFinal returns a context that says whether a read is probably the last one of its snapshot. That matters only
+// within [Brief].
+func WithFinal(ctx context.Context, final bool) context.Context {
+	if IsFinal(ctx) == final {
+		return ctx
+	}
+	return context.WithValue(ctx, finalKey{}, final)
+}
+
+// IsFinal returns the latest argument of [WithFinal], or false.
+func IsFinal(ctx context.Context) bool {
+	final, _ := ctx.Value(finalKey{}).(bool)
+	return final
 }
 
 // Pinner is an [Isolator] whose snapshots hold something scarce, such as a connection, and that can keep a moment

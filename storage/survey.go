@@ -55,7 +55,7 @@ func Survey(ctx context.Context, r Reader, probes []Probe, found func(probe int,
 func probe(ctx context.Context, r Reader, probes []Probe, found func(probe int, key, value []byte)) (int, error) {
 	p := &probes[0]
 	if p.Limit == 0 {
-		keys := AscendingKeys(probes)
+		keys := AscendingKeys(nil, probes)
 		return len(keys), r.Read(ctx, p.Shard, keys, func(i int, value []byte) { found(i, keys[i], value) })
 	}
 	if bytes.Compare(p.From, p.To) >= 0 {
@@ -75,8 +75,10 @@ func probe(ctx context.Context, r Reader, probes []Probe, found func(probe int, 
 	})
 }
 
-// AscendingKeys returns the keys of the leading probes that read single records of one shard in ascending order.
-func AscendingKeys(probes []Probe) (keys [][]byte) {
+// AscendingKeys returns the keys of the leading probes that read single records of one shard in ascending order. It
+// reuses the memory of buffer.
+func AscendingKeys(buffer [][]byte, probes []Probe) [][]byte {
+	keys := buffer[:0]
 	for i := range probes {
 		p := &probes[i]
 		if p.Limit != 0 || p.Shard != probes[0].Shard || (i > 0 && bytes.Compare(keys[i-1], p.From) > 0) {

@@ -57,6 +57,8 @@ type Indexer interface {
 	// Present returns the state in a record as a client gets it: in the current type, and as JSON unless
 	// binary is true and the type is a protobuf message. It runs the user's code, and recovers from panics.
 	Present(record []byte, binary bool) (state []byte, isJSON bool, err error)
+	// PresentAsStored is like Present, but runs no code of the user. It returns nil if the state may need a conversion.
+	PresentAsStored(record []byte, binary bool) (state []byte, isJSON bool)
 }
 
 // Indexed is the State of an [Indexer].

@@ -23,10 +23,7 @@ const packedValues = `string_agg(int4send(shard) || int4send(length(value)) || v
 const gatherQuery = `SELECT ` + packedValues + ` FROM generate_series(0, $2::integer - 1) n CROSS JOIN LATERAL (
 	SELECT shard, value FROM $states x WHERE x.shard = n AND x.key = $1 LIMIT 1) s`
 
-// gatherIndexedQuery is like gatherQuery, but takes one search in the index by key. It finds nothing if that is not usable.
-const gatherIndexedQuery = `SELECT ` + packedValues + ` FROM $states WHERE key = $1 AND shard < $2 AND ` + indexedKeys + ` AND ` + keyIndexUsable
-
-// gathered is the result of gatherIndexedQuery in a snapshot.
+// gathered has the values of a key that mergeQuery has read in a snapshot.
 type gathered struct {
 	key    string
 	packed []byte
@@ -42,7 +39,7 @@ func (s *Store) Gather(ctx context.Context, key []byte, found func(shard uint32,
 		return err
 	}
 	var packed []byte
-	if ahead := t.gathered.Load(); ahead != nil && ahead.key == string(key) && ahead.packed != nil {
+	if ahead := t.gathered.Load(); ahead != nil && ahead.key == string(key) {
 		packed = ahead.packed
 	} else {
 		var b pgx.Batch
@@ -59,21 +56,6 @@ func (s *Store) Gather(ctx context.Context, key []byte, found func(shard uint32,
 		packed = packed[8:][size:]
 	}
 	return nil
-}
-
-// gatherAhead adds the statement of a later call of Gather to a batch. That call ignores an empty result.
-func (t *readTransaction) gatherAhead(b *pgx.Batch, key []byte) {
-	if len(key) == 0 || !isIndexed(key) || t.gathered.Load() != nil {
-		return
-	}
-	b.Queue(t.store.sql.gatherIndexed, key, t.store.info.Shards).QueryRow(func(row pgx.Row) error {
-		ahead := &gathered{key: string(key)}
-		if err := row.Scan(&ahead.packed); err != nil {
-			return err
-		}
-		t.gathered.Store(ahead)
-		return nil
-	})
 }
 
 // Gather is [Store.Gather] on the server that has taken the snapshot.

@@ -27,13 +27,15 @@ const snapshotShare = 4
 // readTransaction is the snapshot that serves the reads of one call of Isolate.
 type readTransaction struct {
 	store *Store
-	// errs has the shards that cannot be read; see Store.judgeShards.
+	// errs has the shards that cannot be read; see Store.judgeAll.
 	errs map[uint32]error
-	// gathered is nil until gatherAhead has a result.
+	// gathered is nil until a merge has gathered a key.
 	gathered atomic.Pointer[gathered]
 
 	mu   sync.Mutex
 	conn *pgx.Conn
+	// brief is nil unless the transaction begins with its first read; see brief.go.
+	brief *brief
 }
 
 // Isolate implements [storage.Isolator] with a transaction, which holds a connection. A pool of fewer than four
@@ -49,9 +51,23 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 	ctx, end := s.bounded(ctx)
 	defer end()
 	pinned, _ := ctx.Value(pinKey{s}).(*pin)
+	tryBrief := pinned == nil && storage.IsBrief(ctx)
 	var result error
 	err := s.do(ctx, func(attempt context.Context, conn *pgx.Conn) error {
 		defer s.endTransaction(conn)
+		if tryBrief {
+			tryBrief = false
+			b := s.readBriefly(ctx, conn, read)
+			if b.lost != nil && conn.IsClosed() && ctx.Err() == nil {
+				return b.lost
+			}
+			if !b.spoiled || ctx.Err() != nil {
+				result = b.result
+				end() // as below
+				return nil
+			}
+			s.endTransaction(conn)
+		}
 		taken, err := s.beginSnapshot(attempt, conn, pinned)
 		if err != nil {
 			return err
@@ -87,7 +103,7 @@ func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn, pinned *pin) 
 		return &readTransaction{store: s, conn: conn, errs: pinned.errs}, nil
 	}
 	var b pgx.Batch
-	b.Queue("begin isolation level repeatable read read only")
+	b.Queue(beginSnapshot)
 	errs, err := s.sendWithEpochs(ctx, conn, &b)
 	if err != nil {
 		return nil, err
@@ -95,29 +111,51 @@ func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn, pinned *pin) 
 	return &readTransaction{store: s, conn: conn, errs: errs}, nil
 }
 
+const beginSnapshot = `begin isolation level repeatable read read only`
+
 // allEpochsQuery returns the number and the epoch of each shard, all in one row. It has no parameter, so the server plans it
 // only once. The condition makes it use the primary key.
 const allEpochsQuery = `SELECT string_agg(int4send(shard) || int8send(epoch), '') FROM $shards WHERE shard >= 0`
 
-// sendWithEpochs sends a batch with a last query for the rows of all shards, and returns the result of judgeShards.
+// sendWithEpochs sends a batch with a last query for the rows of all shards, and returns the result of judgeAll.
 func (s *Store) sendWithEpochs(ctx context.Context, conn *pgx.Conn, b *pgx.Batch) (map[uint32]error, error) {
-	shards := make([]int32, s.info.Shards)
-	for i := range shards {
-		shards[i] = int32(i)
-	}
-	epochs := make(map[uint32]uint64, len(shards))
-	b.Queue(s.sql.allEpochs).QueryRow(func(row pgx.Row) error {
-		var packed []byte
-		err := row.Scan(&packed)
-		for one := range slices.Chunk(packed, 4+8) {
-			epochs[binary.BigEndian.Uint32(one)] = binary.BigEndian.Uint64(one[4:])
-		}
-		return err
-	})
+	var epochs []byte
+	s.queueEpochs(b, &epochs)
 	if err := sendWithGrace(ctx, conn, b); err != nil {
 		return nil, err
 	}
-	return s.judgeShards(shards, epochs, timelineOf(conn)), nil
+	return s.judgeAll(epochs, timelineOf(conn)), nil
+}
+
+// queueEpochs adds allEpochsQuery to a batch.
+func (s *Store) queueEpochs(b *pgx.Batch, packed *[]byte) {
+	b.Queue(s.sql.allEpochs).QueryRow(func(row pgx.Row) error { return row.Scan(packed) })
+}
+
+// judgeAll is like judgeShards for the result of allEpochsQuery. It returns nil if all shards can be read.
+func (s *Store) judgeAll(packed []byte, timeline string) (errs map[uint32]error) {
+	rows := make([][]byte, s.info.Shards)
+	for row := range slices.Chunk(packed, 4+8) {
+		if shard := binary.BigEndian.Uint32(row); shard < s.info.Shards {
+			rows[shard] = row
+		}
+	}
+	for shard := range s.info.Shards {
+		var err error
+		if rows[shard] == nil {
+			err = s.noRow(shard)
+		} else {
+			err = s.checkClaim(shard, binary.BigEndian.Uint64(rows[shard][4:]), 0, timeline)
+		}
+		if err == nil {
+			continue
+		}
+		if errs == nil {
+			errs = make(map[uint32]error)
+		}
+		errs[shard] = err
+	}
+	return errs
 }
 
 // snapshotOf returns the snapshot of this store that a context has, or nil.
@@ -171,7 +209,13 @@ func (t *readTransaction) send(ctx context.Context, b *pgx.Batch) error {
 	defer t.mu.Unlock()
 	bounded, cancel := context.WithTimeout(ctx, t.store.options.Timeout)
 	defer cancel()
-	if err := sendWithGrace(bounded, t.conn, b); err != nil {
+	var err error
+	if t.brief != nil {
+		err = t.sendBrief(bounded, b)
+	} else {
+		err = sendWithGrace(bounded, t.conn, b)
+	}
+	if err != nil {
 		return fmt.Errorf("%w: %w", cmp.Or(context.Cause(ctx), ErrUnavailable), err)
 	}
 	return nil

@@ -17,14 +17,15 @@ var (
 	_ storage.Merger = (*Spread)(nil)
 )
 
-// mergeQuery returns the statement that reads the first $3 keys of each range from the index by key. Its result has at
-// least one row, whose first column says whether that index is usable. If it is not, the statement reads nothing.
+// mergeQuery returns the statement that reads the first $3 keys of each range from the index by key. A row with the number 0 has
+// the packed values of the key $5 in all shards. If the index is not usable, that value is null, and the statement reads nothing.
 func mergeQuery(direction string) string {
 	return `WITH o AS MATERIALIZED (SELECT ` + keyIndexUsable + ` AS usable)
-SELECT o.usable, coalesce(s.i, 0), coalesce(s.shard, 0), s.key, s.value FROM o LEFT JOIN LATERAL (
-	SELECT k.i, r.* FROM unnest($1::bytea[], $2::bytea[]) WITH ORDINALITY AS k(low, high, i) CROSS JOIN LATERAL (
-		SELECT shard, key, CASE WHEN $4::boolean THEN value END AS value FROM $states WHERE key >= k.low AND key < k.high AND ` + indexedKeys + `
-		ORDER BY key ` + direction + `, shard ` + direction + ` LIMIT CASE WHEN o.usable THEN $3::bigint ELSE 0 END) r) s ON true`
+SELECT 0::bigint, 0, NULL::bytea,
+	CASE WHEN usable THEN coalesce((SELECT ` + packedValues + ` FROM $states WHERE key = $5 AND ` + indexedKeys + `), '') END FROM o
+UNION ALL SELECT k.i, r.* FROM o, unnest($1::bytea[], $2::bytea[]) WITH ORDINALITY AS k(low, high, i) CROSS JOIN LATERAL (
+	SELECT shard, key, CASE WHEN $4::boolean THEN value END FROM $states WHERE key >= k.low AND key < k.high AND ` + indexedKeys + `
+	ORDER BY key ` + direction + `, shard ` + direction + ` LIMIT CASE WHEN o.usable THEN $3::bigint ELSE 0 END) r`
 }
 
 // mergedRow is a row of mergeQuery.
@@ -75,15 +76,20 @@ func (t *readTransaction) merge(ctx context.Context, m storage.Merge) (all []mer
 	if m.Backward {
 		query, sign = t.store.sql.mergeDown, -1
 	}
-	var usable bool
+	var gathers, packed []byte
+	if len(m.Gathers) > 0 && isIndexed(m.Gathers) && t.gathered.Load() == nil {
+		gathers = m.Gathers
+	}
 	var b pgx.Batch
 	b.Queue(`SET LOCAL plan_cache_mode = force_generic_plan`) // planning this and the page's next statements takes longer than running them
-	b.Queue(query, lows, highs, m.Limit, m.Values).Query(func(rows pgx.Rows) error {
+	b.Queue(query, lows, highs, m.Limit, m.Values, gathers).Query(func(rows pgx.Rows) error {
 		var ordinal int64
 		var shard int32
 		var r record
-		_, err := pgx.ForEachRow(rows, []any{&usable, &ordinal, &shard, &r.key, &r.value}, func() error {
-			if ordinal != 0 {
+		_, err := pgx.ForEachRow(rows, []any{&ordinal, &shard, &r.key, &r.value}, func() error {
+			if ordinal == 0 {
+				packed = r.value
+			} else {
 				all = append(all, mergedRow{record: r, inRange: int(ordinal - 1), shard: uint32(shard)})
 			}
 			r = record{}
@@ -91,13 +97,15 @@ func (t *readTransaction) merge(ctx context.Context, m storage.Merge) (all []mer
 		})
 		return err
 	})
-	t.gatherAhead(&b, m.Gathers)
 	if err := t.send(ctx, &b); err != nil {
 		return nil, err
 	}
-	if !usable {
+	if packed == nil {
 		t.store.keyIndex.noteMissing()
 		return nil, errors.ErrUnsupported
+	}
+	if gathers != nil {
+		t.gathered.Store(&gathered{key: string(gathers), packed: packed})
 	}
 	slices.SortFunc(all, func(a, b mergedRow) int { // a join promises no order
 		return cmp.Or(cmp.Compare(a.inRange, b.inRange), sign*bytes.Compare(a.key, b.key), sign*cmp.Compare(a.shard, b.shard))

@@ -62,6 +62,9 @@ func (d Dropped) Present([]byte, bool) (state []byte, isJSON bool, err error) {
 	return nil, false, failure.New(failure.UnknownKind, "the program has dropped kind %s", d)
 }
 
+// PresentAsStored implements kind.Indexer.
+func (Dropped) PresentAsStored([]byte, bool) (state []byte, isJSON bool) { return nil, false }
+
 // droppedState is the state of a grain of a dropped kind. Its slices are never modified.
 type droppedState struct {
 	record []byte

@@ -4,6 +4,7 @@ import (
 	"encoding/base64"
 	"encoding/binary"
 	"hash/crc32"
+	"slices"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -26,13 +27,19 @@ func fingerprint(parts ...string) uint32 {
 	return uint32(xxhash.Sum64(b))
 }
 
-func (c cursors) encode(position []byte) string {
-	b := make([]byte, 0, 3*(cursorOverhead+len(position))) // also has room for the text
+func (c cursors) encode(position []byte) string { return string(c.append(nil, position)) }
+
+// append appends the cursor for a position to text.
+func (c cursors) append(text, position []byte) []byte {
+	size := cursorOverhead + len(position)
+	encoded := base64.RawURLEncoding.EncodedLen(size)
+	text = slices.Grow(text, encoded+size)
+	b := text[len(text)+encoded : len(text)+encoded] // borrows the room after the cursor
 	b = binary.BigEndian.AppendUint32(b, c.store)
 	b = binary.BigEndian.AppendUint32(b, c.query)
 	b = append(b, position...)
 	b = binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))
-	return string(base64.RawURLEncoding.AppendEncode(b[len(b):], b))
+	return base64.RawURLEncoding.AppendEncode(text, b)
 }
 
 var (

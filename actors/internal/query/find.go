@@ -8,12 +8,14 @@ import (
 	"strconv"
 	"strings"
 	"time"
+	"unsafe"
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+	"github.com/quern-io/quern/storage"
 )
 
 // query is one request for a page of an index. A query without an index reads the states themselves, as an
@@ -41,6 +43,8 @@ type query struct {
 	held map[string]uint32
 	// mixed is set if the shards have different versions of the index, so that it can be used only while it is empty.
 	mixed bool
+	// hasty is set if the query tells the store which read is probably its last; see storage.WithFinal.
+	hasty bool
 }
 
 // Find returns a page of the grains that match a request, whose limit must be positive. If the error is
@@ -52,20 +56,30 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	}
 	cost := Cost{Kind: k.Name(), Index: q.index.Name, Operation: "page"}
 	defer s.measure(time.Now(), &cost)
+	memo, reads := s.memoOf(k.Name()), ctx
+	if s.distant() {
+		reads = storage.Brief(ctx)
+		q.hasty = memo.mayHurry()
+	}
 	var hits []*hit
 	var next []byte
-	err = s.isolate(ctx, func(ctx context.Context) (err error) {
+	runs := 0
+	err = s.isolate(reads, func(ctx context.Context) (err error) {
+		runs++
 		rest := *q
 		hits, next, building, err = s.findPage(ctx, &rest)
 		cost.Entries += rest.examined
 		return err
 	}, k.Name())
+	if q.hasty && runs > 1 {
+		memo.unhurried.Store(unhurriedPages)
+	}
 	if err != nil { // an outdated marker may be the cause
-		s.memoOf(k.Name()).forgetMarkers()
+		memo.forgetMarkers()
 		return nil, building, err
 	}
 	if in.GetAfter() == "" || next == nil { // a reader that keeps its cursor always gets the last page
-		s.memoOf(k.Name()).demand.note(ctx, q)
+		memo.demand.note(ctx, q)
 	}
 	cost.Results = len(hits)
 	out, err := s.respond(ctx, q, hits, next)
@@ -136,12 +150,16 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 	if err != nil {
 		return nil, nil, false, err
 	}
-	after := make(markers, s.Shards)
+	var after markers
+	if len(complete.shards) > 0 {
+		after = make(markers, s.Shards)
+	}
 	read := hits[:min(len(hits), limit)]
 	if stateless {
-		after, err = s.readMarkers(ctx, k.Name(), complete.shards)
+		err = s.readGroup(ctx, k.Name(), nil, complete.shards, after)
 	} else {
-		read, err = s.readHits(ctx, k.Name(), read, complete.shards, after)
+		final := q.hasty && (len(read) == limit || next == nil) && s.memoOf(k.Name()).oneGroup(len(read))
+		read, err = s.readHits(storage.WithFinal(ctx, final), k.Name(), read, complete.shards, after)
 	}
 	if err != nil {
 		return nil, nil, false, err
@@ -255,12 +273,15 @@ func (s *Scanner) sourceOf(k kind.Indexer, in indexRequest) (index kind.Index, s
 	return index, []uint32{keyspace.Shard(tag, uint32(s.Shards))}, nil
 }
 
+// allShards returns the number of each shard. The caller must not modify the slice.
 func (s *Scanner) allShards() []uint32 {
-	shards := make([]uint32, s.Shards)
-	for i := range shards {
-		shards[i] = uint32(i)
-	}
-	return shards
+	s.numberOnce.Do(func() {
+		s.numbers = make([]uint32, s.Shards)
+		for i := range s.numbers {
+			s.numbers[i] = uint32(i)
+		}
+	})
+	return s.numbers
 }
 
 // indexNames lists the indexes of a kind for a message.
@@ -353,12 +374,15 @@ func (q *query) order(a, b []byte) int {
 }
 
 // cursorAt returns the cursor that continues after a position.
-func (q *query) cursorAt(position []byte) string {
-	key := q.stamp.append(append(make([]byte, 0, 256), q.prefix...), position)
+func (q *query) cursorAt(position []byte) string { return string(q.appendCursor(nil, position)) }
+
+// appendCursor appends the result of cursorAt to text.
+func (q *query) appendCursor(text, position []byte) []byte {
+	key := q.stamp.append(append(make([]byte, 0, 128), q.prefix...), position)
 	if q.endsBefore(key) { // release 0.5.0 would refuse it
-		return q.cursors.encode(position)
+		return q.cursors.append(text, position)
 	}
-	return q.cursors.encode(key[len(q.prefix):])
+	return q.cursors.append(text, key[len(q.prefix):])
 }
 
 // endsBefore reports whether the query ends before it reaches a key.
@@ -375,7 +399,8 @@ func (q *query) endsBefore(key []byte) bool {
 // valueJSON appends the JSON of the value in a position to text.
 func (q *query) valueJSON(text, position []byte) ([]byte, error) {
 	if q.index.Name == "" {
-		return q.index.Type.ToJSON(position)
+		value, err := q.index.Type.ToJSON(position)
+		return append(text, value...), err
 	}
 	value, _, ok := q.index.Type.CutValue(text, position)
 	if !ok {
@@ -393,22 +418,26 @@ func (q *query) outdated(h *hit) bool {
 	return !h.header.Entries.Has(append(entry, h.position[:len(h.position)-len(h.key)]...))
 }
 
-// response returns a page. next is the position after which the query continues, or nil.
+// response returns a page. next is the position after which the query continues, or nil. The page takes over the states of
+// the hits, which nothing may modify afterwards.
 func (q *query) response(hits []*hit, next []byte) (_ *quernv1.KeyServiceFindResponse, err error) {
 	out := &quernv1.KeyServiceFindResponse{Grains: make([]*quernv1.FoundGrain, len(hits))}
 	grains := make([]quernv1.FoundGrain, len(hits)) // one allocation for all
-	var value []byte
+	text := make([]byte, 0, 256)
 	for i, h := range hits {
 		g := &grains[i]
-		if value, err = q.valueJSON(value[:0], h.position); err != nil {
+		if text, err = q.valueJSON(text[:0], h.position); err != nil {
 			return nil, err
 		}
+		valueEnd := len(text)
+		text = q.appendCursor(text, h.position)
+		both := string(text)
 		g.Key = h.key
-		g.Value = string(value)
-		g.Cursor = q.cursorAt(h.position)
+		g.Value = both[:valueEnd]
+		g.Cursor = both[valueEnd:]
 		g.StateVersion = q.kind.StateVersion()
 		if h.isJSON {
-			g.State = string(h.state)
+			g.State = unsafe.String(unsafe.SliceData(h.state), len(h.state))
 		} else {
 			g.BinaryState = h.state
 		}

@@ -28,7 +28,9 @@ func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error
 	if err != nil {
 		return err
 	}
-	for m.Ranges = range slices.Chunk(ranges, max(1, surveyEntries/(seekCost+m.Limit))) {
+	perRead := max(1, surveyEntries/(seekCost+m.Limit))
+	ctx = storage.WithFinal(ctx, knowsHolds && len(ranges) <= perRead && r.completesPage(m))
+	for m.Ranges = range slices.Chunk(ranges, perRead) {
 		in := orderedRead{round: r, limit: m.Limit}
 		if err := cmp.Or(m.Run(ctx, r.scanner.Records, in.take), r.err); err != nil {
 			r.matches.clear()
@@ -43,6 +45,18 @@ func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error
 	}
 	r.survey(ctx)
 	return r.err
+}
+
+// completesPage reports whether a hasty query will probably need no read after a merge.
+func (r *round) completesPage(m storage.Merge) bool {
+	q := r.query
+	if !q.hasty || q.skip > 0 || q.where.filters() {
+		return false
+	}
+	if q.GetKeysOnly() && r.held != nil {
+		return len(r.held) == 0
+	}
+	return m.Values && r.scanner.memoOf(q.kind.Name()).oneGroup(r.matches.most)
 }
 
 // mergeHolds fills r.held from an order of all shards. It reports false if the round must read each shard for that.

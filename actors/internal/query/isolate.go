@@ -21,7 +21,7 @@ import (
 type isolation struct {
 	// markers has those of some kinds that were known before the snapshot. Later ones may describe an index that is
 	// incomplete in the snapshot.
-	markers map[string]markers
+	markers map[string]*markerSet
 	// pinned is set for a [Moment] that has no snapshot between its queries; see storage.Pinner.
 	pinned bool
 
@@ -86,8 +86,8 @@ func (s *Scanner) pin(ctx context.Context, name string, use func(context.Context
 	})
 }
 
-func (s *Scanner) knownMarkers(kinds ...string) map[string]markers {
-	known := make(map[string]markers)
+func (s *Scanner) knownMarkers(kinds ...string) map[string]*markerSet {
+	known := make(map[string]*markerSet)
 	for _, name := range kinds {
 		known[name] = s.memoOf(name).lastMarkers()
 	}

@@ -90,7 +90,7 @@ func (ms markers) built(shard uint32, index kind.Index) uint64 {
 type completeness struct {
 	name    string
 	indexes []kind.Index
-	before  markers
+	before  *markerSet
 	// shards lists the shards whose markers must be read after the scan.
 	shards []uint32
 	// empty replaces the proof if the first index has no entries; see Scanner.emptyInAllVersions. No scan may follow.
@@ -103,19 +103,20 @@ func (s *Scanner) requireComplete(
 	ctx context.Context, name string, shards []uint32, indexes ...kind.Index,
 ) (c completeness, building bool, err error) {
 	memo := s.memoOf(name)
-	var known markers
+	var known *markerSet
 	if of := isolationOf(ctx); of != nil {
 		known = of.markers[name]
 	} else {
 		known = memo.lastMarkers()
 	}
 	c = completeness{name: name, indexes: indexes, before: known, shards: shards}
-	if known == nil || slices.ContainsFunc(indexes, func(index kind.Index) bool { return !c.before.complete(index, shards) }) {
-		if c.before, err = s.readMarkers(ctx, name, shards); err != nil {
+	if slices.ContainsFunc(indexes, func(index kind.Index) bool { return !known.complete(index, shards) }) {
+		c.before = new(markerSet)
+		if c.before.markers, err = s.readMarkers(ctx, name, shards); err != nil {
 			return c, false, err
 		}
 		if !c.before.complete(indexes[0], shards) {
-			if c.empty, err = s.emptyInAllVersions(ctx, name, indexes[0], shards, c.before); c.empty || err != nil {
+			if c.empty, err = s.emptyInAllVersions(ctx, name, indexes[0], shards, c.before.markers); c.empty || err != nil {
 				return c, false, err
 			}
 		}
@@ -133,7 +134,7 @@ func (s *Scanner) requireComplete(
 
 // include extends the proof to another index, and reports whether it could.
 func (c *completeness) include(index kind.Index, shards []uint32) bool {
-	if c.before == nil || !c.before.complete(index, shards) {
+	if !c.before.complete(index, shards) {
 		return false
 	}
 	c.indexes = append(c.indexes, index)
@@ -145,7 +146,7 @@ func (c *completeness) include(index kind.Index, shards []uint32) bool {
 func (c *completeness) confirm(after markers) error {
 	for _, index := range c.indexes {
 		for _, shard := range c.shards {
-			if c.before[shard] != after[shard] && c.before.built(shard, index) != after.built(shard, index) {
+			if c.before.markers[shard] != after[shard] && c.before.built(shard, index) != after.built(shard, index) {
 				return failure.New(failure.IndexNotReady, "shard %d is building the index %s of %s again",
 					shard, index.Name, c.name).After(readyRetryAfter)
 			}

@@ -26,8 +26,37 @@ type memo struct {
 	// warned has the names of the indexes whose equal values have been logged.
 	warned sync.Map
 	demand demand
+	// unhurried is the number of pages that will still keep their snapshots to the end, because one was repeated.
+	unhurried atomic.Int32
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
+	// changes counts the changes of markers, and last is the latest result of lastMarkers.
+	changes atomic.Uint64
+	last    atomic.Pointer[markerSet]
+}
+
+// markerSet is a list of markers that never changes, and that many queries can share.
+type markerSet struct {
+	markers
+
+	changes uint64 // of the memo before the markers were taken from it
+	// everywhere has the indexes that are known to be complete in all shards, as keys.
+	everywhere sync.Map
+}
+
+// complete is like markers.complete, but remembers a positive result for all shards. The set may be nil.
+func (s *markerSet) complete(index kind.Index, shards []uint32) bool {
+	if s == nil {
+		return false
+	}
+	if _, known := s.everywhere.Load(index); known {
+		return true
+	}
+	complete := s.markers.complete(index, shards)
+	if complete && len(shards) == len(s.markers) {
+		s.everywhere.Store(index, true)
+	}
+	return complete
 }
 
 type decodedMarker struct {
@@ -48,21 +77,36 @@ func (s *Scanner) memoOf(name string) *memo {
 	return m
 }
 
+// oneGroup reports whether a number of states will probably be read at once.
+func (m *memo) oneGroup(states int) bool { return int64(states) <= m.firstHits.Load() }
+
+// unhurriedPages limits the share of pages that are repeated because a hold has followed their final read.
+const unhurriedPages = 64
+
+// mayHurry counts a page, and reports whether it may be hasty.
+func (m *memo) mayHurry() bool { return m.unhurried.Load() <= 0 || m.unhurried.Add(-1) < 0 }
+
 // lastMarkers returns the markers that earlier reads have found.
-func (m *memo) lastMarkers() markers {
-	all := make(markers, len(m.markers))
-	for shard := range all {
+func (m *memo) lastMarkers() *markerSet {
+	changes := m.changes.Load()
+	if set := m.last.Load(); set != nil && set.changes == changes {
+		return set
+	}
+	set := &markerSet{markers: make(markers, len(m.markers)), changes: changes}
+	for shard := range set.markers {
 		if last := m.markers[shard].Load(); last != nil {
-			all[shard] = &last.marker
+			set.markers[shard] = &last.marker
 		}
 	}
-	return all
+	m.last.Store(set)
+	return set
 }
 
 func (m *memo) forgetMarkers() {
 	for shard := range m.markers {
 		m.markers[shard].Store(nil)
 	}
+	m.changes.Add(1)
 }
 
 // marker decodes the record of a shard's marker. It returns nil if the record is malformed.
@@ -84,5 +128,6 @@ func (m *memo) marker(shard uint32, stored []byte) *storev1.Marker {
 		}
 	}
 	m.markers[shard].Store(last)
+	m.changes.Add(1)
 	return &last.marker
 }

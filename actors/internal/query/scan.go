@@ -50,6 +50,8 @@ type Scanner struct {
 	pages        sync.Pool // holds *page
 	memos        sync.Map  // holds a *memo for the name of each kind
 	totalLimiter totalLimiter
+	numberOnce   sync.Once
+	numbers      []uint32 // see allShards
 }
 
 // remoteReaders is the number of shards that are read concurrently over the network.

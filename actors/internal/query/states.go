@@ -84,7 +84,7 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 		return nil
 	}
 	if len(shards) == s.Shards {
-		switch err := s.gatherMarkers(ctx, name, marked); {
+		switch err := s.gatherMarkers(storage.WithFinal(ctx, false), name, marked); {
 		case err == nil:
 			shards, marked = nil, nil
 		case !errors.Is(err, errors.ErrUnsupported):
@@ -110,7 +110,7 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 		}
 		return cmp.Compare(a.hit.key, b.hit.key)
 	})
-	keys, markerKey := record.NewStateKeys(len(hits)), record.MarkerKey(name)
+	keys, markerKey := record.NewStateKeys(len(reads)), record.MarkerKey(name)
 	probes := make([]storage.Probe, len(reads))
 	for i, r := range reads {
 		probes[i] = storage.Probe{Shard: uint32(r.order / 2), From: markerKey}
@@ -167,7 +167,16 @@ func (s *Scanner) readGroup(ctx context.Context, name string, hits []*hit, shard
 
 // present converts the states of hits for a client.
 func (s *Scanner) present(ctx context.Context, k kind.Indexer, hits []*hit, binary bool) error {
-	return s.eachState(ctx, k.Name(), hits, func(h *hit) error {
+	var others []*hit
+	for _, h := range hits {
+		if state, isJSON := k.PresentAsStored(h.state, binary); state != nil {
+			h.state = state
+			h.isJSON = isJSON
+		} else {
+			others = append(others, h)
+		}
+	}
+	return s.eachState(ctx, k.Name(), others, func(h *hit) error {
 		state, isJSON, err := k.Present(h.state, binary)
 		if err != nil {
 			return err

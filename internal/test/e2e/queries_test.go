@@ -312,8 +312,8 @@ func TestRoundTripsOfQueries(t *testing.T) {
 			}
 		}
 		var cursor grains.Cursor
-		// A query reads its entries and their states, and begins and ends a snapshot.
-		wantTrips(4, "a query", func() { succeeded(residentsOf(t.Context(), n, "Oslo"))(t) })
+		// A query reads its entries, and then their states. Those round trips also begin and end its snapshot.
+		wantTrips(2, "a query", func() { succeeded(residentsOf(t.Context(), n, "Oslo"))(t) })
 		wantTrips(2, "reading changes", func() { cursor = succeeded(catchUp(t.Context(), n, "", map[string]string{}))(t) })
 		wantTrips(1, "finding no changes", func() { succeeded(catchUp(t.Context(), n, cursor, nil))(t) })
 	}

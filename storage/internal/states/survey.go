@@ -34,6 +34,7 @@ type survey struct {
 	abandoned bool
 	// lookups serves the single records of all shards in a snapshot, whose tails and tables never change.
 	lookups cursor
+	keys    [][]byte // a buffer
 }
 
 func (s *survey) probe(i int) storage.Probe { return s.probes[i] }
@@ -58,13 +59,13 @@ func (s *survey) helpersDue() bool { return s.count == 0 && s.ahead.due(s.next) 
 
 // readKeys runs the next probes, which read single records.
 func (s *survey) readKeys(d *DB) (err error) {
-	keys := storage.AscendingKeys(s.probes[s.next:])
+	s.keys = storage.AscendingKeys(s.keys, s.probes[s.next:])
 	found := func(i int, value []byte) { s.found(i, s.probes[i].From, value) }
 	var shared *cursor
-	if d.base != nil && len(keys) < manyKeys {
+	if d.base != nil && len(s.keys) < manyKeys {
 		shared = &s.lookups
 	}
-	s.next, err = d.read(s.probes[s.next].Shard, keys, s.next, &s.ahead, shared, found)
+	s.next, err = d.read(s.probes[s.next].Shard, s.keys, s.next, &s.ahead, shared, found)
 	return err
 }
 
