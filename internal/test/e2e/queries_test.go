@@ -249,6 +249,59 @@ func TestTotalsDuringWrites(t *testing.T) {
 	}
 }
 
+// TestPagesShowWholeTransactions reads pages on PostgreSQL while transactions across nodes move pairs of grains together.
+// A page that meets a hold needs a read after the one that was meant to be its last.
+func TestPagesShowWholeTransactions(t *testing.T) {
+	t.Parallel()
+	n := openStore(t, 2, quern.Config{Store: testservice.Postgres(t).URL(), Shards: 4, Kinds: []*grains.Kind{residents()}})[0]
+	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+	defer cancel()
+	const pairs = 8
+	move := func(pair, city int) error {
+		txn := handles.NewTxn(n, fmt.Sprint("a", pair))
+		moveResident.In(txn, fmt.Sprint("a", pair), fmt.Sprint(city))
+		moveResident.In(txn, fmt.Sprint("b", pair), fmt.Sprint(city))
+		return txn.Commit(ctx)
+	}
+	for pair := range pairs {
+		if err := move(pair, 0); err != nil {
+			t.Fatal(err)
+		}
+	}
+	succeeded(residentsOf(ctx, n, "0"))(t)
+	var writers sync.WaitGroup
+	var over atomic.Bool
+	defer writers.Wait()
+	defer over.Store(true)
+	for pair := range pairs {
+		writers.Go(func() {
+			for city := 1; !over.Load(); city++ {
+				_ = move(pair, city%7) // the pair stays together after any outcome
+			}
+		})
+	}
+	for i := range 600 {
+		index := []grains.Index[resident, string]{byCity, grains.ByKey[resident]("Resident")}[i%2]
+		keysOnly := i%4 == 0
+		page, _, err := index.Page(ctx, n, grains.Range[string]{KeysOnly: keysOnly}, 3*pairs)
+		if err != nil || len(page) != 2*pairs {
+			t.Fatalf("page %d has %d of %d grains, %v", i, len(page), 2*pairs, err)
+		}
+		cities := make(map[string]string)
+		for _, m := range page {
+			cities[m.Key] = m.Value
+			if !keysOnly {
+				cities[m.Key] = m.State.City
+			}
+		}
+		for pair := range pairs {
+			if cities[fmt.Sprint("a", pair)] != cities[fmt.Sprint("b", pair)] {
+				t.Fatalf("page %d shows a part of a transaction: %v", i, cities)
+			}
+		}
+	}
+}
+
 // tripCounter counts the messages with which a PostgreSQL server ends a round trip.
 type tripCounter struct{ atomic.Int64 }
 
