@@ -29,6 +29,8 @@ const (
 	sleeperKeys = 6
 	// hangingTime is how long a handler hangs. It returns in the end, because no goroutine may be left.
 	hangingTime = 7 * time.Second
+	// longestQuarantine is how long a grain whose handler has hung many times keeps its messages waiting.
+	longestQuarantine = 5 * time.Minute
 )
 
 // A sleeper has the IDs of its naps.
@@ -139,7 +141,7 @@ func unblockSleeper(ctx context.Context, by *client.Client, key string) error {
 
 func (s *hungHandlers) check(by *client.Client) bool {
 	var taken map[int]int
-	ended := s.world.eventually("all naps of sleepers are taken", func(ctx context.Context) error {
+	allTaken := func(ctx context.Context) error {
 		for key := range s.blocked {
 			if err := unblockSleeper(ctx, by, key); err != nil {
 				return fmt.Errorf("%s: %w", key, err)
@@ -159,8 +161,11 @@ func (s *hungHandlers) check(by *client.Client) bool {
 			}
 		}
 		return nil
-	})
-	if !ended {
+	}
+	if s.world.uses(hangingCalls) {
+		_ = poll(longestQuarantine, 250*time.Millisecond, allTaken) // the next wait reports a failure
+	}
+	if !s.world.eventually("all naps of sleepers are taken", allTaken) {
 		return false
 	}
 	for id, n := range taken {
