@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -210,4 +211,25 @@ func BenchmarkActivity(b *testing.B) {
 			})
 		})
 	}
+}
+
+// spread runs fn b.N times in total, from several concurrent callers. It passes each caller's
+// index to fn.
+func spread(b *testing.B, callers int, fn func(caller, i int)) {
+	b.Helper()
+	b.ReportAllocs()
+	b.ResetTimer()
+	var wg sync.WaitGroup
+	for caller := range callers {
+		n := b.N / callers
+		if caller < b.N%callers {
+			n++
+		}
+		wg.Go(func() {
+			for i := range n {
+				fn(caller, i)
+			}
+		})
+	}
+	wg.Wait()
 }

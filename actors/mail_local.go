@@ -62,8 +62,8 @@ func (local *localQueues) init(dp *dispatcher) {
 	}
 }
 
-// sendLocal adds to the local queue of a shard. It returns that queue if it is backed up, and nil otherwise. The last
-// argument is that of dispatcher.wake.
+// sendLocal adds to the local queue of a shard. It returns that queue if it is backed up, and nil otherwise. The
+// argument byWorker says whether a worker adds the message; see dispatcher.wake.
 func (dp *dispatcher) sendLocal(to uint32, one localMessage, byWorker bool) (behind *localQueue) {
 	local := &dp.local
 	if one.message != nil {
@@ -85,7 +85,7 @@ func (dp *dispatcher) sendLocal(to uint32, one localMessage, byWorker bool) (beh
 	return behind
 }
 
-// awaitWorker passes the queue to the dispatcher. The argument is that of dispatcher.wake.
+// awaitWorker passes the queue to the dispatcher. The argument says whether a worker calls it; see dispatcher.wake.
 func (queue *localQueue) awaitWorker(byWorker bool) {
 	dp := queue.of
 	dp.mu.Lock()

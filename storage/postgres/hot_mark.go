@@ -59,7 +59,8 @@ func (s *Store) checkHot(ctx context.Context, conn *pgx.Conn) error {
 			"copy the whole schema with pg_dump --schema=%[2]s; see quern help backup", ErrHalf, s.schema)
 	case lacking > 0:
 		return fmt.Errorf("%w: records that were in the table hot are missing from %d of the shards, as in a dump of only some tables: "+
-			"restore a dump of the whole schema (pg_dump --schema=%s); see quern help backup", ErrHalf, lacking, s.schema)
+			"restore a dump of the whole schema (pg_dump --schema=%s); see quern help backup; "+
+			"as a last resort, which loses those records, run %s", ErrHalf, lacking, s.schema, s.expand(`UPDATE $shards SET incarnation = `+unmarked))
 	case doubled > 0:
 		return fmt.Errorf("%w: %d of the shards have records in both tables states and hot, as in a store that was copied with SELECT instead of SELECT FROM ONLY: "+
 			"copy the whole schema with pg_dump --schema=%s; or if all tables were copied from one snapshot, run %s", ErrHalf, doubled, s.schema,

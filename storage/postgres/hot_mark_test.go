@@ -64,6 +64,26 @@ func TestCopyWithoutHotRecords(t *testing.T) {
 	must(t, f.openCopy(t, dumped+" WHERE key <> 'k'")) // as after a later deletion
 }
 
+// TestAcceptLostHotRecords runs the statement that the error offers as a last resort.
+func TestAcceptLostHotRecords(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	s := openSpread(t, f.options(nil))
+	own(t, s, 1)
+	f.oldSnapshot(t, s)
+	f.heat(t, s, 5)
+	must(t, s.Close(t.Context()))
+	f.exec(t, 0, `DELETE FROM SCHEMA.hot`)
+	_, err := postgres.Open(t.Context(), postgres.Options{URL: f.url(0)})
+	wantError(t, err, postgres.ErrHalf, "table hot")
+	_, advice, found := strings.Cut(fmt.Sprint(err), ", run ")
+	if !found {
+		t.Fatalf("the error offers no statement: %v", err)
+	}
+	f.exec(t, 0, advice)
+	opened(t, postgres.Options{URL: f.url(0)})
+}
+
 // TestCopyWithSelect copies each table with a query. A query of states also returns the rows of hot, so the copy
 // has those records twice.
 func TestCopyWithSelect(t *testing.T) {

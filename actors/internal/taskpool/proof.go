@@ -9,8 +9,9 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// ReadProof returns the proof that a shard has stored about its queue in an epoch, and the entries that the proof's
-// tickets still have. If there is none, or it cannot be read, ReadProof returns the proof that covers no entry.
+// ReadProof returns the stored proof about a shard's task queue, and the entries of the queue that still exist for the
+// proof's tickets. If no stored proof holds in the epoch, or a read fails, ReadProof returns the zero proof, which
+// covers no entry.
 func ReadProof(ctx context.Context, store storage.Reader, shard uint32, epoch uint64) (proof.Tasks, []record.QueuedTask) {
 	var stored proof.Stored[proof.Tasks]
 	key := record.TasksProofKey()

@@ -756,7 +756,8 @@ var (
 	SecondConsul = &Condition{
 		Urgent: true,
 		Remedy: `Compare "consul operator raft list-peers" on the machines of all nodes, and stop the Consul servers or the nodes that should not be in use. ` +
-			`Until then, calls pause often, and the store confirms this node's reads. See "Change Consul" in the manual.`,
+			`Until then, calls pause often, and the store confirms this node's reads. See "Change Consul" in the manual. ` +
+			"The usual causes are an old server that still runs, a server that was bootstrapped twice, and two clusters that share one PostgreSQL schema.",
 	}
 	DataMismatch = &Condition{
 		Remedy: `Correct the program, or repair the data. "Change your types" in the manual has the rules.`,
