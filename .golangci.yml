@@ -131,6 +131,10 @@ linters:
       - path: ^actors/commands_resolve\.go
         linters: [gosec]
         text: G103
+      # A page takes over the states that it has read.
+      - path: ^actors/internal/query/find\.go
+        linters: [gosec]
+        text: G103
       # A direct write needs a buffer with an aligned address.
       - path: ^storage/internal/journal/direct\.go
         linters: [gosec]

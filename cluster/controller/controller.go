@@ -197,14 +197,17 @@ func (ctl *Controller) deregister(ctx context.Context, session cluster.Session) 
 	defer giveUp()
 	left := make(chan error, 1)
 	go func() { left <- ctl.cfg.Authority.Leave(try, session) }()
-	for pause := leaveTimeout; ; pause = checkEvery {
+	pause := time.NewTimer(leaveTimeout)
+	defer pause.Stop()
+	for {
 		select {
 		case err := <-left:
 			ctl.noteCall("leave", err)
 			return err
-		case <-time.After(pause):
+		case <-pause.C:
 		}
 		if ctl.hasLeader(ctx) {
+			pause.Reset(checkEvery)
 			continue
 		}
 		giveUp()

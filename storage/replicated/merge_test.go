@@ -97,6 +97,7 @@ func eachStageOfABuild(t *testing.T, test func(t *testing.T, building time.Durat
 func TestOrderAfterAnImage(t *testing.T) {
 	t.Parallel()
 	eachStageOfABuild(t, func(t *testing.T, building time.Duration) {
+		t.Helper()
 		from, to := orderedRig(t, 1, 100, building), orderedRig(t, 2, 30, building)
 		i, err := from.disk.Image()
 		if err != nil {
@@ -125,6 +126,7 @@ func TestOrderAfterAnImage(t *testing.T) {
 func TestOrderAfterARecovery(t *testing.T) {
 	t.Parallel()
 	eachStageOfABuild(t, func(t *testing.T, building time.Duration) {
+		t.Helper()
 		r := orderedRig(t, 1, 100, building)
 		r.disk.freezeEarly() // the rig's entries are not those of a store
 		synctest.Wait()

@@ -131,7 +131,7 @@ func (d *DB) strained() bool {
 
 // lacksRoom reports whether a build could take the disk space of writes. The latest pieces are still in a memtable.
 func (d *DB) lacksRoom() bool {
-	return d.o.Room != nil && d.o.Room() < float64(d.TableBytes()/roomShare+int64(d.o.memTableBytes()))
+	return d.o.Room != nil && d.o.Room() < float64(d.TableBytes()/roomShare+d.o.memTableBytes())
 }
 
 // addOrder begins the build of an order, unless its keys overlap those of another. d.writing must be held.
