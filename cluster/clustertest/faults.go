@@ -162,6 +162,14 @@ func (fc *FakeConsul) EndSession(s cluster.Session) {
 	fc.endSession(s, now)
 }
 
+// HasRecord reports whether Consul has the record of a cluster.
+func (fc *FakeConsul) HasRecord(name string) bool {
+	fc.mu.Lock()
+	defer fc.mu.Unlock()
+	_, found := fc.state.entries[key{cluster: name, kind: aRecord}]
+	return found
+}
+
 // Requests returns the number of requests so far. Each transaction of a call and
 // each watch counts as one.
 func (fc *FakeConsul) Requests() int {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -38,7 +39,7 @@ func releaseFeatures() cluster.Features {
 // STORE_UNAVAILABLE instead. A standalone node records nothing, and may use every feature that it
 // has.
 func (n *Node) UseFeature(name string) error {
-	if !n.env.Features.Has(name) {
+	if !slices.Contains(n.features, name) {
 		return failure.New(failure.StateTooNew, "node %s does not support feature %s: upgrade it", n.cfg.Node, name)
 	}
 	if n.member == nil {
@@ -63,7 +64,7 @@ func (n *Node) UseFeature(name string) error {
 // lacksFeature implements actors.Config.LacksFeature.
 func (n *Node) lacksFeature(name string) bool {
 	if n.member == nil {
-		return !n.env.Features.Has(name)
+		return !slices.Contains(n.features, name)
 	}
 	ctl := n.member.controller.Load()
 	return ctl == nil || ctl.Lacks(name)

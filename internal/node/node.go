@@ -70,6 +70,7 @@ type Node struct {
 	backups      *backups.Service
 	history      *history.Service // nil until the runtime exists
 	recordings   recordings
+	features     []string // the names in env.Features, which are quicker to search
 	monitor      health.Monitor
 	census       *health.Census
 	problems     *problem.List   // collects from cfg.Logger
@@ -112,6 +113,7 @@ func OpenIn(ctx context.Context, cfg Config, env Environment) (_ *Node, failed e
 	if n.backupTarget, err = backups.OwnTarget(cfg.BackupDir, cfg.Secure); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
+	n.features = n.env.Features.Names()
 	n.program = readiness.From(ctx)
 	n.monitor = health.Monitor{Survey: n.survey, Locks: n}
 	n.census = n.newCensus()

@@ -114,7 +114,7 @@ func (s strike) scaleOut() bool {
 	}
 	defer s.operator.busy.release()
 	d, spares := newDice(uint64(s.variant), 0), s.spares()
-	if len(spares) == 0 {
+	if len(spares) == 0 || !s.consul.HasRecord(clusterName) { // three new nodes would found a cluster; see decision 0036
 		return false
 	}
 	for _, m := range shuffled(d, spares)[:1+d.IntN(len(spares))] {
