@@ -48,6 +48,7 @@ func newGeneration(s *Store) *generation {
 		Cluster: s.info.ClusterID, CacheBytes: s.o.CacheBytes, KeyCacheBytes: s.o.TailBytes,
 		Filters: s.o.Filters, Archive: s.o.mirror, Logger: s.o.Logger,
 		Spare:  func() error { return s.space.Borrow(0, files.ForTables) },
+		Claim:  func(n int64) error { return s.space.Borrow(n, files.ForTables) },
 		Room:   s.space.Room,
 		Failed: func(err error) { s.failed(g, err) },
 		Flushed: func(f *states.Frozen, took time.Duration) {

@@ -39,8 +39,9 @@ func (d *dirDisk) trimLog() {
 	keep := d.o.logs.keepBytes
 	room := d.space.Room()
 	r := retention{always: keep, forLaggard: d.laggardBytes(room), forReplica: math.MaxInt64, forReader: readerFactor * keep}
+	full := d.space.Check(0, files.ForCommits) != nil
 	switch {
-	case d.space.Check(0, files.ForCommits) != nil:
+	case full:
 		r = retention{}
 	case room < d.margin():
 		r = retention{always: keep}
@@ -53,6 +54,9 @@ func (d *dirDisk) trimLog() {
 	}
 	before := d.log.firstIndex()
 	d.log.drop(flushed, r)
+	if full {
+		d.log.directory.DropSpare()
+	}
 	if held := d.log.held.Load(); held > 0 && before <= held+1 && held+1 < d.log.firstIndex() {
 		d.o.log.Warn("no room for the log that another replica needs to catch up", slog.String("dir", d.o.dir))
 	}

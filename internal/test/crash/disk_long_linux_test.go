@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -48,8 +49,20 @@ func startOnSmallDisks(t *testing.T, n int) *smallDisks {
 		s.args = append(s.args, append(args, cluster...))
 		s.start(i)
 	}
+	t.Cleanup(s.describeFailure)
 	s.awaitWrites()
 	return s
+}
+
+// describeFailure logs what takes the space of each disk, if the test has failed.
+func (s *smallDisks) describeFailure() {
+	if !s.t.Failed() {
+		return
+	}
+	for i, disk := range s.disks {
+		usage, _ := exec.Command("du", "-ak", disk).CombinedOutput()
+		s.t.Logf("n%d has %.1f MiB free, and these KiB in use:\n%s", i, s.freeMiB(i), usage)
+	}
 }
 
 func (s *smallDisks) data(i int) string { return filepath.Join(s.disks[i], "data") }

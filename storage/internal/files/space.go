@@ -11,8 +11,8 @@ import (
 )
 
 const (
-	// The free space is measured again after spaceAge has elapsed, or after spaceBytes have been
-	// written to the journal.
+	// The free space is measured again after spaceAge has elapsed, after spaceBytes have been
+	// written, or if the bytes written since could decide a check.
 	spaceAge   = 50 * time.Millisecond
 	spaceBytes = 4 << 20
 )
@@ -114,7 +114,8 @@ func (s *Space) Check(n int64, use Use) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.since += n
-	if now := time.Now(); now.Sub(s.read) >= spaceAge || s.since >= spaceBytes {
+	doubtful := n > 0 && s.free < s.floor(use)+uint64(s.since)
+	if now := time.Now(); now.Sub(s.read) >= spaceAge || s.since >= spaceBytes || (doubtful && !s.unknown) {
 		usage, err := s.fs.GetDiskUsage(s.dir)
 		s.read = now
 		s.since = n

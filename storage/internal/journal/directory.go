@@ -216,8 +216,19 @@ func (f *Directory) drop(number uint64) {
 	f.spare.Store(state)
 }
 
-// DropSpare deletes any spare file that an earlier process left behind.
-func (f *Directory) DropSpare() { _ = f.FS.Remove(f.path(spareName)) }
+// DropSpare deletes any spare file, including one that an earlier process left behind. It does nothing while
+// another goroutine renames that file.
+func (f *Directory) DropSpare() {
+	if f.lockSpare() {
+		_ = f.FS.Remove(f.path(spareName))
+		f.spare.Store(spareNone)
+	}
+}
+
+// lockSpare sets the state spareBusy, and reports whether it was not set before.
+func (f *Directory) lockSpare() bool {
+	return f.spare.CompareAndSwap(spareReady, spareBusy) || f.spare.CompareAndSwap(spareNone, spareBusy)
+}
 
 // Erase is like Drop, but also deletes the spare file, and returns an error unless the files are gone for good.
 func (f *Directory) Erase(number uint64) error {
@@ -231,7 +242,7 @@ func (f *Directory) Erase(number uint64) error {
 	}
 	again := time.NewTicker(time.Millisecond)
 	defer again.Stop()
-	for !f.spare.CompareAndSwap(spareReady, spareBusy) && !f.spare.CompareAndSwap(spareNone, spareBusy) {
+	for !f.lockSpare() {
 		<-again.C // another goroutine is renaming the file
 	}
 	defer f.spare.Store(spareNone)

@@ -202,7 +202,7 @@ func (d *DB) unlessFailing(ctx context.Context, wait func(context.Context) error
 		case <-d.backgroundFailed: // possibly from long ago
 		default:
 		}
-		if err := pause(ctx, fullRetryDelay); err != nil {
+		if err := pause(ctx, crampedRest+fullRetryDelay); err != nil {
 			return err
 		}
 		if err := d.lastCheckpointError(); err != nil && len(d.backgroundFailed) > 0 {

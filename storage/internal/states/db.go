@@ -43,6 +43,8 @@ type Options struct {
 	// Spare is called before Pebble creates a table. Spare returns an error while the disk is
 	// nearly full, so that the remaining space is saved for Pebble's MANIFEST and the log.
 	Spare func() error
+	// Claim, if not nil, is like Spare, but is called before a compaction adds n bytes to a table.
+	Claim func(n int64) error
 	// Room, if not nil, returns the number of bytes that can be written before the store refuses commits, or NaN.
 	Room func() float64
 	// Failed is called with the error that ended the DB. Failed may be called from any goroutine,
@@ -127,7 +129,7 @@ type DB struct {
 	garbage    int64 // an estimate of the bytes that were deleted from Pebble since the last search
 	reclaiming bool  // a search for garbage has been requested, and has not ended
 	bridges    int   // the number of range deletions in the memtable
-	// started is closed when Pebble may begin to compact; see awaitStart.
+	// started is closed when Pebble may begin to compact; see compactionGate.
 	started chan struct{}
 	// stop is closed when the DB fails or is halted.
 	stop chan struct{}
@@ -220,17 +222,6 @@ func (d *DB) Resume(old *DB) {
 	wake.Signal(d.kick)
 	go d.checkpointer()
 	d.startUpkeep()
-}
-
-// awaitStart delays a compaction until the store has opened all its files. On a full disk, the compaction
-// would take the space that the store needs for them, and its failure would also fail Pin.
-func (d *DB) awaitStart() error {
-	select {
-	case <-d.started:
-		return nil
-	case <-d.stop:
-		return files.ErrStopped
-	}
 }
 
 // Active returns the tail that receives changes.

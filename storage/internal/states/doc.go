@@ -55,7 +55,7 @@
 // # Failure modes
 //
 //   - A flush or compaction fails: Pebble retries the operation, at most every 50 ms. [DB.Room]
-//     reports the error.
+//     reports the error. A compaction that does not fit on the disk rests for longer; see cramped.go.
 //   - A write to Pebble's MANIFEST, markers or directory fails, which would make Pebble end
 //     the process: the fence is raised, and the failure is then hidden from Pebble. See
 //     pebbleFS.

@@ -44,8 +44,8 @@ type pebbleFS struct {
 	failed func(error)
 	// The callback spare returns an error while the disk is too full for new tables.
 	spare func() error
-	// The callback awaitStart blocks until compactions may create tables.
-	awaitStart func() error
+	// compactions decides when compactions may write.
+	compactions *compactionGate
 
 	// toDelete holds the files whose deletion is deferred until release is called.
 	mu       sync.Mutex
@@ -109,9 +109,7 @@ func (f *pebbleFS) syncBeforeMarker(name string) {
 // marker could survive a power failure while the MANIFEST is lost.
 func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error) {
 	if c == compactionWrites {
-		if err := f.awaitStart(); err != nil {
-			return nil, f.fence.Pause(err)
-		}
+		return f.createForCompaction(name)
 	}
 	base := f.PathBase(name)
 	if strings.HasSuffix(base, ".sst") {
@@ -138,6 +136,21 @@ func (f *pebbleFS) Create(name string, c vfs.DiskWriteCategory) (vfs.File, error
 		file, _ = vfs.NewMem().Create(base, c) // takes the writes; an empty file system cannot refuse
 	}
 	return &vitalFile{File: file, name: name, failed: f.failed}, nil
+}
+
+// createForCompaction creates a table of a compaction.
+func (f *pebbleFS) createForCompaction(name string) (vfs.File, error) {
+	if err := f.compactions.await(); err != nil {
+		return nil, f.fence.Pause(err)
+	}
+	if err := f.spare(); err != nil {
+		return nil, f.compactions.note(err)
+	}
+	file, err := f.FS.Create(name, compactionWrites)
+	if err != nil {
+		return nil, f.compactions.note(err)
+	}
+	return newBufferedTable(claimingTable{File: file, gate: f.compactions}), nil
 }
 
 func (f *pebbleFS) OpenDir(name string) (vfs.File, error) {

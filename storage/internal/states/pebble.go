@@ -78,7 +78,8 @@ func (d *DB) Open() error {
 	d.catalog = newCatalog(d.fence.SlowFS(d.o.FS), d.o.Dir)
 	d.fs = &pebbleFS{
 		FS: d.catalog, fence: d.fence, prompt: d.fence.FS(d.o.FS), dir: d.o.Dir, snapshots: d.o.Snapshots,
-		failed: d.Fail, spare: d.o.Spare, awaitStart: d.awaitStart,
+		failed: d.Fail, spare: d.o.Spare,
+		compactions: &compactionGate{started: d.started, stop: d.stop, claim: d.o.Claim},
 	}
 	d.cache.Cache = pebble.NewCache(d.o.pebbleBytes())
 	defer d.cache.Unref() // Pebble takes its own reference

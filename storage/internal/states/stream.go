@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"io"
+	"os"
 	"sync"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -63,10 +64,15 @@ func (f *sequentialTable) Close() error {
 }
 
 // bufferedTable is a table that is being written. After a failed write, all further writes and syncs fail.
+//
+// A failed sync also closes the file, because Pebble then does not [source: vfs, syncingFile.Close]. Pebble deletes the
+// table, but an open file would keep its space until the next garbage collection.
 type bufferedTable struct {
 	vfs.File
 
-	buffer *bufio.Writer // nil after Close
+	buffer *bufio.Writer // nil once the file is closed
+	// closed is the error of any call after that.
+	closed error
 }
 
 func newBufferedTable(file vfs.File) *bufferedTable {
@@ -75,35 +81,52 @@ func newBufferedTable(file vfs.File) *bufferedTable {
 	return &bufferedTable{File: file, buffer: buffer}
 }
 
-func (f *bufferedTable) Write(p []byte) (int, error) { return f.buffer.Write(p) }
-
-func (f *bufferedTable) Sync() error {
-	if err := f.buffer.Flush(); err != nil {
-		return err
+func (f *bufferedTable) Write(p []byte) (int, error) {
+	if f.closed != nil {
+		return 0, f.closed
 	}
-	return f.File.Sync()
+	return f.buffer.Write(p)
 }
 
-func (f *bufferedTable) SyncData() error {
-	if err := f.buffer.Flush(); err != nil {
-		return err
-	}
-	return f.File.SyncData()
-}
+func (f *bufferedTable) Sync() error { return f.syncWith(f.File.Sync) }
+
+func (f *bufferedTable) SyncData() error { return f.syncWith(f.File.SyncData) }
 
 func (f *bufferedTable) SyncTo(length int64) (full bool, err error) {
-	if err := f.buffer.Flush(); err != nil {
-		return false, err
-	}
-	return f.File.SyncTo(length)
+	err = f.syncWith(func() (err error) {
+		full, err = f.File.SyncTo(length)
+		return err
+	})
+	return full, err
 }
 
-func (f *bufferedTable) Close() (err error) {
-	if f.buffer != nil {
-		err = f.buffer.Flush()
-		f.buffer.Reset(nil)
-		writeBuffers.Put(f.buffer)
-		f.buffer = nil
+// syncWith empties the buffer, and calls one of the file's methods that sync.
+func (f *bufferedTable) syncWith(method func() error) error {
+	if f.closed != nil {
+		return f.closed
 	}
-	return cmp.Or(err, f.File.Close())
+	err := f.buffer.Flush()
+	if err == nil {
+		err = method()
+	}
+	if err != nil {
+		_ = f.release(err) // the table is lost anyway
+	}
+	return err
+}
+
+func (f *bufferedTable) Close() error {
+	if f.closed != nil {
+		return f.closed
+	}
+	err := f.buffer.Flush()
+	return cmp.Or(err, f.release(os.ErrClosed))
+}
+
+// release closes the file, after which all calls fail with the given error.
+func (f *bufferedTable) release(err error) error {
+	f.buffer.Reset(nil)
+	writeBuffers.Put(f.buffer)
+	f.buffer, f.closed = nil, err
+	return f.File.Close()
 }
