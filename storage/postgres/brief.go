@@ -17,8 +17,8 @@ import (
 // brief is the progress of a brief snapshot. readTransaction.mu guards it.
 type brief struct {
 	begun, ended bool
-	// spoiled is set if the first batch has failed, if a shard cannot be read, or if a read has followed the final one.
-	spoiled bool
+	// mustRepeat is set if the first batch has failed, if a shard cannot be read, or if a read has followed the final one.
+	mustRepeat bool
 	// lost is the error of the first batch. The connection may have been broken before, so that another one would work.
 	lost error
 	// result is the error for Isolate to return.
@@ -29,7 +29,7 @@ type brief struct {
 func (s *Store) readBriefly(ctx context.Context, conn *pgx.Conn, read func(context.Context) error) *brief {
 	b := new(brief)
 	b.result = read(storage.WithSnapshot(ctx, &readTransaction{store: s, conn: conn, brief: b}))
-	if !b.spoiled && storage.WantsSettled(ctx) {
+	if !b.mustRepeat && storage.WantsSettled(ctx) {
 		b.result = cmp.Or(s.settle(ctx, timelineOf(conn)), b.result)
 	}
 	return b
@@ -40,8 +40,8 @@ var errSpoiled = errors.New("the reads must be repeated")
 // sendBrief sends a batch of a brief snapshot. t.mu must be held.
 func (t *readTransaction) sendBrief(ctx context.Context, reads *pgx.Batch) error {
 	b := t.brief
-	b.spoiled = b.spoiled || b.ended
-	if b.spoiled {
+	b.mustRepeat = b.mustRepeat || b.ended
+	if b.mustRepeat {
 		return errSpoiled
 	}
 	var all pgx.Batch
@@ -62,9 +62,9 @@ func (t *readTransaction) sendBrief(ctx context.Context, reads *pgx.Batch) error
 	case !first:
 	case err != nil:
 		b.lost = err
-		b.spoiled = true
+		b.mustRepeat = true
 	case t.store.judgeAll(epochs, timelineOf(t.conn)) != nil:
-		b.spoiled = true
+		b.mustRepeat = true
 		return errSpoiled
 	}
 	return err

@@ -61,7 +61,7 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 			if b.lost != nil && conn.IsClosed() && ctx.Err() == nil {
 				return b.lost
 			}
-			if !b.spoiled || ctx.Err() != nil {
+			if !b.mustRepeat || ctx.Err() != nil {
 				result = b.result
 				end() // as below
 				return nil

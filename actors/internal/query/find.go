@@ -43,8 +43,8 @@ type query struct {
 	held map[string]uint32
 	// mixed is set if the shards have different versions of the index, so that it can be used only while it is empty.
 	mixed bool
-	// hasty is set if the query tells the store which read is probably its last; see storage.WithFinal.
-	hasty bool
+	// marksFinal is set if the query tells the store which read is probably its last; see storage.WithFinal.
+	marksFinal bool
 }
 
 // Find returns a page of the grains that match a request, whose limit must be positive. If the error is
@@ -59,7 +59,7 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	memo, reads := s.memoOf(k.Name()), ctx
 	if s.distant() {
 		reads = storage.Brief(ctx)
-		q.hasty = memo.mayHurry()
+		q.marksFinal = memo.mayMarkFinal()
 	}
 	var hits []*hit
 	var next []byte
@@ -71,8 +71,8 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 		cost.Entries += rest.examined
 		return err
 	}, k.Name())
-	if q.hasty && runs > 1 {
-		memo.unhurried.Store(unhurriedPages)
+	if q.marksFinal && runs > 1 {
+		memo.unmarked.Store(pagesAfterRepeat)
 	}
 	if err != nil { // an outdated marker may be the cause
 		memo.forgetMarkers()
@@ -158,7 +158,7 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 	if stateless {
 		err = s.readGroup(ctx, k.Name(), nil, complete.shards, after)
 	} else {
-		final := q.hasty && (len(read) == limit || next == nil) && s.memoOf(k.Name()).oneGroup(len(read))
+		final := q.marksFinal && (len(read) == limit || next == nil) && s.memoOf(k.Name()).oneGroup(len(read))
 		read, err = s.readHits(storage.WithFinal(ctx, final), k.Name(), read, complete.shards, after)
 	}
 	if err != nil {

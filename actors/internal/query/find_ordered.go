@@ -47,10 +47,10 @@ func (r *round) readMerged(ctx context.Context, ranges []storage.KeyRange) error
 	return r.err
 }
 
-// completesPage reports whether a hasty query will probably need no read after a merge.
+// completesPage reports whether a query that marks its final read will probably need no read after a merge.
 func (r *round) completesPage(m storage.Merge) bool {
 	q := r.query
-	if !q.hasty || q.skip > 0 || q.where.filters() {
+	if !q.marksFinal || q.skip > 0 || q.where.filters() {
 		return false
 	}
 	if q.GetKeysOnly() && r.held != nil {

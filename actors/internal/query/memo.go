@@ -26,8 +26,8 @@ type memo struct {
 	// warned has the names of the indexes whose equal values have been logged.
 	warned sync.Map
 	demand demand
-	// unhurried is the number of pages that will still keep their snapshots to the end, because one was repeated.
-	unhurried atomic.Int32
+	// unmarked is the number of pages that will still keep their snapshots to the end, because one was repeated.
+	unmarked atomic.Int32
 	// markers has the last marker of each shard, because decoding them would dominate a small query.
 	markers []atomic.Pointer[decodedMarker]
 	// changes counts the changes of markers, and last is the latest result of lastMarkers.
@@ -80,11 +80,11 @@ func (s *Scanner) memoOf(name string) *memo {
 // oneGroup reports whether a number of states will probably be read at once.
 func (m *memo) oneGroup(states int) bool { return int64(states) <= m.firstHits.Load() }
 
-// unhurriedPages limits the share of pages that are repeated because a hold has followed their final read.
-const unhurriedPages = 64
+// pagesAfterRepeat limits the share of pages that are repeated because a hold has followed their final read.
+const pagesAfterRepeat = 64
 
-// mayHurry counts a page, and reports whether it may be hasty.
-func (m *memo) mayHurry() bool { return m.unhurried.Load() <= 0 || m.unhurried.Add(-1) < 0 }
+// mayMarkFinal counts a page, and reports whether it may mark a read as final.
+func (m *memo) mayMarkFinal() bool { return m.unmarked.Load() <= 0 || m.unmarked.Add(-1) < 0 }
 
 // lastMarkers returns the markers that earlier reads have found.
 func (m *memo) lastMarkers() *markerSet {
