@@ -36,8 +36,6 @@ TESTFLAGS ?=
 RACE ?=
 # Flags that `make run` passes to `quern bench run`.
 ARGS ?= --duration 10s
-# The profile is not named default.pgo, because go test would then compile every package twice.
-PGO ?= cmd/quern/node.pgo
 BENCH ?= .
 BENCHTIME ?= 1s
 COUNT ?= 1
@@ -53,11 +51,7 @@ help: ## List the targets
 	  /^[a-zA-Z0-9_-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 .PHONY: build
-build: ## Build bin/quern with profile-guided optimization, for production
-	@scripts/progress.sh 'Building bin/quern with -pgo=$(PGO). The first build takes several minutes.' go build -pgo=$(PGO) -o bin/quern ./cmd/quern
-
-.PHONY: build-quick
-build-quick: ## Build bin/quern without that optimization, from the packages that the tests use too
+build: ## Build bin/quern
 	@$(QUICK) scripts/progress.sh 'Building bin/quern. The first build takes a few minutes.' go build -o bin/quern ./cmd/quern
 
 .PHONY: deb
@@ -65,11 +59,11 @@ deb: build ## Build a Debian package in bin/, with a systemd unit
 	@scripts/deb.sh bin/quern
 
 .PHONY: run
-run: build-quick ## Start a temporary node, run a load benchmark against it and stop it (ARGS=…)
+run: build ## Start a temporary node, run a load benchmark against it and stop it (ARGS=…)
 	@scripts/run.sh bin/quern $(ARGS)
 
 .PHONY: cluster
-cluster: build-quick consul postgres ## Start a local cluster of three nodes with Consul and PostgreSQL; Ctrl-C stops it
+cluster: build consul postgres ## Start a local cluster of three nodes with Consul and PostgreSQL; Ctrl-C stops it
 	@$(QUICK) go build -o bin/test/ ./internal/test/rig/playground
 	@bin/test/playground -servers $(or $(SERVERS),1) bin/quern
 
@@ -227,10 +221,6 @@ generate: buf plugins ## Generate Go code from the protobuf files and from the s
 .PHONY: docs
 docs: ## Update the generated tables in the manual, the alerts and deploy/kubernetes.yaml
 	@$(QUICK) go test -vet=off ./internal/test/repo/docscheck ./internal/test/repo/deploy ./internal/observe/problem -count=1 -write
-
-.PHONY: profile
-profile: build-quick ## Record the profile with which make build optimizes quern
-	@scripts/profile.sh
 
 .PHONY: pictures
 pictures: consul chromium ## Take the manual's screenshots of the console and the examples
