@@ -17,19 +17,14 @@ import (
 // openSmall starts a node whose memory budget has room for only a few thousand messages.
 func (w *members) openSmall(number int) *node.Node {
 	ip := fmt.Sprint("10.0.0.", number)
-	p := &process{host: w.network.Host(ip), client: w.consul.Connect("c", 0)}
-	var err error
-	p.Node, err = node.OpenIn(w.Context(), node.Config{
-		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, Listen: ip + ":7411", Shards: 4,
-		Kinds: w.kinds, MemoryBudget: 4 << 20,
-	}, node.Environment{
-		Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client},
-		SinceBoot: func() time.Duration { return time.Since(w.began) },
-	})
+	p := w.NewProcess(ip)
+	err := p.Open(w.Context(), node.Config{
+		Node: fmt.Sprint("n", number), Cluster: "c", Store: w.store, Listen: ip + ":7411", Shards: 4, Kinds: w.kinds, MemoryBudget: 4 << 20,
+	}, node.Environment{})
 	if err != nil {
 		w.Fatal(err)
 	}
-	w.Cleanup(p.kill)
+	w.Cleanup(p.Kill)
 	return p.Node
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
 	"github.com/quern-io/quern/workflow"
@@ -72,8 +73,8 @@ func TestAClusterCountsEachRunOnce(t *testing.T) {
 			t.Errorf("the metrics are %q, want %q", got, want)
 		}
 
-		counting := slices.IndexFunc(all, func(p *process) bool { return censusOf(p.Node) != "" })
-		all[counting].kill()
+		counting := slices.IndexFunc(all, func(p *testnode.Process) bool { return censusOf(p.Node) != "" })
+		all[counting].Kill()
 		all = slices.Delete(all, counting, counting+1)
 		w.pass(20 * time.Second)
 		if got := censusOf(all[0].Node, all[1].Node); got != want {

@@ -218,7 +218,7 @@ func TestOneWrongClockInACluster(t *testing.T) {
 			}
 			return shards
 		}
-		resume1, resume2 := all[0].host.Pause(), all[1].host.Pause()
+		resume1, resume2 := all[0].Host.Pause(), all[1].Host.Pause()
 		w.pass(7 * time.Second)
 		resume1()
 		resume2()

@@ -18,24 +18,20 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage"
-	"github.com/quern-io/quern/storage/replicated"
 )
 
 // members is a cluster of complete nodes in a synctest bubble.
 type members struct {
 	*testing.T
+	*testnode.Cluster
 
 	store    string
-	began    time.Time
-	consul   *clustertest.FakeConsul
-	network  *memnet.Network
 	disks    [6]vfs.FS     // indexed by node number
 	clocks   [6]wrongClock // indexed by node number
 	shared   storage.Store // if set, the store of the nodes that start from now on
@@ -46,19 +42,11 @@ type members struct {
 	now      func() time.Time // the clock for grains; nil selects the bubble's clock
 }
 
-// A process is one run of a node.
-type process struct {
-	*node.Node
-
-	host   *memnet.Host
-	client *clustertest.Client
-}
-
 func inMembers(t *testing.T, store string, test func(w *members)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		w := &members{T: t, store: store, began: time.Now(), consul: clustertest.New(), network: memnet.New(1, time.Millisecond)}
-		w.consul.Latency = time.Millisecond
+		w := &members{T: t, store: store, Cluster: testnode.NewCluster("c", time.Millisecond)}
+		w.Consul.Latency = time.Millisecond
 		for i := range w.disks {
 			w.disks[i] = vfs.NewMem()
 		}
@@ -69,40 +57,35 @@ func inMembers(t *testing.T, store string, test func(w *members)) {
 
 func (w *members) pass(d time.Duration) { time.Sleep(d) }
 
-// smallReplica keeps a replica from filling a megabyte of each log file with zeros.
-func smallReplica(o *replicated.Options) { o.Limits.LogFileBytes = 64 << 10 }
-
 // open starts the node with the given number, and makes the node act as a release that has the
 // given features.
-func (w *members) open(number int, features cluster.Features) (*process, error) {
+func (w *members) open(number int, features cluster.Features) (*testnode.Process, error) {
 	ip := fmt.Sprint("10.0.0.", number)
-	p := &process{host: w.network.Host(ip), client: w.consul.Connect("c", 0)}
+	p := w.NewProcess(ip)
 	cfg := node.Config{
-		Node: fmt.Sprint("n", number), Cluster: "c", Consul: "127.0.0.1:1", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
+		Node: fmt.Sprint("n", number), Cluster: "c", Store: w.store, DataDir: "data", Listen: ip + ":7411", Shards: 4, MinFreeBytes: -1,
 		Kinds: w.kinds, TracerProvider: w.provider,
 	}
 	if w.adjust != nil {
 		w.adjust(&cfg)
 	}
-	var err error
-	p.Node, err = node.OpenIn(w.Context(), cfg, node.Environment{
-		FS: w.disks[number], Bind: p.host.Listen, Connect: p.host.Dial, Authority: fakeAuthority{p.client}, Features: features, Now: w.now, Store: w.shared,
-		Replica:   smallReplica,
+	err := p.Open(w.Context(), cfg, node.Environment{
+		FS: w.disks[number], Features: features, Now: w.now, Store: w.shared,
+		Replica:   testnode.SmallReplica,
 		Runtime:   w.runtime,
 		TimeOfDay: w.clocks[number].now,
-		SinceBoot: func() time.Duration { return time.Since(w.began) },
 	})
 	if err == nil {
-		w.Cleanup(p.kill)
+		w.Cleanup(p.Kill)
 	}
 	return p, err
 }
 
 // openAll starts one node per argument, all at the same time. The nodes are numbered from 1, and
 // each argument gives the features of one node.
-func (w *members) openAll(features ...cluster.Features) []*process {
+func (w *members) openAll(features ...cluster.Features) []*testnode.Process {
 	w.Helper()
-	all, errs := make([]*process, len(features)), make([]error, len(features))
+	all, errs := make([]*testnode.Process, len(features)), make([]error, len(features))
 	var opening sync.WaitGroup
 	for i := range all {
 		opening.Go(func() { all[i], errs[i] = w.open(i+1, features[i]) })
@@ -115,15 +98,6 @@ func (w *members) openAll(features ...cluster.Features) []*process {
 	return all
 }
 
-// kill stops the process without notifying Consul or the other nodes.
-func (p *process) kill() {
-	p.client.Cut()
-	p.host.Kill()
-	ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-	defer cancel()
-	_ = p.Close(ctx)
-}
-
 // TestRestartBesideRestoredProcess restarts a node while Consul still lists the node's dead
 // process at the same address. The node must start immediately, and status and drain requests must
 // refer to the running process.
@@ -131,10 +105,10 @@ func TestRestartBesideRestoredProcess(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
 		all := w.openAll("", "")
-		snapshot := w.consul.Snapshot()
-		all[1].kill()
+		snapshot := w.Consul.Snapshot()
+		all[1].Kill()
 		w.pass(5 * time.Second)
-		w.consul.RestoreWithMembers(snapshot)
+		w.Consul.RestoreWithMembers(snapshot)
 		began := time.Now()
 		if _, err := w.open(2, ""); err != nil || time.Since(began) > time.Second {
 			w.Fatalf("the start returned %v after %v", err, time.Since(began))
@@ -171,7 +145,7 @@ func TestFirstUseOfFeature(t *testing.T) {
 			all := w.openAll(features, features, features)
 			for _, p := range all {
 				if consulAway {
-					p.client.Cut()
+					p.Consul.Cut()
 				}
 			}
 			var calls sync.WaitGroup
@@ -185,7 +159,7 @@ func TestFirstUseOfFeature(t *testing.T) {
 			}
 			calls.Wait()
 			for _, p := range all {
-				p.client.Heal()
+				p.Consul.Heal()
 			}
 			w.pass(time.Minute)
 			if _, err := wind.Call(w.Context(), all[0], "k", true); err != nil {
@@ -215,7 +189,7 @@ func TestReplicasRememberFeatures(t *testing.T) {
 		}
 		all := w.openAll(feeds, feeds, "")
 		wantRetryable(all[0].UseFeature(feeds), failure.StateTooNew, "n3 lacks feeds")
-		all[2].kill()
+		all[2].Kill()
 		var err error
 		if all[2], err = w.open(3, feeds); err != nil {
 			w.Fatal(err)
@@ -229,10 +203,10 @@ func TestReplicasRememberFeatures(t *testing.T) {
 			}
 		}
 		for _, p := range all {
-			p.kill()
+			p.Kill()
 		}
 
-		w.consul.Empty()
+		w.Consul.Empty()
 		wantRefused() // the node is rejected because its data directory records the feature
 		w.openAll(feeds, feeds)
 		w.disks[3] = vfs.NewMem()
@@ -299,7 +273,7 @@ func TestRemovalWhileConsulIsEmpty(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		all := w.openAll("", "", "")
-		w.consul.Empty()
+		w.Consul.Empty()
 		for range 20_000 {
 			if errors.Is(all[0].SetNodeState(w.Context(), "n4", "removed"), failure.StoreUnavailable) {
 				return

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -35,7 +36,7 @@ type unclosed struct{ storage.Witness }
 func (unclosed) Close(context.Context) error { return nil }
 
 // addThrough adds 1 to a counter, and returns its value.
-func (w *members) addThrough(p *process) int64 {
+func (w *members) addThrough(p *testnode.Process) int64 {
 	w.Helper()
 	ctx, cancel := context.WithTimeout(w.Context(), time.Minute)
 	defer cancel()
@@ -47,7 +48,7 @@ func (w *members) addThrough(p *process) int64 {
 }
 
 // readThrough returns the value of that counter, unless the node has no prompt reply.
-func (w *members) readThrough(p *process) (int64, error) {
+func (w *members) readThrough(p *testnode.Process) (int64, error) {
 	ctx, cancel := context.WithTimeout(w.Context(), 100*time.Millisecond)
 	defer cancel()
 	return handles.NewCounter(p, "k").Get(ctx)
@@ -58,7 +59,7 @@ func TestSecondConsulIsNoticed(t *testing.T) {
 	inSharedStore(t, func(w *members, store faultstore.Witness) {
 		reader := w.openAll("")[0]
 		w.addThrough(reader)
-		w.consul = clustertest.New()
+		w.Consul = clustertest.New()
 		rival, err := w.open(2, "")
 		if err != nil {
 			w.Fatal(err)
@@ -80,7 +81,7 @@ func TestSecondConsulIsNoticed(t *testing.T) {
 			}
 		}
 
-		rival.kill()
+		rival.Kill()
 		w.pass(time.Minute)
 		if got := problemsOf(w.T, reader.Node); strings.Contains(got, secondConsul) {
 			w.Errorf("without the other node, the problems are %q", got)
@@ -142,15 +143,15 @@ func TestOneConsulIsNotTakenForTwo(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		all := w.openAll("", "", "")
-		snapshot := w.consul.Snapshot()
+		snapshot := w.Consul.Snapshot()
 		for _, event := range []func(){
 			func() { _ = all[0].SetNodeState(w.Context(), "n2", "draining") },
 			func() { _ = all[0].SetNodeState(w.Context(), "n2", "ready") },
-			all[1].client.Cut,
-			all[1].client.Heal,
-			func() { w.consul.Restore(snapshot) },
-			w.consul.Empty,
-			all[2].kill,
+			all[1].Consul.Cut,
+			all[1].Consul.Heal,
+			func() { w.Consul.Restore(snapshot) },
+			w.Consul.Empty,
+			all[2].Kill,
 		} {
 			event()
 			if got := problemsOf(w.T, all[0].Node); strings.Contains(got, secondConsul) {
@@ -166,16 +167,16 @@ func TestDeadNodeWithAPassingCheck(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		all := w.openAll("", "", "")
-		table, err := all[0].client.Table(w.Context(), cluster.Watch{})
+		table, err := all[0].Consul.Table(w.Context(), cluster.Watch{})
 		if err != nil {
 			w.Fatal(err)
 		}
-		dead := all[2].client.Incarnation()
+		dead := all[2].Consul.Incarnation()
 		lock := table.Locks[slices.IndexFunc(table.Locks, func(l cluster.ShardLock) bool { return l.Value.Owner == dead })]
-		snapshot := w.consul.Snapshot()
-		all[2].kill()
-		w.consul.RestoreWithMembers(snapshot)
-		w.consul.EndSession(lock.Holder)
+		snapshot := w.Consul.Snapshot()
+		all[2].Kill()
+		w.Consul.RestoreWithMembers(snapshot)
+		w.Consul.EndSession(lock.Holder)
 		w.pass(25 * time.Second)
 		for _, p := range all[:2] {
 			status, err := p.Status(w.Context())

@@ -10,10 +10,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 )
 
 // shareTarget gives the nodes one disk, with the target and the data directories in dir.
@@ -29,7 +28,7 @@ func (a *archive) shareTarget(w *members, dir string) {
 }
 
 // blamesAClone reports whether a cluster has noticed a second writer of its target.
-func (a *archive) blamesAClone(all []*process) bool {
+func (a *archive) blamesAClone(all []*testnode.Process) bool {
 	findings, _ := a.report(&single{Node: all[0].Node})
 	return strings.Contains(findings, "its clone")
 }
@@ -43,16 +42,16 @@ func TestClonedCluster(t *testing.T) {
 		first := w.openAll("", "", "")
 		w.pass(15 * time.Second)
 		for _, n := range first {
-			n.kill()
+			n.Kill()
 		}
 		w.pass(10 * time.Second)
 		_, err := vfs.Clone(a.disk, a.disk, "/data", "/clone")
 		a.must(err)
-		other := &members{T: w.T, store: w.store, began: w.began, consul: clustertest.New(), network: memnet.New(1, time.Millisecond)}
-		other.consul.RestoreWithMembers(w.consul.Snapshot())
+		other := &members{T: w.T, store: w.store, Cluster: testnode.NewCluster("c", time.Millisecond)}
+		other.Consul.RestoreWithMembers(w.Consul.Snapshot())
 		a.shareTarget(other, "/clone")
 		originals, clones := w.openAll("", "", ""), other.openAll("", "", "")
-		for i, n := range []*process{clones[0], originals[0], originals[0], clones[0], clones[0]} {
+		for i, n := range []*testnode.Process{clones[0], originals[0], originals[0], clones[0], clones[0]} {
 			for range 10 {
 				a.ring(n, fmt.Sprint(i), 1)
 			}
@@ -62,7 +61,7 @@ func TestClonedCluster(t *testing.T) {
 			a.Error("neither cluster has noticed the other")
 		}
 		for _, n := range clones {
-			n.kill()
+			n.Kill()
 		}
 		a.backUp(&single{Node: originals[1].Node})
 		a.ring(originals[0], "last", 7)
@@ -96,7 +95,7 @@ func TestRolledBackCluster(t *testing.T) {
 					a.Error("the cluster reports a clone")
 				}
 				for _, n := range all {
-					n.kill()
+					n.Kill()
 				}
 				w.pass(10 * time.Second)
 			}

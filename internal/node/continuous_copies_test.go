@@ -204,7 +204,7 @@ func TestRestoredClusterShowsNoPurgedGrain(t *testing.T) {
 		}
 		w.pass(2 * time.Second)
 		for _, n := range all {
-			n.kill()
+			n.Kill()
 		}
 		w.pass(10 * time.Second)
 		w.deleteKeys()

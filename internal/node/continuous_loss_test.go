@@ -200,7 +200,7 @@ func TestNewNodeAdoptsTheLag(t *testing.T) {
 		}
 		all := w.openAll("", "", "")
 		w.pass(20 * time.Second)
-		all[2].kill()
+		all[2].Kill()
 		down.Store(true)
 		p.pay(all[0], 1)
 		w.pass(40 * time.Second)

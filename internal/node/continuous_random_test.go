@@ -185,7 +185,7 @@ func TestRestoreRandomTimesOfACluster(t *testing.T) {
 				p.pay(survivor, 5)
 				down[victim+1].Store(true)
 				p.pay(survivor, 3)
-				all[victim].kill()
+				all[victim].Kill()
 				p.pay(survivor, 15)
 				down[victim+1].Store(false)
 				var err error
@@ -198,7 +198,7 @@ func TestRestoreRandomTimesOfACluster(t *testing.T) {
 			w.pass(20 * time.Second)
 			for i, n := range all {
 				down[i+1].Store(true)
-				n.kill()
+				n.Kill()
 			}
 			p.check(5)
 		})

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/keyspace"
@@ -37,7 +38,7 @@ type supervised struct {
 
 // life is one process of a supervised node.
 type life struct {
-	*process
+	*testnode.Process
 
 	number       int
 	link         *faultstore.Store
@@ -59,7 +60,7 @@ func inSupervised(t *testing.T, evidence bool, test func(*supervised)) {
 			for {
 				select {
 				case l := <-s.ended:
-					l.kill()
+					l.Kill()
 					w.pass(time.Second)
 					s.start(l.number, l.nextDir)
 				case <-stop:
@@ -81,7 +82,7 @@ func (s *supervised) start(number int, dir string) {
 	s.kinds = []*grains.Kind{s.program(l)}
 	s.runtime = func(c *actors.Config) { c.CountsCrashes, c.CrashFiles = true, node.CrashFilesIn(l.dir) }
 	var err error
-	l.process, err = s.open(number+1, cluster.NewFeatures(actors.Features()...))
+	l.Process, err = s.open(number+1, cluster.NewFeatures(actors.Features()...))
 	if err != nil {
 		s.Error(err)
 		return
@@ -173,11 +174,11 @@ func TestEvidenceReachesTheNextOwner(t *testing.T) {
 
 // pause cuts a node off for long enough that it loses its leases.
 func (s *supervised) pause(l *life) {
-	l.client.Stall()
-	resume := l.host.Pause()
+	l.Consul.Stall()
+	resume := l.Host.Pause()
 	s.pass(8 * time.Second)
 	resume()
-	l.client.Resume()
+	l.Consul.Resume()
 }
 
 func TestFaultsStopNoHarmlessHandler(t *testing.T) {

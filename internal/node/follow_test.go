@@ -50,7 +50,7 @@ func TestFollowersOutliveTheOwner(t *testing.T) {
 					_ = all[2].Close(ctx) // the test is about the other nodes
 					cancel()
 				default:
-					all[2].kill()
+					all[2].Kill()
 					w.pass(20 * time.Second)
 				}
 				if _, err := step.Call(w.Context(), all[0], key, n); err != nil {

@@ -48,7 +48,7 @@ func TestClusterChecksTheIndexesOfAStandaloneNode(t *testing.T) {
 			if got := visited.Load(); got != want {
 				w.Errorf("start %d has visited %d grains, want %d", start, got, want)
 			}
-			member.kill()
+			member.Kill()
 			w.pass(time.Minute)
 		}
 	})

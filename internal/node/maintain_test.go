@@ -60,7 +60,7 @@ func TestErasure(t *testing.T) {
 		const secret, kept = "Rumpelstiltskin", "Cinderella"
 		w.kinds = []*grains.Kind{patients}
 		ctx, all := w.Context(), w.openAll("", "", "")
-		c, err := client.DialWith(ctx, "10.0.0.1:7411", client.Options{Dial: w.network.Host("10.0.1.1").Dial})
+		c, err := client.DialWith(ctx, "10.0.0.1:7411", client.Options{Dial: w.Network.Host("10.0.1.1").Dial})
 		if err != nil {
 			w.Fatal(err)
 		}
@@ -102,7 +102,7 @@ func TestErasure(t *testing.T) {
 			w.Errorf("the retry returned %v", err)
 		}
 
-		all[2].kill()
+		all[2].Kill()
 		w.pass(30 * time.Second)
 		if _, err := c.CompactStore(ctx, grace); !strings.Contains(fmt.Sprint(err), "[n3] are down") {
 			w.Errorf("without a node, the compaction returned %v", err)

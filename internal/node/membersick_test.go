@@ -62,7 +62,7 @@ func TestProbationYieldsToABadLink(t *testing.T) {
 		w.shared = newDatabase()
 		all := w.openAll("", "", "")
 		for _, wellFor := range []time.Duration{10 * time.Second, 25 * time.Second, 5 * time.Second} {
-			heal := w.network.Cut("10.0.0.2", "10.0.0.3", true)
+			heal := w.Network.Cut("10.0.0.2", "10.0.0.3", true)
 			w.pass(12 * time.Second)
 			heal()
 			w.pass(wellFor)
@@ -70,7 +70,7 @@ func TestProbationYieldsToABadLink(t *testing.T) {
 		if all[2].Ready() == nil {
 			w.Fatal("n3 is not on probation")
 		}
-		w.network.Cut("10.0.0.1", "10.0.0.2", true)
+		w.Network.Cut("10.0.0.1", "10.0.0.2", true)
 		w.pass(15 * time.Second)
 		w.wantCount(all[0], 1)
 	})

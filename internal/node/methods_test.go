@@ -106,7 +106,7 @@ func TestMethodsAreCounted(t *testing.T) {
 		w.kinds = []*grains.Kind{chores()}
 		features := cluster.NewFeatures(actors.Features()...)
 		all := w.openAll(features, features, features)
-		c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), client.Options{Dial: w.network.Host("10.0.0.9").Dial})
+		c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), client.Options{Dial: w.Network.Host("10.0.0.9").Dial})
 		if err != nil {
 			w.Fatal(err)
 		}

@@ -7,12 +7,13 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 )
 
 // versions writes a map entry in each shard, and returns the versions. Each must be above the given one.
-func (w *members) versions(p *process, above [4]uint64) (versions [4]uint64) {
+func (w *members) versions(p *testnode.Process, above [4]uint64) (versions [4]uint64) {
 	w.Helper()
 	for shard := range versions {
 		var err error
@@ -51,7 +52,7 @@ func TestOldShardsMove(t *testing.T) {
 			if took := time.Since(began); took > 5*time.Second {
 				w.Errorf("%s: 40 epochs took %v", store, took)
 			}
-			all[1].kill()
+			all[1].Kill()
 			w.pass(10 * time.Second)
 			w.versions(all[0], last)
 		})
@@ -87,7 +88,7 @@ func TestTakeoverFromAnEarlierRelease(t *testing.T) {
 		inMembers(t, node.StoreMemory, func(w *members) {
 			w.shared = faultstore.Witness{Store: faultstore.Durable(4)}
 			if standalone {
-				w.adjust = func(c *node.Config) { c.Consul, c.Cluster = "", "" }
+				w.adjust = func(c *node.Config) { c.Cluster = "" }
 			}
 			epoch := uint64(time.Now().AddDate(0, 0, 70).Unix())
 			var issued [4]uint64

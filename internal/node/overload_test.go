@@ -212,7 +212,7 @@ func (m *mill) forwardedWay(w *members, way string) grinder {
 	if where.GetNode() == "n1" {
 		other = 1
 	}
-	return grindIn(w.T, way, all[other].Node, w.network.Host("10.0.1.1"), fmt.Sprintf("10.0.0.%d:7411", other+1))
+	return grindIn(w.T, way, all[other].Node, w.Network.Host("10.0.1.1"), fmt.Sprintf("10.0.0.%d:7411", other+1))
 }
 
 func grindIn(t *testing.T, way string, n *node.Node, host *memnet.Host, addr string) grinder {

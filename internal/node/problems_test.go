@@ -102,7 +102,7 @@ func TestCompactionNeedsConsul(t *testing.T) {
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		all := w.openAll("", "", "")
 		for _, p := range all {
-			p.client.Cut()
+			p.Consul.Cut()
 		}
 		w.pass(10 * time.Second)
 		ctx, cancel := context.WithTimeout(w.Context(), time.Minute)
@@ -176,7 +176,7 @@ func TestSlowNodeIsDescribed(t *testing.T) {
 		all := w.openAll("", "")
 		problemsOf(w.T, all[0].Node) // opens the connections
 		w.pass(10 * time.Second)
-		defer w.network.Delay("10.0.0.2", "10.0.0.1", 700*time.Millisecond)()
+		defer w.Network.Delay("10.0.0.2", "10.0.0.1", 700*time.Millisecond)()
 		activity, err := all[0].Activity(w.Context(), nil)
 		if nodes := activity.GetStatus().GetNodes(); err != nil || len(nodes) != 2 || nodes[1].GetRelease() == "" {
 			w.Errorf("got %v, with the nodes %v and the problems %v", err, nodes, activity.GetFindings())
@@ -189,7 +189,7 @@ func TestDeniedConsulCallsAreReported(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
 		p := w.openAll("")[0]
-		p.client.Deny()
+		p.Consul.Deny()
 		if got := problemsOf(w.T, p.Node); !strings.Contains(got, "Consul denied") {
 			w.Errorf("the problems are %q", got)
 		}

@@ -16,19 +16,20 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage/replicated"
 )
 
 const allAddrs = "10.0.0.1:7411,10.0.0.2:7411,10.0.0.3:7411"
 
 // isolate cuts a node off from Consul and from the other nodes, but not from clients.
-func (w *members) isolate(p *process, number int) (heal func()) {
-	p.client.Cut()
-	undo := []func(){p.client.Heal}
+func (w *members) isolate(p *testnode.Process, number int) (heal func()) {
+	p.Consul.Cut()
+	undo := []func(){p.Consul.Heal}
 	for other := 1; other <= 3; other++ {
 		if other != number {
 			a, b := fmt.Sprint("10.0.0.", number), fmt.Sprint("10.0.0.", other)
-			undo = append(undo, w.network.Cut(a, b, true), w.network.Cut(b, a, true))
+			undo = append(undo, w.Network.Cut(a, b, true), w.Network.Cut(b, a, true))
 		}
 	}
 	return func() {
@@ -41,7 +42,7 @@ func (w *members) isolate(p *process, number int) (heal func()) {
 func (w *members) dialClient(target string, o client.Options) *client.Client {
 	w.Helper()
 	if o.Dial == nil {
-		o.Dial = w.network.Host("10.0.0.9").Dial
+		o.Dial = w.Network.Host("10.0.0.9").Dial
 	}
 	c, err := client.DialWith(w.Context(), target, o)
 	if err != nil {
@@ -85,9 +86,9 @@ func clientsLeave(w *members) {
 	var isolated atomic.Bool
 	balancer := func(ctx context.Context, _ string) (net.Conn, error) {
 		if isolated.Load() {
-			return w.network.Host("10.0.0.9").Dial(ctx, "10.0.0.2:7411")
+			return w.Network.Host("10.0.0.9").Dial(ctx, "10.0.0.2:7411")
 		}
-		return w.network.Host("10.0.0.9").Dial(ctx, "10.0.0.1:7411")
+		return w.Network.Host("10.0.0.9").Dial(ctx, "10.0.0.1:7411")
 	}
 	clients := map[string]*client.Client{
 		"default":     w.dialClient(allAddrs, client.Options{Connections: 2}),
@@ -155,7 +156,7 @@ func TestOnlyTheNodeThatIsCutOffSaysSo(t *testing.T) {
 				w.pass(10 * time.Second)
 				heal := w.isolate(all[0], 1)
 				if keepsConsul {
-					all[0].client.Heal()
+					all[0].Consul.Heal()
 				}
 				for second := range 20 {
 					w.pass(time.Second)
@@ -249,7 +250,7 @@ func TestIsolatedNodeEndsItsWatches(t *testing.T) {
 		w.pass(10 * time.Second)
 		key := keyAt(w, p, 2, "k")
 		transport := &http.Transport{DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
-			return w.network.Host("10.0.0.9").Dial(ctx, addr)
+			return w.Network.Host("10.0.0.9").Dial(ctx, addr)
 		}}
 		defer transport.CloseIdleConnections()
 

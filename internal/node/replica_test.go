@@ -22,37 +22,34 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 )
 
 // replicas is a cluster with a replicated store, in a synctest bubble. Its nodes have their data
 // directories on one disk.
 type replicas struct {
 	*testing.T
+	*testnode.Cluster
 
-	consul   *clustertest.FakeConsul
-	network  *memnet.Network
 	operator *memnet.Host
 	disk     vfs.FS
 	ownDisks map[string]vfs.FS // for the nodes that do not use the common disk
-	began    time.Time
-	machines atomic.Int32 // the number of addresses that nodes have taken
+	machines atomic.Int32      // the number of addresses that nodes have taken
 
 	mu    sync.Mutex
 	nodes map[string]*replicaNode
 }
 
 type replicaNode struct {
-	*node.Node
+	*testnode.Process
 
-	fs   *panickingFS
-	host *memnet.Host
+	fs *panickingFS
 }
 
 // panickingFS panics when it is asked for the free disk space. The Raft goroutine asks for the
@@ -73,18 +70,13 @@ func (f *panickingFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
 	return vfs.DiskUsage{AvailBytes: 1 << 40, TotalBytes: 1 << 40}, nil
 }
 
-type fakeAuthority struct{ *clustertest.Client }
-
-func (fakeAuthority) Watch(context.Context) {}
-func (fakeAuthority) Close()                {}
-
 const replicasPatience = time.Minute
 
 func newReplicas(t *testing.T) *replicas {
 	t.Helper()
-	w := &replicas{T: t, consul: clustertest.New(), network: memnet.New(1, time.Millisecond), disk: vfs.NewMem(), began: time.Now(), nodes: map[string]*replicaNode{}}
-	w.operator = w.network.Host("10.0.1.1")
-	w.consul.Latency = time.Millisecond
+	w := &replicas{T: t, Cluster: testnode.NewCluster("shop", time.Millisecond), disk: vfs.NewMem(), nodes: map[string]*replicaNode{}}
+	w.operator = w.Network.Host("10.0.1.1")
+	w.Consul.Latency = time.Millisecond
 	t.Cleanup(func() {
 		var all sync.WaitGroup
 		for _, n := range w.nodes {
@@ -106,7 +98,7 @@ func (n *replicaNode) stop(ctx context.Context) {
 
 func (w *replicas) config(name string) node.Config {
 	ip := fmt.Sprint("10.0.0.", w.machines.Add(1))
-	cfg := node.Config{Consul: "127.0.0.1:1", Cluster: "shop", Node: name, DataDir: name, Listen: ip + ":7411", HTTP: ip + ":7412", Shards: 4, MinFreeBytes: 1}
+	cfg := node.Config{Cluster: "shop", Node: name, DataDir: name, Listen: ip + ":7411", HTTP: ip + ":7412", Shards: 4, MinFreeBytes: 1}
 	if testing.Verbose() {
 		cfg.Logger = slog.New(slog.NewTextHandler(w.Output(), nil)).With(slog.String("on", name))
 	}
@@ -118,15 +110,12 @@ func (w *replicas) try(cfg node.Config) error {
 	defer cancel()
 	fs := &panickingFS{FS: cmp.Or(w.ownDisks[cfg.Node], w.disk)}
 	ip, _, _ := strings.Cut(cfg.Listen, ":")
-	host := w.network.Host(ip)
-	n, err := node.OpenIn(ctx, cfg, node.Environment{
-		FS: fs, Replica: smallReplica, Bind: host.Listen, Connect: host.Dial, Authority: fakeAuthority{w.consul.Connect("shop", 0)},
-		SinceBoot: func() time.Duration { return time.Since(w.began) },
-	})
+	p := w.NewProcess(ip)
+	err := p.Open(ctx, cfg, node.Environment{FS: fs, Replica: testnode.SmallReplica})
 	if err == nil {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		w.nodes[cfg.Node] = &replicaNode{n, fs, host}
+		w.nodes[cfg.Node] = &replicaNode{p, fs}
 	}
 	return err
 }
@@ -153,7 +142,7 @@ func (w *replicas) close(name string) {
 // kill stops nodes without letting them hand over their votes.
 func (w *replicas) kill(names ...string) {
 	for _, name := range names {
-		w.nodes[name].host.Kill()
+		w.nodes[name].Host.Kill()
 	}
 	for _, name := range names {
 		w.close(name)
@@ -381,7 +370,7 @@ func testReplicaFileIsReported(t *testing.T) {
 	}
 	// Its registration would prove that the replica belongs to this store.
 	unproven := cluster.Replica{ID: member, Addr: "10.0.0.9:7411"}
-	if err := w.consul.Connect("shop", 0).PutReplica(t.Context(), "n2", unproven); err != nil {
+	if err := w.Consul.Connect("shop", 0).PutReplica(t.Context(), "n2", unproven); err != nil {
 		t.Fatal(err)
 	}
 	full.Store(true)

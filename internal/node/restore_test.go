@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/memory"
@@ -52,7 +53,7 @@ func (d *database) Source() postgres.Source { return d.source }
 
 // wantCount increments counters in all shards through p, and checks their new value. The value 0
 // means that all calls must fail.
-func (w *members) wantCount(p *process, want int64) {
+func (w *members) wantCount(p *testnode.Process, want int64) {
 	w.Helper()
 	for i := range 16 {
 		ctx, cancel := context.WithTimeout(w.Context(), 200*time.Millisecond)
@@ -65,9 +66,9 @@ func (w *members) wantCount(p *process, want int64) {
 }
 
 // openInOrder starts nodes one second apart, and waits until they serve.
-func (w *members) openInOrder(numbers ...int) []*process {
+func (w *members) openInOrder(numbers ...int) []*testnode.Process {
 	w.Helper()
-	all, errs := make([]*process, len(numbers)), make([]error, len(numbers))
+	all, errs := make([]*testnode.Process, len(numbers)), make([]error, len(numbers))
 	var opening sync.WaitGroup
 	for i, number := range numbers {
 		opening.Go(func() { all[i], errs[i] = w.open(number, "") })
@@ -82,23 +83,23 @@ func (w *members) openInOrder(numbers ...int) []*process {
 }
 
 func (w *members) deleteKeys() {
-	w.consul.DeleteKeys("c")
+	w.Consul.DeleteKeys("c")
 	w.pass(5 * time.Second)
 }
 
 // absences are the states in which a forgotten node can be during a restore.
-var absences = map[string]func(*process) (end func()){
-	"running": func(*process) func() { return func() {} },
-	"cut off": func(p *process) func() {
-		p.client.Cut()
-		return p.client.Heal
+var absences = map[string]func(*testnode.Process) (end func()){
+	"running": func(*testnode.Process) func() { return func() {} },
+	"cut off": func(p *testnode.Process) func() {
+		p.Consul.Cut()
+		return p.Consul.Heal
 	},
-	"paused": func(p *process) func() {
-		p.client.Stall()
-		resume := p.host.Pause()
+	"paused": func(p *testnode.Process) func() {
+		p.Consul.Stall()
+		resume := p.Host.Pause()
 		return func() {
 			resume()
-			p.client.Resume()
+			p.Consul.Resume()
 		}
 	},
 }
@@ -112,7 +113,7 @@ func TestForgottenNodeOnPostgres(t *testing.T) {
 					w.shared = newDatabase()
 					old := w.openInOrder(1, 2)
 					w.wantCount(old[0], 1)
-					old[1].kill()
+					old[1].Kill()
 					end := absence(old[0])
 					w.shared = restoredDatabase(origin)
 					if from == "backup" {
@@ -124,7 +125,7 @@ func TestForgottenNodeOnPostgres(t *testing.T) {
 					w.wantCount(old[0], 0)
 					w.wantCount(restored, 1)
 
-					restored.kill()
+					restored.Kill()
 					w.deleteKeys()
 					w.wantCount(old[0], 0)
 					w.wantCount(w.openInOrder(2)[0], 2)
@@ -151,7 +152,7 @@ func TestForgottenReplicas(t *testing.T) {
 						ends = append(ends, absence(p))
 					}
 					for _, p := range old[forgotten:] {
-						p.kill()
+						p.Kill()
 					}
 					w.pass(10 * time.Second)
 					w.deleteKeys()
@@ -193,8 +194,8 @@ func TestCopiesDoNotMix(t *testing.T) {
 	inMembers(t, databaseURL, func(w *members) {
 		w.kinds, w.shared = []*grains.Kind{purses}, newDatabase()
 		old := w.openInOrder(1, 2)
-		old[0].client.Cut()
-		old[1].kill()
+		old[0].Consul.Cut()
+		old[1].Kill()
 		w.deleteKeys()
 		w.shared = restoredDatabase(1)
 		restored := w.openInOrder(2)[0]
@@ -235,13 +236,13 @@ func TestRestoredClusterKeepsItsRecord(t *testing.T) {
 	inMembers(t, databaseURL, func(w *members) {
 		original := newDatabase()
 		w.shared = original
-		w.openInOrder(1)[0].kill()
-		snapshot := w.consul.Snapshot()
+		w.openInOrder(1)[0].Kill()
+		snapshot := w.Consul.Snapshot()
 		w.deleteKeys()
 		w.shared = restoredDatabase(1)
 		restored := w.openInOrder(2)[0]
 		w.shared = original
-		for i, lose := range []func(){w.consul.Empty, func() { w.consul.Restore(snapshot) }} {
+		for i, lose := range []func(){w.Consul.Empty, func() { w.Consul.Restore(snapshot) }} {
 			lose()
 			w.pass(30 * time.Second)
 			if _, err := w.open(1, ""); !errors.Is(err, cluster.ErrRecord) {
@@ -262,7 +263,7 @@ func TestClonesOfARestoredDirectory(t *testing.T) {
 			w.Fatal(err)
 		}
 		for _, p := range old {
-			p.kill()
+			p.Kill()
 		}
 		w.pass(10 * time.Second)
 		w.deleteKeys()
@@ -292,17 +293,17 @@ func TestEarlierReleaseWritesARestoredRecord(t *testing.T) {
 	inMembers(t, databaseURL, func(w *members) {
 		w.shared = restoredDatabase(1)
 		p := w.openInOrder(1)[0]
-		before, err := p.client.Table(w.Context(), cluster.Watch{})
+		before, err := p.Consul.Table(w.Context(), cluster.Watch{})
 		if err != nil {
 			w.Fatal(err)
 		}
 		written := *before.Record
 		written.Restored, written.Features = 0, cluster.NewFeatures("several-servers")
-		if err := p.client.PutRecord(w.Context(), before.Leader, written); err != nil {
+		if err := p.Consul.PutRecord(w.Context(), before.Leader, written); err != nil {
 			w.Fatal(err)
 		}
 		w.pass(15 * time.Second)
-		after, err := p.client.Table(w.Context(), cluster.Watch{})
+		after, err := p.Consul.Table(w.Context(), cluster.Watch{})
 		if err != nil || after.Record.Features != written.Features || after.Record.Restored != before.Record.Restored {
 			w.Errorf("the record is %+v: %v", after.Record, err)
 		}
@@ -313,7 +314,7 @@ func TestEarlierReleaseWritesARestoredRecord(t *testing.T) {
 func TestCallersLearnOfARestore(t *testing.T) {
 	t.Parallel()
 	inMembers(t, databaseURL, func(w *members) {
-		storeCopy := func(p *process) string {
+		storeCopy := func(p *testnode.Process) string {
 			page, err := p.ExportKeys(w.Context(), new(quernv1.TransferServiceExportRequest))
 			if err != nil {
 				w.Fatal(err)
@@ -345,7 +346,7 @@ func TestClientsLeaveAForgottenNode(t *testing.T) {
 		if err := old[1].Close(w.Context()); err != nil {
 			w.Fatal(err)
 		}
-		c, err := client.DialWith(w.Context(), addrs, client.Options{Dial: w.network.Host("10.0.0.9").Dial})
+		c, err := client.DialWith(w.Context(), addrs, client.Options{Dial: w.Network.Host("10.0.0.9").Dial})
 		if err != nil {
 			w.Fatal(err)
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 )
 
 // TestRulesAskOtherNodes calls through each node, so most reads of the rule and most refusals are forwarded.
@@ -33,7 +34,7 @@ func TestRulesAskOtherNodes(t *testing.T) {
 		w.kinds = []*grains.Kind{clubs, courts}
 		all := w.openAll("", "", "")
 		w.pass(time.Minute)
-		post := func(through *process, user string) string {
+		post := func(through *testnode.Process, user string) string {
 			r := httptest.NewRequestWithContext(grains.WithUser(w.Context(), user), http.MethodPost, "/Court/Book?key=chess/1", strings.NewReader("{}"))
 			r.Header.Set("Content-Type", "application/json")
 			r.Header.Set("Idempotency-Key", user)
@@ -55,8 +56,8 @@ func TestRulesAskOtherNodes(t *testing.T) {
 			}
 		}
 
-		all[1].kill()
-		all[2].kill()
+		all[1].Kill()
+		all[2].Kill()
 		w.pass(time.Minute)
 		if got := post(all[0], "bob"); !strings.HasPrefix(got, "429") || !strings.Contains(got, "your access cannot be checked now") {
 			w.Errorf("without a majority: got %s", got)

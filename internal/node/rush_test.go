@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
@@ -23,7 +24,7 @@ var (
 )
 
 // openStands starts three nodes that have the kind Stand, and may use transactions.
-func (w *members) openStands() []*process {
+func (w *members) openStands() []*testnode.Process {
 	w.kinds = []*grains.Kind{grains.New("Stand",
 		grains.OnWrite(sellSeat, func(s *struct{ Sold int }, _ *grains.Turn, n int) (int, error) {
 			s.Sold += n
@@ -41,7 +42,7 @@ func (w *members) openStands() []*process {
 }
 
 // sumOf adds up a metric of some nodes.
-func (w *members) sumOf(name string, all ...*process) (sum float64) {
+func (w *members) sumOf(name string, all ...*testnode.Process) (sum float64) {
 	for _, p := range all {
 		var text strings.Builder
 		p.Metrics().WritePrometheus(&text)
@@ -56,7 +57,7 @@ func (w *members) sumOf(name string, all ...*process) (sum float64) {
 }
 
 // sell commits a transaction that sells one seat in each stand.
-func (w *members) sell(through *process, home string, stands ...string) {
+func (w *members) sell(through *testnode.Process, home string, stands ...string) {
 	txn := handles.NewTxn(through, home)
 	for _, key := range stands {
 		sellSeat.In(txn, key, 1)

@@ -13,10 +13,9 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -26,8 +25,8 @@ import (
 func TestFirstServerWaitsForUpgrade(t *testing.T) {
 	t.Parallel()
 	first, second := testservice.Postgres(t), testservice.Postgres(t)
-	w := &members{T: t, store: first.URL(), began: time.Now(), consul: clustertest.New(), network: memnet.New(1, 0)}
-	open := func(number int, features cluster.Features) *process {
+	w := &members{T: t, store: first.URL(), Cluster: testnode.NewCluster("c", 0)}
+	open := func(number int, features cluster.Features) *testnode.Process {
 		w.disks[number] = vfs.NewMem()
 		p, err := w.open(number, features)
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -49,7 +50,7 @@ func takeTime(ctx context.Context, d time.Duration) error {
 }
 
 // keyAt returns a key that the node with the given number owns.
-func keyAt(w *members, p *process, number int, prefix string) string {
+func keyAt(w *members, p *testnode.Process, number int, prefix string) string {
 	w.Helper()
 	for i := range 100 {
 		op := handles.Operation{Method: handles.CounterGet, Key: fmt.Sprint(prefix, i)}

@@ -12,9 +12,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/jackc/pgx/v5"
 
-	"github.com/quern-io/quern/cluster/clustertest"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -30,7 +29,7 @@ func TestStoreChecksAreReported(t *testing.T) {
 		}
 	}
 	server := testservice.Postgres(t, "fsync=off")
-	w := &members{T: t, store: server.URL("check_fsync=off"), began: time.Now(), consul: clustertest.New(), network: memnet.New(1, 0)}
+	w := &members{T: t, store: server.URL("check_fsync=off"), Cluster: testnode.NewCluster("c", 0)}
 	w.disks[1], w.disks[2] = vfs.NewMem(), vfs.NewMem()
 	n, err := w.open(1, "")
 	check(err)

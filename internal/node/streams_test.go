@@ -41,7 +41,7 @@ func TestEndStreamsReachesAllNodes(t *testing.T) {
 			w.Errorf("%d streams are open, want the other user's 3", got)
 		}
 
-		all[2].kill()
+		all[2].Kill()
 		if err := all[0].EndStreams(w.Context(), "bob"); !errors.Is(err, failure.Unreachable) || !strings.Contains(err.Error(), "n3") {
 			w.Errorf("with a lost node: got %v", err)
 		}

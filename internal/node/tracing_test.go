@@ -129,7 +129,7 @@ func TestTraces(t *testing.T) {
 		features := cluster.NewFeatures(actors.Features()...)
 		all := w.openAll(features, features, features)
 		dial := func(o client.Options) *client.Client {
-			o.Dial, o.OneNode = w.network.Host("10.0.0.9").Dial, true
+			o.Dial, o.OneNode = w.Network.Host("10.0.0.9").Dial, true
 			c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), o)
 			if err != nil {
 				w.Fatal(err)

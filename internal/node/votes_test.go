@@ -179,8 +179,8 @@ func TestVoteMovesWithoutConsul(t *testing.T) {
 	bubble.Run(t, newFleet, func(_ *testing.T, f *fleet) {
 		f.add("a1", "b1", "c1")
 		f.add("a2")
-		f.consul.Stop()
-		defer f.consul.Start()
+		f.Consul.Stop()
+		defer f.Consul.Start()
 		f.terminate("a1")
 		bubble.Pass(300 * time.Millisecond) // the other nodes learn with a heartbeat that the change is durable
 		f.wantVoters("b1", "a2 b1 c1")

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 )
 
 var (
@@ -21,7 +22,7 @@ var (
 )
 
 // queueAtEveryShard holds enough locks to cover all shards, and lets the callers queue for each, in their order.
-func (w *members) queueAtEveryShard(ctx context.Context, holder *process, callers []*client.Client) (keys, owners []string) {
+func (w *members) queueAtEveryShard(ctx context.Context, holder *testnode.Process, callers []*client.Client) (keys, owners []string) {
 	w.Helper()
 	for i := range 12 {
 		key := fmt.Sprint("lock", i)
@@ -44,7 +45,7 @@ func (w *members) queueAtEveryShard(ctx context.Context, holder *process, caller
 }
 
 // wantQueues checks the owners that wait for each lock.
-func (w *members) wantQueues(through *process, keys, want []string) {
+func (w *members) wantQueues(through *testnode.Process, keys, want []string) {
 	w.Helper()
 	for _, key := range keys {
 		info, err := handles.NewLock(through, key).Get(w.Context())
@@ -58,13 +59,13 @@ func (w *members) wantQueues(through *process, keys, want []string) {
 // of the locks.
 func TestWaitersOutlastTheirNode(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(*members, *process){
-		"stop": func(w *members, p *process) {
+	for name, end := range map[string]func(*members, *testnode.Process){
+		"stop": func(w *members, p *testnode.Process) {
 			if err := p.Close(w.Context()); err != nil {
 				w.Error(err)
 			}
 		},
-		"crash": func(_ *members, p *process) { p.kill() },
+		"crash": func(_ *members, p *testnode.Process) { p.Kill() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -127,11 +128,11 @@ func TestRenumberedWaiterKeepsItsPlace(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		all := w.openAll(withLargeLocks, withoutLargeLocks, withLargeLocks)
-		connect := w.network.Reject("10.0.0.8", "10.0.0.1")
-		first := w.dialClient("10.0.0.3:7411", client.Options{Dial: w.network.Host("10.0.0.8").Dial})
+		connect := w.Network.Reject("10.0.0.8", "10.0.0.1")
+		first := w.dialClient("10.0.0.3:7411", client.Options{Dial: w.Network.Host("10.0.0.8").Dial})
 		keys, owners := w.queueAtEveryShard(w.Context(), all[2], []*client.Client{first, w.dialClient(allAddrs, client.Options{})})
 		connect()
-		w.network.Delay("10.0.0.8", "10.0.0.1", 20*time.Millisecond)
+		w.Network.Delay("10.0.0.8", "10.0.0.1", 20*time.Millisecond)
 		w.pass(5 * time.Second)
 		for _, key := range keys {
 			w.endWaits(first, key, 1030)
@@ -193,7 +194,7 @@ func TestOldWaitersOutlastRestarts(t *testing.T) {
 		for i, p := range all {
 			w.pass(time.Minute)
 			if i == 1 {
-				p.kill()
+				p.Kill()
 			} else if err := p.Close(w.Context()); err != nil {
 				w.Fatal(err)
 			}
@@ -221,7 +222,7 @@ func TestForwardedWaitersThatAreGoneLeaveTheQueue(t *testing.T) {
 		w.pass(100 * time.Millisecond)
 		w.wantQueues(all[2], keys, nil)
 
-		machine := w.network.Host("10.0.0.8")
+		machine := w.Network.Host("10.0.0.8")
 		keys, _ = w.queueAtEveryShard(w.Context(), all[2], []*client.Client{w.dialClient(allAddrs, client.Options{OneNode: true, Dial: machine.Dial})})
 		machine.Kill()
 		w.pass(5100 * time.Millisecond)

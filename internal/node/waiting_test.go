@@ -75,7 +75,7 @@ func TestCallsWaitOnEveryPath(t *testing.T) {
 		w.kinds = []*grains.Kind{booths()}
 		features := cluster.NewFeatures(actors.Features()...)
 		all := w.openAll(features, features)
-		c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), client.Options{Dial: w.network.Host("10.0.0.9").Dial})
+		c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), client.Options{Dial: w.Network.Host("10.0.0.9").Dial})
 		if err != nil {
 			w.Fatal(err)
 		}

@@ -13,10 +13,8 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -40,12 +38,11 @@ func (s setup) holds(home, key string) bool {
 type cluster struct {
 	setup
 
-	store   *store
-	kind    *grains.Kind
-	now     func() time.Time
-	log     *slog.Logger
-	network *memnet.Network
-	consul  *clustertest.FakeConsul
+	store    *store
+	kind     *grains.Kind
+	now      func() time.Time
+	log      *slog.Logger
+	machines *testnode.Cluster
 	// listens is set if the nodes have listeners.
 	listens bool
 
@@ -62,7 +59,7 @@ type cluster struct {
 
 // A process is one run of a node.
 type process struct {
-	*node.Node
+	*testnode.Process
 
 	life context.Context // ends when the process is killed
 	kill func()
@@ -74,14 +71,11 @@ func addressOf(i int) string { return fmt.Sprintf("10.0.0.%d:7411", i+1) }
 
 // start starts a new process for a node.
 func (c *cluster) start(i int) error {
-	host := c.network.Host(strings.TrimSuffix(addressOf(i), ":7411"))
-	consul := c.consul.Connect(clusterName, 0)
 	life, end := context.WithCancel(context.Background())
-	p := &process{life: life}
+	p := &process{Process: c.machines.NewProcess(strings.TrimSuffix(addressOf(i), ":7411")), life: life}
 	p.kill = func() {
 		end()
-		host.Kill()
-		consul.Cut()
+		p.Disconnect()
 	}
 
 	name := fmt.Sprint("n", i+1)
@@ -96,9 +90,7 @@ func (c *cluster) start(i int) error {
 		Logger:        c.log.With(slog.String("node", name)),
 	}
 	env := node.Environment{
-		Store:   c.store.connect(p, c.setup),
-		Bind:    host.Listen,
-		Connect: host.Dial,
+		Store: c.store.connect(p, c.setup),
 		// A message that has failed runs again only after a jump of the clock.
 		Mail: actors.MailLimits{FirstRetry: 5 * time.Minute},
 	}
@@ -118,30 +110,23 @@ func (c *cluster) start(i int) error {
 	}
 	if c.nodes > 1 {
 		cfg.Store = sharedStore
-		cfg.Consul = "consul.invalid:8500"
 		cfg.Cluster = clusterName
-		env.Authority = authority{consul}
-		env.SinceBoot = func() time.Duration { return time.Hour + time.Since(origin) }
 	}
 
 	ctx, cancel := context.WithTimeout(life, patience)
 	defer cancel()
-	n, err := node.OpenIn(ctx, cfg, testnode.Simulated(env))
-	if err != nil {
+	if err := p.Open(ctx, cfg, testnode.Simulated(env)); err != nil {
 		p.kill()
 		return fmt.Errorf("%s does not start: %w", name, err)
 	}
-	p.Node = n
-	ahead := n.Metrics().GetOrCreateGauge("quern_shard_messages_ahead_total", nil)
-	fetches := n.Metrics().GetOrCreateGauge("quern_shard_transaction_fetches_total", nil)
+	ahead := p.Metrics().GetOrCreateGauge("quern_shard_messages_ahead_total", nil)
+	fetches := p.Metrics().GetOrCreateGauge("quern_shard_transaction_fetches_total", nil)
 	c.processes[i].Store(p)
 	c.closing.Go(func() {
 		<-life.Done()
 		c.hops.Add(int64(ahead.Get()))
 		c.fetches.Add(int64(fetches.Get()))
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		_ = n.Close(ctx) // it only ends the goroutines, because the process is cut off from everything
+		p.Kill()
 	})
 	return nil
 }
@@ -229,12 +214,8 @@ func (c *cluster) dial() (_ *client.Client, err error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), patience)
 	defer cancel()
-	c.client, err = client.DialWith(ctx, strings.Join(addresses, ","), client.Options{Dial: c.network.Host("10.0.1.1").Dial})
+	c.client, err = client.DialWith(ctx, strings.Join(addresses, ","), client.Options{Dial: c.machines.Network.Host("10.0.1.1").Dial})
 	return c.client, err
 }
 
 // authority adapts a client of the fake Consul, which has no credentials to watch and nothing to close.
-type authority struct{ *clustertest.Client }
-
-func (authority) Watch(context.Context) {}
-func (authority) Close()                {}

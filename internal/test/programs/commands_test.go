@@ -11,12 +11,10 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/internal/test/spec"
 	"github.com/quern-io/quern/internal/transfer"
@@ -93,17 +91,16 @@ func (r *runner) open(s setup, st *store) error {
 	s.shards = st.records.Info().Shards
 	st.digest = r.digest
 	c := &cluster{
-		setup:   s,
-		store:   st,
-		kind:    r.kind(int(r.release.Load())),
-		now:     r.now,
-		log:     r.log,
-		network: memnet.New(1, 0),
-		consul:  clustertest.New(),
-		listens: r.listens,
-		closing: &r.goroutines,
-		hops:    &r.hops,
-		fetches: &r.fetches,
+		setup:    s,
+		store:    st,
+		kind:     r.kind(int(r.release.Load())),
+		now:      r.now,
+		log:      r.log,
+		machines: testnode.NewCluster(clusterName, 0),
+		listens:  r.listens,
+		closing:  &r.goroutines,
+		hops:     &r.hops,
+		fetches:  &r.fetches,
 	}
 	r.cluster.Store(c)
 	if err := c.startMissing(); err != nil {

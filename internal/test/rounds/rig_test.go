@@ -13,10 +13,9 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/cluster/clustertest"
 	"github.com/quern-io/quern/internal/node"
-	"github.com/quern-io/quern/internal/test/rig/memnet"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -36,9 +35,7 @@ type rig struct {
 	database  *database // if set, there is one node on this store instead
 	nodes     []*node.Node
 	disks     [3]vfs.FS
-	network   *memnet.Network
-	consul    *clustertest.FakeConsul
-	booted    time.Time
+	cluster   *testnode.Cluster
 	// owners has the names of the nodes that serve the keys of the tests: followers, if those have shards.
 	owners []string
 
@@ -50,11 +47,6 @@ type rig struct {
 type delay struct{ atomic.Int64 }
 
 func (d *delay) pass() { time.Sleep(time.Duration(d.Load())) }
-
-type authority struct{ *clustertest.Client }
-
-func (authority) Watch(context.Context) {}
-func (authority) Close()                {}
 
 // slowDisk delays the syncs of the journal. Pebble syncs its own files under a mutex, which would stop the clock.
 type slowDisk struct {
@@ -87,7 +79,7 @@ func ip(host int) string { return fmt.Sprint("127.0.1.", host+1) }
 
 func newRig(t *testing.T, deployment string) *rig {
 	t.Helper()
-	r := &rig{t: t, network: memnet.New(1, 10*time.Microsecond), consul: clustertest.New(), booted: time.Now()}
+	r := &rig{t: t, cluster: testnode.NewCluster("rounds", 10*time.Microsecond)}
 	r.arrivals = make(chan none, 1000)
 	if deployment == "postgres" {
 		r.database = newDatabase(&r.roundTrip, &r.sync)
@@ -126,14 +118,13 @@ func together(n int, f func(i int)) {
 }
 
 func (r *rig) open(i int) {
-	host := r.network.Host(ip(i))
+	p := r.cluster.NewProcess(ip(i))
 	cfg := node.Config{
 		Node: fmt.Sprint("n", i), Listen: ip(i) + ":7000", Kinds: r.kinds(), MemoryBudget: 256 << 20,
 		Logger: slog.New(slog.NewTextHandler(r.t.Output(), &slog.HandlerOptions{Level: slog.LevelError})),
 	}
 	env := node.Environment{
-		FS: r.disks[i], Bind: host.Listen, Connect: host.Dial,
-		SinceBoot:  func() time.Duration { return time.Hour + time.Since(r.booted) },
+		FS:         r.disks[i],
 		CPUTime:    func() time.Duration { return 0 },
 		Processors: func() float64 { return 8 },
 	}
@@ -147,13 +138,10 @@ func (r *rig) open(i int) {
 		cfg.DataDir = "/data"
 		cfg.MinFreeBytes = -1
 		cfg.Placement = r.placement
-		cfg.Consul = "consul.invalid:8500"
 		cfg.Cluster = "rounds"
-		env.Authority = authority{r.consul.Connect(cfg.Cluster, 0)}
 	}
-	var err error
-	r.nodes[i], err = node.OpenIn(r.t.Context(), cfg, env)
-	r.check(err)
+	r.check(p.Open(r.t.Context(), cfg, env))
+	r.nodes[i] = p.Node
 }
 
 // start starts the nodes, and waits until their shards have stopped moving.
@@ -161,7 +149,7 @@ func (r *rig) start() {
 	together(len(r.nodes), r.open)
 	time.Sleep(20 * time.Second)
 	var err error
-	r.Client, err = client.DialWith(r.t.Context(), ip(0)+":7000", client.Options{Dial: r.network.Host(ip(clientHost)).Dial})
+	r.Client, err = client.DialWith(r.t.Context(), ip(0)+":7000", client.Options{Dial: r.cluster.Network.Host(ip(clientHost)).Dial})
 	if err != nil || r.t.Failed() {
 		r.t.Fatal("the nodes have not started:", err)
 	}
@@ -218,7 +206,7 @@ func (r *rig) count(operation func(), limit cost) (c cost) {
 	for from := range clientHost + 1 {
 		for to := range clientHost + 1 {
 			if from != to {
-				defer r.network.Delay(ip(from), ip(to), unit/2)()
+				defer r.cluster.Network.Delay(ip(from), ip(to), unit/2)()
 			}
 		}
 	}

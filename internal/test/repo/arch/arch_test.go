@@ -65,7 +65,7 @@ var layers = map[string][]string{
 	"internal/test/ratchet":        {"messages", "handles", "client", "grains", "workflow", "."},
 	"internal/test/rig/adds":       {"client", "handles"},
 	"internal/test/rig/faultstore": {"storage"},
-	"internal/test/rig/testnode":   {"grains"},
+	"internal/test/rig/testnode":   {"grains", "cluster", "storage"},
 }
 
 // This variable lists the directories that any code may import, except the code in messages/.
@@ -79,7 +79,7 @@ var confined = []struct {
 	why  string
 }{
 	{"cluster/consul", []string{"internal/node"}, "policy must not depend on one authority"},
-	{"cluster/clustertest", nil, "it is only for tests"},
+	{"cluster/clustertest", []string{"internal/test/rig/testnode"}, "it is only for tests"},
 	{"actors/internal/host/hosttest", nil, "it is only for tests"},
 	{"internal/test", []string{"internal/test", "bench/peers", "actors/internal/host/hosttest"}, "it is only for tests"},
 	{"internal/test/repo", nil, "only tests check the repository"},
@@ -88,7 +88,7 @@ var confined = []struct {
 	{"storage/embedded", []string{"internal/node", "storage/replicated"}, "other code must use the storage.Store interface"},
 	{"storage/memory", []string{"internal/node", "internal/test/rig/faultstore"}, "other code must use the storage.Store interface"},
 	{"storage/postgres", []string{"internal/node"}, "other code must use the storage.Store interface"},
-	{"storage/replicated", []string{"internal/node"}, "other code must use the storage.Store interface"},
+	{"storage/replicated", []string{"internal/node", "internal/test/rig/testnode"}, "other code must use the storage.Store interface"},
 	{"grains/grainstest", nil, "it is only for tests"},
 	{"internal/node", []string{".", "grains/grainstest", "internal/test/rig/testnode"}, "package quern is its public API"},
 	{"internal/command", []string{"cmd", "serve", "internal/test/repo/manual"}, "it links the benchmarks and the manual"},
