@@ -35,14 +35,14 @@ func (s *Store) readBriefly(ctx context.Context, conn *pgx.Conn, read func(conte
 	return b
 }
 
-var errSpoiled = errors.New("the reads must be repeated")
+var errMustRepeat = errors.New("the reads must be repeated")
 
 // sendBrief sends a batch of a brief snapshot. t.mu must be held.
 func (t *readTransaction) sendBrief(ctx context.Context, reads *pgx.Batch) error {
 	b := t.brief
 	b.mustRepeat = b.mustRepeat || b.ended
 	if b.mustRepeat {
-		return errSpoiled
+		return errMustRepeat
 	}
 	var all pgx.Batch
 	var epochs []byte
@@ -65,7 +65,7 @@ func (t *readTransaction) sendBrief(ctx context.Context, reads *pgx.Batch) error
 		b.mustRepeat = true
 	case t.store.judgeAll(epochs, timelineOf(t.conn)) != nil:
 		b.mustRepeat = true
-		return errSpoiled
+		return errMustRepeat
 	}
 	return err
 }
