@@ -197,10 +197,12 @@ func freeFullDisks(t *testing.T, nodes int) {
 	if s.put(smallDiskMiB / 2) {
 		t.Fatal("the space has not come back")
 	}
-	// A replica can give up its log for room. If only some had one, the others would be full on their own, which is
-	// the case of TestOneFullDiskOfThreeIsNamed.
-	s.must("store", "compact", "--grace", "0s")
-	s.awaitWrites()
+	if nodes > 1 {
+		// A replica can give up its log for room. If only some had one, the others would be full on their own, which is
+		// the case of TestOneFullDiskOfThreeIsNamed.
+		s.must("store", "compact", "--grace", "0s")
+		s.awaitWrites()
+	}
 	for i := range s.disks {
 		fill(t, s.filler(i))
 	}
