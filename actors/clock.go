@@ -129,11 +129,19 @@ const (
 	loggedJump = 10 * time.Second
 )
 
-// trueOrigin returns the shardClock.origin of a shard that agrees with the time of day.
+// trueOrigin returns the shardClock.origin of a shard that agrees with the time of day. Rounding and delays
+// make each measurement differ a little, so the result only changes by more than clockTolerance. The shards
+// of a node therefore have the same time. Any goroutine may call trueOrigin.
 func (r *Runtime) trueOrigin() int64 {
+	known := r.dayOrigin.Load()
 	// In this order, a delay between the two readings cannot make a shard jump ahead.
 	now := r.cfg.TimeOfDay()
-	return now.UnixMilli() - time.Since(clockOrigin).Milliseconds()
+	measured := now.UnixMilli() - time.Since(clockOrigin).Milliseconds()
+	if max(measured-known, known-measured) > clockTolerance.Milliseconds() {
+		// The swap fails if another goroutine has just measured the same change.
+		r.dayOrigin.CompareAndSwap(known, measured)
+	}
+	return r.dayOrigin.Load()
 }
 
 // followTimeOfDay adjusts the clocks of the shards that this node serves. It runs in each sweep.

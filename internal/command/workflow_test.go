@@ -2,6 +2,7 @@ package command
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -114,10 +115,16 @@ func (o *operated) want(line string, code int, output, audit string) {
 // await repeats a command until its output matches.
 func (o *operated) await(line, output string) {
 	o.Helper()
-	poll.Within(o.T, time.Minute, line+" prints "+output, func() bool {
-		_, got := o.run(line)
+	ctx, cancel := context.WithTimeout(o.Context(), time.Minute)
+	defer cancel()
+	var got string
+	err := poll.Until(ctx, func() bool {
+		_, got = o.run(line)
 		return outputPattern(output).MatchString(got)
 	})
+	if err != nil {
+		o.Fatalf("%s still prints %q after a minute, want %s", line, got, output)
+	}
 }
 
 func (o *operated) start(key, request string) {

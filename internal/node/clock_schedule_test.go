@@ -25,7 +25,7 @@ func TestScheduleContinuesWhileTheClockCatchesUp(t *testing.T) {
 				return 0, nil
 			}))
 		var c wrongClock
-		n := openWithClock(t, &c, rotas)
+		n := openWithClock(t, c.now, rotas)
 		c.set(-time.Minute)
 		var ticks int
 		for range 400 {

@@ -49,10 +49,10 @@ var (
 	)
 )
 
-func openWithClock(t *testing.T, c *wrongClock, kinds ...*grains.Kind) *node.Node {
+func openWithClock(t *testing.T, now func() time.Time, kinds ...*grains.Kind) *node.Node {
 	t.Helper()
 	cfg := node.Config{Store: node.StoreMemory, Kinds: kinds}
-	n, err := node.OpenIn(t.Context(), cfg, node.Environment{Store: faultstore.Durable(2), TimeOfDay: c.now})
+	n, err := node.OpenIn(t.Context(), cfg, node.Environment{Store: faultstore.Durable(2), TimeOfDay: now})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -87,7 +87,7 @@ func TestSlowClockIsCorrected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c wrongClock
 		c.set(-10 * time.Minute)
-		n := openWithClock(t, &c, alarms)
+		n := openWithClock(t, c.now, alarms)
 		if _, err := alarmSet.Call(t.Context(), n, "k", 5*time.Minute); err != nil {
 			t.Fatal(err)
 		}
@@ -102,13 +102,41 @@ func TestSlowClockIsCorrected(t *testing.T) {
 	})
 }
 
+// TestShardsOfANodeAgreeOnTheTime makes each reading of the clock late by another amount, as the scheduler does.
+// If the shards disagreed, an index of times could list a later call before an earlier one.
+func TestShardsOfANodeAgreeOnTheTime(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		var (
+			c        wrongClock
+			readings atomic.Int64
+		)
+		late := func() time.Time { return c.now().Add(-time.Duration(readings.Add(1)%7) * time.Millisecond) }
+		n := openWithClock(t, late, alarms)
+		for _, ahead := range []time.Duration{0, time.Hour} {
+			c.set(ahead)
+			time.Sleep(time.Second)
+			first := leadOf(t, n, "k")
+			if (first - ahead).Abs() > 10*time.Millisecond {
+				t.Errorf("the clock is %v ahead, but the grain's time %v", ahead, first)
+			}
+			for key := range 20 {
+				if lead := leadOf(t, n, fmt.Sprint(key)); lead != first {
+					t.Errorf("with the clock %v ahead, the times of two grains differ by %v", ahead, lead-first)
+					break
+				}
+			}
+		}
+	})
+}
+
 // TestJumpOfTheClockSparesLocks checks that a lease lasts as long as its holder expects, who measures it on
 // a monotonic clock.
 func TestJumpOfTheClockSparesLocks(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var c wrongClock
-		n := openWithClock(t, &c)
+		n := openWithClock(t, c.now)
 		acquires := func(owner string) bool {
 			request := &quernv1.LockServiceAcquireRequest{Key: "job", Owner: owner, Ttl: durationpb.New(time.Minute)}
 			reply := new(quernv1.LockServiceAcquireResponse)
@@ -139,7 +167,7 @@ func TestFastClockIsCorrected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var c wrongClock
 		c.set(20 * time.Second)
-		n := openWithClock(t, &c, alarms)
+		n := openWithClock(t, c.now, alarms)
 		c.set(0)
 		if alerts := alertsOf(t, n); !strings.Contains(alerts, "QuernStoredTimeAhead") {
 			t.Errorf("the node reports only %q", alerts)
@@ -181,7 +209,7 @@ func TestJumpOfTheClockSparesRunningTasks(t *testing.T) {
 			}, func(*int, *grains.Turn, grains.Result[int, int]) error { return nil }),
 		)
 		var c wrongClock
-		n := openWithClock(t, &c, jobs)
+		n := openWithClock(t, c.now, jobs)
 		if _, err := start.Call(t.Context(), n, "k", 0); err != nil {
 			t.Fatal(err)
 		}
