@@ -7,15 +7,23 @@ import (
 	"strings"
 	"testing"
 	"weak"
+
+	"github.com/quern-io/quern/grains"
 )
 
+// TestUnusedKindIsForgotten uses a function that can reach its own kind, like one that can reach the program's node.
 func TestUnusedKindIsForgotten(t *testing.T) {
 	t.Parallel()
-	kind := New[int, int]("Unused").Kind(func(*Run, int) (int, error) { return 0, nil })
-	e := weak.Make(engineOf(kind))
+	var kind *grains.Kind
+	kind = New[int, int]("Unused").Kind(func(*Run, int) (int, error) { return len(kind.Name()), nil })
+	runtime.GC()
+	key, e := weak.Make(kind), weak.Make(engineOf(kind))
+	if e == (weak.Pointer[engine]{}) {
+		t.Fatal("a kind that is in use has lost its engine")
+	}
 	for range 100 {
 		runtime.GC()
-		if e.Value() == nil {
+		if _, registered := engines.Load(key); !registered && e.Value() == nil {
 			return
 		}
 		runtime.Gosched() // the cleanup has its own goroutine

@@ -15,20 +15,22 @@ import (
 	"github.com/quern-io/quern/handles"
 )
 
-// engines maps a weak pointer to each result of Workflow.Kind to its engine, for as long as the kind is in use.
+// engines maps each result of Workflow.Kind to its engine, for as long as the kind is in use. Both pointers are
+// weak: the kind keeps its engine, and the workflow's function may keep the kind, together with a whole node.
 var engines sync.Map
 
 func register(kind *grains.Kind, e *engine) {
 	key := weak.Make(kind)
-	engines.Store(key, e)
+	engines.Store(key, weak.Make(e))
 	runtime.AddCleanup(kind, engines.Delete, any(key))
 }
 
 // engineOf returns nil if the kind is not a workflow.
 func engineOf(kind *grains.Kind) *engine {
 	stored, _ := engines.Load(weak.Make(kind))
+	pointer, _ := stored.(weak.Pointer[engine])
+	e := pointer.Value()
 	runtime.KeepAlive(kind)
-	e, _ := stored.(*engine)
 	return e
 }
 
