@@ -27,18 +27,18 @@ type shardClock struct {
 	jumping atomic.Bool
 }
 
-// start sets the clock, given the time of the last commit and Runtime.trueOrigin. A clock that is
+// start sets the clock, given the time of the last commit and Runtime.commonOrigin. A clock that is
 // already running never goes backward.
-func (k *shardClock) start(last, trueOrigin int64) {
+func (k *shardClock) start(last, common int64) {
 	if k.runs {
 		last = max(last, k.seen())
 	}
 	reading := time.Since(clockOrigin).Milliseconds()
 	if k.simulated != nil {
 		reading = k.simulated().UnixMilli()
-		trueOrigin = 0
+		common = 0
 	}
-	k.origin.Store(max(last-reading, trueOrigin))
+	k.origin.Store(max(last-reading, common))
 	k.cached = max(k.cached, last)
 	k.runs = true
 	k.asked = false
@@ -129,19 +129,23 @@ const (
 	loggedJump = 10 * time.Second
 )
 
-// trueOrigin returns the shardClock.origin of a shard that agrees with the time of day. Rounding and delays
-// make each measurement differ a little, so the result only changes by more than clockTolerance. The shards
-// of a node therefore have the same time. Any goroutine may call trueOrigin.
+// trueOrigin returns the shardClock.origin of a shard that agrees with the time of day.
 func (r *Runtime) trueOrigin() int64 {
-	known := r.dayOrigin.Load()
 	// In this order, a delay between the two readings cannot make a shard jump ahead.
 	now := r.cfg.TimeOfDay()
-	measured := now.UnixMilli() - time.Since(clockOrigin).Milliseconds()
-	if max(measured-known, known-measured) > clockTolerance.Milliseconds() {
-		// The swap fails if another goroutine has just measured the same change.
-		r.dayOrigin.CompareAndSwap(known, measured)
+	return now.UnixMilli() - time.Since(clockOrigin).Milliseconds()
+}
+
+// commonOrigin returns the origin to which a shard sets its clock. Rounding and delays make each result of
+// trueOrigin differ a little, so the node keeps one for as long as it is within clockTolerance. Its shards
+// then have the same time. Any goroutine may call commonOrigin.
+func (r *Runtime) commonOrigin() int64 {
+	kept := r.keptOrigin.Load()
+	if measured := r.trueOrigin(); max(measured-kept, kept-measured) > clockTolerance.Milliseconds() {
+		// The swap fails if another shard has just replaced the origin.
+		r.keptOrigin.CompareAndSwap(kept, measured)
 	}
-	return r.dayOrigin.Load()
+	return r.keptOrigin.Load()
 }
 
 // followTimeOfDay adjusts the clocks of the shards that this node serves. It runs in each sweep.
@@ -187,7 +191,7 @@ func (k *shardClock) slew() {
 func (s *shard) jumpClock() {
 	k := &s.clock
 	defer k.jumping.Store(false)
-	jump := -k.lead(s.rt.trueOrigin()).Milliseconds()
+	jump := -k.lead(s.rt.commonOrigin()).Milliseconds()
 	if jump <= 0 {
 		return
 	}

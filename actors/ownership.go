@@ -222,7 +222,7 @@ func (o *ownership) activate(epoch uint64, lastTime int64) {
 	}
 	o.durableEpoch.Store(epoch)
 	o.enter(serving)
-	s.clock.start(lastTime, s.rt.trueOrigin())
+	s.clock.start(lastTime, s.rt.commonOrigin())
 	s.numbers.enter(epoch)
 	s.beginActivation(lastTime != 0)
 	s.rt.log.Debug("serving shard", slog.Any("shard", s.id), slog.Uint64("epoch", epoch))

@@ -291,7 +291,7 @@ type Runtime struct {
 	leases        epochs.LeaseRules
 	rivals        rivals
 	life          life
-	dayOrigin     atomic.Int64 // the last result of trueOrigin
+	keptOrigin    atomic.Int64 // see commonOrigin
 
 	// The shards share these resources.
 	pools          pools

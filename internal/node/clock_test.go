@@ -130,6 +130,25 @@ func TestShardsOfANodeAgreeOnTheTime(t *testing.T) {
 	})
 }
 
+func TestSmallStepsOfTheClockDoNotAddUp(t *testing.T) {
+	t.Parallel()
+	for _, steps := range [][]time.Duration{{-101, -100}, {-60, -60, -60, -60, -60}, {-150, 150, 100}, {60, 60, 60}} {
+		synctest.Test(t, func(t *testing.T) {
+			var c wrongClock
+			n := openWithClock(t, c.now, alarms)
+			var ahead time.Duration
+			for _, step := range steps {
+				ahead += step * time.Millisecond
+				c.set(ahead)
+				time.Sleep(5 * time.Second)
+			}
+			if off := leadOf(t, n, "k") - ahead; off.Abs() > 101*time.Millisecond {
+				t.Errorf("after steps of %d ms, the grain's time is off by %v", steps, off)
+			}
+		})
+	}
+}
+
 // TestJumpOfTheClockSparesLocks checks that a lease lasts as long as its holder expects, who measures it on
 // a monotonic clock.
 func TestJumpOfTheClockSparesLocks(t *testing.T) {
