@@ -50,18 +50,27 @@ func CheckIn(ctx context.Context, to handles.Invoker, kind *grains.Kind, program
 	if e == nil {
 		return nil, failure.New(failure.InvalidField, "the kind is not a workflow")
 	}
+	problems, err := e.checkAll(ctx, to, program, e.name)
+	if errors.Is(err, failure.UnknownKind) && kind.StoredName() != e.name { // the cluster does not know the new name yet
+		return e.checkAll(ctx, to, program, kind.StoredName())
+	}
+	return problems, err
+}
+
+// checkAll evaluates the unfinished runs that the cluster has under the given name.
+func (e *engine) checkAll(ctx context.Context, to handles.Invoker, program []*grains.Kind, name grains.Name) (map[string]string, error) {
 	problems := make(map[string]string)
 	// In the index of phases, a run could move behind the scan.
-	for run, err := range grains.All[state](ctx, to, e.name, grains.Range[string]{}) {
+	for run, err := range grains.All[state](ctx, to, name, grains.Range[string]{}) {
 		if err != nil {
 			return nil, err
 		}
 		if !run.State.isUnfinished() {
 			continue
 		}
-		problem, err := e.check(ctx, to, program, run.Key, run.State.ID)
+		problem, err := e.check(ctx, to, program, name, run.Key, run.State.ID)
 		if err != nil {
-			return nil, fmt.Errorf("cannot check %s/%s: %w", e.name, run.Key, err)
+			return nil, fmt.Errorf("cannot check %s/%s: %w", name, run.Key, err)
 		}
 		if problem != "" {
 			problems[run.Key] = clip(problem)
@@ -71,11 +80,11 @@ func CheckIn(ctx context.Context, to handles.Invoker, kind *grains.Kind, program
 }
 
 // check evaluates a run as it was when its first page was read.
-func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grains.Kind, key, id string) (problem string, err error) {
+func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grains.Kind, name grains.Name, key, id string) (problem string, err error) {
 	var first, next page
 	records := make(map[string]record)
 	for after := ""; ; after = next.Rows[len(next.Rows)-1].Path {
-		next, err = e.pages.Call(ctx, to, key, pageRequest{Run: id, After: after})
+		next, err = pagesOf(name).Call(ctx, to, key, pageRequest{Run: id, After: after})
 		switch {
 		case errors.Is(err, NotFound) || next.Phase.Final():
 			return "", nil
@@ -84,7 +93,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grain
 		case after == "":
 			first = next
 		case next.Round != first.Round || next.Retries != first.Retries: // records have been removed
-			return e.check(ctx, to, program, key, id)
+			return e.check(ctx, to, program, name, key, id)
 		}
 		for _, one := range next.Rows {
 			r := one.Record
@@ -110,6 +119,11 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grain
 // pageRequest asks for the records after a path. They disclose more than History, such as the request. So the
 // caller proves with the run's ID that it may read the state anyway.
 type pageRequest struct{ Run, After string }
+
+// pagesOf returns the method of a workflow that takes a pageRequest.
+func pagesOf(name grains.Name) grains.ReadMethod[pageRequest, page] {
+	return grains.Read[pageRequest, page](name, "workflow_records").Refuses(NotFound)
+}
 
 type page struct {
 	Phase               Phase

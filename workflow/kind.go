@@ -60,7 +60,6 @@ type engine struct {
 	records  grains.Table[string, record]
 	unread   grains.Table[signalKey, json.RawMessage]
 	calls    grains.Task[taskRequest, ending]
-	pages    grains.ReadMethod[pageRequest, page]
 	pending  grains.ReadMethod[string, bool] // for tasks; takes a path
 	lingers  grains.ReadMethod[string, bool] // likewise
 	confirms grains.ReadMethod[taskRequest, confirmedCall]
@@ -87,7 +86,6 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 		signals:  make(map[string]boundSignal),
 		records:  grains.NewTable[string, record](f.name, "records"),
 		unread:   grains.NewTable[signalKey, json.RawMessage](f.name, "signals"),
-		pages:    grains.Read[pageRequest, page](f.name, "workflow_records").Refuses(NotFound),
 		pending:  grains.Read[string, bool](f.name, "workflow_pending"),
 		lingers:  grains.Read[string, bool](f.name, "workflow_lingers"),
 		confirms: grains.Read[taskRequest, confirmedCall](f.name, "workflow_confirm"),
@@ -115,7 +113,7 @@ func (f Workflow[Q, A]) Kind(code func(w *Run, in Q) (A, error), parts ...Part) 
 			return f.status(s, t.Key(), e.unread.Len(t))
 		}),
 		grains.OnRead(f.History, e.history),
-		grains.OnRead(e.pages, e.page),
+		grains.OnRead(pagesOf(f.name), e.page),
 		grains.OnRead(e.pending, e.isPending).Internal(),
 		grains.OnRead(e.lingers, e.isLingering).Internal(),
 		grains.OnRead(e.confirms, e.evaluateCall).Internal(),

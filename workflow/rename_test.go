@@ -146,6 +146,22 @@ func TestRenamedKindsBlockNothing(t *testing.T) {
 	wantRun(t, w, workflow.Succeeded, "[done job] 2")
 }
 
+func TestCheckOfARenamedWorkflow(t *testing.T) {
+	t.Parallel()
+	renamed := func(name grains.Name, timer string) *grains.Kind {
+		return workflow.New[int, string](name).Kind(func(w *workflow.Run, _ int) (string, error) {
+			return "", w.Sleep(timer, time.Hour)
+		}).StoredAs("Order")
+	}
+	w := grainstest.Strict(t, renamed("Order", "pause"))
+	do(t, w, order.Start, "o", 0)
+	for _, next := range []grains.Name{"Purchase", "Purchase", "Sale"} {
+		wantCheck(t, w, "", renamed(next, "pause"))
+		wantCheck(t, w, "pause", renamed(next, "other"))
+		deploy(t, w, renamed(next, "pause"))
+	}
+}
+
 func TestRetryAfterItsKindWasRenamed(t *testing.T) {
 	t.Parallel()
 	program := func(name grains.Name, refusal error) []*grains.Kind {

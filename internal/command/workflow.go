@@ -264,6 +264,9 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 		var blocked error
 		for _, kind := range a.serve.Kinds {
 			name := string(kind.Name())
+			if !slices.Contains(served, name) {
+				name = string(kind.StoredName())
+			}
 			problems, err := workflow.CheckIn(ctx, c, kind, a.serve.Kinds)
 			skipped := errors.Is(err, failure.UnknownKind) || errors.Is(err, failure.InvalidField) // it is new, or no workflow
 			if err != nil && (!skipped || slices.Contains(served, name)) {

@@ -244,6 +244,15 @@ func TestWorkflowCheck(t *testing.T) {
 	o.want("workflow check", 1, `limits of the queue Labels, at workflow_test.go:\d+`, "")
 }
 
+func TestWorkflowCheckFollowsARename(t *testing.T) {
+	o := openOperated(t)
+	o.start("w1", "")
+	o.await("workflow list Order", "charged")
+	renamed := workflow.New[string, int]("Purchase").Kind(func(*workflow.Run, string) (int, error) { panic("a defect") })
+	o.kinds = []*grains.Kind{renamed.StoredAs("Order")}
+	o.want("workflow check", 1, `^Order\tw1\t.*a defect.*\n$`, "")
+}
+
 func TestQueueCommands(t *testing.T) {
 	const dead = 103 // more than a page
 	o := openOperated(t)
