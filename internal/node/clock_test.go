@@ -132,13 +132,13 @@ func TestShardsOfANodeAgreeOnTheTime(t *testing.T) {
 
 func TestSmallStepsOfTheClockDoNotAddUp(t *testing.T) {
 	t.Parallel()
-	for _, steps := range [][]time.Duration{{-101, -100}, {-60, -60, -60, -60, -60}, {-150, 150, 100}, {60, 60, 60}} {
+	for _, steps := range [][]int{{-101, -100}, {-60, -60, -60, -60, -60}, {-150, 150, 100}, {60, 60, 60}} {
 		synctest.Test(t, func(t *testing.T) {
 			var c wrongClock
 			n := openWithClock(t, c.now, alarms)
 			var ahead time.Duration
 			for _, step := range steps {
-				ahead += step * time.Millisecond
+				ahead += time.Duration(step) * time.Millisecond
 				c.set(ahead)
 				time.Sleep(5 * time.Second)
 			}
