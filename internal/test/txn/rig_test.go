@@ -118,6 +118,7 @@ func deployed(joints bool, kinds []*grains.Kind) func(*testing.T) *rig {
 }
 
 // deploy is like Deploy, but repairs the store between the two nodes. By default, it deploys the plain accounts.
+// It waits until the shards have recorded their types, so that a fault of the store meets only the test's own commits.
 func (r *rig) deploy(kinds ...*grains.Kind) {
 	r.t.Helper()
 	r.Stop()
@@ -126,6 +127,7 @@ func (r *rig) deploy(kinds ...*grains.Kind) {
 		kinds = []*grains.Kind{accounts()}
 	}
 	r.Deploy(kinds...)
+	synctest.Wait()
 }
 
 // refuseShard makes the store refuse the commits of a shard, after it has accepted the given number.
