@@ -250,14 +250,20 @@ func TestWaitingCallsOutlastTheFailureOfAnotherShard(t *testing.T) {
 		released := start(func() error { return lock.ReleaseOwner(ctx, "first") })
 		deposit := r.startAdd(amy, 5)
 		release()
-		r.wantDone(txn, released, second, deposit)
+		r.wantDone(released, second, deposit)
+		moved := 1
+		// The transaction runs again with holds. Its hold is rolled back too if it precedes that shard's verdict.
+		if err := <-txn; err != nil {
+			wantError(r.t, err, failure.Overloaded, "operations[1]: the store refused")
+			moved = 0
+		}
 		synctest.Wait()
 		if len(third) > 0 {
 			r.t.Error("two calls have the lock")
 		}
 		r.add(amy, 5)
 		r.wantDone(start(func() error { return lock.ReleaseOwner(ctx, "second") }), third, early, late)
-		r.want(balance, map[string]int{amy: 0})
+		r.want(balance, map[string]int{amy: 0, ann: 10 - moved, bob: moved})
 	}, troublemakers())
 }
 
