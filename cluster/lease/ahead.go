@@ -7,6 +7,10 @@ import "time"
 // the epoch in the store, concurrently with the release and acquisition of the lock. Raising the
 // epoch early is safe even if the move fails: the previous owner has nothing left to commit, and
 // any other node that acquires the lock finds the raised epoch in the store.
+//
+// An early raise counts only if the lock is acquired without a wait. Any later, another node may have served the shard
+// under a higher epoch, and a restore of the authority may have brought back the released lock. Only a raise
+// after the acquisition reveals that node.
 
 // ahead is an epoch that is raised before the lock is held.
 type ahead struct {
@@ -45,10 +49,10 @@ func (m *Machine) Freed(at time.Duration, shard uint32, l Lock) []Decision {
 }
 
 // epochFor returns the epoch with which to acquire a lock. If this node has raised an epoch in
-// advance for a move, and that same move has released the lock, the result is the epoch that was
+// advance for a move, and that same move has just released the lock, the result is the epoch that was
 // raised.
 func (m *Machine) epochFor(s *state, v Value) uint64 {
-	if a := s.ahead; a.handoff != "" && a.handoff == v.Clean.Handoff && m.isHandoff(s, v) && a.epoch > max(s.highest, m.base) {
+	if a := s.ahead; a.handoff != "" && a.handoff == v.Clean.Handoff && m.skipsWait(s, v, s.highest) && a.epoch > max(s.highest, m.base) {
 		return a.epoch
 	}
 	return m.nextEpoch(s)
@@ -72,7 +76,7 @@ func (s *state) raisedAhead(r Raise, outcome Outcome, storeEpoch uint64) {
 func (s *state) takeAhead() {
 	s.held.offered = s.ahead.epoch == s.held.epoch
 	switch {
-	case s.ahead.handoff == "" || s.ahead.epoch != s.held.epoch:
+	case s.ahead.handoff == "" || s.ahead.epoch != s.held.epoch || s.held.noWaitUntil == 0:
 	case s.ahead.raised:
 		s.held.raised = true
 	default:
