@@ -157,7 +157,7 @@ func (m *Machine) acquired(s *state, a Acquire, index uint64) {
 		acquisitionID: m.nextSerial(), index: index, epoch: a.Value.Epoch, lastServed: v.Epoch, known: a.known,
 		until: m.leaseEnd(a.start), waitUntil: a.since + m.cfg.Delay,
 	}
-	h.proof.notBefore = m.now + 2*m.cfg.Delay // a lease nearly always comes sooner
+	h.unleased.notBefore = m.now + 2*m.cfg.Delay // a lease nearly always comes sooner
 	h.noteKnown(s.highest)
 	if m.skipsWait(s, v, h.known) {
 		h.noWaitUntil = s.offered + m.cfg.Delay

@@ -58,7 +58,7 @@ func (m *Machine) Raised(at time.Duration, r Raise, outcome Outcome, storeEpoch 
 		}
 		switch {
 		case r.unleased:
-			m.proved(s, r, outcome, storeEpoch)
+			m.raisedUnleased(s, r, outcome, storeEpoch)
 		case outcome == Unknown:
 			s.retryAt = m.now + m.cfg.Retry
 		case outcome == Done:

@@ -149,7 +149,7 @@ type Raise struct {
 	From uint64
 
 	serial   uint64
-	unleased bool // the request is a step of a proof
+	unleased bool // the request is a step of an unleasedStart
 }
 
 // Serve says that the shard may be served under Epoch until the time in the field Until.

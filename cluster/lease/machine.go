@@ -110,6 +110,10 @@ type omit struct {
 	renewStart bool
 	// store makes the machine serve a shard under an epoch that the store refused.
 	store bool
+	// firstRenewal makes a start without a lease count its delay from the read of the store's epoch.
+	firstRenewal bool
+	// secondRenewal makes a start without a lease raise the epoch right after its first renewal.
+	secondRenewal bool
 }
 
 // New returns a machine that has no session, has read nothing and wants no shards. It returns

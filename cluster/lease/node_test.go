@@ -32,7 +32,11 @@ type node struct {
 	// These are the times at which three faults end: a pause of the node, a cut in its network,
 	// and a delay of its responses.
 	paused, cut, slow time.Duration
-	handoffs          int
+	// Until this time, the node's requests to the authority take about as long as a lease lasts.
+	lagging time.Duration
+	// The first flag delays the requests instead of their responses. The second spares all requests but renewals.
+	requestsLag, onlyRenewalsLag bool
+	handoffs                     int
 	// This is the value that the authority's counter of data losses had at the last read.
 	history int
 }
@@ -59,6 +63,7 @@ func (n *node) start() {
 	n.paused = 0
 	n.cut = 0
 	n.slow = 0
+	n.lagging = 0
 	if n.rate == 0 {
 		n.rate = n.w.slow + (n.w.fast-n.w.slow)*min(1, max(0, 2*n.w.rng.Float64()-0.5))
 		n.offset = n.w.between(0, time.Hour)
@@ -94,11 +99,34 @@ func (n *node) every(d time.Duration, do func(again func())) {
 	again()
 }
 
+// A route says where a request goes, and so which faults delay it.
+type route uint8
+
+const (
+	toAuthority route = iota
+	// toLeader is for renewals, which only the authority's leader answers.
+	toLeader
+	toStore
+)
+
+// lagOf returns how much longer a request and its response take because the node lags.
+func (n *node) lagOf(to route) (request, response time.Duration) {
+	w := n.w
+	if w.now >= n.lagging || to == toStore || to == toAuthority && n.onlyRenewalsLag {
+		return 0, 0
+	}
+	lag := w.between(1700*time.Millisecond, 2250*time.Millisecond)
+	if n.requestsLag {
+		return lag, 0
+	}
+	return 0, lag
+}
+
 // ask sends a request to the authority or to the store. Unlike the authority, the store
 // never stalls. The last argument is called exactly once, either with the result of the request or
 // with nil after a timeout.
-func ask[T any](n *node, store bool, request func() T, done func(*T)) {
-	w := n.w
+func ask[T any](n *node, to route, request func() T, done func(*T)) {
+	w, store := n.w, to == toStore
 	told := false
 	tell := func(answer *T) {
 		if !told {
@@ -106,7 +134,12 @@ func ask[T any](n *node, store bool, request func() T, done func(*T)) {
 			done(answer)
 		}
 	}
-	n.later(w.between(500*time.Millisecond, 3*time.Second), func() { tell(nil) })
+	timeout := w.between(500*time.Millisecond, 3*time.Second)
+	if w.now < n.lagging {
+		timeout += 3 * time.Second
+	}
+	n.later(timeout, func() { tell(nil) })
+	lagThere, lagBack := n.lagOf(to)
 	there, ok := w.leg()
 	if !ok || !store && w.now < n.cut {
 		return
@@ -125,10 +158,10 @@ func ask[T any](n *node, store bool, request func() T, done func(*T)) {
 			if w.now < w.busy && !store {
 				back += w.between(1200*time.Millisecond, 1750*time.Millisecond)
 			}
-			n.later(back, func() { tell(&answer) })
+			n.later(back+lagBack, func() { tell(&answer) })
 		}
 	}
-	w.after(there, arrive)
+	w.after(there+lagThere, arrive)
 }
 
 // tick passes the current time to the machine.
@@ -142,7 +175,7 @@ func (n *node) poll(again func()) {
 	a := n.w.locks
 	lagging, lag := a.read(), n.w.chance(5)
 	history := 0
-	ask(n, false, func() lease.Reading {
+	ask(n, toAuthority, func() lease.Reading {
 		if lag {
 			lagging.Stale = true
 			return lagging
@@ -182,7 +215,7 @@ func (n *node) keep(again func()) {
 		id   string
 		base uint64
 	}
-	ask(n, false, func() answer {
+	ask(n, toAuthority, func() answer {
 		if a.id == "" {
 			a.id, a.base = fmt.Sprint("cluster-", n.w.now), max(uint64(n.w.now/time.Second), highest)
 			a.change()
@@ -211,7 +244,7 @@ func (n *node) keep(again func()) {
 func (n *node) open() {
 	id := fmt.Sprintf("%s-s%d", n.id, len(n.sessions))
 	n.sessions = append(n.sessions, id)
-	ask(n, false, func() bool {
+	ask(n, toAuthority, func() bool {
 		n.w.locks.sessions[id] = n.w.now
 		return true
 	}, func(ok *bool) {
@@ -246,7 +279,7 @@ func (n *node) plan(again func()) {
 // reraise raises the epoch of a served shard by compare-and-set, as the runtime does after a
 // commit with an unknown outcome. It then reports the result to the machine.
 func (n *node) reraise(shard uint32, from uint64) {
-	ask(n, true, func() raised {
+	ask(n, toStore, func() raised {
 		row := &n.w.store[shard]
 		if *row != from {
 			return raised{lease.Refused, *row}
@@ -331,7 +364,7 @@ type written struct {
 func (n *node) carry(d lease.Decision) {
 	a := n.w.locks
 	write := func(shard uint32, index uint64, held, session, next string, v lease.Value, tell func(lease.Outcome, uint64) []lease.Decision) {
-		ask(n, false, func() written {
+		ask(n, toAuthority, func() written {
 			outcome, at := a.write(shard, index, held, session, next, v)
 			return written{outcome, at}
 		}, func(got *written) {
@@ -343,7 +376,7 @@ func (n *node) carry(d lease.Decision) {
 	}
 	switch d := d.(type) {
 	case lease.Create:
-		ask(n, false, func() bool { a.create(d.Shard); return true }, func(*bool) {})
+		ask(n, toAuthority, func() bool { a.create(d.Shard); return true }, func(*bool) {})
 	case lease.Acquire:
 		write(d.Shard, d.Index, "", d.Session, d.Session, d.Value, func(o lease.Outcome, index uint64) []lease.Decision {
 			return n.machine.Acquired(n.clock(), d, o, index)
@@ -360,7 +393,7 @@ func (n *node) carry(d lease.Decision) {
 			return n.machine.Released(n.clock(), d)
 		})
 	case lease.Renew:
-		n.prove(d)
+		n.renew(d)
 	case lease.Raise:
 		n.raise(d)
 	case lease.Serve:
@@ -377,9 +410,9 @@ func (n *node) carry(d lease.Decision) {
 	}
 }
 
-func (n *node) prove(p lease.Renew) {
+func (n *node) renew(p lease.Renew) {
 	a := n.w.locks
-	ask(n, false, func() []uint32 {
+	ask(n, toLeader, func() []uint32 {
 		var missing []uint32
 		for _, h := range p.Locks {
 			if a.locks[h.Shard].Session != p.Session || !a.live(p.Session) {
@@ -400,7 +433,7 @@ type raised struct {
 }
 
 func (n *node) raise(r lease.Raise) {
-	ask(n, true, func() raised {
+	ask(n, toStore, func() raised {
 		row := &n.w.store[r.Shard]
 		was := *row
 		if n.w.blind {

@@ -12,14 +12,23 @@ import (
 // Each case starts at a seed that is known to fail soon.
 func TestOmittedRulesAreNoticed(t *testing.T) {
 	t.Parallel()
-	for omit, first := range map[lease.Omitted]uint64{
-		lease.NoWait: 0, lease.NoGap: 0, lease.FromEnd: 90, lease.AnyEpoch: 0, lease.NoMargin: 80,
-		lease.Unasked: 0,
+	for omit, c := range map[lease.Omitted]struct {
+		variation variation
+		first     uint64
+	}{
+		lease.NoWait:          {mixed, 0},
+		lease.NoGap:           {mixed, 0},
+		lease.FromEnd:         {mixed, 90},
+		lease.AnyEpoch:        {mixed, 0},
+		lease.NoMargin:        {mixed, 80},
+		lease.Unasked:         {mixed, 0},
+		lease.NoFirstRenewal:  {lagging, 50},
+		lease.NoSecondRenewal: {lagging, 0},
 	} {
 		t.Run(string(omit), func(t *testing.T) {
 			t.Parallel()
-			for seed := first; seed < first+300; seed++ {
-				if w := play(seed, omit, seed%2 == 1); w.wrong != "" {
+			for seed := c.first; seed < c.first+300; seed++ {
+				if w := play(seed, omit, c.variation); w.wrong != "" {
 					t.Logf("seed %d: %s", seed, w.wrong)
 					return
 				}

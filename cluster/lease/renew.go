@@ -42,7 +42,7 @@ func (m *Machine) stop(s *state, why Reason) {
 		return
 	}
 	h.serving = false
-	h.proof = proof{notBefore: m.now + 2*m.cfg.Delay}
+	h.unleased = unleasedStart{notBefore: m.now + 2*m.cfg.Delay}
 	if m.cfg.Witness && why != GivenUp && s.memoryEpoch != 0 {
 		s.confirmed = h.epoch
 		m.decide(Confirm{Shard: s.shard, Epoch: h.epoch, Reason: why})
@@ -81,7 +81,7 @@ func (m *Machine) renew() {
 			if !h.lapsed {
 				p.By = min(p.By, h.until)
 			}
-			p.LateCounts = p.LateCounts || (h.proof.step > 0 && h.proof.step < provenStep)
+			p.LateCounts = p.LateCounts || h.unleased.awaitsRenewal()
 		}
 	}
 	if len(p.Locks) > 0 {
@@ -111,7 +111,7 @@ func (m *Machine) Renewed(at time.Duration, p Renew, missing []uint32) []Decisio
 			s.pending = 0
 			m.drop(s, NotHeld)
 		} else {
-			s.held.proof.renewed(p.start, m.now, m.cfg.Delay)
+			m.renewedUnleased(&s.held.unleased, p.start)
 			if m.renewed(s, extended.Until) {
 				extended.Shards = append(extended.Shards, held.Shard)
 			}

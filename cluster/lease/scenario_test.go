@@ -36,12 +36,13 @@ import (
 //	gone EPOCH HANDOFF            the owner has given up the offered shard
 //	freed LOCK                    the owner reports how it has released the lock
 //	renewals found|unanswered     the outcome of renewals from now on; initially found
+//	renewals late D               from now on, renewals find the lock held, and their results take D
 //	renewed | missing             the result of the oldest unanswered renewal
 //	reads repeated|off            whether the last read is repeated every second; initially it is
 //	pass D                        time passes, and the machine is woken whenever it asks to be
 //	sleep D                       time passes without waking the machine
 //
-// Renewals that succeed immediately are not printed. Each block ends with the time and with
+// Only unanswered renewals are printed. Each block ends with the time and with
 // whether the shard may be served.
 func TestScenarios(t *testing.T) {
 	t.Parallel()
@@ -62,11 +63,21 @@ type scriptedMachine struct {
 	silent   bool
 	held     bool
 	renewals []lease.Renew
-	acquire  lease.Acquire
-	rewrite  lease.Rewrite
-	raise    lease.Raise
-	release  lease.Release
-	said     strings.Builder
+	// latency is how long the results of renewals take, and late has those that are on their way.
+	latency time.Duration
+	late    []lateRenewal
+	acquire lease.Acquire
+	rewrite lease.Rewrite
+	raise   lease.Raise
+	release lease.Release
+	said    strings.Builder
+}
+
+// lateRenewal is a renewal whose result arrives at the given time.
+type lateRenewal struct {
+	lease.Renew
+
+	at time.Duration
 }
 
 func newScriptedMachine(t *testing.T) *scriptedMachine {
@@ -141,6 +152,10 @@ func (s *scriptedMachine) command(words []string) {
 		s.take(m.GiveUp(now, 0, lease.Clean{Receiver: to, Handoff: id}))
 	case "renewals":
 		s.held = args[0] == "unanswered"
+		s.latency, s.late = 0, nil
+		if args[0] == "late" {
+			s.latency, s.renewals = s.span(args[1]), nil
+		}
 	case "reads":
 		s.silent = args[0] == "off"
 	case "pass":
@@ -245,6 +260,9 @@ func (s *scriptedMachine) see(r lease.Reading) {
 func (s *scriptedMachine) pass(d time.Duration) {
 	for end := s.now + d; s.now < end; {
 		wake := min(end, s.machine.Wake())
+		if len(s.late) > 0 {
+			wake = min(wake, s.late[0].at)
+		}
 		again := s.last != nil && !s.silent && s.readAt+time.Second <= wake
 		if again {
 			wake = s.readAt + time.Second
@@ -253,6 +271,11 @@ func (s *scriptedMachine) pass(d time.Duration) {
 		if again {
 			s.readAt = s.now
 			s.take(s.machine.Read(s.now, *s.last))
+		}
+		for len(s.late) > 0 && s.late[0].at <= s.now {
+			p := s.late[0].Renew
+			s.late = s.late[1:]
+			s.take(s.machine.Renewed(s.now, p, nil))
 		}
 		s.take(s.machine.Clock(s.now))
 		if wake := s.machine.Wake(); wake <= s.now {
@@ -274,17 +297,24 @@ func (s *scriptedMachine) take(decisions []lease.Decision) {
 			s.acquire = d
 			say("acquire #%d under @%d", d.Value.Epoch, d.Index)
 		case lease.Renew:
-			if !s.held {
+			switch {
+			case s.held:
+				s.renewals = append(s.renewals, d)
+				say("renew by %v%s", d.By, map[bool]string{true: " or later"}[d.LateCounts])
+			case s.latency > 0:
+				s.late = append(s.late, lateRenewal{d, s.now + s.latency})
+			default:
 				s.take(s.machine.Renewed(s.now, d, nil))
-				continue
 			}
-			s.renewals = append(s.renewals, d)
-			say("renew by %v", d.By)
 		case lease.Rewrite:
 			s.rewrite = d
 			say("rewrite #%d under @%d", d.Value.Epoch, d.Index)
 		case lease.Raise:
 			s.raise = d
+			if d.Epoch == 0 {
+				say("read the store's epoch")
+				continue
+			}
 			say("raise #%d%s", d.Epoch, map[bool]string{true: fmt.Sprintf(" from #%d", d.From)}[d.From != 0])
 		case lease.Serve:
 			s.until = d.Until

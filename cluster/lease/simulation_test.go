@@ -25,6 +25,10 @@ type simulation struct {
 	// If the first flag is set, nodes keep serving without leases, and the store confirms their
 	// replies. The second flag makes the nodes skip that confirmation.
 	witness, unasked bool
+	// If this flag is set, single nodes lag so much that they start to serve without a lease; see lag.
+	lagging bool
+	// A session ends if it is not renewed for this long.
+	sessionTTL time.Duration
 	// The clocks run at rates between w.slow and w.fast, and the margin must cover the difference.
 	margin     time.Duration
 	slow, fast float64
@@ -78,10 +82,28 @@ func (e *events) Pop() any {
 	return last
 }
 
-func newSimulation(seed uint64, omit lease.Omitted, blind bool) *simulation {
-	w := &simulation{rng: rand.New(rand.NewPCG(seed, 3)), omit: omit, blind: blind, count: make(map[string]int)}
+// A variation selects the kind of cluster and its faults.
+type variation string
+
+const (
+	// mixed makes the odd seeds blind, and gives every fourth seed a witness.
+	mixed variation = "mixed"
+	// lagging gives every seed a witness and lagging nodes.
+	lagging variation = "lagging"
+)
+
+func newSimulation(seed uint64, omit lease.Omitted, v variation) *simulation {
+	w := &simulation{rng: rand.New(rand.NewPCG(seed, 3)), omit: omit, count: make(map[string]int)}
 	w.unasked = omit == lease.Unasked
-	w.witness = !blind && seed%4 == 0 && (w.unasked || omit == lease.NoOmitted)
+	switch v {
+	case mixed:
+		w.blind = seed%2 == 1
+		w.witness = seed%4 == 0 && (w.unasked || omit == lease.NoOmitted)
+		w.sessionTTL = 1500 * time.Millisecond
+	case lagging:
+		w.witness, w.lagging = true, true
+		w.sessionTTL = 8 * time.Second // a lagging node keeps its session
+	}
 	w.margin = 200 * time.Millisecond
 	w.slow = 0.96
 	w.fast = 1.04
@@ -200,8 +222,6 @@ type authority struct {
 	stalled time.Duration
 }
 
-const sessionTTL = 1500 * time.Millisecond
-
 func (a *authority) change() uint64 {
 	a.raft++
 	a.index = a.raft
@@ -217,7 +237,7 @@ func (a *authority) live(session string) bool {
 	return live
 }
 
-// expire periodically ends the sessions that have not been renewed within sessionTTL.
+// expire periodically ends the sessions that have not been renewed in time.
 func (a *authority) expire() {
 	defer a.w.after(100*time.Millisecond, a.expire)
 	if a.w.now < a.stalled {
@@ -225,7 +245,7 @@ func (a *authority) expire() {
 	}
 	for _, n := range a.w.nodes {
 		for _, session := range n.sessions {
-			if renewed, live := a.sessions[session]; live && a.w.now > renewed+sessionTTL {
+			if renewed, live := a.sessions[session]; live && a.w.now > renewed+a.w.sessionTTL {
 				a.end(session)
 			}
 		}
@@ -315,6 +335,46 @@ func (a *authority) empty() {
 	a.base = 0
 	a.saved = nil
 	a.history++
+}
+
+// lag makes one node's requests take about as long as a lease lasts, so that the node starts to serve its new shards
+// without a lease.
+func (w *simulation) lag() {
+	n := w.nodes[w.rng.IntN(len(w.nodes))]
+	n.lagging, n.requestsLag = w.now+time.Minute, w.chance(50)
+	n.onlyRenewalsLag = false
+	w.note("%s lags until %v", n.id, n.lagging)
+	w.reshuffle()
+	for end := w.now + 15*time.Second; n.requestsLag && w.now < end && w.wrong == ""; {
+		w.run(200 * time.Millisecond)
+		if n.machine.AwaitsUnleasedStart() {
+			w.lendLocks(n)
+			return
+		}
+	}
+}
+
+// lendLocks lets another node serve the shards of a lagging node, which does not notice. A restore gives the locks
+// back just before that node's next renewal arrives, and while the other node still has its leases.
+func (w *simulation) lendLocks(n *node) {
+	a := w.locks
+	other := w.nodes[(slices.Index(w.nodes, n)+1)%len(w.nodes)]
+	w.note("%s is cut off, and its locks are freed for %s", n.id, other.id)
+	other.lagging, n.onlyRenewalsLag = 0, true
+	a.save()
+	for shard := range a.locks {
+		if l := &a.locks[shard]; l.Session == n.session {
+			l.Session, l.Index = "", a.change()
+			other.want[shard] = true
+		}
+	}
+	away := w.between(4*time.Second, 7*time.Second)
+	n.cut = w.now + away
+	w.run(away + w.between(time.Second, 1700*time.Millisecond))
+	w.note("the locks are restored, and %s is cut off", other.id)
+	a.restore()
+	other.cut = w.now + 2*time.Second
+	w.run(8 * time.Second)
 }
 
 // fault injects one random fault.

@@ -102,8 +102,8 @@ type heldLock struct {
 	// lockBehind reports whether the epoch in the lock is lower than the epoch under which the
 	// shard is served. While the outcome of a rewrite is unknown, index is 0.
 	lockBehind bool
-	// proof lets the node serve the shard although its leases keep lapsing.
-	proof proof
+	// The field "unleased" lets the node serve the shard although its leases keep lapsing.
+	unleased unleasedStart
 }
 
 // noteKnown raises h.known to the given epoch. It ignores the lock's own epoch, which the caller
@@ -142,8 +142,8 @@ func (m *Machine) advance(s *state) {
 		m.updateLock(s)
 	case !s.wanted:
 		m.release(s, Clean{})
-	case m.proofIsDue(s):
-		m.prove(s)
+	case m.unleasedIsDue(s):
+		m.raiseUnleased(s)
 	case h.lapsed, m.now >= h.noWaitUntil && !h.confirmed:
 	case h.needsEpoch:
 		if m.now >= m.rewriteAt(s) {
@@ -185,7 +185,7 @@ func (m *Machine) due(s *state) time.Duration {
 	case s.pending != 0:
 		return due
 	case h != nil && h.serving && h.lockBehind && h.index != 0:
-	case h != nil && m.proofIsDue(s):
+	case h != nil && m.unleasedIsDue(s):
 	case h != nil && s.wanted && (h.serving || h.lapsed || (!h.confirmed && m.now >= h.noWaitUntil)):
 		return due
 	case h != nil && h.serving:

@@ -14,43 +14,55 @@ import "time"
 //
 // None of the steps depends on how long a request takes.
 
-// proof is the progress of these steps.
-type proof struct {
-	// step is the number of steps that are complete, and notBefore is the earliest start of the request for the
-	// next one.
-	step      int
+// unleasedStart is the progress of these steps.
+type unleasedStart struct {
+	// state is the step that comes next, and notBefore is the earliest start of a request that counts for it.
+	state     startState
 	notBefore time.Duration
 	// storeEpoch is the result of the first step.
 	storeEpoch uint64
 }
 
-const provenStep = 3
+// startState names one of the four steps.
+type startState uint8
+
+const (
+	readingEpoch startState = iota
+	firstRenewal
+	secondRenewal
+	mayRaise
+)
+
+// awaitsRenewal reports whether the next step is a renewal.
+func (u *unleasedStart) awaitsRenewal() bool {
+	return u.state == firstRenewal || u.state == secondRenewal
+}
 
 // lacksOwner reports whether this node holds the lock of a shard that it could serve without a lease, but does not serve.
 func (m *Machine) lacksOwner(s *state) bool {
 	return m.cfg.Witness && s.wanted && s.held != nil && !s.held.serving && s.confirmed == 0
 }
 
-// proofIsDue reports whether the first or the last step is due. A shard that has never had an owner has no epoch to
+// unleasedIsDue reports whether the first or the last step is due. A shard that has never had an owner has no epoch to
 // compare with, and so needs a lease.
-func (m *Machine) proofIsDue(s *state) bool {
-	p := &s.held.proof
+func (m *Machine) unleasedIsDue(s *state) bool {
+	u := &s.held.unleased
 	if !m.lacksOwner(s) || !s.held.lapsed {
 		return false
 	}
-	return (p.step == 0 && m.now >= p.notBefore) || (p.step == provenStep && p.storeEpoch != 0)
+	return (u.state == readingEpoch && m.now >= u.notBefore) || (u.state == mayRaise && u.storeEpoch != 0)
 }
 
-// prove takes the step that is due.
-func (m *Machine) prove(s *state) {
+// raiseUnleased takes the step that is due. The first step is a raise to the epoch 0, which the store refuses.
+func (m *Machine) raiseUnleased(s *state) {
 	h := s.held
 	r := Raise{Shard: s.shard, unleased: true}
-	if h.proof.step == provenStep {
+	if h.unleased.state == mayRaise {
 		if h.needsEpoch || h.epoch < s.highest {
 			m.rewrite(s)
 			return
 		}
-		r.Epoch, r.From = h.epoch, h.proof.storeEpoch
+		r.Epoch, r.From = h.epoch, h.unleased.storeEpoch
 		h.offered, h.needsEpoch = true, true
 	}
 	s.pending = m.nextSerial()
@@ -58,30 +70,36 @@ func (m *Machine) prove(s *state) {
 	m.decide(r)
 }
 
-// renewed notes that a renewal with the given start has found the lock held.
-func (p *proof) renewed(start, now, delay time.Duration) {
-	if p.step > 0 && p.step < provenStep && start >= p.notBefore {
-		p.step++
-		p.notBefore = now + delay
+// renewedUnleased notes that a renewal with the given start has found the lock held.
+func (m *Machine) renewedUnleased(u *unleasedStart, start time.Duration) {
+	switch {
+	case !u.awaitsRenewal() || start < u.notBefore:
+	case u.state == firstRenewal && !m.omit.secondRenewal:
+		u.state, u.notBefore = secondRenewal, m.now+m.cfg.Delay
+	default:
+		u.state = mayRaise
 	}
 }
 
-// proved handles the outcome of the first or the last step. A refusal reports the store's epoch, and so starts the
-// proof again.
-func (m *Machine) proved(s *state, r Raise, outcome Outcome, storeEpoch uint64) {
+// raisedUnleased handles the outcome of the first or the last step. A refusal reports the store's epoch, and so
+// completes the first step anew.
+func (m *Machine) raisedUnleased(s *state, r Raise, outcome Outcome, storeEpoch uint64) {
 	h := s.held
 	switch {
 	case h == nil:
 	case outcome == Unknown:
-		h.proof, s.retryAt = proof{}, m.now+m.cfg.Retry
+		h.unleased, s.retryAt = unleasedStart{}, m.now+m.cfg.Retry
 	case outcome == Refused:
-		h.proof = proof{step: 1, notBefore: m.now, storeEpoch: storeEpoch}
+		h.unleased = unleasedStart{state: firstRenewal, notBefore: m.now, storeEpoch: storeEpoch}
+		if m.omit.firstRenewal {
+			m.renewedUnleased(&h.unleased, m.now)
+		}
 		h.needsEpoch = h.needsEpoch || storeEpoch >= h.epoch
 		s.highest = max(s.highest, storeEpoch)
 	case r.Epoch == h.epoch:
 		m.decide(Serve{Shard: s.shard, Epoch: h.epoch, Inherit: Inherit{Replaces: h.lastServed, Known: h.known}})
 		m.decide(Confirm{Shard: s.shard, Epoch: h.epoch, Reason: Lapsed})
-		h.proof, h.lastServed = proof{}, h.epoch
+		h.unleased, h.lastServed = unleasedStart{}, h.epoch
 		s.confirmed, s.memoryEpoch = h.epoch, h.epoch
 		s.handedOver = false
 	}
