@@ -36,7 +36,7 @@ func TestRestoreAt(t *testing.T) {
 	says(0, "Commits left out: 0.", "restore", backups, "--dry-run")
 	says(0, `"commits_left_out":0,"purges_repeated":0,"later_log_incomplete":false,"restorable":[{"from":`, "restore", backups, "--dry-run", "--json")
 	says(1, "the first time that can be reached is", "restore", backups, "--dry-run", "--at", "1h ago")
-	says(2, "is ambiguous", "restore", backups, "--at", "yesterday")
+	says(2, "is ambiguous", "restore", backups, "--at", "yesterday 2:02")
 	says(2, "not a time", "restore", backups, "--at", "noon")
 	says(2, "missing <backup>", "restore", "--store", "postgres://127.0.0.1:1/d", "--at", "1h ago")
 }
