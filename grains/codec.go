@@ -228,7 +228,7 @@ func (c *coder) decodeJSON(b []byte, at unsafe.Pointer, strict bool) (err error)
 	if c.message {
 		err = decodeMessageJSON(b, c.asMessage(at), strict)
 	} else {
-		_, err = c.plan.DecodeJSON(b, at, strict)
+		err = c.plan.DecodeRequest(b, at, strict)
 	}
 	if err != nil || !strict {
 		return err
@@ -237,18 +237,6 @@ func (c *coder) decodeJSON(b []byte, at unsafe.Pointer, strict bool) (err error)
 		return errEmpty
 	}
 	return c.refuseNullNumbers(b)
-}
-
-// decodeLeniently is like decode, for JSON that a person may have written; see method.decodeAgain.
-func (c *coder) decodeLeniently(b []byte, strict bool) (unsafe.Pointer, error) {
-	if c.message {
-		return c.decode(b, asJSON, strict)
-	}
-	at := c.empty()
-	if err := c.plan.DecodeRequest(b, at, strict); err != nil || !strict {
-		return at, err
-	}
-	return at, c.refuseNullNumbers(b)
 }
 
 func (c *coder) refuseNullNumbers(b []byte) error {

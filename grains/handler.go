@@ -14,7 +14,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/values/jsonvalue"
 	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -157,9 +156,7 @@ func (h *handler) handle(s *state, t *Turn, q *command, as encoding) (unsafe.Poi
 		in = t.request.zero(h.request)
 	}
 	if err := h.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
-		if in, err = h.decodeAgain(q, as, err); err != nil {
-			return nil, err
-		}
+		return nil, h.undecodable(q, as, err)
 	}
 	if t.turn.Decoded != nil {
 		t.turn.Decoded(h.request.box(in))
@@ -200,9 +197,9 @@ func (m *method) decode(q *command, into *room) (in unsafe.Pointer, as encoding,
 	}
 	in = into.zero(m.request)
 	if err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
-		in, err = m.decodeAgain(q, as, err)
+		return nil, as, m.undecodable(q, as, err)
 	}
-	return in, as, err
+	return in, as, nil
 }
 
 // checkTaskCall applies checkMembers to a write of a task. Like a message, it may come from another version of
@@ -219,25 +216,12 @@ func (m *method) invalidRequest(err error) error {
 	return failure.Wrap(err, failure.InvalidField, "the request of %s is not a valid %s: %v", m, typeName(m.request.goType), err)
 }
 
-// decodeAgain handles a request whose decoding has failed with the given error. It accepts JSON
-// integers that are written as 3.0 or 1e3, and durations such as "30s". It explains a request that is not
-// JSON at all.
-func (m *method) decodeAgain(q *command, as encoding, failed error) (in unsafe.Pointer, err error) {
-	if as != asJSON || errors.Is(failed, errEmpty) {
-		return nil, m.invalidRequest(failed)
+// undecodable returns the error for a request whose decoding has failed. It explains a request that is not JSON at all.
+func (m *method) undecodable(q *command, as encoding, err error) error {
+	if as == asJSON && !errors.Is(err, errEmpty) && !json.Valid(q.GetRequest()) {
+		err = fmt.Errorf(`it is not JSON; strings and the names of members need double quotes, as in '"text"' or '{"Name":1}' in a shell (%w)`, err)
 	}
-	if !json.Valid(q.GetRequest()) {
-		failed = fmt.Errorf(`it is not JSON; strings and the names of members need double quotes, as in '"text"' or '{"Name":1}' in a shell (%w)`, failed)
-		return nil, m.invalidRequest(failed)
-	}
-	text := q.GetRequest()
-	if plain, changed := jsonvalue.Integers(text); changed {
-		text = plain
-	}
-	if in, err = m.request.decodeLeniently(text, q.GetStrict()); err != nil {
-		return nil, m.invalidRequest(err)
-	}
-	return in, nil
+	return m.invalidRequest(err)
 }
 
 // describe returns a command's request as JSON.

@@ -7,7 +7,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/values/jsonvalue"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -26,7 +25,7 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 	}
 	next := shared.absentState()
 	if len(record) > 0 {
-		if next, err = shared.decodeImported(t, record); isTooNew(err) {
+		if next, err = shared.decodeSupervised(t, record); isTooNew(err) {
 			return false, err
 		} else if err != nil {
 			return false, failure.Wrap(err, failure.InvalidField, "cannot decode the state: %s", excerpt(err))
@@ -62,27 +61,6 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 		shared.remindNow(t, func(*collection) bool { return true }) // the runtime installs the entries after this turn
 	}
 	return true, s.replace(t, next)
-}
-
-// decodeImported is like decodeSupervised, but also accepts integers that are written as 3.0 or 1e3.
-func (m *machine) decodeImported(t *kind.Turn, record []byte) (*state, error) {
-	s, err := m.decodeSupervised(t, record)
-	if err == nil {
-		return s, nil
-	}
-	var e storev1.GrainState
-	if proto.Unmarshal(record, &e) != nil || e.GetType() != 0 {
-		return nil, err
-	}
-	plain, changed := jsonvalue.Integers(e.GetState())
-	if !changed {
-		return nil, err
-	}
-	e.State = plain
-	if record, err = proto.Marshal(&e); err != nil {
-		return nil, err
-	}
-	return m.decodeSupervised(t, record)
 }
 
 // unknownFieldOf returns a member of a record's JSON state for which the state type has no field, or

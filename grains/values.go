@@ -145,6 +145,9 @@ func (f *valueForm) fromJSON(e kind.Entry) (kind.Entry, error) {
 		}
 		e.Type = of.hash()
 	}
+	if e.Type == 0 && !of.coder.message {
+		e.Value = of.coder.plan.PlainIntegers(e.Value)
+	}
 	if len(e.Value) > MaxEntryBytes {
 		return e, fmt.Errorf("its value is too large: %d bytes, limit %d", len(e.Value), MaxEntryBytes)
 	}

@@ -158,7 +158,6 @@ func TestBodiesAsProgramsSaveThem(t *testing.T) {
 		"clean":                      {"application/json", text},
 		"with a byte-order mark":     {"application/json", "\ufeff" + text},
 		"in UTF-16":                  {"application/json", little("\ufeff" + text)},
-		"in UTF-16 without a mark":   {"application/json", little(text)},
 		"in UTF-16, as it says":      {"application/json; charset=utf-16", little("\ufeff" + text)},
 		"in UTF-8, as it says":       {"application/json;charset=UTF-8", text},
 		"with a parameter":           {"application/json; odata=verbose; charset=utf-8", text},
@@ -176,6 +175,7 @@ func TestBodiesAsProgramsSaveThem(t *testing.T) {
 	}
 	for body, says := range map[string]string{
 		"\ufeff":                       "empty body",
+		little(text):                   "UTF-16 without a byte order mark",
 		"\r\n":                         "empty body",
 		"{\"key\":\n\"schl\xfcssel\"}": "line 2: byte 0xfc is not UTF-8",
 	} {

@@ -11,7 +11,6 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/values/jsonvalue"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -75,12 +74,6 @@ func convertEntry(k Keeper, of Collection, e *quernv1.KeyEntry) (ImportedEntry, 
 	}
 	imported := Entry{Version: e.GetVersion(), Type: e.GetType(), Time: e.GetAtMs(), Value: e.GetValue()}
 	stored, err := k.EntryFromJSON(of.Name, imported)
-	if err != nil && imported.Type == 0 {
-		if plain, changed := jsonvalue.Integers(imported.Value); changed {
-			imported.Value = plain
-			stored, err = k.EntryFromJSON(of.Name, imported)
-		}
-	}
 	if err != nil {
 		return ImportedEntry{}, err
 	}

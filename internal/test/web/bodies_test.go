@@ -2,6 +2,7 @@ package web
 
 import (
 	"compress/gzip"
+	"encoding/json"
 	"io"
 	"net/http"
 	"strings"
@@ -30,6 +31,7 @@ func TestAllBodiesAreDecodedAlike(t *testing.T) {
 		To    string        `json:",omitempty"`
 		Grams int           `json:",omitempty"`
 		Keep  time.Duration `json:",omitempty"`
+		Price json.Number   `json:",omitempty"`
 		Floor *int          `json:",omitempty"`
 	}
 	method := grains.Read[parcel, parcel]("Post", "Echo")
@@ -38,6 +40,7 @@ func TestAllBodiesAreDecodedAlike(t *testing.T) {
 	echo := func(_ http.ResponseWriter, _ *http.Request, in parcel) (parcel, error) { return in, nil }
 	plain := func(text string) string { return text }
 	wide := func(text string) string { return "\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00" }
+	unmarked := func(text string) string { return wide(text)[2:] }
 	cut := func(text string) string { return zipped(text)[:20] }
 
 	for name, h := range map[string]http.Handler{"method": api, "batch": api, "route": quern.JSON(echo), "webhook": quern.Webhook(unsigned, echo)} {
@@ -54,6 +57,9 @@ func TestAllBodiesAreDecodedAlike(t *testing.T) {
 		}{
 			{`{"grams":2e3,"Keep":"1s","Floor":null}`, plain, "", `{"Grams":2000,"Keep":1000000000}`},
 			{`{"Grams":1}`, wide, "", `{"Grams":1}`},
+			{`{"Grams":300.0,"Price":19.00}`, plain, "", `{"Grams":300,"Price":19.00}`},
+			{`{"Grams":1}`, unmarked, "", "UTF-16 without a byte order mark"},
+			{`{"Grams":1}`, plain, "gzip", "gzip"},
 			{`{"Grams":1}`, zipped, "gzip", `{"Grams":1}`},
 			{`{"Grams":1}`, zipped, "br", "gzip"},
 			{`{"Grams":1}`, cut, "gzip", "INVALID_FIELD"},

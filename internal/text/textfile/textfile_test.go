@@ -3,45 +3,57 @@ package textfile
 import (
 	"bytes"
 	"encoding/binary"
-	"slices"
+	"io"
 	"strings"
 	"testing"
+	"testing/iotest"
 	"unicode/utf16"
+	"unicode/utf8"
 )
 
-// saved returns text in every supported encoding.
-func saved(text string) map[string][]byte {
-	out := map[string][]byte{"UTF-8": []byte(text), "UTF-8 with a mark": []byte("\ufeff" + text)}
-	for name, order := range map[string]binary.AppendByteOrder{"little": binary.LittleEndian, "big": binary.BigEndian} {
-		for mark, text := range map[string]string{"": text, " with a mark": "\ufeff" + text} {
-			var two, four []byte
-			for _, unit := range utf16.Encode([]rune(text)) {
-				two = order.AppendUint16(two, unit)
-			}
-			for _, r := range text {
-				four = order.AppendUint32(four, uint32(r))
-			}
-			out["UTF-16, "+name+mark], out["UTF-32, "+name+mark] = two, four
-		}
+func inUTF16(order binary.AppendByteOrder, text string) string {
+	var b []byte
+	for _, unit := range utf16.Encode([]rune(text)) {
+		b = order.AppendUint16(b, unit)
 	}
-	return out
+	return string(b)
 }
 
-func TestEveryEncodingIsTheSameText(t *testing.T) {
+func inUTF32(order binary.AppendByteOrder, text string) string {
+	var b []byte
+	for _, r := range text {
+		b = order.AppendUint32(b, uint32(r))
+	}
+	return string(b)
+}
+
+// streamed is like UTF8, but passes the text to NewReader one byte at a time.
+func streamed(text []byte) ([]byte, error) {
+	r, err := NewReader(iotest.OneByteReader(bytes.NewReader(text)))
+	if err != nil {
+		return nil, err
+	}
+	return io.ReadAll(r)
+}
+
+var readers = map[string]func([]byte) ([]byte, error){"UTF8": UTF8, "NewReader": streamed}
+
+func TestSupportedEncodingsAreTheSameText(t *testing.T) {
 	t.Parallel()
-	for _, text := range []string{
-		"", "a", "ab", "abc", "node: 007\r\n", `{"key":"ä€😀"}`, "x\ufffd", "#€\n", strings.Repeat("line ä\n", 1000),
-	} {
-		for name, b := range saved(text) {
-			if got, err := UTF8(b); err != nil || string(got) != text {
-				t.Errorf("%.20q in %s: %.40q, %v", text, name, got, err)
+	for _, text := range []string{"", "a", "ab", "node: 007\r\n", `{"key":"ä€😀"}`, "#€\n", strings.Repeat("line 😀\n", 1000)} {
+		marked := "\ufeff" + text
+		for _, saved := range []string{text, marked, inUTF16(binary.LittleEndian, marked), inUTF16(binary.BigEndian, marked)} {
+			for name, read := range readers {
+				if got, err := read([]byte(saved)); err != nil || string(got) != text {
+					t.Errorf("%s(%.40q) = %.40q, %v", name, saved, got, err)
+				}
 			}
 		}
 	}
 }
 
 func TestCleanTextIsNotCopied(t *testing.T) {
-	text := []byte(`{"key":"ä"}`)
+	text := []byte("{\"key\":\"ä\ufffd\"}")
 	if got, err := UTF8(text); err != nil || &got[0] != &text[0] {
 		t.Errorf("%s, %v", got, err)
 	}
@@ -52,33 +64,47 @@ func TestCleanTextIsNotCopied(t *testing.T) {
 
 func TestOtherEncodingsAreErrors(t *testing.T) {
 	t.Parallel()
-	for text, says := range map[string]string{
-		"a: b\nnode: M\xfcller\n":    "line 2: byte 0xfc is not UTF-8",
-		"\xef\xbb\xbf\xff":           "line 1: byte 0xff",
-		"\xff\xfea\x00b":             "starts as UTF-16",
-		"a\x00\x00\xd8b\x00":         "starts as UTF-16",
-		"\xfe\xff\xdc\x00":           "starts as UTF-16",
-		"\xff\xfe\x00\x00a\x00\x00":  "starts as UTF-32",
-		"\x00\x00\xfe\xff\x7f\x00ab": "starts as UTF-32",
+	says := map[string]string{
+		"\xff\xfea\x00b":             "marked as UTF-16",
+		"\xff\xfea\x00\x00\xd8b\x00": "marked as UTF-16",
+		"\xfe\xff\xdc\x00":           "marked as UTF-16",
+	}
+	for _, order := range []binary.AppendByteOrder{binary.LittleEndian, binary.BigEndian} {
+		says[inUTF16(order, "a: ä")] = "UTF-16 without a byte order mark"
+		says[inUTF32(order, "a: ä")] = "UTF-32"
+		says[inUTF32(order, "\ufeffa: ä")] = "UTF-32"
+	}
+	for text, want := range says {
+		for name, read := range readers {
+			if got, err := read([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("%s(%q) = %q, %v", name, text, got, err)
+			}
+		}
+	}
+}
+
+func TestInvalidUTF8IsLocated(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"a: \ufffd\nnode: M\xfcller\n": "line 2: byte 0xfc is not UTF-8",
+		"\xef\xbb\xbf\xff":             "line 1: byte 0xff",
 	} {
-		if got, err := UTF8([]byte(text)); err == nil || !strings.Contains(err.Error(), says) {
+		if got, err := UTF8([]byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %q, %v", text, got, err)
 		}
 	}
 }
 
 func FuzzUTF8(f *testing.F) {
-	for _, b := range saved("a: ä😀\n") {
-		f.Add(b)
-	}
+	f.Add([]byte("\ufeffa: ä😀\n"))
+	f.Add([]byte(inUTF16(binary.BigEndian, "\ufeffa: ä😀\n")))
 	f.Fuzz(func(t *testing.T, text []byte) {
-		before := slices.Clone(text)
 		got, err := UTF8(text)
-		if !bytes.Equal(text, before) {
-			t.Error("the text was changed")
+		if err != nil {
+			return
 		}
-		if err == nil && strings.ToValidUTF8(string(got), "") != string(got) {
-			t.Errorf("%q: %q", text, got)
+		if same, err := streamed(text); !utf8.Valid(got) || !bytes.Equal(got, same) || err != nil {
+			t.Errorf("%q is read as %q, and as a stream as %q, %v", text, got, same, err)
 		}
 	})
 }

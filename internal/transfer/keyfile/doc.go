@@ -21,5 +21,5 @@
 //
 // Numbers that can exceed 2^53 are quoted, since many programs would round them. The reader
 // accepts any number with or without quotes, members in any order, any white space and line breaks
-// between and within objects, and text in UTF-8, UTF-16 or UTF-32.
+// between and within objects, and text in UTF-8, or in UTF-16 with a byte order mark.
 package keyfile

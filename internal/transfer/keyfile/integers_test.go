@@ -1,6 +1,7 @@
 package keyfile_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -58,7 +59,7 @@ func TestEveryIntegerMayBeAFloat(t *testing.T) {
 				t.Fatalf("with the suffix %s: %v", suffix, err)
 			}
 			// The reader passes a kind's own JSON on as it is written.
-			if got, _ := jsonvalue.Integers([]byte(keyLine(t, kind, k))); string(got) != want {
+			if got := keyLine(t, kind, k); !bytes.Equal(jsonvalue.Canonical([]byte(got)), jsonvalue.Canonical([]byte(want))) {
 				t.Fatalf("with the suffix %s:\ngot  %swant %s", suffix, got, want)
 			}
 		}

@@ -214,7 +214,7 @@ func changes(r *rand.Rand) map[string]func([]byte) []byte {
 		"a mark":       func(b []byte) []byte { return append([]byte("\ufeff"), b...) },
 		"no last line": func(b []byte) []byte { return bytes.TrimSuffix(b, []byte("\n")) },
 		"UTF-16":       inUTF16(binary.LittleEndian, "\ufeff"),
-		"UTF-16, bare": inUTF16(binary.BigEndian, ""),
+		"UTF-16BE":     inUTF16(binary.BigEndian, "\ufeff"),
 		"gzip": func(b []byte) []byte {
 			var out bytes.Buffer
 			for _, part := range [][]byte{b[:len(b)/2], b[len(b)/2:]} { // like two concatenated files
@@ -280,6 +280,7 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 		head + `{"kind":"map","key":"a","text":"x","base64":"eA=="}`:                      "use only one",
 		head + `{"kind":"map","key":"a","text":"x","expires_at":"24.12.2026"}`:            "invalid time",
 		head + `{"kind":"Account","key":"a","state":{]}`:                                  "not valid JSON",
+		string(inUTF16(binary.BigEndian, "")([]byte(head))):                               "without a byte order mark",
 		`{"quern_export":3}`:                              "version 3",
 		head + "{\"kind\":\"counter\",\"key\":\"a\xff\"}": "not UTF-8",
 		"kind,key,value\ncounter,a,1\n":                   "line 1: found kind,key",

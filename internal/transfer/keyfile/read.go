@@ -76,7 +76,14 @@ func NewReader(in io.Reader) (*Reader, error) {
 		}
 		in = unpacked
 	}
-	return &Reader{in: textfile.NewReader(in), buffer: make([]byte, 0, defaultBuffer), line: 1}, nil
+	text, err := textfile.NewReader(in)
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = fmt.Errorf("%w: %w", ErrCut, err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return &Reader{in: text, buffer: make([]byte, 0, defaultBuffer), line: 1}, nil
 }
 
 // Read reads the next key into an empty record, and returns the key's kind and line number. Read
@@ -133,7 +140,7 @@ func (r *Reader) object() (line int, err error) {
 		if n < len(rest) && (r.end || utf8.FullRune(rest[n:])) {
 			size, err := r.members.scan(rest[n:])
 			if err == nil && !utf8.Valid(rest[n:n+size]) {
-				err = errors.New("the line is not UTF-8")
+				err = errors.New("the line is not UTF-8: save the file in UTF-8")
 			}
 			if err == nil {
 				r.skip(n)

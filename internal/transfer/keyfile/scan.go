@@ -124,7 +124,8 @@ func (m *members) scan(b []byte) (n int, err error) {
 	}
 }
 
-// scanner splits JSON into values, and validates only as much as the splitting requires.
+// scanner splits JSON into values, and validates only as much as the splitting requires. With encoding/json,
+// reading a file takes two to three times as long, and a member that is given twice goes unnoticed.
 type scanner struct {
 	b  []byte
 	at int

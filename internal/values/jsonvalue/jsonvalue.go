@@ -55,16 +55,6 @@ func Integer(number string) string {
 	return d.sign + d.digits + strings.Repeat("0", d.exponent)
 }
 
-// Integers applies [Integer] to each number in a JSON text, and reports whether that has changed the
-// text. It is meant for a text that could not be decoded as it was.
-func Integers(text []byte) (plain []byte, changed bool) {
-	if !json.Valid(text) {
-		return text, false
-	}
-	plain = mapNumbers(text, Integer)
-	return plain, !bytes.Equal(plain, text)
-}
-
 // mapNumbers returns a copy of a valid JSON text in which each number is replaced.
 func mapNumbers(text []byte, replace func(string) string) []byte {
 	out, quoted := make([]byte, 0, len(text)), false

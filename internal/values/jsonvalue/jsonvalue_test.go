@@ -6,20 +6,15 @@ import (
 	"testing"
 )
 
-var spellings = map[string]string{ // an empty value means that the text stays as it is
-	`[3.0,1e3,1E+3,-2.50e1,300e-2,0.03e2,-0.0,0e99]`:   `[3,1000,1000,-25,3,3,0,0]`,
-	`{"3.0":"\"3.0\\", "b": 3.0, "c":true}`:            `{"3.0":"\"3.0\\", "b": 3, "c":true}`,
-	`[9007199254740991.0,9007199254740993]`:            `[9007199254740991,9007199254740993]`,
-	`[9007199254740992.0,-1.2345678901234568e18,1e18]`: "",
-	`[3.5,3.0000000000000001,1e-400,1e999999999]`:      "",
-	`[3.0`: "",
-}
-
-func TestIntegers(t *testing.T) {
+func TestInteger(t *testing.T) {
 	t.Parallel()
-	for text, want := range spellings {
-		if got, changed := Integers([]byte(text)); string(got) != cmp.Or(want, text) || changed != (want != "") {
-			t.Errorf("%s: got %s, %t", text, got, changed)
+	for number, want := range map[string]string{ // an empty value means that the number stays as it is
+		"3.0": "3", "1e3": "1000", "1E+3": "1000", "-2.50e1": "-25", "300e-2": "3", "0.03e2": "3", "-0.0": "0", "0e99": "0",
+		"9007199254740991.0": "9007199254740991", "9007199254740992.0": "", "-1.2345678901234568e18": "", "1e18": "",
+		"3.5": "", "3.0000000000000001": "", "1e-400": "", "1e999999999": "",
+	} {
+		if got := Integer(number); got != cmp.Or(want, number) {
+			t.Errorf("%s: got %s", number, got)
 		}
 	}
 }
@@ -40,15 +35,4 @@ func TestCanonical(t *testing.T) {
 			t.Errorf("%s and %s: got %t, want %t", test.a, test.b, same, test.same)
 		}
 	}
-}
-
-func FuzzIntegers(f *testing.F) {
-	for text := range spellings {
-		f.Add([]byte(text))
-	}
-	f.Fuzz(func(t *testing.T, text []byte) {
-		if plain, _ := Integers(text); !bytes.Equal(Canonical(plain), Canonical(text)) {
-			t.Errorf("%s has become another value, %s", text, plain)
-		}
-	})
 }

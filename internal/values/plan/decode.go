@@ -19,12 +19,23 @@ var errNotUTF8 = errors.New("it has text that is not UTF-8")
 // DecodeJSON decodes b into a Go value, which must be zero. DecodeJSON does not retain b. Empty
 // input leaves the value zero. If the argument strict is true, a JSON member for which the type
 // has no field is an error. The bool result is true only if b is known to have no such member.
+// An integer may be written as 3.0 or 1e3; see jsonvalue.Integer.
 func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete bool, err error) {
+	return p.decode(b, value, readOptions{strict: strict})
+}
+
+// DecodeRequest is like [Plan.DecodeJSON], but also accepts a string such as "30s" for a time.Duration.
+func (p *Plan) DecodeRequest(b []byte, value unsafe.Pointer, strict bool) error {
+	_, err := p.decode(b, value, readOptions{strict: strict, durations: true})
+	return err
+}
+
+func (p *Plan) decode(b []byte, value unsafe.Pointer, options readOptions) (complete bool, err error) {
 	if len(b) == 0 || b[0] != '{' || b[len(b)-1] != '}' {
 		b = bytes.TrimSpace(b)
 	}
 	if p.root.kind == kindProtoJSON {
-		return decodeProtoJSON(b, p.root.value(value), strict)
+		return decodeProtoJSON(b, p.root.value(value), options.strict)
 	}
 	if len(b) == 0 {
 		return true, nil
@@ -33,13 +44,7 @@ func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete
 	if d.value(p.root, value) && d.at == len(b) {
 		return !d.uncertain, nil
 	}
-	return false, p.read(b, value, readOptions{strict: strict})
-}
-
-// DecodeRequest is like [Plan.DecodeJSON], but also accepts a string such as "30s" for a time.Duration. It
-// has no fast path.
-func (p *Plan) DecodeRequest(b []byte, value unsafe.Pointer, strict bool) error {
-	return p.read(bytes.TrimSpace(b), value, readOptions{strict: strict, durations: true})
+	return false, p.read(b, value, options)
 }
 
 // DecodeBare is like [Plan.DecodeRequest], but takes protobuf messages for ordinary structs, as encoding/json does.
@@ -53,6 +58,7 @@ func (p *Plan) read(b []byte, value unsafe.Pointer, options readOptions) error {
 	if !utf8.Valid(b) {
 		return errNotUTF8
 	}
+	options.wholeNumbers = true
 	r, err := newReader(b, options)
 	if err != nil {
 		return err

@@ -201,7 +201,7 @@ func decodesAlike(of reflect.Type, text []byte) error {
 	input := bytes.Clone(text)
 	complete, err := p.DecodeJSON(input, ours.UnsafePointer(), false)
 	clear(input) // the decoded value must not point into the input
-	want := json.Unmarshal(text, theirs.Interface())
+	want := json.Unmarshal(p.PlainIntegers(text), theirs.Interface())
 	switch {
 	case !utf8.Valid(text) && err == nil:
 		return fmt.Errorf("%q is accepted, but is not UTF-8", text)

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/text/duration"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 )
 
 // A reader decodes any valid JSON into any Go type, by the rules that encoding/json has in Go 1.26. Later
@@ -25,9 +26,18 @@ type reader struct {
 	// object and path say which field is being decoded, for error messages.
 	object reflect.Type
 	path   []string
+	// respelled lists the whole numbers that were read as integers, but not written as digits.
+	respelled []respelling
+}
+
+// A respelling replaces a range of a text.
+type respelling struct {
+	start, end int
+	digits     string
 }
 
 type readOptions struct {
+	wholeNumbers bool // an integer may be written as 3.0 or 1e3
 	strict       bool // an unknown member is an error
 	durations    bool // a time.Duration may be a string
 	bareMessages bool // see compiler.bareMessages
@@ -118,6 +128,9 @@ func (r *reader) read(v reflect.Value, isTarget bool) error {
 		_, err := decodeProtoJSON(r.next(), v, r.strict)
 		return err
 	}
+	if r.wholeNumbers && startsNumber(first) {
+		return r.number(r.next(), v, isTarget)
+	}
 	if first != '{' && first != '[' {
 		return r.literal(r.next(), v, isTarget)
 	}
@@ -138,6 +151,26 @@ func (r *reader) read(v reflect.Value, isTarget bool) error {
 		return r.elements(v)
 	}
 	return r.mismatch(describeValue(first), v.Type())
+}
+
+// number decodes the number that has just been consumed. An integer takes a whole number in any spelling. A type that
+// decodes itself may give the spelling a meaning, so it gets plain digits only if it refuses the number as written.
+func (r *reader) number(token []byte, v reflect.Value, isTarget bool) error {
+	to, methods := destination(v, isTarget, false)
+	_, decodesItself := methods.(json.Unmarshaler)
+	if !decodesItself && !to.CanInt() && !to.CanUint() {
+		return r.literal(token, v, isTarget)
+	}
+	digits := jsonvalue.Integer(string(token))
+	if digits == string(token) {
+		return r.literal(token, v, isTarget)
+	}
+	if decodesItself && r.literal(token, v, isTarget) == nil {
+		return nil
+	}
+	to.SetZero()
+	r.respelled = append(r.respelled, respelling{r.at - len(token), r.at, digits})
+	return r.literal([]byte(digits), v, isTarget)
 }
 
 // describeValue returns the type of the JSON value that starts with the given character.

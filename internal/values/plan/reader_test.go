@@ -2,6 +2,7 @@ package plan_test
 
 import (
 	"encoding/json"
+	"math/big"
 	"reflect"
 	"slices"
 	"strings"
@@ -131,4 +132,38 @@ func TestUnmarshalersOfUnnamedTypes(t *testing.T) {
 	value.Grade = new(grade(2))
 	value.Line.Pieces = 3
 	readBack(t, value, `{"At":"1970-01-01T00:00:00Z","Grade":"g2","Line":{"Cents":0,"Pieces":3}}`)
+}
+
+func TestWholeNumbersAreReadByType(t *testing.T) {
+	t.Parallel()
+	type order struct {
+		Cents  int64
+		Sizes  []*uint8
+		Large  *big.Int
+		Price  json.Number
+		Extra  json.RawMessage
+		Own    blob
+		Quoted int         `json:",string"`
+		ByRow  map[int]int `json:",omitempty"`
+	}
+	p := plan.Of(reflect.TypeFor[order]())
+	const (
+		text = `{"Cents":300.0,"Sizes":[1e2],"Large":5.0,"Price":19.00,"Extra":{"v":2.0},"Own":7.0,"Quoted":"1"}`
+		want = `{"Cents":300,"Sizes":[100],"Large":5,"Price":19.00,"Extra":{"v":2.0},"Own":7.0,"Quoted":"1"}`
+	)
+	value := reflect.ValueOf(new(order)).UnsafePointer()
+	if _, err := p.DecodeJSON([]byte(text), value, true); err != nil {
+		t.Fatal(err)
+	}
+	if got, err := p.AppendJSON(nil, value); string(got) != want {
+		t.Errorf("decoded as %s, %v", got, err)
+	}
+	if got := p.PlainIntegers([]byte(text)); string(got) != want {
+		t.Errorf("stored as %s", got)
+	}
+	for _, text := range []string{`{"Cents":300.5}`, `{"Cents":1e18}`, `{"Sizes":[3e2]}`, `{"Quoted":"1.000"}`, `{"ByRow":{"1.0":1}}`} {
+		if _, err := p.DecodeJSON([]byte(text), reflect.ValueOf(new(order)).UnsafePointer(), true); err == nil {
+			t.Errorf("%s is accepted", text)
+		}
+	}
 }

@@ -33,6 +33,29 @@ func (p *Plan) DecodeStored(b []byte, value unsafe.Pointer) (complete bool, err 
 	return false, err
 }
 
+// PlainIntegers returns JSON that [Plan.DecodeStored] accepts in the form that may be stored, in which the integers of
+// the type are plain digits. Everything else stays as it is written.
+func (p *Plan) PlainIntegers(b []byte) []byte {
+	value := reflect.New(p.root.typ)
+	if d := (decoder{text: b}); d.value(p.root, value.UnsafePointer()) && d.at == len(b) {
+		return b
+	}
+	r, err := newReader(b, readOptions{wholeNumbers: true})
+	if err != nil {
+		return b
+	}
+	hideUnknown(p.root, bytes.TrimSpace(r.text), 0)
+	value.Elem().SetZero()
+	_ = r.read(value.Elem(), true) // DecodeStored reports the error
+	var plain []byte
+	copied := 0
+	for _, s := range r.respelled {
+		plain = append(append(plain, b[copied:s.start]...), s.digits...)
+		copied = s.end
+	}
+	return append(plain, b[copied:]...)
+}
+
 // storedMember returns the member of n that takes one of an object's members, or nil.
 func (n *node) storedMember(name string, object []pair) *member {
 	m := n.member(name)

@@ -3,7 +3,6 @@ package web
 import (
 	"bytes"
 	"compress/gzip"
-	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -12,7 +11,6 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/text/textfile"
-	"github.com/quern-io/quern/internal/values/jsonvalue"
 	"github.com/quern-io/quern/internal/values/plan"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
@@ -68,14 +66,12 @@ func (b *requestBody) decompress() ([]byte, *failure.Error) {
 	switch {
 	case encoding == "", encoding == "identity", len(b.raw) == 0:
 		return b.raw, nil
-	case json.Valid(b.raw): // a middleware has decompressed it, or the header names a charset by mistake
-		return b.raw, nil
 	case encoding != "gzip" && encoding != "x-gzip":
 		return nil, failure.New(failure.InvalidField, "the request has the Content-Encoding %.40q, but can be compressed only with gzip", encoding)
 	}
 	unzipped, err := gzip.NewReader(bytes.NewReader(b.raw))
 	if err != nil {
-		return nil, failure.New(failure.InvalidField, "cannot decompress the request: %v", err)
+		return nil, failure.New(failure.InvalidField, "the request has the Content-Encoding gzip, but is not in that format (%v); a middleware that decompresses it must remove the header", err)
 	}
 	counted := &countedBody{ReadCloser: unzipped, memory: b.memory, use: listen.Call}
 	plain, refused := readAll(nil, counted, b.maxBytes)
@@ -107,13 +103,7 @@ func unreadable(err error) *failure.Error {
 func decodeValue(text []byte, into any, strict bool) *failure.Error {
 	target := reflect.ValueOf(into)
 	p := plan.Of(target.Type().Elem())
-	err := p.DecodeBare(text, target.UnsafePointer(), strict)
-	if err != nil {
-		if plain, changed := jsonvalue.Integers(text); changed {
-			err = p.DecodeBare(plain, target.UnsafePointer(), strict)
-		}
-	}
-	if err != nil {
+	if err := p.DecodeBare(text, target.UnsafePointer(), strict); err != nil {
 		return unreadable(err)
 	}
 	if !bytes.Contains(text, []byte("null")) {

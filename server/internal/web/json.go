@@ -97,8 +97,7 @@ func escaped(s []byte) bool {
 	return (len(s)-len(bytes.TrimRight(s, `\`)))%2 == 1
 }
 
-// Unmarshal implements connect.Codec. Most requests are plain protojson in UTF-8, so Unmarshal
-// tries that form first, and handles other encodings and text values only if protojson fails.
+// Unmarshal implements connect.Codec.
 func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	m, ok := message.(proto.Message)
 	if !ok {
@@ -107,9 +106,6 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	if q, ok := m.(*quernv1.TransactionServiceCommitRequest); ok && readCommit(data, q) {
 		return nil
 	}
-	if protojson.Unmarshal(data, m) == nil {
-		return checkNumbers(data, m)
-	}
 	body, err := textfile.UTF8(data)
 	if err != nil {
 		return err
@@ -117,17 +113,30 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return errors.New("empty body: expected a JSON object, such as {}")
 	}
-	if body, err = textAsValue(body, m.ProtoReflect().Descriptor()); err != nil {
-		return err
+	if bytes.Contains(body, []byte(`"text"`)) || bytes.Contains(body, []byte(`\u00`)) { // a name may have escapes
+		if body, err = textAsValue(body, m.ProtoReflect().Descriptor()); err != nil {
+			return err
+		}
 	}
-	err = protojson.Unmarshal(body, m)
-	if err != nil && strings.Contains(err.Error(), "bytes field value") {
-		return fmt.Errorf("%w: bytes must be base64 in JSON; use the field text for a plain string", err)
-	}
-	if err != nil {
-		return err
+	if err := protojson.Unmarshal(body, m); err != nil {
+		return withRemedy(err)
 	}
 	return checkNumbers(body, m)
+}
+
+// remedies maps a part of an error of protojson to the remedy.
+var remedies = map[string]string{
+	"bytes field value": "bytes must be base64 in JSON; use the field text for a plain string",
+	"string field json": `the field json must be JSON text in a string, such as "5" or "{\"Cents\":5}"`,
+}
+
+func withRemedy(err error) error {
+	for part, remedy := range remedies {
+		if strings.Contains(err.Error(), part) {
+			return fmt.Errorf("%w: %s", err, remedy)
+		}
+	}
+	return err
 }
 
 // checkNumbers refuses null, as which JavaScript writes NaN, for the numbers of a request that can set a

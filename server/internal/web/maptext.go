@@ -63,8 +63,6 @@ func textOf(entry interface {
 
 var errValueTwice = errors.New("the value is set more than once: set either value (base64) or text")
 
-var errJSONNotText = errors.New(`the field json must be JSON text in a string, such as "5" or "{\"Cents\":5}"`)
-
 // textAsValue rewrites a JSON object of message type m, replacing the "text" field of each map
 // entry with the equivalent base64 "value" field. Malformed input is returned in a form that
 // protojson also rejects.
@@ -130,9 +128,6 @@ func fieldOf(m protoreflect.MessageDescriptor, name string) protoreflect.FieldDe
 
 // textInside applies textAsValue to the messages in a field, if the field contains messages.
 func textInside(value json.RawMessage, f protoreflect.FieldDescriptor) (json.RawMessage, error) {
-	if f != nil && f.FullName() == "quern.v1.TransactionCall.json" && value[0] != '"' && string(value) != "null" {
-		return nil, errJSONNotText
-	}
 	if f == nil || f.Message() == nil {
 		return value, nil
 	}

@@ -3,6 +3,7 @@ package web
 import (
 	"mime"
 	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/quern-io/quern/failure"
@@ -20,8 +21,8 @@ var errNoBatches = failure.New(failure.InvalidField,
 // content type to any address without a CORS preflight, so JSON must be declared explicitly.
 func typed(service http.Handler) http.Handler {
 	refused := connectFailure(failure.New(failure.InvalidField,
-		"call methods with POST, a JSON object as the body, and the header Content-Type: application/json "+
-			"(curl -H 'Content-Type: application/json' -d '{…}'); a missing or different content type is rejected because any web page could send such a request; "+
+		"call methods with POST, a JSON object in UTF-8 as the body, and the header Content-Type: application/json "+
+			"(curl -H 'Content-Type: application/json' -d '{…}'); another charset is not supported, and a missing or different content type is rejected because any web page could send such a request; "+
 			"to follow a feed or watch a read method, use GET with the header Accept: "+eventsType))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -41,9 +42,8 @@ func typed(service http.Handler) http.Handler {
 	})
 }
 
-// served reports whether Connect serves a request with these headers. The only JSON charset that
-// Connect recognizes is UTF-8, so this function removes other parameters from the header. The
-// codec detects the encoding from the body itself.
+// served reports whether Connect serves a request with these headers. Connect knows no parameters of JSON but
+// charset=utf-8, so served removes them from the header. Package textfile refuses UTF-16 without a byte order mark.
 func served(h http.Header) bool {
 	header := h.Get("Content-Type")
 	if header == jsonType {
@@ -60,7 +60,7 @@ func served(h http.Header) bool {
 	if charset != "utf-8" || len(parameters) > 1 {
 		h.Set("Content-Type", jsonType)
 	}
-	return charset == "" || charset == "us-ascii" || strings.HasPrefix(charset, "utf-")
+	return slices.Contains([]string{"", "utf-8", "us-ascii", "utf-16", "utf-16le", "utf-16be"}, charset)
 }
 
 // isRPCType reports whether a media type is one that only clients of Connect and gRPC send.

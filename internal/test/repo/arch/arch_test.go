@@ -181,7 +181,8 @@ func TestUnlinked(t *testing.T) {
 var clientLibraries = []string{
 	"github.com/VictoriaMetrics/metrics", "github.com/cespare/xxhash/v2", "github.com/planetscale/vtprotobuf",
 	"go.opentelemetry.io/otel/attribute", "go.opentelemetry.io/otel/codes", "go.opentelemetry.io/otel/propagation", "go.opentelemetry.io/otel/trace",
-	"golang.org/x/sys", "golang.org/x/text/encoding", "google.golang.org/genproto/googleapis/rpc", "google.golang.org/grpc", "google.golang.org/protobuf",
+	"golang.org/x/sys", "golang.org/x/text/encoding/unicode", "golang.org/x/text/transform",
+	"google.golang.org/genproto/googleapis/rpc", "google.golang.org/grpc", "google.golang.org/protobuf",
 }
 
 // TestClientStaysSmall checks that the client links no libraries but the listed ones.
