@@ -116,6 +116,8 @@ func TestServeRefusesWhatCannotWork(t *testing.T) {
 		{"--memory-budget 2XB", `"2XB" is not a size`, 2},
 		{"--memory-budget=-1GiB", `"-1GiB" is not a size`, 2},
 		{"--memory-budget 1e30GiB", `"1e30GiB" is not a size`, 2},
+		{"--memory-budget 1,5GB", `"1,5GB" is not a size`, 2},
+		{"--memory-budget 8EiB", `"8EiB" is not a size`, 2},
 		{"--memory-budget NaN", `"NaN" is not a size`, 2},
 		{"--idempotency-retention 59s", "--idempotency-retention 59s: must be at least 1m", 2},
 		{"--drain-timeout 0s", "--drain-timeout 0s", 2},

@@ -31,7 +31,7 @@ func TestFileKeepsWhatIsWritten(t *testing.T) {
 
 func TestBudgetAndRetention(t *testing.T) {
 	clearEnv(t)
-	for text, want := range map[string]int64{"512MiB": 512 << 20, "1.5 gb": 1.5e9, "2Gi": 2 << 30, "2000000": 2e6} {
+	for text, want := range map[string]int64{"512MiB": 512 << 20, "1.5 gb": 1.5e9, "2Gi": 2 << 30, "2G": 2e9, "0.5TiB": 1 << 39, "64m": 64e6, "2000000": 2e6} {
 		f := newFake()
 		got := f.try(t, "--store", "memory", "--config", serveFile(t, "idempotency-retention: 7d\nmemory-budget: "+text))
 		if got.code != 0 || f.cfg.MemoryBudget != want || f.cfg.IdempotencyRetention.Hours() != 7*24 {

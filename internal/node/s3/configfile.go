@@ -1,11 +1,15 @@
 package s3
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"maps"
 	"regexp"
 	"strings"
 	"unicode"
+
+	"gopkg.in/ini.v1"
 
 	"github.com/quern-io/quern/internal/text/textfile"
 )
@@ -19,55 +23,76 @@ type section struct {
 	values settings
 }
 
-var (
-	lineEnd       = regexp.MustCompile(`\r\n?|\n`)
-	headerLine    = regexp.MustCompile(`^\[\s*([^]]*?)\s*]`)
-	settingLine   = regexp.MustCompile(`^([^[=:][^=:]*?)\s*[=:]\s*(.*)`)
-	inlineComment = regexp.MustCompile(`\s+[#;].*`)
-)
+// dialect makes package ini read the files of the AWS CLI. It keeps comments and quotes in the values, because they
+// mean something else in a command.
+var dialect = ini.LoadOptions{
+	InsensitiveKeys: true, AllowNestedValues: true, AllowNonUniqueSections: true,
+	IgnoreContinuation: true, IgnoreInlineComment: true, PreserveSurroundedQuote: true,
+}
 
-// parseSections parses the dialect of the AWS CLI, which uses Python's configparser. Like the AWS
-// SDKs, it also accepts quotes around values, comments after them, uneven indentation and repeated
-// sections. The error quotes nothing, because any line may hold a key.
+// misread lists the forms that package ini would silently read differently than the AWS CLI does.
+var misread = []struct {
+	form    *regexp.Regexp
+	problem string
+}{
+	{regexp.MustCompile(`\r[^\r\n]`), "ends with a lone carriage return; use LF or CRLF"},
+	{regexp.MustCompile(`(?m)^[ \t]+[\w.-]+[ \t]*[=:]\s*$`), "is indented, but has no value; remove the line or its indentation"},
+	{regexp.MustCompile(`(?mi)^[ \t]*` + processSetting + `.*\n\s*[ \t][^\s#;]`), "is followed by an indented line; write the command on one line, and do not indent the next"},
+	{regexp.MustCompile("(?m)^[ \t]*[\\w.-]+[ \t]*[=:][ \t]*(`|\"\"\")"), "has a value that begins with a backtick or three quotes; put it in single quotes"},
+}
+
+// errSyntax replaces the errors of package ini. They quote the line, which may hold a key.
+var errSyntax = errors.New("each line must be [PROFILE] or NAME = VALUE, and a header must not be indented")
+
+// parseSections parses a file of the AWS CLI. It merges repeated sections.
 func parseSections(content []byte) ([]section, error) {
-	if text, err := textfile.UTF8(content); err == nil { // otherwise a comment is probably in a legacy encoding
-		content = text
+	text, err := textfile.UTF8(content)
+	if err != nil {
+		return nil, err
 	}
-	var (
-		sections   []section
-		byHeader   = map[string]settings{}
-		current    = settings{}
-		last       string // the last setting that was not nested
-		lastIndent int
-	)
-	for i, line := range lineEnd.Split(string(content), -1) {
-		text := strings.TrimSpace(line)
-		indent := strings.Index(line, text)
-		below := last != "" && indent > lastIndent
-		header, setting := headerLine.FindStringSubmatch(text), settingLine.FindStringSubmatch(text)
-		switch {
-		case text == "" || text[0] == '#' || text[0] == ';':
-		case header != nil:
-			if byHeader[header[1]] == nil {
-				byHeader[header[1]] = settings{}
-				sections = append(sections, section{header[1], byHeader[header[1]]})
-			}
-			current, last = byHeader[header[1]], ""
-		case below && text[0] != '[' && (setting == nil || last == processSetting):
-			current[last] += "\n" + text
-		case setting == nil:
-			return nil, fmt.Errorf("line %d must be [PROFILE] or NAME = VALUE", i+1)
-		case below && current[last] == "":
-			current[last+"."+strings.ToLower(setting[1])] = setting[2]
-		default:
-			last, lastIndent = strings.ToLower(setting[1]), indent
-			current[last] = setting[2]
+	for _, m := range misread {
+		if at := m.form.FindIndex(text); at != nil {
+			return nil, fmt.Errorf("line %d %s", 1+bytes.Count(text[:at[0]], []byte("\n")), m.problem)
 		}
 	}
+	file, err := ini.LoadSources(dialect, text)
+	if err != nil {
+		return nil, errSyntax
+	}
+	var sections []section
+	byHeader := map[string]settings{}
+	for _, s := range file.Sections()[1:] { // the first holds the lines before any header
+		header, _, _ := strings.Cut(s.Name(), "]") // a comment may have another bracket
+		header = strings.TrimSpace(header)
+		values, err := settingsOf(s)
+		if err != nil {
+			return nil, err
+		}
+		byHeader[header] = merged(byHeader[header], values)
+		sections = append(sections, section{header: header})
+	}
 	for i, s := range sections {
-		sections[i].values = merged(byHeader["DEFAULT"], s.values)
+		sections[i].values = merged(byHeader[ini.DefaultSection], byHeader[s.header])
 	}
 	return sections, nil
+}
+
+// settingsOf returns the settings of a section, including the nested ones.
+func settingsOf(s *ini.Section) (settings, error) {
+	values := settings(s.KeysHash())
+	for _, key := range s.Keys() {
+		if key.NestedValues() == nil {
+			continue
+		}
+		nested, err := ini.LoadSources(dialect, []byte(strings.Join(key.NestedValues(), "\n")))
+		if err != nil || len(nested.Sections()) > 1 {
+			return nil, errSyntax
+		}
+		for name, value := range nested.Section("").KeysHash() {
+			values[key.Name()+"."+name] = value
+		}
+	}
+	return values, nil
 }
 
 // merged returns the settings of both arguments. The second takes precedence.
@@ -77,6 +102,8 @@ func merged(base, over settings) settings {
 	maps.Copy(all, over)
 	return all
 }
+
+var inlineComment = regexp.MustCompile(`\s+[#;].*`)
 
 // get returns a value without its comment and its quotes.
 func (s settings) get(name string) string {

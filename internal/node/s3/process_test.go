@@ -13,7 +13,7 @@ func TestProcessKeys(t *testing.T) {
 	const plain = "[default]\naws_access_key_id = A\naws_secret_access_key = hush\n"
 	for name, c := range map[string]struct{ config, want string }{
 		"program before config": {plain + program, "<P>"},
-		"program on two lines":  {plain + strings.Replace(program, "echo", "echo\n", 1), "<P>"},
+		"program on two lines":  {plain + strings.Replace(program, "echo", "echo\n", 1), "on one line"},
 		"failing program":       {plain + "credential_process = sh -c 'echo hush >&2; exit 3'", "exit status 3"},
 		"program without JSON":  {plain + "credential_process = echo hush", "did not print"},
 	} {

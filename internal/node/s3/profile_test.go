@@ -75,14 +75,21 @@ func TestProfileKeys(t *testing.T) {
 		"single sign-on":          {"", plain, "[default]\nsso_session = s\nsso_account_id = 1", "sso_account_id"},
 		"key before program":      {"", plain, "[default]\n" + program, "<A>"},
 		"program with open quote": {"", "", plain + "credential_process = echo 'hush", "quote"},
-		"broken header":           {"", plain + key("[b", "B"), "", "line 4"},
+		"broken header":           {"", plain + key("[b", "B"), "", "must be [PROFILE]"},
 		"capitals and colons":     {"", "[default]\nAWS_ACCESS_KEY_ID: A\nAWS_SECRET_ACCESS_KEY=hush", "", "<A>"},
 		"comments and quotes":     {"", "; x\n" + key("[default] # [x]", `"A" ; x`), "", "<A>"},
 		"indented":                {"", strings.ReplaceAll(plain, "\n", " \n\t"), "", "<A>"},
 		"byte order mark":         {"", "\ufeff" + plain, "", "<A>"},
-		"carriage returns":        {"", strings.ReplaceAll(plain, "\n", "\r"), "", "<A>"},
+		"carriage returns":        {"", strings.ReplaceAll(plain, "\n", "\r"), "", "carriage return"},
+		"Windows line ends":       {"", strings.ReplaceAll(plain, "\n", "\r\n"), "", "<A>"},
+		"comment signs in a key":  {"", plain + `aws_session_token = a#b;c"d\` + "\nregion = x", "", `<Aa#b;c"d\>`},
+		"backtick":                {"", plain + "aws_session_token = `hush`x", "", "line 4 has a value that begins with a backtick"},
+		"indented empty value":    {"", plain + "  region =\n  aws_session_token = hush", "", "line 4 is indented"},
+		"header below nested":     {"", plain + "s3 =\n  a = b\n" + key("  [b]", "B"), "", "must not be indented"},
+		"key before any header":   {"", "aws_session_token = T\n" + plain, "", "<A>"},
+		"repeated section":        {"", plain + "[b]\n[default]\naws_session_token = T", "", "<AT>"},
 		"UTF-16":                  {"", "\xff\xfe" + strings.Join(strings.Split(plain, ""), "\x00") + "\x00", "", "<A>"},
-		"Latin-1 comment":         {"", "# caf\xe9\n" + plain, "", "<A>"},
+		"Latin-1 comment":         {"", "# caf\xe9\n" + plain, "", "0xe9 is not UTF-8"},
 	} {
 		setEnv(t, strings.FieldsFunc(c.env, func(r rune) bool { return r == '=' })...)
 		setFiles(t, c.credentials, c.config)
@@ -101,7 +108,7 @@ func TestProfileKeys(t *testing.T) {
 func TestProfileLocation(t *testing.T) {
 	const (
 		config   = "[default]\nregion = north\nendpoint_url = http://a.invalid\n"
-		services = "services = own\n[services own]\ns3 =\n  endpoint_url = http://s3.invalid\nsqs =\n  endpoint_url = http://sqs.invalid\n"
+		services = "services = own\n[services own]\ns3 =\r\n  # comment\n\n  endpoint_url = http://s3.invalid\nsqs =\n  endpoint_url = http://sqs.invalid\n"
 	)
 	for _, c := range []struct{ env, credentials, config, want string }{
 		{"", "", config, "http://a.invalid north"},
