@@ -76,7 +76,7 @@ func runResultModel(t *testing.T, seed uint64) {
 	store.scan = func(uint32) { time.Sleep(scanTime) }
 	b := &batcher{rig: newRig(t, store, func(c *actors.Config) {
 		c.ResidentLimit = pick(1, 100, 100)
-		c.Dedup = actors.DedupLimits{Retention: modelRetention, Page: pick(1, 4, 0), FilterBytes: pick(1, 0), Loadable: pick(3, 0)}
+		c.Dedup = actors.DedupLimits{Retention: modelRetention, Page: pick(1, 4, 0), FilterBytes: pick(1, 0)}
 		c.Dedup.HeldBytes = pick(300, 0, 0)
 	})}
 	models := [2]resultModel{{results: map[string]modelResult{}}, {results: map[string]modelResult{}}}

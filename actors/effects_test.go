@@ -68,8 +68,7 @@ func TestEveryFieldOfAMessageSurvivesAHold(t *testing.T) {
 	t.Parallel()
 	unstored := []string{
 		"Value", "Size", // they are stored as the field Request
-		"Ran",     // the hold has its own number and time
-		"Feature", // it is checked when the handler sends the message
+		"Ran", // the hold has its own number and time
 	}
 	for _, name := range exportedFields[kind.Message]() {
 		if slices.Contains(unstored, name) {

@@ -528,47 +528,41 @@ type renamed struct {
 func (k renamed) Name() string { return k.name }
 
 // TestNumbersSettledAhead checks that a settled number never runs, even after a crash, and that all others keep their
-// results. If a node lacks the feature, the window must not become sparse.
+// results.
 func TestNumbersSettledAhead(t *testing.T) {
 	t.Parallel()
 	ahead := &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(1, 3), Waits: callinfo.ListOf(11, 12, 34)}
 	far := &callinfo.SettledAhead{Waits: callinfo.ListOf(11, 12, 5000)}
-	for _, mixed := range []bool{false, true} {
-		r := newRig(t, newFaultStore(), func(c *actors.Config) { c.LacksFeature = func(string) bool { return mixed } })
-		id := r.mustOpen(t, "a")
-		settled, beyond, last := error(failure.SessionExpired), error(nil), int64(8)
-		if mixed {
-			settled, beyond, last = failure.Canceled, failure.Overloaded, 0
+	r := newRig(t, newFaultStore())
+	id := r.mustOpen(t, "a")
+	for _, step := range []struct {
+		what   string
+		in     handles.Session
+		want   int64
+		reason error
+	}{
+		{"before the list", handles.Session{Number: 2}, 1, nil},
+		{"a wait before the list", handles.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
+		{"the list", handles.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
+		{"settled with a result", handles.Session{Number: 2}, 1, nil},
+		{"settled", handles.Session{Number: 3}, 0, failure.Canceled},
+		{"a settled wait", handles.Session{Number: 13, Waits: true}, 0, failure.SessionExpired},
+		{"the last settled wait", handles.Session{Number: 34, Waits: true}, 0, failure.SessionExpired},
+		{"settled in the other sequence", handles.Session{Number: 13}, 4, nil},
+		{"not settled", handles.Session{Number: 1}, 5, nil},
+		{"an earlier wait", handles.Session{Number: 11, Waits: true}, 6, nil},
+		{"a later wait", handles.Session{Number: 35, Waits: true}, 7, nil},
+		{"a much later wait", handles.Session{Number: 5001, Waits: true, SettledAhead: far}, 8, nil},
+		{"a repeated wait", handles.Session{Number: 11, Waits: true}, 6, nil},
+		{"a wait with a result from before the list", handles.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
+		{"a wait that is settled in order", handles.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
+		{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: callinfo.ListOf(1, 1)}}, 0, failure.InvalidField},
+		{"a list beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(6, 1<<60)}}, 9, nil},
+	} {
+		step.in.ID = id
+		if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {
+			t.Errorf("%s: got %d, %v; want %d, %v", step.what, got, err, step.want, step.reason)
 		}
-		for _, step := range []struct {
-			what   string
-			in     handles.Session
-			want   int64
-			reason error
-		}{
-			{"before the list", handles.Session{Number: 2}, 1, nil},
-			{"a wait before the list", handles.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
-			{"the list", handles.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
-			{"settled with a result", handles.Session{Number: 2}, 1, nil},
-			{"settled", handles.Session{Number: 3}, 0, failure.Canceled},
-			{"a settled wait", handles.Session{Number: 13, Waits: true}, 0, settled},
-			{"the last settled wait", handles.Session{Number: 34, Waits: true}, 0, settled},
-			{"settled in the other sequence", handles.Session{Number: 13}, 4, nil},
-			{"not settled", handles.Session{Number: 1}, 5, nil},
-			{"an earlier wait", handles.Session{Number: 11, Waits: true}, 6, nil},
-			{"a later wait", handles.Session{Number: 35, Waits: true}, 7, nil},
-			{"a much later wait", handles.Session{Number: 5001, Waits: true, SettledAhead: far}, last, beyond},
-			{"a repeated wait", handles.Session{Number: 11, Waits: true}, 6, nil},
-			{"a wait with a result from before the list", handles.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
-			{"a wait that is settled in order", handles.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
-			{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: callinfo.ListOf(1, 1)}}, 0, failure.InvalidField},
-			{"a list beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(6, 1<<60)}}, max(8, last+1), nil},
-		} {
-			step.in.ID = id
-			if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {
-				t.Errorf("mixed %v, %s: got %d, %v; want %d, %v", mixed, step.what, got, err, step.want, step.reason)
-			}
-			r.Crash(r.shardOf("a"))
-		}
+		r.Crash(r.shardOf("a"))
 	}
 }

@@ -220,7 +220,7 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 			st.Err = s.expire(grainOf(st), c)
 		}
 		if st.Err == nil {
-			st.Err = tx.runAlone(c, st)
+			st.Err = tx.importKey(grainOf(st), c, st)
 		}
 	}
 	s.crashes.End()
@@ -231,21 +231,6 @@ func (tx *transactions) eachTurn(c *call, of Gatherer) {
 		_, err = s.sessions.keepResult(nil, c, false, nil)
 	}
 	s.gate.answer(nil, tx.stepFlags(c), c, err)
-}
-
-// runAlone runs one independent operation.
-func (tx *transactions) runAlone(c *call, st *Step) error {
-	s := tx.shard
-	g := grainOf(st)
-	if st.Imported != nil {
-		return tx.importKey(g, c, st)
-	}
-	if st.Guard != nil {
-		if err := s.effects.guard(s, g, st.Guard); err != nil {
-			return err
-		}
-	}
-	return tx.handleAlone(g, c, st.Command, st.Reply)
 }
 
 // handleAlone runs the handler of an independent operation, and applies its effects.

@@ -9,10 +9,8 @@ import (
 func TestFeatures(t *testing.T) {
 	f := cluster.NewFeatures("tasks", "", "feeds", "tasks")
 	for got, want := range map[*cluster.Features]cluster.Features{
-		&f:                             "feeds,tasks",
-		new(f.With("feeds,tables")):    "feeds,tables,tasks",
-		new(f.Without("feeds,tables")): "tasks",
-		new(f.Without(f)):              "",
+		&f:                          "feeds,tasks",
+		new(f.With("feeds,tables")): "feeds,tables,tasks",
 	} {
 		if *got != want {
 			t.Errorf("got %q, want %q", *got, want)
@@ -23,10 +21,15 @@ func TestFeatures(t *testing.T) {
 			t.Errorf("Has(%q) is %v", name, !want)
 		}
 	}
+	for other, want := range map[cluster.Features]bool{"": true, "tasks": true, f: true, "feeds,tables": false} {
+		if f.HasAll(other) != want {
+			t.Errorf("HasAll(%q) is %v", other, !want)
+		}
+	}
 	if parts := cluster.Features("aa,ab,ba"); parts.Has("a") || parts.Has("b") || !parts.With("b").Has("b") {
 		t.Error("Has confuses a name with a part of another one")
 	}
-	if n := testing.AllocsPerRun(10, func() { f.Has("tasks") }); n != 0 {
-		t.Errorf("Has allocates %v times", n)
+	if n := testing.AllocsPerRun(10, func() { f.HasAll(f) }); n != 0 {
+		t.Errorf("HasAll allocates %v times", n)
 	}
 }

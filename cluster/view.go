@@ -127,16 +127,17 @@ type Record struct {
 	Founders [MaxFounders]uint64
 	// Restored is when the store was restored from a backup, and Rewritten is when a running node
 	// found the record missing and wrote it again. Both are in Unix milliseconds, or zero for never.
-	// Release 0.3.0 drops both when it writes the record.
 	Restored, Rewritten int64
 	// Protocol is the version of the protocol between nodes, starting at 1. In a node's own
 	// record, Protocol is the highest version that the node supports. The leader raises the
 	// cluster's version once all members support a higher version. From version 2 on, all nodes
 	// check their callers' rights.
 	Protocol uint32
-	// Features are the features that the cluster has used. Every node must support these features;
-	// see Admit.
+	// Features are the features that every node must have; see Admit.
 	Features Features
+	// NotUpgraded names the nodes that have last run the previous release, in ascending order and separated by
+	// spaces. It is empty unless an upgrade is in progress. Release 0.9.0 drops it when it writes the record.
+	NotUpgraded string
 	// Index changes whenever the record is rewritten.
 	Index uint64
 }
@@ -153,8 +154,8 @@ func BaseEpoch(now time.Time, highest uint64) uint64 {
 
 // Fit checks the cluster record r against the node's own record, which is the argument. If the two
 // records are incompatible, Fit returns an error that wraps ErrRecord and names the first
-// difference. Zero fields of the node's record match any value. LockDelay, Base and Features are
-// not compared, because the cluster's values always apply.
+// difference. Zero fields of the node's record match any value. LockDelay, Base, Features and
+// NotUpgraded are not compared, because the cluster's values always apply.
 func (r Record) Fit(own Record) error {
 	switch {
 	case own.Format != 0 && r.Format != own.Format:

@@ -51,8 +51,7 @@ const (
 	Overloaded
 	// NotOwner means that the node does not currently own the key's shard. Retry the call.
 	NotOwner
-	// Moving means that the key's shard is moving to another node, or that the cluster is enabling a
-	// feature. Retry the call.
+	// Moving means that the key's shard is moving to another node. Retry the call.
 	Moving
 	// Unreachable means that the client could not reach any node and sent nothing, or lost the reply to a read. Retry.
 	Unreachable

@@ -14,7 +14,6 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -418,37 +417,29 @@ func TestStoredTimeOutOfRange(t *testing.T) {
 	})
 }
 
-// TestReplaceAtTheLimit checks that a grain at its limit of pending messages can replace and
-// cancel those messages, but cannot add another message. An older node keeps the limit low.
+// TestReplaceAtTheLimit checks that a grain at its limit of scheduled messages can replace and
+// cancel those messages, but cannot add another message.
 func TestReplaceAtTheLimit(t *testing.T) {
 	t.Parallel()
-	for name, row := range map[string]struct{ reminders, bytes int }{
-		"at the limit": {1000, 1}, "over the limit": {1500, 1}, "over the limit of bytes": {999, 1040},
-	} {
-		bubble.Subtest(t, name, func(t *testing.T) {
-			later, request := grains.After(time.Hour), strings.Repeat("x", row.bytes)
-			s := &stepper{steps: steps{
-				"fill": func(t *grains.Turn) error {
-					for i := range row.reminders {
-						act.Send(t, t.Key(), request, later, grains.Named(strconv.Itoa(i)))
-					}
-					return nil
-				},
-				"replace": sends(request, later, grains.Named("7")),
-				"add":     sends(request, later, grains.Named("more")),
-				"grow":    sends(strings.Repeat("x", 1<<19), later, grains.Named("7")),
-				"swap":    func(t *grains.Turn) error { t.Cancel("8"); return sends(request, later)(t) },
-				"delete":  func(t *grains.Turn) error { t.Delete(); act.Send(t, "heir", "farewell"); return nil },
-			}}
-			r := newRigWith(t, actors.Config{Store: newStore(), UseFeature: lacksFeature}, s.kind())
-			r.run("k", "fill", "replace", "swap")
-			if _, err := act.Call(t.Context(), r, "k", "add"); !errors.Is(err, failure.Overloaded) {
-				t.Errorf("one more: %v, want OVERLOADED", err)
+	synctest.Test(t, func(t *testing.T) {
+		later, request, count := grains.After(time.Hour), strings.Repeat("x", 1<<18), 0
+		s := &stepper{steps: steps{
+			"add":     func(t *grains.Turn) error { return sends(request, later, grains.Named(strconv.Itoa(count)))(t) },
+			"replace": sends(request, later, grains.Named("7")),
+			"grow":    sends(request+request, later, grains.Named("7")),
+			"swap":    func(t *grains.Turn) error { t.Cancel("8"); return sends(request, later)(t) },
+			"delete":  func(t *grains.Turn) error { t.Delete(); act.Send(t, "heir", "farewell"); return nil },
+		}}
+		r := newRig(t, newStore(), s.kind())
+		for ; count < 127; count++ { // one more would exceed 32 MiB
+			r.run("k", "add")
+		}
+		r.run("k", "replace", "swap")
+		for _, step := range []string{"add", "grow"} {
+			if _, err := act.Call(t.Context(), r, "k", step); !errors.Is(err, failure.Overloaded) {
+				t.Errorf("%s: %v, want OVERLOADED", step, err)
 			}
-			if _, err := act.Call(t.Context(), r, "k", "grow"); (row.bytes > 1) != errors.Is(err, failure.Overloaded) {
-				t.Errorf("a larger one: %v", err)
-			}
-			r.run("k", "delete")
-		})
-	}
+		}
+		r.run("k", "delete")
+	})
 }

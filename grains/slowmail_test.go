@@ -203,8 +203,7 @@ func TestAnswersOfAMessageOutlastOthers(t *testing.T) {
 		var minutes atomic.Int64
 		var id string
 		d := new(detour)
-		lacking := func(string) error { return failure.New(failure.StateTooNew, "a node lacks it") }
-		d.rig = newRigWith(t, actors.Config{Store: newStore(), Invoker: d, UseFeature: lacking, Now: func() time.Time { return time.Now().Add(time.Duration(minutes.Load()) * time.Minute) }},
+		d.rig = newRigWith(t, actors.Config{Store: newStore(), Invoker: d, Now: func() time.Time { return time.Now().Add(time.Duration(minutes.Load()) * time.Minute) }},
 			travellers(), diaries(func(t *grains.SlowTurn, _ string) error {
 				id = t.ID()
 				if _, err := arrive.Call(t, t, "shop", 100); err != nil || minutes.Load() > 11 {

@@ -46,7 +46,7 @@ func TestMapEntry(t *testing.T) {
 	if again, err := m.Get(ctx); err != nil || string(again.Value) != "one" {
 		t.Errorf("get: %q, %v", again.Value, err)
 	}
-	if _, err := m.Put(ctx, value, handles.PutOptions{IfVersion: 9}); !errors.Is(err, failure.ConditionFailed) {
+	if _, err := m.Put(ctx, value, handles.PutOptions{ExpectedVersion: new(uint64(9))}); !errors.Is(err, failure.ConditionFailed) {
 		t.Errorf("put of another version: %v", err)
 	}
 	if version, swapped, err := m.CompareAndSwap(ctx, 9, value); err != nil || swapped || version != 1 {
@@ -83,14 +83,11 @@ func TestPutOfWhatWasRead(t *testing.T) {
 		if _, err := m.Put(ctx, []byte(others), handles.PutOptions{ExpectedVersion: &read.Version}); err != nil {
 			t.Errorf("over version %d: %v", read.Version, err)
 		}
-		if _, err := m.Put(ctx, nil, handles.PutOptions{ExpectedVersion: &read.Version, IfVersion: read.Version + 1}); !errors.Is(err, failure.ConditionFailed) {
+		if _, err := m.Put(ctx, nil, handles.PutOptions{ExpectedVersion: &read.Version}); !errors.Is(err, failure.ConditionFailed) {
 			t.Errorf("over a later version than %d: %v", read.Version, err)
 		}
 		if v, err := m.Get(ctx); err != nil || string(v.Value) != others {
 			t.Errorf("%q, %v", v.Value, err)
 		}
-	}
-	if _, err := m.Put(ctx, nil, handles.PutOptions{IfVersion: 0}); err != nil {
-		t.Errorf("0 is no condition for IfVersion: %v", err)
 	}
 }

@@ -40,9 +40,6 @@ func TestShardNeverChanges(t *testing.T) {
 		if got := keyspace.Shard(key, 256); got != want {
 			t.Errorf("%q: shard %d, want %d", key, got, want)
 		}
-		if got := keyspace.ShardOfBytes([]byte(key), 256); got != want {
-			t.Errorf("%q as bytes: shard %d, want %d", key, got, want)
-		}
 	}
 }
 

@@ -4,14 +4,11 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
@@ -21,18 +18,15 @@ import (
 
 func TestRunKeepsItsMeaningOfATimeoutOfZero(t *testing.T) {
 	t.Parallel()
-	rollout := cluster.NewFeatures(slices.DeleteFunc(actors.Features(), func(name string) bool { return name == "strict-runs" })...)
 	for name, c := range map[string]struct {
-		before, after bool             // the setting Strict
-		features      cluster.Features // at the start of the run
+		before, after bool // the setting Strict
 		timeout       time.Duration
 		want          workflow.Phase
 	}{
-		"strict":             {before: true, after: true, want: workflow.Failed},
-		"turned off":         {before: true, want: workflow.Failed},
-		"turned on":          {after: true, want: workflow.Running},
-		"begun in a rollout": {before: true, after: true, features: rollout, want: workflow.Running},
-		"forever":            {before: true, after: true, timeout: workflow.Forever, want: workflow.Running},
+		"strict":     {before: true, after: true, want: workflow.Failed},
+		"turned off": {before: true, want: workflow.Failed},
+		"turned on":  {after: true, want: workflow.Running},
+		"forever":    {before: true, after: true, timeout: workflow.Forever, want: workflow.Running},
 	} {
 		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
 			kind := newBank().orders(func(w *workflow.Run, _ int) (string, error) {
@@ -41,10 +35,10 @@ func TestRunKeepsItsMeaningOfATimeoutOfZero(t *testing.T) {
 				}
 				return note.Wait(w, c.timeout)
 			})
-			n.Config.Strict, n.Env.Features = c.before, c.features
+			n.Config.Strict = c.before
 			n.Deploy(kind)
 			do(t, n, order.Start, "o", 0)
-			n.Config.Strict, n.Env.Features = c.after, ""
+			n.Config.Strict = c.after
 			n.Deploy(kind)
 			n.Advance(2 * time.Minute)
 			if s := status(t, n, order, "o"); s.Phase != c.want || errors.Is(s.Fault.Err(), workflow.TimedOut) != c.want.Final() {

@@ -344,6 +344,7 @@ func testRecord(f *fixture) {
 	}
 	next := r
 	next.Protocol, next.Features = 2, cluster.NewFeatures("tasks", "feeds")
+	next.NotUpgraded = "n1 n,2"
 	f.wantErr("PutRecord while there is no leader", a.PutRecord(f.ctx(), a.session, next), cluster.ErrIndexMoved)
 	if leads, err := a.Lead(f.ctx(), a.session); !leads || err != nil {
 		f.Fatalf("Lead = %v, %v; want true, nil", leads, err)

@@ -223,10 +223,11 @@ type recordJSON struct {
 	LockDelayMS int64  `json:"lock_delay_ms"`
 	Base        uint64 `json:"base_epoch,string"`
 	// Founders are replica IDs.
-	Founders  []string `json:"founders,omitempty"`
-	Features  []string `json:"features,omitempty"`
-	Restored  int64    `json:"restored_ms,omitempty"`
-	Rewritten int64    `json:"rewritten_ms,omitempty"`
+	Founders    []string `json:"founders,omitempty"`
+	Features    []string `json:"features,omitempty"`
+	NotUpgraded []string `json:"not_upgraded,omitempty"`
+	Restored    int64    `json:"restored_ms,omitempty"`
+	Rewritten   int64    `json:"rewritten_ms,omitempty"`
 }
 
 func encodeRecord(r cluster.Record) ([]byte, error) {
@@ -242,7 +243,7 @@ func encodeRecord(r cluster.Record) ([]byte, error) {
 	return json.Marshal(recordJSON{
 		Format: r.Format, Protocol: r.Protocol, ClusterID: formatID(r.ClusterID), Store: r.Store,
 		Shards: r.Shards, LockDelayMS: r.LockDelay.Milliseconds(), Base: r.Base, Founders: founders, Features: r.Features.Names(),
-		Restored: r.Restored, Rewritten: r.Rewritten,
+		NotUpgraded: strings.Fields(r.NotUpgraded), Restored: r.Restored, Rewritten: r.Rewritten,
 	})
 }
 
@@ -276,6 +277,7 @@ func decodeRecord(value []byte) (cluster.Record, error) {
 		Restored:  in.Restored, Rewritten: in.Rewritten,
 	}
 	r.Features = cluster.NewFeatures(in.Features...)
+	r.NotUpgraded = strings.Join(in.NotUpgraded, " ")
 	if r.Features != "" && r.Format == featuresFormat {
 		r.Format = recordFormat
 	}

@@ -7,7 +7,7 @@
 // A cluster named NAME uses the service quern-NAME. Each member is an instance of that service
 // with one TTL check. The cluster also uses these keys:
 //
-//	quern/NAME/record        the settings that all nodes must agree on, and the features in use
+//	quern/NAME/record        the settings that all nodes must agree on, and their features
 //	quern/NAME/placement     the assignment of shards to nodes, written by the leader
 //	quern/NAME/leader        the leader's lock
 //	quern/NAME/challenge     the process that must show that it is running, if any

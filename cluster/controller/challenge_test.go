@@ -122,15 +122,14 @@ func TestRunningNodeKeepsItsShards(t *testing.T) {
 	for name, tc := range map[string]struct {
 		dialErr error
 		// A silent node cannot reach the authority.
-		silent, large, earlier, leasesOnly bool
-		latency                            time.Duration
-		losesSession                       bool
+		silent, large, leasesOnly bool
+		latency                   time.Duration
+		losesSession              bool
 	}{
 		"firewall":                    {dialErr: syscall.ECONNREFUSED},
 		"firewall in a large cluster": {dialErr: syscall.ECONNREFUSED, large: true},
 		"firewall and slow authority": {dialErr: syscall.ECONNREFUSED, latency: 150 * time.Millisecond},
 		"proxy that resets":           {dialErr: syscall.ECONNRESET, silent: true},
-		"earlier release":             {dialErr: syscall.ECONNREFUSED, silent: true, earlier: true},
 		"store without a witness":     {dialErr: syscall.ECONNREFUSED, silent: true, leasesOnly: true},
 		"sidecar that restarts":       {dialErr: syscall.ECONNREFUSED, silent: true, losesSession: true},
 	} {
@@ -140,7 +139,7 @@ func TestRunningNodeKeepsItsShards(t *testing.T) {
 				var ends atomic.Int32
 				w.authority = func(a cluster.Authority) cluster.Authority { return countedEnds{a, &ends} }
 				w.confirms = !tc.leasesOnly
-				w.large, w.earlier = tc.large, tc.earlier
+				w.large = tc.large
 				w.consul.Latency += tc.latency
 				nodes := w.startMonitored()
 				owners := w.owners()

@@ -141,6 +141,7 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	n.shards = &fakeShards{n: n, served: make(map[uint32]controller.Serving), last: make(map[uint32]uint64), confirmed: make(map[uint32]bool), frozen: make(map[uint32]bool)}
 	cfg := controller.Config{
 		Authority: readOnly{n.client, n}, Member: n.member, Record: cluster.Record{Shards: w.shards, Protocol: w.protocol, Features: w.recorded},
+		Baseline: w.recorded, Release: release,
 		Store: ownStore{n.store, n}, Shards: n.shards, Peers: peers{n}, Shared: w.shared, Witness: w.confirms, Clock: n.clock,
 		Copies:     copies{n},
 		Filling:    w.filling,

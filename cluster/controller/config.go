@@ -50,8 +50,12 @@ type Config struct {
 	Member cluster.Member
 	// Record holds this node's settings. Zero fields match any value; see cluster.Record.Fit.
 	// LockDelay is used only if this node creates the cluster record. Features lists the features
-	// that this node saw in the cluster record during an earlier run.
+	// that this node adds to the cluster record, which must include Baseline.
 	Record cluster.Record
+	// Baseline has the features that every member needs. The node does not start beside a member that lacks one.
+	Baseline cluster.Features
+	// Release, unless it is empty, is the feature that the node records once every member has it.
+	Release string
 	// Store raises epochs.
 	Store Store
 	// Shards is the runtime, which serves this node's shards.

@@ -207,12 +207,16 @@
 // A node returns as soon as it is well. After a relapse, it must first be well for a time that doubles with
 // each relapse, unless Config.Crowds ends that time. A sick node also returns if no other member accepts shards.
 //
-// # Features
+// # Releases
 //
-// [Controller.UseFeature] adds a feature to the cluster record once all nodes announce that they
-// support the feature. A node that lacks a recorded feature does not start, and leaves the cluster
-// if it is already running. If the authority loses the recorded features, every node that
-// remembers those features records them again.
+// Each member announces its features. A node that lacks a feature of the cluster record does not start, and leaves the
+// cluster if it is already running. If the authority loses the recorded features, every node that remembers them records
+// them again.
+//
+// Config.Baseline is recorded at the start, unless a running member lacks it; the node then refuses to start.
+// Config.Release is recorded once every member has it. Until then, the upgraded nodes keep the names of the others in
+// the record, so that a stopped member counts as the release that it last ran. A node with a replica is a member until
+// it is removed, and any other node for ten minutes after its stop.
 //
 // # Restores
 //

@@ -12,7 +12,8 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 )
 
-const feeds = "feeds"
+// release is the Config.Release of all nodes. A node acts as the previous release unless it announces this feature.
+const release = "next"
 
 // startWith starts a node of a release that has the given features.
 func (w *testCluster) startWith(name string, features cluster.Features) *node {
@@ -24,132 +25,130 @@ func (w *testCluster) startWith(name string, features cluster.Features) *node {
 // outsider returns a client of the authority that is not a member.
 func (w *testCluster) outsider() cluster.Authority { return w.consul.Connect(clusterName, 0) }
 
-func (w *testCluster) wantRecorded(want cluster.Features) {
+func (w *testCluster) wantRecorded(features cluster.Features, notUpgraded string) {
 	w.Helper()
 	t, err := w.outsider().Table(w.Context(), cluster.Watch{})
-	if err != nil || t.Record == nil || t.Record.Features != want {
-		w.Fatalf("the record is %+v, %v; want the features %q", t.Record, err, want)
-	}
-}
-
-// use calls UseFeature for the feature "feeds" until the call succeeds, retrying as a
-// client does.
-func (w *testCluster) use(n *node) {
-	w.Helper()
-	for end := w.clock() + time.Second; ; w.run(20 * time.Millisecond) {
-		err := n.controller.UseFeature(feeds)
-		if err == nil {
-			return
-		}
-		if !errors.Is(err, controller.ErrFeaturePending) || w.clock() > end {
-			w.Fatalf("%s cannot use the feature: %v", n.member.Name, err)
-		}
-	}
-}
-
-func (w *testCluster) wantLacking(n *node, who string) {
-	w.Helper()
-	if !n.controller.Lacks(feeds) {
-		w.Errorf("the feature is not lacking, although %s lacks it", who)
-	}
-	if err := n.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeatureLacking) || !strings.Contains(err.Error(), ": "+who+" ") {
-		w.Fatalf("the use returned %v, want an error that names %s", err, who)
+	if err != nil || t.Record == nil || t.Record.Features != features || t.Record.NotUpgraded != notUpgraded {
+		w.Fatalf("the record is %+v, %v; want the features %q, and %q not upgraded", t.Record, err, features, notUpgraded)
 	}
 }
 
 func (w *testCluster) wantRefused(name string) {
 	w.Helper()
 	w.features, w.recorded = "", ""
-	if err := w.boot(name).controller.Start(w.Context()); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), feeds) {
+	if err := w.boot(name).controller.Start(w.Context()); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), release) {
 		w.Fatalf("the start of an older release returned %v", err)
 	}
 }
 
-// TestFeatureInRollingUpgrade follows a feature from the first upgraded node to its first use.
-func TestFeatureInRollingUpgrade(t *testing.T) {
+// replace stops a node, and starts it again as a release that has the given features.
+func (w *testCluster) replace(n *node, features cluster.Features) *node {
+	w.Helper()
+	if err := n.leave(w.Context()); err != nil {
+		w.Fatal(err)
+	}
+	w.run(time.Second)
+	n = w.startWith(n.member.Name, features)
+	w.run(5 * time.Second)
+	return n
+}
+
+func (w *testCluster) putReplica(name string, r cluster.Replica) {
+	w.Helper()
+	if err := w.outsider().PutReplica(w.Context(), name, r); err != nil {
+		w.Fatal(err)
+	}
+}
+
+// TestRollingUpgrade rolls forward, back and forward again. Only the last node's upgrade ends the way back.
+func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	for name, confirms := range map[string]bool{"leases": false, "confirmed mode": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			bubble(t, 1, 16, true, func(w *testCluster) {
 				w.confirms = confirms
-				a, b, old := w.startWith("a", "feeds,tasks"), w.startWith("b", "feeds,tasks"), w.startWith("c", "")
-				w.settle(10*time.Second, a, b, old)
-				w.wantLacking(b, "c")
-				w.wantLacking(old, "c")
-				if b.controller.View().Supports(feeds) {
-					w.Error("the feature is supported although node c lacks it")
-				}
-				old.kill()
-				w.settle(10*time.Second, a, b)
-				w.wantLacking(b, "c") // Node c still blocks the feature, because c may come back without being upgraded.
-
-				// Neither the upgrade nor the failed calls to UseFeature record anything, so a
-				// downgrade still works.
-				c := w.startWith("c", feeds)
+				a, b, c := w.startWith("a", ""), w.startWith("b", ""), w.startWith("c", "")
 				w.settle(10*time.Second, a, b, c)
-				if !b.controller.View().Supports(feeds) || b.controller.Lacks(feeds) {
-					w.Error("the feature is not supported although all nodes have it")
-				}
-				w.wantRecorded("")
-				if err := w.startWith("d", "").leave(w.Context()); err != nil {
-					w.Fatal(err)
-				}
-				w.run(3 * time.Second)
-				w.settle(10*time.Second, a, b, c)
-
 				w.gap()
-				w.use(b) // b records the feature although node a is the leader
-				w.wantRecorded(feeds)
-				w.run(5 * time.Second)
-				if gap := w.gap(); gap > 20*time.Millisecond {
-					w.Errorf("recording left a shard unserved for %v", gap)
+				a = w.replace(a, release)
+				w.wantRecorded("", "b c")
+				b = w.replace(b, release)
+				w.wantRecorded("", "c")
+				c = w.replace(c, "") // meanwhile, all running nodes are upgraded
+				w.wantRecorded("", "c")
+				b = w.replace(b, "")
+				w.wantRecorded("", "b c")
+				c = w.replace(c, release)
+				b = w.replace(b, release)
+				w.wantRecorded(release, "")
+				w.settle(10*time.Second, a, b, c)
+				if gap := w.gap(); gap > 100*time.Millisecond {
+					w.Errorf("a shard was unserved for %v", gap)
 				}
 				w.wantRefused("d")
-				w.consul.Stop()
-				w.run(5 * time.Second)
-				if err := c.controller.UseFeature(feeds); err != nil {
-					w.Errorf("a recorded feature needs the authority: %v", err)
-				}
 			})
 		})
 	}
 }
 
-// TestFeatureWaitsForReplicas checks that a node that has a replica prevents a feature from being
-// recorded, even if the node is not listed as a member.
-func TestFeatureWaitsForReplicas(t *testing.T) {
+// TestStoppedNodeCountsAsItsLastRelease restarts each running node, so that only the record can remember.
+func TestStoppedNodeCountsAsItsLastRelease(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
-		a := w.startWith("a", feeds)
-		put := func(r cluster.Replica) {
-			if err := w.outsider().PutReplica(w.Context(), "b", r); err != nil {
-				w.Fatal(err)
-			}
-			w.run(100 * time.Millisecond)
+		for i, name := range []string{"a", "b", "old", "unseen", "upgraded"} {
+			w.putReplica(name, cluster.Replica{ID: uint64(i + 1), Addr: name + ":1"})
 		}
-		w.settle(10*time.Second, a)
-		put(cluster.Replica{ID: 2, Addr: "b:1"})
-		w.wantLacking(a, "b")
-		put(cluster.Replica{})
-		w.use(a)
+		a, b, old, upgraded := w.startWith("a", ""), w.startWith("b", ""), w.startWith("old", ""), w.startWith("upgraded", release)
+		w.settle(10*time.Second, a, b, old, upgraded)
+		w.run(2 * time.Second)
+		if err := errors.Join(old.leave(w.Context()), upgraded.leave(w.Context())); err != nil {
+			w.Fatal(err)
+		}
+		w.replace(a, release)
+		w.replace(b, release)
+		w.lookEvery = time.Second
+		w.run(11 * time.Minute)
+		w.wantRecorded("", "old unseen")
+		w.putReplica("unseen", cluster.Replica{})
+		w.run(2 * time.Second)
+		w.wantRecorded("", "old")
+		w.startWith("old", release)
+		w.run(5 * time.Second)
+		w.wantRecorded(release, "")
 	})
 }
 
-// TestFeatureWaitsForUnlistedOwner checks that an older node that serves shards prevents a feature
-// from being recorded, even if the authority has forgotten that node.
-func TestFeatureWaitsForUnlistedOwner(t *testing.T) {
+func TestStoppedNodeWithoutAReplicaIsForgotten(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		old, a := w.startWith("old", ""), w.startWith("a", release)
+		w.settle(10*time.Second, old, a)
+		w.run(2 * time.Second)
+		if err := old.leave(w.Context()); err != nil {
+			w.Fatal(err)
+		}
+		w.lookEvery = time.Second
+		w.run(9 * time.Minute)
+		w.wantRecorded("", "old")
+		w.run(70 * time.Second)
+		w.wantRecorded(release, "")
+	})
+}
+
+// TestReleaseWaitsForUnlistedOwner checks that an older node that serves shards counts, even if the authority has
+// forgotten that node.
+func TestReleaseWaitsForUnlistedOwner(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
 		w.confirms = true
-		a, old := w.startWith("a", feeds), w.startWith("b", "")
-		w.settle(10*time.Second, a, old)
+		old, a := w.startWith("old", ""), w.startWith("a", release)
+		w.settle(10*time.Second, old, a)
+		w.run(2 * time.Second)
 		old.client.Cut()
 		w.consul.Empty()
-		for range 100 {
-			w.run(100 * time.Millisecond)
-			w.wantLacking(a, "b")
-		}
+		w.run(10 * time.Second)
+		w.wantRecorded("", "old")
 	})
 }
 
@@ -157,16 +156,19 @@ func TestFeatureWaitsForUnlistedOwner(t *testing.T) {
 // the feature.
 func TestFeatureIsNotForgotten(t *testing.T) {
 	t.Parallel()
+	const both = "grown," + release
 	for _, how := range []string{"emptied", "restored", "restored while all were down"} {
 		t.Run(how, func(t *testing.T) {
 			t.Parallel()
 			bubble(t, 1, 16, true, func(w *testCluster) {
-				a, b := w.startWith("a", feeds), w.startWith("b", feeds)
+				a, b := w.startWith("a", both), w.startWith("b", both)
 				w.settle(10*time.Second, a, b)
 				snapshot := w.consul.Snapshot()
-				w.use(b)
-				w.run(100 * time.Millisecond)
-				b.kill() // The remaining node, a, has never used the feature.
+				if err := b.controller.RecordFeature(w.Context(), "grown"); err != nil {
+					w.Fatal(err)
+				}
+				w.run(2 * time.Second)
+				b.kill() // The remaining node, a, has never asked for the feature.
 				switch how {
 				case "emptied":
 					w.consul.Empty()
@@ -175,20 +177,36 @@ func TestFeatureIsNotForgotten(t *testing.T) {
 				default:
 					a.kill()
 					w.consul.Restore(snapshot)
-					w.recorded = feeds
-					a = w.startWith("a", feeds)
+					w.recorded = both
+					w.startWith("a", both)
 				}
-				for range 30 {
-					w.run(100 * time.Millisecond)
-					if err := a.controller.UseFeature(feeds); err != nil {
-						w.Fatal(err)
-					}
-				}
-				w.wantRecorded(feeds)
+				w.run(3 * time.Second)
+				w.wantRecorded(both, "")
 				w.wantRefused("c")
 			})
 		})
 	}
+}
+
+// TestNodeRefusesOldMembers starts a node beside one that lacks the baseline, and again right after that one's kill.
+func TestNodeRefusesOldMembers(t *testing.T) {
+	t.Parallel()
+	bubble(t, 1, 16, true, func(w *testCluster) {
+		old := w.startWith("old", "")
+		w.settle(10*time.Second, old)
+		w.features, w.recorded = "base", "base"
+		if err := w.boot("a").controller.Start(w.Context()); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), "node old runs") {
+			w.Fatalf("the start returned %v", err)
+		}
+		w.run(2 * time.Second)
+		w.wantRecorded("", "")
+		w.settle(0, old)
+
+		old.kill()
+		a := w.startWith("a", "base")
+		w.settle(20*time.Second, a)
+		w.wantRecorded("base", "")
+	})
 }
 
 // slowRecord delays writes of the cluster record until the slowRecord's channel is closed.
@@ -203,27 +221,24 @@ func (a slowRecord) PutRecord(ctx context.Context, s cluster.Session, r cluster.
 	return a.Authority.PutRecord(context.WithoutCancel(ctx), s, r)
 }
 
-// TestOlderNodeJoinsWhileFeatureIsRecorded lets a node that lacks a feature join after the members
+// TestOlderNodeJoinsWhileTheReleaseIsRecorded lets a node of the previous release join after the members
 // were checked and before the cluster record is written. That node must stop serving, and the
 // other nodes must take its shards.
-func TestOlderNodeJoinsWhileFeatureIsRecorded(t *testing.T) {
+func TestOlderNodeJoinsWhileTheReleaseIsRecorded(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
 		proceed := make(chan struct{})
 		w.confirms = true
 		w.authority = func(a cluster.Authority) cluster.Authority { return slowRecord{a, proceed} }
-		a := w.startWith("a", feeds)
+		a := w.startWith("a", release)
 		w.settle(10*time.Second, a)
-		if err := a.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeaturePending) {
-			w.Error(err)
-		}
 		w.run(100 * time.Millisecond)
 		old := w.startWith("b", "")
 		w.run(time.Second)
 		had := old.count()
 		close(proceed)
 		w.run(20 * time.Millisecond)
-		w.wantRecorded(feeds)
+		w.wantRecorded(release, "")
 		if err := old.controller.View().Err; had == 0 || old.count() != 0 || !errors.Is(err, cluster.ErrRecord) {
 			w.Errorf("the older node served %d shards, serves %d, and has the error %v", had, old.count(), err)
 		}
@@ -246,33 +261,26 @@ func TestLostRaceForFeatureIsNoWarning(t *testing.T) {
 		proceed := make(chan struct{})
 		w.log = slog.New(slog.NewTextHandler(&warnings, &slog.HandlerOptions{Level: slog.LevelWarn}))
 		w.authority = func(a cluster.Authority) cluster.Authority { return slowRecord{a, proceed} }
-		nodes := []*node{w.startWith("a", feeds), w.startWith("b", feeds), w.startWith("c", feeds)}
+		nodes := []*node{w.startWith("a", release), w.startWith("b", release), w.startWith("c", release)}
 		w.settle(10*time.Second, nodes...)
-		for _, n := range nodes {
-			if err := n.controller.UseFeature(feeds); !errors.Is(err, controller.ErrFeaturePending) {
-				w.Error(err)
-			}
-		}
 		w.run(100 * time.Millisecond)
 		close(proceed)
 		w.run(100 * time.Millisecond)
-		for _, n := range nodes {
-			w.use(n)
-		}
+		w.wantRecorded(release, "")
 	})
 	if strings.Contains(warnings.String(), "adding features") {
 		t.Errorf("the nodes warned about a lost race:\n%s", &warnings)
 	}
 }
 
-// TestMemberWithoutFeatureGetsNoShards covers nodes of older releases, which remain members
-// although they cannot read the cluster record.
+// TestMemberWithoutFeatureGetsNoShards covers a node of an older release that has joined, but has not
+// read the cluster record yet.
 func TestMemberWithoutFeatureGetsNoShards(t *testing.T) {
 	t.Parallel()
 	bubble(t, 1, 16, true, func(w *testCluster) {
-		a := w.startWith("a", feeds)
+		a := w.startWith("a", release)
 		w.settle(10*time.Second, a)
-		w.use(a)
+		w.run(time.Second)
 		old := cluster.Member{Name: "b", Incarnation: cluster.NewIncarnation(), Addr: "b:1", Protocol: 1}
 		if _, err := w.consul.Connect(clusterName, time.Minute).Join(w.Context(), old, cluster.DefaultLockDelay); err != nil {
 			w.Fatal(err)

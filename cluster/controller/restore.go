@@ -69,12 +69,6 @@ func (c *core) ownRecord() cluster.Record {
 func (c *core) dropOutdated(t *cluster.Table) {
 	c.placement.outdated = 0
 	if r, own := t.Record, c.ownRecord(); r != nil && outdates(own, *r) {
-		if r.Restored == 0 && r.Founders == own.Founders {
-			// A member of release 0.3.0 may have dropped the time while it added a feature or raised
-			// the protocol. It repeats that write until the change stays.
-			c.learnFeatures(r.Features)
-			c.record.Protocol = max(c.record.Protocol, min(r.Protocol, own.Protocol))
-		}
 		c.placement.outdated, t.Record = r.Index, nil
 	}
 	all, founder := t.Replicas, c.record.Founders[0]

@@ -93,10 +93,3 @@ func TestRivalBehindFailedRead(t *testing.T) {
 		}
 	})
 }
-
-func TestEmptyViewSupportsNothing(t *testing.T) {
-	t.Parallel()
-	if new(controller.View).Supports("anything") {
-		t.Error("a feature counts as supported before the members are known")
-	}
-}

@@ -27,8 +27,8 @@ type lockStore struct {
 	written   int  // bytes in the latest commit
 }
 
-func (d *lockStore) MaySplit(bool) bool { return !d.whole }
-func (d *lockStore) NewID() uint64      { return 1 }
+func (d *lockStore) MaySplit() bool { return !d.whole }
+func (d *lockStore) NewID() uint64  { return 1 }
 
 func (d *lockStore) Put(_ uint64, f fragment.Fragment) {
 	d.written += 17 + len(f.Value)

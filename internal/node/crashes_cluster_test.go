@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
@@ -82,7 +81,7 @@ func (s *supervised) start(number int, dir string) {
 	s.kinds = []*grains.Kind{s.program(l)}
 	s.runtime = func(c *actors.Config) { c.CountsCrashes, c.CrashFiles = true, node.CrashFilesIn(l.dir) }
 	var err error
-	l.Process, err = s.open(number+1, cluster.NewFeatures(actors.Features()...))
+	l.Process, err = s.open(number+1, "")
 	if err != nil {
 		s.Error(err)
 		return

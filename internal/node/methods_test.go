@@ -12,9 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
@@ -104,8 +102,7 @@ func TestMethodsAreCounted(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreReplicated, func(w *members) {
 		w.kinds = []*grains.Kind{chores()}
-		features := cluster.NewFeatures(actors.Features()...)
-		all := w.openAll(features, features, features)
+		all := w.openAll("", "", "")
 		c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), client.Options{Dial: w.Network.Host("10.0.0.9").Dial})
 		if err != nil {
 			w.Fatal(err)

@@ -26,7 +26,7 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (_ sto
 	m.replica, err = replica.Open(ctx, replica.Config{
 		Node: n.cfg.Node, Cluster: n.cfg.Cluster, Zone: n.cfg.Zone, Features: n.env.Features,
 		Dir: n.cfg.DataDir, FS: n.env.FS, MinFreeBytes: n.cfg.MinFreeBytes, Filters: &n.filters, Adjust: n.env.Replica,
-		Registry: m.authority, View: m.seen, BeforeCreate: canListen, Found: m.found,
+		Registry: m.authority, View: m.seen, BeforeCreate: canListen, BeforeOpen: m.refuseOldMembers, Found: m.found,
 		Addr:   func() string { return cmp.Or(n.advertised(), n.cfg.Listen) },
 		Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 	})

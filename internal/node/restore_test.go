@@ -286,31 +286,6 @@ func TestClonesOfARestoredDirectory(t *testing.T) {
 	})
 }
 
-// TestEarlierReleaseWritesARestoredRecord adds a feature as release 0.3.0 does, which drops the time of
-// the restore. That release would repeat its write for as long as the feature is missing.
-func TestEarlierReleaseWritesARestoredRecord(t *testing.T) {
-	t.Parallel()
-	inMembers(t, databaseURL, func(w *members) {
-		w.shared = restoredDatabase(1)
-		p := w.openInOrder(1)[0]
-		before, err := p.Consul.Table(w.Context(), cluster.Watch{})
-		if err != nil {
-			w.Fatal(err)
-		}
-		written := *before.Record
-		written.Restored, written.Features = 0, cluster.NewFeatures("several-servers")
-		if err := p.Consul.PutRecord(w.Context(), before.Leader, written); err != nil {
-			w.Fatal(err)
-		}
-		w.pass(15 * time.Second)
-		after, err := p.Consul.Table(w.Context(), cluster.Watch{})
-		if err != nil || after.Record.Features != written.Features || after.Record.Restored != before.Record.Restored {
-			w.Errorf("the record is %+v: %v", after.Record, err)
-		}
-		w.wantCount(p, 1)
-	})
-}
-
 func TestCallersLearnOfARestore(t *testing.T) {
 	t.Parallel()
 	inMembers(t, databaseURL, func(w *members) {

@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/node"
 )
@@ -41,8 +39,7 @@ func TestWaitingCallsPassTheirRuleAgain(t *testing.T) {
 		}))
 	inMembers(t, node.StoreMemory, func(w *members) {
 		w.kinds = []*grains.Kind{lockers}
-		features := cluster.NewFeatures(actors.Features()...)
-		n := w.openAll(features, features)[0]
+		n := w.openAll("", "")[0]
 		site := n.Web([]grains.Route{grains.AskCalled(isOwner, func(is bool) bool { return is }).Allow(take)})
 		users := []string{"ann", "bob", "cy", "di"}
 		for i := range 12 {

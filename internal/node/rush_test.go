@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
@@ -23,7 +21,7 @@ var (
 	sweepSeat = grains.Write[time.Duration, int]("Stand", "Sweep")
 )
 
-// openStands starts three nodes that have the kind Stand, and may use transactions.
+// openStands starts three nodes that have the kind Stand.
 func (w *members) openStands() []*testnode.Process {
 	w.kinds = []*grains.Kind{grains.New("Stand",
 		grains.OnWrite(sellSeat, func(s *struct{ Sold int }, _ *grains.Turn, n int) (int, error) {
@@ -34,11 +32,7 @@ func (w *members) openStands() []*testnode.Process {
 			time.Sleep(d)
 			return 0, nil
 		}))}
-	features := cluster.NewFeatures(actors.Features()...)
-	all := w.openAll(features, features, features)
-	_ = all[0].UseFeature("transactions") // starts to record the feature
-	w.pass(time.Second)
-	return all
+	return w.openAll("", "", "")
 }
 
 // sumOf adds up a metric of some nodes.

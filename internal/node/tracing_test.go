@@ -16,9 +16,7 @@ import (
 	sdktrace "go.opentelemetry.io/otel/sdk/trace"
 	"go.opentelemetry.io/otel/trace"
 
-	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
@@ -126,8 +124,7 @@ func TestTraces(t *testing.T) {
 		w.provider = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
 		tracer := w.provider.Tracer("test")
 		w.kinds = []*grains.Kind{tracedChores(tracer)}
-		features := cluster.NewFeatures(actors.Features()...)
-		all := w.openAll(features, features, features)
+		all := w.openAll("", "", "")
 		dial := func(o client.Options) *client.Client {
 			o.Dial, o.OneNode = w.Network.Host("10.0.0.9").Dial, true
 			c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), o)
@@ -281,8 +278,7 @@ func TestATraceCoversATransaction(t *testing.T) {
 		w.provider = sdktrace.NewTracerProvider(sdktrace.WithSpanProcessor(spans))
 		tracer := w.provider.Tracer("test")
 		w.kinds = []*grains.Kind{tracedChores(tracer)}
-		features := cluster.NewFeatures(actors.Features()...)
-		all := w.openAll(features, features, features)
+		all := w.openAll("", "", "")
 		here, second, third := keyAt(w, all[0], 1, "secret"), keyAt(w, all[0], 2, "secret"), keyAt(w, all[0], 3, "secret")
 
 		ctx, root := tracer.Start(w.Context(), "root")

@@ -10,9 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/cluster"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
@@ -73,8 +71,7 @@ func TestCallsWaitOnEveryPath(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
 		w.kinds = []*grains.Kind{booths()}
-		features := cluster.NewFeatures(actors.Features()...)
-		all := w.openAll(features, features)
+		all := w.openAll("", "")
 		c, err := client.DialWith(w.Context(), all[0].GRPCAddr(), client.Options{Dial: w.Network.Host("10.0.0.9").Dial})
 		if err != nil {
 			w.Fatal(err)
@@ -134,8 +131,7 @@ func TestWaitingCallsFollowTheirShard(t *testing.T) {
 	t.Parallel()
 	inMembers(t, node.StoreMemory, func(w *members) {
 		w.kinds = []*grains.Kind{booths()}
-		features := cluster.NewFeatures(actors.Features()...)
-		all := w.openAll(features, features)
+		all := w.openAll("", "")
 		const keys = 8
 		ended := make(chan string, keys)
 		for i := range keys {

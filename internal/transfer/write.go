@@ -144,8 +144,8 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 }
 
-// A key that fails with MOVING, as while the cluster enables a feature, or with OVERLOADED, as while its
-// grain is in use, is written again for up to movingTries times movingPause.
+// A key that fails with MOVING, or with OVERLOADED as while its grain is in use, is written again for up to
+// movingTries times movingPause.
 const (
 	movingTries = 200
 	movingPause = 50 * time.Millisecond

@@ -66,7 +66,7 @@ func newWorld(t *testing.T, seed uint64) *world {
 	}
 	w.shard = NewShard(Config{
 		Cache: new(Cache), Store: w, Reads: make(chan struct{}, 2), ReadTimeout: time.Minute,
-		Next: func() uint64 { w.number++; return w.number }, MayStore: func() error { return nil },
+		Next: func() uint64 { w.number++; return w.number },
 	})
 	w.grain, w.own = w.shard.NewGrain("Kind", "key", nil), w.shard.NewTx()
 	return w

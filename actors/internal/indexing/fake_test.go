@@ -52,10 +52,9 @@ type fake struct {
 	node   *Node
 	passes *Passes
 
-	// mayStore, changed and build are the results of the node's functions.
-	mayStore bool
-	changed  []string
-	build    string
+	// changed and build are the results of the node's functions.
+	changed []string
+	build   string
 	// compared lists the states that were passed to Misindexed, which gives up if hangs is set.
 	compared         []string
 	hangs, lostAgain bool
@@ -84,11 +83,11 @@ func startFake(t *testing.T, s *hosttest.Shard, k *till) *fake {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fake{Shard: s, t: t, kind: k, passes: new(Passes), mayStore: true, resident: make(map[string]bool)}
+	f := &fake{Shard: s, t: t, kind: k, passes: new(Passes), resident: make(map[string]bool)}
 	f.node = NewNode(Config{
 		Kinds: &kinds, Shards: 1, Log: slog.New(slog.DiscardHandler),
-		MayStore: func() bool { return f.mayStore },
-		Calls:    func() uint64 { return 0 },
+
+		Calls: func() uint64 { return 0 },
 		KeptIndexes: func(context.Context, kind.Indexer) (map[kind.Index]uint32, error) {
 			return map[kind.Index]uint32{}, nil
 		},

@@ -153,21 +153,6 @@ func TestFailingGrainKeepsTheIndexIncomplete(t *testing.T) {
 	})
 }
 
-func TestNoIndexBeforeTheClusterCanStoreIt(t *testing.T) {
-	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		f := newFake(t, indexedTill(), 1)
-		f.mayStore = false
-		f.runUntilIdle()
-		if f.passes.Enabled() || len(f.stored().GetIndexes()) > 0 {
-			t.Fatalf("enabled is %t, and the marker is %v", f.passes.Enabled(), f.stored())
-		}
-		f.mayStore = true
-		f.retry()
-		f.wantComplete()
-	})
-}
-
 // TestMigrationRestartsAPage checks that a page that was read for an index does not count for a migration.
 func TestMigrationRestartsAPage(t *testing.T) {
 	t.Parallel()

@@ -87,7 +87,7 @@ func (*uploader) Charge(int) {}
 func newUploader(t *testing.T) *uploader {
 	t.Helper()
 	u := &uploader{Shard: hosttest.New(t)}
-	u.entries = collection.NewShard(collection.Config{Cache: new(collection.Cache), Next: u.Next, MayStore: func() error { return nil }})
+	u.entries = collection.NewShard(collection.Config{Cache: new(collection.Cache), Next: u.Next})
 	u.uploads.Init(u, u.entries)
 	t.Cleanup(u.uploads.Reset)
 	return u

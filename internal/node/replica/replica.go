@@ -52,6 +52,8 @@ type Config struct {
 	Addr          func() string // returns the address at which other nodes reach this one
 	// BeforeCreate is called before anything is written for a new replica, and may fail the Open.
 	BeforeCreate func() error
+	// BeforeOpen is called with the features that an existing replica remembers, and may fail the Open.
+	BeforeOpen func(context.Context, cluster.Features) error
 	// Found proposes a new replica as a founder, and waits until the cluster has chosen its founders.
 	Found   func(context.Context, cluster.Candidate) (cluster.Record, error)
 	Logger  *slog.Logger
@@ -102,6 +104,9 @@ func Open(ctx context.Context, cfg Config) (*Replica, error) {
 	}
 	if err == nil && has.Store == holdsReplica {
 		err = cluster.Record{Features: r.file.Features}.Admit(r.cfg.Features)
+		if err == nil {
+			err = r.cfg.BeforeOpen(ctx, r.file.Features)
+		}
 		if err == nil {
 			err = r.checkOwner(ctx, replicaID(has.Member))
 		}

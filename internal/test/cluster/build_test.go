@@ -19,23 +19,15 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/tier"
 )
 
-// These are the commits of the releases. The tests build programs from these commits, and so need
-// a clone with the full history.
-const (
-	firstRelease = "f27e645"
-	// The nodes of release 0.7.0 have no zones, and do not hand over their votes.
-	zonelessRelease = "1b8eb044"
-	lastRelease     = "fbf4c5b4"
-)
+// lastRelease is the commit of the last release. The tests build programs from it, and so need a clone with its history.
+const lastRelease = "27d9c069"
 
 // These are the file names of the programs that build creates.
 const (
-	firstQuern    = "quern-" + firstRelease
-	firstClient   = "exact-" + firstRelease
-	presentClient = "exact"
-	zonelessBank  = "bank-" + zonelessRelease
-	releasedBank  = "bank-" + lastRelease
-	presentBank   = "bank"
+	releasedClient = "exact-" + lastRelease
+	presentClient  = "exact"
+	releasedBank   = "bank-" + lastRelease
+	presentBank    = "bank"
 )
 
 const testdata = "internal/test/cluster/testdata"
@@ -46,12 +38,10 @@ var programs = []struct {
 	release      string // empty for the current code
 	tests        []string
 }{
-	{firstQuern, "cmd/quern", firstRelease, []string{"TestReleased", "TestReleasedMemory"}},
-	{firstClient, testdata + "/exact", firstRelease, []string{"TestReleased"}},
+	{releasedClient, testdata + "/exact", lastRelease, []string{"TestReleased"}},
 	{presentClient, testdata + "/exact", "", []string{"TestReleased"}},
-	{zonelessBank, testdata + "/bank", zonelessRelease, []string{"TestUpgradeToZones"}},
-	{releasedBank, testdata + "/bank", lastRelease, []string{"TestRollingUpgrade", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
-	{presentBank, testdata + "/bank", "", []string{"TestRollingUpgrade", "TestUpgradeToZones", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
+	{releasedBank, testdata + "/bank", lastRelease, []string{"TestReleased", "TestRollingUpgrade", "TestManyMixedNodes", "TestSlowDiskInUpgrade"}},
+	{presentBank, testdata + "/bank", "", []string{"TestReleased", "TestRollingUpgrade", "TestManyMixedNodes", "TestSeveralServers", "TestFailoverOfOneServer", "TestBackupOfSeveralServers"}},
 }
 
 // build builds the programs that the selected tests need. The builds run before all tests,

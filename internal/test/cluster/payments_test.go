@@ -5,6 +5,7 @@ package cluster
 import (
 	"flag"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 )
@@ -59,17 +60,17 @@ func (b *bank) crash(node int) {
 	b.restart(node)
 }
 
-// TestRollingUpgrade upgrades three nodes from the last release to the current code,
-// one at a time, and then downgrades the nodes again. Meanwhile, accounts pay each other with
+// TestRollingUpgrade upgrades two of three nodes from the last release to the current code, one at a time, rolls them
+// back, and then upgrades all three. Meanwhile, accounts pay each other with
 // messages. With every mix of versions, each acknowledged payment must arrive once and in order.
 // Vaults exchange coins in transactions too, and an index and a follower of changes must agree with them.
-// The runs and jobs that one mix has begun must finish under the next.
+// The runs and jobs that one mix has begun must finish under the next, and crowded locks must keep their crowds.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	t.Run("replicated", func(t *testing.T) { upgradeAndRollBack(t, setting{replicated: true}) })
 	t.Run("postgres", func(t *testing.T) { upgradeAndRollBack(t, setting{postgres: true}) })
 	t.Run("pings", upgradeDuringPings)
-	t.Run("five", func(t *testing.T) { upgradeFive(t, releasedBank) })
+	t.Run("five", upgradeFive)
 }
 
 func upgradeAndRollBack(t *testing.T, s setting) {
@@ -78,33 +79,64 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 	b := newBank(t, s, releasedBank)
 	v := b.startTellers()
 	begun := beginLoans(t, b.client, "first")
+	crowded := b.gatherCrowds()
 	b.awaitPayments(1000)
-	for _, program := range []string{presentBank, releasedBank} {
-		for node := 1; node <= b.nodes; node++ {
-			code, err := b.cluster.Node(node).Stop(soon(t))
-			b.check(err)
-			if code != 0 {
-				t.Fatalf("n%d, which ran %s, exited with %d", node, b.programs[node], code)
-			}
-			b.away = node
-			b.settle()
-			b.awaitPayments(500)
-			b.programs[node] = program
-			b.restart(node)
-			if s.replicated {
-				b.votes()
-			}
-			b.drainAndUncordon(b.any())
-			b.awaitPayments(1000)
-			t.Logf("n%d runs %s; acked=%d retries=%d", node, program, b.total(), b.retries.Load())
-			b.audit()
-			v.audit()
-			begun.finish()
-			begun = beginLoans(t, b.client, fmt.Sprint(program, "-", node))
+	for i, step := range []struct {
+		node    int
+		program string
+	}{
+		{1, presentBank}, {2, presentBank},
+		{3, releasedBank}, // while it is stopped, all running nodes are upgraded
+		{1, releasedBank}, {2, releasedBank},
+		{3, presentBank}, {1, presentBank}, {2, presentBank},
+	} {
+		b.stopNode(step.node)
+		b.awaitPayments(500)
+		b.programs[step.node] = step.program
+		b.restart(step.node)
+		if s.replicated {
+			b.votes()
 		}
+		b.drainAndUncordon(b.any())
+		b.awaitPayments(1000)
+		t.Logf("n%d runs %s; acked=%d retries=%d", step.node, step.program, b.total(), b.retries.Load())
+		b.audit()
+		v.audit()
+		crowded.audit()
+		begun.finish()
+		begun = beginLoans(t, b.client, fmt.Sprint("step-", i))
 	}
+	b.wantNoWayBack(3)
 	b.stopPayers()
 	b.audit()
 	v.close()
+	crowded.disperse()
 	begun.finish()
+}
+
+// stopNode stops a node gracefully, and waits until the others have its shards.
+func (b *bank) stopNode(node int) {
+	b.t.Helper()
+	code, err := b.cluster.Node(node).Stop(soon(b.t))
+	b.check(err)
+	if code != 0 {
+		b.t.Fatalf("n%d, which ran %s, exited with %d", node, b.programs[node], code)
+	}
+	b.away = node
+	b.settle()
+}
+
+// wantNoWayBack checks that the last release refuses to start in place of a node, and that the node can then return.
+func (b *bank) wantNoWayBack(node int) {
+	b.t.Helper()
+	b.stopNode(node)
+	b.programs[node] = releasedBank
+	b.start(node)
+	code, err := b.cluster.Node(node).Wait(soon(b.t))
+	b.check(err)
+	if log := b.cluster.Node(node).Log(); code != 1 || !strings.Contains(log, "start a newer release") {
+		b.t.Fatalf("the last release exited with %d:\n%s", code, log)
+	}
+	b.programs[node] = presentBank
+	b.restart(node)
 }

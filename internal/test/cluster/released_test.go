@@ -14,23 +14,23 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 )
 
-// TestReleased moves shards between nodes of the current version and of the first release.
+// TestReleased moves shards between nodes of the current version and of the last release.
 // Meanwhile, clients of both versions write, both directly to the owners and through other nodes.
 // Each write must be applied once and get the correct reply.
 func TestReleased(t *testing.T) {
 	var present [4]atomic.Bool // whether each node runs the current version
 	w := newTestCluster(t, setting{nodes: 3, postgres: true, consul: true, program: func(side int, args []string) *exec.Cmd {
-		program := filepath.Join(built, firstQuern)
+		program := releasedBank
 		if present[side].Load() {
-			program = binary
+			program = presentBank
 		}
-		cmd := exec.CommandContext(t.Context(), program, args...)
+		cmd := exec.CommandContext(t.Context(), filepath.Join(built, program), args[1:]...) // the program has no subcommand "serve"
 		cmd.Env = clusterproc.Environ()
 		return cmd
 	}})
 	all := w.addresses()
 	var ends []func()
-	for _, program := range []string{presentClient, firstClient} {
+	for _, program := range []string{presentClient, releasedClient} {
 		for _, way := range [][]string{{all}, {all, "one"}} {
 			ends = append(ends, w.exact(program, way...))
 		}
@@ -38,7 +38,7 @@ func TestReleased(t *testing.T) {
 	for i, step := range []struct {
 		node int
 		kill bool
-	}{{1, false}, {2, true}, {1, true}, {3, false}, {1, false}, {2, false}, {2, true}} {
+	}{{1, false}, {2, true}, {1, true}, {3, false}, {2, false}, {1, false}, {2, true}} {
 		hold(t, time.Second)
 		w.away = step.node
 		if step.kill {
@@ -56,31 +56,6 @@ func TestReleased(t *testing.T) {
 	}
 	for _, end := range ends {
 		end()
-	}
-}
-
-// TestReleasedMemory checks that shards on the memory store can move to and from a node of the
-// first release, although the first release does not accept transferred states.
-func TestReleasedMemory(t *testing.T) {
-	w := newTestCluster(t, setting{nodes: 3, consul: true, program: func(side int, args []string) *exec.Cmd {
-		program := binary
-		if side == 1 {
-			program = filepath.Join(built, firstQuern)
-		}
-		cmd := exec.CommandContext(t.Context(), program, args...)
-		cmd.Env = clusterproc.Environ()
-		return cmd
-	}})
-	for _, node := range []int{1, 2, 3, 1} {
-		w.away = node
-		if _, err := w.cluster.Node(node).Stop(soon(t)); err != nil {
-			t.Fatal(err)
-		}
-		w.settle()
-		w.start(node)
-		w.ready(node)
-		w.away = 0
-		w.settle()
 	}
 }
 

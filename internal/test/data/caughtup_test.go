@@ -9,8 +9,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/actors"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
@@ -24,41 +22,13 @@ var (
 	orderLog = grains.NewFeed[string]("Order", "log")
 )
 
-// deployToNewCluster deploys a tracked kind, and lets the cluster take some time to record two features. Until then,
-// writes store no index entries, and a handler that uses a feed waits off the shard.
-func (r *rig) deployToNewCluster(indexesAfter, collectionsAfter time.Duration) {
-	began := time.Now()
-	delays := map[string]time.Duration{"indexes": indexesAfter, actors.FeatureCollections: collectionsAfter}
-	r.Env.Runtime = func(cfg *actors.Config) {
-		cfg.UseFeature = func(name string) error {
-			if time.Since(began) < delays[name] {
-				return failure.New(failure.Moving, "the feature is not recorded yet")
-			}
-			return nil
-		}
-	}
+// deployTracked deploys a tracked kind whose grains are created with an entry in a feed.
+func (r *rig) deployTracked() {
 	r.Deploy(orders(cities, grains.OnWrite(create, func(o *order, t *grains.Turn, in order) (struct{}, error) {
 		*o = in
 		orderLog.Append(t, "created")
 		return struct{}{}, nil
 	})).Keeps(orderLog).TrackChanges())
-}
-
-// TestIndexIsBuiltDuringAStepOffTheShard creates a grain in a transaction whose step outlasts the pass. The pass
-// cannot find the grain, which is not stored yet.
-func TestIndexIsBuiltDuringAStepOffTheShard(t *testing.T) {
-	t.Parallel()
-	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
-		r.deployToNewCluster(50*time.Millisecond, 400*time.Millisecond)
-		txn := handles.NewTxn(r, "new")
-		create.In(txn, "new", order{City: "Bonn"})
-		if err := txn.Commit(t.Context()); err != nil {
-			t.Fatal(err)
-		}
-		bubble.Pass(time.Second)
-		wantChanges(t, r, "", "new")
-		r.wantIn("Bonn", "new")
-	})
 }
 
 // TestCaughtUpHasEveryFirstWrite follows transactions that create grains on a slow and failing store, while the shards
@@ -69,7 +39,7 @@ func TestCaughtUpHasEveryFirstWrite(t *testing.T) {
 		bubble.Run(t, withShards(4), func(t *testing.T, r *rig) {
 			f := &firstWrites{rig: r, random: rand.New(rand.NewPCG(seed, 0)), seen: make(map[string]bool)}
 			r.Store.OfferJoints(seed%2 == 0)
-			r.deployToNewCluster(time.Duration(f.draw(400))*time.Millisecond, time.Duration(f.draw(800))*time.Millisecond)
+			r.deployTracked()
 			f.disturb()
 
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)

@@ -1,7 +1,6 @@
 package programs_test
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -142,22 +141,6 @@ func (c *cluster) startMissing() error {
 	}
 	starting.Wait()
 	return errors.Join(errs...)
-}
-
-// enableFeatures lets a new cluster record its features. The first use of each would otherwise fail for a moment.
-func (c *cluster) enableFeatures() {
-	for range 100 {
-		var pending error
-		for i := range c.nodes {
-			for _, name := range actors.Features() {
-				pending = cmp.Or(c.process(i).UseFeature(name), pending)
-			}
-		}
-		if pending == nil {
-			return
-		}
-		time.Sleep(retryPause)
-	}
 }
 
 // terminate stops a process as a service manager does: gracefully, unless that takes too long.

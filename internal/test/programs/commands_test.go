@@ -103,11 +103,7 @@ func (r *runner) open(s setup, st *store) error {
 		fetches:  &r.fetches,
 	}
 	r.cluster.Store(c)
-	if err := c.startMissing(); err != nil {
-		return err
-	}
-	c.enableFeatures()
-	return nil
+	return c.startMissing()
 }
 
 // moment is the time that a command gets while holds are open, before the next one begins.

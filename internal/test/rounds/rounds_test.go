@@ -60,7 +60,7 @@ func (r *rig) operations() []operation {
 	together(len(stored), func(i int) { r.must(book.Call(ctx, r, stored[i], 1)) })
 	r.stop()
 	r.start()
-	for range 3 { // opens the sessions, records the features, and loads what each shard reads once
+	for range 3 { // opens the sessions, and loads what each shard reads once
 		together(len(warm), func(i int) { r.transfer(warm[i], warm[i^1]) })
 		time.Sleep(2 * time.Second)
 	}
@@ -149,7 +149,7 @@ func TestRoundTripsAndSyncs(t *testing.T) {
 			onOneProcessor(t, deployment, func(t *testing.T, r *rig) {
 				all := r.operations()
 				for _, o := range all {
-					o.run() // the first use of a feature waits until the cluster has recorded it
+					o.run() // the first call loads more than later ones
 				}
 				time.Sleep(3 * time.Second)
 				for _, o := range all {

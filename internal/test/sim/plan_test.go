@@ -244,7 +244,7 @@ func drawSettings(d dice) settings {
 			Window: oneOf(d, 1, 4, 16, 0),
 		},
 		dedup: actors.DedupLimits{
-			Page: oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), Loadable: oneOf(d, 8, 100, 0), HeldBytes: oneOf(d, 300, 0, 0),
+			Page: oneOf(d, 1, 3, 0), FilterBytes: oneOf(d, 1, 0, 0), HeldBytes: oneOf(d, 300, 0, 0),
 		},
 		replica: replicated.Limits{
 			TailBytes:        oneOf[uint32](d, 8<<10, 8<<10, 64<<10, 1<<20),

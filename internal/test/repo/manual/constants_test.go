@@ -50,7 +50,6 @@ func TestConstantsAgree(t *testing.T) {
 		{"client.defaultPatience", of("internal/node.minRetention"), "a result must outlast the automatic retries"},
 		{"handles.releaseGrace", of("actors.slowGrace") / 2, "a release must end before the next run of its handler begins"},
 		{"handles.maxPause", of("grains/lock.gracePeriod") * ms / 2, "a waiter must return in time to keep its position"},
-		{"internal/node.recordingTimeout", of("cluster/routing.maxRetryTime") - 1, "a caller must learn why a feature is unavailable"},
 		{"internal/node.endStreamsTimeout", of("server.withdrawalTimeout") - 1, "EndStreams must not report a running call as withdrawn"},
 		{"server.defaultHandshakeTimeout", of("internal/security/certs.longestHandshake"), "no handshake may outlast that time"},
 	} {

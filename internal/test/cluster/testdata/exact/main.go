@@ -1,7 +1,6 @@
 // Command exact is a client that knows the correct reply to each of its writes, which is the
 // previous reply plus one. The client therefore detects writes that were lost or applied twice,
-// and retries that got a different reply. The source uses only the API of the first release, so
-// that it also builds against that release.
+// and retries that got a different reply. It is also built against the last release.
 //
 //	exact ADDRESSES [one]
 //

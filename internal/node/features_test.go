@@ -1,0 +1,224 @@
+package node_test
+
+import (
+	"errors"
+	"maps"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/test/rig/faultfs"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
+	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/workflow"
+)
+
+// previous has the features of the previous release.
+var previous = node.Baseline.With("several-servers")
+
+func (w *members) record() cluster.Record {
+	w.Helper()
+	table, err := w.Consul.Connect("c", 0).Table(w.Context(), cluster.Watch{})
+	if err != nil || table.Record == nil {
+		w.Fatalf("the cluster has no record: %v", err)
+	}
+	return *table.Record
+}
+
+func (w *members) mustOpen(number int, features cluster.Features) *testnode.Process {
+	w.Helper()
+	p, err := w.open(number, features)
+	if err != nil {
+		w.Fatal(err)
+	}
+	return p
+}
+
+func (w *members) stop(p *testnode.Process) {
+	w.Helper()
+	if err := p.Close(w.Context()); err != nil {
+		w.Fatal(err)
+	}
+}
+
+// besideAStoppedNode runs a test on a new cluster of three replicas, one of which has stopped before the first call.
+// That one has last run this release, or the previous one.
+func besideAStoppedNode(t *testing.T, kinds func() []*grains.Kind, test func(w *members, p *testnode.Process)) {
+	t.Helper()
+	for name, features := range map[string]cluster.Features{"this release": "", "the previous release": previous} {
+		t.Run(name, func(t *testing.T) {
+			inMembers(t, node.StoreReplicated, func(w *members) {
+				w.kinds = kinds()
+				w.adjust = func(cfg *node.Config) { cfg.Strict = true }
+				all := w.openAll("", "", features)
+				w.stop(all[2])
+				w.pass(2 * time.Minute)
+				test(w, all[0])
+			})
+		})
+	}
+}
+
+func TestFirstTaskAndTransactionBesideAStoppedNode(t *testing.T) {
+	t.Parallel()
+	type till struct{ Cents int }
+	var (
+		deposit = grains.Write[int, int]("Till", "Deposit")
+		collect = grains.Write[int, int]("Till", "Collect")
+		fetch   = grains.NewTask[int, int]("Till", "Fetch")
+	)
+	tills := func() []*grains.Kind {
+		return []*grains.Kind{grains.New("Till",
+			grains.OnWrite(deposit, func(s *till, _ *grains.Turn, cents int) (int, error) {
+				s.Cents += cents
+				return s.Cents, nil
+			}),
+			grains.OnWrite(collect, func(_ *till, t *grains.Turn, cents int) (int, error) {
+				fetch.Start(t, cents)
+				return 0, nil
+			}),
+			grains.OnTask(fetch, func(_ *grains.TaskTurn, cents int) (int, error) { return cents, nil },
+				func(s *till, _ *grains.Turn, r grains.Result[int, int]) error {
+					s.Cents += r.Reply
+					return r.Err
+				}))}
+	}
+	besideAStoppedNode(t, tills, func(w *members, p *testnode.Process) {
+		if _, err := collect.Call(w.Context(), p, "a", 5); err != nil {
+			w.Errorf("the first task: %v", err)
+		}
+		txn := handles.NewTxn(p, "a")
+		keys := make(map[uint32]string)
+		for i := 0; len(keys) < int(p.Shards()); i++ {
+			keys[keyspace.Shard(strconv.Itoa(i), p.Shards())] = strconv.Itoa(i)
+		}
+		deposit.In(txn, "a", 10)
+		for key := range maps.Values(keys) {
+			deposit.In(txn, key, 1)
+		}
+		if err := txn.Commit(w.Context()); err != nil {
+			w.Errorf("the first transaction across shards: %v", err)
+		}
+		w.pass(time.Second)
+		if cents, err := deposit.Call(w.Context(), p, "a", 0); cents != 15 || err != nil {
+			w.Errorf("got %d cents, %v; want 15", cents, err)
+		}
+	})
+}
+
+func TestBusyGrainKeepsItsKeysBesideAStoppedNode(t *testing.T) {
+	t.Parallel()
+	besideAStoppedNode(t, func() []*grains.Kind { return nil }, func(w *members, p *testnode.Process) {
+		add := func(from, to int) {
+			var (
+				callers sync.WaitGroup
+				failed  atomic.Int64
+			)
+			for id := from; id < to; id++ {
+				callers.Go(func() {
+					if _, err := handles.NewCounter(p, "busy").IdempotencyKey(strconv.Itoa(id)).Add(w.Context(), 1); err != nil {
+						failed.Add(1)
+					}
+				})
+				if id%500 == 0 {
+					callers.Wait()
+				}
+			}
+			callers.Wait()
+			if failed.Load() > 0 {
+				w.Errorf("%d of the keys %d to %d were refused", failed.Load(), from, to)
+			}
+		}
+		add(0, 10_880)
+		w.pass(11 * time.Minute)
+		add(10_880, 11_000)
+		add(0, 500)
+		if got, err := handles.NewCounter(p, "busy").Get(w.Context()); got != 11_000 || err != nil {
+			w.Errorf("got %d, %v; want 11000", got, err)
+		}
+	})
+}
+
+func TestRunTimesOutBesideAStoppedNode(t *testing.T) {
+	t.Parallel()
+	order := workflow.New[string, string]("Order")
+	paid := workflow.NewSignal[string]("Order", "Paid")
+	orders := func() []*grains.Kind {
+		wait := func(r *workflow.Run, _ string) (string, error) { return paid.Wait(r, 0) }
+		return []*grains.Kind{order.Kind(wait, workflow.OnSignal(paid))}
+	}
+	besideAStoppedNode(t, orders, func(w *members, p *testnode.Process) {
+		if _, err := order.Start.Call(w.Context(), p, "o", ""); err != nil {
+			w.Fatal(err)
+		}
+		w.pass(time.Second)
+		if s, err := order.Status.Call(w.Context(), p, "o", struct{}{}); err != nil || !errors.Is(s.Fault.Err(), workflow.TimedOut) {
+			w.Errorf("the run is %+v, %v; want a timeout", s, err)
+		}
+	})
+}
+
+// TestReplicasRememberTheRelease upgrades a replicated cluster, and then wipes Consul while no node is running.
+func TestReplicasRememberTheRelease(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		wantRefused := func() {
+			w.Helper()
+			if _, err := w.open(3, previous); !errors.Is(err, cluster.ErrRecord) || !strings.Contains(err.Error(), node.Release) {
+				w.Fatalf("the start of the previous release returned %v", err)
+			}
+		}
+		all := w.openAll("", "", previous)
+		w.stop(all[2])
+		w.pass(time.Minute)
+		if r := w.record(); r.Features != node.Baseline || r.NotUpgraded != "n3" {
+			w.Fatalf("the record is %+v", r)
+		}
+		all[2] = w.mustOpen(3, "")
+		w.pass(10 * time.Second)
+		for _, p := range all {
+			p.Kill()
+		}
+
+		w.Consul.Empty()
+		wantRefused() // by its data directory
+		w.openAll("", "")
+		w.disks[3] = vfs.NewMem()
+		wantRefused() // by the cluster record
+	})
+}
+
+// TestReleaseIsRememberedAfterAFailedWrite checks that a node retries writing its replica file
+// after a write has failed because the disk was full.
+func TestReleaseIsRememberedAfterAFailedWrite(t *testing.T) {
+	t.Parallel()
+	inMembers(t, node.StoreReplicated, func(w *members) {
+		var full atomic.Bool
+		w.disks[3] = faultfs.Wrap(w.disks[3], func(_, path string) error {
+			if full.Load() && strings.Contains(path, "replica.json") {
+				return syscall.ENOSPC
+			}
+			return nil
+		})
+		all := w.openAll(previous, "", "")
+		full.Store(true)
+		w.stop(all[0])
+		w.mustOpen(1, "")
+		w.pass(5 * time.Second)
+		full.Store(false)
+		w.pass(5 * time.Second)
+		if text := readFile(w.T, w.disks[3], "data/replica.json"); !strings.Contains(text, node.Release) {
+			w.Errorf("the file has %s", text)
+		}
+	})
+}
