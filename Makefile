@@ -151,12 +151,12 @@ lint-proto: buf ## Check the style and formatting of the protobuf files
 	$(BUF) format --diff --exit-code
 
 .PHONY: breaking
-breaking: ## Check that the protocol, the Go API and generated code are compatible with every release (AGAINST=REF)
-	@$(QUICK) scripts/breaking.sh $(AGAINST)
+breaking: buf plugins typescript ## Check that what the last release documents still works, except for the listed breaks (RUN=…)
+	@$(QUICK) scripts/breaking.sh '$(value RUN)'
 
 .PHONY: released
 released: buf consul postgres seaweedfs ## Record a release for `make breaking` and internal/test/compat (REF=…)
-	@scripts/released.sh $(REF)
+	@$(QUICK) scripts/released.sh $(REF)
 
 .PHONY: check-generated
 check-generated: buf plugins ## Check that the generated Go code is up to date

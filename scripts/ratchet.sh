@@ -9,8 +9,7 @@ if [[ $(go env GOOS)/$(go env GOARCH) != linux/amd64 ]] || ! command -v valgrind
 	exit 1
 fi
 
-# Only the recording of the last release has tests.
-release=$(basename "$(dirname internal/test/compat/testdata/releases/*/tests.tar.gz)")
+release=$(<internal/test/compat/testdata/releases/last/release)
 program=internal/test/ratchet
 bin=$PWD/bin/test
 tree=$(scripts/tree.sh "$release" $program)

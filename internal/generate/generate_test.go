@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/quern-io/quern/internal/test/rig/untar"
 )
 
 // Package internal/test/declared compiles and runs generated code. These tests cover the rest.
@@ -271,13 +273,9 @@ func TestAStaleFileIsNoticed(t *testing.T) {
 	}
 }
 
-// TestTheFileOfAnEarlierRelease checks that it is not stale, and that its constructor keeps its order.
-func TestTheFileOfAnEarlierRelease(t *testing.T) {
-	dir := t.TempDir()
-	if err := os.CopyFS(dir, os.DirFS("../test/compat/testdata/releases/1a6863b3/declared")); err != nil {
-		t.Fatal(err)
-	}
-	t.Chdir(dir)
+// TestTheFileOfTheLastRelease checks that it is not stale, and that its constructor keeps its order.
+func TestTheFileOfTheLastRelease(t *testing.T) {
+	t.Chdir(filepath.Join(untar.Dir(t, "../test/compat/testdata/releases/last/programs.tar.gz"), "declared"))
 	if err := Stale("."); err != nil {
 		t.Error(err)
 	}

@@ -3,13 +3,10 @@
 package compat
 
 import (
-	"archive/tar"
 	"bytes"
-	"compress/gzip"
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -26,6 +23,7 @@ import (
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/test/rig/untar"
 )
 
 // This is the name of the recorded cluster.
@@ -225,30 +223,5 @@ func put(t *testing.T, url string, value []byte) {
 // unpack extracts an archive into a new directory.
 func (r release) unpack(t *testing.T, name string) string {
 	t.Helper()
-	folder := t.TempDir()
-	zipped, err := gzip.NewReader(bytes.NewReader(r.read(t, name)))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for archive := tar.NewReader(zipped); ; {
-		entry, err := archive.Next()
-		if errors.Is(err, io.EOF) {
-			return folder
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-		path := filepath.Join(folder, filepath.FromSlash(entry.Name))
-		if entry.FileInfo().IsDir() {
-			err = os.MkdirAll(path, 0o700)
-		} else {
-			var content []byte
-			if content, err = io.ReadAll(archive); err == nil {
-				err = os.WriteFile(path, content, 0o600)
-			}
-		}
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
+	return untar.Dir(t, r.path(name))
 }

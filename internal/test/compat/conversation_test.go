@@ -136,15 +136,21 @@ func (c *conversation) frame(t *testing.T, sessions []session, operations []oper
 	return f
 }
 
-// stream opens a stream that is closed when the test ends.
-func stream(t *testing.T, addr string) quernv1.GrainService_StreamClient {
+// connect returns a gRPC connection that is closed when the test ends.
+func connect(t *testing.T, addr string) *grpc.ClientConn {
 	t.Helper()
 	conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	s, err := quernv1.NewGrainServiceClient(conn).Stream(t.Context())
+	return conn
+}
+
+// stream opens a stream that is closed when the test ends.
+func stream(t *testing.T, addr string) quernv1.GrainService_StreamClient {
+	t.Helper()
+	s, err := quernv1.NewGrainServiceClient(connect(t, addr)).Stream(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}

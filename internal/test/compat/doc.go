@@ -1,23 +1,27 @@
-// Package compat tests that Quern stays compatible with every release. Programs written for a
-// release must still compile, and the release's commands and routes must still exist. A node must
-// open the release's data, and give the release's clients the same replies.
+// Package compat tests two promises. A program that follows the manual of the last release keeps working, and a node opens
+// the data of every release. "make released" records a release in testdata/releases, using programs that are built from its
+// commit. That directory is outside the module that programs download.
 //
-// The file promised.txt lists the packages whose API stays compatible. The checks, the recorder and
-// the manual all read it. It omits the directory messages, which the check of the protocol covers.
+// # What the last release documents
 //
-// "make released" records a release, using programs that are built from the release's commit. It
-// writes the files below in testdata/releases/RELEASE, which is outside the module that programs
-// download. "make breaking" checks the first six, and the tests of this package check the others.
+// "make breaking" runs TestBreaking, which checks the current code against the files in testdata/releases/last. The
+// file breaks.txt lists the intended breaks, each with the title of its upgrade step in the changelog.
 //
-//	proto.binpb              the protocol
-//	api.tar.gz               the Go API, for apidiff; testdata/api-exceptions.txt lists allowed changes
-//	api/                     a package that uses everything that programs can import
-//	generated/               the output of protoc-gen-quern
-//	declared/                kinds with their tests, and the output of "quern generate" for them
-//	tests.tar.gz             the examples and the tests of the public API, only of the last release; see testdata/test-exceptions.txt
-//	commands.txt             commands, flags and variables
-//	routes.txt               HTTP and gRPC routes, with their responses to an empty request
-//	module/                  the JavaScript module, with which testdata/page is compiled and run
+//	release          the name of the release, whose own directory has the protocol
+//	programs.tar.gz  the examples with their tests, the Go listings, and the output of both generators
+//	names.go         a use of each name that the manual shows; shownUses has the rules
+//	commands.txt     commands, flags and variables
+//	routes.txt       HTTP and gRPC routes, with their responses to an empty request
+//	module/          the JavaScript module, with which testdata/page is compiled and run
+//
+// The file promised.txt lists the packages whose shown names stay compatible. The checks, the recorder and the manual all
+// read it. It omits the directory messages, which the check of the protocol covers.
+//
+// # The data of every release
+//
+// The system tier opens the files in testdata/releases/COMMIT.
+//
+//	proto.binpb              the protocol, in which the recorded requests and replies are decoded
 //	types.json               a file of grainstest.CheckTypes
 //	embedded.json            a client's requests to a node, and the replies
 //	embedded-killed.tar.gz   that node's data directory after kill -9
@@ -41,9 +45,7 @@
 //	crashes.tar.gz           a data directory after a call, a task and two messages have crashed nodes
 //	kilns.*                  a data directory with floats in an index, a table that expires, and options of jobs and runs
 //	looms*.tar.gz            a data directory and its backup, with strict runs, equal values, a failing index and deleted entries
-//
-// A release's API includes that of every earlier release, so "make released" removes the earlier api/ and
-// api.tar.gz once it has compiled that package against the new release.
+//	docks*                   a data directory, its backup and a pg_dump, with the forms that are new in the ninth release
 //
 // The data contains counters, locks, map entries, sessions and stored results. From the second
 // release on, the data also contains grains of the kinds in testdata/notes, with reminders and
@@ -56,7 +58,8 @@
 // The looms, and the carry of a beat in PostgreSQL, begin with the seventh; see testdata/notes/loom. No recording has
 // a range deletion, because Pebble compacts it away at once in a store of this size. From the eighth release on, the data
 // contains a lock in fragments, a session with open waits, guarded writes with idempotency keys, proofs, and the recorded
-// ends of journals.
+// ends of journals. The docks have an order across shards, a proof about a task queue, the run and the repeats of a lock's
+// holder, and the fencing token of a stored result; see testdata/notes/dock.
 //
 // The nodes that wrote the data had their clocks set 50 years ahead. A shard's clock never goes
 // backward, so the idempotency keys, sessions and times to live do not expire, no matter when the

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strconv"
 	"testing"
 	"time"
 
@@ -17,15 +16,13 @@ import (
 
 // TestRecordKilns writes kilns.json and kilns.tar.gz.
 func TestRecordKilns(t *testing.T) {
-	if !recorded.hasKilns() {
-		return
-	}
 	t.Setenv("SHIFTED_CLOCK", ahead)
+	t.Setenv("RECORDED_KINDS", "kiln")
 	data := filepath.Join(t.TempDir(), "data")
-	node := start(t, pottery, data, "--shards", strconv.Itoa(shards), "--node", "released")
+	node := startWriter(t, data, "released")
 	save(t, "kilns.json", recordKilns(t, dial(t, ready(t, node).GRPC)))
 	node.Kill()
-	pack(t, data, "kilns.tar.gz")
+	recorded.pack(t, data, "kilns.tar.gz")
 }
 
 // recordKilns leaves the work that TestKilns expects.

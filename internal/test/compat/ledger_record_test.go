@@ -61,22 +61,16 @@ func requireApart(t *testing.T, keys ...string) {
 
 // TestRecordTypes writes types.json.
 func TestRecordTypes(t *testing.T) {
-	if !recorded.hasLedgers() {
-		return
-	}
 	t.Setenv("QUERN_TYPES", "record")
 	run(t, writer, "types", recorded.path("types.json"))
 }
 
 // TestRecordHolds writes holds-embedded.tar.gz and holds-postgres.sql.
 func TestRecordHolds(t *testing.T) {
-	if !recorded.hasLedgers() {
-		return
-	}
 	t.Setenv("SHIFTED_CLOCK", ahead)
 	data := filepath.Join(t.TempDir(), "data")
 	killWithHolds(t, startWriter(t, data, "released"))
-	pack(t, data, "holds-embedded.tar.gz")
+	recorded.pack(t, data, "holds-embedded.tar.gz")
 
 	url := testservice.Postgres(t).URL()
 	node := startWriter(t, t.TempDir(), "released", "--store", url)

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"path/filepath"
-	"strconv"
 	"testing"
 
 	"github.com/quern-io/quern/client"
@@ -15,14 +14,12 @@ import (
 
 // TestRecordLooms writes looms.tar.gz and looms-backup.tar.gz.
 func TestRecordLooms(t *testing.T) {
-	if !recorded.hasLooms() {
-		return
-	}
 	t.Setenv("SHIFTED_CLOCK", ahead)
+	t.Setenv("RECORDED_KINDS", "loom")
 	data, backups := filepath.Join(t.TempDir(), "data"), t.TempDir()
 	deploy := func(v loom.Version, work func(c *client.Client, addr string)) {
 		t.Setenv("LOOM_VERSION", string(v))
-		node := start(t, weavery, data, "--strict", "--shards", strconv.Itoa(shards), "--node", "released", "--backup-dir", backups)
+		node := startWriter(t, data, "released", "--strict", "--backup-dir", backups)
 		addr := ready(t, node).GRPC
 		work(dial(t, addr), addr)
 		stop(t, node)
@@ -42,8 +39,8 @@ func TestRecordLooms(t *testing.T) {
 		awaitCount(t, c, loom.ByFirst, 2)
 		run(t, program, "backup", "--addr", addr)
 	})
-	pack(t, data, "looms.tar.gz")
-	pack(t, backups, "looms-backup.tar.gz")
+	recorded.pack(t, data, "looms.tar.gz")
+	recorded.pack(t, backups, "looms-backup.tar.gz")
 }
 
 // recordRuns lets two runs of Mend fail, and waits until the run of Weave has reached its signal.

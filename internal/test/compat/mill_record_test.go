@@ -10,7 +10,6 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -30,14 +29,12 @@ import (
 func startMill(t *testing.T, data, name string, args ...string) *nodeproc.Process {
 	t.Helper()
 	t.Setenv("SHIFTED_CLOCK", ahead)
-	return start(t, works, data, append(args, "--shards", strconv.Itoa(shards), "--node", name, "--task-grace=-1s")...)
+	t.Setenv("RECORDED_KINDS", "mill")
+	return startWriter(t, data, name, append(args, "--task-grace=-1s")...)
 }
 
 // TestRecordBacklog writes the files backlog-*.
 func TestRecordBacklog(t *testing.T) {
-	if !recorded.hasMills() {
-		return
-	}
 	leave := func(p *nodeproc.Process, name string) {
 		node := ready(t, p)
 		save(t, name, recordBacklog(t, node))
@@ -47,7 +44,7 @@ func TestRecordBacklog(t *testing.T) {
 	node := startMill(t, data, "released")
 	leave(node, "backlog-embedded.json")
 	node.Kill()
-	pack(t, data, "backlog-embedded.tar.gz")
+	recorded.pack(t, data, "backlog-embedded.tar.gz")
 
 	url := testservice.Postgres(t).URL()
 	node = startMill(t, t.TempDir(), "released", "--store", url)
@@ -68,7 +65,7 @@ func TestRecordBacklog(t *testing.T) {
 	for _, node := range nodes {
 		node.Kill()
 	}
-	pack(t, data, "backlog-replicated.tar.gz")
+	recorded.pack(t, data, "backlog-replicated.tar.gz")
 }
 
 // awaitLeader waits until all members vote and one has all shards, and returns its name.
@@ -181,9 +178,6 @@ func metric(t *testing.T, node nodeproc.Node, name string) (value int) {
 
 // TestRecordContinuous writes continuous.json and continuous.tar.gz.
 func TestRecordContinuous(t *testing.T) {
-	if !recorded.hasMills() {
-		return
-	}
 	dir := t.TempDir()
 	data, target := filepath.Join(dir, "data"), filepath.Join(dir, "target")
 	p := startMill(t, data, "released", "--backup-dir", target, "--backup-continuous")
@@ -203,14 +197,11 @@ func TestRecordContinuous(t *testing.T) {
 	requireOneChain(t, target)
 	run(t, program, "restore", target, "--at", b.At.Format(time.RFC3339Nano), "--data", filepath.Join(dir, "restored"))
 	save(t, "continuous.json", b)
-	pack(t, dir, "continuous.tar.gz")
+	recorded.pack(t, dir, "continuous.tar.gz")
 }
 
 // TestRecordCrashes writes crashes.tar.gz.
 func TestRecordCrashes(t *testing.T) {
-	if !recorded.hasMills() {
-		return
-	}
 	data := filepath.Join(t.TempDir(), "data")
 	park := func(key string, trigger grains.WriteMethod[struct{}, struct{}]) {
 		crashUntil(t, data, func(ctx context.Context, c *client.Client) bool {
@@ -244,7 +235,7 @@ func crashUntil(t *testing.T, data string, stopped func(context.Context, *client
 		if code, err := p.Wait(t.Context()); code != mill.CrashCode {
 			t.Fatalf("exit code %d, %v: %s", code, err, p.Stderr())
 		}
-		pack(t, data, "crashes.tar.gz")
+		recorded.pack(t, data, "crashes.tar.gz")
 	}
 	t.Fatal("the release has not stopped the handler after ten crashes")
 }

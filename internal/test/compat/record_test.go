@@ -43,59 +43,31 @@ var (
 	// The name of the release that is being recorded, and the directory with that release's
 	// source.
 	recorded, tree = release(os.Getenv("RELEASED_NAME")), os.Getenv("RELEASED_TREE")
-	// The paths of two binaries that were built from the release being recorded. The first is the
-	// quern binary. The second, called the writer, is a node whose clock is offset by
-	// SHIFTED_CLOCK. The writer serves the kinds in package notebook if the release supports
-	// user-defined kinds.
+	// The paths of two binaries that were built from that source. The first is the quern binary. The second, called
+	// the writer, is the command in testdata/notes, whose clock is offset by SHIFTED_CLOCK.
 	program, writer = os.Getenv("RELEASED_QUERN"), os.Getenv("RELEASED_WRITER")
-	// works is like the writer, but serves the kinds in package mill.
-	works = os.Getenv("RELEASED_WORKS")
-	// pottery is like the writer, but serves the kinds in package kiln.
-	pottery = os.Getenv("RELEASED_POTTERY")
-	// weavery is like the writer, but serves the kinds in package loom.
-	weavery = os.Getenv("RELEASED_WEAVERY")
-	// promised has the directories of promised.txt that programs could import from the release.
-	promised = strings.Fields(os.Getenv("RELEASED_PACKAGES"))
 )
-
-// TestRecordSurface writes commands.txt and routes.txt, and copies the JavaScript module.
-func TestRecordSurface(t *testing.T) {
-	if recorded.hasLedgers() {
-		must(t, os.CopyFS(recorded.path("module"), os.DirFS(filepath.Join(tree, moduleDir))))
-	}
-	recorded.write(t, "commands.txt", []byte(strings.Join(commandLine(t, program, tree), "\n")+"\n"))
-	recorded.write(t, "routes.txt", []byte(strings.Join(recorded.routes(t, program), "\n")+"\n"))
-}
 
 // TestRecordEmbedded writes embedded.json, the data directories and the backup.
 func TestRecordEmbedded(t *testing.T) {
 	t.Setenv("SHIFTED_CLOCK", ahead)
 	data, backups := filepath.Join(t.TempDir(), "data"), t.TempDir()
-	var args []string
-	if recorded != first {
-		args = []string{"--backup-dir", backups}
-	}
-	node := startWriter(t, data, "released", args...)
+	node := startWriter(t, data, "released", "--backup-dir", backups)
 	addr := ready(t, node).GRPC
 	record(t, addr, "embedded.json")
-	if recorded != first {
-		run(t, program, "backup", "--addr", addr)
-		pack(t, backups, "backup.tar.gz")
-	}
+	run(t, program, "backup", "--addr", addr)
+	recorded.pack(t, backups, "backup.tar.gz")
 	node.Kill()
-	pack(t, data, "embedded-killed.tar.gz")
+	recorded.pack(t, data, "embedded-killed.tar.gz")
 	node = startWriter(t, data, "released")
 	ready(t, node)
 	stop(t, node)
-	pack(t, data, "embedded-stopped.tar.gz")
+	recorded.pack(t, data, "embedded-stopped.tar.gz")
 }
 
 // TestRecordExport writes export.json and export.jsonl. The clock is not shifted, because epochs
 // are derived from the clock, and an import may reject epochs from the distant future.
 func TestRecordExport(t *testing.T) {
-	if recorded == first {
-		return
-	}
 	addr := ready(t, startWriter(t, t.TempDir(), "released")).GRPC
 	record(t, addr, "export.json")
 	recorded.write(t, "export.jsonl", []byte(run(t, program, "export", "--addr", addr)))
@@ -104,9 +76,6 @@ func TestRecordExport(t *testing.T) {
 // TestRecordReplicated writes replicated.json. The test also saves the data directories and Consul
 // keys that three members leave behind when all three are killed.
 func TestRecordReplicated(t *testing.T) {
-	if recorded == first {
-		return
-	}
 	t.Setenv("SHIFTED_CLOCK", ahead)
 	agent, data := testservice.Consul(t, consulproc.Options{}), t.TempDir()
 	var nodes []*nodeproc.Process
@@ -127,14 +96,12 @@ func TestRecordReplicated(t *testing.T) {
 		return nil
 	})
 	record(t, addr, "replicated.json")
-	if recorded.hasCrowds() {
-		splitCrowd(t, c, agent.Addr())
-	}
+	splitCrowd(t, c, agent.Addr())
 	saveConsul(t, agent.Addr(), "replicated-consul.json")
 	for _, node := range nodes {
 		node.Kill()
 	}
-	pack(t, data, "replicated.tar.gz")
+	recorded.pack(t, data, "replicated.tar.gz")
 }
 
 // TestRecordCluster writes postgres.json and postgres.sql, using a single node. The test then lets
@@ -150,15 +117,11 @@ func TestRecordCluster(t *testing.T) {
 	agent := testservice.Consul(t, consulproc.Options{})
 	node = startWriter(t, t.TempDir(), "released", "--store", server.URL(), "--consul", agent.Addr(), "--cluster", cluster)
 	recorded.load(t, "postgres.json").check(t, ready(t, node).GRPC)
-	if recorded.hasLooms() {
-		carryBeat(t, server.URL())
-	}
+	carryBeat(t, server.URL())
 	stop(t, node)
 	saveConsul(t, agent.Addr(), "consul.json")
 	recorded.write(t, "postgres.sql", dumpSchema(t, server.URL()))
-	if !recorded.early() {
-		recordServers(t, server.URL(), agent.Addr())
-	}
+	recordServers(t, server.URL(), agent.Addr())
 }
 
 // carryBeat makes the running member carry a server's beat into the next era.
@@ -199,7 +162,7 @@ func recordServers(t *testing.T, mainURL, consul string) {
 	for _, key := range s3.Keys(t, "") {
 		must(t, s3.Client.FGetObject(t.Context(), s3.Bucket, key, filepath.Join(objects, key), minio.GetObjectOptions{}))
 	}
-	pack(t, objects, "bucket.tar.gz")
+	recorded.pack(t, objects, "bucket.tar.gz")
 }
 
 func dumpSchema(t *testing.T, url string) []byte {
@@ -247,9 +210,9 @@ func stop(t *testing.T, p *nodeproc.Process) {
 	}
 }
 
-func pack(t *testing.T, folder, name string) {
+func (r release) pack(t *testing.T, folder, name string) {
 	t.Helper()
-	to, err := filepath.Abs(recorded.path(name))
+	to, err := filepath.Abs(r.path(name))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -291,29 +254,20 @@ func record(t *testing.T, addr, name string) {
 		}
 	}
 	c.Reads = c.ask(t, addr, nil, reads(t, c.Writes))
-	if recorded.hasCrowds() {
-		c.recordWaits(t, addr)
-		c.recordCrowd(t, addr)
-		guardedWrites(t, dial(t, addr))
-	}
-	if recorded.hasLedgers() {
-		c.Cursors = recordLedgers(t, dial(t, addr))
-	}
-	if recorded != first {
-		c.Notebooks = recordGrains(t, dial(t, addr))
-	}
+	c.recordWaits(t, addr)
+	c.recordCrowd(t, addr)
+	guardedWrites(t, dial(t, addr))
+	c.Cursors = recordLedgers(t, dial(t, addr))
+	c.Notebooks = recordGrains(t, dial(t, addr))
 	save(t, name, c)
 }
 
-// recordGrains creates messages in every state: delivered, refused, failed, waiting for a method
-// that does not exist yet, paused, and scheduled as reminders. recordGrains returns the notebooks
-// as the node reports them.
+// recordGrains creates messages in every state: delivered, refused, failed, paused, and scheduled as
+// reminders. It returns the notebooks as the node reports them.
 func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	t.Helper()
 	repeatable(t, c)
-	if !recorded.early() {
-		startGazettes(t, c)
-	}
+	startGazettes(t, c)
 	send := func(l notebook.Letter) {
 		t.Helper()
 		_, err := notebook.Send.Call(t.Context(), c, sender, l)
@@ -323,9 +277,6 @@ func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 	send(notebook.Letter{To: notebook.Closed, Note: "refused"})
 	send(notebook.Letter{To: notebook.Broken, Note: "failed"})
 	send(notebook.Letter{To: notebook.Broken, Note: "behind the failed one"})
-	if !recorded.hasMills() {
-		send(notebook.Letter{To: stranger, Note: "for a new method", New: true})
-	}
 	eventually(t, func() error {
 		all := showAll(t, c)
 		if sent := all[sender].Messages; len(sent) != 1 || sent[0].Status != "refused" || len(all[friend].Notes) != 1 {
@@ -334,16 +285,12 @@ func recordGrains(t *testing.T, c *client.Client) map[string]shown {
 		return nil
 	})
 	must(t, c.PauseGrains(t.Context()))
-	if recorded.hasMills() { // a kind can no longer send to a method that it lacks, so the pause holds this note back
-		send(notebook.Letter{To: stranger, Note: "for a new method"})
-	}
+	send(notebook.Letter{To: stranger, Note: "for a new method"})
 	send(notebook.Letter{To: friend, Note: "paused 1"})
 	send(notebook.Letter{To: friend, Note: "paused 2"})
 	send(notebook.Letter{To: sender, Note: "due", Name: "soon", After: time.Millisecond})
 	send(notebook.Letter{To: sender, Note: "not due", Name: distant, After: 365 * 24 * time.Hour})
-	if !recorded.early() {
-		finishGazettes(t, c)
-	}
+	finishGazettes(t, c)
 	return showAll(t, c)
 }
 

@@ -44,6 +44,11 @@ const (
 	sixth release = "d988fec6"
 	// seventh has no fragments of locks, open waits in sessions, proofs, or recorded ends of journals.
 	seventh release = "1b8eb044"
+	// eighth has no orders across shards, proofs about task queues, or runs and repeats in locks.
+	eighth release = "fbf4c5b4"
+
+	// last is not a release's data, but the directory with the interfaces that the last release documents.
+	last release = "last"
 )
 
 // early reports whether r is one of the first two releases.
@@ -63,6 +68,9 @@ func (r release) hasLooms() bool { return r.hasKilns() && r != sixth }
 
 // hasCrowds reports whether r is later than the seventh release.
 func (r release) hasCrowds() bool { return r.hasLooms() && r != seventh }
+
+// hasDocks reports whether r is later than the eighth release.
+func (r release) hasDocks() bool { return r.hasCrowds() && r != eighth }
 
 var releasesDir = filepath.Join("testdata", "releases")
 
@@ -90,7 +98,7 @@ func releases(t *testing.T) (all []release) {
 	entries, err := os.ReadDir(releasesDir)
 	must(t, err)
 	for _, entry := range entries {
-		if entry.IsDir() {
+		if entry.IsDir() && release(entry.Name()) != last {
 			all = append(all, release(entry.Name()))
 		}
 	}

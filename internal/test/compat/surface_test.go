@@ -1,4 +1,4 @@
-//go:build system
+//go:build system && released
 
 package compat
 
@@ -16,37 +16,32 @@ import (
 	"testing"
 
 	"google.golang.org/grpc"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// TestReleasedCommands checks that the program has all commands, flags and variables of each release.
-func TestReleasedCommands(t *testing.T) {
-	t.Parallel()
-	got := commandLine(t, present(t), filepath.Join("..", "..", ".."))
-	for _, r := range releases(t) {
-		r.contains(t, "commands.txt", got)
-	}
-}
-
-// TestReleasedRoutes checks that a node responds on each release's routes as that release did.
-func TestReleasedRoutes(t *testing.T) {
-	eachRelease(t, releases(t), func(t *testing.T, r release) {
-		t.Helper()
-		r.contains(t, "routes.txt", r.routes(t, present(t)))
-	})
-}
-
-// contains checks that every line of a recorded file is among the given lines.
-func (r release) contains(t *testing.T, name string, got []string) {
+// brokenCommands returns the commands, flags and variables of the last release that are missing.
+func brokenCommands(t *testing.T) []breakage {
 	t.Helper()
-	for line := range strings.SplitSeq(strings.TrimSpace(string(r.read(t, name))), "\n") {
+	return missing(t, "command", "commands.txt", commandLine(t, present(t), root))
+}
+
+// brokenRoutes returns the routes on which a node does not respond as the last release did.
+func brokenRoutes(t *testing.T) []breakage {
+	t.Helper()
+	return missing(t, "route", "routes.txt", lastRelease(t).routes(t, present(t)))
+}
+
+// missing returns the lines of a recorded file that are not among the given lines.
+func missing(t *testing.T, class, file string, got []string) (all []breakage) {
+	t.Helper()
+	for line := range strings.SplitSeq(strings.TrimSpace(string(last.read(t, file))), "\n") {
 		if !slices.Contains(got, line) {
-			t.Errorf("release %s has, and this version lacks: %s", r, line)
+			all = append(all, breakage{class + " " + line, "The current binary lacks this line of " + last.path(file)})
 		}
 	}
+	return all
 }
 
 var (
@@ -65,12 +60,7 @@ var (
 func commandLine(t *testing.T, program, tree string) (lines []string) {
 	t.Helper()
 	manual, err := os.ReadFile(filepath.Join(tree, "docs", "reference", "configuration.md"))
-	if os.IsNotExist(err) { // a release up to 0.3.0
-		manual, err = os.ReadFile(filepath.Join(tree, "docs", "configuration.md"))
-	}
-	if !os.IsNotExist(err) { // the first release has no such page
-		must(t, err)
-	}
+	must(t, err)
 	lines = variable.FindAllString(string(manual), -1)
 	for commands := []string{""}; len(commands) > 0; commands = commands[1:] {
 		help := continued.ReplaceAllString(run(t, program, append(strings.Fields(commands[0]), "--help")...), " ")
@@ -100,18 +90,10 @@ func commandLine(t *testing.T, program, tree string) (lines []string) {
 func (r release) routes(t *testing.T, program string) (lines []string) {
 	t.Helper()
 	node := ready(t, start(t, program, t.TempDir(), "--shards", "2"))
-	paths := []string{"/healthz", "/readyz", "/metrics"}
-	if r != first {
-		paths = append(paths, "/", "/console/", "/console/activity")
-		lines = append(lines, askHTTP(t, http.MethodPost, node.HTTP, "/Kind/Method?key=k"))
-	}
-	if !r.early() {
-		paths = append(paths, "/openapi.json", "/Kind/feed?key=k")
-	}
-	if r.hasLedgers() {
-		paths = append(paths, "/quern.js")
-	}
-	for _, path := range paths {
+	lines = append(lines, askHTTP(t, http.MethodPost, node.HTTP, "/Kind/Method?key=k"))
+	for _, path := range []string{
+		"/healthz", "/readyz", "/metrics", "/", "/console/", "/console/activity", "/openapi.json", "/Kind/feed?key=k", "/quern.js",
+	} {
 		lines = append(lines, askHTTP(t, http.MethodGet, node.HTTP, path))
 	}
 	procedures := r.procedures(t)
@@ -120,14 +102,12 @@ func (r release) routes(t *testing.T, program string) (lines []string) {
 	}
 	procedures = append(procedures, "/grpc.health.v1.Health/Check", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")
 	for listener, addr := range map[string]string{"--listen": node.GRPC, "--http": node.HTTP} {
-		conn, err := grpc.NewClient(addr, grpc.WithTransportCredentials(insecure.NewCredentials()))
-		must(t, err)
+		conn := connect(t, addr)
 		for _, procedure := range procedures {
 			if code := askGRPC(t, conn, procedure); code != "Unimplemented" {
 				lines = append(lines, fmt.Sprintf("gRPC at %s %s: %s", listener, procedure, code))
 			}
 		}
-		must(t, conn.Close())
 	}
 	// Omit the routes that do not exist, because a later version may add them.
 	lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasSuffix(line, ": 404") || strings.HasSuffix(line, ": 415") })

@@ -56,7 +56,7 @@ func TestModuleCursors(t *testing.T) {
 func TestModuleRefusals(t *testing.T) {
 	t.Parallel()
 	js := withModule(t)
-	if err := os.CopyFS(js.Dir+"/released", os.DirFS("../compat/testdata/releases/87be9762/module")); err != nil {
+	if err := os.CopyFS(js.Dir+"/released", os.DirFS("../compat/testdata/releases/last/module")); err != nil {
 		t.Fatal(err)
 	}
 	js.Run(t, "refusals.js", serveSite(t, tillSite(t)).URL+"/api")

@@ -1,4 +1,4 @@
-// This program uses the JavaScript module as a page of release 0.4.0 does. Its arguments are the module's
+// This program uses the JavaScript module as a page of the last release does. Its arguments are the module's
 // directory and a node's URL.
 import assert from "node:assert/strict";
 

@@ -1,5 +1,5 @@
 // Package kiln defines the kinds in the recorded data that use floats in indexes, tables that expire, and the options
-// and upgrades of jobs and runs. It needs the sixth release.
+// and upgrades of jobs and runs.
 package kiln
 
 import (
