@@ -29,9 +29,9 @@ type Range[K comparable] struct {
 	// Tag selects only the grains whose keys have this tag, so that only one shard is read.
 	Tag string
 	// After continues an earlier query after one of its matches. The query must have had the same direction,
-	// conditions and tag, and the match must not lie beyond the end of the range. A bound on a time may move.
+	// conditions and tag. A bound may move, and nothing follows a match that lies beyond the end of the range.
 	After Cursor
-	// KeysOnly leaves the State of each match nil. On a store with snapshots, a declared index then reads no states.
+	// KeysOnly leaves the State of each match nil. On a store with snapshots, a page of a declared index then reads no states.
 	KeysOnly bool
 	// Skip omits this number of matches, for numbered pages. It counts from After, so reset it when you continue with a
 	// cursor. The node reads the entries that it skips, but their states only for [ByKey].
@@ -57,9 +57,12 @@ func (ix Index[S, K]) Find(ctx context.Context, to handles.Invoker, value K) ite
 // Scan yields the grains that have a value in the range, ordered by value and then by key. A grain appears
 // once for each such value. An error ends the iteration.
 //
-// A query sees every write that was acknowledged before it began. It reads page by page, so a grain whose
-// value changes meanwhile may be missed or repeated. Scan fails with INDEX_NOT_READY while the existing
-// grains are being indexed. It also fails if the node has another version of the state; see [Versioned].
+// A query sees every write that was acknowledged before it began. It reads page by page, and yields a grain only for the
+// values that it had when the loop first met it. So the loop's body may change the grain without meeting it again, and
+// the loop keeps the keys that it has yielded in memory. A grain whose value changes before the loop reaches it may be missed.
+//
+// Scan fails with INDEX_NOT_READY while the existing grains are being indexed.
+// It also fails if the node has another version of the state; see [Versioned].
 func (ix Index[S, K]) Scan(ctx context.Context, to handles.Invoker, r Range[K]) iter.Seq2[Match[S, K], error] {
 	return ix.scan(ctx, to, r, 0)
 }

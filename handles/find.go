@@ -42,6 +42,8 @@ const firstFound = 100
 // FindGrains yields the matches of a query, from all its pages; see KeyService.Find. The limit and the offset of
 // the request apply only to the first page. An error ends the iteration.
 //
+// A request without a limit is a loop, which yields a grain only for the values that it had when the loop first met it.
+//
 // Deprecated: only the engine needs it. Use grains.Index.
 func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindRequest) iter.Seq2[*quernv1.FoundGrain, error] {
 	return func(yield func(*quernv1.FoundGrain, error) bool) {
@@ -54,6 +56,7 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.FoundGrain, string, error) {
 			q, out := proto.CloneOf(in), new(quernv1.KeyServiceFindResponse)
 			q.After, q.Limit = cmp.Or(after, in.GetAfter()), limit
+			q.LaterValues = in.GetLimit() == 0 && paging.CanMove(in)
 			if after != "" {
 				q.Where = slices.DeleteFunc(q.Where, func(c *quernv1.IndexCondition) bool { return c.GetOperator() == "skip" })
 			}
@@ -67,13 +70,14 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 			limit = min(10*limit, keyPage)
 			return out.GetGrains(), out.GetNext(), nil
 		})
+		met := make(paging.Met)
 		for page, err := range pages {
 			if err != nil {
 				yield(nil, err)
 				return
 			}
 			for _, g := range page {
-				if !yield(g, nil) {
+				if met.Admit(g) && !yield(g, nil) {
 					return
 				}
 			}

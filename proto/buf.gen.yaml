@@ -32,6 +32,7 @@ plugins:
       - quern.v1.KeyServiceListResponse
       - quern.v1.KeyServiceFindResponse
       - quern.v1.FoundGrain
+      - quern.v1.LaterValues
       - quern.v1.KeyServiceChangesResponse
       - quern.v1.ChangedGrain
       - quern.v1.KeyRecord

@@ -1,7 +1,6 @@
 package query
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"slices"
@@ -45,6 +44,8 @@ type query struct {
 	mixed bool
 	// marksFinal is set if the query tells the store which read is probably its last; see storage.WithFinal.
 	marksFinal bool
+	// listsLater is set if the hits get their later values.
+	listsLater bool
 }
 
 // Find returns a page of the grains that match a request, whose limit must be positive. If the error is
@@ -56,6 +57,7 @@ func (s *Scanner) Find(ctx context.Context, k kind.Indexer, in *quernv1.KeyServi
 	}
 	cost := Cost{Kind: k.Name(), Index: q.index.Name, Operation: "page"}
 	defer s.measure(time.Now(), &cost)
+	q.listsLater = in.GetLaterValues() && !isolated(ctx) // nothing moves within the snapshot of a query method
 	memo, reads := s.memoOf(k.Name()), ctx
 	if s.distant() {
 		reads = storage.Brief(ctx)
@@ -119,6 +121,9 @@ func (s *Scanner) findPage(ctx context.Context, rest *query) (hits []*hit, next 
 func sizeOfHits(hits []*hit) (size int) {
 	for _, h := range hits {
 		size += len(h.position) + len(h.state)
+		for _, position := range h.later {
+			size += len(position)
+		}
 	}
 	return size
 }
@@ -143,7 +148,7 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 		}
 	}
 	// Only a held grain has entries that its state lacks. But without a snapshot, a hold can come and go unnoticed.
-	stateless := q.GetKeysOnly() && isolated(ctx)
+	stateless := q.needsNoRecords() && isolated(ctx)
 	readsHolds := (stateless || q.skip > 0) && complete.include(kind.Index{Name: kind.Held}, q.shards)
 	stateless = stateless && readsHolds
 	hits, next, err := s.findHits(ctx, q, limit, readsHolds)
@@ -174,7 +179,26 @@ func (s *Scanner) findSome(ctx context.Context, q *query, limit int) (_ []*hit, 
 		q.noteHolds(read)
 		read = slices.DeleteFunc(read, q.outdated)
 	}
+	if q.listsLater {
+		for _, h := range read {
+			h.later = q.laterPositions(h)
+		}
+	}
 	return read, next, false, nil
+}
+
+// needsNoRecords reports whether the entries alone have all that the response needs.
+func (q *query) needsNoRecords() bool { return q.GetKeysOnly() && !q.listsLater }
+
+// laterPositions returns the other positions of a hit's grain at which the query will find it, unless the grain changes.
+func (q *query) laterPositions(h *hit) [][]byte {
+	return slices.DeleteFunc(q.positionsOf(h), func(position []byte) bool {
+		if q.order(position, h.position) <= 0 || !q.where.InRange(position) {
+			return true
+		}
+		matches, _ := q.where.Match(position) // the query reports a malformed entry when it reaches it
+		return !matches
+	})
 }
 
 // noteHolds adds to q.held.
@@ -325,7 +349,7 @@ func (q *query) startAt(key []byte) { q.from = higher(q.from, key) }
 
 func (q *query) endAt(key []byte) { q.to = lower(q.to, key) }
 
-// skipToCursor narrows the range to the keys that follow the cursor.
+// skipToCursor narrows the range to the keys that follow the cursor. That leaves none if a bound has moved past the cursor.
 func (q *query) skipToCursor() error {
 	if q.GetAfter() == "" {
 		return nil
@@ -340,8 +364,6 @@ func (q *query) skipToCursor() error {
 		return errOtherQuery
 	case store != q.cursors.store:
 		return failure.New(failure.InvalidCursor, "the cursor belongs to another store; pass an empty cursor to start at the beginning")
-	case q.endsBefore(slices.Concat(q.prefix, position)):
-		return failure.New(failure.InvalidCursor, "the cursor lies beyond the range, so it belongs to a query for other values; pass an empty cursor to start at the beginning")
 	}
 	q.skipPast(position)
 	return nil
@@ -378,22 +400,7 @@ func (q *query) cursorAt(position []byte) string { return string(q.appendCursor(
 
 // appendCursor appends the result of cursorAt to text.
 func (q *query) appendCursor(text, position []byte) []byte {
-	key := q.stamp.append(append(make([]byte, 0, 128), q.prefix...), position)
-	if q.endsBefore(key) { // release 0.5.0 would refuse it
-		return q.cursors.append(text, position)
-	}
-	return q.cursors.append(text, key[len(q.prefix):])
-}
-
-// endsBefore reports whether the query ends before it reaches a key.
-func (q *query) endsBefore(key []byte) bool {
-	if q.where.merges() { // its order is not that of the keys
-		return false
-	}
-	if q.GetBackward() {
-		return bytes.Compare(key, q.from) < 0
-	}
-	return bytes.Compare(key, q.to) >= 0
+	return q.cursors.append(text, q.stamp.append(make([]byte, 0, 128), position))
 }
 
 // valueJSON appends the JSON of the value in a position to text.
@@ -446,5 +453,29 @@ func (q *query) response(hits []*hit, next []byte) (_ *quernv1.KeyServiceFindRes
 	if next != nil {
 		out.Next = q.cursorAt(next)
 	}
-	return out, nil
+	if q.listsLater {
+		err = q.listLater(hits, out.GetGrains())
+	}
+	return out, err
+}
+
+// listLater adds the later values to the first match of each grain. found has an element for each hit.
+func (q *query) listLater(hits []*hit, found []*quernv1.FoundGrain) error {
+	lists := make([]quernv1.LaterValues, len(hits)) // one allocation for all
+	repeats := make(map[string]bool)
+	for i, h := range hits {
+		if repeats[h.key] {
+			continue
+		}
+		for _, position := range h.later {
+			value, err := q.valueJSON(nil, position)
+			if err != nil {
+				return err
+			}
+			lists[i].Values = append(lists[i].Values, string(value))
+			repeats[h.key] = true
+		}
+		found[i].Later = &lists[i]
+	}
+	return nil
 }

@@ -126,6 +126,9 @@ func (q *query) ranges() []storage.KeyRange {
 
 func (r *round) read(ctx context.Context) error {
 	q := r.query
+	if bytes.Compare(q.from, q.to) >= 0 {
+		return nil
+	}
 	ranges := q.ranges()
 	if q.index.Name == "" && q.where.merges() {
 		return r.readKeys(ctx, ranges)

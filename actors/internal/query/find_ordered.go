@@ -53,7 +53,7 @@ func (r *round) completesPage(m storage.Merge) bool {
 	if !q.marksFinal || q.skip > 0 || q.where.filters() {
 		return false
 	}
-	if q.GetKeysOnly() && r.held != nil {
+	if q.needsNoRecords() && r.held != nil {
 		return len(r.held) == 0
 	}
 	return m.Values && r.scanner.memoOf(q.kind.Name()).oneGroup(r.matches.most)
@@ -97,7 +97,6 @@ func (r *round) readOwnStates(ctx context.Context, keys storage.KeyRange) error 
 	}
 	var err error
 	switch {
-	case bytes.Compare(keys.From, keys.To) >= 0:
 	case r.scanner.distant(): // a scan would take further round trips
 		p := storage.Probe{Shard: shard, From: keys.From, To: keys.To, Limit: in.limit, Backward: q.GetBackward(), Values: r.fetchesStates(in.limit)}
 		err = storage.Survey(ctx, store, []storage.Probe{p}, func(_ int, key, value []byte) { take(key, value) })

@@ -30,6 +30,8 @@ type hit struct {
 	header record.StateHeader
 	state  []byte // empty if the grain has no state
 	isJSON bool
+	// later has the grain's further positions in a query that lists them.
+	later [][]byte
 }
 
 const (

@@ -370,7 +370,6 @@ func TestBadQueries(t *testing.T) {
 			{&quernv1.KeyServiceFindRequest{Limit: 10_001}, failure.InvalidField, "limit 10000"},
 			{&quernv1.KeyServiceFindRequest{Index: "byCity", After: "!"}, failure.InvalidCursor, "malformed"},
 			{&quernv1.KeyServiceFindRequest{Index: "byCity", After: cursor[:len(cursor)-4]}, failure.InvalidCursor, "malformed"},
-			{&quernv1.KeyServiceFindRequest{Index: "byCity", To: "A", After: cursor}, failure.InvalidCursor, "beyond the range"},
 			{&quernv1.KeyServiceFindRequest{Index: "byDebt", After: cursor}, failure.InvalidCursor, "another kind, index"},
 			{&quernv1.KeyServiceFindRequest{Index: "byCity", After: cursor, Backward: true}, failure.InvalidCursor, "direction"},
 			{&quernv1.KeyServiceFindRequest{Index: "byCity", After: cursorOf(other)}, failure.InvalidCursor, "another store"},

@@ -163,8 +163,12 @@ func TestOffsetsAndKeysReadOnlyHeldStates(t *testing.T) {
 			return read.Do()
 		})
 		for keysOnly, want := range map[bool]int64{true: 0, false: 2} {
-			keys, err := keysOf(inRome.Scan(t.Context(), r, grains.Range[rank]{Skip: 18, KeysOnly: keysOnly}))
-			if read := states.Swap(0); keys != "n18 n19 "+keyIn(1) || read != want || err != nil {
+			page, _, err := inRome.Page(t.Context(), r, grains.Range[rank]{Skip: 18, KeysOnly: keysOnly}, 10)
+			var keys []string
+			for _, m := range page {
+				keys = append(keys, m.Key)
+			}
+			if read := states.Swap(0); !slices.Equal(keys, []string{"n18", "n19", keyIn(1)}) || read != want || err != nil {
 				t.Errorf("got %q, %v, from %d states; want %d", keys, err, read, want)
 			}
 		}

@@ -37,6 +37,7 @@ type KeyServiceFindRequest struct {
 	// If not empty, only the grains whose keys have this tag are found.
 	Tag string `protobuf:"bytes,6,opt,name=tag,proto3" json:"tag,omitempty"`
 	// The `next` field of the previous page, or the `cursor` of a grain. Empty for the first page.
+	// A cursor beyond the end of the range gives an empty last page.
 	After string `protobuf:"bytes,7,opt,name=after,proto3" json:"after,omitempty"`
 	// The maximum number of grains on the page: 100 by default, and at most 10,000. A page may have
 	// fewer grains, or even none, without being the last page.
@@ -52,7 +53,10 @@ type KeyServiceFindRequest struct {
 	// The conditions that a value must meet, at most 64. Only FindWhere accepts them.
 	Where []*IndexCondition `protobuf:"bytes,12,rep,name=where,proto3" json:"where,omitempty"`
 	// If set, the grains need no states. Nodes of earlier releases return the states anyway.
-	KeysOnly      bool `protobuf:"varint,13,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	KeysOnly bool `protobuf:"varint,13,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// If set, grains have the field `later`, with which a loop over the pages can skip the grains that have
+	// moved in the index. The node then reads the grains' records even for `keys_only`.
+	LaterValues   bool `protobuf:"varint,14,opt,name=later_values,json=laterValues,proto3" json:"later_values,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -174,6 +178,13 @@ func (x *KeyServiceFindRequest) GetWhere() []*IndexCondition {
 func (x *KeyServiceFindRequest) GetKeysOnly() bool {
 	if x != nil {
 		return x.KeysOnly
+	}
+	return false
+}
+
+func (x *KeyServiceFindRequest) GetLaterValues() bool {
+	if x != nil {
+		return x.LaterValues
 	}
 	return false
 }
@@ -533,7 +544,11 @@ type FoundGrain struct {
 	// The version of the kind's state type in which the state is given. Nodes of 0.4.0 send 0.
 	StateVersion uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
 	// The value as it is encoded in the index. A node sets it only for its own query methods.
-	BinaryValue   []byte `protobuf:"bytes,7,opt,name=binary_value,json=binaryValue,proto3" json:"binary_value,omitempty"`
+	BinaryValue []byte `protobuf:"bytes,7,opt,name=binary_value,json=binaryValue,proto3" json:"binary_value,omitempty"`
+	// Set for the first match of each grain on a page, if the request has `later_values`. If the query finds the
+	// grain again under a value that is not listed here, the grain has got that value in the meantime. Nodes of
+	// 0.9.0 never set it.
+	Later         *LaterValues `protobuf:"bytes,8,opt,name=later,proto3" json:"later,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -617,6 +632,59 @@ func (x *FoundGrain) GetBinaryValue() []byte {
 	return nil
 }
 
+func (x *FoundGrain) GetLater() *LaterValues {
+	if x != nil {
+		return x.Later
+	}
+	return nil
+}
+
+// LaterValues lists the other values of a grain that the query has yet to reach.
+type LaterValues struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// As in the field `value` of FoundGrain.
+	Values        []string `protobuf:"bytes,1,rep,name=values,proto3" json:"values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LaterValues) Reset() {
+	*x = LaterValues{}
+	mi := &file_quern_v1_key_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LaterValues) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LaterValues) ProtoMessage() {}
+
+func (x *LaterValues) ProtoReflect() protoreflect.Message {
+	mi := &file_quern_v1_key_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LaterValues.ProtoReflect.Descriptor instead.
+func (*LaterValues) Descriptor() ([]byte, []int) {
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LaterValues) GetValues() []string {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
 type KeyServiceChangesRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The name of a user-defined kind.
@@ -634,7 +702,7 @@ type KeyServiceChangesRequest struct {
 
 func (x *KeyServiceChangesRequest) Reset() {
 	*x = KeyServiceChangesRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -646,7 +714,7 @@ func (x *KeyServiceChangesRequest) String() string {
 func (*KeyServiceChangesRequest) ProtoMessage() {}
 
 func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[7]
+	mi := &file_quern_v1_key_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -659,7 +727,7 @@ func (x *KeyServiceChangesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceChangesRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceChangesRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{7}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *KeyServiceChangesRequest) GetKind() string {
@@ -712,7 +780,7 @@ type KeyServiceChangesResponse struct {
 
 func (x *KeyServiceChangesResponse) Reset() {
 	*x = KeyServiceChangesResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -724,7 +792,7 @@ func (x *KeyServiceChangesResponse) String() string {
 func (*KeyServiceChangesResponse) ProtoMessage() {}
 
 func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[8]
+	mi := &file_quern_v1_key_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -737,7 +805,7 @@ func (x *KeyServiceChangesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceChangesResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceChangesResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{8}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *KeyServiceChangesResponse) GetChanges() []*ChangedGrain {
@@ -778,7 +846,7 @@ type ChangedGrain struct {
 
 func (x *ChangedGrain) Reset() {
 	*x = ChangedGrain{}
-	mi := &file_quern_v1_key_proto_msgTypes[9]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -790,7 +858,7 @@ func (x *ChangedGrain) String() string {
 func (*ChangedGrain) ProtoMessage() {}
 
 func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[9]
+	mi := &file_quern_v1_key_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -803,7 +871,7 @@ func (x *ChangedGrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ChangedGrain.ProtoReflect.Descriptor instead.
 func (*ChangedGrain) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{9}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *ChangedGrain) GetKey() string {
@@ -866,7 +934,7 @@ type KeyServiceGetRequest struct {
 
 func (x *KeyServiceGetRequest) Reset() {
 	*x = KeyServiceGetRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[10]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -878,7 +946,7 @@ func (x *KeyServiceGetRequest) String() string {
 func (*KeyServiceGetRequest) ProtoMessage() {}
 
 func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[10]
+	mi := &file_quern_v1_key_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -891,7 +959,7 @@ func (x *KeyServiceGetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{10}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *KeyServiceGetRequest) GetKind() string {
@@ -938,7 +1006,7 @@ type EntryQuery struct {
 
 func (x *EntryQuery) Reset() {
 	*x = EntryQuery{}
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -950,7 +1018,7 @@ func (x *EntryQuery) String() string {
 func (*EntryQuery) ProtoMessage() {}
 
 func (x *EntryQuery) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[11]
+	mi := &file_quern_v1_key_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -963,7 +1031,7 @@ func (x *EntryQuery) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryQuery.ProtoReflect.Descriptor instead.
 func (*EntryQuery) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{11}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *EntryQuery) GetCollection() string {
@@ -1005,7 +1073,7 @@ type EntryPage struct {
 
 func (x *EntryPage) Reset() {
 	*x = EntryPage{}
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1017,7 +1085,7 @@ func (x *EntryPage) String() string {
 func (*EntryPage) ProtoMessage() {}
 
 func (x *EntryPage) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[12]
+	mi := &file_quern_v1_key_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1030,7 +1098,7 @@ func (x *EntryPage) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EntryPage.ProtoReflect.Descriptor instead.
 func (*EntryPage) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{12}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *EntryPage) GetEntries() []*ListedEntry {
@@ -1061,7 +1129,7 @@ type ListedEntry struct {
 
 func (x *ListedEntry) Reset() {
 	*x = ListedEntry{}
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1073,7 +1141,7 @@ func (x *ListedEntry) String() string {
 func (*ListedEntry) ProtoMessage() {}
 
 func (x *ListedEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[13]
+	mi := &file_quern_v1_key_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1086,7 +1154,7 @@ func (x *ListedEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedEntry.ProtoReflect.Descriptor instead.
 func (*ListedEntry) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{13}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *ListedEntry) GetKey() string {
@@ -1124,7 +1192,7 @@ type KeyServiceGetResponse struct {
 
 func (x *KeyServiceGetResponse) Reset() {
 	*x = KeyServiceGetResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1136,7 +1204,7 @@ func (x *KeyServiceGetResponse) String() string {
 func (*KeyServiceGetResponse) ProtoMessage() {}
 
 func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[14]
+	mi := &file_quern_v1_key_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1149,7 +1217,7 @@ func (x *KeyServiceGetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceGetResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceGetResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{14}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *KeyServiceGetResponse) GetKeys() []*ListedKey {
@@ -1192,7 +1260,7 @@ type CallOutcome struct {
 
 func (x *CallOutcome) Reset() {
 	*x = CallOutcome{}
-	mi := &file_quern_v1_key_proto_msgTypes[15]
+	mi := &file_quern_v1_key_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1204,7 +1272,7 @@ func (x *CallOutcome) String() string {
 func (*CallOutcome) ProtoMessage() {}
 
 func (x *CallOutcome) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[15]
+	mi := &file_quern_v1_key_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1217,7 +1285,7 @@ func (x *CallOutcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CallOutcome.ProtoReflect.Descriptor instead.
 func (*CallOutcome) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{15}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *CallOutcome) GetStatus() string {
@@ -1270,7 +1338,7 @@ type KeyServiceListRequest struct {
 
 func (x *KeyServiceListRequest) Reset() {
 	*x = KeyServiceListRequest{}
-	mi := &file_quern_v1_key_proto_msgTypes[16]
+	mi := &file_quern_v1_key_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1282,7 +1350,7 @@ func (x *KeyServiceListRequest) String() string {
 func (*KeyServiceListRequest) ProtoMessage() {}
 
 func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[16]
+	mi := &file_quern_v1_key_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1295,7 +1363,7 @@ func (x *KeyServiceListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListRequest.ProtoReflect.Descriptor instead.
 func (*KeyServiceListRequest) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{16}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *KeyServiceListRequest) GetKind() string {
@@ -1351,7 +1419,7 @@ type KeyServiceListResponse struct {
 
 func (x *KeyServiceListResponse) Reset() {
 	*x = KeyServiceListResponse{}
-	mi := &file_quern_v1_key_proto_msgTypes[17]
+	mi := &file_quern_v1_key_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1363,7 +1431,7 @@ func (x *KeyServiceListResponse) String() string {
 func (*KeyServiceListResponse) ProtoMessage() {}
 
 func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[17]
+	mi := &file_quern_v1_key_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1376,7 +1444,7 @@ func (x *KeyServiceListResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use KeyServiceListResponse.ProtoReflect.Descriptor instead.
 func (*KeyServiceListResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{17}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *KeyServiceListResponse) GetKeys() []*ListedKey {
@@ -1414,7 +1482,7 @@ type ListedKey struct {
 
 func (x *ListedKey) Reset() {
 	*x = ListedKey{}
-	mi := &file_quern_v1_key_proto_msgTypes[18]
+	mi := &file_quern_v1_key_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1426,7 +1494,7 @@ func (x *ListedKey) String() string {
 func (*ListedKey) ProtoMessage() {}
 
 func (x *ListedKey) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[18]
+	mi := &file_quern_v1_key_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1439,7 +1507,7 @@ func (x *ListedKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedKey.ProtoReflect.Descriptor instead.
 func (*ListedKey) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{18}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListedKey) GetKey() string {
@@ -1543,7 +1611,7 @@ type ListedCollection struct {
 
 func (x *ListedCollection) Reset() {
 	*x = ListedCollection{}
-	mi := &file_quern_v1_key_proto_msgTypes[19]
+	mi := &file_quern_v1_key_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1555,7 +1623,7 @@ func (x *ListedCollection) String() string {
 func (*ListedCollection) ProtoMessage() {}
 
 func (x *ListedCollection) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_key_proto_msgTypes[19]
+	mi := &file_quern_v1_key_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1568,7 +1636,7 @@ func (x *ListedCollection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListedCollection.ProtoReflect.Descriptor instead.
 func (*ListedCollection) Descriptor() ([]byte, []int) {
-	return file_quern_v1_key_proto_rawDescGZIP(), []int{19}
+	return file_quern_v1_key_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListedCollection) GetName() string {
@@ -1603,7 +1671,7 @@ var File_quern_v1_key_proto protoreflect.FileDescriptor
 
 const file_quern_v1_key_proto_rawDesc = "" +
 	"\n" +
-	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\xea\x02\n" +
+	"\x12quern/v1/key.proto\x12\bquern.v1\x1a\x16quern/v1/counter.proto\x1a\x13quern/v1/lock.proto\x1a\x12quern/v1/map.proto\"\x8d\x03\n" +
 	"\x15KeyServiceFindRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05index\x18\x02 \x01(\tR\x05index\x12\x12\n" +
@@ -1619,7 +1687,8 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	" \x01(\tR\tvalueType\x12%\n" +
 	"\x0estate_versions\x18\v \x03(\rR\rstateVersions\x12.\n" +
 	"\x05where\x18\f \x03(\v2\x18.quern.v1.IndexConditionR\x05where\x12\x1b\n" +
-	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\"X\n" +
+	"\tkeys_only\x18\r \x01(\bR\bkeysOnly\x12!\n" +
+	"\flater_values\x18\x0e \x01(\bR\vlaterValues\"X\n" +
 	"\x0eIndexCondition\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x1a\n" +
 	"\boperator\x18\x02 \x01(\tR\boperator\x12\x14\n" +
@@ -1646,7 +1715,7 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"_float_sum\"Z\n" +
 	"\x16KeyServiceFindResponse\x12,\n" +
 	"\x06grains\x18\x01 \x03(\v2\x14.quern.v1.FoundGrainR\x06grains\x12\x12\n" +
-	"\x04next\x18\x02 \x01(\tR\x04next\"\xcd\x01\n" +
+	"\x04next\x18\x02 \x01(\tR\x04next\"\xfa\x01\n" +
 	"\n" +
 	"FoundGrain\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
@@ -1655,7 +1724,10 @@ const file_quern_v1_key_proto_rawDesc = "" +
 	"\fbinary_state\x18\x04 \x01(\fR\vbinaryState\x12\x16\n" +
 	"\x06cursor\x18\x05 \x01(\tR\x06cursor\x12#\n" +
 	"\rstate_version\x18\x06 \x01(\rR\fstateVersion\x12!\n" +
-	"\fbinary_value\x18\a \x01(\fR\vbinaryValue\"\x99\x01\n" +
+	"\fbinary_value\x18\a \x01(\fR\vbinaryValue\x12+\n" +
+	"\x05later\x18\b \x01(\v2\x15.quern.v1.LaterValuesR\x05later\"%\n" +
+	"\vLaterValues\x12\x16\n" +
+	"\x06values\x18\x01 \x03(\tR\x06values\"\x99\x01\n" +
 	"\x18KeyServiceChangesRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05after\x18\x02 \x01(\tR\x05after\x12\x14\n" +
@@ -1746,7 +1818,7 @@ func file_quern_v1_key_proto_rawDescGZIP() []byte {
 	return file_quern_v1_key_proto_rawDescData
 }
 
-var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 20)
+var file_quern_v1_key_proto_msgTypes = make([]protoimpl.MessageInfo, 21)
 var file_quern_v1_key_proto_goTypes = []any{
 	(*KeyServiceFindRequest)(nil),     // 0: quern.v1.KeyServiceFindRequest
 	(*IndexCondition)(nil),            // 1: quern.v1.IndexCondition
@@ -1755,56 +1827,58 @@ var file_quern_v1_key_proto_goTypes = []any{
 	(*IndexTotal)(nil),                // 4: quern.v1.IndexTotal
 	(*KeyServiceFindResponse)(nil),    // 5: quern.v1.KeyServiceFindResponse
 	(*FoundGrain)(nil),                // 6: quern.v1.FoundGrain
-	(*KeyServiceChangesRequest)(nil),  // 7: quern.v1.KeyServiceChangesRequest
-	(*KeyServiceChangesResponse)(nil), // 8: quern.v1.KeyServiceChangesResponse
-	(*ChangedGrain)(nil),              // 9: quern.v1.ChangedGrain
-	(*KeyServiceGetRequest)(nil),      // 10: quern.v1.KeyServiceGetRequest
-	(*EntryQuery)(nil),                // 11: quern.v1.EntryQuery
-	(*EntryPage)(nil),                 // 12: quern.v1.EntryPage
-	(*ListedEntry)(nil),               // 13: quern.v1.ListedEntry
-	(*KeyServiceGetResponse)(nil),     // 14: quern.v1.KeyServiceGetResponse
-	(*CallOutcome)(nil),               // 15: quern.v1.CallOutcome
-	(*KeyServiceListRequest)(nil),     // 16: quern.v1.KeyServiceListRequest
-	(*KeyServiceListResponse)(nil),    // 17: quern.v1.KeyServiceListResponse
-	(*ListedKey)(nil),                 // 18: quern.v1.ListedKey
-	(*ListedCollection)(nil),          // 19: quern.v1.ListedCollection
-	(*CounterServiceGetResponse)(nil), // 20: quern.v1.CounterServiceGetResponse
-	(*MapServiceGetResponse)(nil),     // 21: quern.v1.MapServiceGetResponse
-	(*LockServiceGetResponse)(nil),    // 22: quern.v1.LockServiceGetResponse
+	(*LaterValues)(nil),               // 7: quern.v1.LaterValues
+	(*KeyServiceChangesRequest)(nil),  // 8: quern.v1.KeyServiceChangesRequest
+	(*KeyServiceChangesResponse)(nil), // 9: quern.v1.KeyServiceChangesResponse
+	(*ChangedGrain)(nil),              // 10: quern.v1.ChangedGrain
+	(*KeyServiceGetRequest)(nil),      // 11: quern.v1.KeyServiceGetRequest
+	(*EntryQuery)(nil),                // 12: quern.v1.EntryQuery
+	(*EntryPage)(nil),                 // 13: quern.v1.EntryPage
+	(*ListedEntry)(nil),               // 14: quern.v1.ListedEntry
+	(*KeyServiceGetResponse)(nil),     // 15: quern.v1.KeyServiceGetResponse
+	(*CallOutcome)(nil),               // 16: quern.v1.CallOutcome
+	(*KeyServiceListRequest)(nil),     // 17: quern.v1.KeyServiceListRequest
+	(*KeyServiceListResponse)(nil),    // 18: quern.v1.KeyServiceListResponse
+	(*ListedKey)(nil),                 // 19: quern.v1.ListedKey
+	(*ListedCollection)(nil),          // 20: quern.v1.ListedCollection
+	(*CounterServiceGetResponse)(nil), // 21: quern.v1.CounterServiceGetResponse
+	(*MapServiceGetResponse)(nil),     // 22: quern.v1.MapServiceGetResponse
+	(*LockServiceGetResponse)(nil),    // 23: quern.v1.LockServiceGetResponse
 }
 var file_quern_v1_key_proto_depIdxs = []int32{
 	1,  // 0: quern.v1.KeyServiceFindRequest.where:type_name -> quern.v1.IndexCondition
 	1,  // 1: quern.v1.KeyServiceTotalRequest.where:type_name -> quern.v1.IndexCondition
 	4,  // 2: quern.v1.KeyServiceTotalResponse.totals:type_name -> quern.v1.IndexTotal
 	6,  // 3: quern.v1.KeyServiceFindResponse.grains:type_name -> quern.v1.FoundGrain
-	9,  // 4: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
-	11, // 5: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
-	13, // 6: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
-	18, // 7: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
-	12, // 8: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
-	15, // 9: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
-	18, // 10: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
-	20, // 11: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
-	21, // 12: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
-	22, // 13: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
-	19, // 14: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
-	16, // 15: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
-	10, // 16: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
-	0,  // 17: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
-	0,  // 18: quern.v1.KeyService.FindWhere:input_type -> quern.v1.KeyServiceFindRequest
-	2,  // 19: quern.v1.KeyService.Total:input_type -> quern.v1.KeyServiceTotalRequest
-	7,  // 20: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
-	17, // 21: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
-	14, // 22: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
-	5,  // 23: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
-	5,  // 24: quern.v1.KeyService.FindWhere:output_type -> quern.v1.KeyServiceFindResponse
-	3,  // 25: quern.v1.KeyService.Total:output_type -> quern.v1.KeyServiceTotalResponse
-	8,  // 26: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
-	21, // [21:27] is the sub-list for method output_type
-	15, // [15:21] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	7,  // 4: quern.v1.FoundGrain.later:type_name -> quern.v1.LaterValues
+	10, // 5: quern.v1.KeyServiceChangesResponse.changes:type_name -> quern.v1.ChangedGrain
+	12, // 6: quern.v1.KeyServiceGetRequest.entries:type_name -> quern.v1.EntryQuery
+	14, // 7: quern.v1.EntryPage.entries:type_name -> quern.v1.ListedEntry
+	19, // 8: quern.v1.KeyServiceGetResponse.keys:type_name -> quern.v1.ListedKey
+	13, // 9: quern.v1.KeyServiceGetResponse.entries:type_name -> quern.v1.EntryPage
+	16, // 10: quern.v1.KeyServiceGetResponse.call:type_name -> quern.v1.CallOutcome
+	19, // 11: quern.v1.KeyServiceListResponse.keys:type_name -> quern.v1.ListedKey
+	21, // 12: quern.v1.ListedKey.counter:type_name -> quern.v1.CounterServiceGetResponse
+	22, // 13: quern.v1.ListedKey.map:type_name -> quern.v1.MapServiceGetResponse
+	23, // 14: quern.v1.ListedKey.lock:type_name -> quern.v1.LockServiceGetResponse
+	20, // 15: quern.v1.ListedKey.collections:type_name -> quern.v1.ListedCollection
+	17, // 16: quern.v1.KeyService.List:input_type -> quern.v1.KeyServiceListRequest
+	11, // 17: quern.v1.KeyService.Get:input_type -> quern.v1.KeyServiceGetRequest
+	0,  // 18: quern.v1.KeyService.Find:input_type -> quern.v1.KeyServiceFindRequest
+	0,  // 19: quern.v1.KeyService.FindWhere:input_type -> quern.v1.KeyServiceFindRequest
+	2,  // 20: quern.v1.KeyService.Total:input_type -> quern.v1.KeyServiceTotalRequest
+	8,  // 21: quern.v1.KeyService.Changes:input_type -> quern.v1.KeyServiceChangesRequest
+	18, // 22: quern.v1.KeyService.List:output_type -> quern.v1.KeyServiceListResponse
+	15, // 23: quern.v1.KeyService.Get:output_type -> quern.v1.KeyServiceGetResponse
+	5,  // 24: quern.v1.KeyService.Find:output_type -> quern.v1.KeyServiceFindResponse
+	5,  // 25: quern.v1.KeyService.FindWhere:output_type -> quern.v1.KeyServiceFindResponse
+	3,  // 26: quern.v1.KeyService.Total:output_type -> quern.v1.KeyServiceTotalResponse
+	9,  // 27: quern.v1.KeyService.Changes:output_type -> quern.v1.KeyServiceChangesResponse
+	22, // [22:28] is the sub-list for method output_type
+	16, // [16:22] is the sub-list for method input_type
+	16, // [16:16] is the sub-list for extension type_name
+	16, // [16:16] is the sub-list for extension extendee
+	0,  // [0:16] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_key_proto_init() }
@@ -1816,7 +1890,7 @@ func file_quern_v1_key_proto_init() {
 	file_quern_v1_lock_proto_init()
 	file_quern_v1_map_proto_init()
 	file_quern_v1_key_proto_msgTypes[4].OneofWrappers = []any{}
-	file_quern_v1_key_proto_msgTypes[18].OneofWrappers = []any{
+	file_quern_v1_key_proto_msgTypes[19].OneofWrappers = []any{
 		(*ListedKey_Counter)(nil),
 		(*ListedKey_Map)(nil),
 		(*ListedKey_Lock)(nil),
@@ -1828,7 +1902,7 @@ func file_quern_v1_key_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_key_proto_rawDesc), len(file_quern_v1_key_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   20,
+			NumMessages:   21,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -198,7 +198,7 @@ func writeFound(a *quernv1.KeyServiceFindResponse) []byte {
 	w := replyWriter{text: make([]byte, 0, size+size/4+96*len(a.GetGrains()))} // with room for escapes and names
 	w.raw(`{"grains":[`)
 	for i, g := range a.GetGrains() {
-		if len(g.GetBinaryState())+len(g.GetBinaryValue()) > 0 {
+		if len(g.GetBinaryState())+len(g.GetBinaryValue()) > 0 || g.GetLater() != nil {
 			return nil
 		}
 		if i > 0 {

@@ -91,6 +91,7 @@ func FuzzWriteFound(f *testing.F) {
 		grains := []*quernv1.FoundGrain{
 			{Key: text, Value: text + "v", State: text + "s", Cursor: cursor, StateVersion: version},
 			{BinaryState: binary[:len(binary)/2], BinaryValue: binary},
+			{Later: &quernv1.LaterValues{Values: []string{text}}},
 		}
 		for n := range len(grains) + 1 {
 			a := &quernv1.KeyServiceFindResponse{Grains: grains[:n], Next: cursor}
@@ -99,7 +100,7 @@ func FuzzWriteFound(f *testing.F) {
 			if got != nil && !bytes.Equal(got, want) {
 				t.Fatalf("wrote %s, but protojson writes %s, %v", got, want, err)
 			}
-			if got == nil && err == nil && len(binary) == 0 && !bytes.Contains(want, []byte(`\`)) {
+			if got == nil && err == nil && len(binary) == 0 && n < len(grains) && !bytes.Contains(want, []byte(`\`)) {
 				t.Fatalf("left the usual page %s to protojson", want)
 			}
 		}
