@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/storage/memory"
 )
 
@@ -47,7 +48,7 @@ func batchAdder(queued bool) func(t *testing.T, r *rig) func(keys []string) erro
 			for i, key := range keys {
 				all[i] = commandAdd(key, 1)
 			}
-			return b.together(b.batch(handles.Session{}, all), all)
+			return b.together(b.batch(invoke.Session{}, all), all)
 		}
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -98,8 +99,8 @@ type rare struct {
 	activation *activation // the activation in which the event may run; nil means any
 
 	// These fields describe the operation.
-	session        handles.Session
-	memo           *handles.Memo // caches the lookup of the session; may be nil
+	session        invoke.Session
+	memo           *invoke.Memo // caches the lookup of the session; may be nil
 	idempotencyKey string
 	keptFor        string        // the message whose handler made the call; see Operation.KeptFor
 	hash           kind.Hash     // hash of the request, if there is an idempotency key

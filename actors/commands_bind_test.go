@@ -11,13 +11,14 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 func withDeclared(tb testing.TB, declared ...*grains.Kind) func(*actors.Config) {
 	tb.Helper()
-	kinds, err := grains.Engines(declared)
+	kinds, err := hidden.Of[grains.Kind]().Engines(declared)
 	if err != nil {
 		tb.Fatal(err)
 	}
@@ -72,8 +73,8 @@ func TestHandlersMayKeepRequests(t *testing.T) {
 			all = append(all, commandOf("Keeper", "Flat", "k", flat{text}), commandOf("Keeper", "Deep", "k", deep{[]string{text}}),
 				commandOf("Messages", "Keep", "k", &quernv1.Guard{Lock: text}))
 		}
-		b.singles(handles.Session{}, all...)
-		c := b.batch(handles.Session{}, all)
+		b.singles(invoke.Session{}, all...)
+		c := b.batch(invoke.Session{}, all)
 		b.submit(c).next(len(all))
 		for _, cmd := range c.List {
 			clear(cmd.Request)
@@ -104,12 +105,12 @@ func TestBlockedHandlerInABatch(t *testing.T) {
 			}
 			return all
 		}
-		b.singles(handles.Session{}, sleeps(0)...)
+		b.singles(invoke.Session{}, sleeps(0)...)
 		for pause := range 20 {
 			pass(3 * time.Second) // the kind must not become costly, or its commands would leave their batches
-			b.submit(b.batch(handles.Session{}, sleeps(0))).next(2)
+			b.submit(b.batch(invoke.Session{}, sleeps(0))).next(2)
 			pass(time.Duration(pause) * time.Millisecond / 2)
-			began, c := time.Now(), b.batch(handles.Session{}, sleeps(20*time.Millisecond))
+			began, c := time.Now(), b.batch(invoke.Session{}, sleeps(20*time.Millisecond))
 			done := b.submit(c)
 			if first := done.next(1); first[0] != 1 || c.List[1].Left || time.Since(began) != 5*time.Millisecond {
 				t.Errorf("command %d finished after %v, want command 1 after 5ms", first[0], time.Since(began))

@@ -12,9 +12,9 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -29,8 +29,8 @@ type batchWorld struct {
 	nodes   [2]*batcher
 	at      int // index of the node that owns the shard
 	epoch   uint64
-	session handles.Session // session.Number is the last number that was assigned
-	sent    []*command      // commands that are not settled yet
+	session invoke.Session // session.Number is the last number that was assigned
+	sent    []*command     // commands that are not settled yet
 
 	sums     map[string]int64
 	entries  map[string]string
@@ -55,9 +55,9 @@ func (w *batchWorld) command() *command {
 	case 3:
 		c = commandPut(key, strconv.Itoa(w.random.IntN(1000)))
 	case 4:
-		c = &command{method: handles.MapGet, key: key, request: &quernv1.MapServiceGetRequest{Key: key}, reply: &quernv1.MapServiceGetResponse{}}
+		c = &command{method: invoke.MapGet, key: key, request: &quernv1.MapServiceGetRequest{Key: key}, reply: &quernv1.MapServiceGetResponse{}}
 	default:
-		c = &command{method: handles.MapDelete, key: key, request: &quernv1.MapServiceDeleteRequest{Key: key}, reply: &quernv1.MapServiceDeleteResponse{}}
+		c = &command{method: invoke.MapDelete, key: key, request: &quernv1.MapServiceDeleteRequest{Key: key}, reply: &quernv1.MapServiceDeleteResponse{}}
 	}
 	if c.method.Write {
 		w.session.Number++
@@ -125,7 +125,7 @@ func (w *batchWorld) send(all []*command) (ran []*command) {
 	}
 	w.random.Shuffle(len(parts), func(i, j int) { parts[i], parts[j] = parts[j], parts[i] })
 	for _, part := range parts {
-		in := handles.Session{}
+		in := invoke.Session{}
 		for _, c := range part {
 			if c.number != 0 {
 				in = w.session
@@ -313,7 +313,7 @@ func TestRecordOfBatches(t *testing.T) {
 	}
 	store := newFaultStore()
 	b := &batcher{rig: newRig(t, store, withMap)}
-	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5), commandPut("{x}a", "v"), commandGet("{x}a")); err != nil {
 		t.Fatal(err)
 	}

@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -66,7 +67,7 @@ func (namedKind) New() State     { return Stateless{} }
 
 func TestBoundMethodsAreLimited(t *testing.T) {
 	t.Parallel()
-	p := procedureOf(handles.GrainWrite)
+	p := procedureOf(invoke.GrainWrite)
 	for i := range maxNamed + 1 {
 		names, _ := proto.Marshal(&quernv1.GrainCommand{Kind: "K", Method: strconv.Itoa(i)})
 		if m := p.find(string(names), ""); m == nil || m != p.find(string(names), "") || len(p.named) > maxNamed {
@@ -112,7 +113,7 @@ func addRequests(f *testing.F) {
 func FuzzBoundCall(f *testing.F) {
 	addRequests(f)
 	var all []*procedure
-	for _, m := range []*handles.Method{handles.GrainWrite, handles.CounterAdd, handles.CounterSet, handles.MapPut, handles.LockAcquire} {
+	for _, m := range []*handles.Method{invoke.GrainWrite, invoke.CounterAdd, invoke.CounterSet, invoke.MapPut, invoke.LockAcquire} {
 		all = append(all, procedureOf(m))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -128,13 +129,13 @@ func FuzzBoundCall(f *testing.F) {
 				continue
 			}
 			if invalid != nil {
-				if p.Method != handles.LockAcquire && !strings.Contains(invalid.Error(), "UTF-8") { // such names find no grain and no method
+				if p.Method != invoke.LockAcquire && !strings.Contains(invalid.Error(), "UTF-8") { // such names find no grain and no method
 					t.Fatalf("%s accepts %x: %v", p.Name, b, invalid)
 				}
 				continue
 			}
 			o := &handles.Operation{Method: p.Method, Request: want}
-			same := c.key == want.(interface{ GetKey() string }).GetKey() && o.Guard() == nil && !o.MayWait()
+			same := c.key == want.(interface{ GetKey() string }).GetKey() && GuardOf(o) == nil && !o.MayWait()
 			if q, ok := want.(interface{ GetIdempotencyKey() string }); ok {
 				same = same && c.id == q.GetIdempotencyKey()
 			}

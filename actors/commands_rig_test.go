@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -35,15 +36,15 @@ type command struct {
 }
 
 func commandAdd(key string, delta int64) *command {
-	return &command{method: handles.CounterAdd, key: key, request: &quernv1.CounterServiceAddRequest{Key: key, Delta: &delta}, reply: &quernv1.CounterServiceAddResponse{}}
+	return &command{method: invoke.CounterAdd, key: key, request: &quernv1.CounterServiceAddRequest{Key: key, Delta: &delta}, reply: &quernv1.CounterServiceAddResponse{}}
 }
 
 func commandGet(key string) *command {
-	return &command{method: handles.CounterGet, key: key, request: &quernv1.CounterServiceGetRequest{Key: key}, reply: &quernv1.CounterServiceGetResponse{}}
+	return &command{method: invoke.CounterGet, key: key, request: &quernv1.CounterServiceGetRequest{Key: key}, reply: &quernv1.CounterServiceGetResponse{}}
 }
 
 func commandPut(key, value string) *command {
-	return &command{method: handles.MapPut, key: key, request: &quernv1.MapServicePutRequest{Key: key, Value: []byte(value)}, reply: &quernv1.MapServicePutResponse{}}
+	return &command{method: invoke.MapPut, key: key, request: &quernv1.MapServicePutRequest{Key: key, Value: []byte(value)}, reply: &quernv1.MapServicePutResponse{}}
 }
 
 // value returns the value in the command's reply, or 0 if the command failed.
@@ -100,7 +101,7 @@ func (f finishes) next(n int) (places []uint32) {
 
 // batch encodes commands as a batch. If there is a session, the writes are numbered consecutively
 // from in.Number.
-func (b *batcher) batch(in handles.Session, all []*command) *op.Commands {
+func (b *batcher) batch(in invoke.Session, all []*command) *op.Commands {
 	c := &op.Commands{Done: make(finishes, len(all))}
 	for _, one := range all {
 		request, err := proto.Marshal(one.request)
@@ -162,7 +163,7 @@ func take(c *op.Commands, all []*command) {
 }
 
 // run runs a batch. Any command that the batch did not run is then run as a single operation.
-func (b *batcher) run(in handles.Session, all ...*command) error {
+func (b *batcher) run(in invoke.Session, all ...*command) error {
 	for _, one := range all {
 		proto.Reset(one.reply)
 		one.err, one.left = nil, false
@@ -180,12 +181,12 @@ func (b *batcher) run(in handles.Session, all ...*command) error {
 }
 
 // single runs a command as a single operation.
-func (b *batcher) single(in handles.Session, one *command) error {
+func (b *batcher) single(in invoke.Session, one *command) error {
 	proto.Reset(one.reply)
 	of := handles.Operation{Method: one.method, Request: one.request}
 	op := &actors.Operation{
 		Kind: of.Kind(), Key: one.key, Method: one.method.Procedure, ReadOnly: !one.method.Write,
-		Guard: of.Guard(), Info: one.info, Command: one.request, Reply: one.reply,
+		Guard: actors.GuardOf(&of), Info: one.info, Command: one.request, Reply: one.reply,
 	}
 	if one.method.Write && in.ID != "" {
 		op.Session, op.Memo = in, &b.session(in.ID).Memo
@@ -199,7 +200,7 @@ func (b *batcher) single(in handles.Session, one *command) error {
 }
 
 // singles runs commands as single operations, in order.
-func (b *batcher) singles(in handles.Session, all ...*command) {
+func (b *batcher) singles(in invoke.Session, all ...*command) {
 	for _, one := range all {
 		one.err, one.left = b.single(in, one), true
 		if one.method.Write && in.ID != "" {
@@ -252,11 +253,11 @@ const (
 )
 
 var (
-	rogueAdd = &handles.Method{Kind: "rogue", Procedure: handles.CounterAdd.Procedure, Write: true}
+	rogueAdd = &handles.Method{Kind: "rogue", Procedure: invoke.CounterAdd.Procedure, Write: true}
 	// rogueGarble changes the state and returns a reply that cannot be encoded.
-	rogueGarble = &handles.Method{Kind: "rogue", Procedure: handles.LockAcquire.Procedure, Write: true}
+	rogueGarble = &handles.Method{Kind: "rogue", Procedure: invoke.LockAcquire.Procedure, Write: true}
 	// counterGarble is a method that its kind does not have.
-	counterGarble = &handles.Method{Kind: "counter", Procedure: handles.LockGet.Procedure, Write: true}
+	counterGarble = &handles.Method{Kind: "counter", Procedure: invoke.LockGet.Procedure, Write: true}
 )
 
 func commandRogue(key string, delta int64) *command {

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -38,7 +39,7 @@ func TestCommandThatFails(t *testing.T) {
 			"no such method": {&command{method: counterGarble, key: "{x}a", request: get, reply: &quernv1.LockServiceGetResponse{}}, failure.UnknownMethod},
 		} {
 			b := start(withRogue)
-			in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+			in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 			if err := b.run(in, commandRogue("{x}a", 5), commandAdd("{x}a", 5)); err != nil {
 				t.Fatal(err)
 			}
@@ -67,7 +68,7 @@ func TestCommandThatFails(t *testing.T) {
 func TestStateOfACommandThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	b := &batcher{rig: newRig(t, newFaultStore(), withRogue)}
-	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandRogue("{x}a", 5), commandRogue("{x}b", 5)); err != nil {
 		t.Fatal(err)
 	}
@@ -103,7 +104,7 @@ func TestCommandsThatAreLeft(t *testing.T) {
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
 		b := start(withLock, withBlob)
-		full := handles.Session{ID: b.mustOpen(t, "{x}")}
+		full := invoke.Session{ID: b.mustOpen(t, "{x}")}
 		for range 1 + actors.SessionBytes/(64<<10) {
 			full.Number++
 			if _, err := b.swap("{x}", strings.Repeat("x", 64<<10), full); err != nil {
@@ -112,15 +113,15 @@ func TestCommandsThatAreLeft(t *testing.T) {
 		}
 		full.Number++
 		closed := b.mustOpen(t, "{x}")
-		if err := errors.Join(b.run(handles.Session{ID: closed, Number: 1}, commandAdd("{x}a", 1)), b.shut("{x}", closed)); err != nil {
+		if err := errors.Join(b.run(invoke.Session{ID: closed, Number: 1}, commandAdd("{x}a", 1)), b.shut("{x}", closed)); err != nil {
 			t.Fatal(err)
 		}
-		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 5, Settled: 3}
+		in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 5, Settled: 3}
 		if err := b.run(in, commandAdd("{x}a", 1)); err != nil {
 			t.Fatal(err)
 		}
-		next := handles.Session{ID: in.ID, Number: 6, Settled: 3}
-		at := func(number uint64) handles.Session { return handles.Session{ID: in.ID, Number: number, Settled: 3} }
+		next := invoke.Session{ID: in.ID, Number: 6, Settled: 3}
+		at := func(number uint64) invoke.Session { return invoke.Session{ID: in.ID, Number: number, Settled: 3} }
 		add := func(change func(q *quernv1.CounterServiceAddRequest)) *command {
 			c := commandAdd("{x}a", 1)
 			q, _ := c.request.(*quernv1.CounterServiceAddRequest)
@@ -133,7 +134,7 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			return c
 		}
 		for name, row := range map[string]struct {
-			in  handles.Session
+			in  invoke.Session
 			odd *command
 			all bool // the read that follows is left to the caller, too
 		}{
@@ -141,18 +142,18 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			"no key":                {next, commandAdd("", 1), false},
 			"an idempotency key":    {next, add(func(q *quernv1.CounterServiceAddRequest) { q.IdempotencyKey = "i" }), false},
 			"a guard":               {next, add(func(q *quernv1.CounterServiceAddRequest) { q.Guard = &quernv1.Guard{Lock: "l", Token: 1} }), false},
-			"no such kind":          {next, of(handles.Method{Kind: "none", Procedure: handles.CounterAdd.Procedure, Write: true}), false},
+			"no such kind":          {next, of(handles.Method{Kind: "none", Procedure: invoke.CounterAdd.Procedure, Write: true}), false},
 			"no such procedure":     {next, of(handles.Method{Kind: "counter", Procedure: "/quern.v1.CounterService/None", Write: true}), false},
-			"it may wait":           {next, of(*handles.LockAcquire), false},
-			"many keys":             {next, of(*handles.CounterAddMany), false},
+			"it may wait":           {next, of(*invoke.LockAcquire), false},
+			"many keys":             {next, of(*invoke.CounterAddMany), false},
 			"a known number":        {at(5), commandAdd("{x}a", 1), false},
 			"a settled number":      {at(3), commandAdd("{x}a", 1), false},
 			"beyond the window":     {at(4 + actors.SessionWindow), commandAdd("{x}a", 1), false},
 			"a session that's full": {full, commandAdd("{x}a", 1), false},
-			"a closed session":      {handles.Session{ID: closed, Number: 2}, commandAdd("{x}a", 1), true},
-			"no such session":       {handles.Session{ID: strings.Repeat("x", 16), Number: 1}, commandAdd("{x}a", 1), true},
+			"a closed session":      {invoke.Session{ID: closed, Number: 2}, commandAdd("{x}a", 1), true},
+			"no such session":       {invoke.Session{ID: strings.Repeat("x", 16), Number: 1}, commandAdd("{x}a", 1), true},
 		} {
-			known := handles.Session{ID: row.in.ID, Number: 5}
+			known := invoke.Session{ID: row.in.ID, Number: 5}
 			if row.in.ID != in.ID {
 				known.Number = 1
 			}
@@ -167,7 +168,7 @@ func TestCommandsThatAreLeft(t *testing.T) {
 			"too late":                       func(c *op.Commands) { c.Deadline = time.Unix(1, 0) },
 		} {
 			all := []*command{commandAdd("{x}a", 1)}
-			c := b.batch(handles.Session{}, all)
+			c := b.batch(invoke.Session{}, all)
 			change(c)
 			if err := b.together(c, all); err != nil || !all[0].left {
 				t.Errorf("%s: %v, left %t", name, err, all[0].left)
@@ -184,11 +185,11 @@ func TestGoexitInACommand(t *testing.T) {
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
 		b := start(withRogue)
-		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+		in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 		if err := b.run(in, commandRogue("{x}a", 5), commandAdd("{x}a", 5)); err != nil {
 			t.Fatal(err)
 		}
-		if err := b.run(handles.Session{}, commandAdd("{y}a", 5)); err != nil {
+		if err := b.run(invoke.Session{}, commandAdd("{y}a", 5)); err != nil {
 			t.Fatal(err)
 		}
 		in.Number, in.Settled = 3, 2
@@ -230,7 +231,7 @@ func TestCommandsWaitForTheirCommit(t *testing.T) {
 	} {
 		store := newFaultStore()
 		b := &batcher{rig: newRig(t, store)}
-		in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+		in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 		if err := b.run(in, commandAdd("{x}a", 5)); err != nil {
 			t.Fatal(err)
 		}
@@ -269,17 +270,17 @@ func TestCommandsAndExpiry(t *testing.T) {
 		r := newRig(t, newMemory())
 		b := &batcher{rig: r}
 		expire := &command{
-			method: handles.CounterExpire, key: "{x}a", reply: &quernv1.CounterServiceExpireResponse{},
+			method: invoke.CounterExpire, key: "{x}a", reply: &quernv1.CounterServiceExpireResponse{},
 			request: &quernv1.CounterServiceExpireRequest{Key: "{x}a", Ttl: durationpb.New(time.Second)},
 		}
 		for round := range int64(30) { // the timer and the batch race, so try many times
 			all := []*command{commandAdd("{x}a", 1), commandAdd("{x}b", 1), expire}
-			if err := b.run(handles.Session{}, all...); err != nil || expire.err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1 + min(1, round), 2*round + 1}) {
+			if err := b.run(invoke.Session{}, all...); err != nil || expire.err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1 + min(1, round), 2*round + 1}) {
 				t.Fatalf("round %d: %v, %v, %v", round, valuesOf(all[:2]), err, expire.err)
 			}
 			synctest.Wait() // the shard is idle again
 			time.Sleep(time.Second)
-			if err := b.run(handles.Session{}, all[:2]...); err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1, 2*round + 2}) {
+			if err := b.run(invoke.Session{}, all[:2]...); err != nil || !slices.Equal(valuesOf(all[:2]), []int64{1, 2*round + 2}) {
 				t.Fatalf("round %d, expired: %v, %v", round, valuesOf(all[:2]), err)
 			}
 		}
@@ -297,7 +298,7 @@ func TestCommandsAreWatched(t *testing.T) {
 		o := b.observe(t, "{x}a", 0)
 		<-o.events
 		for sum := int64(3); sum < 30; sum += 3 {
-			if err := b.run(handles.Session{}, commandAdd("{x}a", 1), commandAdd("{x}b", 1), commandAdd("{x}a", 2)); err != nil {
+			if err := b.run(invoke.Session{}, commandAdd("{x}a", 1), commandAdd("{x}b", 1), commandAdd("{x}a", 2)); err != nil {
 				t.Fatal(err)
 			}
 			o.until(t, sum)
@@ -318,7 +319,7 @@ func TestCommandsOfManyClients(t *testing.T) {
 		for client := range clients {
 			all.Go(func() {
 				b := &batcher{rig: first.rig, queued: first.queued}
-				in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+				in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 				for round := range rounds {
 					var adds []*command
 					for i := range 10 {
@@ -370,14 +371,14 @@ func TestCommandsPastALease(t *testing.T) {
 	r := newLeased(t, store)
 	r.serve(t, "a", 1, time.Second)
 	b := &batcher{rig: r.rig}
-	if err := b.run(handles.Session{}, commandAdd("a", 1)); err != nil {
+	if err := b.run(invoke.Session{}, commandAdd("a", 1)); err != nil {
 		t.Fatal(err)
 	}
 	drainSignals(store.began)
 	hold := make(chan struct{})
 	store.set(func(f *faultStore) { f.hold = hold })
 	all := []*command{commandAdd("a", 1), commandGet("a")}
-	ended := begin(func() (int64, error) { return 0, b.run(handles.Session{}, all...) })
+	ended := begin(func() (int64, error) { return 0, b.run(invoke.Session{}, all...) })
 	<-store.began
 	r.clock.set(time.Second)
 	store.set(func(f *faultStore) { f.hold = nil })

@@ -11,7 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -30,10 +30,10 @@ func TestBatchAcrossShards(t *testing.T) {
 		for i := range 3 * keys {
 			all = append(all, commandAdd(strconv.Itoa(i%keys), 1))
 		}
-		if err := b.run(handles.Session{}, all[:keys]...); err != nil { // loads the grains
+		if err := b.run(invoke.Session{}, all[:keys]...); err != nil { // loads the grains
 			t.Fatal(err)
 		}
-		c := b.batch(handles.Session{}, all)
+		c := b.batch(invoke.Session{}, all)
 		if err := b.together(c, all); err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +50,7 @@ func TestBatchAcrossShards(t *testing.T) {
 func TestLocksInABatch(t *testing.T) {
 	t.Parallel()
 	acquire := func(owner string, wait time.Duration) *command {
-		return &command{method: handles.LockAcquire, key: "l", reply: new(quernv1.LockServiceAcquireResponse), request: &quernv1.LockServiceAcquireRequest{
+		return &command{method: invoke.LockAcquire, key: "l", reply: new(quernv1.LockServiceAcquireResponse), request: &quernv1.LockServiceAcquireRequest{
 			Key: "l", Owner: owner, Ttl: durationpb.New(time.Minute), Wait: durationpb.New(wait),
 		}}
 	}
@@ -61,11 +61,11 @@ func TestLocksInABatch(t *testing.T) {
 		waiter := b.beginWait(t.Context(), "l", "second")
 		b.awaitParked("l", 1)
 		release := &command{
-			method: handles.LockRelease, key: "l", reply: new(quernv1.LockServiceReleaseResponse),
+			method: invoke.LockRelease, key: "l", reply: new(quernv1.LockServiceReleaseResponse),
 			request: &quernv1.LockServiceReleaseRequest{Key: "l", Token: token},
 		}
 		all := []*command{acquire("third", time.Hour), acquire("fourth", 0), acquire("first", time.Hour), release}
-		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !all[0].left || all[1].left || !all[2].left || release.left || release.err != nil {
+		if err := b.together(b.batch(invoke.Session{}, all), all); err != nil || !all[0].left || all[1].left || !all[2].left || release.left || release.err != nil {
 			t.Fatalf("got %v, %v; left to the caller: %t, %t, %t, %t", err, release.err, all[0].left, all[1].left, all[2].left, release.left)
 		}
 		if got, _ := all[1].reply.(*quernv1.LockServiceAcquireResponse); got.GetHeld() || got.GetWaiters() != 1 {
@@ -84,14 +84,14 @@ func TestRepliesOfABatchAreBounded(t *testing.T) {
 	b := &batcher{rig: newRig(t, newMemory(), withMap), queued: true}
 	var all []*command
 	for _, key := range []string{"{y}a", "{x}a"} {
-		if err := b.single(handles.Session{}, commandPut(key, string(make([]byte, 60<<10)))); err != nil {
+		if err := b.single(invoke.Session{}, commandPut(key, string(make([]byte, 60<<10)))); err != nil {
 			t.Fatal(err)
 		}
 		for range 10 {
-			all = append(all, &command{method: handles.MapGet, key: key, request: &quernv1.MapServiceGetRequest{Key: key}, reply: new(quernv1.MapServiceGetResponse)})
+			all = append(all, &command{method: invoke.MapGet, key: key, request: &quernv1.MapServiceGetRequest{Key: key}, reply: new(quernv1.MapServiceGetResponse)})
 		}
 	}
-	if err := b.together(b.batch(handles.Session{}, all), all); err != nil {
+	if err := b.together(b.batch(invoke.Session{}, all), all); err != nil {
 		t.Fatal(err)
 	}
 	if ran := len(slices.DeleteFunc(all, func(one *command) bool { return one.left })); ran < 5 || ran > 6 {
@@ -106,10 +106,10 @@ func TestBusyShardInABatch(t *testing.T) {
 		t.Helper()
 		b := start()
 		all := []*command{commandAdd("{x}a", 1), commandAdd("{y}a", 1), commandAdd("{x}a", 1)}
-		if err := b.run(handles.Session{}, all[:2]...); err != nil {
+		if err := b.run(invoke.Session{}, all[:2]...); err != nil {
 			t.Fatal(err)
 		}
-		c := b.batch(handles.Session{}, all)
+		c := b.batch(invoke.Session{}, all)
 		done, _ := c.Done.(finishes)
 		busy, free := make(chan struct{}), make(chan struct{})
 		go b.WhileBusy(b.shardOf("{x}"), func() {
@@ -137,15 +137,15 @@ func TestShardRestartsInABatch(t *testing.T) {
 	eachWay(t, func(t *testing.T, start starter) {
 		t.Helper()
 		b := start(withRogue)
-		if err := b.run(handles.Session{}, commandAdd("{y}a", 1), commandRogue("{x}a", 1), commandAdd("{z}a", 1)); err != nil {
+		if err := b.run(invoke.Session{}, commandAdd("{y}a", 1), commandRogue("{x}a", 1), commandAdd("{z}a", 1)); err != nil {
 			t.Fatal(err)
 		}
 		all := []*command{commandAdd("{y}a", 1), commandRogue("{x}a", deltaBreaks), commandRogue("{x}a", 1), commandAdd("{z}a", 1)}
-		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !slices.Equal(valuesOf(all), []int64{2, 0, 0, 2}) ||
+		if err := b.together(b.batch(invoke.Session{}, all), all); err != nil || !slices.Equal(valuesOf(all), []int64{2, 0, 0, 2}) ||
 			reasonOf(all[1].err) != failure.OutcomeUnknown || reasonOf(all[2].err) != failure.OutcomeUnknown {
 			t.Errorf("got %v, %v, %v, %v", err, valuesOf(all), all[1].err, all[2].err)
 		}
-		if again := commandRogue("{x}a", 0); b.run(handles.Session{}, again) != nil || again.err != nil || again.value() > 1 {
+		if again := commandRogue("{x}a", 0); b.run(invoke.Session{}, again) != nil || again.err != nil || again.value() > 1 {
 			t.Errorf("after the restart: %d, %v", again.value(), again.err)
 		}
 	})
@@ -165,7 +165,7 @@ func TestCommitOfOneShardFails(t *testing.T) {
 	} {
 		store := newFaultStore()
 		b := &batcher{rig: newRig(t, store)}
-		if err := b.run(handles.Session{}, commandAdd("{x}a", 1), commandAdd("{y}a", 1)); err != nil {
+		if err := b.run(invoke.Session{}, commandAdd("{x}a", 1), commandAdd("{y}a", 1)); err != nil {
 			t.Fatal(err)
 		}
 		hold := make(chan struct{})
@@ -181,7 +181,7 @@ func TestCommitOfOneShardFails(t *testing.T) {
 		var checks []func()
 		for round := range int64(3) {
 			all := []*command{commandAdd("{x}a", 1), commandAdd("{y}a", 1), commandGet("{x}a")}
-			c := b.batch(handles.Session{}, all)
+			c := b.batch(invoke.Session{}, all)
 			done := b.submit(c)
 			b.Barrier(b.shardOf("{x}"))
 			b.Barrier(b.shardOf("{y}"))
@@ -213,14 +213,14 @@ func TestLeasesOfABatch(t *testing.T) {
 		r.serve(t, "{y}", 1, time.Hour)
 		b := &batcher{rig: r.rig, queued: queued}
 		all := []*command{commandAdd("{y}a", 1), commandAdd("{x}a", 1), commandGet("{x}a")}
-		if err := b.run(handles.Session{}, all...); err != nil {
+		if err := b.run(invoke.Session{}, all...); err != nil {
 			t.Fatal(err)
 		}
 		r.clock.set(time.Second)
-		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || all[0].value() != 2 || reasonOf(all[1].err) != failure.OutcomeUnknown || !all[2].left {
+		if err := b.together(b.batch(invoke.Session{}, all), all); err != nil || all[0].value() != 2 || reasonOf(all[1].err) != failure.OutcomeUnknown || !all[2].left {
 			t.Errorf("queued %t: got %v, %d, %v, left %t", queued, err, all[0].value(), all[1].err, all[2].left)
 		}
-		if err := b.together(b.batch(handles.Session{}, all), all); err != nil || !all[1].left {
+		if err := b.together(b.batch(invoke.Session{}, all), all); err != nil || !all[1].left {
 			t.Errorf("queued %t: a write ran although the lease was known to have ended: %v", queued, err)
 		}
 	}
@@ -234,20 +234,20 @@ func TestBatchInConfirmedMode(t *testing.T) {
 		r, store := newConfirmed(t, actors.SweepSeldom)
 		r.serve(t, "{x}", 1, time.Second)
 		b := &batcher{rig: r.rig}
-		if err := b.run(handles.Session{}, commandAdd("{x}a", 1)); err != nil {
+		if err := b.run(invoke.Session{}, commandAdd("{x}a", 1)); err != nil {
 			t.Fatal(err)
 		}
 		r.clock.set(time.Second)
 		read := []*command{commandGet("{x}a")}
 		synctest.Wait()
-		if err := b.together(b.batch(handles.Session{}, read), read); err != nil || read[0].left || read[0].value() != 1 {
+		if err := b.together(b.batch(invoke.Session{}, read), read); err != nil || read[0].left || read[0].value() != 1 {
 			t.Errorf("the confirmed read got %v, %d, left %t", err, read[0].value(), read[0].left)
 		}
 		if _, err := store.Raise(t.Context(), []storage.Raise{{Shard: r.shardOf("{x}"), Epoch: 2, Incarnation: [16]byte{1}}}); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
-		if err := b.together(b.batch(handles.Session{}, read), read); err != nil || !read[0].left {
+		if err := b.together(b.batch(invoke.Session{}, read), read); err != nil || !read[0].left {
 			t.Errorf("the read was answered although another node owns the shard: %v", err)
 		}
 		r.stopInBubble(t)

@@ -12,10 +12,10 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -89,9 +89,9 @@ func runResultModel(t *testing.T, seed uint64) {
 		c, batched := commandOnce(strconv.Itoa(i), id), random.IntN(2) == 0
 		for attempt := 0; attempt == 0 || c.err != nil && attempt < 5; attempt++ {
 			if batched {
-				_ = b.run(handles.Session{}, c)
+				_ = b.run(invoke.Session{}, c)
 			} else {
-				b.singles(handles.Session{}, c)
+				b.singles(invoke.Session{}, c)
 			}
 		}
 		if want := models[i].add(id); c.value() != want || c.err != nil {
@@ -159,7 +159,7 @@ func TestConcurrentRepeatsRunOnce(t *testing.T) {
 				if caller == 0 && id%50 == 49 && replies[id].Load() == 0 {
 					r.Crash(0)
 				}
-				_ = b.run(handles.Session{}, c, commandGet("other"+strconv.Itoa(id%3)))
+				_ = b.run(invoke.Session{}, c, commandGet("other"+strconv.Itoa(id%3)))
 				if failure.OutcomeOf(c.err) == failure.Unknown && c.err != nil {
 					continue
 				}

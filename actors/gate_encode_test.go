@@ -13,7 +13,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -64,7 +64,7 @@ func withBlob(c *actors.Config) { c.Kinds = append(c.Kinds, blob{}) }
 
 // swap stores a value in a blob and returns the previous value. The operation is numbered if the
 // session argument has an ID.
-func (r *rig) swap(key, value string, in handles.Session) (string, error) {
+func (r *rig) swap(key, value string, in invoke.Session) (string, error) {
 	var reply wrapperspb.StringValue
 	_, err := r.Runtime.Invoke(context.Background(), r.shardOf(key), &actors.Operation{
 		Kind: "blob", Key: key, Method: "swap", Session: in, Command: wrapperspb.String(value), Reply: &reply,
@@ -82,7 +82,7 @@ func TestStateThatDoesNotEncode(t *testing.T) {
 	store := newFaultStore()
 	r := newRig(t, store, withBlob)
 	id := r.mustOpen(t, "{x}")
-	in := func(n uint64) handles.Session { return handles.Session{ID: id, Number: n} }
+	in := func(n uint64) invoke.Session { return invoke.Session{ID: id, Number: n} }
 	for n, value := range map[uint64]string{1: "one", 2: "two"} {
 		if _, err := r.swap("{x}a", value, in(n)); err != nil {
 			t.Fatal(err)
@@ -134,7 +134,7 @@ func TestStateThatDoesNotEncode(t *testing.T) {
 func TestReplyThatDoesNotEncode(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withBlob)
-	in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
+	in := invoke.Session{ID: r.mustOpen(t, "a"), Number: 1}
 	if _, err := r.swap("a", "garble", in); !errors.Is(err, failure.HandlerFailed) {
 		t.Errorf("got %v", err)
 	}
@@ -154,7 +154,7 @@ func TestKeyedReplyThatDoesNotEncode(t *testing.T) {
 	if !errors.Is(err, failure.HandlerFailed) {
 		t.Errorf("got %v", err)
 	}
-	if got, err := r.swap("a", "fine", handles.Session{}); err != nil || got != "" {
+	if got, err := r.swap("a", "fine", invoke.Session{}); err != nil || got != "" {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
@@ -169,7 +169,7 @@ func TestResultsOfASessionAreBounded(t *testing.T) {
 	big := strings.Repeat("x", size)
 	n := uint64(0)
 	put := func(settled uint64) error {
-		_, err := r.swap("a", big, handles.Session{ID: id, Number: n + 1, Settled: settled})
+		_, err := r.swap("a", big, invoke.Session{ID: id, Number: n + 1, Settled: settled})
 		if err == nil {
 			n++
 		}
@@ -215,14 +215,14 @@ func TestCommitsAreBounded(t *testing.T) {
 	var got []<-chan answer
 	for i := range puts {
 		got = append(got, begin(func() (int64, error) {
-			_, err := r.swap("{x}"+strconv.Itoa(i), value+strconv.Itoa(i), handles.Session{})
+			_, err := r.swap("{x}"+strconv.Itoa(i), value+strconv.Itoa(i), invoke.Session{})
 			return 0, err
 		}))
 		await(r, "{x}", i+1)
 	}
 	// This second write to the last key must see the first write.
 	again := begin(func() (int64, error) {
-		before, err := r.swap("{x}199", "", handles.Session{})
+		before, err := r.swap("{x}199", "", invoke.Session{})
 		return int64(len(before)), err
 	})
 	await(r, "{x}", puts+1)
@@ -249,7 +249,7 @@ func TestStalledCallsOfAnActivationThatEnds(t *testing.T) {
 	r := newRig(t, store, withBlob)
 	put := func(i int, value string) <-chan answer {
 		return begin(func() (int64, error) {
-			_, err := r.swap("{x}"+strconv.Itoa(i), value, handles.Session{})
+			_, err := r.swap("{x}"+strconv.Itoa(i), value, invoke.Session{})
 			return 0, err
 		})
 	}
@@ -290,17 +290,17 @@ func TestLowestNumberIsTakenByAFullSession(t *testing.T) {
 	big := strings.Repeat("x", size)
 	last := uint64(2 + actors.SessionBytes/size)
 	for n := uint64(2); n <= last; n++ {
-		if _, err := r.swap("a", big, handles.Session{ID: id, Number: n}); err != nil {
+		if _, err := r.swap("a", big, invoke.Session{ID: id, Number: n}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	if _, err := r.swap("a", big, handles.Session{ID: id, Number: last + 1}); !errors.Is(err, failure.Overloaded) {
+	if _, err := r.swap("a", big, invoke.Session{ID: id, Number: last + 1}); !errors.Is(err, failure.Overloaded) {
 		t.Errorf("beyond the bound: %v", err)
 	}
-	if _, err := r.swap("a", big, handles.Session{ID: id, Number: 1}); err != nil {
+	if _, err := r.swap("a", big, invoke.Session{ID: id, Number: 1}); err != nil {
 		t.Errorf("the lowest number: %v", err)
 	}
-	if _, err := r.swap("a", big, handles.Session{ID: id, Number: last + 1, Settled: last}); err != nil {
+	if _, err := r.swap("a", big, invoke.Session{ID: id, Number: last + 1, Settled: last}); err != nil {
 		t.Errorf("after all were settled: %v", err)
 	}
 }

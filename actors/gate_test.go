@@ -14,8 +14,8 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -371,7 +371,7 @@ func TestShardsOfOneCommitFailAlone(t *testing.T) {
 		keys, free := b.keysApart(len(shards)), make(chan struct{})
 		var answers []<-chan answer
 		for i, s := range shards {
-			answers = append(answers, begin(func() (int64, error) { return 0, b.single(handles.Session{}, commandRogue(keys[i], s.delta)) }))
+			answers = append(answers, begin(func() (int64, error) { return 0, b.single(invoke.Session{}, commandRogue(keys[i], s.delta)) }))
 			synctest.Wait()
 			if s.busyAtStart {
 				go b.Block(uint32(i), free)
@@ -432,7 +432,7 @@ func TestCommitsToMemoryArePaced(t *testing.T) {
 				for i, key := range slices.Repeat(keys, row.puts) {
 					all = append(all, commandPut(key+strconv.Itoa(i/shards), value))
 				}
-				if err := b.run(handles.Session{}, all...); err != nil {
+				if err := b.run(invoke.Session{}, all...); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -447,7 +447,7 @@ func TestCommitsToMemoryArePaced(t *testing.T) {
 				b.Barrier(0)
 			}
 			intervals := 0
-			for ; intervals < 100 && len(b.storedIn(t, 0, handles.MapPut.Kind, keys[0]+"0")) < row.bytes; intervals++ {
+			for ; intervals < 100 && len(b.storedIn(t, 0, invoke.MapPut.Kind, keys[0]+"0")) < row.bytes; intervals++ {
 				time.Sleep(interval)
 				synctest.Wait()
 			}
@@ -474,7 +474,7 @@ func TestASessionOpensAfterItsJointHasFailed(t *testing.T) {
 	b := &batcher{rig: newRig(t, store)}
 	b.mustOpen(t, "{x}")
 	failJoint(store)
-	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5)); err != nil {
 		t.Error(err)
 	}
@@ -485,7 +485,7 @@ func TestCommandsRunAgainAfterTheirJointHasFailed(t *testing.T) {
 	t.Parallel()
 	store := faultstore.Durable(4)
 	b := &batcher{rig: newRig(t, store)}
-	in := handles.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
+	in := invoke.Session{ID: b.mustOpen(t, "{x}"), Number: 1}
 	if err := b.run(in, commandAdd("{x}a", 5), commandAdd("{x}b", 7)); err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -89,7 +90,7 @@ func TestGuardOfARepeat(t *testing.T) {
 	numbered := func(number, token uint64) (int64, error) {
 		var reply quernv1.CounterServiceAddResponse
 		_, err := r.Runtime.Invoke(t.Context(), r.shardOf("k"), &actors.Operation{
-			Kind: "counter", Key: "k", Session: handles.Session{ID: id, Number: number},
+			Kind: "counter", Key: "k", Session: invoke.Session{ID: id, Number: number},
 			Guard: &handles.Guard{Lock: "l", Token: token}, Command: plus(1), Reply: &reply,
 		})
 		return reply.GetValue(), err

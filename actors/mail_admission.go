@@ -7,9 +7,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/isolation/blocks"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -83,7 +83,7 @@ func (ml *mail) abandonTurn(g *grain, c *call) {
 // which may never return. If that handler belongs to the same message, dropsAtOnce abandons it.
 func (ml *mail) dropsAtOnce(g *grain, c *call) bool {
 	command, _ := c.command.(*quernv1.GrainCommand)
-	if command.GetMethod() != handles.GrainDrop {
+	if command.GetMethod() != invoke.GrainDrop {
 		return false
 	}
 	r := g.extra.slow

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -65,7 +66,7 @@ func (b *inbox) got(*grains.View, struct{}) ([]int, error) { return b.Got, nil }
 // plus any parts that are given.
 func withInboxes(t *testing.T, more ...grains.Part[inbox]) func(*actors.Config) {
 	t.Helper()
-	kinds, err := grains.Engines([]*grains.Kind{
+	kinds, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{
 		grains.New("Inbox", append(more,
 			grains.OnWrite(sendNumbers, (*inbox).send),
 			grains.OnWrite(takeOld, (*inbox).take),
@@ -251,7 +252,7 @@ func TestRefusedCommitKeepsMessagesUnderAnotherName(t *testing.T) {
 		}
 		old.Revoke(old.shardOf("{s}ann"), 1)
 
-		kinds, err := grains.Engines([]*grains.Kind{grains.New("Box",
+		kinds, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{grains.New("Box",
 			grains.OnWrite(take, (*inbox).take), grains.OnRead(gotNow, (*inbox).got)).StoredAs("Inbox")})
 		if err != nil {
 			t.Fatal(err)
@@ -414,7 +415,7 @@ func TestRenamedKindTakesEachMessageOnce(t *testing.T) {
 			pass(time.Second)
 		}
 		old.Revoke(old.shardOf("{s}ann"), 1)
-		kinds, err := grains.Engines([]*grains.Kind{grains.New("Box", grains.OnWrite(take, (*inbox).take), grains.OnRead(got, (*inbox).got)).StoredAs("Inbox")})
+		kinds, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{grains.New("Box", grains.OnWrite(take, (*inbox).take), grains.OnRead(got, (*inbox).got)).StoredAs("Inbox")})
 		if err != nil {
 			t.Fatal(err)
 		}

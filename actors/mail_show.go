@@ -14,8 +14,8 @@ import (
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -38,14 +38,14 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		return false, s.rt.catalog.Unknown(g.address().kind)
 	}
 	reply.Encoding = quernv1.Encoding_ENCODING_JSON
-	if command.GetMethod() == handles.GrainMessages {
+	if command.GetMethod() == invoke.GrainMessages {
 		reply.Reply, err = json.Marshal(ml.selectFromInbox(g, ib, id))
 		return false, err
 	}
 	if malformed {
 		return false, failure.New(failure.InvalidField, "the request must be a message ID in double quotes")
 	}
-	if id == crashes.CallsID && command.GetMethod() == handles.GrainRetry {
+	if id == crashes.CallsID && command.GetMethod() == invoke.GrainRetry {
 		reply.Reply = []byte("{}")
 		err := s.crashes.Release(g.storedAddress())
 		if err == nil {
@@ -54,13 +54,13 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		return false, err
 	}
 	if msg := ib.find(id); msg != nil {
-		if command.GetMethod() == handles.GrainDrop && msg.endsSubscription() {
+		if command.GetMethod() == invoke.GrainDrop && msg.endsSubscription() {
 			return false, failure.New(failure.ConditionFailed, "message %s ends a subscription and cannot be dropped; if it fails, fix the OnRefusal handler", id)
 		}
-		if command.GetMethod() == handles.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.unserved() {
+		if command.GetMethod() == invoke.GrainDrop && msg.GetMethod() == kind.MethodExpire && !g.unserved() {
 			return false, failure.New(failure.ConditionFailed, "message %s expires a feed or a table, and cannot be dropped; to keep the entries, remove KeepFor", id)
 		}
-		if command.GetMethod() == handles.GrainDrop {
+		if command.GetMethod() == invoke.GrainDrop {
 			ml.remove(g, ib, msg)
 			s.crashes.Forget(g.storedAddress(), &msg.MessageRecord)
 			s.subscriptions.confirm(msg) // without its acknowledgment, the publisher would wait forever
@@ -72,7 +72,7 @@ func (ml *mail) query(g *grain, c *call) (changed bool, err error) {
 		s.gate.markMailOnly(g) // so that the reply waits for the commit
 		return true, nil
 	}
-	if to, e, found := ml.findOutgoing(g, id); found && command.GetMethod() == handles.GrainDrop {
+	if to, e, found := ml.findOutgoing(g, id); found && command.GetMethod() == invoke.GrainDrop {
 		reply.Reply = []byte("{}")
 		err := ml.dropOutgoing(g, to, e)
 		return err == nil, err

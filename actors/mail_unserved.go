@@ -10,9 +10,9 @@ import (
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/shape"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // A shard can have messages for a kind that its node does not serve: the name is mistyped, the kind
@@ -78,8 +78,8 @@ func (r *Runtime) fillUnserved(op *Operation) (*call, error) {
 	if command, ok := op.Command.(interface{ GetMethod() string }); ok {
 		method = command.GetMethod()
 	}
-	changes := !op.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop || method == kind.MethodPurge)
-	if (method != handles.GrainMessages && !changes) || len(op.Kind) > catalog.MaxName || op.Guard != nil {
+	changes := !op.ReadOnly && (method == invoke.GrainRetry || method == invoke.GrainDrop || method == kind.MethodPurge)
+	if (method != invoke.GrainMessages && !changes) || len(op.Kind) > catalog.MaxName || op.Guard != nil {
 		return nil, r.catalog.Unknown(op.Kind)
 	}
 	index, key := r.inboxHolder(op.Kind, op.Key)

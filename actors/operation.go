@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -40,9 +41,9 @@ type Operation struct {
 	Info *callinfo.Info
 	// Session numbers the operation within a session at the shard. A retry with the same number
 	// gets the first result. Session cannot be combined with IdempotencyKey.
-	Session handles.Session
+	Session invoke.Session
 	// Memo caches the shard's lookup of the session. Memo may be nil.
-	Memo *handles.Memo
+	Memo *invoke.Memo
 	// Guard is the lock under which the operation writes, or nil. The operation fails with
 	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
 	Guard *handles.Guard
@@ -55,8 +56,26 @@ type Operation struct {
 	Command, Reply proto.Message
 }
 
+// GuardOf returns the guard of an operation's request, or nil if the request has no guard.
+func GuardOf(op *handles.Operation) *handles.Guard {
+	if !op.Method.Write {
+		return nil
+	}
+	var m *quernv1.Guard
+	switch q := op.Request.(type) {
+	case *quernv1.CounterServiceAddRequest: // fast path for the most frequent request
+		m = q.GetGuard()
+	case interface{ GetGuard() *quernv1.Guard }:
+		m = q.GetGuard()
+	}
+	if m == nil {
+		return nil
+	}
+	return &handles.Guard{Lock: m.GetLock(), Token: m.GetToken()}
+}
+
 // Session identifies an operation within a client's session at a shard.
-type Session = handles.Session
+type Session = invoke.Session
 
 // Completer receives the result of a submitted operation.
 type Completer = op.Completer
@@ -306,7 +325,7 @@ func checkGuard(g *handles.Guard) error {
 	}
 }
 
-func checkSession(s *handles.Session, once string) error {
+func checkSession(s *invoke.Session, once string) error {
 	switch {
 	case once != "":
 		return failure.New(failure.InvalidField, "the operation has both a session and an idempotency key; set only one")

@@ -11,7 +11,7 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -100,7 +100,7 @@ func BenchmarkSubmit(b *testing.B) {
 			var done counted
 			var replies [keys]quernv1.CounterServiceAddResponse
 			ops := make([]actors.Operation, keys)
-			sessions := make([]handles.Session, r.shards)
+			sessions := make([]invoke.Session, r.shards)
 			for i := range ops {
 				key := "counter:" + strconv.Itoa(i)
 				ops[i] = actors.Operation{Kind: "counter", Key: key, Method: "Add", Command: plus(1), Reply: &replies[i]}
@@ -116,7 +116,7 @@ func BenchmarkSubmit(b *testing.B) {
 				in.Settled = in.Number - min(in.Number, 64)
 				op.Session = *in
 				if !withSession {
-					op.Session = handles.Session{}
+					op.Session = invoke.Session{}
 				}
 				r.Submit(shard, op, time.Time{}, &done)
 			}
@@ -189,18 +189,18 @@ func TestSubmitRefusesInvalidAndLateOperations(t *testing.T) {
 	}
 }
 
-// TestMemoOfAnEarlierLife checks that the shard reuses the session that a handles.Memo has cached,
+// TestMemoOfAnEarlierLife checks that the shard reuses the session that a invoke.Memo has cached,
 // but not after the shard has reloaded or the session has been closed.
 func TestMemoOfAnEarlierLife(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	id, memo := r.mustOpen(t, "a"), new(handles.Memo)
+	id, memo := r.mustOpen(t, "a"), new(invoke.Memo)
 	add := func(number uint64) (int64, error) {
 		var reply quernv1.CounterServiceAddResponse
 		done := make(end, 1)
 		r.Submit(r.shardOf("a"), &actors.Operation{
-			Kind: "counter", Key: "a", Method: "Add", Session: handles.Session{ID: id, Number: number}, Memo: memo,
+			Kind: "counter", Key: "a", Method: "Add", Session: invoke.Session{ID: id, Number: number}, Memo: memo,
 			Command: plus(1), Reply: &reply,
 		}, time.Time{}, done)
 		err := <-done

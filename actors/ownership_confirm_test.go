@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -277,7 +278,7 @@ func TestFencedTurnLeavesNoReply(t *testing.T) {
 		t.Fatal(err)
 	}
 	var reply quernv1.LockServiceAcquireResponse
-	op := &handles.Operation{Method: handles.LockAcquire, Key: "k", Request: &quernv1.LockServiceAcquireRequest{Key: "k", Owner: "late", Ttl: durationpb.New(time.Hour)}, Reply: &reply}
+	op := &handles.Operation{Method: invoke.LockAcquire, Key: "k", Request: &quernv1.LockServiceAcquireRequest{Key: "k", Owner: "late", Ttl: durationpb.New(time.Hour)}, Reply: &reply}
 	if err := r.Invoke(t.Context(), op); !errors.Is(err, failure.NotOwner) {
 		t.Fatalf("under a former epoch: %v", err)
 	}

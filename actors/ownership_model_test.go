@@ -17,10 +17,10 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -428,7 +428,7 @@ func (w *leasedCluster) together() {
 		all = append(all, commandGet(key), commandAdd("{"+key+"}loose", 1))
 		begun = append(begun, w.heard(b.shardOf(key)), w.heard(b.shardOf(key)))
 	}
-	c, done := b.batch(handles.Session{}, all), make(finishes, len(all))
+	c, done := b.batch(invoke.Session{}, all), make(finishes, len(all))
 	c.Done = clusterFinish{done, w, c.List}
 	w.mu.Lock()
 	seen := maps.Clone(w.seen)

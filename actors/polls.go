@@ -6,8 +6,8 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -65,7 +65,7 @@ func (r *Runtime) polledKind(in *quernv1.GrainServicePollRequest) (string, error
 func (r *Runtime) submitPolled(shard uint32, read *live.Read) {
 	in := &read.Command
 	c, err := r.newCall(&Operation{
-		Kind: in.GetKind(), Key: in.GetKey(), Method: handles.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
+		Kind: in.GetKind(), Key: in.GetKey(), Method: invoke.GrainRead.Procedure, ReadOnly: true, Command: in, Reply: &read.Reply,
 		Info:  read.Info,
 		Short: true,
 	})

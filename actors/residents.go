@@ -269,7 +269,7 @@ func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 func (r *residents) evictOne(g *grain) {
 	r.drop(g)
 	if ses := g.session(); ses != nil {
-		*ses = idempotency.Session{} // free the results, because a handles.Memo may still refer to the grain
+		*ses = idempotency.Session{} // free the results, because a invoke.Memo may still refer to the grain
 	}
 }
 

@@ -16,9 +16,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -56,7 +56,7 @@ func (r *rig) shut(key, id string) (err error) {
 }
 
 // numbered adds to a counter, as a numbered operation in a session.
-func (r *rig) numbered(key string, in handles.Session, request *quernv1.CounterServiceAddRequest) (int64, error) {
+func (r *rig) numbered(key string, in invoke.Session, request *quernv1.CounterServiceAddRequest) (int64, error) {
 	var reply quernv1.CounterServiceAddResponse
 	_, err := r.Runtime.Invoke(context.Background(), r.shardOf(key), &actors.Operation{
 		Kind: "counter", Key: key, Method: "Add", Session: in, Command: request, Reply: &reply,
@@ -114,7 +114,7 @@ func TestNumbersOfASession(t *testing.T) {
 			if crash {
 				r.Crash(r.shardOf("a"))
 			}
-			got, err := r.numbered("a", handles.Session{ID: id, Number: step.number, Settled: step.settled}, step.add)
+			got, err := r.numbered("a", invoke.Session{ID: id, Number: step.number, Settled: step.settled}, step.add)
 			if got != step.want || !errors.Is(err, step.reason) {
 				t.Errorf("crash %v, step %d, %s: got %d, %v; want %d, %v", crash, i, step.what, got, err, step.want, step.reason)
 			}
@@ -136,11 +136,11 @@ func TestBadSessionsAreRefused(t *testing.T) {
 		op     actors.Operation
 		reason failure.Reason
 	}{
-		"no such session": {actors.Operation{Session: handles.Session{ID: strings.Repeat("x", 16), Number: 1}}, failure.SessionExpired},
-		"short id":        {actors.Operation{Session: handles.Session{ID: id[:15], Number: 1}}, failure.InvalidField},
-		"long id":         {actors.Operation{Session: handles.Session{ID: id + "x", Number: 1}}, failure.InvalidField},
-		"number 0":        {actors.Operation{Session: handles.Session{ID: id}}, failure.InvalidField},
-		"both ways":       {actors.Operation{Session: handles.Session{ID: id, Number: 1}, IdempotencyKey: "x"}, failure.InvalidField},
+		"no such session": {actors.Operation{Session: invoke.Session{ID: strings.Repeat("x", 16), Number: 1}}, failure.SessionExpired},
+		"short id":        {actors.Operation{Session: invoke.Session{ID: id[:15], Number: 1}}, failure.InvalidField},
+		"long id":         {actors.Operation{Session: invoke.Session{ID: id + "x", Number: 1}}, failure.InvalidField},
+		"number 0":        {actors.Operation{Session: invoke.Session{ID: id}}, failure.InvalidField},
+		"both ways":       {actors.Operation{Session: invoke.Session{ID: id, Number: 1}, IdempotencyKey: "x"}, failure.InvalidField},
 		"its own kind":    {actors.Operation{Kind: actors.SessionKindName, Key: "a"}, failure.UnknownKind},
 	} {
 		if row.op.Kind == "" {
@@ -171,7 +171,7 @@ func TestClosedSession(t *testing.T) {
 	r := newRig(t, newFaultStore())
 	before := r.records(t, "a")
 	id := r.mustOpen(t, "a")
-	in := handles.Session{ID: id, Number: 1}
+	in := invoke.Session{ID: id, Number: 1}
 	if got, err := r.numbered("a", in, plus(1)); got != 1 || err != nil {
 		t.Fatal(got, err)
 	}
@@ -210,10 +210,10 @@ func TestSessionOverRestarts(t *testing.T) {
 			id = r.mustOpen(t, "{a}")
 		}
 		for range 2 {
-			if got, err := r.numbered("{a}", handles.Session{ID: id, Number: 1}, plus(5)); got != 5 || err != nil {
+			if got, err := r.numbered("{a}", invoke.Session{ID: id, Number: 1}, plus(5)); got != 5 || err != nil {
 				t.Errorf("life %d: %d, %v; want 5", life, got, err)
 			}
-			_, err := r.numbered(long, handles.Session{ID: id, Number: 2}, limit)
+			_, err := r.numbered(long, invoke.Session{ID: id, Number: 2}, limit)
 			if e, ok := errors.AsType[*failure.Error](err); !ok || e.Reason != failure.Limit || e.Message != "0 +10 would be outside the range -9223372036854775808 to 3" {
 				t.Errorf("life %d: %v", life, err)
 			}
@@ -233,7 +233,7 @@ func TestRepeatJoinsTheRunningOne(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
+	in := invoke.Session{ID: r.mustOpen(t, "a"), Number: 1}
 	drainSignals(store.began)
 	hold := make(chan struct{})
 	store.set(func(f *faultStore) { f.hold = hold })
@@ -270,7 +270,7 @@ func TestRepeatAfterACommitThatFailed(t *testing.T) {
 	} {
 		store := newFaultStore()
 		r := newRig(t, store)
-		in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
+		in := invoke.Session{ID: r.mustOpen(t, "a"), Number: 1}
 		drainSignals(store.began)
 		hold := make(chan struct{})
 		store.set(func(f *faultStore) {
@@ -318,7 +318,7 @@ func TestSessionsExpire(t *testing.T) {
 		number := uint64(0)
 		use := func(id string) error {
 			number++
-			_, err := r.numbered("a", handles.Session{ID: id, Number: number}, plus(1))
+			_, err := r.numbered("a", invoke.Session{ID: id, Number: number}, plus(1))
 			return err
 		}
 		for range 60 {
@@ -335,7 +335,7 @@ func TestSessionsExpire(t *testing.T) {
 		}
 		time.Sleep(58 * time.Minute)
 		r.Crash(r.shardOf("a"))
-		if _, err := r.numbered("a", handles.Session{ID: used, Number: 1}, plus(1)); err != nil {
+		if _, err := r.numbered("a", invoke.Session{ID: used, Number: 1}, plus(1)); err != nil {
 			t.Errorf("within an hour of its last use: %v", err)
 		}
 		time.Sleep(time.Hour + 6*time.Minute)
@@ -449,7 +449,7 @@ func TestSessionsWithoutMemory(t *testing.T) {
 		all.Go(func() {
 			id := r.mustOpen(t, "{same}")
 			for n := range uint64(numbers) {
-				in := handles.Session{ID: id, Number: n + 1, Settled: n}
+				in := invoke.Session{ID: id, Number: n + 1, Settled: n}
 				key := "{same}" + strconv.Itoa(client) + ":" + strconv.Itoa(int(n%20))
 				for range 2 {
 					got, err := r.numbered(key, in, plus(1))
@@ -471,7 +471,7 @@ func TestSessionIsEvicted(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, newFaultStore(), func(c *actors.Config) { c.ResidentLimit = 64 * 4 })
-		in := handles.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
+		in := invoke.Session{ID: r.mustOpen(t, "{x}"), Number: 1}
 		if got, err := r.numbered("{x}", in, plus(3)); got != 3 || err != nil {
 			t.Fatal(got, err)
 		}
@@ -500,7 +500,7 @@ func TestSessionOfAnUnreadableStore(t *testing.T) {
 	t.Parallel()
 	store := newFaultStore()
 	r := newRig(t, store)
-	in := handles.Session{ID: r.mustOpen(t, "a"), Number: 1}
+	in := invoke.Session{ID: r.mustOpen(t, "a"), Number: 1}
 	r.Crash(r.shardOf("a"))
 	store.set(func(f *faultStore) { f.read = func(uint32) error { return errBroken } })
 	if _, err := r.numbered("a", in, plus(1)); !errors.Is(err, failure.StoreUnavailable) {
@@ -537,27 +537,27 @@ func TestNumbersSettledAhead(t *testing.T) {
 	id := r.mustOpen(t, "a")
 	for _, step := range []struct {
 		what   string
-		in     handles.Session
+		in     invoke.Session
 		want   int64
 		reason error
 	}{
-		{"before the list", handles.Session{Number: 2}, 1, nil},
-		{"a wait before the list", handles.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
-		{"the list", handles.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
-		{"settled with a result", handles.Session{Number: 2}, 1, nil},
-		{"settled", handles.Session{Number: 3}, 0, failure.Canceled},
-		{"a settled wait", handles.Session{Number: 13, Waits: true}, 0, failure.SessionExpired},
-		{"the last settled wait", handles.Session{Number: 34, Waits: true}, 0, failure.SessionExpired},
-		{"settled in the other sequence", handles.Session{Number: 13}, 4, nil},
-		{"not settled", handles.Session{Number: 1}, 5, nil},
-		{"an earlier wait", handles.Session{Number: 11, Waits: true}, 6, nil},
-		{"a later wait", handles.Session{Number: 35, Waits: true}, 7, nil},
-		{"a much later wait", handles.Session{Number: 5001, Waits: true, SettledAhead: far}, 8, nil},
-		{"a repeated wait", handles.Session{Number: 11, Waits: true}, 6, nil},
-		{"a wait with a result from before the list", handles.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
-		{"a wait that is settled in order", handles.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
-		{"a repeated number", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: callinfo.ListOf(1, 1)}}, 0, failure.InvalidField},
-		{"a list beyond the window", handles.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(6, 1<<60)}}, 9, nil},
+		{"before the list", invoke.Session{Number: 2}, 1, nil},
+		{"a wait before the list", invoke.Session{Number: 12, Settled: 10, Waits: true}, 2, nil},
+		{"the list", invoke.Session{Number: 5, SettledOther: 10, SettledAhead: ahead}, 3, nil},
+		{"settled with a result", invoke.Session{Number: 2}, 1, nil},
+		{"settled", invoke.Session{Number: 3}, 0, failure.Canceled},
+		{"a settled wait", invoke.Session{Number: 13, Waits: true}, 0, failure.SessionExpired},
+		{"the last settled wait", invoke.Session{Number: 34, Waits: true}, 0, failure.SessionExpired},
+		{"settled in the other sequence", invoke.Session{Number: 13}, 4, nil},
+		{"not settled", invoke.Session{Number: 1}, 5, nil},
+		{"an earlier wait", invoke.Session{Number: 11, Waits: true}, 6, nil},
+		{"a later wait", invoke.Session{Number: 35, Waits: true}, 7, nil},
+		{"a much later wait", invoke.Session{Number: 5001, Waits: true, SettledAhead: far}, 8, nil},
+		{"a repeated wait", invoke.Session{Number: 11, Waits: true}, 6, nil},
+		{"a wait with a result from before the list", invoke.Session{Number: 12, Settled: 11, Waits: true}, 2, nil},
+		{"a wait that is settled in order", invoke.Session{Number: 11, Waits: true}, 0, failure.SessionExpired},
+		{"a repeated number", invoke.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{Waits: callinfo.ListOf(1, 1)}}, 0, failure.InvalidField},
+		{"a list beyond the window", invoke.Session{Number: 6, SettledAhead: &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(6, 1<<60)}}, 9, nil},
 	} {
 		step.in.ID = id
 		if got, err := r.numbered("a", step.in, plus(1)); got != step.want || !errors.Is(err, step.reason) {

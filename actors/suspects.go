@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -121,7 +122,7 @@ func callRun(g *grain, command proto.Message) (_ crashes.Run, mayCrash bool) {
 		return run, true
 	}
 	switch method := methodOf(command); {
-	case method == handles.GrainState, method == handles.GrainFollow, method == handles.GrainDelete, method == kind.MethodEdit:
+	case method == invoke.GrainState, method == invoke.GrainFollow, method == invoke.GrainDelete, method == kind.MethodEdit:
 		// These methods run upgrades and unmarshalers.
 	case method == "", method[0] == '$':
 		return run, false
@@ -214,7 +215,7 @@ func (r *Runtime) sendReport(ctx context.Context, report crashes.Report) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
 	as := &callinfo.Info{Kind: kind.Operator, Key: r.cfg.Node}
-	return r.cfg.Invoker.Invoke(ctx, &handles.Operation{Method: handles.GrainRead, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: as})
+	return r.cfg.Invoker.Invoke(ctx, &handles.Operation{Method: invoke.GrainRead, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: as})
 }
 
 // receiveReport is the other end of Runtime.sendReport.

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -19,7 +20,7 @@ import (
 func (r *rig) importKey(t *testing.T, q *quernv1.TransferServiceImportRequest) *quernv1.TransferServiceImportResponse {
 	t.Helper()
 	a := new(quernv1.TransferServiceImportResponse)
-	if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: a}); err != nil {
+	if err := r.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: q.GetKey(), Request: q, Reply: a}); err != nil {
 		t.Fatal(err)
 	}
 	return a

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/grains/transaction"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -310,7 +311,7 @@ func TestTransactionOnce(t *testing.T) {
 		fill(q)
 		var a quernv1.TransactionServiceCommitResponse
 		_, err := r.Runtime.Invoke(t.Context(), r.shardOf("x"), &actors.Operation{
-			Kind: "transaction", Key: "x", Session: handles.Session{ID: session, Number: number}, Command: q, Reply: &a,
+			Kind: "transaction", Key: "x", Session: invoke.Session{ID: session, Number: number}, Command: q, Reply: &a,
 		})
 		if err != nil {
 			return 0, err
@@ -480,7 +481,7 @@ func TestTransactionOfBadKinds(t *testing.T) {
 		op := actors.Operation{Kind: "script", Key: "x", Method: "script", Command: wrapperspb.String(text), Reply: &wrapperspb.StringValue{}}
 		if numbered {
 			number++
-			op.Session = handles.Session{ID: session, Number: number}
+			op.Session = invoke.Session{ID: session, Number: number}
 		}
 		done := make(end, 1)
 		go r.Submit(r.shardOf("x"), &op, time.Time{}, done) // a handler may end the goroutine

@@ -21,9 +21,11 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -69,7 +71,7 @@ func (s *till) sell(t *grains.Turn, in sale) (int, error) {
 
 func withTills(tb testing.TB) func(*actors.Config) {
 	tb.Helper()
-	kinds, err := grains.Engines([]*grains.Kind{grains.New("Till",
+	kinds, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{grains.New("Till",
 		grains.OnWrite(tillSell, (*till).sell),
 		grains.OnRead(tillSum, func(s *till, _ *grains.View, _ sale) (int, error) { return s.Sum, nil }),
 		grains.OnIndex(tillBySum, func(s *till) []int { return []int{s.Sum} }),
@@ -96,7 +98,7 @@ func commandGrain(kind, method, key string, in any) (*command, *quernv1.GrainCom
 		panic(err)
 	}
 	q := &quernv1.GrainCommand{Kind: kind, Method: method, Key: key, Request: request, Encoding: quernv1.Encoding_ENCODING_JSON}
-	return &command{method: handles.GrainWrite, key: key, request: q, reply: new(quernv1.GrainReply)}, q
+	return &command{method: invoke.GrainWrite, key: key, request: q, reply: new(quernv1.GrainReply)}, q
 }
 
 func randomSale(random *rand.Rand, key string, endings ...string) sale {
@@ -114,7 +116,7 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 		return commandGet(key)
 	case 1:
 		q := &quernv1.CounterServiceExpireRequest{Key: key, IdempotencyKey: id, Ttl: durationpb.New(time.Millisecond)}
-		return &command{method: handles.CounterExpire, key: key, request: q, reply: new(quernv1.CounterServiceExpireResponse)}
+		return &command{method: invoke.CounterExpire, key: key, request: q, reply: new(quernv1.CounterServiceExpireResponse)}
 	case 2, 3:
 		c := commandAdd(key, 0)
 		c.request = &quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: id, Guard: guard, Delta: new(random.Int64N(9)), Max: new(int64(12))}
@@ -123,7 +125,7 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 		return commandRogue(key, []int64{0, 1, deltaPanics, deltaRefused}[random.IntN(4)])
 	case 5:
 		c, _ := commandGrain("Till", []string{"Sum", "Sell"}[random.IntN(2)], key, sale{Amount: 1})
-		c.method = handles.GrainRead // which must refuse Sell
+		c.method = invoke.GrainRead // which must refuse Sell
 		return c
 	case 6: // the reply may be empty, have a length of two bytes, or be too large
 		in := &quernv1.Guard{Lock: strings.Repeat("x", []int{0, 0, 200, grains.MaxReplyBytes}[random.IntN(4)]), Token: random.Uint64N(2)}
@@ -134,7 +136,7 @@ func randomCommand(random *rand.Rand, key, id string) *command {
 		return commandOf("Echo", "Add", key, in)
 	case 7:
 		in := []any{"no sale", map[string]int{"Amount": 1, "Unknown": 1}, json.RawMessage(`{"Amount":2.0}`)}[random.IntN(3)]
-		c, q := commandGrain("Till", []string{"Sell", "Sell", "Unknown", handles.GrainState}[random.IntN(4)], key, in)
+		c, q := commandGrain("Till", []string{"Sell", "Sell", "Unknown", invoke.GrainState}[random.IntN(4)], key, in)
 		q.IdempotencyKey, q.Strict = id, random.IntN(2) == 0
 		return c
 	default:
@@ -206,11 +208,11 @@ func driveCommands(t *testing.T, way string, seed uint64, batched bool) (lines [
 		const keys = 4
 		stayed := false
 		for round := range uint64(150) {
-			var in handles.Session
+			var in invoke.Session
 			var id string
 			switch random.IntN(3) {
 			case 0:
-				in = handles.Session{ID: session, Number: 1 + round*keys}
+				in = invoke.Session{ID: session, Number: 1 + round*keys}
 			case 1:
 				id = strconv.Itoa(random.IntN(100))
 			}
@@ -272,13 +274,13 @@ func asStep(c *command, home string) *command {
 		txn.IdempotencyKey, q.IdempotencyKey = q.GetIdempotencyKey(), ""
 		step.Operation = &quernv1.TransactionOperation_CounterExpire{CounterExpire: q}
 	case *quernv1.CounterServiceAddRequest:
-		if c.method != handles.CounterAdd { // a rogue
+		if c.method != invoke.CounterAdd { // a rogue
 			return nil
 		}
 		txn.IdempotencyKey, q.IdempotencyKey = q.GetIdempotencyKey(), ""
 		step.Operation = &quernv1.TransactionOperation_CounterAdd{CounterAdd: q}
 	case *quernv1.GrainCommand:
-		if q.GetMethod() == handles.GrainState {
+		if q.GetMethod() == invoke.GrainState {
 			return nil
 		}
 		call := &quernv1.TransactionCall{
@@ -350,7 +352,7 @@ func driveSteps(t *testing.T, seed uint64, home string) (lines []string) {
 				c = step
 			}
 			for range 1 + random.IntN(2) { // the second time is a retry
-				b.singles(handles.Session{}, c)
+				b.singles(invoke.Session{}, c)
 				lines = append(lines, name+": "+c.outcome())
 			}
 			pass(time.Until(next))

@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/grains/transaction"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -256,7 +257,7 @@ func TestLeaseEndsByTheShardsClock(t *testing.T) {
 }
 
 // wait returns an Acquire operation with a session's number or an idempotency key.
-func wait(key, owner string, in handles.Session, once string) *actors.Operation {
+func wait(key, owner string, in invoke.Session, once string) *actors.Operation {
 	return &actors.Operation{
 		Kind: "lock", Key: key, Method: "acquire", Session: in, IdempotencyKey: once,
 		Command: &quernv1.LockServiceAcquireRequest{Key: key, Owner: owner, Ttl: durationpb.New(time.Minute), Wait: durationpb.New(6 * time.Hour)},
@@ -264,7 +265,7 @@ func wait(key, owner string, in handles.Session, once string) *actors.Operation 
 	}
 }
 
-func (r *rig) submitWait(key, owner string, in handles.Session, once string) (end, *actors.Ticket) {
+func (r *rig) submitWait(key, owner string, in invoke.Session, once string) (end, *actors.Ticket) {
 	done := make(end, 1)
 	return done, r.Submit(r.shardOf(key), wait(key, owner, in, once), time.Time{}, done)
 }
@@ -290,7 +291,7 @@ func TestWaitThatItsSessionEnds(t *testing.T) {
 		r := newRig(t, newMemory(), withLock)
 		token := r.hold(t, "l", "holder", time.Minute)
 		id := r.mustOpen(t, "l")
-		done, _ := r.submitWait("l", "a", handles.Session{ID: id, Number: 1, Waits: true}, "")
+		done, _ := r.submitWait("l", "a", invoke.Session{ID: id, Number: 1, Waits: true}, "")
 		r.awaitParked("l", 1)
 		behind := r.beginWait(t.Context(), "l", "behind")
 		r.awaitParked("l", 2)
@@ -311,7 +312,7 @@ func TestSessionLivesWhileItsCallWaits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t, newMemory(), withLock, actors.SweepSeldom)
 		token := r.hold(t, "l", "holder", 5*time.Hour)
-		done, _ := r.submitWait("l", "a", handles.Session{ID: r.mustOpen(t, "l"), Number: 1, Waits: true}, "")
+		done, _ := r.submitWait("l", "a", invoke.Session{ID: r.mustOpen(t, "l"), Number: 1, Waits: true}, "")
 		r.awaitParked("l", 1)
 		time.Sleep(3 * time.Hour)
 		if err := r.lock("l").Release(t.Context(), token); err != nil {
@@ -330,9 +331,9 @@ func TestIDReusedWhileTheFirstWaits(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, newFaultStore(), withLock)
 	token := r.hold(t, "l", "holder", time.Minute)
-	first, _ := r.submitWait("l", "a", handles.Session{}, "id")
+	first, _ := r.submitWait("l", "a", invoke.Session{}, "id")
 	r.awaitParked("l", 1)
-	second, _ := r.submitWait("l", "b", handles.Session{}, "id")
+	second, _ := r.submitWait("l", "b", invoke.Session{}, "id")
 	r.awaitParked("l", 2)
 	if err := r.lock("l").Release(t.Context(), token); err != nil {
 		t.Fatal(err)
@@ -359,7 +360,7 @@ func TestCopyOfAGivenUpWait(t *testing.T) {
 	r := newRig(t, store, withLock)
 	token := r.hold(t, "{x}l", "holder", time.Minute)
 	id := r.mustOpen(t, "x")
-	in := handles.Session{ID: id, Number: 1, Waits: true}
+	in := invoke.Session{ID: id, Number: 1, Waits: true}
 	beside, _ := r.submitWait("{x}l", "a", in, "")
 	gone, ticket := r.submitWait("{x}l", "a", in, "")
 	r.awaitParked("x", 2)
@@ -367,7 +368,7 @@ func TestCopyOfAGivenUpWait(t *testing.T) {
 	r.awaitParked("x", 3)
 	r.awaitDurable("x")
 	store.set(func(f *faultStore) { f.verdict = func(storage.Batch) storage.Status { return storage.Refused } })
-	if _, err := r.numbered("{x}n", handles.Session{ID: id, Number: 1}, plus(1)); !errors.Is(err, failure.Overloaded) {
+	if _, err := r.numbered("{x}n", invoke.Session{ID: id, Number: 1}, plus(1)); !errors.Is(err, failure.Overloaded) {
 		t.Fatal(err)
 	}
 	store.set(func(f *faultStore) { f.verdict = nil })

@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -109,7 +109,7 @@ func TestSlowIsTheResultOfItsNumber(t *testing.T) {
 			}
 			alone := func(number uint64, method string) error {
 				_, err := r.Runtime.Invoke(t.Context(), 0, &actors.Operation{
-					Kind: "Inbox", Key: "bob", Short: true, Session: handles.Session{ID: id, Number: number}, Memo: &b.session(id).Memo,
+					Kind: "Inbox", Key: "bob", Short: true, Session: invoke.Session{ID: id, Number: number}, Memo: &b.session(id).Memo,
 					Command: request(method), Reply: new(quernv1.GrainReply),
 				})
 				return err
@@ -129,8 +129,8 @@ func TestSlowIsTheResultOfItsNumber(t *testing.T) {
 					results <- alone(2, "New")
 					return
 				}
-				all := []*command{{method: handles.GrainWrite, key: "bob", request: request("New"), reply: new(quernv1.GrainReply)}}
-				results <- cmp.Or(b.together(b.batch(handles.Session{ID: id, Number: 2}, all), all), all[0].err)
+				all := []*command{{method: invoke.GrainWrite, key: "bob", request: request("New"), reply: new(quernv1.GrainReply)}}
+				results <- cmp.Or(b.together(b.batch(invoke.Session{ID: id, Number: 2}, all), all), all[0].err)
 			}()
 			synctest.Wait()
 			go func() { results <- alone(2, "Old") }()

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -54,7 +55,7 @@ type watcher struct {
 	topic *live.Topic
 	kind  *kindGrains
 	term  *epochs.LeaseTerm // the lease term of the topic's activation
-	first *handles.Event    // the state that the initial call saw
+	first *invoke.Event     // the state that the initial call saw
 	gone  bool
 }
 
@@ -65,7 +66,7 @@ type watcher struct {
 // Watch returns when ctx is done, the callback returns an error, or the shard ends its watches. The
 // shard ends watches with STOPPING or NOT_OWNER, and uses NOT_OWNER even if the shard is only
 // raising its epoch. The returned error is either the callback's error or a *failure.Error.
-func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idle time.Duration, each func(*handles.Event) error) error {
+func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idle time.Duration, each func(*invoke.Event) error) error {
 	w, err := r.beginWatch(shard, kind, key)
 	if err != nil {
 		return err
@@ -77,7 +78,7 @@ func (r *Runtime) Watch(ctx context.Context, shard uint32, kind, key string, idl
 			return w.refused(err)
 		}
 	case <-ctx.Done():
-		return handles.WatchEnded(ctx)
+		return invoke.WatchEnded(ctx)
 	}
 	return w.topic.Follow(ctx, live.Watch{First: w.first, Idle: idle, Prove: w.prove, Each: each})
 }
@@ -197,14 +198,14 @@ func (ws *watches) removeWatcher(w *watcher) {
 }
 
 // newEvent returns an event with a grain's current state.
-func (ws *watches) newEvent(g *grain) *handles.Event {
+func (ws *watches) newEvent(g *grain) *invoke.Event {
 	s := ws.shard
 	state, ok := g.state.(Watchable)
 	if !ok {
 		return nil // unreachable: only Watchables have topics
 	}
 	s.counts.events.Add(1)
-	return handles.NewEvent(state.Event(handles.Place{Epoch: s.ownership.epoch(), Sequence: s.numbers.nextEvent()}, s.now()))
+	return invoke.NewEvent(state.Event(handles.Place{Epoch: s.ownership.epoch(), Sequence: s.numbers.nextEvent()}, s.now()))
 }
 
 // encode captures the event of a grain that is being committed. Watchers get this state when the

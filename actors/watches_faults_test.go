@@ -17,10 +17,10 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains/counter"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -171,7 +171,7 @@ func watchFaults(t *testing.T, seed uint64, broken bool) error {
 func (r *rig) watchLedger(ctx context.Context, store *ledger, final *atomic.Int64, report func(string, ...any)) {
 	var last seen
 	for {
-		err := r.Watch(ctx, r.shardOf("a"), "counter", "a", 0, func(e *handles.Event) error {
+		err := r.Watch(ctx, r.shardOf("a"), "counter", "a", 0, func(e *invoke.Event) error {
 			now := seenOf(e)
 			store.mu.Lock()
 			written := store.written[now.value]
@@ -248,7 +248,7 @@ func watchPowerCut(t *testing.T, seed uint64, broken bool) error {
 	for i := range keys {
 		key := strconv.Itoa(i)
 		all.Go(func() {
-			_ = r.Watch(ctx, r.shardOf(key), "counter", key, 0, func(e *handles.Event) error {
+			_ = r.Watch(ctx, r.shardOf(key), "counter", key, 0, func(e *invoke.Event) error {
 				told[i].Store(seenOf(e).value)
 				return nil
 			})

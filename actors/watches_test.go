@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/grains/mapentry"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -28,7 +29,7 @@ type seen struct {
 	found, beat bool
 }
 
-func seenOf(e *handles.Event) seen {
+func seenOf(e *invoke.Event) seen {
 	m := e.Message().(*quernv1.CounterServiceWatchResponse)
 	return seen{
 		handles.Place{Epoch: m.GetEpoch(), Sequence: m.GetSequence()},
@@ -50,12 +51,12 @@ func (r *rig) observe(tb testing.TB, key string, idle time.Duration) *observer {
 	o := &observer{make(chan seen), make(chan error, 1), cancel}
 	var reader sync.WaitGroup
 	reader.Go(func() {
-		o.end <- r.Watch(ctx, r.shardOf(key), "counter", key, idle, func(e *handles.Event) error {
+		o.end <- r.Watch(ctx, r.shardOf(key), "counter", key, idle, func(e *invoke.Event) error {
 			select {
 			case o.events <- seenOf(e):
 				return nil
 			case <-ctx.Done():
-				return handles.WatchEnded(ctx)
+				return invoke.WatchEnded(ctx)
 			}
 		})
 	})
@@ -323,7 +324,7 @@ func TestWatchRefusals(t *testing.T) {
 		"nothing to watch": {"probe", "a", failure.UnknownMethod},
 		"bad key":          {"counter", "", failure.InvalidKey},
 	} {
-		err := r.Watch(t.Context(), 0, c.kind, c.key, 0, func(*handles.Event) error { return nil })
+		err := r.Watch(t.Context(), 0, c.kind, c.key, 0, func(*invoke.Event) error { return nil })
 		if !errors.Is(err, c.want) {
 			t.Errorf("%s: got %v", name, err)
 		}
@@ -516,7 +517,7 @@ func slowReader(t *testing.T, name string, store storage.Store) {
 	reading, goOn := make(chan uint64), make(chan struct{})
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := begin(func() (int64, error) {
-		return 0, r.Watch(ctx, r.shardOf("a"), "map", "a", 0, func(e *handles.Event) error {
+		return 0, r.Watch(ctx, r.shardOf("a"), "map", "a", 0, func(e *invoke.Event) error {
 			reading <- e.Message().(*quernv1.MapServiceWatchResponse).GetEvent().GetVersion()
 			<-goOn
 			return nil
@@ -577,7 +578,7 @@ func TestWatchersComeAndGo(t *testing.T) {
 		watchers.Go(func() {
 			for round := range 100 {
 				left := round % 4
-				err := r.Watch(context.Background(), r.shardOf("a"), "counter", "a", 0, func(*handles.Event) error {
+				err := r.Watch(context.Background(), r.shardOf("a"), "counter", "a", 0, func(*invoke.Event) error {
 					left--
 					if left < 0 {
 						return errBroken
@@ -646,7 +647,7 @@ func TestManyWatchers(t *testing.T) {
 	for range watchers {
 		done.Go(func() {
 			first := true
-			err := r.Watch(context.Background(), r.shardOf("a"), "counter", "a", 0, func(e *handles.Event) error {
+			err := r.Watch(context.Background(), r.shardOf("a"), "counter", "a", 0, func(e *invoke.Event) error {
 				if first {
 					begun.Done()
 				}
@@ -685,7 +686,7 @@ func BenchmarkWatched(b *testing.B) {
 			for range watchers {
 				done.Go(func() {
 					first := sync.OnceFunc(begun.Done)
-					_ = r.Watch(ctx, r.shardOf("a"), "counter", "a", 0, func(*handles.Event) error {
+					_ = r.Watch(ctx, r.shardOf("a"), "counter", "a", 0, func(*invoke.Event) error {
 						first()
 						return nil
 					})

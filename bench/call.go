@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -150,7 +151,7 @@ func (g *generator) tryCalls(ctx context.Context) error {
 // sent as a read, which the node rejects for a method that writes, so that the load can send reads as reads.
 func (g *generator) tryCall(ctx context.Context, part int, d *draw) (err error) {
 	m, key := g.cfg.mix.parts[part], g.keys.name(0)
-	for _, m.via = range []*handles.Method{handles.GrainRead, handles.GrainWrite} {
+	for _, m.via = range []*handles.Method{invoke.GrainRead, invoke.GrainWrite} {
 		f := callMethod(nil)
 		f.op.Key, f.command.Key = key, key
 		f.command.Strict = true

@@ -11,6 +11,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // method is a target that stands for a user's method. It records the calls that reach the handler.
@@ -46,7 +47,7 @@ func (m *method) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 }
 
 func TestEachCallHasItsOwnRequest(t *testing.T) {
-	for via, writes := range map[*handles.Method]bool{handles.GrainRead: false, handles.GrainWrite: true} {
+	for via, writes := range map[*handles.Method]bool{invoke.GrainRead: false, invoke.GrainWrite: true} {
 		m := newMethod(writes, func(key, request string) error {
 			if !strings.HasPrefix(request, `["`+key+`",`) {
 				t.Errorf("the request for %s is %s", key, request)
@@ -78,8 +79,8 @@ func TestAFailedFirstCallPreventsTheLoad(t *testing.T) {
 	for _, reason := range []failure.Reason{failure.UnknownMethod, failure.InvalidField, failure.HandlerFailed} {
 		m := newMethod(true, func(string, string) error { return failure.New(reason, "no") })
 		r, err := Run(t.Context(), Config{Target: m, Call: "Cart/Add", Duration: time.Millisecond})
-		if r != nil || !errors.Is(err, reason) || m.via[handles.GrainWrite] != 1 {
-			t.Errorf("%v: got %v after %d calls", reason, err, m.via[handles.GrainWrite])
+		if r != nil || !errors.Is(err, reason) || m.via[invoke.GrainWrite] != 1 {
+			t.Errorf("%v: got %v after %d calls", reason, err, m.via[invoke.GrainWrite])
 		}
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Defaults and limits of a run.
@@ -77,7 +78,7 @@ type Config struct {
 	Concurrency int
 	// Pipeline is the number of operations in a round. A worker sends all operations of a round
 	// together and then waits for the replies. Pipeline is at most 10,000, and the default is
-	// 1. A value above 1 requires a target that is a [handles.Batcher]. The exception is the
+	// 1. A value above 1 requires a target that is an [invoke.Batcher]. The exception is the
 	// counter-columns workload, whose default is 1,000, and in which Pipeline is the number of distinct keys
 	// per call. In an open loop, all operations of a round are scheduled for the same time.
 	Pipeline int
@@ -198,7 +199,7 @@ func (c *Config) validateRounds() error {
 		return fmt.Errorf("%w: pipeline is %d, but workload %s sends one operation at a time", ErrConfig, c.Pipeline, c.Workload)
 	}
 	for _, client := range c.Clients {
-		if _, ok := client.(handles.Batcher); !ok && c.Pipeline > 1 && !c.workload.columns {
+		if _, ok := client.(invoke.Batcher); !ok && c.Pipeline > 1 && !c.workload.columns {
 			return fmt.Errorf("%w: pipeline is %d, but the target does not support batches", ErrConfig, c.Pipeline)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -101,7 +102,7 @@ func (e *entries) next() stamp {
 // putEntry returns a flight that puts new values.
 func putEntry(w *worker) *flight {
 	q := &quernv1.MapServicePutRequest{Value: w.entries.make()}
-	op := handles.Operation{Method: handles.MapPut, Request: q, Reply: new(quernv1.MapServicePutResponse)}
+	op := handles.Operation{Method: invoke.MapPut, Request: q, Reply: new(quernv1.MapServicePutResponse)}
 	return &flight{op: op, name: &q.Key, value: q.GetValue(), check: checkPut}
 }
 
@@ -119,7 +120,7 @@ func checkPut(w *worker, f *flight) {
 // getEntry returns a flight that reads entries that are never written.
 func getEntry(*worker) *flight {
 	q := new(quernv1.MapServiceGetRequest)
-	op := handles.Operation{Method: handles.MapGet, Request: q, Reply: new(quernv1.MapServiceGetResponse)}
+	op := handles.Operation{Method: invoke.MapGet, Request: q, Reply: new(quernv1.MapServiceGetResponse)}
 	return &flight{op: op, name: &q.Key, check: checkEntry}
 }
 

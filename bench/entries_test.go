@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -26,7 +27,7 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 				f.mu.Lock()
 				defer f.mu.Unlock()
 				switch {
-				case op.Method != handles.MapPut:
+				case op.Method != invoke.MapPut:
 				case key == "" && n >= 500:
 					key, old = op.Key, f.entries[op.Key]
 				case op.Key == key: // also lose all later puts to this key
@@ -42,7 +43,7 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 				if n == 50 {
 					old = f.entries[op.Key]
 				}
-				if op.Method == handles.MapGet && n > 50 && old.Version != 0 { // this read is part of the final check
+				if op.Method == invoke.MapGet && n > 50 && old.Version != 0 { // this read is part of the final check
 					f.set(op.Key, old.Value)
 					old.Version = 0
 				}
@@ -53,7 +54,7 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 			f.before = func(n int, op *handles.Operation) error {
 				f.mu.Lock()
 				defer f.mu.Unlock()
-				if op.Method == handles.MapGet && n > 50 && old.Version == 0 {
+				if op.Method == invoke.MapGet && n > 50 && old.Version == 0 {
 					old.Version = f.set(op.Key, []byte("stranger"))
 				}
 				return nil
@@ -63,7 +64,7 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 			f.before = func(n int, op *handles.Operation) error {
 				f.mu.Lock()
 				defer f.mu.Unlock()
-				if e := f.entries[op.Key]; op.Method == handles.MapGet && n > 50 && e.Found() {
+				if e := f.entries[op.Key]; op.Method == invoke.MapGet && n > 50 && e.Found() {
 					e.Value[len(e.Value)-1]++
 				}
 				return nil
@@ -79,7 +80,7 @@ func TestEntryCheckFindsWhatATargetDoes(t *testing.T) {
 		}, func(r *Result) bool { return r.Violations > 0 && r.Lost+r.Doubled == 0 }},
 		{"says not done of a put that it made", "map-put", func(f *fake) {
 			f.after = func(n int, op *handles.Operation) error {
-				if op.Method == handles.MapPut && n > 1000 {
+				if op.Method == invoke.MapPut && n > 1000 {
 					return failure.New(failure.Overloaded, "full")
 				}
 				return nil
@@ -121,7 +122,7 @@ func TestPutsOfUnknownOutcome(t *testing.T) {
 		for _, made := range []bool{false, true} {
 			f := newFake()
 			lost := func(n int, op *handles.Operation) error {
-				if op.Method == handles.MapPut && n%3 != 0 && op.Request.(*quernv1.MapServicePutRequest).GetTtl() == nil {
+				if op.Method == invoke.MapPut && n%3 != 0 && op.Request.(*quernv1.MapServicePutRequest).GetTtl() == nil {
 					return failure.New(failure.OutcomeUnknown, "the connection broke")
 				}
 				return nil

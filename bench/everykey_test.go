@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // TestEveryKeyIsChecked makes the target lose or double one write of each key, and checks that the
@@ -40,7 +41,7 @@ func TestEveryKeyIsChecked(t *testing.T) {
 					if workload == "map-put" {
 						f.after = nil
 						f.before = func(n int, op *handles.Operation) error {
-							if op.Method != handles.MapGet || n == 0 || !first(op) { // only the reads of the final check are affected
+							if op.Method != invoke.MapGet || n == 0 || !first(op) { // only the reads of the final check are affected
 								return nil
 							}
 							f.mu.Lock()

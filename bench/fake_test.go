@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -43,7 +44,7 @@ func (f *fake) Invoke(ctx context.Context, op *handles.Operation) error {
 	}
 	f.mu.Lock()
 	n := f.adds
-	if adds(op) || op.Method == handles.MapPut {
+	if adds(op) || op.Method == invoke.MapPut {
 		f.adds++
 		n = f.adds
 	}
@@ -139,7 +140,7 @@ func grainMessages(op *handles.Operation) (*quernv1.GrainCommand, *quernv1.Grain
 // This helper reports whether an operation adds to a counter or a grain.
 func adds(op *handles.Operation) bool {
 	q, ok := op.Request.(interface{ GetMethod() string })
-	return op.Method == handles.CounterAdd || ok && q.GetMethod() == "Add"
+	return op.Method == invoke.CounterAdd || ok && q.GetMethod() == "Add"
 }
 
 // The caller of this method must hold mu.

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -72,7 +73,7 @@ func (g *generator) send(ctx context.Context, w *worker) (done int64, ok bool) {
 	case 1:
 		w.ops[0].Err = w.target.Invoke(ctx, w.ops[0])
 	default:
-		handles.InvokeAll(ctx, w.target, w.ops[:n])
+		invoke.All(ctx, w.target, w.ops[:n])
 	}
 	for i, f := range w.flights[:n] {
 		if f.op.Err == nil {
@@ -113,7 +114,7 @@ func (w *worker) uncertain(f *flight) {
 func add(check func(*worker, *flight)) func(*worker) *flight {
 	return func(*worker) *flight {
 		q := &quernv1.CounterServiceAddRequest{Delta: new(int64(1))}
-		op := handles.Operation{Method: handles.CounterAdd, Request: q, Reply: new(quernv1.CounterServiceAddResponse)}
+		op := handles.Operation{Method: invoke.CounterAdd, Request: q, Reply: new(quernv1.CounterServiceAddResponse)}
 		return &flight{op: op, name: &q.Key, check: check}
 	}
 }
@@ -122,7 +123,7 @@ func add(check func(*worker, *flight)) func(*worker) *flight {
 func get(check func(*worker, *flight)) func(*worker) *flight {
 	return func(*worker) *flight {
 		q := new(quernv1.CounterServiceGetRequest)
-		op := handles.Operation{Method: handles.CounterGet, Request: q, Reply: new(quernv1.CounterServiceGetResponse)}
+		op := handles.Operation{Method: invoke.CounterGet, Request: q, Reply: new(quernv1.CounterServiceGetResponse)}
 		return &flight{op: op, name: &q.Key, check: check}
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -49,7 +50,7 @@ var addOne, _ = proto.Marshal(wrapperspb.Int64(1)) // cannot fail
 // addGrain returns a flight that adds 1 to a grain.
 func addGrain(*worker) *flight {
 	q := &quernv1.GrainCommand{Kind: string(benchKind), Method: "Add", Request: addOne}
-	op := handles.Operation{Method: handles.GrainWrite, Request: q, Reply: new(quernv1.GrainReply)}
+	op := handles.Operation{Method: invoke.GrainWrite, Request: q, Reply: new(quernv1.GrainReply)}
 	return &flight{op: op, name: &q.Key, check: checkGrain}
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // grainTargets opens a node with the given kinds, and returns the node and a client for that node.
@@ -44,7 +45,7 @@ func grainSum(t *testing.T, to handles.Invoker, key string) int64 {
 
 // This target ends a load after a given number of adds.
 type enough struct {
-	handles.Batcher
+	invoke.Batcher
 	remaining chan struct{}
 	end       func()
 }
@@ -86,7 +87,7 @@ func TestGrainWorkload(t *testing.T) {
 				}
 			}
 			ctx, cancel := context.WithCancel(t.Context())
-			batcher, _ := to.(handles.Batcher)
+			batcher, _ := to.(invoke.Batcher)
 			r, err := Run(ctx, Config{
 				Target: enough{batcher, make(chan struct{}, 2000), cancel}, Workload: "grain", Prefix: "mine", Keys: 10,
 				Concurrency: 4, Pipeline: pipeline, Duration: time.Hour,

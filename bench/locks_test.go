@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -28,7 +29,7 @@ type spoiler struct {
 }
 
 func (s *spoiler) Invoke(ctx context.Context, op *handles.Operation) error {
-	if op.Method == handles.LockRelease && s.released != nil {
+	if op.Method == invoke.LockRelease && s.released != nil {
 		if answered, err := s.released(s.releases.Add(1)); answered {
 			return err
 		}

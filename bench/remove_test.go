@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -66,7 +67,7 @@ func TestOnlyTheRunsKeysAreRemoved(t *testing.T) {
 func TestAKeyThatAnotherClientWroteDuringTheLoadStays(t *testing.T) {
 	f := newFake()
 	f.after = func(n int, op *handles.Operation) error {
-		if n == 1 && op.Method == handles.CounterAdd {
+		if n == 1 && op.Method == invoke.CounterAdd {
 			f.change("k0", 5)
 		}
 		return nil
@@ -81,7 +82,7 @@ func TestAKeyThatOnlyUnacknowledgedAddsExplainStays(t *testing.T) {
 	f := newFake()
 	var once sync.Once
 	f.before = func(_ int, op *handles.Operation) error {
-		if op.Key != "k0" || op.Method != handles.CounterAdd {
+		if op.Key != "k0" || op.Method != invoke.CounterAdd {
 			return nil
 		}
 		once.Do(func() { f.change("k0", 1) }) // another client creates the key
@@ -98,7 +99,7 @@ func TestSpawnKeepsAKeyWhoseAddWasNotAcknowledged(t *testing.T) {
 	f := newFake()
 	f.values["k1"] = 1
 	f.before = func(_ int, op *handles.Operation) error {
-		if op.Key == "k1" && op.Method == handles.CounterAdd {
+		if op.Key == "k1" && op.Method == invoke.CounterAdd {
 			return failure.New(failure.OutcomeUnknown, "the reply was lost")
 		}
 		return nil

@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -33,7 +34,7 @@ func runInSynctest(t *testing.T, f *fake, took time.Duration, cfg Config) (r *Re
 	return runTargetInSynctest(t, f, took, cfg)
 }
 
-func runTargetInSynctest(t *testing.T, f handles.Batcher, took time.Duration, cfg Config) (r *Result) {
+func runTargetInSynctest(t *testing.T, f invoke.Batcher, took time.Duration, cfg Config) (r *Result) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		cfg.Target, cfg.pace = slow{f, took}, timerOnly
@@ -47,7 +48,7 @@ func runTargetInSynctest(t *testing.T, f handles.Batcher, took time.Duration, cf
 
 // This target delays every operation. A batch is delayed only once.
 type slow struct {
-	to   handles.Batcher
+	to   invoke.Batcher
 	took time.Duration
 }
 
@@ -316,7 +317,7 @@ func TestWarmupIsCheckedButNotMeasured(t *testing.T) {
 	for rate, want := range map[float64]int64{0: 100, 500: 50} {
 		f := newFake()
 		f.after = func(n int, op *handles.Operation) error {
-			if n == 1 && op.Method == handles.CounterAdd {
+			if n == 1 && op.Method == invoke.CounterAdd {
 				f.change(op.Key, 1) // the first add of the warm-up is applied twice
 			}
 			return nil
@@ -351,7 +352,7 @@ func TestSpawnEndsWithItsKeys(t *testing.T) {
 func TestOpenLoopCountsFromTheDueTime(t *testing.T) {
 	f := newFake()
 	f.before = func(n int, op *handles.Operation) error {
-		if op.Method == handles.CounterAdd && n == 101 {
+		if op.Method == invoke.CounterAdd && n == 101 {
 			timerOnly(time.Second, nil)
 		}
 		return nil
@@ -416,7 +417,7 @@ type stuck struct {
 }
 
 func (s stuck) Invoke(ctx context.Context, op *handles.Operation) error {
-	if op.Method == handles.CounterAdd {
+	if op.Method == invoke.CounterAdd {
 		timerOnly(time.Millisecond, nil)
 		s.mu.Lock()
 		reached := s.adds >= s.n

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"testing"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // TestWriteToALockSettlesWhatIsGone checks that such a write never settles an open wait, and always settles an abandoned
@@ -43,7 +43,7 @@ func TestWriteToALockSettlesWhatIsGone(t *testing.T) {
 		}
 
 		var listed []uint64
-		if ahead := s.settledAhead(&command{method: handles.LockRelease}, false); ahead != nil {
+		if ahead := s.settledAhead(&command{method: invoke.LockRelease}, false); ahead != nil {
 			listed, _ = ahead.Waits.Numbers()
 		}
 		settles := func(n uint64) bool {

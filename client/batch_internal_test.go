@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -38,7 +39,7 @@ func adds(n int) (ops []*handles.Operation) {
 	for i := range n {
 		key := strconv.Itoa(i)
 		ops = append(ops, &handles.Operation{
-			Method: handles.CounterAdd, Key: key,
+			Method: invoke.CounterAdd, Key: key,
 			Request: &quernv1.CounterServiceAddRequest{Key: key}, Reply: new(quernv1.CounterServiceAddResponse),
 		})
 	}
@@ -265,7 +266,7 @@ func TestBatchSettlesBlockingCalls(t *testing.T) {
 	t.Parallel()
 	e := testEngine(1, 1, 4096)
 	st := e.streams[0]
-	submitted(t, e, &handles.Operation{Method: handles.GrainWriteSlow, Key: "k", Request: new(quernv1.GrainCommand)})
+	submitted(t, e, &handles.Operation{Method: invoke.GrainWriteSlow, Key: "k", Request: new(quernv1.GrainCommand)})
 	if sent := sentBatches(t, st); len(sent) != 0 || st.outstanding != 0 {
 		t.Fatalf("the blocking call was sent in %d batches, and takes %d slots of the window", len(sent), st.outstanding)
 	}

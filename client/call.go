@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // call is the state of a command that blocks, that has to wait inside the client, or that has
@@ -43,7 +44,7 @@ func (c *call) ended() bool { return c.state == commandAnswered || c.state == co
 // resent reports whether an earlier try of the call may have crashed a node. Such a call is sent as a single
 // operation, which can say so. c may be nil.
 func (c *call) resent() bool {
-	return c != nil && c.maybeApplied && (c.method.Kind == handles.KindGrain || c.method.Kind == handles.KindTransaction)
+	return c != nil && c.maybeApplied && (c.method.Kind == invoke.KindGrain || c.method.Kind == handles.KindTransaction)
 }
 
 // callList is a first-in, first-out list of calls.

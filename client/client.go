@@ -17,8 +17,10 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -41,6 +43,8 @@ var errNoNode = errors.New("no Quern node responded; is this the gRPC port?")
 // [Client.Close]. Its methods are safe for concurrent use, so a program needs only one client per
 // cluster.
 type Client struct {
+	clientHidden
+
 	options    Options
 	tokens     *tokens
 	channels   []*channel
@@ -63,8 +67,8 @@ type Client struct {
 }
 
 var (
-	_ handles.Batcher = (*Client)(nil)
-	_ handles.Watcher = (*Client)(nil)
+	_ invoke.Batcher = (*Client)(nil)
+	_ invoke.Watcher = (*Client)(nil)
 )
 
 // Dial connects to a node and returns once the connection is established. target is the HOST:PORT
@@ -107,11 +111,14 @@ func DialWith(ctx context.Context, target string, o Options) (*Client, error) {
 	return c, nil
 }
 
-// Over returns a client that creates its streams by calling the given function. The client does not
-// support Status and Where.
-//
-// Deprecated: only the engine needs it. Use [Options.Dial] for a connection of your own.
-func Over(ctx context.Context, open func(context.Context) (wire.Stream, error), o Options) (*Client, error) {
+// clientHidden offers the methods of clientFuncs to the other packages of this module; see package hidden.
+type clientHidden = hidden.Funcs[clientFuncs]
+
+type clientFuncs struct{}
+
+// Over returns a client that creates its streams by calling the given function. Tests use it to put faults
+// into the streams. The client supports no unary calls, such as Status and Where.
+func (clientFuncs) Over(ctx context.Context, open func(context.Context) (wire.Stream, error), o Options) (*Client, error) {
 	c := &Client{options: o.withDefaults(), tokens: &tokens{ask: o.Token}, addrs: "its streams"}
 	if err := c.stream(ctx, func(int) opener { return open }); err != nil {
 		return nil, err

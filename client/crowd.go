@@ -4,8 +4,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -72,7 +72,7 @@ func (cr *crowd) placeOf(c *call) *place {
 		return p
 	}
 	q := new(quernv1.GrainCommand)
-	if c.method == handles.GrainWriteSlow && codec.Unmarshal(c.of.message(c.command), q) == nil {
+	if c.method == invoke.GrainWriteSlow && codec.Unmarshal(c.of.message(c.command), q) == nil {
 		p.line = line{q.GetKind(), q.GetMethod(), q.GetKey()}
 	}
 	return p

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -30,7 +31,7 @@ func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
 		err = c.invokeTraced(ctx, op)
 	}
 	info.EndCall(write, err)
-	if (op.Method == handles.GrainPoll || op.Method == handles.KeyChanges) && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
+	if (op.Method == invoke.GrainPoll || op.Method == invoke.KeyChanges) && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
 		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
 	}
 	return err
@@ -40,10 +41,10 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 	if err := check(op); err != nil {
 		return err
 	}
-	if op.Method.Kind == handles.KindKey && c.conn == nil {
+	if op.Method.Kind == invoke.KindKey && c.conn == nil {
 		return errNoCalls
 	}
-	if c.engine == nil || op.Method.Kind == handles.KindKey {
+	if c.engine == nil || op.Method.Kind == invoke.KindKey {
 		return c.unary(ctx, op)
 	}
 	if op.Method.Many {
@@ -57,7 +58,7 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 	return op.Err
 }
 
-// InvokeAll implements handles.Batcher.
+// InvokeAll runs the operations of a [handles.Batch]; see [handles.Invoker].
 //
 // Audience: libraries.
 func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
@@ -70,7 +71,7 @@ func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 		defer span.EndBatch(ops)
 	}
 	if c.engine == nil || !c.sendable(ctx, ops) {
-		handles.InvokeAll(ctx, singly{c}, ops)
+		invoke.All(ctx, singly{c}, ops)
 		return
 	}
 	if len(ops) > 0 {
@@ -84,7 +85,7 @@ type singly struct{ handles.Invoker }
 // sendable reports whether all operations can be sent over a stream.
 func (*Client) sendable(ctx context.Context, ops []*handles.Operation) bool {
 	for _, op := range ops {
-		if op.Method.Many || op.Method.Kind == handles.KindKey || check(op) != nil {
+		if op.Method.Many || op.Method.Kind == invoke.KindKey || check(op) != nil {
 			return false
 		}
 	}

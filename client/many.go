@@ -5,6 +5,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -22,7 +23,7 @@ func (c *Client) many(ctx context.Context, info *callinfo.Info, bulk *handles.Op
 	case ctx.Err() != nil:
 		return contextEnded(ctx.Err())
 	}
-	one := handles.Operation{Method: handles.CounterAdd, IdempotencyKey: in.GetIdempotencyKey()}
+	one := handles.Operation{Method: invoke.CounterAdd, IdempotencyKey: in.GetIdempotencyKey()}
 	add := quernv1.CounterServiceAddRequest{IdempotencyKey: in.GetIdempotencyKey(), Guard: in.GetGuard()}
 	one.Request = &add
 	e := c.engine
@@ -52,7 +53,7 @@ func (c *Client) many(ctx context.Context, info *callinfo.Info, bulk *handles.Op
 			err = reply.UnmarshalVT(r.commands[i].reply.of(r.replies))
 		}
 		if err != nil {
-			out.Failures = append(out.Failures, handles.AddFailure(i, err))
+			out.Failures = append(out.Failures, invoke.AddFailure(i, err))
 			continue
 		}
 		out.Values[i] = reply.GetValue()

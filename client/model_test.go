@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -161,7 +162,7 @@ func roundsUnderFaults(t *testing.T, seed uint64) {
 				for range 1 + random.IntN(2)*random.IntN(40) {
 					key, delta := fmt.Sprint(random.IntN(100)), int64(2+caller+len(all)*len(all[caller]))
 					all[caller] = append(all[caller], &handles.Operation{
-						Method: handles.CounterAdd, Key: key,
+						Method: invoke.CounterAdd, Key: key,
 						Request: &quernv1.CounterServiceAddRequest{Key: key, Delta: &delta}, Reply: new(quernv1.CounterServiceAddResponse),
 					})
 				}

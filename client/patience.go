@@ -6,8 +6,8 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/values/codec"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -84,7 +84,7 @@ func (e *engine) restorePatience(c *call, reason failure.Reason, now time.Time) 
 
 // lockRequest decodes the request of a call that asks for a lock. It returns nil for any other call.
 func (c *call) lockRequest() *quernv1.LockServiceAcquireRequest {
-	if c.method != handles.LockAcquire {
+	if c.method != invoke.LockAcquire {
 		return nil
 	}
 	q := new(quernv1.LockServiceAcquireRequest)

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // onError handles a failed try by either retrying or failing the call.
@@ -17,12 +17,12 @@ func (e *engine) onError(c *call, err *failure.Error) {
 	case err.Reason == failure.SessionExpired && c.numbered:
 		e.onSessionExpired(c, err)
 		return
-	case err.Reason == failure.Slow && c.method == handles.GrainWrite:
+	case err.Reason == failure.Slow && c.method == invoke.GrainWrite:
 		e.sendSlow(c)
 		return
 	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && err.Reason != failure.Purged && c.repeatable():
 		c.maybeApplied = true
-	case !err.Retryable() || (c.method == handles.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew)):
+	case !err.Retryable() || (c.method == invoke.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew)):
 		// These refusals of a poll are not retried here, so that a new watcher or follower fails quickly.
 		// If it has already had a reply, package handles retries the poll.
 		e.answer(c, c.verdict(err))
@@ -41,7 +41,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 // settled, because the shard keeps SLOW as its result, so no copy of the call can run under it.
 func (e *engine) sendSlow(c *call) {
 	e.settle(c.command, false)
-	c.method = handles.GrainWriteSlow
+	c.method = invoke.GrainWriteSlow
 	c.waits = true
 	c.maybeApplied = false
 	e.renewPatience(c, time.Now()) // the call may have waited behind other slow handlers

@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -101,7 +102,7 @@ func (g *fakeNode) fail(err error) {
 // dial connects a client and returns it with its first stream.
 func (g *fakeNode) dial(o client.Options) (*client.Client, *fakeStream) {
 	g.t.Helper()
-	c, err := client.Over(context.Background(), g.open, o)
+	c, err := hidden.Of[client.Client]().Over(context.Background(), g.open, o)
 	if err != nil {
 		g.t.Fatal(err)
 	}

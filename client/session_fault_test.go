@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/hidden"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -194,12 +195,12 @@ func TestFirstStreamIsTriedAgain(t *testing.T) {
 		c, s := g.dial(client.Options{})
 		end(c, s)
 		g.fail(errRefused)
-		if _, err := client.Over(t.Context(), g.open, client.Options{FailFast: true}); !errors.Is(err, client.ErrUnreachable) || !errors.Is(err, errRefused) {
+		if _, err := hidden.Of[client.Client]().Over(t.Context(), g.open, client.Options{FailFast: true}); !errors.Is(err, client.ErrUnreachable) || !errors.Is(err, errRefused) {
 			t.Errorf("got %v", err)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if _, err := client.Over(ctx, g.open, client.Options{}); !errors.Is(err, client.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := hidden.Of[client.Client]().Over(ctx, g.open, client.Options{}); !errors.Is(err, client.ErrUnreachable) || !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v", err)
 		}
 	})

@@ -12,7 +12,7 @@ import (
 	"google.golang.org/grpc/test/bufconn"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -86,7 +86,7 @@ func TestQueryLeavesOnlyASilentNode(t *testing.T) {
 
 			stopped.Store(tt.stopped)
 			began := time.Now()
-			for g, err := range handles.FindGrains(t.Context(), c, new(quernv1.KeyServiceFindRequest)) {
+			for g, err := range invoke.FindGrains(t.Context(), c, new(quernv1.KeyServiceFindRequest)) {
 				if took := time.Since(began); g.GetKey() != tt.want || err != nil || took > tt.within {
 					t.Errorf("got %q, %v after %v; want %q within %v", g.GetKey(), err, took, tt.want, tt.within)
 				}

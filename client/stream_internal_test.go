@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -111,7 +112,7 @@ func TestFramesFitTheNode(t *testing.T) {
 		submitted(t, st.engine, op)
 	}
 	of := func(value int) *handles.Operation {
-		return &handles.Operation{Method: handles.MapPut, Key: "k", Request: &quernv1.MapServicePutRequest{Key: "k", Value: make([]byte, value)}}
+		return &handles.Operation{Method: invoke.MapPut, Key: "k", Request: &quernv1.MapServicePutRequest{Key: "k", Value: make([]byte, value)}}
 	}
 	check := func(t *testing.T, st *stream, limit int) {
 		t.Helper()
@@ -151,7 +152,7 @@ func TestFramesFitTheNode(t *testing.T) {
 			for shard := range uint32(shards) {
 				key := strings.Repeat("k", 60+int(shard)%7) + strconv.Itoa(int(shard))
 				put(t, st, &handles.Operation{
-					Method: handles.CounterAdd, Key: key,
+					Method: invoke.CounterAdd, Key: key,
 					Request: &quernv1.CounterServiceAddRequest{Key: key}, Reply: &quernv1.CounterServiceAddResponse{},
 				})
 			}

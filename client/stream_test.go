@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -457,7 +458,7 @@ func TestBatchIsOneFrame(t *testing.T) {
 		ops := make([]*handles.Operation, 20)
 		for i := range ops {
 			ops[i] = &handles.Operation{
-				Method: handles.CounterAdd, Key: "k",
+				Method: invoke.CounterAdd, Key: "k",
 				Request: &quernv1.CounterServiceAddRequest{Key: "k"}, Reply: &quernv1.CounterServiceAddResponse{},
 			}
 		}

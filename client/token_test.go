@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 // TestTokenIsShown checks that the token is sent in the first frame, and that a changed token is
@@ -21,7 +22,7 @@ func TestTokenIsShown(t *testing.T) {
 		var token atomic.Pointer[string]
 		token.Store(new("one"))
 		g := newFakeNode(t)
-		c, err := client.Over(t.Context(), g.open, client.Options{Token: func() (string, error) {
+		c, err := hidden.Of[client.Client]().Over(t.Context(), g.open, client.Options{Token: func() (string, error) {
 			if s := *token.Load(); s != "" {
 				return s, nil
 			}

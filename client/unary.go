@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -52,7 +53,7 @@ func (c *Client) unaryOnce(ctx context.Context, op *handles.Operation) error {
 	}
 	f := feedbacks.Get().(*feedback) //nolint:errcheck // the pool holds nothing else
 	options := f.options[:]
-	if op.Method.Kind == handles.KindKey { // the JSON of a page can be much larger than its stored states
+	if op.Method.Kind == invoke.KindKey { // the JSON of a page can be much larger than its stored states
 		options = append(options, grpc.ForceCodecV2(wire.NewGRPCCodec()), grpc.MaxCallRecvMsgSize(math.MaxInt32))
 	}
 	err := c.conn.Invoke(c.toCluster(ctx), op.Method.Procedure, op.Request, op.Reply, options...)
@@ -60,7 +61,7 @@ func (c *Client) unaryOnce(ctx context.Context, op *handles.Operation) error {
 	f.header, f.node = nil, peer.Peer{}
 	feedbacks.Put(f)
 	op.Origin = origin(header)
-	if op.Method.Kind == handles.KindKey && exceedsGRPCLimit(err) {
+	if op.Method.Kind == invoke.KindKey && exceedsGRPCLimit(err) {
 		return failure.Wrap(err, failure.Limit, "the query is too large: %s", status.Convert(err).Message())
 	}
 	if err != nil {

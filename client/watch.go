@@ -15,18 +15,20 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // silentWatch is how long a watch waits for an event or a heartbeat before it opens a
 // new stream.
-const silentWatch = 5 * handles.WatchHeartbeat / 2
+const silentWatch = 5 * invoke.WatchHeartbeat / 2
 
 var (
 	watchDesc      = grpc.StreamDesc{StreamName: "Watch", ServerStreams: true}
 	errSilentWatch = failure.New(failure.Unreachable, "no event or heartbeat from the node for %v", silentWatch)
 )
 
-// Watch implements handles.Watcher. The watch survives broken connections and node restarts, and
+// Watch serves handles.Counter.Watch and similar methods, which programs call instead.
+// The watch survives broken connections and node restarts, and
 // continues until ctx is done.
 //
 // Audience: libraries.
@@ -37,7 +39,7 @@ func (c *Client) Watch(ctx context.Context, w *handles.Watch) error {
 	if c.conn == nil {
 		return errNoCalls
 	}
-	return handles.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
+	return invoke.Rewatch(ctx, w, c.watchKnown, func(error) bool { return c.closed.Load() })
 }
 
 // watchKnown is like watchOnce, but handles token rotation. If the node rejects the watch's token
@@ -102,13 +104,13 @@ func (c *Client) watchOnce(ctx context.Context, w *handles.Watch) error {
 type watchSlot struct {
 	mu    sync.Mutex // guards all fields except wake
 	from  handles.Origin
-	event *handles.Event
+	event *invoke.Event
 	err   error
 	wake  chan struct{} // buffer of one
 }
 
-func (s *watchSlot) put(from handles.Origin, m handles.WatchMessage, err error) {
-	e := handles.NewEvent(m)
+func (s *watchSlot) put(from handles.Origin, m invoke.WatchMessage, err error) {
+	e := invoke.NewEvent(m)
 	s.mu.Lock()
 	s.from = from
 	switch {
@@ -125,7 +127,7 @@ func (s *watchSlot) put(from handles.Origin, m handles.WatchMessage, err error) 
 }
 
 // take waits for a new event or for the end of the stream.
-func (s *watchSlot) take() (handles.Origin, *handles.Event, error) {
+func (s *watchSlot) take() (handles.Origin, *invoke.Event, error) {
 	for {
 		s.mu.Lock()
 		from, e, err := s.from, s.event, s.err
@@ -160,7 +162,7 @@ func (c *Client) openWatch(ctx context.Context, w *handles.Watch) (grpc.ClientSt
 // rejection becomes UNREACHABLE, because a watch changes nothing.
 func (c *Client) watchFailure(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
-		return handles.WatchEnded(ctx)
+		return invoke.WatchEnded(ctx)
 	}
 	st := status.Convert(err)
 	if e, ok := wire.FromStatus(st); ok && e.Reason != failure.Canceled {

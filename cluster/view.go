@@ -8,6 +8,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"github.com/quern-io/quern/internal/shardcount"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -203,9 +204,9 @@ func (r Record) Complete() (Record, error) {
 		r.ClusterID = uuid.New()
 	}
 	if r.Store == "replicated" { // PostgreSQL has its shards before the cluster has a record
-		r.Shards = cmp.Or(r.Shards, keyspace.DurableShards)
+		r.Shards = cmp.Or(r.Shards, shardcount.Durable)
 	}
-	r.Shards = cmp.Or(r.Shards, keyspace.DefaultShards)
+	r.Shards = cmp.Or(r.Shards, shardcount.Memory)
 	r.LockDelay = cmp.Or(r.LockDelay, DefaultLockDelay)
 	r.Format = cmp.Or(r.Format, 1)
 	r.Protocol = cmp.Or(r.Protocol, 1)

@@ -48,6 +48,8 @@ func (o Outcome) String() string {
 
 // Error describes a failed operation. It must not be modified.
 type Error struct {
+	errorHidden
+
 	// Reason is the machine-readable cause of the failure.
 	Reason Reason
 	// Message is a human-readable description of what went wrong and what to do about it.
@@ -87,15 +89,6 @@ func Wrap(cause error, reason Reason, format string, args ...any) *Error {
 func (e *Error) After(d time.Duration) *Error {
 	c := *e
 	c.RetryAfter = d
-	return &c
-}
-
-// Owned returns a copy of e with Owner set to o.
-//
-// Deprecated: only the engine needs it.
-func (e *Error) Owned(o Owner) *Error {
-	c := *e
-	c.Owner = &o
 	return &c
 }
 

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"maps"
 	"strings"
+
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 // Refusal is a named, expected error with which a handler rejects a call. A kind declares its
@@ -27,10 +29,13 @@ func (r Refusal) Refuse(format string, args ...any) *Error {
 	return &Error{Reason: Refused, Message: text(fmt.Sprintf(format, args...)), refusal: &refusal{name: Refusal(text(string(r)))}}
 }
 
+// errorHidden offers the methods of errorFuncs to the other packages of this module; see package hidden.
+type errorHidden = hidden.Funcs[errorFuncs]
+
+type errorFuncs struct{}
+
 // Restore rebuilds a refusal from the message and details in a stored record or in another node's reply.
-//
-// Deprecated: only the engine needs it. Use [Refusal.Refuse].
-func (r Refusal) Restore(message string, details map[string]string) *Error {
+func (errorFuncs) Restore(r Refusal, message string, details map[string]string) *Error {
 	if r == "" {
 		return &Error{Reason: Refused, Message: message}
 	}
@@ -39,9 +44,7 @@ func (r Refusal) Restore(message string, details map[string]string) *Error {
 
 // Restored reports whether e is a refusal that a call has returned, rather than one that the program has
 // made with [Refusal.Refuse].
-//
-// Deprecated: only the engine needs it.
-func (e *Error) Restored() bool { return e.refusal != nil && e.refusal.restored }
+func (errorFuncs) Restored(e *Error) bool { return e.refusal != nil && e.refusal.restored }
 
 // refusal holds the fields that only a REFUSED error has. It is immutable.
 type refusal struct {

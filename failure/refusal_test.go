@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 func TestRefusalIsFound(t *testing.T) {
@@ -15,7 +16,7 @@ func TestRefusalIsFound(t *testing.T) {
 		"bare":     closed,
 		"message":  closed.Refuse("since %d", 7),
 		"details":  closed.Refuse("").With("a", "1"),
-		"restored": closed.Restore("text", map[string]string{"a": "1"}),
+		"restored": hidden.Of[failure.Error]().Restore(closed, "text", map[string]string{"a": "1"}),
 		"wrapped":  fmt.Errorf("asking: %w", closed.Refuse("")),
 	} {
 		if !errors.Is(err, closed) || errors.Is(err, other) {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 func TestAStatusBelongsToTheName(t *testing.T) {
@@ -16,7 +17,7 @@ func TestAStatusBelongsToTheName(t *testing.T) {
 			t.Errorf("Status returned %q", got)
 		}
 	}
-	if got := unpaid.Restore("", nil).Refusal().HTTP(); got != 402 {
+	if got := hidden.Of[failure.Error]().Restore(unpaid, "", nil).Refusal().HTTP(); got != 402 {
 		t.Errorf("a stored refusal has the status %d", got)
 	}
 	if got := failure.Refusal("PLAIN").HTTP(); got != 400 {

@@ -9,8 +9,8 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -67,7 +67,7 @@ func TestFailuresDoNotWrap(t *testing.T) {
 		e.wantAttempt(1).returns("", errBroken)
 		e.restartWith(func(m *storev1.MessageRecord) { m.Failures = math.MaxUint32 - 1 })
 		for number := 2; number <= 4; number++ {
-			if err := e.command(handles.GrainRetry, "k"); err != nil {
+			if err := e.command(invoke.GrainRetry, "k"); err != nil {
 				t.Fatal(err)
 			}
 			e.wantAttempt(number).returns("", errBroken)

@@ -3,6 +3,7 @@ package grains
 import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 // Batch adds a call of the method to b, so that one caller can have many calls in flight. The
@@ -41,11 +42,11 @@ type batched[A any] struct {
 func addTo[Q, A any](b *handles.Batch, c *call, in Q) Answer[A] {
 	r := &batched[A]{call: c}
 	c.op.Err = c.prepare(place(c.request.of.request, in, c.request.in))
-	b.Add(&c.op, r)
+	hidden.Of[handles.Batch]().Add(b, &c.op, r)
 	return Answer[A]{r}
 }
 
-// Finish stores the result; see [handles.Batch.Add].
+// Finish stores the result. [handles.Batch.Do] calls it.
 func (r *batched[A]) Finish() error {
 	r.out, r.err = finish[A](r.call, r.call.op.Err)
 	r.call = nil

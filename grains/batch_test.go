@@ -13,8 +13,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -34,18 +34,18 @@ func command(key, method, request string) *quernv1.GrainCommand {
 
 // This method runs a single command with the given sequence number.
 func (b *batched) one(number uint64, c *quernv1.GrainCommand) (string, error) {
-	return b.numbered(handles.Session{ID: b.session.ID, Number: number}, c)
+	return b.numbered(invoke.Session{ID: b.session.ID, Number: number}, c)
 }
 
 // waiting runs a single command that may block, with the given sequence number.
 func (b *batched) waiting(number uint64, c *quernv1.GrainCommand) (string, error) {
-	return b.numbered(handles.Session{ID: b.session.ID, Number: number, Waits: true}, c)
+	return b.numbered(invoke.Session{ID: b.session.ID, Number: number, Waits: true}, c)
 }
 
-func (b *batched) numbered(as handles.Session, c *quernv1.GrainCommand) (string, error) {
+func (b *batched) numbered(as invoke.Session, c *quernv1.GrainCommand) (string, error) {
 	var a quernv1.GrainReply
 	_, err := b.rt.Invoke(b.t.Context(), 0, &actors.Operation{
-		Kind: c.GetKind(), Key: c.GetKey(), Method: handles.GrainWrite.Procedure, Command: c, Reply: &a,
+		Kind: c.GetKind(), Key: c.GetKey(), Method: invoke.GrainWrite.Procedure, Command: c, Reply: &a,
 		Session: as, Memo: &b.session.Memo,
 	})
 	return string(a.GetReply()), err
@@ -70,7 +70,7 @@ func (r *rig) submitBatch(prepare func(int, *op.Command), all ...*quernv1.GrainC
 		if err != nil {
 			r.t.Fatal(err)
 		}
-		c.List, places = append(c.List, op.Command{Method: handles.GrainWrite, Request: request}), append(places, uint32(i))
+		c.List, places = append(c.List, op.Command{Method: invoke.GrainWrite, Request: request}), append(places, uint32(i))
 		prepare(i, &c.List[i])
 	}
 	r.rt.SubmitCommands(c, places)

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -142,7 +143,7 @@ func (t *innerCalls) infoFor(ctx context.Context, op *handles.Operation) *callin
 // runsHandlers reports whether an operation calls a user-defined kind, by itself or in a transaction.
 func runsHandlers(op *handles.Operation) bool {
 	q, _ := op.Request.(*quernv1.TransactionServiceCommitRequest)
-	return op.Method.Kind == handles.KindGrain || slices.ContainsFunc(q.GetOperations(), isCall)
+	return op.Method.Kind == invoke.KindGrain || slices.ContainsFunc(q.GetOperations(), isCall)
 }
 
 // Internal returns a copy of an [OnWrite] or [OnRead] part whose method is internal. Only grains can call an

@@ -6,6 +6,7 @@ import (
 	"unsafe"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -66,7 +67,7 @@ func followChanges(ctx context.Context, to handles.Invoker, of Name, state state
 	}
 	in := &quernv1.KeyServiceChangesRequest{Kind: string(of), After: string(after), Limit: changesPerPage, Binary: true}
 	in.StateVersions = reader.readable(false)
-	for page, err := range handles.FollowChanges(ctx, to, in) {
+	for page, err := range invoke.FollowChanges(ctx, to, in) {
 		if err != nil {
 			return err
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -37,7 +38,7 @@ func (k *keeper) importPart(upload string, part int, last bool) error {
 		c.Entries = append(c.Entries, &quernv1.KeyEntry{Key: `"` + title(part*partEntries+i) + `"`, Value: []byte(`"imported"`)})
 	}
 	var reply quernv1.TransferServiceImportResponse
-	err := k.Invoke(k.t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "main", Reply: &reply, Request: &quernv1.TransferServiceImportRequest{
+	err := k.Invoke(k.t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "main", Reply: &reply, Request: &quernv1.TransferServiceImportRequest{
 		Key: "main", Kind: "Library", Overwrite: true,
 		Keys: []*quernv1.KeyRecord{{Key: "main", More: !last, UploadId: upload, Part: uint32(part), Collections: []*quernv1.KeyCollection{c}}},
 	}})

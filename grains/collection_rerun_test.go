@@ -14,10 +14,11 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/reach"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -53,7 +54,7 @@ func TestNumberIsSettledWhileHandlerRuns(t *testing.T) {
 				synctest.Wait()
 				lend := k.command("Write", "other", func(t grains.AnyTurn) string { return fmt.Sprint(loans.Append(t, "")) })
 				for n := uint64(2); n < 20; n++ {
-					got, err := b.numbered(handles.Session{ID: b.session.ID, Number: n, Settled: n - 1}, lend)
+					got, err := b.numbered(invoke.Session{ID: b.session.ID, Number: n, Settled: n - 1}, lend)
 					if want := fmt.Sprintf(`"%d"`, n-1); got != want || err != nil {
 						t.Fatalf("number %d got %s, %v; want %s", n, got, err, want)
 					}
@@ -153,7 +154,7 @@ func newLeasedKeeper(t *testing.T) *keeper {
 	t.Helper()
 	k := &keeper{kept: []grains.Collection{loans}}
 	k.useEmptyStore()
-	engines, err := grains.Engines([]*grains.Kind{k.kind()})
+	engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{k.kind()})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -58,7 +59,7 @@ func checkCycles[M any](t *testing.T, loop func(*M)) {
 	for name := range strings.FieldsSeq("State Slow Reply Send") {
 		for _, as := range []quernv1.Encoding{quernv1.Encoding_ENCODING_PROTO, quernv1.Encoding_ENCODING_JSON} {
 			request := &quernv1.GrainCommand{Kind: "test.Cycle", Key: "k", Method: name, Encoding: as}
-			op := handles.Operation{Method: handles.GrainWrite, Key: "k", Request: request, Reply: new(quernv1.GrainReply)}
+			op := handles.Operation{Method: invoke.GrainWrite, Key: "k", Request: request, Reply: new(quernv1.GrainReply)}
 			wantFailure(t, node.Invoke(t.Context(), &op), failure.HandlerFailed, "a cycle")
 		}
 	}

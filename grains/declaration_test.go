@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -52,7 +53,7 @@ func newSpecimen() *specimen {
 // serve uses the declarations as a node with routes does, and returns a function that describes what the node sees.
 func (s *specimen) serve(t *testing.T) (describe func() string) {
 	t.Helper()
-	engines, err := grains.Engines([]*grains.Kind{s.kind})
+	engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{s.kind})
 	if err != nil {
 		t.Fatal(err)
 	}

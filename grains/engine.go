@@ -11,6 +11,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
 )
@@ -37,11 +38,14 @@ var (
 	_ kind.Restricter = (*machine)(nil)
 )
 
+// kindHidden offers the methods of kindFuncs to the other packages of this module; see package hidden.
+type kindHidden = hidden.Funcs[kindFuncs]
+
+type kindFuncs struct{}
+
 // Engines converts kinds into the form that the runtime runs. If any declaration is invalid, Engines
 // returns all validation errors, each with the file and line of the declaration.
-//
-// Deprecated: only the engine needs it. Use package grainstest to check declarations.
-func Engines(kinds []*Kind) ([]kind.Kind, error) {
+func (kindFuncs) Engines(kinds []*Kind) ([]kind.Kind, error) {
 	kinds = slices.Clone(kinds)
 	for i, k := range kinds {
 		kinds[i] = k.snapshot()
@@ -72,10 +76,8 @@ func Engines(kinds []*Kind) ([]kind.Kind, error) {
 	return built, nil
 }
 
-// Wrap returns a copy of k whose runtime form is passed through the given function; see [Engines].
-//
-// Deprecated: only the engine needs it.
-func Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
+// Wrap returns a copy of k whose runtime form is passed through the given function; see Engines.
+func (kindFuncs) Wrap(k *Kind, wrap func(kind.Kind) kind.Kind) *Kind {
 	wrapped := k.snapshot()
 	wrapped.build = func(own *Kind, program []*Kind) (kind.Kind, error) {
 		engine, err := k.build(own, program)

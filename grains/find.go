@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -230,7 +231,7 @@ func (q *query) run(ctx context.Context, to handles.Invoker, value unsafe.Pointe
 		Where: q.where, KeysOnly: q.keysOnly, Limit: uint32(q.wanted),
 		StateVersions: states.readable(ix.Name != ""),
 	}
-	for g, err := range handles.FindGrains(ctx, to, in) {
+	for g, err := range invoke.FindGrains(ctx, to, in) {
 		if err != nil {
 			return err
 		}

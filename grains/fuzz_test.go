@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -18,7 +19,7 @@ func open(s kind.State, record []byte) error {
 // FuzzGrainRecord decodes arbitrary records into each sort of state. A record that is accepted
 // must survive a round trip through encoding and decoding.
 func FuzzGrainRecord(f *testing.F) {
-	engines, err := grains.Engines([]*grains.Kind{accounts(grains.Upgrade(1, fromEuros)), carts(), places(), guards()})
+	engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{accounts(grains.Upgrade(1, fromEuros)), carts(), places(), guards()})
 	if err != nil {
 		f.Fatal(err)
 	}

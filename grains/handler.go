@@ -13,6 +13,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cause/tag"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/plan"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -288,7 +289,7 @@ func refused(m fmt.Stringer, err error) error {
 	hint := " (not a refusal: use failure.Refusal if the handler meant to decline the request)"
 	if inner, _ := errors.AsType[*failure.Error](err); inner != nil {
 		hint = ""
-		if inner.Restored() {
+		if hidden.Of[failure.Error]().Restored(inner) {
 			hint = " (the wrapped refusal of another call counts as a failure; return it unwrapped to pass it on)"
 		}
 	}
@@ -310,7 +311,7 @@ func refusalIn(err error) *failure.Error {
 	}
 	e := ownRefusal(err)
 	if e != nil && e.Message == "" {
-		return e.Refusal().Restore(excerpt(err), e.Details())
+		return hidden.Of[failure.Error]().Restore(e.Refusal(), excerpt(err), e.Details())
 	}
 	return e
 }
@@ -323,7 +324,7 @@ func ownRefusal(errs ...error) (found *failure.Error) {
 		case failure.Refusal:
 			found = e.Refuse("")
 		case *failure.Error:
-			if e != nil && e.Refusal() != "" && !e.Restored() {
+			if e != nil && e.Refusal() != "" && !hidden.Of[failure.Error]().Restored(e) {
 				found = e
 			}
 		case interface{ Unwrap() error }:
@@ -363,7 +364,7 @@ func checkRefusal(m fmt.Stringer, e *failure.Error, tooLarge failure.Reason) err
 	if size > maxRefusalBytes {
 		return failure.New(tooLarge, "the refusal %s of %s is too large: %d bytes, limit %d", e.Refusal(), m, size, maxRefusalBytes)
 	}
-	received := e.Refusal().Restore(strings.ToValidUTF8(e.Message, string(utf8.RuneError)), e.Details())
+	received := hidden.Of[failure.Error]().Restore(e.Refusal(), strings.ToValidUTF8(e.Message, string(utf8.RuneError)), e.Details())
 	if e.Cause == nil {
 		received.Cause = e // a caller in this process may test for the handler's own value
 	}

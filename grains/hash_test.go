@@ -14,6 +14,7 @@ import (
 
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -61,7 +62,7 @@ func wantHash[Q any](t *testing.T, in Q, released, exact string) {
 		want.Exact = 0
 		k = grains.New("K", grains.OnWrite(m, func(*wrapperspb.Int64Value, *grains.Turn, Q) (Q, error) { return in, nil }))
 	}
-	engines, err := grains.Engines([]*grains.Kind{k})
+	engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{k})
 	if err != nil {
 		t.Fatal(err)
 	}

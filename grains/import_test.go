@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -18,7 +19,7 @@ import (
 
 func engineOf(t *testing.T, k *grains.Kind) kind.Kind {
 	t.Helper()
-	engines, err := grains.Engines([]*grains.Kind{k})
+	engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{k})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -17,12 +17,13 @@ import (
 	"github.com/quern-io/quern/internal/values/packed"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 var (
 	_ context.Context = (*SlowTurn)(nil)
-	_ handles.Batcher = (*SlowTurn)(nil)
+	_ invoke.Batcher  = (*SlowTurn)(nil)
 )
 
 // ID is the same as [Turn.ID].
@@ -47,7 +48,7 @@ func (t *SlowTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 	return t.invoke(ctx, t.turn.Invoker(), t, op, nil)
 }
 
-// InvokeAll implements [handles.Batcher]. The writes get their idempotency keys in the order of ops.
+// InvokeAll runs the operations of a [handles.Batch]. The writes get their idempotency keys in the order of ops.
 func (t *SlowTurn) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	t.invokeAll(ctx, t.turn.Invoker(), t, ops)
 }

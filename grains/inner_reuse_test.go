@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -34,7 +35,7 @@ func TestFailedInnerWritesLeaveNoTrace(t *testing.T) {
 				t.Errorf("a recycled call has the callers %v", q.GetCallers())
 			}
 			q := &quernv1.GrainCommand{Key: "b", Kind: "K", Method: "Fail", Request: []byte("1")}
-			op := &handles.Operation{Method: handles.GrainWrite, Key: "b", Request: q, Reply: new(quernv1.GrainReply)}
+			op := &handles.Operation{Method: invoke.GrainWrite, Key: "b", Request: q, Reply: new(quernv1.GrainReply)}
 			for range 2 {
 				_ = turn.Invoke(turn, op)
 			}

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"unsafe"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Kind is a type of grain: a state type and the handlers of its methods. The generator writes a function such as
@@ -22,6 +22,8 @@ import (
 // The methods of a Kind change it. A node or a test world takes a copy when it starts, so later changes do
 // not affect it.
 type Kind struct {
+	kindHidden
+
 	name, stored  Name
 	site          string
 	description   string
@@ -180,7 +182,7 @@ type stateUpgrade struct {
 type machine struct {
 	name, stored  Name
 	handlers      []*handler
-	pages         *handler // the handler of handles.GrainFollow
+	pages         *handler // the handler of invoke.GrainFollow
 	refusals      []*refusal
 	tasks         []*boundTask
 	collections   []*collection
@@ -343,7 +345,7 @@ func (m *machine) Reads(method string) bool {
 	if h := m.find(method); h != nil {
 		return !h.write
 	}
-	return method == handles.GrainState || method == handles.GrainMessages || method == handles.GrainFollow
+	return method == invoke.GrainState || method == invoke.GrainMessages || method == invoke.GrainFollow
 }
 
 // find returns a method's handler, or nil if there is none. A linear search is enough, because

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -86,7 +87,7 @@ func TestStatesThatWouldLose(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			_, err := grains.Engines([]*grains.Kind{tt.kind})
+			_, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{tt.kind})
 			switch {
 			case tt.want == "" && err != nil:
 				t.Errorf("refused: %v", err)
@@ -146,13 +147,13 @@ func TestDeclarations(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			_, err := grains.Engines(tt.kinds)
+			_, err := hidden.Of[grains.Kind]().Engines(tt.kinds)
 			if err == nil || !regexp.MustCompile(`(?m)^grains/kind_test\.go:\d+: `+tt.want).MatchString(err.Error()) {
 				t.Errorf("got %v\nwant %s", err, tt.want)
 			}
 		})
 	}
-	if _, err := grains.Engines([]*grains.Kind{good(), nil}); err == nil || err.Error() != "kinds[1] is nil" {
+	if _, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{good(), nil}); err == nil || err.Error() != "kinds[1] is nil" {
 		t.Errorf("a nil kind: %v", err)
 	}
 }
@@ -165,7 +166,7 @@ func fromCents(version int) grains.Part[account] {
 // the first.
 func TestAllMistakesAtOnce(t *testing.T) {
 	t.Parallel()
-	_, err := grains.Engines([]*grains.Kind{holding[struct{ a, b int }](), grains.New[account]("Cart")})
+	_, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{holding[struct{ a, b int }](), grains.New[account]("Cart")})
 	for _, want := range []string{".a is not", ".b is not", "Cart has no handlers"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not say %q", err, want)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -45,7 +46,7 @@ func (m *method) watch(ctx context.Context, to handles.Invoker, key string, in u
 		if wrong != nil {
 			return wrong
 		}
-		return handles.WatchRead(ctx, to, q, 0, func(u *handles.Update) error {
+		return invoke.WatchRead(ctx, to, q, 0, func(u *invoke.Update) error {
 			out, err := m.reply.decode(u.Reply, q.GetEncoding(), false)
 			if err != nil {
 				return failure.Wrap(err, failure.Internal, "the reply of %s cannot be decoded: %v", m, err)
@@ -130,7 +131,7 @@ func (c *collection) follow(ctx context.Context, to handles.Invoker, q *quernv1.
 		if wrong != nil {
 			return wrong
 		}
-		return handles.FollowFeed(ctx, to, q, 0, func(u *handles.Update) error {
+		return invoke.FollowFeed(ctx, to, q, 0, func(u *invoke.Update) error {
 			version := cmp.Or(u.ValueVersion, c.values.version)
 			if err := c.checkFollowed(version); err != nil {
 				return err

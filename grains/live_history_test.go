@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -83,7 +84,7 @@ func (k *keeper) export() (overwrite func()) {
 	return func() {
 		k.pause()
 		var reply quernv1.TransferServiceImportResponse
-		err := k.Invoke(k.t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "main", Request: request, Reply: &reply})
+		err := k.Invoke(k.t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "main", Request: request, Reply: &reply})
 		if err != nil || len(reply.GetFailures()) > 0 {
 			k.t.Fatal(err, reply.GetFailures())
 		}

@@ -17,9 +17,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/reach"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -158,14 +158,14 @@ func TestRefusedWatchersAndFollowers(t *testing.T) {
 		listen(grains.Feed[string]{}.Public().Follow(ctx, k, "main", 0), showNotice).wantEnd(t, failure.InvalidField, "empty feed")
 		watch("Write", "").wantEnd(t, failure.InvalidField, "is a write method")
 		watch("Raed", "").wantEnd(t, failure.UnknownMethod, "has no method Raed")
-		watch(handles.GrainMessages, "").wantEnd(t, failure.UnknownMethod, "cannot watch")
+		watch(invoke.GrainMessages, "").wantEnd(t, failure.UnknownMethod, "cannot watch")
 		watch("Read", "ten").wantEnd(t, failure.InvalidField, "is not a valid int")
 		watch("Read", strings.Repeat("x", 16<<10)).wantEnd(t, failure.Limit, "16386 bytes, limit 16384")
 		k.watcher(k.task(func(*library, grains.Reader) string { panic("broken") })).wantEnd(t, failure.HandlerFailed, "")
 
 		both := &quernv1.GrainServiceFollowRequest{Kind: "Library", Feed: "notices", Key: "main", After: 3, FromNow: true}
-		wantFailure(t, handles.FollowFeed(ctx, k, both, 0, nil), failure.InvalidCursor, "both at the end of the feed and after entry 3")
-		_, err := k.raw("Library", handles.GrainFollow, "main", "", asIs, "\x09")
+		wantFailure(t, invoke.FollowFeed(ctx, k, both, 0, nil), failure.InvalidCursor, "both at the end of the feed and after entry 3")
+		_, err := k.raw("Library", invoke.GrainFollow, "main", "", asIs, "\x09")
 		wantFailure(t, err, failure.InvalidCursor, "malformed")
 	})
 }
@@ -389,7 +389,7 @@ func TestFollowConvertsValues(t *testing.T) {
 		in := &quernv1.GrainServiceFollowRequest{Kind: "Library", Feed: "notices", Key: "main", After: 2, Encoding: asJSON}
 		ctx, cancel := context.WithTimeout(t.Context(), 25*time.Second)
 		defer cancel()
-		err = handles.FollowFeed(ctx, k, in, 10*time.Second, func(u *handles.Update) error {
+		err = invoke.FollowFeed(ctx, k, in, 10*time.Second, func(u *invoke.Update) error {
 			got = append(got, fmt.Sprint(u.Cursor, u.Heartbeat))
 			for _, e := range u.Entries {
 				got = append(got, string(e.Value))
@@ -411,7 +411,7 @@ func TestShortWaitsMakeProgress(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		in := &quernv1.GrainServiceWatchRequest{Kind: "Library", Key: "main", Method: "Read", Request: []byte(strconv.Itoa(task))}
-		err := handles.WatchRead(ctx, k, in, time.Millisecond, func(u *handles.Update) error { return errors.New(string(u.Reply)) })
+		err := invoke.WatchRead(ctx, k, in, time.Millisecond, func(u *invoke.Update) error { return errors.New(string(u.Reply)) })
 		if err.Error() != `"late"` {
 			t.Errorf("the watch ended with %v, want the first reply", err)
 		}

@@ -4,25 +4,25 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/feedpage"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
-// This file implements handles.GrainFollow, the read that gives a follower its next entries.
+// This file implements invoke.GrainFollow, the read that gives a follower its next entries.
 
 // pageBytes is the size at which a page is full.
 const pageBytes = 64 << 10
 
-// pageHandler returns the handler of handles.GrainFollow. Like any read handler, it runs again off
+// pageHandler returns the handler of invoke.GrainFollow. Like any read handler, it runs again off
 // the shard if the entries that it needs are not in memory.
 func (m *machine) pageHandler() *handler {
 	return &handler{
-		method: &method{kind: m.name, name: handles.GrainFollow},
+		method: &method{kind: m.name, name: invoke.GrainFollow},
 		encoded: func(_ *state, t *Turn, q *command, a *answer) (err error) {
 			in, ok := feedpage.ParseRequest(q.GetRequest())
 			if !ok {
-				return failure.New(failure.InvalidCursor, "the request of %s/%s is malformed", m.name, handles.GrainFollow)
+				return failure.New(failure.InvalidCursor, "the request of %s/%s is malformed", m.name, invoke.GrainFollow)
 			}
 			feed, err := m.publicFeed(in.Feed)
 			if err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -136,7 +136,7 @@ func TestLostHandlersHoldUpNobodyElse(t *testing.T) {
 		command := &quernv1.GrainCommand{Key: "alice", Kind: "Waiting", Method: "Hang", Request: []byte(`""`)}
 		began := time.Now()
 		r.rt.Submit(0, &actors.Operation{
-			Kind: "Waiting", Key: "alice", Method: handles.GrainWrite.Procedure, Command: command, Reply: new(quernv1.GrainReply),
+			Kind: "Waiting", Key: "alice", Method: invoke.GrainWrite.Procedure, Command: command, Reply: new(quernv1.GrainReply),
 		}, time.Time{}, ended)
 		if took := time.Since(began); took > 0 {
 			t.Errorf("Submit took %v", took)

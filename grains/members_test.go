@@ -9,7 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -126,7 +126,7 @@ func TestRenamedFieldOfAWaitingMessage(t *testing.T) {
 
 		renamed := newBox(t, old.store, grains.OnWrite(grains.Write[[]after, int]("Box", "Pay"), echoNothing[[]after]))
 		time.Sleep(time.Hour + time.Minute)
-		list, err := renamed.raw("Box", handles.GrainMessages, "k", "", quernv1.Encoding_ENCODING_JSON, "")
+		list, err := renamed.raw("Box", invoke.GrainMessages, "k", "", quernv1.Encoding_ENCODING_JSON, "")
 		if err != nil || !strings.Contains(list, `unknown field \"Cents\" and lacks \"Amount\"`) {
 			t.Errorf("the messages are %s, %v", list, err)
 		}

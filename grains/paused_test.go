@@ -9,9 +9,9 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -111,12 +111,12 @@ func TestDropOnTheWay(t *testing.T) {
 		r.run(keys[0], "send", "send")
 		r.stop()
 		r = start()
-		if err := r.command(handles.GrainDrop, keys[0]); err != nil {
+		if err := r.command(invoke.GrainDrop, keys[0]); err != nil {
 			t.Fatal(err)
 		}
 		r.stop()
 		r = start()
-		if err := r.command(handles.GrainDrop, keys[0]); err != nil { // drops the first valid message
+		if err := r.command(invoke.GrainDrop, keys[0]); err != nil { // drops the first valid message
 			t.Fatal(err)
 		}
 		r.resume()

@@ -9,8 +9,8 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // tickLog records the runs of a periodic reminder's handler.
@@ -68,7 +68,7 @@ func TestPeriodicReminder(t *testing.T) {
 		"crash":     {meanwhile: (*errands).crash, want: []time.Duration{10, 20, 30, 40, 50, 60}},
 		"canceled":  {meanwhile: func(e *errands) { e.run("k", "cancel") }, want: []time.Duration{10}},
 		"deleted":   {meanwhile: func(e *errands) { e.run("k", "delete") }, want: []time.Duration{10}},
-		"dropped":   {meanwhile: func(e *errands) { _ = e.command(handles.GrainDrop, "k") }, want: []time.Duration{10}},
+		"dropped":   {meanwhile: func(e *errands) { _ = e.command(invoke.GrainDrop, "k") }, want: []time.Duration{10}},
 		"restarted": {meanwhile: func(e *errands) { e.run("k", "cancel", "set") }, want: []time.Duration{10, 25, 35, 45, 55}},
 		"canceled by its handler": {
 			tick: func(t *grains.Turn, _ int) error { t.Cancel("x"); return nil }, want: []time.Duration{10},

@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -72,7 +73,7 @@ func TestEmbeddedMessageWithOtherFields(t *testing.T) {
 		"pointerAndPoints.Points would be lost":        usesOf[pointerAndPoints](),
 	} {
 		for use, k := range uses {
-			if _, err := grains.Engines([]*grains.Kind{k}); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{k}); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("as a %s: got %v, want %q", use, err, want)
 			}
 		}
@@ -84,7 +85,7 @@ func TestEmbeddedMessageThatCannotBeDecoded(t *testing.T) {
 	kinds := usesOf[onlyInterface]()
 	kinds["state with a pointer"] = usesOf[onlyPointer]()["state"]
 	for use, k := range kinds {
-		if _, err := grains.Engines([]*grains.Kind{k}); err == nil || !strings.Contains(err.Error(), "embed a message by value") {
+		if _, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{k}); err == nil || !strings.Contains(err.Error(), "embed a message by value") {
 			t.Errorf("as a %s: %v", use, err)
 		}
 	}

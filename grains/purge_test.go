@@ -12,9 +12,9 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -147,7 +147,7 @@ func TestPurge(t *testing.T) {
 		s.resume()
 		bubble.Pass(2 * time.Hour)
 		s.wantErased(6)
-		s.wantShown("Stall", handles.GrainMessages, "[]")
+		s.wantShown("Stall", invoke.GrainMessages, "[]")
 		for range 2 { // a later result is kept, although the clock has not moved
 			if err := s.moveIn(6); err != nil || s.runs.Load() != 7 {
 				t.Errorf("a new call returned %v", err)

@@ -17,7 +17,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -103,7 +103,7 @@ func (b *box[S]) refuse(change func(*S)) {
 
 func (b *box[S]) wantJSON(want string) {
 	b.t.Helper()
-	if got, err := b.raw("Box", handles.GrainState, "k", "", quernv1.Encoding_ENCODING_JSON, ""); got != want || err != nil {
+	if got, err := b.raw("Box", invoke.GrainState, "k", "", quernv1.Encoding_ENCODING_JSON, ""); got != want || err != nil {
 		b.t.Errorf("the state is %.200s, %v\nwant %s", got, err, want)
 	}
 }

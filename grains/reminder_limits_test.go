@@ -12,8 +12,8 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -47,7 +47,7 @@ func TestLimitsOfScheduledMessages(t *testing.T) {
 			_, err := act.Call(t.Context(), e, row.key, "set")
 			wantFailure(t, err, failure.Overloaded, row.refusal)
 
-			shown, err := e.raw("Script", handles.GrainMessages, row.key, "", quernv1.Encoding_ENCODING_JSON, "")
+			shown, err := e.raw("Script", invoke.GrainMessages, row.key, "", quernv1.Encoding_ENCODING_JSON, "")
 			var list []struct{ Omitted int }
 			if err != nil || json.Unmarshal([]byte(shown), &list) != nil || len(shown) > 8<<20 {
 				t.Fatalf("the list has %d bytes: %v", len(shown), err)

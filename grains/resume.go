@@ -156,7 +156,7 @@ func (task *boundTask) resume(t *TaskTurn, in unsafe.Pointer) error {
 	return nil
 }
 
-// askedWork returns the ID in a request of handles.GrainMessages if it is a result of listedWork, or else "".
+// askedWork returns the ID in a request of invoke.GrainMessages if it is a result of listedWork, or else "".
 func askedWork(q *command) (id string) {
 	if json.Unmarshal(q.GetRequest(), &id) != nil || !strings.HasPrefix(id, kind.TaskPrefix) {
 		return ""

@@ -10,9 +10,11 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
@@ -33,7 +35,7 @@ func newRig(t *testing.T, store storage.Store, kinds ...*grains.Kind) *rig {
 
 func newRigWith(t *testing.T, cfg actors.Config, kinds ...*grains.Kind) *rig {
 	t.Helper()
-	engines, err := grains.Engines(kinds)
+	engines, err := hidden.Of[grains.Kind]().Engines(kinds)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +81,7 @@ func (r *rig) Invoke(ctx context.Context, op *handles.Operation) error {
 func (r *rig) raw(kind, method, key, once string, as quernv1.Encoding, request string) (string, error) {
 	var a quernv1.GrainReply
 	err := r.Invoke(r.t.Context(), &handles.Operation{
-		Method: handles.GrainWrite, Key: key, IdempotencyKey: once, Reply: &a,
+		Method: invoke.GrainWrite, Key: key, IdempotencyKey: once, Reply: &a,
 		Request: &quernv1.GrainCommand{Key: key, IdempotencyKey: once, Kind: kind, Method: method, Request: []byte(request), Encoding: as},
 	})
 	return string(a.GetReply()), err

@@ -16,8 +16,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -109,7 +109,7 @@ type waitingMessage struct {
 
 func (r *rig) messages(kind, key string) (waiting []waitingMessage) {
 	r.t.Helper()
-	shown, err := r.raw(kind, handles.GrainMessages, key, "", quernv1.Encoding_ENCODING_JSON, "")
+	shown, err := r.raw(kind, invoke.GrainMessages, key, "", quernv1.Encoding_ENCODING_JSON, "")
 	if err == nil {
 		err = json.Unmarshal([]byte(shown), &waiting)
 	}

@@ -11,10 +11,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // The limits of a kind's states and replies.
@@ -191,7 +191,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 	shared, m := s.sharedState, (*handler)(nil)
 	q, plain := request.(*command)
 	if plain {
-		if m = shared.find(q.GetMethod()); m == nil && q.GetMethod() == handles.GrainFollow {
+		if m = shared.find(q.GetMethod()); m == nil && q.GetMethod() == invoke.GrainFollow {
 			m = shared.pages
 		}
 	} else if handed, ok := request.(*callRequest); ok {
@@ -279,13 +279,13 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (changed bool, err error) {
 	q, _ := request.(*command)
 	switch method := q.GetMethod(); {
-	case method == handles.GrainState:
+	case method == invoke.GrainState:
 		return false, s.show(t, encodedAnswer(reply))
-	case t.ReadOnly && (method == handles.GrainRetry || method == handles.GrainDrop):
+	case t.ReadOnly && (method == invoke.GrainRetry || method == invoke.GrainDrop):
 		return false, failure.New(failure.InvalidField, "%s changes the grain's messages; call it with GrainService.Write", method)
-	case t.ReadOnly && method == handles.GrainDelete:
+	case t.ReadOnly && method == invoke.GrainDelete:
 		return false, failure.New(failure.InvalidField, "%s changes the grain; call it with GrainService.Write", method)
-	case method == handles.GrainDelete:
+	case method == invoke.GrainDelete:
 		return s.deleteUnreadable(t, q, encodedAnswer(reply))
 	case method == kind.MethodPurge:
 		return s.purge(t)
@@ -293,9 +293,9 @@ func (s *state) applyBuiltIn(t *kind.Turn, request, reply proto.Message) (change
 		return s.expire(t, q)
 	case method == kind.MethodEdit:
 		return s.edit(t, q)
-	case method == handles.GrainMessages && askedWork(q) != "":
+	case method == invoke.GrainMessages && askedWork(q) != "":
 		return s.listWork(t, q, encodedAnswer(reply))
-	case method == handles.GrainMessages, method == handles.GrainRetry, method == handles.GrainDrop, method == kind.MethodWaits,
+	case method == invoke.GrainMessages, method == invoke.GrainRetry, method == invoke.GrainDrop, method == kind.MethodWaits,
 		method == kind.MethodHold, method == kind.MethodLoss:
 		return false, kind.ErrMail
 	default:
@@ -339,7 +339,7 @@ func (s *state) purge(t *kind.Turn) (changed bool, err error) {
 	return s.finish(t, &effects{deleted: true, purged: true})
 }
 
-// deleteGrain is the handler of handles.GrainDelete.
+// deleteGrain is the handler of invoke.GrainDelete.
 func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 	if a != nil {
 		a.Reply, a.Encoding = append(a.Reply[:0], "{}"...), asJSON
@@ -439,7 +439,7 @@ func (s *state) react(t *kind.Turn, q *command, m *method, index int, handle enc
 // isBuiltInWrite reports whether a method is built in and changes the grain, so that its calls may
 // have an idempotency key.
 func isBuiltInWrite(method string) bool {
-	return method == handles.GrainRetry || method == handles.GrainDrop || method == handles.GrainDelete
+	return method == invoke.GrainRetry || method == invoke.GrainDrop || method == invoke.GrainDelete
 }
 
 // show replies with the state as JSON. An unreadable state is shown in its stored form.

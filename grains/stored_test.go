@@ -12,8 +12,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -233,21 +233,21 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 		} {
 			s.deploy(s.kind().Keeps(grossSales(convert)), bookkeeping(nil))
 			bubble.Pass(time.Minute)
-			s.wantShown("Books", handles.GrainMessages, why)
+			s.wantShown("Books", invoke.GrainMessages, why)
 		}
 		s.deploy(s.kind().Keeps(gross), bookkeeping(nil))
 		bubble.Pass(6 * time.Minute)
-		s.wantShown("Books", handles.GrainState, `{"Entries":[1,2000,600],"Values":[600]}`)
+		s.wantShown("Books", invoke.GrainState, `{"Entries":[1,2000,600],"Values":[600]}`)
 
 		s.deploy(s.kind().Keeps(gross), bookkeeping(errBroken))
 		s.do(func(t *grains.Turn) { gross.Append(t, 120) })
 		bubble.Pass(0)
 		s.deploy(s.kind().Keeps(netSales), bookkeeping(nil))
 		bubble.Pass(10 * time.Second)
-		s.wantShown("Books", handles.GrainMessages, failure.StateTooNew.String())
+		s.wantShown("Books", invoke.GrainMessages, failure.StateTooNew.String())
 		s.deploy(s.kind().Keeps(gross), bookkeeping(nil))
 		bubble.Pass(time.Minute)
-		s.wantShown("Books", handles.GrainState, `{"Entries":[1,2000,600,2,2000,120],"Values":[600,120]}`)
+		s.wantShown("Books", invoke.GrainState, `{"Entries":[1,2000,600,2,2000,120],"Values":[600,120]}`)
 	})
 	bubble.Subtest(t, "except for a method of the earlier type", func(t *testing.T) {
 		s := newStall(t)
@@ -261,7 +261,7 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 		inCents := grains.NewFeed("Stall", "sales", grains.UpgradeValue(1, func(euros int) (cents, error) { return cents(100 * euros), nil }))
 		s.deploy(s.kind().Keeps(inCents), bookkeeping(nil))
 		bubble.Pass(time.Minute)
-		s.wantShown("Books", handles.GrainState, `"Values":[5]`)
+		s.wantShown("Books", invoke.GrainState, `"Values":[5]`)
 	})
 	bubble.Subtest(t, "after a refusal", func(t *testing.T) {
 		s := newStall(t)
@@ -279,6 +279,6 @@ func TestWaitingEntriesAreUpgraded(t *testing.T) {
 		bubble.Pass(0)
 		s.deploy(refund(nil).Keeps(grossSales(addTax)), bookkeeping(nil))
 		bubble.Pass(time.Minute)
-		s.wantShown("Stall", handles.GrainState, "600")
+		s.wantShown("Stall", invoke.GrainState, "600")
 	})
 }

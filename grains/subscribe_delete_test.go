@@ -11,9 +11,9 @@ import (
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 )
@@ -54,7 +54,7 @@ func TestDeleteKeepsUnsentEntries(t *testing.T) {
 				Records: []storage.Record{{Key: []byte("s\x05Paperdaily"), Value: []byte(kind.EntriesMark + "\x08\x01\x1a\x01{")}},
 			}})
 			p.start()
-			if reply, err := p.raw("Paper", handles.GrainDelete, "daily", ""); string(reply) != "{}" || err != nil {
+			if reply, err := p.raw("Paper", invoke.GrainDelete, "daily", ""); string(reply) != "{}" || err != nil {
 				p.t.Fatalf("the deletion returned %q, %v", reply, err)
 			}
 		},

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -138,7 +139,7 @@ func TestReturnedEntryCannotBeDropped(t *testing.T) {
 		if len(returned) != 1 {
 			t.Fatalf("the publisher has the messages %v, want the returned entry", returned)
 		}
-		if _, err := p.raw("Paper", handles.GrainDrop, "daily", `"`+returned[0].ID+`"`); !errors.Is(err, failure.ConditionFailed) {
+		if _, err := p.raw("Paper", invoke.GrainDrop, "daily", `"`+returned[0].ID+`"`); !errors.Is(err, failure.ConditionFailed) {
 			t.Errorf("dropping the returned entry returned %v, want CONDITION_FAILED", err)
 		}
 		p.broken.Store(false)
@@ -169,7 +170,7 @@ func TestImportedEntriesStayInOrder(t *testing.T) {
 			}
 			var reply quernv1.TransferServiceImportResponse
 			request := &quernv1.TransferServiceImportRequest{Key: key, Kind: kind, Keys: page.GetKeys()}
-			if err := to.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: key, Request: request, Reply: &reply}); err != nil || len(reply.GetFailures()) > 0 {
+			if err := to.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: key, Request: request, Reply: &reply}); err != nil || len(reply.GetFailures()) > 0 {
 				t.Fatal(err, reply.GetFailures())
 			}
 		}
@@ -178,7 +179,7 @@ func TestImportedEntriesStayInOrder(t *testing.T) {
 		if failed < 0 {
 			t.Fatalf("the imported messages are %v, want a failed entry", waiting)
 		}
-		if _, err := to.raw("Reader", handles.GrainRetry, "r", `"`+waiting[failed].ID+`"`); err != nil {
+		if _, err := to.raw("Reader", invoke.GrainRetry, "r", `"`+waiting[failed].ID+`"`); err != nil {
 			t.Fatal(err)
 		}
 		to.rig().resume()

@@ -14,8 +14,10 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -171,7 +173,7 @@ func (p *press) start() {
 	if p.rt != nil {
 		epoch = p.rt.HighestEpoch() + 1
 	}
-	engines, err := grains.Engines(p.kinds())
+	engines, err := hidden.Of[grains.Kind]().Engines(p.kinds())
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -217,7 +219,7 @@ func (p *press) Invoke(ctx context.Context, op *handles.Operation) error {
 func (p *press) raw(kind, method, key, request string) ([]byte, error) {
 	var a quernv1.GrainReply
 	err := p.Invoke(p.t.Context(), &handles.Operation{
-		Method: handles.GrainWrite, Key: key, Reply: &a,
+		Method: invoke.GrainWrite, Key: key, Reply: &a,
 		Request: &quernv1.GrainCommand{Key: key, Kind: kind, Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON},
 	})
 	return a.GetReply(), err

@@ -185,7 +185,7 @@ func (t *TaskTurn) Invoke(ctx context.Context, op *handles.Operation) error {
 	return t.invoke(ctx, t.attempt.Invoker, t, op, nil)
 }
 
-// InvokeAll implements [handles.Batcher]; see [SlowTurn.InvokeAll].
+// InvokeAll runs the operations of a [handles.Batch]; see [SlowTurn.InvokeAll].
 func (t *TaskTurn) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	t.invokeAll(ctx, t.attempt.Invoker, t, ops)
 }

@@ -15,9 +15,10 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/memory"
 )
@@ -157,7 +158,7 @@ func TestCanceledTask(t *testing.T) {
 		"Cancel":   func(e *errands) { e.run("k", "cancel") },
 		"Delete":   func(e *errands) { e.run("k", "delete") },
 		"replaced": func(e *errands) { e.run("k", "start", "cancel"); e.wantAttempt(1) },
-		"dropped":  func(e *errands) { _ = e.command(handles.GrainDrop, "k") },
+		"dropped":  func(e *errands) { _ = e.command(invoke.GrainDrop, "k") },
 	} {
 		bubble.Subtest(t, how, func(t *testing.T) {
 			e := newErrands(t, actors.Config{}, nil)
@@ -295,7 +296,7 @@ func TestInterruptedTask(t *testing.T) {
 	})
 	bubble.Subtest(t, "by twelve moves", func(t *testing.T) {
 		e := &errands{store: durableStore(), stepper: stepper{steps: steps{"start": starts("in", grains.Attempts(1))}}}
-		engines, err := grains.Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive))})
+		engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive))})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -516,7 +517,7 @@ func TestDelayedTaskCanBeRetried(t *testing.T) {
 		for number := 1; number <= 3; number++ {
 			e.wantAttempt(number).returns("", errBroken)
 			e.wantStatus("failed")
-			if err := e.command(handles.GrainRetry, "k"); err != nil {
+			if err := e.command(invoke.GrainRetry, "k"); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -600,7 +601,7 @@ func TestInvalidBackgroundWork(t *testing.T) {
 		"the handler is nil":     grains.OnTask(grains.NewTask[string, string]("Script", "Nil"), nil, e.receive),
 		"for another kind":       grains.OnTask(grains.NewTask[string, string]("Other", "Foreign"), e.attempt, e.receive),
 	} {
-		if _, err := grains.Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive), part)}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{e.kind(grains.OnTask(errand, e.attempt, e.receive), part)}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want an error with %q", err, want)
 		}
 	}

@@ -10,9 +10,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -83,7 +83,7 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 		r.checkTroubles("after a restart", 300, 1)
 
 		store.OnCommit(faultstore.Refuse)
-		if r.command(handles.GrainDrop, "refused 0") == nil {
+		if r.command(invoke.GrainDrop, "refused 0") == nil {
 			t.Error("a drop succeeded without its commit")
 		}
 		store.OnCommit(nil)
@@ -104,12 +104,12 @@ func TestTroublesComeFromTheStore(t *testing.T) {
 		// Drop the message after the survey has read the second page, which contains the message.
 		hold <- struct{}{}
 		synctest.Wait()
-		err := r.command(handles.GrainDrop, "refused 0")
+		err := r.command(invoke.GrainDrop, "refused 0")
 		close(hold)
 		r.checkTroubles("after a drop during the survey", 299, 1)
 
 		fixed.Store(true)
-		if err := errors.Join(err, r.command(handles.GrainRetry, "refused 1"), r.command(handles.GrainRetry, "failing")); err != nil {
+		if err := errors.Join(err, r.command(invoke.GrainRetry, "refused 1"), r.command(invoke.GrainRetry, "failing")); err != nil {
 			t.Fatal(err)
 		}
 		bubble.Pass(time.Second)

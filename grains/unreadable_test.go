@@ -12,7 +12,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -21,7 +21,7 @@ func (r *rig) list() string {
 	r.t.Helper()
 	var all []string
 	q := &actors.KeyQuery{Kind: "Box", Most: 10, Get: func(string) (proto.Message, proto.Message) {
-		return &quernv1.GrainCommand{Method: handles.GrainState}, new(quernv1.GrainReply)
+		return &quernv1.GrainCommand{Method: invoke.GrainState}, new(quernv1.GrainReply)
 	}}
 	_, err := r.rt.ListKeys(r.t.Context(), q, func(key string, value proto.Message) {
 		reply, _ := value.(*quernv1.GrainReply)

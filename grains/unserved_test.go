@@ -9,8 +9,8 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -58,18 +58,18 @@ func TestMessageToUnknownKind(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			change(handles.GrainRetry, 0)
-			change(handles.GrainDrop, 1)
+			change(invoke.GrainRetry, 0)
+			change(invoke.GrainDrop, 1)
 			if shown := r.messages("Walet", "a/b"); len(shown) != 2 || shown[0].Status != "failed" {
 				t.Errorf("shown as %+v", shown)
 			}
-			_, err := r.raw("Walet", handles.GrainMessages, "other", "", quernv1.Encoding_ENCODING_JSON, "")
+			_, err := r.raw("Walet", invoke.GrainMessages, "other", "", quernv1.Encoding_ENCODING_JSON, "")
 			wantFailure(t, err, failure.UnknownKind, "Walet")
 
 			got, want := "", ""
 			if end == "dropped" {
-				change(handles.GrainDrop, 0)
-				change(handles.GrainDrop, 2)
+				change(invoke.GrainDrop, 0)
+				change(invoke.GrainDrop, 2)
 			} else {
 				want = "13"
 				r.stop()

@@ -8,8 +8,8 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Waits declares that the method's handler may call [Turn.Wait]. The handler must not be slow. Waits changes
@@ -18,7 +18,7 @@ func (m WriteMethod[Q, A]) Waits() WriteMethod[Q, A] {
 	to := m.to
 	to.change(to, "Waits", func() bool { return to.waits }, func() {
 		to.waits = true
-		to.calls.op = handles.GrainWriteSlow
+		to.calls.op = invoke.GrainWriteSlow
 	})
 	return m
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -252,7 +252,7 @@ func shown(t *testing.T, r *rig) string {
 	t.Helper()
 	var b strings.Builder
 	for _, grain := range [][2]string{{"Account", "alice"}, {"Cart", "bob"}, {"test.v1.Place", "carol"}, {"test.v1.Guards", "dave"}} {
-		state, err := r.raw(grain[0], handles.GrainState, grain[1], "", asIs, "")
+		state, err := r.raw(grain[0], invoke.GrainState, grain[1], "", asIs, "")
 		if err != nil {
 			t.Fatal(err)
 		}

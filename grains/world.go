@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -86,7 +87,7 @@ func (t *innerCalls) testify(op *handles.Operation, w kind.Write, err error) {
 		failed := make(map[int]error)
 		if a, ok := op.Reply.(*quernv1.CounterServiceAddManyResponse); ok && err == nil {
 			for _, f := range a.GetFailures() {
-				failed[int(f.GetIndex())] = handles.AddFailed(f)
+				failed[int(f.GetIndex())] = invoke.AddFailed(f)
 			}
 		}
 		for i, key := range q.GetKeys() {

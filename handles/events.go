@@ -3,43 +3,14 @@ package handles
 import (
 	"bytes"
 	"context"
+	"errors"
 	"iter"
 	"time"
 
-	"google.golang.org/protobuf/proto"
-
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
-
-// The watch methods, for use by implementations of [Watcher] such as test fakes.
-//
-// Audience: libraries.
-var (
-	CounterWatch = &WatchMethod{
-		Method:  counterMethod("Watch", false),
-		Request: func(key string) proto.Message { return &quernv1.CounterServiceWatchRequest{Key: key} },
-		Message: func() WatchMessage { return new(quernv1.CounterServiceWatchResponse) },
-	}
-	MapWatch = &WatchMethod{
-		Method:  mapMethod("Watch", false),
-		Request: func(key string) proto.Message { return &quernv1.MapServiceWatchRequest{Key: key} },
-		Message: func() WatchMessage { return new(quernv1.MapServiceWatchResponse) },
-	}
-	LockWatch = &WatchMethod{
-		Method:  lockMethod("Watch", false),
-		Request: func(key string) proto.Message { return &quernv1.LockServiceWatchRequest{Key: key} },
-		Message: func() WatchMessage { return new(quernv1.LockServiceWatchResponse) },
-	}
-)
-
-// LockHolding is a streaming method that holds a lock for as long as the stream stays open.
-//
-// Deprecated: only the engine needs it. Use a [Lease].
-var LockHolding = &WatchMethod{
-	Method:  lockMethod("Hold", true),
-	Request: func(key string) proto.Message { return &quernv1.LockServiceHoldRequest{Key: key} },
-	Message: func() WatchMessage { return new(quernv1.LockServiceHoldResponse) },
-}
 
 // CounterEvent is the state of a counter at one point in time.
 type CounterEvent struct {
@@ -68,7 +39,7 @@ type CounterEvent struct {
 // An error ends the watch. The error's reason is CANCELED or DEADLINE_EXCEEDED if ctx is done,
 // STOPPING if the embedded node is closed, and OVERLOADED if there are too many watchers.
 func (c Counter) Watch(ctx context.Context) iter.Seq2[CounterEvent, error] {
-	return watch(ctx, c.to, CounterWatch, c.key, func(m *quernv1.CounterServiceWatchResponse) CounterEvent {
+	return watch(ctx, c.to, invoke.CounterWatch, c.key, func(m *quernv1.CounterServiceWatchResponse) CounterEvent {
 		e := m.GetEvent()
 		return CounterEvent{placeOf(m), e.GetValue(), e.GetFound(), e.GetTtl().AsDuration()}
 	})
@@ -84,7 +55,7 @@ type MapEvent struct {
 // [Counter.Watch]. If the entry is deleted or expires, Watch yields an event whose Found method
 // returns false.
 func (m MapEntry) Watch(ctx context.Context) iter.Seq2[MapEvent, error] {
-	return watch(ctx, m.to, MapWatch, m.key, func(m *quernv1.MapServiceWatchResponse) MapEvent {
+	return watch(ctx, m.to, invoke.MapWatch, m.key, func(m *quernv1.MapServiceWatchResponse) MapEvent {
 		e := m.GetEvent()
 		// On an embedded node the event shares its bytes with the entry, so copy the bytes.
 		return MapEvent{placeOf(m), MapValue{bytes.Clone(e.GetValue()), e.GetVersion(), e.GetTtl().AsDuration()}}
@@ -118,7 +89,7 @@ type LockHold struct {
 // Watch returns an iterator that yields the lock's current holders and then each change; see
 // [Counter.Watch]. Renewals do not produce events.
 func (l Lock) Watch(ctx context.Context) iter.Seq2[LockEvent, error] {
-	return watch(ctx, l.to, LockWatch, l.key, func(m *quernv1.LockServiceWatchResponse) LockEvent {
+	return watch(ctx, l.to, invoke.LockWatch, l.key, func(m *quernv1.LockServiceWatchResponse) LockEvent {
 		e := m.GetEvent()
 		seen := LockEvent{
 			Place: placeOf(m), Held: e.GetHeld(), Permits: e.GetPermits(),
@@ -130,3 +101,34 @@ func (l Lock) Watch(ctx context.Context) iter.Seq2[LockEvent, error] {
 		return seen
 	})
 }
+
+// errStopped ends a watch whose caller has stopped iterating.
+var errStopped = errors.New("handles: the caller stopped iterating")
+
+// watch returns an iterator over the events of a key. An error ends the iteration.
+func watch[M invoke.WatchMessage, E any](ctx context.Context, to Invoker, method *invoke.WatchMethod, key string, event func(M) E) iter.Seq2[E, error] {
+	return func(yield func(E, error) bool) {
+		var none E
+		watcher, ok := to.(invoke.Watcher)
+		if !ok {
+			yield(none, failure.New(failure.UnknownMethod, "%T does not support watches", to))
+			return
+		}
+		err := watcher.Watch(ctx, &Watch{Method: method, Key: key, Each: func(e *invoke.Event) error {
+			if m, ok := e.Message().(M); ok && !yield(event(m), nil) {
+				return errStopped
+			}
+			return nil
+		}})
+		if !errors.Is(err, errStopped) {
+			yield(none, err)
+		}
+	}
+}
+
+// Place is the revision of an event. It orders the events of one key, first by Epoch and then by
+// Sequence. The revision increases with each event, even across restarts and moves of the key's
+// shard.
+type Place struct{ Epoch, Sequence uint64 }
+
+func placeOf(m invoke.WatchMessage) Place { return Place{m.GetEpoch(), m.GetSequence()} }

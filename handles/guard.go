@@ -33,26 +33,6 @@ func (g *Guard) message() *quernv1.Guard {
 	return &quernv1.Guard{Lock: g.Lock, Token: g.Token}
 }
 
-// Guard returns the request's guard, or nil if the request has no guard.
-//
-// Deprecated: only the engine needs it.
-func (op *Operation) Guard() *Guard {
-	if !op.Method.Write {
-		return nil
-	}
-	var m *quernv1.Guard
-	switch q := op.Request.(type) {
-	case *quernv1.CounterServiceAddRequest: // fast path for the most frequent request
-		m = q.GetGuard()
-	case interface{ GetGuard() *quernv1.Guard }:
-		m = q.GetGuard()
-	}
-	if m == nil {
-		return nil
-	}
-	return &Guard{Lock: m.GetLock(), Token: m.GetToken()}
-}
-
 // checkGuards returns the invoker of a handle whose guard, which may be nil, is being replaced.
 func checkGuards(to Invoker, old *quernv1.Guard, g Guard) Invoker {
 	if old == nil || old.GetLock() == g.Lock {
@@ -69,8 +49,10 @@ func (locks twoGuards) Invoke(context.Context, *Operation) error {
 	return failure.New(failure.InvalidField, "the call is Guarded by both %q and %q, but a call has only one guard", locks[0], locks[1])
 }
 
-// Watch implements Watcher.
-func (locks twoGuards) Watch(ctx context.Context, _ *Watch) error { return locks.Invoke(ctx, nil) }
+// Watch implements invoke.Watcher.
+func (locks twoGuards) Watch(ctx context.Context, _ *Watch) error {
+	return locks.Invoke(ctx, nil)
+}
 
 // Guarded returns a copy of the handle whose writes carry the guard g.
 func (c Counter) Guarded(g Guard) Counter {

@@ -5,7 +5,16 @@ import (
 	"iter"
 
 	"github.com/quern-io/quern/internal/paging"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// The names of the built-in kinds, for [Keys] and [Outcome].
+const (
+	KindCounter     = invoke.KindCounter     // "counter"
+	KindMap         = invoke.KindMap         // "map"
+	KindLock        = invoke.KindLock        // "lock"
+	KindTransaction = invoke.KindTransaction // "transaction"
 )
 
 // KeyLister lists keys one page at a time. Nodes and clients implement it.
@@ -23,20 +32,6 @@ type KeyOptions struct {
 	PageSize int
 }
 
-// KindTransfer is the kind of [ImportKeys].
-//
-// Deprecated: only the engine needs it.
-const KindTransfer = "transfer"
-
-// ImportKeys is the method that writes keys that were exported from another store. The command
-// "quern import" uses this method.
-//
-// Deprecated: only the engine needs it. Use the command "quern import".
-var ImportKeys = &Method{Kind: KindTransfer, Name: "Import", Procedure: quernv1.TransferService_Import_FullMethodName, Write: true}
-
-// keyPage is the default page size. It is large because every page has to read all shards.
-const keyPage = 10_000
-
 // Keys returns an iterator over the keys of a kind, in byte order. kind is [KindCounter],
 // [KindMap], [KindLock], or the name of a user-defined kind.
 //
@@ -50,9 +45,9 @@ const keyPage = 10_000
 // Each page reflects the data that was durable while the page was read. A key that exists for the
 // whole iteration is yielded exactly once. An error ends the iteration.
 func Keys(ctx context.Context, of KeyLister, kind string, o KeyOptions) iter.Seq2[*quernv1.ListedKey, error] {
-	size := uint32(keyPage)
+	size := uint32(invoke.KeyPage)
 	if o.PageSize > 0 {
-		size = uint32(min(o.PageSize, keyPage))
+		size = uint32(min(o.PageSize, invoke.KeyPage))
 	}
 	pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.ListedKey, string, error) {
 		page, err := of.ListKeys(ctx, &quernv1.KeyServiceListRequest{Kind: kind, Prefix: o.Prefix, Values: o.Values, Limit: size, After: after})

@@ -4,33 +4,16 @@ import (
 	"context"
 	"time"
 
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// KindLock is the name of the lock kind.
-const KindLock = "lock"
-
-// The methods of a lock, for use by implementations of [Invoker] such as test fakes.
-//
-// Audience: libraries.
 var (
-	LockAcquire      = &Method{Kind: KindLock, Name: "Acquire", Procedure: "/quern.v1.LockService/Acquire", Write: true, Waits: true}
-	LockRenew        = lockMethod("Renew", true)
-	LockRelease      = lockMethod("Release", true)
-	LockForceRelease = lockMethod("ForceRelease", true)
-	LockGet          = lockMethod("Get", false)
-)
-
-func lockMethod(name string, write bool) *Method {
-	return &Method{Kind: KindLock, Name: name, Procedure: "/quern.v1.LockService/" + name, Write: write}
-}
-
-var (
-	lockAcquires = pool[quernv1.LockServiceAcquireRequest, quernv1.LockServiceAcquireResponse, *quernv1.LockServiceAcquireRequest, *quernv1.LockServiceAcquireResponse]{method: LockAcquire}
-	lockRenewals = pool[quernv1.LockServiceRenewRequest, quernv1.LockServiceRenewResponse, *quernv1.LockServiceRenewRequest, *quernv1.LockServiceRenewResponse]{method: LockRenew}
-	lockReleases = pool[quernv1.LockServiceReleaseRequest, quernv1.LockServiceReleaseResponse, *quernv1.LockServiceReleaseRequest, *quernv1.LockServiceReleaseResponse]{method: LockRelease}
-	lockForces   = pool[quernv1.LockServiceForceReleaseRequest, quernv1.LockServiceForceReleaseResponse, *quernv1.LockServiceForceReleaseRequest, *quernv1.LockServiceForceReleaseResponse]{method: LockForceRelease}
-	lockGets     = pool[quernv1.LockServiceGetRequest, quernv1.LockServiceGetResponse, *quernv1.LockServiceGetRequest, *quernv1.LockServiceGetResponse]{method: LockGet}
+	lockAcquires = pool[quernv1.LockServiceAcquireRequest, quernv1.LockServiceAcquireResponse, *quernv1.LockServiceAcquireRequest, *quernv1.LockServiceAcquireResponse]{method: invoke.LockAcquire}
+	lockRenewals = pool[quernv1.LockServiceRenewRequest, quernv1.LockServiceRenewResponse, *quernv1.LockServiceRenewRequest, *quernv1.LockServiceRenewResponse]{method: invoke.LockRenew}
+	lockReleases = pool[quernv1.LockServiceReleaseRequest, quernv1.LockServiceReleaseResponse, *quernv1.LockServiceReleaseRequest, *quernv1.LockServiceReleaseResponse]{method: invoke.LockRelease}
+	lockForces   = pool[quernv1.LockServiceForceReleaseRequest, quernv1.LockServiceForceReleaseResponse, *quernv1.LockServiceForceReleaseRequest, *quernv1.LockServiceForceReleaseResponse]{method: invoke.LockForceRelease}
+	lockGets     = pool[quernv1.LockServiceGetRequest, quernv1.LockServiceGetResponse, *quernv1.LockServiceGetRequest, *quernv1.LockServiceGetResponse]{method: invoke.LockGet}
 )
 
 // Lock is a handle to a distributed lock. One owner holds the lock at a time, unless [LockOptions]

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/grains/lock"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -351,7 +352,7 @@ func TestLockHandleRefusals(t *testing.T) {
 		t.Error(err)
 	}
 	a := &quernv1.LockServiceGetResponse{}
-	if err := n.Invoke(ctx, &handles.Operation{Method: handles.LockGet, Key: "k", Request: &quernv1.LockServiceGetRequest{}, Reply: a}); err != nil || a.GetHeld() {
+	if err := n.Invoke(ctx, &handles.Operation{Method: invoke.LockGet, Key: "k", Request: &quernv1.LockServiceGetRequest{}, Reply: a}); err != nil || a.GetHeld() {
 		t.Error(a, err)
 	}
 }

@@ -2,12 +2,10 @@ package handles
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/cause/tag"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -24,7 +22,7 @@ const MaxManyKeys = 10_000
 func AddMany(ctx context.Context, to Invoker, keys []string, deltas []int64) ([]int64, error) {
 	reply := &quernv1.CounterServiceAddManyResponse{}
 	op := &Operation{
-		Method:  CounterAddMany,
+		Method:  invoke.CounterAddMany,
 		Request: &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas},
 		Reply:   reply,
 	}
@@ -39,37 +37,9 @@ func AddMany(ctx context.Context, to Invoker, keys []string, deltas []int64) ([]
 	}
 	all := &ManyError{Keys: len(keys)}
 	for _, f := range reply.GetFailures() {
-		all.Failed = append(all.Failed, KeyFailure{Index: int(f.GetIndex()), Err: AddFailed(f)})
+		all.Failed = append(all.Failed, KeyFailure{Index: int(f.GetIndex()), Err: invoke.AddFailed(f)})
 	}
 	return reply.GetValues(), all
-}
-
-// AddFailure converts the error of the key at index into an entry of an AddMany reply.
-//
-// Deprecated: only the engine needs it.
-func AddFailure(index int, err error) *quernv1.AddManyFailure {
-	f := &quernv1.AddManyFailure{Index: uint32(index), Message: err.Error(), Unknown: failure.OutcomeOf(err) == failure.Unknown}
-	if e, ok := errors.AsType[*failure.Error](err); ok {
-		f.Reason, f.Message = e.Reason.String(), e.Message
-	}
-	f.Message = strings.ToValidUTF8(f.Message, "\uFFFD") // invalid UTF-8 would make the whole reply fail to encode
-	return f
-}
-
-// AddFailed is the inverse of [AddFailure]. It rebuilds the error from the reason and message in
-// the reply.
-//
-// Deprecated: only the engine needs it. [AddMany] returns a [*ManyError].
-func AddFailed(f *quernv1.AddManyFailure) *failure.Error {
-	reason, known := failure.ParseReason(f.GetReason())
-	if !known && !f.GetUnknown() {
-		reason = failure.ConditionFailed // substitute a known reason that also has the outcome NotDone
-	}
-	e := &failure.Error{Reason: reason, Message: f.GetMessage()}
-	if reason == failure.ReadOnly { // the reply has no field for tags
-		return tag.ReadOnly.On(e)
-	}
-	return e
 }
 
 // ManyError reports which keys of an [AddMany] call failed. The additions to all other keys took

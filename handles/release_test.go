@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // flakyLink leads to a lockNode. Like a node or a client, it sends nothing for a context that has ended.
@@ -193,7 +194,7 @@ func TestFailedAcquireHasReleasedWhenItReturns(t *testing.T) {
 		lossy := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
 			time.Sleep(time.Millisecond)
 			err := f.Invoke(ctx, op)
-			if op.Method == handles.LockAcquire {
+			if op.Method == invoke.LockAcquire {
 				return failure.New(failure.Canceled, "the reply came too late")
 			}
 			return err

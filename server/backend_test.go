@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	_ "github.com/quern-io/quern/internal/test/rig/smallregistry"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -34,7 +35,7 @@ type fake struct {
 	answer func(ctx context.Context, op *handles.Operation) error
 	ready  atomic.Pointer[failure.Error]
 	// A test uses these two channels to send events and final errors to watches.
-	events chan *handles.Event
+	events chan *invoke.Event
 	ends   chan error
 
 	mu     sync.Mutex
@@ -124,13 +125,13 @@ func (f *fake) Watch(ctx context.Context, w *handles.Watch) error {
 		case err := <-f.ends:
 			return err
 		case <-ctx.Done():
-			return handles.WatchEnded(ctx)
+			return invoke.WatchEnded(ctx)
 		}
 	}
 }
 
-func counterEvent(sequence uint64, value int64) *handles.Event {
-	return handles.NewEvent(&quernv1.CounterServiceWatchResponse{
+func counterEvent(sequence uint64, value int64) *invoke.Event {
+	return invoke.NewEvent(&quernv1.CounterServiceWatchResponse{
 		Epoch: origin.Epoch, Sequence: sequence, Event: &quernv1.CounterEvent{Value: value, Found: value != 0},
 	})
 }

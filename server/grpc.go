@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
@@ -50,7 +51,7 @@ const (
 func (s *Server) newGRPC(lis *listen.Listener) *grpc.Server {
 	cfg := &s.cfg
 	transport := newGRPCTransport()
-	write := s.control.Endpoint(handles.GrainWrite, stubTransport{transport}, "grpc")
+	write := s.control.Endpoint(invoke.GrainWrite, stubTransport{transport}, "grpc")
 	watch := s.control.Endpoint(watchRead, stubTransport{transport}, "grpc")
 	options := []grpc.ServerOption{
 		grpc.Creds(lis.Sniff(listen.Handlers{Stream: s.takeConn, Store: cfg.Store, FromNode: s.control.FromNode})),

@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -59,13 +60,13 @@ func TestClientRunsEveryCounterMethod(t *testing.T) {
 		method *handles.Method
 		run    func() error
 	}{
-		{handles.CounterAdd, func() error { _, err := c.Add(ctx, 1); return err }},
-		{handles.CounterGet, func() error { _, err := c.Get(ctx); return err }},
-		{handles.CounterSet, func() error { _, err := c.Set(ctx, 1); return err }},
-		{handles.CounterGetAndSet, func() error { _, err := c.GetAndSet(ctx, 1); return err }},
-		{handles.CounterCompareAndSet, func() error { _, _, err := c.CompareAndSet(ctx, 0, 1); return err }},
-		{handles.CounterReset, func() error { _, err := c.Reset(ctx); return err }},
-		{handles.CounterExpire, func() error { _, err := c.Expire(ctx, time.Second); return err }},
+		{invoke.CounterAdd, func() error { _, err := c.Add(ctx, 1); return err }},
+		{invoke.CounterGet, func() error { _, err := c.Get(ctx); return err }},
+		{invoke.CounterSet, func() error { _, err := c.Set(ctx, 1); return err }},
+		{invoke.CounterGetAndSet, func() error { _, err := c.GetAndSet(ctx, 1); return err }},
+		{invoke.CounterCompareAndSet, func() error { _, _, err := c.CompareAndSet(ctx, 0, 1); return err }},
+		{invoke.CounterReset, func() error { _, err := c.Reset(ctx); return err }},
+		{invoke.CounterExpire, func() error { _, err := c.Expire(ctx, time.Second); return err }},
 	} {
 		if err := call.run(); err != nil {
 			t.Errorf("%s: %v", call.method.Name, err)
@@ -98,7 +99,7 @@ func TestGRPCHeadersOfSuccess(t *testing.T) {
 	}
 	c := dial(t, s)
 	op := &handles.Operation{
-		Method: handles.CounterGet, Key: "k",
+		Method: invoke.CounterGet, Key: "k",
 		Request: &quernv1.CounterServiceGetRequest{Key: "k"}, Reply: &quernv1.CounterServiceGetResponse{},
 	}
 	if err := c.Invoke(t.Context(), op); err != nil || op.Origin != origin {

@@ -24,11 +24,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/server"
 )
 
@@ -137,7 +137,7 @@ func greetFrames(tb testing.TB, addr string) (net.Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	adds := wire.AppendMethod(nil, 1, handles.CounterAdd.Procedure)
+	adds := wire.AppendMethod(nil, 1, invoke.CounterAdd.Procedure)
 	adds, err = proto.MarshalOptions{}.MarshalAppend(adds, batches(batch(1, slices.Repeat([]string{"{k}a"}, 250)...)))
 	if err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -33,31 +34,31 @@ type binding struct {
 // services lists the services that both listeners serve.
 var services = []service{
 	{&quernv1.CounterService_ServiceDesc, []binding{
-		operation[quernv1.CounterServiceAddRequest, quernv1.CounterServiceAddResponse](handles.CounterAdd),
-		operation[quernv1.CounterServiceAddManyRequest, quernv1.CounterServiceAddManyResponse](handles.CounterAddMany),
-		operation[quernv1.CounterServiceGetRequest, quernv1.CounterServiceGetResponse](handles.CounterGet),
-		operation[quernv1.CounterServiceSetRequest, quernv1.CounterServiceSetResponse](handles.CounterSet),
-		operation[quernv1.CounterServiceGetAndSetRequest, quernv1.CounterServiceGetAndSetResponse](handles.CounterGetAndSet),
-		operation[quernv1.CounterServiceCompareAndSetRequest, quernv1.CounterServiceCompareAndSetResponse](handles.CounterCompareAndSet),
-		operation[quernv1.CounterServiceResetRequest, quernv1.CounterServiceResetResponse](handles.CounterReset),
-		operation[quernv1.CounterServiceExpireRequest, quernv1.CounterServiceExpireResponse](handles.CounterExpire),
-		watching(handles.CounterWatch.Method, serveEvents[quernv1.CounterServiceWatchRequest](handles.CounterWatch)),
+		operation[quernv1.CounterServiceAddRequest, quernv1.CounterServiceAddResponse](invoke.CounterAdd),
+		operation[quernv1.CounterServiceAddManyRequest, quernv1.CounterServiceAddManyResponse](invoke.CounterAddMany),
+		operation[quernv1.CounterServiceGetRequest, quernv1.CounterServiceGetResponse](invoke.CounterGet),
+		operation[quernv1.CounterServiceSetRequest, quernv1.CounterServiceSetResponse](invoke.CounterSet),
+		operation[quernv1.CounterServiceGetAndSetRequest, quernv1.CounterServiceGetAndSetResponse](invoke.CounterGetAndSet),
+		operation[quernv1.CounterServiceCompareAndSetRequest, quernv1.CounterServiceCompareAndSetResponse](invoke.CounterCompareAndSet),
+		operation[quernv1.CounterServiceResetRequest, quernv1.CounterServiceResetResponse](invoke.CounterReset),
+		operation[quernv1.CounterServiceExpireRequest, quernv1.CounterServiceExpireResponse](invoke.CounterExpire),
+		watching(invoke.CounterWatch.Method, serveEvents[quernv1.CounterServiceWatchRequest](invoke.CounterWatch)),
 	}},
 	{&quernv1.MapService_ServiceDesc, []binding{
-		operation[quernv1.MapServicePutRequest, quernv1.MapServicePutResponse](handles.MapPut),
-		operation[quernv1.MapServiceGetRequest, quernv1.MapServiceGetResponse](handles.MapGet),
-		operation[quernv1.MapServiceDeleteRequest, quernv1.MapServiceDeleteResponse](handles.MapDelete),
-		operation[quernv1.MapServiceCompareAndSwapRequest, quernv1.MapServiceCompareAndSwapResponse](handles.MapCompareAndSwap),
-		watching(handles.MapWatch.Method, serveEvents[quernv1.MapServiceWatchRequest](handles.MapWatch)),
+		operation[quernv1.MapServicePutRequest, quernv1.MapServicePutResponse](invoke.MapPut),
+		operation[quernv1.MapServiceGetRequest, quernv1.MapServiceGetResponse](invoke.MapGet),
+		operation[quernv1.MapServiceDeleteRequest, quernv1.MapServiceDeleteResponse](invoke.MapDelete),
+		operation[quernv1.MapServiceCompareAndSwapRequest, quernv1.MapServiceCompareAndSwapResponse](invoke.MapCompareAndSwap),
+		watching(invoke.MapWatch.Method, serveEvents[quernv1.MapServiceWatchRequest](invoke.MapWatch)),
 	}},
 	{&quernv1.LockService_ServiceDesc, []binding{
-		operation[quernv1.LockServiceAcquireRequest, quernv1.LockServiceAcquireResponse](handles.LockAcquire),
-		operation[quernv1.LockServiceRenewRequest, quernv1.LockServiceRenewResponse](handles.LockRenew),
-		operation[quernv1.LockServiceReleaseRequest, quernv1.LockServiceReleaseResponse](handles.LockRelease),
-		operation[quernv1.LockServiceForceReleaseRequest, quernv1.LockServiceForceReleaseResponse](handles.LockForceRelease),
-		operation[quernv1.LockServiceGetRequest, quernv1.LockServiceGetResponse](handles.LockGet),
-		watching(handles.LockWatch.Method, serveEvents[quernv1.LockServiceWatchRequest](handles.LockWatch)),
-		watching(handles.LockHolding.Method, serveLockHold),
+		operation[quernv1.LockServiceAcquireRequest, quernv1.LockServiceAcquireResponse](invoke.LockAcquire),
+		operation[quernv1.LockServiceRenewRequest, quernv1.LockServiceRenewResponse](invoke.LockRenew),
+		operation[quernv1.LockServiceReleaseRequest, quernv1.LockServiceReleaseResponse](invoke.LockRelease),
+		operation[quernv1.LockServiceForceReleaseRequest, quernv1.LockServiceForceReleaseResponse](invoke.LockForceRelease),
+		operation[quernv1.LockServiceGetRequest, quernv1.LockServiceGetResponse](invoke.LockGet),
+		watching(invoke.LockWatch.Method, serveEvents[quernv1.LockServiceWatchRequest](invoke.LockWatch)),
+		watching(invoke.LockHolding.Method, serveLockHold),
 	}},
 	{&quernv1.TransactionService_ServiceDesc, []binding{
 		operation[quernv1.TransactionServiceCommitRequest, quernv1.TransactionServiceCommitResponse](handles.TransactionCommit),
@@ -85,9 +86,9 @@ var services = []service{
 		administered("cluster", quernv1.ClusterService_SetNodeState_FullMethodName, admin.SetNodeState),
 	}},
 	{&quernv1.TransferService_ServiceDesc, []binding{
-		administered(handles.KindTransfer, quernv1.TransferService_Export_FullMethodName, admin.ExportKeys),
-		administered(handles.KindTransfer, quernv1.TransferService_Compare_FullMethodName, admin.CompareKeys),
-		operation[quernv1.TransferServiceImportRequest, quernv1.TransferServiceImportResponse](handles.ImportKeys),
+		administered(invoke.KindTransfer, quernv1.TransferService_Export_FullMethodName, admin.ExportKeys),
+		administered(invoke.KindTransfer, quernv1.TransferService_Compare_FullMethodName, admin.CompareKeys),
+		operation[quernv1.TransferServiceImportRequest, quernv1.TransferServiceImportResponse](invoke.ImportKeys),
 	}},
 	{&quernv1.MaintenanceService_ServiceDesc, []binding{
 		administered("maintenance", quernv1.MaintenanceService_PauseGrains_FullMethodName, admin.PauseGrains),
@@ -117,19 +118,19 @@ var services = []service{
 
 // A program's own HTTP handler may also serve the queries.
 var (
-	findGrains  = unary(handles.KeyFind, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
-	findWhere   = unary(handles.KeyFindWhere, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
-	totalGrains = unary(handles.KeyTotal, invokeQuery[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse])
-	listChanges = unary(handles.KeyChanges, invoke[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse])
+	findGrains  = unary(invoke.KeyFind, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	findWhere   = unary(invoke.KeyFindWhere, invokeQuery[quernv1.KeyServiceFindRequest, quernv1.KeyServiceFindResponse])
+	totalGrains = unary(invoke.KeyTotal, invokeQuery[quernv1.KeyServiceTotalRequest, quernv1.KeyServiceTotalResponse])
+	listChanges = unary(invoke.KeyChanges, invokeUnary[quernv1.KeyServiceChangesRequest, quernv1.KeyServiceChangesResponse])
 )
 
 // grainMethods are the unary methods of GrainService, which are served only over gRPC. Over HTTP,
 // user-defined kinds are called through their own paths; see package web.
 var grainMethods = []binding{
-	command(handles.GrainWrite),
-	command(handles.GrainWriteSlow),
-	command(handles.GrainRead),
-	operation[quernv1.GrainServicePollRequest, quernv1.GrainServicePollResponse](handles.GrainPoll),
+	command(invoke.GrainWrite),
+	command(invoke.GrainWriteSlow),
+	command(invoke.GrainRead),
+	operation[quernv1.GrainServicePollRequest, quernv1.GrainServicePollResponse](invoke.GrainPoll),
 }
 
 // unaryFunc runs a unary call through an endpoint.
@@ -165,7 +166,7 @@ func audited[Q, R any, PQ stream.Message[Q]](audit *access.Audit, call unaryFunc
 
 // operation returns the binding for a method of a built-in kind.
 func operation[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](m *handles.Method) binding {
-	b := unary[Q, R, PQ](m, invoke[Q, R, PQ, PR])
+	b := unary[Q, R, PQ](m, invokeUnary[Q, R, PQ, PR])
 	b.stream = stream.NewMethod[Q, R, PQ, PR]
 	return b
 }
@@ -177,9 +178,9 @@ func command(m *handles.Method) binding {
 	return b
 }
 
-// invoke runs an operation. After an error the reply must not be read, because the shard may still
+// invokeUnary runs an operation. After an error the reply must not be read, because the shard may still
 // be using the reply message.
-func invoke[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Context, c *core, e *admit.Endpoint, in *Q) (*R, error) {
+func invokeUnary[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Context, c *core, e *admit.Endpoint, in *Q) (*R, error) {
 	u := new(struct { // one allocation for both values
 		invocation
 		reply R
@@ -201,12 +202,12 @@ func invoke[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Co
 	return &u.reply, e.Run(ctx, op.Request, &op.Origin, &u.invocation)
 }
 
-// invokeQuery is like invoke for a query, which a node with an earlier program may have forwarded.
+// invokeQuery is like invokeUnary for a query, which a node with an earlier program may have forwarded.
 func invokeQuery[Q, R any, PQ stream.Message[Q], PR stream.Message[R]](ctx context.Context, c *core, e *admit.Endpoint, in *Q) (*R, error) {
 	if refused := c.verifyTarget(ctx); refused != nil {
 		return nil, e.Refuse(ctx, refused)
 	}
-	return invoke[Q, R, PQ, PR](ctx, c, e, in)
+	return invokeUnary[Q, R, PQ, PR](ctx, c, e, in)
 }
 
 // invocation implements admit.OperationWork with Backend.Invoke.

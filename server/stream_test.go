@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -108,7 +109,7 @@ func openStream(t *testing.T, over link) *testStream {
 	if k.hello == nil {
 		t.Fatal("no hello")
 	}
-	k.send(&quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}})
+	k.send(&quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterAdd.Procedure}}})
 	return k
 }
 
@@ -455,7 +456,7 @@ func cutByNode(l link, err error) bool {
 // readsOf returns a frame of n map reads. The frame also registers their method as number 2.
 func readsOf(t *testing.T, n int) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
-	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: handles.MapGet.Procedure}}}
+	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: invoke.MapGet.Procedure}}}
 	for i := range n {
 		b, err := proto.Marshal(&quernv1.MapServiceGetRequest{Key: strconv.Itoa(i)})
 		if err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -61,9 +62,9 @@ func (b *together) run(cmd *op.Command) {
 	cmd.Node, cmd.Epoch = origin.Node, origin.Epoch
 	op := &handles.Operation{Method: cmd.Method}
 	switch op.Method {
-	case handles.CounterGet:
+	case invoke.CounterGet:
 		op.Request, op.Reply = new(quernv1.CounterServiceGetRequest), new(quernv1.CounterServiceGetResponse)
-	case handles.MapGet:
+	case invoke.MapGet:
 		op.Request, op.Reply = new(quernv1.MapServiceGetRequest), new(quernv1.MapServiceGetResponse)
 	default:
 		op.Request, op.Reply = new(quernv1.CounterServiceAddRequest), new(quernv1.CounterServiceAddResponse)
@@ -73,7 +74,7 @@ func (b *together) run(cmd *op.Command) {
 	switch {
 	case b.whole != nil:
 		cmd.Err = b.whole
-	case err != nil || op.Method == handles.LockAcquire || strings.HasSuffix(op.Key, "later") || keyspace.Shard(op.Key, b.Shards()) != cmd.Shard:
+	case err != nil || op.Method == invoke.LockAcquire || strings.HasSuffix(op.Key, "later") || keyspace.Shard(op.Key, b.Shards()) != cmd.Shard:
 		cmd.Left = true
 	case strings.HasSuffix(op.Key, "busy"):
 		cmd.Err = failure.New(failure.Overloaded, "busy")
@@ -100,9 +101,9 @@ const (
 )
 
 var batchMethods = &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{
-	{Ref: refGet, Procedure: handles.CounterGet.Procedure},
-	{Ref: refAcquire, Procedure: handles.LockAcquire.Procedure},
-	{Ref: refMapGet, Procedure: handles.MapGet.Procedure},
+	{Ref: refGet, Procedure: invoke.CounterGet.Procedure},
+	{Ref: refAcquire, Procedure: invoke.LockAcquire.Procedure},
+	{Ref: refMapGet, Procedure: invoke.MapGet.Procedure},
 }}
 
 // batch returns a batch of adds to the given keys, all in the shard of "{k}".
@@ -267,7 +268,7 @@ func TestBatches(t *testing.T) {
 					go func() { over <- serve() }()
 					_ = k.receive()
 					k.send(&quernv1.GrainServiceStreamRequest{
-						Methods:  append([]*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
+						Methods:  append([]*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
 						Sessions: []*quernv1.StreamSession{{Shard: batch(1).GetShard(), Id: make([]byte, 16)}},
 					})
 					k.send(batches(in))

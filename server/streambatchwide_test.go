@@ -10,9 +10,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -50,7 +50,7 @@ func withStream(t *testing.T, b *together, test func(k *testStream)) {
 		t.Error("the hello does not offer wide batches")
 	}
 	k.send(&quernv1.GrainServiceStreamRequest{
-		Methods: append([]*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
+		Methods: append([]*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
 	})
 	test(k)
 	synctest.Wait()

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
@@ -80,7 +81,7 @@ func TestInterceptedCallsRunAsCommands(t *testing.T) {
 		go func() { over <- s.ServeStream(f) }()
 		k := &testStream{t: t, link: f}
 		k.receive() // the hello
-		frame := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterAdd.Procedure}}}
+		frame := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterAdd.Procedure}}}
 		for i, call := range calls {
 			frame.Operations = append(frame.Operations, addOf(t, uint64(i+1), call.key))
 		}

@@ -7,8 +7,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -51,7 +51,7 @@ func TestAnswerOfAnotherShard(t *testing.T) {
 	home := keyspace.Shard("", shards) / 256
 	for round := range 20 {
 		k := openStream(t, overFrames(t, s))
-		k.send(&quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: handles.CounterAddMany.Procedure}}})
+		k.send(&quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: invoke.CounterAddMany.Procedure}}})
 		id, sent, heard := uint64(0), 0, 0
 		for p := range byPage {
 			if uint32(p) == home {

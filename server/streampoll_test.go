@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -33,7 +34,7 @@ func (b *polled) SubmitWait(o *handles.Operation, _ time.Time, done op.Completer
 
 // pollsOf returns a frame of polls whose IDs cover the given range.
 func pollsOf(first, last int) *quernv1.GrainServiceStreamRequest {
-	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: handles.GrainPoll.Procedure}}}
+	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 2, Procedure: invoke.GrainPoll.Procedure}}}
 	for id := first; id <= last; id++ {
 		m.Operations = append(m.Operations, &quernv1.StreamOperation{Id: uint64(id), Method: 2, Request: []byte("\x0a\x01k")})
 	}

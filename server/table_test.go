@@ -22,6 +22,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/messages/quern/v1/quernv1connect"
 	"github.com/quern-io/quern/server"
@@ -143,7 +144,7 @@ func TestFailuresThroughClient(t *testing.T) {
 		t.Run(row.name, func(t *testing.T) {
 			t.Parallel()
 			op := &handles.Operation{
-				Method: handles.CounterAdd, Key: row.name,
+				Method: invoke.CounterAdd, Key: row.name,
 				Request: &quernv1.CounterServiceAddRequest{Key: row.name}, Reply: &quernv1.CounterServiceAddResponse{},
 			}
 			err := c.Invoke(t.Context(), op)

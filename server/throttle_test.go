@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -65,7 +65,7 @@ func waitsAreBeyondTheWindow(t *testing.T, openStream streamOpener) {
 		t.Fatal(err)
 	}
 	frame := operations()
-	frame.Methods = []*quernv1.StreamMethod{{Ref: 2, Procedure: handles.LockAcquire.Procedure}}
+	frame.Methods = []*quernv1.StreamMethod{{Ref: 2, Procedure: invoke.LockAcquire.Procedure}}
 	for id := range uint64(5000) {
 		frame.Operations = append(frame.Operations, &quernv1.StreamOperation{Id: id + 1, Method: 2, Request: b})
 	}
@@ -109,7 +109,7 @@ func testLeavesAreNoEmptyFrames(t *testing.T) {
 		t.Fatal(err)
 	}
 	frame := operations()
-	frame.Methods = []*quernv1.StreamMethod{{Ref: 2, Procedure: handles.LockAcquire.Procedure}}
+	frame.Methods = []*quernv1.StreamMethod{{Ref: 2, Procedure: invoke.LockAcquire.Procedure}}
 	for id := range uint64(waits) {
 		frame.Operations = append(frame.Operations, &quernv1.StreamOperation{Id: id + 1, Method: 2, Request: b})
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -61,7 +62,7 @@ func TestWaitsAreBounded(t *testing.T) {
 // acquires returns a frame of waiting operations whose IDs cover the given range.
 func acquires(t *testing.T, first, last int) *quernv1.GrainServiceStreamRequest {
 	t.Helper()
-	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.LockAcquire.Procedure}}}
+	m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.LockAcquire.Procedure}}}
 	for id := first; id <= last; id++ {
 		request, err := proto.Marshal(&quernv1.LockServiceAcquireRequest{
 			Key: "k", Owner: strconv.Itoa(id), Ttl: durationpb.New(time.Minute), Wait: durationpb.New(time.Hour),

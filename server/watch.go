@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/types/known/timestamppb"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/stream"
@@ -60,7 +61,7 @@ func watching[Q any, PQ watchRequest[Q]](m *handles.Method, serve watchFunc[Q]) 
 
 // admitWatch returns a function that admits a watch, and then serves it.
 func admitWatch[Q any, PQ watchRequest[Q]](c *core, m *handles.Method, serve watchFunc[Q]) web.WatchFunc[Q] {
-	mayBeForwarded := m.Kind != handles.KindGrain && m != handles.LockHolding.Method
+	mayBeForwarded := m.Kind != invoke.KindGrain && m != invoke.LockHolding.Method
 	return func(ctx context.Context, e *admit.Endpoint, conn string, in *Q, send func(any) error) error {
 		if refused := c.verifyTarget(ctx); refused != nil {
 			return e.Refuse(ctx, refused)
@@ -101,13 +102,13 @@ func remoteAddr(ctx context.Context) string {
 }
 
 // serveEvents returns a function that sends the events of a key of a built-in kind.
-func serveEvents[Q any, PQ watchRequest[Q]](m *handles.WatchMethod) watchFunc[Q] {
+func serveEvents[Q any, PQ watchRequest[Q]](m *invoke.WatchMethod) watchFunc[Q] {
 	return func(ctx context.Context, c *core, in *Q, to *watcher) error {
 		w := &handles.Watch{Method: m, Key: PQ(in).GetKey(), Idle: c.cfg.Heartbeat, Hops: watchHops(ctx)}
 		if w.Hops > 0 && !c.control.FromNode(ctx) {
 			return c.control.NotNode()
 		}
-		w.Each = func(e *handles.Event) error {
+		w.Each = func(e *invoke.Event) error {
 			to.announce(ctx, w.Origin)
 			return to.send(&sharedMessage{e.Message(), e})
 		}
@@ -121,7 +122,7 @@ func serveEvents[Q any, PQ watchRequest[Q]](m *handles.WatchMethod) watchFunc[Q]
 // encode the message only once for all watchers of the key.
 type sharedMessage struct {
 	proto.Message
-	*handles.Event
+	*invoke.Event
 }
 
 // liveMethods are the methods of GrainService that stream a feed's entries or a read's replies.
@@ -135,20 +136,20 @@ var liveMethods = []binding{
 var watchRead = &handles.Method{Kind: "grain", Name: "Watch", Procedure: quernv1.GrainService_Watch_FullMethodName}
 
 func serveWatchRead(ctx context.Context, c *core, in *quernv1.GrainServiceWatchRequest, to *watcher) error {
-	return handles.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *handles.Update) error {
+	return invoke.WatchRead(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *invoke.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(&quernv1.GrainServiceWatchResponse{Reply: u.Reply, Heartbeat: u.Heartbeat})
 	}))
 }
 
 func serveFollow(ctx context.Context, c *core, in *quernv1.GrainServiceFollowRequest, to *watcher) error {
-	return handles.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *handles.Update) error {
+	return invoke.FollowFeed(ctx, c.cfg.Backend, in, c.cfg.Heartbeat, web.Delivering(ctx, func(u *invoke.Update) error {
 		to.announce(ctx, u.Origin)
 		return to.send(followResponse(u))
 	}))
 }
 
-func followResponse(u *handles.Update) *quernv1.GrainServiceFollowResponse {
+func followResponse(u *invoke.Update) *quernv1.GrainServiceFollowResponse {
 	out := &quernv1.GrainServiceFollowResponse{Cursor: u.Cursor, Entries: make([]*quernv1.FeedEntry, len(u.Entries))}
 	if !u.CursorTime.IsZero() {
 		out.CursorTime = timestamppb.New(u.CursorTime)

@@ -19,13 +19,14 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/messages/quern/v1/quernv1connect"
 	"github.com/quern-io/quern/server"
 )
 
 func newWatched() *fake {
-	return &fake{events: make(chan *handles.Event), ends: make(chan error)}
+	return &fake{events: make(chan *invoke.Event), ends: make(chan error)}
 }
 
 // nextEvent returns the next response of a watch, or the reason why the watch ended.
@@ -346,7 +347,7 @@ func TestClientWatchThatIsRefused(t *testing.T) {
 			t.Errorf("%q: %d events", key, n)
 		}
 	}
-	if err := c.Watch(t.Context(), &handles.Watch{Method: handles.LockWatch, Key: "l", Each: func(*handles.Event) error { return io.EOF }}); !errors.Is(err, failure.Overloaded) {
+	if err := c.Watch(t.Context(), &handles.Watch{Method: invoke.LockWatch, Key: "l", Each: func(*invoke.Event) error { return io.EOF }}); !errors.Is(err, failure.Overloaded) {
 		t.Error(err)
 	}
 	closed, err := client.DialWith(t.Context(), s.GRPCAddr(), client.Options{})

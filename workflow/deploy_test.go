@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/workflow"
 )
 
@@ -260,7 +261,7 @@ func TestCheckFindsARunThatChangesItsPhase(t *testing.T) {
 	})
 	queries := 0
 	evasive := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
-		if op.Method != handles.GrainRead {
+		if op.Method != invoke.GrainRead {
 			broken.Store(queries%2 == 1)
 			queries++
 			do(t, w, order.Retry, "o", none{})
@@ -297,7 +298,7 @@ func TestCheckReadsPages(t *testing.T) {
 	for _, notes := range []int{2, 4} { // the run goes on after the first page, and then it begins again
 		reads := 0
 		busy := invokerFunc(func(ctx context.Context, op *handles.Operation) error {
-			if op.Method == handles.GrainRead {
+			if op.Method == invoke.GrainRead {
 				reads++
 			}
 			for ; reads == 2 && notes > 0; notes-- {

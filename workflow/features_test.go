@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/transfer"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -164,8 +165,8 @@ func TestEditReplacesTheParkedFunction(t *testing.T) {
 			t.Error("the function is not parked")
 		}
 		var was quernv1.GrainReply
-		show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: handles.GrainState}
-		if err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "o", Request: show, Reply: &was}); err != nil {
+		show := &quernv1.GrainCommand{Kind: "Order", Key: "o", Method: invoke.GrainState}
+		if err := n.Invoke(t.Context(), &handles.Operation{Method: invoke.GrainRead, Key: "o", Request: show, Reply: &was}); err != nil {
 			t.Fatal(err)
 		}
 		edit := &quernv1.MaintenanceServiceEditRequest{Kind: "Order", Key: "o", Was: string(was.GetReply())}

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -50,13 +51,13 @@ func (n *realNode) dropMessagesOf(kind, key string) {
 	call := func(method, request string) []byte {
 		q := &quernv1.GrainCommand{Kind: kind, Key: key, Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON}
 		var reply quernv1.GrainReply
-		n.must(n.Invoke(n.t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: key, Request: q, Reply: &reply}))
+		n.must(n.Invoke(n.t.Context(), &handles.Operation{Method: invoke.GrainWrite, Key: key, Request: q, Reply: &reply}))
 		return reply.GetReply()
 	}
 	var messages []struct{ ID string }
-	n.must(json.Unmarshal(call(handles.GrainMessages, ""), &messages))
+	n.must(json.Unmarshal(call(invoke.GrainMessages, ""), &messages))
 	for _, m := range messages {
-		call(handles.GrainDrop, fmt.Sprintf("%q", m.ID))
+		call(invoke.GrainDrop, fmt.Sprintf("%q", m.ID))
 	}
 }
 

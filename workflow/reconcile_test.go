@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -243,9 +244,9 @@ func TestCanceledRunAddsNoStuckMessages(t *testing.T) {
 			do(t, n, order.Start, "o", request)
 			do(t, n, order.Cancel, "o", "")
 			n.Advance(10 * time.Minute)
-			q := &quernv1.GrainCommand{Kind: performer.kind, Key: performer.key, Method: handles.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
+			q := &quernv1.GrainCommand{Kind: performer.kind, Key: performer.key, Method: invoke.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
 			var reply quernv1.GrainReply
-			n.must(n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: performer.key, Request: q, Reply: &reply}))
+			n.must(n.Invoke(t.Context(), &handles.Operation{Method: invoke.GrainWrite, Key: performer.key, Request: q, Reply: &reply}))
 			if count := strings.Count(string(reply.GetReply()), "fix or drop that one first"); count > performer.most {
 				t.Errorf("%d withdrawals wait at %s", count, performer.kind)
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -67,7 +68,7 @@ func adds(ctx context.Context, to *client.Client, batch int, keys []string) figu
 	for caller := range batches {
 		for range batch {
 			request := &quernv1.CounterServiceAddRequest{Delta: new(int64(1))}
-			op := &handles.Operation{Method: handles.CounterAdd, Request: request, Reply: new(quernv1.CounterServiceAddResponse)}
+			op := &handles.Operation{Method: invoke.CounterAdd, Request: request, Reply: new(quernv1.CounterServiceAddResponse)}
 			batches[caller] = append(batches[caller], op)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -115,14 +116,14 @@ func TestSomeKeysOfABulkAddMove(t *testing.T) {
 				w, a, _, _ := three(t)
 				ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 				defer cancel()
-				invoke := way(a)
+				send := way(a)
 				keys := []string{keyOf(0, 1), keyOf(3, 1), keyOf(0, 2), keyOf(3, 2)}
 				a.local.denied.Store(3 + 1)
 				out := &quernv1.CounterServiceAddManyResponse{}
 				done := make(ending, 1)
 				go func() {
-					done <- invoke(ctx, &handles.Operation{
-						Method: handles.CounterAddMany, IdempotencyKey: once, Reply: out,
+					done <- send(ctx, &handles.Operation{
+						Method: invoke.CounterAddMany, IdempotencyKey: once, Reply: out,
 						Request: &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: []int64{1, 2, 3, 4}, IdempotencyKey: once},
 					})
 				}()
@@ -151,7 +152,7 @@ func TestRepeatedBulkUnderAKey(t *testing.T) {
 	keys := []string{keyOf(1, 1), keyOf(1, 2)}
 	out, ended := &quernv1.CounterServiceAddManyResponse{}, make(ending, 1)
 	a.Submit(&handles.Operation{
-		Method: handles.CounterAddMany, IdempotencyKey: "i", Reply: out,
+		Method: invoke.CounterAddMany, IdempotencyKey: "i", Reply: out,
 		Request: &quernv1.CounterServiceAddManyRequest{Keys: keys, IdempotencyKey: "i"},
 	}, time.Time{}, ended)
 	lost := []hung{<-hang, <-hang}

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // TestRefusalOfWhatWasPerhapsDone covers an operation whose first attempt is lost and whose retry
@@ -21,7 +21,7 @@ func TestRefusalOfWhatWasPerhapsDone(t *testing.T) {
 			want = failure.OutcomeUnknown
 		}
 		o := addOf(keyOf(0, 1))
-		o.Placed, o.Passage = true, &handles.Passage{MaybeApplied: maybe}
+		o.Placed, o.Passage = true, &invoke.Passage{MaybeApplied: maybe}
 		ended := make(ending, 1)
 		a.Submit(o, time.Now().Add(20*time.Millisecond), ended)
 		if err := <-ended; !errors.Is(err, want) {

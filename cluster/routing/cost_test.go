@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -85,7 +86,7 @@ func TestPassingOnAllocatesNothing(t *testing.T) {
 		ops := make([]*handles.Operation, batch)
 		for i := range ops {
 			ops[i] = &handles.Operation{
-				Method: handles.CounterGet, Key: keyOf(uint32(i)%shards, i),
+				Method: invoke.CounterGet, Key: keyOf(uint32(i)%shards, i),
 				Request: &quernv1.CounterServiceGetRequest{Key: keyOf(uint32(i)%shards, i)}, Reply: &quernv1.CounterServiceGetResponse{},
 			}
 		}

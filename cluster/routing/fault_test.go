@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -115,10 +116,10 @@ func TestOwnerIsLostWithWhatItHas(t *testing.T) {
 	}{
 		"a write":                        {func(*handles.Operation) {}, failure.OutcomeUnknown},
 		"a write with a key":             {func(op *handles.Operation) { op.IdempotencyKey = "id" }, nil},
-		"a numbered write":               {func(op *handles.Operation) { op.Session = handles.Session{ID: "0123456789abcdef", Number: 1} }, nil},
-		"a numbered write, session gone": {func(op *handles.Operation) { op.Session = handles.Session{ID: "fedcba9876543210", Number: 1} }, failure.OutcomeUnknown},
+		"a numbered write":               {func(op *handles.Operation) { op.Session = invoke.Session{ID: "0123456789abcdef", Number: 1} }, nil},
+		"a numbered write, session gone": {func(op *handles.Operation) { op.Session = invoke.Session{ID: "fedcba9876543210", Number: 1} }, failure.OutcomeUnknown},
 		"a read": {func(op *handles.Operation) {
-			op.Method = handles.CounterGet
+			op.Method = invoke.CounterGet
 			op.Request = &quernv1.CounterServiceGetRequest{Key: op.Key}
 			op.Reply = &quernv1.CounterServiceGetResponse{}
 		}, nil},
@@ -155,7 +156,7 @@ func TestOwnerIsLostWithWhatItHas(t *testing.T) {
 
 func addOf(key string) *handles.Operation {
 	return &handles.Operation{
-		Method: handles.CounterAdd, Key: key,
+		Method: invoke.CounterAdd, Key: key,
 		Request: &quernv1.CounterServiceAddRequest{Key: key}, Reply: &quernv1.CounterServiceAddResponse{},
 	}
 }
@@ -194,7 +195,7 @@ func TestMovingShard(t *testing.T) {
 			}()
 			go func() {
 				q := &quernv1.LockServiceAcquireRequest{Key: key, Owner: "o"}
-				ended <- cl.Invoke(ctx, &handles.Operation{Method: handles.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}})
+				ended <- cl.Invoke(ctx, &handles.Operation{Method: invoke.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}})
 			}()
 			until(t, func() bool { return b.local.calls.Load() >= calls+2 })
 			w.give("c", 1)
@@ -283,7 +284,7 @@ func TestHopLimit(t *testing.T) {
 	until(t, func() bool { return a.At(1).Node == "b" })
 	for hops, want := range map[uint32]bool{1: true, routing.MaxHops - 1: true, routing.MaxHops: false} {
 		op := addOf(keyOf(1, 0))
-		op.Passage = &handles.Passage{Hops: hops}
+		op.Passage = &invoke.Passage{Hops: hops}
 		ended := make(chan error, 1)
 		until(t, func() bool { return a.Forwarded() > 0 || a.connect(t) })
 		a.Submit(op, time.Time{}, completer(func(_ uint64, err error) { ended <- err }))
@@ -325,7 +326,7 @@ func TestMoreSessionsThanNumbers(t *testing.T) {
 		var all sync.WaitGroup
 		for i := from; i < min(from+1000, 2*sessions); i++ {
 			op := addOf(key)
-			op.Session = handles.Session{ID: id(i % sessions), Number: 1}
+			op.Session = invoke.Session{ID: id(i % sessions), Number: 1}
 			all.Add(1)
 			a.Submit(op, time.Time{}, completer(func(_ uint64, err error) {
 				defer all.Done()
@@ -351,8 +352,8 @@ func TestWatchIsPassedOn(t *testing.T) {
 	key := keyOf(1, 0)
 	until(t, func() bool { return a.At(1).Node == "b" })
 	seen, ended := make(chan handles.Origin, 16), make(chan error, 1)
-	watch := &handles.Watch{Method: handles.CounterWatch, Key: key}
-	watch.Each = func(*handles.Event) error {
+	watch := &handles.Watch{Method: invoke.CounterWatch, Key: key}
+	watch.Each = func(*invoke.Event) error {
 		seen <- watch.Origin
 		return nil
 	}
@@ -485,7 +486,7 @@ func TestEndWaits(t *testing.T) {
 // try returns an Acquire that does not wait.
 func try(key, owner string) *handles.Operation {
 	return &handles.Operation{
-		Method: handles.LockAcquire, Key: key,
+		Method: invoke.LockAcquire, Key: key,
 		Request: &quernv1.LockServiceAcquireRequest{Key: key, Owner: owner, Ttl: durationpb.New(time.Second)},
 		Reply:   &quernv1.LockServiceAcquireResponse{},
 	}

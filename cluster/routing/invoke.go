@@ -73,7 +73,7 @@ func contextError(ctx context.Context) error {
 	return failure.Wrap(err, failure.Canceled, "canceled before the reply arrived; if the operation writes, it may have been applied")
 }
 
-// InvokeAll implements handles.Batcher.
+// InvokeAll implements invoke.Batcher.
 func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	g := &operationGroup{items: make([]groupedOperation, len(ops)), over: make(chan struct{})}
 	g.remaining = len(ops) + 1

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/sys/backoff"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -123,7 +124,7 @@ func (r *Router) newJob(op *handles.Operation, shard uint32, deadline time.Time,
 // waitBegins returns the current time if the operation waits for a lock, and otherwise zero. A request with an
 // idempotency key does not count, because it must not change.
 func waitBegins(op *handles.Operation) time.Time {
-	if op.Method != handles.LockAcquire || op.IdempotencyKey != "" || !op.MayWait() {
+	if op.Method != invoke.LockAcquire || op.IdempotencyKey != "" || !op.MayWait() {
 		return time.Time{}
 	}
 	return time.Now()
@@ -208,7 +209,7 @@ func (j *job) localError(err *failure.Error) *failure.Error {
 	if !j.maybeApplied || j.kind != jobOperation || !j.op.Method.Write {
 		return err
 	}
-	seemsWithdrawn := err.Reason == failure.Canceled && j.op.Method == handles.GrainWriteSlow // to the server of a waiting call
+	seemsWithdrawn := err.Reason == failure.Canceled && j.op.Method == invoke.GrainWriteSlow // to the server of a waiting call
 	if err.Outcome() == failure.Unknown && !seemsWithdrawn {
 		return err
 	}
@@ -360,8 +361,8 @@ func (j *job) handleAnswer() {
 func (r *Router) handleRefusal(j *job) {
 	e := j.err
 	r.learn(e.Owner)
-	if e.Reason == failure.Slow && j.kind == jobOperation && j.op.Method == handles.GrainWrite && j.op.Passage == nil {
-		j.op.Method = handles.GrainWriteSlow // for an operation from the network, the client switches to the slow method itself
+	if e.Reason == failure.Slow && j.kind == jobOperation && j.op.Method == invoke.GrainWrite && j.op.Passage == nil {
+		j.op.Method = invoke.GrainWriteSlow // for an operation from the network, the client switches to the slow method itself
 		r.requeue(j)
 		return
 	}

@@ -16,9 +16,9 @@ import (
 
 	"github.com/quern-io/quern/cluster/routing"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -169,10 +169,10 @@ func (f *forwarding) has(t *testing.T, want ...string) {
 // number.
 func mixedCommands() []op.Command {
 	return []op.Command{
-		{Method: handles.CounterAdd, Request: []byte("a"), Shard: 1, Hash: 17, Session: &op.Session{ID: "one"}, Number: 9, Settled: 7, SettledOther: 3},
-		{Method: handles.CounterAdd, Request: []byte("b"), Shard: 2, Hash: 2, Session: &op.Session{ID: "two"}, Number: 1},
-		{Method: handles.CounterGet, Request: []byte("c"), Shard: 2, Hash: 2},
-		{Method: handles.CounterAdd, Request: []byte("d"), Shard: 1, Hash: 1},
+		{Method: invoke.CounterAdd, Request: []byte("a"), Shard: 1, Hash: 17, Session: &op.Session{ID: "one"}, Number: 9, Settled: 7, SettledOther: 3},
+		{Method: invoke.CounterAdd, Request: []byte("b"), Shard: 2, Hash: 2, Session: &op.Session{ID: "two"}, Number: 1},
+		{Method: invoke.CounterGet, Request: []byte("c"), Shard: 2, Hash: 2},
+		{Method: invoke.CounterAdd, Request: []byte("d"), Shard: 1, Hash: 1},
 	}
 }
 
@@ -256,7 +256,7 @@ func TestSessionNumbersRunOutInAnEmptyFrame(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, s := linked(t, 2*routing.LinkRefs, true)
 		add := func(session int) op.Command {
-			return op.Command{Method: handles.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: strconv.Itoa(session)}, Number: 1}
+			return op.Command{Method: invoke.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: strconv.Itoa(session)}, Number: 1}
 		}
 		for first := 0; first < routing.LinkRefs; first += 512 {
 			list := make([]op.Command, 512)
@@ -287,7 +287,7 @@ func TestSessionNumbersRunOutWithinABatch(t *testing.T) {
 				if i%100 == 0 {
 					id = "0" // a session that was announced long ago
 				}
-				list[i], want[len(list)-1-i] = op.Command{Method: handles.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: id}, Number: 1}, id
+				list[i], want[len(list)-1-i] = op.Command{Method: invoke.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: id}, Number: 1}, id
 			}
 			forward(n, list...)
 			if _, got := s.received(); !slices.Equal(got, want) {
@@ -326,7 +326,7 @@ func TestNumbersSettledAheadAreForwarded(t *testing.T) {
 		n, s := linked(t, 5, true)
 		want := &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(2), Waits: callinfo.ListOf(3, 4)}
 		o := addOf(keyOf(1, 0))
-		o.Session = handles.Session{ID: "one", Number: 5, SettledAhead: want}
+		o.Session = invoke.Session{ID: "one", Number: 5, SettledAhead: want}
 		n.Submit(o, time.Time{}, nothing{})
 		synctest.Wait()
 		s.mu.Lock()

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server"
 )
@@ -102,7 +103,7 @@ func TestCallsToAnother(t *testing.T) {
 		a.Heard(failure.Owner{Shard: 1, Node: "b", Addr: addr, Epoch: epoch})
 		for name, call := range map[string]func(context.Context) error{
 			"a watch": func(ctx context.Context) error {
-				return a.Watch(ctx, &handles.Watch{Method: handles.CounterWatch, Key: keyOf(1, 0), Each: func(*handles.Event) error {
+				return a.Watch(ctx, &handles.Watch{Method: invoke.CounterWatch, Key: keyOf(1, 0), Each: func(*invoke.Event) error {
 					return errors.New("told")
 				}})
 			},

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -132,7 +133,7 @@ func (n *node) numbered(op *handles.Operation, number uint64) *handles.Operation
 	if n.testCluster.sessions["s"] == nil {
 		n.testCluster.sessions["s"] = make(map[uint64]proto.Message)
 	}
-	op.Session = handles.Session{ID: "s", Number: number, Waits: op.MayWait()}
+	op.Session = invoke.Session{ID: "s", Number: number, Waits: op.MayWait()}
 	return op
 }
 
@@ -278,16 +279,16 @@ func TestBulkOfAMovingShard(t *testing.T) {
 				w, a, _, _ := three(t)
 				ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 				defer cancel()
-				invoke := a.Invoke
+				send := a.Invoke
 				if name != "itself" {
-					invoke = a.dial(t, o).Invoke
+					send = a.dial(t, o).Invoke
 				}
 				a.local.moving.Store(true)
 				out := &quernv1.CounterServiceAddManyResponse{}
 				ended := make(ending, 1)
 				go func() {
-					ended <- invoke(ctx, &handles.Operation{
-						Method: handles.CounterAddMany, Request: &quernv1.CounterServiceAddManyRequest{Keys: keys}, Reply: out,
+					ended <- send(ctx, &handles.Operation{
+						Method: invoke.CounterAddMany, Request: &quernv1.CounterServiceAddManyRequest{Keys: keys}, Reply: out,
 					})
 				}()
 				until(t, func() bool { return a.local.calls.Load() > 0 })

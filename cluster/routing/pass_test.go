@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -48,7 +49,7 @@ func TestEveryMethodIsPassedOn(t *testing.T) {
 				t.Errorf("Put: %d, %v", v, err)
 			}
 			op := handles.Operation{
-				Method: handles.CounterGet, Key: key, Request: &quernv1.CounterServiceGetRequest{Key: key}, Reply: &quernv1.CounterServiceGetResponse{},
+				Method: invoke.CounterGet, Key: key, Request: &quernv1.CounterServiceGetRequest{Key: key}, Reply: &quernv1.CounterServiceGetResponse{},
 			}
 			if err := c.Invoke(ctx, &op); err != nil || op.Origin != (handles.Origin{Node: "b", Shard: 1, Epoch: 1}) {
 				t.Errorf("the answer is of %v, %v", op.Origin, err)
@@ -66,7 +67,7 @@ func passLock(ctx context.Context, t *testing.T, w *testCluster, c *client.Clien
 	t.Helper()
 	acquire := func(ctx context.Context) error {
 		q := &quernv1.LockServiceAcquireRequest{Key: key, Owner: "o", Wait: durationpb.New(time.Minute)}
-		return c.Invoke(ctx, &handles.Operation{Method: handles.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}})
+		return c.Invoke(ctx, &handles.Operation{Method: invoke.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}})
 	}
 	if err := acquire(ctx); err != nil {
 		t.Fatal(err)
@@ -83,7 +84,7 @@ func passLock(ctx context.Context, t *testing.T, w *testCluster, c *client.Clien
 	go func() { granted <- acquire(ctx) }()
 	until(t, func() bool { return w.waiters(key) == 1 })
 	q := &quernv1.LockServiceReleaseRequest{Key: key, Token: 7}
-	if err := c.Invoke(ctx, &handles.Operation{Method: handles.LockRelease, Key: key, Request: q, Reply: &quernv1.LockServiceReleaseResponse{}}); err != nil {
+	if err := c.Invoke(ctx, &handles.Operation{Method: invoke.LockRelease, Key: key, Request: q, Reply: &quernv1.LockServiceReleaseResponse{}}); err != nil {
 		t.Error(err)
 	}
 	if err := <-granted; err != nil {
@@ -107,7 +108,7 @@ func TestBulkOfAllNodes(t *testing.T) {
 			deltas[i] = int64(i) + 1
 		}
 		op := handles.Operation{
-			Method:  handles.CounterAddMany,
+			Method:  invoke.CounterAddMany,
 			Request: &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas}, Reply: &quernv1.CounterServiceAddManyResponse{},
 		}
 		if err := a.dial(t, o).Invoke(ctx, &op); err != nil {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 const (
@@ -49,7 +50,7 @@ func (h *retryQueue) add(j *job) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	share := 1
-	if j.kind == jobOperation && j.op.Method == handles.GrainPoll {
+	if j.kind == jobOperation && j.op.Method == invoke.GrainPoll {
 		share = pollShare
 	}
 	if h.closed || len(h.places) >= maxRetryJobs/share || h.bytes+j.bytes > maxRetryBytes/share {

@@ -18,12 +18,13 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 func acquireOf(key string) *handles.Operation {
 	q := &quernv1.LockServiceAcquireRequest{Key: key, Owner: "o", Wait: durationpb.New(time.Minute)}
-	return &handles.Operation{Method: handles.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}}
+	return &handles.Operation{Method: invoke.LockAcquire, Key: key, Request: q, Reply: &quernv1.LockServiceAcquireResponse{}}
 }
 
 // This helper returns the only node of a new cluster. The node has no server.
@@ -116,7 +117,7 @@ func TestPollsLeaveRoomInTheRetryQueue(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, key := alone(t, nil), keyOf(2, 0) // this shard never gets an owner
 		for range routing.MaxRetryJobs {
-			poll := &handles.Operation{Method: handles.GrainPoll, Key: key, Request: &quernv1.GrainServicePollRequest{Key: key}}
+			poll := &handles.Operation{Method: invoke.GrainPoll, Key: key, Request: &quernv1.GrainServicePollRequest{Key: key}}
 			n.SubmitWait(poll, time.Time{}, completer(func(uint64, error) {}))
 		}
 		time.AfterFunc(time.Second, func() { n.own(1, 7) })

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -446,11 +447,11 @@ func (l *local) runCommand(cmd *op.Command) bool {
 	add := new(quernv1.CounterServiceAddRequest)
 	op := &handles.Operation{Method: cmd.Method, Request: add, Reply: &quernv1.CounterServiceAddResponse{}}
 	if cmd.Session != nil {
-		op.Session = handles.Session{ID: cmd.Session.ID, Number: cmd.Number}
+		op.Session = invoke.Session{ID: cmd.Session.ID, Number: cmd.Number}
 	}
 	err := proto.Unmarshal(cmd.Request, add)
 	op.IdempotencyKey = add.GetIdempotencyKey()
-	if op.Method != handles.CounterAdd || err != nil || w.apply(l.node, op) != nil {
+	if op.Method != invoke.CounterAdd || err != nil || w.apply(l.node, op) != nil {
 		return false
 	}
 	cmd.Reply, _ = proto.MarshalOptions{}.MarshalAppend(cmd.Reply, op.Reply)
@@ -490,7 +491,7 @@ func (l *local) SubmitWait(op *handles.Operation, _ time.Time, done op.Completer
 		done.Completed(0, errNotOwner)
 		return over
 	}
-	if op.Method == handles.LockAcquire {
+	if op.Method == invoke.LockAcquire {
 		if k := w.lock(op.Key); k.held && op.MayWait() {
 			p := &parked{op: op, done: done, node: l.node}
 			k.queue = append(k.queue, p)
@@ -500,7 +501,7 @@ func (l *local) SubmitWait(op *handles.Operation, _ time.Time, done op.Completer
 	}
 	err := w.apply(l.node, op)
 	w.mu.Unlock()
-	if err == nil && op.Method == handles.LockRelease {
+	if err == nil && op.Method == invoke.LockRelease {
 		w.grant(op.Key)
 	}
 	done.Completed(epoch, err)
@@ -685,7 +686,7 @@ func (l *local) Watch(ctx context.Context, w *handles.Watch) error {
 		w.Origin = handles.Origin{Node: l.node.name, Shard: shard, Epoch: epoch}
 		select {
 		case value := <-c:
-			err := w.Each(handles.NewEvent(&quernv1.CounterServiceWatchResponse{
+			err := w.Each(invoke.NewEvent(&quernv1.CounterServiceWatchResponse{
 				Epoch: epoch, Sequence: n, Event: &quernv1.CounterEvent{Value: value, Found: true},
 			}))
 			if err != nil {
@@ -693,7 +694,7 @@ func (l *local) Watch(ctx context.Context, w *handles.Watch) error {
 			}
 		case <-changed:
 		case <-ctx.Done():
-			return handles.WatchEnded(ctx)
+			return invoke.WatchEnded(ctx)
 		}
 	}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/certs"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -31,7 +32,7 @@ type Local interface {
 	SubmitWait(op *handles.Operation, deadline time.Time, done op.Completer) (cancel func(final bool))
 	EndWaits()
 	// Watch runs until the shard ends the watch.
-	handles.Watcher
+	invoke.Watcher
 	OpenSession(shard uint32, done func(id string, epoch uint64, err error))
 	CloseSession(shard uint32, id string, done func(epoch uint64, err error))
 	// Name returns the node's name, and Shards returns the number of shards in the cluster.
@@ -429,7 +430,9 @@ func (r *Router) explain(shard uint32, err error) error {
 	if o.Node == "" || o.Node == r.self {
 		return err
 	}
-	return e.Owned(failure.Owner{Shard: shard, Node: o.Node, Addr: o.Addr, Epoch: o.Epoch})
+	explained := *e
+	explained.Owner = &failure.Owner{Shard: shard, Node: o.Node, Addr: o.Addr, Epoch: o.Epoch}
+	return &explained
 }
 
 var (

@@ -13,11 +13,12 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 )
 
 // watchSilence is how long a watch waits for an event or a heartbeat from the owner.
-const watchSilence = 5 * handles.WatchHeartbeat / 2
+const watchSilence = 5 * invoke.WatchHeartbeat / 2
 
 var watchDesc = grpc.StreamDesc{StreamName: "Watch", ServerStreams: true}
 
@@ -69,7 +70,7 @@ func (r *Router) forwardWatch(ctx context.Context, w *handles.Watch, shard uint3
 		return callback.error
 	}
 	if ctx.Err() != nil {
-		return handles.WatchEnded(ctx)
+		return invoke.WatchEnded(ctx)
 	}
 	err = callFailure(to.owner.Addr, err)
 	if e, ok := errors.AsType[*failure.Error](err); ok {
@@ -113,7 +114,7 @@ func (r *Router) readWatch(ctx context.Context, owner peerKey, conn *grpc.Client
 		}
 		silence.Reset(watchSilence)
 		w.Origin.Epoch = m.GetEpoch()
-		if err := w.Each(handles.NewEvent(m)); err != nil {
+		if err := w.Each(invoke.NewEvent(m)); err != nil {
 			return callbackError{err}
 		}
 	}

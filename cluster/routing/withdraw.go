@@ -5,6 +5,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -24,7 +25,7 @@ func (i *groupedOperation) Gone() bool { return i.group.returned.Load() }
 
 // mayWithdraw reports whether an owner would drop the operation. Only user-defined kinds queue their calls.
 func mayWithdraw(m *handles.Method) bool {
-	return m != handles.GrainPoll && (m.Kind == handles.KindGrain || m.Kind == handles.KindTransaction)
+	return m != invoke.GrainPoll && (m.Kind == invoke.KindGrain || m.Kind == handles.KindTransaction)
 }
 
 // encodeWithdrawals adds a withdrawal for each job whose caller has gone. The frame must be sealed before l.mu

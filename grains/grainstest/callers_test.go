@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 // A Witness reports who has called it. Its feed lists what its messages and tasks have seen.
@@ -196,7 +197,7 @@ func TestOnlyGrainsReachInternalMethods(t *testing.T) {
 	reply, err = witnessNote.Call(t.Context(), w, "b", "")
 	denied("a write after the handler of a message has ended its goroutine", reply, err)
 
-	_, err = grains.Engines([]*grains.Kind{grains.New("Witness", grains.OnRefusal(witnessNote,
+	_, err = hidden.Of[grains.Kind]().Engines([]*grains.Kind{grains.New("Witness", grains.OnRefusal(witnessNote,
 		func(*struct{}, *grains.Turn, grains.Refused[string]) error { return nil }).Internal())})
 	if err == nil || !strings.Contains(err.Error(), "applies only to OnWrite and OnRead") {
 		t.Errorf("marking an OnRefusal handler as internal: got %v", err)

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -170,7 +171,7 @@ func TestDeleteEndsReminders(t *testing.T) {
 // messagesOf returns a grain's messages as "quern grain show" lists them.
 func messagesOf(t *testing.T, w *grainstest.World, key string) (shown []shownMessage) {
 	t.Helper()
-	if err := json.Unmarshal(ask(t, w, handles.GrainRead, handles.GrainMessages, key, ""), &shown); err != nil {
+	if err := json.Unmarshal(ask(t, w, invoke.GrainRead, invoke.GrainMessages, key, ""), &shown); err != nil {
 		t.Fatal(err)
 	}
 	return shown
@@ -217,10 +218,10 @@ func TestRefusedWithoutOnRefusal(t *testing.T) {
 			!strings.Contains(shown[0].Why, "closed takes nothing") {
 			t.Fatalf("alice has %+v", shown)
 		}
-		ask(t, w, handles.GrainWrite, handles.GrainRetry, "alice", shown[0].ID)
+		ask(t, w, invoke.GrainWrite, invoke.GrainRetry, "alice", shown[0].ID)
 		w.Settle()
 	}
-	ask(t, w, handles.GrainWrite, handles.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
+	ask(t, w, invoke.GrainWrite, invoke.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
 	w.Crash()
 	if shown := messagesOf(t, w, "alice"); len(shown) != 0 {
 		t.Errorf("alice still has %+v", shown)
@@ -341,7 +342,7 @@ func TestMessagesWaitForRoom(t *testing.T) {
 		if got := lookAt(t, w, "bob").Cents; got != want {
 			t.Errorf("bob has %d, want %d", got, want)
 		}
-		ask(t, w, handles.GrainWrite, handles.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
+		ask(t, w, invoke.GrainWrite, invoke.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
 		w.Advance(time.Minute)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/cause/tag"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 )
 
@@ -179,7 +180,7 @@ func (w *World) reportStuck() {
 
 // audit runs the checks of the deployed kinds; see [grains.Kind.Audit].
 func (w *World) audit(ctx context.Context) {
-	kinds, _ := grains.Engines(w.node.Load().config.Kinds) // the node has accepted them
+	kinds, _ := hidden.Of[grains.Kind]().Engines(w.node.Load().config.Kinds) // the node has accepted them
 	for _, k := range kinds {
 		e, _ := k.(engine)
 		if err := e.Audit(ctx, w); err != nil {

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/text/textfile"
 	"github.com/quern-io/quern/internal/values/shape"
@@ -32,7 +33,7 @@ func CheckTypes(tb testing.TB, file string, kinds ...*grains.Kind) {
 
 func checkTypes(tb testing.TB, file string, kinds []*grains.Kind, mode string) error {
 	tb.Helper()
-	engines, err := grains.Engines(kinds)
+	engines, err := hidden.Of[grains.Kind]().Engines(kinds)
 	if err != nil {
 		return err
 	}

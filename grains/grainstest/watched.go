@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/jsonvalue"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -365,7 +366,7 @@ func (s *state) reload(name string, t *kind.Turn) error {
 // OnRefusal handler.
 func show(g kind.State) []byte {
 	var a quernv1.GrainReply
-	if _, err := g.Apply(kind.TurnAt("", 0), &quernv1.GrainCommand{Method: handles.GrainState}, &a); err != nil {
+	if _, err := g.Apply(kind.TurnAt("", 0), &quernv1.GrainCommand{Method: invoke.GrainState}, &a); err != nil {
 		return strconv.AppendQuote(nil, err.Error())
 	}
 	return a.GetReply()

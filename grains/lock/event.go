@@ -3,6 +3,7 @@ package lock
 import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -19,7 +20,7 @@ const maxEventHolders = 100
 func (l *lock) Quiet() bool { return l.quiet }
 
 // Event implements kind.Watchable.
-func (l *lock) Event(at handles.Place, now int64) handles.WatchMessage {
+func (l *lock) Event(at handles.Place, now int64) invoke.WatchMessage {
 	seen := &quernv1.LockEvent{Held: l.holders.n > 0, Permits: l.permits, Holds: l.holders.n, Waiters: l.queue.n}
 	seen.Holders = l.listHolders(now, maxEventHolders)
 	return &quernv1.LockServiceWatchResponse{Epoch: at.Epoch, Sequence: at.Sequence, Event: seen}

@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -84,7 +84,7 @@ func TestRepairsAreAuditedOverEveryProtocol(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = c.Close() })
-		_, err = invokeGrain(t.Context(), c, handles.GrainWrite, &quernv1.GrainCommand{Kind: "Stock", Key: "nails", Method: handles.GrainDelete})
+		_, err = invokeGrain(t.Context(), c, invoke.GrainWrite, &quernv1.GrainCommand{Kind: "Stock", Key: "nails", Method: invoke.GrainDelete})
 		trail.want(t, err, line)
 
 		page, err := c.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Stock", KeysOnly: true})

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -27,14 +28,14 @@ type (
 // Run removes counters.
 func (k *counterClearCommand) Run(ctx context.Context, a *app) error {
 	return k.clear(ctx, a, handles.KindCounter, func(key string) *handles.Operation {
-		return operation(handles.CounterReset, &quernv1.CounterServiceResetRequest{Key: key}, new(quernv1.CounterServiceResetResponse))
+		return operation(invoke.CounterReset, &quernv1.CounterServiceResetRequest{Key: key}, new(quernv1.CounterServiceResetResponse))
 	})
 }
 
 // Run removes map entries.
 func (k *mapClearCommand) Run(ctx context.Context, a *app) error {
 	return k.clear(ctx, a, handles.KindMap, func(key string) *handles.Operation {
-		return operation(handles.MapDelete, &quernv1.MapServiceDeleteRequest{Key: key}, new(quernv1.MapServiceDeleteResponse))
+		return operation(invoke.MapDelete, &quernv1.MapServiceDeleteRequest{Key: key}, new(quernv1.MapServiceDeleteResponse))
 	})
 }
 
@@ -80,7 +81,7 @@ func (k *clearing) remove(ctx context.Context, a *app, c connection, kind string
 	flush := func() (failed error) {
 		if !k.DryRun && len(ops) > 0 {
 			a.writes = true
-			handles.InvokeAll(ctx, c, ops)
+			invoke.All(ctx, c, ops)
 		}
 		for _, op := range ops {
 			if op.Err == nil {

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/text/duration"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -218,7 +219,7 @@ func (k *expireCommand) Run(ctx context.Context, a *app) error {
 	}
 	q := &quernv1.CounterServiceExpireRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Ttl: durationpb.New(k.After)}
 	var reply quernv1.CounterServiceExpireResponse
-	if err := k.invoke(ctx, a, handles.CounterExpire, q, &reply); err != nil {
+	if err := k.invoke(ctx, a, invoke.CounterExpire, q, &reply); err != nil {
 		return err
 	}
 	k.print(a, reply.GetValue(), struct {

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	engine "github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/transfer/keyfile"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -103,7 +104,7 @@ func TestImportRefusesEpochs(t *testing.T) {
 			}
 		}
 		q := &quernv1.TransferServiceImportRequest{Key: "l", Kind: handles.KindLock, Epoch: epoch}
-		err := n.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "l", Request: q, Reply: new(quernv1.TransferServiceImportResponse)})
+		err := n.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "l", Request: q, Reply: new(quernv1.TransferServiceImportResponse)})
 		if err == nil || !strings.Contains(err.Error(), "ahead of this node's clock") {
 			t.Errorf("epoch %d without a comparison: %v", epoch, err)
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -195,16 +196,16 @@ type fakeConnection struct{ *fake }
 // Watch sends an event with the key's current state and an event for the key's removal, and then
 // returns an error.
 func (fakeConnection) Watch(_ context.Context, w *handles.Watch) error {
-	all := map[*handles.WatchMethod][]handles.WatchMessage{
-		handles.CounterWatch: {
+	all := map[*invoke.WatchMethod][]invoke.WatchMessage{
+		invoke.CounterWatch: {
 			&quernv1.CounterServiceWatchResponse{Epoch: 1 << 60, Sequence: 1, Event: &quernv1.CounterEvent{Value: -3, Found: true, Ttl: durationpb.New(time.Second)}},
 			&quernv1.CounterServiceWatchResponse{Epoch: 1 << 60, Sequence: 2, Event: &quernv1.CounterEvent{}},
 		},
-		handles.MapWatch: {
+		invoke.MapWatch: {
 			&quernv1.MapServiceWatchResponse{Epoch: 1, Sequence: 1, Event: &quernv1.MapEvent{Value: []byte("a\nb"), Version: 1 << 60, Found: true}},
 			&quernv1.MapServiceWatchResponse{Epoch: 1, Sequence: 2, Event: &quernv1.MapEvent{}},
 		},
-		handles.LockWatch: {
+		invoke.LockWatch: {
 			&quernv1.LockServiceWatchResponse{Epoch: 1, Sequence: 1, Event: &quernv1.LockEvent{
 				Held: true, Holds: 2, Waiters: 3, Holders: []*quernv1.LockHolder{{Owner: "o", Token: 1 << 60, Ttl: durationpb.New(time.Second)}},
 			}},
@@ -212,7 +213,7 @@ func (fakeConnection) Watch(_ context.Context, w *handles.Watch) error {
 		},
 	}
 	for _, m := range all[w.Method] {
-		if err := w.Each(handles.NewEvent(m)); err != nil {
+		if err := w.Each(invoke.NewEvent(m)); err != nil {
 			return err
 		}
 	}

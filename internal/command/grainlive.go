@@ -8,9 +8,9 @@ import (
 
 	"github.com/alecthomas/kong"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/values/feedpage"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -27,7 +27,7 @@ func (k *grainWatchCommand) Run(ctx context.Context, a *app) error {
 		Key: k.Key, Kind: k.Method.Kind, Method: k.Method.Method, Request: []byte(k.Request), Encoding: quernv1.Encoding_ENCODING_JSON, Strict: true,
 	}
 	return k.untilStopped(ctx, a, func(ctx context.Context, begun func(), c connection) error {
-		return handles.WatchRead(ctx, c, in, 0, func(u *handles.Update) error {
+		return invoke.WatchRead(ctx, c, in, 0, func(u *invoke.Update) error {
 			begun()
 			reply := compactJSON(u.Reply)
 			k.print(a, string(reply), grainReply{k.Method.Kind, k.Key, reply})
@@ -65,7 +65,7 @@ func (k *grainFollowCommand) Run(ctx context.Context, a *app) error {
 	}
 	return k.untilStopped(ctx, a, func(ctx context.Context, begun func(), c connection) error {
 		// With heartbeats, the first update arrives even if the feed has no entry to print.
-		return handles.FollowFeed(ctx, c, in, handles.WatchHeartbeat, func(u *handles.Update) error {
+		return invoke.FollowFeed(ctx, c, in, invoke.WatchHeartbeat, func(u *invoke.Update) error {
 			begun()
 			for _, e := range u.Entries {
 				k.printEntry(a, &quernv1.ListedEntry{Key: strconv.FormatUint(e.Seq, 10), AtMs: e.Time.UnixMilli(), Value: string(compactJSON(e.Value))})

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/text/duration"
 	"github.com/quern-io/quern/internal/text/textfile"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -70,7 +71,7 @@ func (k *grainEditCommand) Run(ctx context.Context, a *app) error {
 	}
 	in := &quernv1.MaintenanceServiceEditRequest{Kind: k.Kind, Key: k.Key}
 	err := k.call(ctx, a, func(ctx context.Context, c connection) error {
-		was, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainState})
+		was, err := invokeGrain(ctx, c, invoke.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: invoke.GrainState})
 		in.Was = string(was)
 		return err
 	})

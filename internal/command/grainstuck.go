@@ -12,8 +12,8 @@ import (
 
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -163,14 +163,14 @@ func (k *messageSelection) check() error {
 	}
 }
 
-// changeOne calls handles.GrainRetry or handles.GrainDrop for the message in the arguments.
+// changeOne calls invoke.GrainRetry or invoke.GrainDrop for the message in the arguments.
 func (k *messageSelection) changeOne(ctx context.Context, a *app, method string) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		id, err := json.Marshal(*k.Message)
 		if err != nil {
 			return fmt.Errorf("encoding the message ID: %w", err)
 		}
-		_, err = invokeGrain(ctx, c, handles.GrainWrite, &quernv1.GrainCommand{Key: *k.Key, Kind: *k.Kind, Method: method, Request: id})
+		_, err = invokeGrain(ctx, c, invoke.GrainWrite, &quernv1.GrainCommand{Key: *k.Key, Kind: *k.Kind, Method: method, Request: id})
 		if err == nil && k.JSON {
 			a.printJSON(grainReply{*k.Kind, *k.Key, []byte("{}")})
 		}
@@ -265,7 +265,7 @@ func (k *grainRetryCommand) Run(ctx context.Context, a *app) error {
 		return err
 	}
 	if !k.All {
-		return k.changeOne(ctx, a, handles.GrainRetry)
+		return k.changeOne(ctx, a, invoke.GrainRetry)
 	}
 	return k.changeAll(ctx, a, "retried", func(selected) error { return nil }, make(orderedRetries).retry)
 }
@@ -318,7 +318,7 @@ func (k *grainDropCommand) Run(ctx context.Context, a *app) error {
 	case k.Confirm != 0:
 		return cli.Usagef("--confirm needs --all")
 	default:
-		return k.changeOne(ctx, a, handles.GrainDrop)
+		return k.changeOne(ctx, a, invoke.GrainDrop)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -24,7 +25,7 @@ func (silent) Invoke(ctx context.Context, _ *handles.Operation) error {
 
 func (silent) Watch(ctx context.Context, _ *handles.Watch) error {
 	<-ctx.Done()
-	return handles.WatchEnded(ctx)
+	return invoke.WatchEnded(ctx)
 }
 
 func (silent) Status(ctx context.Context) (*quernv1.ClusterServiceStatusResponse, error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -149,7 +150,7 @@ func (k *lockRenewCommand) Run(ctx context.Context, a *app) error {
 	}
 	q := &quernv1.LockServiceRenewRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Token: uint64(k.Token), Ttl: durationpb.New(k.TTL)}
 	var reply quernv1.LockServiceRenewResponse
-	if err := k.invoke(ctx, a, handles.LockRenew, q, &reply); err != nil {
+	if err := k.invoke(ctx, a, invoke.LockRenew, q, &reply); err != nil {
 		return err
 	}
 	ttl := reply.GetTtl().AsDuration()
@@ -176,7 +177,7 @@ func (k *lockReleaseCommand) Run(ctx context.Context, a *app) error {
 		q.Owner = *k.Owner
 	}
 	var reply quernv1.LockServiceReleaseResponse
-	if err := k.invoke(ctx, a, handles.LockRelease, q, &reply); err != nil {
+	if err := k.invoke(ctx, a, invoke.LockRelease, q, &reply); err != nil {
 		return err
 	}
 	k.print(a, "released", lockState{
@@ -195,7 +196,7 @@ type lockForceCommand struct {
 func (k *lockForceCommand) Run(ctx context.Context, a *app) error {
 	q := &quernv1.LockServiceForceReleaseRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), Reason: k.Reason}
 	var reply quernv1.LockServiceForceReleaseResponse
-	if err := k.invoke(ctx, a, handles.LockForceRelease, q, &reply); err != nil {
+	if err := k.invoke(ctx, a, invoke.LockForceRelease, q, &reply); err != nil {
 		return err
 	}
 	result := struct {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -46,7 +47,7 @@ func (k *lockGetCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
 		var reply quernv1.LockServiceGetResponse
 		err := c.Invoke(ctx, &handles.Operation{
-			Method: handles.LockGet, Key: k.Key, Reply: &reply, Request: &quernv1.LockServiceGetRequest{Key: k.Key},
+			Method: invoke.LockGet, Key: k.Key, Reply: &reply, Request: &quernv1.LockServiceGetRequest{Key: k.Key},
 		})
 		if err != nil {
 			return err

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/text/duration"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -111,7 +112,7 @@ func (k *mapPutCommand) Run(ctx context.Context, a *app) error {
 		q.Ttl = durationpb.New(k.TTL)
 	}
 	var reply quernv1.MapServicePutResponse
-	if err := k.invoke(ctx, a, handles.MapPut, q, &reply); err != nil {
+	if err := k.invoke(ctx, a, invoke.MapPut, q, &reply); err != nil {
 		return err
 	}
 	k.print(a, reply.GetVersion(), newEntry(k.Key, value, reply.GetVersion(), reply.GetFound()))
@@ -177,7 +178,7 @@ type mapDeleteCommand struct{ entryWrite }
 func (k *mapDeleteCommand) Run(ctx context.Context, a *app) error {
 	q := &quernv1.MapServiceDeleteRequest{Key: k.Key, IdempotencyKey: k.ID, Guard: k.message(), IfVersion: (*uint64)(k.IfVersion)}
 	var reply quernv1.MapServiceDeleteResponse
-	if err := k.invoke(ctx, a, handles.MapDelete, q, &reply); err != nil {
+	if err := k.invoke(ctx, a, invoke.MapDelete, q, &reply); err != nil {
 		return err
 	}
 	k.print(a, reply.GetVersion(), newEntry(k.Key, nil, reply.GetVersion(), reply.GetFound()))

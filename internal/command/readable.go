@@ -8,7 +8,7 @@ import (
 )
 
 var (
-	hidden = regexp.MustCompile(`(?m)^<!--.*-->\n`)
+	htmlComment = regexp.MustCompile(`(?m)^<!--.*-->\n`)
 	// linked matches links and images, and captures their text.
 	linked = regexp.MustCompile(`!?\[([^\]]*)\]\([^)]*\)`)
 	item   = regexp.MustCompile(`^(?:- |\d+\. )`)
@@ -30,7 +30,7 @@ func readable(page string, width int) string {
 		writeTable(&out, rows, width)
 		paragraph, rows = nil, nil
 	}
-	for line := range strings.Lines(hidden.ReplaceAllString(page, "")) {
+	for line := range strings.Lines(htmlComment.ReplaceAllString(page, "")) {
 		line = strings.TrimSuffix(line, "\n")
 		fence := strings.HasPrefix(line, "```")
 		switch {

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // This text would disturb a terminal. It clears the screen twice, once with ESC and once with a C1
@@ -50,7 +51,7 @@ func (firstEvent) Close() error { return nil }
 
 func (c firstEvent) Watch(ctx context.Context, w *handles.Watch) error {
 	each := w.Each
-	w.Each = func(e *handles.Event) error {
+	w.Each = func(e *invoke.Event) error {
 		_ = each(e)
 		return errReported
 	}

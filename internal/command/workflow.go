@@ -19,6 +19,8 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/command/cli"
+	"github.com/quern-io/quern/internal/hidden"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -59,7 +61,7 @@ func (k *workflowListCommand) Run(ctx context.Context, a *app) error {
 		in.From, in.To = k.Phase+",0", fmt.Sprint(k.Phase, ",", int64(math.MaxInt64))
 	}
 	return k.withKind(ctx, a, workflows, k.Kind, func(c handles.Invoker, _ []string) error {
-		for g, err := range handles.FindGrains(ctx, c, in) {
+		for g, err := range invoke.FindGrains(ctx, c, in) {
 			var run struct { // has the same names as the run's state
 				Key      string          `json:"key"`
 				Phase    string          `json:"phase"`
@@ -101,7 +103,7 @@ func (k *workflowShowCommand) Run(ctx context.Context, a *app) error {
 		}
 		slices.SortFunc(records, func(a, b workflow.Record) int { return cmp.Compare(a.Seq, b.Seq) })
 		var messages []waitingMessage
-		list, err := invokeGrain(ctx, c, handles.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: handles.GrainMessages})
+		list, err := invokeGrain(ctx, c, invoke.GrainRead, &quernv1.GrainCommand{Key: k.Key, Kind: k.Kind, Method: invoke.GrainMessages})
 		if err := cmp.Or(unread, err, json.Unmarshal(list, &messages)); err != nil {
 			return err
 		}
@@ -257,7 +259,7 @@ func (k *workflowCheckCommand) Run(ctx context.Context, a *app) error {
 	if len(a.serve.Kinds) == 0 {
 		return cli.Usagef("the check needs the code of your workflows; run it with your own program, which calls serve.Main")
 	}
-	if _, err := grains.Engines(a.serve.Kinds); err != nil {
+	if _, err := hidden.Of[grains.Kind]().Engines(a.serve.Kinds); err != nil {
 		return err
 	}
 	return k.withKind(ctx, a, workflows, "", func(c handles.Invoker, served []string) error {

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // ErrUnreadable is the cause of the error that a state returns if its record cannot be decoded.
@@ -141,7 +142,7 @@ type Watchable interface {
 	// shard's clock in Unix milliseconds. Event is called once per commit for all watchers of the
 	// grain. The message must not change afterwards, so it may share only immutable parts of the
 	// state.
-	Event(at handles.Place, now int64) handles.WatchMessage
+	Event(at handles.Place, now int64) invoke.WatchMessage
 }
 
 // Quieter is a Watchable whose record can change although its watchers have nothing to learn.

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -99,11 +100,11 @@ func testActivity(t *testing.T) {
 		t.Fatal(err)
 	}
 	var messages []struct{ ID string }
-	mailCommand(t, n, handles.GrainRead, handles.GrainMessages, "", &messages)
+	mailCommand(t, n, invoke.GrainRead, invoke.GrainMessages, "", &messages)
 	if len(messages) != 1 {
 		t.Fatalf("%d messages wait", len(messages))
 	}
-	mailCommand(t, n, handles.GrainWrite, handles.GrainDrop, messages[0].ID, nil)
+	mailCommand(t, n, invoke.GrainWrite, invoke.GrainDrop, messages[0].ID, nil)
 	time.Sleep(time.Minute)
 	if a := next(); len(a.GetTroubles()) != 0 || len(a.GetWaits()) != 0 {
 		t.Errorf("afterwards there is %v", a)

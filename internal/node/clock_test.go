@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -159,7 +160,7 @@ func TestJumpOfTheClockSparesLocks(t *testing.T) {
 		acquires := func(owner string) bool {
 			request := &quernv1.LockServiceAcquireRequest{Key: "job", Owner: owner, Ttl: durationpb.New(time.Minute)}
 			reply := new(quernv1.LockServiceAcquireResponse)
-			if err := n.Invoke(t.Context(), &handles.Operation{Method: handles.LockAcquire, Key: "job", Request: request, Reply: reply}); err != nil {
+			if err := n.Invoke(t.Context(), &handles.Operation{Method: invoke.LockAcquire, Key: "job", Request: request, Reply: reply}); err != nil {
 				t.Fatal(err)
 			}
 			return reply.GetHeld()

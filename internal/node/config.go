@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/security/access"
@@ -121,7 +122,7 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	if err := c.validate(); err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
-	kinds, err := grains.Engines(c.Kinds)
+	kinds, err := hidden.Of[grains.Kind]().Engines(c.Kinds)
 	if err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/workflow"
@@ -226,9 +227,9 @@ func TestUpgradeThatCrashesTheNodeIsRefused(t *testing.T) {
 	})
 	inMinefield(t, "for a watcher of the state", func(t *testing.T, m *minefield) {
 		upgradeState(m)
-		in := &quernv1.GrainServiceWatchRequest{Kind: "Mine", Key: "culprit", Method: handles.GrainState}
+		in := &quernv1.GrainServiceWatchRequest{Kind: "Mine", Key: "culprit", Method: invoke.GrainState}
 		m.wantRefused(m.repeat(func() error {
-			return handles.WatchRead(t.Context(), m.n, in, 0, func(*handles.Update) error { return errors.New("a reply") })
+			return invoke.WatchRead(t.Context(), m.n, in, 0, func(*invoke.Update) error { return errors.New("a reply") })
 		}))
 		m.wantBlamed("Mine/$state")
 	})
@@ -243,7 +244,7 @@ func TestUpgradeThatCrashesTheNodeIsRefused(t *testing.T) {
 		in := &quernv1.TransferServiceImportRequest{Key: "culprit", Kind: "Mine", Keys: exported.GetKeys(), Overwrite: true, StatesOnly: true}
 		m.wantRefused(m.repeat(func() error {
 			out := new(quernv1.TransferServiceImportResponse)
-			err := m.n.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "culprit", Request: in, Reply: out})
+			err := m.n.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "culprit", Request: in, Reply: out})
 			for _, failed := range out.GetFailures() {
 				reason, _ := failure.ParseReason(failed.GetReason())
 				err = failure.New(reason, "%s", failed.GetMessage())
@@ -452,7 +453,7 @@ func TestUnmarshalerThatCrashesTheNodeIsRefused(t *testing.T) {
 						return txn.Commit(ctx)
 					}
 					command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: "Unwrap", Request: []byte(text), Encoding: quernv1.Encoding_ENCODING_JSON}
-					op := &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)}
+					op := &handles.Operation{Method: invoke.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)}
 					if keyed {
 						command.IdempotencyKey = id
 						op.IdempotencyKey = id

@@ -24,6 +24,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -173,8 +174,8 @@ func (m *minefield) call(try func(context.Context, *node.Node) error) error {
 func (m *minefield) retry(id string) {
 	m.t.Helper()
 	m.defused.Store(true)
-	command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: handles.GrainRetry, Request: []byte(`"` + id + `"`), Encoding: quernv1.Encoding_ENCODING_JSON}
-	if err := m.n.Invoke(m.t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)}); err != nil {
+	command := &quernv1.GrainCommand{Kind: "Mine", Key: "culprit", Method: invoke.GrainRetry, Request: []byte(`"` + id + `"`), Encoding: quernv1.Encoding_ENCODING_JSON}
+	if err := m.n.Invoke(m.t.Context(), &handles.Operation{Method: invoke.GrainWrite, Key: "culprit", Request: command, Reply: new(quernv1.GrainReply)}); err != nil {
 		m.t.Fatal(err)
 	}
 }
@@ -475,7 +476,7 @@ func TestOnlyANodeReportsALoss(t *testing.T) {
 	t.Parallel()
 	inMinefield(t, "caller", func(t *testing.T, m *minefield) {
 		command := &quernv1.GrainCommand{Kind: "Mine", Key: "k", Method: "$loss", Request: []byte("{}")}
-		err := m.n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: "k", Request: command, Reply: new(quernv1.GrainReply)})
+		err := m.n.Invoke(t.Context(), &handles.Operation{Method: invoke.GrainRead, Key: "k", Request: command, Reply: new(quernv1.GrainReply)})
 		if !errors.Is(err, failure.UnknownMethod) {
 			t.Errorf("the call returned %v", err)
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/server"
 )
 
@@ -49,7 +50,7 @@ func (n *Node) describe(to server.Target) grains.Call {
 		Kind: grains.Name(to.Kind), Key: to.Key, Method: to.Method, Feed: to.Feed, Index: to.Index,
 		ReadOnly: to.ReadOnly || n.reads(to.Kind, to.Method), Watch: to.Watch,
 	}
-	if to.Method == handles.GrainFollow {
+	if to.Method == invoke.GrainFollow {
 		call.Method, call.Watch = "", true
 	}
 	return call

@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/sys/stack"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -35,7 +36,7 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 	info.BeginCall(write)
 	err := n.invokeGuarded(ctx, op)
 	info.EndCall(write, err)
-	if op.Method == handles.GrainPoll {
+	if op.Method == invoke.GrainPoll {
 		return checkPoll(ctx, op.Key, err)
 	}
 	return err
@@ -54,7 +55,7 @@ func (n *Node) invokeGuarded(ctx context.Context, op *handles.Operation) error {
 // invokeDescribed runs an operation that may have a caller, metadata or a trace context.
 func (n *Node) invokeDescribed(ctx context.Context, op *handles.Operation) error {
 	if n.tracer != nil {
-		if present, sampled := tracing.Decision(ctx); present && !sampled && op.Method != handles.GrainPoll {
+		if present, sampled := tracing.Decision(ctx); present && !sampled && op.Method != invoke.GrainPoll {
 			return n.invokeWithInfo(ctx, op, tracing.AsUnsampled(infoOf(ctx, op)))
 		} else if present || tracing.Carried(op.Info) {
 			return n.invokeTraced(ctx, op)
@@ -87,7 +88,7 @@ func (n *Node) invokeWithInfo(ctx context.Context, op *handles.Operation, info *
 
 // route runs an operation on this node, or forwards it to the owner of its shard.
 func (n *Node) route(ctx context.Context, op *handles.Operation) error {
-	if op.Key == "" && op.Method.Kind == handles.KindKey {
+	if op.Key == "" && op.Method.Kind == invoke.KindKey {
 		return n.query(ctx, op)
 	}
 	if n.member != nil {
@@ -100,7 +101,7 @@ func (n *Node) route(ctx context.Context, op *handles.Operation) error {
 func (n *Node) query(ctx context.Context, op *handles.Operation) error {
 	switch in := op.Request.(type) {
 	case *quernv1.KeyServiceFindRequest:
-		if len(in.GetWhere()) > 0 && op.Method != handles.KeyFindWhere {
+		if len(in.GetWhere()) > 0 && op.Method != invoke.KeyFindWhere {
 			return failure.New(failure.InvalidField, "Find takes no conditions; call FindWhere")
 		}
 		if out, ok := op.Reply.(*quernv1.KeyServiceFindResponse); ok {
@@ -161,14 +162,14 @@ func pollOf(op *handles.Operation) (*quernv1.GrainServicePollRequest, *quernv1.G
 	return nil, nil
 }
 
-// Watch implements handles.Watcher, for handles.Counter.Watch and similar methods. It fails with
+// Watch implements invoke.Watcher, for handles.Counter.Watch and similar methods. It fails with
 // STOPPING when the node closes.
 func (n *Node) Watch(ctx context.Context, w *handles.Watch) error {
 	once := n.watchHere
 	if n.member != nil {
 		once = n.member.router.Watch
 	}
-	return handles.Rewatch(ctx, w, once, func(err error) bool { return errors.Is(err, failure.Stopping) && n.draining.Load() })
+	return invoke.Rewatch(ctx, w, once, func(err error) bool { return errors.Is(err, failure.Stopping) && n.draining.Load() })
 }
 
 // watchHere watches a key on this node until the key's shard ends the watch.
@@ -176,7 +177,7 @@ func (n *Node) watchHere(ctx context.Context, w *handles.Watch) error {
 	shard := keyspace.Shard(w.Key, n.info.Shards)
 	epoch, _ := n.runtime.Epoch(shard)
 	w.Origin = handles.Origin{Node: n.cfg.Node, Shard: shard, Epoch: epoch}
-	return n.runtime.Watch(ctx, shard, w.Method.Kind, w.Key, w.Idle, func(e *handles.Event) error {
+	return n.runtime.Watch(ctx, shard, w.Method.Kind, w.Key, w.Idle, func(e *invoke.Event) error {
 		w.Origin.Epoch = e.Message().GetEpoch()
 		return w.Each(e)
 	})
@@ -195,8 +196,8 @@ func operation(op *handles.Operation) actors.Operation {
 	}
 	return actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
-		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Session: op.Session, Memo: op.Memo, Guard: op.Guard(),
-		Command: op.Request, Reply: op.Reply, Short: op.Passage != nil && op.Method == handles.GrainWrite,
+		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Session: op.Session, Memo: op.Memo, Guard: actors.GuardOf(op),
+		Command: op.Request, Reply: op.Reply, Short: op.Passage != nil && op.Method == invoke.GrainWrite,
 	}
 }
 
@@ -255,7 +256,7 @@ func (n *Node) SubmitWait(op *handles.Operation, deadline time.Time, done op.Com
 // SubmitCommands implements op.CommandSubmitter.
 func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.SubmitCommands(c, places) }
 
-// InvokeAll implements handles.Batcher.
+// InvokeAll implements invoke.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 	if info := callinfo.From(ctx); info.CountsWrites() {
 		defer op.CountWrites(info, ops)()
@@ -296,7 +297,7 @@ func (n *Node) invokeAll(ctx context.Context, ops []*handles.Operation) {
 		defer forgetInfo(ops, info)
 	}
 	if n.member != nil {
-		handles.InvokeAll(ctx, n.member.router, ops)
+		invoke.All(ctx, n.member.router, ops)
 		return
 	}
 	n.submitAll(ctx, ops)

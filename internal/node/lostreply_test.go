@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
@@ -45,7 +46,7 @@ func overLossyLink(t *testing.T, durable bool, interruptions map[string]func(*lo
 				defer l.stop()
 				l.streams.Serve(l.node.ServeStream)
 				var err error
-				if l.client, err = client.Over(t.Context(), l.streams.Open, client.Options{}); err != nil {
+				if l.client, err = hidden.Of[client.Client]().Over(t.Context(), l.streams.Open, client.Options{}); err != nil {
 					t.Fatal(err)
 				}
 				defer l.client.Close()

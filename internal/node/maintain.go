@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
@@ -44,7 +45,7 @@ func (n *Node) Edit(ctx context.Context, in *quernv1.MaintenanceServiceEditReque
 
 func (n *Node) invokeAsOperator(ctx context.Context, q *quernv1.GrainCommand) error {
 	as := &callinfo.Info{Kind: kind.Operator, Key: n.cfg.Node}
-	return n.Invoke(ctx, &handles.Operation{Method: handles.GrainWrite, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: as})
+	return n.Invoke(ctx, &handles.Operation{Method: invoke.GrainWrite, Key: q.GetKey(), Request: q, Reply: new(quernv1.GrainReply), Info: as})
 }
 
 // CountVersions implements MaintenanceService.CountVersions.

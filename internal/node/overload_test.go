@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -382,8 +383,8 @@ func TestOverloadIsReportedAndSparesOperators(t *testing.T) {
 		go offer(t, grindBy(n), 600, grindTime/3, context.WithTimeout)
 		time.Sleep(3 * time.Second)
 		began := time.Now()
-		in := &quernv1.GrainCommand{Kind: "Mill", Key: millKey, Method: handles.GrainMessages}
-		err := n.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: millKey, Request: in, Reply: new(quernv1.GrainReply)})
+		in := &quernv1.GrainCommand{Kind: "Mill", Key: millKey, Method: invoke.GrainMessages}
+		err := n.Invoke(t.Context(), &handles.Operation{Method: invoke.GrainRead, Key: millKey, Request: in, Reply: new(quernv1.GrainReply)})
 		if took := time.Since(began); err != nil || took > 6*grindTime { // each of its turns and loads waits for one handler
 			t.Errorf("listing the grain's messages returned %v after %v", err, took)
 		}

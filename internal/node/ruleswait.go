@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/permit"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/server"
 )
 
@@ -80,7 +81,7 @@ func routeWaitsOf(ctx context.Context, ops ...*handles.Operation) *routeWaits {
 
 // isSlowWrite reports whether the program itself, and not a handler, makes a call that may be slow or wait.
 func isSlowWrite(op *handles.Operation) bool {
-	return op.Method == handles.GrainWriteSlow && op.Info == nil
+	return op.Method == invoke.GrainWriteSlow && op.Info == nil
 }
 
 func (r *routeWaits) mayWait(op *handles.Operation) bool {

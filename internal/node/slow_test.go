@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -53,7 +54,7 @@ func takeTime(ctx context.Context, d time.Duration) error {
 func keyAt(w *members, p *testnode.Process, number int, prefix string) string {
 	w.Helper()
 	for i := range 100 {
-		op := handles.Operation{Method: handles.CounterGet, Key: fmt.Sprint(prefix, i)}
+		op := handles.Operation{Method: invoke.CounterGet, Key: fmt.Sprint(prefix, i)}
 		op.Request, op.Reply = &quernv1.CounterServiceGetRequest{Key: op.Key}, new(quernv1.CounterServiceGetResponse)
 		if p.Invoke(w.Context(), &op) == nil && op.Origin.Node == fmt.Sprint("n", number) {
 			return op.Key

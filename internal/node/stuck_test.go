@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/node/contents"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -304,7 +305,7 @@ func TestBuiltInWritesWithIdempotencyKeys(t *testing.T) {
 			t.Helper()
 			var reply quernv1.GrainReply
 			err := n.Invoke(t.Context(), &handles.Operation{
-				Method: handles.GrainWrite, Key: "sender", IdempotencyKey: idempotencyKey, Reply: &reply,
+				Method: invoke.GrainWrite, Key: "sender", IdempotencyKey: idempotencyKey, Reply: &reply,
 				Request: &quernv1.GrainCommand{Kind: "Fault", Key: "sender", Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON},
 			})
 			if !errors.Is(err, want) || err == nil && string(reply.GetReply()) != "{}" {
@@ -315,15 +316,15 @@ func TestBuiltInWritesWithIdempotencyKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		id := stuckID()
-		call(handles.GrainRetry, id, "first", nil)
-		call(handles.GrainRetry, id, "first", nil)
-		call(handles.GrainDrop, id, "first", failure.IDReused)
+		call(invoke.GrainRetry, id, "first", nil)
+		call(invoke.GrainRetry, id, "first", nil)
+		call(invoke.GrainDrop, id, "first", failure.IDReused)
 		id = stuckID() // the message has been refused again
-		call(handles.GrainDrop, id, "second", nil)
-		call(handles.GrainDrop, id, "second", nil)
-		call(handles.GrainDrop, `"0-0"`, "second", failure.IDReused)
-		call(handles.GrainDrop, id, "third", failure.InvalidField)
-		call(handles.GrainDelete, "", "fourth", failure.ConditionFailed)
+		call(invoke.GrainDrop, id, "second", nil)
+		call(invoke.GrainDrop, id, "second", nil)
+		call(invoke.GrainDrop, `"0-0"`, "second", failure.IDReused)
+		call(invoke.GrainDrop, id, "third", failure.InvalidField)
+		call(invoke.GrainDelete, "", "fourth", failure.ConditionFailed)
 		if left := stuckID(); left != "" {
 			t.Errorf("the message %s is still stuck", left)
 		}

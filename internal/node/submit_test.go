@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -47,7 +48,7 @@ func TestRequestThatPanics(t *testing.T) {
 	t.Parallel()
 	n, end := openMemory(t), make(ended, 1)
 	n.Submit(&handles.Operation{
-		Method: handles.CounterAdd, Key: "k", IdempotencyKey: "id",
+		Method: invoke.CounterAdd, Key: "k", IdempotencyKey: "id",
 		Request: unreadable{&quernv1.CounterServiceAddRequest{Key: "k"}}, Reply: &quernv1.CounterServiceAddResponse{},
 	}, time.Time{}, end)
 	if err := <-end; !errors.Is(err, failure.HandlerFailed) {

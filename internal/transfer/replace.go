@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -68,7 +69,7 @@ func (r Replacement) send(ctx context.Context, chunk *quernv1.KeyRecord) error {
 		Key: chunk.GetKey(), Kind: r.Kind, Keys: []*quernv1.KeyRecord{chunk}, Overwrite: true, StatesOnly: true,
 	}
 	reply := new(quernv1.TransferServiceImportResponse)
-	err := r.Target.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply})
+	err := r.Target.Invoke(ctx, &handles.Operation{Method: invoke.ImportKeys, Key: q.GetKey(), Request: q, Reply: reply})
 	if chunk.GetMore() && errors.Is(err, failure.OutcomeUnknown) { // only the last chunk can change the grain
 		return lostUploadError{err}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/internal/transfer/keyfile"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -141,7 +142,7 @@ func (i *Importer) operation(b *importBatch, key string) *handles.Operation {
 		q.Epoch, q.AtMs = b.head.Epoch, max(b.head.Time.UnixMilli(), 0)
 		q.AllowFutureEpoch = i.FutureEpoch
 	}
-	return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
+	return &handles.Operation{Method: invoke.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 }
 
 // A key that fails with MOVING, or with OVERLOADED as while its grain is in use, is written again for up to
@@ -171,7 +172,7 @@ func (i *Importer) writeOnce(ctx context.Context, all []*importBatch, mayRepeat 
 	for n, b := range all {
 		ops[n] = i.operation(b, b.keys[0].GetKey())
 	}
-	handles.InvokeAll(ctx, i, ops)
+	invoke.All(ctx, i, ops)
 	for n, b := range all {
 		a, _ := ops[n].Reply.(*quernv1.TransferServiceImportResponse)
 		if ops[n].Err != nil {
@@ -238,7 +239,7 @@ func (i *Importer) writeChunks(ctx context.Context, kind string, line int, recor
 // pause pauses message delivery if the file contains a user-defined kind. A caller without the
 // right to pause can still import if delivery is already paused.
 func (i *Importer) pause(ctx context.Context) error {
-	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, handles.KindMany}
+	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, invoke.KindMany}
 	if i.StatesOnly.Given || !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
 		return nil
 	}
@@ -276,7 +277,7 @@ func (i *Importer) raiseEpochs(ctx context.Context) error {
 			found++
 		}
 	}
-	handles.InvokeAll(ctx, i, ops)
+	invoke.All(ctx, i, ops)
 	denied := 0
 	for _, op := range ops {
 		switch {

@@ -29,8 +29,8 @@ func TestOwnerTravels(t *testing.T) {
 	o := failure.Owner{Shard: 3, Node: "n1", Addr: "10.0.0.1:7411", Epoch: 1<<64 - 1}
 	bad := o
 	bad.Node = "\xff"
-	b := wire.AppendFailure(nil, 1, 0, failure.New(failure.NotOwner, "no").Owned(o))
-	b = wire.AppendFailure(b, 2, 0, failure.New(failure.NotOwner, "no").Owned(bad))
+	b := wire.AppendFailure(nil, 1, 0, &failure.Error{Reason: failure.NotOwner, Message: "no", Owner: &o})
+	b = wire.AppendFailure(b, 2, 0, &failure.Error{Reason: failure.NotOwner, Message: "no", Owner: &bad})
 	raw, err := proto.Marshal(&quernv1.CounterServiceAddResponse{Value: 7})
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cause/tag"
+	"github.com/quern-io/quern/internal/hidden"
 )
 
 // These keys describe a shard's owner in the metadata of an ErrorInfo.
@@ -47,7 +48,7 @@ func refusalOf(message string, m map[string]string) *failure.Error {
 	if len(details) == 0 {
 		details = nil
 	}
-	return failure.Refusal(m[metadataCode]).Restore(message, details)
+	return hidden.Of[failure.Error]().Restore(failure.Refusal(m[metadataCode]), message, details)
 }
 
 // ownerOf returns the shard owner named in the metadata, or nil if there is none.

@@ -12,7 +12,7 @@ import (
 func TestOwnerTravelsInStatus(t *testing.T) {
 	t.Parallel()
 	o := failure.Owner{Shard: 1 << 20, Node: "n1", Addr: "10.0.0.1:7411", Epoch: 1<<64 - 1}
-	e, ok := wire.FromStatus(wire.Status(failure.New(failure.NotOwner, "no").Owned(o)))
+	e, ok := wire.FromStatus(wire.Status(&failure.Error{Reason: failure.NotOwner, Message: "no", Owner: &o}))
 	if !ok || e.Owner == nil || *e.Owner != o {
 		t.Errorf("got %v", e)
 	}
@@ -20,7 +20,7 @@ func TestOwnerTravelsInStatus(t *testing.T) {
 		t.Errorf("got %v", e)
 	}
 	o.Node = "\xff"
-	if e, ok := wire.FromStatus(wire.Status(failure.New(failure.NotOwner, "no").Owned(o))); !ok || e.Reason != failure.NotOwner || e.Owner != nil {
+	if e, ok := wire.FromStatus(wire.Status(&failure.Error{Reason: failure.NotOwner, Message: "no", Owner: &o})); !ok || e.Reason != failure.NotOwner || e.Owner != nil {
 		t.Errorf("got %v", e)
 	}
 }

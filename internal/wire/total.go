@@ -7,16 +7,17 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/paging"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// TotalGrains returns the result of KeyService.Total. It retries temporary failures, as [handles.FindGrains] does.
+// TotalGrains returns the result of KeyService.Total. It retries temporary failures, as [invoke.FindGrains] does.
 func TotalGrains(ctx context.Context, to handles.Invoker, in *quernv1.KeyServiceTotalRequest) ([]*quernv1.IndexTotal, error) {
 	var totals []*quernv1.IndexTotal
 	var notReady error // is kept from paging.Pages, which would retry it
 	pages := paging.Pages(ctx, func(ctx context.Context, _ string) ([]*quernv1.IndexTotal, string, error) {
 		out := new(quernv1.KeyServiceTotalResponse)
-		switch err := to.Invoke(ctx, &handles.Operation{Method: handles.KeyTotal, Request: in, Reply: out}); {
+		switch err := to.Invoke(ctx, &handles.Operation{Method: invoke.KeyTotal, Request: in, Reply: out}); {
 		case errors.Is(err, failure.IndexNotReady):
 			notReady = err
 			return nil, "", nil

@@ -9,6 +9,7 @@ import (
 	"github.com/VictoriaMetrics/metrics"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/quern-io/quern/internal/shardcount"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/journal"
@@ -17,7 +18,7 @@ import (
 
 // Defaults and fixed limits.
 const (
-	defaultShards     = keyspace.DurableShards
+	defaultShards     = shardcount.Durable
 	defaultMaxBatch   = 16 << 20
 	defaultMaxFrame   = 64 << 20
 	defaultGrowBytes  = 1 << 20

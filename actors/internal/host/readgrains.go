@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -24,11 +25,11 @@ func ReadGrains[A any](ctx context.Context, to handles.Invoker, questions []Grai
 	ops := make([]*handles.Operation, len(questions))
 	replies := make([]quernv1.GrainReply, len(questions))
 	for i, q := range questions {
-		ops[i] = &handles.Operation{Method: handles.GrainRead, Key: q.Key, Reply: &replies[i], Request: &quernv1.GrainCommand{
+		ops[i] = &handles.Operation{Method: invoke.GrainRead, Key: q.Key, Reply: &replies[i], Request: &quernv1.GrainCommand{
 			Kind: q.Kind, Key: q.Key, Method: q.Method, Request: q.Request, Encoding: quernv1.Encoding_ENCODING_JSON,
 		}}
 	}
-	handles.InvokeAll(ctx, to, ops)
+	invoke.All(ctx, to, ops)
 	for i, op := range ops {
 		if a := new(A); op.Err == nil && json.Unmarshal(replies[i].GetReply(), a) == nil {
 			answers[i] = a

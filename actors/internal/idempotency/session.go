@@ -4,8 +4,8 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // SessionIDBytes is the length of a session's ID.
@@ -41,7 +41,7 @@ type Session struct {
 func (s *Session) IsOpen() bool { return s.Expires != 0 }
 
 // Window returns the window that an operation's number belongs to.
-func (s *Session) Window(in *handles.Session) *Window {
+func (s *Session) Window(in *invoke.Session) *Window {
 	if in.Waits {
 		return &s.Waits
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/keyspace"
@@ -94,7 +95,7 @@ func inspector[S any](n *fakeNode) *Inspector {
 	n.t.Helper()
 	touch := func(*S, *grains.Turn, int) (int, error) { return 0, nil }
 	till := grains.New("Till", grains.OnWrite(grains.Write[int, int]("Till", "Touch"), touch))
-	engines, err := grains.Engines([]*grains.Kind{till})
+	engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{till})
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -15,10 +15,10 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/catalog"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/schedule"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -27,7 +27,7 @@ import (
 type Kind struct{}
 
 // Name implements kind.Kind.
-func (Kind) Name() string { return handles.KindTransfer }
+func (Kind) Name() string { return invoke.KindTransfer }
 
 // New implements kind.Kind.
 func (Kind) New() kind.State { return kind.Stateless{} }
@@ -59,7 +59,7 @@ func (Kind) Gather(steps []kind.Step, reply proto.Message) {
 	a.Outcomes = make([]quernv1.KeyOutcome, len(steps))
 	for i := range steps {
 		if err := steps[i].Err; err != nil {
-			a.Failures = append(a.Failures, handles.AddFailure(i, err))
+			a.Failures = append(a.Failures, invoke.AddFailure(i, err))
 		} else if in, ok := steps[i].Command.(*kind.Import); ok {
 			a.Outcomes[i] = in.Outcome
 		}

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -70,7 +71,7 @@ func (a *attempt) Invoke(ctx context.Context, op *handles.Operation) error {
 	if a.life.Err() != nil {
 		return errRunEnded
 	}
-	if op.Method.Kind == handles.KindKey {
+	if op.Method.Kind == invoke.KindKey {
 		ctx = a.moment.Join(ctx)
 	}
 	stored, err := a.check(op)
@@ -123,7 +124,7 @@ func (a *attempt) check(op *handles.Operation) (stored string, _ error) {
 		return refuse("start a transaction")
 	case m.Write:
 		return refuse("write")
-	case m.Waits || m == handles.KeyChanges:
+	case m.Waits || m == invoke.KeyChanges:
 		return refuse("watch or follow")
 	case m.Many:
 		return refuse("read many keys in one call; read each of them")
@@ -139,7 +140,7 @@ func (a *attempt) check(op *handles.Operation) (stored string, _ error) {
 }
 
 func (a *attempt) invokeWatched(ctx context.Context, op *handles.Operation, stored string) (err error) {
-	if op.Method.Kind == handles.KindKey {
+	if op.Method.Kind == invoke.KindKey {
 		err = a.queryWindow(op, stored)
 	} else {
 		err = a.readGrain(ctx, op, stored)

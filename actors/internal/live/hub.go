@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -70,8 +70,8 @@ func (h *Hub) admit(in *quernv1.GrainServicePollRequest, weight int32) error {
 	switch {
 	case len(method) > MaxRequestBytes:
 		return failure.New(failure.UnknownMethod, "the method's name is too long: %d bytes, limit %d", len(method), MaxRequestBytes)
-	case strings.HasPrefix(method, "$") && method != handles.GrainState && method != handles.GrainFollow:
-		return failure.New(failure.UnknownMethod, "cannot watch %.200s: the only built-in method that can be watched is %s", method, handles.GrainState)
+	case strings.HasPrefix(method, "$") && method != invoke.GrainState && method != invoke.GrainFollow:
+		return failure.New(failure.UnknownMethod, "cannot watch %.200s: the only built-in method that can be watched is %s", method, invoke.GrainState)
 	case len(in.GetRequest()) > MaxRequestBytes:
 		return failure.New(failure.Limit, "the request of a watch is too large: %d bytes, limit %d; sizes count the encoded form", len(in.GetRequest()), MaxRequestBytes)
 	case len(in.GetDigest()) > maxDigestBytes:

@@ -6,9 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -108,7 +108,7 @@ type Poll struct {
 // may be nil. The completer is called once, when out has been filled in or the poll has failed. Submit
 // returns nil if the poll was refused.
 func (tb *Table) Submit(kind string, info *callinfo.Info, in *quernv1.GrainServicePollRequest, out *quernv1.GrainServicePollResponse, done op.Completer) *Poll {
-	follower := in.GetMethod() == handles.GrainFollow
+	follower := in.GetMethod() == invoke.GrainFollow
 	if follower || info == nil { // a page of a feed is the same for all callers
 		info = nil
 	} else {

@@ -6,8 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -162,7 +162,7 @@ const distributeBatch = 128
 func (r *Read) distribute(epoch uint64, err error) {
 	tb, q := r.table, r.query
 	reply := r.Reply.GetReply()
-	digest := handles.PollDigest(reply)
+	digest := invoke.PollDigest(reply)
 	answered, total := make([]*Poll, 0, distributeBatch), 0
 	personal := r.observed.Load()
 	if pause := r.repeatAfter.Swap(0); pause != 0 && err != nil && !personal {

@@ -8,7 +8,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/workers"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Topic is a watched key during one activation of its shard. Watchers read the atomic fields. Only the shard's
@@ -17,7 +17,7 @@ type Topic struct {
 	// Noted is for the shard, which sets it while it has yet to publish a change of the key.
 	Noted bool
 
-	event   atomic.Pointer[handles.Event]
+	event   atomic.Pointer[invoke.Event]
 	ended   atomic.Pointer[failure.Error]
 	changed atomic.Pointer[chan struct{}] // closed when there is a new event or the topic ends
 	queued  atomic.Bool                   // the topic is in the Notifier's queue
@@ -40,14 +40,14 @@ func (t *Topic) wake() {
 // Watch describes one watcher of a topic.
 type Watch struct {
 	// First is the state of the key when the watcher was added.
-	First *handles.Event
+	First *invoke.Event
 	// Idle is the time without an event after which a heartbeat is due, or 0 for no heartbeats.
 	Idle time.Duration
 	// Prove reports whether the node still owns the shard, which a heartbeat asserts. It must return false early if
 	// the channel is closed. An error ends the watch.
 	Prove func(ctx context.Context, changed <-chan struct{}) (bool, error)
 	// Each receives the events and the heartbeats. An error ends the watch.
-	Each func(*handles.Event) error
+	Each func(*invoke.Event) error
 }
 
 // Follow passes the topic's events to a watcher in order, until the watch or the topic ends, or ctx is done. It
@@ -80,11 +80,11 @@ type follower struct {
 	Watch
 
 	topic *Topic
-	seen  *handles.Event
+	seen  *invoke.Event
 }
 
 // next waits for an event that is newer than the last one seen, or returns a heartbeat.
-func (f *follower) next(ctx context.Context, beat <-chan time.Time) (*handles.Event, error) {
+func (f *follower) next(ctx context.Context, beat <-chan time.Time) (*invoke.Event, error) {
 	t := f.topic
 	for {
 		// The order of the loads matters. The shard first stores t.event, then stores t.ended, and
@@ -108,7 +108,7 @@ func (f *follower) next(ctx context.Context, beat <-chan time.Time) (*handles.Ev
 				return f.seen.Heartbeat(), nil
 			}
 		case <-ctx.Done():
-			return nil, handles.WatchEnded(ctx)
+			return nil, invoke.WatchEnded(ctx)
 		}
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 var (
@@ -36,7 +36,7 @@ type Topics struct {
 
 type pending struct {
 	topic *Topic
-	event *handles.Event
+	event *invoke.Event
 }
 
 // Init prepares an empty set.
@@ -83,7 +83,7 @@ func (s *Topics) Remove(t *Topic) bool {
 }
 
 // Encode keeps an event until the commit that is starting has ended.
-func (s *Topics) Encode(t *Topic, e *handles.Event) {
+func (s *Topics) Encode(t *Topic, e *invoke.Event) {
 	s.committing = append(s.committing, pending{t, e})
 }
 
@@ -105,7 +105,7 @@ func (s *Topics) Rollback() {
 }
 
 // Publish replaces a topic's event; but see [TopicsConfig.Withholds].
-func (s *Topics) Publish(t *Topic, e *handles.Event) {
+func (s *Topics) Publish(t *Topic, e *invoke.Event) {
 	if s.cfg.Withholds {
 		s.withheld = append(s.withheld, pending{t, e})
 	} else {
@@ -113,7 +113,7 @@ func (s *Topics) Publish(t *Topic, e *handles.Event) {
 	}
 }
 
-func (s *Topics) store(t *Topic, e *handles.Event) {
+func (s *Topics) store(t *Topic, e *invoke.Event) {
 	t.event.Store(e)
 	s.cfg.Notifier.enqueue(t)
 }

@@ -10,14 +10,14 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/live"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 var errLost = failure.New(failure.NotOwner, "lost")
 
-func event(sequence uint64) *handles.Event {
-	return handles.NewEvent(&quernv1.CounterServiceWatchResponse{Epoch: 1, Sequence: sequence})
+func event(sequence uint64) *invoke.Event {
+	return invoke.NewEvent(&quernv1.CounterServiceWatchResponse{Epoch: 1, Sequence: sequence})
 }
 
 // rig is a set with one watcher of the key "a", whose first event has the sequence 1.
@@ -44,7 +44,7 @@ func watching(t *testing.T, withholds bool, test func(*rig)) {
 		r.topic, _ = r.Add(&r.table, "a")
 		w := live.Watch{First: event(1), Idle: time.Minute}
 		w.Prove = func(context.Context, <-chan struct{}) (bool, error) { return <-r.owns, nil }
-		w.Each = func(e *handles.Event) error {
+		w.Each = func(e *invoke.Event) error {
 			r.seen <- e.Message().GetSequence()
 			return nil
 		}

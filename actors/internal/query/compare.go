@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -127,7 +127,7 @@ func comparison(dryRuns []kind.Import, failures []error) *quernv1.TransferServic
 			out.Versions = append(out.Versions, dryRuns[i].Version)
 		}
 		if err != nil {
-			out.Failures = append(out.Failures, handles.AddFailure(i, err))
+			out.Failures = append(out.Failures, invoke.AddFailure(i, err))
 			continue
 		}
 		out.Outcomes[i] = dryRuns[i].Outcome

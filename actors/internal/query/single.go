@@ -9,7 +9,7 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -35,7 +35,7 @@ func (s *Scanner) ExportKey(ctx context.Context, k Kind, key string, yield func(
 // cannot read the state. It fails with HANDLER_FAILED if the program's code does not return.
 func (s *Scanner) Upgraded(ctx context.Context, k Kind, key string, state []byte) (string, error) {
 	q := &Query{Get: func(key string) (command, reply proto.Message) {
-		return &quernv1.GrainCommand{Kind: k.Name(), Key: key, Method: handles.GrainState}, new(quernv1.GrainReply)
+		return &quernv1.GrainCommand{Kind: k.Name(), Key: key, Method: invoke.GrainState}, new(quernv1.GrainReply)
 	}}
 	ev := s.newEvaluator(k)
 	value, _ := s.valueOf(ctx, ev, &entry{key: key, state: state}, q)

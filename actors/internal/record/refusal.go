@@ -9,6 +9,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/cause/tag"
+	"github.com/quern-io/quern/internal/hidden"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 )
 
@@ -32,7 +33,7 @@ func restoreRefusal(reason failure.Reason, message string, name failure.Refusal,
 	if reason != failure.Refused {
 		return tag.Restore(&failure.Error{Reason: reason, Message: message}, details)
 	}
-	return name.Restore(message, details)
+	return hidden.Of[failure.Error]().Restore(name, message, details)
 }
 
 // RefusalBytes returns the number of bytes that a refusal counts as toward the limits on kept

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/cluster/controller"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -35,8 +36,8 @@ const (
 // Config connects a Service to its node.
 type Config struct {
 	Runtime   *actors.Runtime
-	Batcher   handles.Batcher // runs operations on the owners of their keys
-	Kinds     []string        // the user-defined kinds
+	Batcher   invoke.Batcher // runs operations on the owners of their keys
+	Kinds     []string       // the user-defined kinds
 	Store     storage.Info
 	StoreCopy func() (string, error)  // distinguishes a restored store from its original
 	Now       func() time.Time        // the clock for grains; nil means time.Now
@@ -123,20 +124,20 @@ func getOf(kind, key string) *handles.Operation {
 	op := &handles.Operation{Key: key}
 	switch kind {
 	case handles.KindCounter:
-		op.Method = handles.CounterGet
+		op.Method = invoke.CounterGet
 		op.Request = &quernv1.CounterServiceGetRequest{Key: key}
 		op.Reply = new(quernv1.CounterServiceGetResponse)
 	case handles.KindMap:
-		op.Method = handles.MapGet
+		op.Method = invoke.MapGet
 		op.Request = &quernv1.MapServiceGetRequest{Key: key}
 		op.Reply = new(quernv1.MapServiceGetResponse)
 	case handles.KindLock:
-		op.Method = handles.LockGet
+		op.Method = invoke.LockGet
 		op.Request = &quernv1.LockServiceGetRequest{Key: key}
 		op.Reply = new(quernv1.LockServiceGetResponse)
 	default:
-		op.Method, op.Reply = handles.GrainRead, new(quernv1.GrainReply)
-		op.Request = &quernv1.GrainCommand{Kind: kind, Key: key, Method: handles.GrainState}
+		op.Method, op.Reply = invoke.GrainRead, new(quernv1.GrainReply)
+		op.Request = &quernv1.GrainCommand{Kind: kind, Key: key, Method: invoke.GrainState}
 	}
 	return op
 }

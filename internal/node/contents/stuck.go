@@ -12,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -33,23 +34,23 @@ func (s *Service) ListStuck(ctx context.Context, in *quernv1.MessageServiceListR
 // if the request has no messages or too many. The response holds the errors of single messages.
 // After such an error, the later messages of the same grain are not retried.
 func (s *Service) RetryMessages(ctx context.Context, in *quernv1.MessageServiceRetryRequest) (*quernv1.MessageServiceRetryResponse, error) {
-	results, err := s.changeMessages(ctx, handles.GrainRetry, in.GetMessages())
+	results, err := s.changeMessages(ctx, invoke.GrainRetry, in.GetMessages())
 	return &quernv1.MessageServiceRetryResponse{Results: results}, err
 }
 
 // DropMessages is like RetryMessages, but deletes the messages.
 func (s *Service) DropMessages(ctx context.Context, in *quernv1.MessageServiceDropRequest) (*quernv1.MessageServiceDropResponse, error) {
-	results, err := s.changeMessages(ctx, handles.GrainDrop, in.GetMessages())
+	results, err := s.changeMessages(ctx, invoke.GrainDrop, in.GetMessages())
 	return &quernv1.MessageServiceDropResponse{Results: results}, err
 }
 
-// changeMessages calls handles.GrainRetry or handles.GrainDrop for each message.
+// changeMessages calls invoke.GrainRetry or invoke.GrainDrop for each message.
 func (s *Service) changeMessages(ctx context.Context, method string, refs []*quernv1.MessageRef) (*quernv1.MessageResults, error) {
 	if len(refs) == 0 || len(refs) > maxMessages {
 		return nil, failure.New(failure.InvalidField, "invalid number of messages: %d, want 1 to %d", len(refs), maxMessages)
 	}
 	out, batches := new(quernv1.MessageResults), [][]*quernv1.MessageRef{refs}
-	if method == handles.GrainRetry { // refused messages must be resent in their order, but a batch is unordered
+	if method == invoke.GrainRetry { // refused messages must be resent in their order, but a batch is unordered
 		batches = onePerGrain(refs)
 	}
 	failed := make(map[grainName]string) // the ID of each grain's message that has failed
@@ -107,7 +108,7 @@ func onePerGrain(refs []*quernv1.MessageRef) (batches [][]*quernv1.MessageRef) {
 func messageOperation(method string, ref *quernv1.MessageRef) *handles.Operation {
 	id, _ := json.Marshal(ref.GetId()) // encoding a string cannot fail
 	return &handles.Operation{
-		Method: handles.GrainWrite, Key: ref.GetKey(), Reply: new(quernv1.GrainReply),
+		Method: invoke.GrainWrite, Key: ref.GetKey(), Reply: new(quernv1.GrainReply),
 		Request: &quernv1.GrainCommand{Kind: ref.GetKind(), Key: ref.GetKey(), Method: method, Request: id, Encoding: quernv1.Encoding_ENCODING_JSON},
 	}
 }

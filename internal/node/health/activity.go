@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -61,7 +62,7 @@ type Monitor struct {
 	// Survey queries the nodes. It asks each node only for the data points that end after the time
 	// given for that node, in Unix milliseconds.
 	Survey func(ctx context.Context, after map[string]int64) Survey
-	Locks  handles.Batcher // reads the locks that have waiters
+	Locks  invoke.Batcher // reads the locks that have waiters
 
 	mu     sync.Mutex // held while a response is built
 	answer *quernv1.MaintenanceServiceActivityResponse
@@ -298,7 +299,7 @@ func (m *Monitor) showLocks(ctx context.Context, waits []*quernv1.KeyWaits) {
 	for _, w := range waits {
 		if w.GetKind() == handles.KindLock && len(ops) < shownLocks {
 			request := &quernv1.LockServiceGetRequest{Key: w.GetKey()}
-			ops = append(ops, &handles.Operation{Method: handles.LockGet, Key: w.GetKey(), Request: request, Reply: new(quernv1.LockServiceGetResponse)})
+			ops = append(ops, &handles.Operation{Method: invoke.LockGet, Key: w.GetKey(), Request: request, Reply: new(quernv1.LockServiceGetResponse)})
 			of = append(of, w)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/text/shell"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -108,7 +109,7 @@ func (c *Census) begin(ctx context.Context) {
 func (c *Census) scan(ctx context.Context, t *tally, in *quernv1.KeyServiceFindRequest, limit int64, first any) (n int64) {
 	ctx, cancel := context.WithTimeout(callinfo.Incidental(ctx), activityTimeout/2)
 	defer cancel()
-	for g, err := range handles.FindGrains(ctx, c.Index, in) {
+	for g, err := range invoke.FindGrains(ctx, c.Index, in) {
 		if n == 0 {
 			t.key, err = g.GetKey(), cmp.Or(err, json.Unmarshal([]byte(g.GetState()), first))
 		}

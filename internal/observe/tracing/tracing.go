@@ -23,6 +23,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // scope is the instrumentation scope of all spans.
@@ -122,7 +123,7 @@ func (t *Tracer) Call(ctx context.Context, info *callinfo.Info, op *handles.Oper
 		ctx = parentOf(ctx, info)
 	}
 	switch span := trace.SpanContextFromContext(ctx); {
-	case op.Method == handles.GrainPoll || !span.IsValid():
+	case op.Method == invoke.GrainPoll || !span.IsValid():
 		return Span{}, Without(info)
 	case span.IsSampled():
 		return t.start(ctx, info, t.nameOf(op.Method, op.Request), asClient)

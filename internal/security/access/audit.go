@@ -13,8 +13,8 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -99,9 +99,9 @@ var messageResults = []string{"results.done", "results.gone", "results.failures"
 
 // repairs has the built-in methods with which a command changes a grain without the grain's handlers.
 var repairs = map[string]*Audit{
-	handles.GrainDelete: {command: "delete", target: []string{"kind", "key"}},
-	handles.GrainRetry:  {command: "retry", namesMessage: true},
-	handles.GrainDrop:   {command: "drop", namesMessage: true},
+	invoke.GrainDelete: {command: "delete", target: []string{"kind", "key"}},
+	invoke.GrainRetry:  {command: "retry", namesMessage: true},
+	invoke.GrainDrop:   {command: "drop", namesMessage: true},
 }
 
 // libraryRepairs names the commands of the handlers that repair runs and queues, by a method that only their kinds have.
@@ -135,7 +135,7 @@ func (r Repairs) AuditOf(q *quernv1.GrainCommand) *Audit {
 	switch method := q.GetMethod(); method {
 	case "Retry", "Cancel", "Abort", "Erase", "Drop", "Interrupt", "Pause", "SetLimit": // other writes need no lookup
 		return r[[2]string{q.GetKind(), method}]
-	case handles.GrainDelete, handles.GrainRetry, handles.GrainDrop:
+	case invoke.GrainDelete, invoke.GrainRetry, invoke.GrainDrop:
 		return repairs[method]
 	default:
 		return nil

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -49,7 +50,7 @@ func (d *Draft) Invoke(ctx context.Context, op *handles.Operation) error {
 		return err
 	}
 	reply, _ := op.Reply.ProtoReflect().Interface().(*quernv1.GrainReply) // this encodes a reply that is still a Go value
-	d.reads = append(d.reads, &quernv1.PermitRead{Command: command, Digest: handles.PollDigest(reply.GetReply())})
+	d.reads = append(d.reads, &quernv1.PermitRead{Command: command, Digest: invoke.PollDigest(reply.GetReply())})
 	return nil
 }
 
@@ -83,9 +84,9 @@ func Confirm(ctx context.Context, to handles.Invoker, info *callinfo.Info) bool 
 		if proto.Unmarshal(read.GetCommand(), q) != nil {
 			return false
 		}
-		op := &handles.Operation{Method: handles.GrainRead, Key: q.GetKey(), Request: q, Reply: a, Info: &as}
-		handles.InvokeAll(ctx, to, []*handles.Operation{op}) // unlike Invoke, it returns in time even if the handler hangs
-		if op.Err != nil || !bytes.Equal(handles.PollDigest(a.GetReply()), read.GetDigest()) {
+		op := &handles.Operation{Method: invoke.GrainRead, Key: q.GetKey(), Request: q, Reply: a, Info: &as}
+		invoke.All(ctx, to, []*handles.Operation{op}) // unlike Invoke, it returns in time even if the handler hangs
+		if op.Err != nil || !bytes.Equal(invoke.PollDigest(a.GetReply()), read.GetDigest()) {
 			return false
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/freeport"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -55,7 +56,7 @@ func (b *badDays) clockOff(t *testing.T, off time.Duration) {
 	key := "clock:" + off.String()
 	for range 3 {
 		op := &handles.Operation{
-			Method: handles.CounterAdd, Key: key, Request: &quernv1.CounterServiceAddRequest{Key: key}, Reply: &quernv1.CounterServiceAddResponse{},
+			Method: invoke.CounterAdd, Key: key, Request: &quernv1.CounterServiceAddRequest{Key: key}, Reply: &quernv1.CounterServiceAddResponse{},
 		}
 		if err := c.Invoke(soon(t), op); err != nil || op.Origin.Node != "n1" {
 			t.Errorf("answered by %+v, %v", op.Origin, err)

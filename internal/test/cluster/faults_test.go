@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/shardcount"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
-	"github.com/quern-io/quern/keyspace"
 )
 
 const (
@@ -265,7 +265,7 @@ func stop(w *testCluster, o *observed) {
 // deleteLocks deletes the Consul locks of a few random shards.
 func deleteLocks(w *testCluster, _ *observed) {
 	for range 3 {
-		shard := w.chance.IntN(keyspace.DurableShards)
+		shard := w.chance.IntN(shardcount.Durable)
 		w.t.Logf("the lock of shard %d is deleted", shard)
 		w.check(w.consul.Delete(soon(w.t), fmt.Sprintf("quern/c/shards/%05d", shard)))
 	}

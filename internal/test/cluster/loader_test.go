@@ -20,6 +20,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/tier"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -216,11 +217,11 @@ func (l *loader) once(ctx context.Context, c *client.Client, op clusterproc.Op) 
 	case clusterproc.Get:
 		var reply quernv1.CounterServiceGetResponse
 		request := &quernv1.CounterServiceGetRequest{Key: counterKey(op.Key)}
-		return l.counter(ctx, c, op, &handles.Operation{Method: handles.CounterGet, Request: request, Reply: &reply}, &reply)
+		return l.counter(ctx, c, op, &handles.Operation{Method: invoke.CounterGet, Request: request, Reply: &reply}, &reply)
 	default:
 		var reply quernv1.CounterServiceAddResponse
 		request := &quernv1.CounterServiceAddRequest{Key: counterKey(op.Key)}
-		return l.counter(ctx, c, op, &handles.Operation{Method: handles.CounterAdd, Request: request, Reply: &reply}, &reply)
+		return l.counter(ctx, c, op, &handles.Operation{Method: invoke.CounterAdd, Request: request, Reply: &reply}, &reply)
 	}
 }
 

@@ -15,9 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/internal/shardcount"
 	"github.com/quern-io/quern/internal/test/rig/clusterproc"
 	"github.com/quern-io/quern/internal/test/rig/figure"
-	"github.com/quern-io/quern/keyspace"
 )
 
 // TestManyNodes runs a large cluster on a single Consul agent. The nodes must recover from the loss of one, and
@@ -58,7 +58,7 @@ func TestManyNodes(t *testing.T) {
 	w.starveConsul(time.Minute)
 	began = time.Now()
 	left := w.total(leases)
-	if left == keyspace.DefaultShards {
+	if left == shardcount.Memory {
 		w.errorf("the nodes have kept their leases, so Consul was not starved")
 	}
 	w.awaitLeases()
@@ -106,7 +106,7 @@ const leases = "quern_lease_shards"
 // awaitLeases waits until the running nodes serve all shards.
 func (w *testCluster) awaitLeases() {
 	w.t.Helper()
-	for ctx := soon(w.t); w.total(leases) != keyspace.DefaultShards; hold(w.t, 200*time.Millisecond) {
+	for ctx := soon(w.t); w.total(leases) != shardcount.Memory; hold(w.t, 200*time.Millisecond) {
 		if ctx.Err() != nil {
 			w.t.Fatalf("the nodes serve only %d shards", w.total(leases))
 		}

@@ -11,8 +11,8 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // publisher is the key of the gazette that has the collections, tasks and periodic reminders.
@@ -46,7 +46,7 @@ func compareEntries(t *testing.T, c *client.Client, key string, want ...string) 
 
 func gazetteMessages(t *testing.T, c *client.Client, key string) (all []message) {
 	t.Helper()
-	invoke(t, c, handles.GrainRead, "Gazette", key, handles.GrainMessages, "", &all)
+	callBuiltIn(t, c, invoke.GrainRead, "Gazette", key, invoke.GrainMessages, "", &all)
 	return all
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -92,8 +93,8 @@ func dial(t *testing.T, addr string) *client.Client {
 	return c
 }
 
-// invoke calls one of the methods that every kind has, using JSON. reply may be nil.
-func invoke(t *testing.T, c *client.Client, way *handles.Method, kind, key, method, request string, reply any) {
+// callBuiltIn calls one of the methods that every kind has, using JSON. reply may be nil.
+func callBuiltIn(t *testing.T, c *client.Client, way *handles.Method, kind, key, method, request string, reply any) {
 	t.Helper()
 	out, err := invokeJSON(t.Context(), c, way, kind, key, method, request)
 	must(t, err)
@@ -124,8 +125,8 @@ func showAll(t *testing.T, c *client.Client) map[string]shown {
 	all := make(map[string]shown)
 	for key := range delivered {
 		var s shown
-		invoke(t, c, handles.GrainRead, "Notebook", key, handles.GrainMessages, "", &s.Messages)
-		invoke(t, c, handles.GrainRead, "Notebook", key, handles.GrainState, "", &s)
+		callBuiltIn(t, c, invoke.GrainRead, "Notebook", key, invoke.GrainMessages, "", &s.Messages)
+		callBuiltIn(t, c, invoke.GrainRead, "Notebook", key, invoke.GrainState, "", &s)
 		all[key] = s
 	}
 	return all
@@ -140,7 +141,7 @@ func repeatable(t *testing.T, c *client.Client) {
 		t.Errorf("Meter/Add: %v, %v; want 7", got, err)
 	}
 	var meter string
-	invoke(t, c, handles.GrainRead, "Meter", "meter", handles.GrainState, "", &meter)
+	callBuiltIn(t, c, invoke.GrainRead, "Meter", "meter", invoke.GrainState, "", &meter)
 	if meter != "7" {
 		t.Errorf("the meter has %s, want 7", meter)
 	}
@@ -175,7 +176,7 @@ func (c *conversation) deliver(t *testing.T, addr string) {
 	node := dial(t, addr)
 	for _, m := range showAll(t, node)[sender].Messages {
 		if m.Status == "refused" {
-			invoke(t, node, handles.GrainWrite, "Notebook", sender, handles.GrainRetry, fmt.Sprintf("%q", m.ID), nil)
+			callBuiltIn(t, node, invoke.GrainWrite, "Notebook", sender, invoke.GrainRetry, fmt.Sprintf("%q", m.ID), nil)
 		}
 	}
 	must(t, node.ResumeGrains(t.Context()))

@@ -10,11 +10,11 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/gazette"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/ledger"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/notebook"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // These ledgers take part in the two transfers that a crash has interrupted. Each is in a shard of its
@@ -49,7 +49,7 @@ func TestHoldsOfDroppedKind(t *testing.T) {
 		c := dial(t, addr)
 		for _, key := range []string{decidedTo, undecidedTo} {
 			// The read waits for the end of the hold.
-			_, err := invokeJSON(t.Context(), c, handles.GrainRead, "Ledger", key, handles.GrainMessages, `"0-0"`)
+			_, err := invokeJSON(t.Context(), c, invoke.GrainRead, "Ledger", key, invoke.GrainMessages, `"0-0"`)
 			if !errors.Is(err, failure.UnknownKind) {
 				t.Fatalf("the read has returned %v, want UNKNOWN_KIND", err)
 			}

@@ -17,9 +17,9 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/compat/testdata/notes/mill"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/workflow"
 )
@@ -363,7 +363,7 @@ func retryCrashes(t *testing.T, addr string) {
 	if _, err := mill.Crash.Call(t.Context(), c, stoppedCall, struct{}{}); !errors.Is(err, failure.HandlerFailed) {
 		t.Fatalf("the stopped call has returned %v, want HANDLER_FAILED", err)
 	}
-	invoke(t, c, handles.GrainWrite, "Tally", stoppedCall, handles.GrainRetry, `"calls"`, nil)
+	callBuiltIn(t, c, invoke.GrainWrite, "Tally", stoppedCall, invoke.GrainRetry, `"calls"`, nil)
 	call(t, c, mill.Crash, stoppedCall, struct{}{})
 
 	for _, key := range []string{parkedTask, parkedMessage, markedMessage} {
@@ -373,7 +373,7 @@ func retryCrashes(t *testing.T, addr string) {
 			id, err = findParked(t.Context(), c, key)
 			return err
 		})
-		invoke(t, c, handles.GrainWrite, "Tally", key, handles.GrainRetry, fmt.Sprintf("%q", id), nil)
+		callBuiltIn(t, c, invoke.GrainWrite, "Tally", key, invoke.GrainRetry, fmt.Sprintf("%q", id), nil)
 		awaitEmptyInbox(t, c, key)
 	}
 }
@@ -391,7 +391,7 @@ func awaitEmptyInbox(t *testing.T, c *client.Client, key string) {
 	t.Helper()
 	eventually(t, func() error {
 		var pending []message
-		invoke(t, c, handles.GrainRead, "Tally", key, handles.GrainMessages, "", &pending)
+		callBuiltIn(t, c, invoke.GrainRead, "Tally", key, invoke.GrainMessages, "", &pending)
 		if len(pending) > 0 {
 			return fmt.Errorf("the tally %s still has the messages %v", key, pending)
 		}
@@ -401,7 +401,7 @@ func awaitEmptyInbox(t *testing.T, c *client.Client, key string) {
 
 // findParked returns the ID of a tally's only message, or an error unless it is parked for crashing nodes.
 func findParked(ctx context.Context, c *client.Client, key string) (string, error) {
-	reply, err := invokeJSON(ctx, c, handles.GrainRead, "Tally", key, handles.GrainMessages, "")
+	reply, err := invokeJSON(ctx, c, invoke.GrainRead, "Tally", key, invoke.GrainMessages, "")
 	if err != nil {
 		return "", err
 	}

@@ -33,7 +33,7 @@ var described = []string{
 
 // faked lists the interfaces that programs implement, so a new method would break those programs. All other
 // interfaces are implemented only by Quern, and may gain methods.
-var faked = []string{"handles.Invoker", "handles.Batcher"}
+var faked = []string{"handles.Invoker", "invoke.Batcher"}
 
 var (
 	fenced    = regexp.MustCompile("(?ms)^```(\\w*)\n(.*?)^```$")

@@ -21,6 +21,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -216,7 +217,7 @@ func TestOthersGoOn(t *testing.T) {
 	}
 	renew := func(lease *handles.Lease, key string) error {
 		return old.Invoke(ctx, &handles.Operation{
-			Method: handles.LockRenew, Key: key, Reply: new(quernv1.LockServiceRenewResponse),
+			Method: invoke.LockRenew, Key: key, Reply: new(quernv1.LockServiceRenewResponse),
 			Request: &quernv1.LockServiceRenewRequest{Key: key, Token: lease.Token(), Ttl: durationpb.New(time.Hour)},
 		})
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -221,7 +222,7 @@ func (a *admissionRig) reach(ctx context.Context) (err error) {
 	case "import":
 		in := &quernv1.TransferServiceImportRequest{Key: a.key, Kind: "Order", Keys: a.exported, Overwrite: true, StatesOnly: true}
 		out := new(quernv1.TransferServiceImportResponse)
-		err = a.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: a.key, Request: in, Reply: out})
+		err = a.Invoke(ctx, &handles.Operation{Method: invoke.ImportKeys, Key: a.key, Request: in, Reply: out})
 		for _, failed := range out.GetFailures() {
 			reason, _ := failure.ParseReason(failed.GetReason())
 			err = failure.New(reason, "%s", failed.GetMessage())
@@ -244,7 +245,7 @@ func (a *admissionRig) submitBatch(ctx context.Context) error {
 		return err
 	}
 	done := make(batchDone)
-	list := []op.Command{{Method: handles.GrainWrite, Request: request, Info: callinfo.From(ctx), Shard: 1}}
+	list := []op.Command{{Method: invoke.GrainWrite, Request: request, Info: callinfo.From(ctx), Shard: 1}}
 	a.SubmitCommands(&op.Commands{List: list, Done: done}, []uint32{0})
 	<-done
 	if list[0].Left {

@@ -19,13 +19,14 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage/memory"
 )
 
 func changesOf(ctx context.Context, to handles.Invoker, after string, limit uint32) (*quernv1.KeyServiceChangesResponse, error) {
 	in, out := &quernv1.KeyServiceChangesRequest{Kind: "Order", After: after, Limit: limit}, new(quernv1.KeyServiceChangesResponse)
-	return out, to.Invoke(ctx, &handles.Operation{Method: handles.KeyChanges, Request: in, Reply: out})
+	return out, to.Invoke(ctx, &handles.Operation{Method: invoke.KeyChanges, Request: in, Reply: out})
 }
 
 func (r *rig) changes(after string, limit uint32) (*quernv1.KeyServiceChangesResponse, error) {
@@ -252,7 +253,7 @@ func TestListsAndExportsOmitStateHeaders(t *testing.T) {
 			t.Fatal(err)
 		}
 		in := &quernv1.TransferServiceImportRequest{Key: "kept", Kind: "Order", Keys: exported.GetKeys()}
-		if err := other.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "kept", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
+		if err := other.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "kept", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
 			t.Fatal(err)
 		}
 		other.wantIn("Oslo", "kept")

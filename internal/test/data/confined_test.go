@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -22,7 +23,7 @@ func TestCodeThatCannotLeaveTheShardIsConfined(t *testing.T) {
 	}
 	imports := func(r *rig, key string, exported *quernv1.KeyRecord) {
 		in := &quernv1.TransferServiceImportRequest{Key: key, Kind: "Order", Keys: []*quernv1.KeyRecord{exported}, Overwrite: true, StatesOnly: true}
-		_ = r.Invoke(r.t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: key, Request: in, Reply: new(quernv1.TransferServiceImportResponse)})
+		_ = r.Invoke(r.t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: key, Request: in, Reply: new(quernv1.TransferServiceImportResponse)})
 	}
 	migrates := func(r *rig, _ string, _ *quernv1.KeyRecord) {
 		_, _ = r.Migrate(r.t.Context(), &quernv1.MaintenanceServiceMigrateRequest{Kind: "Order"})

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -167,7 +168,7 @@ func (r *rig) builtIn(way *handles.Method, method, key, request string) []byte {
 
 func (r *rig) messages(key string) (all []waitingMessage) {
 	r.t.Helper()
-	if err := json.Unmarshal(r.builtIn(handles.GrainRead, handles.GrainMessages, key, ""), &all); err != nil {
+	if err := json.Unmarshal(r.builtIn(invoke.GrainRead, invoke.GrainMessages, key, ""), &all); err != nil {
 		r.t.Fatal(err)
 	}
 	return all
@@ -303,12 +304,12 @@ func TestOperatorReachesAHangingGrain(t *testing.T) {
 				go func() { _, _ = row.sends.Call(t.Context(), d, "sender", post{To: "bad"}) }()
 				bubble.Pass(row.after)
 				began := time.Now()
-				d.builtIn(handles.GrainRead, handles.GrainState, "bad", "")
+				d.builtIn(invoke.GrainRead, invoke.GrainState, "bad", "")
 				waiting := d.messages("bad")
 				if err := d.PauseGrains(t.Context()); err != nil || len(waiting) != 1 {
 					t.Fatalf("the messages are %v, and the pause has returned %v", waiting, err)
 				}
-				d.builtIn(handles.GrainWrite, handles.GrainDrop, "bad", `"`+waiting[0].ID+`"`)
+				d.builtIn(invoke.GrainWrite, invoke.GrainDrop, "bad", `"`+waiting[0].ID+`"`)
 				if took := time.Since(began); took > time.Second {
 					t.Errorf("the commands took %v", took)
 				}

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/transfer/keyfile"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -131,12 +132,12 @@ func TestExpiryCannotBeDropped(t *testing.T) {
 			in := &quernv1.GrainCommand{Kind: "Order", Key: "a", Method: method, Request: []byte(request), Encoding: quernv1.Encoding_ENCODING_JSON}
 			return r.Invoke(t.Context(), &handles.Operation{Method: m, Key: "a", Request: in, Reply: reply})
 		}
-		r.must(nil, run(handles.GrainRead, handles.GrainMessages, ""))
+		r.must(nil, run(invoke.GrainRead, invoke.GrainMessages, ""))
 		var waiting []struct{ ID string }
 		if err := json.Unmarshal(reply.GetReply(), &waiting); err != nil || len(waiting) != 1 {
 			t.Fatalf("got the messages %s, %v", reply.GetReply(), err)
 		}
-		err := run(handles.GrainWrite, handles.GrainDrop, `"`+waiting[0].ID+`"`)
+		err := run(invoke.GrainWrite, invoke.GrainDrop, `"`+waiting[0].ID+`"`)
 		wantError(t, err, failure.ConditionFailed, "expires a feed")
 		bubble.Pass(eventPeriod + time.Second)
 		r.wantEvents("a", "0 of 1")

@@ -19,9 +19,11 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
@@ -229,7 +231,7 @@ func TestPages(t *testing.T) {
 			for after := ""; ; {
 				out := new(quernv1.KeyServiceFindResponse)
 				in := &quernv1.KeyServiceFindRequest{Kind: "Order", Index: "byCity", After: after, Limit: limit}
-				if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.KeyFind, Request: in, Reply: out}); err != nil {
+				if err := r.Invoke(t.Context(), &handles.Operation{Method: invoke.KeyFind, Request: in, Reply: out}); err != nil {
 					t.Fatal(err)
 				}
 				if len(out.GetGrains()) > int(cmp.Or(limit, 100)) || out.SizeVT() > 3<<20 {
@@ -375,7 +377,7 @@ func TestBadQueries(t *testing.T) {
 			{&quernv1.KeyServiceFindRequest{Index: "byCity", After: cursorOf(other)}, failure.InvalidCursor, "another store"},
 		} {
 			tt.in.Kind = cmp.Or(tt.in.GetKind(), "Order")
-			err := r.Invoke(t.Context(), &handles.Operation{Method: handles.KeyFind, Request: tt.in, Reply: new(quernv1.KeyServiceFindResponse)})
+			err := r.Invoke(t.Context(), &handles.Operation{Method: invoke.KeyFind, Request: tt.in, Reply: new(quernv1.KeyServiceFindResponse)})
 			wantError(t, err, tt.reason, tt.text)
 		}
 	})
@@ -398,7 +400,7 @@ func TestBadDeclarations(t *testing.T) {
 		"too many indexes: limit 8":              nine,
 		"value has the unsupported type uintptr": {grains.OnIndex(grains.NewIndex[order, uintptr]("Order", "x"), func(*order) []uintptr { return nil })},
 	} {
-		if _, err := grains.Engines([]*grains.Kind{orders(parts...)}); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{orders(parts...)}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -81,7 +82,7 @@ func TestHangingIndexFunctionUndoesAnImport(t *testing.T) {
 		}
 		in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: exported.GetKeys(), Overwrite: true}
 		out := new(quernv1.TransferServiceImportResponse)
-		err = r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: out})
+		err = r.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "a", Request: in, Reply: out})
 		wantError(t, err, failure.OutcomeUnknown, "still running")
 		bubble.Pass(time.Minute)
 		r.wantCity("a", "Oslo")

@@ -19,6 +19,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -698,7 +699,7 @@ func TestPresenceWaitsAfterAMove(t *testing.T) {
 		time.AfterFunc(time.Second, func() { r.watch("who", "bob") })
 		in := &quernv1.GrainServicePollRequest{Kind: "Order", Key: "k0", Method: "Show", Request: []byte(`"who"`), Digest: []byte("of another node")}
 		out := new(quernv1.GrainServicePollResponse)
-		err := r.Invoke(grains.WithUser(t.Context(), "ann"), &handles.Operation{Method: handles.GrainPoll, Key: "k0", Request: in, Reply: out})
+		err := r.Invoke(grains.WithUser(t.Context(), "ann"), &handles.Operation{Method: invoke.GrainPoll, Key: "k0", Request: in, Reply: out})
 		if got := string(out.GetReply()); got != `"[ann bob]"` || err != nil {
 			t.Errorf("got %s, %v", got, err)
 		}

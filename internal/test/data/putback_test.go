@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/transfer"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -274,7 +275,7 @@ func TestPutBackExpectsAVersion(t *testing.T) {
 			tt.change()
 			in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: keys, Overwrite: true, StatesOnly: true}
 			out := new(quernv1.TransferServiceImportResponse)
-			r.must(nil, r.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: out}))
+			r.must(nil, r.Invoke(ctx, &handles.Operation{Method: invoke.ImportKeys, Key: "a", Request: in, Reply: out}))
 			if refused := len(out.GetFailures()) == 1 && out.GetFailures()[0].GetReason() == "CONDITION_FAILED"; refused != tt.refused {
 				t.Errorf("after a change of %s: got %v", tt.name, out)
 			}

@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -46,7 +47,7 @@ func everyWrite(ctx context.Context, r *rig) map[string]func() error {
 		},
 		"an import": func() error {
 			in := &quernv1.TransferServiceImportRequest{Key: "i", Kind: "Order", Keys: []*quernv1.KeyRecord{{Key: "i"}}, StatesOnly: true}
-			return r.Invoke(ctx, &handles.Operation{Method: handles.ImportKeys, Key: "i", Request: in, Reply: new(quernv1.TransferServiceImportResponse)})
+			return r.Invoke(ctx, &handles.Operation{Method: invoke.ImportKeys, Key: "i", Request: in, Reply: new(quernv1.TransferServiceImportResponse)})
 		},
 	}
 }
@@ -89,7 +90,7 @@ func TestReadOnlyServesReadsAndDelaysMessages(t *testing.T) {
 			t.Errorf("a retry got %d, %v; want its stored result", got, err)
 		}
 		read := &quernv1.GrainCommand{Kind: "Order", Key: "a", Method: "Get", Encoding: quernv1.Encoding_ENCODING_JSON}
-		r.must(nil, r.Invoke(ctx, &handles.Operation{Method: handles.GrainWrite, Key: "a", Request: read, Reply: new(quernv1.GrainReply)}))
+		r.must(nil, r.Invoke(ctx, &handles.Operation{Method: invoke.GrainWrite, Key: "a", Request: read, Reply: new(quernv1.GrainReply)}))
 		if page, err := r.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{Kind: "Order"}); page.GetDelivering() || err != nil {
 			t.Errorf("an export reports that messages are delivered: %v", err)
 		}

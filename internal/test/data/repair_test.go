@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -99,7 +100,7 @@ func TestOwnEpochsStartNoRepair(t *testing.T) {
 		}
 		ahead := uint64(time.Now().Add(time.Hour).Unix())
 		in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: exported.GetKeys(), Epoch: ahead}
-		if err := r.Invoke(t.Context(), &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
+		if err := r.Invoke(t.Context(), &handles.Operation{Method: invoke.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.ResumeGrains(t.Context()); err != nil {

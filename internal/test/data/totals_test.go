@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -234,7 +235,7 @@ func TestBadTotalsAndConditions(t *testing.T) {
 		wantError(t, err, failure.InvalidField, "two tags")
 
 		in := &quernv1.KeyServiceFindRequest{Kind: "Order", Where: []*quernv1.IndexCondition{{Value: "a"}}}
-		err = r.Invoke(ctx, &handles.Operation{Method: handles.KeyFind, Request: in, Reply: new(quernv1.KeyServiceFindResponse)})
+		err = r.Invoke(ctx, &handles.Operation{Method: invoke.KeyFind, Request: in, Reply: new(quernv1.KeyServiceFindResponse)})
 		wantError(t, err, failure.InvalidField, "call FindWhere")
 
 		r.set("a", order{Cents: math.MaxInt64})

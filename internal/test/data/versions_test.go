@@ -10,9 +10,9 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -198,7 +198,7 @@ func TestUpgradeIsComparedForEachIndex(t *testing.T) {
 		}
 		owner.set("a", order{City: "Oslo", Labels: []string{"new"}})
 		began := time.Now()
-		_, err := first(handles.FindGrains(t.Context(), r, &quernv1.KeyServiceFindRequest{Kind: "Order", StateVersions: []uint32{1}}))
+		_, err := first(invoke.FindGrains(t.Context(), r, &quernv1.KeyServiceFindRequest{Kind: "Order", StateVersions: []uint32{1}}))
 		wantError(t, err, failure.StateTooNew, "needs the new type")
 		if took := time.Since(began); took > 0 {
 			t.Errorf("a list that the program cannot decode has failed after %v", took)
@@ -272,7 +272,7 @@ func TestUnstatedVersionLastsUntilTheNextUpgrade(t *testing.T) {
 		r.Deploy(inCents)
 		_, err = first(grains.Changes[unstated](ctx, r, "Price", ""))
 		wantError(t, err, failure.InvalidField, "does not state which version")
-		found, err := first(handles.FindGrains(ctx, r, &quernv1.KeyServiceFindRequest{Kind: "Price"}))
+		found, err := first(invoke.FindGrains(ctx, r, &quernv1.KeyServiceFindRequest{Kind: "Price"}))
 		if err != nil || found.GetStateVersion() != 2 {
 			t.Errorf("a script got %v, %v", found, err)
 		}

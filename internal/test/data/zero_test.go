@@ -7,6 +7,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -104,7 +105,7 @@ func TestZeroStateOutlivesItsProgram(t *testing.T) {
 			t.Fatal(err)
 		}
 		in := &quernv1.TransferServiceImportRequest{Key: "a", Kind: "Order", Keys: exported.GetKeys()}
-		op := &handles.Operation{Method: handles.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}
+		op := &handles.Operation{Method: invoke.ImportKeys, Key: "a", Request: in, Reply: new(quernv1.TransferServiceImportResponse)}
 		if err := other.Invoke(t.Context(), op); err != nil {
 			t.Fatal(err)
 		}

@@ -32,6 +32,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -403,7 +404,7 @@ func TestImportsWithoutOperate(t *testing.T) {
 		m.NextAtMs = 1
 		m.Info = forgedInfo("de")
 		in := &quernv1.TransferServiceImportRequest{Key: key, Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: key, Messages: []*storev1.MessageRecord{m}}}}
-		return ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{Unary: unary}), handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse))
+		return ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{Unary: unary}), invoke.ImportKeys, in, new(quernv1.TransferServiceImportResponse))
 	}
 	if err := n.PauseGrains(t.Context()); err != nil {
 		t.Fatal(err)
@@ -449,7 +450,7 @@ func TestImportsThatNeedOperate(t *testing.T) {
 	load := func(user, from string, info []byte) error {
 		message := &storev1.MessageRecord{Kind: witnessKind, Key: "k", Method: "Note", FromKind: from, FromKey: "vault", OriginNumber: 1, NextAtMs: 1, Info: info}
 		var reply quernv1.TransferServiceImportResponse
-		err := ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{}), handles.ImportKeys, &quernv1.TransferServiceImportRequest{
+		err := ask(t.Context(), visitor{token: user}.dial(t, n, client.Options{}), invoke.ImportKeys, &quernv1.TransferServiceImportRequest{
 			Key: "k", Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: "k", Messages: []*storev1.MessageRecord{message}}},
 		}, &reply)
 		if len(reply.GetFailures()) > 0 {
@@ -469,7 +470,7 @@ func TestImportsThatNeedOperate(t *testing.T) {
 		{"Account", &quernv1.KeyRecord{Key: "k", Answers: []*quernv1.KeptAnswer{{IdempotencyKey: "id", Record: &storev1.OnceRecord{User: "bob"}}}}, true},
 	} {
 		in := &quernv1.TransferServiceImportRequest{Key: "k", Kind: test.kind, Keys: []*quernv1.KeyRecord{test.key}}
-		if err := ask(t.Context(), ann, handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse)); errors.Is(err, failure.Denied) != test.denied {
+		if err := ask(t.Context(), ann, invoke.ImportKeys, in, new(quernv1.TransferServiceImportResponse)); errors.Is(err, failure.Denied) != test.denied {
 			t.Errorf("importing %v without the right to operate: got %v", in, err)
 		}
 	}
@@ -585,7 +586,7 @@ func TestImportThroughNodeWithoutKind(t *testing.T) {
 	for user, want := range map[string]error{"ann": failure.Denied, "olga": nil} {
 		c := certificateHolder(t, dir, "mixed", user+".example").dial(t, nodes[0], client.Options{OneNode: true})
 		in := &quernv1.TransferServiceImportRequest{Key: key, Kind: witnessKind, Keys: []*quernv1.KeyRecord{{Key: key}}}
-		if err := ask(ctx, c, handles.ImportKeys, in, new(quernv1.TransferServiceImportResponse)); !errors.Is(err, want) {
+		if err := ask(ctx, c, invoke.ImportKeys, in, new(quernv1.TransferServiceImportResponse)); !errors.Is(err, want) {
 			t.Errorf("%s got %v, want %v", user, err, want)
 		}
 	}
@@ -697,7 +698,7 @@ func TestInterceptorsOnEveryWay(t *testing.T) {
 		refused := make(map[string]error)
 		_, refused["counter/Add"] = to.Counter("c").Add(t.Context(), 1)
 		refused["transaction/Commit"] = ask(t.Context(), to, handles.TransactionCommit, &quernv1.TransactionServiceCommitRequest{Key: "c"}, new(quernv1.TransactionServiceCommitResponse))
-		refused["transfer/Import"] = ask(t.Context(), to, handles.ImportKeys, &quernv1.TransferServiceImportRequest{Key: "c", Kind: "counter"}, new(quernv1.TransferServiceImportResponse))
+		refused["transfer/Import"] = ask(t.Context(), to, invoke.ImportKeys, &quernv1.TransferServiceImportRequest{Key: "c", Kind: "counter"}, new(quernv1.TransferServiceImportResponse))
 		for _, err := range witnessLog.Follow(t.Context(), to, "k", 0) {
 			refused[witnessKind+"/log"] = err
 		}
@@ -736,7 +737,7 @@ func TestInterceptedWaitIsCanceled(t *testing.T) {
 	}}
 	n := openNode(t, cfg)
 	acquire := func(ctx context.Context, to handles.Invoker, owner string) error {
-		return ask(ctx, to, handles.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "l", Owner: owner, Ttl: durationpb.New(time.Hour), Wait: durationpb.New(time.Hour)},
+		return ask(ctx, to, invoke.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "l", Owner: owner, Ttl: durationpb.New(time.Hour), Wait: durationpb.New(time.Hour)},
 			new(quernv1.LockServiceAcquireResponse))
 	}
 	if err := acquire(t.Context(), n, "holder"); err != nil {

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -75,8 +76,8 @@ func TestReminderEndsTheProcess(t *testing.T) {
 	if err := json.Unmarshal([]byte(messagesAt(t, node, "Bomb", "culprit")), &waiting); err != nil || len(waiting) != 1 || waiting[0].Status != "paused" {
 		t.Fatalf("%+v wait: %v", waiting, err)
 	}
-	if err := node.Invoke(t.Context(), &handles.Operation{Method: handles.GrainWrite, Key: "culprit", Reply: new(quernv1.GrainReply), Request: &quernv1.GrainCommand{
-		Kind: "Bomb", Key: "culprit", Method: handles.GrainDrop, Request: []byte(strconv.Quote(waiting[0].ID)), Encoding: quernv1.Encoding_ENCODING_JSON,
+	if err := node.Invoke(t.Context(), &handles.Operation{Method: invoke.GrainWrite, Key: "culprit", Reply: new(quernv1.GrainReply), Request: &quernv1.GrainCommand{
+		Kind: "Bomb", Key: "culprit", Method: invoke.GrainDrop, Request: []byte(strconv.Quote(waiting[0].ID)), Encoding: quernv1.Encoding_ENCODING_JSON,
 	}}); err != nil {
 		t.Fatal(err)
 	}

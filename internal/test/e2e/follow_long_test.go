@@ -13,10 +13,10 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/tier"
 	"github.com/quern-io/quern/internal/values/feedpage"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -47,11 +47,11 @@ func TestIdleFollowersAreSmall(t *testing.T) { // not parallel, because it measu
 	}
 	heapBefore, goroutinesBefore := measure()
 	for first := 1; first <= followers; first += perFrame {
-		m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.GrainPoll.Procedure}}}
+		m := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.GrainPoll.Procedure}}}
 		for id := first; id < first+perFrame; id++ {
 			request, _ := proto.Marshal(&quernv1.GrainServicePollRequest{
-				Kind: "Ticker", Key: "room-" + strconv.Itoa(id), Method: handles.GrainFollow,
-				Request: feedpage.Request{Feed: "ticks"}.Append(nil), Digest: handles.PollDigest(nil),
+				Kind: "Ticker", Key: "room-" + strconv.Itoa(id), Method: invoke.GrainFollow,
+				Request: feedpage.Request{Feed: "ticks"}.Append(nil), Digest: invoke.PollDigest(nil),
 			})
 			m.Operations = append(m.Operations, &quernv1.StreamOperation{Id: uint64(id), Method: 1, Request: request})
 		}

@@ -15,20 +15,21 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // allWays opens a node. The results are the node and three ways to call the node: in process, over
 // a stream, and with unary calls.
-func allWays(t *testing.T) (*quern.Node, map[string]handles.Batcher) {
+func allWays(t *testing.T) (*quern.Node, map[string]invoke.Batcher) {
 	t.Helper()
 	node, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = node.Close(context.Background()) })
-	ways := map[string]handles.Batcher{"node": node}
+	ways := map[string]invoke.Batcher{"node": node}
 	for name, o := range map[string]client.Options{"stream": {}, "unary": {Unary: true}} {
 		c, err := client.DialWith(t.Context(), node.GRPCAddr(), o)
 		if err != nil {
@@ -149,7 +150,7 @@ func bulkUnder(t *testing.T, to handles.Invoker, g handles.Guard, once string) e
 	t.Helper()
 	var reply quernv1.CounterServiceAddManyResponse
 	err := to.Invoke(t.Context(), &handles.Operation{
-		Method: handles.CounterAddMany, IdempotencyKey: once, Reply: &reply,
+		Method: invoke.CounterAddMany, IdempotencyKey: once, Reply: &reply,
 		Request: &quernv1.CounterServiceAddManyRequest{
 			Keys: []string{"k", "j"}, IdempotencyKey: once, Guard: &quernv1.Guard{Lock: g.Lock, Token: g.Token},
 		},

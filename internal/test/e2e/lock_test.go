@@ -26,6 +26,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -436,7 +437,7 @@ func TestWaitsUnderOneID(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	frame := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.LockAcquire.Procedure}}}
+	frame := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.LockAcquire.Procedure}}}
 	for _, owner := range []string{"a", "b", "c"} {
 		request, err := proto.Marshal(&quernv1.LockServiceAcquireRequest{
 			Key: "k", Owner: owner, Ttl: durationpb.New(time.Minute), Wait: durationpb.New(time.Hour),

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -46,22 +47,22 @@ func TestLockGuardsOnEveryWay(t *testing.T) {
 			write func(*quernv1.Guard) error
 		}{
 			{"acquire", func(g *quernv1.Guard) error {
-				return ask(t.Context(), to, handles.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "k", Guard: g, Owner: "a", Ttl: durationpb.New(time.Hour)}, &held)
+				return ask(t.Context(), to, invoke.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "k", Guard: g, Owner: "a", Ttl: durationpb.New(time.Hour)}, &held)
 			}},
 			{"acquire in vain", func(g *quernv1.Guard) error {
-				return ask(t.Context(), to, handles.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "k", Guard: g, Owner: "b", Ttl: durationpb.New(time.Hour)}, &quernv1.LockServiceAcquireResponse{})
+				return ask(t.Context(), to, invoke.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "k", Guard: g, Owner: "b", Ttl: durationpb.New(time.Hour)}, &quernv1.LockServiceAcquireResponse{})
 			}},
 			{"renew", func(g *quernv1.Guard) error {
-				return ask(t.Context(), to, handles.LockRenew, &quernv1.LockServiceRenewRequest{Key: "k", Guard: g, Token: held.GetToken(), Ttl: durationpb.New(time.Hour)}, &quernv1.LockServiceRenewResponse{})
+				return ask(t.Context(), to, invoke.LockRenew, &quernv1.LockServiceRenewRequest{Key: "k", Guard: g, Token: held.GetToken(), Ttl: durationpb.New(time.Hour)}, &quernv1.LockServiceRenewResponse{})
 			}},
 			{"release", func(g *quernv1.Guard) error {
-				return ask(t.Context(), to, handles.LockRelease, &quernv1.LockServiceReleaseRequest{Key: "k", Guard: g, Token: held.GetToken()}, &quernv1.LockServiceReleaseResponse{})
+				return ask(t.Context(), to, invoke.LockRelease, &quernv1.LockServiceReleaseRequest{Key: "k", Guard: g, Token: held.GetToken()}, &quernv1.LockServiceReleaseResponse{})
 			}},
 			{"acquire anew", func(g *quernv1.Guard) error {
-				return ask(t.Context(), to, handles.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "k", Guard: g, Owner: "a", Ttl: durationpb.New(time.Hour)}, &held)
+				return ask(t.Context(), to, invoke.LockAcquire, &quernv1.LockServiceAcquireRequest{Key: "k", Guard: g, Owner: "a", Ttl: durationpb.New(time.Hour)}, &held)
 			}},
 			{"force release", func(g *quernv1.Guard) error {
-				return ask(t.Context(), to, handles.LockForceRelease, &quernv1.LockServiceForceReleaseRequest{Key: "k", Guard: g, Reason: "why"}, &quernv1.LockServiceForceReleaseResponse{})
+				return ask(t.Context(), to, invoke.LockForceRelease, &quernv1.LockServiceForceReleaseRequest{Key: "k", Guard: g, Reason: "why"}, &quernv1.LockServiceForceReleaseResponse{})
 			}},
 		} {
 			if method.name != "acquire" {

@@ -18,6 +18,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -291,8 +292,8 @@ func await(t *testing.T, happened func() bool) {
 func messagesAt(t *testing.T, node *quern.Node, kind, key string) string {
 	t.Helper()
 	var reply quernv1.GrainReply
-	if err := node.Invoke(t.Context(), &handles.Operation{Method: handles.GrainRead, Key: key, Reply: &reply, Request: &quernv1.GrainCommand{
-		Kind: kind, Method: handles.GrainMessages, Key: key, Encoding: quernv1.Encoding_ENCODING_JSON,
+	if err := node.Invoke(t.Context(), &handles.Operation{Method: invoke.GrainRead, Key: key, Reply: &reply, Request: &quernv1.GrainCommand{
+		Kind: kind, Method: invoke.GrainMessages, Key: key, Encoding: quernv1.Encoding_ENCODING_JSON,
 	}}); err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -56,21 +57,21 @@ type ended chan error
 func (e ended) Completed(_ uint64, err error) { e <- err }
 
 // addMany submits a bulk add as the server would.
-func addMany(engine *node.Node, in handles.Session, request *quernv1.CounterServiceAddManyRequest) (*quernv1.CounterServiceAddManyResponse, error) {
+func addMany(engine *node.Node, in invoke.Session, request *quernv1.CounterServiceAddManyRequest) (*quernv1.CounterServiceAddManyResponse, error) {
 	reply := &quernv1.CounterServiceAddManyResponse{}
 	done := make(ended, 1)
-	engine.Submit(&handles.Operation{Method: handles.CounterAddMany, Request: request, Reply: reply, Session: in}, time.Time{}, done)
+	engine.Submit(&handles.Operation{Method: invoke.CounterAddMany, Request: request, Reply: reply, Session: in}, time.Time{}, done)
 	return reply, <-done
 }
 
-func openSession(t *testing.T, engine *node.Node, key string) handles.Session {
+func openSession(t *testing.T, engine *node.Node, key string) invoke.Session {
 	t.Helper()
-	opened := make(chan handles.Session, 1)
+	opened := make(chan invoke.Session, 1)
 	engine.OpenSession(keyspace.Shard(key, engine.Shards()), func(id string, _ uint64, err error) {
 		if err != nil {
 			t.Error(err)
 		}
-		opened <- handles.Session{ID: id, Number: 1}
+		opened <- invoke.Session{ID: id, Number: 1}
 	})
 	return <-opened
 }
@@ -107,7 +108,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	}
 	check("invoke", values, failed, 0, 0, 10, 100, 30, 0)
 
-	reply, err := addMany(engine, handles.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas})
+	reply, err := addMany(engine, invoke.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -118,7 +119,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	check("submit", reply.GetValues(), failed, 0, 0, 40, 200, 60, 0)
 
 	for _, once := range []string{"", "id"} {
-		reply, err = addMany(engine, handles.Session{}, &quernv1.CounterServiceAddManyRequest{IdempotencyKey: once})
+		reply, err = addMany(engine, invoke.Session{}, &quernv1.CounterServiceAddManyRequest{IdempotencyKey: once})
 		if err != nil || len(reply.GetValues()) != 0 {
 			t.Errorf("no keys: %v, %v", reply, err)
 		}
@@ -127,7 +128,7 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 			if once != "" {
 				want = 3
 			}
-			reply, err = addMany(engine, handles.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: []string{"a", "b"}, IdempotencyKey: once})
+			reply, err = addMany(engine, invoke.Session{}, &quernv1.CounterServiceAddManyRequest{Keys: []string{"a", "b"}, IdempotencyKey: once})
 			if err != nil || reply.GetValues()[0] != want || reply.GetValues()[1] != want {
 				t.Errorf("id %q: %v, %v; want %d", once, reply, err, want)
 			}
@@ -161,16 +162,16 @@ func TestAddManyInASession(t *testing.T) {
 		}
 	}
 	for name, row := range map[string]struct {
-		in     handles.Session
+		in     invoke.Session
 		keys   []string
 		once   string
 		reason failure.Reason
 	}{
-		"two shards":      {handles.Session{ID: in.ID, Number: 2}, []string{"{x}a", "{y}a"}, "", failure.InvalidField},
-		"another shard":   {handles.Session{ID: in.ID, Number: 2}, []string{"{y}a"}, "", failure.SessionExpired},
-		"no keys":         {handles.Session{ID: in.ID, Number: 2}, nil, "", failure.InvalidKey},
-		"settled":         {handles.Session{ID: in.ID, Number: 1, Settled: 1}, request.GetKeys(), "", failure.SessionExpired},
-		"idempotency key": {handles.Session{ID: in.ID, Number: 2}, []string{"{x}a"}, "id", failure.InvalidField},
+		"two shards":      {invoke.Session{ID: in.ID, Number: 2}, []string{"{x}a", "{y}a"}, "", failure.InvalidField},
+		"another shard":   {invoke.Session{ID: in.ID, Number: 2}, []string{"{y}a"}, "", failure.SessionExpired},
+		"no keys":         {invoke.Session{ID: in.ID, Number: 2}, nil, "", failure.InvalidKey},
+		"settled":         {invoke.Session{ID: in.ID, Number: 1, Settled: 1}, request.GetKeys(), "", failure.SessionExpired},
+		"idempotency key": {invoke.Session{ID: in.ID, Number: 2}, []string{"{x}a"}, "id", failure.InvalidField},
 	} {
 		if name == "settled" {
 			continue // this case runs last, because settling sequence numbers would affect the other cases
@@ -196,13 +197,13 @@ func TestInvokeAllAnswersEach(t *testing.T) {
 	ops := func() (all []*handles.Operation) {
 		for i := range 100 {
 			all = append(all, &handles.Operation{
-				Method: handles.CounterAdd, Key: "k" + strconv.Itoa(i%50),
+				Method: invoke.CounterAdd, Key: "k" + strconv.Itoa(i%50),
 				Request: &quernv1.CounterServiceAddRequest{}, Reply: &quernv1.CounterServiceAddResponse{},
 			})
 		}
 		all[7].Key = ""
 		return append(all, &handles.Operation{
-			Method: handles.CounterAddMany, Request: &quernv1.CounterServiceAddManyRequest{Keys: []string{"k1"}},
+			Method: invoke.CounterAddMany, Request: &quernv1.CounterServiceAddManyRequest{Keys: []string{"k1"}},
 			Reply: &quernv1.CounterServiceAddManyResponse{},
 		})
 	}

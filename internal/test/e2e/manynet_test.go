@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -77,7 +78,7 @@ func TestAddManyOverTheNetwork(t *testing.T) {
 		}
 		reply := &quernv1.CounterServiceAddManyResponse{}
 		err := to.Invoke(t.Context(), &handles.Operation{
-			Method: handles.CounterAddMany, Reply: reply,
+			Method: invoke.CounterAddMany, Reply: reply,
 			Request: &quernv1.CounterServiceAddManyRequest{Keys: keys, Deltas: deltas, IdempotencyKey: once},
 		})
 		if err != nil || !slices.Equal(reply.GetValues(), want) {

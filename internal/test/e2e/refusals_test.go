@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -33,16 +34,16 @@ type refusal struct {
 }
 
 func acquireOf(q *quernv1.LockServiceAcquireRequest, reason failure.Reason) refusal {
-	return refusal{handles.LockAcquire, q, &quernv1.LockServiceAcquireResponse{}, reason}
+	return refusal{invoke.LockAcquire, q, &quernv1.LockServiceAcquireResponse{}, reason}
 }
 
 func renewOf(key string, token uint64, ttl time.Duration, reason failure.Reason) refusal {
 	q := &quernv1.LockServiceRenewRequest{Key: key, Token: token, Ttl: durationpb.New(ttl)}
-	return refusal{handles.LockRenew, q, &quernv1.LockServiceRenewResponse{}, reason}
+	return refusal{invoke.LockRenew, q, &quernv1.LockServiceRenewResponse{}, reason}
 }
 
 func releaseOf(q *quernv1.LockServiceReleaseRequest, reason failure.Reason) refusal {
-	return refusal{handles.LockRelease, q, &quernv1.LockServiceReleaseResponse{}, reason}
+	return refusal{invoke.LockRelease, q, &quernv1.LockServiceReleaseResponse{}, reason}
 }
 
 func commitOf(q *quernv1.TransactionServiceCommitRequest, reason failure.Reason) refusal {
@@ -94,11 +95,11 @@ func lockRefusals(held, gone, shared uint64) map[string]refusal {
 		"a release by a stranger":      releaseOf(&quernv1.LockServiceReleaseRequest{Key: "k", Owner: "o"}, failure.NotHolder),
 		"a release of nothing":         releaseOf(&quernv1.LockServiceReleaseRequest{Key: "k"}, failure.InvalidField),
 		"forced without a cause": {
-			handles.LockForceRelease, &quernv1.LockServiceForceReleaseRequest{Key: "k"},
+			invoke.LockForceRelease, &quernv1.LockServiceForceReleaseRequest{Key: "k"},
 			&quernv1.LockServiceForceReleaseResponse{}, failure.InvalidField,
 		},
 		"forced with a long story": {
-			handles.LockForceRelease, &quernv1.LockServiceForceReleaseRequest{Key: "k", Reason: strings.Repeat("x", 513)},
+			invoke.LockForceRelease, &quernv1.LockServiceForceReleaseRequest{Key: "k", Reason: strings.Repeat("x", 513)},
 			&quernv1.LockServiceForceReleaseResponse{}, failure.InvalidField,
 		},
 	}
@@ -160,13 +161,13 @@ func slicesOf[T any](n int, v T) (all []T) {
 func mapRefusals() map[string]refusal {
 	seven := uint64(7)
 	put := func(q *quernv1.MapServicePutRequest, reason failure.Reason) refusal {
-		return refusal{handles.MapPut, q, &quernv1.MapServicePutResponse{}, reason}
+		return refusal{invoke.MapPut, q, &quernv1.MapServicePutResponse{}, reason}
 	}
 	return map[string]refusal{
 		"a put over what is not":      put(&quernv1.MapServicePutRequest{Key: "absent", IfVersion: &seven}, failure.ConditionFailed),
 		"a put over the limit":        put(&quernv1.MapServicePutRequest{Key: "absent", Value: make([]byte, 65_537)}, failure.Limit),
-		"a delete of what is not so":  {handles.MapDelete, &quernv1.MapServiceDeleteRequest{Key: "absent", IfVersion: &seven}, &quernv1.MapServiceDeleteResponse{}, failure.ConditionFailed},
-		"a swap by a value too large": {handles.MapCompareAndSwap, &quernv1.MapServiceCompareAndSwapRequest{Key: "absent", Value: make([]byte, 65_537)}, &quernv1.MapServiceCompareAndSwapResponse{}, failure.Limit},
+		"a delete of what is not so":  {invoke.MapDelete, &quernv1.MapServiceDeleteRequest{Key: "absent", IfVersion: &seven}, &quernv1.MapServiceDeleteResponse{}, failure.ConditionFailed},
+		"a swap by a value too large": {invoke.MapCompareAndSwap, &quernv1.MapServiceCompareAndSwapRequest{Key: "absent", Value: make([]byte, 65_537)}, &quernv1.MapServiceCompareAndSwapResponse{}, failure.Limit},
 	}
 }
 
@@ -206,7 +207,7 @@ func TestRefusalsOnEveryWay(t *testing.T) {
 			}
 		}
 		var swap quernv1.MapServiceCompareAndSwapResponse
-		if err := ask(t.Context(), to, handles.MapCompareAndSwap, &quernv1.MapServiceCompareAndSwapRequest{Key: "absent", ExpectedVersion: 7}, &swap); err != nil || swap.GetSwapped() {
+		if err := ask(t.Context(), to, invoke.MapCompareAndSwap, &quernv1.MapServiceCompareAndSwapRequest{Key: "absent", ExpectedVersion: 7}, &swap); err != nil || swap.GetSwapped() {
 			t.Errorf("%s: a swap of what is not: %v, %v", way, &swap, err)
 		}
 	}

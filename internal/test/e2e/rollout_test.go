@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -80,12 +81,12 @@ func TestQueriesDuringARollingUpgrade(t *testing.T) {
 				t.Errorf("after %s, %s counts %d grains, %v; want %d", name, on, got, err, want)
 			}
 			in, out := &quernv1.KeyServiceFindRequest{Kind: "Crate", Index: "byKilos", Limit: 1000}, new(quernv1.KeyServiceFindResponse)
-			err := n.Invoke(ctx, &handles.Operation{Method: handles.KeyFind, Request: in, Reply: out})
+			err := n.Invoke(ctx, &handles.Operation{Method: invoke.KeyFind, Request: in, Reply: out})
 			if got := len(out.GetGrains()); int64(got) != want || err != nil {
 				t.Errorf("after %s, %s lists %d grains as JSON, %v; want %d", name, on, got, err, want)
 			}
 			in.After, in.StateVersions = "no cursor", []uint32{2}
-			err = n.Invoke(ctx, &handles.Operation{Method: handles.KeyFind, Request: in, Reply: out})
+			err = n.Invoke(ctx, &handles.Operation{Method: invoke.KeyFind, Request: in, Reply: out})
 			if !errors.Is(err, failure.InvalidCursor) {
 				t.Errorf("after %s, %s answers an invalid cursor with %v", name, on, err)
 			}

@@ -22,11 +22,11 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/shardcount"
 	"github.com/quern-io/quern/internal/test/rig/figure"
 	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 	"github.com/quern-io/quern/internal/wire"
-	"github.com/quern-io/quern/keyspace"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -59,7 +59,7 @@ var neighbours = map[string]func(addr string) error{
 	},
 	"sessions without end": func(addr string) error {
 		return floods(addr, 4, func(id uint64) *quernv1.GrainServiceStreamRequest {
-			return &quernv1.GrainServiceStreamRequest{OpenSessions: []uint32{uint32(id % keyspace.SingleNodeShards)}}
+			return &quernv1.GrainServiceStreamRequest{OpenSessions: []uint32{uint32(id % shardcount.LocalMemory)}}
 		})
 	},
 	"wrong tokens": func(addr string) error {
@@ -150,7 +150,7 @@ func flood(addr string, next func(id uint64) *quernv1.GrainServiceStreamRequest)
 		for stream.RecvMsg(&raw) == nil {
 		}
 	}()
-	first := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.CounterGet.Procedure}}}
+	first := &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterGet.Procedure}}}
 	for id := uint64(1); ; id++ {
 		if err := stream.Send(first); err != nil {
 			return err

@@ -22,6 +22,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -67,7 +68,7 @@ func (c *crowd) join(ctx context.Context, conn *grpc.ClientConn, name string) (*
 	}
 	c.readers.Go(func() { c.read(ctx, stream) })
 	return &member{crowd: c, stream: stream, name: name}, stream.Send(&quernv1.GrainServiceStreamRequest{
-		Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: handles.LockAcquire.Procedure}},
+		Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.LockAcquire.Procedure}},
 	})
 }
 

@@ -90,7 +90,7 @@ func (r *runner) announce(c *spec.Call) request {
 
 // call makes a call directly on the nodes.
 func (r *runner) call(q request) {
-	r.perform(q, func(ctx context.Context, p *process) (answer, error) { return invoke(ctx, p, q.Call) })
+	r.perform(q, func(ctx context.Context, p *process) (answer, error) { return invokeOnce(ctx, p, q.Call) })
 }
 
 // perform tries a request until it has a reply, or may have been applied and cannot be repeated.
@@ -150,7 +150,7 @@ func (r *runner) send(c *command) error {
 			r.inBackground(func() {
 				ctx, cancel := context.WithTimeout(r.life, patience/2)
 				defer cancel()
-				out, err := invoke(ctx, remote, call)
+				out, err := invokeOnce(ctx, remote, call)
 				r.concludeRemote(q, out, err)
 			})
 		}

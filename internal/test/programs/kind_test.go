@@ -386,12 +386,12 @@ func (in *interpreter) makeCalls(t jobTurn, script *spec.Script) (seen []string,
 	return seen, wrote, nil
 }
 
-// invoke makes one try of a call.
-func invoke(ctx context.Context, to handles.Invoker, c *spec.Call) (answer, error) {
+// invokeOnce makes one try of a call.
+func invokeOnce(ctx context.Context, to handles.Invoker, c *spec.Call) (answer, error) {
 	return invokeGuarded(ctx, to, c, nil)
 }
 
-// invokeGuarded is like invoke, with a guard that may be nil.
+// invokeGuarded is like invokeOnce, with a guard that may be nil.
 func invokeGuarded(ctx context.Context, to handles.Invoker, c *spec.Call, guard *handles.Guard) (answer, error) {
 	if c.User != "" {
 		ctx = grains.WithUser(ctx, c.User)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	"github.com/quern-io/quern/storage"
@@ -24,7 +25,7 @@ import (
 // plantedBugs are the bugs that the plans of a standalone node must notice.
 var plantedBugs = map[string]bug{
 	"a repeat gets a new number":           {backend: renumber},
-	"an operation loses its session":       {backend: spoilOperations(func(s *handles.Session) { *s = handles.Session{} })},
+	"an operation loses its session":       {backend: spoilOperations(func(s *invoke.Session) { *s = invoke.Session{} })},
 	"an operation settles too much":        {backend: spoilOperations(settleTooMuch)},
 	"a command loses its session":          {backend: spoilCommands(func(c *op.Command) { c.Session, c.Number = nil, 0 })},
 	"a command settles too much":           {backend: spoilCommands(func(c *op.Command) { c.Settled++ })},
@@ -118,11 +119,11 @@ func (b bug) fits(p plan) bool {
 type spoilingBackend struct {
 	batchBackend
 
-	operation func(*handles.Session)
+	operation func(*invoke.Session)
 	command   func(*op.Command)
 }
 
-func spoilOperations(spoil func(*handles.Session)) func(batchBackend) batchBackend {
+func spoilOperations(spoil func(*invoke.Session)) func(batchBackend) batchBackend {
 	return func(b batchBackend) batchBackend { return spoilingBackend{batchBackend: b, operation: spoil} }
 }
 
@@ -147,7 +148,7 @@ func (b spoilingBackend) SubmitCommands(c *op.Commands, places []uint32) {
 }
 
 // settleTooMuch sometimes settles a number before the client has.
-func settleTooMuch(s *handles.Session) {
+func settleTooMuch(s *invoke.Session) {
 	if s.Number%4 == 2 {
 		s.Settled++
 	}
@@ -156,8 +157,8 @@ func settleTooMuch(s *handles.Session) {
 // renumber gives the repeat of an operation another number.
 func renumber(b batchBackend) batchBackend {
 	var sent sync.Map
-	return spoilingBackend{batchBackend: b, operation: func(s *handles.Session) {
-		if _, repeated := sent.LoadOrStore(handles.Session{ID: s.ID, Number: s.Number}, true); repeated {
+	return spoilingBackend{batchBackend: b, operation: func(s *invoke.Session) {
+		if _, repeated := sent.LoadOrStore(invoke.Session{ID: s.ID, Number: s.Number}, true); repeated {
 			s.Number += 400
 		}
 	}}

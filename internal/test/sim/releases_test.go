@@ -10,6 +10,7 @@ import (
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -74,8 +75,8 @@ func (l *load) deployFaultyRelease() {
 func (l *subscriptions) showFault(ctx context.Context, c *client.Client) error {
 	for i := range magazineKeys {
 		key, reply := magazineKey(l.round, i), new(quernv1.GrainReply)
-		q := &quernv1.GrainCommand{Key: key, Kind: "Magazine", Method: handles.GrainMessages}
-		if err := c.Invoke(ctx, &handles.Operation{Method: handles.GrainRead, Key: key, Request: q, Reply: reply}); err != nil {
+		q := &quernv1.GrainCommand{Key: key, Kind: "Magazine", Method: invoke.GrainMessages}
+		if err := c.Invoke(ctx, &handles.Operation{Method: invoke.GrainRead, Key: key, Request: q, Reply: reply}); err != nil {
 			return err
 		}
 		if shown := string(reply.GetReply()); !strings.Contains(shown, errTornIssue.Error()) {

@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/transfer/keyfile"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -164,7 +165,7 @@ func (e export) load(ctx context.Context, c *client.Client) error {
 	}
 	request := func(of, key string, records ...*quernv1.KeyRecord) *handles.Operation {
 		q := &quernv1.TransferServiceImportRequest{Key: key, Kind: of, Keys: records, Epoch: e.head.Epoch, AtMs: e.head.Time.UnixMilli()}
-		return &handles.Operation{Method: handles.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
+		return &handles.Operation{Method: invoke.ImportKeys, Key: key, Request: q, Reply: new(quernv1.TransferServiceImportResponse)}
 	}
 	var raises, writes []*handles.Operation
 	for _, key := range keyOfEachShard(c.Shards(), 0) {
@@ -186,7 +187,7 @@ func (e export) load(ctx context.Context, c *client.Client) error {
 		return err
 	}
 	for _, ops := range [][]*handles.Operation{raises, writes} {
-		handles.InvokeAll(ctx, c, ops)
+		invoke.All(ctx, c, ops)
 		for _, op := range ops {
 			if reply, _ := op.Reply.(*quernv1.TransferServiceImportResponse); op.Err != nil || len(reply.GetFailures()) > 0 {
 				return errors.Join(fmt.Errorf("%s is not imported: %v", op.Key, reply.GetFailures()), op.Err)

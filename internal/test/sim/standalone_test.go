@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/internal/test/rig/replay"
 	"github.com/quern-io/quern/internal/test/rig/seeds"
@@ -166,7 +167,7 @@ func (s strike) closeClient() bool {
 // connectStandalone returns a new client of the standalone node, or nil after a violation.
 func (w *world) connectStandalone() (c *client.Client) {
 	err := poll(progressBound, 10*time.Millisecond, func(ctx context.Context) (err error) {
-		c, err = client.Over(ctx, w.streams.Open, client.Options{Connections: w.standalone.connections})
+		c, err = hidden.Of[client.Client]().Over(ctx, w.streams.Open, client.Options{Connections: w.standalone.connections})
 		return err
 	})
 	if err != nil {

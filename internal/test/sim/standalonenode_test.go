@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/test/rig/testnode"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/server"
 	"github.com/quern-io/quern/storage"
@@ -140,10 +141,10 @@ type checkedBackend struct {
 // firstReplies has the first reply to each numbered write.
 type firstReplies struct {
 	mu      sync.Mutex
-	encoded map[handles.Session]string
+	encoded map[invoke.Session]string
 }
 
-func (b checkedBackend) check(write handles.Session, reply []byte) {
+func (b checkedBackend) check(write invoke.Session, reply []byte) {
 	if b.process.dead.Load() { // the write may not be on the next process's disk
 		return
 	}
@@ -180,7 +181,7 @@ func (b checkedBackend) SubmitCommands(c *op.Commands, places []uint32) {
 				w.take(inlineCommand)
 			}
 			if !cmd.Left && cmd.Session != nil && cmd.Err == nil {
-				b.check(handles.Session{ID: cmd.Session.ID, Number: cmd.Number}, cmd.Reply)
+				b.check(invoke.Session{ID: cmd.Session.ID, Number: cmd.Number}, cmd.Reply)
 			}
 		}
 		c.Done.Finished(places)
@@ -196,7 +197,7 @@ func (f finisher) Finished(places []uint32) { f(places) }
 type checkedCompleter struct {
 	backend   checkedBackend
 	operation *handles.Operation
-	session   handles.Session
+	session   invoke.Session
 	done      op.Completer
 }
 

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	protocol "github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -87,7 +88,7 @@ var (
 	addTally  = grains.Write[none, int64]("Tally", "Add")
 	showTally = grains.Read[none, int64]("Tally", "Show")
 	// The reference number of each of these methods is its index plus one.
-	tallyMethods = []*handles.Method{handles.CounterAdd, handles.CounterGet, handles.GrainWrite, handles.GrainRead}
+	tallyMethods = []*handles.Method{invoke.CounterAdd, invoke.CounterGet, invoke.GrainWrite, invoke.GrainRead}
 )
 
 func tallyKind() *grains.Kind {

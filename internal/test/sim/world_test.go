@@ -12,10 +12,10 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/cluster/clustertest"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/faultstream"
 	"github.com/quern-io/quern/internal/test/rig/memnet"
 	"github.com/quern-io/quern/internal/test/rig/replay"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 const (
@@ -87,7 +87,7 @@ func simulate(p plan, output io.Writer, digest *replay.Digest) report {
 	w.log, w.consul.Latency = w.logger("sim"), p.latency
 	w.network.Tap = digest.Add
 	w.operator = operator{world: w, busy: newClaim()}
-	w.replies.encoded = make(map[handles.Session]string)
+	w.replies.encoded = make(map[invoke.Session]string)
 	w.clocks = newClaim()
 	w.joints = make(chan startingJoint)
 	w.suspects = newSuspects(p.shards)

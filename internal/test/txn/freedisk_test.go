@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
@@ -102,7 +103,7 @@ func TestFullDiskTakesOnlyWhatFreesIt(t *testing.T) {
 		}},
 		"a reset counter": {true, func(ctx context.Context, r *rig) error {
 			in, out := &quernv1.CounterServiceResetRequest{Key: ann}, new(quernv1.CounterServiceResetResponse)
-			return r.Invoke(ctx, &handles.Operation{Method: handles.CounterReset, Key: ann, Request: in, Reply: out})
+			return r.Invoke(ctx, &handles.Operation{Method: invoke.CounterReset, Key: ann, Request: in, Reply: out})
 		}},
 		"a purge": {true, func(ctx context.Context, r *rig) error {
 			if _, err := r.Purge(ctx, &quernv1.MaintenanceServicePurgeRequest{Kind: "Account", Key: ann}); err != nil {
@@ -190,9 +191,9 @@ func TestSwitchesWorkOnAFullDisk(t *testing.T) {
 }
 
 func dropReminder(ctx context.Context, r *rig) error {
-	in := &quernv1.GrainCommand{Kind: "Account", Key: ann, Method: handles.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
+	in := &quernv1.GrainCommand{Kind: "Account", Key: ann, Method: invoke.GrainMessages, Encoding: quernv1.Encoding_ENCODING_JSON}
 	var out quernv1.GrainReply
-	err := r.Invoke(ctx, &handles.Operation{Method: handles.GrainRead, Key: ann, Request: in, Reply: &out})
+	err := r.Invoke(ctx, &handles.Operation{Method: invoke.GrainRead, Key: ann, Request: in, Reply: &out})
 	var waiting []struct{ ID string }
 	if err := errors.Join(err, json.Unmarshal(out.GetReply(), &waiting)); err != nil {
 		return err

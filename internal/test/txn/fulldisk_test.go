@@ -11,6 +11,7 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -143,7 +144,7 @@ func TestScansOfAHeldGrainOnAFullDisk(t *testing.T) {
 		}
 		changes := new(quernv1.KeyServiceChangesResponse)
 		follow := &quernv1.KeyServiceChangesRequest{Kind: "Account"}
-		err := r.Invoke(t.Context(), &handles.Operation{Method: handles.KeyChanges, Request: follow, Reply: changes})
+		err := r.Invoke(t.Context(), &handles.Operation{Method: invoke.KeyChanges, Request: follow, Reply: changes})
 		if err != nil || changes.GetCaughtUp() || len(changes.GetChanges()) != 2 {
 			t.Errorf("changes: %v, %v", changes, err)
 		}

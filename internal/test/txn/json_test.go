@@ -6,6 +6,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/hidden"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -23,7 +24,7 @@ func TestACallInJSONTakesNothingForZero(t *testing.T) {
 		t := r.t
 		commit := func(method, request string) error {
 			txn := handles.NewTxn(r, ann)
-			txn.Call(&quernv1.TransactionCall{Kind: "Account", Key: key, Method: method, Json: request}, nil)
+			hidden.Of[handles.Txn]().Call(txn, &quernv1.TransactionCall{Kind: "Account", Key: key, Method: method, Json: request}, nil)
 			return txn.Commit(t.Context())
 		}
 		if err := commit("Replace", `{"Balance":5,"Note":null,"Trace":"of a later client"}`); err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -147,7 +148,7 @@ func TestDescriptionsAreNotRecorded(t *testing.T) {
 	plain, _ := depot(func(string) string { return "" })
 	var recorded []any
 	for _, k := range []*grains.Kind{described, plain} {
-		engines, err := grains.Engines([]*grains.Kind{k})
+		engines, err := hidden.Of[grains.Kind]().Engines([]*grains.Kind{k})
 		if err != nil {
 			t.Fatal(err)
 		}

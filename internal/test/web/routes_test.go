@@ -12,6 +12,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 func TestARouteThatHasWrittenNeverSaysNotDone(t *testing.T) {
@@ -27,14 +28,14 @@ func TestARouteThatHasWrittenNeverSaysNotDone(t *testing.T) {
 	}
 	defer remote.Close()
 
-	type step = func(context.Context, handles.Batcher)
+	type step = func(context.Context, invoke.Batcher)
 	adding := func(by int) step {
-		return func(ctx context.Context, to handles.Batcher) {
+		return func(ctx context.Context, to invoke.Batcher) {
 			_, _ = add.Call(grains.WithUser(ctx, "ann"), to, "a", click{by})
 		}
 	}
 	batch := func(by int) step {
-		return func(ctx context.Context, to handles.Batcher) {
+		return func(ctx context.Context, to invoke.Batcher) {
 			b := handles.NewBatch(to)
 			add.Batch(b, "a", click{by})
 			add.Batch(b, "b", click{1000})
@@ -42,7 +43,7 @@ func TestARouteThatHasWrittenNeverSaysNotDone(t *testing.T) {
 		}
 	}
 	txn := func(by int) step {
-		return func(ctx context.Context, to handles.Batcher) {
+		return func(ctx context.Context, to invoke.Batcher) {
 			txn := handles.NewTxn(to, "a")
 			add.In(txn, "a", click{by})
 			_ = txn.Commit(ctx)
@@ -52,7 +53,7 @@ func TestARouteThatHasWrittenNeverSaysNotDone(t *testing.T) {
 		first   step
 		outcome string
 	}{
-		"a read":                {func(ctx context.Context, to handles.Batcher) { _, _ = total.Call(ctx, to, "a", none{}) }, "not_done"},
+		"a read":                {func(ctx context.Context, to invoke.Batcher) { _, _ = total.Call(ctx, to, "a", none{}) }, "not_done"},
 		"a write":               {adding(1), "unknown"},
 		"a refused write":       {adding(1000), "not_done"},
 		"a batch":               {batch(1), "unknown"},
@@ -60,7 +61,7 @@ func TestARouteThatHasWrittenNeverSaysNotDone(t *testing.T) {
 		"a transaction":         {txn(1), "unknown"},
 		"a refused transaction": {txn(1000), "not_done"},
 	} {
-		for _, to := range []handles.Batcher{node, remote} {
+		for _, to := range []invoke.Batcher{node, remote} {
 			for _, problem := range []error{tooMany, failure.New(failure.Overloaded, "wait"), failure.New(failure.InvalidKey, "wrong")} {
 				route := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ none) (none, error) {
 					c.first(r.Context(), to)

@@ -1,4 +1,4 @@
-// Package feedpage encodes the request and the reply of handles.GrainFollow, the built-in method
+// Package feedpage encodes the request and the reply of invoke.GrainFollow, the built-in method
 // that reads a page of a feed.
 //
 // A request consists of a byte for the [Start], the cursor as a uvarint, and the feed's name. A

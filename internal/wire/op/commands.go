@@ -6,6 +6,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Commands is a batch of independent operations on keys of any shards. A command's index in List
@@ -51,7 +52,7 @@ type Command struct {
 	Info *callinfo.Info
 	// Session is the session in which the write has its Number. If Session is nil, Number is 0.
 	Session *Session
-	// Number, Settled and SettledOther are those of handles.Session.
+	// Number, Settled and SettledOther are those of invoke.Session.
 	Number, Settled, SettledOther uint64
 	// Shard is the shard to which the client says that the key belongs. Hash is the hash from which
 	// the client computed that shard; see wire.Command.
@@ -74,7 +75,7 @@ type Command struct {
 // Session is a client's session at one shard, as the streams of a node know it.
 type Session struct {
 	// Memo caches the shard's lookup of the session.
-	Memo handles.Memo
+	Memo invoke.Memo
 	ID   string
 }
 

@@ -2,7 +2,6 @@
 // and travels through the router to the shard that runs it. No goroutine blocks waiting for the
 // operation along the way; instead, a [Completer] is called with the result.
 //
-// The types that make up a call, such as handles.Operation, are declared in the public package
-// handles, because programs use those types to write fake nodes. Package op declares the types
-// that only the engine uses.
+// The types that make up a call are in package invoke, below the handles that create them. Package op
+// declares the types that an operation needs only after a node or a client has received it.
 package op

@@ -6,6 +6,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -52,7 +53,7 @@ func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time
 		if len(in.GetDeltas()) > 0 {
 			a.request.Delta = &in.GetDeltas()[i]
 		}
-		a.op = handles.Operation{Method: handles.CounterAdd, Key: key, IdempotencyKey: in.GetIdempotencyKey(), KeptFor: op.KeptFor, Info: op.Info, Request: &a.request, Reply: &a.reply}
+		a.op = handles.Operation{Method: invoke.CounterAdd, Key: key, IdempotencyKey: in.GetIdempotencyKey(), KeptFor: op.KeptFor, Info: op.Info, Request: &a.request, Reply: &a.reply}
 		submit(&a.op, deadline, a)
 	}
 }
@@ -87,7 +88,7 @@ func (a *oneAdd) Completed(epoch uint64, err error) {
 			all.op.Origin = handles.Origin{Node: all.op.Origin.Node}
 		}
 		if err := all.adds[i].op.Err; err != nil {
-			all.out.Failures = append(all.out.Failures, handles.AddFailure(i, err))
+			all.out.Failures = append(all.out.Failures, invoke.AddFailure(i, err))
 			continue
 		}
 		all.out.Values[i] = all.adds[i].reply.GetValue()

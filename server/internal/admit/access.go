@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -107,7 +108,7 @@ func (e *Endpoint) authorize(ctx context.Context, request proto.Message) (_ cont
 }
 
 // IsRevocable reports whether the waiting calls of a method end if their caller loses the permission.
-func IsRevocable(m *handles.Method) bool { return m == handles.LockAcquire || m == handles.GrainPoll }
+func IsRevocable(m *handles.Method) bool { return m == invoke.LockAcquire || m == invoke.GrainPoll }
 
 // NotNode returns the error for a client that acts as a node without proving that it is a node.
 func (c *Control) NotNode() *failure.Error {

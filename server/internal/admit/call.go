@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/security/access"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/listen"
 )
@@ -71,11 +72,11 @@ type Endpoint struct {
 // Endpoint returns the endpoint of a method on a transport, which has the given label in the metrics.
 func (c *Control) Endpoint(m *handles.Method, t Transport, label string) *Endpoint {
 	e := &Endpoint{Method: m, Transport: t, control: c, need: access.NeedOf(m.Procedure), metrics: NewMetrics(c.Metrics, label, m)}
-	if c.Reads != nil && (m == handles.GrainWrite || m == handles.GrainWriteSlow) {
-		e.reading = c.Endpoint(handles.GrainRead, t, label)
+	if c.Reads != nil && (m == invoke.GrainWrite || m == invoke.GrainWriteSlow) {
+		e.reading = c.Endpoint(invoke.GrainRead, t, label)
 	}
-	if m == handles.GrainWrite {
-		e.waiting = c.Endpoint(handles.GrainWriteSlow, t, label)
+	if m == invoke.GrainWrite {
+		e.waiting = c.Endpoint(invoke.GrainWriteSlow, t, label)
 	}
 	return e
 }
@@ -143,7 +144,7 @@ func (e *Endpoint) Run(ctx context.Context, request proto.Message, origin *handl
 	if isOperation && e.control.Intercept != nil {
 		w = e.control.intercepted(o)
 	}
-	if isOperation && e.control.Tracer != nil && e.Method != handles.GrainPoll {
+	if isOperation && e.control.Tracer != nil && e.Method != invoke.GrainPoll {
 		w = e.traced(request, origin, w)
 	} else {
 		ctx = untraced(ctx)

@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -43,11 +44,11 @@ type Target struct {
 
 // TargetOf returns the target of an operation.
 func TargetOf(o *handles.Operation) Target {
-	to := Target{Kind: o.Kind(), Key: o.Key, Method: o.Method.Name, ReadOnly: !o.Method.Write, Watch: o.Method == handles.GrainPoll}
+	to := Target{Kind: o.Kind(), Key: o.Key, Method: o.Method.Name, ReadOnly: !o.Method.Write, Watch: o.Method == invoke.GrainPoll}
 	switch o.Method.Kind {
-	case handles.KindGrain:
+	case invoke.KindGrain:
 		to.setMethod(o.Request)
-	case handles.KindKey: // no user-defined method has such a name
+	case invoke.KindKey: // no user-defined method has such a name
 		to.Query = true
 		to.Method = "$changes"
 		// All queries of an index have one name, so that an interceptor that denies one denies them all.
@@ -74,7 +75,7 @@ type Keyed interface {
 
 // WatchTarget returns the target of a watch or a follow.
 func WatchTarget(m *handles.Method, in Keyed) Target {
-	to := Target{Kind: m.Kind, Key: in.GetKey(), Method: m.Name, ReadOnly: m != handles.LockHolding.Method, Watch: true}
+	to := Target{Kind: m.Kind, Key: in.GetKey(), Method: m.Name, ReadOnly: m != invoke.LockHolding.Method, Watch: true}
 	switch in := in.(type) {
 	case *quernv1.GrainServiceFollowRequest:
 		to.Kind = in.GetKind()
@@ -103,7 +104,7 @@ func (to *Target) setMethod(request proto.Message) {
 	to.Encoding = q.GetEncoding()
 	to.Strict = q.GetStrict()
 	to.Method = q.GetMethod()
-	if to.Method == handles.GrainFollow {
+	if to.Method == invoke.GrainFollow {
 		page, _ := feedpage.ParseRequest(q.GetRequest()) // the grain refuses a malformed request
 		to.Feed = page.Feed
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // These are the errors with which a limiter rejects calls. The errors are shared values so that
@@ -121,7 +122,7 @@ func (g *Limiter) enterCall(m *handles.Method) *failure.Error {
 	switch {
 	case isReserved(m):
 		return g.EnterReserved()
-	case m != handles.GrainPoll:
+	case m != invoke.GrainPoll:
 		return g.Enter(m.Waits)
 	case g.closed.Load():
 		return ErrStopping
@@ -134,7 +135,7 @@ func (g *Limiter) enterCall(m *handles.Method) *failure.Error {
 }
 
 func (g *Limiter) leaveCall(m *handles.Method) {
-	if m == handles.GrainPoll {
+	if m == invoke.GrainPoll {
 		g.polls.Add(-1)
 	} else {
 		g.Leave(m.Waits)

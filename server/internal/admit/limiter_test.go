@@ -4,19 +4,20 @@ import (
 	"testing"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 func TestUnaryPollsHaveTheirOwnLimit(t *testing.T) {
 	t.Parallel()
 	g, admitted := NewLimiter(1), 0
-	for g.enterCall(handles.GrainPoll) == nil {
+	for g.enterCall(invoke.GrainPoll) == nil {
 		admitted++
 	}
-	if admitted != unaryPolls || g.enterCall(handles.LockAcquire) != nil || g.enterCall(handles.GrainRead) != nil {
+	if admitted != unaryPolls || g.enterCall(invoke.LockAcquire) != nil || g.enterCall(invoke.GrainRead) != nil {
 		t.Errorf("%d polls were admitted, want %d and room for other calls", admitted, unaryPolls)
 	}
-	g.leaveCall(handles.GrainPoll)
-	if g.enterCall(handles.GrainPoll) != nil {
+	g.leaveCall(invoke.GrainPoll)
+	if g.enterCall(invoke.GrainPoll) != nil {
 		t.Error("a poll that has ended still counts")
 	}
 }
@@ -24,7 +25,7 @@ func TestUnaryPollsHaveTheirOwnLimit(t *testing.T) {
 func TestOperatorsHaveAReserve(t *testing.T) {
 	t.Parallel()
 	g, status, admitted := NewLimiter(1), &handles.Method{Kind: "cluster"}, 0
-	if g.enterCall(handles.GrainRead) != nil || g.enterCall(handles.GrainRead) == nil {
+	if g.enterCall(invoke.GrainRead) != nil || g.enterCall(invoke.GrainRead) == nil {
 		t.Fatal("the limit for calls does not hold")
 	}
 	for g.enterCall(status) == nil {

@@ -10,7 +10,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/server/internal/listen"
 )
 
@@ -146,7 +146,7 @@ func (e *Endpoint) RunWatch(ctx context.Context, conn string, in proto.Message, 
 	if begin, ok := ctx.Value(beginKey{}).(func(context.Context)); ok {
 		begin(ctx)
 	}
-	open := &openWatch{conn: conn, end: cancel, holdsLock: e.Method == handles.LockHolding.Method}
+	open := &openWatch{conn: conn, end: cancel, holdsLock: e.Method == invoke.LockHolding.Method}
 	if clientOf := e.control.ClientOf; clientOf != nil {
 		open.ofClient = true
 		open.conn, open.claimed = clientOf(ctx, conn)

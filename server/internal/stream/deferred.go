@@ -5,6 +5,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -150,7 +151,7 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	to.Origin, to.Placed = handles.Origin{Shard: shard}, true
 	o.deadline = b.Deadline
 	if cmd.Session != nil {
-		o.setSession(cmd.Session, handles.Session{Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther})
+		o.setSession(cmd.Session, invoke.Session{Number: cmd.Number, Settled: cmd.Settled, SettledOther: cmd.SettledOther})
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -56,7 +57,7 @@ type use struct {
 	expected bool   // the reader has reserved room for the reply
 	waits    bool   // registered in the stream's waits
 	bytes    int
-	passage  handles.Passage
+	passage  invoke.Passage
 	// revocable is set only for polls and for operations that wait for a lock, and only if there is
 	// an access file.
 	revocable *revocable
@@ -199,7 +200,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	}
 	// The reply tells the forwarding node whether a handler has read the caller. Any forwarded call may
 	// come from a slow handler, whose calls do not name its grain if it passes the node as the invoker.
-	if in.Hops > 0 && o.spec.method != handles.GrainPoll {
+	if in.Hops > 0 && o.spec.method != invoke.GrainPoll {
 		o.op.Info = o.op.Info.Tracked()
 	}
 	if tracing.Carried(o.op.Info) {
@@ -214,7 +215,7 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	if session == nil {
 		return errNoSession(shard)
 	}
-	o.setSession(&session.Session, handles.Session{
+	o.setSession(&session.Session, invoke.Session{
 		Number: in.Number, Settled: in.Settled, Waits: o.op.MayWait(), SettledOther: in.SettledOther, SettledAhead: in.SettledAhead,
 	})
 	return nil
@@ -289,7 +290,7 @@ func (o *operation) answer(err error) {
 		o.audit(audit, e)
 	}
 	s.mu.Lock()
-	poll := o.waits && o.spec.method == handles.GrainPoll
+	poll := o.waits && o.spec.method == invoke.GrainPoll
 	if !poll {
 		s.countFinished(succeeded, o.spec.method.Waits && !o.batched)
 	} else if e == nil { // the poll has left the limiter in beginWait
@@ -355,7 +356,7 @@ func (o *operation) recycle() {
 	op.IdempotencyKey = ""
 	op.KeptFor = ""
 	o.session = nil
-	op.Session = handles.Session{}
+	op.Session = invoke.Session{}
 	op.Memo = nil
 	op.Origin, op.Info = handles.Origin{}, nil
 	o.use = use{}
@@ -389,7 +390,7 @@ func (s *stream) reply(id uint64, bytes int, e *failure.Error) {
 // tracer passes the context on unchanged.
 func (o *operation) startSpan() {
 	switch op, tracer := &o.op, o.stream.service.control.Tracer; {
-	case op.Method == handles.GrainPoll:
+	case op.Method == invoke.GrainPoll:
 		op.Info = tracing.Without(op.Info)
 	case tracer != nil && !tracing.Unsampled(op.Info):
 		o.span, op.Info = tracer.Serve(context.Background(), op.Info, op.Method, op.Request)

@@ -8,7 +8,7 @@ import (
 )
 
 // sessionRef is a session for one shard, shared by the streams that use it. The streams of one
-// client usually use the same sessions. Sharing lets those streams use one handles.Memo per
+// client usually use the same sessions. Sharing lets those streams use one invoke.Memo per
 // session, which then tends to stay in the CPU caches.
 type sessionRef struct {
 	op.Session

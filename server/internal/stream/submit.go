@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -16,7 +17,7 @@ type submission struct {
 }
 
 // setSession gives the operation its numbers in a session.
-func (sub *submission) setSession(session *op.Session, numbers handles.Session) {
+func (sub *submission) setSession(session *op.Session, numbers invoke.Session) {
 	numbers.ID = session.ID
 	sub.session = session
 	sub.op.Session = numbers

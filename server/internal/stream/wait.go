@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
@@ -31,7 +31,7 @@ func (s *stream) beginWait(o *operation) error {
 		o.Completed(0, errTwice)
 		return errTwice
 	}
-	poll := o.spec.method == handles.GrainPoll
+	poll := o.spec.method == invoke.GrainPoll
 	if refused := s.refuseWait(poll); refused != nil {
 		s.mu.Unlock()
 		o.Completed(0, refused)
@@ -90,7 +90,7 @@ func (s *stream) refuseWait(poll bool) *failure.Error {
 // endWait unregisters a waiting operation that has been answered. s.mu must be held.
 func (s *stream) endWait(o *operation) {
 	delete(s.waits, o.id)
-	if o.spec.method == handles.GrainPoll {
+	if o.spec.method == invoke.GrainPoll {
 		s.polls.waiting--
 		s.polls.weight -= op.PollWeight(o.bytes)
 	}

@@ -4,8 +4,8 @@ import (
 	"context"
 	"slices"
 
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/security/conceal"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // checkKey is the context key for the function of CheckingUpdates.
@@ -18,13 +18,13 @@ func CheckingUpdates(ctx context.Context, check func(context.Context) error) con
 }
 
 // Delivering returns a function that passes updates to send if and as the client of ctx may see them.
-func Delivering(ctx context.Context, send func(*handles.Update) error) func(*handles.Update) error {
+func Delivering(ctx context.Context, send func(*invoke.Update) error) func(*invoke.Update) error {
 	send = concealing(ctx, send)
 	check, ok := ctx.Value(checkKey{}).(func(context.Context) error)
 	if !ok {
 		return send
 	}
-	return func(u *handles.Update) error {
+	return func(u *invoke.Update) error {
 		if err := check(ctx); err != nil {
 			return err
 		}
@@ -37,7 +37,7 @@ func concealing(ctx context.Context, send sendUpdate) sendUpdate {
 	if !conceal.Applies(ctx) {
 		return send
 	}
-	return func(u *handles.Update) error {
+	return func(u *invoke.Update) error {
 		shown := *u
 		shown.Reply = conceal.For(ctx, u.Reply)
 		shown.Entries = slices.Clone(u.Entries)

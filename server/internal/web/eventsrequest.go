@@ -15,10 +15,10 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -182,8 +182,8 @@ func (q *eventsRequest) grain() admit.Keyed {
 
 // eventSink sends the updates of a feed or of a watch to a client.
 type eventSink interface {
-	sendEntries(u *handles.Update) error
-	sendReply(u *handles.Update) error
+	sendEntries(u *invoke.Update) error
+	sendReply(u *invoke.Update) error
 	hasBegun() bool
 }
 
@@ -193,7 +193,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 	if q.follow != nil && (q.watch == nil || rt.cfg.Watches == nil || !rt.cfg.Watches(q.watch.GetKind(), q.watch.GetMethod())) {
 		err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.follow), func(ctx context.Context) error {
 			return q.poll(ctx, rt.cfg.Heartbeat, to.sendEntries, func(ctx context.Context, idle time.Duration, each sendUpdate) error {
-				return handles.FollowFeed(ctx, rt.cfg.Invoker, q.follow, idle, each)
+				return invoke.FollowFeed(ctx, rt.cfg.Invoker, q.follow, idle, each)
 			})
 		})
 		if noFeed = unknownName(err); noFeed == nil || q.watch == nil || to.hasBegun() {
@@ -202,7 +202,7 @@ func (q *eventsRequest) serve(ctx context.Context, rt *Routes, to eventSink) err
 	}
 	err := rt.cfg.Control.AroundWatch(ctx, admit.WatchTarget(eventsMethod, q.watch), func(ctx context.Context) error {
 		return q.poll(ctx, rt.cfg.Heartbeat, to.sendReply, func(ctx context.Context, idle time.Duration, each sendUpdate) error {
-			return handles.WatchRead(ctx, rt.cfg.Invoker, q.watch, idle, each)
+			return invoke.WatchRead(ctx, rt.cfg.Invoker, q.watch, idle, each)
 		})
 	})
 	if noMethod := unknownName(err); noMethod != nil && noFeed != nil {
@@ -234,7 +234,7 @@ func unknownName(err error) *failure.Error {
 }
 
 // sendUpdate sends an update to a client.
-type sendUpdate = func(*handles.Update) error
+type sendUpdate = func(*invoke.Update) error
 
 var errSilent = failure.New(failure.Unreachable, "the node that owns the grain is not responding")
 
@@ -248,7 +248,7 @@ func untilSilent(ctx context.Context, heartbeat time.Duration) (_ context.Contex
 	ctx, cancel := context.WithCancelCause(ctx)
 	timer := time.AfterFunc(limit, func() { cancel(errSilent) })
 	alive = func(send sendUpdate) sendUpdate {
-		return func(u *handles.Update) error {
+		return func(u *invoke.Update) error {
 			timer.Stop()
 			defer timer.Reset(limit)
 			return send(u)

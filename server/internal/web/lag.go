@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 const (
@@ -31,7 +31,7 @@ type lagMonitor struct {
 	behind          bool
 }
 
-func (m *lagMonitor) update(u *handles.Update) (err error) {
+func (m *lagMonitor) update(u *invoke.Update) (err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if !u.Heartbeat || m.behind || time.Since(m.sent) >= m.heartbeat {

@@ -12,9 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/text/textfile"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -49,7 +49,7 @@ func (rt *Routes) rawOptions() []connect.HandlerOption {
 }
 
 func (rt *Routes) newOwnCalls() *ownCalls {
-	c := &ownCalls{routes: rt, write: rt.endpoint(handles.GrainWrite)}
+	c := &ownCalls{routes: rt, write: rt.endpoint(invoke.GrainWrite)}
 	c.connect = typed(connect.NewUnaryHandlerSimple("", c.answer, rt.rawOptions()...))
 	return c
 }

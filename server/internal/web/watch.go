@@ -17,6 +17,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/admit"
 )
@@ -37,7 +38,7 @@ func Watch[Q any, PQ interface {
 	}, rt.options...)
 	rt.mux.Handle(m.Procedure, typed(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		timeout := rt.cfg.WriteTimeout
-		if m == handles.LockHolding.Method {
+		if m == invoke.LockHolding.Method {
 			timeout = 0 // a holder that ignores its heartbeats may still be working
 		}
 		ctx, stream := rt.streamResponse(w, r, timeout)

@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // Some of a program's code cannot leave the shard: the upgrades, unmarshalers and index functions that run for
@@ -24,7 +24,7 @@ const (
 // Background reports whether h is user code that the runtime runs by itself, such as an upgrade in a migration. That
 // excludes declared handlers, and an operator's commands for one grain. The argument says whether h runs for a message.
 func (h Handler) Background(message bool) bool {
-	return !h.Declared() && (message || h.Method == handles.GrainFollow || !strings.HasPrefix(h.Method, "$"))
+	return !h.Declared() && (message || h.Method == invoke.GrainFollow || !strings.HasPrefix(h.Method, "$"))
 }
 
 // Confine is like [Node.Admit] for code that must run on the shard. The first result is the argument for

@@ -93,6 +93,7 @@ var confined = []struct {
 	{"internal/node", []string{".", "grains/grainstest", "internal/test/rig/testnode"}, "package quern is its public API"},
 	{"internal/command", []string{"cmd", "serve", "internal/test/repo/manual"}, "it links the benchmarks and the manual"},
 	{"internal/command/serving", []string{"internal/command", "serve"}, "package serve is its public API"},
+	{"internal/wire/invoke", []string{".", "actors", "bench", "client", "cluster", "grains", "handles", "internal", "server"}, "programs need only package handles"},
 	{"internal/wire/op", []string{"actors", "client", "cluster", "server", "internal/node"}, "programs need only package handles"},
 	{"github.com/hashicorp/consul/api", []string{"cluster/consul", "bench/peers"}, "other code must use the cluster.Authority interface"},
 	{"github.com/asynkron/protoactor-go", []string{"actors", "bench/peers"}, "the engine is hidden behind actors"},
@@ -123,6 +124,7 @@ var barred = []struct {
 	{"grains/transaction", stateful, "kinds are pure: no locks, no logs"},
 	{"workflow", []string{"internal", "os", "net"}, "it is a library on the public API"},
 	{"handles", []string{"os", "net"}, "handles depend only on Invoker"},
+	{"internal/wire/invoke", []string{"handles", "os", "net"}, "package handles is built on it"},
 	{"actors", []string{"os", "net"}, "the runtime does not access files or the network"},
 	{"failure", []string{"google.golang.org/protobuf"}, "failures are plain values; the transports encode them"},
 }

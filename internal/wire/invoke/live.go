@@ -1,4 +1,4 @@
-package handles
+package invoke
 
 import (
 	"context"
@@ -15,8 +15,6 @@ import (
 
 // Update is one result of [WatchRead] or [FollowFeed]. It is valid until the callback that receives
 // it returns. Its bytes are shared with other watchers and followers, and must not be modified.
-//
-// Deprecated: only the engine needs it.
 type Update struct {
 	// Origin identifies the node that owns the grain.
 	Origin Origin
@@ -36,8 +34,6 @@ type Update struct {
 }
 
 // FeedEntry is an entry of a feed, with its value encoded.
-//
-// Deprecated: only the engine needs it. Use grains.Entry.
 type FeedEntry struct {
 	Seq   uint64
 	Time  time.Time
@@ -51,8 +47,6 @@ type FeedEntry struct {
 //
 // WatchRead returns when ctx is done, the function returns an error, or the watch fails
 // permanently. It returns the function's error unchanged; any other error is a *failure.Error.
-//
-// Deprecated: only the engine needs it. Use grains.ReadMethod.Watch.
 func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchRequest, idle time.Duration, each func(*Update) error) error {
 	p := &poller{to: to, idle: idle, each: each, next: &quernv1.GrainServicePollRequest{
 		Key: in.GetKey(), Kind: in.GetKind(), Method: in.GetMethod(), Request: in.GetRequest(), Encoding: in.GetEncoding(), Strict: in.GetStrict(),
@@ -67,8 +61,6 @@ func WatchRead(ctx context.Context, to Invoker, in *quernv1.GrainServiceWatchReq
 // entries of a public feed. If idle is positive and there is no entry to deliver at the start, the
 // function gets a heartbeat as soon as the request has been accepted. Later heartbeats and the
 // returned error are the same as for [WatchRead].
-//
-// Deprecated: only the engine needs it. Use grains.Feed.Follow.
 func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowRequest, idle time.Duration, each func(*Update) error) error {
 	page := feedpage.Request{Feed: in.GetFeed(), Cursor: in.GetAfter()}
 	switch {
@@ -126,8 +118,6 @@ func (p *poller) setCursorTime(at int64) {
 var noEntries = PollDigest(nil)
 
 // PollDigest returns the digest by which a poll identifies a reply.
-//
-// Deprecated: only the engine needs it.
 func PollDigest(reply []byte) []byte {
 	sum := sha256.Sum256(reply)
 	return sum[:16]

@@ -1,4 +1,4 @@
-package handles_test
+package invoke_test
 
 import (
 	"context"
@@ -12,11 +12,12 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/invoke"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-func counterEvent(epoch, sequence uint64, value int64) *handles.Event {
-	return handles.NewEvent(&quernv1.CounterServiceWatchResponse{
+func counterEvent(epoch, sequence uint64, value int64) *invoke.Event {
+	return invoke.NewEvent(&quernv1.CounterServiceWatchResponse{
 		Epoch: epoch, Sequence: sequence, Event: &quernv1.CounterEvent{Value: value, Found: true},
 	})
 }
@@ -28,7 +29,7 @@ func TestRewatch(t *testing.T) {
 	stop := errors.New("enough")
 	ends := func(r failure.Reason) error { return failure.New(r, "ended") }
 	type once struct {
-		events []*handles.Event
+		events []*invoke.Event
 		err    error
 	}
 	for name, c := range map[string]struct {
@@ -37,13 +38,13 @@ func TestRewatch(t *testing.T) {
 		want     error
 	}{
 		"a reader that leaves": {
-			watches: []once{{[]*handles.Event{counterEvent(1, 1, -1)}, nil}}, received: []int64{-1}, want: stop,
+			watches: []once{{[]*invoke.Event{counterEvent(1, 1, -1)}, nil}}, received: []int64{-1}, want: stop,
 		},
 		"lower and equal events of later watches": {
 			watches: []once{
-				{[]*handles.Event{counterEvent(2, 5, 25), counterEvent(2, 5, 0).Heartbeat()}, ends(failure.NotOwner)},
-				{[]*handles.Event{counterEvent(1, 9, 19), counterEvent(2, 4, 24), counterEvent(2, 5, 25)}, ends(failure.Unreachable)},
-				{[]*handles.Event{counterEvent(2, 6, 26), counterEvent(3, 1, -1)}, nil},
+				{[]*invoke.Event{counterEvent(2, 5, 25), counterEvent(2, 5, 0).Heartbeat()}, ends(failure.NotOwner)},
+				{[]*invoke.Event{counterEvent(1, 9, 19), counterEvent(2, 4, 24), counterEvent(2, 5, 25)}, ends(failure.Unreachable)},
+				{[]*invoke.Event{counterEvent(2, 6, 26), counterEvent(3, 1, -1)}, nil},
 			},
 			received: []int64{25, 26, -1}, want: stop,
 		},
@@ -51,17 +52,17 @@ func TestRewatch(t *testing.T) {
 			watches: []once{
 				{nil, ends(failure.NotOwner)},
 				{nil, ends(failure.Moving)},
-				{[]*handles.Event{counterEvent(1, 1, 11)}, ends(failure.Overloaded)},
+				{[]*invoke.Event{counterEvent(1, 1, 11)}, ends(failure.Overloaded)},
 				{nil, ends(failure.OutcomeUnknown)},
 				{nil, ends(failure.StoreUnavailable)},
-				{[]*handles.Event{counterEvent(2, 1, -1)}, nil},
+				{[]*invoke.Event{counterEvent(2, 1, -1)}, nil},
 			},
 			received: []int64{11, -1}, want: stop,
 		},
 		"a refusal of the first":      {watches: []once{{nil, ends(failure.Overloaded)}}, want: failure.Overloaded},
 		"a store that cannot be read": {watches: []once{{nil, ends(failure.StoreUnavailable)}}, want: failure.StoreUnavailable},
 		"a refusal for good": {
-			watches: []once{{[]*handles.Event{counterEvent(1, 1, 11)}, ends(failure.UnknownKind)}}, received: []int64{11}, want: failure.UnknownKind,
+			watches: []once{{[]*invoke.Event{counterEvent(1, 1, 11)}, ends(failure.UnknownKind)}}, received: []int64{11}, want: failure.UnknownKind,
 		},
 		"what is final here": {watches: []once{{nil, ends(failure.Stopping)}}, want: failure.Stopping},
 	} {
@@ -69,7 +70,7 @@ func TestRewatch(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				var received []int64
-				w := &handles.Watch{Method: handles.CounterWatch, Each: func(e *handles.Event) error {
+				w := &handles.Watch{Method: invoke.CounterWatch, Each: func(e *invoke.Event) error {
 					m := e.Message().(*quernv1.CounterServiceWatchResponse)
 					received = append(received, m.GetEvent().GetValue())
 					if m.GetEvent().GetValue() < 0 {
@@ -78,7 +79,7 @@ func TestRewatch(t *testing.T) {
 					return nil
 				}}
 				n := 0
-				err := handles.Rewatch(t.Context(), w, func(_ context.Context, w *handles.Watch) error {
+				err := invoke.Rewatch(t.Context(), w, func(_ context.Context, w *handles.Watch) error {
 					now := c.watches[n]
 					n++
 					for _, e := range now.events {
@@ -112,7 +113,7 @@ func TestRewatchRests(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
 		n := 0
-		err := handles.Rewatch(ctx, &handles.Watch{Method: handles.CounterWatch}, func(context.Context, *handles.Watch) error {
+		err := invoke.Rewatch(ctx, &handles.Watch{Method: invoke.CounterWatch}, func(context.Context, *handles.Watch) error {
 			n++
 			return failure.New(failure.Unreachable, "nobody is there")
 		}, func(error) bool { return false })
@@ -147,18 +148,5 @@ func TestEventIsEncodedOnce(t *testing.T) {
 	beat := e.Heartbeat().Message().(*quernv1.CounterServiceWatchResponse)
 	if beat.GetEpoch() != 1 || beat.GetSequence() != 2 || beat.GetEvent() != nil || e.Heartbeat().After(e) {
 		t.Errorf("%v", beat)
-	}
-}
-
-type blind struct{}
-
-func (blind) Invoke(context.Context, *handles.Operation) error { return nil }
-
-func TestWatchWhereNobodyCan(t *testing.T) {
-	t.Parallel()
-	for _, err := range handles.NewCounter(blind{}, "k").Watch(t.Context()) {
-		if !errors.Is(err, failure.UnknownMethod) {
-			t.Errorf("got %v", err)
-		}
 	}
 }

@@ -1,9 +1,8 @@
-package handles
+package invoke
 
 import (
 	"context"
 	"errors"
-	"iter"
 	"sync"
 	"time"
 
@@ -17,13 +16,9 @@ import (
 
 // WatchHeartbeat is the interval at which a node sends heartbeats to a remote watcher while
 // nothing changes.
-//
-// Deprecated: only the engine needs it.
 const WatchHeartbeat = 10 * time.Second
 
 // Watcher is an [Invoker] that can watch keys. Nodes and clients implement it.
-//
-// Audience: libraries.
 type Watcher interface {
 	// Watch calls w.Each with the key's current state and then with its changes, until ctx is done
 	// or w.Each returns an error. Watch restarts the watch after a temporary interruption. Watch
@@ -32,8 +27,6 @@ type Watcher interface {
 }
 
 // WatchMethod is a method that responds with a stream of events.
-//
-// Audience: libraries.
 type WatchMethod struct {
 	*Method
 	// Request returns the request to watch a key.
@@ -43,15 +36,13 @@ type WatchMethod struct {
 }
 
 // Watch is a watch on one key, in the form that a [Watcher] receives.
-//
-// Audience: libraries.
 type Watch struct {
 	Method *WatchMethod
 	Key    string
 	// Idle, if not 0, enables heartbeats: the Each callback receives a heartbeat whenever there
 	// has been no event for the duration Idle.
 	Idle time.Duration
-	// Each receives the events one at a time, in ascending order of their [Place]. Changes that
+	// Each receives the events one at a time, in ascending order of their epoch and sequence. Changes that
 	// occur while the callback runs are coalesced, so the next call of the callback gets only the
 	// latest change.
 	Each func(*Event) error
@@ -63,19 +54,15 @@ type Watch struct {
 }
 
 // WatchMessage is a response to a watch: either an event or a heartbeat.
-//
-// Audience: libraries.
 type WatchMessage interface {
 	proto.Message
-	// GetEpoch and GetSequence return the event's [Place].
+	// GetEpoch and GetSequence return the event's handles.Place.
 	GetEpoch() uint64
 	GetSequence() uint64
 }
 
-// Event is for implementations of [Watcher]. It represents one change to a key and is shared by
-// all watchers of that key. An Event is immutable and safe for concurrent use.
-//
-// Audience: libraries.
+// Event represents one change to a key and is shared by all watchers of that key.
+// An Event is immutable and safe for concurrent use.
 type Event struct {
 	message   WatchMessage
 	heartbeat func() *Event
@@ -85,8 +72,6 @@ type Event struct {
 }
 
 // NewEvent returns an event for message, which must not be modified afterwards.
-//
-// Audience: libraries.
 func NewEvent(message WatchMessage) *Event {
 	e := &Event{message: message}
 	e.heartbeat = sync.OnceValue(func() *Event { return NewEvent(heartbeatOf(message)) })
@@ -97,8 +82,6 @@ func NewEvent(message WatchMessage) *Event {
 func (e *Event) Message() WatchMessage { return e.message }
 
 // Heartbeat returns an event that has the same epoch and sequence as e, but no content.
-//
-// Deprecated: only the engine needs it.
 func (e *Event) Heartbeat() *Event { return e.heartbeat() }
 
 // heartbeatOf returns a message that has only the epoch and sequence of message.
@@ -119,8 +102,6 @@ func heartbeatOf(message WatchMessage) WatchMessage {
 
 // Encoded returns the message in the named encoding. It calls encode for the first request and
 // caches the result. The returned bytes must not be modified.
-//
-// Deprecated: only the engine needs it.
 func (e *Event) Encoded(encoding string, encode func(proto.Message) ([]byte, error)) ([]byte, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -140,8 +121,6 @@ func (e *Event) Encoded(encoding string, encode func(proto.Message) ([]byte, err
 
 // After reports whether e is later than other, an event of the same key. It returns true if other
 // is nil.
-//
-// Deprecated: only the engine needs it.
 func (e *Event) After(other *Event) bool {
 	if other == nil {
 		return true
@@ -163,8 +142,6 @@ const (
 // each time the watch is interrupted. Rewatch stops when ctx is done, w.Each returns an error, the
 // initial request is rejected, or the callback in the last argument classifies the error as permanent.
 // w.Each receives no heartbeats, and each event that w.Each receives is later than the previous event.
-//
-// Deprecated: only the engine needs it.
 func Rewatch(ctx context.Context, w *Watch, once func(context.Context, *Watch) error, final func(error) bool) error {
 	var last *Event
 	var eachErr error // the error that Each returned
@@ -223,8 +200,6 @@ func backOff(ctx context.Context, pause time.Duration, err error) bool {
 
 // WatchEnded returns the error for a watch whose context is done. If the context's cause is a
 // *failure.Error, WatchEnded returns that error.
-//
-// Deprecated: only the engine needs it.
 func WatchEnded(ctx context.Context) error {
 	cause := context.Cause(ctx)
 	if e, ok := errors.AsType[*failure.Error](cause); ok {
@@ -235,34 +210,3 @@ func WatchEnded(ctx context.Context) error {
 	}
 	return failure.Wrap(cause, failure.Canceled, "the caller canceled the watch")
 }
-
-// errStopped ends a watch whose caller has stopped iterating.
-var errStopped = errors.New("handles: the caller stopped iterating")
-
-// watch returns an iterator over the events of a key. An error ends the iteration.
-func watch[M WatchMessage, E any](ctx context.Context, to Invoker, method *WatchMethod, key string, event func(M) E) iter.Seq2[E, error] {
-	return func(yield func(E, error) bool) {
-		var none E
-		watcher, ok := to.(Watcher)
-		if !ok {
-			yield(none, failure.New(failure.UnknownMethod, "%T does not support watches", to))
-			return
-		}
-		err := watcher.Watch(ctx, &Watch{Method: method, Key: key, Each: func(e *Event) error {
-			if m, ok := e.Message().(M); ok && !yield(event(m), nil) {
-				return errStopped
-			}
-			return nil
-		}})
-		if !errors.Is(err, errStopped) {
-			yield(none, err)
-		}
-	}
-}
-
-// Place is the revision of an event. It orders the events of one key, first by Epoch and then by
-// Sequence. The revision increases with each event, even across restarts and moves of the key's
-// shard.
-type Place struct{ Epoch, Sequence uint64 }
-
-func placeOf(m WatchMessage) Place { return Place{m.GetEpoch(), m.GetSequence()} }

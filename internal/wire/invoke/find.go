@@ -1,4 +1,4 @@
-package handles
+package invoke
 
 import (
 	"cmp"
@@ -18,22 +18,9 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// KindKey is the Method.Kind of the methods that read the grains of all shards. The request names the
-// actual kind.
-//
-// Audience: libraries.
-const KindKey = "key"
-
-// The methods that carry queries, for use by implementations of [Invoker]. Their operations have no Key,
-// and any node can answer them. Programs use them through grains.Index, grains.All and grains.Changes.
-//
-// Audience: libraries.
-var (
-	KeyFind      = &Method{Kind: KindKey, Name: "Find", Procedure: quernv1.KeyService_Find_FullMethodName}
-	KeyFindWhere = &Method{Kind: KindKey, Name: "FindWhere", Procedure: quernv1.KeyService_FindWhere_FullMethodName}
-	KeyTotal     = &Method{Kind: KindKey, Name: "Total", Procedure: quernv1.KeyService_Total_FullMethodName}
-	KeyChanges   = &Method{Kind: KindKey, Name: "Changes", Procedure: quernv1.KeyService_Changes_FullMethodName}
-)
+// KeyPage is the default and the largest size of a page of keys or matches. It is large because every page has to
+// read all shards.
+const KeyPage = 10_000
 
 // firstFound is the size of a query's first page. Later pages grow, because many callers need only the
 // first matches.
@@ -43,15 +30,13 @@ const firstFound = 100
 // the request apply only to the first page. An error ends the iteration.
 //
 // A request without a limit is a loop, which yields a grain only for the values that it had when the loop first met it.
-//
-// Deprecated: only the engine needs it. Use grains.Index.
 func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindRequest) iter.Seq2[*quernv1.FoundGrain, error] {
 	return func(yield func(*quernv1.FoundGrain, error) bool) {
 		method := KeyFind
 		if len(in.GetWhere()) > 0 {
 			method = KeyFindWhere
 		}
-		limit := min(cmp.Or(in.GetLimit(), firstFound), keyPage)
+		limit := min(cmp.Or(in.GetLimit(), firstFound), KeyPage)
 		var lasting error // is kept from paging.Pages, which would retry it
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) ([]*quernv1.FoundGrain, string, error) {
 			q, out := proto.CloneOf(in), new(quernv1.KeyServiceFindResponse)
@@ -67,7 +52,7 @@ func FindGrains(ctx context.Context, to Invoker, in *quernv1.KeyServiceFindReque
 			case err != nil:
 				return nil, "", err
 			}
-			limit = min(10*limit, keyPage)
+			limit = min(10*limit, KeyPage)
 			return out.GetGrains(), out.GetNext(), nil
 		})
 		met := make(paging.Met)
@@ -111,8 +96,6 @@ const (
 
 // FollowChanges yields the pages of KeyService.Changes until an error is not temporary. It omits an
 // empty page, unless the page is the first to catch up or the last one is a minute old.
-//
-// Deprecated: only the engine needs it. Use grains.Changes.
 func FollowChanges(ctx context.Context, to Invoker, in *quernv1.KeyServiceChangesRequest) iter.Seq2[*quernv1.KeyServiceChangesResponse, error] {
 	return func(yield func(*quernv1.KeyServiceChangesResponse, error) bool) {
 		after, pause := in.GetAfter(), firstPause
