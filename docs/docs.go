@@ -5,5 +5,5 @@ import "embed"
 
 // Pages are the pages of the manual, by their paths in this folder.
 //
-//go:embed architecture.md guide/*.md reference/*.md releases/*.md internals/verification.md
+//go:embed architecture.md guide/*.md reference/*.md internals/verification.md
 var Pages embed.FS

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"strings"
 
@@ -20,17 +19,14 @@ var topics = []string{
 	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
 	"concepts", "generate", "declarations", "counters", "callers", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
-	"libraries", "upgrade", "earlier", "formats", "benchmarks", "verification", "architecture",
+	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }
 
 // topicText returns a topic's page in the guide, followed by its page in the reference. A topic may have
-// only one of the two. The topic "earlier" includes the page of each earlier release. The text is empty if
-// there is no such topic.
+// only one of the two. The text is empty if there is no such topic.
 func topicText(name string) string {
 	paths := []string{"guide/" + name + ".md", "reference/" + name + ".md", "internals/" + name + ".md", name + ".md"}
 	switch name {
-	case "earlier":
-		paths, _ = fs.Glob(docs.Pages, "releases/*.md") // the pattern is valid
 	case "websocket", "websockets":
 		paths = []string{"guide/web.md"}
 	case "embedding": // a synonym, which released commands accept

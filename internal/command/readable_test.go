@@ -51,12 +51,3 @@ func TestHelpAcceptsTheTopicEmbedding(t *testing.T) {
 		t.Errorf("help embedding: %v", got)
 	}
 }
-
-func TestHelpPrintsEveryEarlierRelease(t *testing.T) {
-	got := newFake().try(t, "help", "earlier").stdout
-	for _, title := range []string{"# Upgrade from an earlier release\n", "# Upgrade from 0.1.0\n", "# Upgrade from 0.7.0\n"} {
-		if !strings.Contains(got, title) {
-			t.Errorf("help earlier lacks %q", title)
-		}
-	}
-}

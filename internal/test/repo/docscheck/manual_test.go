@@ -45,6 +45,9 @@ func TestMetricNames(t *testing.T) {
 		known[m.Name] = true
 	}
 	for _, doc := range documents(t) {
+		if doc == "CHANGELOG.md" { // its upgrade steps name the metrics that are gone
+			continue
+		}
 		for _, m := range metric.FindAllStringSubmatch(read(t, doc), -1) {
 			if !known[m[1]] {
 				t.Errorf("%s mentions %s, but there is no such metric", doc, m[1])
