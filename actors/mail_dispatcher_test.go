@@ -120,7 +120,7 @@ func TestDeliveriesOfOneRequestFailAlone(t *testing.T) {
 				t.Errorf("%s has got %v, %v", key, got, err)
 			}
 		}
-		if _, err := r.Deliver(t.Context(), in.GetMore()[1]); err == nil { // earlier releases look only at the error
+		if _, err := r.Deliver(t.Context(), in.GetMore()[1]); err == nil {
 			t.Error("a single delivery to a shard that does not exist has succeeded")
 		}
 	})

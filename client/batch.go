@@ -1,7 +1,6 @@
 package client
 
 import (
-	"bytes"
 	"slices"
 	"time"
 
@@ -37,11 +36,11 @@ func (st *stream) push(p piece) {
 	st.wakeWriter()
 }
 
-// draft is the wide batch that is being encoded. Its memory is shared by all streams, because a
+// draft is the batch that is being encoded. Its memory is shared by all streams, because a
 // writer completes its batch before it releases engine.mu.
 type draft struct {
 	batch    *batch // nil while the draft is empty
-	commands wire.WideBatch
+	commands wire.BatchWriter
 	bytes    int       // total size of the requests
 	deadline time.Time // the latest deadline of the commands; zero if any command has none
 }
@@ -68,12 +67,9 @@ func (st *stream) encodePending() {
 // continues as a call.
 func (st *stream) encodePiece(p piece) {
 	e, r := st.engine, p.of
-	info, infos := r.info, st.hello.GetBatchInfos()
-	if !infos && bytes.Equal(info, unsampledInfo) { // such a node has no use for it
-		info = nil
-	}
+	info := r.info
 	// A blocking call needs its own id, so that it can be canceled, and a probe has its own request.
-	single := !st.hello.GetWideBatches() || (p.call != nil && p.call.blocks()) || (len(info) > 0 && !infos) || p.call.resent()
+	single := !st.hello.GetWideBatches() || (p.call != nil && p.call.blocks()) || p.call.resent()
 	limit := min(fullFrame, int(st.hello.GetMaxFrameBytes())/2)
 	for i := p.from; i < p.to; i++ {
 		c := &r.commands[i]

@@ -99,7 +99,7 @@ func together(t *testing.T, ctxs ...context.Context) (*fakeNode, *client.Client,
 	return g, c, s, b, got
 }
 
-// commandsOf returns the commands of a wide batch.
+// commandsOf returns the commands of a batch.
 func commandsOf(t *testing.T, b *quernv1.StreamBatch) []wire.Command {
 	t.Helper()
 	encoded, err := proto.Marshal(b)
@@ -107,13 +107,13 @@ func commandsOf(t *testing.T, b *quernv1.StreamBatch) []wire.Command {
 		t.Fatal(err)
 	}
 	var in wire.Batch
-	if err := wire.ReadBatch(encoded, &in); err != nil || !in.Wide() {
-		t.Fatalf("%v is not a wide batch: %v", b, err)
+	if err := wire.ReadBatch(encoded, &in); err != nil {
+		t.Fatalf("%v is not a batch: %v", b, err)
 	}
 	return in.Commands
 }
 
-// numbersOf returns the sequence numbers of a wide batch.
+// numbersOf returns the sequence numbers of a batch.
 func numbersOf(t *testing.T, b *quernv1.StreamBatch) (numbers []uint64) {
 	t.Helper()
 	for _, c := range commandsOf(t, b) {
@@ -461,18 +461,16 @@ func TestQueueBeyondTheNumbersOfASession(t *testing.T) {
 	})
 }
 
-// TestMetadataTravelsWithSingleOperations checks that a call with metadata is sent by itself to a
-// node without batch_infos, also when it is retried, and that neither its user nor its metadata
-// reaches the node with a later call. A call with invalid metadata is not sent at all.
+// TestMetadataTravelsWithSingleOperations checks that a node that takes no batches gets the metadata
+// of a call, also when it is retried, but neither its user nor the metadata of an earlier call. A call
+// with invalid metadata is not sent at all.
 func TestMetadataTravelsWithSingleOperations(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		_, c, s, b, got := together(t, t.Context())
-		s.answer(b, 1)
-		hasValues(t, got, 1)
+		c, s := newFakeNode(t).dial(client.Options{})
 		info := callinfo.Info{User: "ann"}
 		info.SetMeta("tenant", "blue")
-		got[0] = addTo(callinfo.With(t.Context(), &info), c, "a", 1)
+		got := []<-chan result{addTo(callinfo.With(t.Context(), &info), c, "a", 1)}
 		s.refuse(s.operation(sessionOne), overloaded)
 		o := s.operation(sessionOne)
 		if sent, err := callinfo.Decode(o.GetInfo()); err != nil || sent == nil || sent.Meta != info.Meta || sent.User != "" {
@@ -486,7 +484,11 @@ func TestMetadataTravelsWithSingleOperations(t *testing.T) {
 			t.Errorf("a call with invalid metadata ended with %v", r.err)
 		}
 		got[0] = addTo(t.Context(), c, "a", 1)
-		s.answer(s.batch(sessionOne), 3)
+		o = s.operation(sessionOne)
+		if len(o.GetInfo()) > 0 {
+			t.Errorf("the next call carries %q", o.GetInfo())
+		}
+		s.value(o, 3)
 		hasValues(t, got, 3)
 		_ = c.Close()
 	})

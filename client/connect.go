@@ -25,11 +25,10 @@ type opener func(ctx context.Context) (wire.Stream, error)
 
 // dialled is the result of an attempt to open a stream.
 type dialled struct {
-	frames     wire.Stream
-	hello      *quernv1.StreamHello
-	unready    bool // the node has said so with its hello
-	stragglers bool // likewise
-	err        error
+	frames  wire.Stream
+	hello   *quernv1.StreamHello
+	unready bool // the node has said so with its hello
+	err     error
 }
 
 // dial opens a stream and reads the node's hello message.
@@ -45,7 +44,7 @@ func (o opener) dial(ctx context.Context) dialled {
 		f.Close()
 		return dialled{err: err}
 	}
-	return dialled{frames: f, hello: first.GetHello(), unready: first.Ready != nil && !first.GetReady(), stragglers: first.GetStragglers()}
+	return dialled{frames: f, hello: first.GetHello(), unready: first.Ready != nil && !first.GetReady()}
 }
 
 // maintain keeps the stream with the given index open until ctx is done. d is the result of the
@@ -82,7 +81,6 @@ func (e *engine) runStream(ctx context.Context, index int, d dialled) error {
 	st.sendToken()
 	e.mu.Lock()
 	st.Ready(!d.unready)
-	st.Stragglers(d.stragglers)
 	e.onConnect(st)
 	e.mu.Unlock()
 	if hook := e.options.Hooks.Connected; hook != nil {

@@ -21,7 +21,7 @@ type fakeNode struct {
 	t       *testing.T
 	shards  uint32
 	window  uint32
-	batches bool // whether the node accepts wide batches
+	batches bool // whether the node accepts batches
 	streams chan *fakeStream
 	// If the error below is set, opening a stream fails with it.
 	mu      sync.Mutex
@@ -83,7 +83,7 @@ func (g *fakeNode) open(ctx context.Context) (wire.Stream, error) {
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	s := &fakeStream{t: g.t, ctx: ctx, cancel: cancel, in: make(chan *quernv1.GrainServiceStreamRequest, 1000), out: make(chan []byte, 1000)}
-	s.send(&quernv1.GrainServiceStreamResponse{Hello: &quernv1.StreamHello{Node: "n", Shards: g.shards, Window: g.window, MaxFrameBytes: 4096, Batches: true, WideBatches: g.batches, ClusterId: g.cluster}})
+	s.send(&quernv1.GrainServiceStreamResponse{Hello: &quernv1.StreamHello{Node: "n", Shards: g.shards, Window: g.window, MaxFrameBytes: 4096, WideBatches: g.batches, ClusterId: g.cluster}})
 	select {
 	case g.streams <- s:
 		return s, nil

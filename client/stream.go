@@ -41,7 +41,6 @@ type stream struct {
 	stopping   bool      // the node has reported that it is stopping
 	unready    bool      // the node has reported that it is not ready
 	unreadyAt  time.Time // when it last did so
-	stragglers bool      // the node has reported that all nodes keep stragglers; see engine.passOldest
 	replaced   bool      // the node is not ready, and a new stream would lead to one that is
 	announced  shardSet  // shards whose current session has been sent to the node
 	owners     streamOwners
@@ -394,9 +393,6 @@ func (st *stream) visit(b []byte) error {
 // Hello implements wire.ResponseVisitor. It does nothing, because greet has already read the
 // hello.
 func (*stream) Hello(*quernv1.StreamHello) error { return nil }
-
-// Stragglers implements wire.StragglersVisitor.
-func (st *stream) Stragglers(kept bool) { st.stragglers = kept }
 
 // Origin implements wire.ResponseVisitor.
 func (st *stream) Origin(shard uint32, epoch uint64, node []byte) error {

@@ -12,7 +12,7 @@ import (
 )
 
 // TestCallsWithInfosShareABatch mixes calls of different unsampled traces, with different metadata, and
-// with neither. A node without batch_infos gets the calls with metadata separately.
+// with neither.
 func TestCallsWithInfosShareABatch(t *testing.T) {
 	t.Parallel()
 	quiet := func(id byte) context.Context {
@@ -25,28 +25,20 @@ func TestCallsWithInfosShareABatch(t *testing.T) {
 		return callinfo.With(t.Context(), &info)
 	}
 	contexts := []context.Context{quiet(1), quiet(2), tenant("a"), tenant("a"), tenant("b"), t.Context()}
-	for _, test := range []struct {
-		infos   bool
-		calls   int
-		first   string
-		changes []uint32
-	}{{true, 6, string(unsampledInfo), []uint32{2, 4, 5}}, {false, 3, "", nil}} {
-		e := testEngine(1, 1, 100)
-		e.streams[0].hello.BatchInfos = test.infos
-		for i, op := range adds(len(contexts)) {
-			r := e.rounds.get(1)
-			if err := r.add(0, op); err != nil || !r.setInfo(callinfo.From(contexts[i])) {
-				t.Fatalf("cannot prepare call %d: %v", i, err)
-			}
-			e.submit(r)
+	e := testEngine(1, 1, 100)
+	for i, op := range adds(len(contexts)) {
+		r := e.rounds.get(1)
+		if err := r.add(0, op); err != nil || !r.setInfo(callinfo.From(contexts[i])) {
+			t.Fatalf("cannot prepare call %d: %v", i, err)
 		}
-		b := sentBatches(t, e.streams[0])[0]
-		var changes []uint32
-		for _, info := range b.Infos {
-			changes = append(changes, info.Place)
-		}
-		if len(b.Requests) != test.calls || string(b.Info) != test.first || !slices.Equal(changes, test.changes) {
-			t.Errorf("got %d calls, the info %q and changes at %v, want %+v", len(b.Requests), b.Info, changes, test)
-		}
+		e.submit(r)
+	}
+	b := sentBatches(t, e.streams[0])[0]
+	var changes []uint32
+	for _, info := range b.Infos {
+		changes = append(changes, info.Place)
+	}
+	if len(b.Requests) != len(contexts) || !slices.Equal(b.Info, unsampledInfo) || !slices.Equal(changes, []uint32{2, 4, 5}) {
+		t.Errorf("got %d calls, the info %q and changes at %v", len(b.Requests), b.Info, changes)
 	}
 }

@@ -33,7 +33,6 @@ func (m member) CloseSessionHere(shard uint32, id string, done func(uint64, erro
 func (member) ClusterID() []byte { return []byte("cluster") }
 func (member) StoreCopy() string { return "" }
 
-func (member) KeepsStragglers() bool { return true }
 func (member) Offer(context.Context, *quernv1.PeerServiceOfferRequest) (*quernv1.PeerServiceOfferResponse, error) {
 	return &quernv1.PeerServiceOfferResponse{}, nil
 }

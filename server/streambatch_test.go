@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
@@ -106,14 +108,17 @@ var batchMethods = &quernv1.GrainServiceStreamRequest{Methods: []*quernv1.Stream
 	{Ref: refMapGet, Procedure: invoke.MapGet.Procedure},
 }}
 
-// batch returns a batch of adds to the given keys, all in the shard of "{k}".
-func batch(id uint64, keys ...string) *quernv1.StreamBatch {
-	b := &quernv1.StreamBatch{Id: id, Shard: keyspace.Shard("{k}", 256), Methods: []uint32{1}}
-	for _, key := range keys {
-		request, _ := proto.Marshal(&quernv1.CounterServiceAddRequest{Key: key})
-		b.Requests = append(b.Requests, request)
+// batch returns a batch of adds to the given keys.
+func batch(id uint64, keys ...string) *quernv1.StreamBatch { return batchOf(id, 1, nil, keys...) }
+
+// batchOf is like batchFrame, but returns the batch as a message with the given ID.
+func batchOf(id uint64, method uint16, change func(place int, c *wire.Command), keys ...string) *quernv1.StreamBatch {
+	var frame quernv1.GrainServiceStreamRequest
+	if err := proto.Unmarshal(batchFrame(method, change, keys...), &frame); err != nil {
+		panic(err)
 	}
-	return b
+	frame.Batches[0].Id = id
+	return frame.GetBatches()[0]
 }
 
 func batches(all ...*quernv1.StreamBatch) *quernv1.GrainServiceStreamRequest {
@@ -225,25 +230,25 @@ func TestBatches(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, row := range map[string]struct {
-		change func(*quernv1.StreamBatch)
-		whole  *failure.Error
-		want   []outcome
-		single string // the commands that arrive as single operations, with their sequence numbers
+		keys    []string  // by default, two keys of one shard, each twice
+		methods [4]uint16 // by default, CounterAdd
+		change  func(*quernv1.StreamBatch)
+		whole   *failure.Error
+		want    []outcome
+		single  string // the commands that arrive as single operations, with their sequence numbers
 	}{
-		"all run":       {want: ok(1, 2, 1, 2)},
-		"one left":      {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "{k}later").Requests[0] }, want: ok(1, 1, 1, 2), single: "{k}later 4"},
-		"one refused":   {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "{k}busy").Requests[0] }, want: []outcome{{value: 1}, {reason: "OVERLOADED"}, {value: 1}, {value: 2}}},
-		"another's key": {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "other").Requests[0] }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
-		"invalid UTF-8": {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte("\x0a\x04{k}\xff") }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
-		"no request":    {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte{0xff} }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
-		"no method":     {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{refNone} }, want: refused(failure.UnknownMethod, 4)},
-		"one has none":  {change: func(b *quernv1.StreamBatch) { b.Methods = []uint32{1, refNone, refGet, 1} }, want: []outcome{{value: 1}, {reason: "UNKNOWN_METHOD"}, {value: 0}, {reason: "OVERLOADED"}}},
-		"one may wait":  {change: func(b *quernv1.StreamBatch) { b.Methods, b.Requests[3] = []uint32{1, 1, 1, refAcquire}, wait }, want: []outcome{{value: 1}, {value: 2}, {value: 1}, {reason: "INVALID_FIELD"}}},
-		"no session": {change: func(b *quernv1.StreamBatch) {
-			b.Shard, b.Requests = keyspace.Shard("z", 256), batch(1, "z", "z").Requests
-		}, want: refused(failure.SessionExpired, 2)},
+		"all run":         {want: ok(1, 2, 1, 2)},
+		"one left":        {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "{k}later").Requests[0] }, want: ok(1, 1, 1, 2), single: "{k}later 4"},
+		"one refused":     {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "{k}busy").Requests[0] }, want: []outcome{{value: 1}, {reason: "OVERLOADED"}, {value: 1}, {value: 2}}},
+		"another's key":   {change: func(b *quernv1.StreamBatch) { b.Requests[1] = batch(1, "other").Requests[0] }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
+		"invalid UTF-8":   {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte("\x0a\x04{k}\xff") }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
+		"no request":      {change: func(b *quernv1.StreamBatch) { b.Requests[1] = []byte{0xff} }, want: []outcome{{value: 1}, {reason: "INVALID_FIELD"}, {value: 1}, {value: 2}}},
+		"no method":       {methods: [4]uint16{refNone, refNone, refNone, refNone}, want: refused(failure.UnknownMethod, 4)},
+		"one has none":    {methods: [4]uint16{1: refNone, 2: refGet}, want: []outcome{{value: 1}, {reason: "UNKNOWN_METHOD"}, {value: 0}, {value: 1}}},
+		"one may wait":    {methods: [4]uint16{3: refAcquire}, change: func(b *quernv1.StreamBatch) { b.Requests[3] = wait }, want: []outcome{{value: 1}, {value: 2}, {value: 1}, {reason: "INVALID_FIELD"}}},
+		"no session":      {keys: []string{"z", "z"}, want: refused(failure.SessionExpired, 2)},
 		"they all failed": {whole: failure.New(failure.OutcomeUnknown, "cut off"), want: refused(failure.OutcomeUnknown, 4)},
-		"all left":        {change: func(b *quernv1.StreamBatch) { b.Requests = batch(1, "{k}later", "{k}later").Requests }, want: ok(1, 2), single: "{k}later 3,{k}later 4"},
+		"all left":        {keys: []string{"{k}later", "{k}later"}, want: ok(1, 2), single: "{k}later 3,{k}later 4"},
 	} {
 		for way, to := range map[string]func() *together{
 			"at once": func() *together { return new(together) },
@@ -254,8 +259,14 @@ func TestBatches(t *testing.T) {
 				synctest.Test(t, func(t *testing.T) {
 					b := to()
 					b.whole, b.numbers = row.whole, make(chan string, 8)
-					in := batch(1, "{k}a", "{k}a", "{k}b", "{k}b")
-					in.Number = 3
+					keys := row.keys
+					if keys == nil {
+						keys = []string{"{k}a", "{k}a", "{k}b", "{k}b"}
+					}
+					in := batchOf(1, 1, func(place int, c *wire.Command) {
+						c.Method = cmp.Or(row.methods[place], c.Method)
+						c.Number = uint64(3 + place)
+					}, keys...)
 					if row.change != nil {
 						row.change(in)
 					}
@@ -269,7 +280,7 @@ func TestBatches(t *testing.T) {
 					_ = k.receive()
 					k.send(&quernv1.GrainServiceStreamRequest{
 						Methods:  append([]*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
-						Sessions: []*quernv1.StreamSession{{Shard: batch(1).GetShard(), Id: make([]byte, 16)}},
+						Sessions: []*quernv1.StreamSession{{Shard: keyspace.Shard("{k}", 256), Id: make([]byte, 16)}},
 					})
 					k.send(batches(in))
 					if b.held != nil {
@@ -352,6 +363,31 @@ func batchesAreBounded(t *testing.T, openStream streamOpener) {
 	}
 }
 
+// TestReservedFormsAreRefused sends a column, and a batch that has the reserved fields instead of commands.
+func TestReservedFormsAreRefused(t *testing.T) { overBoth(t, reservedFormsAreRefused) }
+
+func reservedFormsAreRefused(t *testing.T, openStream streamOpener) {
+	t.Helper()
+	b := &together{held: make(chan heldBatch, 1), numbers: make(chan string, 1)}
+	s := start(t, b)
+	for name, frame := range map[string]string{
+		"column": "\x4a\x0b\x08\x01\x10\x01\x18\x07\x20\x01\x42\x01k",
+		"batch":  "\x52\x0b\x08\x01\x10\x07\x38\x01\x42\x03\x0a\x01k",
+	} {
+		k := openStream(t, s)
+		if err := k.link.send([]byte(frame)); err != nil {
+			t.Fatal(err)
+		}
+		_, err := k.link.recv()
+		if e, ok := k.link.ended(err); !ok || e.Reason != failure.InvalidField || !strings.HasSuffix(e.Message, "upgrade the client") {
+			t.Errorf("%s: the stream ended with %v", name, err)
+		}
+		if len(b.held)+len(b.numbers) > 0 {
+			t.Errorf("%s: the backend got a call", name)
+		}
+	}
+}
+
 // TestLargeBatches sends many batches with potentially large replies from a client that reads
 // nothing. The server must start only a limited number of those batches.
 func TestLargeBatches(t *testing.T) { overBoth(t, largeBatches) }
@@ -362,11 +398,9 @@ func largeBatches(t *testing.T, openStream streamOpener) {
 	b := &together{held: make(chan heldBatch, asked)}
 	k := openStream(t, start(t, b))
 	k.send(batchMethods)
-	m := batches(&quernv1.StreamBatch{Id: asked + 1, Methods: []uint32{refNone}, Requests: [][]byte{nil}})
+	m := batches(batchOf(asked+1, refNone, nil, ""))
 	for id := range uint64(asked / 10) {
-		in := batch(id+1, slices.Repeat([]string{"{k}a"}, 10)...)
-		in.Methods = []uint32{refMapGet}
-		m.Batches = append(m.Batches, in)
+		m.Batches = append(m.Batches, batchOf(id+1, refMapGet, nil, slices.Repeat([]string{"{k}a"}, 10)...))
 	}
 	k.send(m)
 	_ = receiveAll(t, k.receive, 1) // the reply is sent when the reader blocks or finishes the frame

@@ -85,14 +85,12 @@ func panicBeneathAStream(t *testing.T, openStream streamOpener) {
 		for where, frame := range map[string]*quernv1.GrainServiceStreamRequest{
 			"submitted":      operations(addOf(t, 1, "a"), addOf(t, 2, "bad"), addOf(t, 3, "bad"), addOf(t, 4, "c")),
 			"to make room":   reads,
-			"column":         columns(column(1, "a", "bad", "c")),
 			"batch":          batches(batch(1, "{k}a", "{k}bad"), batch(2, "{k}c")),
 			"what it leaves": batches(batch(1, "{k}a", "{k}later", "{k}later"), batch(2, "{k}c")),
 		} {
 			set := metrics.NewSet()
 			b := &fragile{together: new(together), grief: grief, at: "bad"}
 			k := openStream(t, start(t, b, func(c *server.Config) { c.Metrics = set }))
-			k.send(addMany)
 			k.send(frame)
 			if got := k.reason(); got != failure.Internal {
 				t.Errorf("%s, %s: the stream ended with %v", where, name, got)

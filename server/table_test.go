@@ -78,9 +78,6 @@ var contract = []struct {
 	{failure.Canceled, "CANCELED", codes.Canceled, "canceled", 499, false, "unknown"},
 }
 
-// isLater reports whether a reason is sent with a second ErrorInfo for 0.1.0 clients.
-func isLater(reason string) bool { return reason == "DENIED" || reason == "UNAUTHENTICATED" }
-
 const wait = 1500 * time.Millisecond
 
 // refusing sets the operation's origin, and then fails the operation. The operation's key names
@@ -195,7 +192,7 @@ func TestFailuresOverJSON(t *testing.T) {
 			if body.Code != row.word || body.Message != "because of "+row.name {
 				t.Errorf("got %s", r.body)
 			}
-			if want := 1 + btoi(row.retry) + btoi(isLater(row.name)); len(body.Details) != want || body.Details[0].Type != "google.rpc.ErrorInfo" ||
+			if want := 1 + btoi(row.retry); len(body.Details) != want || body.Details[0].Type != "google.rpc.ErrorInfo" ||
 				body.Details[0].Debug["reason"] != row.name || body.Details[0].Debug["domain"] != "quern" {
 				t.Errorf("details in %s", r.body)
 			}
@@ -250,12 +247,6 @@ func checkHeaders(t *testing.T, h http.Header, reason string) {
 
 func checkDetails(t *testing.T, details []proto.Message, reason, outcome string, retry bool) {
 	t.Helper()
-	if isLater(reason) {
-		if e, ok := details[len(details)-1].(*errdetails.ErrorInfo); !ok || e.GetReason() != "UNKNOWN_METHOD" {
-			t.Errorf("a client of the first release reads %v", details)
-		}
-		details = details[:len(details)-1]
-	}
 	if len(details) != 1+btoi(retry) {
 		t.Fatalf("details: %v", details)
 	}

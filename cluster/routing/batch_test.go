@@ -36,7 +36,7 @@ func TestBatch(t *testing.T) {
 			hang := *b.local.hang.Load()
 			lost := []hung{<-hang, <-hang, <-hang}
 			w.mu.Lock()
-			_ = w.apply(b, lost[0].op) // applied, but the reply is lost
+			_ = w.apply(lost[0].op) // applied, but the reply is lost
 			w.mu.Unlock()
 			b.local.hang.Store(nil)
 			w.give("c", 0)
@@ -158,7 +158,7 @@ func TestRepeatedBulkUnderAKey(t *testing.T) {
 	lost := []hung{<-hang, <-hang}
 	w.mu.Lock()
 	for _, l := range lost {
-		_ = w.apply(b, l.op) // applied and durable
+		_ = w.apply(l.op) // applied and durable
 	}
 	w.mu.Unlock()
 	b.local.moving.Store(true) // rejects the retry

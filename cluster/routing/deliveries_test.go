@@ -25,8 +25,8 @@ func carryAll(t *testing.T, from *node, n int) []error {
 	return errs
 }
 
-// TestDeliveriesShareCalls checks that a delivery succeeds only if its receiver has confirmed it, whether or not
-// that node takes several in a call. It runs alone, because each call has only two seconds.
+// TestDeliveriesShareCalls checks that a delivery succeeds only if its receiver has confirmed it. It runs
+// alone, because each call has only two seconds.
 func TestDeliveriesShareCalls(t *testing.T) {
 	const deliveries = 100
 	_, a, b, _ := three(t)
@@ -34,48 +34,33 @@ func TestDeliveriesShareCalls(t *testing.T) {
 	var (
 		mu        sync.Mutex
 		calls     int
-		confirmed map[uint32]bool
-		takesMore bool
+		confirmed = make(map[uint32]bool)
 	)
 	b.deliver.Store(new(deliveryHook(func(in *quernv1.PeerServiceDeliverRequest) *quernv1.PeerServiceDeliverResponse {
 		mu.Lock()
 		defer mu.Unlock()
 		calls++
-		out := &quernv1.PeerServiceDeliverResponse{TakesMore: takesMore, Failures: map[uint32]string{}}
+		out := &quernv1.PeerServiceDeliverResponse{Failures: map[uint32]string{}}
 		confirmed[in.GetFromShard()] = true
 		for i, more := range in.GetMore() {
-			if takesMore && more.GetFromShard()%3 == 0 {
+			if more.GetFromShard()%3 == 0 {
 				out.Failures[uint32(i+1)] = "busy"
-			} else if takesMore {
+			} else {
 				confirmed[more.GetFromShard()] = true
 			}
 		}
 		return out
 	})))
-	for _, step := range []struct {
-		name                   string
-		takesMore, shares, all bool
-	}{
-		{name: "an earlier release", all: true},
-		{name: "its upgrade", takesMore: true},
-		{name: "this release", takesMore: true, shares: true},
-		{name: "a rollback"},
-		{name: "the earlier release again", all: true},
-	} {
-		mu.Lock()
-		calls, confirmed, takesMore = 0, map[uint32]bool{}, step.takesMore
-		mu.Unlock()
-		errs := carryAll(t, a, deliveries)
-		mu.Lock()
-		for i, err := range errs {
-			if (err == nil) != confirmed[uint32(i)] || (err != nil && (step.all || !errors.Is(err, failure.Unreachable))) {
-				t.Errorf("%s: delivery %d: %v, but confirmed is %t", step.name, i, err, confirmed[uint32(i)])
-			}
+	errs := carryAll(t, a, deliveries)
+	mu.Lock()
+	defer mu.Unlock()
+	for i, err := range errs {
+		if (err == nil) != confirmed[uint32(i)] || (err != nil && !errors.Is(err, failure.Unreachable)) {
+			t.Errorf("delivery %d: %v, but confirmed is %t", i, err, confirmed[uint32(i)])
 		}
-		if step.shares && calls == deliveries {
-			t.Errorf("%s: each delivery has its own call", step.name)
-		}
-		mu.Unlock()
+	}
+	if calls == deliveries {
+		t.Error("each delivery has its own call")
 	}
 }
 
@@ -91,7 +76,7 @@ func TestSlowDeliveryDelaysNoOther(t *testing.T) {
 			close(arrived)
 			<-release
 		}
-		return &quernv1.PeerServiceDeliverResponse{TakesMore: true}
+		return &quernv1.PeerServiceDeliverResponse{}
 	})))
 	carryAll(t, a, 1)
 	first := make(chan error, 1)

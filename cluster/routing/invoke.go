@@ -85,7 +85,7 @@ func (r *Router) InvokeAll(ctx context.Context, ops []*handles.Operation) {
 		switch {
 		case o.Method.Waits:
 			go func() { item.complete(r.Invoke(ctx, &item.op)) }()
-		case o.Method.Many && o.Session.ID == "":
+		case o.Method.Many:
 			op.SubmitEach(&item.op, r.submitOwn, deadline, item)
 		default:
 			r.submitOwn(&item.op, deadline, item)

@@ -5,13 +5,12 @@ import (
 	"math"
 
 	"github.com/quern-io/quern/failure"
-	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/op"
 )
 
-// This file forwards commands to their owner as a wide batch, and delivers the owner's replies.
+// This file forwards commands to their owner as a batch, and delivers the owner's replies.
 
 const (
 	// firstBatchID is the lowest ID of a batch on a link. The IDs of jobs are lower.
@@ -29,8 +28,8 @@ const (
 type linkBatches struct {
 	all   []*forwardedBatch // indexed by ID - firstBatchID; the elements are reused
 	free  []*forwardedBatch
-	draft wire.WideBatch  // scratch space for encoding a batch
-	reply wire.BatchReply // scratch space for decoding a reply
+	draft wire.BatchWriter // scratch space for encoding a batch
+	reply wire.BatchReply  // scratch space for decoding a reply
 
 	// The remaining fields hold what the current frame has answered. Only the reader uses them.
 	finished []finishedPlaces
@@ -61,11 +60,10 @@ type finishedPlaces struct {
 func (l *link) forward(c *op.Commands, places []uint32) bool {
 	info := c.List[places[0]].Info
 	requestBytes, infoBytes := 0, maxInfoBytes(info)
-	needsInfos := tracing.Wanted(info)
 	for _, place := range places {
 		cmd := &c.List[place]
 		if cmd.Info != info {
-			info, needsInfos = cmd.Info, true
+			info = cmd.Info
 			infoBytes += maxInfoBytes(info)
 		}
 		if !(&wire.Command{Number: cmd.Number, Settled: cmd.Settled}).Encodable() {
@@ -74,8 +72,7 @@ func (l *link) forward(c *op.Commands, places []uint32) bool {
 		requestBytes += wire.BatchRequestBytes(len(cmd.Request))
 	}
 	size, limit := batchOverhead+infoBytes+len(places)*commandOverhead+requestBytes, int(l.hello.GetMaxFrameBytes())
-	accepted := l.hello.GetBatchInfos() || (l.hello.GetWideBatches() && !needsInfos)
-	if !accepted || size > limit {
+	if size > limit {
 		return false
 	}
 	l.mu.Lock()

@@ -90,16 +90,9 @@ func (s *scriptedOwner) answer(reply *quernv1.StreamBatchReply) {
 
 // linked returns a node that has a link to a scriptedOwner. An operation that is never answered
 // takes one slot of the owner's window.
-func linked(t *testing.T, window uint32, wide bool) (*node, *scriptedOwner) {
+func linked(t *testing.T, window uint32) (*node, *scriptedOwner) {
 	t.Helper()
-	return linkedBy(t, &quernv1.StreamHello{Window: window, Batches: true, WideBatches: wide})
-}
-
-// linkedBy is like linked for an owner whose window and abilities are in hello.
-func linkedBy(t *testing.T, hello *quernv1.StreamHello) (*node, *scriptedOwner) {
-	t.Helper()
-	hello.Node, hello.Shards = "b", shards
-	hello.MaxFrameBytes, hello.ClusterId = 1<<20, inCluster[:]
+	hello := &quernv1.StreamHello{Node: "b", Shards: shards, Window: window, MaxFrameBytes: 1 << 20, ClusterId: inCluster[:]}
 	s := &scriptedOwner{silentStream: greeting(hello), t: t, sessions: make(map[uint32]string)}
 	var first sync.Once
 	n := alone(t, func(context.Context, string) (f wire.Stream, err error) {
@@ -185,7 +178,7 @@ func failedAt(index uint32, reason failure.Reason) *quernv1.StreamPartError {
 func TestForwardedCommandsFinishInParts(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n, s := linked(t, 5, true)
+		n, s := linked(t, 5)
 		f := forward(n, mixedCommands()...)
 		b, sessions := s.received()
 		if c := b.Commands[3]; c.Hash != 17 || c.Number != 9 || c.Settled != 7 || c.SettledOther != 3 || string(b.Requests[3]) != "a" || b.Hops != 1 ||
@@ -217,7 +210,7 @@ func TestForwardedCommandsOnABrokenLink(t *testing.T) {
 	t.Parallel()
 	for _, twice := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
-			n, s := linked(t, 10, true)
+			n, s := linked(t, 10)
 			f := forward(n, mixedCommands()...)
 			b, _ := s.received()
 			reply := &quernv1.StreamBatchReply{Id: b.ID, Places: []uint32{2}, Replies: [][]byte{[]byte("x")}}
@@ -232,19 +225,16 @@ func TestForwardedCommandsOnABrokenLink(t *testing.T) {
 	}
 }
 
-// TestCommandsThatCannotBeForwardedTogether checks that commands go back to the caller if the owner
-// is of an earlier release, or if a wide batch cannot carry them.
+// TestCommandsThatCannotBeForwardedTogether checks that commands go back to the caller if a batch
+// cannot carry them.
 func TestCommandsThatCannotBeForwardedTogether(t *testing.T) {
 	t.Parallel()
 	large, ahead := mixedCommands()[0], mixedCommands()[0]
 	large.Request, ahead.Number = make([]byte, 1<<20), 1<<20
-	for _, test := range []struct {
-		wide    bool
-		command op.Command
-	}{{false, mixedCommands()[0]}, {true, large}, {true, ahead}} {
+	for _, command := range []op.Command{large, ahead} {
 		synctest.Test(t, func(t *testing.T) {
-			n, _ := linked(t, 10, test.wide)
-			forward(n, test.command).has(t, "left")
+			n, _ := linked(t, 10)
+			forward(n, command).has(t, "left")
 		})
 	}
 }
@@ -254,7 +244,7 @@ func TestCommandsThatCannotBeForwardedTogether(t *testing.T) {
 func TestSessionNumbersRunOutInAnEmptyFrame(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n, s := linked(t, 2*routing.LinkRefs, true)
+		n, s := linked(t, 2*routing.LinkRefs)
 		add := func(session int) op.Command {
 			return op.Command{Method: invoke.CounterAdd, Shard: 1, Hash: 1, Session: &op.Session{ID: strconv.Itoa(session)}, Number: 1}
 		}
@@ -278,7 +268,7 @@ func TestSessionNumbersRunOutInAnEmptyFrame(t *testing.T) {
 func TestSessionNumbersRunOutWithinABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n, s := linked(t, 2*routing.LinkRefs, true)
+		n, s := linked(t, 2*routing.LinkRefs)
 		for next := 0; next <= routing.LinkRefs; {
 			list, want := make([]op.Command, 1000), make([]string, 1000)
 			for i := range list {
@@ -297,16 +287,13 @@ func TestSessionNumbersRunOutWithinABatch(t *testing.T) {
 	})
 }
 
-// TestForwardedCommandsKeepTheirCallers checks that the commands of several users share a batch, unless
-// the owner would run them all as the first user.
+// TestForwardedCommandsKeepTheirCallers checks that the commands of several users share a batch.
 func TestForwardedCommandsKeepTheirCallers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		list := mixedCommands()
 		list[1].Info = &callinfo.Info{User: "bob"}
-		old, _ := linked(t, 10, true)
-		forward(old, slices.Clone(list)...).has(t, "left", "left", "left", "left")
-		n, s := linkedBy(t, &quernv1.StreamHello{Window: 10, BatchInfos: true})
+		n, s := linked(t, 10)
 		forward(n, list...)
 		b, _ := s.received()
 		var got []string
@@ -323,7 +310,7 @@ func TestForwardedCommandsKeepTheirCallers(t *testing.T) {
 func TestNumbersSettledAheadAreForwarded(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		n, s := linked(t, 5, true)
+		n, s := linked(t, 5)
 		want := &callinfo.SettledAhead{NonBlocking: callinfo.ListOf(2), Waits: callinfo.ListOf(3, 4)}
 		o := addOf(keyOf(1, 0))
 		o.Session = invoke.Session{ID: "one", Number: 5, SettledAhead: want}

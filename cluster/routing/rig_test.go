@@ -336,9 +336,6 @@ func (n *node) Offer(context.Context, *quernv1.PeerServiceOfferRequest) (*quernv
 	return &quernv1.PeerServiceOfferResponse{}, nil
 }
 
-// KeepsStragglers implements server.Peer.
-func (*node) KeepsStragglers() bool { return true }
-
 // Read implements server.Peer.
 func (n *node) Read(context.Context, *quernv1.PeerServiceReadRequest) (*quernv1.PeerServiceReadResponse, error) {
 	return &quernv1.PeerServiceReadResponse{}, nil
@@ -451,7 +448,7 @@ func (l *local) runCommand(cmd *op.Command) bool {
 	}
 	err := proto.Unmarshal(cmd.Request, add)
 	op.IdempotencyKey = add.GetIdempotencyKey()
-	if op.Method != invoke.CounterAdd || err != nil || w.apply(l.node, op) != nil {
+	if op.Method != invoke.CounterAdd || err != nil || w.apply(op) != nil {
 		return false
 	}
 	cmd.Reply, _ = proto.MarshalOptions{}.MarshalAppend(cmd.Reply, op.Reply)
@@ -473,11 +470,7 @@ func (l *local) SubmitWait(op *handles.Operation, _ time.Time, done op.Completer
 		*hang <- hung{op, done}
 		return nil
 	}
-	key := op.Key
-	if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && len(in.GetKeys()) > 0 {
-		key = in.GetKeys()[0]
-	}
-	shard := keyspace.Shard(key, shards)
+	shard := keyspace.Shard(op.Key, shards)
 	w := l.node.testCluster
 	if l.moving.Load() || l.denied.Load() == shard+1 {
 		done.Completed(1, failure.New(failure.Moving, "it moves").After(time.Millisecond))
@@ -499,7 +492,7 @@ func (l *local) SubmitWait(op *handles.Operation, _ time.Time, done op.Completer
 			return func(bool) { w.giveUp(p, epoch) }
 		}
 	}
-	err := w.apply(l.node, op)
+	err := w.apply(op)
 	w.mu.Unlock()
 	if err == nil && op.Method == invoke.LockRelease {
 		w.grant(op.Key)
@@ -553,19 +546,16 @@ func (w *testCluster) grant(key string) {
 			continue
 		}
 		p.over = true
-		err := w.apply(p.node, p.op)
+		err := w.apply(p.op)
 		w.mu.Unlock()
 		p.done.Completed(p.op.Origin.Epoch, err)
 	}
 }
 
 // apply executes an operation exactly once. w.mu must be held.
-func (w *testCluster) apply(n *node, op *handles.Operation) error {
+func (w *testCluster) apply(op *handles.Operation) error {
 	if op.IdempotencyKey != "" {
 		id := op.Method.Procedure + op.Key + op.IdempotencyKey
-		if many, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok {
-			id += fmt.Sprint(many.GetKeys())
-		}
 		if kept := w.once[id]; kept != nil {
 			proto.Reset(op.Reply)
 			proto.Merge(op.Reply, kept)
@@ -600,22 +590,6 @@ func (w *testCluster) apply(n *node, op *handles.Operation) error {
 		out.Value, out.Applied = w.counters[in.GetKey()], delta
 	case *quernv1.CounterServiceGetRequest:
 		op.Reply.(*quernv1.CounterServiceGetResponse).Value = w.counters[in.GetKey()]
-	case *quernv1.CounterServiceAddManyRequest:
-		out := op.Reply.(*quernv1.CounterServiceAddManyResponse)
-		for i, key := range in.GetKeys() {
-			delta := int64(1)
-			if in.GetDeltas() != nil {
-				delta = in.GetDeltas()[i]
-			}
-			shard := keyspace.Shard(key, shards)
-			if _, ok := n.local.Serving(shard); !ok || n.local.denied.Load() == shard+1 {
-				out.Failures = append(out.Failures, &quernv1.AddManyFailure{Index: uint32(i), Reason: "MOVING"})
-				out.Values = append(out.Values, 0)
-				continue
-			}
-			w.add(key, delta)
-			out.Values = append(out.Values, w.counters[key])
-		}
 	case *quernv1.LockServiceAcquireRequest:
 		k := w.lock(in.GetKey())
 		if k.held {

@@ -20,7 +20,6 @@ import (
 	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
 	"github.com/quern-io/quern/keyspace"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
 // Local runs operations on the shards that this node serves. The interface's methods have the same
@@ -330,7 +329,7 @@ func isNotOwner(err error) bool {
 
 // Submit implements op.Submitter.
 func (r *Router) Submit(o *handles.Operation, deadline time.Time, done op.Completer) {
-	if o.Method.Many && o.Session.ID == "" {
+	if o.Method.Many {
 		op.SubmitEach(o, r.submitOwn, deadline, done)
 		return
 	}
@@ -345,15 +344,10 @@ func (r *Router) Submit(o *handles.Operation, deadline time.Time, done op.Comple
 	}
 }
 
-// shardOf returns the shard of an operation whose keys all belong to one shard.
+// shardOf returns the shard of an operation on one key.
 func (r *Router) shardOf(op *handles.Operation) uint32 {
-	switch {
-	case op.Placed:
+	if op.Placed {
 		return op.Origin.Shard
-	case op.Method.Many:
-		if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && len(in.GetKeys()) > 0 {
-			return keyspace.Shard(in.GetKeys()[0], r.shards)
-		}
 	}
 	return keyspace.Shard(op.Key, r.shards)
 }

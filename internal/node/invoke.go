@@ -186,14 +186,6 @@ func (n *Node) watchHere(ctx context.Context, w *handles.Watch) error {
 // operation converts op to the runtime's representation. The runtime does not retain the converted
 // value.
 func operation(op *handles.Operation) actors.Operation {
-	if in, ok := op.Request.(*quernv1.CounterServiceAddManyRequest); ok && op.Key == "" { // all keys of a bulk add in a session belong to one shard, so any valid key identifies that shard
-		for _, key := range in.GetKeys() {
-			if keyspace.Check(key) == nil {
-				op.Key = key
-				break
-			}
-		}
-	}
 	return actors.Operation{
 		Kind: op.Kind(), Key: op.Key, Method: op.Method.Procedure, ReadOnly: !op.Method.Write,
 		IdempotencyKey: op.IdempotencyKey, KeptFor: op.KeptFor, Info: op.Info, Session: op.Session, Memo: op.Memo, Guard: actors.GuardOf(op),
@@ -219,7 +211,7 @@ func (n *Node) CloseSession(shard uint32, id string, done func(epoch uint64, err
 // Submit implements op.Submitter for the shards of this node. It fills in the operation's Origin,
 // except for the epoch, which is passed to the op.Completer with the result.
 func (n *Node) Submit(o *handles.Operation, deadline time.Time, done op.Completer) {
-	if o.Method.Many && o.Session.ID == "" {
+	if o.Method.Many {
 		op.SubmitEach(o, n.Submit, deadline, done)
 		return
 	}

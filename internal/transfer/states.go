@@ -11,7 +11,6 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire"
-	"github.com/quern-io/quern/internal/wire/invoke"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -23,7 +22,7 @@ import (
 // skips reports whether the import leaves out all keys of a kind. A lock that is put back would
 // return to holders that have lost it, and a transaction has only stored results.
 func (i *Importer) skips(kind string) bool {
-	return i.StatesOnly.Given && (kind == handles.KindLock || kind == handles.KindTransaction || kind == invoke.KindMany)
+	return i.StatesOnly.Given && (kind == handles.KindLock || kind == handles.KindTransaction)
 }
 
 // keepState removes everything but the state and the collections from a line of the file.

@@ -239,7 +239,7 @@ func (i *Importer) writeChunks(ctx context.Context, kind string, line int, recor
 // pause pauses message delivery if the file contains a user-defined kind. A caller without the
 // right to pause can still import if delivery is already paused.
 func (i *Importer) pause(ctx context.Context) error {
-	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction, invoke.KindMany}
+	own := []string{handles.KindCounter, handles.KindMap, handles.KindLock, handles.KindTransaction}
 	if i.StatesOnly.Given || !slices.ContainsFunc(i.order.kinds, func(kind string) bool { return !slices.Contains(own, kind) }) {
 		return nil
 	}

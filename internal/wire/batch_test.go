@@ -12,46 +12,39 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-func TestBatchIsProtobuf(t *testing.T) {
+// commands returns n encoded commands whose fields are all 0.
+func commands(n int) []byte { return make([]byte, n*wire.CommandBytes) }
+
+// TestReadBatch reads the batches that package proto writes.
+func TestReadBatch(t *testing.T) {
 	t.Parallel()
 	var again wire.Batch // reused across all cases
 	for _, all := range [][][]byte{{{}}, {[]byte("a"), []byte(strings.Repeat("b", 200)), nil}, {[]byte(strings.Repeat("c", 70_000))}} {
-		for _, methods := range [][]uint32{{3}, slices.Repeat([]uint32{1, 300, 2}, 1)[:len(all)]} {
-			want := &quernv1.StreamBatch{
-				Id: 1 << 40, Shard: 255, Number: 1 << 20, Settled: 1000, SettledOther: 7, TimeoutMs: 5000, Methods: methods, Requests: all,
-			}
-			var r requests
-			if err := wire.ReadRequest(marshal(t, &quernv1.GrainServiceStreamRequest{Batches: []*quernv1.StreamBatch{want}}), &r); err != nil || len(r.m.GetBatches()) != 1 || !proto.Equal(r.m.GetBatches()[0], want) {
-				t.Fatalf("%d requests: written %v, %v", len(all), r.m.GetBatches(), err)
-			}
-			encoded, err := proto.Marshal(want)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := wire.ReadBatch(encoded, &again); err != nil || !proto.Equal(messageOf(&again), want) {
-				t.Fatalf("%d requests: read %v, %v", len(all), messageOf(&again), err)
-			}
+		want := &quernv1.StreamBatch{Id: 1 << 40, TimeoutMs: 5000, Hops: 1, Requests: all, Commands: commands(len(all))}
+		var r requests
+		if err := wire.ReadRequest(marshal(t, &quernv1.GrainServiceStreamRequest{Batches: []*quernv1.StreamBatch{want}}), &r); err != nil || len(r.m.GetBatches()) != 1 || !proto.Equal(r.m.GetBatches()[0], want) {
+			t.Fatalf("%d requests: written %v, %v", len(all), r.m.GetBatches(), err)
+		}
+		if err := wire.ReadBatch(marshal(t, want), &again); err != nil || !sameBatch(&again, want) {
+			t.Fatalf("%d requests: read %+v, %v", len(all), again, err)
 		}
 	}
 }
 
-// messageOf converts a batch to its protobuf message.
-func messageOf(b *wire.Batch) *quernv1.StreamBatch {
-	return &quernv1.StreamBatch{
-		Id: b.ID, Shard: b.Shard, Number: b.Number, Settled: b.Settled, SettledOther: b.SettledOther, TimeoutMs: b.TimeoutMS,
-		Methods: b.Methods, Requests: b.Requests,
-	}
+// sameBatch reports whether a batch has the header and the requests of a message, and a command for each request.
+func sameBatch(b *wire.Batch, m *quernv1.StreamBatch) bool {
+	return b.ID == m.GetId() && b.TimeoutMS == m.GetTimeoutMs() && b.Hops == m.GetHops() && slices.Equal(b.Info, m.GetInfo()) &&
+		slices.EqualFunc(b.Requests, m.GetRequests(), slices.Equal) && len(b.Commands) == len(b.Requests)
 }
 
 func TestBatchesThatDoNotFit(t *testing.T) {
 	t.Parallel()
 	for name, m := range map[string]*quernv1.StreamBatch{
-		"no id":             {Methods: []uint32{1}, Requests: [][]byte{{}}},
-		"no request":        {Id: 1, Methods: []uint32{1}},
-		"no method":         {Id: 1, Requests: [][]byte{{}}},
-		"fewer methods":     {Id: 1, Methods: []uint32{1, 2}, Requests: make([][]byte, 3)},
-		"more methods":      {Id: 1, Methods: []uint32{1, 2}, Requests: make([][]byte, 1)},
-		"too many requests": {Id: 1, Methods: []uint32{1}, Requests: make([][]byte, wire.MaxBatch+1)},
+		"no id":             {Commands: commands(1), Requests: [][]byte{{}}},
+		"no request":        {Id: 1, Commands: commands(1)},
+		"no command":        {Id: 1, Requests: [][]byte{{}}},
+		"fewer commands":    {Id: 1, Commands: commands(2), Requests: make([][]byte, 3)},
+		"too many requests": {Id: 1, Commands: commands(wire.MaxBatch + 1), Requests: make([][]byte, wire.MaxBatch+1)},
 	} {
 		b, err := proto.Marshal(m)
 		if err != nil {
@@ -110,8 +103,8 @@ func TestBatchReplyIsProtobuf(t *testing.T) {
 // ReadBatch must either decode it identically or reject it as inconsistent.
 func FuzzReadBatch(f *testing.F) {
 	for _, m := range []*quernv1.StreamBatch{
-		{Id: 1, Methods: []uint32{1}, Requests: [][]byte{{}}},
-		{Id: 300, Shard: 7, Number: 9, Settled: 8, SettledOther: 1, TimeoutMs: 1, Methods: []uint32{1, 200}, Requests: [][]byte{[]byte("a"), []byte("b")}},
+		{Id: 1, Commands: commands(1), Requests: [][]byte{{}}},
+		{Id: 300, TimeoutMs: 1, Commands: commands(2), SettledOthers: []uint64{1, 200}, Requests: [][]byte{[]byte("a"), []byte("b")}},
 	} {
 		b, err := proto.Marshal(m)
 		if err != nil {
@@ -119,7 +112,7 @@ func FuzzReadBatch(f *testing.F) {
 		}
 		f.Add(b)
 	}
-	f.Add([]byte{0x08, 1, 0x38, 1, 0x42, 0}) // methods that are not packed
+	f.Add(append([]byte{0x08, 1, 0x42, 0, 0x60, 0, 0x60, 5, 0x5a, wire.CommandBytes}, commands(1)...)) // settled_others is not packed
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var (
 			want quernv1.StreamBatch
@@ -128,15 +121,8 @@ func FuzzReadBatch(f *testing.F) {
 		if wire.ReadBatch(b, &got) != nil || proto.Unmarshal(b, &want) != nil {
 			return
 		}
-		want.ProtoReflect().SetUnknown(nil)
-		// messageOf omits these fields.
-		want.Commands = nil
-		want.SettledOthers = nil
-		want.Info = nil
-		want.Session = 0
-		want.Hops = 0
-		if !proto.Equal(messageOf(&got), &want) {
-			t.Fatalf("got %v, want %v", messageOf(&got), &want)
+		if !sameBatch(&got, &want) {
+			t.Fatalf("got %+v, want %v", got, &want)
 		}
 	})
 }

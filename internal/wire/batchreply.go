@@ -40,7 +40,7 @@ func AppendLater(b []byte, index uint32) []byte {
 	return protowire.AppendVarint(appendTag(b, batchReplyLater, protowire.VarintType), uint64(index))
 }
 
-// AppendPlaces makes the reply to a wide batch a partial reply. The reply has one entry for each of
+// AppendPlaces turns the reply to a batch into a partial reply. The reply has one entry for each of
 // the given indexes, in the same order. There must be at least one index.
 func AppendPlaces(b []byte, places []uint32) []byte {
 	b, start := begin(b, batchReplyPlaces)

@@ -55,12 +55,6 @@ func (r *requests) Operation(o *wire.Operation) error {
 	return nil
 }
 
-func (r *requests) Column(encoded []byte) error {
-	m := &quernv1.StreamColumn{}
-	r.m.Columns = append(r.m.Columns, m)
-	return proto.Unmarshal(encoded, m)
-}
-
 func (r *requests) Batch(encoded []byte) error {
 	m := &quernv1.StreamBatch{}
 	r.m.Batches = append(r.m.Batches, m)
@@ -331,6 +325,9 @@ func FuzzReadRequest(f *testing.F) {
 			if err == nil {
 				t.Fatal("a list that exceeds the limit was accepted")
 			}
+			return
+		}
+		if err != nil && strings.Contains(err.Error(), "has columns") {
 			return
 		}
 		if err != nil {

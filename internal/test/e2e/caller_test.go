@@ -206,7 +206,7 @@ func TestCallersCannotBeForged(t *testing.T) {
 			expectCaller(t, test.ways(t, n), "k", test.user)
 
 			// A standalone node has no peers, so it believes nobody who claims to be one.
-			f := test.frame(n, "operation", "Look", "k", "de")
+			f := test.frame("operation", "Look", "k", "de")
 			f.Node, f.Operations[0].Hops = "n2", 1
 			if got, err := test.exchange(t.Context(), n, f); got != test.user+"|/|de" && !errors.Is(err, failure.Denied) {
 				t.Errorf("a client that poses as a node got %q, %v", got, err)
@@ -552,7 +552,7 @@ func TestCallersInACluster(t *testing.T) {
 				func(f *quernv1.GrainServiceStreamRequest) { f.Node = "n0" },
 				func(f *quernv1.GrainServiceStreamRequest) { f.Operations[0].Hops = 1 },
 			} {
-				f := ann.frame(nodes[1], "operation", "Look", keys["n1"], "de")
+				f := ann.frame("operation", "Look", keys["n1"], "de")
 				claim(f)
 				if got, err := ann.exchange(ctx, nodes[1], f); !errors.Is(err, failure.Denied) {
 					t.Errorf("a client that poses as a node got %q, %v", got, err)

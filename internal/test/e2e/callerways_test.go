@@ -90,15 +90,15 @@ func (v visitor) ways(t *testing.T, n *quern.Node) map[string]way {
 	}
 	t.Cleanup(func() { _ = conn.Close() })
 	v.addGRPCWays(all, conn)
-	for _, form := range []string{"operation", "batch", "wide batch"} {
+	for _, form := range []string{"operation", "batch"} {
 		all["frames, "+form] = func(ctx context.Context, method, key, lang string) (string, error) {
-			return v.exchange(ctx, n, v.frame(n, form, method, key, lang))
+			return v.exchange(ctx, n, v.frame(form, method, key, lang))
 		}
 	}
 	all["gRPC stream"] = func(ctx context.Context, method, key, lang string) (string, error) {
 		stream, err := quernv1.NewGrainServiceClient(conn).Stream(ctx)
 		if err == nil {
-			err = stream.Send(v.frame(n, "operation", method, key, lang))
+			err = stream.Send(v.frame("operation", method, key, lang))
 		}
 		if err != nil {
 			return "", err
@@ -249,19 +249,17 @@ func (v visitor) httpWays(t *testing.T, base string) map[string]way {
 }
 
 // frame returns a frame that holds one call in the given form.
-func (v visitor) frame(n *quern.Node, form, method, key, lang string) *quernv1.GrainServiceStreamRequest {
+func (v visitor) frame(form, method, key, lang string) *quernv1.GrainServiceStreamRequest {
 	request, _ := proto.Marshal(forgedCommand(method, key))
 	f := &quernv1.GrainServiceStreamRequest{Token: v.token, Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: quernv1.GrainService_Write_FullMethodName}}}
 	switch form {
 	case "operation":
 		f.Operations = []*quernv1.StreamOperation{{Id: 1, Method: 1, Request: request, Info: forgedInfo(lang)}}
 	case "batch":
-		f.Batches = []*quernv1.StreamBatch{{Id: 1, Shard: keyspace.Shard(key, n.Shards()), Methods: []uint32{1}, Requests: [][]byte{request}, Info: forgedInfo(lang)}}
-	default:
-		var wide wire.WideBatch
-		wide.SetInfo(forgedInfo(lang))
-		wide.Add(&wire.Command{Hash: uint16(keyspace.Shard(key, keyspace.MaxShards)), Method: 1})
-		b := wide.Append(nil, &wire.Batch{ID: 1}, wire.BatchRequestBytes(len(request)))
+		var w wire.BatchWriter
+		w.SetInfo(forgedInfo(lang))
+		w.Add(&wire.Command{Hash: uint16(keyspace.Shard(key, keyspace.MaxShards)), Method: 1})
+		b := w.Append(nil, &wire.Batch{ID: 1}, wire.BatchRequestBytes(len(request)))
 		_ = proto.UnmarshalOptions{Merge: true}.Unmarshal(wire.AppendBatchRequest(b, request), f)
 	}
 	return f

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"math"
 	"strconv"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -136,56 +137,15 @@ func TestAddManyTouchesEachKeyByItself(t *testing.T) {
 	}
 }
 
-// TestAddManyInASession checks that a bulk add uses one sequence number in its session, and that
-// the bulk add's stored result includes the failures of individual keys.
-func TestAddManyInASession(t *testing.T) {
+func TestAddManyCannotHaveANumber(t *testing.T) {
 	t.Parallel()
 	engine := openEngine(t)
-	if _, err := handles.NewCounter(engine, "{x}full").Set(t.Context(), math.MaxInt64); err != nil {
-		t.Fatal(err)
+	_, err := addMany(engine, openSession(t, engine, "{x}"), &quernv1.CounterServiceAddManyRequest{Keys: []string{"{x}a", "{x}b"}})
+	if !errors.Is(err, failure.InvalidField) || !strings.Contains(err.Error(), "upgrade the client") {
+		t.Errorf("got %v, want a request to upgrade the client", err)
 	}
-	in := openSession(t, engine, "{x}")
-	request := &quernv1.CounterServiceAddManyRequest{Keys: []string{"{x}a", "{x}full", "", "{x}b", "{x}a"}}
-	for range 3 {
-		got, err := addMany(engine, in, request)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if v := got.GetValues(); len(v) != 5 || v[0] != 1 || v[1] != 0 || v[2] != 0 || v[3] != 1 || v[4] != 2 {
-			t.Errorf("values %v", v)
-		}
-		if f := got.GetFailures(); len(f) != 2 || f[0].GetIndex() != 1 || f[0].GetReason() != "OVERFLOW" || f[1].GetIndex() != 2 || f[1].GetReason() != "INVALID_KEY" {
-			t.Errorf("failures %v", f)
-		}
-		if _, err := handles.NewCounter(engine, "{x}full").Set(t.Context(), 0); err != nil { // remove the cause of the failure; a retry must still report the stored failure
-			t.Fatal(err)
-		}
-	}
-	for name, row := range map[string]struct {
-		in     invoke.Session
-		keys   []string
-		once   string
-		reason failure.Reason
-	}{
-		"two shards":      {invoke.Session{ID: in.ID, Number: 2}, []string{"{x}a", "{y}a"}, "", failure.InvalidField},
-		"another shard":   {invoke.Session{ID: in.ID, Number: 2}, []string{"{y}a"}, "", failure.SessionExpired},
-		"no keys":         {invoke.Session{ID: in.ID, Number: 2}, nil, "", failure.InvalidKey},
-		"settled":         {invoke.Session{ID: in.ID, Number: 1, Settled: 1}, request.GetKeys(), "", failure.SessionExpired},
-		"idempotency key": {invoke.Session{ID: in.ID, Number: 2}, []string{"{x}a"}, "id", failure.InvalidField},
-	} {
-		if name == "settled" {
-			continue // this case runs last, because settling sequence numbers would affect the other cases
-		}
-		if _, err := addMany(engine, row.in, &quernv1.CounterServiceAddManyRequest{Keys: row.keys, IdempotencyKey: row.once}); !errors.Is(err, row.reason) {
-			t.Errorf("%s: %v", name, err)
-		}
-	}
-	in.Settled = 1
-	if _, err := addMany(engine, in, request); !errors.Is(err, failure.SessionExpired) {
-		t.Errorf("settled: %v", err)
-	}
-	if got, err := handles.NewCounter(engine, "{x}a").Get(t.Context()); got != 2 || err != nil {
-		t.Errorf("%d, %v; want 2", got, err)
+	if got, err := handles.NewCounter(engine, "{x}a").Get(t.Context()); got != 0 || err != nil {
+		t.Errorf("%d, %v; want 0", got, err)
 	}
 }
 

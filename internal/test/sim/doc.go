@@ -20,9 +20,8 @@
 // plans, the clients stop before the faults do, because traffic can hide a bug by repairing the
 // bug's effects.
 //
-// Two workers speak the stream's protocol themselves. They send wide batches, and the batches that
-// clients of release 0.2.0 send, to any node, and repeat them. The replies show which commands ran
-// in their batches.
+// Two workers speak the stream's protocol themselves. They send batches to any node, and repeat
+// them. The replies show which commands ran in their batches.
 // Some plans give the nodes ample memory, because a batch only uses resident grains.
 //
 // Tellers move money among vaults in transactions, which also change tables and send messages. A

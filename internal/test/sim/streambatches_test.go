@@ -23,10 +23,10 @@ import (
 
 // streamBatches is the workload for batches on the stream, which it speaks without package client. It
 // reads and increments counters and grains of the kind Tally. Each increment has a number or an
-// idempotency key. The workload sends the commands to any node, either in one wide batch or in a
-// batch for each shard, as clients of release 0.2.0 do. It repeats the commands, in either form,
-// until each has a reply. It also repeats recent increments that have had a reply, which a node
-// cannot tell from increments whose replies were lost.
+// idempotency key. The workload sends the commands to any node, either in one batch or in a
+// batch for each shard. It repeats the commands, in either form, until each has a reply. It also
+// repeats recent increments that have had a reply, which a node cannot tell from increments whose
+// replies were lost.
 //
 // The workload checks that every command is answered at most once per attempt, that a repeated
 // increment gets its first reply, that no increment is answered before it can be durable, that no
@@ -377,7 +377,7 @@ func (r *streamBatches) openSessions() error {
 }
 
 // frame encodes the commands, and returns the position of each.
-func (r *streamBatches) frame(all []*tally, wide bool) (frame []byte, places map[tallyPlace]*tally) {
+func (r *streamBatches) frame(all []*tally, together bool) (frame []byte, places map[tallyPlace]*tally) {
 	m := new(quernv1.GrainServiceStreamRequest)
 	if !r.declared {
 		r.declared = true
@@ -388,42 +388,33 @@ func (r *streamBatches) frame(all []*tally, wide bool) (frame []byte, places map
 			m.Sessions = append(m.Sessions, &quernv1.StreamSession{Shard: shard, Id: session.id})
 		}
 	}
-	// The writes of a batch for one shard have consecutive numbers, or none.
-	type sequel struct {
-		shard  uint32
-		number uint64 // the number of the next write, or 0
-	}
-	var (
-		commands protocol.WideBatch
-		requests []byte
-	)
-	places, batches := make(map[tallyPlace]*tally), make(map[sequel]*quernv1.StreamBatch)
-	for i, one := range all {
-		method, request := one.encode()
-		shard, settled := one.target.shard, uint64(0)
-		if one.number != 0 {
-			settled = r.sessions[shard].settled
+	var batches [][]*tally
+	for _, one := range all {
+		i := slices.IndexFunc(batches, func(b []*tally) bool { return together || b[0].target.shard == one.target.shard })
+		if i < 0 {
+			i, batches = len(batches), append(batches, nil)
 		}
-		if wide {
-			commands.Add(&protocol.Command{Number: one.number, Settled: settled, Hash: uint16(shard), Method: method})
-			requests, places[tallyPlace{1, uint32(i)}] = protocol.AppendBatchRequest(requests, request), one
-			continue
-		}
-		next := sequel{shard, one.number}
-		b := batches[next]
-		if b == nil {
-			b = &quernv1.StreamBatch{Id: uint64(i + 1), Shard: shard, Number: one.number, Settled: settled}
-			m.Batches = append(m.Batches, b)
-		}
-		if one.number != 0 {
-			next.number++
-		}
-		batches[next], places[tallyPlace{b.GetId(), uint32(len(b.GetRequests()))}] = b, one
-		b.Methods, b.Requests = append(b.Methods, uint32(method)), append(b.Requests, request)
+		batches[i] = append(batches[i], one)
 	}
 	frame, _ = proto.Marshal(m)
-	if wide {
-		frame = append(commands.Append(frame, &protocol.Batch{ID: 1}, len(requests)), requests...)
+	places = make(map[tallyPlace]*tally)
+	for i, batch := range batches {
+		var (
+			commands protocol.BatchWriter
+			requests []byte
+		)
+		id := uint64(i + 1)
+		for place, one := range batch {
+			method, request := one.encode()
+			c := protocol.Command{Number: one.number, Hash: uint16(one.target.shard), Method: method}
+			if one.number != 0 {
+				c.Settled = r.sessions[one.target.shard].settled
+			}
+			commands.Add(&c)
+			requests = protocol.AppendBatchRequest(requests, request)
+			places[tallyPlace{id, uint32(place)}] = one
+		}
+		frame = append(commands.Append(frame, &protocol.Batch{ID: id}, len(requests)), requests...)
 	}
 	return frame, places
 }

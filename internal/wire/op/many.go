@@ -19,6 +19,8 @@ func CheckMany(op *handles.Operation) (*quernv1.CounterServiceAddManyRequest, *q
 	}
 	keys, deltas := in.GetKeys(), in.GetDeltas()
 	switch {
+	case op.Session.ID != "":
+		return nil, nil, failure.New(failure.InvalidField, "AddMany cannot have a sequence number: upgrade the client, or send a batch of Add calls")
 	case len(keys) > handles.MaxManyKeys:
 		return nil, nil, failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(keys), handles.MaxManyKeys)
 	case len(deltas) != 0 && len(deltas) != len(keys):
@@ -36,7 +38,7 @@ func CheckMany(op *handles.Operation) (*quernv1.CounterServiceAddManyRequest, *q
 	return in, out, nil
 }
 
-// SubmitEach runs a bulk add that has no session. It splits the bulk add into one add per key, and
+// SubmitEach runs a bulk add. It splits the bulk add into one add per key, and
 // passes each add to the given function.
 func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time, Completer), deadline time.Time, done Completer) {
 	in, out, err := CheckMany(op)

@@ -929,15 +929,13 @@ type GrainServiceStreamRequest struct {
 	// Like `cancels`, except that the clients may retry these operations with the same sequence
 	// numbers. Forwarded operations keep their positions in lock queues for a while.
 	Leaves []uint64 `protobuf:"varint,8,rep,packed,name=leaves,proto3" json:"leaves,omitempty"`
-	// Allowed only if the node's hello has `columns` set.
-	Columns []*StreamColumn `protobuf:"bytes,9,rep,name=columns,proto3" json:"columns,omitempty"`
-	// Allowed only if the node's hello has `batches` set.
+	// A client may send batches only if the node's hello has `wide_batches` set.
 	Batches []*StreamBatch `protobuf:"bytes,10,rep,name=batches,proto3" json:"batches,omitempty"`
 	// The client's token, which a unary call sends in the `authorization` metadata. It applies to
 	// this whole frame and to later frames, until the client sends another token.
 	Token string `protobuf:"bytes,11,opt,name=token,proto3" json:"token,omitempty"`
 	// The operations whose callers have gone. The node may drop those that are waiting for a processor
-	// or for a busy grain. They still get replies. Nodes of earlier releases ignore the field.
+	// or for a busy grain. They still get replies.
 	Withdrawals   []*StreamWithdrawal `protobuf:"bytes,12,rep,name=withdrawals,proto3" json:"withdrawals,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1025,13 +1023,6 @@ func (x *GrainServiceStreamRequest) GetNode() string {
 func (x *GrainServiceStreamRequest) GetLeaves() []uint64 {
 	if x != nil {
 		return x.Leaves
-	}
-	return nil
-}
-
-func (x *GrainServiceStreamRequest) GetColumns() []*StreamColumn {
-	if x != nil {
-		return x.Columns
 	}
 	return nil
 }
@@ -1263,7 +1254,7 @@ type StreamOperation struct {
 	// The operation's sequence number in the session on the key's shard, starting at 1. If the
 	// shard has seen the number before, it returns the original result. 0 means that the
 	// operation is outside the session, so a retry is applied again. The shard accepts at most
-	// 1,024 numbers above `settled`.
+	// 1,024 numbers above `settled`. CounterService.AddMany cannot have a number.
 	Number uint64 `protobuf:"varint,4,opt,name=number,proto3" json:"number,omitempty"`
 	// All sequence numbers up to this one are settled: the client has received their results or
 	// no longer waits for them. The node discards those results and rejects later operations that
@@ -1290,8 +1281,8 @@ type StreamOperation struct {
 	// numbers up to the last one are settled, except for the others in the list. No settled operation
 	// is applied after this one. Ignored if `number` is 0.
 	SettledAhead []byte `protobuf:"bytes,14,opt,name=settled_ahead,json=settledAhead,proto3" json:"settled_ahead,omitempty"`
-	// Like `settled_ahead`, for the sequence of blocking operations. Once all nodes support it, a
-	// `number` may also exceed the last one in this list by up to 1,024.
+	// Like `settled_ahead`, for the sequence of blocking operations. A `number` may also exceed the
+	// last one in this list by up to 1,024.
 	WaitsSettledAhead []byte `protobuf:"bytes,15,opt,name=waits_settled_ahead,json=waitsSettledAhead,proto3" json:"waits_settled_ahead,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
@@ -1549,35 +1540,20 @@ func (x *CallInfo) GetPermit() []byte {
 	return nil
 }
 
-// StreamBatch is a set of independent operations. It must not contain blocking operations. Each
-// operation counts towards `hello.window`.
-//
-// A batch that has `commands` is a wide batch, whose operations may belong to any shards. In a
-// wide batch, the fields `shard`, `number`, `settled`, `settled_other`, `methods` and `session`
-// are ignored. In any other batch, all keys belong to `shard`.
+// StreamBatch is a set of independent operations, which may belong to any shards. It must not
+// contain blocking operations. Each operation counts towards `hello.window`.
 type StreamBatch struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// Batch ids and operation ids share one namespace; see StreamOperation.id.
-	Id    uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	Shard uint32 `protobuf:"varint,2,opt,name=shard,proto3" json:"shard,omitempty"`
-	// The sequence number of the first write in the stream's session on the shard. The following
-	// writes have consecutive numbers, and reads have none. 0 means that the writes are not
-	// numbered.
-	Number uint64 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
-	// This field and the next two are as in StreamOperation.
-	Settled      uint64 `protobuf:"varint,4,opt,name=settled,proto3" json:"settled,omitempty"`
-	SettledOther uint64 `protobuf:"varint,5,opt,name=settled_other,json=settledOther,proto3" json:"settled_other,omitempty"`
-	TimeoutMs    uint32 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// Method numbers assigned by StreamMethod: either one for all requests, or one per request.
-	Methods []uint32 `protobuf:"varint,7,rep,packed,name=methods,proto3" json:"methods,omitempty"`
+	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
+	// As in StreamOperation.
+	TimeoutMs uint32 `protobuf:"varint,6,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	// The encoded request messages; at most 1,024.
 	Requests [][]byte `protobuf:"bytes,8,rep,name=requests,proto3" json:"requests,omitempty"`
-	// As in StreamOperation.
-	Session uint32 `protobuf:"varint,9,opt,name=session,proto3" json:"session,omitempty"`
 	// The number of nodes that have forwarded the batch, at most 1.
 	Hops uint32 `protobuf:"varint,10,opt,name=hops,proto3" json:"hops,omitempty"`
-	// Allowed only if the node's hello has `wide_batches` set. It holds 16 bytes for each request.
-	// They are five little-endian integers, with these offsets and sizes:
+	// 16 bytes for each request. They are five little-endian integers, with these offsets and
+	// sizes:
 	//
 	//	0  2  the low 16 bits of the hash from which the key's shard is computed; the bits that
 	//	      the shard does not depend on are only a hint, and may be 0
@@ -1586,13 +1562,12 @@ type StreamBatch struct {
 	//	6  2  `number` minus `settled`, which must not exceed `number`
 	//	8  8  `number`, as in StreamOperation
 	Commands []byte `protobuf:"bytes,11,opt,name=commands,proto3" json:"commands,omitempty"`
-	// For a wide batch, pairs of an operation's index and its `settled_other`, as in
-	// StreamOperation. The value is 0 for the operations that are not listed.
+	// Pairs of an operation's index and its `settled_other`, as in StreamOperation. The value is
+	// 0 for the operations that are not listed.
 	SettledOthers []uint64 `protobuf:"varint,12,rep,packed,name=settled_others,json=settledOthers,proto3" json:"settled_others,omitempty"`
 	// As in StreamOperation. It applies to the operations before the first entry of `infos`.
 	Info []byte `protobuf:"bytes,13,opt,name=info,proto3" json:"info,omitempty"`
-	// The places at which the info changes, in ascending order. Allowed only if the node's hello has
-	// `batch_infos` set.
+	// The places at which the info changes, in ascending order.
 	Infos         []*StreamBatchInfo `protobuf:"bytes,14,rep,name=infos,proto3" json:"infos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -1635,34 +1610,6 @@ func (x *StreamBatch) GetId() uint64 {
 	return 0
 }
 
-func (x *StreamBatch) GetShard() uint32 {
-	if x != nil {
-		return x.Shard
-	}
-	return 0
-}
-
-func (x *StreamBatch) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *StreamBatch) GetSettled() uint64 {
-	if x != nil {
-		return x.Settled
-	}
-	return 0
-}
-
-func (x *StreamBatch) GetSettledOther() uint64 {
-	if x != nil {
-		return x.SettledOther
-	}
-	return 0
-}
-
 func (x *StreamBatch) GetTimeoutMs() uint32 {
 	if x != nil {
 		return x.TimeoutMs
@@ -1670,25 +1617,11 @@ func (x *StreamBatch) GetTimeoutMs() uint32 {
 	return 0
 }
 
-func (x *StreamBatch) GetMethods() []uint32 {
-	if x != nil {
-		return x.Methods
-	}
-	return nil
-}
-
 func (x *StreamBatch) GetRequests() [][]byte {
 	if x != nil {
 		return x.Requests
 	}
 	return nil
-}
-
-func (x *StreamBatch) GetSession() uint32 {
-	if x != nil {
-		return x.Session
-	}
-	return 0
 }
 
 func (x *StreamBatch) GetHops() uint32 {
@@ -1781,211 +1714,6 @@ func (x *StreamBatchInfo) GetInfo() []byte {
 	return nil
 }
 
-// StreamColumn is a bulk operation that is split by shard into parts. Each part is an operation
-// in its own right: it has a sequence number in the session on its shard and counts towards
-// `hello.window`. The node replies to all parts at once. If the lengths of the lists are
-// inconsistent, the node ends the stream, as it does for a frame that cannot be decoded.
-type StreamColumn struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// Column ids and operation ids share one namespace; see StreamOperation.id.
-	Id uint64 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// A method number assigned by StreamMethod. The method must be CounterService.AddMany, or
-	// MapService.Put if `hello.column_puts` is set.
-	Method uint32 `protobuf:"varint,2,opt,name=method,proto3" json:"method,omitempty"`
-	// The shard of each part and its number of keys, which is at least one. A column has 1 to
-	// 1,024 parts.
-	Shards []uint32 `protobuf:"varint,3,rep,packed,name=shards,proto3" json:"shards,omitempty"`
-	Counts []uint32 `protobuf:"varint,4,rep,packed,name=counts,proto3" json:"counts,omitempty"`
-	// The `number`, `settled` and `settled_other` of each part, as in StreamOperation. An empty
-	// list means 0 for all parts.
-	Numbers      []uint64 `protobuf:"varint,5,rep,packed,name=numbers,proto3" json:"numbers,omitempty"`
-	Settled      []uint64 `protobuf:"varint,6,rep,packed,name=settled,proto3" json:"settled,omitempty"`
-	SettledOther []uint64 `protobuf:"varint,7,rep,packed,name=settled_other,json=settledOther,proto3" json:"settled_other,omitempty"`
-	// The keys of the first part, followed by the keys of the second part, and so on; at most
-	// 10,000 in total. If a key is invalid or belongs to another shard, its whole part is
-	// rejected.
-	Keys []string `protobuf:"bytes,8,rep,name=keys,proto3" json:"keys,omitempty"`
-	// One delta per key. If empty, 1 is added to each counter.
-	Deltas []int64 `protobuf:"zigzag64,9,rep,packed,name=deltas,proto3" json:"deltas,omitempty"`
-	// How long the client will wait for the reply. 0 means unspecified.
-	TimeoutMs uint32 `protobuf:"varint,10,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
-	// For puts, one value per key. These puts have no condition and no expiry, and `deltas` must
-	// be empty.
-	Values        [][]byte `protobuf:"bytes,11,rep,name=values,proto3" json:"values,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StreamColumn) Reset() {
-	*x = StreamColumn{}
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StreamColumn) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StreamColumn) ProtoMessage() {}
-
-func (x *StreamColumn) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[18]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StreamColumn.ProtoReflect.Descriptor instead.
-func (*StreamColumn) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
-}
-
-func (x *StreamColumn) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *StreamColumn) GetMethod() uint32 {
-	if x != nil {
-		return x.Method
-	}
-	return 0
-}
-
-func (x *StreamColumn) GetShards() []uint32 {
-	if x != nil {
-		return x.Shards
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetCounts() []uint32 {
-	if x != nil {
-		return x.Counts
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetNumbers() []uint64 {
-	if x != nil {
-		return x.Numbers
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetSettled() []uint64 {
-	if x != nil {
-		return x.Settled
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetSettledOther() []uint64 {
-	if x != nil {
-		return x.SettledOther
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetKeys() []string {
-	if x != nil {
-		return x.Keys
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetDeltas() []int64 {
-	if x != nil {
-		return x.Deltas
-	}
-	return nil
-}
-
-func (x *StreamColumn) GetTimeoutMs() uint32 {
-	if x != nil {
-		return x.TimeoutMs
-	}
-	return 0
-}
-
-func (x *StreamColumn) GetValues() [][]byte {
-	if x != nil {
-		return x.Values
-	}
-	return nil
-}
-
-// StreamPuts is the reply to the puts in one part of a column.
-type StreamPuts struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	// The entry's new version for each put, or 0 if the put failed.
-	Versions []uint64          `protobuf:"varint,1,rep,packed,name=versions,proto3" json:"versions,omitempty"`
-	Failures []*AddManyFailure `protobuf:"bytes,2,rep,name=failures,proto3" json:"failures,omitempty"`
-	// The indexes of the puts that created a new entry.
-	Created       []uint32 `protobuf:"varint,3,rep,packed,name=created,proto3" json:"created,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StreamPuts) Reset() {
-	*x = StreamPuts{}
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StreamPuts) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StreamPuts) ProtoMessage() {}
-
-func (x *StreamPuts) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[19]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StreamPuts.ProtoReflect.Descriptor instead.
-func (*StreamPuts) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
-}
-
-func (x *StreamPuts) GetVersions() []uint64 {
-	if x != nil {
-		return x.Versions
-	}
-	return nil
-}
-
-func (x *StreamPuts) GetFailures() []*AddManyFailure {
-	if x != nil {
-		return x.Failures
-	}
-	return nil
-}
-
-func (x *StreamPuts) GetCreated() []uint32 {
-	if x != nil {
-		return x.Created
-	}
-	return nil
-}
-
 // GrainServiceStreamResponse is a frame sent by the node. Its fields take effect in the order
 // of their field numbers.
 type GrainServiceStreamResponse struct {
@@ -1995,17 +1723,16 @@ type GrainServiceStreamResponse struct {
 	// reply and whenever it changes.
 	Origins []*StreamOrigin `protobuf:"bytes,2,rep,name=origins,proto3" json:"origins,omitempty"`
 	// Sessions that were opened or closed.
-	Sessions []*StreamSession     `protobuf:"bytes,3,rep,name=sessions,proto3" json:"sessions,omitempty"`
-	Replies  []*StreamReply       `protobuf:"bytes,4,rep,name=replies,proto3" json:"replies,omitempty"`
-	Pong     uint64               `protobuf:"varint,5,opt,name=pong,proto3" json:"pong,omitempty"`
-	Columns  []*StreamColumnReply `protobuf:"bytes,6,rep,name=columns,proto3" json:"columns,omitempty"`
-	Batches  []*StreamBatchReply  `protobuf:"bytes,7,rep,name=batches,proto3" json:"batches,omitempty"`
+	Sessions []*StreamSession    `protobuf:"bytes,3,rep,name=sessions,proto3" json:"sessions,omitempty"`
+	Replies  []*StreamReply      `protobuf:"bytes,4,rep,name=replies,proto3" json:"replies,omitempty"`
+	Pong     uint64              `protobuf:"varint,5,opt,name=pong,proto3" json:"pong,omitempty"`
+	Batches  []*StreamBatchReply `protobuf:"bytes,7,rep,name=batches,proto3" json:"batches,omitempty"`
 	// Set if the readiness of a cluster's node has changed. A node counts as ready until it says
 	// otherwise, which it may do in the frame of its hello. A node that is not ready still accepts
 	// operations, but may be unable to finish them, so the client should prefer any other node.
 	Ready *bool `protobuf:"varint,8,opt,name=ready,proto3,oneof" json:"ready,omitempty"`
-	// Whether all nodes let the window of a session pass a waiting operation. It counts as
-	// false until the node sets it, in the frame of its hello or when it changes.
+	// Always true in the frame of the hello. Clients of 0.9.0 require it to let the window of a
+	// session pass a waiting operation.
 	Stragglers    *bool `protobuf:"varint,9,opt,name=stragglers,proto3,oneof" json:"stragglers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2013,7 +1740,7 @@ type GrainServiceStreamResponse struct {
 
 func (x *GrainServiceStreamResponse) Reset() {
 	*x = GrainServiceStreamResponse{}
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2025,7 +1752,7 @@ func (x *GrainServiceStreamResponse) String() string {
 func (*GrainServiceStreamResponse) ProtoMessage() {}
 
 func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[20]
+	mi := &file_quern_v1_grain_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2038,7 +1765,7 @@ func (x *GrainServiceStreamResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GrainServiceStreamResponse.ProtoReflect.Descriptor instead.
 func (*GrainServiceStreamResponse) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *GrainServiceStreamResponse) GetHello() *StreamHello {
@@ -2076,13 +1803,6 @@ func (x *GrainServiceStreamResponse) GetPong() uint64 {
 	return 0
 }
 
-func (x *GrainServiceStreamResponse) GetColumns() []*StreamColumnReply {
-	if x != nil {
-		return x.Columns
-	}
-	return nil
-}
-
 func (x *GrainServiceStreamResponse) GetBatches() []*StreamBatchReply {
 	if x != nil {
 		return x.Batches
@@ -2114,23 +1834,16 @@ type StreamHello struct {
 	Window uint32 `protobuf:"varint,3,opt,name=window,proto3" json:"window,omitempty"`
 	// The size of the largest frame that the node accepts.
 	MaxFrameBytes uint32 `protobuf:"varint,4,opt,name=max_frame_bytes,json=maxFrameBytes,proto3" json:"max_frame_bytes,omitempty"`
-	// Whether the node accepts columns.
-	Columns bool `protobuf:"varint,5,opt,name=columns,proto3" json:"columns,omitempty"`
 	// The id of the node's cluster. Empty for a standalone node.
 	ClusterId []byte `protobuf:"bytes,6,opt,name=cluster_id,json=clusterId,proto3" json:"cluster_id,omitempty"`
-	// Whether columns may contain puts.
-	ColumnPuts bool `protobuf:"varint,7,opt,name=column_puts,json=columnPuts,proto3" json:"column_puts,omitempty"`
-	// Whether the node accepts batches.
-	Batches bool `protobuf:"varint,8,opt,name=batches,proto3" json:"batches,omitempty"`
-	// Whether the node has GrainService.Poll.
+	// Always true. Clients and nodes of 0.9.0 require it for GrainService.Poll.
 	Polls bool `protobuf:"varint,9,opt,name=polls,proto3" json:"polls,omitempty"`
-	// Whether batches may be wide; see StreamBatch.
+	// Whether clients may send batches. A node with interceptors accepts them only from other nodes.
 	WideBatches bool `protobuf:"varint,10,opt,name=wide_batches,json=wideBatches,proto3" json:"wide_batches,omitempty"`
 	// Tells the node's store from the other copies of that store, such as restored backups. It may be
 	// empty. Only other nodes compare it.
 	StoreCopy string `protobuf:"bytes,11,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
-	// Whether batches may have `infos`, and their operations are traced. Such a node accepts wide
-	// batches from other nodes even if it does not offer batches to clients.
+	// Always true. Clients and nodes of 0.9.0 require it for StreamBatch.infos.
 	BatchInfos    bool `protobuf:"varint,12,opt,name=batch_infos,json=batchInfos,proto3" json:"batch_infos,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -2138,7 +1851,7 @@ type StreamHello struct {
 
 func (x *StreamHello) Reset() {
 	*x = StreamHello{}
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2150,7 +1863,7 @@ func (x *StreamHello) String() string {
 func (*StreamHello) ProtoMessage() {}
 
 func (x *StreamHello) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[21]
+	mi := &file_quern_v1_grain_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2163,7 +1876,7 @@ func (x *StreamHello) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamHello.ProtoReflect.Descriptor instead.
 func (*StreamHello) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *StreamHello) GetNode() string {
@@ -2194,32 +1907,11 @@ func (x *StreamHello) GetMaxFrameBytes() uint32 {
 	return 0
 }
 
-func (x *StreamHello) GetColumns() bool {
-	if x != nil {
-		return x.Columns
-	}
-	return false
-}
-
 func (x *StreamHello) GetClusterId() []byte {
 	if x != nil {
 		return x.ClusterId
 	}
 	return nil
-}
-
-func (x *StreamHello) GetColumnPuts() bool {
-	if x != nil {
-		return x.ColumnPuts
-	}
-	return false
-}
-
-func (x *StreamHello) GetBatches() bool {
-	if x != nil {
-		return x.Batches
-	}
-	return false
 }
 
 func (x *StreamHello) GetPolls() bool {
@@ -2263,7 +1955,7 @@ type StreamOrigin struct {
 
 func (x *StreamOrigin) Reset() {
 	*x = StreamOrigin{}
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2275,7 +1967,7 @@ func (x *StreamOrigin) String() string {
 func (*StreamOrigin) ProtoMessage() {}
 
 func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[22]
+	mi := &file_quern_v1_grain_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2288,7 +1980,7 @@ func (x *StreamOrigin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOrigin.ProtoReflect.Descriptor instead.
 func (*StreamOrigin) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *StreamOrigin) GetShard() uint32 {
@@ -2330,7 +2022,7 @@ type StreamReply struct {
 
 func (x *StreamReply) Reset() {
 	*x = StreamReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2342,7 +2034,7 @@ func (x *StreamReply) String() string {
 func (*StreamReply) ProtoMessage() {}
 
 func (x *StreamReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[23]
+	mi := &file_quern_v1_grain_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2355,7 +2047,7 @@ func (x *StreamReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamReply.ProtoReflect.Descriptor instead.
 func (*StreamReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *StreamReply) GetId() uint64 {
@@ -2396,7 +2088,7 @@ func (x *StreamReply) GetPersonal() bool {
 // StreamBatchReply holds the replies to the operations of a batch that did not have to wait.
 // Each of the remaining operations gets its own StreamReply.
 //
-// A wide batch may also get partial replies, which have `places`, so that a slow shard does not
+// A batch may also get partial replies, which have `places`, so that a slow shard does not
 // delay the replies of other shards. Each operation is answered exactly once, and the batch's id
 // is free again when all of its operations have been answered.
 type StreamBatchReply struct {
@@ -2419,7 +2111,7 @@ type StreamBatchReply struct {
 
 func (x *StreamBatchReply) Reset() {
 	*x = StreamBatchReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2431,7 +2123,7 @@ func (x *StreamBatchReply) String() string {
 func (*StreamBatchReply) ProtoMessage() {}
 
 func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[24]
+	mi := &file_quern_v1_grain_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2444,7 +2136,7 @@ func (x *StreamBatchReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamBatchReply.ProtoReflect.Descriptor instead.
 func (*StreamBatchReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *StreamBatchReply) GetId() uint64 {
@@ -2482,73 +2174,10 @@ func (x *StreamBatchReply) GetPlaces() []uint32 {
 	return nil
 }
 
-// StreamColumnReply is the reply to all parts of a column.
-type StreamColumnReply struct {
-	state protoimpl.MessageState `protogen:"open.v1"`
-	Id    uint64                 `protobuf:"varint,1,opt,name=id,proto3" json:"id,omitempty"`
-	// The encoded CounterServiceAddManyResponse or StreamPuts for each part, in order. The value
-	// is empty if the part failed.
-	Replies       [][]byte           `protobuf:"bytes,2,rep,name=replies,proto3" json:"replies,omitempty"`
-	Errors        []*StreamPartError `protobuf:"bytes,3,rep,name=errors,proto3" json:"errors,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *StreamColumnReply) Reset() {
-	*x = StreamColumnReply{}
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *StreamColumnReply) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*StreamColumnReply) ProtoMessage() {}
-
-func (x *StreamColumnReply) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[25]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use StreamColumnReply.ProtoReflect.Descriptor instead.
-func (*StreamColumnReply) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
-}
-
-func (x *StreamColumnReply) GetId() uint64 {
-	if x != nil {
-		return x.Id
-	}
-	return 0
-}
-
-func (x *StreamColumnReply) GetReplies() [][]byte {
-	if x != nil {
-		return x.Replies
-	}
-	return nil
-}
-
-func (x *StreamColumnReply) GetErrors() []*StreamPartError {
-	if x != nil {
-		return x.Errors
-	}
-	return nil
-}
-
-// StreamPartError is the error of a part of a column that failed as a whole.
+// StreamPartError is the error of an operation in a batch.
 type StreamPartError struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// The zero-based index of the part in the column.
+	// The zero-based index of the operation in the batch.
 	Part          uint32       `protobuf:"varint,1,opt,name=part,proto3" json:"part,omitempty"`
 	Error         *StreamError `protobuf:"bytes,2,opt,name=error,proto3" json:"error,omitempty"`
 	unknownFields protoimpl.UnknownFields
@@ -2557,7 +2186,7 @@ type StreamPartError struct {
 
 func (x *StreamPartError) Reset() {
 	*x = StreamPartError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[26]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2569,7 +2198,7 @@ func (x *StreamPartError) String() string {
 func (*StreamPartError) ProtoMessage() {}
 
 func (x *StreamPartError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[26]
+	mi := &file_quern_v1_grain_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2582,7 +2211,7 @@ func (x *StreamPartError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamPartError.ProtoReflect.Descriptor instead.
 func (*StreamPartError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{26}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *StreamPartError) GetPart() uint32 {
@@ -2623,7 +2252,7 @@ type StreamError struct {
 
 func (x *StreamError) Reset() {
 	*x = StreamError{}
-	mi := &file_quern_v1_grain_proto_msgTypes[27]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2635,7 +2264,7 @@ func (x *StreamError) String() string {
 func (*StreamError) ProtoMessage() {}
 
 func (x *StreamError) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[27]
+	mi := &file_quern_v1_grain_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2648,7 +2277,7 @@ func (x *StreamError) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamError.ProtoReflect.Descriptor instead.
 func (*StreamError) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{27}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *StreamError) GetReason() string {
@@ -2721,7 +2350,7 @@ type StreamOwner struct {
 
 func (x *StreamOwner) Reset() {
 	*x = StreamOwner{}
-	mi := &file_quern_v1_grain_proto_msgTypes[28]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2733,7 +2362,7 @@ func (x *StreamOwner) String() string {
 func (*StreamOwner) ProtoMessage() {}
 
 func (x *StreamOwner) ProtoReflect() protoreflect.Message {
-	mi := &file_quern_v1_grain_proto_msgTypes[28]
+	mi := &file_quern_v1_grain_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2746,7 +2375,7 @@ func (x *StreamOwner) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StreamOwner.ProtoReflect.Descriptor instead.
 func (*StreamOwner) Descriptor() ([]byte, []int) {
-	return file_quern_v1_grain_proto_rawDescGZIP(), []int{28}
+	return file_quern_v1_grain_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *StreamOwner) GetShard() uint32 {
@@ -2781,7 +2410,7 @@ var File_quern_v1_grain_proto protoreflect.FileDescriptor
 
 const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
-	"\x14quern/v1/grain.proto\x12\bquern.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x16quern/v1/counter.proto\x1a\x14quern/v1/guard.proto\"\xaf\x02\n" +
+	"\x14quern/v1/grain.proto\x12\bquern.v1\x1a\x1fgoogle/protobuf/timestamp.proto\x1a\x14quern/v1/guard.proto\"\xaf\x02\n" +
 	"\fGrainCommand\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x12\n" +
@@ -2847,7 +2476,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x18GrainServicePollResponse\x12\x14\n" +
 	"\x05reply\x18\x01 \x01(\fR\x05reply\x12\x16\n" +
 	"\x06digest\x18\x02 \x01(\fR\x06digest\x12\x18\n" +
-	"\aversion\x18\x03 \x01(\x06R\aversion\"\xf3\x03\n" +
+	"\aversion\x18\x03 \x01(\x06R\aversion\"\xd0\x03\n" +
 	"\x19GrainServiceStreamRequest\x120\n" +
 	"\amethods\x18\x01 \x03(\v2\x16.quern.v1.StreamMethodR\amethods\x123\n" +
 	"\bsessions\x18\x02 \x03(\v2\x17.quern.v1.StreamSessionR\bsessions\x12#\n" +
@@ -2858,12 +2487,12 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\x04ping\x18\x05 \x01(\x04R\x04ping\x12\x18\n" +
 	"\acancels\x18\x06 \x03(\x04R\acancels\x12\x12\n" +
 	"\x04node\x18\a \x01(\tR\x04node\x12\x16\n" +
-	"\x06leaves\x18\b \x03(\x04R\x06leaves\x120\n" +
-	"\acolumns\x18\t \x03(\v2\x16.quern.v1.StreamColumnR\acolumns\x12/\n" +
+	"\x06leaves\x18\b \x03(\x04R\x06leaves\x12/\n" +
 	"\abatches\x18\n" +
 	" \x03(\v2\x15.quern.v1.StreamBatchR\abatches\x12\x14\n" +
 	"\x05token\x18\v \x01(\tR\x05token\x12<\n" +
-	"\vwithdrawals\x18\f \x03(\v2\x1a.quern.v1.StreamWithdrawalR\vwithdrawals\"8\n" +
+	"\vwithdrawals\x18\f \x03(\v2\x1a.quern.v1.StreamWithdrawalR\vwithdrawalsJ\x04\b\t\x10\n" +
+	"R\acolumns\"8\n" +
 	"\x10StreamWithdrawal\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
 	"\x05place\x18\x02 \x01(\rR\x05place\">\n" +
@@ -2908,78 +2537,49 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	" \x01(\fR\x06permit\x1a7\n" +
 	"\tMetaEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x95\x03\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xbf\x02\n" +
 	"\vStreamBatch\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x14\n" +
-	"\x05shard\x18\x02 \x01(\rR\x05shard\x12\x16\n" +
-	"\x06number\x18\x03 \x01(\x04R\x06number\x12\x18\n" +
-	"\asettled\x18\x04 \x01(\x04R\asettled\x12#\n" +
-	"\rsettled_other\x18\x05 \x01(\x04R\fsettledOther\x12\x1d\n" +
+	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x1d\n" +
 	"\n" +
-	"timeout_ms\x18\x06 \x01(\rR\ttimeoutMs\x12\x18\n" +
-	"\amethods\x18\a \x03(\rR\amethods\x12\x1a\n" +
-	"\brequests\x18\b \x03(\fR\brequests\x12\x18\n" +
-	"\asession\x18\t \x01(\rR\asession\x12\x12\n" +
+	"timeout_ms\x18\x06 \x01(\rR\ttimeoutMs\x12\x1a\n" +
+	"\brequests\x18\b \x03(\fR\brequests\x12\x12\n" +
 	"\x04hops\x18\n" +
 	" \x01(\rR\x04hops\x12\x1a\n" +
 	"\bcommands\x18\v \x01(\fR\bcommands\x12%\n" +
 	"\x0esettled_others\x18\f \x03(\x04R\rsettledOthers\x12\x12\n" +
 	"\x04info\x18\r \x01(\fR\x04info\x12/\n" +
-	"\x05infos\x18\x0e \x03(\v2\x19.quern.v1.StreamBatchInfoR\x05infos\";\n" +
+	"\x05infos\x18\x0e \x03(\v2\x19.quern.v1.StreamBatchInfoR\x05infosJ\x04\b\x02\x10\x06J\x04\b\a\x10\bJ\x04\b\t\x10\n" +
+	"R\x05shardR\x06numberR\asettledR\rsettled_otherR\amethodsR\asession\";\n" +
 	"\x0fStreamBatchInfo\x12\x14\n" +
 	"\x05place\x18\x01 \x01(\rR\x05place\x12\x12\n" +
-	"\x04info\x18\x02 \x01(\fR\x04info\"\xa2\x02\n" +
-	"\fStreamColumn\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x16\n" +
-	"\x06method\x18\x02 \x01(\rR\x06method\x12\x16\n" +
-	"\x06shards\x18\x03 \x03(\rR\x06shards\x12\x16\n" +
-	"\x06counts\x18\x04 \x03(\rR\x06counts\x12\x18\n" +
-	"\anumbers\x18\x05 \x03(\x04R\anumbers\x12\x18\n" +
-	"\asettled\x18\x06 \x03(\x04R\asettled\x12#\n" +
-	"\rsettled_other\x18\a \x03(\x04R\fsettledOther\x12\x12\n" +
-	"\x04keys\x18\b \x03(\tR\x04keys\x12\x16\n" +
-	"\x06deltas\x18\t \x03(\x12R\x06deltas\x12\x1d\n" +
-	"\n" +
-	"timeout_ms\x18\n" +
-	" \x01(\rR\ttimeoutMs\x12\x16\n" +
-	"\x06values\x18\v \x03(\fR\x06values\"x\n" +
-	"\n" +
-	"StreamPuts\x12\x1a\n" +
-	"\bversions\x18\x01 \x03(\x04R\bversions\x124\n" +
-	"\bfailures\x18\x02 \x03(\v2\x18.quern.v1.AddManyFailureR\bfailures\x12\x18\n" +
-	"\acreated\x18\x03 \x03(\rR\acreated\"\xbb\x03\n" +
+	"\x04info\x18\x02 \x01(\fR\x04info\"\x93\x03\n" +
 	"\x1aGrainServiceStreamResponse\x12+\n" +
 	"\x05hello\x18\x01 \x01(\v2\x15.quern.v1.StreamHelloR\x05hello\x120\n" +
 	"\aorigins\x18\x02 \x03(\v2\x16.quern.v1.StreamOriginR\aorigins\x123\n" +
 	"\bsessions\x18\x03 \x03(\v2\x17.quern.v1.StreamSessionR\bsessions\x12/\n" +
 	"\areplies\x18\x04 \x03(\v2\x15.quern.v1.StreamReplyR\areplies\x12\x12\n" +
-	"\x04pong\x18\x05 \x01(\x04R\x04pong\x125\n" +
-	"\acolumns\x18\x06 \x03(\v2\x1b.quern.v1.StreamColumnReplyR\acolumns\x124\n" +
+	"\x04pong\x18\x05 \x01(\x04R\x04pong\x124\n" +
 	"\abatches\x18\a \x03(\v2\x1a.quern.v1.StreamBatchReplyR\abatches\x12\x19\n" +
 	"\x05ready\x18\b \x01(\bH\x00R\x05ready\x88\x01\x01\x12#\n" +
 	"\n" +
 	"stragglers\x18\t \x01(\bH\x01R\n" +
 	"stragglers\x88\x01\x01B\b\n" +
 	"\x06_readyB\r\n" +
-	"\v_stragglers\"\xe6\x02\n" +
+	"\v_stragglersJ\x04\b\x06\x10\aR\acolumns\"\xc2\x02\n" +
 	"\vStreamHello\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\tR\x04node\x12\x16\n" +
 	"\x06shards\x18\x02 \x01(\rR\x06shards\x12\x16\n" +
 	"\x06window\x18\x03 \x01(\rR\x06window\x12&\n" +
-	"\x0fmax_frame_bytes\x18\x04 \x01(\rR\rmaxFrameBytes\x12\x18\n" +
-	"\acolumns\x18\x05 \x01(\bR\acolumns\x12\x1d\n" +
+	"\x0fmax_frame_bytes\x18\x04 \x01(\rR\rmaxFrameBytes\x12\x1d\n" +
 	"\n" +
-	"cluster_id\x18\x06 \x01(\fR\tclusterId\x12\x1f\n" +
-	"\vcolumn_puts\x18\a \x01(\bR\n" +
-	"columnPuts\x12\x18\n" +
-	"\abatches\x18\b \x01(\bR\abatches\x12\x14\n" +
+	"cluster_id\x18\x06 \x01(\fR\tclusterId\x12\x14\n" +
 	"\x05polls\x18\t \x01(\bR\x05polls\x12!\n" +
 	"\fwide_batches\x18\n" +
 	" \x01(\bR\vwideBatches\x12\x1d\n" +
 	"\n" +
 	"store_copy\x18\v \x01(\tR\tstoreCopy\x12\x1f\n" +
 	"\vbatch_infos\x18\f \x01(\bR\n" +
-	"batchInfos\"N\n" +
+	"batchInfosJ\x04\b\x05\x10\x06J\x04\b\a\x10\bJ\x04\b\b\x10\tR\acolumnsR\vcolumn_putsR\abatches\"N\n" +
 	"\fStreamOrigin\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -2995,11 +2595,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\areplies\x18\x02 \x03(\fR\areplies\x121\n" +
 	"\x06errors\x18\x03 \x03(\v2\x19.quern.v1.StreamPartErrorR\x06errors\x12\x14\n" +
 	"\x05later\x18\x04 \x03(\rR\x05later\x12\x16\n" +
-	"\x06places\x18\x05 \x03(\rR\x06places\"p\n" +
-	"\x11StreamColumnReply\x12\x0e\n" +
-	"\x02id\x18\x01 \x01(\x04R\x02id\x12\x18\n" +
-	"\areplies\x18\x02 \x03(\fR\areplies\x121\n" +
-	"\x06errors\x18\x03 \x03(\v2\x19.quern.v1.StreamPartErrorR\x06errors\"R\n" +
+	"\x06places\x18\x05 \x03(\rR\x06places\"R\n" +
 	"\x0fStreamPartError\x12\x12\n" +
 	"\x04part\x18\x01 \x01(\rR\x04part\x12+\n" +
 	"\x05error\x18\x02 \x01(\v2\x15.quern.v1.StreamErrorR\x05error\"\xd4\x02\n" +
@@ -3046,7 +2642,7 @@ func file_quern_v1_grain_proto_rawDescGZIP() []byte {
 }
 
 var file_quern_v1_grain_proto_enumTypes = make([]protoimpl.EnumInfo, 1)
-var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_quern_v1_grain_proto_msgTypes = make([]protoimpl.MessageInfo, 28)
 var file_quern_v1_grain_proto_goTypes = []any{
 	(Encoding)(0),                      // 0: quern.v1.Encoding
 	(*GrainCommand)(nil),               // 1: quern.v1.GrainCommand
@@ -3067,76 +2663,68 @@ var file_quern_v1_grain_proto_goTypes = []any{
 	(*CallInfo)(nil),                   // 16: quern.v1.CallInfo
 	(*StreamBatch)(nil),                // 17: quern.v1.StreamBatch
 	(*StreamBatchInfo)(nil),            // 18: quern.v1.StreamBatchInfo
-	(*StreamColumn)(nil),               // 19: quern.v1.StreamColumn
-	(*StreamPuts)(nil),                 // 20: quern.v1.StreamPuts
-	(*GrainServiceStreamResponse)(nil), // 21: quern.v1.GrainServiceStreamResponse
-	(*StreamHello)(nil),                // 22: quern.v1.StreamHello
-	(*StreamOrigin)(nil),               // 23: quern.v1.StreamOrigin
-	(*StreamReply)(nil),                // 24: quern.v1.StreamReply
-	(*StreamBatchReply)(nil),           // 25: quern.v1.StreamBatchReply
-	(*StreamColumnReply)(nil),          // 26: quern.v1.StreamColumnReply
-	(*StreamPartError)(nil),            // 27: quern.v1.StreamPartError
-	(*StreamError)(nil),                // 28: quern.v1.StreamError
-	(*StreamOwner)(nil),                // 29: quern.v1.StreamOwner
-	nil,                                // 30: quern.v1.CallInfo.MetaEntry
-	nil,                                // 31: quern.v1.StreamError.DetailsEntry
-	(*Guard)(nil),                      // 32: quern.v1.Guard
-	(*timestamppb.Timestamp)(nil),      // 33: google.protobuf.Timestamp
-	(*AddManyFailure)(nil),             // 34: quern.v1.AddManyFailure
+	(*GrainServiceStreamResponse)(nil), // 19: quern.v1.GrainServiceStreamResponse
+	(*StreamHello)(nil),                // 20: quern.v1.StreamHello
+	(*StreamOrigin)(nil),               // 21: quern.v1.StreamOrigin
+	(*StreamReply)(nil),                // 22: quern.v1.StreamReply
+	(*StreamBatchReply)(nil),           // 23: quern.v1.StreamBatchReply
+	(*StreamPartError)(nil),            // 24: quern.v1.StreamPartError
+	(*StreamError)(nil),                // 25: quern.v1.StreamError
+	(*StreamOwner)(nil),                // 26: quern.v1.StreamOwner
+	nil,                                // 27: quern.v1.CallInfo.MetaEntry
+	nil,                                // 28: quern.v1.StreamError.DetailsEntry
+	(*Guard)(nil),                      // 29: quern.v1.Guard
+	(*timestamppb.Timestamp)(nil),      // 30: google.protobuf.Timestamp
 }
 var file_quern_v1_grain_proto_depIdxs = []int32{
 	0,  // 0: quern.v1.GrainCommand.encoding:type_name -> quern.v1.Encoding
-	32, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
+	29, // 1: quern.v1.GrainCommand.guard:type_name -> quern.v1.Guard
 	2,  // 2: quern.v1.GrainCommand.callers:type_name -> quern.v1.GrainCaller
 	0,  // 3: quern.v1.GrainReply.encoding:type_name -> quern.v1.Encoding
 	0,  // 4: quern.v1.GrainServiceWatchRequest.encoding:type_name -> quern.v1.Encoding
 	0,  // 5: quern.v1.GrainServiceFollowRequest.encoding:type_name -> quern.v1.Encoding
-	33, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
+	30, // 6: quern.v1.GrainServiceFollowRequest.after_time:type_name -> google.protobuf.Timestamp
 	8,  // 7: quern.v1.GrainServiceFollowResponse.entries:type_name -> quern.v1.FeedEntry
-	33, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
-	33, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
+	30, // 8: quern.v1.GrainServiceFollowResponse.cursor_time:type_name -> google.protobuf.Timestamp
+	30, // 9: quern.v1.FeedEntry.time:type_name -> google.protobuf.Timestamp
 	0,  // 10: quern.v1.GrainServicePollRequest.encoding:type_name -> quern.v1.Encoding
 	13, // 11: quern.v1.GrainServiceStreamRequest.methods:type_name -> quern.v1.StreamMethod
 	14, // 12: quern.v1.GrainServiceStreamRequest.sessions:type_name -> quern.v1.StreamSession
 	15, // 13: quern.v1.GrainServiceStreamRequest.operations:type_name -> quern.v1.StreamOperation
-	19, // 14: quern.v1.GrainServiceStreamRequest.columns:type_name -> quern.v1.StreamColumn
-	17, // 15: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
-	12, // 16: quern.v1.GrainServiceStreamRequest.withdrawals:type_name -> quern.v1.StreamWithdrawal
-	28, // 17: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
-	30, // 18: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
-	18, // 19: quern.v1.StreamBatch.infos:type_name -> quern.v1.StreamBatchInfo
-	34, // 20: quern.v1.StreamPuts.failures:type_name -> quern.v1.AddManyFailure
-	22, // 21: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
-	23, // 22: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
-	14, // 23: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
-	24, // 24: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
-	26, // 25: quern.v1.GrainServiceStreamResponse.columns:type_name -> quern.v1.StreamColumnReply
-	25, // 26: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
-	28, // 27: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
-	27, // 28: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
-	27, // 29: quern.v1.StreamColumnReply.errors:type_name -> quern.v1.StreamPartError
-	28, // 30: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
-	29, // 31: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
-	31, // 32: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
-	1,  // 33: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
-	1,  // 34: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
-	1,  // 35: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
-	4,  // 36: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
-	6,  // 37: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
-	9,  // 38: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
-	11, // 39: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
-	3,  // 40: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
-	3,  // 41: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
-	3,  // 42: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
-	5,  // 43: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
-	7,  // 44: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
-	10, // 45: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
-	21, // 46: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
-	40, // [40:47] is the sub-list for method output_type
-	33, // [33:40] is the sub-list for method input_type
-	33, // [33:33] is the sub-list for extension type_name
-	33, // [33:33] is the sub-list for extension extendee
-	0,  // [0:33] is the sub-list for field type_name
+	17, // 14: quern.v1.GrainServiceStreamRequest.batches:type_name -> quern.v1.StreamBatch
+	12, // 15: quern.v1.GrainServiceStreamRequest.withdrawals:type_name -> quern.v1.StreamWithdrawal
+	25, // 16: quern.v1.StreamSession.error:type_name -> quern.v1.StreamError
+	27, // 17: quern.v1.CallInfo.meta:type_name -> quern.v1.CallInfo.MetaEntry
+	18, // 18: quern.v1.StreamBatch.infos:type_name -> quern.v1.StreamBatchInfo
+	20, // 19: quern.v1.GrainServiceStreamResponse.hello:type_name -> quern.v1.StreamHello
+	21, // 20: quern.v1.GrainServiceStreamResponse.origins:type_name -> quern.v1.StreamOrigin
+	14, // 21: quern.v1.GrainServiceStreamResponse.sessions:type_name -> quern.v1.StreamSession
+	22, // 22: quern.v1.GrainServiceStreamResponse.replies:type_name -> quern.v1.StreamReply
+	23, // 23: quern.v1.GrainServiceStreamResponse.batches:type_name -> quern.v1.StreamBatchReply
+	25, // 24: quern.v1.StreamReply.error:type_name -> quern.v1.StreamError
+	24, // 25: quern.v1.StreamBatchReply.errors:type_name -> quern.v1.StreamPartError
+	25, // 26: quern.v1.StreamPartError.error:type_name -> quern.v1.StreamError
+	26, // 27: quern.v1.StreamError.owner:type_name -> quern.v1.StreamOwner
+	28, // 28: quern.v1.StreamError.details:type_name -> quern.v1.StreamError.DetailsEntry
+	1,  // 29: quern.v1.GrainService.Write:input_type -> quern.v1.GrainCommand
+	1,  // 30: quern.v1.GrainService.WriteSlow:input_type -> quern.v1.GrainCommand
+	1,  // 31: quern.v1.GrainService.Read:input_type -> quern.v1.GrainCommand
+	4,  // 32: quern.v1.GrainService.Watch:input_type -> quern.v1.GrainServiceWatchRequest
+	6,  // 33: quern.v1.GrainService.Follow:input_type -> quern.v1.GrainServiceFollowRequest
+	9,  // 34: quern.v1.GrainService.Poll:input_type -> quern.v1.GrainServicePollRequest
+	11, // 35: quern.v1.GrainService.Stream:input_type -> quern.v1.GrainServiceStreamRequest
+	3,  // 36: quern.v1.GrainService.Write:output_type -> quern.v1.GrainReply
+	3,  // 37: quern.v1.GrainService.WriteSlow:output_type -> quern.v1.GrainReply
+	3,  // 38: quern.v1.GrainService.Read:output_type -> quern.v1.GrainReply
+	5,  // 39: quern.v1.GrainService.Watch:output_type -> quern.v1.GrainServiceWatchResponse
+	7,  // 40: quern.v1.GrainService.Follow:output_type -> quern.v1.GrainServiceFollowResponse
+	10, // 41: quern.v1.GrainService.Poll:output_type -> quern.v1.GrainServicePollResponse
+	19, // 42: quern.v1.GrainService.Stream:output_type -> quern.v1.GrainServiceStreamResponse
+	36, // [36:43] is the sub-list for method output_type
+	29, // [29:36] is the sub-list for method input_type
+	29, // [29:29] is the sub-list for extension type_name
+	29, // [29:29] is the sub-list for extension extendee
+	0,  // [0:29] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_grain_proto_init() }
@@ -3144,16 +2732,15 @@ func file_quern_v1_grain_proto_init() {
 	if File_quern_v1_grain_proto != nil {
 		return
 	}
-	file_quern_v1_counter_proto_init()
 	file_quern_v1_guard_proto_init()
-	file_quern_v1_grain_proto_msgTypes[20].OneofWrappers = []any{}
+	file_quern_v1_grain_proto_msgTypes[18].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_quern_v1_grain_proto_rawDesc), len(file_quern_v1_grain_proto_rawDesc)),
 			NumEnums:      1,
-			NumMessages:   31,
+			NumMessages:   28,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -1852,7 +1852,7 @@ func (x *PeerServiceDeliverRequest) GetMore() []*PeerServiceDeliverRequest {
 
 type PeerServiceDeliverResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
-	// Set by a receiver that knows the field `more`. Other receivers have ignored those deliveries.
+	// Always true. Nodes of 0.9.0 require it for the field `more`.
 	TakesMore bool `protobuf:"varint,1,opt,name=takes_more,json=takesMore,proto3" json:"takes_more,omitempty"`
 	// The errors of the deliveries that are not known to be durable, by position: 0 is the request
 	// itself, and 1 the first in `more`. A request without `more` fails as a whole instead.

@@ -142,7 +142,7 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	case refused != nil:
 		return refused
 	case shard != cmd.Shard:
-		return failure.New(failure.InvalidField, "key belongs to shard %d, but its batch names shard %d", shard, cmd.Shard)
+		return failure.New(failure.InvalidField, "key belongs to shard %d, but its command names shard %d", shard, cmd.Shard)
 	case o.op.MayWait():
 		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
 	}

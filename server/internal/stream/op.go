@@ -253,8 +253,7 @@ func unmarshal(b []byte, request proto.Message) error {
 }
 
 // shardOf returns the shard of an operation. The shard also determines the session to which the
-// operation's sequence number belongs. All keys of a bulk operation with a sequence number must
-// therefore belong to one shard, which the backend checks.
+// operation's sequence number belongs. A bulk operation has the shard of its first key.
 func (s *stream) shardOf(request proto.Message, key string) uint32 {
 	if many, ok := request.(interface{ GetKeys() []string }); ok && len(many.GetKeys()) > 0 {
 		key = many.GetKeys()[0]

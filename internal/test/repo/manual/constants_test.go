@@ -33,7 +33,7 @@ func TestConstantsAgree(t *testing.T) {
 		{"internal/wire/callinfo.MaxMetaBytes", math.MaxUint16, "a length in the metadata has two bytes"},
 		{"server/internal/stream.streamMethods", math.MaxUint16 - 1, "the highest wire.Command.Method is never assigned"},
 		{"server/internal/stream.streamRefs", math.MaxUint16 - 1, "the highest wire.Command.Session is never assigned"},
-		{"actors/internal/idempotency.WindowSize", math.MaxUint16, "a wide batch has 16 bits for the distance to the settled number"},
+		{"actors/internal/idempotency.WindowSize", math.MaxUint16, "a batch has 16 bits for the distance to the settled number"},
 		{"grains.MaxTransactionSteps", math.MaxUint8 + 1, "transaction.participantOf has 8 bits"},
 		{"grains.maxRetryDelay", math.MaxUint32 * ms, "a task stores its delays in 32 bits"},
 		{"actors.lastRetry", math.MaxUint32, "message.delayAfter shifts a delay by 31 bits"},

@@ -20,15 +20,19 @@ func TestBatchComesAgain(t *testing.T) {
 	r := newRecord()
 	sent, err := proto.Marshal(&quernv1.GrainServiceStreamRequest{
 		Methods: []*quernv1.StreamMethod{{Ref: 1, Procedure: "/quern.v1.CounterService/Get"}, {Ref: 2, Procedure: "/quern.v1.CounterService/Add"}},
-		Batches: []*quernv1.StreamBatch{{
-			Id: 7, Shard: 3, Number: 10, Settled: 9, Methods: []uint32{2, 1, 2, 2, 2},
-			Requests: [][]byte{[]byte("a"), []byte("b"), []byte("c"), []byte("d"), []byte("e")},
-		}},
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.sent(sent)
+	var (
+		w        wire.BatchWriter
+		requests []byte
+	)
+	for i, c := range []wire.Command{{Method: 2, Number: 10}, {Method: 1}, {Method: 2, Number: 11}, {Method: 2, Number: 12}, {Method: 2, Number: 13}} {
+		w.Add(&c)
+		requests = wire.AppendBatchRequest(requests, []byte{'a' + byte(i)})
+	}
+	r.sent(append(w.Append(sent, &wire.Batch{ID: 7}, len(requests)), requests...))
 	answer, reply := wire.BeginBatchReply(nil, 7)
 	for range 5 {
 		var at int

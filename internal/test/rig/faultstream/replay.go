@@ -22,7 +22,6 @@ type record struct {
 	frames  []*quernv1.GrainServiceStreamRequest
 	current map[uint64][]*quernv1.StreamOperation // the latest operations sent with each ID
 	fate    map[*quernv1.StreamOperation]fate
-	writes  map[uint32]bool // whether each method is a write
 	broken  bool
 }
 
@@ -40,7 +39,6 @@ const kept = 64
 func newRecord() *record {
 	return &record{
 		current: make(map[uint64][]*quernv1.StreamOperation), fate: make(map[*quernv1.StreamOperation]fate),
-		writes: make(map[uint32]bool),
 	}
 }
 
@@ -52,14 +50,11 @@ func (r *record) sent(b []byte) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for _, method := range m.GetMethods() {
-		r.writes[method.GetRef()] = changes(method.GetProcedure())
-	}
 	for _, o := range m.GetOperations() {
 		r.current[o.GetId()] = []*quernv1.StreamOperation{o}
 	}
 	for _, b := range m.GetBatches() {
-		all := r.operations(b)
+		all := operations(b)
 		r.current[b.GetId()] = all
 		m.Operations = append(m.Operations, all...)
 	}

@@ -18,11 +18,11 @@ import (
 	"github.com/quern-io/quern/server"
 )
 
-// wideBatch returns a frame with a wide batch that calls one method on the given keys. The function
+// batchFrame returns a frame with a batch that calls one method on the given keys. The function
 // change, if it is not nil, adjusts each command.
-func wideBatch(method uint16, change func(place int, c *wire.Command), keys ...string) []byte {
+func batchFrame(method uint16, change func(place int, c *wire.Command), keys ...string) []byte {
 	var (
-		w        wire.WideBatch
+		w        wire.BatchWriter
 		requests []byte
 	)
 	for place, key := range keys {
@@ -46,8 +46,9 @@ func withStream(t *testing.T, b *together, test func(k *testStream)) {
 	serve, counts := server.New(server.Config{Backend: b}).Open(f)
 	over := make(chan error, 1)
 	go func() { over <- serve() }()
-	if !k.receive().GetHello().GetWideBatches() {
-		t.Error("the hello does not offer wide batches")
+	first := k.receive()
+	if hello := first.GetHello(); !hello.GetWideBatches() || !hello.GetBatchInfos() || !hello.GetPolls() || !first.GetStragglers() {
+		t.Errorf("the first frame lacks a field that clients of 0.9.0 read: %v", first)
 	}
 	k.send(&quernv1.GrainServiceStreamRequest{
 		Methods: append([]*quernv1.StreamMethod{{Ref: 1, Procedure: invoke.CounterAdd.Procedure}}, batchMethods.GetMethods()...),
@@ -61,12 +62,12 @@ func withStream(t *testing.T, b *together, test func(k *testStream)) {
 	<-over
 }
 
-// TestBadCommandsOfAWideBatch checks that an invalid command fails alone.
-func TestBadCommandsOfAWideBatch(t *testing.T) {
+// TestBadCommandsOfABatch checks that an invalid command fails alone.
+func TestBadCommandsOfABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		withStream(t, new(together), func(k *testStream) {
-			_ = k.link.send(wideBatch(1, func(place int, c *wire.Command) {
+			_ = k.link.send(batchFrame(1, func(place int, c *wire.Command) {
 				switch place {
 				case 1:
 					c.Method = refNone
@@ -84,9 +85,9 @@ func TestBadCommandsOfAWideBatch(t *testing.T) {
 	})
 }
 
-// TestInfosOfAWideBatch checks that each command gets its own metadata, that a client cannot name a
+// TestInfosOfABatch checks that each command gets its own metadata, that a client cannot name a
 // user, and that an invalid info fails only its own commands.
-func TestInfosOfAWideBatch(t *testing.T) {
+func TestInfosOfABatch(t *testing.T) {
 	t.Parallel()
 	tenant := func(name string) []byte {
 		info := callinfo.Info{User: "root"}
@@ -94,7 +95,7 @@ func TestInfosOfAWideBatch(t *testing.T) {
 		return info.Append(nil)
 	}
 	var frame quernv1.GrainServiceStreamRequest
-	if err := proto.Unmarshal(wideBatch(1, nil, "a", "b", "c", "d", "e"), &frame); err != nil {
+	if err := proto.Unmarshal(batchFrame(1, nil, "a", "b", "c", "d", "e"), &frame); err != nil {
 		t.Fatal(err)
 	}
 	frame.Batches[0].Info = tenant("red")
@@ -118,14 +119,14 @@ func TestInfosOfAWideBatch(t *testing.T) {
 	})
 }
 
-// TestPartialReplies checks that the finished commands of a wide batch are answered while another
+// TestPartialReplies checks that the finished commands of a batch are answered while another
 // command is still in progress.
 func TestPartialReplies(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		b := &together{held: make(chan heldBatch, 1)}
 		withStream(t, b, func(k *testStream) {
-			_ = k.link.send(wideBatch(1, nil, "a", "b", "busy", "later", "a", "c"))
+			_ = k.link.send(batchFrame(1, nil, "a", "b", "busy", "later", "a", "c"))
 			c := <-b.held
 			for _, step := range []struct {
 				places []uint32
@@ -146,13 +147,13 @@ func TestPartialReplies(t *testing.T) {
 	})
 }
 
-// TestLargeRepliesOfAWideBatch checks that the replies of one batch are spread over several frames
+// TestLargeRepliesOfABatch checks that the replies of one batch are spread over several frames
 // if they are large, because clients limit the size of a frame.
-func TestLargeRepliesOfAWideBatch(t *testing.T) {
+func TestLargeRepliesOfABatch(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		withStream(t, &together{fake: fake{answer: answerLarge(make([]byte, 600<<10))}}, func(k *testStream) {
-			_ = k.link.send(wideBatch(refMapGet, nil, "a", "b", "c", "d", "e"))
+			_ = k.link.send(batchFrame(refMapGet, nil, "a", "b", "c", "d", "e"))
 			for answered := 0; answered < 5; {
 				m := k.receive()
 				if size := proto.Size(m); size > 2<<20 {
@@ -176,7 +177,7 @@ func TestStuckCommandsLeaveRoom(t *testing.T) {
 		withStream(t, b, func(k *testStream) {
 			var stuck []heldBatch
 			for range 20 {
-				_ = k.link.send(wideBatch(refMapGet, nil, slices.Repeat([]string{"a"}, size)...))
+				_ = k.link.send(batchFrame(refMapGet, nil, slices.Repeat([]string{"a"}, size)...))
 				c := <-b.held // the bubble reports a deadlock if the reader has stalled
 				b.answer(heldBatch{c.Commands, c.places[1:]})
 				receiveAll(t, k.receive, size-1)
@@ -198,7 +199,7 @@ func TestDeferredCommandsWaitForRoom(t *testing.T) {
 		const size = 600
 		b := &together{numbers: make(chan string, size), fake: fake{answer: answerLarge(make([]byte, 64<<10))}}
 		withStream(t, b, func(k *testStream) {
-			_ = k.link.send(wideBatch(refMapGet, nil, slices.Repeat([]string{"later"}, size)...))
+			_ = k.link.send(batchFrame(refMapGet, nil, slices.Repeat([]string{"later"}, size)...))
 			synctest.Wait()
 			if len(b.numbers) > 256 {
 				t.Errorf("%d reads were started for a client that reads nothing", len(b.numbers))

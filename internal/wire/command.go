@@ -13,7 +13,7 @@ import (
 // CommandBytes is the size of an encoded [Command].
 const CommandBytes = 16
 
-// Command describes one operation of a wide batch, except for the operation's request.
+// Command describes one operation of a batch, except for the operation's request.
 type Command struct {
 	// Number, Settled and SettledOther have the same meaning as in Operation. A SettledOther of 0
 	// settles nothing.
@@ -28,17 +28,23 @@ type Command struct {
 // Shard returns the command's shard, given the number of shards.
 func (c *Command) Shard(shards uint32) uint32 { return uint32(c.Hash) & (shards - 1) }
 
-// Encodable reports whether a wide batch can carry the command's numbers. It is true of all numbers
+// Encodable reports whether a batch can carry the command's numbers. It is true of all numbers
 // that a shard can accept.
 func (c *Command) Encodable() bool {
 	return c.Number == 0 || (c.Settled <= c.Number && c.Number-c.Settled <= math.MaxUint16)
 }
 
-var errSettled = errors.New("a command's settled number is negative")
+var (
+	errSettled    = errors.New("a command's settled number is negative")
+	errNoCommands = errors.New("the field commands is missing: upgrade the client")
+)
 
 // readCommands decodes the fields commands and settled_others of a batch whose requests have been
 // decoded.
 func (in *Batch) readCommands(b []byte, others []uint64) error {
+	if len(b) == 0 {
+		return malformed("batch", errNoCommands)
+	}
 	n := len(in.Requests)
 	if len(b) != n*CommandBytes || len(others)%2 != 0 {
 		return malformed("batch", errBatch)
@@ -67,28 +73,28 @@ func (in *Batch) readCommands(b []byte, others []uint64) error {
 	return nil
 }
 
-// A WideBatch collects the commands of a wide batch that is being written. The zero value is an
+// A BatchWriter collects the commands of a batch that is being written. The zero value is an
 // empty batch.
-type WideBatch struct {
+type BatchWriter struct {
 	commands, others []byte
 	infos            []byte // the encoded fields info and infos
 	info             []byte // the latest info, which is the end of infos
 }
 
 // Reset empties the batch, and keeps its memory for reuse.
-func (w *WideBatch) Reset() {
-	*w = WideBatch{commands: w.commands[:0], others: w.others[:0], infos: w.infos[:0]}
+func (w *BatchWriter) Reset() {
+	*w = BatchWriter{commands: w.commands[:0], others: w.others[:0], infos: w.infos[:0]}
 }
 
 // Len returns the number of commands.
-func (w *WideBatch) Len() int { return len(w.commands) / CommandBytes }
+func (w *BatchWriter) Len() int { return len(w.commands) / CommandBytes }
 
 // Size returns the encoded size of the commands and their infos.
-func (w *WideBatch) Size() int { return len(w.commands) + len(w.infos) }
+func (w *BatchWriter) Size() int { return len(w.commands) + len(w.infos) }
 
 // SetInfo sets the encoded CallInfo of the commands that are added from now on, of which there must be
-// at least one. Only nodes with StreamHello.batch_infos understand a change within a batch.
-func (w *WideBatch) SetInfo(info []byte) {
+// at least one.
+func (w *BatchWriter) SetInfo(info []byte) {
 	switch {
 	case bytes.Equal(info, w.info):
 		return
@@ -103,7 +109,7 @@ func (w *WideBatch) SetInfo(info []byte) {
 }
 
 // Add adds a command, which must be encodable.
-func (w *WideBatch) Add(c *Command) {
+func (w *BatchWriter) Add(c *Command) {
 	head := uint64(c.Hash) | uint64(c.Method)<<16 | uint64(c.Session)<<32
 	if c.Number != 0 {
 		head |= (c.Number - c.Settled) << 48
@@ -118,7 +124,7 @@ func (w *WideBatch) Add(c *Command) {
 // ID, TimeoutMS and Hops. The caller must then append one request per command, each enclosed
 // by [BeginBatchRequest] and [End]. The argument requestBytes is the exact total size of those
 // requests, including their enclosures.
-func (w *WideBatch) Append(b []byte, header *Batch, requestBytes int) []byte {
+func (w *BatchWriter) Append(b []byte, header *Batch, requestBytes int) []byte {
 	b, start := begin(b, requestBatches)
 	b = appendUint(b, batchID, header.ID)
 	b = appendUint(b, batchTimeout, uint64(header.TimeoutMS))

@@ -24,8 +24,8 @@ func marshal(t *testing.T, m proto.Message) []byte {
 	return b
 }
 
-// TestWideBatchIsProtobuf writes wide batches, passes them through package proto, and reads them.
-func TestWideBatchIsProtobuf(t *testing.T) {
+// TestBatchIsProtobuf writes batches, passes them through package proto, and reads them.
+func TestBatchIsProtobuf(t *testing.T) {
 	t.Parallel()
 	commands := []wire.Command{
 		{Hash: 0x0102, Method: 3, Session: 4, Number: 0x0500, Settled: 0x04fa},
@@ -34,7 +34,7 @@ func TestWideBatchIsProtobuf(t *testing.T) {
 	}
 	requests := [][]byte{{}, []byte("a"), []byte(strings.Repeat("b", 70_000))}
 	var (
-		w   wire.WideBatch
+		w   wire.BatchWriter
 		got wire.Batch
 	)
 	for _, n := range []int{3, 1, 2} {
@@ -73,7 +73,7 @@ func TestInfosOfABatch(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 300)
 	var (
-		w        wire.WideBatch
+		w        wire.BatchWriter
 		requests []byte
 		frame    quernv1.GrainServiceStreamRequest
 		got      wire.Batch
@@ -99,7 +99,7 @@ func TestInfosOfABatch(t *testing.T) {
 	}
 }
 
-func TestMalformedWideBatches(t *testing.T) {
+func TestMalformedCommands(t *testing.T) {
 	t.Parallel()
 	one := make([]byte, wire.CommandBytes)
 	negative := slices.Clone(one)
