@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -554,8 +553,7 @@ func (tx *transactions) prepareReplay(own *grain, c *call) (waits bool) {
 func (tx *transactions) replayPrepared(c *call, ops []*handles.Operation) {
 	c.txn.abort()
 	for _, o := range ops {
-		// A release that does not know a request does not make the promise that the request keeps.
-		if o.Err != nil && !errors.Is(o.Err, failure.InvalidField) {
+		if o.Err != nil {
 			c.complete(failure.New(failure.Overloaded, "the transaction has run before, but its result is withheld until %s has replied: %v", o.Key, o.Err).After(time.Second))
 			return
 		}

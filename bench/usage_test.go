@@ -38,7 +38,7 @@ func TestWhatTheTargetUsed(t *testing.T) {
 		"started again":  {"x", []*quernv1.ClusterNode{b, a}, 0, "does not report"},
 		"silent at last": {"x", []*quernv1.ClusterNode{a}, 0, "does not report"},
 		"silent":         {"x", nil, 0, "does not report"},
-		"an older node":  {"x", []*quernv1.ClusterNode{{Node: "a"}, {Node: "a"}}, 0, "does not report"},
+		"no figures":     {"x", []*quernv1.ClusterNode{{Node: "a"}, {Node: "a"}}, 0, "does not report"},
 	} {
 		r, err := Run(t.Context(), Config{
 			Target: &telling{fake: newFake(), nodes: tt.nodes}, TargetName: tt.target, Workload: "spawn", Keys: 1000, Duration: time.Minute,

@@ -20,7 +20,7 @@ import (
 // number of the non-blocking sequence. If the lock refuses, the call stands again. It is probed once more when its wait is over, and
 // from time to time while it is the first of a line that has no call at the node.
 //
-// A call to a grain is never probed. Releases up to 0.8.0 do not store the answer SLOW, so a late copy of the probe could run after the call.
+// A call to a grain is never probed. It waits for a number.
 
 const (
 	spareWaits = 16

@@ -54,8 +54,7 @@ type Options struct {
 	// connection to each owner. GRPC and Unary imply OneNode.
 	OneNode bool
 	// GRPC sends operations over a gRPC stream. By default the client uses a lighter protocol on
-	// the same port, and falls back to gRPC only if a proxy or an older node does not support the
-	// lighter protocol.
+	// the same port, and falls back to gRPC only if a proxy does not support the lighter protocol.
 	GRPC bool
 	// Token returns the token with which the client authenticates. By default there is no token.
 	// The client calls Token every second, so that a running program picks up a new token. Token

@@ -49,10 +49,8 @@ type Member struct {
 	// Features are the features that the member's release supports.
 	Features Features
 	// OnLeader is set if the member wants all shards on one node, which is the leader of the store if it has
-	// one. Release 0.4.0 neither sets nor reads it.
+	// one.
 	OnLeader bool
-	// Answers is set if the member answers a Challenge. Release 0.5.0 does not.
-	Answers bool
 	// Strict is set if the member has quern.Config.Strict. It is only reported to operators.
 	Strict bool
 	// State is the state that the member announces. Empty means Ready.

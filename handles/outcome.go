@@ -53,9 +53,6 @@ func Outcome(ctx context.Context, from interface {
 		return CallOutcome{}, err
 	}
 	call := out.GetCall()
-	if call == nil {
-		return CallOutcome{}, failure.New(failure.UnknownMethod, "the node cannot report the outcome of a call; upgrade it")
-	}
 	outcome := CallOutcome{Status: CallStatus(call.GetStatus()), Refusal: call.GetRefusal(), Retention: time.Duration(call.GetRetentionMs()) * time.Millisecond}
 	if call.GetAtMs() != 0 {
 		outcome.Time = time.UnixMilli(call.GetAtMs())

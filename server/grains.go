@@ -31,7 +31,7 @@ func submitCommand(ctx context.Context, c *core, e *admit.Endpoint, in *quernv1.
 	s := &submitted{core: c, endpoint: e.For(in)}
 	e = &s.endpoint
 	if !e.Method.Write {
-		in.IdempotencyKey = "" // an owner with release 0.6.0 would store the reply
+		in.IdempotencyKey = "" // a read stores no result
 	}
 	s.op = handles.Operation{Method: e.Method, Key: in.GetKey(), IdempotencyKey: in.GetIdempotencyKey(), Request: in, Reply: &s.reply}
 	return &s.reply, e.Run(ctx, in, &s.origin, s)

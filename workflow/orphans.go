@@ -122,7 +122,7 @@ func (r *turn) awaitOrphans(x *execution) bool {
 		return false
 	}
 	r.Lingering = "an attempt that has not returned"
-	r.wakeAfter(blockedDelay) // version 0.5.0 ignores the task's result
+	r.wakeAfter(blockedDelay) // in case the task's result is lost
 	return true
 }
 

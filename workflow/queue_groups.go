@@ -115,8 +115,8 @@ func (q *queueTurn) review(name string, g groupState) {
 	}
 }
 
-// isCurrent reports whether a job still holds up its group. On a node of 0.5.0, a job of another group may have
-// taken its ID.
+// isCurrent reports whether a job still holds up its group. In a queue that version 0.5.0 has stored, a job of
+// another group may have taken its ID.
 func (q *queueTurn) isCurrent(group, id string) bool {
 	j, table := q.find(q.t, id)
 	if table == nil { // the job may be between two tables
@@ -130,7 +130,7 @@ func (q *queueTurn) isDue(id string) bool {
 	return j.Since != 0
 }
 
-// groupRules returns a value that changes whenever the groups must be placed again, also for a node of 0.5.0.
+// groupRules returns a value that changes whenever the groups must be placed again.
 func (k *queueKind) groupRules() Limit {
 	rules := k.limits.Group
 	if k.limits.Ordered {

@@ -47,7 +47,7 @@ func (q *queueTurn) skipUnreadable(j *jobState, why error) {
 const (
 	// queuedTag marks the Done with which a run stops its job.
 	queuedTag = "$queued"
-	// announceTag must differ from it, because on a node of 0.5.0, a failed run answers an announcement with its result.
+	// announceTag marks the job check with which a queue announces a job to its run.
 	announceTag = "$announced"
 	// pingTag marks the job check of pingRun, whose ID is the token.
 	pingTag = "$ping"

@@ -106,8 +106,8 @@ func (b *startLog) sweep(now pace) {
 	b.sweepAt = 2*len(b.attempts) + queueBatch
 }
 
-// pingRun sends a job check that the job's run refuses, in any version. The job has a lease meanwhile, so that it starts
-// again if the refusal is lost, or a node of 0.5.0 ignores it.
+// pingRun sends a job check that the job's run refuses. The job has a lease meanwhile, so that it starts
+// again if the refusal is lost.
 func (q *queueTurn) pingRun(j *jobState) {
 	j.Attempt--
 	j.Pinging = true

@@ -86,7 +86,7 @@ type jobState struct {
 	Fault     *Fault        `json:",omitempty"` // the latest one; shortened unless the job is dead
 	Returned  bool          `json:",omitempty"` // the job is dead, and its body is a Done that was refused
 
-	// A node of 0.5.0 drops the following fields when the job starts or ends an attempt.
+	// A job that version 0.5.0 has stored may have lost the following fields.
 
 	IfTaken       IfTaken       `json:",omitempty"`
 	Interruptible bool          `json:",omitempty"`
@@ -100,8 +100,8 @@ type jobState struct {
 	Held          *heldEnding   `json:",omitempty"` // see awaitOrphans
 	Pinging       bool          `json:",omitempty"` // the job counts as running, but has yet to begin its run; see pingRun
 	Heir          bool          `json:",omitempty"` // the job has replaced a failed one; see inheritFault
-	Lingers       bool          `json:",omitempty"` // the job's run has canceled it after it had begun; 0.6.0 drops this too
-	Ran           bool          `json:",omitempty"` // see record; only with ForRun, and 0.6.0 drops it too
+	Lingers       bool          `json:",omitempty"` // the job's run has canceled it after it had begun; 0.6.0 may have dropped it
+	Ran           bool          `json:",omitempty"` // see record; only with ForRun, and 0.6.0 may have dropped it
 }
 
 // heldEnding is the result of a job that has ended at the given time.

@@ -7,7 +7,7 @@ import (
 )
 
 // This file adds the jobs whose IDs are taken. A job that must wait for the holder of its ID is a follower. It is
-// stored as a delayed job with another ID, so even a release that knows no followers runs it.
+// stored as a delayed job with another ID.
 
 // followerID returns the ID under which the job's follower waits.
 func (j *jobState) followerID() string { return j.ID + "/" + j.Key }
@@ -173,7 +173,7 @@ func (q *queueTurn) promote(j *jobState) {
 	q.admit(j, body)
 }
 
-// checkFollower handles the timer of a follower, which matters only if a node of 0.5.0 has handled the holder.
+// checkFollower handles the timer of a follower, which matters only if version 0.5.0 has stored the holder.
 func (q *queueTurn) checkFollower(j *jobState) {
 	switch holder, table := q.find(q.t, j.Follows); table {
 	case &q.dead:

@@ -39,7 +39,7 @@ type jobTask struct {
 	Repeats       []string  `json:",omitempty"`
 	Rates         *jobRates `json:",omitempty"` // nil unless the job's starts are limited
 
-	// Probe is set instead of all other fields; see awaitProbe. Version 0.5.0 skips the task, and ignores its result.
+	// Probe is set instead of all other fields; see awaitProbe.
 	Probe bool `json:",omitempty"`
 }
 
@@ -102,7 +102,7 @@ func (q *queueTurn) startTask(j *jobState, body jobBody) {
 	}
 	q.s.Load += j.Load
 	q.running.Put(q.t, j.ID, *j)
-	// Attempts(1) is for the nodes of 0.5.0, which know no supervised tasks.
+	// With a name and Attempts(1), the crashes of all attempts count for one job; see crashes.MessageRun.
 	q.task.Start(q.t, in, grains.Named(j.Key), grains.Attempts(1), grains.Timeout(q.timeout(j)), grains.OnBehalfOf(by))
 }
 

@@ -160,7 +160,7 @@ func finishLease[A any](q *queueTurn, o Outcome[A]) error {
 		return err
 	}
 	switch {
-	case o.Later != 0 && (o.Fault == nil || o.Fault.Refusal != ""): // version 0.5.0 would end the job
+	case o.Later != 0 && (o.Fault == nil || o.Fault.Refusal != ""):
 		return Invalid.Refuse(`Later needs a Fault that says why and has no Refusal, such as {"Message": "busy"}`)
 	case o.Later != 0 && (o.Later < time.Millisecond || o.Later > longestLater):
 		return Invalid.Refuse(`invalid Later %v: must be between "1ms" and 30 days`, o.Later)

@@ -30,12 +30,12 @@ type jobCheck struct {
 	At  int64  `json:",omitempty"`
 	// Second is set if a queue has refused the same check before. Only the sender reads it.
 	Second bool `json:",omitempty"`
-	// Withdrawn repeats the withdrawal of a child, which may have been dropped. Versions up to 0.7.0 ignore it.
+	// Withdrawn repeats the withdrawal of a child, which may have been dropped.
 	Withdrawn bool `json:",omitempty"`
 	// Queued tells a run that its job waits in the sender's queue. IfTaken is then that of the job.
 	Queued  bool    `json:",omitempty"`
 	IfTaken IfTaken `json:",omitempty"`
-	// Erase asks the performer to erase the job's run. Version 0.5.0 ignores it.
+	// Erase asks the performer to erase the job's run.
 	Erase bool `json:",omitempty"`
 }
 
@@ -195,7 +195,7 @@ func (q *queueTurn) answerCheck(in jobCheck) error {
 		if (table != &q.waiting && !j.Pinging) || j.Key != in.ID {
 			return NotFound
 		}
-		q.stop(j) // a node of 0.5.0 has ignored the run's Done
+		q.stop(j) // version 0.5.0 has stored the job without applying the run's Done
 		return nil
 	}
 	if _, ok := q.jobOfCaller(in.ID); ok || q.bodies.Has(q.t, in.ID) || q.hasJob(&q.t.View, q.t.Caller().Key, in.ID) {
@@ -227,7 +227,7 @@ const resentMemory = 10 * queueCheck
 func resentKey(id string) string { return id + "/resent" }
 
 // noteResend is called when a message has come back from a full inbox, and when it is sent again. If it is a Done for a
-// run, the queue remembers its ID among the bodies, because earlier releases know no other table.
+// run, the queue remembers its ID among the bodies.
 func (q *queueTurn) noteResend(m *jobBody) {
 	if m.To.Method != doneMethod {
 		return
@@ -241,7 +241,7 @@ func (q *queueTurn) noteResend(m *jobBody) {
 // isResending reports whether the Done of a run's job may not have arrived yet.
 func (q *queueTurn) isResending(id string) bool {
 	note, ok := q.bodies.Get(q.t, resentKey(id))
-	return ok && q.timers.Has(q.t, note.Resent) // an earlier release removes only the timer
+	return ok && q.timers.Has(q.t, note.Resent) // an earlier release may have removed only the timer
 }
 
 // awaitEarlier fails a message that stops or erases an unknown job, if it may have overtaken that job. It is then retried.

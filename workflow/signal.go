@@ -166,8 +166,8 @@ func (op *operation) isNewWait() bool {
 	return op.Type == typeSignal && op.Start == 0 && op.End == 0 && !op.beaten
 }
 
-// catchUp reports whether the pending wait for a signal has overlooked a value, and then wakes the run. Version 0.5.0
-// overlooks the values that a run got while it was queued, and some that were given back.
+// catchUp reports whether the pending wait for a signal has overlooked a value, and then wakes the run. A run that
+// version 0.5.0 has stored may have overlooked the values that it got while it was queued, and some that were given back.
 func (r *turn) catchUp(name string) bool {
 	if !r.isUnfinished() || r.unread.Len(r.t) == 0 {
 		return false
@@ -225,7 +225,7 @@ func (x *execution) returnUnread() {
 // putBack keeps the value that a wait has given back, in its former place.
 func (r *turn) putBack(path string, wait *record, value json.RawMessage) {
 	r.Held = slices.DeleteFunc(r.Held, func(held string) bool { return held == path })
-	// Version 0.5.0 records no arrival, and looks for unread values only if Signals is not 0.
+	// A wait that version 0.5.0 has stored has no arrival.
 	key := signalKey{string(wait.Kind), cmp.Or(wait.Arrival, math.MinInt32+int64(wait.End))}
 	r.Signals = max(r.Signals, 1)
 	for r.unread.Has(r.t, key) {
@@ -281,7 +281,7 @@ func (r *turn) takeUnread(x *execution) {
 		m.op.Arrival = m.key.Number
 		m.op.finish(r.Seq, r.now(), m.value, nil)
 		if backdates {
-			m.op.End = min(r.Seq, int(m.key.Number)) // version 0.6.0 sets Seq back in each round
+			m.op.End = min(r.Seq, int(m.key.Number)) // version 0.6.0 may have set Seq back
 		}
 		r.put(m.op.path, m.op.record)
 		r.spent += len(m.value)

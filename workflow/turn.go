@@ -40,7 +40,7 @@ type turn struct {
 
 func (e *engine) turn(s *state, t *grains.Turn) *turn {
 	if s.ID != "" {
-		s.Queued = nil // version 0.5.0 preserves the field when it begins the run
+		s.Queued = nil // a run that version 0.5.0 has begun still has the field
 	}
 	return &turn{engine: e, state: s, t: t}
 }

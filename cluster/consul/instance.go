@@ -89,9 +89,7 @@ func (a *Authority) registration(m cluster.Member, ttl time.Duration) (*api.Agen
 	if m.Features != "" {
 		registration.Meta[metaFeatures] = string(m.Features)
 	}
-	if m.Answers {
-		registration.Meta[metaAnswers] = "true"
-	}
+	registration.Meta[metaAnswers] = "true" // nodes of 0.9.0 challenge only the members that have this
 	if m.Strict {
 		registration.Meta[metaStrict] = "true"
 	}
@@ -150,7 +148,6 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 		Addr:     net.JoinHostPort(entry.Service.Address, strconv.Itoa(entry.Service.Port)),
 		Protocol: uint32(protocol), Kinds: kinds.String(), Features: cluster.Features(meta[metaFeatures]),
 		OnLeader: meta[metaOnLeader] == "true",
-		Answers:  meta[metaAnswers] == "true",
 		Strict:   meta[metaStrict] == "true",
 		State:    cluster.State(meta[metaState]),
 		Passing:  passing(entry),

@@ -38,9 +38,6 @@ type testCluster struct {
 	confirms bool
 	// If this flag is set, nodes that boot from now on get an empty replica of the store.
 	filling bool
-	// If this flag is set, nodes do not report whether they are serving shards, as in release
-	// 0.1.0.
-	earlier bool
 	// If this flag is set, nodes that boot from now on behave as in a large cluster, however few
 	// they are.
 	large bool
@@ -130,7 +127,6 @@ func (w *testCluster) bootAt(name, addr string) *node {
 	w.Helper()
 	n := &node{w: w, client: w.consul.Connect(clusterName, w.checkTTL), store: w.store, member: cluster.Member{
 		Name: name, Incarnation: cluster.NewIncarnation(), Addr: addr, Protocol: w.protocol, Features: w.features, OnLeader: w.onLeader,
-		Answers: !w.earlier,
 	}}
 	if w.alike {
 		clear(n.member.Incarnation[8:])
@@ -158,7 +154,7 @@ func (w *testCluster) bootAt(name, addr string) *node {
 		},
 		Logger: w.log.With(slog.String("node", name)),
 	}
-	if w.shared || w.earlier {
+	if w.shared {
 		cfg.Copies = nil
 	}
 	if w.skipsEpochs {
@@ -342,9 +338,6 @@ func (p peers) Serves(ctx context.Context, of cluster.Member) (bool, error) {
 	other, err := p.to(ctx, of)
 	if err != nil {
 		return false, err
-	}
-	if p.n.w.earlier {
-		return false, errors.ErrUnsupported
 	}
 	return other.count() > 0, nil
 }

@@ -166,8 +166,8 @@ func TestShardsStayTogetherWithoutStoreLeader(t *testing.T) {
 	})
 }
 
-// TestNodesDisagreeAboutThePlacement restarts each node with the setting, and then without it. A node without
-// the setting behaves like one of an earlier release. Each restart may change who writes the placement.
+// TestNodesDisagreeAboutThePlacement restarts each node with the setting, and then without it. Each
+// restart may change who writes the placement.
 func TestNodesDisagreeAboutThePlacement(t *testing.T) {
 	t.Parallel()
 	withTrio(t, func(w *testCluster, a, b, c *node) {

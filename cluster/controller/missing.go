@@ -160,7 +160,7 @@ func (c *core) probe(ctx context.Context, m cluster.Member, shard uint32, q *pro
 	ctl := c.ctl
 	q.inFlight, q.started = true, c.now()
 	c.placement.missing.inFlight++
-	serves := q.serves // keep the last value if the member does not answer Serves, which earlier releases lack
+	serves := q.serves // keep the last value if the member does not answer Serves
 	ctl.running.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 		_, err := ctl.cfg.Peers.Highest(ctx, m, ctl.cfg.Member.Incarnation, []uint32{shard})

@@ -60,33 +60,25 @@ func TestAwaited(t *testing.T) {
 }
 
 // TestAwaitedComes covers a node that rejoins late after an outage, but responds to its peers in
-// the meantime. If the node rejoins before the peers stop waiting, it gets its own shards back. A
-// node of an earlier release, which does not report whether it is serving, must also get its
-// shards back.
+// the meantime. If the node rejoins before the peers stop waiting, it gets its own shards back.
 func TestAwaitedComes(t *testing.T) {
 	t.Parallel()
-	for name, earlier := range map[string]bool{"now": false, "earlier release": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			bubble(t, 1, 64, true, func(w *testCluster) {
-				w.confirms, w.earlier = earlier, earlier
-				nodes := []*node{w.start("a"), w.start("b"), w.start("c")}
-				w.settle(10*time.Second, nodes...)
-				w.run(5 * time.Second)
-				before := w.owners()
-				nodes[2].client.Stall()
-				w.consul.Stop()
-				w.run(10 * time.Second)
-				w.consul.Start()
-				w.run(5 * time.Second)
-				nodes[2].client.Resume()
-				w.settle(10*time.Second, nodes...)
-				for shard, name := range w.owners() {
-					if before[shard] != name {
-						t.Errorf("shard %d was on %s and is on %s", shard, before[shard], name)
-					}
-				}
-			})
-		})
-	}
+	bubble(t, 1, 64, true, func(w *testCluster) {
+		nodes := []*node{w.start("a"), w.start("b"), w.start("c")}
+		w.settle(10*time.Second, nodes...)
+		w.run(5 * time.Second)
+		before := w.owners()
+		nodes[2].client.Stall()
+		w.consul.Stop()
+		w.run(10 * time.Second)
+		w.consul.Start()
+		w.run(5 * time.Second)
+		nodes[2].client.Resume()
+		w.settle(10*time.Second, nodes...)
+		for shard, name := range w.owners() {
+			if before[shard] != name {
+				t.Errorf("shard %d was on %s and is on %s", shard, before[shard], name)
+			}
+		}
+	})
 }

@@ -130,7 +130,7 @@ func TestImportOfRewrittenJSON(t *testing.T) {
 			t.Errorf("%s: got exit code %d, want %d: %s", test.lines, code, test.code, got)
 		}
 	}
-	// Earlier releases can read only plain integers.
+	// The stored values are plain integers.
 	if _, got := do("export"); !strings.Contains(got, `{"key":1000,"value":{"Row":2000}`) || !strings.Contains(got, `"state":{"Row":3,`) {
 		t.Errorf("the export is\n%s", got)
 	}

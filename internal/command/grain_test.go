@@ -3,7 +3,6 @@ package command
 import (
 	"bytes"
 	"context"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -282,9 +281,6 @@ func TestShowBackgroundWork(t *testing.T) {
 	from("grain", "resume") // waits until the shard knows that it is not paused, so that the task starts with its turn
 	from("grain", "call", "Worker/Start", "w")
 	from("export", file)
-	if lines, err := os.ReadFile(file); err != nil || !bytes.Contains(lines, []byte(`"quern_export":2`)) {
-		t.Errorf("an earlier release would import this file without its tasks and schedules: %s, %v", lines, err)
-	}
 	to("import", file)
 	const task, reminder = ` Worker/w Worker/w Work (task, attempt 1) "job" `, " Worker/w Worker/w Start (every 1h0m0s) 7 "
 	if shown := from("grain", "show", "Worker", "w"); !strings.Contains(shown, "running"+task+"- run") || !strings.Contains(shown, "reminder"+reminder) {

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/client"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/paging"
@@ -67,9 +66,6 @@ func (k *grainShowCommand) readPage(ctx context.Context, c connection, after str
 	out, err := c.GetKeys(ctx, &quernv1.KeyServiceGetRequest{Kind: k.Kind, Keys: []string{k.Key}, Entries: &quernv1.EntryQuery{
 		Collection: k.Collection, After: after, Backward: k.Reverse, Limit: uint32(min(cmp.Or(k.Limit, entriesPage), entriesPage)),
 	}})
-	if err == nil && out.GetEntries() == nil {
-		err = failure.New(failure.UnknownMethod, "the node runs a release without collections")
-	}
 	return out.GetEntries(), out.GetEntries().GetNext(), err
 }
 

@@ -120,7 +120,7 @@ func (k *topCommand) resultOf(a *quernv1.MaintenanceServiceActivityResponse) top
 	r := topResult{
 		Well: len(a.GetFindings()) == 0, Findings: []topFinding{}, Status: statusOf(a.GetStatus()),
 		Nodes: []topNode{}, Hot: []topKey{}, Waits: []topWait{}, Messages: []topFailure{},
-		Troubled: max(a.GetTroubledGrains(), uint64(len(a.GetTroubles()))),
+		Troubled: a.GetTroubledGrains(),
 	}
 	for _, f := range a.GetFindings() {
 		r.Findings = append(r.Findings, topFinding{f.GetUrgent(), f.GetAlert(), f.GetNodes(), f.GetWhat(), f.GetRemedy()})

@@ -36,8 +36,7 @@ type QueryHost interface {
 // QueryMethodKey is the context key under which the context of a query method has that method's name.
 type QueryMethodKey struct{}
 
-// These operators of an IndexCondition are not comparisons. An offset is a condition, because an earlier node refuses an
-// unknown operator, but would ignore an unknown field.
+// These operators of an IndexCondition are not comparisons.
 const (
 	OperatorIn   = "in"
 	OperatorSkip = "skip"

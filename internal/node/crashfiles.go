@@ -19,7 +19,7 @@ func newCrashFiles(cfg *Config) *crashFiles {
 	if !cfg.postgres() {
 		return &crashFiles{dir: filepath.Join(cfg.DataDir, "crashes")}
 	}
-	// Release 0.5.0 does not start on PostgreSQL if its data directory has any other subdirectory than that of
+	// A node does not start on PostgreSQL if its data directory has any other subdirectory than that of
 	// embedded.Mirror. Deleting the mirror loses the evidence of one crash. Several nodes may share the directory.
 	return &crashFiles{dir: filepath.Join(cfg.DataDir, "backup.mirror", "crashes"), prefix: url.PathEscape(cfg.Node) + "."}
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestEvidenceOnPostgresAllowsARollback(t *testing.T) {
+func TestEvidenceOnPostgresIsInTheMirror(t *testing.T) {
 	t.Parallel()
 	cfg := &Config{Store: "postgres://localhost/quern", Node: "n1", DataDir: t.TempDir()}
 	files := newCrashFiles(cfg)
@@ -14,7 +14,7 @@ func TestEvidenceOnPostgresAllowsARollback(t *testing.T) {
 	}
 	entries, err := os.ReadDir(cfg.DataDir)
 	if err != nil || len(entries) != 1 || entries[0].Name() != "backup.mirror" {
-		t.Errorf("release 0.5.0 refuses a directory with %v, %v", entries, err)
+		t.Errorf("a node refuses a directory with %v, %v", entries, err)
 	}
 	if got := string(files.Take("traces")); got != "x" {
 		t.Errorf("the file has %q", got)

@@ -38,7 +38,7 @@ func (m *member) sickStore() error {
 	return nil
 }
 
-// well implements controller.Config.Well. It relies on the peer's findings, which earlier releases report too.
+// well implements controller.Config.Well. It relies on the peer's findings.
 func (m *member) well(ctx context.Context, peer cluster.Member) bool {
 	answer, err := m.router.AskActivity(ctx, peer.Name, peer.Addr, math.MaxInt64)
 	return err == nil && health.CanTakeShards(answer.GetActivity())

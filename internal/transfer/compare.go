@@ -253,8 +253,7 @@ func (i *Importer) checkUnknown(b *importBatch, a *quernv1.TransferServiceCompar
 var errNoUpload = errors.New("the state is too large for this node to validate before it is written")
 
 // compareInChunks is like CompareKeys for a single key whose state does not fit in one request.
-// compareInChunks returns errNoUpload if the node did not receive all chunks, which happens with
-// nodes of earlier releases.
+// compareInChunks returns errNoUpload if the node did not receive all chunks, as after its restart.
 func (i *Importer) compareInChunks(ctx context.Context, q *quernv1.TransferServiceCompareRequest) (a *quernv1.TransferServiceCompareResponse, err error) {
 	whole := q.GetKeys()[0]
 	if len(whole.GetState()) == 0 {

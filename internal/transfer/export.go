@@ -114,22 +114,18 @@ func (f *exportLines) checkStore(page *quernv1.TransferServiceExportResponse) er
 	return nil
 }
 
-// add writes the lines of a page, preceded by a header if the lines need a header.
+// add writes the lines of a page, preceded by the header if it is the first page.
 func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResponse) (err error) {
 	if err := f.checkStore(page); err != nil {
 		return err
 	}
 	f.lines = f.lines[:0]
-	if f.head.Version == 0 {
-		f.head = keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now(), Store: hex.EncodeToString(page.GetStoreId()), Version: 1}
+	if f.bytes == 0 {
+		f.head = keyfile.Header{Epoch: page.GetEpoch(), Time: time.Now(), Store: hex.EncodeToString(page.GetStoreId())}
 		f.lines = keyfile.AppendHeader(f.lines, f.head)
 	}
 	f.head.Epoch = max(f.head.Epoch, page.GetEpoch())
 	for _, one := range page.GetKeys() {
-		if f.head.Version == 1 && keyfile.NeedsVersion2(one) {
-			f.head.Version = 2
-			f.lines = keyfile.AppendHeader(f.lines, f.head)
-		}
 		one.Part = f.lineOfKey
 		if f.lines, err = keyfile.AppendKey(f.lines, page.GetKind(), one); err != nil {
 			return err
@@ -161,8 +157,7 @@ type messageTraffic struct {
 }
 
 func (m *messageTraffic) add(page *quernv1.TransferServiceExportResponse) {
-	now := time.Now().UnixMilli() // a fallback, because nodes of earlier releases do not report their time
-	m.began, m.ended = cmp.Or(m.began, page.GetBeganAtMs(), now), cmp.Or(page.GetEndedAtMs(), now)
+	m.began, m.ended = cmp.Or(m.began, page.GetBeganAtMs()), page.GetEndedAtMs()
 	for _, key := range page.GetKeys() {
 		for _, message := range key.GetMessages() {
 			m.lastSent = max(m.lastSent, message.GetSentAtMs())

@@ -208,7 +208,7 @@ func (i *Importer) each(ctx context.Context, what string, piece, take visit) err
 		case err != nil:
 			return err
 		}
-		large := keyfile.NeedsVersion2(record)
+		large := record.Collections != nil || record.GetMore()
 		i.hasLarge = i.hasLarge || large
 		if large || file.Keys%batchKeys == 0 {
 			i.showProgress(what, file.Keys, info.Size())

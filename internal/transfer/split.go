@@ -85,8 +85,8 @@ func (s *splitter) nextPiece(c *quernv1.KeyCollection, entries []*quernv1.KeyEnt
 	return piece, entries[n:]
 }
 
-// marked adds kind.EntriesMark to the state of a key that has collections. A node whose release
-// does not support collections then rejects the key instead of importing only its state.
+// marked adds kind.EntriesMark to the state of a key that has collections. The state then has
+// its stored form.
 func marked(record *quernv1.KeyRecord) *quernv1.KeyRecord {
 	if record.Collections != nil {
 		record.State = slices.Concat([]byte(kind.EntriesMark), record.GetState())

@@ -65,7 +65,7 @@ func TestExportStopsIfTheStoreChanges(t *testing.T) {
 	} {
 		c := &paged{pages: []*quernv1.TransferServiceExportResponse{
 			{StoreId: []byte("a"), StoreCopy: "1", Next: "lock/"},
-			{Next: "map/"}, // from a node of an earlier release
+			{StoreId: []byte("a"), Next: "map/"}, // the name of the copy is optional
 			{StoreId: []byte(test.id), StoreCopy: test.storeCopy},
 		}}
 		_, err := Export(t.Context(), c, io.Discard, Filter{}, nil)

@@ -2,7 +2,7 @@ package wire
 
 // These describe a batch of calls over HTTP; see docs/reference/http.md.
 const (
-	// BatchType is the media type of the request. Earlier releases refuse it with status 415.
+	// BatchType is the media type of the request.
 	BatchType = "application/vnd.quern.batch+json"
 	// ResultsType is the media type of the response, which has one line of JSON for each call.
 	ResultsType = "application/x-ndjson"

@@ -8,15 +8,11 @@ const StateUnreachable = "unreachable"
 // ReplicaAway is the state of a replica whose node does not respond.
 const ReplicaAway = "away"
 
-// Addresses returns the address of each node in a routing table. Tables from older releases also
-// list a node's dead processes, in any order. The address of a dead process is used only if none
-// of the node's processes is reachable.
+// Addresses returns the address of each node in a routing table.
 func Addresses(members []*quernv1.ClusterMember) map[string]string {
 	addrs := make(map[string]string, len(members))
 	for _, m := range members {
-		if _, known := addrs[m.GetNode()]; !known || m.GetState() != StateUnreachable {
-			addrs[m.GetNode()] = m.GetAddr()
-		}
+		addrs[m.GetNode()] = m.GetAddr()
 	}
 	return addrs
 }

@@ -157,8 +157,8 @@
 // the epochs in the store fence any node that wrongly believes it is the owner. Every connection
 // of a member holds the single-node advisory lock in shared mode.
 //
-// A member opens the store as a [Spread]. Members that do not use the table history, which are bare or
-// of release 0.3.0, exchange losses and their acceptance with the others through shared advisory locks.
+// A member opens the store as a [Spread]. Bare members do not use the table history, and exchange
+// losses and their acceptance with the others through shared advisory locks.
 //
 // The server releases advisory locks only after the session has ended. Close waits for the
 // sessions to end, for at most 2 s in each step of closing, so that the next process to open the

@@ -11,8 +11,7 @@ import (
 	"github.com/quern-io/quern/internal/sys/wake"
 )
 
-// Members of release 0.3.0, and members whose store is bare, do not use historyTable. Shared advisory locks
-// carry verdicts to and from them.
+// Members whose store is bare do not use historyTable. Shared advisory locks carry verdicts to and from them.
 const (
 	equippedLock = "equipped" // held by each connection of the other members
 	doubtLock    = "doubt"    // held by a member whose verdict is a loss
@@ -39,7 +38,7 @@ func (s *Store) readPeers(ctx context.Context, conn *pgx.Conn) (p peers, err err
 	p.unequipped = true
 	err = conn.QueryRow(ctx, query, s.advisory(doubtLock), s.advisory(acceptLock), s.advisory("lone node"), s.advisory(equippedLock)).
 		Scan(&p.doubt, &p.accept, &p.unequipped)
-	return p, s.optional(ctx, err, "lost commits that a node of an earlier release finds do not stop this node", "SELECT ON pg_locks")
+	return p, s.optional(ctx, err, "lost commits that a node without the table of the history finds do not stop this node", "SELECT ON pg_locks")
 }
 
 // hold takes a shared advisory lock until the connection is closed.

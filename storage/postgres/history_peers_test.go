@@ -13,7 +13,7 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// holding returns a statement that takes an advisory lock of a store, as a member of release 0.3.0 does.
+// holding returns a statement that takes an advisory lock of a store, as a bare member does.
 func holding(s *postgres.Spread, lock string) string {
 	return fmt.Sprintf(`SELECT pg_advisory_lock_shared(%d);`, postgres.Advisory(s, lock))
 }
@@ -72,9 +72,9 @@ func TestBeatsRunIntoTheNextEra(t *testing.T) {
 	wantCommit(t, s, batch(1, 5, "k", "based on a lost commit"), storage.Fenced, postgres.ErrBackwards)
 }
 
-// TestVerdictsOfEarlierRelease exchanges a loss and its acceptance with a member of release 0.3.0, in both
+// TestVerdictsOfABareMember exchanges a loss and its acceptance with a bare member, in both
 // directions.
-func TestVerdictsOfEarlierRelease(t *testing.T) {
+func TestVerdictsOfABareMember(t *testing.T) {
 	t.Parallel()
 	f := commonFarm(t)
 	s := openSpread(t, f.options(nil))
@@ -94,7 +94,7 @@ func TestVerdictsOfEarlierRelease(t *testing.T) {
 	f.exec(t, 0, loseRaise)
 	wantError(t, problem(t, s, "main"), postgres.ErrBackwards, "shard 1")
 	if !f.is(t, 0, held(s, "doubt")) {
-		t.Error("the earlier release cannot learn of the loss")
+		t.Error("the bare member cannot learn of the loss")
 	}
 	f.session(t, holding(s, "accept"))
 	must(t, problem(t, s, "main"))

@@ -7,7 +7,7 @@ import (
 )
 
 // advice travels with a heartbeat or its response, as a message in the field Responses, which raft uses only within
-// a process. Releases up to 0.7.0 ignore it and send none, which counts as the zero value.
+// a process. The zero value is not sent.
 type advice struct {
 	pace   throttle.Pace // see pacing
 	needed uint64        // see logHolds

@@ -181,8 +181,8 @@ func (x *transfer) run(ctx context.Context, f *frames) error {
 		if err == nil {
 			return nil
 		}
-		if ctx.Err() != nil || !f.resumes {
-			return cmp.Or(context.Cause(ctx), err)
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
 		}
 		x.t.log.InfoContext(ctx, "snapshot interrupted, reconnecting", slog.Uint64("member", key.member), slog.Any("err", err))
 		for err != nil {
@@ -190,10 +190,6 @@ func (x *transfer) run(ctx context.Context, f *frames) error {
 				return context.Cause(ctx)
 			}
 			f, err = x.t.open(ctx, key)
-		}
-		if !f.resumes {
-			x.t.close(f.conn)
-			return errForgotten
 		}
 	}
 }
@@ -205,14 +201,12 @@ func (x *transfer) send(ctx context.Context, f *frames) error {
 	if err := f.writeMessage(x.message); err != nil {
 		return err
 	}
-	if f.resumes {
-		if err := f.writeJSON(x.offer); err != nil {
-			return err
-		}
+	if err := f.writeJSON(x.offer); err != nil {
+		return err
 	}
 	for {
-		r, err := x.readReceipt(f)
-		if err != nil || r.Done {
+		var r receipt
+		if err := f.readJSON(&r); err != nil || r.Done {
 			return err
 		}
 		if err := x.confirm(r); err != nil {
@@ -223,20 +217,6 @@ func (x *transfer) send(ctx context.Context, f *frames) error {
 			return err
 		}
 	}
-}
-
-// readReceipt waits for the next receipt. A receiver that cannot resume confirms only the whole image.
-func (x *transfer) readReceipt(f *frames) (r receipt, err error) {
-	if f.resumes {
-		err = f.readJSON(&r)
-		return r, err
-	}
-	n := len(x.window)
-	if n == 0 || len(x.window[n-1]) > 0 {
-		return receipt{Chunks: x.confirmed + uint64(n)}, nil
-	}
-	_, err = f.r.ReadByte()
-	return receipt{Done: true}, err
 }
 
 // confirm forgets the chunks that the receiver has, or returns the reason why the receiver takes no more.

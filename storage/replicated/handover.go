@@ -16,8 +16,7 @@ const (
 	stops  intent = 2 // the replica must get no vote, and keeps its own only if no other can take it
 )
 
-// The Vote field of a heartbeat has the following parts. A replica that stays gets only the first, which
-// is all that older releases know.
+// The Vote field of a heartbeat has the following parts. A replica that stays gets only the first.
 const (
 	voteInProspect = 1 << 0 // see vacancy
 	voteReleased   = 1 << 1
@@ -31,8 +30,6 @@ const answerTicks = 4 * electionTicks
 // handover lets a replica leave without taking a vote with it. The replica reports its intent in the Vote field
 // of its heartbeat responses, which raft leaves unused, and waits until the leader releases it. A learner
 // waits too, because the leader may just be making it a voter.
-//
-// A replica of an older release seems to stay, and a leader of such a release never answers.
 type handover struct {
 	draining, stopping bool // set by Store.Drain and Store.Leave
 

@@ -41,8 +41,6 @@ type rebuild struct {
 	blocked atomic.Bool
 	// breaks is the number of writes after which an image's connection breaks.
 	breaks atomic.Int64
-	// old makes each side take the other for release 0.6.0.
-	old atomic.Bool
 	// applyTime delays each batch of entries on the third replica.
 	applyTime atomic.Int64
 	carried   atomic.Int64 // the bytes of images
@@ -121,20 +119,9 @@ func (c *rebuildConn) Close() error {
 	return c.Conn.Close()
 }
 
-func (c *rebuildConn) Read(b []byte) (int, error) {
-	n, err := c.Conn.Read(b)
-	if c.g.old.Load() && n == greetingSize {
-		b[11] = 0
-	}
-	return n, err
-}
-
 func (c *rebuildConn) Write(b []byte) (int, error) {
 	if c.carries == 0 {
 		c.carries = b[9]
-		if c.g.old.Load() {
-			b[11] = 0
-		}
 	}
 	if rate := c.g.rate.Load(); rate > 0 {
 		wake.After(time.Duration(len(b))*time.Second/time.Duration(rate), c.closed)
@@ -221,26 +208,24 @@ func (g *rebuild) receiving() *reception {
 // each take longer than any timeout, and need many times the usual log.
 func TestRebuildUnderWrites(t *testing.T) {
 	t.Parallel()
-	for old, values := range map[bool]int{false: 540, true: tier.Size(100, 540)} {
-		synctest.Test(t, func(t *testing.T) {
-			g := startRebuild(t, values, roomy)
-			g.old.Store(old)
-			g.rate.Store(64 << 10)
-			g.reconnect()
-			var copied, behind bool
-			g.finish(func() {
-				p := g.stores[laggard].Progress()
-				copied = copied || (p.Copying && p.Copied > 0 && (old || p.Copied < p.Size))
-				behind = behind || (!p.Copying && p.Behind > 20)
-				if p.Obstacle != nil {
-					t.Fatal(p.Obstacle)
-				}
-			})
-			if n := g.carried.Load(); n > int64(values+10)*rebuildValue || !copied || !behind {
-				t.Errorf("%d bytes were sent; progress of the copy: %t, of the log: %t", n, copied, behind)
+	const values = 540
+	synctest.Test(t, func(t *testing.T) {
+		g := startRebuild(t, values, roomy)
+		g.rate.Store(64 << 10)
+		g.reconnect()
+		var copied, behind bool
+		g.finish(func() {
+			p := g.stores[laggard].Progress()
+			copied = copied || (p.Copying && p.Copied > 0 && p.Copied < p.Size)
+			behind = behind || (!p.Copying && p.Behind > 20)
+			if p.Obstacle != nil {
+				t.Fatal(p.Obstacle)
 			}
 		})
-	}
+		if n := g.carried.Load(); n > (values+10)*rebuildValue || !copied || !behind {
+			t.Errorf("%d bytes were sent; progress of the copy: %t, of the log: %t", n, copied, behind)
+		}
+	})
 }
 
 // TestRebuildUnderFaults disturbs a rebuild at random. Only a restart may make the copy start over.

@@ -23,7 +23,6 @@ var (
 type reception struct {
 	message *raftpb.Message
 	offer   offer
-	resumes bool
 
 	// feeds hands each new connection to the reader.
 	feeds chan *feed
@@ -73,10 +72,8 @@ func (t *transport) takeImage(f *frames, from uint64) error {
 		return errFrame
 	}
 	var o offer
-	if f.resumes {
-		if err := f.readJSON(&o); err != nil {
-			return err
-		}
+	if err := f.readJSON(&o); err != nil {
+		return err
 	}
 	ctx, drop := context.WithCancel(context.Background())
 	defer drop()
@@ -105,15 +102,10 @@ func (t *transport) takeImage(f *frames, from uint64) error {
 
 // conclude tells the sender the outcome of its transfer.
 func (f *feed) conclude(err error) error {
-	switch {
-	case f.resumes && err == nil:
+	if err == nil {
 		return f.writeJSON(receipt{Done: true})
-	case f.resumes:
-		return errors.Join(err, f.writeJSON(receipt{Busy: errors.Is(err, errArriving), Refusal: err.Error()}))
-	case err == nil:
-		_, err = f.conn.Write([]byte{1})
 	}
-	return err
+	return errors.Join(err, f.writeJSON(receipt{Busy: errors.Is(err, errArriving), Refusal: err.Error()}))
 }
 
 // receptionFor returns the reception that a connection belongs to, which it starts if necessary.
@@ -124,7 +116,7 @@ func (t *transport) receptionFor(m *raftpb.Message, o offer, in *feed) (*recepti
 	switch {
 	case t.ended:
 		return nil, ErrClosed
-	case old != nil && in.resumes && old.offer.ID == o.ID:
+	case old != nil && old.offer.ID == o.ID:
 		old.latest.drop()
 		old.latest = in
 		return old, nil
@@ -137,7 +129,7 @@ func (t *transport) receptionFor(m *raftpb.Message, o offer, in *feed) (*recepti
 		old.latest.drop()
 	}
 	r := &reception{
-		message: m, offer: o, resumes: in.resumes, latest: in, quit: t.group.quit,
+		message: m, offer: o, latest: in, quit: t.group.quit,
 		feeds: make(chan *feed), replaced: make(chan struct{}), done: make(chan struct{}),
 	}
 	t.reception = r
@@ -163,7 +155,7 @@ func (r *reception) outranks(m *raftpb.Message, o offer) bool {
 	if isClosed(r.done) || isClosed(r.latest.dropped) || m.GetFrom() == r.message.GetFrom() {
 		return false
 	}
-	return m.GetTerm() < r.message.GetTerm() || (r.resumes && o.First <= r.index()+1)
+	return m.GetTerm() < r.message.GetTerm() || o.First <= r.index()+1
 }
 
 // receive stores the snapshot, and passes it to raft once all of it has arrived.
@@ -177,14 +169,7 @@ func (t *transport) receive(r *reception) error {
 		return err
 	}
 	_, _ = io.Copy(io.Discard, r) // the sender reads the outcome only after it has written the empty frame
-	install := func(c *core) {
-		m := r.message
-		if r.resumes {
-			m = c.readdress(m)
-		}
-		c.install(m, image)
-	}
-	if !t.group.do(install) {
+	if !t.group.do(func(c *core) { c.install(c.readdress(r.message), image) }) {
 		return errors.Join(ErrClosed, image.Close())
 	}
 	return nil
@@ -196,7 +181,7 @@ func (t *transport) checkRoom(r *reception) error {
 	err := t.disk.Fit(r.offer.Bytes)
 	if errors.Is(err, ErrCrowded) {
 		switch {
-		case r.resumes && t.disk.Applied()+1 >= r.offer.First: // an earlier snapshot may have just been installed
+		case t.disk.Applied()+1 >= r.offer.First: // an earlier snapshot may have just been installed
 		case r.offer.Needed:
 			err = fmt.Errorf("%w; the old data is kept until a majority can commit without this replica", err)
 		default:
@@ -232,9 +217,6 @@ func (r *reception) Read(p []byte) (int, error) {
 			}
 		}
 		if err := r.readChunk(); err != nil {
-			if !r.resumes {
-				return 0, fmt.Errorf("%w: %w", errInterrupted, err)
-			}
 			r.current.drop()
 			r.current = nil
 		}
@@ -261,7 +243,7 @@ func (r *reception) awaitFeed() error {
 }
 
 func (r *reception) readChunk() (err error) {
-	if r.resumes && r.chunks == r.due {
+	if r.chunks == r.due {
 		if err := r.current.writeJSON(receipt{Chunks: r.chunks}); err != nil {
 			return err
 		}
@@ -278,7 +260,7 @@ func (r *reception) readChunk() (err error) {
 // Progress describes how far a replica is from having caught up.
 type Progress struct {
 	// Copying is set from the first offer of a snapshot until the replica has its data. Copied and Size are then
-	// the bytes that the snapshot takes on this disk so far, and on the sender's disk. Size is 0 if it is unknown.
+	// the bytes that the snapshot takes on this disk so far, and on the sender's disk.
 	Copying      bool
 	Copied, Size int64
 	// Obstacle is what hinders the copy, or has made it start over. It is nil if nothing has.

@@ -219,7 +219,7 @@ func (t *transport) greet(f *frames, key connKey) error {
 		return err
 	}
 	began := time.Now()
-	own := greeting{key.carries, t.id.cluster, t.id.member, key.member, t.group.origin, t.now(), true, true}
+	own := greeting{key.carries, t.id.cluster, t.id.member, key.member, t.group.origin, t.now()}
 	if err := own.write(f.conn); err != nil {
 		return err
 	}
@@ -231,8 +231,7 @@ func (t *transport) greet(f *frames, key connKey) error {
 	if err := theirs.check(t.id.cluster, key.member); err != nil {
 		return err
 	}
-	f.process, f.resumes = theirs.process, theirs.resumes
-	f.checks = theirs.checks
+	f.process = theirs.process
 	return f.conn.SetDeadline(time.Time{})
 }
 
@@ -284,7 +283,7 @@ func (t *transport) serve(conn net.Conn) error {
 	if err != nil {
 		return err
 	}
-	own := greeting{theirs.carries, t.id.cluster, theirs.from, t.id.member, t.group.origin, t.now(), true, true}
+	own := greeting{theirs.carries, t.id.cluster, theirs.from, t.id.member, t.group.origin, t.now()}
 	if err := own.write(conn); err != nil {
 		return err
 	}
@@ -296,7 +295,6 @@ func (t *transport) serve(conn net.Conn) error {
 	}
 	switch theirs.carries {
 	case carriesImage:
-		f.resumes = theirs.resumes
 		return t.takeImage(f, theirs.from)
 	case carriesBarrier:
 		return t.serveBarrier(f)

@@ -9,8 +9,7 @@ import (
 
 // vacancy tracks whether a replica is still expected to become a voter. Only the leader knows
 // which replicas are reachable, so the leader tells each replica whether that replica will become
-// a voter. The leader uses the Vote field of its heartbeats, which raft leaves unused. A leader of
-// an older release does not set the field, which means that the replica will not become a voter.
+// a voter. The leader uses the Vote field of its heartbeats, which raft leaves unused.
 type vacancy struct {
 	// spare counts, for each learner, the ticks during which the leader has not planned to make that
 	// learner a voter. The leader tells a learner that it will not become a voter only after the count

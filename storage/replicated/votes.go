@@ -1,8 +1,6 @@
 package replicated
 
 import (
-	"cmp"
-	"math"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -18,8 +16,7 @@ import (
 // In the Commit field of its heartbeat responses, each replica reports an index. The replica has
 // applied the log up to that index, and all membership changes up to that index are durable. In
 // the Index field of its heartbeats, the leader sends the lowest report among the reachable
-// voters. Raft uses neither field in those messages. A replica of an older release reports
-// nothing, and the leader does not wait for such a replica.
+// voters. Raft uses neither field in those messages.
 type votes struct {
 	// keeping is the pending save that makes the last membership change durable, or nil.
 	keeping *save
@@ -66,9 +63,9 @@ func (v *votes) annotate(m *raftpb.Message) {
 // observe records the report that annotate added to a message.
 func (v *votes) observe(m *raftpb.Message) {
 	if m.GetType() == raftpb.MsgHeartbeat {
-		v.agreed = *cmp.Or(m.Index, &v.known)
+		v.agreed = m.GetIndex()
 	} else if m.GetType() == raftpb.MsgHeartbeatResp {
-		v.reports[m.GetFrom()] = *cmp.Or(m.Commit, new(uint64(math.MaxUint64)))
+		v.reports[m.GetFrom()] = m.GetCommit()
 	}
 }
 

@@ -58,9 +58,6 @@ func (t *transport) request(ctx context.Context, key connKey) byte {
 		return replyWorking
 	}
 	defer t.close(f.conn)
-	if key.carries == carriesCheck && !f.checks { // a rolling upgrade must not prevent a repair
-		return replyIntact
-	}
 	for f.conn.SetDeadline(time.Now().Add(stuckTimeout)) == nil {
 		reply, err := f.r.ReadByte()
 		if err != nil {

@@ -24,8 +24,7 @@ import (
 //	 8  1  version, 1
 //	 9  1  content: 'U' urgent messages, 'L' log messages, 'I' an image, 'B' a barrier, 'C' a check
 //	10  1  the newest entry format that the sender can read, 1
-//	11  1  1 if the sender can resume an image, as every release after 0.6.0 can
-//	12  1  1 if the sender serves checks, as every release after 0.7.0 does
+//	11  2  1 and 1, without which 0.9.0 neither resumes an image nor asks for a check
 //	13  3  zero
 //	16 16  cluster id
 //	32  8  id of the replica that opened the connection
@@ -46,8 +45,7 @@ import (
 //   - An image consists of the raft message that announces the image, a frame with an offer, and chunks,
 //     which are frames with the image's content. The last chunk is empty. The peer sends a frame with a
 //     receipt after the offer, after every windowChunks chunks of the connection, and at the end. The
-//     sender waits for each receipt. Unless both sides can resume, there are no offers and receipts, and the
-//     peer replies with one byte when it has accepted the image.
+//     sender waits for each receipt.
 //   - A barrier has no frames. The peer replies with one byte when it has passed the barrier.
 //   - A check has no frames either. The peer reads all its data, and replies with single bytes; see vouch.go.
 const (
@@ -127,20 +125,13 @@ type greeting struct {
 	from, to uint64
 	process  uint64
 	time     time.Time
-	resumes  bool
-	checks   bool
 }
 
 func (g *greeting) write(w io.Writer) error {
 	b := make([]byte, greetingSize)
 	copy(b, greetingMagic)
 	b[8], b[9], b[10] = greetingVersion, g.carries, readsEntries
-	if g.resumes {
-		b[11] = 1
-	}
-	if g.checks {
-		b[12] = 1
-	}
+	b[11], b[12] = 1, 1
 	copy(b[16:], g.cluster[:])
 	binary.LittleEndian.PutUint64(b[32:], g.from)
 	binary.LittleEndian.PutUint64(b[40:], g.to)
@@ -158,8 +149,7 @@ func readGreeting(r io.Reader) (g greeting, err error) {
 	if string(b[:8]) != greetingMagic || b[8] != greetingVersion {
 		return g, fmt.Errorf("%w: it does not speak this protocol", ErrPeer)
 	}
-	g.carries, g.resumes = b[9], b[11] == 1
-	g.checks = b[12] == 1
+	g.carries = b[9]
 	copy(g.cluster[:], b[16:32])
 	g.from = binary.LittleEndian.Uint64(b[32:])
 	g.to = binary.LittleEndian.Uint64(b[40:])
@@ -193,8 +183,6 @@ type frames struct {
 	// the local clock.
 	process uint64
 	ahead   time.Duration
-	// resumes is set if the peer can resume an image, and checks if it serves carriesCheck.
-	resumes, checks bool
 	// padAt is the time from which the next message is padded, or zero if none is.
 	padAt time.Time
 }

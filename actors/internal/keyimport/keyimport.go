@@ -95,9 +95,6 @@ func (cs *Chunks) Join(g kind.Address, of kind.Kind, in *kind.Import) (err error
 		cs.received[name] = slices.Concat(before, in.GetState())
 		return nil
 	}
-	if cs.received[name] == nil { // releases up to 0.7.0 send the ID only with the last chunk
-		name.upload = ""
-	}
 	before := cs.received[name]
 	delete(cs.received, name)
 	if len(before)+len(in.GetState()) != int(in.GetStateSize()) {

@@ -53,8 +53,7 @@ func TestChunksOfTwoImportsStayApart(t *testing.T) {
 	}
 	join("a", "aa", true)
 	join("b", "bb", true)
-	join("", "cc", true) // an earlier release names only its last request
-	for _, id := range []string{"a", "b", "c"} {
+	for _, id := range []string{"a", "b"} {
 		if got := join(id, id+id, false); got != strings.Repeat(id, 4) {
 			t.Errorf("import %s has the state %q", id, got)
 		}

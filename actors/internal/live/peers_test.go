@@ -48,11 +48,11 @@ func TestNoChangeGoesUnnoticed(t *testing.T) {
 			number := n.ring.Begin()
 			time.AfterFunc(time.Millisecond, func() { n.ring.End(number, stateOf("read")) })
 		},
-		"a commit that hangs":       func(n *remoteNode) { n.ring.Begin() },
-		"a new epoch":               func(n *remoteNode) { n.epoch++ },
-		"no owner":                  func(n *remoteNode) { n.epoch = 0 },
-		"a release without notices": func(n *remoteNode) { n.err = errors.ErrUnsupported },
-		"another process":           func(n *remoteNode) { n.ring = NewRing(ringBytes) },
+		"a commit that hangs": func(n *remoteNode) { n.ring.Begin() },
+		"a new epoch":         func(n *remoteNode) { n.epoch++ },
+		"no owner":            func(n *remoteNode) { n.epoch = 0 },
+		"a node that fails":   func(n *remoteNode) { n.err = errors.ErrUnsupported },
+		"another process":     func(n *remoteNode) { n.ring = NewRing(ringBytes) },
 		"a full ring": func(n *remoteNode) {
 			n.commit("read")
 			n.commit(strings.Repeat("k", ringBytes))

@@ -64,8 +64,8 @@ func (c cursors) decode(cursor string) (position []byte, store uint32, err error
 	}
 }
 
-// A stamp ties the position in a cursor to the conditions of its query. Release 0.5.0 takes a stamped position for a
-// plain one, so it sorts directly after the plain one in the query's direction:
+// A stamp ties the position in a cursor to the conditions of its query. A stamped position
+// sorts directly after the plain one in the query's direction:
 //
 //	forward:  the position,           00 00, the fingerprint, FF
 //	backward: the position minus one, FF FF, the fingerprint, FF

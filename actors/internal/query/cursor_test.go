@@ -5,7 +5,6 @@ import (
 	"testing"
 )
 
-// Release 0.5.0 compares a stamped position with the stored ones, and returns plain positions.
 func TestStampKeepsTheOrder(t *testing.T) {
 	positions := []string{"a", "a\x00b", "a\x01", "a/1", "a\U0010FFFF", "b", "c\x00", "a longer key", "é"}
 	for s, ahead := range map[stamp]int{{conditions: 7}: 1, {conditions: 7, backward: true}: -1} {

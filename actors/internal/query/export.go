@@ -142,7 +142,7 @@ func (p *exporter) keys(ctx context.Context) (next string, err error) {
 		r := &records[i]
 		if !p.q.GetParts() && (r.GetMore() || r.Collections != nil) {
 			return "", failure.New(failure.ConditionFailed,
-				"%s/%s has collections or more than %d stored results, which this client would omit; use a newer release of quern export", p.name, r.GetKey(), wholeAnswers)
+				"%s/%s has collections or more than %d stored results, which only a request with the field parts gets; set it, or upgrade quern export", p.name, r.GetKey(), wholeAnswers)
 		}
 		if finish.key(r) {
 			p.out.Keys = append(p.out.Keys, r)

@@ -22,8 +22,7 @@ const (
 	// maxTries limits how many times the export reads a key that keeps changing.
 	maxTries = 8
 	// A key's results are exported together with its state unless they exceed wholeAnswers or
-	// wholeAnswerBytes. Earlier releases cannot import a key in parts, but their grains never
-	// exceed these limits.
+	// wholeAnswerBytes.
 	wholeAnswers     = 10_000
 	wholeAnswerBytes = 33 << 20
 )

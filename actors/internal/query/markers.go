@@ -182,7 +182,7 @@ func (ms markers) check(name string, index kind.Index, shards []uint32) (stuck b
 		return false, nil
 	case index.Name == kind.Held:
 		return false, failure.New(failure.IndexNotReady,
-			"%d of %d shards are not ready for totals of %s; they get ready soon after every node runs a release that has totals",
+			"%d of %d shards are not ready for totals of %s; they get ready by themselves, so retry the call",
 			unbuilt, len(shards), name).After(readyRetryAfter)
 	case undeclared > 0:
 		return false, failure.New(failure.IndexNotReady, "%d of %d shards have not started to build the index %s of %s; they start within seconds if every node runs a program that declares it, with the same version of the state, or with an Upgrade that has KeepsIndexes or is found to change none of its values, which takes an index that has entries before the rollout",

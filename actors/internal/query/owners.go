@@ -121,8 +121,7 @@ func (r OwnerReader) Tally(ctx context.Context, t *Tally, shards []uint32) error
 		}
 		covered := out.GetTotal().GetShards()
 		if !slices.Contains(covered, pending[0]) {
-			return failure.New(failure.IndexNotReady, "the owner of shard %d runs a release without totals; upgrade it",
-				pending[0]).After(time.Second)
+			return failure.New(failure.IndexNotReady, "the owner of shard %d has not added up its entries", pending[0]).After(time.Second)
 		}
 		if err := t.Merge(out.GetTotal()); err != nil {
 			return err

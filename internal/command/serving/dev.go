@@ -12,7 +12,7 @@ import (
 )
 
 // DevVariable is set if "quern dev" has started the program, and names the file for its [DevReport]. It lacks
-// the usual prefix, because a program with an earlier release would warn about an unknown setting.
+// the usual prefix, because it is not a setting.
 const DevVariable = "QUERNDEV"
 
 // DevReport tells "quern dev" about the start of a program with the embedded store.

@@ -20,7 +20,7 @@ const (
 	// KeptEnds is the number of entries that FEED.ended keeps.
 	KeptEnds = 1000
 	// Pause is the sequence number in a receipt that asks for no more entries until the subscriber has
-	// processed those that it has been sent. Version 0.3.0 ignores such a receipt.
+	// processed those that it has been sent.
 	Pause = 0
 )
 

@@ -169,8 +169,6 @@ func (s *Survey) nodes() (nodes []*quernv1.NodeActivity) {
 		if r.Err != nil {
 			what := fmt.Sprintf("the node is not responding to %s: %v", s.Asker, r.Err)
 			node.Findings = append(node.Findings, NewFinding(problem.PeerUnreachable, what))
-		} else if r.Activity == nil && of.GetState() != wire.StateUnreachable {
-			node.Findings = append(node.Findings, NewFinding(problem.NodeTooOld, "the node does not report its problems"))
 		}
 		node.Node = name
 		node.Http = s.Consoles[name]

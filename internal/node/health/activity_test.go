@@ -17,7 +17,7 @@ func TestSurveyWithGaps(t *testing.T) {
 	well := Report{Node: "n1", Activity: new(quernv1.NodeActivity)}
 	expelled := Report{Node: "n3", Activity: &quernv1.NodeActivity{Findings: []*quernv1.Finding{{What: "the node cannot own shards"}}}}
 	for want, s := range map[string]Survey{
-		"[n2] the node does not report":   {Asker: "n1", Reports: []Report{well, {Node: "n2"}}},
+		"[n2] the node is not responding": {Asker: "n1", Reports: []Report{well, {Node: "n2", Err: context.DeadlineExceeded}}},
 		"[n3] the node cannot own shards": {Asker: "n3", Reports: []Report{well, {Node: "n2", Activity: new(quernv1.NodeActivity)}, expelled}},
 	} {
 		s.Status = &quernv1.ClusterServiceStatusResponse{Nodes: []*quernv1.ClusterNode{{Node: "n1", State: "ready"}, {Node: "n2", State: "ready"}}}

@@ -159,7 +159,7 @@ func (n *network) givesWay(other *peer, bad link, own, theirs int) bool {
 		return vouched || 2*own > len(n.active)
 	case !vouched:
 		return false
-	case n.unfit || other.passive:
+	case n.unfit:
 		return true
 	case n.self.Owns != other.Owns:
 		return other.Owns

@@ -32,7 +32,7 @@ type scene struct {
 	// If oneIn is set, they apply only to random probes.
 	oneIn int
 	// These fields list names.
-	busy, dead, released, withoutConsul, withoutShards string
+	busy, dead, withoutConsul, withoutShards string
 }
 
 const faultsAt = 20 * time.Second
@@ -102,11 +102,7 @@ func (s *stage) newProber(name string) *Prober {
 			s.mu.Lock()
 			s.probes++
 			s.mu.Unlock()
-			answer := s.probers[to.Name].Answer()
-			if strings.Contains(s.released, to.Name) {
-				answer = &quernv1.PeerServiceDescribeResponse{Speed: answer.GetSpeed()}
-			}
-			return answer, s.travel(ctx, name, to.Name)
+			return s.probers[to.Name].Answer(), s.travel(ctx, name, to.Name)
 		},
 		Database: func(ctx context.Context) error { return s.travel(ctx, name, "$") },
 		Lacks:    func() (bool, bool) { return strings.Contains(s.withoutConsul, name), false },
@@ -139,7 +135,7 @@ func (s *stage) play(ctx context.Context) (changes string, last time.Duration) {
 	}
 	for ; time.Since(s.began) < faultsAt+time.Minute; time.Sleep(250 * time.Millisecond) {
 		for _, name := range names {
-			sick := s.probers[name].Sick() != nil && !strings.Contains(s.dead+s.released, name)
+			sick := s.probers[name].Sick() != nil && !strings.Contains(s.dead, name)
 			s.mu.Lock()
 			if sick != s.aside[name] {
 				s.aside[name] = sick
@@ -171,7 +167,6 @@ func TestWhoStepsAside(t *testing.T) {
 		"a cut from Consul too":     {scene{delays: cut, withoutConsul: "a"}, "a", 7 * s},
 		"a cut while Consul is out": {scene: scene{delays: cut, withoutConsul: "abc"}},
 		"a cut between two of two":  {scene: scene{nodes: 2, delays: cut}},
-		"a cut from an old release": {scene{delays: cut, released: "b"}, "a", 7 * s},
 		"a cut in a large cluster":  {scene{nodes: 24, delays: delays{"cm": never, "mc": never}}, "m", 17 * s},
 		"deaf":                      {scene{delays: delays{"*a": never}}, "a", 8 * s},
 		"deaf in a large cluster":   {scene{nodes: 24, delays: delays{"*a": never}}, "a", 8 * s},
@@ -181,7 +176,6 @@ func TestWhoStepsAside(t *testing.T) {
 		"all links are cut":         {scene{delays: delays{"**": never}}, "?", 7 * s},
 		"a dead node":               {scene: scene{dead: "a"}},
 		"two dead nodes of five":    {scene: scene{nodes: 5, dead: "ab"}},
-		"a dead node of two old":    {scene: scene{dead: "a", released: "ab"}},
 		"a brief cut":               {scene: scene{delays: cut, lasts: 3 * s, period: never}},
 		"a link that flaps":         {scene{delays: cut, lasts: 3 * s, period: 6 * s}, "b", 20 * s},
 		"a node that flaps":         {scene{delays: delays{"a*": never, "*a": never}, lasts: 3 * s, period: 6 * s}, "a", 20 * s},
@@ -189,10 +183,9 @@ func TestWhoStepsAside(t *testing.T) {
 		"all machines are crowded":  {scene: scene{delays: delays{"**": never}, oneIn: 4}},
 		"a slow link":               {scene{delays: delays{"ab": 300 * ms, "ba": 300 * ms}}, "b", 10 * s},
 		"slow links":                {scene{delays: delays{"a*": 300 * ms, "*a": 300 * ms}}, "a", 10 * s},
-		"slow among old releases":   {scene{delays: delays{"a*": 300 * ms, "*a": 300 * ms}, released: "bc"}, "a", 10 * s},
 		"the busiest grains":        {scene: scene{delays: delays{"a*": 300 * ms, "*a": 300 * ms}, busy: "a"}},
 		"a distant node":            {scene: scene{delays: delays{"a*": 160 * ms, "*a": 160 * ms, "a$": 160 * ms}}},
-		"one that is a bit too far": {scene: scene{delays: delays{"a*": 180 * ms, "*a": 180 * ms, "ab": 30 * ms, "ba": 30 * ms}, released: "a"}},
+		"one that is a bit too far": {scene: scene{delays: delays{"a*": 180 * ms, "*a": 180 * ms, "ab": 30 * ms, "ba": 30 * ms}}},
 		"all are distant":           {scene: scene{delays: delays{"**": 300 * ms}}},
 		"cut from the store":        {scene{delays: delays{"a$": never}}, "a", 7 * s},
 		"a slow link to the store":  {scene{nodes: 2, delays: delays{"a$": 300 * ms}}, "a", 6 * s},

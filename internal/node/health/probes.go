@@ -107,10 +107,8 @@ type peer struct {
 
 	probed bool                                 // in this round
 	answer *quernv1.PeerServiceDescribeResponse // of this round, or nil
-	// passive is set if the peer's last answer had no links, as in release 0.6.0. Such a peer never gives way.
-	passive bool
-	idle    float64 // the peer's idle processors, as of its last answer
-	steady  bool    // that answer had a steady link, or the peer is passive
+	idle   float64                              // the peer's idle processors, as of its last answer
+	steady bool                                 // that answer had a steady link
 }
 
 // unfit reports whether the peer says that it could not take over shards.
@@ -119,7 +117,7 @@ func (p *peer) unfit() bool {
 }
 
 // fit reports whether the peer says that it could take over shards.
-func (p *peer) fit() bool { return p.answer.GetLinks() != nil && !p.unfit() }
+func (p *peer) fit() bool { return p.answer != nil && !p.unfit() }
 
 type usage struct {
 	at  time.Time
@@ -248,9 +246,9 @@ func (p *Prober) probe(ctx context.Context, peers []*peer) {
 			answer, err := p.Ask(round, to.Member)
 			to.add(time.Since(began), err)
 			if err == nil {
-				to.answer, to.passive = answer, answer.GetLinks() == nil
+				to.answer = answer
 				to.idle = answer.GetSpeed().GetIdleProcessors()
-				to.steady = to.passive || anySteady(answer.GetLinks().GetLinks())
+				to.steady = anySteady(answer.GetLinks().GetLinks())
 			}
 		})
 	}

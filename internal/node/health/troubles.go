@@ -27,7 +27,7 @@ func troubleFindings(nodes ...*quernv1.NodeActivity) (found []*quernv1.Finding) 
 			found = append(found, f)
 		}
 	}
-	add(refusedGrains, "grains with refused messages that need attention: %d", problem.MessagesKept)
+	add((*quernv1.NodeActivity).GetRefusedGrains, "grains with refused messages that need attention: %d", problem.MessagesKept)
 	add((*quernv1.NodeActivity).GetFailingGrains, "grains with messages or tasks that keep failing: %d", problem.MessagesFail)
 	found = append(found, parkedFindings(nodes)...)
 	add(func(node *quernv1.NodeActivity) uint64 { return uint64(node.GetUncountedShards()) },
@@ -62,21 +62,9 @@ func parkedFindings(nodes []*quernv1.NodeActivity) (found findings) {
 	return found
 }
 
-// refusedGrains returns the number of grains on a node that have a refused message. Nodes of older
-// releases send only a list of such grains, without a count.
-func refusedGrains(node *quernv1.NodeActivity) uint64 {
-	listed := uint64(0)
-	for _, t := range node.GetTroubles() {
-		if t.GetRefused() {
-			listed++
-		}
-	}
-	return max(listed, node.GetRefusedGrains())
-}
-
 // sumTroubles moves the message failures of all nodes into the cluster-wide response. Each node
-// also sends its own findings about those failures, because older releases rely on per-node
-// findings. sumTroubles replaces the per-node findings with findings for the whole cluster.
+// also sends its own findings about those failures, which sumTroubles replaces with findings for
+// the whole cluster.
 func sumTroubles(out *quernv1.MaintenanceServiceActivityResponse) {
 	out.Findings = slices.DeleteFunc(out.GetFindings(), func(f *quernv1.Finding) bool { return f.GetAlert() == problem.MessagesKept.Alert.Name })
 	out.Findings = append(out.GetFindings(), troubleFindings(out.GetNodes()...)...)
@@ -84,7 +72,7 @@ func sumTroubles(out *quernv1.MaintenanceServiceActivityResponse) {
 		for _, t := range node.GetTroubles() {
 			t.Node = node.GetNode()
 		}
-		out.TroubledGrains += max(node.GetTroubledGrains(), uint64(len(node.GetTroubles())))
+		out.TroubledGrains += node.GetTroubledGrains()
 		out.Troubles, node.Troubles = append(out.GetTroubles(), node.GetTroubles()...), nil
 	}
 	slices.SortStableFunc(out.GetTroubles(), func(x, y *quernv1.MessageTrouble) int { return cmp.Compare(y.GetAtMs(), x.GetAtMs()) })

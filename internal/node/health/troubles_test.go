@@ -9,13 +9,13 @@ import (
 )
 
 // TestTroublesAreSummed checks that the cluster reports one total of failing messages, even if
-// nodes have equal counts or run an older release.
+// nodes have equal counts.
 func TestTroublesAreSummed(t *testing.T) {
 	t.Parallel()
 	out := &quernv1.MaintenanceServiceActivityResponse{Nodes: []*quernv1.NodeActivity{
 		{Node: "n1", TroubledGrains: 150, RefusedGrains: 150},
 		{Node: "n2", TroubledGrains: 150, RefusedGrains: 150},
-		{Node: "old", Troubles: []*quernv1.MessageTrouble{{Key: "a", Refused: true}, {Key: "b"}}},
+		{Node: "n3", TroubledGrains: 2, RefusedGrains: 1, Troubles: []*quernv1.MessageTrouble{{Key: "a", Refused: true}, {Key: "b"}}},
 		{Node: "well"},
 	}}
 	for _, node := range out.GetNodes() {
@@ -24,7 +24,7 @@ func TestTroublesAreSummed(t *testing.T) {
 	sumTroubles(out)
 	f := out.GetFindings()
 	if len(f) != 1 || f[0].GetWhat() != "grains with refused messages that need attention: 301" ||
-		!slices.Equal(f[0].GetNodes(), []string{"n1", "n2", "old"}) || out.GetTroubledGrains() != 302 {
+		!slices.Equal(f[0].GetNodes(), []string{"n1", "n2", "n3"}) || out.GetTroubledGrains() != 302 {
 		t.Errorf("%d grains are in trouble, and the findings are %v", out.GetTroubledGrains(), f)
 	}
 }

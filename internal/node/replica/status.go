@@ -113,7 +113,7 @@ func (r *Replica) Describe(to *quernv1.ClusterNode) {
 }
 
 // KeepsVote takes the description of a draining voter, and reports whether it has given up on handing over its vote.
-// That happens if it or the leader runs an older release.
+// That happens if no leader has answered it.
 func KeepsVote(n *quernv1.ClusterNode) bool {
 	return !n.GetHandingOverVote() && n.GetReplica() != replicaCopy
 }

@@ -679,9 +679,6 @@ var (
 		Urgent: true,
 		Remedy: "Bring back the store, and the node rejoins. If it does not, check Consul.",
 	}
-	NodeTooOld = &Condition{
-		Remedy: "Upgrade the node.",
-	}
 	PassStuck = &Condition{
 		Remedy: `Correct the grain or the program. The node tries again every minute, and "quern grain kinds" shows which indexes cannot be queried ` +
 			"until then.",
@@ -709,7 +706,7 @@ var (
 		Remedy: "Start each node with its --zone.",
 	}
 	ZoneHasMajority = &Condition{
-		Remedy: "Keep a ready node in each of three zones. The votes then spread by themselves, once the leader runs a release that knows zones.",
+		Remedy: "Keep a ready node in each of three zones. The votes then spread by themselves.",
 	}
 	PostgresConnections = &Condition{
 		Remedy: "Raise max_connections or the CONNECTION LIMIT, or lower pool_max_conns in the URL of every node. Without a free connection, calls wait and nodes cannot start.",

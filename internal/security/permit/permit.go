@@ -4,8 +4,6 @@
 // So the call carries a permit, which lists the reads that the rules have made, with a digest of each reply. Before the
 // owner wakes the call, it repeats those reads. If a reply differs, the permit has lapsed: the owner ends the call
 // without running it, and the first node asks its rules again. If they still admit the user, it repeats the call.
-//
-// Releases up to 0.7.0 ignore a permit.
 package permit
 
 import (

@@ -87,7 +87,7 @@ func (r *rig) fileOf(line string) *os.File {
 	file, err := os.Create(filepath.Join(r.t.TempDir(), "keys"))
 	r.must(nil, err)
 	r.t.Cleanup(func() { _ = file.Close() })
-	head := keyfile.Header{Time: time.Now(), Version: keyfile.Version}
+	head := keyfile.Header{Time: time.Now()}
 	r.must(file.Write(keyfile.AppendEnd(fmt.Appendln(keyfile.AppendHeader(nil, head), line), head, 1)))
 	return file
 }

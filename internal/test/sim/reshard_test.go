@@ -111,7 +111,7 @@ type export struct {
 }
 
 func exportKeys(ctx context.Context, c *client.Client) (export, error) {
-	e := export{head: keyfile.Header{Time: time.Now(), Version: keyfile.Version}, lines: make(map[[2]string][]byte)}
+	e := export{head: keyfile.Header{Time: time.Now()}, lines: make(map[[2]string][]byte)}
 	pages := paging.Pages(ctx, func(ctx context.Context, after string) (*quernv1.TransferServiceExportResponse, string, error) {
 		page, err := c.ExportKeys(ctx, &quernv1.TransferServiceExportRequest{After: after, Parts: true})
 		return page, page.GetNext(), err

@@ -43,8 +43,6 @@ type clockSite struct {
 	// A status other than 0 replaces the responses with views, as a proxy's would.
 	status  atomic.Int32
 	refused atomic.Int32 // counts those responses
-	// If earlier is set, the node ignores the wish for a pulse, as release 0.4.0 does.
-	earlier atomic.Bool
 	// module, if not nil, replaces the node's JavaScript module.
 	module atomic.Pointer[[]byte]
 
@@ -107,9 +105,6 @@ func (s *clockSite) serveViews(api http.Handler, w http.ResponseWriter, r *http.
 		s.refused.Add(1)
 		http.Error(w, "the server is down", int(status))
 		return
-	}
-	if s.earlier.Load() {
-		r.Header.Del("Accept")
 	}
 	page, _ := url.Parse(r.Referer())
 	s.mu.Lock()
@@ -297,8 +292,7 @@ func TestNoTabIsBehindWhileLive(t *testing.T) {
 func TestTabsDoNotNoticeTheEndOfAResponse(t *testing.T) {
 	s := newClockSite(t)
 	tabs := s.openTabs("&user=ann")
-	for _, earlier := range []bool{false, true} {
-		s.earlier.Store(earlier)
+	for range 2 {
 		if err := s.node.EndStreams(t.Context(), "ann"); err != nil {
 			t.Fatal(err)
 		}
@@ -313,9 +307,9 @@ func TestTabsDoNotNoticeTheEndOfAResponse(t *testing.T) {
 }
 
 func TestTabsWithTheReleasedModule(t *testing.T) {
-	released, err := exec.Command("git", "show", "87be9762:server/internal/web/module/quern.js").Output()
+	released, err := exec.Command("git", "show", "27d9c069:server/internal/web/module/quern.js").Output()
 	if err != nil {
-		t.Fatalf("cannot read the module of 0.4.0 from the git history: %v", err)
+		t.Fatalf("cannot read the module of 0.9.0 from the git history: %v", err)
 	}
 	s := newClockSite(t)
 	s.module.Store(&released)

@@ -56,8 +56,7 @@ func TestPartsRoundTrip(t *testing.T) {
 	}
 }
 
-// TestMarkedStateIsNotWritten covers the export from a node of an earlier release, which sends a
-// grain's marked state but not its entries.
+// TestMarkedStateIsNotWritten covers a grain's marked state without its entries.
 func TestMarkedStateIsNotWritten(t *testing.T) {
 	t.Parallel()
 	if line, err := keyfile.AppendKey(nil, "Box", &quernv1.KeyRecord{Key: "k", State: []byte(kind.EntriesMark)}); err == nil {

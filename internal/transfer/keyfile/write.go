@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
 	"time"
 	"unicode/utf8"
@@ -20,8 +19,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Version is the highest version of the file format. A file has version 1 up to the first key that
-// needs version 2; see [NeedsVersion2].
+// Version is the version of the file format that this package writes.
 const Version = 2
 
 // Header holds the data from the first and last lines of a file.
@@ -33,14 +31,12 @@ type Header struct {
 	// Store is the ID of the store that the keys come from, in hexadecimal. The field is empty if
 	// the file names no store, or several stores.
 	Store string
-	// Version is the format version that AppendHeader writes. 0 means 1.
-	Version int
 }
 
 // AppendHeader appends the first line.
 func AppendHeader(b []byte, h Header) []byte {
 	b = append(b, `{"quern_export":`...)
-	b = strconv.AppendInt(b, int64(max(h.Version, 1)), 10)
+	b = strconv.AppendInt(b, Version, 10)
 	b = appendUint(append(b, `,"epoch":`...), h.Epoch)
 	b = appendTime(append(b, `,"time":`...), h.Time.UnixMilli())
 	if h.Store != "" {
@@ -54,12 +50,6 @@ func AppendEnd(b []byte, h Header, keys int) []byte {
 	b = appendUint(append(b, `{"quern_export":"end","epoch":`...), h.Epoch)
 	b = strconv.AppendInt(append(b, `,"keys":`...), int64(keys), 10)
 	return append(b, "}\n"...)
-}
-
-// NeedsVersion2 reports whether a header with version 2 must precede the line of a record.
-func NeedsVersion2(r *quernv1.KeyRecord) bool {
-	return r.Collections != nil || r.GetMore() ||
-		slices.ContainsFunc(r.GetMessages(), func(m *storev1.MessageRecord) bool { return m.GetTask() != nil || m.GetRepeat() != nil })
 }
 
 // AppendKey appends the line for a key of the given kind, or for one part of it. The caller numbers
@@ -192,7 +182,7 @@ func appendLock(b, state []byte) ([]byte, error) {
 
 func appendGrain(b, state []byte) ([]byte, error) {
 	if _, marked := kind.CutMark(state); marked {
-		return b, errors.New("the grain has collections, which the node's release cannot export; upgrade the node")
+		return b, errors.New("the grain has collections, but the node has sent only its state")
 	}
 	var g storev1.GrainState
 	if err := proto.Unmarshal(state, &g); err != nil {

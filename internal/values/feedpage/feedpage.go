@@ -10,7 +10,7 @@
 // If the request has the start [After] and the feed has no later entry, the reply is empty. All
 // followers that are up to date therefore have the same reply, whatever their cursor is.
 //
-// A poll carries the time of its cursor in a field of its own, which earlier releases ignore. The
+// A poll carries the time of its cursor in a field of its own. The
 // grain's node puts the byte 3 and the time, as a uvarint, before such a request. If the request
 // asks for the time and there is no entry to return, the reply is the byte 2, followed by the
 // cursor and its time as uvarints.

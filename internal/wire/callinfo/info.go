@@ -64,7 +64,7 @@ func (i *Info) IsAnonymous() bool { return i != nil && i.Key != "" && i.Kind == 
 // Owner returns the user to whom the stored result of the call belongs, or "" if anyone may get that
 // result. A result has an owner only if it can depend on the user: either the call is Personal, or a
 // handler has observed the caller. Programs that know nothing of callers can therefore repeat an
-// idempotency key under another user, as they could in earlier releases.
+// idempotency key under another user.
 func (i *Info) Owner() string {
 	if i == nil || (!i.Personal && !i.Observed()) {
 		return ""
@@ -74,8 +74,8 @@ func (i *Info) Owner() string {
 
 // MayRepeat reports whether the caller may get a result that was stored for the given user. A grain
 // may, because its idempotency keys must not depend on who has called it. So may a caller without a
-// user that is not [Anonymous]: it is the node's own program, a client that can export any result
-// anyway, or the client of an earlier release, which forwards no users.
+// user that is not [Anonymous]: it is the node's own program, or a client that can export any result
+// anyway.
 func (i *Info) MayRepeat(user string) bool {
 	return i == nil || user == "" || i.User == user || i.Kind != "" || (i.User == "" && i.Key == "")
 }

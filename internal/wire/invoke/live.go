@@ -23,7 +23,7 @@ type Update struct {
 	// Entries are the next entries of a feed, in order.
 	Entries []FeedEntry
 	// ValueVersion is the version of the feed's value type that the entries have. It is 0 if there are no
-	// entries, or if the grain's node runs release 0.4.0 or an earlier one.
+	// entries.
 	ValueVersion uint32
 	// Cursor is the sequence number after which a follower would resume.
 	Cursor uint64

@@ -279,7 +279,7 @@ type ClusterNode struct {
 	AccessUnknown bool `protobuf:"varint,18,opt,name=access_unknown,json=accessUnknown,proto3" json:"access_unknown,omitempty"`
 	// The state of the node's backup target. Unset if the node has none or did not respond.
 	Backups *BackupStatus `protobuf:"bytes,19,opt,name=backups,proto3" json:"backups,omitempty"`
-	// The release of Quern that the node runs, or empty if the node does not report it.
+	// The release of Quern that the node runs, or empty if the node has not responded.
 	Release string `protobuf:"bytes,20,opt,name=release,proto3" json:"release,omitempty"`
 	// The free space on the disk of the node's data directory. Unset if it is unknown.
 	DiskFreeBytes *uint64 `protobuf:"varint,21,opt,name=disk_free_bytes,json=diskFreeBytes,proto3,oneof" json:"disk_free_bytes,omitempty"`

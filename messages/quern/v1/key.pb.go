@@ -52,7 +52,7 @@ type KeyServiceFindRequest struct {
 	StateVersions []uint32 `protobuf:"varint,11,rep,packed,name=state_versions,json=stateVersions,proto3" json:"state_versions,omitempty"`
 	// The conditions that a value must meet, at most 64. Only FindWhere accepts them.
 	Where []*IndexCondition `protobuf:"bytes,12,rep,name=where,proto3" json:"where,omitempty"`
-	// If set, the grains need no states. Nodes of earlier releases return the states anyway.
+	// If set, the grains need no states.
 	KeysOnly bool `protobuf:"varint,13,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
 	// If set, grains have the field `later`, with which a loop over the pages can skip the grains that have
 	// moved in the index. The node then reads the grains' records even for `keys_only`.
@@ -201,7 +201,7 @@ type IndexCondition struct {
 	// the field does not count for the order, so the matches of all constants are merged.
 	//
 	// The operator `skip` takes no field, and omits the given number of matches after the cursor. Only
-	// FindWhere accepts it. Nodes of 0.6.0 refuse both operators with INVALID_FIELD.
+	// FindWhere accepts it.
 	Operator string `protobuf:"bytes,2,opt,name=operator,proto3" json:"operator,omitempty"`
 	// The constant, as JSON. The quotes may be omitted, and a date stands for its start in UTC.
 	Value         string `protobuf:"bytes,3,opt,name=value,proto3" json:"value,omitempty"`
@@ -541,7 +541,7 @@ type FoundGrain struct {
 	BinaryState []byte `protobuf:"bytes,4,opt,name=binary_state,json=binaryState,proto3" json:"binary_state,omitempty"`
 	// The value of `after` that continues after this grain.
 	Cursor string `protobuf:"bytes,5,opt,name=cursor,proto3" json:"cursor,omitempty"`
-	// The version of the kind's state type in which the state is given. Nodes of 0.4.0 send 0.
+	// The version of the kind's state type in which the state is given.
 	StateVersion uint32 `protobuf:"varint,6,opt,name=state_version,json=stateVersion,proto3" json:"state_version,omitempty"`
 	// The value as it is encoded in the index. A node sets it only for its own query methods.
 	BinaryValue []byte `protobuf:"bytes,7,opt,name=binary_value,json=binaryValue,proto3" json:"binary_value,omitempty"`

@@ -45,8 +45,7 @@ type KeyServiceClient interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error)
-	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
-	// earlier releases would ignore the conditions.
+	// FindWhere is Find for a request that has conditions. Find refuses such a request.
 	FindWhere(ctx context.Context, in *KeyServiceFindRequest, opts ...grpc.CallOption) (*KeyServiceFindResponse, error)
 	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
 	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,
@@ -144,8 +143,7 @@ type KeyServiceServer interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error)
-	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
-	// earlier releases would ignore the conditions.
+	// FindWhere is Find for a request that has conditions. Find refuses such a request.
 	FindWhere(context.Context, *KeyServiceFindRequest) (*KeyServiceFindResponse, error)
 	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
 	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,

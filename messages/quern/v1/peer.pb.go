@@ -559,7 +559,7 @@ type PeerServiceReadResponse struct {
 	More    bool            `protobuf:"varint,2,opt,name=more,proto3" json:"more,omitempty"`
 	// The responses to the further reads that the receiver has run, by their index.
 	Others map[uint32]*PeerServiceReadResponse `protobuf:"bytes,3,rep,name=others,proto3" json:"others,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`
-	// The response to `total`. Nodes of earlier releases omit it.
+	// The response to `total`.
 	Total         *PartialTotal `protobuf:"bytes,4,opt,name=total,proto3" json:"total,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -630,7 +630,7 @@ type PartialTotal struct {
 	Groups []*PartialGroup        `protobuf:"bytes,2,rep,name=groups,proto3" json:"groups,omitempty"`
 	// The keys of the grains that have been left out, because transactions hold them.
 	Held []string `protobuf:"bytes,3,rep,name=held,proto3" json:"held,omitempty"`
-	// The key of a grain whose equal values the sum has counted once. Release 0.7.0 fails instead.
+	// The key of a grain whose equal values the sum has counted once.
 	Repeater      string `protobuf:"bytes,4,opt,name=repeater,proto3" json:"repeater,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -953,7 +953,7 @@ type PeerServiceDescribeResponse struct {
 	Stuck []*StuckInboxes `protobuf:"bytes,3,rep,name=stuck,proto3" json:"stuck,omitempty"`
 	// Set for `only_speed`, once the receiver has measured its speed.
 	Speed *PeerSpeed `protobuf:"bytes,4,opt,name=speed,proto3" json:"speed,omitempty"`
-	// Set for `only_speed`, except by release 0.6.0 and earlier ones.
+	// Set for `only_speed`.
 	Links         *PeerLinks `protobuf:"bytes,5,opt,name=links,proto3" json:"links,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -20,8 +20,7 @@ import (
 // copied first.
 //
 // Requests have no text field in the schema, and accept "text" only in JSON, as another way to
-// write the value. If the schema had such a field, an older node would ignore it in a gRPC request
-// and store an empty value.
+// write the value.
 func withText(m proto.Message) proto.Message {
 	switch m := m.(type) {
 	case *quernv1.MapServiceGetResponse:

@@ -61,8 +61,7 @@ type KeyServiceClient interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
-	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
-	// earlier releases would ignore the conditions.
+	// FindWhere is Find for a request that has conditions. Find refuses such a request.
 	FindWhere(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
 	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
 	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,
@@ -202,8 +201,7 @@ type KeyServiceHandler interface {
 	// Find can fail with UNKNOWN_METHOD if the kind has no such index, and with INDEX_NOT_READY or
 	// INVALID_CURSOR.
 	Find(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
-	// FindWhere is Find for a request that has conditions. Find refuses such a request, because nodes of
-	// earlier releases would ignore the conditions.
+	// FindWhere is Find for a request that has conditions. Find refuses such a request.
 	FindWhere(context.Context, *v1.KeyServiceFindRequest) (*v1.KeyServiceFindResponse, error)
 	// Total counts the entries of an index, and adds up one of their fields. Each grain contributes
 	// exactly once, with the values that it had at some moment during the call. Total can fail like Find,

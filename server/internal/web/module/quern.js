@@ -51,9 +51,8 @@ export function connect(base = new URL(".", moduleURL), { headers = {}, credenti
     send: (login, body, signal) => send(new URL("views", root()), headersOf(login, { Accept: "text/event-stream; pulse=1" }), body, signal),
   });
 
-  // Without keyed=writes, release 0.6.0 would store the reply of a read.
   const batches = new Batches((path, login, body, signal) =>
-    send(`${path}?keyed=writes&pulse=1`, headersOf(login, { "Content-Type": "application/vnd.quern.batch+json" }), body, signal));
+    send(`${path}?pulse=1`, headersOf(login, { "Content-Type": "application/vnd.quern.batch+json" }), body, signal));
 
   // args holds the request and the options. If the caller has passed neither, the body is empty.
   async function exchange(path, isMethod, args) {
@@ -891,7 +890,7 @@ class Stream {
       if (!response.ok) return viewProblemOf(response, await response.text());
       const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
       let origin = Date.now(); // when the node began the response, at the latest
-      let age; // of the response at its last pulse; a node of an earlier release sends none
+      let age; // of the response at its last pulse, if it has had one
       for (let rest = ""; ; ) {
         const { value, done } = await reader.read();
         if (done || signal.aborted) return unreachable(new Error("the stream has ended"));
