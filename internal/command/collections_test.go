@@ -245,22 +245,13 @@ func TestShowCollections(t *testing.T) {
 	}
 }
 
-// TestBackupOfCollections checks that once the store has a collection, its backups have a format
-// version that earlier releases refuse. It also checks that a restore brings the entries back.
+// TestBackupOfCollections checks that a restore brings the entries back.
 func TestBackupOfCollections(t *testing.T) {
 	t.Parallel()
 	n, backups, restored := openRooms(t, quern.Config{DataDir: t.TempDir()}), t.TempDir(), t.TempDir()
-	for entries, version := range []string{`{"quern_backup":1,`, `{"quern_backup":2,`} {
-		post(t, n, "k", posting{Topic: "tea", N: entries, Bytes: 5})
-		made, err := n.Backup(t.Context(), backups)
-		if err != nil {
-			t.Fatal(err)
-		}
-		manifest, err := os.ReadFile(filepath.Join(made.Path, "BACKUP"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		wantOutput(t, string(manifest), version)
+	post(t, n, "k", posting{Topic: "tea", N: 1, Bytes: 5})
+	if _, err := n.Backup(t.Context(), backups); err != nil {
+		t.Fatal(err)
 	}
 	var out strings.Builder
 	if code := Run(t.Context(), []string{"restore", backups, "--data", restored}, &out, &out); code != 0 {

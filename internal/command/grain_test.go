@@ -45,7 +45,7 @@ func TestGrainCommands(t *testing.T) {
 		code           int
 		stdout, stderr string
 	}{
-		{`call Account/Deposit alice {"Cents":100} --once order-17`, 0, "100\n", ""},
+		{`call Account/Deposit alice {"Cents":100} --id order-17`, 0, "100\n", ""},
 		{`call /Account/Deposit alice {"Cents":100} --id order-17`, 0, "100\n", ""},
 		{`call Account/Deposit alice`, 0, "100\n", ""},
 		{`call Account/Deposit alice {"Cents":1} --json`, 0, `{"kind":"Account","key":"alice","reply":101}` + "\n", ""},

@@ -36,7 +36,7 @@ func TestTransactionOfGrainCalls(t *testing.T) {
 	for _, tt := range []struct{ text, stdout, stderr string }{
 		{"grain call Account/Add ann 5\ncounter add fees 2\ngrain call Account/Add bob 7", "5\n2\n7\n", ""},
 		{"grain call Account/Add ann 9\ngrain call Account/Add bob -- -9", "", "NO_FUNDS"},
-		{"grain call Account/Add ann 1 --once x", "", "whole transaction"},
+		{"grain call Account/Add ann 1 --id x", "", "whole transaction"},
 		{"grain show Account ann", "", "cannot be part of a transaction"},
 		{"grain call Account/Add ann 0", "5\n", ""},
 	} {
