@@ -3,17 +3,13 @@
 package compat
 
 import (
-	"bytes"
-	"errors"
 	"fmt"
-	"path"
 	"slices"
 	"testing"
 	"time"
 
 	"google.golang.org/protobuf/types/known/durationpb"
 
-	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -38,24 +34,6 @@ func (c *conversation) recordCrowd(t *testing.T, addr string) {
 			return fmt.Errorf("the lock has %d waiters, want %d", info.Waiters, crowdSize)
 		}
 		return err
-	})
-}
-
-// splitCrowd changes crowdKey until the cluster has recorded the feature for its fragments, and then once more, because
-// only a later commit splits the holders.
-func splitCrowd(t *testing.T, c *client.Client, consul string) {
-	t.Helper()
-	ttl, usable := 24*time.Hour, false
-	eventually(t, func() error {
-		ttl -= time.Millisecond
-		_, err := c.Lock(crowdKey).Grant(t.Context(), handles.LockOptions{Owner: holderName(0), TTL: ttl, Shared: true})
-		if usable || err != nil {
-			return err
-		}
-		usable = slices.ContainsFunc(consulKeys(t, consul), func(p pair) bool {
-			return path.Base(p.Key) == "record" && bytes.Contains(p.Value, []byte("large-locks"))
-		})
-		return errors.New("the cluster does not use the feature large-locks")
 	})
 }
 

@@ -131,7 +131,7 @@ func recordJoints(t *testing.T, node nodeproc.Node) {
 	requireApart(t, left, right)
 	c := dial(t, node.GRPC)
 	held := func() int { return metric(t, node, "quern_shard_transactions_with_holds_total") }
-	// A cluster uses holds until it has recorded the feature, and while handlers are slow.
+	// A cluster uses holds while handlers are slow.
 	eventually(t, func() error {
 		before := held()
 		txn := c.Txn("{" + left + "}probe")

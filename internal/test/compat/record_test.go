@@ -96,7 +96,6 @@ func TestRecordReplicated(t *testing.T) {
 		return nil
 	})
 	record(t, addr, "replicated.json")
-	splitCrowd(t, c, agent.Addr())
 	saveConsul(t, agent.Addr(), "replicated-consul.json")
 	for _, node := range nodes {
 		node.Kill()
@@ -186,16 +185,12 @@ func startWriter(t *testing.T, data, name string, args ...string) *nodeproc.Proc
 // saveConsul writes the cluster's keys in Consul to a file.
 func saveConsul(t *testing.T, addr, name string) {
 	t.Helper()
-	save(t, name, consulKeys(t, addr))
-}
-
-func consulKeys(t *testing.T, addr string) (pairs []pair) {
-	t.Helper()
 	resp, err := http.Get("http://" + addr + "/v1/kv/quern/?recurse")
 	must(t, err)
 	defer resp.Body.Close()
+	var pairs []pair
 	must(t, json.NewDecoder(resp.Body).Decode(&pairs))
-	return pairs
+	save(t, name, pairs)
 }
 
 func (r release) write(t *testing.T, name string, content []byte) {
