@@ -43,7 +43,7 @@ var errNoNode = errors.New("no Quern node responded; is this the gRPC port?")
 // [Client.Close]. Its methods are safe for concurrent use, so a program needs only one client per
 // cluster.
 type Client struct {
-	clientHidden
+	clientHidden //lint:ignore U1000 hidden.Of uses it
 
 	options    Options
 	tokens     *tokens

@@ -48,7 +48,7 @@ func (o Outcome) String() string {
 
 // Error describes a failed operation. It must not be modified.
 type Error struct {
-	errorHidden
+	errorHidden //lint:ignore U1000 hidden.Of uses it
 
 	// Reason is the machine-readable cause of the failure.
 	Reason Reason

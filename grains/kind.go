@@ -22,7 +22,7 @@ import (
 // The methods of a Kind change it. A node or a test world takes a copy when it starts, so later changes do
 // not affect it.
 type Kind struct {
-	kindHidden
+	kindHidden //lint:ignore U1000 hidden.Of uses it
 
 	name, stored  Name
 	site          string

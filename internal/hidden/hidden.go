@@ -5,7 +5,7 @@
 // one of its types:
 //
 //	type Batch struct {
-//		batchHidden
+//		batchHidden //lint:ignore U1000 hidden.Of uses it
 //		…
 //	}
 //
