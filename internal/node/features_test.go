@@ -2,10 +2,8 @@ package node_test
 
 import (
 	"errors"
-	"maps"
 	"strconv"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -53,16 +51,16 @@ func (w *members) stop(p *testnode.Process) {
 
 // besideAStoppedNode runs a test on a new cluster of three replicas, one of which has stopped before the first call.
 // That one has last run this release, or the previous one.
-func besideAStoppedNode(t *testing.T, kinds func() []*grains.Kind, test func(w *members, p *testnode.Process)) {
+func besideAStoppedNode(t *testing.T, setUp func(*members), test func(w *members, p *testnode.Process)) {
 	t.Helper()
 	for name, features := range map[string]cluster.Features{"this release": "", "the previous release": previous} {
 		t.Run(name, func(t *testing.T) {
 			inMembers(t, node.StoreReplicated, func(w *members) {
-				w.kinds = kinds()
+				setUp(w)
 				w.adjust = func(cfg *node.Config) { cfg.Strict = true }
 				all := w.openAll("", "", features)
 				w.stop(all[2])
-				w.pass(2 * time.Minute)
+				w.pass(5 * time.Second)
 				test(w, all[0])
 			})
 		})
@@ -77,8 +75,8 @@ func TestFirstTaskAndTransactionBesideAStoppedNode(t *testing.T) {
 		collect = grains.Write[int, int]("Till", "Collect")
 		fetch   = grains.NewTask[int, int]("Till", "Fetch")
 	)
-	tills := func() []*grains.Kind {
-		return []*grains.Kind{grains.New("Till",
+	tills := func(w *members) {
+		w.kinds = []*grains.Kind{grains.New("Till",
 			grains.OnWrite(deposit, func(s *till, _ *grains.Turn, cents int) (int, error) {
 				s.Cents += cents
 				return s.Cents, nil
@@ -103,7 +101,7 @@ func TestFirstTaskAndTransactionBesideAStoppedNode(t *testing.T) {
 			keys[keyspace.Shard(strconv.Itoa(i), p.Shards())] = strconv.Itoa(i)
 		}
 		deposit.In(txn, "a", 10)
-		for key := range maps.Values(keys) {
+		for _, key := range keys {
 			deposit.In(txn, key, 1)
 		}
 		if err := txn.Commit(w.Context()); err != nil {
@@ -118,29 +116,23 @@ func TestFirstTaskAndTransactionBesideAStoppedNode(t *testing.T) {
 
 func TestBusyGrainKeepsItsKeysBesideAStoppedNode(t *testing.T) {
 	t.Parallel()
-	besideAStoppedNode(t, func() []*grains.Kind { return nil }, func(w *members, p *testnode.Process) {
+	var ahead atomic.Int64 // in minutes
+	setUp := func(w *members) {
+		ahead.Store(0)
+		w.now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load()) * time.Minute) }
+	}
+	besideAStoppedNode(t, setUp, func(w *members, p *testnode.Process) {
 		add := func(from, to int) {
-			var (
-				callers sync.WaitGroup
-				failed  atomic.Int64
-			)
+			batch := handles.NewBatch(p)
 			for id := from; id < to; id++ {
-				callers.Go(func() {
-					if _, err := handles.NewCounter(p, "busy").IdempotencyKey(strconv.Itoa(id)).Add(w.Context(), 1); err != nil {
-						failed.Add(1)
-					}
-				})
-				if id%500 == 0 {
-					callers.Wait()
-				}
+				batch.CounterAdd("busy", 1).IdempotencyKey(strconv.Itoa(id))
 			}
-			callers.Wait()
-			if failed.Load() > 0 {
-				w.Errorf("%d of the keys %d to %d were refused", failed.Load(), from, to)
+			if err := batch.Do(w.Context()); err != nil {
+				w.Errorf("the keys %d to %d: %v", from, to, err)
 			}
 		}
 		add(0, 10_880)
-		w.pass(11 * time.Minute)
+		ahead.Store(11)
 		add(10_880, 11_000)
 		add(0, 500)
 		if got, err := handles.NewCounter(p, "busy").Get(w.Context()); got != 11_000 || err != nil {
@@ -153,9 +145,9 @@ func TestRunTimesOutBesideAStoppedNode(t *testing.T) {
 	t.Parallel()
 	order := workflow.New[string, string]("Order")
 	paid := workflow.NewSignal[string]("Order", "Paid")
-	orders := func() []*grains.Kind {
+	orders := func(w *members) {
 		wait := func(r *workflow.Run, _ string) (string, error) { return paid.Wait(r, 0) }
-		return []*grains.Kind{order.Kind(wait, workflow.OnSignal(paid))}
+		w.kinds = []*grains.Kind{order.Kind(wait, workflow.OnSignal(paid))}
 	}
 	besideAStoppedNode(t, orders, func(w *members, p *testnode.Process) {
 		if _, err := order.Start.Call(w.Context(), p, "o", ""); err != nil {

@@ -70,6 +70,7 @@ func allGoals() (goals []*goal) {
 		refusedCommit, unclearCommit, heldCommit, partialRaise, refusedConfirmation, failedRead, placementByServer)
 	add(func(p plan) bool { return restores(p) && p.nodes < p.maxNodes }, followedRestore, forgottenNode)
 	add(func(p plan) bool { return p.uses(fleet) }, scaledIn, shrunkFleet)
+	add(func(p plan) bool { return p.uses(quernUpgrade) }, completedUpgrade)
 	add(func(p plan) bool { return p.uses(secondConsul) }, namedRival)
 	add(func(p plan) bool { return p.uses(damagedFiles) }, rebuiltReplica)
 	add(func(p plan) bool { return p.newShards != 0 }, exportedMessages)

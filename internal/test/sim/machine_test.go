@@ -38,6 +38,7 @@ type machine struct {
 	world    *world
 	name, ip string
 	member   atomic.Bool // whether the machine's node belongs to the cluster
+	founder  bool        // whether it did so from the start
 	// This claim is held by whichever fault is currently stopping or starting the machine's
 	// process.
 	busy claim
@@ -241,7 +242,7 @@ func (p *process) openMember(ctx context.Context, cfg node.Config) (*node.Node, 
 	}
 	return node.OpenIn(ctx, cfg, testnode.Simulated(node.Environment{
 		FS: p.files.fs, Bind: p.host.Listen, Connect: p.host.Dial, Authority: authority{p.consul, w}, Store: store, Mail: w.mail, Dedup: w.dedup,
-		EntryCacheBytes: w.entryCache, Seed: p.seed, TimeOfDay: p.wall.now,
+		EntryCacheBytes: w.entryCache, Seed: p.seed, Features: p.features(), TimeOfDay: p.wall.now,
 		SinceBoot: func() time.Duration { return time.Hour + time.Since(w.began) },
 		Runtime: func(c *actors.Config) {
 			c.CountsCrashes = true

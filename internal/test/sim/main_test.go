@@ -56,6 +56,7 @@ const (
 	forgottenNode       path = "restore with a forgotten node"
 	fixedFault          path = "faulty release and its fix"
 	refusedStart        path = "start that is refused because of its types"
+	completedUpgrade    path = "upgrade of the last node"
 	purgedRetry         path = "retry after a purge"
 	compactedReplica    path = "compaction of a replica"
 )

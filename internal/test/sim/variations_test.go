@@ -52,6 +52,8 @@ var (
 	briefResults = vary(variation{name: "brief retention", cluster: 16, unless: anyOf(favorsJoints)})
 	// Nearly all processes are strict.
 	strictNodes = vary(variation{name: "strict nodes", cluster: 46})
+	// The founders run the previous release of Quern until they restart. Only replicas keep a stopped node a member.
+	quernUpgrade = vary(variation{name: "upgrade of Quern", cluster: 25, unless: anyOf(severalServers, oneServer)})
 	// Most processes have an interceptor.
 	interceptors = vary(variation{name: "interceptors", cluster: 14})
 	// Even two or three holders or waiters of a lock are stored in fragments.

@@ -125,6 +125,7 @@ func simulate(p plan, output io.Writer, digest *replay.Digest) report {
 
 func (w *world) run() {
 	for i, m := range w.machines[:w.nodes] {
+		m.founder = true
 		m.join(!w.mixed || i%2 == 0)
 	}
 	if !w.eventually("the cluster starts", w.operator.healthy) || !w.beginPast() {
