@@ -8,6 +8,12 @@ import (
 	"github.com/quern-io/quern/workflow"
 )
 
+var (
+	ship     = workflow.New[string, string]("Ship")
+	approval = workflow.NewSignal[bool]("Order", "Approve")
+	charge   = workflow.NewStep[int, string]("Charge")
+)
+
 func ExampleWorkflow_Go() {
 	address := workflow.NewSignal[string]("Ship", "Address")
 	workflow.New[string, string]("Delivery").Kind(func(w *workflow.Run, street string) (string, error) {

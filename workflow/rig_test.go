@@ -48,13 +48,10 @@ var (
 		}),
 		grains.OnRead(balance, func(a *account, _ *grains.View, _ none) (int, error) { return a.Cents, nil }))
 
-	order    = workflow.New[int, string]("Order")
-	ship     = workflow.New[string, string]("Ship")
-	approval = workflow.NewSignal[bool]("Order", "Approve")
-	note     = workflow.NewSignal[string]("Order", "Note")
-	charge   = workflow.NewStep[int, string]("Charge")
-	refund   = workflow.NewStep[string, none]("Refund")
-	double   = workflow.NewStep[int, int]("Double")
+	order  = workflow.New[int, string]("Order")
+	note   = workflow.NewSignal[string]("Order", "Note")
+	refund = workflow.NewStep[string, none]("Refund")
+	double = workflow.NewStep[int, int]("Double")
 )
 
 func (a *account) add(cents int) (int, error) {

@@ -51,14 +51,15 @@ type programs struct {
 func (p *programs) collect(t *testing.T) {
 	t.Helper()
 	p.copy(t, "examples", ".", "*")
-	for _, directory := range promised(t) {
+	for _, directory := range promised(t) { // these files must need no other test file
 		for _, file := range glob(t, tree, directory, "example*_test.go") {
 			p.add(t, path.Join("godoc", directory, filepath.Base(file)), readFile(t, file))
 		}
 	}
 	whole := 0
 	for _, listing := range fenced.FindAllStringSubmatch(manual(t), -1) {
-		if listing[1] == "go" && strings.Contains(listing[2], "package main\n") && strings.Contains(listing[2], "func main()") {
+		isProgram := listing[1] == "go" && strings.Contains(listing[2], "package main\n") && strings.Contains(listing[2], "func main()")
+		if isProgram && !strings.Contains(p.source.String(), listing[2]) {
 			whole++
 			p.add(t, path.Join("listings", strconv.Itoa(whole), "main.go"), listing[2])
 		}
