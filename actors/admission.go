@@ -52,7 +52,7 @@ const (
 	// atOffShard is like atHandler for a rerun. The handler's own goroutine asks, so a check must not touch
 	// the shard's state (handler, key, rerun).
 	atOffShard
-	// atToken: a repeat is about to record a later fencing token, for which no handler runs (no fields).
+	// atToken: a repeat or a read is about to record a later fencing token, for which no handler runs (no fields).
 	atToken
 )
 

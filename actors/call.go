@@ -106,10 +106,11 @@ type rare struct {
 	hash           kind.Hash     // hash of the request, if there is an idempotency key
 	decoding       *lateDecoding // nil unless the hash is still missing; see suspects_requests.go
 	guard          *handles.Guard
-	ticket         *Ticket      // cancels the wait; nil if the kind never waits
-	steps          []Step       // set if the kind is a Composer
-	txn            *transaction // set if the steps take effect together
-	short          bool         // the call must finish quickly; see Operation.Short
+	readGuard      *handles.Guard // takes the place of guard for a read
+	ticket         *Ticket        // cancels the wait; nil if the kind never waits
+	steps          []Step         // set if the kind is a Composer
+	txn            *transaction   // set if the steps take effect together
+	short          bool           // the call must finish quickly; see Operation.Short
 
 	// The call's turns set these fields.
 	wroteOthers bool          // an earlier run of the slow handler may have written to other grains

@@ -73,10 +73,7 @@ func (e *effects) writes() bool {
 // guard checks the fencing token under which a handler is about to run. Like any other effect, the token
 // is recorded only if the handler succeeds. The grain's guards must be loaded.
 func (e *effects) guard(s *shard, g *grain, guard *handles.Guard) error {
-	current := e.marks // an earlier step may have had a guard
-	if e.marks == nil {
-		current = g.guards().marks
-	}
+	current := e.currentMarks(g)
 	if err := s.guards.check(current, guard); err != nil {
 		return err
 	}
@@ -84,6 +81,21 @@ func (e *effects) guard(s *shard, g *grain, guard *handles.Guard) error {
 		e.marks = marks
 	}
 	return nil
+}
+
+// guardRead is like guard for a step that only reads, and so is never refused.
+func (e *effects) guardRead(s *shard, g *grain, guard *handles.Guard) {
+	if marks := record.WithReadMark(e.currentMarks(g), guard, s.now()); marks != nil {
+		e.marks = marks
+	}
+}
+
+// currentMarks returns the grain's fencing tokens, including those of the transaction's earlier steps.
+func (e *effects) currentMarks(g *grain) []record.GuardMark {
+	if e.marks != nil {
+		return e.marks
+	}
+	return g.guards().marks
 }
 
 // useEntries makes the handler read and change its collections through tx, which may be nil.

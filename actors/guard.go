@@ -19,6 +19,10 @@ import (
 // operation that waits for a lock records its guard when the wait starts, and the guard is checked
 // again when the operation resumes. If the second check fails, the operation leaves the lock's
 // queue. Package record has the rules for the tokens, and guard_repeat.go has the rules for repeats.
+//
+// A read with a guard is never refused for its token, but records it, so that no earlier holder can change what the
+// reader has seen. It does so before its handler runs, because a refusal reveals the state too. Its reply then waits at the
+// gate until the token is durable. In a transaction, the token is one of the effects, as that of a write is.
 
 // guards is the part that checks fencing tokens. The tokens themselves are in the guardTable
 // of each grain, and are committed and rolled back with that grain.
@@ -47,6 +51,34 @@ func (gs *guards) check(marks []record.GuardMark, guard *handles.Guard) error {
 		gs.shard.counts.overloaded.Add(1)
 	}
 	return err
+}
+
+// noteRead records the token of a read that is about to have its turn. It returns false if it has queued the call
+// instead. The grain's guards must be loaded.
+func (gs *guards) noteRead(g *grain, c *call) bool {
+	s := gs.shard
+	marks := record.WithReadMark(g.guards().marks, c.readGuard, s.now())
+	switch {
+	case marks == nil || !s.admission.decide(&admissionRequest{at: atToken}).admitted():
+	case g.is(held): // the effects of a hold replace all marks
+		s.holds.await(g, c)
+		return false
+	case g.is(busy) && mustPrecede(g.extra.slow, c.readGuard):
+		c.noteWait()
+		s.waits.awaitSlow(g, c)
+		return false
+	default:
+		gs.set(g, marks)
+	}
+	return true
+}
+
+// mustPrecede reports whether a run must end before a read may record its token. The steps of a transaction have
+// already copied the marks. A slow handler under an earlier token would be fenced after it has affected the outside world.
+func mustPrecede(r *slowCall, read *handles.Guard) bool {
+	_, prepares := r.handler.(*offShard)
+	own := r.call.guard
+	return prepares || (own != nil && own.Lock == read.Lock && own.Token < read.Token)
 }
 
 // guardOverhead estimates the size of a mark's record without its lock's key.

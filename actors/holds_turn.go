@@ -186,7 +186,7 @@ func (hs *holds) compose(c *call, h *holdCall) (k *capture, guarded bool, err er
 		if st.KindIndex != c.kindIndex || st.Key != c.key || len(k.stepIndexes) != len(h.steps) {
 			return nil, false, failure.New(failure.InvalidField, "the steps do not belong to %s", c.key)
 		}
-		k.steps[i], guarded = st, guarded || st.Guard != nil
+		k.steps[i], guarded = st, guarded || st.Guarded()
 	}
 	return k, guarded, nil
 }

@@ -44,8 +44,8 @@ type Operation struct {
 	Session invoke.Session
 	// Memo caches the shard's lookup of the session. Memo may be nil.
 	Memo *invoke.Memo
-	// Guard is the lock under which the operation writes, or nil. The operation fails with
-	// FENCED_TOKEN if the grain has already been written under a higher token of that lock.
+	// Guard is the lock under which the operation runs, or nil. A write fails with
+	// FENCED_TOKEN if the grain has already been read or written under a higher token of that lock.
 	Guard *handles.Guard
 	// ReadOnly forbids the command to change any state. A read method is a read even without it.
 	ReadOnly bool
@@ -58,12 +58,15 @@ type Operation struct {
 
 // GuardOf returns the guard of an operation's request, or nil if the request has no guard.
 func GuardOf(op *handles.Operation) *handles.Guard {
-	if !op.Method.Write {
-		return nil
-	}
 	var m *quernv1.Guard
 	switch q := op.Request.(type) {
-	case *quernv1.CounterServiceAddRequest: // fast path for the most frequent request
+	case *quernv1.CounterServiceAddRequest: // fast paths for the most frequent requests
+		m = q.GetGuard()
+	case *quernv1.CounterServiceGetRequest:
+		m = q.GetGuard()
+	case *quernv1.MapServiceGetRequest:
+		m = q.GetGuard()
+	case *quernv1.GrainCommand:
 		m = q.GetGuard()
 	case interface{ GetGuard() *quernv1.Guard }:
 		m = q.GetGuard()
@@ -230,7 +233,9 @@ func (r *Runtime) fillRare(op *Operation, index int) (*call, error) {
 	}
 	c.keptFor = op.KeptFor
 	c.short = op.Short
-	if op.Guard != nil && !r.kinds[index].reads(op.Command) { // storing the token would be a write
+	if op.Guard != nil && (op.ReadOnly || r.kinds[index].reads(op.Command)) {
+		c.readGuard = op.Guard
+	} else {
 		c.guard = op.Guard
 	}
 	c.draw(&r.activity.Recorder)

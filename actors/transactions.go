@@ -92,8 +92,8 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 			st.Err = err
 			continue
 		}
-		if err == nil && st.Guard != nil {
-			err = checkGuard(st.Guard)
+		if err == nil && st.Guarded() {
+			err = checkGuard(cmp.Or(st.Guard, st.ReadGuard))
 		}
 		st.KindIndex = r.catalog.Index(st.Kind)
 		switch {
@@ -107,6 +107,9 @@ func (r *Runtime) compose(of Composer, key string, command, reply proto.Message)
 		}
 		if err != nil {
 			return nil, blame(steps, i, err)
+		}
+		if st.Guard != nil && st.Call != nil && r.kinds[st.KindIndex].reads(st.Command) { // the client does not know the method
+			st.Guard, st.ReadGuard = nil, st.Guard
 		}
 		if st.Imported != nil {
 			st.Err = r.convertImport(st)
@@ -170,7 +173,7 @@ func (tx *transactions) accept(c *call) {
 		if own != nil && st.Call != nil { // the grain may get a receipt
 			looksUp = s.dedup.mayBePurging(g)
 		}
-		if s.residents.needsLoad(g, st.Guard != nil || len(in.GetGuards()) > 0, keyimport.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in)) || looksUp {
+		if s.residents.needsLoad(g, st.Guarded() || len(in.GetGuards()) > 0, keyimport.NeedsInbox(s.rt.kinds[st.KindIndex].indexer, in)) || looksUp {
 			last = g // loads run in the order of their requests, so this grain's load finishes last
 		}
 	}

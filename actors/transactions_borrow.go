@@ -40,7 +40,7 @@ func tablesOf(c *call, p *participant) tables {
 	needed := tables{inbox: p.sends}
 	for _, step := range p.steps {
 		st := &c.steps[step]
-		needed.guards = needed.guards || st.Guard != nil
+		needed.guards = needed.guards || st.Guarded()
 		needed.receipts = needed.receipts || (st.Call != nil && c.idempotencyKey != "")
 	}
 	return needed

@@ -132,6 +132,9 @@ func (tx *transactions) checkSteps(g *grain, c *call, k *capture, e *effects) {
 		k.fail(operation, failure.New(failure.UnknownMethod, "a transaction can use a %s only in a condition", name))
 	}
 	for i, st := range k.steps {
+		if st.ReadGuard != nil {
+			e.guardRead(s, g, st.ReadGuard)
+		}
 		if st.Guard == nil {
 			continue
 		}

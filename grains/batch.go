@@ -15,7 +15,7 @@ func (m WriteMethod[Q, A]) Batch(b *handles.Batch, key string, in Q) Answer[A] {
 
 // Batch adds a call of the method to b; see [WriteMethod.Batch].
 func (m ReadMethod[Q, A]) Batch(b *handles.Batch, key string, in Q) Answer[A] {
-	return addTo[Q, A](b, m.to.calls.get(key, "", nil), in)
+	return addTo[Q, A](b, m.to.calls.get(key, "", m.guard), in)
 }
 
 // Answer holds the result of a call in a batch. The result is available once [handles.Batch.Do]

@@ -33,7 +33,8 @@ type Call struct {
 	// A query can read every grain of its kind, and has no Key. Its Method is "$changes", or else "$find",
 	// even for a total. Index is the index that "$find" uses, and is empty if the query selects keys, as [All] does.
 	Index string
-	// ReadOnly is true if the node knows that the call cannot change anything.
+	// ReadOnly is true if the node knows that the call cannot change anything. It is false for a read with a guard,
+	// which can fence later writes.
 	ReadOnly bool
 	// Watch is true for a watch and for a follow.
 	Watch  bool

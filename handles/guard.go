@@ -8,10 +8,14 @@ import (
 )
 
 // Guard rejects writes from a program that has lost a lock but has not noticed the loss yet. A
-// Guard consists of the lock's key and the holder's fencing token; see [Lease.Guard]. The key that
-// a guarded write changes remembers the highest token with which it has been written, and rejects
-// a write that has a lower token with FENCED_TOKEN. The key and the lock can be in different
-// shards.
+// Guard consists of the lock's key and the holder's fencing token; see [Lease.Guard]. A key
+// remembers the highest token with which it has been read or written, and rejects a write that has
+// a lower token with FENCED_TOKEN. So no earlier holder can change what a holder has read. The key
+// and the lock can be in different shards.
+//
+// A guarded read is never rejected for its token. The first one under each token costs a commit. It
+// records no token if the cluster is read-only, or if the user may not write the key or the lock. A
+// watch records none either.
 //
 // A key remembers the tokens of up to 16 locks. To make room for another lock, the key forgets a
 // lock that has not guarded any write for 7 days. If all 16 locks have guarded a write within that
@@ -54,14 +58,14 @@ func (locks twoGuards) Watch(ctx context.Context, _ *Watch) error {
 	return locks.Invoke(ctx, nil)
 }
 
-// Guarded returns a copy of the handle whose writes carry the guard g.
+// Guarded returns a copy of the handle whose reads and writes carry the guard g.
 func (c Counter) Guarded(g Guard) Counter {
 	c.to = checkGuards(c.to, c.guard.message(), g)
 	c.guard = &g
 	return c
 }
 
-// Guarded returns a copy of the handle whose writes carry the guard g.
+// Guarded returns a copy of the handle whose reads and writes carry the guard g.
 func (m MapEntry) Guarded(g Guard) MapEntry {
 	m.to = checkGuards(m.to, m.guard.message(), g)
 	m.guard = &g
@@ -84,5 +88,5 @@ func (l Lock) unguarded() Lock {
 	return l
 }
 
-// Guard returns a guard for the writes that this lease protects.
+// Guard returns a guard for the reads and writes that this lease protects.
 func (l *Lease) Guard() Guard { return Guard{Lock: l.lock.Key(), Token: l.Token()} }

@@ -83,7 +83,7 @@ func checkTransaction(q *quernv1.TransactionServiceCommitRequest) error {
 // composition collects the steps of a transaction.
 type composition struct {
 	steps []kind.Step
-	guard *handles.Guard // the transaction's guard, used for writes that have none of their own
+	guard *handles.Guard // the transaction's guard, used for operations that have none of their own
 	once  bool           // some operation has its own idempotency key
 }
 
@@ -130,9 +130,17 @@ func (c *composition) write(kindName string, q write, reply proto.Message) {
 	c.steps = append(c.steps, kind.Step{Kind: kindName, Key: q.GetKey(), Guard: guard, Command: q, Reply: reply})
 }
 
-// read adds a read-only step.
-func (c *composition) read(kindName string, q command, reply proto.Message) {
-	c.steps = append(c.steps, kind.Step{Kind: kindName, Key: q.GetKey(), Command: q, Reply: reply})
+// read adds a read-only step. Its command must not include the guard, which is no part of the request's hash.
+func (c *composition) read(kindName string, q command, own *quernv1.Guard, reply proto.Message) {
+	c.steps = append(c.steps, kind.Step{Kind: kindName, Key: q.GetKey(), ReadGuard: c.readGuard(own), Command: q, Reply: reply})
+}
+
+// readGuard returns the guard of a read whose own guard may be nil. An empty one exempts the read.
+func (c *composition) readGuard(own *quernv1.Guard) *handles.Guard {
+	if own != nil && own.GetLock() == "" && own.GetToken() == 0 {
+		return nil
+	}
+	return cmp.Or(guardOf(own), c.guard)
 }
 
 // call adds a call of a user-defined kind, and links its result into r.
@@ -159,7 +167,9 @@ func (c *composition) call(q *quernv1.TransactionCall, callers []*quernv1.GrainC
 		command.Request, command.Encoding = []byte(q.GetJson()), quernv1.Encoding_ENCODING_JSON
 	}
 	step := kind.Step{Kind: q.GetKind(), Key: q.GetKey(), ReadOnly: q.GetReadOnly(), Command: command, Reply: &m.reply, Call: &m.result}
-	if !q.GetReadOnly() {
+	if q.GetReadOnly() {
+		step.ReadGuard = c.readGuard(q.GetGuard())
+	} else {
 		step.Guard = cmp.Or(guardOf(q.GetGuard()), c.guard)
 	}
 	m.link.Call, r.Result = step.Call, &m.link
@@ -179,7 +189,11 @@ func (c *composition) counter(operation *quernv1.TransactionOperation, r *quernv
 	case *quernv1.TransactionOperation_CounterGet:
 		a := &quernv1.CounterServiceGetResponse{}
 		r.Result = &quernv1.TransactionResult_CounterGet{CounterGet: a}
-		c.read(kindName, q.CounterGet, a)
+		get := q.CounterGet
+		if get.GetGuard() != nil {
+			get = &quernv1.CounterServiceGetRequest{Key: get.GetKey()}
+		}
+		c.read(kindName, get, q.CounterGet.GetGuard(), a)
 	case *quernv1.TransactionOperation_CounterSet:
 		a := &quernv1.CounterServiceSetResponse{}
 		r.Result = &quernv1.TransactionResult_CounterSet{CounterSet: a}
@@ -218,7 +232,11 @@ func (c *composition) entry(operation *quernv1.TransactionOperation, r *quernv1.
 	case *quernv1.TransactionOperation_MapGet:
 		a := &quernv1.MapServiceGetResponse{}
 		r.Result = &quernv1.TransactionResult_MapGet{MapGet: a}
-		c.read(kindName, q.MapGet, a)
+		get := q.MapGet
+		if get.GetGuard() != nil {
+			get = &quernv1.MapServiceGetRequest{Key: get.GetKey()}
+		}
+		c.read(kindName, get, q.MapGet.GetGuard(), a)
 	case *quernv1.TransactionOperation_MapDelete:
 		a := &quernv1.MapServiceDeleteResponse{}
 		r.Result = &quernv1.TransactionResult_MapDelete{MapDelete: a}

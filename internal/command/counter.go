@@ -60,11 +60,7 @@ type writeKey struct {
 }
 
 func (k *writeKey) handle(c connection) handles.Counter {
-	counter := handles.NewCounter(c, k.Key).IdempotencyKey(k.ID)
-	if k.Guard != nil {
-		counter = counter.Guarded(handles.Guard(*k.Guard))
-	}
-	return counter
+	return withGuard(handles.NewCounter(c, k.Key).IdempotencyKey(k.ID), k.Guard)
 }
 
 type addCommand struct {
@@ -130,12 +126,15 @@ func (k *addCommand) addFor(ctx context.Context, c connection, delta int64, o ha
 	return added, err
 }
 
-type getCommand struct{ counterKey }
+type getCommand struct {
+	counterKey
+	guarded
+}
 
 // Run prints the counter's value.
 func (k *getCommand) Run(ctx context.Context, a *app) error {
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		value, ttl, err := handles.NewCounter(c, k.Key).GetTTL(ctx)
+		value, ttl, err := withGuard(handles.NewCounter(c, k.Key), k.Guard).GetTTL(ctx)
 		if err != nil {
 			return err
 		}

@@ -33,9 +33,9 @@ func (g *guard) Decode(ctx *kong.DecodeContext) error {
 	return cli.CheckName(g.Lock)
 }
 
-// guarded adds the --guard flag to a command that writes.
+// guarded adds the --guard flag to a command.
 type guarded struct {
-	Guard *guard `placeholder:"LOCKKEY:TOKEN" help:"Guard the write with a lock's fencing token. The write is rejected if an earlier write to the key carried a higher token of the same lock."`
+	Guard *guard `placeholder:"LOCKKEY:TOKEN" help:"Guard the call with a lock's fencing token. A write is rejected if an earlier read or write of the key carried a higher token of the same lock."`
 }
 
 func (g guarded) message() *quernv1.Guard {
@@ -45,10 +45,10 @@ func (g guarded) message() *quernv1.Guard {
 	return &quernv1.Guard{Lock: g.Guard.Lock, Token: g.Guard.Token}
 }
 
-// guards attaches the guard to the given lock handle, if the flag is set.
-func (g guarded) guards(lock handles.Lock) handles.Lock {
-	if g.Guard == nil {
-		return lock
+// withGuard returns a handle with the flag's guard, which may be nil.
+func withGuard[H interface{ Guarded(handles.Guard) H }](handle H, g *guard) H {
+	if g == nil {
+		return handle
 	}
-	return lock.Guarded(handles.Guard(*g.Guard))
+	return handle.Guarded(handles.Guard(*g))
 }

@@ -117,7 +117,7 @@ func (k *lockAcquireCommand) Run(ctx context.Context, a *app) error {
 	}
 	// Use a session instead of a unary call, so that the wait survives a lost connection.
 	return k.within(ctx, a, k.Wait, client.Options{}, func(ctx context.Context, c connection) error {
-		g, err := k.guards(handles.NewLock(c, k.Key)).Grant(ctx, o)
+		g, err := withGuard(handles.NewLock(c, k.Key), k.Guard).Grant(ctx, o)
 		if err != nil {
 			return err
 		}

@@ -210,7 +210,7 @@ func (k *lockRunCommand) dial(ctx context.Context, a *app) (connection, error) {
 // acquire waits for the lock. If the outcome is unknown, acquire tries to release the lock, so
 // that no unused lease is left behind.
 func (k *lockRunCommand) acquire(ctx context.Context, a *app, lock handles.Lock, o handles.LockOptions) (*handles.Lease, error) {
-	lease, err := k.guards(lock).Acquire(ctx, o)
+	lease, err := withGuard(lock, k.Guard).Acquire(ctx, o)
 	if err == nil {
 		return lease, nil
 	}

@@ -139,6 +139,7 @@ func (k *mapPutCommand) value(a *app) ([]byte, error) {
 
 type mapGetCommand struct {
 	entryKey
+	guarded
 	Raw bool `help:"Print the exact bytes of the value, without a trailing newline."`
 }
 
@@ -148,7 +149,7 @@ func (k *mapGetCommand) Run(ctx context.Context, a *app) error {
 		return cli.Usagef("--raw: cannot be combined with --json")
 	}
 	return k.call(ctx, a, func(ctx context.Context, c connection) error {
-		v, err := handles.NewMapEntry(c, k.Key).Get(ctx)
+		v, err := withGuard(handles.NewMapEntry(c, k.Key), k.Guard).Get(ctx)
 		if err != nil {
 			return err
 		}

@@ -32,8 +32,9 @@ type Gatherer interface {
 // Step is the part of a [Composer]'s command that runs on one grain.
 type Step struct {
 	Kind, Key string
-	// Guard is the fencing token under which the step writes, or nil.
-	Guard *handles.Guard
+	// Guard is the fencing token under which the step writes, and ReadGuard the one under which it only reads. At
+	// least one of them is nil.
+	Guard, ReadGuard *handles.Guard
 	// Command is passed to the grain's Apply. If Reply is nil, Command is a condition and is
 	// passed to [Checker.Check] instead. Conditions come before all other steps.
 	Command, Reply proto.Message
@@ -55,6 +56,9 @@ type Step struct {
 	KindIndex int
 	Grain     any
 }
+
+// Guarded reports whether the step needs the fencing tokens of its grain.
+func (st *Step) Guarded() bool { return st.Guard != nil || st.ReadGuard != nil }
 
 // SetResult copies the reply of a call into Call. The reply's type has the given version.
 func (st *Step) SetResult(version uint32) {

@@ -48,7 +48,7 @@ func (n *Node) describe(to server.Target) grains.Call {
 	to.Kind = n.currentName(to.Kind)
 	call := grains.Call{
 		Kind: grains.Name(to.Kind), Key: to.Key, Method: to.Method, Feed: to.Feed, Index: to.Index,
-		ReadOnly: to.ReadOnly || n.reads(to.Kind, to.Method), Watch: to.Watch,
+		ReadOnly: !to.Guarded && (to.ReadOnly || n.reads(to.Kind, to.Method)), Watch: to.Watch,
 	}
 	if to.Method == invoke.GrainFollow {
 		call.Method, call.Watch = "", true

@@ -37,7 +37,7 @@ func CheckFencing(marks []GuardMark, guard *handles.Guard, now int64) error {
 	i := find(marks, guard.Lock)
 	switch {
 	case i >= 0 && guard.Token < marks[i].Token:
-		return failure.New(failure.FencedToken, "stale fencing token for lock %q: the key was written with token %d, got %d",
+		return failure.New(failure.FencedToken, "stale fencing token for lock %q: the key has seen token %d, got %d",
 			guard.Lock, marks[i].Token, guard.Token)
 	case i < 0 && len(marks) >= limit && now-marks[oldest(marks)].Used < kept:
 		return errFull
@@ -48,8 +48,28 @@ func CheckFencing(marks []GuardMark, guard *handles.Guard, now int64) error {
 
 // WithMark returns the marks after a guard that Check has accepted, or nil if they are unchanged.
 func WithMark(marks []GuardMark, guard *handles.Guard, now int64) []GuardMark {
-	i := find(marks, guard.Lock)
-	mark := GuardMark{Lock: guard.Lock, Token: guard.Token, Used: now / granularity * granularity}
+	return with(marks, GuardMark{Lock: guard.Lock, Token: guard.Token, Used: now / granularity * granularity})
+}
+
+// WithReadMark returns the marks after a read under a guard, or nil if they are unchanged. They are if they have seen the
+// token, or have no room for its lock, whose writes then fail too.
+//
+// A read does not reserve its lock's place. Its mark counts as just old enough to be replaced, so the readers of a
+// shared key, each under its own lock, never keep a writer out.
+func WithReadMark(marks []GuardMark, guard *handles.Guard, now int64) []GuardMark {
+	if HasSeen(marks, guard) || CheckFencing(marks, guard, now) != nil {
+		return nil
+	}
+	mark := GuardMark{Lock: guard.Lock, Token: guard.Token, Used: max(now-kept, 0)}
+	if i := find(marks, guard.Lock); i >= 0 {
+		mark.Used = max(mark.Used, marks[i].Used)
+	}
+	return with(marks, mark)
+}
+
+// with returns a copy of the marks that has the given one, or nil if they already have it.
+func with(marks []GuardMark, mark GuardMark) []GuardMark {
+	i := find(marks, mark.Lock)
 	if i >= 0 && marks[i] == mark {
 		return nil
 	}
@@ -140,7 +160,7 @@ const MaxMarks = 16
 type GuardMark struct {
 	Lock  string
 	Token uint64
-	// Used is the approximate time of the last write under the lock, in Unix milliseconds.
+	// Used is the approximate time of the last write under the lock, in Unix milliseconds; see also WithReadMark.
 	Used int64
 }
 

@@ -295,7 +295,7 @@ func (c *Control) SuspendWhile(waits func() bool) { c.waits.Store(&waits) }
 
 // Check returns nil if a caller may make a request, and otherwise the error to send to the caller.
 // n describes the rights that the request's method requires. The argument request may be nil if
-// those rights do not depend on the request's contents.
+// those rights do not depend on the request's contents. Check may change a request for which [HasReadGuard] is true.
 func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Error {
 	if c == nil {
 		return nil
@@ -336,6 +336,7 @@ func (c *Control) decide(who *identity, n *Need, request proto.Message) *failure
 		case !more && n.imports && !who.user.operate && c.Restricts(request):
 			return c.refuse(who, right{verb: operate}, nil)
 		case !more:
+			who.dropReadGuards(n, request)
 			return nil
 		case r.verb == anything:
 		case who.refusal != nil:

@@ -71,6 +71,12 @@ func TestEveryKeyIsLookedAt(t *testing.T) {
 			if strings.HasSuffix(path, "collections.entries.key") {
 				return // An entry is covered by the right for its grain's key.
 			}
+			if q, ok := request.(*quernv1.TransactionServiceCommitRequest); ok && path == "guard.lock" {
+				q.Operations = []*quernv1.TransactionOperation{{Operation: &quernv1.TransactionOperation_MapPut{}}}
+			}
+			if strings.HasSuffix(path, "_get.guard.lock") || (n.verb == read && path == "guard.lock") {
+				return // The guard of a read is dropped instead; see dropReadGuards.
+			}
 			for i := 0; ; i++ {
 				r, more := n.at(request, i)
 				if !more {

@@ -2,16 +2,18 @@ package sim_test
 
 import (
 	"context"
+	"errors"
 	"sync"
 	"time"
 
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 )
 
 // locks is the workload for one lock and the map entry that the lock guards. The workload
 // checks that the lock has one holder at a time, and that fencing tokens and versions increase,
-// even across a restore.
+// even across a restore. It also checks that an earlier holder cannot write what a later one has read.
 type locks struct {
 	world *world
 
@@ -40,6 +42,7 @@ func (l *locks) operate(k *worker) {
 		return
 	}
 	l.enter(lease, before)
+	l.fenceByReading(k, lease, before)
 	l.put(k, lease)
 	pass(k.upTo(oneOf(k.dice, 100*time.Millisecond, 2*time.Second)))
 	l.leave(lease)
@@ -72,6 +75,36 @@ func (l *locks) enter(lease *handles.Lease, before uint64) {
 		l.world.violate("the fencing token %d came after %d", lease.Token(), before)
 	}
 	l.token = max(l.token, lease.Token())
+}
+
+// fenceByReading reads an entry under a lease, and then writes it as the holder of an earlier token would. No write of a
+// current holder reaches that entry, so only a read can have fenced it.
+func (l *locks) fenceByReading(k *worker, lease *handles.Lease, earlier uint64) {
+	const key = "only-read"
+	inTransaction := k.oneIn(2)
+	read := k.try(func(ctx context.Context) error {
+		if inTransaction {
+			txn := handles.NewTxn(k.client, "lock").Guarded(lease.Guard())
+			txn.MapGet(key)
+			return txn.Commit(ctx)
+		}
+		_, err := k.client.Map(key).Guarded(lease.Guard()).Get(ctx)
+		return err
+	})
+	if read.outcome != done || earlier == 0 || l.world.has(&makeReadOnly) { // a read-only cluster records no token
+		return
+	}
+	stale := handles.Guard{Lock: lease.Guard().Lock, Token: earlier}
+	k.try(func(ctx context.Context) error {
+		_, err := k.client.Map(key).Guarded(stale).Delete(ctx)
+		if err == nil {
+			l.world.violate("the token %d has written an entry that was read under the token %d", earlier, lease.Token())
+		}
+		if errors.Is(err, failure.FencedToken) {
+			return nil
+		}
+		return err
+	})
 }
 
 func (l *locks) put(k *worker, lease *handles.Lease) {

@@ -375,6 +375,7 @@ func (x *AddManyFailure) GetUnknown() bool {
 type CounterServiceGetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Guard         *Guard                 `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -414,6 +415,13 @@ func (x *CounterServiceGetRequest) GetKey() string {
 		return x.Key
 	}
 	return ""
+}
+
+func (x *CounterServiceGetRequest) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
 }
 
 type CounterServiceGetResponse struct {
@@ -1268,9 +1276,10 @@ const file_quern_v1_counter_proto_rawDesc = "" +
 	"\x05index\x18\x01 \x01(\rR\x05index\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x18\n" +
 	"\amessage\x18\x03 \x01(\tR\amessage\x12\x18\n" +
-	"\aunknown\x18\x04 \x01(\bR\aunknown\",\n" +
+	"\aunknown\x18\x04 \x01(\bR\aunknown\"S\n" +
 	"\x18CounterServiceGetRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\"^\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12%\n" +
+	"\x05guard\x18\x03 \x01(\v2\x0f.quern.v1.GuardR\x05guard\"^\n" +
 	"\x19CounterServiceGetResponse\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x03R\x05value\x12+\n" +
 	"\x03ttl\x18\x02 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\"\x92\x01\n" +
@@ -1375,38 +1384,39 @@ var file_quern_v1_counter_proto_depIdxs = []int32{
 	20, // 0: quern.v1.CounterServiceAddRequest.guard:type_name -> quern.v1.Guard
 	20, // 1: quern.v1.CounterServiceAddManyRequest.guard:type_name -> quern.v1.Guard
 	4,  // 2: quern.v1.CounterServiceAddManyResponse.failures:type_name -> quern.v1.AddManyFailure
-	21, // 3: quern.v1.CounterServiceGetResponse.ttl:type_name -> google.protobuf.Duration
-	20, // 4: quern.v1.CounterServiceSetRequest.guard:type_name -> quern.v1.Guard
-	20, // 5: quern.v1.CounterServiceGetAndSetRequest.guard:type_name -> quern.v1.Guard
-	20, // 6: quern.v1.CounterServiceCompareAndSetRequest.guard:type_name -> quern.v1.Guard
-	20, // 7: quern.v1.CounterServiceResetRequest.guard:type_name -> quern.v1.Guard
-	20, // 8: quern.v1.CounterServiceExpireRequest.guard:type_name -> quern.v1.Guard
-	21, // 9: quern.v1.CounterServiceExpireRequest.ttl:type_name -> google.protobuf.Duration
-	19, // 10: quern.v1.CounterServiceWatchResponse.event:type_name -> quern.v1.CounterEvent
-	21, // 11: quern.v1.CounterEvent.ttl:type_name -> google.protobuf.Duration
-	0,  // 12: quern.v1.CounterService.Add:input_type -> quern.v1.CounterServiceAddRequest
-	2,  // 13: quern.v1.CounterService.AddMany:input_type -> quern.v1.CounterServiceAddManyRequest
-	5,  // 14: quern.v1.CounterService.Get:input_type -> quern.v1.CounterServiceGetRequest
-	7,  // 15: quern.v1.CounterService.Set:input_type -> quern.v1.CounterServiceSetRequest
-	9,  // 16: quern.v1.CounterService.GetAndSet:input_type -> quern.v1.CounterServiceGetAndSetRequest
-	11, // 17: quern.v1.CounterService.CompareAndSet:input_type -> quern.v1.CounterServiceCompareAndSetRequest
-	13, // 18: quern.v1.CounterService.Reset:input_type -> quern.v1.CounterServiceResetRequest
-	15, // 19: quern.v1.CounterService.Expire:input_type -> quern.v1.CounterServiceExpireRequest
-	17, // 20: quern.v1.CounterService.Watch:input_type -> quern.v1.CounterServiceWatchRequest
-	1,  // 21: quern.v1.CounterService.Add:output_type -> quern.v1.CounterServiceAddResponse
-	3,  // 22: quern.v1.CounterService.AddMany:output_type -> quern.v1.CounterServiceAddManyResponse
-	6,  // 23: quern.v1.CounterService.Get:output_type -> quern.v1.CounterServiceGetResponse
-	8,  // 24: quern.v1.CounterService.Set:output_type -> quern.v1.CounterServiceSetResponse
-	10, // 25: quern.v1.CounterService.GetAndSet:output_type -> quern.v1.CounterServiceGetAndSetResponse
-	12, // 26: quern.v1.CounterService.CompareAndSet:output_type -> quern.v1.CounterServiceCompareAndSetResponse
-	14, // 27: quern.v1.CounterService.Reset:output_type -> quern.v1.CounterServiceResetResponse
-	16, // 28: quern.v1.CounterService.Expire:output_type -> quern.v1.CounterServiceExpireResponse
-	18, // 29: quern.v1.CounterService.Watch:output_type -> quern.v1.CounterServiceWatchResponse
-	21, // [21:30] is the sub-list for method output_type
-	12, // [12:21] is the sub-list for method input_type
-	12, // [12:12] is the sub-list for extension type_name
-	12, // [12:12] is the sub-list for extension extendee
-	0,  // [0:12] is the sub-list for field type_name
+	20, // 3: quern.v1.CounterServiceGetRequest.guard:type_name -> quern.v1.Guard
+	21, // 4: quern.v1.CounterServiceGetResponse.ttl:type_name -> google.protobuf.Duration
+	20, // 5: quern.v1.CounterServiceSetRequest.guard:type_name -> quern.v1.Guard
+	20, // 6: quern.v1.CounterServiceGetAndSetRequest.guard:type_name -> quern.v1.Guard
+	20, // 7: quern.v1.CounterServiceCompareAndSetRequest.guard:type_name -> quern.v1.Guard
+	20, // 8: quern.v1.CounterServiceResetRequest.guard:type_name -> quern.v1.Guard
+	20, // 9: quern.v1.CounterServiceExpireRequest.guard:type_name -> quern.v1.Guard
+	21, // 10: quern.v1.CounterServiceExpireRequest.ttl:type_name -> google.protobuf.Duration
+	19, // 11: quern.v1.CounterServiceWatchResponse.event:type_name -> quern.v1.CounterEvent
+	21, // 12: quern.v1.CounterEvent.ttl:type_name -> google.protobuf.Duration
+	0,  // 13: quern.v1.CounterService.Add:input_type -> quern.v1.CounterServiceAddRequest
+	2,  // 14: quern.v1.CounterService.AddMany:input_type -> quern.v1.CounterServiceAddManyRequest
+	5,  // 15: quern.v1.CounterService.Get:input_type -> quern.v1.CounterServiceGetRequest
+	7,  // 16: quern.v1.CounterService.Set:input_type -> quern.v1.CounterServiceSetRequest
+	9,  // 17: quern.v1.CounterService.GetAndSet:input_type -> quern.v1.CounterServiceGetAndSetRequest
+	11, // 18: quern.v1.CounterService.CompareAndSet:input_type -> quern.v1.CounterServiceCompareAndSetRequest
+	13, // 19: quern.v1.CounterService.Reset:input_type -> quern.v1.CounterServiceResetRequest
+	15, // 20: quern.v1.CounterService.Expire:input_type -> quern.v1.CounterServiceExpireRequest
+	17, // 21: quern.v1.CounterService.Watch:input_type -> quern.v1.CounterServiceWatchRequest
+	1,  // 22: quern.v1.CounterService.Add:output_type -> quern.v1.CounterServiceAddResponse
+	3,  // 23: quern.v1.CounterService.AddMany:output_type -> quern.v1.CounterServiceAddManyResponse
+	6,  // 24: quern.v1.CounterService.Get:output_type -> quern.v1.CounterServiceGetResponse
+	8,  // 25: quern.v1.CounterService.Set:output_type -> quern.v1.CounterServiceSetResponse
+	10, // 26: quern.v1.CounterService.GetAndSet:output_type -> quern.v1.CounterServiceGetAndSetResponse
+	12, // 27: quern.v1.CounterService.CompareAndSet:output_type -> quern.v1.CounterServiceCompareAndSetResponse
+	14, // 28: quern.v1.CounterService.Reset:output_type -> quern.v1.CounterServiceResetResponse
+	16, // 29: quern.v1.CounterService.Expire:output_type -> quern.v1.CounterServiceExpireResponse
+	18, // 30: quern.v1.CounterService.Watch:output_type -> quern.v1.CounterServiceWatchResponse
+	22, // [22:31] is the sub-list for method output_type
+	13, // [13:22] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_counter_proto_init() }

@@ -88,7 +88,7 @@ type GrainCommand struct {
 	// The method's request and its encoding. The reply uses the same encoding.
 	Request  []byte   `protobuf:"bytes,5,opt,name=request,proto3" json:"request,omitempty"`
 	Encoding Encoding `protobuf:"varint,6,opt,name=encoding,proto3,enum=quern.v1.Encoding" json:"encoding,omitempty"`
-	// The lock that protects this write; see Guard.
+	// The lock that protects this call; see Guard.
 	Guard *Guard `protobuf:"bytes,7,opt,name=guard,proto3" json:"guard,omitempty"`
 	// If set, a JSON request with an unknown field is rejected. By default unknown fields are
 	// ignored.

@@ -25,11 +25,15 @@ const (
 // is written with a guard remembers the highest fencing token that it has seen for that lock,
 // and rejects a write with a lower token with FENCED_TOKEN. The lock itself is not consulted,
 // so it can be in any shard.
+//
+// A read with a guard is never rejected for its token. The key remembers that token too, so that no
+// earlier holder can change what the reader has seen. It does not if the cluster is read-only, or if
+// the user lacks the right to write the key or the lock.
 type Guard struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The lock's key: 1 to 512 bytes of UTF-8.
 	Lock string `protobuf:"bytes,1,opt,name=lock,proto3" json:"lock,omitempty"`
-	// The fencing token with which the writer holds the lock. It must not be 0.
+	// The fencing token with which the caller holds the lock. It must not be 0.
 	Token         uint64 `protobuf:"varint,2,opt,name=token,proto3" json:"token,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -177,6 +177,7 @@ func (x *MapServicePutResponse) GetFound() bool {
 type MapServiceGetRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Guard         *Guard                 `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -216,6 +217,13 @@ func (x *MapServiceGetRequest) GetKey() string {
 		return x.Key
 	}
 	return ""
+}
+
+func (x *MapServiceGetRequest) GetGuard() *Guard {
+	if x != nil {
+		return x.Guard
+	}
+	return nil
 }
 
 type MapServiceGetResponse struct {
@@ -766,9 +774,10 @@ const file_quern_v1_map_proto_rawDesc = "" +
 	"\v_if_version\"G\n" +
 	"\x15MapServicePutResponse\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x12\x14\n" +
-	"\x05found\x18\x02 \x01(\bR\x05found\"(\n" +
+	"\x05found\x18\x02 \x01(\bR\x05found\"O\n" +
 	"\x14MapServiceGetRequest\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\tR\x03key\"\xac\x01\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12%\n" +
+	"\x05guard\x18\x03 \x01(\v2\x0f.quern.v1.GuardR\x05guard\"\xac\x01\n" +
 	"\x15MapServiceGetResponse\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\fR\x05value\x12\x17\n" +
 	"\x04text\x18\x05 \x01(\tH\x00R\x04text\x88\x01\x01\x12\x18\n" +
@@ -848,27 +857,28 @@ var file_quern_v1_map_proto_goTypes = []any{
 var file_quern_v1_map_proto_depIdxs = []int32{
 	11, // 0: quern.v1.MapServicePutRequest.guard:type_name -> quern.v1.Guard
 	12, // 1: quern.v1.MapServicePutRequest.ttl:type_name -> google.protobuf.Duration
-	12, // 2: quern.v1.MapServiceGetResponse.ttl:type_name -> google.protobuf.Duration
-	11, // 3: quern.v1.MapServiceDeleteRequest.guard:type_name -> quern.v1.Guard
-	11, // 4: quern.v1.MapServiceCompareAndSwapRequest.guard:type_name -> quern.v1.Guard
-	12, // 5: quern.v1.MapServiceCompareAndSwapRequest.ttl:type_name -> google.protobuf.Duration
-	10, // 6: quern.v1.MapServiceWatchResponse.event:type_name -> quern.v1.MapEvent
-	12, // 7: quern.v1.MapEvent.ttl:type_name -> google.protobuf.Duration
-	0,  // 8: quern.v1.MapService.Put:input_type -> quern.v1.MapServicePutRequest
-	2,  // 9: quern.v1.MapService.Get:input_type -> quern.v1.MapServiceGetRequest
-	4,  // 10: quern.v1.MapService.Delete:input_type -> quern.v1.MapServiceDeleteRequest
-	6,  // 11: quern.v1.MapService.CompareAndSwap:input_type -> quern.v1.MapServiceCompareAndSwapRequest
-	8,  // 12: quern.v1.MapService.Watch:input_type -> quern.v1.MapServiceWatchRequest
-	1,  // 13: quern.v1.MapService.Put:output_type -> quern.v1.MapServicePutResponse
-	3,  // 14: quern.v1.MapService.Get:output_type -> quern.v1.MapServiceGetResponse
-	5,  // 15: quern.v1.MapService.Delete:output_type -> quern.v1.MapServiceDeleteResponse
-	7,  // 16: quern.v1.MapService.CompareAndSwap:output_type -> quern.v1.MapServiceCompareAndSwapResponse
-	9,  // 17: quern.v1.MapService.Watch:output_type -> quern.v1.MapServiceWatchResponse
-	13, // [13:18] is the sub-list for method output_type
-	8,  // [8:13] is the sub-list for method input_type
-	8,  // [8:8] is the sub-list for extension type_name
-	8,  // [8:8] is the sub-list for extension extendee
-	0,  // [0:8] is the sub-list for field type_name
+	11, // 2: quern.v1.MapServiceGetRequest.guard:type_name -> quern.v1.Guard
+	12, // 3: quern.v1.MapServiceGetResponse.ttl:type_name -> google.protobuf.Duration
+	11, // 4: quern.v1.MapServiceDeleteRequest.guard:type_name -> quern.v1.Guard
+	11, // 5: quern.v1.MapServiceCompareAndSwapRequest.guard:type_name -> quern.v1.Guard
+	12, // 6: quern.v1.MapServiceCompareAndSwapRequest.ttl:type_name -> google.protobuf.Duration
+	10, // 7: quern.v1.MapServiceWatchResponse.event:type_name -> quern.v1.MapEvent
+	12, // 8: quern.v1.MapEvent.ttl:type_name -> google.protobuf.Duration
+	0,  // 9: quern.v1.MapService.Put:input_type -> quern.v1.MapServicePutRequest
+	2,  // 10: quern.v1.MapService.Get:input_type -> quern.v1.MapServiceGetRequest
+	4,  // 11: quern.v1.MapService.Delete:input_type -> quern.v1.MapServiceDeleteRequest
+	6,  // 12: quern.v1.MapService.CompareAndSwap:input_type -> quern.v1.MapServiceCompareAndSwapRequest
+	8,  // 13: quern.v1.MapService.Watch:input_type -> quern.v1.MapServiceWatchRequest
+	1,  // 14: quern.v1.MapService.Put:output_type -> quern.v1.MapServicePutResponse
+	3,  // 15: quern.v1.MapService.Get:output_type -> quern.v1.MapServiceGetResponse
+	5,  // 16: quern.v1.MapService.Delete:output_type -> quern.v1.MapServiceDeleteResponse
+	7,  // 17: quern.v1.MapService.CompareAndSwap:output_type -> quern.v1.MapServiceCompareAndSwapResponse
+	9,  // 18: quern.v1.MapService.Watch:output_type -> quern.v1.MapServiceWatchResponse
+	14, // [14:19] is the sub-list for method output_type
+	9,  // [9:14] is the sub-list for method input_type
+	9,  // [9:9] is the sub-list for extension type_name
+	9,  // [9:9] is the sub-list for extension extendee
+	0,  // [0:9] is the sub-list for field type_name
 }
 
 func init() { file_quern_v1_map_proto_init() }

@@ -92,7 +92,7 @@ type TransactionServiceCommitRequest struct {
 	Key string `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	// At most 128 bytes of UTF-8. If empty, a retry is applied again.
 	IdempotencyKey string `protobuf:"bytes,2,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
-	// Applies to every write operation that has no guard of its own.
+	// Applies to every operation that has no guard of its own. An empty guard exempts a read.
 	Guard *Guard `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`
 	// At most 128 conditions.
 	Conditions []*TransactionCondition `protobuf:"bytes,4,rep,name=conditions,proto3" json:"conditions,omitempty"`
@@ -788,7 +788,7 @@ type TransactionCall struct {
 	Request []byte `protobuf:"bytes,5,opt,name=request,proto3,oneof" json:"request,omitempty"`
 	// The call must not change its grain, and needs only the right to read it.
 	ReadOnly bool `protobuf:"varint,6,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"`
-	// The lock that protects this write; see Guard.
+	// The lock that protects this call; see Guard.
 	Guard *Guard `protobuf:"bytes,7,opt,name=guard,proto3" json:"guard,omitempty"`
 	// As in GrainCommand.
 	Strict        bool `protobuf:"varint,8,opt,name=strict,proto3" json:"strict,omitempty"`

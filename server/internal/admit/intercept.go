@@ -28,8 +28,10 @@ type Target struct {
 	// Query is true for a request that reads all grains of the kind. Index is the index that it uses, if any.
 	Query bool
 	Index string
-	// ReadOnly is true if the request's form rules out any change.
+	// ReadOnly is true if the request's form rules out any change of a state.
 	ReadOnly bool
+	// Guarded is true if the request has a guard, whose token even a read records.
+	Guarded bool
 	// Watch is true if the request waits for changes.
 	Watch bool
 	// Renewed is true if the request has been admitted before, and is still running.
@@ -45,6 +47,9 @@ type Target struct {
 // TargetOf returns the target of an operation.
 func TargetOf(o *handles.Operation) Target {
 	to := Target{Kind: o.Kind(), Key: o.Key, Method: o.Method.Name, ReadOnly: !o.Method.Write, Watch: o.Method == invoke.GrainPoll}
+	if q, ok := o.Request.(interface{ GetGuard() *quernv1.Guard }); ok {
+		to.Guarded = q.GetGuard() != nil
+	}
 	switch o.Method.Kind {
 	case invoke.KindGrain:
 		to.setMethod(o.Request)
@@ -60,7 +65,8 @@ func TargetOf(o *handles.Operation) Target {
 	if q, ok := o.Request.(*quernv1.TransactionServiceCommitRequest); ok {
 		for _, one := range q.GetOperations() {
 			if c := one.GetCall(); c != nil {
-				to.Calls = append(to.Calls, Target{Kind: c.GetKind(), Key: c.GetKey(), Method: c.GetMethod(), ReadOnly: c.GetReadOnly()})
+				guarded := to.Guarded || c.GetGuard() != nil
+				to.Calls = append(to.Calls, Target{Kind: c.GetKind(), Key: c.GetKey(), Method: c.GetMethod(), ReadOnly: c.GetReadOnly(), Guarded: guarded})
 			}
 		}
 	}

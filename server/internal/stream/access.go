@@ -83,21 +83,26 @@ func (s *stream) openLate() {
 
 // checkCommand authorizes a command of a batch. A command that is denied gets its error. If only the
 // decoder of single operations accepts the command, the command is left to run as such an operation.
-// So is the command of an audited method, because batches log nothing.
-func (s *stream) checkCommand(spec *Method, cmd *op.Command) {
+// So is the command of an audited method, because batches log nothing, and a read with a guard, which the check may
+// drop. For that read, checkCommand returns the request that must run in its place.
+func (s *stream) checkCommand(spec *Method, cmd *op.Command) (allowed proto.Message) {
 	if spec.audit == nil && (s.who == nil || s.fromPeer || s.mayRun(spec, cmd.Request)) {
-		return
+		return nil
 	}
 	request := spec.newRequest()
 	if err := proto.Unmarshal(cmd.Request, request); err != nil {
 		cmd.Err = errUndecodable(err)
-		return
+		return nil
+	}
+	if access.HasReadGuard(spec.need, request) {
+		allowed = request
 	}
 	cmd.Err = s.check(spec.need, request)
 	cmd.Left = cmd.Err == nil
 	if cmd.Err != nil {
 		s.auditRefused(spec, cmd, request)
 	}
+	return allowed
 }
 
 // mayRun reports whether the client may run an encoded request, as a batch would decode it.
@@ -108,7 +113,10 @@ func (s *stream) mayRun(spec *Method, encoded []byte) bool {
 	if spec != s.spec {
 		s.spec, s.request = spec, codec.NewRequest(spec.newRequest())
 	}
-	return s.request.Read(encoded) == nil && s.service.control.Access.Check(s.who, spec.need, s.request.Message) == nil
+	if s.request.Read(encoded) != nil || access.HasReadGuard(spec.need, s.request.Message) {
+		return false
+	}
+	return s.service.control.Access.Check(s.who, spec.need, s.request.Message) == nil
 }
 
 // revocable is a poll or an operation that is waiting for a lock. It is canceled if the client loses

@@ -3,6 +3,8 @@ package stream
 import (
 	"context"
 
+	"google.golang.org/protobuf/proto"
+
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/wire/invoke"
@@ -133,6 +135,17 @@ func (b *batch) operation(place uint32) *operation {
 	return o
 }
 
+// replace makes a command run with the given request instead of its own, unless that is nil.
+func (b *batch) replace(place uint32, allowed proto.Message) {
+	if allowed == nil {
+		return
+	}
+	if b.replaced == nil {
+		b.replaced = make(map[uint32]proto.Message)
+	}
+	b.replaced[place] = allowed
+}
+
 // adopt fills in the operation from a command, which has already been authorized.
 func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 	o.passage.MaybeApplied = cmd.MaybeApplied
@@ -145,6 +158,10 @@ func (o *operation) adopt(b *batch, cmd *op.Command) *failure.Error {
 		return failure.New(failure.InvalidField, "key belongs to shard %d, but its command names shard %d", shard, cmd.Shard)
 	case o.op.MayWait():
 		return failure.New(failure.InvalidField, "an operation that may wait cannot be part of a batch")
+	}
+	if allowed := b.replaced[o.index]; allowed != nil {
+		proto.Reset(o.op.Request)
+		proto.Merge(o.op.Request, allowed)
 	}
 	o.passage.Request = nil // the operation may outlive the batch
 	to := &o.op

@@ -191,6 +191,9 @@ func (o *operation) prepare(in *wire.Operation) *failure.Error {
 	if refused != nil {
 		return refused
 	}
+	if o.stream.who != nil && access.HasReadGuard(o.spec.need, o.op.Request) {
+		o.passage.Request = nil // the check may drop a guard
+	}
 	if refused = o.stream.check(o.spec.need, o.op.Request); refused != nil {
 		o.op.Info = o.stream.user() // for the audit trail
 		return refused
