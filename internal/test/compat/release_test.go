@@ -196,24 +196,6 @@ func run(t *testing.T, program string, args ...string) string {
 	return string(out)
 }
 
-// start starts a program as a node. The node is killed when the test ends.
-func start(t *testing.T, program, data string, args ...string) *nodeproc.Process {
-	t.Helper()
-	p, err := nodeproc.Serve(program, data, append(args, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")...)
-	must(t, err)
-	t.Cleanup(p.Kill)
-	return p
-}
-
-func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
-	defer cancel()
-	node, err := p.Ready(ctx)
-	must(t, err)
-	return node
-}
-
 // eventually polls until the given function returns nil.
 func eventually(t *testing.T, check func() error) {
 	t.Helper()

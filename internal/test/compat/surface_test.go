@@ -19,6 +19,8 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/reflect/protoreflect"
 	"google.golang.org/protobuf/types/known/emptypb"
+
+	"github.com/quern-io/quern/internal/test/rig/nodeproc"
 )
 
 // brokenCommands returns the commands, flags and variables of the last release that are missing.
@@ -129,6 +131,24 @@ func (r release) procedures(t *testing.T) (all []string) {
 	})
 	slices.Sort(all)
 	return all
+}
+
+// start starts a program as a node. The node is killed when the test ends.
+func start(t *testing.T, program, data string, args ...string) *nodeproc.Process {
+	t.Helper()
+	p, err := nodeproc.Serve(program, data, append(args, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")...)
+	must(t, err)
+	t.Cleanup(p.Kill)
+	return p
+}
+
+func ready(t *testing.T, p *nodeproc.Process) nodeproc.Node {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	defer cancel()
+	node, err := p.Ready(ctx)
+	must(t, err)
+	return node
 }
 
 func askHTTP(t *testing.T, method, addr, path string) string {
