@@ -241,7 +241,7 @@ func (e *effects) apply(s *shard, g *grain, changed bool, before int) (behind *l
 	}
 	if tx := e.entries; tx != nil {
 		e.useEntries(nil)
-		s.collections.apply(g, tx)
+		s.collections.apply(g, tx, changed)
 	}
 	if g.is(mayHaveLocals) {
 		s.locals.touch(g)

@@ -167,9 +167,9 @@ func logWarnings(log *slog.Logger, kinds []Kind) {
 	}
 }
 
-// HasIndexes reports whether any kind declares an index or the period of a feed, or tracks its changes.
-func (r *Runtime) HasIndexes() bool {
-	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.indexer != nil && len(kind.Marked(k.indexer)) > 0 })
+// HasPasses reports whether any kind may need a pass, because it declares an index or a collection, or tracks its changes.
+func (r *Runtime) HasPasses() bool {
+	return slices.ContainsFunc(r.kinds, func(k kindInfo) bool { return k.keeps || (k.indexer != nil && len(k.indexer.Indexes()) > 0) })
 }
 
 // replyVersion returns the version with which the reply to a command is kept.

@@ -49,8 +49,8 @@ func isNotAdmitted(err error) bool {
 func (msg *message) isBlocked() bool { return blocks.Caused(msg.GetFailure()) }
 
 // retryNotAdmitted schedules the next try of a message whose handler was not allowed to run. Such tries count as
-// failures only until the message is listed as stuck, so they never let later messages overtake it. The delay
-// grows with the message's age instead, because each try costs a write.
+// failures only until the message is listed as stuck. The delay grows with the message's age instead, because each try
+// costs a write.
 func (ml *mail) retryNotAdmitted(g *grain, msg *message, why *failure.Error) {
 	now := ml.shard.now()
 	if msg.GetFailures() > record.KeepsFailing {

@@ -30,7 +30,7 @@ func (ml *mail) fullness(ib *inbox) float64 {
 	rt := ml.shard.rt
 	n, bytes := ib.backlog()
 	full := max(float64(n)/inboxMessages, float64(bytes)/inboxBytes)
-	if n-ib.heldBack() < mailLimit {
+	if n-ib.failing.waiting < mailLimit {
 		return full
 	}
 	if rt.budget.Used() > rt.cfg.MemoryBudget {

@@ -54,7 +54,7 @@ func (f *failingSenders) forget(msg *message) {
 // noteFailure updates the failing senders after a message has been added or has changed.
 func (ib *inbox) noteFailure(g *grain, msg *message) {
 	f := &ib.failing
-	if !ib.failsItself(msg) {
+	if !msg.failsItself() {
 		f.forget(msg)
 		return
 	}
@@ -74,18 +74,18 @@ func (ib *inbox) noteFailure(g *grain, msg *message) {
 }
 
 // failsItself reports whether the last try of a message has failed through a fault of its handler. A message that is
-// only suspected of a crash counts once it would have been overtaken in an inbox that is not strict.
-func (ib *inbox) failsItself(msg *message) bool {
+// only suspected of a crash counts once it is parked, or has a long delay.
+func (msg *message) failsItself() bool {
 	if msg.GetFailure() == "" || msg.kept() || msg.awaitsKind() || msg.awaitsMethod() || msg.isBlocked() {
 		return false
 	}
-	return !crashes.Delayed(&msg.MessageRecord) || (ib.strict && msg.GetFailures() >= orderedFailures)
+	return !crashes.Delayed(&msg.MessageRecord) || msg.GetFailures() >= manyFailures
 }
 
 // unordered returns the number of the grain's tasks and refused messages, which are part of a backlog.
 func (ib *inbox) unordered() int { return ib.schedule.Len() - ib.scheduled.n }
 
-// clogged reports whether a sender is failing, and the backlog has reached the limit. A strict inbox then stays in
+// clogged reports whether a sender is failing, and the backlog has reached the limit. The inbox then stays in
 // memory while it is idle, because one that is not loaded accepts any message.
 func (ib *inbox) clogged(limit int) bool {
 	if len(ib.failing.each) == 0 {
@@ -107,16 +107,8 @@ func (ib *inbox) backedUpByFailure(g *grain, arriving *message, limit int) bool 
 	if s == nil {
 		return senders >= limit && !retrying
 	}
-	if retrying && (!ib.strict || !s.failed.stuck()) {
+	if retrying && !s.failed.stuck() {
 		return false
 	}
 	return s.waiting.n >= (limit-ib.unordered())/senders || s.waiting.bytes >= mailBytes/senders
-}
-
-// heldBack returns the number of messages that stay for as long as others fail.
-func (ib *inbox) heldBack() int {
-	if !ib.strict {
-		return 0
-	}
-	return ib.failing.waiting
 }

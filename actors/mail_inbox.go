@@ -14,7 +14,6 @@ type inbox struct {
 	read   bool  // the stored messages have been loaded
 	called bool  // a call that processes messages is queued
 	ending bool  // the grain's kind was dropped, and its next turn must empty the inbox; see mail_dropped.go
-	strict bool  // a message that keeps failing is never overtaken by a later one of its sender
 	caller *call // the latest call that was queued to process messages; supersedes earlier calls
 	// Each message is either in the schedule or in the field messages, which is ordered by number.
 	messages []*message
@@ -60,7 +59,7 @@ func (g *grain) inbox() *inbox {
 func (g *grain) ownInbox() *inbox {
 	x := g.extras()
 	if x.inbox == nil {
-		x.inbox = &inbox{strict: kind.IsStrict(g.kind.kind)}
+		x.inbox = new(inbox)
 	}
 	return x.inbox
 }
@@ -277,7 +276,7 @@ func (ib *inbox) each(visit func(*message) bool) {
 			}
 		case slices.ContainsFunc(failed, msg.samePair):
 			continue
-		case msg.GetFailures() > 0 && (ib.strict || msg.GetFailures() < orderedFailures):
+		case msg.GetFailures() > 0:
 			failed = append(failed, msg)
 		}
 		if !visit(msg) {

@@ -17,7 +17,6 @@ import (
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/hidden"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/test/rig/reach"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -212,12 +211,7 @@ func TestWaitingForAKindIsNoFailure(t *testing.T) {
 			<-proceed
 			return none, nil
 		})
-		upgraded := newLeased(t, store, withInboxes(t, slow), func(c *actors.Config) {
-			for _, k := range c.Kinds {
-				k.(kind.Strict).SetStrict()
-			}
-			c.Mail.Backlog = 4
-		})
+		upgraded := newLeased(t, store, withInboxes(t, slow), func(c *actors.Config) { c.Mail.Backlog = 4 })
 		upgraded.serve(t, "{s}ann", 2, time.Hour)
 		<-began
 		send(upgraded, numbers{First: 11, Last: 11})

@@ -69,7 +69,7 @@ func (ml *mail) evictIdle() {
 		}
 		ib := g.inbox()
 		ib.idle = false
-		if ib.costly() || g.unserved() || (ib.strict && ib.clogged(s.rt.cfg.Mail.Backlog)) { // the inbox leaves memory together with its grain
+		if ib.costly() || g.unserved() || ib.clogged(s.rt.cfg.Mail.Backlog) { // the inbox leaves memory together with its grain
 			continue
 		}
 		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && s.admission.admitInboxes() && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {

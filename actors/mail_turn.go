@@ -17,8 +17,8 @@ import (
 
 const (
 	// A failed message is retried after a delay that grows from MailLimits.FirstRetry to lastRetry.
-	lastRetry       = int64(5 * time.Minute / time.Millisecond)
-	orderedFailures = record.OrderedFailures
+	lastRetry    = int64(5 * time.Minute / time.Millisecond)
+	manyFailures = record.ManyFailures
 )
 
 // inboxTurn is the work that processes the next message of an inbox. It has no fields, so that a message
@@ -264,9 +264,9 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 		msg.NextAtMs = s.now() + msg.retryDelay(s.rt.cfg.Mail.FirstRetry) // measured from now, since a slow handler may have taken long
 		ml.markChanged(g, msg)
 		ml.logFailure(g, msg, err)
-		switch { // In these two cases the message is not at fault. Cap the count of failures, so that later messages never overtake this message.
+		switch { // In these two cases the message is not at fault. Cap the count of failures, so that its delay stays short.
 		case isTemporary(err):
-			msg.Failures = min(msg.GetFailures(), orderedFailures/2) // retry at least every 32 s
+			msg.Failures = min(msg.GetFailures(), manyFailures/2) // retry at least every 32 s
 		case msg.awaitsMethod():
 			msg.Failures = min(msg.GetFailures(), 3) // retry at least every 8 s
 		}
@@ -320,13 +320,13 @@ func (ml *mail) refusalKept(g *grain, msg *message) {
 		slog.String("kind", g.kind.kind.Name()), slog.String("key", g.key), slog.String("method", msg.GetKind()+"/"+msg.GetMethod()), slog.String("to", msg.GetKey()), slog.Any("err", why))
 }
 
-// logFailure counts a failure of a message. It logs only the first failure, and the failure after
-// which later messages may overtake the failed message.
+// logFailure counts a failure of a message. It logs only the first failure, and one more once
+// there have been many.
 func (ml *mail) logFailure(g *grain, msg *message, err error) {
 	s := ml.shard
 	s.counts.failed.Add(1)
 	n := msg.GetFailures()
-	if n != 1 && n != orderedFailures {
+	if n != 1 && n != manyFailures {
 		return
 	}
 	log := s.rt.messageMonitor.Log("failed", g.kind.kind.Name(), msg.GetMethod())

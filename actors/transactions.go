@@ -305,8 +305,8 @@ func (r *Runtime) isApart(key, home string, shard uint32) bool {
 func isCall(st Step) bool { return st.Call != nil }
 
 // refuseSteps returns an error if a client names an internal method. A stored result is returned without a
-// turn, in which the kind would refuse the caller. It also refuses the mistakes in a call's JSON text. For a strict
-// kind, it only sets Step.Invalid, because a node that is not strict may have applied an earlier try.
+// turn, in which the kind would refuse the caller. For a mistake in a call's JSON text, it only sets
+// Step.Invalid, because another program or release may have applied an earlier try.
 func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 	for i := range steps {
 		st := &steps[i]
@@ -318,14 +318,8 @@ func (t kindTable) refuseSteps(by *callinfo.Info, steps []Step) error {
 			return blame(steps, i, err)
 		}
 		command, _ := st.Command.(*quernv1.GrainCommand)
-		if command.GetEncoding() != quernv1.Encoding_ENCODING_JSON || command.GetStrict() {
-			continue
-		}
-		err := restricter.RefuseJSON(command)
-		if kind.IsStrict(restricter) {
-			st.Invalid = err
-		} else if err != nil {
-			return blame(steps, i, err)
+		if command.GetEncoding() == quernv1.Encoding_ENCODING_JSON && !command.GetStrict() {
+			st.Invalid = restricter.RefuseJSON(command)
 		}
 	}
 	return nil

@@ -347,6 +347,9 @@ func driveSteps(t *testing.T, seed uint64, home string) (lines []string) {
 			id := []string{"", strconv.Itoa(n)}[random.IntN(2)]
 			c := randomCommand(random, "{x}"+strconv.Itoa(random.IntN(4)), id)
 			c.info = randomCaller(random)
+			if q, ok := c.request.(*quernv1.GrainCommand); ok && q.GetEncoding() == quernv1.Encoding_ENCODING_JSON {
+				q.Strict = true // the JSON of a step always is
+			}
 			name := fmt.Sprintf("%s {%.200v}", c.method.Procedure, c.request)
 			if step := asStep(c, home); step != nil && home != "" {
 				c = step

@@ -51,8 +51,6 @@ type Member struct {
 	// OnLeader is set if the member wants all shards on one node, which is the leader of the store if it has
 	// one.
 	OnLeader bool
-	// Strict is set if the member has quern.Config.Strict. It is only reported to operators.
-	Strict bool
 	// State is the state that the member announces. Empty means Ready.
 	State State
 	// Passing reports whether the member's health check passed within its TTL. The field is set by

@@ -89,7 +89,7 @@ func (v *View) Caller() Caller {
 }
 
 // Overtakes reports whether the turn handles a message or a refusal while an earlier one from the same grain is
-// still waiting. Messages and refusals do not wait for each other, and without Strict, neither waits for one that keeps failing.
+// still waiting. Messages and refusals do not wait for each other.
 // Reminders, tasks, the entries of feeds and the refusals that are kept for an operator do not count.
 //
 // Audience: libraries.

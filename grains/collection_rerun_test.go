@@ -310,17 +310,16 @@ func TestDrainLoadsSessionOfResult(t *testing.T) {
 	})
 }
 
-// TestMessageThatReadsTooLong checks that later messages overtake a message whose handler keeps
-// timing out while it reads entries. If the handler's reads fail instead, later messages must
-// wait.
+// TestMessageThatReadsTooLong checks that a message whose handler keeps timing out while it reads entries
+// is told from one whose reads fail. Later messages wait for either.
 func TestMessageThatReadsTooLong(t *testing.T) {
 	t.Parallel()
 	for name, row := range map[string]struct {
-		scan func() error
-		want string
+		scan    func() error
+		tooLong bool
 	}{
-		"many reads":   {func() error { time.Sleep(time.Second); return nil }, "later first"},
-		"broken store": {func() error { time.Sleep(10 * time.Second); return errBroken }, "first later"},
+		"many reads":   {func() error { time.Sleep(time.Second); return nil }, true},
+		"broken store": {func() error { time.Sleep(10 * time.Second); return errBroken }, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
@@ -347,11 +346,15 @@ func TestMessageThatReadsTooLong(t *testing.T) {
 					t.Fatal(err)
 				}
 				bubble.Pass(7 * time.Minute)
+				list, err := k.raw("Library", invoke.GrainMessages, "main", "", quernv1.Encoding_ENCODING_JSON, "")
+				if strings.Contains(list, "divide the work") != row.tooLong || err != nil {
+					t.Errorf("the messages are %s, %v", list, err)
+				}
 				beforeEntries(k.store, nil)
 				bubble.Pass(2 * time.Minute)
 				got, err := doRead.Call(t.Context(), k, "main", k.task(func(s *library, _ grains.Reader) string { return s.Note }))
-				if got != row.want || err != nil {
-					t.Errorf("the messages were applied in the order %q, %v; want %q", got, err, row.want)
+				if got != "first later" || err != nil {
+					t.Errorf("the messages were applied in the order %q, %v", got, err)
 				}
 			})
 		})

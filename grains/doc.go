@@ -67,9 +67,7 @@
 //	alice := AccountAt(node, "alice")
 //	cents, err := alice.IdempotencyKey("order-17").Deposit(ctx, 100)
 //
-// Package grains/grainstest shows a test of this kind, and package serve makes it a program. Set
-// Strict in serve.Program or quern.Config, as this documentation assumes. The node then undoes a read's
-// changes, keeps messages in order, and fails a turn that would lose a write.
+// Package grains/grainstest shows a test of this kind, and package serve makes it a program.
 //
 // # The names that an application needs
 //

@@ -34,7 +34,6 @@ var (
 	_ kind.Opener     = (*state)(nil)
 	_ kind.Detacher   = (*state)(nil)
 	_ kind.Sizer      = (*state)(nil)
-	_ kind.Strict     = (*machine)(nil)
 	_ kind.Restricter = (*machine)(nil)
 )
 

@@ -136,6 +136,11 @@ func (m *machine) remindVisited(t *kind.Turn) {
 	m.remindNow(t, func(c *collection) bool { return c.hasEntries(t) })
 }
 
+// hasEntries reports whether the grain of a turn has entries in any collection.
+func (m *machine) hasEntries(t *kind.Turn) bool {
+	return slices.ContainsFunc(m.collections, func(c *collection) bool { return c.hasEntries(t) })
+}
+
 // hasEntries reports whether the grain of a turn has entries in the collection.
 func (c *collection) hasEntries(t *kind.Turn) bool {
 	if c.KeyType != "" {
@@ -163,7 +168,7 @@ func (s *state) expire(t *kind.Turn, q *command) (changed bool, err error) {
 		}
 		return nil
 	})
-	if err != nil || !s.vacant() || slices.ContainsFunc(m.collections, func(c *collection) bool { return c.hasEntries(t) }) {
+	if err != nil || !s.vacant() || m.hasEntries(t) {
 		return changed, err
 	}
 	s.clear()

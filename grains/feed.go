@@ -62,7 +62,7 @@ func (f Feed[V]) asKept() kept { return kept{collection: f.of, expires: f.expire
 // Append adds a copy of value to the end of the feed, and returns the new entry's sequence number.
 func (f Feed[V]) Append(t AnyTurn, value V) (seq uint64) {
 	if f.expires && slices.Contains(t.ownKind().keptBare, f.of) {
-		suspectTurn(t, ownPeriod, f.of)
+		failTurn(t, ownPeriod, f.of)
 	}
 	seq, expires := t.reader().append(f.of, placeValue(f.of, value))
 	t.more().noteEntry() // after Delete, the entry is a last one for the subscribers

@@ -2,6 +2,7 @@ package grains
 
 import (
 	"cmp"
+	"slices"
 
 	"google.golang.org/protobuf/proto"
 
@@ -29,6 +30,10 @@ func (s *state) takeImport(t *kind.Turn, q *kind.Import) (changed bool, err erro
 			return false, err
 		} else if err != nil {
 			return false, failure.Wrap(err, failure.InvalidField, "cannot decode the state: %s", excerpt(err))
+		}
+	} else if slices.ContainsFunc(shared.collections, func(c *collection) bool { return slices.Contains(q.Filled, c.Name) }) {
+		if _, err := next.create(t); err != nil { // an entry makes a grain exist
+			return false, err
 		}
 	}
 	want, err := next.Append(nil)

@@ -107,9 +107,6 @@ func (k *Kind) Invalid(err error) *Kind {
 	return k.change(func() { k.invalid = append(k.invalid, err) })
 }
 
-// Mistakes implements kind.Mistaken.
-func (m *machine) Mistakes() []error { return m.mistakes }
-
 // Name returns the kind's name.
 func (k *Kind) Name() Name { return k.name }
 
@@ -139,7 +136,7 @@ func OnWrite[S, Q, A any, T *Turn | *SlowTurn](m WriteMethod[Q, A], handle func(
 }
 
 // OnRead binds a read method to its handler. If the handler changes the state, a test fails, and a
-// node undoes the change. Without quern.Config.Strict, the change stays, and is stored with the next write.
+// node undoes the change.
 //
 // Audience: generated code.
 func OnRead[S, Q, A any](m ReadMethod[Q, A], handle func(state *S, t *View, in Q) (A, error)) Part[S] {
@@ -199,16 +196,13 @@ type machine struct {
 	form          stateForm
 	common        sharedState // used by states that have not had a turn yet
 	snapshots     sync.Pool   // holds *plan.Snapshot; see sharedState
-	// tested is true in a test world, and strict is the result of Turn.Strict.
-	tested, strict bool
-	audits         *[]audit // guarded by declaring
+	tested        bool        // the kind runs in a test world
+	audits        *[]audit    // guarded by declaring
 	// description and types are only for OpenAPI.
 	description string
 	types       []kind.TypeDescription
 	// reportedUnknown is true once a state with unknown members has been logged.
 	reportedUnknown atomic.Bool
-	// mistakes has the result of Mistakes.
-	mistakes []error
 	// warned has the mistakes that have been logged.
 	warned sync.Map
 	// keyTimes has an entry for the name of each table whose keys end with a time.
@@ -229,11 +223,7 @@ func build(k *Kind, program []*Kind, of stateType, parts []part) (kind.Kind, err
 		wrong = append(wrong, fmt.Errorf("%s: %s", site, fmt.Sprintf(format, args...)))
 	}
 	for _, err := range k.invalid {
-		if _, ok := err.(kind.Mistake); ok {
-			m.mistakes = append(m.mistakes, fmt.Errorf("%s: %s: %w", k.site, k.name, err))
-		} else {
-			report(k.site, "%s: %v", k.name, err)
-		}
+		report(k.site, "%s: %v", k.name, err)
 	}
 	for _, name := range slices.Compact([]Name{k.name, k.stored}) {
 		if problem := name.problem(); problem != "" {

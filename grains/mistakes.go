@@ -13,8 +13,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// Some uses of this package are valid, but almost always give a result that the program does not intend. They
-// fail under quern.Config.Strict. Any other node only warns, because a program that is in production may depend on them.
+// Some uses of this package almost always give a result that the program does not intend, so they fail the turn.
 
 // A mistake is the format of a message, whose argument is a declaration.
 type mistake string
@@ -33,16 +32,7 @@ const (
 	changingRead mistake = "the read %s has changed the state, and the change was undone; work on a copy, or make the method a write"
 )
 
-// suspect returns an error for a mistake if the kind is strict. Otherwise, it warns.
-func (m *machine) suspect(log *slog.Logger, key string, what mistake, of fmt.Stringer) error {
-	if m.strict {
-		return failure.New(failure.HandlerFailed, string(what), of)
-	}
-	m.warn(log, key, what, of)
-	return nil
-}
-
-// warn logs a mistake, once for each declaration.
+// warn logs a mistake that is uncertain or has been corrected, once for each declaration.
 func (m *machine) warn(log *slog.Logger, key string, what mistake, of fmt.Stringer) {
 	if _, again := m.warned.LoadOrStore([2]string{string(what), of.String()}, true); !again {
 		log.Warn("the program probably gets a wrong result", slog.String("kind", string(m.name)), slog.String("key", key),
@@ -50,11 +40,9 @@ func (m *machine) warn(log *slog.Logger, key string, what mistake, of fmt.String
 	}
 }
 
-// suspectTurn is like machine.suspect, but fails the turn. The caller must not hold the lock of the effects.
-func suspectTurn(t AnyTurn, what mistake, of fmt.Stringer) {
-	if err := t.ownKind().suspect(t.reader().turn.Log(), t.Key(), what, of); err != nil {
-		t.more().fail(fmt.Errorf(string(what), of)) // the end of the turn adds the reason
-	}
+// failTurn fails a turn for a mistake. The caller must not hold the lock of the effects.
+func failTurn(t AnyTurn, what mistake, of fmt.Stringer) {
+	t.more().fail(fmt.Errorf(string(what), of)) // the end of the turn adds the reason
 }
 
 // noteRead records that the handler has read a collection. It requires the lock.
@@ -106,7 +94,7 @@ func (v *View) endsWithNow(c *collection, key unsafe.Pointer) bool {
 // if that is no coincidence, and warns if it may be none.
 func suspectSameTime(t AnyTurn, c *collection) {
 	m, v := t.ownKind(), t.reader()
-	if m.strict && v.access.slow == nil && v.turn.Outside != nil {
+	if v.access.slow == nil && v.turn.Outside != nil {
 		v.access.check(kind.ErrMiss) // unwinds the handler, whose rerun has a probe
 	}
 	later, now := v.probeKeyTimes(), v.millis()
@@ -114,7 +102,7 @@ func suspectSameTime(t AnyTurn, c *collection) {
 	switch fromNow, fromElsewhere := times.fromNow.Load(), times.fromElsewhere.Load(); {
 	case later[timedPut{c.Name, now}]: // the key does not follow the clock
 	case later[timedPut{c.Name, now + 1}], fromNow && !fromElsewhere:
-		suspectTurn(t, sameTime, c)
+		failTurn(t, sameTime, c)
 	case fromNow || !fromElsewhere:
 		m.warn(v.turn.Log(), t.Key(), sameTime, c)
 	}
@@ -145,12 +133,12 @@ func (v *View) probeKeyTimes() map[timedPut]bool {
 }
 
 // checkLostTasks reports the tasks that a turn has started and not canceled, although it deletes its grain.
-func (m *machine) checkLostTasks(t *kind.Turn, sent []kind.Message) error {
+func (m *machine) checkLostTasks(sent []kind.Message) error {
 	for i := range sent {
 		task := &sent[i]
 		cancels := func(later kind.Message) bool { return later.Cancel && later.Name == task.Name }
 		if task.Timeout != 0 && !slices.ContainsFunc(sent[i+1:], cancels) {
-			return m.suspect(t.Log(), t.Key(), lostTask, m.findTask(task.Method))
+			return failure.New(failure.HandlerFailed, string(lostTask), m.findTask(task.Method))
 		}
 	}
 	return nil
@@ -165,7 +153,7 @@ func (m *method) checkNames(t AnyTurn, options []SendOption) {
 			continue
 		}
 		if name != "" && name != o.text {
-			suspectTurn(t, twoNames, m)
+			failTurn(t, twoNames, m)
 		}
 		name = o.text
 	}

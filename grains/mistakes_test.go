@@ -1,10 +1,7 @@
 package grains_test
 
 import (
-	"bytes"
 	"cmp"
-	"log/slog"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -14,6 +11,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/handles"
 )
 
 var (
@@ -40,7 +38,7 @@ func pads(do func(grains.AnyTurn)) *grains.Kind {
 	).Keeps(padTimes, padFeed)
 }
 
-func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
+func TestMistakesFailTheTurn(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		want string // empty if the function is innocent
@@ -62,23 +60,15 @@ func TestMistakesFailInAWorldAndAreLoggedOnANode(t *testing.T) {
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var log bytes.Buffer
-			w := grainstest.Strict(t, pads(tt.do))
-			r := newRigWith(t, actors.Config{Store: newStore(), Logger: slog.New(slog.NewTextHandler(&log, nil))}, pads(tt.do))
-			for i, m := range []grains.WriteMethod[int, int]{jotFast, jotFast, jotSlow} {
-				if _, err := m.Call(t.Context(), r, "a", 0); err != nil {
-					t.Error(err)
+			for _, to := range []handles.Invoker{grainstest.New(t, pads(tt.do)), newRigWith(t, actors.Config{Store: newStore()}, pads(tt.do))} {
+				for i, m := range []grains.WriteMethod[int, int]{jotFast, jotFast, jotSlow} {
+					_, err := m.Call(t.Context(), to, "a", 0)
+					if tt.want != "" && i > 0 {
+						wantFailure(t, err, failure.HandlerFailed, tt.want)
+					} else if tt.want == "" && err != nil {
+						t.Error(err)
+					}
 				}
-				_, err := m.Call(t.Context(), w, "a", 0)
-				if tt.want != "" && i > 0 {
-					wantFailure(t, err, failure.HandlerFailed, tt.want)
-				} else if tt.want == "" && err != nil {
-					t.Error(err)
-				}
-			}
-			synctest.Wait()
-			if got := log.String(); strings.Count(got, "wrong result") != min(len(tt.want), 1) || !strings.Contains(got, tt.want) {
-				t.Errorf("got the log %q, want %q", got, tt.want)
 			}
 		})
 	}

@@ -24,7 +24,7 @@ import (
 //		c.Position = p
 //	}
 //
-// A test world repeats each call, and fails it if the repeat has an effect or an error. A strict world also repeats
+// A test world repeats each call, and fails it if the repeat has an effect or an error. It also repeats
 // a call after the next one.
 //
 // Messages, transactions, and the calls of slow handlers, tasks and workflows still take effect exactly once. The
@@ -85,7 +85,7 @@ func (r *repeatChecker) run(s *state, t *Turn, in, room unsafe.Pointer) (unsafe.
 	}
 	stored, _ := r.latest.Load(t.key)
 	// If the states differ, the previous call may have been undone.
-	if previous, ok := stored.(*checkedCall); ok && t.machine.strict && bytes.Equal(previous.state, before) {
+	if previous, ok := stored.(*checkedCall); ok && bytes.Equal(previous.state, before) {
 		if harm := r.repeat(t, current.state, previous, true); harm != "" {
 			return nil, failure.New(failure.HandlerFailed, "%s is declared as repeatable, but a late retry of the previous call %s; "+
 				"put a time or a number into the request, and ignore a request that is not newer than the state", r, harm)

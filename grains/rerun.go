@@ -86,7 +86,7 @@ func (s *state) divert(t *kind.Turn, err error, request proto.Message, m *method
 // runOffShard returns a rerun of a handler, or an error if the state cannot be copied.
 func (s *state) runOffShard(t *kind.Turn, request proto.Message, writes bool, handle encodedRun) error {
 	r, err := s.prepareRerun(t, request, writes, handle)
-	if m := s.sharedState; err == nil && writes && m.strict && len(m.keyTimes) > 0 {
+	if err == nil && writes && len(s.sharedState.keyTimes) > 0 {
 		r.turn.clock.probe, err = s.prepareRerun(t, request, writes, handle)
 	}
 	if err != nil {

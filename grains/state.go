@@ -91,7 +91,7 @@ func (m *machine) absentState() *state {
 }
 
 // noRecord is shared by the states of all grains that do not exist, and must not be changed. A grain exists
-// from the first turn that leaves data in its state, or that adds an entry if the kind is strict, until it is deleted.
+// from the first turn that leaves data in its state, or that adds an entry, until it is deleted.
 // If it is vacant, it also ends when its last entry expires.
 var noRecord stateMeta
 
@@ -269,7 +269,7 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 	if m.slow != nil || m.query != nil || t.Ended != nil { // these run on copies
 		return nil //nolint:nilerr // Ended is a slow run, not a failure
 	}
-	if !m.write && (!s.sharedState.undoesReads() || m == s.sharedState.pages) {
+	if !m.write && (s.sharedState.tested || m == s.sharedState.pages) {
 		return nil
 	}
 	return s.sharedState.remember(s)
@@ -350,7 +350,7 @@ func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 
 // finish applies the effects of a handler and checks the resulting state.
 func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
-	creates := e.added && !e.deleted && s.absent() && s.sharedState.strict
+	creates := e.added && !e.deleted && s.absent()
 	if e.wrong == nil && len(e.sent) == 0 && !e.deleted && !creates {
 		return s.sharedState.check(s, t)
 	}
@@ -361,7 +361,7 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 		return false, failure.New(failure.HandlerFailed, "%v; the change was undone", e.wrong)
 	}
 	if e.deleted {
-		if err := s.sharedState.checkLostTasks(t, e.sent); err != nil {
+		if err := s.sharedState.checkLostTasks(e.sent); err != nil {
 			return false, err
 		}
 		s.clear()
@@ -380,6 +380,17 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	}
 	t.Sent = append(t.Sent, e.sent...)
 	return changed || e.deleted, nil
+}
+
+// create makes a grain exist although its state is zero, and reports whether it has. The state is then stored like any
+// other, so queries agree about the grain, whichever node runs them.
+func (s *state) create(t *kind.Turn) (created bool, err error) {
+	size, invalid := s.sharedState.form.plan.Check(s.value())
+	if invalid != nil {
+		return false, nil //nolint:nilerr // a zero value that cannot be encoded is stored as no record
+	}
+	s.meta = &stateMeta{vacant: true}
+	return true, s.grow(t, size)
 }
 
 // returned runs the OnRefusal handler for a refused message that this grain sent.

@@ -127,10 +127,10 @@ func (tb Table[K, V]) Put(t AnyTurn, key K, value V) {
 		suspectSameTime(t, tb.of)
 	}
 	if deleted && tb.of != nil {
-		suspectTurn(t, afterDelete, tb.of)
+		failTurn(t, afterDelete, tb.of)
 	}
 	if tb.expires && slices.Contains(t.ownKind().keptBare, tb.of) {
-		suspectTurn(t, ownPeriod, tb.of)
+		failTurn(t, ownPeriod, tb.of)
 	}
 	if tb.of != nil && tb.of.period != 0 {
 		tb.of.remindIfFirst(t, unsafe.Pointer(&key))

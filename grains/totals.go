@@ -51,8 +51,7 @@ func (ix Index[S, K]) Count(ctx context.Context, to handles.Invoker) (int64, err
 // Sum adds up an integer field of the entries, which is named as in [Index.Where]. It fails with OVERFLOW if the exact
 // sum does not fit into an int64, and otherwise works like [Index.Count].
 //
-// Equal values of one grain count once. If the sum includes such values, a strict node fails it with HANDLER_FAILED, and
-// any other logs a warning.
+// The sum fails with HANDLER_FAILED if it includes equal values of one grain, because those would count once.
 func (ix Index[S, K]) Sum(ctx context.Context, to handles.Invoker, field string) (int64, error) {
 	total, err := ix.query().total(ctx, to, &summand{field: field})
 	return total.GetSum(), err

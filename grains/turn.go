@@ -31,7 +31,7 @@ type turnClock struct {
 	// told is true once the handler has called Now, and readTimed once it has read a table whose keys end
 	// with a time; see View.endsWithNow.
 	told, readTimed bool
-	// probe is another run of the handler for View.probeKeyTimes. It is nil except in a rerun of a strict kind.
+	// probe is another run of the handler for View.probeKeyTimes. It is nil except in the rerun of a write.
 	probe *rerun
 	puts  *map[timedPut]bool // nil unless this run is a probe; the pointer keeps View comparable
 }
@@ -182,7 +182,7 @@ func (e *effects) begin(t *kind.Turn) {
 // due and those that this turn has set. Messages that were sent without [After] or [At] are still
 // delivered, and subscribers still receive all entries up to the end of this turn.
 //
-// Under quern.Config.Strict, the turn fails if it also starts a task that it does not cancel, or calls [Table.Put] after Delete.
+// The turn fails if it also starts a task that it does not cancel, or calls [Table.Put] after Delete.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()

@@ -12,7 +12,8 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 )
 
-// This file handles kind.Visit, with which the runtime migrates a grain, and sets the reminders of its feeds.
+// This file handles kind.Visit, with which the runtime migrates a grain, sets the reminders of its feeds, and gives
+// it a state if it has only entries.
 
 // A turn examines at most visitEntries entries, or visitBytes of their records.
 const (
@@ -50,10 +51,18 @@ func (m *machine) Outdated(record []byte) (state, entries bool) {
 // visit runs one turn of a visit.
 func (s *state) visit(t *kind.Turn, v *kind.Visit, a *answer) (changed bool, err error) {
 	changed, err = s.rewrite(t, v, a)
-	if err == nil && len(v.Position) == 0 && t.Entries != nil {
-		s.sharedState.remindVisited(t)
+	if err != nil || len(v.Position) > 0 || t.Entries == nil {
+		return changed, err
 	}
-	return changed, err
+	shared := s.sharedState
+	shared.remindVisited(t)
+	if !s.absent() || !shared.hasEntries(t) {
+		return changed, nil
+	}
+	if err := shared.remember(s); err != nil {
+		return false, err
+	}
+	return s.create(t)
 }
 
 // rewrite rewrites what a visit asks for. Opening the state converts it, and reporting a change stores it.

@@ -12,15 +12,13 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// Testing reports whether the turn runs in a world of package grainstest, and whether that world is strict. A
-// library can then make checks that would cost too much on a node.
+// Testing reports whether the turn runs in a world of package grainstest. A library can then make checks that
+// would cost too much on a node. The two results are always equal.
 //
 // Audience: libraries.
-func (t *Turn) Testing() (world, strict bool) {
-	return t.machine.tested, t.machine.tested && t.machine.strict
-}
+func (t *Turn) Testing() (world, _ bool) { return t.machine.tested, t.machine.tested }
 
-// Audit adds a check that a strict world of package grainstest runs when its test ends, once the world is idle. An
+// Audit adds a check that a world of package grainstest runs when its test ends, once the world is idle. An
 // error fails the test. Nodes never run the check. Audit changes k, and returns it.
 //
 // Audience: libraries.

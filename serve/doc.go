@@ -1,12 +1,7 @@
 // Package serve turns your own kinds of grains into a program that runs a node. An application needs only
 // [Program]. For the kind that the overview of package grains defines, this is the whole function main:
 //
-//	serve.Program{
-//		Kinds:  []*grains.Kind{NewAccountKind()},
-//		Strict: true,
-//	}.Main()
-//
-// Set Strict in every new program, or pass --strict. The node then has the rules of grainstest.Production.
+//	serve.Program{Kinds: []*grains.Kind{NewAccountKind()}}.Main()
 //
 // The program accepts the same flags, environment variables and settings file as "quern serve";
 // --help lists the flags. By default the node listens on 127.0.0.1:7411 for gRPC and on

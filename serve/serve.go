@@ -16,8 +16,6 @@ import (
 
 // Main runs a node with the given kinds until SIGINT or SIGTERM, and then exits the process. The
 // exit code is 0 after a clean shutdown, 2 if a setting is invalid, and 1 for any other error.
-//
-// The node is strict only with the flag --strict, so a new program should use a [Program] with Strict.
 func Main(kinds ...*grains.Kind) { Program{Kinds: kinds}.Main() }
 
 // Program describes a program that serves its own kinds.
@@ -25,7 +23,7 @@ type Program struct {
 	// Kinds and Interceptors are those of quern.Config.
 	Kinds        []*grains.Kind
 	Interceptors []grains.Interceptor
-	// Strict sets quern.Config.Strict, unless --strict or QUERN_STRICT is given. Set it in every new program.
+	// Strict is ignored, because every node is strict.
 	Strict bool
 	// Start, if not nil, runs once the node is serving. If it fails, the program stops. It may start
 	// goroutines, which should end with ctx: that context ends when the program begins to stop. Until Start
@@ -40,7 +38,7 @@ type Program struct {
 // Main is like the function [Main].
 func (p Program) Main() {
 	machine.TuneGC()
-	k := &serving.Command{Kinds: p.Kinds, Strict: p.Strict, Interceptors: p.Interceptors, Start: p.Start}
+	k := &serving.Command{Kinds: p.Kinds, Interceptors: p.Interceptors, Start: p.Start}
 	os.Exit(command.RunProgram(context.Background(), k, os.Args, os.Stdout, os.Stderr))
 }
 

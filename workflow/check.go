@@ -110,7 +110,7 @@ func (e *engine) check(ctx context.Context, to handles.Invoker, program []*grain
 		}
 	}
 	of := runInfo{key: key, round: first.Round, canceled: first.Canceled, unread: first.Unread, program: program}
-	of.strict, of.refuses = first.Strict, first.Strict
+	of.strict = first.Strict
 	x := e.newExecution(of, records)
 	x.evaluate(time.Now().UnixMilli(), first.Seq)
 	return x.problem, nil

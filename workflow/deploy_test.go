@@ -242,6 +242,7 @@ func TestRenamedResultOfAnExpiredChildBlocks(t *testing.T) {
 	deploy(t, w, asking(1, renamedQuote{})...)
 	w.Advance(time.Hour)
 	wantRun(t, w, workflow.Blocked, "the result of Child cannot be read")
+	do(t, w, order.Abort, "o", "")
 }
 
 // invokerFunc is a function that implements handles.Invoker.

@@ -30,8 +30,7 @@
 //	}
 //
 // "go generate" writes the handles TopUpStep, AccountFrom and TopUpAt. It also writes NewTopUpKind(cards),
-// which takes the dependencies of the steps. Serve and test that kind like any other, with Strict set in
-// serve.Program or quern.Config. Each key has one run:
+// which takes the dependencies of the steps. Serve and test that kind like any other. Each key has one run:
 //
 //	run := TopUpAt(node, "order-17")
 //	if _, err := run.Start(ctx, Payment{To: "alice", Cents: 100}); err != nil {

@@ -42,7 +42,6 @@ type runInfo struct {
 	held       []string       // see state.Held
 	hasValues  bool           // see turn.hasValues
 	strict     bool           // see state.Strict
-	refuses    bool           // see turn.refusesMistakes
 	program    []*grains.Kind // tells which kinds have been renamed
 	confirming *confirmation  // nil unless the evaluation only confirms a pending call
 }

@@ -43,7 +43,7 @@ func IfEnded(choice IfTaken) Part {
 	}}
 }
 
-// engine is a workflow with its code, and with its types erased. Only attempts, mistakes and cache change after Kind has returned.
+// engine is a workflow with its code, and with its types erased. Only attempts and cache change after Kind has returned.
 type engine struct {
 	name         grains.Name
 	code         func(w *Run, request json.RawMessage) outcome
@@ -65,7 +65,6 @@ type engine struct {
 	confirms grains.ReadMethod[taskRequest, confirmedCall]
 
 	attempts   attempts
-	mistakes   mistakes
 	cache      cache
 	cachedFrom int // the weight of the lightest execution that is parked
 }

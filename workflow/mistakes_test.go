@@ -1,41 +1,87 @@
 package workflow_test
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
+	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/workflow"
 )
 
 func TestOptionsWithoutAnEffect(t *testing.T) {
 	t.Parallel()
-	for _, c := range []struct {
-		open func(testing.TB, ...*grains.Kind) *grainstest.World
-		job  textJob
-		want workflow.Phase
-	}{
-		{grainstest.Strict, textJob{ID: "j"}, workflow.Blocked},
-		{grainstest.New, textJob{ID: "j"}, workflow.Succeeded},
-		{grainstest.Strict, textJob{IfTaken: workflow.Refuse}, workflow.Blocked},
-		{grainstest.New, textJob{IfTaken: workflow.Refuse}, workflow.Succeeded},
-	} {
-		w := c.open(t, chores.Kind(workflow.Limits{}, doChore), order.Kind(func(w *workflow.Run, _ int) (string, error) {
-			return chores.Do(w, "main", c.job)
+	for _, job := range []textJob{{ID: "j"}, {IfTaken: workflow.Refuse}} {
+		w := grainstest.New(t, chores.Kind(workflow.Limits{}, doChore), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+			return chores.Do(w, "main", job)
 		}))
 		do(t, w, order.Start, "o", 0)
-		wantRun(t, w, c.want, "")
+		wantRun(t, w, workflow.Blocked, "cannot have an ID")
 		do(t, w, order.Abort, "o", "")
 	}
-	w := grainstest.Strict(t, chores.KindFor(oneAttempt, errand), errands(doChore))
-	wantRefusal(t, w, chores.Add, "main", textJob{}, failure.HandlerFailed)
-	plain, nameless := chores.Kind(oneAttempt, doChore), textJob{IfTaken: workflow.Follow}
-	wantRefusal(t, grainstest.Strict(t, plain), chores.Add, "main", nameless, workflow.Invalid)
-	do(t, grainstest.New(t, plain), chores.Add, "main", nameless)
+	wantRefusal(t, grainstest.New(t, chores.Kind(oneAttempt, doChore)), chores.Add, "main", textJob{IfTaken: workflow.Follow}, workflow.Invalid)
+	err := grainstest.New(t).Deploy(chores.KindFor(oneAttempt, errand), errands(doChore))
+	if err == nil || !strings.Contains(err.Error(), "cannot have Retries") {
+		t.Errorf("a queue of runs with Retries has got %v", err)
+	}
+}
+
+// A run that release 0.9.0 has stored may lack the member strict.
+func TestAStoredRunKeepsItsRules(t *testing.T) {
+	t.Parallel()
+	wait := func(timeout time.Duration) code {
+		return func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, timeout) }
+	}
+	named := func(w *workflow.Run, _ int) (string, error) { return chores.Do(w, "main", textJob{ID: "j"}) }
+	for name, c := range map[string]struct {
+		old  bool
+		then code
+		want workflow.Phase
+	}{
+		"timeout of 0":     {false, wait(0), workflow.Failed},
+		"old timeout of 0": {true, wait(0), workflow.Running},
+		"forever":          {false, wait(workflow.Forever), workflow.Running},
+		"ID of a job":      {false, named, workflow.Blocked},
+		"old ID of a job":  {true, named, workflow.Succeeded},
+	} {
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
+			kinds := []*grains.Kind{chores.Kind(workflow.Limits{}, doChore), newBank().orders(func(w *workflow.Run, in int) (string, error) {
+				if w.Round() == 0 {
+					return "", errors.Join(w.Sleep("restart", time.Minute), order.Again(0))
+				}
+				return c.then(w, in)
+			})}
+			if c.old {
+				n.Store.OnCommit(omitStrict)
+			}
+			n.Deploy(kinds...)
+			do(t, n, order.Start, "o", 0)
+			n.Deploy(kinds...)
+			n.Store.OnCommit(nil)
+			n.Advance(2 * time.Minute)
+			if s := status(t, n, order, "o"); s.Phase != c.want || errors.Is(s.Fault.Err(), workflow.TimedOut) != (c.want == workflow.Failed) {
+				t.Errorf("%s: the run is %+v, want %s", name, s, c.want)
+			}
+		})
+	}
+}
+
+// omitStrict stores the states of runs without their member strict.
+func omitStrict(c faultstore.Commit) []storage.Verdict {
+	member := []byte(`,"strict":true`)
+	for _, b := range c.Batches {
+		for i := range b.Records {
+			b.Records[i].Value = bytes.ReplaceAll(b.Records[i].Value, member, bytes.Repeat([]byte(" "), len(member)))
+		}
+	}
+	return c.Do()
 }
 
 func TestLaterReportsWorkThatMayNeverEnd(t *testing.T) {

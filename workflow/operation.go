@@ -49,7 +49,6 @@ type launchSpec struct {
 	children []child // see taskRequest
 	timer    timer
 	upgraded bool // see callRequest
-	named    bool // see idOfRunsJob
 }
 
 // timer says when a sleep or a wait for a signal ends. The zero value means never.
@@ -57,8 +56,6 @@ type timer struct {
 	isSet bool
 	at    time.Time // if zero, the delay counts from the start of the operation
 	delay time.Duration
-	// wasZero is set if a timeout of 0 has been taken to mean never.
-	wasZero bool
 }
 
 // after returns a timer for a duration. If the branch has just read its clock, it may have computed the duration from
@@ -281,9 +278,9 @@ func delegate[A, Q any](w *Run, as string, kind grains.Name, key string, j Job[Q
 	name := w.nameOf(kind, "")
 	want := signature{opType: as, kind: kind, key: key, hash: hashOf(w, name, j.Request), upgrades: types.requests.Version() - 1}
 	op := w.begin(name, want, func(spec *launchSpec) {
-		spec.named = j.ID != "" || j.IfTaken != "" || j.Reply != "" || j.Tag != ""
-		if x := w.branch.of; spec.named && x.refuses {
-			x.block("%s: %s", w.path(name), idOfRunsJob)
+		named := j.ID != "" || j.IfTaken != "" || j.Reply != "" || j.Tag != ""
+		if x := w.branch.of; named && x.strict {
+			x.block("%s: a job that a run awaits cannot have an ID, IfTaken, Reply or Tag; to add such a job, use workflow.Call with the queue's Add", w.path(name))
 		}
 		spec.job = rawJob{Group: j.Group, Priority: j.Priority, At: j.At, Deadline: j.Deadline, Interruptible: j.Interruptible, Reply: doneMethod}
 		encode(w, name, spec.job)

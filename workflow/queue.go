@@ -70,7 +70,7 @@ func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
 }
 
 // Go adds a job on behalf of a run. The operation's name is the queue's kind. The job belongs to the run, so j.ID,
-// j.IfTaken, j.Reply and j.Tag must be empty. They block a strict run, and any other ignores them with a warning.
+// j.IfTaken, j.Reply and j.Tag must be empty. Otherwise the run is blocked.
 func (q Queue[Q, A]) Go(w *Run, key string, j Job[Q]) Future[A] {
 	return delegate(w, typeJob, q.name, key, j, codecs[Q, A]{requests: q.requests})
 }

@@ -33,14 +33,7 @@ func addJob[Q any](q *queueTurn, in Job[Q]) (string, error) {
 		return "", Invalid.Refuse("cannot store the request: %.500s", err)
 	}
 	if in.ID == "" && (in.IfTaken == Replace || in.IfTaken == Follow) {
-		if err := q.mistakes.report(q.t, noIDToTake); err != nil {
-			return "", Invalid.Refuse("%v", err)
-		}
-	}
-	if q.ignoresRetries {
-		if err := q.mistakes.report(q.t, retriesOfRuns); err != nil {
-			return "", err
-		}
+		return "", Invalid.Refuse("a job without an ID never replaces or follows another; set its ID, or remove IfTaken")
 	}
 	if in.ID == "" {
 		in.ID = q.newID()
@@ -70,13 +63,6 @@ func withTenant(queue, id string) string {
 func (q *queueTurn) addForRun(in assignment) error {
 	if err := q.requests.Check(in.Request); err != nil { // the type check has not seen it if no queue existed
 		return fmt.Errorf("cannot read the request of the job: %w", err)
-	}
-	if q.ignoresRetries {
-		if !in.Strict { // the run keeps the rules with which it began
-			q.mistakes.warn(q.t, retriesOfRuns)
-		} else if err := q.mistakes.report(q.t, retriesOfRuns); err != nil {
-			return err
-		}
 	}
 	j := &jobState{Key: in.ID, ForRun: in.Reply != "", Try: in.Try, Ran: in.Ran}
 	if in.InTenant {

@@ -27,8 +27,6 @@ func (q Queue[Q, A]) Kind(l Limits, attempt func(*Attempt, Q) (A, error)) *grain
 func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 	queuesOfRuns.Store(q.name, none{})
 	k := &queueKind{limits: l, workflow: f.name, toRun: f.types.requests.Wrap, fromRun: f.types.replies.Unwrap}
-	k.ignoresRetries = l.Retries != Retries{}
-	k.limits.Retries = Retries{}
 	q.Add = declareAdd[Q](q.name).Reaches(func(j Job[Q]) string { return j.ID }) // leaves the caller's declaration unchanged
 	q.Add = q.Add.UpgradeRequest(q.addUpgrades...)
 	return q.bind(k)
@@ -37,7 +35,7 @@ func (q Queue[Q, A]) KindFor(l Limits, f Workflow[Q, A]) *grains.Kind {
 // queuesOfRuns has the names of the queues for which this process has called KindFor.
 var queuesOfRuns sync.Map
 
-// queueKind is what the queues of a kind share. Only its attempts and mistakes change after Queue.bind.
+// queueKind is what the queues of a kind share. Only its attempts change after Queue.bind.
 type queueKind struct {
 	queueTables
 
@@ -52,9 +50,6 @@ type queueKind struct {
 	// These add and remove the versions of the workflow's types. They are nil without a workflow.
 	toRun   func(request json.RawMessage) json.RawMessage
 	fromRun func(reply json.RawMessage) (json.RawMessage, error)
-
-	mistakes       mistakes
-	ignoresRetries bool // see retriesOfRuns
 
 	tick    grains.WriteMethod[none, none]
 	task    grains.Task[jobTask, jobEnding]
@@ -84,9 +79,12 @@ func (q Queue[Q, A]) bind(k *queueKind) *grains.Kind {
 	k.fetch = grains.Read[string, json.RawMessage](q.name, "workflow_request")
 	k.stopped = grains.Read[string, bool](q.name, "workflow_stopped")
 
-	var wrong error
+	var unused, wrong error
+	if k.workflow != "" && k.limits.Retries != (Retries{}) {
+		unused = errors.New("a queue from KindFor cannot have Retries, because it never repeats a run; set the retries of the workflow's steps, or its Timeout")
+	}
 	k.limits.Retries, wrong = k.limits.Retries.WithDefaults()
-	wrong = errors.Join(wrong, k.limits.Total.check(), k.limits.Group.check())
+	wrong = errors.Join(unused, wrong, k.limits.Total.check(), k.limits.Group.check())
 	if wrong != nil {
 		_, file, line, _ := runtime.Caller(2) // has called Kind or KindFor
 		if path.Base(file) == "quern_gen.go" {

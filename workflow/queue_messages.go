@@ -107,7 +107,7 @@ func (q *queueTurn) withdraw(key string) error {
 func (q *queueTurn) abandon(key string) error {
 	id, ok := q.jobOfCaller(key)
 	if !ok {
-		return awaitEarlier(q.t)
+		return nil
 	}
 	j, table := q.find(q.t, id) // a job with a sender never becomes dead
 	switch {

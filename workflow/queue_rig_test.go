@@ -39,7 +39,7 @@ type boss struct {
 	Total int
 }
 
-// queueRig is a strict world with the queue Chores and the kind Boss.
+// queueRig is a world with the queue Chores and the kind Boss.
 type queueRig struct {
 	*grainstest.World
 

@@ -181,7 +181,9 @@ func (p *sagaProgram[Q, L]) kinds() []*grains.Kind {
 	if p.aliases {
 		ledger.StoredAs("Ledger")
 	}
-	return []*grains.Kind{ledger, p.saga.Kind(p.run, parts...), p.jobs.Kind(limits, perform), p.runs.KindFor(limits, p.saga)}
+	ofRuns := limits
+	ofRuns.Retries = workflow.Retries{}
+	return []*grains.Kind{ledger, p.saga.Kind(p.run, parts...), p.jobs.Kind(limits, perform), p.runs.KindFor(ofRuns, p.saga)}
 }
 
 func (p *sagaProgram[Q, L]) signal(to handles.Invoker, name, key string, value slip) error {

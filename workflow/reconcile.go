@@ -1,7 +1,6 @@
 package workflow
 
 import (
-	"errors"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -141,10 +140,9 @@ func (r *turn) answerCheck(in jobCheck) error {
 	case in.Queued:
 		r.accept(in)
 	case in.Erase:
-		if !r.isParent(in.ID) {
-			return awaitEarlier(r.t)
+		if r.isParent(in.ID) {
+			r.eraseForParent()
 		}
-		r.eraseForParent()
 	case r.isParent(in.ID):
 		r.Parent.Tag = in.Tag
 		r.sendResult() // the parent may have lost it
@@ -188,7 +186,8 @@ func (r *turn) checkRefused(in jobCheck) {
 // answerCheck answers the run that has added a job, or the run that has performed it.
 func (q *queueTurn) answerCheck(in jobCheck) error {
 	if in.Erase {
-		return q.forwardErasure(in)
+		q.forwardErasure(in)
+		return nil
 	}
 	if in.Tag == flushTag {
 		j, table := q.find(q.t, q.t.Caller().Key)
@@ -208,17 +207,13 @@ func (q *queueTurn) answerCheck(in jobCheck) error {
 }
 
 // forwardErasure passes a request for an erasure on to the run of a job, if runs perform the jobs.
-func (q *queueTurn) forwardErasure(in jobCheck) error {
+func (q *queueTurn) forwardErasure(in jobCheck) {
 	if q.workflow == "" {
-		return nil
-	}
-	if err := awaitEarlier(q.t); err != nil {
-		return err
+		return
 	}
 	for _, id := range q.possibleIDs(in.ID) {
 		q.sendCheck(q.workflow, id, in)
 	}
-	return nil
 }
 
 // resentMemory is how long a queue answers for a job after it has last sent the job's Done again, in milliseconds.
@@ -242,14 +237,6 @@ func (q *queueTurn) noteResend(m *jobBody) {
 func (q *queueTurn) isResending(id string) bool {
 	note, ok := q.bodies.Get(q.t, resentKey(id))
 	return ok && q.timers.Has(q.t, note.Resent) // an earlier release may have removed only the timer
-}
-
-// awaitEarlier fails a message that stops or erases an unknown job, if it may have overtaken that job. It is then retried.
-func awaitEarlier(t *grains.Turn) error {
-	if t.Overtakes() && !t.Strict() {
-		return errors.New("an earlier message from the same sender keeps failing; fix or drop that one first")
-	}
-	return nil
 }
 
 // watchRun sets the timer for the next job check about the run of a job. The caller stores the job.

@@ -39,7 +39,6 @@ func (n *realNode) deployClog(kind grains.Name, key string, kinds ...*grains.Kin
 		return none{}, nil
 	})))
 	n.Env.Mail.Backlog = 1
-	n.Config.Strict = true // keeps the full inbox in memory
 	n.Deploy(kinds...)
 	return func() {
 		n.Env.Mail.Backlog = 0
@@ -100,7 +99,6 @@ func TestCanceledRunUndoesAJobWhoseResultIsDelayed(t *testing.T) {
 	})
 }
 
-// Without Strict, the checks overtake a job that has failed ten times.
 func TestUnreadableJobIsNotLost(t *testing.T) {
 	t.Parallel()
 	ofRuns := func() *grains.Kind { return chores.KindFor(workflow.Limits{}, errand) }

@@ -106,7 +106,7 @@ func ships() *grains.Kind {
 	})
 }
 
-// begun returns a strict world in which the run "o" has got as far as it can.
+// begun returns a world in which the run "o" has got as far as it can.
 func begun(t *testing.T, c code, more ...workflow.Part) *grainstest.World {
 	t.Helper()
 	w := grainstest.Strict(t, accounts, ships(), newBank().orders(c, more...))

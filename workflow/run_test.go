@@ -13,6 +13,7 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/grains/grainstest"
+	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/workflow"
 )
@@ -123,7 +124,7 @@ func (f *failures) Errorf(format string, args ...any) {
 	f.all = append(f.all, fmt.Sprintf(format, args...))
 }
 
-func TestStrictWorldNoticesSharedVariables(t *testing.T) {
+func TestAWorldNoticesSharedVariables(t *testing.T) {
 	t.Parallel()
 	race := func(use func(w *workflow.Run, arrived []int) (string, error)) code {
 		return func(w *workflow.Run, _ int) (string, error) {
@@ -147,15 +148,18 @@ func TestStrictWorldNoticesSharedVariables(t *testing.T) {
 		seen := new(failures)
 		t.Run(name, func(t *testing.T) {
 			seen.TB = t
-			strict, lenient := grainstest.Strict(seen, newBank().orders(c)), grainstest.New(t, newBank().orders(c))
-			for _, w := range []*grainstest.World{strict, lenient} {
-				do(t, w, order.Start, "o", 0)
-				w.Advance(2 * time.Minute)
-			}
-			wantRun(t, lenient, workflow.Succeeded, "")
+			w := grainstest.New(seen, newBank().orders(c))
+			do(t, w, order.Start, "o", 0)
+			w.Advance(2 * time.Minute)
+		})
+		bubble.Run(t, newNode, func(t *testing.T, n *realNode) { // a node does not make that check
+			n.Deploy(newBank().orders(c))
+			do(t, n, order.Start, "o", 0)
+			n.Advance(2 * time.Minute)
+			wantRun(t, n, workflow.Succeeded, "")
 		})
 		if len(seen.all) != 1 || !strings.Contains(seen.all[0], "the run Order/o is blocked: branches share a variable") {
-			t.Errorf("%s: the strict world has reported %q", name, seen.all)
+			t.Errorf("%s: the world has reported %q", name, seen.all)
 		}
 	}
 }

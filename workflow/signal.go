@@ -57,13 +57,12 @@ func (s Signal[V]) Upgrade(upgrades ...grains.ValueUpgrade[V]) Signal[V] {
 }
 
 // Go begins to wait for the next value. The future fails with TimedOut after the timeout, unless that is [Forever].
-// A timeout of 0 expires at once if the run began on a node with the setting Strict, or in a world from
-// grainstest.Production. Elsewhere it means Forever, with a warning. Waiting for one signal twice at the same time blocks the run.
+// A timeout of 0 expires at once. Waiting for one signal twice at the same time blocks the run.
 //
 // If the future is canceled or its function returns, a value that was never read is kept for the next wait.
 func (s Signal[V]) Go(w *Run, timeout time.Duration) Future[V] {
 	if timeout == Forever || (timeout == 0 && !w.branch.of.strict) {
-		return s.begin(w, timer{wasZero: timeout == 0})
+		return s.begin(w, timer{})
 	}
 	return s.begin(w, w.branch.after(timeout))
 }

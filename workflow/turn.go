@@ -193,14 +193,14 @@ func (r *turn) replay() *execution {
 	records := make(map[string]record, r.records.Len(r.t))
 	maps.Insert(records, r.records.All(r.t))
 	var before map[string]record
-	inWorld, strict := r.t.Testing()
-	if strict {
+	inWorld, _ := r.t.Testing()
+	if inWorld {
 		before = maps.Clone(records)
 	}
 	of := runInfo{key: r.t.Key(), round: r.Round, canceled: r.Cancel != nil, restart: r.Restart, retried: r.retried}
 	of.program, of.unread = r.t.Kinds(), r.unreadNames(&r.t.View)
 	of.held, of.hasValues = r.Held, r.hasValues()
-	of.strict, of.refuses = r.Strict, r.refusesMistakes()
+	of.strict = r.Strict
 	if r.retried {
 		of.accepted = r.Problem
 	}
@@ -209,7 +209,7 @@ func (r *turn) replay() *execution {
 		x.mode, x.inFlight = parking, make(map[string]*operation)
 	}
 	x.evaluate(r.now(), r.Seq)
-	if strict && x.forked {
+	if inWorld && x.forked {
 		x.evaluateReversed(before)
 	}
 	return x

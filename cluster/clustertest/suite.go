@@ -150,7 +150,7 @@ type node struct {
 func newMember(name string) cluster.Member {
 	return cluster.Member{
 		Name: name, Incarnation: cluster.NewIncarnation(), Addr: "127.0.0.1:7411", HTTP: "127.0.0.1:7412", Protocol: 1,
-		Kinds: "Account," + strings.Repeat("long.Name,", 100) + "Cart", Features: "feeds,tasks", OnLeader: true, Strict: true,
+		Kinds: "Account," + strings.Repeat("long.Name,", 100) + "Cart", Features: "feeds,tasks", OnLeader: true,
 	}
 }
 

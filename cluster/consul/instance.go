@@ -90,9 +90,7 @@ func (a *Authority) registration(m cluster.Member, ttl time.Duration) (*api.Agen
 		registration.Meta[metaFeatures] = string(m.Features)
 	}
 	registration.Meta[metaAnswers] = "true" // nodes of 0.9.0 challenge only the members that have this
-	if m.Strict {
-		registration.Meta[metaStrict] = "true"
-	}
+	registration.Meta[metaStrict] = "true"  // they report a member that lacks this as a problem
 	if m.OnLeader {
 		registration.Meta[metaOnLeader] = "true"
 	}
@@ -148,7 +146,6 @@ func member(entry *api.ServiceEntry) (m cluster.Member, ok bool) {
 		Addr:     net.JoinHostPort(entry.Service.Address, strconv.Itoa(entry.Service.Port)),
 		Protocol: uint32(protocol), Kinds: kinds.String(), Features: cluster.Features(meta[metaFeatures]),
 		OnLeader: meta[metaOnLeader] == "true",
-		Strict:   meta[metaStrict] == "true",
 		State:    cluster.State(meta[metaState]),
 		Passing:  passing(entry),
 	}, true

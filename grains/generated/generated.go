@@ -12,41 +12,30 @@ import (
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/kind"
 )
 
 var (
 	writeTurns = []reflect.Type{reflect.TypeFor[*grains.Turn](), reflect.TypeFor[*grains.SlowTurn]()}
-	otherTurns = []reflect.Type{reflect.TypeFor[*grains.View](), reflect.TypeFor[*grains.TaskTurn]()}
-	queryTurns = []reflect.Type{reflect.TypeFor[*grains.Query]()}
+	otherTurns = []reflect.Type{reflect.TypeFor[*grains.View](), reflect.TypeFor[*grains.TaskTurn](), reflect.TypeFor[*grains.Query]()}
 )
 
 // Check finds the signs of a stale generated file that the compiler accepts. It returns an error if the
 // struct S has an exported method that takes a turn and is not among the bound ones, or that writes to
-// a copy of the state. If only query methods are missing, the error stops only a strict node.
+// a copy of the state.
 func Check[S any](bound ...string) error {
 	state := reflect.TypeFor[S]()
-	var problems, queries []error
+	var problems []error
 	for method := range reflect.TypeFor[*S]().Methods() {
 		writes := takes(method, writeTurns)
 		_, onValue := state.MethodByName(method.Name)
 		switch isBound := slices.Contains(bound, method.Name); {
 		case !isBound && (writes || takes(method, otherTurns)) && !embeds(state, method.Name):
-			problems = append(problems, errMissing(method))
-		case !isBound && takes(method, queryTurns) && !embeds(state, method.Name):
-			queries = append(queries, errMissing(method))
+			problems = append(problems, fmt.Errorf("the generated code lacks the method %s; run quern generate", method.Name))
 		case isBound && writes && onValue:
 			problems = append(problems, fmt.Errorf("%s has a value receiver, so its changes would be lost; declare it on *%s", method.Name, state.Name()))
 		}
 	}
-	if len(problems) == 0 && len(queries) > 0 {
-		return kind.Mistake{Err: errors.Join(queries...)}
-	}
-	return errors.Join(append(problems, queries...)...)
-}
-
-func errMissing(method reflect.Method) error {
-	return fmt.Errorf("the generated code lacks the method %s; run quern generate", method.Name)
+	return errors.Join(problems...)
 }
 
 // CheckReply returns an error if A, the only result of a method, is an error type. The generator does not read

@@ -193,7 +193,7 @@ func TestOnlyGrainsReachInternalMethods(t *testing.T) {
 	if _, err := witnessSpread.Call(ctx, w, "a", "exit"); err != nil {
 		t.Fatal(err)
 	}
-	w.Settle()
+	wantStuck(t, w, 1)
 	reply, err = witnessNote.Call(t.Context(), w, "b", "")
 	denied("a write after the handler of a message has ended its goroutine", reply, err)
 

@@ -3,7 +3,7 @@
 //
 //	func TestPay(t *testing.T) {
 //		ctx := t.Context()
-//		w := grainstest.Production(t, NewAccountKind())
+//		w := grainstest.New(t, NewAccountKind())
 //		alice := AccountAt(w, "alice")
 //		if _, err := alice.Deposit(ctx, 100); err != nil {
 //			t.Fatal(err)
@@ -26,8 +26,7 @@
 //
 // # The names that a test needs
 //
-//   - [Production] returns a world. Pass all kinds that the test reaches, including the recipients of messages.
-//     Set Strict in serve.Program or quern.Config too, so that your nodes have the same rules.
+//   - [New] returns a world. Pass all kinds that the test reaches, including the recipients of messages.
 //   - [World.Settle] waits for messages and tasks, which a call does not do.
 //   - [World.Advance] moves the clock, for reminders, timers and retries.
 //   - [World.Crash] simulates a power failure.
@@ -57,8 +56,17 @@
 //     the second run has an effect.
 //   - An ordinary handler that reads or changes a table, or iterates over a feed, is interrupted at
 //     that point and runs again, as if the entries had not been in memory.
+//   - The test fails if a slow handler, a task, a step or a job runs again, and omits a write of an earlier run.
+//     Locks, refused writes and those through Afresh are exempt.
+//   - A slow handler that calls Now has a further run, a millisecond ahead, so a write that depends on the time is noticed.
+//   - A request that only the grain's own node would accept, because of its size, is logged.
+//   - A transaction's condition on a lock fails with CROSS_SHARD unless the lock has the tag of the transaction's key.
 //
-// A world from [Production] also fails the test if a message is lost, or if a second run omits a write of the first.
+// When the test ends, the world waits until it is idle, and runs the checks of [grains.Kind.Audit]. It fails the test if
+// work is lost: if the handler of a message has panicked, if a message or the result of a task is stuck, or if the
+// recipient's kind has not bound the method of a reminder. A task that is being retried is not lost, and is only logged,
+// unless its retries get a replay of a refusal; see [grains.TaskTurn.Afresh]. The messages that [World.Stuck] has
+// returned are excused.
 //
 // # Callers
 //

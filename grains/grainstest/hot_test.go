@@ -74,4 +74,5 @@ func TestClogged(t *testing.T) {
 			t.Errorf("%d came back, %v; want %d", back, err, step.back)
 		}
 	}
+	wantStuck(t, w, 1)
 }

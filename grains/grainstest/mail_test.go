@@ -229,7 +229,7 @@ func TestRefusedWithoutOnRefusal(t *testing.T) {
 }
 
 // TestFailingReceiver checks that a message whose handler fails blocks later messages from the
-// same sender until the handler has failed ten times. Other senders are not affected. The message
+// same sender, however often it fails. Other senders are not affected. The message
 // is applied once its handler succeeds.
 func TestFailingReceiver(t *testing.T) {
 	t.Parallel()
@@ -266,8 +266,8 @@ func TestFailingReceiver(t *testing.T) {
 		t.Errorf("bob has %+v", shown)
 	}
 	w.Advance(time.Hour)
-	if got := lookAt(t, w, "bob").Cents; got != 101 {
-		t.Errorf("bob has %d, want what alice has sent later, too", got)
+	if got := lookAt(t, w, "bob").Cents; got != 100 {
+		t.Errorf("bob has %d, want what alice has sent later to wait", got)
 	}
 	broken.Store(false)
 	w.Advance(5 * time.Minute)
@@ -292,6 +292,7 @@ func TestTooManyMessages(t *testing.T) {
 	if _, err := pay.Call(ctx, w, "carol", payment{"bob", 1}); err != nil {
 		t.Error(err)
 	}
+	wantStuck(t, w, 1000)
 }
 
 // TestLargeMessages checks that a turn fails if its messages would total more than 1 MiB, because
@@ -345,6 +346,7 @@ func TestMessagesWaitForRoom(t *testing.T) {
 		ask(t, w, invoke.GrainWrite, invoke.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
 		w.Advance(time.Minute)
 	}
+	wantStuck(t, w, 999) // 998 of alice's payments, and carol's second, which has found alice's inbox full
 }
 
 // TestMessageToSlowHandler checks that a message's slow handler runs again with the same ID after

@@ -23,7 +23,7 @@ func TestWrappedRefusals(t *testing.T) {
 	)
 	// outcomes returns what becomes of an error in each sort of handler.
 	outcomes := func(err error) map[string]error {
-		got := map[string]error{"message": failure.HandlerFailed} // a message that fails does not come back
+		got := map[string]error{}
 		w := grainstest.New(t, grains.New("Test",
 			grains.OnWrite(write, func(*int, *grains.Turn, int) (int, error) { return 0, err }),
 			grains.OnWrite(slow, func(*int, *grains.SlowTurn, int) (int, error) { return 0, err }),
@@ -43,7 +43,11 @@ func TestWrappedRefusals(t *testing.T) {
 		if _, err := begin.Call(t.Context(), w, "k", 0); err != nil {
 			t.Fatal(err)
 		}
-		w.Settle()
+		if len(w.Stuck()) > 0 { // a message that fails does not come back
+			got["message"] = failure.HandlerFailed
+		} else if got["message"] == nil {
+			t.Error("the message has neither failed nor come back")
+		}
 		return got
 	}
 	expired := declined.Refuse("the card has expired")

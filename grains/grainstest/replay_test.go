@@ -27,7 +27,7 @@ func (v *verdict) Errorf(format string, args ...any) {
 
 func (v *verdict) Cleanup(f func()) { v.cleanups = append(v.cleanups, f) }
 
-// judge runs a test in a strict world, and returns its errors.
+// judge runs a test in a world, and returns its errors.
 func judge(t *testing.T, test func(w *grainstest.World), kinds ...*grains.Kind) string {
 	t.Helper()
 	v := &verdict{TB: t}
@@ -84,7 +84,7 @@ func plainly(_ struct{}, err error) error {
 	return nil
 }
 
-func TestAReplayedRefusalFailsAStrictTest(t *testing.T) {
+func TestAReplayedRefusalFailsTheTest(t *testing.T) {
 	for name, tt := range map[string]struct {
 		attempts int // 0 for the slow handler
 		wait     time.Duration

@@ -17,7 +17,7 @@ import (
 // matter whether the world, a crash or an error has caused the repetition.
 type runs struct {
 	mu sync.Mutex // guards the fields below, and those of each work and run
-	// report fails the test or logs. It is nil once the test has ended.
+	// report fails the test. It is nil once the test has ended.
 	report func(format string, args ...any)
 	works  map[workID]*work
 }

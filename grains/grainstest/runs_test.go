@@ -55,13 +55,13 @@ func heroes(act func(h hero, run int64) error) []*grains.Kind {
 }
 
 // playHero calls a method with retries, and returns what the world has reported.
-func playHero(t *testing.T, open func(testing.TB, ...*grains.Kind) *grainstest.World, m grains.WriteMethod[int, int], act func(hero, int64) error) *verdicts {
+func playHero(t *testing.T, m grains.WriteMethod[int, int], act func(hero, int64) error) *verdicts {
 	t.Helper()
 	v := new(verdicts)
 	newWorld := func(t *testing.T) *grainstest.World {
 		t.Helper()
 		v.TB = t
-		return open(v, heroes(act)...)
+		return grainstest.New(v, heroes(act)...)
 	}
 	bubble.Run(t, newWorld, func(t *testing.T, w *grainstest.World) {
 		for range 3 {
@@ -130,17 +130,11 @@ func TestASecondRunMustNotOmitAWrite(t *testing.T) {
 		"afresh with own key": {"", inTurn(func(h hero) error { return onlyError(keyed.Call(h, h.Afresh(), "a", 1)) }, nothing)},
 	} {
 		for code, m := range map[string]grains.WriteMethod[int, int]{"Act": heroAct, "Quest": heroBegin} {
-			got := playHero(t, grainstest.Production, m, tt.act).errors
+			got := playHero(t, m, tt.act).errors
 			want := code + " of Hero/ann wrote to " + tt.want + ", but"
 			if (tt.want == "" && got != "") || (tt.want != "" && strings.Count(got, want) != 1) {
 				t.Errorf("%s, %s: got %q, want a report of %q", name, code, got, tt.want)
 			}
-		}
-	}
-	for _, open := range []func(testing.TB, ...*grains.Kind) *grainstest.World{grainstest.New, grainstest.Strict} {
-		v := playHero(t, open, heroAct, inTurn(add("a", 1), nothing))
-		if v.errors != "" || !strings.Contains(v.logs, "write first") {
-			t.Errorf("an older world has reported %q, and logged %q", v.errors, v.logs)
 		}
 	}
 }
@@ -150,10 +144,7 @@ func TestTheRunsOfASlowHandlerHaveDifferentTimes(t *testing.T) {
 	stamp := func(h hero, _ int64) error {
 		return onlyError(chestAdd.Call(h, h, "a", h.(*grains.SlowTurn).Now().UnixMilli()))
 	}
-	if _, err := heroAct.Call(t.Context(), grainstest.Strict(t, heroes(stamp)...), "ann", 0); err != nil {
-		t.Error(err)
-	}
-	if got := playHero(t, grainstest.Production, heroAct, stamp).errors; !strings.Contains(got, "Chest/a") {
+	if got := playHero(t, heroAct, stamp).errors; !strings.Contains(got, "Chest/a") {
 		t.Errorf("got %q", got)
 	}
 }
@@ -178,17 +169,13 @@ func TestASlowHandlerCanBeTestedAtItsDeadline(t *testing.T) {
 
 func TestAConditionOnALockNeedsTheTagOfItsTransaction(t *testing.T) {
 	t.Parallel()
-	older, production := grainstest.Strict(t), grainstest.Production(t)
-	for _, tt := range []struct {
-		w    *grainstest.World
-		lock string
-		want bool
-	}{{older, "other", false}, {production, "other", true}, {production, "{home}:lock", false}} {
-		txn := handles.NewTxn(tt.w, "home")
-		txn.IfHeld(handles.Guard{Lock: tt.lock, Token: 1})
+	w := grainstest.New(t)
+	for lock, want := range map[string]bool{"other": true, "{home}:lock": false} {
+		txn := handles.NewTxn(w, "home")
+		txn.IfHeld(handles.Guard{Lock: lock, Token: 1})
 		txn.CounterAdd("elsewhere", 1)
-		if err := txn.Commit(t.Context()); errors.Is(err, failure.CrossShard) != tt.want {
-			t.Errorf("%s: got %v", tt.lock, err)
+		if err := txn.Commit(t.Context()); errors.Is(err, failure.CrossShard) != want {
+			t.Errorf("%s: got %v", lock, err)
 		}
 	}
 }

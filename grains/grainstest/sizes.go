@@ -15,7 +15,7 @@ const (
 // logLargeRequest logs a call that works only on the node that owns its grain. The test goes on, because
 // the program may run on a single node.
 func (k *watched) logLargeRequest(t *kind.Turn, command *quernv1.GrainCommand) {
-	if k.rules < productionRules || t.Message || t.Ended != nil {
+	if t.Message || t.Ended != nil {
 		return
 	}
 	if size := command.SizeVT() + envelopeBytes; size > maxRequestBytes {

@@ -58,6 +58,9 @@ func filledVault(t *testing.T, k *grains.Kind, place string) *grainstest.World {
 	if _, err := fill.Call(t.Context(), w, "k", place); err != nil {
 		t.Fatal(err)
 	}
+	if strings.HasPrefix(place, "Work.") {
+		wantStuck(t, w, 1)
+	}
 	w.Settle()
 	return w
 }
@@ -69,13 +72,14 @@ func wantRefused(t *testing.T, w *grainstest.World, k *grains.Kind, why string) 
 	}
 }
 
-// TestRenameIsRefused checks that a rename is refused for each place that has data, and for no other.
+// TestRenameIsRefused checks that a rename is refused for each place that has data, and for no other. A grain with
+// entries has a state too.
 func TestRenameIsRefused(t *testing.T) {
 	t.Parallel()
 	type tagged struct {
 		Amount int `json:"Euros"`
 	}
-	for _, places := range [][]string{{"state"}, {"table"}, {"feed"}, {"Take.request"}, {"Take.reply"}, {"Work.task", "Work.result"}} {
+	for _, places := range [][]string{{"state"}, {"table", "state"}, {"feed", "state"}, {"Take.request"}, {"Take.reply"}, {"Work.task", "Work.result"}} {
 		w, renamed := filledVault(t, vaults(euroPurse{5}), places[0]), vaults(centPurse{})
 		for _, place := range places {
 			wantRefused(t, w, renamed, fmt.Sprintf(`Vault: %s.Euros is gone; if you renamed it, tag it json:"Euros"; if you removed it, declare Drops("%[1]s.Euros")`, place))

@@ -53,7 +53,7 @@ func TestASubscriptionOfAnUnboundMethodCanEnd(t *testing.T) {
 	}
 }
 
-func TestAReminderToAnUnboundMethodOfAnotherKindFailsAStrictTest(t *testing.T) {
+func TestAReminderToAnUnboundMethodOfAnotherKindFailsTheTest(t *testing.T) {
 	for method, want := range map[string]string{"Take": "", "Give": "Limiter has not bound Give"} {
 		kind := trial(func(t *grains.Turn) {
 			grains.Write[struct{}, struct{}]("Limiter", method).Send(t, "mail", struct{}{}, grains.After(72*time.Hour))

@@ -36,7 +36,6 @@ type engine interface {
 	kind.Measured
 	kind.Indexer
 	kind.Waiter
-	kind.Strict
 	EnterWorld()
 	Audit(ctx context.Context, to handles.Invoker) error
 }
@@ -46,27 +45,24 @@ type watched struct {
 	engine
 
 	tb     testing.TB
-	strict *strictness // nil if the world is not strict
-	rules  rules
+	losses *losses
 	runs   *runs
 	// succeeded holds the identity of each task whose first successful attempt has been discarded.
 	succeeded sync.Map
 }
 
 func (w *World) watch(k kind.Kind) kind.Kind {
-	tb, strict := w.tb, w.strict
+	tb := w.tb
 	tb.Helper()
 	e, ok := k.(engine)
 	if !ok {
 		tb.Fatalf("grainstest: %T is not a kind created by package grains", k)
 	}
 	e.EnterWorld()
-	if strict != nil {
-		for _, name := range append(e.Aliases(), e.Name()) {
-			strict.kinds.Store(name, e)
-		}
+	for _, name := range append(e.Aliases(), e.Name()) {
+		w.losses.kinds.Store(name, e)
 	}
-	return &watched{engine: e, tb: tb, strict: strict, rules: w.rules, runs: w.runs}
+	return &watched{engine: e, tb: tb, losses: w.losses, runs: w.runs}
 }
 
 // New implements kind.Kind.
@@ -102,9 +98,7 @@ func (task repeated) Run(ctx context.Context, run *kind.TaskRun) ([]byte, error)
 	defer witness.end(ctx, last)
 	run.Witness = witness
 	reply, err := task.Task.Run(ctx, run)
-	if task.of.strict != nil {
-		task.of.strict.attemptEnded(run.Identity, err)
-	}
+	task.of.losses.attemptEnded(run.Identity, err)
 	if err != nil {
 		return nil, err
 	}
@@ -206,18 +200,19 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 			s.of.tb.Errorf("%s changed %s: %s", command.GetMethod(), name, change)
 		}
 	}
-	if s.of.strict != nil && t.Message { // a later attempt may succeed, so the end of the test would not notice
+	if t.Message { // a later attempt may succeed, so that the message is not stuck at the end of the test
+		to := target{name, strings.Clone(command.GetMethod())}
 		defer func() {
 			if reason := recover(); reason != nil {
-				s.of.tb.Errorf("the message %s to %s panicked: %v\n%s", command.GetMethod(), name, reason, debug.Stack())
+				s.of.losses.note(to, "the message %s to %s panicked: %v\n%s", to.method, to.grain, reason, debug.Stack())
 				panic(reason) //nolint:forbidigo // the engine must see the handler's panic
 			}
 		}()
 	}
 	t.Cold = t.Outside != nil // a transaction that has missed runs again off the shard, where it must not miss
 	changed, err = s.grain.Apply(t, command, reply.ProtoReflect().Interface())
-	if s.of.strict != nil && t.Result != nil {
-		s.of.strict.resultFailed.Store(taskName{name, strings.TrimPrefix(command.GetMethod(), kind.TaskPrefix)}, err != nil)
+	if t.Result != nil {
+		s.of.losses.resultFailed.Store(target{name, strings.Clone(strings.TrimPrefix(command.GetMethod(), kind.TaskPrefix))}, err != nil)
 	}
 	if first, ok := err.(failing); ok {
 		h := &twice{first: first, of: s.of, method: strings.Clone(command.GetMethod()), grain: name}
@@ -239,9 +234,7 @@ func (s *state) Apply(t *kind.Turn, request, reply proto.Message) (changed bool,
 		}
 		return false, err
 	}
-	if s.of.strict != nil {
-		s.of.checkReminders(t.Sent)
-	}
+	s.of.losses.checkReminders(t.Sent)
 	return changed, s.reload(name, t)
 }
 
@@ -280,7 +273,7 @@ type twice struct {
 	kind.Slow
 
 	first failing
-	// ahead may be nil. It is a further discarded run at a later time, because on a node no two runs have the same time.
+	// ahead is a further discarded run at a later time, because on a node no two runs have the same time.
 	ahead         failing
 	of            *watched
 	method, grain string
@@ -295,11 +288,9 @@ type failing interface {
 
 // prepare applies the request once more for each further run. It returns h, or an error if the handler cannot run.
 func (h *twice) prepare(g grain, t *kind.Turn, request, reply proto.Message) error {
-	if h.of.rules >= productionRules {
-		_, err := g.Apply(t, request, reply)
-		h.ahead, _ = err.(failing) // the next call repeats any other error
-	}
 	_, err := g.Apply(t, request, reply)
+	h.ahead, _ = err.(failing) // the next call repeats any other error
+	_, err = g.Apply(t, request, reply)
 	last, ok := err.(kind.Slow)
 	if !ok {
 		return err
@@ -316,7 +307,7 @@ func (h *twice) Run(ctx context.Context, run *kind.SlowRun) {
 		h.Slow = h.first
 		return
 	}
-	if h.ahead != nil && h.first.HasReadClock() {
+	if h.first.HasReadClock() {
 		run.Lead = 1
 		witness := h.runOnce(ctx, h.ahead, run)
 		run.Lead = 0

@@ -243,7 +243,6 @@ func (a *app) openEmbedded(ctx context.Context, wanted string, calls []bench.Cal
 	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds()}
 	if len(calls) > 0 && len(a.serve.Kinds) > 0 {
 		cfg.Kinds, cfg.Interceptors = a.serve.Kinds, a.serve.Interceptors
-		cfg.Strict = a.serve.Strict
 	}
 	for _, c := range calls {
 		serves := func(k *grains.Kind) bool { return strings.HasPrefix(c.Method, string(k.Name())+"/") }

@@ -17,7 +17,7 @@ import (
 var topics = []string{
 	"start", "shop", "patterns", "actors", "grains", "collections", "messages", "transactions", "background", "workflows", "queues", "queries", "live",
 	"invariants", "recipes", "web", "login", "tenants", "go", "http", "protobuf", "testing", "types", "erasure", "production", "history", "alternatives",
-	"concepts", "generate", "declarations", "counters", "callers", "strict", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
+	"concepts", "generate", "declarations", "counters", "callers", "mistakes", "process", "cli", "configuration", "errors", "limits", "guarantees", "operations", "access", "observability",
 	"troubleshooting", "console", "proxies", "kubernetes", "replication", "postgres", "servers", "backup", "moving", "overload", "crashes", "clocks",
 	"libraries", "upgrade", "formats", "benchmarks", "verification", "architecture",
 }

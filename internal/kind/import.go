@@ -25,6 +25,8 @@ type Import struct {
 	// whether the import would change the grain's collections. The runtime sets both fields, and
 	// replaces the collections if Apply has replaced the state.
 	HasEntries, EntriesDiffer bool
+	// Filled has the names of the imported collections that have entries. The runtime sets it.
+	Filled []string
 	// Entries is the result of [ConvertEntries].
 	Entries [][]ImportedEntry
 	// Versioned asks Apply to call [Import.CheckVersion]. Heads is then the record that describes the

@@ -102,6 +102,9 @@ type Tallied struct {
 	gap uint64 // the first sequence number that is missing, or 0
 }
 
+// IsFilled reports whether the collection has entries other than those that a feed keeps only for its subscribers.
+func (c *Tallied) IsFilled() bool { return c.Len > 0 && (c.Needed == 0 || c.Trimmed < c.Last) }
+
 // maxTallied limits the number of collections of an imported grain.
 const maxTallied = 1024
 

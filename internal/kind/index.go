@@ -121,8 +121,8 @@ func (l IndexEntries) All() iter.Seq[[]byte] {
 }
 
 // Visit is the command with which a pass gives a stored grain a turn. After the turn, the runtime
-// computes the grain's index entries. The turn also sets the reminders of the collections that have a period.
-// Clients cannot send this command.
+// computes the grain's index entries. The turn also sets the reminders of the collections that have a period, and gives
+// a zero state to a grain that has only entries. Clients cannot send this command.
 //
 // The reply is a GrainReply. If it is not empty, the grain has further entries to rewrite, and the next
 // Visit must have that reply as its Position.

@@ -203,30 +203,6 @@ type Warner interface {
 	Warnings() []string
 }
 
-// Mistake marks an error in a declaration with which a release has started, so that only a strict node may refuse it.
-type Mistake struct{ Err error }
-
-func (m Mistake) Error() string { return m.Err.Error() }
-
-// Mistaken is a Kind whose declaration can have a [Mistake].
-type Mistaken interface {
-	Mistakes() []error
-}
-
-// Strict is a Kind that can follow the rules of quern.Config.Strict. The kind enforces the rules for its handlers,
-// and the runtime those for its messages and transactions.
-type Strict interface {
-	// SetStrict turns the rules on. It must be called before the kind is passed to the runtime.
-	SetStrict()
-	IsStrict() bool
-}
-
-// IsStrict reports whether a kind follows the rules of quern.Config.Strict.
-func IsStrict(k Kind) bool {
-	s, ok := k.(Strict)
-	return ok && s.IsStrict()
-}
-
 // Aliased is a Kind that can also be called by other names. The store always uses the name that
 // the Name method returns.
 type Aliased interface {
@@ -240,9 +216,8 @@ type Restricter interface {
 	// RefuseClient returns a DENIED error if the command's method is internal, and nil otherwise.
 	// RefuseClient may be called concurrently.
 	RefuseClient(command proto.Message) error
-	// RefuseJSON returns an INVALID_FIELD error if the command's request, which is JSON and not strict, would
-	// silently leave a field zero that it was meant to set. A [Strict] kind refuses whatever it would refuse in a strict
-	// command. RefuseJSON may be called concurrently.
+	// RefuseJSON returns an INVALID_FIELD error if the command's request, which is JSON, would be invalid in
+	// a strict command. RefuseJSON may be called concurrently.
 	RefuseJSON(command proto.Message) error
 }
 

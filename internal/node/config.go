@@ -18,9 +18,7 @@ import (
 	"github.com/quern-io/quern/cluster/consul"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/internal/hidden"
-	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/node/backups"
-	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/text/secret"
 	"github.com/quern-io/quern/keyspace"
@@ -98,17 +96,6 @@ func (c Config) kindNames() []string {
 	return names
 }
 
-func (c Config) accessDemand() access.Demand {
-	switch {
-	case c.Secure:
-		return access.MustEnforce
-	case c.Strict:
-		return access.MustStateEnforce
-	default:
-		return access.MayOmitEnforce
-	}
-}
-
 // withDefaults validates the configuration and returns a copy with defaults applied. withDefaults
 // also returns the configured kinds in the form that the runtime uses.
 func (c Config) withDefaults() (Config, []actors.Kind, error) {
@@ -125,11 +112,6 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	kinds, err := hidden.Of[grains.Kind]().Engines(c.Kinds)
 	if err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
-	}
-	for _, k := range kinds {
-		if s, ok := k.(kind.Strict); ok && c.Strict {
-			s.SetStrict()
-		}
 	}
 	if c.clustered() && c.Listen == "" {
 		c.Listen = "127.0.0.1:0"
@@ -158,9 +140,6 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
-	}
-	if err := c.checkMistakes(kinds); err != nil {
-		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
 	if c.Metrics == nil {
 		c.Metrics = metrics.NewSet()
@@ -320,21 +299,4 @@ func (c Config) names() []string {
 		host = c.Advertise
 	}
 	return []string{host}
-}
-
-// checkMistakes returns the mistakes in the declarations of kinds if the node is strict. Otherwise, it logs them.
-func (c Config) checkMistakes(kinds []actors.Kind) error {
-	var all []error
-	for _, k := range kinds {
-		if m, ok := k.(kind.Mistaken); ok {
-			all = append(all, m.Mistakes()...)
-		}
-	}
-	if c.Strict {
-		return errors.Join(all...)
-	}
-	for _, err := range all {
-		c.Logger.Warn("the program probably gets a wrong result", slog.Any("err", err))
-	}
-	return nil
 }

@@ -321,7 +321,7 @@ func TestMessageThatCrashesTheNodeIsParked(t *testing.T) {
 			}
 			m.wantCount(row.before)
 			m.restart(5 * time.Minute)
-			m.wantCount(row.before + row.after)
+			m.wantCount(row.before) // the later messages wait
 			stuck, err := m.n.ListStuck(t.Context(), new(quernv1.MessageServiceListRequest))
 			if err != nil || len(stuck.GetMessages()) != 1 || !strings.Contains(stuck.GetMessages()[0].GetError(), "CRASHES_NODE: Mine/Detonate") {
 				t.Fatalf("after %d crashes, the stuck messages are %v, %v", m.crashes, stuck, err)

@@ -57,7 +57,6 @@ func besideAStoppedNode(t *testing.T, setUp func(*members), test func(w *members
 		t.Run(name, func(t *testing.T) {
 			inMembers(t, node.StoreReplicated, func(w *members) {
 				setUp(w)
-				w.adjust = func(cfg *node.Config) { cfg.Strict = true }
 				all := w.openAll("", "", features)
 				w.stop(all[2])
 				w.pass(5 * time.Second)

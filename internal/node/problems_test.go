@@ -117,7 +117,7 @@ func TestUnenforcedAccessIsReported(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const users = "users:\n  anonymous:\n    rights: []\n"
-		path := testcert.Replace(t, filepath.Join(t.TempDir(), "access.yaml"), []byte(users))
+		path := testcert.Replace(t, filepath.Join(t.TempDir(), "access.yaml"), []byte("enforce: false\n"+users))
 		n := openAlone(t, node.Config{Access: path}, node.Environment{})
 		if got := problemsOf(t, n); !strings.Contains(got, "not enforced") {
 			t.Errorf("the problems are %q", got)

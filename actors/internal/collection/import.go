@@ -95,6 +95,16 @@ func (in *Import) HasFeed() bool {
 	return false
 }
 
+// Filled returns the names of the imported collections that have entries.
+func (in *Import) Filled() (names []string) {
+	for _, c := range in.tally.Collections {
+		if c.IsFilled() {
+			names = append(names, c.Name)
+		}
+	}
+	return names
+}
+
 // Stored reports whether all staged entries are in the store.
 func (in *Import) Stored() bool { return in.commit <= in.shard.durable.Load() }
 

@@ -1,6 +1,7 @@
 // Package indexing writes the indexes of kinds, which package query reads. Each write of a grain updates that
 // grain's index entries ([Entries]). For the grains that were stored before an index was declared, a pass visits
-// all stored grains of the kind in a shard ([Passes]). Passes also migrate values to new versions.
+// all stored grains of the kind in a shard ([Passes]). Passes also migrate values to new versions, and give
+// states to the stored grains that have only entries.
 //
 // # Markers
 //

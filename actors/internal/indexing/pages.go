@@ -32,12 +32,21 @@ const (
 	lastRetry = time.Minute
 )
 
+// purpose says what a page belongs to.
+type purpose uint8
+
+const (
+	forPass   purpose = iota // the marker's pass
+	forCheck                 // see verify.go
+	forSearch                // see creation.go
+)
+
 // page is one page of a pass, with its visits.
 type page struct {
-	passes *Passes
-	marker *marker
-	pass   *storev1.Pass // the progress when the page began; never modified
-	checks bool          // the page belongs to the check, and not to the marker's pass; see verify.go
+	passes  *Passes
+	marker  *marker
+	pass    *storev1.Pass // the progress when the page began; never modified
+	purpose purpose
 
 	// The reader sets these fields. next is nil if the page is the last one.
 	visits []*visit
@@ -72,9 +81,14 @@ func (p *Passes) continuePass(m *marker) {
 		p.retryAfter(time.Duration(wait) * time.Millisecond)
 		return
 	}
+	p.startPage(m, forPass, m.GetPass())
+}
+
+// startPage starts the page that follows the progress of a pass.
+func (p *Passes) startPage(m *marker, of purpose, progress *storev1.Pass) {
 	m.paging = true
-	pg := &page{passes: p, marker: m, pass: m.GetPass(), ended: make(chan struct{})}
-	s.Go(pg.run)
+	pg := &page{passes: p, marker: m, pass: progress, purpose: of, ended: make(chan struct{})}
+	p.shard.Go(pg.run)
 }
 
 // run reads the page, and keeps a slot until the shard has visited its grains. It does not run in a turn.
@@ -142,7 +156,8 @@ func (pg *page) read(ctx context.Context) error {
 				entries = true
 			}
 		}
-		if pg.pass.GetReindexes() || state || entries || record.HasHold(value) { // see held.go for the holds
+		creates := pg.purpose == forSearch && hasOnlyEntries(value)
+		if pg.pass.GetReindexes() || state || entries || creates || record.HasHold(value) { // see held.go for the holds
 			v := &visit{page: pg, key: string(key[len(prefix):])}
 			v.command.State = state
 			v.command.Entries = entries
@@ -218,9 +233,12 @@ func (p *Passes) endPage(pg *page) {
 			failed = v
 		}
 	}
-	if pg.checks {
+	switch {
+	case pg.purpose == forCheck:
 		p.pageVerified(m, pg.next, failed != nil, pg.err)
-	} else if m.GetPass() == pg.pass { // otherwise, the pass has started again
+	case pg.purpose == forSearch:
+		p.pageSearched(m, pg.next, failed != nil, pg.err)
+	case m.GetPass() == pg.pass: // otherwise, the pass has started again
 		p.conclude(m, pg, failed)
 	}
 	p.advance()

@@ -22,6 +22,7 @@ func (p *Passes) adoptProof(m *marker) {
 		}
 	}
 	m.proof.Check = m.inherited.Proof.Check // even a void proof has a good position to begin at
+	m.proof.Created = m.inherited.Proof.Created
 	build := p.node.cfg.Build()
 	switch {
 	case !hasDeclared(m.kind.Indexes()):
@@ -29,7 +30,7 @@ func (p *Passes) adoptProof(m *marker) {
 	case !holds || build == "" || build != m.proof.Check.Build:
 		m.proof.Check.Restart(build)
 	}
-	if m.inherited.Epoch != 0 {
+	if m.inherited.Proof.NeedsEpoch() {
 		m.proofWriter.Change()
 	}
 }
@@ -39,6 +40,9 @@ func (m *marker) passBegins(reindexes, migrates bool) {
 	if reindexes && m.unverified() {
 		m.proof.Check.Finish()
 		m.proofWriter.Change()
+	}
+	if reindexes && m.mayLackStates() {
+		m.noteCreated()
 	}
 	if migrates != m.proof.Migrating {
 		m.proof.Migrating = migrates
@@ -59,7 +63,7 @@ func (m *marker) passEnded(migrated bool) {
 func (p *Passes) Importing(kindIndex int) {
 	for _, m := range p.markers {
 		if m.kindIndex == kindIndex && (m.proof.Migrating || m.proof.Oldest != nil) {
-			m.proof = proof.Kind{Check: m.proof.Check}
+			m.proof.Migrating, m.proof.Oldest = false, nil
 			m.proofWriter.Change()
 			p.commitDue = true
 		}

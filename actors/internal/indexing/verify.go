@@ -60,9 +60,7 @@ func (p *Passes) visitPage(m *marker, from []byte) {
 	if m.paging || m.GetPass() != nil { // a pass has begun meanwhile
 		return
 	}
-	m.paging = true
-	pg := &page{passes: p, marker: m, pass: &storev1.Pass{Next: from, Reindexes: true}, checks: true, ended: make(chan struct{})}
-	p.shard.Go(pg.run)
+	p.startPage(m, forCheck, &storev1.Pass{Next: from, Reindexes: true})
 }
 
 // verifyPage verifies a page of states from the key of a grain on, and posts the result. It does not run in a turn.

@@ -2,6 +2,7 @@ package proof
 
 import (
 	"bytes"
+	"reflect"
 
 	"github.com/quern-io/quern/internal/values/shape"
 )
@@ -13,6 +14,14 @@ type Kind struct {
 	Migrating bool `json:"migrating,omitempty"`
 	// Oldest maps the [Place] of the state and of each collection to a version below which it has no values.
 	Oldest map[string]uint32 `json:"oldest,omitempty"`
+	// Created is set if each grain that has entries has a state, or gets one from the pass in the kind's marker. Unlike
+	// the other fields, it holds in every epoch: an owner that does not maintain it drops it with its first commit.
+	Created bool `json:"created,omitempty"`
+}
+
+// NeedsEpoch reports whether the proof has a part that each owner must store under its own epoch.
+func (k *Kind) NeedsEpoch() bool {
+	return k.Migrating || len(k.Oldest) > 0 || !reflect.ValueOf(k.Check).IsZero()
 }
 
 // Place returns the key of a place in Kind.Oldest.

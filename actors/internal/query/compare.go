@@ -143,7 +143,7 @@ func comparison(dryRuns []kind.Import, failures []error) *quernv1.TransferServic
 }
 
 // compareEntries compares the collections in a dry run with the stored ones, and sets
-// in.HasEntries and in.EntriesDiffer. If more parts of the key follow, only the entries of this
+// in.HasEntries, in.EntriesDiffer and in.Filled. If more parts of the key follow, only the entries of this
 // part are compared. The first result is the reason why the import would fail, and the second is
 // an error from reading the store.
 func (s *Scanner) compareEntries(ctx context.Context, shard uint32, k Kind, in *kind.Import, storedHeads []byte) (rejected, err error) {
@@ -158,6 +158,10 @@ func (s *Scanner) compareEntries(ctx context.Context, shard uint32, k Kind, in *
 	imported := make([]record.Head, len(in.GetCollections()))
 	for i, c := range in.GetCollections() {
 		imported[i] = record.Head{Collection: kind.Collection{Name: c.GetName(), KeyType: kind.KeyType(c.GetKeyType())}, Len: c.GetLen(), Last: c.GetLast()}
+		counts := kind.Tallied{Len: c.GetLen(), Last: c.GetLast(), Needed: c.GetNeeded(), Trimmed: c.GetTrimmed()}
+		if counts.IsFilled() {
+			in.Filled = append(in.Filled, c.GetName())
+		}
 	}
 	in.HasEntries, in.EntriesDiffer = record.HasEntries(heads), !in.GetMore() && !record.SameCounts(heads, imported)
 	for i, entries := range converted {

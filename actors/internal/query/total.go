@@ -2,7 +2,6 @@ package query
 
 import (
 	"context"
-	"log/slog"
 	"slices"
 	"time"
 
@@ -44,7 +43,7 @@ func (s *Scanner) Total(
 		s.memoOf(k.Name()).forgetMarkers()
 		return nil, building, err
 	}
-	if err := s.checkEqualValues(k, t); err != nil {
+	if err := checkEqualValues(k, t); err != nil {
 		return nil, false, err
 	}
 	totals, err := t.Totals()
@@ -55,23 +54,13 @@ func (s *Scanner) Total(
 	return &quernv1.KeyServiceTotalResponse{Totals: totals}, false, nil
 }
 
-// checkEqualValues fails a sum that has counted equal values once, if the kind is strict. Otherwise, it warns once for
-// each index.
-func (s *Scanner) checkEqualValues(k kind.Indexer, t *Tally) error {
+// checkEqualValues fails a sum that has counted equal values once.
+func checkEqualValues(k kind.Indexer, t *Tally) error {
 	if t.repeater == "" {
 		return nil
 	}
-	index := t.request.GetIndex()
-	err := failure.New(failure.HandlerFailed, "the index %s/%s has got equal values from the grain %s, which a sum would count once; "+
-		"add a field that tells them apart, such as the number of a line, or return each value once", k.Name(), index, t.repeater)
-	if kind.IsStrict(k) {
-		return err
-	}
-	if _, again := s.memoOf(k.Name()).warned.LoadOrStore(index, true); !again {
-		s.Log.Warn("the program probably gets a wrong result", slog.String("kind", k.Name()), slog.String("key", t.repeater),
-			slog.String("err", err.Message))
-	}
-	return nil
+	return failure.New(failure.HandlerFailed, "the index %s/%s has got equal values from the grain %s, which a sum would count once; "+
+		"add a field that tells them apart, such as the number of a line, or return each value once", k.Name(), t.request.GetIndex(), t.repeater)
 }
 
 // newTotal returns an empty tally for a request, and the index and the shards to read.

@@ -47,7 +47,7 @@ func (c *totalContents) read(ctx context.Context, p pending, r *Refreshed) (held
 	_, err = s.total(ctx, q.kind.Name(), q.index, shards, t)
 	c.cost.Entries += t.Examined()
 	if err == nil {
-		err = s.checkEqualValues(q.kind, t)
+		err = checkEqualValues(q.kind, t)
 	}
 	if err != nil {
 		return held, err

@@ -13,9 +13,9 @@ import (
 // KeepsFailing is the number of failures at which a message needs an operator's attention.
 const KeepsFailing = 3
 
-// OrderedFailures is the number of failures after which later messages of the same sender may overtake a message,
-// unless the recipient's kind is strict.
-const OrderedFailures = 10
+// ManyFailures is the number of failures at which a message is not expected to succeed soon. A message that is parked, or
+// has a long delay after a crash, gets that number at once.
+const ManyFailures = 10
 
 // MessageID returns the ID under which operators see a message.
 func MessageID(m *storev1.MessageRecord) string {

@@ -72,7 +72,7 @@ type Command struct {
 	BackupEvery   time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h. In a cluster, one node writes each backup (default: none, so only 'quern backup' writes backups)."`
 	BackupKeep    int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all)."`
 	Continuous    bool          `name:"backup-continuous" env:"QUERN_BACKUP_CONTINUOUS" help:"Also copy all commits to --backup-dir, once a second, so that any time since the oldest backup can be restored."`
-	StrictFlag    *bool         `name:"strict" env:"QUERN_STRICT" help:"Follow the rules of grainstest.Production: undo the changes of reads, keep failing messages in order, and refuse probable mistakes. Use the same value on all nodes (default: the program's own setting, which --strict=false overrides)."`
+	StrictFlag    *bool         `name:"strict" env:"QUERN_STRICT" hidden:"" help:"Accepted if true, because every node is strict."`
 	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
 	AcceptTypes   bool          `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
 	StartGrace    time.Duration `env:"QUERN_START_GRACE" placeholder:"D" help:"How long /readyz waits for the program's Start to return; negative for not at all (default: 2m)."`
@@ -290,13 +290,9 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Zone: k.Zone, Access: k.Access, Secure: k.Secure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
 		Interceptors: k.Interceptors,
-		Strict:       k.Strict,
 		AcceptTypes:  k.AcceptTypes,
 		Paused:       k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
 		BackupEvery: k.BackupEvery, BackupKeep: k.BackupKeep, BackupContinuous: k.Continuous, TaskGrace: k.TaskGrace,
-	}
-	if k.StrictFlag != nil {
-		cfg.Strict = *k.StrictFlag
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards
@@ -326,6 +322,8 @@ func (k *Command) check() error {
 		return cli.Usagef("--idempotency-retention %v: must be at least 1m", k.Retention)
 	case k.TaskLimit < 0:
 		return cli.Usagef("--task-limit %d: must not be negative", k.TaskLimit)
+	case k.StrictFlag != nil && !*k.StrictFlag:
+		return cli.Usagef("--strict=false: every node is strict; remove the flag, the variable QUERN_STRICT or the key strict, and follow 'quern help upgrade'")
 	case k.DrainTimeout <= 0:
 		return cli.Usagef("--drain-timeout %v: must be greater than 0", k.DrainTimeout)
 	}

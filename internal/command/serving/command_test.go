@@ -67,27 +67,22 @@ func TestServePrecedence(t *testing.T) {
 	}
 }
 
-func TestSettingsOverrideTheProgramsStrict(t *testing.T) {
+func TestStrictIsAcceptedUnlessItIsFalse(t *testing.T) {
 	clearEnv(t)
-	for _, tt := range []struct {
-		program, want bool
-		variable      string
-		args          []string
-	}{
-		{},
-		{program: true, want: true},
-		{args: []string{"--strict"}, want: true},
-		{variable: "true", want: true},
-		{args: []string{"--config", serveFile(t, "strict: true\n")}, want: true},
-		{program: true, args: []string{"--strict=false"}},
-		{program: true, variable: "false"},
-		{program: true, args: []string{"--config", serveFile(t, "strict: false\n")}},
-	} {
-		t.Setenv("QUERN_STRICT", tt.variable)
-		f := &fake{strict: tt.program}
-		got := f.try(t, append(tt.args, "--store", "memory")...)
-		if got.code != 0 || f.cfg.Strict != tt.want {
-			t.Errorf("%+v: got %t, %v", tt, f.cfg.Strict, got)
+	for value, refused := range map[string]bool{"true": false, "false": true} {
+		for _, tt := range []struct {
+			variable string
+			args     []string
+		}{
+			{args: []string{"--strict=" + value}},
+			{variable: value},
+			{args: []string{"--config", serveFile(t, "strict: "+value+"\n")}},
+		} {
+			t.Setenv("QUERN_STRICT", tt.variable)
+			got := new(fake).try(t, append(tt.args, "--store", "memory")...)
+			if (got.code == 2) != refused || strings.Contains(got.stderr, "every node is strict; remove") != refused {
+				t.Errorf("%+v: got %v", tt, got)
+			}
 		}
 	}
 }

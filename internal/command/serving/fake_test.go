@@ -13,9 +13,8 @@ import (
 
 // A fake is a node that is told to stop as soon as it has started.
 type fake struct {
-	cfg    quern.Config // the configuration with which the node was opened
-	strict bool         // the program's own setting
-	drain  func(ctx context.Context) error
+	cfg   quern.Config // the configuration with which the node was opened
+	drain func(ctx context.Context) error
 }
 
 func (*fake) Name() string     { return "n1" }
@@ -41,7 +40,7 @@ func (f *fake) try(t *testing.T, args ...string) ran {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var stdout, stderr bytes.Buffer
-	command := &Command{Strict: f.strict, opened: func(_ context.Context, cfg quern.Config) (node, error) {
+	command := &Command{opened: func(_ context.Context, cfg quern.Config) (node, error) {
 		f.cfg = cfg
 		cancel()
 		return f, nil

@@ -107,9 +107,6 @@ func (f *Facts) Findings() []*quernv1.Finding {
 		if names := v.Dissenters(); len(names) > 0 {
 			found.add(problem.PlacementDiffers, "the shards are spread, because these nodes lack --placement leader: %s", strings.Join(names, ", "))
 		}
-		if names := lenientPeers(v); len(names) > 0 {
-			found.add(problem.StrictDiffers, "a grain's rules depend on its node, because these nodes lack --strict: %s", strings.Join(names, ", "))
-		}
 		switch {
 		case v.Err != nil:
 			found.add(problem.SettingsRefused, "the node cannot own shards: %v", v.Err)
@@ -252,16 +249,6 @@ func (f *Facts) activityFindings() (found findings) {
 		found.add(problem.Defect, "a handler or task panicked, most recently at %s; that call or attempt failed", time.UnixMilli(last).UTC().Format("15:04 UTC"))
 	}
 	return slices.Concat(found, f.methodFindings(), troubleFindings(now))
-}
-
-// lenientPeers returns the running nodes that are not strict, although this node is.
-func lenientPeers(v *controller.View) (names []string) {
-	for _, m := range v.Members {
-		if v.Self.Strict && m.Passing && !m.Strict {
-			names = append(names, m.Name)
-		}
-	}
-	return names
 }
 
 func addCounts(sum, more []uint64) []uint64 {

@@ -35,13 +35,6 @@ func TestSickness(t *testing.T) {
 			view: controller.View{Self: cluster.Member{OnLeader: true}, Members: []cluster.Member{{Name: "gone"}, {Name: "old", Passing: true}}},
 			want: `^: the shards are spread.*--placement leader: old; .*\n$`, takes: true,
 		},
-		"not all strict": {
-			view: controller.View{
-				Self:    cluster.Member{Strict: true},
-				Members: []cluster.Member{{Name: "gone"}, {Name: "old", Passing: true}, {Name: "new", Passing: true, Strict: true}},
-			},
-			want: `^: .*lack --strict: old; .*\n$`, takes: true,
-		},
 		"clock": {
 			view: controller.View{Self: joining, Skew: 10 * time.Second, Skewed: true, Sick: lost, Aside: true},
 			want: `^QuernClockOff: the clock is off by 10 s: the node leaves its shards.*\n$`,

@@ -725,9 +725,6 @@ var (
 		Urgent: true,
 		Remedy: "Start three nodes with the same cluster name, and check that each can reach Consul.",
 	}
-	StrictDiffers = &Condition{
-		Remedy: "Finish the rollout, or start all nodes with the same --strict (Config.Strict).",
-	}
 )
 
 // The conditions that are reported by marking a log record.

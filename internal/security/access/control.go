@@ -60,20 +60,10 @@ type state struct {
 	since   time.Time // when the state was created; the state is replaced if a user expires after this time
 }
 
-// A Demand is what a node requires of the field enforce in its access file.
-type Demand int
-
-// The demands, from the weakest to the strongest.
-const (
-	MayOmitEnforce Demand = iota
-	MustStateEnforce
-	MustEnforce
-)
-
 // Open reads an access file, and reloads the file whenever it changes, until Close is called. The
-// errors of Open name the file. A file that does not meet the demand is invalid.
-func Open(path string, demand Demand, log *slog.Logger, set *metrics.Set) (*Control, error) {
-	c, err := load(path, demand, log, set, time.Now())
+// errors of Open name the file. If secure is set, a file that is not enforced is invalid.
+func Open(path string, secure bool, log *slog.Logger, set *metrics.Set) (*Control, error) {
+	c, err := load(path, secure, log, set, time.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -96,17 +86,17 @@ func Open(path string, demand Demand, log *slog.Logger, set *metrics.Set) (*Cont
 }
 
 // load is like Open, but does not start polling the file.
-func load(path string, demand Demand, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
+func load(path string, secure bool, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
 	text, err := textfile.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("access file: %w", err)
 	}
-	policy, err := parse(text, demand)
+	policy, err := parse(text, secure)
 	if err != nil {
 		return nil, fmt.Errorf("access file %s: %w", path, err)
 	}
 	c := &Control{log: log, set: set, done: make(chan struct{}), lasting: make(map[*Lasting]struct{})}
-	c.file = file{path: path, demand: demand, taken: string(text), last: string(text)}
+	c.file = file{path: path, secure: secure, taken: string(text), last: string(text)}
 	c.invalid = set.GetOrCreateGauge("quern_access_file_refused", nil)
 	c.adopt(policy, now)
 	return c, nil
@@ -130,9 +120,6 @@ func (c *Control) poll(now time.Time) {
 		c.suspend(false)
 	}
 	policy, err := c.file.poll()
-	if policy != nil && !policy.statesEnforce && c.Policy().Enforce {
-		err = errEnforceMissing
-	}
 	switch {
 	case err != nil:
 		c.log.Error("access file is invalid; keeping the previous policy", slog.String("path", c.file.path), slog.Any("err", err))
@@ -147,13 +134,10 @@ func (c *Control) poll(now time.Time) {
 	}
 }
 
-// errEnforceMissing keeps an edit that loses one line from opening the node to everyone.
-var errEnforceMissing = errors.New("the field enforce is missing: write 'enforce: true', or 'enforce: false' to allow all requests")
-
 // A file tracks the contents of the access file.
 type file struct {
 	path        string
-	demand      Demand
+	secure      bool
 	taken, last string // the text that was last loaded or rejected, and the text from the last poll
 	missing     bool   // whether the file was unreadable at the last poll
 }
@@ -176,17 +160,15 @@ func (f *file) poll() (*Policy, error) {
 		return nil, nil
 	}
 	f.taken, f.missing = f.last, false
-	return parse(text, f.demand)
+	return parse(text, f.secure)
 }
 
-func parse(text []byte, demand Demand) (*Policy, error) {
+func parse(text []byte, secure bool) (*Policy, error) {
 	p, err := Parse(text)
 	switch {
 	case err != nil:
 		return nil, err
-	case demand == MustStateEnforce && !p.statesEnforce:
-		return nil, errEnforceMissing
-	case demand == MustEnforce && !p.Enforce:
+	case secure && !p.Enforce:
 		return nil, errors.New("secure mode requires the access file to be enforced: put 'enforce: true' in the file")
 	}
 	return p, nil

@@ -33,7 +33,7 @@ func opened(t *testing.T, text string) (c *Control, path string, log *bytes.Buff
 	t.Helper()
 	path, log = filepath.Join(t.TempDir(), "access.yaml"), new(bytes.Buffer)
 	replace(t, path, text)
-	c, err := load(path, MayOmitEnforce, slog.New(slog.NewTextHandler(log, nil)), metrics.NewSet(), start)
+	c, err := load(path, false, slog.New(slog.NewTextHandler(log, nil)), metrics.NewSet(), start)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -290,13 +290,13 @@ func TestFileIsFollowed(t *testing.T) {
 func TestSecureFileStaysEnforced(t *testing.T) {
 	t.Parallel()
 	c, path, _ := opened(t, good)
-	c.file.demand = MustEnforce
+	c.file.secure = true
 	replace(t, path, strings.Replace(good, "enforce: true", "enforce: false", 1))
 	later(c, start)
 	if !c.Enforced() || c.set.GetOrCreateGauge("quern_access_file_refused", nil).Get() != 1 {
 		t.Error("the file is not enforced any more")
 	}
-	if _, err := load(path, MustEnforce, c.log, c.set, start); err == nil || !strings.Contains(err.Error(), "enforce: true") {
+	if _, err := load(path, true, c.log, c.set, start); err == nil || !strings.Contains(err.Error(), "enforce: true") {
 		t.Error(err)
 	}
 }

@@ -43,12 +43,13 @@ func Parse(text []byte) (*Policy, error) {
 		return nil, err
 	}
 	p := &parser{Policy: new(Policy), owners: make(map[any]*user)}
+	statesEnforce := false
 	err = fields(file, "the file", map[string]func(*yaml.Node) error{
 		"enforce": func(v *yaml.Node) error {
 			if v.ShortTag() != "!!bool" || v.Decode(&p.Enforce) != nil {
 				return errorAt(v, "enforce must be true or false")
 			}
-			p.statesEnforce = true
+			statesEnforce = true
 			return nil
 		},
 		"users": func(v *yaml.Node) error { return entries(v, "users", p.parseUser) },
@@ -58,6 +59,8 @@ func Parse(text []byte) (*Policy, error) {
 		return nil, err
 	case len(p.users) == 0:
 		return nil, errors.New("the file has no users, so every request would be rejected")
+	case !statesEnforce: // an edit that loses one line must not open the node to everyone
+		return nil, errors.New("the field enforce is missing: write 'enforce: true', or 'enforce: false' to allow all requests")
 	}
 	p.index()
 	p.Version = p.version()

@@ -17,8 +17,6 @@ const anonymous = "anonymous"
 type Policy struct {
 	// Enforce is false if requests that should be denied are only logged and counted.
 	Enforce bool
-	// statesEnforce is false if the file lacks the field enforce.
-	statesEnforce bool
 	// Version is a hash of the policy, for comparing the files of several nodes.
 	Version string
 	users   []*user // in file order

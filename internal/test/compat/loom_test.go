@@ -65,7 +65,7 @@ func checkFaultyIndexes(t *testing.T, addr string) {
 		t.Errorf("the index whose function fails has %d entries, %v", n, err)
 	}
 	if sum, err := loom.ByLength.Sum(t.Context(), c, ""); !errors.Is(err, failure.HandlerFailed) {
-		t.Errorf("a strict node has added equal values up to %d, %v", sum, err)
+		t.Errorf("the node has added equal values up to %d, %v", sum, err)
 	}
 }
 

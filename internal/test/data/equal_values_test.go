@@ -3,7 +3,6 @@ package data_test
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"strconv"
 	"strings"
 	"testing"
@@ -46,9 +45,6 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 		r.set("a", invoiceIn("Oslo", "500 500 100"))
 		r.set("b", invoiceIn("Rome", "500"))
 		r.set("c", invoiceIn("Rome", "500"))
-		wantSum(byRank, 1600)
-		r.Config.Strict = true
-		r.Deploy(orders(invoiceLines))
 
 		sum, err := byRank.Sum(ctx, r, "Cents")
 		wantEqualValues(t, sum, err)
@@ -62,27 +58,6 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 
 		r.set("a", invoiceIn("Oslo", "500 100"))
 		wantSum(byRank, 1600)
-	})
-}
-
-func TestEqualValuesOnlyWarnWithoutStrict(t *testing.T) {
-	t.Parallel()
-	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
-		r.Config.Strict = true
-		r.Deploy(orders(invoiceLines))
-		r.set("a", invoiceIn("Oslo", "500 500 100"))
-		var log strings.Builder
-		r.Config.Strict, r.Config.Logger = false, slog.New(slog.NewTextHandler(&log, nil))
-		r.Deploy(orders(invoiceLines))
-		for range 2 {
-			if sum, err := byRank.Sum(t.Context(), r, "Cents"); sum != 600 || err != nil {
-				t.Errorf("got the sum %d, %v; want 600", sum, err)
-			}
-		}
-		r.Stop()
-		if strings.Count(log.String(), "has got equal values") != 1 {
-			t.Errorf("got the log %s, want one warning", &log)
-		}
 	})
 }
 

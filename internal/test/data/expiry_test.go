@@ -215,6 +215,9 @@ func TestImportedEntriesExpire(t *testing.T) {
 			bubble.Pass(time.Second)
 			r.wantEvents("a", "2 of 3")
 			bubble.Pass(eventPeriod / 2)
+			r.wantEvents("a", "0 of 3")
+			r.remove("a") // an imported state stays
+			bubble.Pass(time.Minute)
 			r.wantOnlyHeads()
 		})
 	}

@@ -92,7 +92,7 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	member := openCluster(t, 1, testservice.Postgres(t).URL())[0]
 	dir := t.TempDir()
 	testcert.New(t, "test").Issue(t, "localhost").Write(t, dir, "node")
-	users := testcert.Replace(t, filepath.Join(dir, "access.yaml"), []byte("users: {ann: {certificate: ann, until: 2999-12-31, rights: [operate]}}"))
+	users := testcert.Replace(t, filepath.Join(dir, "access.yaml"), []byte("enforce: false\nusers: {ann: {certificate: ann, until: 2999-12-31, rights: [operate]}}"))
 	lone, err := quern.Open(t.Context(), quern.Config{
 		DataDir: t.TempDir(), BackupDir: t.TempDir(), BackupContinuous: true, Shards: 8, Listen: "127.0.0.1:0", Access: users, Kinds: append(countedKinds(), purses()),
 		TLSCert: filepath.Join(dir, "node.crt"), TLSKey: filepath.Join(dir, "node.key"), AllowPlaintext: true,

@@ -83,7 +83,6 @@ func (c *cluster) start(i int) error {
 		Store:         node.StoreMemory,
 		Shards:        c.shards,
 		Kinds:         []*grains.Kind{c.kind},
-		Strict:        c.strict,
 		ResidentLimit: residentsPerShard * int(c.shards),
 		MemoryBudget:  64 << 20,
 		Logger:        c.log.With(slog.String("node", name)),

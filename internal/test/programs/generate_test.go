@@ -117,7 +117,6 @@ func generate(seed uint64) *program {
 	}
 	p.timeless = g.oneIn(8) || (p.shards == 1 && g.oneIn(3))
 	p.watched = g.oneIn(2)
-	p.strict = g.oneIn(3)
 	p.lagging = g.oneIn(4)
 	p.smallCache = g.oneIn(3)
 	p.joints = p.shards > 1 && !p.lanes && !g.oneIn(4)
@@ -278,7 +277,7 @@ func (g *generator) clientCall() *spec.Call {
 		method = spec.Internal
 	}
 	step := g.step(oneOf(g, g.keys...), method)
-	if g.strict && method == spec.Write && step.Script.ID%8 == 0 {
+	if method == spec.Write && step.Script.ID%8 == 0 {
 		step.Script.Actions = slices.Insert(step.Script.Actions, 0, spec.Action{Op: spec.Delete})
 	}
 	return g.identify(&spec.Call{Steps: []spec.Step{step}})
@@ -353,7 +352,7 @@ func (g *generator) step(to string, method spec.Method) spec.Step {
 	switch method {
 	case spec.Read:
 		s.Script = g.script(to, readOps)
-		if g.strict && s.Script.ID%2 == 0 {
+		if s.Script.ID%2 == 0 {
 			s.Script.Actions = append(s.Script.Actions, spec.Action{Op: spec.Add, N: 1}, spec.Action{Op: spec.Note})
 		}
 		s.Script.Actions = append(s.Script.Actions, spec.Action{Op: spec.Look})
@@ -384,7 +383,7 @@ func (g *generator) script(key string, allowed []spec.Op) *spec.Script {
 	for range oneOf(g, 1, 1, 2, 2, 3, 4) {
 		s.Actions = append(s.Actions, g.action(key, g.ops.choose(g, allowed)))
 	}
-	if g.strict && s.LosesWork() { // a message or a task would fail forever, so only clientCall makes this mistake
+	if s.LosesWork() { // a message or a task would fail forever, so only clientCall makes this mistake
 		s.Actions = slices.DeleteFunc(s.Actions, func(a spec.Action) bool { return a.Op == spec.Delete || a.Op == spec.Purge })
 	}
 	// The reply of a message is discarded, so only a note shows what its handler has seen.

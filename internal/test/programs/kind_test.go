@@ -472,7 +472,7 @@ func replyOf(out answer, err error) spec.Reply {
 	return spec.Reply(err.Error())
 }
 
-// isLostWork reports whether a strict node has failed a turn for the reason of spec.Script.LosesWork.
+// isLostWork reports whether a node has failed a turn for the reason of spec.Script.LosesWork.
 func isLostWork(err error) bool {
 	text := err.Error()
 	return errors.Is(err, failure.HandlerFailed) && (strings.Contains(text, "after t.Delete()") || strings.Contains(text, "never runs"))

@@ -16,7 +16,7 @@ type program struct {
 	commands []*command
 }
 
-// A setup is all that may differ between clusters. Only strict and the periods change what a program means.
+// A setup is all that may differ between clusters. Only the periods change what a program means.
 type setup struct {
 	nodes  int
 	shards uint32
@@ -35,8 +35,6 @@ type setup struct {
 	// timeless leaves the nodes their own clock, which cannot jump. With the test's clock, a node that has one shard
 	// is like a test world, and holds every grain of a transaction.
 	timeless bool
-	// strict is the setting of all nodes.
-	strict bool
 	// periods has the hours for which each release keeps the entries of its feed and its readings, or 0.
 	periods [2]int
 	// losesEntries plants a bug: each read of a merged order lacks its first key.
@@ -105,9 +103,6 @@ func (s setup) String() string {
 	}
 	if s.joints {
 		text += ", joints"
-	}
-	if s.strict {
-		text += ", strict"
 	}
 	if s.timeless {
 		text += ", timeless"

@@ -96,7 +96,6 @@ func runInto(t *testing.T, p *program, log *slog.Logger, digest *replay.Digest) 
 		}
 		r.waits = anyCommand(p.commands, (*command).mayWait)
 		r.periods = p.periods
-		r.model.SetStrict(p.strict)
 		r.model.KeepFor(p.periods)
 		r.release.Store(1)
 		r.follower <- newFollower()

@@ -129,7 +129,7 @@ func (l *jobQueues) kinds() []*grains.Kind {
 	leased := queueLimits
 	leased.Total.Starts, leased.Total.Per = 1, l.startGap()
 	leased.Retries.Timeout = leaseTime
-	ofRuns := workflow.Limits{Total: queueLimits.Total, Group: queueLimits.Group} // a strict node refuses Retries
+	ofRuns := workflow.Limits{Total: queueLimits.Total, Group: queueLimits.Group} // a queue of runs has no Retries
 	return []*grains.Kind{ferry.Kind(queueLimits, cross), porterJobs.Kind(leased, nil), charter.KindFor(ofRuns, detour)}
 }
 

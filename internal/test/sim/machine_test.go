@@ -182,7 +182,6 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.taskLimit, Kinds: kinds, Logger: p.log,
 		TracerProvider: p.telemetry.provider(),
 	}
-	cfg.Strict = w.uses(strictNodes) && !p.dissents()
 	if w.confirmed {
 		cfg.Reads = node.ReadsConfirmed
 	}

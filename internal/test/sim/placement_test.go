@@ -12,7 +12,7 @@ import (
 
 const soleOwnerLost path = "loss of the node with all shards of a shared store"
 
-// dissents reports whether a process lacks the plan's placement and strictness, as in a rolling upgrade.
+// dissents reports whether a process lacks the plan's placement, as in a rolling upgrade.
 func (p *process) dissents() bool { return p.seed%16 == 0 }
 
 // checkSoleOwner checks that the shards gather on one node, pass together to another if it crashes, and stay

@@ -50,8 +50,6 @@ var (
 	onLeader = vary(variation{name: "shards on one node", cluster: 33})
 	// The results of idempotency keys expire within seconds, so most workloads, such as jointTransfers, cannot run.
 	briefResults = vary(variation{name: "brief retention", cluster: 16, unless: anyOf(favorsJoints)})
-	// Nearly all processes are strict.
-	strictNodes = vary(variation{name: "strict nodes", cluster: 46})
 	// The founders run the previous release of Quern until they restart. Only replicas keep a stopped node a member.
 	quernUpgrade = vary(variation{name: "upgrade of Quern", cluster: 25, unless: anyOf(severalServers, oneServer)})
 	// Most processes have an interceptor.

@@ -186,7 +186,7 @@ func (w *world) invoke(in invocation) Reply {
 		}
 		t := turn{id: fmt.Sprint(in.id, "/", i), caller: in.caller, now: w.hour, due: w.hour}
 		d := drafts[at]
-		if w.strict && s.Method == Read { // only the read itself sees its changes
+		if s.Method == Read { // only the read itself sees its changes
 			d = &draft{grain: d.clone(), world: w, key: s.To}
 		}
 		reply, ok := t.run(d, s.Script)

@@ -33,6 +33,5 @@
 // # Limits
 //
 // The model leaves out the limits on sizes and numbers, locks that several jobs share, the other built-in kinds, watches, local values, cron
-// expressions, deadlocks among slow handlers, and messages that are overtaken after ten failures. A program
-// must stay clear of them.
+// expressions, and deadlocks among slow handlers. A program must stay clear of them.
 package spec

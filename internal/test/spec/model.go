@@ -25,9 +25,6 @@ type Model struct{ worlds []*world }
 // New returns the model of an empty cluster that runs release 1, at the hour 0.
 func New() Model { return Model{[]*world{{release: 1}}} }
 
-// SetStrict reports whether the nodes are strict. It must precede all calls.
-func (m *Model) SetStrict(strict bool) { m.change(func(w *world) { w.strict = strict }) }
-
 // Call reports that a client has sent a call. The ticket is positive, and identifies the request.
 func (m *Model) Call(ticket int, c *Call) {
 	m.change(func(w *world) {

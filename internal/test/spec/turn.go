@@ -57,7 +57,7 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		return Failed, false
 	case refuses:
 		return Refused, false
-	case d.world.strict && s.LosesWork():
+	case s.LosesWork():
 		return Failed, false
 	}
 
@@ -67,7 +67,7 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		d.purge()
 	case s.Has(Delete):
 		d.delete()
-	case d.world.strict && (s.Has(Put) || s.Has(Measure) || s.Has(Append)):
+	case s.Has(Put) || s.Has(Measure) || s.Has(Append):
 		d.exists = true
 		d.noteExistence()
 	default:

@@ -12,8 +12,6 @@ type world struct {
 	release int
 	// periods has the hours for which each release keeps the entries of the feed and the readings, or 0.
 	periods [2]int
-	// strict is the setting of all nodes.
-	strict bool
 	// rolling is set while some nodes may still run the earlier release.
 	rolling bool
 	// cluster counts the imports into new clusters.
@@ -40,7 +38,7 @@ type world struct {
 type grain struct {
 	state State
 	// exists is set from the first write that leaves data in the state until the grain is deleted, even if the
-	// state returns to zero. On strict nodes, a new entry also sets it. Only queries can tell.
+	// state returns to zero. A new entry also sets it. Only queries can tell.
 	exists bool
 	// hadData is set if the grain exists because of its state, and not only because of an entry.
 	hadData bool

@@ -27,13 +27,14 @@ func TestACallInJSONTakesNothingForZero(t *testing.T) {
 			hidden.Of[handles.Txn]().Call(txn, &quernv1.TransactionCall{Kind: "Account", Key: key, Method: method, Json: request}, nil)
 			return txn.Commit(t.Context())
 		}
-		if err := commit("Replace", `{"Balance":5,"Note":null,"Trace":"of a later client"}`); err != nil {
-			t.Errorf("a further member was refused: %v", err)
+		if err := commit("Replace", `{"Balance":5,"Note":null}`); err != nil {
+			t.Errorf("null for a string was refused: %v", err)
 		}
+		wantError(t, commit("Replace", `{"Balance":7,"Note":"","Trace":"x"}`), failure.InvalidField, `unknown field "Trace"`)
 		wantError(t, commit("Add", `null`), failure.InvalidField, "null instead of a number")
 		wantError(t, commit("Replace", `{"Balance":null}`), failure.InvalidField, `"Balance" in the JSON is null`)
-		wantError(t, commit("Replace", `{"Balancx":7,"Note":""}`), failure.InvalidField, `did you mean "Balance"`)
-		wantError(t, commit("Replace", `{"Cents":7}`), failure.InvalidField, "none of its known fields")
+		wantError(t, commit("Replace", `{"Balancx":7,"Note":""}`), failure.InvalidField, `unknown field "Balancx"`)
+		wantError(t, commit("Replace", `{"Cents":7}`), failure.InvalidField, `unknown field "Cents"`)
 		r.want(balance, map[string]int{key: 5})
 	}, kind)
 }

@@ -51,8 +51,8 @@ type place struct {
 
 var places = []place{
 	{name: "state", tables: "s", counted: "state=1", label: "state"},
-	{name: "table", tables: "e", counted: "lines=1", label: "lines"},
-	{name: "feed", tables: "e", counted: "log=1", label: "log"},
+	{name: "table", tables: "e", counted: "lines=1 state=1", label: "lines"},
+	{name: "feed", tables: "e", counted: "log=1 state=1", label: "log"},
 	{name: "inbox", tables: "m", counted: "Fail.request=1", label: "Fail.request"},
 	{name: "inbox of another grain", tables: "m", counted: "Fail.request=1", label: "Fail.request"},
 	{name: "outbox", tables: "x", counted: "Fail.request=1", label: "Fail.request", undelivered: true},
@@ -61,8 +61,8 @@ var places = []place{
 	{name: "periodic reminder", tables: "m", counted: "Fail.request=1", label: "Fail.request"},
 	{name: "task", tables: "m", counted: "Bill.task=1", label: "Bill.task"},
 	{name: "result of a task", tables: "m", counted: "Fetch.result=1 Fetch.task=1", label: "Fetch.result", later: true},
-	{name: "inbox of a subscriber", tables: "em", counted: "log=1 log.sent=1", label: "Fail.request", later: true},
-	{name: "outbox of a publisher", tables: "ex", counted: "log=1 log.sent=1", label: "Fail.request", later: true, undelivered: true},
+	{name: "inbox of a subscriber", tables: "em", counted: "log=1 log.sent=1 state=1", label: "Fail.request", later: true},
+	{name: "outbox of a publisher", tables: "ex", counted: "log=1 log.sent=1 state=1", label: "Fail.request", later: true, undelivered: true},
 	{name: "stored result", tables: "o", counted: "reply=1", label: "Recall.reply"},
 }
 

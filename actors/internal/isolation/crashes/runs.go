@@ -31,8 +31,8 @@ const (
 	releasedText = "its handler has crashed nodes, and an operator has retried it"
 	delayedText  = "so its next try is delayed"
 
-	// A message holds back the later messages of its sender for orderedFor, about as long as one that keeps failing.
-	orderedFor = 5 * minute
+	// longDelay is the delay of a message that keeps failing. One that must wait longer counts as having failed many times.
+	longDelay = 5 * minute
 	// markedChain is the number of messages in a chain that get a mark because its first sender had one.
 	markedChain = 8
 )
@@ -151,7 +151,7 @@ func (l *Ledger) AdmitMessage(grain kind.Address, m *storev1.MessageRecord, mark
 		l.Unpark(grain, m)
 	}
 	if Parked(m) {
-		m.Failures = max(m.GetFailures(), record.OrderedFailures)
+		m.Failures = max(m.GetFailures(), record.ManyFailures)
 		m.NextAtMs = kind.MaxDue
 		return Decision{Err: failure.New(failure.HandlerFailed, "%s", m.GetFailure()), Stopped: true}
 	}
@@ -168,9 +168,9 @@ func (l *Ledger) AdmitMessage(grain kind.Address, m *storev1.MessageRecord, mark
 	case d.Err == nil:
 	case d.Stopped:
 		m.Failures = max(m.GetFailures(), record.KeepsFailing)
-		m.NextAtMs = l.shard.Now() + orderedFor
-	case d.Err.RetryAfter.Milliseconds() > orderedFor:
-		m.Failures = max(m.GetFailures(), record.OrderedFailures)
+		m.NextAtMs = l.shard.Now() + longDelay
+	case d.Err.RetryAfter.Milliseconds() > longDelay:
+		m.Failures = max(m.GetFailures(), record.ManyFailures)
 	default: // a message that has failed keeps its place, and is listed as stuck from the third time
 		m.Failures = max(m.GetFailures(), uint32(min(d.Lost, record.KeepsFailing)))
 	}

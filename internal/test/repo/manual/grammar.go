@@ -76,6 +76,9 @@ func settingTable(s *source) (string, error) {
 			continue
 		}
 		for _, flag := range command.Flags {
+			if flag.Hidden {
+				continue
+			}
 			help, preset := defaultOf(flag)
 			rows = append(rows, []string{code(flagText(flag)), code(strings.Join(flag.Envs, " ")), preset, help})
 		}

@@ -63,7 +63,15 @@ func mailboxes() *grains.Kind {
 		grains.OnRead(postmark, func(_ *int, v *grains.View, _ int) (time.Time, error) { return v.Now(), nil }))
 }
 
-func TestAStrictWorldNoticesLostWork(t *testing.T) {
+// wantStuck checks the number of stuck messages, which then do not fail the test.
+func wantStuck(t *testing.T, w *grainstest.World, want int) {
+	t.Helper()
+	if stuck := w.Stuck(); len(stuck) != want {
+		t.Errorf("%d messages are stuck, want %d: %.500v", len(stuck), want, fmt.Sprint(stuck))
+	}
+}
+
+func TestAWorldNoticesLostWork(t *testing.T) {
 	t.Parallel()
 	for letter, want := range map[string]string{
 		"friendly":    "",
@@ -90,7 +98,7 @@ func TestAStrictWorldNoticesLostWork(t *testing.T) {
 	}
 }
 
-func TestAStrictWorldNoticesALostResult(t *testing.T) {
+func TestAWorldNoticesALostResult(t *testing.T) {
 	t.Parallel()
 	deliver := grains.NewTask[string, string]("Mailbox", "Deliver")
 	failAt := func(step, letter string) error {
@@ -121,19 +129,27 @@ func TestAStrictWorldNoticesALostResult(t *testing.T) {
 	}
 }
 
-func TestOtherWorldsLogStuckMessages(t *testing.T) {
+func TestStuckExcusesOnlyTheMessagesThatItReturns(t *testing.T) {
 	t.Parallel()
-	v := new(verdicts)
-	t.Run("world", func(t *testing.T) {
-		v.TB = t
-		w := grainstest.New(v, mailboxes())
-		_, err := postLetter.Call(t.Context(), w, "a", "RETURNED")
-		if stuck := w.Stuck(); err != nil || len(stuck) != 1 || !stuck[0].Refused || stuck[0].To != "Mailbox/b" {
-			t.Errorf("got %v, %v", stuck, err)
+	for _, letter := range []string{"RETURNED", "illegible", "explosive", "misdirected"} {
+		for _, again := range []bool{false, letter != "explosive"} {
+			v := new(verdicts)
+			t.Run(letter, func(t *testing.T) {
+				v.TB = t
+				w := grainstest.New(v, mailboxes())
+				_, err := postLetter.Call(t.Context(), w, "a", letter)
+				if stuck := w.Stuck(); err != nil || len(stuck) != 1 || stuck[0].Refused != (letter == "RETURNED") || stuck[0].From != "Mailbox/a" {
+					t.Errorf("got %v, %v", stuck, err)
+				}
+				w.Advance(time.Minute) // the message fails again
+				if again {
+					_, _ = postLetter.Call(t.Context(), w, "c", letter)
+				}
+			})
+			if strings.Contains(v.errors, "Mailbox/a") || strings.Contains(v.errors, "from Mailbox/c") != again || (!again && v.errors != "") {
+				t.Errorf("%s, with a second letter %t: got the errors %q", letter, again, v.errors)
+			}
 		}
-	})
-	if v.errors != "" || !strings.Contains(v.logs, "a message is stuck") {
-		t.Errorf("got the errors %q and the log %q", v.errors, v.logs)
 	}
 }
 

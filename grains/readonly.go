@@ -6,23 +6,8 @@ import (
 	"github.com/quern-io/quern/internal/values/plan"
 )
 
-// This file has the rules of quern.Config.Strict for states. Those for the other effects of a turn are in mistakes.go.
-
-// Strict is for libraries. It reports whether the turn runs on a node with quern.Config.Strict, or in a world from
-// grainstest.Production or Strict. The grain's next turn may get another result, so store whatever depends on it.
-//
-// Audience: libraries.
-func (t *Turn) Strict() bool { return t.machine.strict }
-
-// SetStrict implements kind.Strict.
-func (m *machine) SetStrict() { m.strict = true }
-
-// IsStrict implements kind.Strict.
-func (m *machine) IsStrict() bool { return m.strict }
-
-// undoesReads reports whether the changes that reads and index functions make to a state are undone. A test world
-// must see such a change, so that it can fail the test.
-func (m *machine) undoesReads() bool { return m.strict && !m.tested }
+// This file undoes the changes that reads and index functions make to a state. A test world keeps them instead, so that it
+// can fail the test.
 
 // endRead undoes the change of a read handler, if prepare has taken a snapshot. The reply may share memory with the
 // state, so it must have been encoded or copied.
@@ -48,7 +33,7 @@ func (s *state) readOnly(read func()) error {
 // undoAfter is like readOnly, and also reports whether there was a change to undo.
 func (s *state) undoAfter(read func()) (undone bool, _ error) {
 	m := s.sharedState.machine
-	if !m.undoesReads() {
+	if m.tested {
 		read()
 		return false, nil
 	}
@@ -73,15 +58,4 @@ func (s *state) undoAfter(read func()) (undone bool, _ error) {
 func (s *state) differsFrom(snapshot *plan.Snapshot) bool {
 	growth, err := snapshot.Check(s.value())
 	return growth != 0 || err != nil
-}
-
-// create makes a grain exist although its state is zero, and reports whether it has. The state is then stored like any
-// other, so queries agree about the grain, whichever node runs them.
-func (s *state) create(t *kind.Turn) (created bool, err error) {
-	size, invalid := s.sharedState.form.plan.Check(s.value())
-	if invalid != nil {
-		return false, nil //nolint:nilerr // a zero value that cannot be encoded is stored as no record
-	}
-	s.meta = &stateMeta{vacant: true}
-	return true, s.grow(t, size)
 }

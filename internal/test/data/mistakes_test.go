@@ -22,14 +22,7 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-func newStrictNode(t *testing.T) *testnode.Rig {
-	t.Helper()
-	n := testnode.New(t)
-	n.Config.Strict = true
-	return n
-}
-
-func TestAStrictReadCannotChangeItsGrain(t *testing.T) {
+func TestAReadCannotChangeItsGrain(t *testing.T) {
 	t.Parallel()
 	type list struct{ Words []string }
 	bubble.Subtest(t, "struct", func(t *testing.T) {
@@ -79,7 +72,7 @@ func testSortingReads[S any](t *testing.T, words func(*S) *[]string) {
 		grains.OnQuery(query, func(s *S, _ *grains.Query, _ string) ([]string, error) { return sort(s), nil }),
 		grains.OnIndex(byWord, sort),
 	).Keeps(rows)
-	ctx, n := t.Context(), newStrictNode(t)
+	ctx, n := t.Context(), testnode.New(t)
 	n.Deploy(lists)
 	if _, err := add.Call(ctx, n, "k", []string{"b", "a"}); err != nil {
 		t.Fatal(err)
@@ -140,7 +133,7 @@ func TestAnIndexFunctionDoesNotSeeTheChangeOfAnother(t *testing.T) {
 		byWord = grains.NewIndex[list, string]("List", "any")
 		byHead = grains.NewIndex[list, string]("List", "first")
 	)
-	bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		n.Deploy(grains.New("List",
 			grains.OnWrite(fill, func(l *list, _ *grains.Turn, words []string) (struct{}, error) {
 				l.Words = words
@@ -161,33 +154,43 @@ func TestAnIndexFunctionDoesNotSeeTheChangeOfAnother(t *testing.T) {
 	})
 }
 
-func TestAStrictNodeFailsAProbableMistake(t *testing.T) {
+func TestAMessageWithAMistakeWaitsForTheFix(t *testing.T) {
 	t.Parallel()
-	pay := grains.Write[string, int]("Payer", "Pay")
-	payers := grains.New("Payer", grains.OnWrite(pay, func(paid *int, t *grains.Turn, to string) (int, error) {
-		if to != "" {
-			pay.IdempotencyKey("ignored").Send(t, to, "")
-		}
-		*paid++
-		return *paid, nil
-	}))
+	tell, pay := grains.Write[string, int]("Payer", "Tell"), grains.Write[string, int]("Payer", "Pay")
+	payers := func(forward grains.WriteMethod[string, int]) *grains.Kind {
+		return grains.New("Payer",
+			grains.OnWrite(tell, func(paid *int, t *grains.Turn, to string) (int, error) {
+				if to != "" {
+					pay.Send(t, "ann", to)
+				}
+				return *paid, nil
+			}),
+			grains.OnWrite(pay, func(paid *int, t *grains.Turn, to string) (int, error) {
+				if to != "" {
+					forward.Send(t, to, "")
+				}
+				*paid++
+				return *paid, nil
+			}))
+	}
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
-		for _, strict := range []bool{false, true} {
-			n.Config.Strict = strict
-			n.Deploy(payers)
-			paid, err := pay.IdempotencyKey("first").Call(t.Context(), n, "ann", "bob")
-			if paid != 1 || err != nil {
-				t.Errorf("strict is %t: got %d, %v, want the first result", strict, paid, err)
-			}
-		}
+		n.Deploy(payers(pay.IdempotencyKey("ignored")))
 		_, err := pay.Call(t.Context(), n, "ann", "bob")
-		if !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), "ignores IdempotencyKey") {
-			t.Errorf("got %v", err)
+		wantError(t, err, failure.HandlerFailed, "ignores IdempotencyKey")
+		if _, err := tell.Call(t.Context(), n, "cat", "bob"); err != nil {
+			t.Fatal(err)
+		}
+		for want := range 2 {
+			bubble.Pass(6 * time.Minute)
+			if paid, err := tell.Call(t.Context(), n, "bob", ""); paid != want || err != nil {
+				t.Errorf("bob was paid %d times, %v; want %d", paid, err, want)
+			}
+			n.Deploy(payers(pay))
 		}
 	})
 }
 
-func TestAStrictTransactionRefusesUnknownMembers(t *testing.T) {
+func TestATransactionRefusesUnknownMembers(t *testing.T) {
 	t.Parallel()
 	type payment struct{ Cents int }
 	pay := grains.Write[payment, int]("Payee", "Pay")
@@ -198,17 +201,15 @@ func TestAStrictTransactionRefusesUnknownMembers(t *testing.T) {
 	const unknown, known = `{"Cents":1,"DryRun":true}`, `{"Cents":1}`
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		for _, tt := range []struct {
-			strict   bool
 			id, json string
 			want     error
 		}{
-			{false, "applied", unknown, nil},
-			{true, "applied", unknown, nil},
-			{true, "", unknown, failure.InvalidField},
-			{true, "corrected", unknown, failure.InvalidField},
-			{true, "corrected", known, nil},
+			{"applied", known, nil},
+			{"applied", unknown, nil}, // release 0.9.0 may have stored the result for this text
+			{"", unknown, failure.InvalidField},
+			{"corrected", unknown, failure.InvalidField},
+			{"corrected", known, nil},
 		} {
-			n.Config.Strict = tt.strict
 			n.Deploy(payees)
 			call := &quernv1.TransactionOperation_Call{Call: &quernv1.TransactionCall{Kind: "Payee", Key: "ann", Method: "Pay", Json: tt.json}}
 			request := &quernv1.TransactionServiceCommitRequest{Key: "home", IdempotencyKey: tt.id, Operations: []*quernv1.TransactionOperation{{Operation: call}}}
@@ -226,7 +227,7 @@ func TestAStrictTransactionRefusesUnknownMembers(t *testing.T) {
 	})
 }
 
-func TestAStrictNodeKeepsFailingMessagesInOrder(t *testing.T) {
+func TestFailingMessagesStayInOrder(t *testing.T) {
 	t.Parallel()
 	var (
 		tell   = grains.Write[string, string]("Log", "Tell")
@@ -248,16 +249,14 @@ func TestAStrictNodeKeepsFailingMessagesInOrder(t *testing.T) {
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		n.Env.Mail.FirstRetry = time.Millisecond
 		for _, tt := range []struct {
-			strict, broken     bool
+			broken             bool
 			from, letter, want string
 		}{
-			{false, true, "ann", "!", ""},
-			{false, true, "ann", "a", "a"},
-			{true, true, "ann", "b", "a"},
-			{true, true, "bob", "c", "ac"},
-			{true, false, "ann", "d", "ac!bd"},
+			{true, "ann", "!", ""},
+			{true, "ann", "a", ""},
+			{true, "bob", "b", "b"},
+			{false, "ann", "c", "b!ac"},
 		} {
-			n.Config.Strict = tt.strict
 			n.Deploy(logs)
 			broken.Store(tt.broken)
 			if _, err := tell.Call(t.Context(), n, tt.from, tt.letter); err != nil {
@@ -303,7 +302,7 @@ func TestAFailingMessageStopsOnlyItsSender(t *testing.T) {
 			return nil
 		}),
 		grains.OnRead(show, func(h *hub, _ *grains.View, _ int) (hub, error) { return *h, nil }))
-	bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		n.Env.Mail.Backlog = 4
 		n.Deploy(hubs)
 		broken.Store(true)
@@ -340,7 +339,7 @@ func TestAFailingMessageStopsOnlyItsSender(t *testing.T) {
 	})
 }
 
-func TestAStrictNodeAcceptsATimeThatEqualsNowByChance(t *testing.T) {
+func TestANodeAcceptsATimeThatEqualsNowByChance(t *testing.T) {
 	t.Parallel()
 	read := grains.Write[int, int]("Gauge", "Read")
 	readings := grains.NewTable[time.Time, int]("Gauge", "readings")
@@ -349,7 +348,7 @@ func TestAStrictNodeAcceptsATimeThatEqualsNowByChance(t *testing.T) {
 		return 0, nil
 	})).Keeps(readings)
 	for _, millis := range []int{0, 2, 3, 10, 1000} {
-		bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+		bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 			n.Deploy(gauges)
 			bubble.Pass(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute)))
 			for i := range 24 {
@@ -363,7 +362,7 @@ func TestAStrictNodeAcceptsATimeThatEqualsNowByChance(t *testing.T) {
 	}
 }
 
-func TestAStrictNodeJudgesTheTimeOfEachPut(t *testing.T) {
+func TestANodeJudgesTheTimeOfEachPut(t *testing.T) {
 	t.Parallel()
 	read := grains.Write[time.Time, int]("Gauge", "Read")
 	readings := grains.NewTable[time.Time, int]("Gauge", "readings")
@@ -375,7 +374,7 @@ func TestAStrictNodeJudgesTheTimeOfEachPut(t *testing.T) {
 		*calls++
 		return *calls, nil
 	})).Keeps(readings)
-	bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		n.Deploy(gauges)
 		bubble.Pass(time.Until(time.Now().Truncate(time.Minute).Add(time.Minute + time.Millisecond)))
 		for i, at := range []time.Time{time.Now(), time.Now(), time.Now().Add(-time.Hour)} {
@@ -411,7 +410,7 @@ func TestAGrainWithOnlyEntriesEndsWithTheirExpiry(t *testing.T) {
 		return 0, nil
 	})).Keeps(hits, log, lasting)
 	for _, restart := range []bool{false, true} {
-		bubble.Run(t, newStrictNode, func(t *testing.T, n *testnode.Rig) {
+		bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 			n.Deploy(visitors)
 			const all = "10h h h1 h10 hl hp" // each key lists its calls
 			for key := range strings.FieldsSeq(all) {
@@ -435,7 +434,7 @@ func TestAGrainWithOnlyEntriesEndsWithTheirExpiry(t *testing.T) {
 	}
 }
 
-func TestAnEntryMakesAStrictGrainExist(t *testing.T) {
+func TestAnEntryMakesAGrainExist(t *testing.T) {
 	t.Parallel()
 	var (
 		do    = grains.Write[string, int]("Box", "Do")
@@ -455,19 +454,13 @@ func TestAnEntryMakesAStrictGrainExist(t *testing.T) {
 		return 0, nil
 	})).Keeps(table, feed)
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
-		for _, tt := range []struct {
-			strict          bool
-			key, what, want string
-		}{
-			{false, "a", "put", ""},
-			{true, "b", "append", "b"},
-			{true, "c", "nothing", "b"},
-			{true, "a", "put", "a b"},
-			{false, "a", "put", "a b"},
-			{true, "a", "delete", "b"},
-			{true, "c", "delete", "b"},
+		for _, tt := range []struct{ key, what, want string }{
+			{"b", "append", "b"},
+			{"c", "nothing", "b"},
+			{"a", "put", "a b"},
+			{"a", "delete", "b"},
+			{"c", "delete", "b"},
 		} {
-			n.Config.Strict = tt.strict
 			n.Deploy(boxes)
 			if _, err := do.Call(t.Context(), n, tt.key, tt.what); err != nil {
 				t.Fatal(err)
@@ -480,21 +473,17 @@ func TestAnEntryMakesAStrictGrainExist(t *testing.T) {
 	})
 }
 
-func TestAStrictNodeRequiresEnforce(t *testing.T) {
+func TestANodeRequiresEnforce(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		n.Config.Access = filepath.Join(t.TempDir(), "access.yaml")
-		for _, tt := range []struct {
-			strict, refused bool
-			enforce         string
-		}{{}, {strict: true, refused: true}, {strict: true, enforce: "enforce: false\n"}} {
-			if err := os.WriteFile(n.Config.Access, []byte(tt.enforce+"users:\n  anonymous:\n    rights: [metrics]\n"), 0o600); err != nil {
+		for enforce, refused := range map[string]bool{"": true, "enforce: false\n": false} {
+			if err := os.WriteFile(n.Config.Access, []byte(enforce+"users:\n  anonymous:\n    rights: [metrics]\n"), 0o600); err != nil {
 				t.Fatal(err)
 			}
-			n.Config.Strict = tt.strict
 			err := n.TryDeploy()
-			if (err != nil) != tt.refused || (err != nil && !strings.Contains(err.Error(), "enforce is missing")) {
-				t.Errorf("%+v: got %v", tt, err)
+			if (err != nil) != refused || (err != nil && !strings.Contains(err.Error(), "enforce is missing")) {
+				t.Errorf("%q: got %v", enforce, err)
 			}
 		}
 	})

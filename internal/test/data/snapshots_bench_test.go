@@ -11,8 +11,8 @@ import (
 	"github.com/quern-io/quern/internal/sys/machine"
 )
 
-// BenchmarkStrict measures the CPU time of calls from the node's own process, on the memory store.
-func BenchmarkStrict(b *testing.B) {
+// BenchmarkSnapshots measures the CPU time of calls from the node's own process, on the memory store.
+func BenchmarkSnapshots(b *testing.B) {
 	type line struct {
 		Name  string
 		Cents int
@@ -56,27 +56,25 @@ func BenchmarkStrict(b *testing.B) {
 			kind *grains.Kind
 			call func(context.Context, handles.Invoker, string, int) (int, error)
 		}{{"read", plain, read.Call}, {"write", plain, write.Call}, {"indexed", indexed, write.Call}} {
-			for _, strict := range []bool{false, true} {
-				b.Run(fmt.Sprintf("%s/%s/strict=%t", state.name, op.name, strict), func(b *testing.B) {
-					ctx := b.Context()
-					n, err := node.Open(ctx, node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{op.kind}, Strict: strict})
-					if err != nil {
+			b.Run(state.name+"/"+op.name, func(b *testing.B) {
+				ctx := b.Context()
+				n, err := node.Open(ctx, node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{op.kind}})
+				if err != nil {
+					b.Fatal(err)
+				}
+				defer n.Close(ctx)
+				if _, err := fill.Call(ctx, n, "k", state.cart); err != nil {
+					b.Fatal(err)
+				}
+				b.ReportAllocs()
+				began := machine.CPUTime()
+				for b.Loop() {
+					if _, err := op.call(ctx, n, "k", 0); err != nil {
 						b.Fatal(err)
 					}
-					defer n.Close(ctx)
-					if _, err := fill.Call(ctx, n, "k", state.cart); err != nil {
-						b.Fatal(err)
-					}
-					b.ReportAllocs()
-					began := machine.CPUTime()
-					for b.Loop() {
-						if _, err := op.call(ctx, n, "k", 0); err != nil {
-							b.Fatal(err)
-						}
-					}
-					b.ReportMetric(float64(machine.CPUTime()-began)/float64(b.N), "cpu-ns/op")
-				})
-			}
+				}
+				b.ReportMetric(float64(machine.CPUTime()-began)/float64(b.N), "cpu-ns/op")
+			})
 		}
 	}
 }
