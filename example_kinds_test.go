@@ -24,7 +24,6 @@ func Example_kinds() {
 	node, err := quern.Open(ctx, quern.Config{
 		DataDir: dir,
 		Kinds:   []*grains.Kind{wallet.NewAccountKind()},
-		Strict:  true,
 	})
 	if err != nil {
 		log.Fatal(err)

@@ -21,7 +21,7 @@ func ExampleOpen() {
 	defer os.RemoveAll(dir)
 
 	run := func(ctx context.Context) (err error) {
-		node, err := quern.Open(ctx, quern.Config{DataDir: dir, Strict: true})
+		node, err := quern.Open(ctx, quern.Config{DataDir: dir})
 		if err != nil {
 			return err
 		}

@@ -31,7 +31,7 @@ func Example() {
 		return
 	}
 	defer os.RemoveAll(dir)
-	node, err := quern.Open(ctx, quern.Config{DataDir: dir, Strict: true})
+	node, err := quern.Open(ctx, quern.Config{DataDir: dir})
 	if err != nil {
 		fmt.Println(err)
 		return

@@ -192,7 +192,7 @@ func TestEachTestChoosesItsOptions(t *testing.T) {
 	s := newSpecimen()
 	s.feed.KeepFor(time.Minute)
 	t.Run("first", func(t *testing.T) {
-		grainstest.Strict(t, s.kind).Web(grains.Ask(s.read, func(n int) bool { return n > 0 }).Allow(s.write))
+		grainstest.New(t, s.kind).Web(grains.Ask(s.read, func(n int) bool { return n > 0 }).Allow(s.write))
 		t.Run("another world", func(t *testing.T) { grainstest.New(t, s.kind) })
 		defer func() {
 			if recover() == nil {
@@ -206,7 +206,7 @@ func TestEachTestChoosesItsOptions(t *testing.T) {
 			option(s)
 		}
 	}
-	grainstest.Strict(t, s.kind)
+	grainstest.New(t, s.kind)
 }
 
 // The options are set after the handlers have been bound, as they may be in generated code.

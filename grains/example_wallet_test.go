@@ -13,7 +13,7 @@ import (
 
 // openInMemory starts a node that stores nothing on disk.
 func openInMemory(ctx context.Context, kinds ...*grains.Kind) *quern.Node {
-	node, err := quern.Open(ctx, quern.Config{Store: quern.StoreMemory, Kinds: kinds, Strict: true})
+	node, err := quern.Open(ctx, quern.Config{Store: quern.StoreMemory, Kinds: kinds})
 	if err != nil {
 		log.Fatal(err)
 	}

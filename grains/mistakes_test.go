@@ -80,7 +80,7 @@ func TestAWorldTellsATruncatedTimeFromNow(t *testing.T) {
 		for _, unit := range []time.Duration{0, 2 * time.Millisecond, time.Second} {
 			synctest.Test(t, func(t *testing.T) { // which begins at midnight
 				var seq uint64
-				w := grainstest.Production(t, pads(func(t grains.AnyTurn) {
+				w := grainstest.New(t, pads(func(t grains.AnyTurn) {
 					padTimes.Put(t, t.Now().Truncate(unit), 1)
 					seq = padFeed.Append(t, 1)
 				}))
@@ -101,7 +101,7 @@ func TestAWorldTellsATruncatedTimeFromNow(t *testing.T) {
 func TestAWorldJudgesTheTimeOfEachPut(t *testing.T) {
 	t.Parallel()
 	var given time.Time
-	w := grainstest.Production(t, pads(func(t grains.AnyTurn) { padTimes.Put(t, cmp.Or(given, t.Now()), 1) }))
+	w := grainstest.New(t, pads(func(t grains.AnyTurn) { padTimes.Put(t, cmp.Or(given, t.Now()), 1) }))
 	for _, given = range []time.Time{w.Now(), w.Now(), w.Now().Add(-time.Hour)} {
 		if _, err := jotFast.Call(t.Context(), w, "a", 0); err != nil {
 			t.Error(err)

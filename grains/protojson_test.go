@@ -84,7 +84,7 @@ func useMixed[Q, A any](t *testing.T, in, other Q, out A, isRight func(A) bool) 
 			grains.OnWrite(m, func(*int, *grains.Turn, Q) (A, error) { return out, nil }),
 			grains.OnWrite(slow, func(*int, *grains.SlowTurn, Q) (A, error) { return out, nil }))
 	}
-	ctx, w := t.Context(), grainstest.Strict(t, kind())
+	ctx, w := t.Context(), grainstest.New(t, kind())
 	for range 2 {
 		want(m.IdempotencyKey("1").Call(ctx, w, "a", in))
 		want(slow.IdempotencyKey("2").Call(ctx, w, "a", in))

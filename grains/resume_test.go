@@ -64,7 +64,7 @@ func payrolls(attemptIDs *sync.Map) []*grains.Kind {
 func TestResumedWorkKeepsItsIDAndItsResults(t *testing.T) {
 	t.Parallel()
 	var attemptIDs sync.Map
-	w := grainstest.Strict(t, payrolls(&attemptIDs)...)
+	w := grainstest.New(t, payrolls(&attemptIDs)...)
 	start := func(key, work string, wantOnce, wantAfresh int) {
 		t.Helper()
 		if _, err := startPayout.Call(t.Context(), w, key, work); err != nil {
@@ -106,7 +106,7 @@ func TestResumedWorkKeepsItsIDAndItsResults(t *testing.T) {
 func TestAProgramWithoutTheTaskKeepsItsResults(t *testing.T) {
 	t.Parallel()
 	kinds := payrolls(new(sync.Map))
-	w := grainstest.Strict(t, kinds...)
+	w := grainstest.New(t, kinds...)
 	_, _ = startPayout.Call(t.Context(), w, "p", "june")
 	w.Settle()
 	earlier := grains.New("Payroll", grains.OnRead(showPayroll, func(p *payroll, _ *grains.View, _ int) (payroll, error) { return *p, nil }))

@@ -71,7 +71,7 @@ func TestWatchersSeeAFieldBesideAMessage(t *testing.T) {
 			}),
 			grains.OnRead(showEasel, func(e *typed, _ *grains.View, _ struct{}) (string, error) { return e.Typist, nil }),
 		)
-		n, err := node.Open(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Strict: true, Kinds: []*grains.Kind{k}})
+		n, err := node.Open(t.Context(), node.Config{Store: node.StoreMemory, Shards: 1, Kinds: []*grains.Kind{k}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -95,7 +95,7 @@ func TestWatchersSeeFieldsThatAreNotStored(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		store := faultstore.Durable(1)
-		cfg := node.Config{Store: node.StoreMemory, Shards: 1, ResidentLimit: 4, Strict: true, Kinds: []*grains.Kind{easels()}}
+		cfg := node.Config{Store: node.StoreMemory, Shards: 1, ResidentLimit: 4, Kinds: []*grains.Kind{easels()}}
 		n, err := node.OpenIn(t.Context(), cfg, node.Environment{Store: store})
 		if err != nil {
 			t.Fatal(err)

@@ -141,7 +141,7 @@ func inBakeries(t *testing.T, test func(t *testing.T, to handles.Invoker, runs *
 			synctest.Test(t, func(t *testing.T) {
 				runs := new(atomic.Int32)
 				if place == "world" {
-					test(t, grainstest.Strict(t, bakeries(runs)), runs)
+					test(t, grainstest.New(t, bakeries(runs)), runs)
 				} else {
 					test(t, newRig(t, durableStore(), bakeries(runs)), runs)
 				}
@@ -227,7 +227,7 @@ func TestRetriesOfAWaitingCallShareOneResult(t *testing.T) {
 func TestMessagesAndTransactionsWakeButDoNotWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := grainstest.Strict(t, bakeries(new(atomic.Int32)))
+		w := grainstest.New(t, bakeries(new(atomic.Int32)))
 		txn := handles.NewTxn(w, "home")
 		takeLoaf.In(txn, "b", time.Hour)
 		if err := txn.Commit(t.Context()); !errors.Is(err, soldOut) {

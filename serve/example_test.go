@@ -15,24 +15,20 @@ import (
 
 // This is the whole function main of a program. It runs until SIGINT or SIGTERM.
 func Example() {
-	serve.Program{
-		Kinds:  []*grains.Kind{wallet.NewAccountKind()},
-		Strict: true,
-	}.Main()
+	serve.Program{Kinds: []*grains.Kind{wallet.NewAccountKind()}}.Main()
 }
 
 // Start returns the program's public routes. A test can call it with a node of its own.
 func ExampleProgram() {
 	program := serve.Program{
-		Kinds:  []*grains.Kind{wallet.NewAccountKind()},
-		Strict: true,
+		Kinds: []*grains.Kind{wallet.NewAccountKind()},
 		Start: func(_ context.Context, node *quern.Node) (http.Handler, error) {
 			return node.Web(wallet.AccountMethods.Balance.Allow(grains.Owner)), nil
 		},
 	}
 
 	ctx := context.Background()
-	node, err := quern.Open(ctx, quern.Config{Store: quern.StoreMemory, Kinds: program.Kinds, Strict: true})
+	node, err := quern.Open(ctx, quern.Config{Store: quern.StoreMemory, Kinds: program.Kinds})
 	if err != nil {
 		log.Fatal(err)
 	}

@@ -40,7 +40,7 @@ func testPacking[Q any](t *testing.T, pack func(time.Duration) Q) {
 	flow, child := workflow.New[Q, int]("Flow"), workflow.New[Q, int]("Child")
 	step, jobs := workflow.NewStep[Q, int]("Step"), workflow.NewQueue[Q, int]("Jobs")
 	work := func(a *workflow.Attempt, _ Q) (int, error) { return post.Call(a, a, "run", pack(time.Second)) }
-	w := grainstest.Strict(t,
+	w := grainstest.New(t,
 		grains.New("Wall", grains.OnWrite(post, func(posts *int, _ *grains.Turn, _ Q) (int, error) {
 			*posts++
 			return *posts, nil

@@ -291,7 +291,7 @@ func TestWhatRetryRepeats(t *testing.T) {
 func TestChildren(t *testing.T) {
 	t.Parallel()
 	service := &outage{with: closed.Refuse("for good").With("since", "today")}
-	w := grainstest.Strict(t, accounts,
+	w := grainstest.New(t, accounts,
 		ship.Kind(func(w *workflow.Run, what string) (string, error) {
 			switch what {
 			case "again":
@@ -332,7 +332,7 @@ func TestParentRetriesItsJob(t *testing.T) {
 	t.Parallel()
 	service, parent := &outage{with: closed}, new(clogged)
 	parent.repaired.Store(true)
-	w := grainstest.Strict(t, accounts, parent.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+	w := grainstest.New(t, accounts, parent.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
 		_, err := flaky.Do(w, 1)
 		return "", err
 	}, service.part(t)))

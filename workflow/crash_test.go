@@ -76,7 +76,7 @@ func TestEveryCrashPoint(t *testing.T) {
 func (s story) tell(t *testing.T, crashAt int) {
 	t.Helper()
 	b := newBank()
-	w := grainstest.Strict(t, accounts, ships(), b.orders(placeOrder))
+	w := grainstest.New(t, accounts, ships(), b.orders(placeOrder))
 	w.CrashAt(crashAt)
 	do(t, w, order.Start, "o", 70)
 	if !s.early {

@@ -90,7 +90,7 @@ func TestDeployments(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			b := newBank()
-			w := grainstest.Strict(t, b.orders(v1))
+			w := grainstest.New(t, b.orders(v1))
 			do(t, w, order.Start, "o", 5)
 			w.Settle()
 			found, err := workflow.Check(t.Context(), w, b.orders(c.v2))
@@ -122,7 +122,7 @@ func deploy(t *testing.T, w *grainstest.World, kinds ...*grains.Kind) {
 func TestSinceKeepsItsAnswer(t *testing.T) {
 	t.Parallel()
 	b := newBank()
-	w := grainstest.Strict(t, b.orders(lines(sleeping(time.Hour))))
+	w := grainstest.New(t, b.orders(lines(sleeping(time.Hour))))
 	do(t, w, order.Start, "old", 0)
 	deploy(t, w, b.orders(func(w *workflow.Run, _ int) (string, error) {
 		before := w.Since("change")
@@ -192,7 +192,7 @@ func quoting[In, Out, Request, Result, Value any]() *grains.Kind {
 func TestChangedTypesAreRefused(t *testing.T) {
 	t.Parallel()
 	type q = quote
-	w := grainstest.Strict(t, quoting[q, q, q, q, q]())
+	w := grainstest.New(t, quoting[q, q, q, q, q]())
 	do(t, w, workflow.New[q, q]("Order").Start, "o", q{250})
 	for place, kind := range map[string]*grains.Kind{
 		"request":       quoting[renamedQuote, q, q, q, q](),
@@ -226,7 +226,7 @@ func asking[Q, A any](in Q, reply A) []*grains.Kind {
 
 func TestAddedFieldBlocksNothing(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, asking(quote{250}, quote{7})...)
+	w := grainstest.New(t, asking(quote{250}, quote{7})...)
 	do(t, w, order.Start, "o", 0)
 	w.Settle()
 	deploy(t, w, asking(widerQuote{Cents: 250}, widerQuote{})...)

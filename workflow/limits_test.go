@@ -68,7 +68,7 @@ func TestHistoryOfLargeTransactions(t *testing.T) {
 	const transactions, calls = 5, 3
 	markup := strings.Repeat("<", 60<<10)
 	render := grains.Write[none, string]("Page", "Render")
-	w := grainstest.Strict(t,
+	w := grainstest.New(t,
 		grains.New("Page", grains.OnWrite(render, func(*int, *grains.Turn, none) (string, error) { return markup, nil })),
 		newBank().orders(func(w *workflow.Run, _ int) (_ string, err error) {
 			for i := range transactions {
@@ -234,7 +234,7 @@ func TestOverloadedJobsAreSentAgain(t *testing.T) {
 	t.Parallel()
 	for _, cancel := range []bool{false, true} {
 		queue := new(clogged)
-		w := grainstest.Strict(t, queue.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+		w := grainstest.New(t, queue.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
 			all := []workflow.Future[int]{peer.Go(w, "p", "")}
 			_ = w.Sleep("until the peer has failed", time.Second)
 			for i := range 7 {
@@ -263,7 +263,7 @@ func TestOverloadedJobsAreSentAgain(t *testing.T) {
 func TestOverloadedResultsAreSentAgain(t *testing.T) {
 	t.Parallel()
 	parent := new(clogged)
-	w := grainstest.Strict(t, parent.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+	w := grainstest.New(t, parent.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
 		if w.Key() == "0" {
 			return "", nil
 		}
@@ -289,7 +289,7 @@ func TestInternalMethodsTrustNobody(t *testing.T) {
 		id.Store(a.ID())
 		return 0, errors.New("not yet")
 	}))
-	w := grainstest.Strict(t, kind, ships(), workflow.New[none, string]("Parent").Kind(func(w *workflow.Run, _ none) (string, error) {
+	w := grainstest.New(t, kind, ships(), workflow.New[none, string]("Parent").Kind(func(w *workflow.Run, _ none) (string, error) {
 		return ship.Do(w, "s", "box")
 	}))
 	parent := workflow.New[none, string]("Parent")

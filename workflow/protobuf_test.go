@@ -50,7 +50,7 @@ func TestMessagesPassThroughEveryOperation(t *testing.T) {
 		in.Name = file.GetFileName()
 		return in, errors.Join(first, second, third, fourth, fifth)
 	}
-	w := grainstest.Strict(t, parent.Kind(run, workflow.OnSignal(signal)), child.Kind(step.Do, workflow.OnStep(step, nextField)),
+	w := grainstest.New(t, parent.Kind(run, workflow.OnSignal(signal)), child.Kind(step.Do, workflow.OnStep(step, nextField)),
 		jobs.Kind(workflow.Limits{}, nextField), runs.KindFor(workflow.Limits{}, child))
 	for range 2 {
 		if _, err := parent.Start.Call(t.Context(), w, "p", &pbField{Kind: typepb.Field_TYPE_BOOL}); err != nil {
@@ -74,7 +74,7 @@ func TestProtobufKindGetsTheResultOfAJob(t *testing.T) {
 	jobs := workflow.NewQueue[*pbField, *pbField]("Jobs")
 	ask, done := grains.Write[*pbField, struct{}]("Asker", "Ask"), grains.Write[workflow.Done[*pbField], struct{}]("Asker", "Done")
 	get := grains.Read[struct{}, *pbField]("Asker", "Get")
-	w := grainstest.Strict(t, jobs.Kind(workflow.Limits{}, nextField), grains.New("Asker",
+	w := grainstest.New(t, jobs.Kind(workflow.Limits{}, nextField), grains.New("Asker",
 		grains.OnWrite(ask, func(_ *pbField, t *grains.Turn, in *pbField) (struct{}, error) {
 			jobs.Add.Send(t, "q", workflow.Job[*pbField]{Request: in, Reply: "Done"})
 			jobs.Add.Send(t, "q", workflow.Job[*pbField]{Reply: "Done"}) // its function gets an empty message
@@ -97,7 +97,7 @@ func TestProtobufKindGetsTheResultOfAJob(t *testing.T) {
 func TestWorkersGetProtoJSON(t *testing.T) {
 	t.Parallel()
 	kind := workflow.NewQueue[*pbField, *pbFile]("Jobs").Kind(workflow.Limits{}, nil)
-	site := grainstest.Strict(t, kind).Handler(kind)
+	site := grainstest.New(t, kind).Handler(kind)
 	for _, c := range []struct{ method, path, body, want string }{
 		{path: "/Jobs/Add?key=q", body: `{"Request":{"nunber":1}}`, want: "INVALID_FIELD"},
 		{path: "/Jobs/Add?key=q", body: `{"ID":"j", "Request": {"kind":"TYPE_BOOL"} }`, want: `"j"`},
@@ -117,7 +117,7 @@ func TestWorkersGetProtoJSON(t *testing.T) {
 func TestStoredMessagesAreCheckedAndUpgraded(t *testing.T) {
 	t.Parallel()
 	old := workflow.New[*pbFile, string]("Namer")
-	w := grainstest.Strict(t, old.Kind(func(w *workflow.Run, _ *pbFile) (string, error) { return "", w.Sleep("rest", time.Hour) }))
+	w := grainstest.New(t, old.Kind(func(w *workflow.Run, _ *pbFile) (string, error) { return "", w.Sleep("rest", time.Hour) }))
 	if _, err := old.Start.Call(t.Context(), w, "r", &pbFile{FileName: "a"}); err != nil {
 		t.Fatal(err)
 	}
@@ -153,7 +153,7 @@ func addInTransaction[Q any](flow workflow.Workflow[int, int], request Q) []*gra
 func TestMessageInATransactionCanGetFields(t *testing.T) {
 	t.Parallel()
 	flow := workflow.New[int, int]("Adder")
-	w := grainstest.Strict(t, addInTransaction(flow, new(emptypb.Empty))...)
+	w := grainstest.New(t, addInTransaction(flow, new(emptypb.Empty))...)
 	if _, err := flow.Start.Call(t.Context(), w, "r", 7); err != nil {
 		t.Fatal(err)
 	}

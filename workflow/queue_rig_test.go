@@ -73,7 +73,7 @@ func newQueueRig(t *testing.T, queue *grains.Kind, others ...*grains.Kind) *queu
 		}),
 		grains.OnRead(bossSays, func(b *boss, _ *grains.View, _ struct{}) (boss, error) { return *b, nil }))
 	r.others = append([]*grains.Kind{bosses}, others...)
-	r.World = grainstest.Strict(t, append([]*grains.Kind{queue}, r.others...)...)
+	r.World = grainstest.New(t, append([]*grains.Kind{queue}, r.others...)...)
 	return r
 }
 

@@ -24,7 +24,7 @@ func newBareQueue(t *testing.T, l Limits) *bareQueue {
 	t.Helper()
 	b, k := &bareQueue{t: t}, &queueKind{limits: l}
 	NewQueue[int, int]("Bare").bind(k)
-	b.World = grainstest.Strict(t, grains.New("Bare",
+	b.World = grainstest.New(t, grains.New("Bare",
 		queueCommand(k, bareTurn, func(q *queueTurn, _ none) error {
 			b.change(q)
 			return nil

@@ -75,7 +75,7 @@ func TestRenamedStepKeepsItsID(t *testing.T) {
 	t.Parallel()
 	failed, working := &provider{err: errors.New("no reply")}, new(provider)
 	before, after := workflow.NewStep[string, string]("Pay"), workflow.NewStep[string, string]("Settle")
-	w := grainstest.Strict(t, order.Kind(lines(doing(before, "")), workflow.OnStep(before, failed.attempt)))
+	w := grainstest.New(t, order.Kind(lines(doing(before, "")), workflow.OnStep(before, failed.attempt)))
 	do(t, w, order.Start, "o", 0)
 	w.Settle()
 	wrong := order.Kind(lines(removing("Pay"), doing(after, "")), workflow.OnStep(before, working.attempt), workflow.OnStep(after, working.attempt))
@@ -105,7 +105,7 @@ func TestRenamedSignalKeepsItsValues(t *testing.T) {
 			return all, nil
 		}, workflow.OnSignal(s))
 	}
-	w, remark := grainstest.Strict(t, reading(note)), workflow.NewSignal[string]("Order", "Remark")
+	w, remark := grainstest.New(t, reading(note)), workflow.NewSignal[string]("Order", "Remark")
 	do(t, w, order.Start, "o", 0)
 	do(t, w, note.WriteMethod, "o", "a")
 	wantCheck(t, w, "Note has an unread value", reading(remark))
@@ -137,7 +137,7 @@ func TestRenamedKindsBlockNothing(t *testing.T) {
 			queue.Kind(workflow.Limits{}, new(provider).attempt).StoredAs("Line"),
 		}
 	}
-	w := grainstest.Strict(t, program("")...)
+	w := grainstest.New(t, program("")...)
 	do(t, w, order.Start, "o", 0)
 	w.Settle()
 	wantCheck(t, w, "", program("2")...)
@@ -153,7 +153,7 @@ func TestCheckOfARenamedWorkflow(t *testing.T) {
 			return "", w.Sleep(timer, time.Hour)
 		}).StoredAs("Order")
 	}
-	w := grainstest.Strict(t, renamed("Order", "pause"))
+	w := grainstest.New(t, renamed("Order", "pause"))
 	do(t, w, order.Start, "o", 0)
 	for _, next := range []grains.Name{"Purchase", "Purchase", "Sale"} {
 		wantCheck(t, w, "", renamed(next, "pause"))
@@ -243,7 +243,7 @@ func storing[V any](upgrades ...grains.ValueUpgrade[V]) []*grains.Kind {
 
 func TestUpgradesOfStoredValues(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, storing[quote]()...)
+	w := grainstest.New(t, storing[quote]()...)
 	do(t, w, workflow.New[quote, string]("Order").Start, "o", quote{1})
 	do(t, w, workflow.NewSignal[quote]("Order", "Offer").WriteMethod, "o", quote{2})
 	w.Settle()
@@ -265,7 +265,7 @@ func TestOptionsLeaveABuiltKindAlone(t *testing.T) {
 	t.Parallel()
 	f, step := workflow.New[int, string]("Order"), workflow.NewStep[int, string]("Print")
 	signal := workflow.NewSignal[int]("Order", "Number")
-	w := grainstest.Strict(t, f.Kind(func(w *workflow.Run, _ int) (string, error) {
+	w := grainstest.New(t, f.Kind(func(w *workflow.Run, _ int) (string, error) {
 		n, _ := signal.Wait(w, workflow.Forever)
 		return step.Do(w, n)
 	}, workflow.OnSignal(signal), workflow.OnStep(step, func(_ *workflow.Attempt, n int) (string, error) { return fmt.Sprint(n), nil })))

@@ -109,7 +109,7 @@ func ships() *grains.Kind {
 // begun returns a world in which the run "o" has got as far as it can.
 func begun(t *testing.T, c code, more ...workflow.Part) *grainstest.World {
 	t.Helper()
-	w := grainstest.Strict(t, accounts, ships(), newBank().orders(c, more...))
+	w := grainstest.New(t, accounts, ships(), newBank().orders(c, more...))
 	do(t, w, order.Start, "o", 5)
 	w.Settle()
 	return w

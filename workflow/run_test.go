@@ -20,7 +20,7 @@ import (
 
 func TestLifeOfARun(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, accounts, newBank().orders(func(w *workflow.Run, n int) (string, error) {
+	w := grainstest.New(t, accounts, newBank().orders(func(w *workflow.Run, n int) (string, error) {
 		began := w.Now()
 		n, _ = double.Do(w.Scope("a/b"), n)
 		w.Report("doubled")
@@ -233,7 +233,7 @@ func TestSignals(t *testing.T) {
 
 func TestStartAndSignalInOneTransaction(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, workflow.Forever) }))
+	w := grainstest.New(t, accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) { return note.Wait(w, workflow.Forever) }))
 	do(t, w, setClosed, "closed", true)
 	for _, payer := range []string{"closed", "open"} {
 		wantRun(t, w, "", "")
@@ -251,7 +251,7 @@ func TestStartAndSignalInOneTransaction(t *testing.T) {
 func TestAgain(t *testing.T) {
 	t.Parallel()
 	b := newBank()
-	w := grainstest.Strict(t, b.orders(func(w *workflow.Run, n int) (string, error) {
+	w := grainstest.New(t, b.orders(func(w *workflow.Run, n int) (string, error) {
 		text, err := note.Wait(w, workflow.Forever)
 		if err != nil || text != fmt.Sprint(n) || w.Round() != n {
 			return "", fmt.Errorf("round %d got %q: %w", n, text, rejected)
@@ -290,7 +290,7 @@ func TestAgainOfAnotherWorkflowBlocks(t *testing.T) {
 
 func TestCallsAndTransactions(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) {
+	w := grainstest.New(t, accounts, newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 		_, refusal := workflow.Call(w, add, "closed", 1)
 		_, invalid := workflow.Call(w.Scope(2), add, "", 1)
 		var sum grains.Reply[int]
@@ -321,7 +321,7 @@ func TestCallsAndTransactions(t *testing.T) {
 func TestAllWorkActsAsTheStarter(t *testing.T) {
 	t.Parallel()
 	ask := workflow.NewStep[none, string]("Ask")
-	w := grainstest.Strict(t, accounts,
+	w := grainstest.New(t, accounts,
 		ship.Kind(func(w *workflow.Run, _ string) (string, error) { return workflow.Call(w, whoami, "a", none{}) }),
 		newBank().orders(func(w *workflow.Run, _ int) (string, error) {
 			_, _ = approval.Wait(w, workflow.Forever)

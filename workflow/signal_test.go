@@ -190,7 +190,7 @@ func TestWaitGivesARunTimeToAppear(t *testing.T) {
 func TestQueuedRun(t *testing.T) {
 	t.Parallel()
 	p := new(provider)
-	w := grainstest.Strict(t, chores.KindFor(workflow.Limits{}, errand), errands(p.attempt))
+	w := grainstest.New(t, chores.KindFor(workflow.Limits{}, errand), errands(p.attempt))
 	do(t, w, chores.Pause, "main", true)
 	want := map[string]workflow.Phase{
 		"signaled": workflow.Succeeded, "canceled": workflow.Stopped, "aborted": workflow.Stopped, "dropped": workflow.Stopped, "erased": "",

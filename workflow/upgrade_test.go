@@ -139,7 +139,7 @@ func TestUpgradeOfJobs(t *testing.T) {
 	t.Parallel()
 	for _, performer := range []string{"function", "workflow", "workers"} {
 		old, kinds := quoteQueue(performer, quote{1})
-		w := grainstest.Strict(t, kinds...)
+		w := grainstest.New(t, kinds...)
 		do(t, w, old.Add, "main", workflow.Job[quote]{ID: "leased", Request: quote{2}})
 		do(t, w, old.Take.IdempotencyKey("take"), "main", workflow.Take{})
 		do(t, w, order.Start, "o", 0)

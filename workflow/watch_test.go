@@ -19,7 +19,7 @@ func TestWatchOfAnIdleRunIsIdle(t *testing.T) {
 		flow := workflow.New[int, int]("Idle")
 		phase := grains.Read[struct{}, workflow.Phase]("Overview", "Phase")
 		var runs atomic.Int64
-		w := grainstest.Production(t,
+		w := grainstest.New(t,
 			flow.Kind(func(_ *workflow.Run, in int) (int, error) { return in, nil }),
 			grains.New("Overview", grains.OnQuery(phase, func(_ *int, q *grains.Query, _ struct{}) (workflow.Phase, error) {
 				runs.Add(1)

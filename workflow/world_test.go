@@ -48,7 +48,7 @@ func TestAWorldComparesTheAttemptsOfStepsAndJobs(t *testing.T) {
 	open := func(t *testing.T) *grainstest.World {
 		t.Helper()
 		r.TB = t
-		return grainstest.Production(r, queue.Kind(workflow.Limits{}, claim),
+		return grainstest.New(r, queue.Kind(workflow.Limits{}, claim),
 			flow.Kind(func(w *workflow.Run, _ int) (int64, error) { return step.Do(w, "step") }, workflow.OnStep(step, claim)))
 	}
 	bubble.Run(t, open, func(t *testing.T, w *grainstest.World) {

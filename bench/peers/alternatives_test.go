@@ -147,7 +147,7 @@ func runSteps(addr, dir string) error {
 		}
 		return n, err
 	}, workflow.OnStep(next, func(_ *workflow.Attempt, n int64) (int64, error) { return n + 1, nil }))
-	node, err := quern.Open(context.Background(), quern.Config{DataDir: dir, Kinds: []*grains.Kind{kind}, Strict: true})
+	node, err := quern.Open(context.Background(), quern.Config{DataDir: dir, Kinds: []*grains.Kind{kind}})
 	if err != nil {
 		return err
 	}

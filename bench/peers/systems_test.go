@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	case nodeRole:
 		os.Args = slices.Delete(os.Args, 1, 2)
 		kinds := append(tpcc.Kinds(), accountKind(), vaultKind(), userKind(), purchaseKind(), playerKind(), refereeKind())
-		serve.Program{Kinds: kinds, Strict: true}.Main()
+		serve.Program{Kinds: kinds}.Main()
 	case serviceRole:
 		log.Fatal(runService(flag.Arg(1), flag.Arg(2), flag.Arg(3)))
 	case workflowRole:

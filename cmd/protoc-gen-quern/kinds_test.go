@@ -172,7 +172,7 @@ func (f forwarders) Count(s *meterv1.MeterState, t *grains.Turn, in *meterv1.Rea
 func TestMessagesAndTransactions(t *testing.T) {
 	t.Parallel()
 
-	w := grainstest.Strict(t, meterv1.NewMeterKind(forwarders{}))
+	w := grainstest.New(t, meterv1.NewMeterKind(forwarders{}))
 	five := &meterv1.Reading{Value: new(int64(5))}
 	txn := handles.NewTxn(w, "a")
 	counted := meterv1.MeterIn(txn, "a").Count(five)
@@ -199,7 +199,7 @@ func TestCommentsReachOpenAPI(t *testing.T) {
 
 	kind := shopv1.NewCartKind(carts{})
 	response := httptest.NewRecorder()
-	grainstest.Strict(t, kind).Handler(kind).ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/openapi.json", nil))
+	grainstest.New(t, kind).Handler(kind).ServeHTTP(response, httptest.NewRequestWithContext(t.Context(), http.MethodGet, "/openapi.json", nil))
 	for _, want := range []string{
 		`"A Cart holds what a customer is about to buy.\n\nIts key is the customer's name."`,
 		`"Get returns all items."`,

@@ -22,7 +22,7 @@ func newWorld(t *testing.T, handler http.HandlerFunc) *grainstest.World {
 	t.Helper()
 	service := httptest.NewServer(handler)
 	t.Cleanup(service.Close)
-	return grainstest.Production(t, kinds(Model{URL: service.URL})...)
+	return grainstest.New(t, kinds(Model{URL: service.URL})...)
 }
 
 func ask(t *testing.T, w *grainstest.World, question string) {
@@ -143,7 +143,7 @@ func TestFailuresOfTheService(t *testing.T) {
 
 func TestBadQuestions(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Production(t, kinds(Model{})...)
+	w := grainstest.New(t, kinds(Model{})...)
 	for _, question := range []string{" ", strings.Repeat("?", maxQuestionBytes+1)} {
 		if err := ConversationAt(w, "c").Ask(t.Context(), question); !errors.Is(err, BadQuestion) {
 			t.Errorf("a question of %d bytes got %v, want %v", len(question), err, BadQuestion)

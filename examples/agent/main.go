@@ -39,7 +39,7 @@ import (
 const timeout = 10 * time.Second
 
 func main() {
-	cfg := quern.Config{Strict: true, Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))}
+	cfg := quern.Config{Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn}))}
 	model := Model{Key: os.Getenv("AGENT_API_KEY")}
 	name := flag.String("conversation", "default", "name of the conversation")
 	flag.StringVar(&model.URL, "url", "", "URL of a chat completions endpoint (default: a built-in stand-in)")

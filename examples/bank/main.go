@@ -82,5 +82,5 @@ func kind(c cards) *grains.Kind {
 }
 
 func main() {
-	serve.Program{Kinds: []*grains.Kind{kind(cards(os.Getenv("CARDS_URL")))}, Strict: true}.Main()
+	serve.Program{Kinds: []*grains.Kind{kind(cards(os.Getenv("CARDS_URL")))}}.Main()
 }

@@ -16,7 +16,6 @@ import (
 func open(t *testing.T, config quern.Config) *quern.Node {
 	t.Helper()
 	config.Listen, config.Kinds = "127.0.0.1:0", []*grains.Kind{kind("")}
-	config.Strict = true
 	node, err := quern.Open(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)

@@ -53,7 +53,7 @@ func TestTransfers(t *testing.T) {
 	for commit := range 12 {
 		company := &company{charged: make(map[string]int64)}
 		server := httptest.NewServer(company)
-		w := grainstest.Production(t, kind(cards(server.URL)))
+		w := grainstest.New(t, kind(cards(server.URL)))
 		w.CrashAt(commit)
 		do(t, w, m.Close, "carol", "order-1", &bankv1.CloseRequest{}, nil)
 		do(t, w, m.TopUp, "alice", "order-2", &bankv1.TopUpRequest{Cents: 1000}, nil)

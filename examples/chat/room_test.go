@@ -10,7 +10,7 @@ import (
 )
 
 func TestRepeatedLinesCountOnce(t *testing.T) {
-	w := grainstest.Production(t, kinds()...)
+	w := grainstest.New(t, kinds()...)
 	say := func(user string, drafts ...Draft) error {
 		return RoomAt(w, "lobby").Say(grains.WithUser(t.Context(), user), drafts)
 	}
@@ -38,7 +38,7 @@ func TestRepeatedLinesCountOnce(t *testing.T) {
 
 func TestNumbersOutlastTheirLinesAndThenExpire(t *testing.T) {
 	count := grains.Read[struct{}, [2]int](RoomKind, "Count")
-	w := grainstest.Production(t, NewRoomKind(grains.OnRead(count, func(_ *Room, v *grains.View, _ struct{}) ([2]int, error) {
+	w := grainstest.New(t, NewRoomKind(grains.OnRead(count, func(_ *Room, v *grains.View, _ struct{}) ([2]int, error) {
 		return [2]int{Lines.Len(v), LastNumbers.Len(v)}, nil
 	})))
 	for range 24 { // one of these hours begins a day

@@ -26,7 +26,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 		return err
 	}
 	defer func() { _ = os.RemoveAll(dir) }()
-	node, err := quern.Open(ctx, quern.Config{DataDir: dir, Strict: true})
+	node, err := quern.Open(ctx, quern.Config{DataDir: dir})
 	if err != nil {
 		return err
 	}

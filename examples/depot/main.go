@@ -41,7 +41,6 @@ func run(ctx context.Context) (err error) {
 	node, err := quern.Open(ctx, quern.Config{
 		DataDir: "quern-data",
 		Kinds:   []*grains.Kind{stockKind, NewRestockKind()},
-		Strict:  true,
 		Listen:  "127.0.0.1:7411", // for the stubs of Stock, and the command quern
 		HTTP:    "127.0.0.1:7412", // for JSON, gRPC-Web, Connect and the console
 	})

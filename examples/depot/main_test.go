@@ -37,7 +37,6 @@ func open(t *testing.T, config quern.Config) *quern.Node {
 	config.Store = quern.StoreMemory
 	config.Listen, config.HTTP = "127.0.0.1:0", "127.0.0.1:0"
 	config.Kinds = []*grains.Kind{stockKind, NewRestockKind()}
-	config.Strict = true
 	node, err := quern.Open(t.Context(), config)
 	check(t, err)
 	t.Cleanup(func() { _ = node.Close(context.WithoutCancel(t.Context())) })
@@ -128,7 +127,7 @@ func TestCheckout(t *testing.T) {
 
 func TestHistoryShowsMessages(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Production(t, stockKind, NewRestockKind())
+	w := grainstest.New(t, stockKind, NewRestockKind())
 	_, err := depotv1.StockAt(w, "tea").Reorder(t.Context(), &depotv1.Amount{Units: 10})
 	check(t, err)
 	w.Settle()

@@ -16,4 +16,4 @@ func (a *Account) Deposit(_ *grains.Turn, cents int64) int64 {
 	return a.Balance
 }
 
-func main() { serve.Program{Kinds: []*grains.Kind{NewAccountKind()}, Strict: true}.Main() }
+func main() { serve.Program{Kinds: []*grains.Kind{NewAccountKind()}}.Main() }

@@ -45,7 +45,7 @@ func follow(ctx context.Context, node handles.Invoker, lastSeen uint64, show fun
 }
 
 func TestADeliveryReachesWatchersAndFollowers(t *testing.T) {
-	w := grainstest.Production(t, kinds()...)
+	w := grainstest.New(t, kinds()...)
 	must(t, CourierAt(w, "Ada").Report(t.Context(), Position{Point{200, 200}, w.Now()}))
 	must(t, OrderAt(w, "pizza").Place(t.Context(), Point{400, 200}))
 	must(t, OrderAt(w, "pizza").Take(t.Context(), "Ada"))
@@ -82,7 +82,7 @@ func TestADeliveryReachesWatchersAndFollowers(t *testing.T) {
 }
 
 func TestPositionsCountOnceAndExpire(t *testing.T) {
-	ctx, w := t.Context(), grainstest.Production(t, kinds()...)
+	ctx, w := t.Context(), grainstest.New(t, kinds()...)
 	ada := CourierAt(w, "Ada")
 	first, second := Position{Point{0, 0}, w.Now()}, Position{Point{300, 400}, w.Now().Add(5 * time.Second)}
 	for _, p := range []Position{first, second, second, first} {
@@ -101,7 +101,7 @@ func TestPositionsCountOnceAndExpire(t *testing.T) {
 }
 
 func TestRules(t *testing.T) {
-	w := grainstest.Production(t, kinds()...)
+	w := grainstest.New(t, kinds()...)
 	site := routes(w.Web(open...))
 	expect := func(token, path, body, want string) {
 		t.Helper()

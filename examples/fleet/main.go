@@ -22,7 +22,7 @@ import (
 	"github.com/quern-io/quern/serve"
 )
 
-func main() { serve.Program{Kinds: kinds(), Strict: true, Start: start}.Main() }
+func main() { serve.Program{Kinds: kinds(), Start: start}.Main() }
 
 func start(ctx context.Context, node *quern.Node) (http.Handler, error) {
 	go simulate(ctx, node)

@@ -154,7 +154,7 @@ func (b *broker) wantStop(to handles.Invoker, text string) {
 
 func openNode(t *testing.T, meter *grains.Kind) *quern.Node {
 	t.Helper()
-	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Strict: true, Kinds: []*grains.Kind{NewPartitionKind(), meter}})
+	node, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{NewPartitionKind(), meter}})
 	must(t, err)
 	t.Cleanup(func() { must(t, node.Close(context.WithoutCancel(t.Context()))) })
 	return node

@@ -27,7 +27,7 @@ import (
 const streamName = "READINGS"
 
 func main() {
-	serve.Program{Kinds: []*grains.Kind{NewPartitionKind(), NewMeterKind()}, Strict: true, Start: start}.Main()
+	serve.Program{Kinds: []*grains.Kind{NewPartitionKind(), NewMeterKind()}, Start: start}.Main()
 }
 
 // start runs a consumer on each node. If that stops, the node goes on, so that an operator can call Skip.

@@ -62,5 +62,5 @@ func (p *Parcel) Labeled(t *grains.Turn, done workflow.Done[string]) {
 func (p *Parcel) Show(*grains.View) Parcel { return *p }
 
 func main() {
-	serve.Program{Kinds: []*grains.Kind{NewParcelKind(), notices, NewLabelsKind(workflow.Limits{})}, Strict: true}.Main()
+	serve.Program{Kinds: []*grains.Kind{NewParcelKind(), notices, NewLabelsKind(workflow.Limits{})}}.Main()
 }

@@ -10,7 +10,7 @@ import (
 func TestShip(t *testing.T) {
 	t.Parallel()
 	ctx := t.Context()
-	w := grainstest.Production(t, NewParcelKind(), notices, NewLabelsKind(workflow.Limits{}))
+	w := grainstest.New(t, NewParcelKind(), notices, NewLabelsKind(workflow.Limits{}))
 	if err := ParcelAt(w, "p1").Ship(ctx, Parcel{Seller: "ann", Address: "1 Mill Lane"}); err != nil {
 		t.Fatal(err)
 	}

@@ -31,7 +31,7 @@ func (l logLines) Write(line []byte) (int, error) {
 
 func newSite(t *testing.T) (*site, *browser) {
 	t.Helper()
-	s := &site{world: grainstest.Production(t, kinds()...), provider: newFakeProvider(t), log: make(logLines, 100)}
+	s := &site{world: grainstest.New(t, kinds()...), provider: newFakeProvider(t), log: make(logLines, 100)}
 	getenv := func(name string) string { return s.provider.settings()[name] }
 	l, err := newLogin(s.world, getenv, slog.New(slog.NewTextHandler(s.log, nil)))
 	must(t, err)

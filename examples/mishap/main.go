@@ -35,4 +35,4 @@ func (a *Account) Withdraw(_ *grains.Turn, cents int64) int64 {
 	return a.Cents
 }
 
-func main() { serve.Program{Kinds: []*grains.Kind{NewAccountKind()}, Strict: true}.Main() }
+func main() { serve.Program{Kinds: []*grains.Kind{NewAccountKind()}}.Main() }

@@ -9,7 +9,7 @@ import (
 )
 
 func TestPowerLoss(t *testing.T) {
-	ctx, w := t.Context(), grainstest.Production(t, kinds(pretend{})...)
+	ctx, w := t.Context(), grainstest.New(t, kinds(pretend{})...)
 	alice := AccountAt(w, "alice")
 	w.CrashAt(1)  // the power fails as soon as the next change is on disk
 	for range 2 { // so the caller gets OUTCOME_UNKNOWN and retries

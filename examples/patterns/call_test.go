@@ -46,7 +46,6 @@ func payWages(ctx context.Context, to handles.Invoker, month string, wages map[s
 
 func open(t *testing.T, config quern.Config) *quern.Node {
 	t.Helper()
-	config.Strict = true
 	node, err := quern.Open(t.Context(), config)
 	if err != nil {
 		t.Fatal(err)

@@ -10,7 +10,7 @@ import (
 )
 
 func TestLoginExpires(t *testing.T) {
-	w := grainstest.Production(t, NewLoginKind())
+	w := grainstest.New(t, NewLoginKind())
 	stored := func() (n int) {
 		for _, err := range grains.All[Login](t.Context(), w, LoginKind, grains.Range[string]{}) {
 			if err != nil {
@@ -36,7 +36,7 @@ func TestLoginExpires(t *testing.T) {
 }
 
 func TestMeterForgets(t *testing.T) {
-	w := grainstest.Production(t, NewMeterKind())
+	w := grainstest.New(t, NewMeterKind())
 	wantSizes := func(want [2]int) {
 		t.Helper()
 		if got, err := MeterAt(w, "roof").Sizes(t.Context()); got != want || err != nil {

@@ -22,7 +22,7 @@ func authorize(ctx context.Context, call grains.Call, next func(context.Context)
 }
 
 func TestOnlyUsersWrite(t *testing.T) {
-	w := grainstest.Production(t, kinds(pretend{})...).Intercepted(authorize)
+	w := grainstest.New(t, kinds(pretend{})...).Intercepted(authorize)
 	if _, err := AccountAt(w, "alice").Deposit(t.Context(), 1); !errors.Is(err, failure.Unauthenticated) {
 		t.Errorf("an anonymous caller got %v", err)
 	}

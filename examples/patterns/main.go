@@ -12,7 +12,7 @@ import (
 
 //go:generate go run github.com/quern-io/quern/cmd/quern-generate
 
-func main() { serve.Program{Kinds: kinds(pretend{}), Strict: true}.Main() }
+func main() { serve.Program{Kinds: kinds(pretend{})}.Main() }
 
 // kinds lists all kinds, for the program and for its tests.
 func kinds(cards Cards) []*grains.Kind {

@@ -57,7 +57,7 @@ func (c *fakeCards) want(t *testing.T, cents ...int64) {
 func newWorld(t *testing.T) (*grainstest.World, *fakeCards) {
 	t.Helper()
 	cards := &fakeCards{charged: make(map[string]int64)}
-	return grainstest.Production(t, kinds(cards)...), cards
+	return grainstest.New(t, kinds(cards)...), cards
 }
 
 // write calls a method under an idempotency key until the outcome is known, and expects success.

@@ -9,7 +9,7 @@ import (
 )
 
 func TestRanking(t *testing.T) {
-	w := grainstest.Production(t, NewBoardKind())
+	w := grainstest.New(t, NewBoardKind())
 	var scores []Score
 	for i, player := range "abcdefghijkl" {
 		scores = append(scores, Score{int64(i), string(player)})

@@ -21,7 +21,7 @@ func persist(call func() error) error {
 
 func TestANameHasOneOwner(t *testing.T) {
 	for crash := range 20 {
-		w := grainstest.Production(t, NewMemberKind(), NewNicknameKind())
+		w := grainstest.New(t, NewMemberKind(), NewNicknameKind())
 		rename := func(id, member, name string) error {
 			return persist(func() error { return Rename(t.Context(), w, id, member, name) })
 		}
@@ -56,7 +56,7 @@ func (m *meddler) Invoke(ctx context.Context, op *handles.Operation) error {
 
 func TestADecisionIsAppliedOnceAndOnCurrentData(t *testing.T) {
 	for crash := range 14 {
-		ctx, w := t.Context(), grainstest.Production(t, NewAccountKind(pretend{}))
+		ctx, w := t.Context(), grainstest.New(t, NewAccountKind(pretend{}))
 		to := &meddler{w, func() {
 			_, err := AccountAt(w, "ann").Deposit(ctx, 100)
 			must(t, err)
@@ -76,7 +76,7 @@ func TestADecisionIsAppliedOnceAndOnCurrentData(t *testing.T) {
 
 func TestCommentsGoWithTheirArticle(t *testing.T) {
 	for crash := range 6 {
-		ctx, w := t.Context(), grainstest.Production(t, NewArticleKind(), NewCommentKind())
+		ctx, w := t.Context(), grainstest.New(t, NewArticleKind(), NewCommentKind())
 		article := ArticleAt(w, "news")
 		must(t, article.Publish(ctx))
 		var keys []string

@@ -7,7 +7,7 @@ import (
 )
 
 func TestSurvey(t *testing.T) {
-	ctx, w := t.Context(), grainstest.Production(t, NewSurveyKind(), NewVoterKind(), NewCourierKind())
+	ctx, w := t.Context(), grainstest.New(t, NewSurveyKind(), NewVoterKind(), NewCourierKind())
 	must(t, CourierAt(w, "web").Persuade(ctx, "7"))
 	w.Settle()
 	must(t, SurveyAt(w, "lunch").Open(ctx, 1200))

@@ -10,7 +10,7 @@ import (
 // A user gets every post that is published after the user starts following the author, even across
 // a power failure.
 func TestTimeline(t *testing.T) {
-	ctx, w := t.Context(), grainstest.Production(t, NewAuthorKind(), NewTimelineKind())
+	ctx, w := t.Context(), grainstest.New(t, NewAuthorKind(), NewTimelineKind())
 	for _, step := range [][2]string{{"bob", "first"}, {"carol", "second"}} {
 		must(t, AuthorAt(w, "alice").AddFollower(ctx, step[0]))
 		must(t, AuthorAt(w, "alice").Publish(ctx, step[1]))

@@ -9,7 +9,7 @@ import (
 )
 
 func TestWindows(t *testing.T) {
-	w := grainstest.Production(t, NewTrafficKind())
+	w := grainstest.New(t, NewTrafficKind())
 	w.SetTime(w.Now().Truncate(time.Minute).Add(90 * time.Second))
 	page := TrafficAt(w, "home")
 	for age, want := range map[time.Duration]error{

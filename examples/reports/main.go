@@ -18,7 +18,7 @@ import (
 
 var orders = NewOrderKind().TrackChanges()
 
-func main() { serve.Program{Kinds: []*grains.Kind{orders}, Strict: true, Start: start}.Main() }
+func main() { serve.Program{Kinds: []*grains.Kind{orders}, Start: start}.Main() }
 
 func start(ctx context.Context, node *quern.Node) (http.Handler, error) {
 	if url := os.Getenv("REPORTS_URL"); url != "" {

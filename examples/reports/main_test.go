@@ -42,7 +42,7 @@ func must(t *testing.T, err error) {
 func TestOrdersOfTheFirstVersion(t *testing.T) {
 	ctx := t.Context()
 	store := grains.Write[orderV1, struct{}]("Order", "Store")
-	w := grainstest.Production(t, grains.New("Order", grains.OnWrite(store, func(o *orderV1, _ *grains.Turn, in orderV1) (struct{}, error) {
+	w := grainstest.New(t, grains.New("Order", grains.OnWrite(store, func(o *orderV1, _ *grains.Turn, in orderV1) (struct{}, error) {
 		*o = in
 		return struct{}{}, nil
 	})))

@@ -24,7 +24,7 @@ import (
 	"github.com/quern-io/quern/workflow"
 )
 
-func main() { serve.Program{Kinds: kinds(demoCards{}), Strict: true, Start: start}.Main() }
+func main() { serve.Program{Kinds: kinds(demoCards{}), Start: start}.Main() }
 
 func kinds(cards Cards) []*grains.Kind {
 	return []*grains.Kind{NewEventKind(), NewCustomerKind(), NewOrderKind(), NewCheckoutKind(cards)}

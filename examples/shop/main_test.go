@@ -19,7 +19,7 @@ const providerURL = "SHOP_TEST_PROVIDER"
 func TestMain(m *testing.M) {
 	hashRounds = 1
 	if url := os.Getenv(providerURL); url != "" {
-		serve.Program{Kinds: kinds(remoteCards(url)), Strict: true, Start: start}.Main()
+		serve.Program{Kinds: kinds(remoteCards(url)), Start: start}.Main()
 		return
 	}
 	m.Run()

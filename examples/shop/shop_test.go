@@ -26,7 +26,7 @@ var (
 // newShop returns a world with an event of four seats, which cost 30 euros each.
 func newShop(t *testing.T, cards Cards) *grainstest.World {
 	t.Helper()
-	w := grainstest.Production(t, kinds(cards)...)
+	w := grainstest.New(t, kinds(cards)...)
 	must(t, EventAt(w, gala).Open(t.Context(), Event{"Gala", 30_00, make([]Seat, 4)}))
 	return w
 }
@@ -157,7 +157,7 @@ func TestOnlyTheHolderReleasesASeat(t *testing.T) {
 }
 
 func TestNobodyHoldsAllSeats(t *testing.T) {
-	event := EventAt(grainstest.Production(t, NewEventKind()).As(grains.Caller{User: "alice"}), gala)
+	event := EventAt(grainstest.New(t, NewEventKind()).As(grains.Caller{User: "alice"}), gala)
 	must(t, event.Open(t.Context(), Event{Seats: make([]Seat, 2*maxHolds)}))
 	for seat := range maxHolds + 1 {
 		if err := event.Hold(t.Context(), seat); errors.Is(err, TooMany) != (seat == maxHolds) {

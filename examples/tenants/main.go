@@ -19,7 +19,7 @@ import (
 
 //go:generate go run github.com/quern-io/quern/cmd/quern-generate
 
-func main() { serve.Program{Kinds: kinds(), Strict: true, Start: start}.Main() }
+func main() { serve.Program{Kinds: kinds(), Start: start}.Main() }
 
 func kinds() []*grains.Kind { return []*grains.Kind{NewOrgKind(), NewInvoiceKind()} }
 

@@ -16,7 +16,7 @@ import (
 )
 
 func TestOnlyAdminsMakeKeys(t *testing.T) {
-	w := grainstest.Production(t, kinds()...)
+	w := grainstest.New(t, kinds()...)
 	ann := grains.WithUser(t.Context(), "ann")
 	if err := OrgAt(w, "acme").Create(ann); err != nil {
 		t.Fatal(err)
@@ -39,7 +39,7 @@ type site struct {
 
 func newSite(t *testing.T) site {
 	t.Helper()
-	s := site{t, service{grainstest.Production(t, kinds()...), []byte("secret")}.routes()}
+	s := site{t, service{grainstest.New(t, kinds()...), []byte("secret")}.routes()}
 	s.post(http.StatusOK, "ann", "/api/Org/Create?key=acme", "{}")
 	return s
 }
@@ -133,7 +133,7 @@ func TestListsAndTotals(t *testing.T) {
 }
 
 func TestTheDashboardIsLive(t *testing.T) {
-	w := grainstest.Production(t, kinds()...)
+	w := grainstest.New(t, kinds()...)
 	ann := grains.WithUser(t.Context(), "ann")
 	for got, err := range OrgAt(w, "acme").WatchDashboard(ann) {
 		if err != nil || len(got.Online) != 1 {

@@ -8,7 +8,7 @@ import (
 
 func TestPay(t *testing.T) {
 	ctx := t.Context()
-	w := grainstest.Production(t, NewAccountKind())
+	w := grainstest.New(t, NewAccountKind())
 	alice := AccountAt(w, "alice")
 	if _, err := alice.Deposit(ctx, 100); err != nil {
 		t.Fatal(err)

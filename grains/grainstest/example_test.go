@@ -21,7 +21,7 @@ func Example() {
 	defer t.end()
 	ctx := t.Context()
 
-	w := grainstest.Strict(t, wallet.NewAccountKind())
+	w := grainstest.New(t, wallet.NewAccountKind())
 	alice := wallet.AccountAt(w, "alice")
 	fmt.Println(alice.Deposit(ctx, 100))
 	for range 2 {
@@ -43,7 +43,7 @@ func ExampleWorld_Advance() {
 	defer t.end()
 	ctx := t.Context()
 
-	w := grainstest.Strict(t, wallet.NewTopUpKind(nil))
+	w := grainstest.New(t, wallet.NewTopUpKind(nil))
 	run := wallet.TopUpAt(w, "order-17")
 	if _, err := run.Start(ctx, wallet.Payment{To: "alice", Cents: 100}); err != nil {
 		t.Fatal(err)

@@ -85,7 +85,7 @@ func wantDiary(t *testing.T, w *grainstest.World, key, want string) {
 
 func TestEntriesExpire(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, diaries(90*oneDay))
+	w := grainstest.New(t, diaries(90*oneDay))
 	writeIn(t, w, "a", "append append photo")
 	w.Advance(time.Second)
 	writeIn(t, w, "a", "append")
@@ -121,7 +121,7 @@ func TestExpiryOnEveryPath(t *testing.T) {
 		}
 		return txn.Commit(t.Context())
 	}
-	w := grainstest.Strict(t, diaries(oneDay))
+	w := grainstest.New(t, diaries(oneDay))
 	var keys []string
 	for _, removal := range []string{"empty", "delete", "purge"} {
 		keys = append(keys, removal, removal+" in a transaction")
@@ -161,7 +161,7 @@ func TestExpiryOnEveryPath(t *testing.T) {
 
 func TestManyEntriesExpireAtOnce(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, diaries(oneDay))
+	w := grainstest.New(t, diaries(oneDay))
 	writeIn(t, w, "a", "flood")
 	w.Advance(time.Hour)
 	writeIn(t, w, "a", "append")
@@ -171,7 +171,7 @@ func TestManyEntriesExpireAtOnce(t *testing.T) {
 
 func TestPeriodIsDeclaredChangedAndRemoved(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, diaries(0))
+	w := grainstest.New(t, diaries(0))
 	for range 5 {
 		writeIn(t, w, "a", "append")
 		w.Advance(10 * oneDay)
@@ -201,7 +201,7 @@ func TestPeriodIsDeclaredChangedAndRemoved(t *testing.T) {
 
 func TestFollowersOfExpiredEntries(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, diaries(oneDay))
+	w := grainstest.New(t, diaries(oneDay))
 	writeIn(t, w, "a", "append append")
 	w.Advance(time.Hour)
 	writeIn(t, w, "a", "append")
@@ -236,7 +236,7 @@ func TestTypeCheckReadsTimesInKeys(t *testing.T) {
 			return struct{}{}, nil
 		})).Keeps(table, grains.NewFeed[string]("Diary", "pages").KeepFor(oneDay))
 	}
-	w := grainstest.Strict(t, kindWith(notes))
+	w := grainstest.New(t, kindWith(notes))
 	w.SetTime(time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC))
 	writeIn(t, w, "a", "dear diary")
 	for _, table := range []grains.Collection{
@@ -270,7 +270,7 @@ func TestTablesExpire(t *testing.T) {
 			return table.Len(t), nil
 		})).Keeps(table)
 	}
-	w := grainstest.Strict(t, keeping(0))
+	w := grainstest.New(t, keeping(0))
 	after := func(d time.Duration, want int, offsets ...time.Duration) {
 		t.Helper()
 		w.Advance(d)

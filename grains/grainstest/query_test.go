@@ -34,7 +34,7 @@ func scoreboards(summarize func(*scoreboard, *grains.Query, struct{}) (string, e
 func TestSettleWaitsForQueryMethods(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var latest atomic.Value
-		w := grainstest.Strict(t, scoreboards(func(_ *scoreboard, q *grains.Query, _ struct{}) (string, error) {
+		w := grainstest.New(t, scoreboards(func(_ *scoreboard, q *grains.Query, _ struct{}) (string, error) {
 			sum, err := points.Sum(q, q, "")
 			text := fmt.Sprint(sum, q.Watchers())
 			latest.Store(text)

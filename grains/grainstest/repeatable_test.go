@@ -43,7 +43,7 @@ func TestARepeatMayPackAnAnyDifferently(t *testing.T) {
 	t.Parallel()
 	events := grains.NewTable[int, *anypb.Any]("Gauge", "events")
 	var runs byte
-	w := grainstest.Production(t, gauges(func(_ *gauge, t *grains.Turn, n int) {
+	w := grainstest.New(t, gauges(func(_ *gauge, t *grains.Turn, n int) {
 		runs++
 		event, _ := anypb.New(durationpb.New(time.Second))
 		event.Value = append([]byte{1 << 3, runs}, event.GetValue()...) // the field's later value counts
@@ -94,7 +94,7 @@ func TestWorldRepeatsCalls(t *testing.T) {
 		{"previous call changes the state: Level 2 → 1", func(g *gauge, _ *grains.Turn, n int) { g.Level = n }},
 		{"previous call changes the entries", func(_ *gauge, t *grains.Turn, n int) { levels.Put(t, 0, n) }},
 	} {
-		w := grainstest.Strict(t, gauges(tt.report))
+		w := grainstest.New(t, gauges(tt.report))
 		_, first := reportLevel.Call(t.Context(), w, "a", 1)
 		_, second := reportLevel.Call(t.Context(), w, "a", 2)
 		if got := fmt.Sprint(errors.Join(first, second)); !strings.Contains(got, tt.want) {
@@ -106,7 +106,7 @@ func TestWorldRepeatsCalls(t *testing.T) {
 func TestRepeatableRequestMayHaveTheWorldsTime(t *testing.T) {
 	t.Parallel()
 	report := grains.Write[time.Time, time.Time]("Gauge", "ReportAt").Repeatable()
-	w := grainstest.Strict(t, gauges(raise, grains.OnWrite(report, func(_ *gauge, t *grains.Turn, at time.Time) (time.Time, error) {
+	w := grainstest.New(t, gauges(raise, grains.OnWrite(report, func(_ *gauge, t *grains.Turn, at time.Time) (time.Time, error) {
 		now := t.Now()
 		levelsAt.Put(t, at, 1)
 		return now, nil
@@ -121,7 +121,7 @@ func TestRepeatableRequestMayHaveTheWorldsTime(t *testing.T) {
 func TestOnlyClientsRepeatCalls(t *testing.T) {
 	t.Parallel()
 	relay := grains.Write[int, int]("Gauge", "Relay")
-	w := grainstest.Strict(t, gauges(raise, grains.OnWrite(relay, func(_ *gauge, t *grains.SlowTurn, n int) (int, error) {
+	w := grainstest.New(t, gauges(raise, grains.OnWrite(relay, func(_ *gauge, t *grains.SlowTurn, n int) (int, error) {
 		return reportLevel.Call(t, t, "relayed", n)
 	})))
 	ctx := t.Context()

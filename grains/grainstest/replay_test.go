@@ -31,7 +31,7 @@ func (v *verdict) Cleanup(f func()) { v.cleanups = append(v.cleanups, f) }
 func judge(t *testing.T, test func(w *grainstest.World), kinds ...*grains.Kind) string {
 	t.Helper()
 	v := &verdict{TB: t}
-	test(grainstest.Strict(v, kinds...))
+	test(grainstest.New(v, kinds...))
 	for _, f := range v.cleanups {
 		f()
 	}
@@ -129,7 +129,7 @@ func TestAReplayedRefusalFailsTheTest(t *testing.T) {
 
 func TestAfreshAsksAgain(t *testing.T) {
 	calls := 0
-	w := grainstest.Strict(t, limiter(&calls), mailer(func(t *grains.TaskTurn) error {
+	w := grainstest.New(t, limiter(&calls), mailer(func(t *grains.TaskTurn) error {
 		if _, err := handles.NewCounter(t.Afresh(), "sent").Add(t, 100); err != nil {
 			return err
 		}

@@ -152,7 +152,7 @@ func TestTheRunsOfASlowHandlerHaveDifferentTimes(t *testing.T) {
 func TestASlowHandlerCanBeTestedAtItsDeadline(t *testing.T) {
 	t.Parallel()
 	var deadline time.Time
-	w := grainstest.Production(t, heroes(func(h hero, _ int64) error {
+	w := grainstest.New(t, heroes(func(h hero, _ int64) error {
 		if h.(*grains.SlowTurn).Now().After(deadline) {
 			return chestEmpty
 		}

@@ -31,7 +31,7 @@ func TestLargeRequestIsLogged(t *testing.T) {
 	} {
 		for size, logged := range map[int]bool{780_000: false, 790_000: true} {
 			seen := &verdicts{TB: t}
-			if got, err := call(grainstest.Production(seen, scales), size); got != size || err != nil || seen.errors != "" {
+			if got, err := call(grainstest.New(seen, scales), size); got != size || err != nil || seen.errors != "" {
 				t.Errorf("%s of %d bytes: %d, %v, %s", name, size, got, err, seen.errors)
 			}
 			if strings.Contains(seen.logs, "limit 1048576") != logged {

@@ -84,7 +84,7 @@ func TestAWorldNoticesLostWork(t *testing.T) {
 		v := new(verdicts)
 		t.Run(letter, func(t *testing.T) {
 			v.TB = t
-			w := grainstest.Strict(v, mailboxes())
+			w := grainstest.New(v, mailboxes())
 			if _, err := postLetter.Call(t.Context(), w, "a", letter); err != nil {
 				t.Fatal(err)
 			}
@@ -119,7 +119,7 @@ func TestAWorldNoticesALostResult(t *testing.T) {
 		v := new(verdicts)
 		t.Run(letter, func(t *testing.T) {
 			v.TB = t
-			if _, err := postLetter.Call(t.Context(), grainstest.Strict(v, kind), "a", letter); err != nil {
+			if _, err := postLetter.Call(t.Context(), grainstest.New(v, kind), "a", letter); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -194,7 +194,7 @@ func TestClockDoesNotWrap(t *testing.T) {
 
 func TestSetTime(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, mailboxes())
+	w := grainstest.New(t, mailboxes())
 	for _, year := range []int{2001, 2100} {
 		want := time.Date(year, 2, 3, 4, 5, 6, 0, time.UTC)
 		w.SetTime(want)

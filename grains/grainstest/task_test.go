@@ -122,7 +122,7 @@ func TestSettleWaitsForAnAttemptThatComputes(t *testing.T) {
 		start = grains.Write[int, int]("Worker", "Start")
 		ended []string
 	)
-	w := grainstest.Strict(t, grains.New("Worker",
+	w := grainstest.New(t, grains.New("Worker",
 		grains.OnWrite(start, func(_ *int, t *grains.Turn, _ int) (int, error) {
 			work.Start(t, 0)
 			return 0, nil

@@ -38,7 +38,7 @@ func TestAnUnboundMethodOfTheOwnKindFailsTheTurn(t *testing.T) {
 		"values":            func(t *grains.Turn) { grains.SubscribeValues(t, trialNews, trialExpire, "other") },
 	} {
 		t.Run(name, func(t *testing.T) {
-			_, err := trialBegin.Call(t.Context(), grainstest.Strict(t, trial(begin)), "ann", struct{}{})
+			_, err := trialBegin.Call(t.Context(), grainstest.New(t, trial(begin)), "ann", struct{}{})
 			if !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), "Trial has not bound that") {
 				t.Errorf("got %v", err)
 			}
@@ -47,7 +47,7 @@ func TestAnUnboundMethodOfTheOwnKindFailsTheTurn(t *testing.T) {
 }
 
 func TestASubscriptionOfAnUnboundMethodCanEnd(t *testing.T) {
-	w := grainstest.Strict(t, trial(func(t *grains.Turn) { trialNews.Unsubscribe(t, trialHear, "other") }))
+	w := grainstest.New(t, trial(func(t *grains.Turn) { trialNews.Unsubscribe(t, trialHear, "other") }))
 	if _, err := trialBegin.Call(t.Context(), w, "ann", struct{}{}); err != nil {
 		t.Error(err)
 	}

@@ -166,7 +166,7 @@ func TestGuardedReadFencesEarlierHolders(t *testing.T) {
 			checkGuardedReads(t, "unary", dialIn(t, network, n, client.Options{Unary: true}), n, true)
 		})
 	}
-	w := grainstest.Production(t, tankKind())
+	w := grainstest.New(t, tankKind())
 	checkGuardedReads(t, "world", w, w, true)
 }
 
@@ -260,7 +260,7 @@ func TestGuardsOfReadsNeedTheRightToWrite(t *testing.T) {
 // TestInterceptorSeesAGuardedRead checks that a client whom an interceptor allows only to read cannot fence the writers.
 func TestInterceptorSeesAGuardedRead(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Production(t, tankKind())
+	w := grainstest.New(t, tankKind())
 	viewer := w.Intercepted(func(ctx context.Context, call grains.Call, next func(context.Context) error) error {
 		if !call.ReadOnly {
 			return errors.New("viewers only read")

@@ -31,7 +31,7 @@ func TestLooms(t *testing.T) {
 		restored := t.TempDir()
 		run(t, present(t), "restore", r.unpack(t, "looms-backup.tar.gz"), "--data", restored)
 		for _, data := range []string{r.unpack(t, "looms.tar.gz"), restored} {
-			withNode(t, quern.Config{DataDir: data, Kinds: loom.Kinds(loom.Faulty), Strict: true}, checkKnots, checkFaultyIndexes)
+			withNode(t, quern.Config{DataDir: data, Kinds: loom.Kinds(loom.Faulty)}, checkKnots, checkFaultyIndexes)
 			withNode(t, quern.Config{DataDir: data, Kinds: loom.Kinds(loom.Corrected)}, checkCorrectedIndexes, finishWeave, retryMends)
 		}
 	})

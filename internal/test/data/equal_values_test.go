@@ -64,7 +64,6 @@ func TestEqualValuesFailOnlyTheSumsThatIncludeThem(t *testing.T) {
 func TestEqualValuesFailAWatchedSum(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
-		r.Config.Strict = true
 		owed := grains.Read[struct{}, int64]("Order", "Owed")
 		r.Deploy(orders(invoiceLines, grains.OnQuery(owed, func(_ *order, q *grains.Query, _ struct{}) (int64, error) {
 			return byRank.Sum(q, q, "Cents")

@@ -182,7 +182,6 @@ func TestChangeThatTheSampleMissesIsCorrected(t *testing.T) {
 func TestEqualValuesOfAnEarlierReleaseAreFound(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, withShards(2), func(t *testing.T, r *rig) {
-		r.Config.Strict = true
 		r.Deploy(orders(grains.OnIndex(byRank, func(*order) []rank { return []rank{{"Oslo", 500}} })))
 		r.set("a", invoiceIn("Oslo", "500 500"))
 		r.Deploy(orders(invoiceLines))

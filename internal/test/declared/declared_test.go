@@ -29,7 +29,7 @@ func upTo100(cents int64) error {
 
 func open(t *testing.T) *grainstest.World {
 	t.Helper()
-	return grainstest.Strict(t, NewAccountKind(quiet, upTo100), newLedgerKind())
+	return grainstest.New(t, NewAccountKind(quiet, upTo100), newLedgerKind())
 }
 
 func must(t *testing.T, err error) {
@@ -186,7 +186,7 @@ func TestTakingOverFromExplicitDeclarations(t *testing.T) {
 	type nothing = struct{}
 	pay, fee := grains.Write[Payment, nothing]("Account", "Pay"), grains.Write[nothing, nothing]("Account", "Fee")
 	count := grains.Write[int64, nothing]("books.Ledger", "Count")
-	w := grainstest.Strict(t,
+	w := grainstest.New(t,
 		grains.New("Account",
 			grains.OnWrite(pay, func(a *Account, t *grains.Turn, p Payment) (nothing, error) {
 				a.Cents = 100

@@ -28,7 +28,7 @@ func TestMarksContinueAHandWrittenRun(t *testing.T) {
 		return 0, errors.Join(unchecked, unsigned)
 	}
 	pass := func(*workflow.Attempt, struct{}) (struct{}, error) { return struct{}{}, nil }
-	w := grainstest.Strict(t, lending(old.Kind(code, workflow.OnStep(check, pass), workflow.OnSignal(sign)))...)
+	w := grainstest.New(t, lending(old.Kind(code, workflow.OnStep(check, pass), workflow.OnSignal(sign)))...)
 	_, err := old.Start.Call(ctx, w, "ann", 3)
 	must(t, err)
 	w.Advance(time.Minute)

@@ -41,7 +41,7 @@ func runNode(ctx context.Context, dir string) error {
 		return err
 	}
 	node, err := quern.Open(ctx, quern.Config{
-		DataDir: dir, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Kinds: kinds(), Strict: true, MinFreeBytes: -1,
+		DataDir: dir, Listen: "127.0.0.1:0", HTTP: "127.0.0.1:0", Kinds: kinds(), MinFreeBytes: -1,
 		Logger: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelError})),
 	})
 	if err != nil {

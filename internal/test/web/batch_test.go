@@ -27,7 +27,7 @@ const batchType = "application/vnd.quern.batch+json"
 // ownBoards returns a handler under /api for the board of the user whom the header User names.
 func ownBoards(t *testing.T, interceptors ...grains.Interceptor) http.Handler {
 	t.Helper()
-	api := grainstest.Strict(t, boards()).Intercepted(interceptors...).Web(total.Allow(grains.Anyone), add.Allow(grains.Owner))
+	api := grainstest.New(t, boards()).Intercepted(interceptors...).Web(total.Allow(grains.Anyone), add.Allow(grains.Owner))
 	return http.StripPrefix("/api", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		api.ServeHTTP(w, r.WithContext(grains.WithUser(r.Context(), r.Header.Get("User"))))
 	}))

@@ -143,7 +143,7 @@ func TestEmptyBodyStartsNoWork(t *testing.T) {
 	jobs := workflow.NewQueue[int, int]("Jobs")
 	run := func(*workflow.Run, click) (int, error) { return 0, nil }
 	kinds := []*grains.Kind{flow.Kind(run, workflow.OnSignal(approve), workflow.OnSignal(poke)), jobs.Kind(workflow.Limits{}, nil), boards()}
-	api := quern.Batches(grainstest.Strict(t, kinds...).Handler(kinds...))
+	api := quern.Batches(grainstest.New(t, kinds...).Handler(kinds...))
 	for path, refused := range map[string]bool{
 		"/Flow/Start": true, "/Flow/Approve": true, "/Jobs/Add": true, "/Jobs/Pause": true, "/Jobs/SetLimit": true,
 		"/Flow/Poke": false, "/Flow/Cancel": false, "/Board/Add": false,

@@ -95,7 +95,7 @@ func TestDescriptionsReachOpenAPI(t *testing.T) {
 	t.Parallel()
 	depots, routes := depot(asWritten)
 	closed := boards().Describe("closed kind")
-	w := grainstest.Strict(t, depots, closed)
+	w := grainstest.New(t, depots, closed)
 	all, open := documentOf(t, w.Handler(depots, closed)), documentOf(t, w.Web(routes...))
 	for _, document := range []string{all, open} {
 		checkDescriptions(t, document, map[string]string{
@@ -136,7 +136,7 @@ func TestDescriptionsOfMessages(t *testing.T) {
 		grains.OnRead(echo, func(_ *state, _ *grains.View, in *message) (*message, error) { return in, nil }),
 		grains.DescribeType[state, message]("A method.", map[string]string{"RequestType": "Its request."}),
 		grains.DescribeType[state, state]("The state.", nil)).TrackChanges().PublicQueries()
-	checkDescriptions(t, documentOf(t, grainstest.Strict(t, k).Handler(k)), map[string]string{
+	checkDescriptions(t, documentOf(t, grainstest.New(t, k).Handler(k)), map[string]string{
 		"components schemas quern.v1.ListedMethod":                        "A method.",
 		"components schemas quern.v1.ListedMethod properties requestType": "Its request.",
 	})

@@ -42,7 +42,7 @@ func tills() *grains.Kind {
 // tillSite serves tills under /api, and has the route /own, which passes on a till's refusal.
 func tillSite(t *testing.T) http.Handler {
 	t.Helper()
-	w := grainstest.Strict(t, tills())
+	w := grainstest.New(t, tills())
 	mux := http.NewServeMux()
 	mux.Handle("/api/", http.StripPrefix("/api", w.Web(pay.Allow(grains.Anyone), peek.Allow(grains.Anyone))))
 	mux.Handle("/trusted/", http.StripPrefix("/trusted", w.Handler(tills())))

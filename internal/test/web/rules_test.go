@@ -99,7 +99,7 @@ func TestOneRuleGuardsEverything(t *testing.T) {
 		approve := workflow.NewSignal[bool]("Flow", "Approve")
 		jobs := workflow.NewQueue[int, int]("Jobs")
 		flows := flow.Kind(func(_ *workflow.Run, n int) (int, error) { return n, nil }, workflow.OnSignal(approve))
-		w := grainstest.Strict(t, orgs(nil), boards(), flows, jobs.Kind(workflow.Limits{}, nil))
+		w := grainstest.New(t, orgs(nil), boards(), flows, jobs.Kind(workflow.Limits{}, nil))
 		give(t, w, "acme", "ann", "admin")
 		give(t, w, "acme", "bob", "member")
 		give(t, w, "acme-2", "eve", "admin")
@@ -143,7 +143,7 @@ func TestOneRuleGuardsEverything(t *testing.T) {
 func TestAKeyBelongsToOneTenant(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := grainstest.Strict(t, orgs(nil), boards())
+		w := grainstest.New(t, orgs(nil), boards())
 		api := w.Web(admin.Allow(total, ownRoute))
 		for _, org := range []string{"acme", "evil}x", "{evil", "x{evil}", "{}evil", "{evil/x}"} {
 			give(t, w, org, "ann", "admin")
@@ -175,7 +175,7 @@ func TestAWriteStaysInItsTenant(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		type keys struct{ A, B, C string }
 		bound := grains.Write[keys, none]("Purse", "Pay").Reaches(func(in keys) string { return in.A })
-		w := grainstest.Strict(t, orgs(nil), grains.New("Purse", grains.OnWrite(bound, func(calls *int, _ *grains.Turn, _ keys) (none, error) {
+		w := grainstest.New(t, orgs(nil), grains.New("Purse", grains.OnWrite(bound, func(calls *int, _ *grains.Turn, _ keys) (none, error) {
 			*calls++
 			return none{}, nil
 		})))
@@ -209,7 +209,7 @@ func TestAWriteStaysInItsTenant(t *testing.T) {
 func TestATenantHasOneGrainOfItsOwnKind(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := grainstest.Strict(t, orgs(nil))
+		w := grainstest.New(t, orgs(nil))
 		give(t, w, "acme", "ann", "admin")
 		api := w.Web(admin.Allow(setRole))
 		for _, key := range []string{"acme", "acme/", "acme/x", "{acme}", "{acme}:1"} {
@@ -227,7 +227,7 @@ func TestAJobCannotNameTheRunOfAnotherTenant(t *testing.T) {
 		flow := workflow.New[int, int]("Flow")
 		jobs := workflow.NewQueue[int, int]("Jobs")
 		flows := flow.Kind(func(_ *workflow.Run, n int) (int, error) { return n, nil })
-		w := grainstest.Strict(t, orgs(nil), flows, jobs.KindFor(workflow.Limits{}, flow))
+		w := grainstest.New(t, orgs(nil), flows, jobs.KindFor(workflow.Limits{}, flow))
 		give(t, w, "acme", "ann", "admin")
 		for _, route := range []grains.Route{admin.Allow(jobs.Add), admin.Allow(jobs.Add.Allow(grains.LoggedIn))} {
 			api := w.Web(route)
@@ -248,7 +248,7 @@ func TestAJobCannotNameTheRunOfAnotherTenant(t *testing.T) {
 func TestAllRulesOfARouteApply(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := grainstest.Strict(t, orgs(nil), boards())
+		w := grainstest.New(t, orgs(nil), boards())
 		notOwner := grains.Ask(roleOf, func(role string) bool { return role == "member" || role == "clerk" })
 		notMember := grains.Ask(roleOf, func(role string) bool { return role == "owner" || role == "clerk" })
 		api := w.Web(notOwner.Allow(notMember.Allow(add.Allow(func(_, _ string, in click) bool { return in.By == 1 }))))
@@ -269,7 +269,7 @@ func TestARuleAsksTheGrainThatIsCalled(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		assign := grains.Write[string, none]("Order", "Assign")
 		isCustomer := grains.Read[none, bool]("Order", "IsCustomer")
-		w := grainstest.Strict(t, orgs(nil), grains.New("Order",
+		w := grainstest.New(t, orgs(nil), grains.New("Order",
 			grains.OnWrite(assign, func(customer *string, _ *grains.Turn, to string) (none, error) {
 				*customer = to
 				return none{}, nil
@@ -326,7 +326,7 @@ func TestARuleAsksAKindOfMessages(t *testing.T) {
 			return &origin{Node: v.Caller().User}, nil
 		}))
 		isAnn := grains.Ask(who, func(o *origin) bool { return o.Node == "ann" })
-		api := grainstest.Strict(t, kind, boards()).Web(isAnn.Allow(total))
+		api := grainstest.New(t, kind, boards()).Web(isAnn.Allow(total))
 		for user, want := range map[string]string{"ann": "200 0", "bob": denied} {
 			if got := post(t, api, user, "/Board/Total?key=acme", "{}"); got != want {
 				t.Errorf("%s: got %s", user, got)
@@ -420,7 +420,7 @@ func TestStrangersLeaveNothingBehind(t *testing.T) {
 func TestARepeatedCallNeedsAccess(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
-		w := grainstest.Strict(t, orgs(nil), boards())
+		w := grainstest.New(t, orgs(nil), boards())
 		api := w.Web(member.Allow(add))
 		for _, step := range []struct{ role, want string }{{"member", "200 7"}, {"", denied}, {"member", "200 7"}} {
 			give(t, w, "acme", "ann", step.role)
@@ -513,7 +513,7 @@ func TestEndStreamsEndsTheStreamOfARoute(t *testing.T) {
 
 func TestInvalidRules(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, orgs(nil), boards())
+	w := grainstest.New(t, orgs(nil), boards())
 	isSet := func(role string) bool { return role != "" }
 	for _, c := range []struct {
 		want  string

@@ -62,7 +62,7 @@ type site struct {
 
 func newSite(t *testing.T) site {
 	t.Helper()
-	api := grainstest.Strict(t, boards()).Web(total.Allow(grains.Owner), clicks.Allow(grains.LoggedIn),
+	api := grainstest.New(t, boards()).Web(total.Allow(grains.Owner), clicks.Allow(grains.LoggedIn),
 		add.Allow(func(user, key string, in click) bool { return user == key && 1000/in.By > 0 }))
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		api.ServeHTTP(w, r.WithContext(grains.WithUser(r.Context(), r.Header.Get("User"))))
@@ -263,7 +263,7 @@ func TestAGreedyClientAffectsNobodyElse(t *testing.T) {
 
 func TestInterceptorsNameTheUserForTheRules(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, boards()).Intercepted(func(ctx context.Context, _ grains.Call, next func(context.Context) error) error {
+	w := grainstest.New(t, boards()).Intercepted(func(ctx context.Context, _ grains.Call, next func(context.Context) error) error {
 		return next(grains.WithUser(ctx, "ann"))
 	})
 	s := site{httptest.NewServer(w.Web(total.Allow(grains.Owner))), t}
@@ -275,7 +275,7 @@ func TestInterceptorsNameTheUserForTheRules(t *testing.T) {
 
 func TestInvalidRoutes(t *testing.T) {
 	t.Parallel()
-	w := grainstest.Strict(t, boards())
+	w := grainstest.New(t, boards())
 	for want, routes := range map[string][]grains.Route{
 		"its rule is nil":               {total.Allow(nil)},
 		"already has a route":           {total.Allow(grains.Owner), total.Allow(grains.Anyone)},
