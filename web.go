@@ -24,7 +24,7 @@ import (
 // route refuses cookies from a page of another origin. It admits everyone else, unless you pass it to [Route].
 //
 // The request must be a POST with up to 1 MiB of JSON that has no unknown fields, and no null in place of a
-// number. It is decoded like the request of a method, and an empty body is the zero value. The request counts against
+// number. It is decoded like the request of a method, so only an empty struct needs no body. The request counts against
 // the node's memory for clients, and fails with OVERLOADED if that is used up.
 //
 // The reply is sent as JSON, in which stored errors are concealed as by Web. To send something else, set the header

@@ -40,7 +40,7 @@ func TestJSON(t *testing.T) {
 	}{
 		{jsonType, `{"Text":"hello"}`, 200, `"hello"`},
 		{jsonType + "; charset=utf-8", "\uFEFF{\"Text\":\"hello\"}\r\n", 200, `"hello"`},
-		{jsonType, ``, 200, `""`},
+		{jsonType, ``, 400, `it is empty`},
 		{jsonType, `{"Text":"bare"}`, 400, `"refusal":"NO_FUNDS","outcome":"not_done","retry":false`},
 		{jsonType, `{"Text":"refusal"}`, 400, `"refusal":"NO_FUNDS"`},
 		{jsonType, `{"Text":"txn"}`, 400, `"message":"too little"`},

@@ -72,7 +72,6 @@ var (
 	sharedOptions = map[string]func(*specimen){
 		"WriteMethod.Describe":       func(s *specimen) { s.write.Describe("text") },
 		"WriteMethod.Refuses":        func(s *specimen) { s.write.Refuses(soldOut) },
-		"WriteMethod.NeedsRequest":   func(s *specimen) { s.write.NeedsRequest() },
 		"WriteMethod.Repeatable":     func(s *specimen) { s.write.Repeatable() },
 		"Table.KeepFor":              func(s *specimen) { s.table.KeepFor(time.Hour) },
 		"WriteMethod.Waits":          func(s *specimen) { s.write.Waits() },
@@ -110,7 +109,7 @@ var (
 	}
 	// usingMethods only use their declarations.
 	usingMethods = map[string]string{
-		"WriteMethod": "Allow Batch Call DecodeReply Encode In Send UpgradeCall",
+		"WriteMethod": "Allow Batch Call DecodeReply Encode In NeedsRequest Send UpgradeCall",
 		"ReadMethod":  "Allow Batch Call DecodeReply Encode In Watch",
 		"Task":        "Start",
 		"Feed":        "After Allow Append Backward Before Follow FollowNew Last Len Resume Subscribe Trim Unsubscribe",

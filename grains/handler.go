@@ -16,6 +16,7 @@ import (
 	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/values/shape"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -156,8 +157,8 @@ func (h *handler) handle(s *state, t *Turn, q *command, as encoding) (unsafe.Poi
 	} else {
 		in = t.request.zero(h.request)
 	}
-	if err := h.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
-		return nil, h.undecodable(q, as, err)
+	if err := h.accept(s, q, in, as, t.turn.Message); err != nil {
+		return nil, err
 	}
 	if t.turn.Decoded != nil {
 		t.turn.Decoded(h.request.box(in))
@@ -187,30 +188,51 @@ func (m *method) appendReply(b []byte, out unsafe.Pointer, as encoding) ([]byte,
 	return all, nil
 }
 
-// decode returns the address of a command's request, and the encoding that the caller chose. The
-// room may be nil.
+// accept decodes the request with which the handler is about to run into the zero value at the address in. It takes no
+// missing or unknown input of a call for zero. The sender of a message cannot correct it, so that gets only the check of
+// checkMessage.
+func (m *method) accept(s *state, q *command, in unsafe.Pointer, as encoding, isMessage bool) error {
+	rules := plan.Exact
+	if q.GetStrict() {
+		rules = plan.Strict
+	} else if isMessage {
+		rules = plan.Lenient
+	}
+	complete, err := m.request.decodeRequest(q.GetRequest(), in, as, rules)
+	switch {
+	case err != nil:
+		return m.undecodable(q, as, err)
+	case complete || rules != plan.Exact:
+		return nil
+	default:
+		return m.checkMembers(q, shape.Request, s.sharedState.dropped)
+	}
+}
+
+// take is like accept, but returns the address of a new value, and the encoding that the caller chose.
+func (m *method) take(s *state, q *command, isMessage bool) (in unsafe.Pointer, as encoding, err error) {
+	if as, err = m.request.form(q.GetEncoding()); err != nil {
+		return nil, as, m.invalidRequest(err)
+	}
+	in = m.request.empty()
+	return in, as, m.accept(s, q, in, as, isMessage)
+}
+
+// decode is like take, for a request that is only examined, or that has been stored. It is lenient unless the command is
+// strict, so a retry finds its stored result even at a node that would not run it. The room may be nil.
 func (m *method) decode(q *command, into *room) (in unsafe.Pointer, as encoding, err error) {
 	if as, err = m.request.form(q.GetEncoding()); err != nil {
 		return nil, as, m.invalidRequest(err)
 	}
-	if err = m.checkTaskCall(q); err != nil {
-		return nil, as, err
+	rules := plan.Lenient
+	if q.GetStrict() {
+		rules = plan.Strict
 	}
 	in = into.zero(m.request)
-	if err = m.request.decodeInto(q.GetRequest(), in, as, q.GetStrict()); err != nil {
+	if _, err = m.request.decodeRequest(q.GetRequest(), in, as, rules); err != nil {
 		return nil, as, m.undecodable(q, as, err)
 	}
 	return in, as, nil
-}
-
-// checkTaskCall applies checkMembers to a write of a task. Like a message, it may come from another version of
-// the program, and is repeated until that is resolved.
-func (m *method) checkTaskCall(q *command) error {
-	callers := q.GetCallers()
-	if len(callers) == 0 || callers[len(callers)-1].GetAttempt() == 0 || !json.Valid(q.GetRequest()) {
-		return nil
-	}
-	return m.checkMembers(q)
 }
 
 func (m *method) invalidRequest(err error) error {
@@ -234,11 +256,47 @@ func (m *method) describe(q *command) ([]byte, error) {
 	return m.request.append(nil, in, asJSON)
 }
 
-// checkMembers returns an error if a field of the request type appears to have been renamed since
-// the message was sent. Decoding would leave that field zero, and nobody would notice, because no
-// caller waits for a message's reply.
-func (m *method) checkMembers(q *command) error {
-	if m.request == nil || m.request.message || q == nil || kind.HasVersion(q.GetRequest()) {
+// checkMembers returns a retryable error if a request in JSON has a member that is neither known, zero nor dropped.
+// A later version of the program has probably sent it, and running without that member could do harm.
+func (m *method) checkMembers(q *command, in shape.Place, dropped []string) error {
+	label := m.name + "." + string(in)
+	var member string
+	if m.request.message {
+		member = plan.UnknownMessageMember(m.request.newMessage().ProtoReflect().Descriptor(), q.GetRequest())
+	} else {
+		var paths []string
+		for _, path := range dropped {
+			if strings.HasPrefix(path, label+".") {
+				paths = append(paths, path[len(label):])
+			}
+		}
+		member = m.request.plan.UnknownMember(q.GetRequest(), paths)
+	}
+	if member == "" {
+		return nil
+	}
+	return failure.New(failure.StateTooNew, "the request of %s has the unknown field %.100q; retry after the node is upgraded; "+
+		"if the field was renamed, keep its old name in a json tag; if it was removed, declare Drops(%.200q), or reserve its name in protobuf", m, member[1:], label+member)
+}
+
+// isPlainMessage reports whether the request of a message is the JSON of the method's current type. q is nil if the
+// request was passed as a value.
+func (m *method) isPlainMessage(q *command) bool {
+	return m.request != nil && !m.request.message && q != nil && !kind.HasVersion(q.GetRequest())
+}
+
+// checkMessage applies checkMembers to a message or a task.
+func (m *method) checkMessage(q *command, in shape.Place, dropped []string) error {
+	if !m.isPlainMessage(q) {
+		return nil
+	}
+	return m.checkMembers(q, in, dropped)
+}
+
+// checkRenamed returns an error if a field appears to have been renamed in a request that comes back to its sender with
+// a refusal or a result. Decoding would leave that field zero, and nobody would notice.
+func (m *method) checkRenamed(q *command) error {
+	if !m.isPlainMessage(q) {
 		return nil
 	}
 	if unknown, missing := m.request.plan.Renamed(q.GetRequest()); unknown != "" {

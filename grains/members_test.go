@@ -127,7 +127,7 @@ func TestRenamedFieldOfAWaitingMessage(t *testing.T) {
 		renamed := newBox(t, old.store, grains.OnWrite(grains.Write[[]after, int]("Box", "Pay"), echoNothing[[]after]))
 		time.Sleep(time.Hour + time.Minute)
 		list, err := renamed.raw("Box", invoke.GrainMessages, "k", "", quernv1.Encoding_ENCODING_JSON, "")
-		if err != nil || !strings.Contains(list, `unknown field \"Cents\" and lacks \"Amount\"`) {
+		if err != nil || !strings.Contains(list, `unknown field \"*.Cents\"`) {
 			t.Errorf("the messages are %s, %v", list, err)
 		}
 		renamed.stop()

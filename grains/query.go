@@ -144,7 +144,7 @@ func (r *queryRun) Run(ctx context.Context, run *kind.SlowRun) {
 }
 
 func (h *handler) runQuery(s *state, q *Query, request *command, a *answer) error {
-	in, as, err := h.decode(request, nil)
+	in, as, err := h.take(s, request, false)
 	if err != nil {
 		return err
 	}

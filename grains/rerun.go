@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/shape"
 )
 
 // rerun is the second run of an ordinary handler whose first run needed entries that were not in
@@ -51,16 +52,20 @@ func (s *state) divert(t *kind.Turn, err error, request proto.Message, m *method
 		}
 	}
 	of, message, entry := s.sharedState.machine, t.Message, t.Seq != 0
+	returns := t.Returned != nil || t.Result != nil
 	return s.runOffShard(t, request, writes, func(own *state, t *Turn, q *command, a *answer) (err error) {
 		if message && !entry && !m.isCurrent(q) {
 			if q, err = m.currentCommand(q); err != nil {
 				return err
 			}
 		}
-		if message {
-			if err := m.checkMembers(q); err != nil {
-				return err
-			}
+		if returns {
+			err = m.checkRenamed(q)
+		} else if message {
+			err = m.checkMessage(q, shape.Request, of.dropped)
+		}
+		if err != nil {
+			return err
 		}
 		if record != nil {
 			read, err := of.decodeSupervised(t.turn, record)

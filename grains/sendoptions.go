@@ -32,6 +32,7 @@ type option uint8
 
 const (
 	optionName option = iota
+	optionDelay
 	optionTime
 	optionEvery
 	optionCron
@@ -44,10 +45,10 @@ const (
 // After delays a message by d. A grain can use After to set a reminder for itself:
 //
 //	Expire.Send(t, t.Key(), order, grains.After(15*time.Minute), grains.Named("expire"))
-func After(d time.Duration) SendOption { return SendOption{is: optionTime, duration: d} }
+func After(d time.Duration) SendOption { return SendOption{is: optionDelay, duration: d} }
 
 // At schedules a message for time t. If t has already passed, the message is sent right after the
-// turn. The time is rounded up to the millisecond. A time after the year 9999 fails the turn.
+// turn. The time is rounded up to the millisecond. The zero time and a time after the year 9999 fail the turn.
 func At(t time.Time) SendOption { return SendOption{is: optionTime, at: t} }
 
 // Named gives a message a name of 1 to [MaxMessageName] bytes, with which [Turn.Cancel] can cancel
@@ -113,13 +114,15 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			} else if strings.HasPrefix(o.text, kind.ExpiryPrefix) {
 				err = fmt.Errorf("message name %q must not begin with the reserved prefix %s", o.text, kind.ExpiryPrefix)
 			}
-		case optionTime:
+		case optionDelay, optionTime:
 			if timed {
 				return errors.New("more than one After or At option was given")
 			}
-			if at, timed = o.at, true; at.IsZero() {
+			at, timed = o.at, true
+			if delayed = o.is == optionDelay; delayed {
 				at = t.Now().Add(max(0, o.duration))
-				delayed = true
+			} else if at.IsZero() {
+				err = errors.New("the option At has the zero time, which was probably never set; use After(0) for no delay")
 			}
 		case optionEvery, optionCron:
 			if !ticks.IsZero() {

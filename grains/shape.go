@@ -15,7 +15,8 @@ import (
 // Drops declares that fields, collections, methods or other kinds were removed on purpose. It changes k, and
 // returns it. Without Drops, a node refuses to start if stored data has lost its reader, which may only have been
 // renamed. The node's error gives the path to pass, such as "state.Email" or "kind Account". The data stays in the
-// store. The declaration can be deleted once the program has been rolled out everywhere, unless it names a kind.
+// store. The declaration can be deleted once the program has been rolled out everywhere, unless it names a kind, or a field
+// of a request that a caller still sets or a waiting message still has.
 //
 // Dropping a kind ends it. Its stored results expire, and "quern grain purge" erases its grains. Once no node has served
 // the kind for a day, and work has waited at a grain for as long, the grain's reminders and tasks are canceled, and the

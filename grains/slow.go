@@ -109,7 +109,7 @@ func bindSlow[S, Q, A any](m *method, handle func(*S, *SlowTurn, Q) (A, error)) 
 func (h *handler) prepareSlow(s *state, t *kind.Turn, request proto.Message) error {
 	c := h.slow.allocate()
 	c.of = h
-	if err := c.takeRequest(request); err != nil {
+	if err := c.takeRequest(s, t, request); err != nil {
 		return err
 	}
 	if err := s.sharedState.copy(c.state, s); err != nil {
@@ -121,7 +121,7 @@ func (h *handler) prepareSlow(s *state, t *kind.Turn, request proto.Message) err
 }
 
 // takeRequest copies the request, which belongs to the caller.
-func (c *slowCall) takeRequest(from proto.Message) (err error) {
+func (c *slowCall) takeRequest(s *state, t *kind.Turn, from proto.Message) (err error) {
 	m := c.of
 	c.turn.callers = plainCommand(from).GetCallers()
 	if in := m.handedRequest(from); in != nil {
@@ -132,7 +132,7 @@ func (c *slowCall) takeRequest(from proto.Message) (err error) {
 	if q == nil {
 		return failure.New(failure.UnknownMethod, "%s does not support message type %T", m, from)
 	}
-	c.in, c.as, err = m.decode(q, nil)
+	c.in, c.as, err = m.take(s, q, t.Message)
 	return err
 }
 

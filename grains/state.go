@@ -14,6 +14,7 @@ import (
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/values/shape"
 	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
@@ -252,7 +253,7 @@ func (s *state) prepare(t *kind.Turn, m *handler, q *command) error {
 	case m.write && t.ReadOnly:
 		return failure.New(failure.InvalidField, "%s is a write method; declare it with grains.Write, and neither watch it nor call it with readOnly", m)
 	case t.Message && t.Ended == nil:
-		if err := m.checkMembers(q); err != nil {
+		if err := m.checkMessage(q, shape.Request, s.sharedState.dropped); err != nil {
 			return err
 		}
 	}
@@ -424,7 +425,7 @@ func (s *state) react(t *kind.Turn, q *command, m *method, index int, handle enc
 	if q, err = s.upgradeMessage(t, m, q); err != nil {
 		return false, err
 	}
-	if err := m.checkMembers(q); err != nil {
+	if err := m.checkRenamed(q); err != nil {
 		return false, err
 	}
 	if err := s.Open(t); err != nil {

@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/values/shape"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -238,6 +239,7 @@ type boundTask struct {
 
 	// Each machine has its own copy of the task, in which it sets these fields.
 	stored     string      // the name under which the kind is stored
+	dropped    []string    // see Kind.Drops
 	resumption *resumption // nil unless the task is resumable
 }
 
@@ -297,7 +299,7 @@ func (task *boundTask) Run(ctx context.Context, run *kind.TaskRun) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := m.checkMembers(q); err != nil {
+	if err := m.checkMessage(q, shape.Task, task.dropped); err != nil {
 		return nil, err
 	}
 	in, as, err := m.decode(q, nil)
@@ -360,7 +362,7 @@ func (m *machine) addTask(task *boundTask, site string, report func(site, format
 	}
 	m.checkHandler(task.handler, site, report)
 	own := *task
-	own.stored = string(m.stored)
+	own.stored, own.dropped = string(m.stored), m.dropped
 	m.tasks = append(m.tasks, &own)
 }
 

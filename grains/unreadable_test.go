@@ -45,7 +45,7 @@ func TestUnreadableGrain(t *testing.T) {
 	const stored = `{"Level":"none","Cents":500}`
 	b := newBox[member](t, storeWith(t, stored))
 	set := func(m *member, _ *grains.Turn) error { m.Level = 1; return nil }
-	wantFailure(t, b.run(runInBox.IdempotencyKey("id"), set), failure.Internal, "Box/k cannot be read: there is no level none")
+	wantFailure(t, b.run(runInBox.IdempotencyKey("id"), set), failure.Internal, `Box/k cannot be read: member "Level": there is no level none`)
 	b.restart()
 	b.wantJSON(stored)
 	if got := b.list(); got != "k="+stored {
@@ -102,7 +102,7 @@ func TestUpgradeThatHangs(t *testing.T) {
 			return nil
 		}), grains.OnWrite(grains.Write[int, int]("Box", "Echo"), echoNothing[int]))
 		go func() {
-			_, err := b.raw("Box", "Echo", "k", "", 0, "")
+			_, err := b.raw("Box", "Echo", "k", "", 0, "0")
 			lost <- err
 		}()
 		time.Sleep(time.Minute)
@@ -110,7 +110,7 @@ func TestUpgradeThatHangs(t *testing.T) {
 			close(release)
 			t.Fatalf("the log is\n%s", log)
 		}
-		if _, err := b.raw("Box", "Echo", "other", "", 0, ""); err != nil {
+		if _, err := b.raw("Box", "Echo", "other", "", 0, "0"); err != nil {
 			t.Error(err)
 		}
 		b.wantJSON("1")

@@ -219,7 +219,8 @@ func (c *clogged) kind() *grains.Kind {
 			beginOf("Order").Send(t, fmt.Sprint(i), anyJob{ID: fmt.Sprint(i), Request: json.RawMessage("0")})
 			return none{}, nil
 		}),
-		grains.OnRead(peerSeen, func(seen *int, _ *grains.View, _ none) (int, error) { return *seen, nil }))
+		grains.OnRead(peerSeen, func(seen *int, _ *grains.View, _ none) (int, error) { return *seen, nil })).
+		Drops("workflow_begin.request.Strict", "workflow_done.request.Ran") // the public types lack these members
 }
 
 // repair lets the peer work, and returns the number of messages that it has then received.

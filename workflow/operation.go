@@ -53,9 +53,10 @@ type launchSpec struct {
 
 // timer says when a sleep or a wait for a signal ends. The zero value means never.
 type timer struct {
-	isSet bool
-	at    time.Time // if zero, the delay counts from the start of the operation
-	delay time.Duration
+	isSet  bool
+	at     time.Time // if zero, the delay counts from the start of the operation
+	delay  time.Duration
+	isZero bool // the program has passed the zero time
 }
 
 // after returns a timer for a duration. If the branch has just read its clock, it may have computed the duration from
@@ -67,7 +68,17 @@ func (b *branch) after(d time.Duration) timer {
 	return timer{isSet: true, delay: d}
 }
 
-func until(at time.Time) timer { return timer{isSet: true, at: at} }
+func until(at time.Time) timer { return timer{isSet: true, at: at, isZero: at.IsZero()} }
+
+// setting returns the argument of [Run.begin] for an operation with a timer.
+func (w *Run) setting(name string, t timer) func(*launchSpec) {
+	return func(spec *launchSpec) {
+		if t.isZero {
+			w.branch.of.block("%s is due at the zero time, which was probably never set; use Now for no delay", w.path(name))
+		}
+		spec.timer = t
+	}
+}
 
 // due returns the stored time of a timer that is set now.
 func (t timer) due(now time.Time) int64 {

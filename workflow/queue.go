@@ -55,8 +55,8 @@ func NewQueue[Q, A any](kind grains.Name) Queue[Q, A] {
 		Describe:  grains.Read[none, QueueInfo](kind, "Describe"),
 		Dead:      grains.Read[string, []DeadJob[Q]](kind, "Dead"),
 		Pending:   grains.Read[string, []PendingJob](kind, "Pending"),
-		Pause:     grains.Write[bool, none](kind, "Pause").NeedsRequest(),
-		SetLimit:  grains.Write[Override, none](kind, "SetLimit").NeedsRequest().Refuses(Invalid),
+		Pause:     grains.Write[bool, none](kind, "Pause"),
+		SetLimit:  grains.Write[Override, none](kind, "SetLimit").Refuses(Invalid),
 		name:      kind,
 	}
 }
@@ -66,7 +66,7 @@ func declareAdd[Q any](kind grains.Name) grains.WriteMethod[Job[Q], string] {
 	if reflect.TypeFor[Q]().Size() == 0 {
 		return add
 	}
-	return add.NeedsRequest()
+	return add
 }
 
 // Go adds a job on behalf of a run. The operation's name is the queue's kind. The job belongs to the run, so j.ID,

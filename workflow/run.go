@@ -83,15 +83,15 @@ func (w *Run) Timer(name string, d time.Duration) Future[struct{}] {
 	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, func(spec *launchSpec) { spec.timer = w.branch.after(d) })}
 }
 
-// SleepUntil is like Sleep, but ends at a time. That may have passed.
+// SleepUntil is like Sleep, but ends at a time. That may have passed, but the zero time blocks the run.
 func (w *Run) SleepUntil(name string, at time.Time) error {
 	_, err := w.TimerUntil(name, at).Wait(w)
 	return err
 }
 
-// TimerUntil is like Timer, but ends at a time. That may have passed.
+// TimerUntil is like Timer, but ends at a time. That may have passed, but the zero time blocks the run.
 func (w *Run) TimerUntil(name string, at time.Time) Future[struct{}] {
-	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, func(spec *launchSpec) { spec.timer = until(at) })}
+	return Future[none]{op: w.begin(name, signature{opType: typeSleep}, w.setting(name, until(at)))}
 }
 
 // Undo registers a function that runs if the workflow's function returns an error. The undo functions run

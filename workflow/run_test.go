@@ -89,6 +89,8 @@ func TestMistakesBlockTheRun(t *testing.T) {
 		"or exceed 900 bytes":                               doing(double, 1, strings.Repeat("x", 900)),
 		"the signal Order/Other is not bound":               func(w *workflow.Run) { workflow.NewSignal[int]("Order", "Other").Go(w, 0) },
 		"must be a string or an integer, not *int":          func(w *workflow.Run) { w.Scope(new(1)) },
+		"Nap is due at the zero time":                       func(w *workflow.Run) { w.TimerUntil("Nap", time.Time{}) },
+		"Approve is due at the zero time":                   func(w *workflow.Run) { approval.GoUntil(w, time.Time{}) },
 		"First has no future":                               func(w *workflow.Run) { workflow.First(w) },
 		"cannot encode the progress":                        func(w *workflow.Run) { w.Report(math.NaN()) },
 		"the progress is too large":                         func(w *workflow.Run) { w.Report(make([]byte, 16<<10)) },

@@ -35,7 +35,7 @@ type Signal[V any] struct {
 //
 // Audience: generated code.
 func NewSignal[V any](kind grains.Name, name string) Signal[V] {
-	m := grains.Write[V, bool](kind, name).NeedsRequest().Refuses(NotFound, Ended, Full, TooLarge).Waits()
+	m := grains.Write[V, bool](kind, name).Refuses(NotFound, Ended, Full, TooLarge).Waits()
 	return Signal[V]{WriteMethod: m, kind: kind, name: name, declared: name}
 }
 
@@ -68,6 +68,7 @@ func (s Signal[V]) Go(w *Run, timeout time.Duration) Future[V] {
 }
 
 // GoUntil is like Go, but times out at a deadline. If that has passed, it takes only a value that has already arrived.
+// The zero time blocks the run.
 func (s Signal[V]) GoUntil(w *Run, deadline time.Time) Future[V] { return s.begin(w, until(deadline)) }
 
 // Wait is Go followed by Wait.
@@ -80,7 +81,7 @@ func (s Signal[V]) WaitUntil(w *Run, deadline time.Time) (V, error) {
 
 func (s Signal[V]) begin(w *Run, limit timer) Future[V] {
 	x := w.branch.of
-	op := w.begin(s.name, signature{opType: typeSignal, kind: grains.Name(s.name)}, func(spec *launchSpec) { spec.timer = limit })
+	op := w.begin(s.name, signature{opType: typeSignal, kind: grains.Name(s.name)}, w.setting(s.name, limit))
 	bound := x.engine.signals[s.name]
 	if op.End == 0 && bound.kind != s.kind {
 		x.block("the signal %s/%s is not bound with OnSignal", s.kind, s.name)

@@ -95,7 +95,7 @@ type Workflow[Q, A any] struct {
 // Audience: generated code.
 func New[Q, A any](kind grains.Name) Workflow[Q, A] {
 	return Workflow[Q, A]{
-		Start:   grains.Write[Q, Phase](kind, "Start").NeedsRequest().Refuses(Exists, TooLarge),
+		Start:   grains.Write[Q, Phase](kind, "Start").Refuses(Exists, TooLarge),
 		Cancel:  grains.Write[string, Phase](kind, "Cancel").Refuses(NotFound).Waits(),
 		Abort:   grains.Write[string, Phase](kind, "Abort").Refuses(NotFound).Waits(),
 		Retry:   grains.Write[none, Phase](kind, "Retry").Refuses(NotFound, Ended),

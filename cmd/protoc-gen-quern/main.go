@@ -35,7 +35,7 @@
 //	quern:query             it only reads, and may query indexes and other grains
 //	quern:repeatable        running it twice is harmless
 //	quern:refuses NO_FUNDS  it may refuse a call with these names
-//	quern:with Waits()      it has this option; also NeedsRequest() and Reaches(field)
+//	quern:with Waits()      it has this option; also Reaches(field)
 //
 // An unknown or misplaced mark is an error. So is a file that has lost its comments, unless the parameter
 // marks=options says that all marks are values of the option quern_mark; see docs/reference/protobuf.md.

@@ -36,7 +36,7 @@ func TestMarksAreBoundOrReported(t *testing.T) {
 		{"/*\n * quern:internal\n */" + pay, "g.Pay).Internal()"},
 		{"// quern:query" + pay, "grains.OnQuery(AccountMethods.Pay, g.Pay)"},
 		{"// quern:repeatable\n// quern:refuses A  B_2" + pay, `"Pay").Repeatable().Refuses("A", "B_2"),`},
-		{"// quern:with Waits()\n// quern:with NeedsRequest()" + pay, ".Waits().NeedsRequest(),"},
+		{"// quern:with Waits()\n// quern:with NeedsRequest()" + pay, ".Waits(),"},
 		{"// quern:with Reaches(next.payee_key)" + pay, ".Reaches(func(in *P) string { return in.GetNext().GetPayeeKey() })"},
 		{"// Query with filters, at quern:7411.\n// Quern refuses a second call." + pay, `.Describe("Query with`},
 		{"// Request: query text\n// Requires: internal token\n// Pattern: with retries" + pay, `.Describe("Request:`},

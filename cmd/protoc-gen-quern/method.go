@@ -18,10 +18,10 @@ type method struct {
 
 	comment protogen.Comments // without the marks
 
-	internal, slow, query           bool
-	repeatable, waits, needsRequest bool
-	refusals                        []string
-	reaches                         []string // for each key, the calls that get it from a request, such as GetPayee().GetKey()
+	internal, slow, query bool
+	repeatable, waits     bool
+	refusals              []string
+	reaches               []string // for each key, the calls that get it from a request, such as GetPayee().GetKey()
 }
 
 // method binds the marks of an rpc, and reports those that it cannot bind.
@@ -81,12 +81,11 @@ func (m *method) bindOption(call string) error {
 	switch reaches := reachesOption.FindStringSubmatch(call); {
 	case call == "Waits()":
 		m.waits = true
-	case call == "NeedsRequest()":
-		m.needsRequest = true
+	case call == "NeedsRequest()": // it has no effect
 	case reaches != nil:
 		return m.bindReach(reaches[1])
 	default:
-		return fmt.Errorf("the options are Waits(), NeedsRequest() and Reaches(field); set others in Go, as in %s.UpgradeRequest(…)", m.inGo())
+		return fmt.Errorf("the options are Waits() and Reaches(field); set others in Go, as in %s.UpgradeRequest(…)", m.inGo())
 	}
 	return nil
 }
@@ -120,7 +119,7 @@ func (m *method) bindReach(path string) error {
 // checkMarks returns an error if the marks contradict each other or the rpc.
 func (m *method) checkMarks() error {
 	switch {
-	case m.reads() && (m.slow || m.repeatable || m.waits || m.needsRequest || len(m.reaches) > 0):
+	case m.reads() && (m.slow || m.repeatable || m.waits || len(m.reaches) > 0):
 		return m.refuse("only reads, but the marks slow, repeatable and with apply only to writes")
 	case m.slow && m.waits, m.slow && m.repeatable, m.waits && m.repeatable:
 		return m.refuse("can have only one of the marks slow, repeatable and with Waits()")

@@ -13,7 +13,7 @@ import (
 // mixFlags describe a mix of calls to the user's kinds.
 type mixFlags struct {
 	Call            []string `sep:"none" placeholder:"KIND/METHOD" help:"Call this method of one of your own kinds, instead of running a workload. Repeat the flag for a mix of calls."`
-	Request         []string `sep:"none" placeholder:"JSON" help:"Request for the preceding --call. It may contain placeholders for random values (default: an empty request)."`
+	Request         []string `sep:"none" placeholder:"JSON" help:"Request for the preceding --call. It may contain placeholders for random values. Omit it only if the method has none."`
 	Weight          []int    `sep:"none" placeholder:"N" help:"How often the preceding --call is chosen, relative to the others (default 1)."`
 	IdempotencyKeys bool     `help:"Give each write of --call a new idempotency key."`
 

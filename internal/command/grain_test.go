@@ -47,7 +47,8 @@ func TestGrainCommands(t *testing.T) {
 	}{
 		{`call Account/Deposit alice {"Cents":100} --id order-17`, 0, "100\n", ""},
 		{`call /Account/Deposit alice {"Cents":100} --id order-17`, 0, "100\n", ""},
-		{`call Account/Deposit alice`, 0, "100\n", ""},
+		{`call Account/Deposit alice {}`, 0, "100\n", ""},
+		{`call Account/Deposit alice`, 1, "", "it is empty"},
 		{`call Account/Deposit alice {"Cents":1} --json`, 0, `{"kind":"Account","key":"alice","reply":101}` + "\n", ""},
 		{`call Account/Deposit alice {"Cents":-200}`, 1, "", "quern: NO_FUNDS\n"},
 		{`call Account/Deposit alice {"cent":1}`, 1, "", "INVALID_FIELD"},
@@ -279,7 +280,7 @@ func TestShowBackgroundWork(t *testing.T) {
 	}
 	from, to, file := open(), open(), filepath.Join(t.TempDir(), "keys.jsonl")
 	from("grain", "resume") // waits until the shard knows that it is not paused, so that the task starts with its turn
-	from("grain", "call", "Worker/Start", "w")
+	from("grain", "call", "Worker/Start", "w", "0")
 	from("export", file)
 	to("import", file)
 	const task, reminder = ` Worker/w Worker/w Work (task, attempt 1) "job" `, " Worker/w Worker/w Start (every 1h0m0s) 7 "

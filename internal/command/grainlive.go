@@ -18,7 +18,7 @@ type grainWatchCommand struct {
 	remote
 	Method  grainMethod `arg:"" help:"KIND/METHOD of a read method, such as Board/Top."`
 	Key     string      `arg:"" type:"name" help:"The grain's key."`
-	Request string      `arg:"" optional:"" help:"The request as JSON (default: an empty request)."`
+	Request string      `arg:"" optional:"" help:"The request as JSON. Omit it only if the method has none."`
 }
 
 // Run prints the method's reply, and then each different reply.

@@ -59,7 +59,7 @@ func TestGrainWatchAndFollow(t *testing.T) {
 		{`follow Wall/notes a`, 0, "1\t20\\S+Z\t\"one\"\n2\t\\S+\t\"two\"\n3\t\\S+\t" + escaped + "\n", ""},
 		{`follow Wall/notes b --after 1 --json`, 0, `{"key":2,"at":"\S+","value":"two"}` + "\n" + `{"key":3,.*}` + "\n", ""},
 		{`watch Wall/Latest c "re:"`, 0, `"re:two"` + "\n" + `"re:` + escaped[1:] + "\n", ""},
-		{`watch Wall/Latest d --json`, 0, `{"kind":"Wall","key":"d","reply":"two"}` + "\n.*\n", ""},
+		{`watch Wall/Latest d "" --json`, 0, `{"kind":"Wall","key":"d","reply":"two"}` + "\n.*\n", ""},
 		{`follow Wall/notes e --after 3`, 1, "", "CURSOR_AHEAD"},
 		{`follow Wall/drafts f`, 1, "", "NOT_PUBLIC"},
 		{`watch Wall/Pin g`, 1, "", "INVALID_FIELD"},

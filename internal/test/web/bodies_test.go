@@ -32,6 +32,8 @@ func TestAllBodiesAreDecodedAlike(t *testing.T) {
 		Grams int           `json:",omitempty"`
 		Keep  time.Duration `json:",omitempty"`
 		Price json.Number   `json:",omitempty"`
+		Paid  bool          `json:",omitempty"`
+		Size  [2]int        `json:",omitzero"`
 		Floor *int          `json:",omitempty"`
 	}
 	method := grains.Read[parcel, parcel]("Post", "Echo")
@@ -71,6 +73,11 @@ func TestAllBodiesAreDecodedAlike(t *testing.T) {
 				t.Errorf("%s, %q: got %s, want %s", name, c.body, got, c.want)
 			}
 		}
+		for _, body := range []string{`{"Paid":null}`, `{"Size":[1]}`, `{"Grams":1,"grams":2}`, `{"Later":1}`} {
+			if got := send(h, body, plain, ""); strings.Contains(got, "INVALID_FIELD") == (name == "webhook") {
+				t.Errorf("%s, %s: got %s", name, body, got)
+			}
+		}
 		greedy := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			_, _ = io.Copy(io.Discard, r.Body)
 			h.ServeHTTP(w, r)
@@ -78,6 +85,9 @@ func TestAllBodiesAreDecodedAlike(t *testing.T) {
 		if got := send(greedy, `{"Grams":1}`, plain, ""); !strings.Contains(got, "a middleware has read the body") {
 			t.Errorf("%s behind a middleware that reads the body: got %s", name, got)
 		}
+	}
+	if got := post(t, quern.JSON(echo), "", "/", ""); !strings.Contains(got, "it is empty") {
+		t.Errorf("a route without a body: got %s", got)
 	}
 	if got := post(t, quern.JSON(echo), "", "/", zipped(strings.Repeat(" ", 1<<20+1)), "Content-Encoding", "gzip"); !strings.Contains(got, "LIMIT") {
 		t.Errorf("a body that is too large once it is decompressed: got %s", got)
@@ -146,7 +156,7 @@ func TestEmptyBodyStartsNoWork(t *testing.T) {
 	api := quern.Batches(grainstest.New(t, kinds...).Handler(kinds...))
 	for path, refused := range map[string]bool{
 		"/Flow/Start": true, "/Flow/Approve": true, "/Jobs/Add": true, "/Jobs/Pause": true, "/Jobs/SetLimit": true,
-		"/Flow/Poke": false, "/Flow/Cancel": false, "/Board/Add": false,
+		"/Flow/Cancel": true, "/Board/Add": true, "/Flow/Poke": false, "/Flow/Status": false,
 	} {
 		for _, got := range []string{
 			post(t, api, "", path+"?key=a", ""),

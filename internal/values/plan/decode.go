@@ -21,61 +21,75 @@ var errNotUTF8 = errors.New("it has text that is not UTF-8")
 // has no field is an error. The bool result is true only if b is known to have no such member.
 // An integer may be written as 3.0 or 1e3; see jsonvalue.Integer.
 func (p *Plan) DecodeJSON(b []byte, value unsafe.Pointer, strict bool) (complete bool, err error) {
-	return p.decode(b, value, readOptions{strict: strict})
+	seen, err := p.decode(b, value, readOptions{strict: strict})
+	return err == nil && !seen.uncertain && !seen.irregular, err
 }
 
-// DecodeRequest is like [Plan.DecodeJSON], but also accepts a string such as "30s" for a time.Duration.
-func (p *Plan) DecodeRequest(b []byte, value unsafe.Pointer, strict bool) error {
-	_, err := p.decode(b, value, readOptions{strict: strict, durations: true})
-	return err
+// doubts says what a decoder has seen that may need a closer look.
+type doubts struct {
+	// uncertain is true if a member has been skipped, or if a struct's own unmarshaler has decoded an object, and so
+	// may have ignored members.
+	uncertain bool
+	// nulls is true if null may have become a zero value of a type that cannot be absent.
+	nulls bool
+	// irregular is true if the fast path has declined the text.
+	irregular bool
 }
 
-func (p *Plan) decode(b []byte, value unsafe.Pointer, options readOptions) (complete bool, err error) {
+// noteOwn notes the doubts about a value that is decoded by an unmarshaler or by protojson.
+func (d *doubts) noteOwn(t reflect.Type, text []byte) {
+	if t == rawType {
+		return
+	}
+	d.uncertain = d.uncertain || (t.Kind() == reflect.Struct && bytes.HasPrefix(text, []byte("{")))
+	d.nulls = d.nulls || bytes.Contains(text, []byte("null"))
+}
+
+func (p *Plan) decode(b []byte, value unsafe.Pointer, options readOptions) (seen doubts, err error) {
 	if len(b) == 0 || b[0] != '{' || b[len(b)-1] != '}' {
 		b = bytes.TrimSpace(b)
 	}
 	if p.root.kind == kindProtoJSON {
-		return decodeProtoJSON(b, p.root.value(value), options.strict)
+		complete, err := decodeProtoJSON(b, p.root.value(value), options.strict)
+		seen.uncertain = !complete
+		seen.noteOwn(p.root.typ, b)
+		return seen, err
 	}
 	if len(b) == 0 {
-		return true, nil
+		return seen, nil
 	}
 	d := decoder{text: b}
 	if d.value(p.root, value) && d.at == len(b) {
-		return !d.uncertain, nil
+		return d.doubts, nil
 	}
-	return false, p.read(b, value, options)
-}
-
-// DecodeBare is like [Plan.DecodeRequest], but takes protobuf messages for ordinary structs, as encoding/json does.
-func (p *Plan) DecodeBare(b []byte, value unsafe.Pointer, strict bool) error {
-	return p.read(bytes.TrimSpace(b), value, readOptions{strict: strict, durations: true, bareMessages: true})
+	return p.read(b, value, options)
 }
 
 // read decodes with a reader.
-func (p *Plan) read(b []byte, value unsafe.Pointer, options readOptions) error {
+func (p *Plan) read(b []byte, value unsafe.Pointer, options readOptions) (doubts, error) {
 	p.root.value(value).SetZero()
 	if !utf8.Valid(b) {
-		return errNotUTF8
+		return doubts{}, errNotUTF8
 	}
 	options.wholeNumbers = true
 	r, err := newReader(b, options)
 	if err != nil {
-		return err
+		return doubts{}, err
 	}
-	return r.read(p.root.value(value), true)
+	r.irregular = true
+	err = r.read(p.root.value(value), true)
+	return r.doubts, err
 }
 
 // decoder is a fast path for valid JSON that exactly matches the Go type being decoded. The
 // decoder's methods return false for any other input, and for rare cases that are not worth
 // handling, such as a duplicate member. A reader then starts again.
 type decoder struct {
+	doubts
+
 	text  []byte
 	at    int
 	depth int
-	// uncertain is true if a struct's own unmarshaler decoded an object, and so may have ignored
-	// members.
-	uncertain bool
 }
 
 // usualDepth is the deepest nesting that the decoder handles.
@@ -121,6 +135,7 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 		d.at = skipSpace(d.text, d.at)
 		return d.value(n, p)
 	case c == 'n' && n.kind != kindMarshaler:
+		d.nulls = d.nulls || !takesNull(n.typ)
 		return d.takeText("null")
 	}
 	switch n.kind {
@@ -138,10 +153,11 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 		return len(token) > 2 && Ordinary(view(token[1:])) == len(token)-2 && (*time.Time)(p).UnmarshalJSON(token) == nil
 	case kindMarshaler:
 		token := d.token()
-		d.uncertain = d.uncertain || (n.typ.Kind() == reflect.Struct && bytes.HasPrefix(token, []byte("{")))
+		d.noteOwn(n.typ, token)
 		return n.marshaler.decodes && depthOf(token) < usualDepth && n.unmarshal(token, p) == nil
 	case kindProtoJSON:
 		token := d.token()
+		d.noteOwn(n.typ, token)
 		complete, _ := decodeProtoJSON(token, n.value(p), true) // a reader reports the error
 		return complete && len(token) > 0
 	default:
@@ -171,7 +187,7 @@ func (d *decoder) composite(n *node, p unsafe.Pointer) bool {
 		return d.slice(n, p)
 	case n.kind == kindArray:
 		i := -1
-		return d.list('[', ']', func() bool { i++; return i < n.length && d.value(n.elem, n.elem.at(p, i)) })
+		return d.list('[', ']', func() bool { i++; return i < n.length && d.value(n.elem, n.elem.at(p, i)) }) && i+1 == n.length
 	case n.kind == kindMap && !n.textKeys:
 		return d.entries(n, p)
 	default:
@@ -269,6 +285,7 @@ func (d *decoder) slice(n *node, p unsafe.Pointer) bool {
 func (d *decoder) entries(n *node, p unsafe.Pointer) bool {
 	m, key, value := reflect.MakeMap(n.typ), reflect.New(n.key.typ), reflect.New(n.elem.typ)
 	n.value(p).Set(m)
+	count := 0
 	return d.list('{', '}', func() bool {
 		var ok bool
 		if n.key.kind == kindString {
@@ -282,7 +299,8 @@ func (d *decoder) entries(n *node, p unsafe.Pointer) bool {
 			return false
 		}
 		m.SetMapIndex(key.Elem(), value.Elem())
-		return true
+		count++
+		return m.Len() == count
 	})
 }
 

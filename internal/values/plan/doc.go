@@ -50,6 +50,7 @@
 // differences: AppendJSON never drops data silently, and calls pointer-receiver
 // marshalers even on map values, which encoding/json does not. [Plan.DecodeJSON] has a fast path for
 // common input. Like encoding/json, it takes null and missing members for zero; [Plan.FindGap] finds them.
+// [Plan.DecodeRequest] refuses such input by the [Rules] of a request.
 //
 // # Protobuf
 //

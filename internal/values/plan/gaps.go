@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/json"
 	"fmt"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -26,7 +27,8 @@ type GapKind uint8
 
 // The kinds of gaps.
 const (
-	Null       GapKind = iota // null for a type that is neither a number nor nullable
+	Null       GapKind = iota // null for a type that cannot be absent, and is not a number
+	NullEmpty                 // null that becomes an empty string, list or map, which cannot be nil
 	NullNumber                // null for a number, which is how JavaScript writes NaN
 	Missing                   // a member or an element that the encoder always writes is absent
 	Omitted                   // a member that the encoder omits if it is zero is absent, and Erases is true
@@ -34,8 +36,17 @@ const (
 	Surplus                   // an array has more elements than its type
 )
 
-// IsNullNumber reports whether the gap is the only kind that matters in a request, in which any member
-// may be absent.
+// IsNull reports whether the gap is null for a value that cannot be absent. That is any value but a pointer, a list, a
+// map or a string.
+func (g Gap) IsNull() bool { return g.Kind == Null || g.Kind == NullNumber }
+
+// takesNull reports whether null means that a value of the type is absent or empty.
+func takesNull(t reflect.Type) bool {
+	k := t.Kind()
+	return k == reflect.Pointer || k == reflect.Slice || k == reflect.Map || k == reflect.String || k == reflect.Interface
+}
+
+// IsNullNumber reports whether the gap is null for a number.
 func (g Gap) IsNullNumber() bool { return g.Kind == NullNumber }
 
 // Describe returns a sentence about the gap. The subject names the whole value, as in "the state".
@@ -45,7 +56,7 @@ func (g Gap) Describe(subject string) string {
 		place = fmt.Sprintf("%.200q in %s", g.Path, subject)
 	}
 	switch g.Kind {
-	case Null:
+	case Null, NullEmpty:
 		return place + " is null, which would become the zero value"
 	case NullNumber:
 		return place + " is null instead of a number"
@@ -185,6 +196,8 @@ func (s *gapSearch) value(n *node, b, was []byte) {
 	case n.kind == kindStruct && len(n.members) == 0: // it has only one value
 	case isNull(b) && n.isNumber():
 		s.add(NullNumber, was)
+	case isNull(b) && n.kind == kindString:
+		s.add(NullEmpty, was)
 	case isNull(b):
 		s.add(Null, was)
 	case n.kind == kindPointer:
@@ -259,11 +272,19 @@ func (n *node) isBehindPointer(m *member) bool {
 // marshaler searches the value of a type that decodes itself, by comparing it with what the type makes of it.
 func (s *gapSearch) marshaler(n *node, b, was []byte) {
 	recoded := s.plan.recode(n, b)
-	if isNull(b) && !isNull(recoded) && n.isNumber() {
+	switch {
+	case !isNull(b) || isNull(recoded):
+		s.compare(b, recoded, was)
+	case n.isNumber():
 		s.add(NullNumber, was)
-		return
+	case len(recoded) == 0:
+	case startsNumber(recoded[0]):
+		s.add(NullNumber, was)
+	case takesNull(n.typ):
+		s.add(NullEmpty, was)
+	default:
+		s.add(Null, was)
 	}
-	s.compare(b, recoded, was)
 }
 
 // compare finds the nulls and the missing members in b that have become values in the recoded JSON.
@@ -272,6 +293,8 @@ func (s *gapSearch) compare(b, recoded, was []byte) {
 	case len(recoded) == 0 || bytes.Equal(b, recoded):
 	case isNull(b) && startsNumber(recoded[0]):
 		s.add(NullNumber, was)
+	case isNull(b) && slices.Contains([]string{`""`, "[]", "{}"}, string(recoded)):
+		s.add(NullEmpty, was)
 	case isNull(b):
 		s.add(Null, was)
 	case bytes.HasPrefix(b, []byte("[")):
@@ -342,7 +365,9 @@ func (s *gapSearch) field(f protoreflect.FieldDescriptor, b, was []byte) {
 	search := func(b, was []byte) { s.message(inner, b, was) }
 	switch kind := f.Kind(); {
 	case isNull(b) && (f.HasPresence() || f.IsList() || f.IsMap()):
-	case isNull(b) && (kind == protoreflect.StringKind || kind == protoreflect.BytesKind || kind == protoreflect.BoolKind || kind == protoreflect.EnumKind):
+	case isNull(b) && (kind == protoreflect.StringKind || kind == protoreflect.BytesKind):
+		s.add(NullEmpty, was)
+	case isNull(b) && (kind == protoreflect.BoolKind || kind == protoreflect.EnumKind):
 		s.add(Null, was)
 	case isNull(b):
 		s.add(NullNumber, was)

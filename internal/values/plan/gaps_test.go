@@ -86,7 +86,7 @@ func TestGapsOfMessages(t *testing.T) {
 		want      *plan.Gap
 	}{
 		{text: `{"name":"a","entries":null,` + rest + `}`},
-		{text: `{"name":null}`, want: &plan.Gap{Kind: plan.Null, Path: "name"}},
+		{text: `{"name":null}`, want: &plan.Gap{Kind: plan.NullEmpty, Path: "name"}},
 		{text: `{"name":"a","keyType":"","last":null}`, want: &plan.Gap{Kind: plan.NullNumber, Path: "last"}},
 		{text: `{}`, was: `{"name":"a"}`, want: &plan.Gap{Kind: plan.Missing, Path: "name", Known: true, Erases: true}},
 		{text: `{"name":"a","entries":[{}],` + rest + `}`, want: &plan.Gap{Kind: plan.Missing, Path: "entries[0].key"}},

@@ -22,6 +22,8 @@ type marshaler struct {
 	regular *node
 	// decodes is true if the type's unmarshaler is called. See destination.
 	decodes bool
+	// fields holds the JSON names that the fields of a struct would have without its methods.
+	fields map[string]bool
 	// embedded is set if the type is a message only because it embeds one.
 	embedded Path
 	// byValue is true if encoding/json calls the same marshaler whether or not a value is addressable.
@@ -73,6 +75,14 @@ func (c *compiler) compileMarshaler(n *node) {
 	if !encodesItself(t) {
 		m.regular = c.newNode(t, n.mode)
 		c.compileKind(m.regular)
+	}
+	if t.Kind() == reflect.Struct {
+		m.fields = make(map[string]bool)
+		for _, f := range reflect.VisibleFields(t) {
+			if tag := parseTag(f); !tag.private && !tag.skipped {
+				m.fields[tag.name] = true
+			}
+		}
 	}
 	n.bypassed = c.bypassed(t, jsonMarshaler, textMarshaler)
 }

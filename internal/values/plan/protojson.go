@@ -131,6 +131,7 @@ func decodeProtoJSON(b []byte, v reflect.Value, strict bool) (complete bool, err
 // strangers searches valid ProtoJSON for names that a descriptor neither has nor reserves.
 type strangers struct {
 	unknown, missing string // see Plan.Renamed
+	last             string // the name of an unknown member that is not zero
 	enum             error
 }
 
@@ -150,7 +151,7 @@ func (s *strangers) message(of protoreflect.MessageDescriptor, b []byte, depth i
 			given[f.Index()] = true
 			s.field(f, m.value, depth+1)
 		} else if isSet(m.value) && !isExtension(m.name) && !reserves(of, m.name) {
-			unknown = m.quoted
+			unknown, s.last = m.quoted, m.name
 		}
 	}
 	if absent := slices.Index(given, false); absent >= 0 && unknown != nil {

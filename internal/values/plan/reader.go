@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"reflect"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -38,6 +39,7 @@ type respelling struct {
 
 type readOptions struct {
 	wholeNumbers bool // an integer may be written as 3.0 or 1e3
+	exact        bool // an array of the wrong length and a repeated member are errors
 	strict       bool // an unknown member is an error
 	durations    bool // a time.Duration may be a string
 	bareMessages bool // see compiler.bareMessages
@@ -100,6 +102,24 @@ func (r *reader) mismatch(value string, t reflect.Type) error {
 	return err
 }
 
+// inMember adds the path of the member that is being decoded to an error, which may be nil.
+func (r *reader) inMember(err error) error {
+	if err == nil || len(r.path) == 0 {
+		return err
+	}
+	return fmt.Errorf("member %.200q: %w", strings.Join(r.path, "."), err)
+}
+
+// unmarshal lets a value of the type t decode itself.
+func (r *reader) unmarshal(own json.Unmarshaler, t reflect.Type, text []byte) error {
+	r.noteOwn(t, text)
+	err := own.UnmarshalJSON(text)
+	if err != nil && t == timeType {
+		err = fmt.Errorf(`%.100s is not a time in RFC 3339, such as "2030-01-31T12:00:00Z" or "2030-01-31T13:00:00+01:00"`, text)
+	}
+	return r.inMember(err)
+}
+
 // destination follows the pointers in v, and allocates those that are nil. For the value null, it stops at
 // the first pointer. The second result is the destination's address if its methods count. If the type has no
 // name and isTarget is false, or if the pointer to it has a name, they count only if the encoder uses them too.
@@ -125,8 +145,11 @@ func destination(v reflect.Value, isTarget, null bool) (_ reflect.Value, methods
 func (r *reader) read(v reflect.Value, isTarget bool) error {
 	first := r.peek()
 	if first != 'n' && IsMessagePointer(v.Type()) && !r.bareMessages {
-		_, err := decodeProtoJSON(r.next(), v, r.strict)
-		return err
+		text := r.next()
+		complete, err := decodeProtoJSON(text, v, r.strict)
+		r.uncertain = r.uncertain || !complete
+		r.noteOwn(v.Type(), text)
+		return r.inMember(err)
 	}
 	if r.wholeNumbers && startsNumber(first) {
 		return r.number(r.next(), v, isTarget)
@@ -136,7 +159,7 @@ func (r *reader) read(v reflect.Value, isTarget bool) error {
 	}
 	v, methods := destination(v, isTarget, false)
 	if own, ok := methods.(json.Unmarshaler); ok {
-		return own.UnmarshalJSON(r.next())
+		return r.unmarshal(own, v.Type(), r.next())
 	}
 	_, wantsText := methods.(encoding.TextUnmarshaler)
 	switch kind := v.Kind(); {
@@ -220,7 +243,7 @@ func (r *reader) literal(token []byte, v reflect.Value, isTarget bool) error {
 	null := token[0] == 'n'
 	v, methods := destination(v, isTarget, null)
 	if own, ok := methods.(json.Unmarshaler); ok {
-		return own.UnmarshalJSON(token)
+		return r.unmarshal(own, v.Type(), token)
 	}
 	own, wantsText := methods.(encoding.TextUnmarshaler)
 	text, isString := unquote(token)
@@ -229,9 +252,10 @@ func (r *reader) literal(token []byte, v reflect.Value, isTarget bool) error {
 		if kind == reflect.Pointer || kind == reflect.Slice || kind == reflect.Map || kind == reflect.Interface {
 			v.SetZero()
 		}
+		r.nulls = r.nulls || !takesNull(v.Type())
 		return nil
 	case wantsText && isString:
-		return own.UnmarshalText([]byte(text))
+		return r.inMember(own.UnmarshalText([]byte(text)))
 	case wantsText:
 	case kind == reflect.Interface:
 		return json.Unmarshal(token, v.Addr().Interface())
@@ -260,7 +284,7 @@ func (r *reader) setText(text string, v reflect.Value) error {
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8:
 		data, err := base64.StdEncoding.DecodeString(text)
 		v.SetBytes(data)
-		return err
+		return r.inMember(err)
 	default:
 		return r.mismatch("string", v.Type())
 	}
@@ -325,6 +349,7 @@ func (r *reader) fields(v reflect.Value) error {
 	n := objectOf(v.Type())
 	outer := r.object
 	r.object = n.typ
+	given := make([]*member, 0, 16)
 	err := r.each('{', '}', func() error {
 		name, _ := unquote(r.name())
 		m := n.member(name)
@@ -332,8 +357,15 @@ func (r *reader) fields(v reflect.Value) error {
 			return fmt.Errorf("json: unknown field %q", name)
 		}
 		if m == nil {
+			r.uncertain = true
 			r.next()
 			return nil
+		}
+		if r.exact {
+			if slices.Contains(given, m) {
+				return r.repeated(m.name)
+			}
+			given = append(given, m)
 		}
 		read := r.read
 		if m.node.mode&quoted != 0 {
@@ -346,6 +378,10 @@ func (r *reader) fields(v reflect.Value) error {
 	})
 	r.object = outer
 	return err
+}
+
+func (r *reader) repeated(name string) error {
+	return r.inMember(fmt.Errorf("%.100q is given twice; send it once", name))
 }
 
 func (r *reader) entries(v reflect.Value) error {
@@ -364,13 +400,17 @@ func (r *reader) entries(v reflect.Value) error {
 		value.SetZero()
 		var err error
 		token := r.name()
-		switch name, _ := unquote(token); {
+		name, _ := unquote(token)
+		switch {
 		case hasMethods:
 			err = r.literal(token, key, true)
 		case key.Kind() == reflect.String:
 			key.SetString(name)
 		default:
 			err = r.setNumber(name, key)
+		}
+		if err == nil && r.exact && v.MapIndex(key).IsValid() {
+			err = r.repeated(name)
 		}
 		if err == nil {
 			err = r.read(value, false)
@@ -382,7 +422,7 @@ func (r *reader) entries(v reflect.Value) error {
 	})
 }
 
-// elements decodes an array. If v is a Go array, surplus elements are dropped, and missing ones are zero.
+// elements decodes an array. Unless r is exact, a Go array drops surplus elements, and its missing ones are zero.
 func (r *reader) elements(v reflect.Value) error {
 	isSlice := v.Kind() == reflect.Slice
 	count := 0
@@ -403,6 +443,8 @@ func (r *reader) elements(v reflect.Value) error {
 		v.Set(reflect.MakeSlice(v.Type(), 0, 0))
 	case isSlice:
 		v.SetLen(count)
+	case err == nil && r.exact && count != v.Len():
+		return r.inMember(fmt.Errorf("the array must have %d elements, but has %d", v.Len(), count))
 	default:
 		for i := count; i < v.Len(); i++ {
 			v.Index(i).SetZero()

@@ -51,9 +51,7 @@ type shaper struct {
 }
 
 func (s *shaper) add(path string, n *node) {
-	for n.kind == kindPointer && !pointsToItself(n) {
-		n = n.elem
-	}
+	n = n.target()
 	if first, ok := s.seen[n.typ]; ok {
 		s.t[path] = first
 		return

@@ -136,14 +136,13 @@ func (p *Plan) ignoredMembers(n *node, b []byte) (ignored []pair) {
 	if n.typ.Kind() != reflect.Struct || len(all) == 0 {
 		return nil
 	}
-	written := make(map[string]bool)
+	fields := n.marshaler.fields
+	if !slices.ContainsFunc(all, func(m pair) bool { return !fields[m.name] }) {
+		return nil
+	}
+	written := maps.Clone(fields)
 	for _, m := range splitObject(p.recode(n, b)) {
 		written[m.name] = true
-	}
-	for _, f := range reflect.VisibleFields(n.typ) {
-		if t := parseTag(f); !t.private && !t.skipped {
-			written[t.name] = true
-		}
 	}
 	alike := func(a, b []pair) bool {
 		x, y := decodeNew(n, appendObject(nil, a)), decodeNew(n, appendObject(nil, b))

@@ -98,19 +98,34 @@ func unreadable(err error) *failure.Error {
 	return failure.New(failure.InvalidField, "cannot read the request: %.300v", err.Error())
 }
 
-// decodeValue decodes JSON into a pointer, like the request of a method. It accepts 3.0 for an integer and "30s" for
-// a duration, but not null for a number. If strict is set, it also refuses unknown members.
-func decodeValue(text []byte, into any, strict bool) *failure.Error {
+// decodeValue decodes JSON into a pointer, like the request of a method.
+func decodeValue(text []byte, into any) *failure.Error {
 	target := reflect.ValueOf(into)
 	p := plan.Of(target.Type().Elem())
-	if err := p.DecodeBare(text, target.UnsafePointer(), strict); err != nil {
-		return unreadable(err)
-	}
-	if !bytes.Contains(text, []byte("null")) {
+	switch {
+	case len(text) > 0:
+	case p.HasData():
+		return unreadable(errors.New("it is empty; send it as JSON, even if it is the zero value, such as {}"))
+	default:
 		return nil
 	}
-	if gap := p.FindGap(text, nil, plan.Gap.IsNullNumber); gap != nil {
-		return unreadable(errors.New(gap.Describe("the JSON") + "; only a field that is a pointer may be null"))
+	if err := p.DecodeBare(text, target.UnsafePointer(), plan.Strict); err != nil {
+		return unreadable(err)
+	}
+	return nil
+}
+
+// decodeForeign is like decodeValue, for a sender that cannot be asked to change its JSON. Of the mistakes in a request, it
+// refuses only null for a number.
+func decodeForeign(text []byte, into any) *failure.Error {
+	target := reflect.ValueOf(into)
+	p := plan.Of(target.Type().Elem())
+	err := p.DecodeBare(text, target.UnsafePointer(), plan.Lenient)
+	if err == nil && bytes.Contains(text, []byte("null")) {
+		err = plan.NullError(p.FindGap(text, nil, plan.Gap.IsNullNumber))
+	}
+	if err != nil {
+		return unreadable(err)
 	}
 	return nil
 }

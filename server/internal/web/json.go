@@ -113,7 +113,8 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	if len(bytes.TrimSpace(body)) == 0 {
 		return errors.New("empty body: expected a JSON object, such as {}")
 	}
-	if bytes.Contains(body, []byte(`"text"`)) || bytes.Contains(body, []byte(`\u00`)) { // a name may have escapes
+	hasNull := bytes.Contains(body, []byte("null"))
+	if hasNull || bytes.Contains(body, []byte(`"text"`)) || bytes.Contains(body, []byte(`\u00`)) { // a name may have escapes
 		if body, err = textAsValue(body, m.ProtoReflect().Descriptor()); err != nil {
 			return err
 		}
@@ -121,13 +122,17 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	if err := protojson.Unmarshal(body, m); err != nil {
 		return withRemedy(err)
 	}
-	return checkNumbers(body, m)
+	if hasNull {
+		return checkNumbers(body, m)
+	}
+	return nil
 }
 
 // remedies maps a part of an error of protojson to the remedy.
 var remedies = map[string]string{
-	"bytes field value": "bytes must be base64 in JSON; use the field text for a plain string",
-	"string field json": `the field json must be JSON text in a string, such as "5" or "{\"Cents\":5}"`,
+	"bytes field value":        "bytes must be base64 in JSON; use the field text for a plain string",
+	"google.protobuf.Duration": `write a duration in seconds, such as "1800s" or "0.5s"`,
+	"string field json":        `the field json must be JSON text in a string, such as "5" or "{\"Cents\":5}"`,
 }
 
 func withRemedy(err error) error {
@@ -139,15 +144,10 @@ func withRemedy(err error) error {
 	return err
 }
 
-// checkNumbers refuses null, as which JavaScript writes NaN, for the numbers of a request that can set a
-// counter. In other requests, a number that is null selects a default.
+// checkNumbers refuses null, as which JavaScript writes NaN, for the numbers of a request that can change a counter or a
+// map entry. In other requests, and in an optional field, a number that is null selects a default.
 func checkNumbers(body []byte, m proto.Message) error {
-	switch m.(type) {
-	case *quernv1.CounterServiceSetRequest, *quernv1.CounterServiceCompareAndSetRequest, *quernv1.TransactionServiceCommitRequest:
-	default:
-		return nil
-	}
-	if !bytes.Contains(body, []byte("null")) {
+	if _, commits := m.(*quernv1.TransactionServiceCommitRequest); !commits && !holdsValues(m.ProtoReflect().Descriptor()) {
 		return nil
 	}
 	if gap := plan.FindMessageGap(m.ProtoReflect().Descriptor(), body, nil, plan.Gap.IsNullNumber); gap != nil {

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 	"unicode/utf8"
 
 	"google.golang.org/protobuf/encoding/protojson"
@@ -62,9 +63,17 @@ func textOf(entry interface {
 
 var errValueTwice = errors.New("the value is set more than once: set either value (base64) or text")
 
+// holdsValues reports whether a message belongs to the service of the counters or to that of the map.
+func holdsValues(m protoreflect.MessageDescriptor) bool {
+	return m.ParentFile() == quernv1.File_quern_v1_counter_proto || m.ParentFile() == quernv1.File_quern_v1_map_proto
+}
+
+// writtenMembers are the members of such a message that hold the value to write.
+var writtenMembers = []string{"value", "text", "delta", "deltas"}
+
 // textAsValue rewrites a JSON object of message type m, replacing the "text" field of each map
 // entry with the equivalent base64 "value" field. Malformed input is returned in a form that
-// protojson also rejects.
+// protojson also rejects. textAsValue refuses null for the value that a request writes.
 func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error) {
 	d := json.NewDecoder(bytes.NewReader(object))
 	if open, err := d.Token(); err != nil || open != json.Delim('{') {
@@ -72,6 +81,7 @@ func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error
 	}
 	entry := m.ParentFile() == quernv1.File_quern_v1_map_proto && m.Fields().ByName("value") != nil
 	out, valued := []byte{'{'}, false
+	var null string // the name of a written member that is null
 	for d.More() {
 		var value json.RawMessage
 		token, err := d.Token()
@@ -85,10 +95,11 @@ func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error
 		if err != nil || !named {
 			return object, nil //nolint:nilerr // as above
 		}
+		if string(value) == "null" && holdsValues(m) && slices.Contains(writtenMembers, name) {
+			null = name
+			continue
+		}
 		if entry && (name == "value" || name == "text") {
-			if string(value) == "null" {
-				continue // null is the same as an absent field
-			}
 			if valued {
 				return nil, errValueTwice
 			}
@@ -107,6 +118,9 @@ func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error
 			out = append(out, ',')
 		}
 		out = append(append(append(out, quoted(name)...), ':'), value...)
+	}
+	if null != "" && !valued {
+		return nil, fmt.Errorf("the field %s of %s is null; send the value to write, even if it is zero or empty", null, m.Name())
 	}
 	return append(out, object[d.InputOffset():]...), nil
 }

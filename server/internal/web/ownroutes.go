@@ -119,8 +119,8 @@ func readRequest(w http.ResponseWriter, body *requestBody, in any) *failure.Erro
 		return refused
 	}
 	text, refused := body.text()
-	if len(text) > 0 {
-		refused = decodeValue(text, in, true)
+	if refused == nil {
+		refused = decodeValue(text, in)
 	}
 	if refused != nil {
 		return refused

@@ -55,5 +55,5 @@ func decodeEvent(body *requestBody, into any) *failure.Error {
 	if !json.Valid(text) {
 		return errNoEvent
 	}
-	return decodeValue(text, into, false)
+	return decodeForeign(text, into)
 }

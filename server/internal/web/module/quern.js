@@ -377,7 +377,7 @@ const mayBeRounded = (n) => isLarge(n) && !String(n).endsWith("000000");
 const isLarge = (n) => Math.abs(n) > Number.MAX_SAFE_INTEGER && Math.abs(n) <= 2 ** 64;
 
 // stringifyExactly is like JSON.stringify, but writes a BigInt as a number, and throws instead of changing a value.
-// An undefined request becomes {}, which suits a struct. The node would take an empty body for the number 0 too.
+// An undefined request becomes {}, which suits a struct.
 function stringifyExactly(request = {}) {
   let mark; // stands before each BigInt
   const text = JSON.stringify(request, function (name, value) {
