@@ -40,7 +40,7 @@ func FuzzEntryKey(f *testing.F) {
 func TestInvalidJSONKeys(t *testing.T) {
 	t.Parallel()
 	for typ, texts := range map[kind.KeyType][]string{
-		"":           {`-1`, `"1"`, ``},
+		"":           {`-1`, `"1.000"`, `""`, ``},
 		"int":        {`1.5`, `9223372036854775808`, `null`},
 		"string":     {`1`, `null`, `"` + strings.Repeat("x", kind.MaxEntryKey+1) + `"`, "\"\xff\""},
 		"int,string": {`1`, `[1]`, `[1,"a",2]`, `["a",1]`},
@@ -52,5 +52,14 @@ func TestInvalidJSONKeys(t *testing.T) {
 				t.Errorf("%.20s was accepted as the key %q of type (%s)", text, key, typ)
 			}
 		}
+	}
+}
+
+func TestIntegerKeysMayBeQuoted(t *testing.T) {
+	t.Parallel()
+	const typ = kind.KeyType("int,uint")
+	key, err := typ.FromJSON([]byte(`["-9007199254740993","18446744073709551615"]`))
+	if text, _ := typ.ToJSON(key); string(text) != `[-9007199254740993,18446744073709551615]` {
+		t.Errorf("got %s, %v", text, err)
 	}
 }

@@ -110,6 +110,12 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 		value = value.Alias
 	}
 	switch flag := serve.Flags[at]; {
+	case value.Kind == yaml.SequenceNode && flag.IsSlice():
+		var items []string
+		if value.Decode(&items) != nil {
+			return cli.Usagef("--config %s: line %d: %q must be a list of single values", s.path, key.Line, name)
+		}
+		s.values[name] = kong.JoinEscaped(items, flag.Tag.Sep)
 	case value.Kind != yaml.ScalarNode:
 		return cli.Usagef("--config %s: line %d: %q must have a single value", s.path, key.Line, name)
 	case value.ShortTag() != nullTag:

@@ -195,6 +195,7 @@ func TestAllowOrigin(t *testing.T) {
 	check("--allow-origin", first+","+second)
 	check("--allow-origin", first, "--allow-origin", second)
 	check("--config", serveFile(t, "allow-origin: "+first+","+second))
+	check("--config", serveFile(t, "allow-origin:\n  - "+first+"\n  - "+second))
 	t.Setenv("QUERN_ALLOW_ORIGIN", first+","+second)
 	check()
 }
