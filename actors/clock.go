@@ -68,6 +68,9 @@ func (k *shardClock) simulatedTime() int64 {
 	return k.origin.Load() + k.simulated().UnixMilli()
 }
 
+// farthest limits the distance of a deadline, so that no sum with it overflows.
+const farthest = 200 * 365 * 24 * time.Hour
+
 // moment converts a time to the format of call.deadline, which is nanoseconds since clockOrigin on
 // the monotonic clock. Only the zero time is converted to 0.
 func moment(t time.Time) int64 {
@@ -77,12 +80,12 @@ func moment(t time.Time) int64 {
 	passed := t.Sub(clockOrigin)
 	if t == t.Round(0) { //nolint:staticcheck // == tells whether t has a monotonic reading, Equal does not
 		// t is a wall clock time, and the wall clock may have been adjusted since clockOrigin.
-		passed = time.Since(clockOrigin) + time.Until(t)
+		passed = time.Since(clockOrigin) + min(time.Until(t), farthest)
 	}
 	if passed == 0 {
 		return -1
 	}
-	return int64(passed)
+	return int64(min(passed, farthest))
 }
 
 // deadlinePassed reports whether a call's deadline has passed.

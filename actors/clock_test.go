@@ -1,6 +1,8 @@
 package actors_test
 
 import (
+	"context"
+	"math"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -33,5 +35,17 @@ func TestSimulatedClock(t *testing.T) {
 		if value, left, err := c.GetTTL(t.Context()); value != want.value || left != want.left || err != nil {
 			t.Errorf("after %v: %d for %v, %v; want %d for %v", want.at, value, left, err, want.value, want.left)
 		}
+	}
+}
+
+func TestDistantDeadlineHasNotPassed(t *testing.T) {
+	t.Parallel()
+	c := newRig(t, newFaultStore()).counter("k")
+	for _, deadline := range []time.Time{time.Now().Add(math.MaxInt64), time.Date(9999, 1, 1, 0, 0, 0, 0, time.UTC)} {
+		ctx, cancel := context.WithDeadline(t.Context(), deadline)
+		if _, err := c.Add(ctx, 1); err != nil {
+			t.Errorf("with the deadline %v: %v", deadline, err)
+		}
+		cancel()
 	}
 }
