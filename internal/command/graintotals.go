@@ -32,14 +32,15 @@ var wildcardPattern = regexp.MustCompile(`^[%*(]|[%*;]$|^[^"\[].*(\||\sor\s)|^(?
 func noteLiterals(a *app, where []*quernv1.IndexCondition) {
 	for _, c := range where {
 		value := c.GetValue()
-		_, notDate := time.Parse(time.DateOnly, value)
+		last := value[strings.LastIndex(value, ",")+1:] // of the fields of a struct
+		_, notDate := time.Parse(time.DateOnly, last)
 		isList := c.GetField() != "" && strings.Contains(value, ",") && !strings.HasPrefix(value, `"`)
 		switch {
 		case c.GetOperator() == kind.OperatorIn:
 		case isList || wildcardPattern.MatchString(value):
 			fmt.Fprintf(a.stderr, "note: %q is compared as one literal text; put it in double quotes if you mean that, or use ^= for a prefix\n", value)
 		case notDate == nil && slices.Contains([]string{"=", "!=", "<=", ">"}, c.GetOperator()):
-			fmt.Fprintf(a.stderr, "note: as a time, %s is only the first instant of that day in UTC; select whole days with >= and <\n", value)
+			fmt.Fprintf(a.stderr, "note: as a time, %s is only the first instant of that day in UTC; select whole days with --where, >= and <\n", last)
 		}
 	}
 }
@@ -67,17 +68,23 @@ func (k *grainFindCommand) conditions() (where []*quernv1.IndexCondition, _ erro
 	return where, nil
 }
 
+// boundsOf returns the bounds of a request as conditions.
+func boundsOf(find *quernv1.KeyServiceFindRequest) (where []*quernv1.IndexCondition) {
+	if find.GetFrom() != "" {
+		where = append(where, &quernv1.IndexCondition{Operator: ">=", Value: find.GetFrom()})
+	}
+	if find.GetTo() != "" {
+		where = append(where, &quernv1.IndexCondition{Operator: "<=", Value: find.GetTo()})
+	}
+	return where
+}
+
 // printTotals prints the totals of the values that a request would find.
 func (k *grainFindCommand) printTotals(ctx context.Context, a *app, to handles.Invoker, find *quernv1.KeyServiceFindRequest) error {
 	in := &quernv1.KeyServiceTotalRequest{
 		Kind: find.GetKind(), Index: find.GetIndex(), Tag: find.GetTag(), Where: find.GetWhere(), Sum: k.Sum, By: k.By,
 	}
-	if find.GetFrom() != "" {
-		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: ">=", Value: find.GetFrom()})
-	}
-	if find.GetTo() != "" {
-		in.Where = append(in.Where, &quernv1.IndexCondition{Operator: "<=", Value: find.GetTo()})
-	}
+	in.Where = append(in.Where, boundsOf(find)...)
 	noteLiterals(a, in.GetWhere())
 	totals, err := wire.TotalGrains(ctx, to, in)
 	if err != nil {
