@@ -39,7 +39,8 @@ var (
 	localLayouts = []string{time.DateTime, "2006-01-02 15:04", "2006-01-02T15:04:05", "2006-01-02T15:04"}
 	zoneLayouts  = []string{"Z07:00", "Z0700", "Z07", "MST"}
 	zonedLayouts = []string{
-		"2006-01-02T15:04:05MST", "2006-01-02 15:04:05MST", "2006-01-02 15:04:05 MST", "2006-01-02 15:04 MST",
+		"2006-01-02T15:04:05MST", "2006-01-02 15:04:05MST", "2006-01-02 15:04:05 MST",
+		"2006-01-02T15:04MST", "2006-01-02 15:04MST", "2006-01-02 15:04 MST",
 		"2006-01-02T15-04-05MST", // in the name of a backup
 		// The output of date in the C locale and in English ones:
 		time.UnixDate, "Mon Jan _2 03:04:05 PM MST 2006", "Mon _2 Jan 15:04:05 MST 2006", "Mon _2 Jan 2006 03:04:05 PM MST", "Mon _2 Jan 2006 15:04:05 MST",
@@ -94,17 +95,23 @@ func parse(text string, now time.Time) (time.Time, error) {
 	return parseZoned(text, now.Location())
 }
 
-// parseZoned parses a time that has a zone. Of the abbreviations, it knows UTC, GMT and those of the local zone.
+// parseZoned parses a time that has a zone. Of the abbreviations, it knows UTC, GMT and the one that the local zone had
+// at that time. Package time would take an unknown one for UTC, and could give a former one the offset of another era.
 func parseZoned(text string, local *time.Location) (time.Time, error) {
 	for _, layout := range zonedLayouts {
 		for _, zone := range zoneLayouts {
-			t, err := time.ParseInLocation(strings.Replace(layout, "MST", zone, 1), text, local)
+			layout := strings.Replace(layout, "MST", zone, 1)
+			t, err := time.ParseInLocation(layout, text, time.UTC)
 			if err != nil {
 				continue
 			}
-			// Package time takes an unknown abbreviation for UTC.
-			if name, _ := t.Zone(); zone == "MST" && t.Location() != local && name != "UTC" && name != "GMT" {
-				return time.Time{}, fmt.Errorf("the zone %s is unknown or ambiguous: write UTC or an offset such as +02:00", name)
+			name, _ := t.Zone()
+			if zone != "MST" || name == "UTC" || name == "GMT" {
+				return t, nil
+			}
+			t, err = time.ParseInLocation(layout, text, local)
+			if inEffect, _ := t.In(local).Zone(); err != nil || inEffect != name {
+				return time.Time{}, fmt.Errorf("the zone %s is not the local zone at that time: write UTC or an offset such as +02:00", name)
 			}
 			return t, nil
 		}

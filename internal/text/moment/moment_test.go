@@ -50,11 +50,27 @@ func TestOutputOfPrograms(t *testing.T) {
 	for _, text := range []string{
 		"1769868120", "@1769868120.0", "1769868120000", "2026-01-31T14-02-00Z", "2026-01-31 09:02:00 -0500",
 		"Sat Jan 31 14:02:00 UTC 2026", "Sat Jan 31 14:02:00 GMT 2026", "Sat Jan 31 03:02:00 PM CET 2026", "Sat 31 Jan 15:02:00 CET 2026",
-		"Sat 31 Jan 2026 03:02:00 PM CET", "Sat 31 Jan 2026 16:02:00 CEST", "Sat Jan 31 19:47:00 +0545 2026", "Sat Jan 31 11:02:00 -03 2026",
+		"Sat 31 Jan 2026 03:02:00 PM CET", "2026-01-31T15:02+01:00", "Sat Jan 31 19:47:00 +0545 2026", "Sat Jan 31 11:02:00 -03 2026",
 	} {
 		if got, err := Parse(text, berlin(t)); err != nil || got.UnixMilli() != 1769868120_000 {
 			t.Errorf("Parse(%q) = %v, %v", text, got.UTC(), err)
 		}
+	}
+}
+
+// In January, package time gives NZST the offset that it had in 1868.
+func TestAbbreviationOutOfSeason(t *testing.T) {
+	t.Parallel()
+	auckland, err := time.LoadLocation("Pacific/Auckland")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now := berlin(t).In(auckland)
+	if got, err := Parse("2026-01-04 14:02 NZST", now); err == nil {
+		t.Errorf("got %v", got)
+	}
+	if got, err := Parse("2026-07-04 14:02 NZST", now); err != nil || got.UTC().Format(time.TimeOnly) != "02:02:00" {
+		t.Errorf("got %v, %v", got, err)
 	}
 }
 
@@ -83,6 +99,7 @@ func TestParseRefuses(t *testing.T) {
 		"2026-07-01 2:02":              "hour is ambiguous",
 		"02:02 pm":                     "not a time",
 		"2026-07-01 14:02 CST":         "zone CST",
+		"2026-01-31 14:02 CEST":        "zone CEST",
 		"2026-07-01 14:02 GMT+2":       "zone GMT+2",
 		"Sat Jan 31 09:02:00 EST 2026": "zone EST",
 		"2026-07-01 14:02 +25:00":      "not a time",
