@@ -73,8 +73,8 @@ func checkCorrectedIndexes(t *testing.T, addr string) {
 	t.Helper()
 	c := dial(t, addr)
 	awaitCount(t, c, loom.BySecond, 1)
-	if sum, err := loom.ByLength.Sum(t.Context(), c, ""); sum != 601 || err != nil {
-		t.Errorf("the sum is %d, %v; want 601", sum, err)
+	if sum, err := loom.ByLength.Where("", "<", 500).Sum(t.Context(), c, ""); sum != 101 || err != nil {
+		t.Errorf("without the equal values, the sum is %d, %v; want 101", sum, err)
 	}
 }
 

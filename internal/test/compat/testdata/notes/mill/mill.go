@@ -110,7 +110,7 @@ func Kinds(recording bool) []*grains.Kind {
 		Errand.Kind(work.Do, step),
 		Spread.Kind(spread, step),
 		Jobs.Kind(limits, p.attempt),
-		Errands.KindFor(limits, Errand),
+		Errands.KindFor(workflow.Limits{Group: limits.Group}, Errand),
 		Chores.Kind(limits, nil),
 	}
 }
