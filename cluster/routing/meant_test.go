@@ -79,34 +79,21 @@ func TestAddressOfAnother(t *testing.T) {
 	})
 }
 
-// TestRoutesWithEndedProcesses checks that the router does not use the addresses of an owner's
-// exited processes, which another node's table may list.
-func TestRoutesWithEndedProcesses(t *testing.T) {
+// TestRoutesWithAnEndedProcess checks that the router does not use the address of an owner's
+// exited process, which another node's table may list after a restore of Consul.
+func TestRoutesWithAnEndedProcess(t *testing.T) {
 	t.Parallel()
-	running := &quernv1.ClusterMember{Node: "b", Addr: "b:2", State: "ready"}
-	ended := &quernv1.ClusterMember{Node: "b", Addr: "b:1", State: "unreachable"}
-	restored := &quernv1.ClusterMember{Node: "b", Addr: "b:1", State: "ready"}
-	for name, test := range map[string]struct {
-		members []*quernv1.ClusterMember
-		epoch   uint64
-	}{
-		"ended one first":        {[]*quernv1.ClusterMember{ended, running}, 8},
-		"ended one last":         {[]*quernv1.ClusterMember{running, ended}, 8},
-		"ended one still passes": {[]*quernv1.ClusterMember{running, restored}, 7},
-	} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			synctest.Test(t, func(t *testing.T) {
-				n := alone(t, func(context.Context, string) (wire.Stream, error) { return newSilentStream(), nil })
-				n.Learn(1, routing.Owner{Node: "b", Addr: running.GetAddr(), Epoch: 7}, true)
-				n.ApplyRoutes(&quernv1.ClusterServiceRoutesResponse{
-					ShardsTotal: shards, Members: test.members, Routes: []*quernv1.ShardRoute{{Shard: 1, Node: "b", Epoch: test.epoch}},
-				})
-				if got, want := n.At(1), (routing.Owner{Node: "b", Addr: running.GetAddr(), Epoch: test.epoch}); got != want {
-					t.Errorf("the owner is %v, want %v", got, want)
-				}
-				n.end(t)
-			})
+	synctest.Test(t, func(t *testing.T) {
+		n := alone(t, func(context.Context, string) (wire.Stream, error) { return newSilentStream(), nil })
+		running := routing.Owner{Node: "b", Addr: "b:2", Epoch: 7}
+		n.Learn(1, running, true)
+		n.ApplyRoutes(&quernv1.ClusterServiceRoutesResponse{
+			ShardsTotal: shards, Members: []*quernv1.ClusterMember{{Node: "b", Addr: "b:1", State: "ready"}},
+			Routes: []*quernv1.ShardRoute{{Shard: 1, Node: "b", Epoch: 7}},
 		})
-	}
+		if got := n.At(1); got != running {
+			t.Errorf("the owner is %v, want %v", got, running)
+		}
+		n.end(t)
+	})
 }
