@@ -60,7 +60,7 @@ type keeper struct {
 
 	bare    storage.Store // the store without its faults and counters
 	scans   atomic.Int64  // the number of reads and scans of entries
-	written atomic.Int64  // the size of the committed records
+	written atomic.Int64  // the size of the committed records, except for the proofs that a shard writes in the background
 }
 
 func newKeeper(t *testing.T, cfg actors.Config, more ...grains.Part[library]) *keeper {
@@ -77,7 +77,9 @@ func (k *keeper) useEmptyStore() {
 	counted := durableStore()
 	counted.OnBatch(func(b storage.Batch) (storage.Status, bool) {
 		for _, r := range b.Records {
-			k.written.Add(int64(len(r.Key) + len(r.Value)))
+			if r.Key[0] != 'v' { // record.TableProof
+				k.written.Add(int64(len(r.Key) + len(r.Value)))
+			}
 		}
 		return storage.Done, true
 	})

@@ -89,6 +89,7 @@ var (
 	privateOptions = map[string]func(*specimen){
 		"WriteMethod.Once":           func(s *specimen) { s.write.IdempotencyKey("id") },
 		"WriteMethod.IdempotencyKey": func(s *specimen) { s.write.IdempotencyKey("id") },
+		"ReadMethod.Guarded":         func(s *specimen) { s.read.Guarded(handles.Guard{Lock: "a"}) },
 		"WriteMethod.Guarded":        func(s *specimen) { s.write.Guarded(handles.Guard{Lock: "a"}) },
 		"Task.With":                  func(s *specimen) { s.task.With(grains.Retries{Attempts: 1}) },
 		"Task.Supervised":            func(s *specimen) { s.task.Supervised() },

@@ -117,7 +117,7 @@ func TestChangedTables(t *testing.T) {
 		{levels[0], levels[1], "levels.Level is stored as int64, but would be read as custom text"},
 		{levels[1], levels[0], "levels.Level is stored as custom text, but would be read as int64"},
 		{levels[1], levels[2], ""},
-		{levels[1], levels[3], `Vault: levels of the grain "k" cannot be read: unknown level high`},
+		{levels[1], levels[3], `Vault: levels of the grain "k" cannot be read: member "Level": unknown level high`},
 		{levels[1], levels[4], `"high" is read as the zero value`},
 		{addresses[1], addresses[2], "addresses.value.City is gone"},
 		{addresses[3], addresses[4], "addresses.Address.City is gone"},

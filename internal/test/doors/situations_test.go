@@ -2,12 +2,14 @@ package doors
 
 import (
 	"context"
+	"errors"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 )
@@ -95,13 +97,16 @@ func TestEveryDoor(t *testing.T) {
 	}
 }
 
-func TestAReadStoresNoFencingToken(t *testing.T) {
+// The caller takes the read for a write, as the command line does.
+func TestAReadFencesEarlierHolders(t *testing.T) {
 	t.Parallel()
 	node := open(t, nil)
 	_, err := write("Get").Guarded(handles.Guard{Lock: "job", Token: 2}).Call(t.Context(), node, "a", new(text))
 	check(t, err)
 	_, err = write("Append").Guarded(handles.Guard{Lock: "job", Token: 1}).Call(t.Context(), node, "a", new(text))
-	check(t, err)
+	if !errors.Is(err, failure.FencedToken) {
+		t.Errorf("the earlier holder's write returned %v", err)
+	}
 }
 
 func open(t *testing.T, pauses *sync.Map) *quern.Node {

@@ -83,7 +83,8 @@ func (p *Plan) UnknownMember(b []byte, dropped []string) string {
 // path has only the member's own name.
 func UnknownMessageMember(of protoreflect.MessageDescriptor, b []byte) string {
 	var s strangers
-	if s.message(of, bytes.TrimSpace(b), 0); s.last == "" {
+	s.message(of, bytes.TrimSpace(b), 0)
+	if s.last == "" {
 		return ""
 	}
 	return shape.Field("", s.last)

@@ -39,7 +39,7 @@ func TestTables(t *testing.T) {
 		"exit-codes":      {"| 2 | usage error |"},
 		"lock-exit-codes": {"| 125 (123) | the lock was lost, and CMD was terminated |"},
 		"errors":          {"| `OUTCOME_UNKNOWN` | unknown |", "| `LIMIT` | no |"},
-		"metrics":         {"| `quern_store_open` | 1 while", "| `quern_lease_renewals_total{result}` | ", "; deprecated alias: `quern_routing_held` |"},
+		"metrics":         {"| `quern_store_open` | 1 while", "| `quern_lease_renewals_total{result}` | "},
 		"limits":          {"| key | 512 bytes | `INVALID_KEY` |", "| request | 1 MiB |", "| lease or wait time of a lock | 24 hours |"},
 	} {
 		text, err := tables[name](s)
