@@ -175,7 +175,7 @@ func TestMessages(t *testing.T) {
 		{new(structpb.Struct), schema.Reply, "{type:object,additionalProperties:true}"},
 		{new(anypb.Any), schema.Request, "{type:object,properties:{@type:{type:string}},additionalProperties:true}"},
 		{new(quernv1.CounterServiceGetResponse), schema.Reply, `{type:object,properties:{value:` + digits + `,ttl:{type:string,pattern:^-?[0-9]+(\\.[0-9]{1,9})?s$}},required:[value]}`},
-		{new(quernv1.CounterServiceGetRequest), schema.Request, "{type:object,properties:{key:{type:string}},additionalProperties:false}"},
+		{new(quernv1.CounterServiceGetRequest), schema.Request, "{type:object,properties:{key:{type:string},guard:{$ref:quern.v1.GuardInput}},additionalProperties:false}"},
 	} {
 		set := new(schema.Set)
 		s := schemaOf(set, reflect.TypeOf(tt.value), tt.direction)
