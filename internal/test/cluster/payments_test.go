@@ -85,10 +85,14 @@ func upgradeAndRollBack(t *testing.T, s setting) {
 		node    int
 		program string
 	}{
-		{1, presentBank}, {2, presentBank},
+		{1, presentBank},
+		{2, presentBank},
 		{3, releasedBank}, // while it is stopped, all running nodes are upgraded
-		{1, releasedBank}, {2, releasedBank},
-		{3, presentBank}, {1, presentBank}, {2, presentBank},
+		{1, releasedBank},
+		{2, releasedBank},
+		{3, presentBank},
+		{1, presentBank},
+		{2, presentBank},
 	} {
 		b.stopNode(step.node)
 		b.awaitPayments(500)

@@ -108,7 +108,7 @@ func TestLoopYieldsEachValueThatAGrainKeeps(t *testing.T) {
 func TestBoundPassesTheCursor(t *testing.T) {
 	t.Parallel()
 	for _, shards := range []uint32{1, 4} {
-		bubble.Run(t, withShards(shards), func(t *testing.T, r *rig) {
+		bubble.Run(t, withShards(shards), func(_ *testing.T, r *rig) {
 			r.Deploy(orders(debts))
 			at := func(hour int) time.Time { return time.Date(2030, 1, 31, hour, 0, 0, 0, time.UTC) }
 			for hour := range 6 {

@@ -81,7 +81,7 @@ func TestStoredGrainsWithOnlyEntriesAppear(t *testing.T) {
 			t.Errorf("the grain has %d entries, %v; want 2", n, err)
 		}
 	})
-	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		r.storeOnlyEntries(annotatedOrders(), "a", "b")
 		r.Deploy(annotatedOrders(cities))
 		bubble.Pass(time.Minute)
