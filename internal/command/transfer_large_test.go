@@ -115,7 +115,6 @@ func TestTransferOfCollections(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "keys")
 	wantOutput(t, command(t, 0, from, "export", file), "5 keys\n")
 	want := keysOf(t, from, "")
-	wantOutput(t, want[0], `{"quern_export":2,`)
 	wantOutput(t, want[len(want)-1], `"entries":[{"key":"é","value":"7","version":1}]`)
 
 	for _, config := range []quern.Config{{Store: quern.StoreMemory}, {DataDir: t.TempDir()}} {

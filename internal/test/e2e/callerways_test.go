@@ -188,7 +188,8 @@ func (v visitor) httpWays(t *testing.T, base string) map[string]way {
 	plain := func(verb, header, value string) way {
 		return func(ctx context.Context, method, key, lang string) (string, error) {
 			body := map[string]string{http.MethodPost: `""`}[verb]
-			r, err := http.NewRequestWithContext(ctx, verb, base+"/"+witnessKind+"/"+method+"?key="+key, strings.NewReader(body))
+			query := map[string]string{http.MethodGet: "&request=%22%22"}[verb]
+			r, err := http.NewRequestWithContext(ctx, verb, base+"/"+witnessKind+"/"+method+"?key="+key+query, strings.NewReader(body))
 			if err != nil {
 				return "", err
 			}

@@ -203,7 +203,7 @@ func TestFeedAsEvents(t *testing.T) {
 func TestReadAsEvents(t *testing.T) {
 	t.Parallel()
 	n := webNode(t, "")
-	plain, limited := getEvents(t, n, "/Wall/Count?key=k"), getEvents(t, n, "/Wall/Count?key=k&request=1")
+	plain, limited := getEvents(t, n, "/Wall/Count?key=k&request=0"), getEvents(t, n, "/Wall/Count?key=k&request=1")
 	for i, s := range []*eventSource{plain, limited, plain, limited} {
 		if i == 2 {
 			pinNotes(t, n, "k", "one")
@@ -241,7 +241,7 @@ func TestFailuresOfEvents(t *testing.T) {
 	getEvents(t, n, "/Wall/notes?key=").expectStatus(http.StatusBadRequest, "INVALID_KEY")
 	getEvents(t, n, "/Wall/Count?key=k&request=x").expectStatus(http.StatusBadRequest, "INVALID_FIELD")
 	getEvents(t, n, "/Wall/Pin?key=k&request=%22x%22").expectStatus(http.StatusBadRequest, "INVALID_FIELD")
-	getEvents(t, n, "/Wall/Count?key=k").expectData("5") // the GET did not run the write
+	getEvents(t, n, "/Wall/Count?key=k&request=0").expectData("5") // the GET did not run the write
 }
 
 func TestMalformedOriginStopsTheNode(t *testing.T) {
@@ -338,7 +338,7 @@ func TestStreamsObeyTheAccessFile(t *testing.T) {
 		t.Errorf("a gRPC watch without the right: got %v", err)
 	}
 	revoked := getEvents(t, n, "/Wall/notes?key=a", "Authorization", "Bearer one")
-	denied := getEvents(t, n, "/Wall/Count?key=b", "Authorization", "Bearer two")
+	denied := getEvents(t, n, "/Wall/Count?key=b&request=0", "Authorization", "Bearer two")
 	kept := getEvents(t, n, "/Wall/notes?key=a&after=1", "Authorization", "Bearer two")
 	feed := succeeded(stub.Follow(ctx, &quernv1.GrainServiceFollowRequest{Key: "b", Kind: "Wall", Feed: "notes"}))(t)
 	revoked.expectNote(1, "1")
@@ -367,7 +367,7 @@ func TestEventsThroughAnyNode(t *testing.T) {
 	if succeeded(owner.Where(ctx, "k"))(t).GetNode() != owner.Name() {
 		owner, other = other, owner
 	}
-	direct, notes, count := getEvents(t, owner, "/Wall/notes?key=k"), getEvents(t, other, "/Wall/notes?key=k"), getEvents(t, other, "/Wall/Count?key=k")
+	direct, notes, count := getEvents(t, owner, "/Wall/notes?key=k"), getEvents(t, other, "/Wall/notes?key=k"), getEvents(t, other, "/Wall/Count?key=k&request=0")
 	feed := succeeded(grainStub(t, other).Follow(ctx, &quernv1.GrainServiceFollowRequest{Key: "k", Kind: "Wall", Feed: "notes"}))(t)
 	count.expectData("0")
 	for seq := uint64(1); seq <= 2; seq++ {
