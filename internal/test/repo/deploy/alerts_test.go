@@ -147,7 +147,7 @@ func openLone(t *testing.T) (node *quern.Node, access string) {
 	folder := t.TempDir()
 	cert, key := testcert.New(t, "test").Ending(t, "localhost").Write(t, folder, "node")
 	access = testcert.Replace(t, filepath.Join(folder, "access.yaml"), fmt.Appendf(nil,
-		"users: {ann: {certificate: ann, until: %s, rights: [operate]}}", time.Now().Add(48*time.Hour).Format(time.DateOnly)))
+		"enforce: false\nusers: {ann: {certificate: ann, until: %s, rights: [operate]}}", time.Now().Add(48*time.Hour).Format(time.DateOnly)))
 	node = open(t, quern.Config{
 		DataDir: t.TempDir(), Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults(block)},
 		TLSCert: cert, TLSKey: key, AllowPlaintext: true, Access: access, BackupDir: filepath.Join(cert, "backups"), BackupEvery: time.Minute,
