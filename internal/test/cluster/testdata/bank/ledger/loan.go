@@ -74,7 +74,7 @@ func lend(w *workflow.Run, obstacle string) (out struct{}, err error) {
 	if _, err := workflow.All(w, job, review.Go(w, w.Key()+"-review", task("child"))); err != nil {
 		return out, err
 	}
-	if approved, err := Approve.Wait(w, 0); err != nil || !approved {
+	if approved, err := Approve.Wait(w, workflow.Forever); err != nil || !approved {
 		return out, ErrDeclined
 	}
 	return workflow.Call(w, Note, w.Key(), "paid")
