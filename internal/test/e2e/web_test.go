@@ -214,7 +214,7 @@ func TestReadAsEvents(t *testing.T) {
 	plain.expectData("2")
 	limited.expectFailure(`"refusal":"FULL"`, "end")
 
-	values, value := getEvents(t, n, "/test.Gauge/values?key=k"), getEvents(t, n, "/test.Gauge/Get?key=k")
+	values, value := getEvents(t, n, "/test.Gauge/values?key=k"), getEvents(t, n, "/test.Gauge/Get?key=k&request=%7B%7D")
 	value.next()
 	if _, err := gaugeSet.Call(t.Context(), n, "k", &quernv1.CounterEvent{Value: 7}); err != nil {
 		t.Fatal(err)
