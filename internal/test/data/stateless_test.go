@@ -91,7 +91,7 @@ func TestStoredGrainsWithOnlyEntriesAppear(t *testing.T) {
 
 func TestTheSearchForGrainsWithOnlyEntriesOutlastsAFailingStore(t *testing.T) {
 	t.Parallel()
-	bubble.Run(t, withShards(1), func(t *testing.T, r *rig) {
+	bubble.Run(t, withShards(1), func(_ *testing.T, r *rig) {
 		r.storeOnlyEntries(annotatedOrders(), "a")
 		r.Stop()
 		r.Store.OnCommit(func(c faultstore.Commit) []storage.Verdict {
