@@ -28,8 +28,7 @@ const (
 
 // A primary is an address that has passed Store.validate.
 type primary struct {
-	host     host
-	ip       string
+	config   *pgconn.Config // pinned to the address
 	timeline string
 }
 
@@ -50,6 +49,8 @@ func hostsOf(cfg *pgconn.Config) []host {
 }
 
 // pin limits a configuration to one address of the host. The host keeps its name, which its certificate must have.
+// The host must come from the same configuration, because the driver finds a client certificate by the pointer to the
+// TLS settings.
 func (h host) pin(cfg *pgconn.Config, ip string) {
 	cfg.Host, cfg.Port = h[0].Host, h[0].Port
 	cfg.TLSConfig, cfg.Fallbacks = h[0].TLSConfig, h[1:]
@@ -89,7 +90,7 @@ func (f *finder) direct(ctx context.Context, cfg *pgconn.Config) error {
 	}
 	defer f.searching.leave()
 	if f.searches.Load() == before {
-		found, err := f.race(ctx, len(hosts), func(ctx context.Context, i int) (*primary, error) { return f.tryHost(ctx, cfg, hosts[i]) })
+		found, err := f.race(ctx, len(hosts), func(ctx context.Context, i int) (*primary, error) { return f.tryHost(ctx, cfg, i) })
 		if err == nil {
 			f.last = found
 		} else if ctx.Err() != nil {
@@ -99,7 +100,7 @@ func (f *finder) direct(ctx context.Context, cfg *pgconn.Config) error {
 		f.searches.Add(1)
 	}
 	if f.err == nil {
-		f.last.host.pin(cfg, f.last.ip)
+		*cfg = *f.last.config.Copy()
 	}
 	return f.err
 }
@@ -114,21 +115,22 @@ func (f *finder) resolve(ctx context.Context, cfg *pgconn.Config, h host) ([]str
 	return f.lookup(ctx, h[0].Host)
 }
 
-func (f *finder) tryHost(ctx context.Context, cfg *pgconn.Config, h host) (*primary, error) {
-	ips, err := f.resolve(ctx, cfg, h)
+// tryHost looks for the primary among the addresses of the configuration's nth host.
+func (f *finder) tryHost(ctx context.Context, cfg *pgconn.Config, nth int) (*primary, error) {
+	ips, err := f.resolve(ctx, cfg, hostsOf(cfg)[nth])
 	if err != nil {
 		return nil, err
 	}
 	return f.race(ctx, len(ips), func(ctx context.Context, i int) (*primary, error) {
 		one := cfg.Copy()
-		h.pin(one, ips[i])
+		hostsOf(one)[nth].pin(one, ips[i])
 		conn, err := pgconn.ConnectConfig(ctx, one)
 		if err != nil {
 			return nil, condense(err)
 		}
 		timeline, _ := conn.CustomData()[timelineKey].(string)
 		_ = conn.Close(ctx) // the connection is closed even on an error
-		return &primary{h, ips[i], timeline}, nil
+		return &primary{one, timeline}, nil
 	})
 }
 

@@ -2,9 +2,13 @@ package postgres
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/url"
+	"os"
+	"slices"
 	"strings"
 	"sync"
 
@@ -28,7 +32,11 @@ type logins struct {
 
 // renew copies the current credentials from the files into the configuration of a new connection.
 func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) {
+	pair := clientCertificate(l.options.URL) // first, so that parse notices a file that has been replaced meanwhile
 	fresh, _, err := l.options.parse()
+	if err == nil {
+		setCertificate(&fresh.ConnConfig.Config, pair)
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
@@ -47,12 +55,46 @@ func (l *logins) renew(ctx context.Context, cfg *pgx.ConnConfig) {
 	if l.current == nil {
 		return
 	}
-	// The hosts and their TLS settings depend on each other, so they must be copied together.
-	cfg.Host, cfg.Port = l.current.Host, l.current.Port
-	cfg.TLSConfig, cfg.Fallbacks = l.current.TLSConfig, l.current.Fallbacks
-	cfg.Password = l.current.Password
+	// The driver keeps a part of the TLS settings in a private field, which only a copy of the whole configuration has.
+	own := cfg.Config
+	cfg.Config = *l.current.Config.Copy()
+	cfg.RuntimeParams = own.RuntimeParams
+	cfg.DialFunc = own.DialFunc
+	cfg.ValidateConnect = own.ValidateConnect
+	cfg.OnNotice = own.OnNotice
 	if l.refused && l.lastAccepted != "" {
 		cfg.Password = l.lastAccepted
+	}
+}
+
+// clientCertificate loads the certificate that the URL or the variables name. The driver would read the files at each
+// handshake, and fail while only one of them has been replaced. The result is nil if there is no valid pair, and also for
+// an encrypted key or a service file, which are left to the driver.
+func clientCertificate(text string) []tls.Certificate {
+	u, err := url.Parse(text)
+	if err != nil {
+		return nil
+	}
+	query := decodeQuery(u)
+	setting := func(name string) string {
+		if query.Has(name) {
+			return strings.ReplaceAll(query.Get(name), "\x00", " ")
+		}
+		return os.Getenv("PG" + strings.ToUpper(name))
+	}
+	pair, err := tls.LoadX509KeyPair(setting("sslcert"), setting("sslkey"))
+	if err != nil || setting("service") != "" {
+		return nil
+	}
+	return []tls.Certificate{pair}
+}
+
+// setCertificate sets the client certificate for all hosts. With nil, the driver reads the files.
+func setCertificate(cfg *pgconn.Config, pair []tls.Certificate) {
+	for _, try := range slices.Concat(hostsOf(cfg)...) {
+		if try.TLSConfig != nil {
+			try.TLSConfig.Certificates = pair
+		}
 	}
 }
 
@@ -113,6 +155,7 @@ var advices = []struct{ words, advice string }{
 	{"no pg_hba.conf entry", "add a line for this role and address to pg_hba.conf, or set sslmode to match that file"},
 	{refusedTLS, "set ssl = on in postgresql.conf, or use another sslmode in the URL"},
 	{"signed by unknown authority", "set PGSSLROOTCERT to the certificate authority that issued the server's certificate"},
+	{"verify-ca without a root certificate", "set PGSSLROOTCERT to the certificate authority that issued the server's certificate"},
 	{"certificate is valid for", "use a host name in the URL that the server's certificate is valid for"},
 	{"doesn't contain any IP SANs", "use a host name in the URL that the server's certificate is valid for"},
 	{"certificate is not valid for any names", "use a host name in the URL that the server's certificate is valid for"},

@@ -201,6 +201,20 @@ func TestReplacedLogins(t *testing.T) {
 	}
 }
 
+// TestCertificateOfAService logs in with files that only the driver finds, with one host and with several.
+func TestCertificateOfAService(t *testing.T) {
+	t.Parallel()
+	g := newGuarded(t)
+	testcert.Replace(t, g.file("services"), fmt.Appendf(nil, "[app]\nsslcert=%s\nsslkey=%s\n", g.file("app.crt"), g.file("app.key")))
+	for _, hosts := range []string{g.host, g.host + ":1," + g.host + ":5432"} {
+		with := url.Values{
+			"sslmode": {"verify-full"}, "sslrootcert": {g.file("root.crt")}, "service": {"app"}, "servicefile": {g.file("services")},
+		}
+		s := open(t, postgres.Options{URL: "postgres://app:first@" + hosts + "/quern?" + with.Encode()})
+		must(t, s.Close(t.Context()))
+	}
+}
+
 // TestLoginsThatFail checks that each failed login reports its cause and says what to do.
 func TestLoginsThatFail(t *testing.T) {
 	t.Parallel()
