@@ -24,14 +24,17 @@ var ErrTwoStores = errors.New("controller: a cluster can have only one store")
 // cluster record, the node registers as a candidate to bootstrap the store. Once three candidates
 // have registered, those three bootstrap the store together, and the new cluster record names
 // their replicas. If one of the candidates already has data, that candidate bootstraps the store
-// alone, and the other nodes copy its data.
+// alone, and the other nodes copy its data. While no candidate has data, the node is a candidate only
+// if mayCreate returns nil.
 //
 // The error wraps cluster.ErrRecord if the cluster record is incompatible with the argument "want".
 // Any other error wraps ErrTwoStores or the context's error. Whenever the reason for waiting
 // changes, Found passes the reason to the callback "waits", on the caller's goroutine. The seed is
 // like Config.Seed.
-func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, seed uint64, log *slog.Logger, waits func(why string)) (cluster.Record, error) {
-	f := founding{a: a, want: want, self: self, jitter: newJitter(seed), log: log, waits: waits}
+func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self cluster.Candidate, seed uint64, log *slog.Logger,
+	mayCreate func() error, waits func(why string),
+) (cluster.Record, error) {
+	f := founding{a: a, want: want, self: self, jitter: newJitter(seed), log: log, mayCreate: mayCreate, waits: waits}
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 		defer cancel()
@@ -61,15 +64,16 @@ func Found(ctx context.Context, a cluster.Authority, want cluster.Record, self c
 
 // founding is the state of a node that is waiting for the store to be bootstrapped.
 type founding struct {
-	a       cluster.Authority
-	want    cluster.Record
-	self    cluster.Candidate
-	jitter  *jitter
-	log     *slog.Logger
-	waits   func(why string)
-	session cluster.Session
-	index   uint64 // index of the last table
-	reason  string
+	a         cluster.Authority
+	want      cluster.Record
+	self      cluster.Candidate
+	jitter    *jitter
+	log       *slog.Logger
+	mayCreate func() error
+	waits     func(why string)
+	session   cluster.Session
+	index     uint64 // index of the last table
+	reason    string
 }
 
 // noteReason records the reason for waiting, and reports whether the reason has changed.
@@ -95,6 +99,11 @@ func (f *founding) await(ctx context.Context) (there bool, err error) {
 		return err == nil || errors.Is(err, cluster.ErrRecord), err
 	}
 	f.index = t.Index
+	if f.self.ClusterID == [16]byte{} && len(withData(t.Candidates)) == 0 {
+		if why := f.mayCreate(); why != nil {
+			return false, f.abstain(ctx, why)
+		}
+	}
 	stands := slices.Contains(t.Candidates, f.self)
 	if f.session, err = f.a.Stand(ctx, f.session, f.self); err != nil {
 		f.session = "" // the session may have been lost; if it still exists, it expires by itself
@@ -111,6 +120,19 @@ func (f *founding) await(ctx context.Context) (there bool, err error) {
 		f.log.InfoContext(ctx, "waiting for more nodes to bootstrap the store", slog.String("reason", missing))
 	}
 	return false, nil
+}
+
+// abstain withdraws the node's candidacy, so that no other node makes it a founder of an empty store.
+func (f *founding) abstain(ctx context.Context, why error) error {
+	if f.noteReason(why.Error()) {
+		f.log.ErrorContext(ctx, "waiting for a node that has data", slog.Any("err", why))
+	}
+	if f.session == "" {
+		return nil
+	}
+	session := f.session
+	f.session = "" // if the withdrawal fails, the registration expires by itself
+	return f.a.Withdraw(ctx, session)
 }
 
 // write writes the cluster record, unless another candidate has already done so.

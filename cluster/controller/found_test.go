@@ -27,6 +27,8 @@ type candidates struct {
 	log    strings.Builder
 	found  map[string]cluster.Record
 	errs   map[string]error
+
+	objections map[string]error // by node, to the creation of an empty store; set before any node stands
 }
 
 func (w *candidates) Write(line []byte) (int, error) {
@@ -41,7 +43,7 @@ func (w *candidates) stand(ctx context.Context, c cluster.Candidate) *clustertes
 	client := w.consul.Connect("c", 0)
 	want := cluster.Record{Store: "replicated", Format: 1, Protocol: 1}
 	w.all.Go(func() {
-		r, err := controller.Found(ctx, client, want, c, 0, slog.New(slog.NewTextHandler(w, nil)), func(string) {})
+		r, err := controller.Found(ctx, client, want, c, 0, slog.New(slog.NewTextHandler(w, nil)), func() error { return w.objections[c.Node] }, func(string) {})
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		w.found[c.Node], w.errs[c.Node] = r, err
@@ -209,6 +211,28 @@ func TestFoundTwoNames(t *testing.T) {
 		w.all.Wait()
 		if r := w.found["a"]; r.Founders != [3]uint64{2, 3, 4} {
 			w.Errorf("found %+v", r)
+		}
+	})
+}
+
+// TestFoundWithAnObjection has a node that must not create an empty store. It still lets a node with data bootstrap one.
+func TestFoundWithAnObjection(t *testing.T) {
+	t.Parallel()
+	found(t, func(w *candidates) {
+		w.objections = map[string]error{"n1": errors.New("there are backups"), "n2": errors.New("there are backups")}
+		for i, name := range []string{"n1", "n2", "n3"} {
+			w.stand(w.Context(), cluster.Candidate{Node: name, ID: uint64(i + 1)})
+		}
+		pass(time.Minute)
+		if log := w.said(); w.ended() != 0 || strings.Count(log, "there are backups") != 2 {
+			w.Errorf("%d nodes have begun: %s", w.ended(), log)
+		}
+		w.stand(w.Context(), cluster.Candidate{Node: "restored", ID: 4, ClusterID: [16]byte{7}, Shards: 8})
+		w.all.Wait()
+		for name, r := range w.found {
+			if r.ClusterID != [16]byte{7} || w.errs[name] != nil {
+				w.Errorf("%s found %+v, %v", name, r, w.errs[name])
+			}
 		}
 	})
 }

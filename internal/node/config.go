@@ -219,6 +219,9 @@ func (c Config) validateBackups() error {
 	}
 }
 
+// listens reports whether the node has a listener.
+func (c Config) listens() bool { return c.Listen != "" || c.HTTP != "" }
+
 // clustered reports whether the node joins a cluster.
 func (c Config) clustered() bool { return c.Consul != "" || c.Cluster != "" }
 

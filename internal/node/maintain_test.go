@@ -128,7 +128,7 @@ func TestErasureDropsTheMirror(t *testing.T) {
 		t.Fatal(err)
 	}
 	_, err = n.CompactStore(t.Context(), nil)
-	if names, _ := fs.List("data"); err != nil || len(names) > 0 {
+	if names, _ := fs.List("data/backup.mirror"); err != nil || len(names) > 0 {
 		t.Errorf("got %v; the directory has %v", err, names)
 	}
 }

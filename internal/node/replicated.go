@@ -40,7 +40,8 @@ func (m *member) openReplica(ctx context.Context, canListen func() error) (_ sto
 func (m *member) found(ctx context.Context, self cluster.Candidate) (cluster.Record, error) {
 	room := &waitingRoom{node: m.node}
 	defer room.close(ctx)
-	return controller.Found(ctx, m.authority, m.record(), self, m.node.env.Seed, m.node.cfg.Logger, func(why string) { room.wait(ctx, why) })
+	mayCreate := func() error { return m.node.checkNoBackups(ctx) }
+	return controller.Found(ctx, m.authority, m.record(), self, m.node.env.Seed, m.node.cfg.Logger, mayCreate, func(why string) { room.wait(ctx, why) })
 }
 
 // Replica returns the node's member of the replicated store, or nil if the node uses another

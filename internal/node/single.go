@@ -2,12 +2,51 @@ package node
 
 import (
 	"context"
+	"fmt"
+	"log/slog"
+	"math"
+	"sync"
 	"time"
 
 	"github.com/quern-io/quern/actors"
 	"github.com/quern-io/quern/cluster"
+	"github.com/quern-io/quern/internal/sys/wake"
 	"github.com/quern-io/quern/storage"
+	"github.com/quern-io/quern/storage/postgres"
 )
+
+// acceptancePoll is how often a standalone node looks whether an operator has accepted a loss.
+const acceptancePoll = 250 * time.Millisecond
+
+// loss returns an error if the PostgreSQL server of a standalone node may have lost commits.
+func (n *Node) loss() error {
+	if store, ok := n.store.(*postgres.Store); ok {
+		return store.Loss()
+	}
+	return nil
+}
+
+// awaitAcceptance holds up the start of a standalone node while its server may have lost commits. The node
+// listens meanwhile, so that an operator can accept the loss.
+func (n *Node) awaitAcceptance(ctx context.Context) error {
+	loss := n.loss()
+	if loss == nil {
+		return nil
+	}
+	if !n.cfg.listens() {
+		return fmt.Errorf("quern: %w; that command needs Config.Listen, so set it, or run quern restore --store URL instead", loss)
+	}
+	if err := n.listen(ctx, backend{n}, n); err != nil {
+		return err
+	}
+	n.cfg.Logger.WarnContext(ctx, "waiting for an operator", slog.String("grpc", n.GRPCAddr()), slog.Any("err", loss))
+	for n.loss() != nil {
+		if !wake.After(acceptancePoll, ctx.Done()) {
+			return fmt.Errorf("quern: waiting for an operator: %w: %w", ctx.Err(), loss)
+		}
+	}
+	return nil
+}
 
 // claim acquires all shards for a standalone node.
 func (n *Node) claim(ctx context.Context) error {
@@ -23,6 +62,42 @@ func (n *Node) claim(ctx context.Context) error {
 		return n.lease(ctx, claims)
 	}
 	return n.runtime.Activate(ctx, claims)
+}
+
+// followAcceptances takes all shards again whenever an operator has accepted a loss, because the loss has stopped
+// them. The returned function ends that.
+func (n *Node) followAcceptances(ctx context.Context, store *postgres.Store) (stop func()) {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	served := store.Era()
+	var following sync.WaitGroup
+	following.Go(func() {
+		for wake.After(acceptancePoll, ctx.Done()) {
+			era := store.Era()
+			if era == served || store.Loss() != nil {
+				continue
+			}
+			if err := n.reclaim(ctx); err == nil {
+				served = era
+			} else if ctx.Err() == nil {
+				n.cfg.Logger.WarnContext(ctx, "cannot take the shards again, retrying", slog.Any("err", err))
+			}
+		}
+	})
+	return func() {
+		cancel()
+		following.Wait()
+	}
+}
+
+// reclaim ends the leases of all shards, and takes new ones.
+func (n *Node) reclaim(ctx context.Context) error {
+	claims := make([]actors.Claim, n.info.Shards)
+	for shard := range n.info.Shards {
+		n.runtime.Revoke(shard, math.MaxUint64)
+		last, _ := n.runtime.Epoch(shard)
+		claims[shard] = actors.Claim{Shard: shard, Epoch: n.nextEpoch(last + 1)} // a shard that was reloading may still reach last+1
+	}
+	return n.lease(ctx, claims)
 }
 
 // lease claims the shards of a store that other processes can also open. The node's exclusive

@@ -63,7 +63,7 @@ func (s *Store) compact(ctx context.Context) error {
 	return errors.Join(g.eraseJournal(ctx, number+1, next), g.Tidy(ctx, manifests))
 }
 
-// DropMirror deletes the copy that [Mirror] keeps in a data directory, if there is one. It returns
+// DropMirror empties the copy that [Mirror] keeps in a data directory, if there is one. It returns
 // ErrSnapshot while a backup uses the copy. fs may be nil.
 func DropMirror(fs vfs.FS, dataDir string) error {
 	fs = cmp.Or(fs, vfs.Default)
@@ -82,5 +82,5 @@ func DropMirror(fs vfs.FS, dataDir string) error {
 	if err != nil {
 		return err
 	}
-	return errors.Join(fs.RemoveAll(dir), atomicfile.SyncDir(fs, dataDir), lock.Close())
+	return errors.Join(fs.RemoveAll(dir), ReserveMirror(fs, dataDir), atomicfile.SyncDir(fs, dataDir), lock.Close())
 }

@@ -19,7 +19,7 @@
 //	states/SCRUB          JSON: the progress of the scrub, and the damaged tables
 //	snapshot.tmp/         a snapshot for a backup; its FORMAT is named FORMAT.snapshot
 //	restore.tmp/          an unfinished restore
-//	backup.mirror/        on a node whose store is PostgreSQL, a data directory of its own; see [Mirror]
+//	backup.mirror/        on a node whose store is PostgreSQL, empty or a data directory of its own; see [Mirror] and [UseOf]
 //	crashes/              the evidence of crashes, which belongs to the node
 //
 // FORMAT marks a directory as a data directory. Renaming that file into place is the last step of

@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/internal/datadir"
+	"github.com/quern-io/quern/storage/internal/files"
 )
 
 const (
@@ -53,6 +55,36 @@ func Mirror(ctx context.Context, from storage.Cutter, o Options) (*Snapshot, err
 		return nil, fmt.Errorf("embedded: %w", err)
 	}
 	return mirror(ctx, from, o)
+}
+
+// Use says what a data directory is used for.
+type Use int
+
+// The uses of a data directory.
+const (
+	// Unused is also the use of a directory that is missing or unreadable.
+	Unused Use = iota
+	// HoldsStore means that the directory has an embedded store or a replica.
+	HoldsStore
+	// HoldsMirror means that the directory belongs to a node whose store is elsewhere. The mirror may be empty.
+	HoldsMirror
+)
+
+// UseOf returns the use of a data directory. A store that was restored beside a mirror takes precedence.
+func UseOf(fs vfs.FS, dataDir string) Use {
+	switch state, names, _ := datadir.Inspect(fs, dataDir); { // a store reports an unreadable directory when it opens
+	case state == datadir.Ready:
+		return HoldsStore
+	case slices.Contains(names, datadir.MirrorDir):
+		return HoldsMirror
+	default:
+		return Unused
+	}
+}
+
+// ReserveMirror gives a data directory the use [HoldsMirror], and creates the directory if it is missing.
+func ReserveMirror(fs vfs.FS, dataDir string) error {
+	return files.MakeDir(fs, fs.PathJoin(dataDir, datadir.MirrorDir))
 }
 
 // needsReplacing reports whether an error shows that a mirror can never be used again.

@@ -114,8 +114,8 @@
 //   - it is on a later timeline, commits did not wait for a standby, and some shard has no owner that holds
 //     its lease and finds its last commit. Calls are retried while the owners record their findings in the row.
 //
-// A loss is recorded in the row, and calls fail with ErrBackwards. [Spread.Accept], or the start of a single
-// node, begins a new era of beats, and each process that sees the era reloads its shards. Before that, the
+// A loss is recorded in the row, and calls fail with ErrBackwards. [Spread.Accept] or [Store.Accept]
+// begins a new era of beats, and each process that sees the era reloads its shards. Before that, the
 // server's shards lose their records [storage.LineageKey].
 //
 // # Logins

@@ -233,7 +233,7 @@ func TestLockedRowHoldsUpItsShardOnly(t *testing.T) {
 }
 
 // TestStoreThatWentBack lowers the epoch in a shard's row after a raise. The shard's operations
-// must fail with ErrBackwards until the store is opened again.
+// must fail with ErrBackwards until the loss is accepted.
 func TestStoreThatWentBack(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -244,13 +244,13 @@ func TestStoreThatWentBack(t *testing.T) {
 	stopped(t, s, 7, postgres.ErrBackwards)
 	refused(t, s, storage.Raise{Shard: 1, Epoch: 8}, postgres.ErrBackwards)
 	must(t, s.Close(t.Context()))
-	s = open(t, postgres.Options{URL: server.URL()})
+	s = open(t, postgres.Options{URL: server.URL(), AcceptLoss: true})
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 8})
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }
 
 // TestOtherTimeline checks that once the server is on a new timeline, as after a promotion, a
-// shard's operations fail with ErrBackwards until the store is opened again.
+// shard's operations fail with ErrBackwards until the loss is accepted.
 func TestOtherTimeline(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -269,6 +269,13 @@ func TestOtherTimeline(t *testing.T) {
 	refused(t, s, storage.Raise{Shard: 1, Epoch: 8}, postgres.ErrBackwards)
 	must(t, s.Close(t.Context()))
 	s = open(t, postgres.Options{URL: server.URL()})
+	refused(t, s, storage.Raise{Shard: 1, Epoch: 8}, postgres.ErrBackwards)
+	_, err := s.Accept(t.Context(), "other")
+	wantError(t, err, postgres.ErrChange, "unknown server")
+	_, err = s.Accept(t.Context(), "main")
+	must(t, errors.Join(err, s.Loss()))
+	_, err = s.Accept(t.Context(), "main")
+	wantError(t, err, postgres.ErrChange, "already accepted")
 	raise(t, s, storage.Raise{Shard: 1, Epoch: 8})
 	wantCommit(t, s, batch(1, 8, "k", "v"), storage.Done, nil)
 }

@@ -67,10 +67,7 @@ func (s *Store) objection(v *verdict) error {
 	case v.pending:
 		return errUnconfirmed
 	}
-	accept := "restart the node"
-	if s.options.spread {
-		accept = "run quern store accept " + s.name()
-	}
+	accept := "run quern store accept " + s.name()
 	if unproven(v.lost) {
 		return fmt.Errorf("%w: %s; %s; to continue with it, %s", unverifiedError{}, v.lost, harmlessIfComplete, accept)
 	}

@@ -92,7 +92,7 @@ func (v *server) acceptOnly(ctx context.Context) error {
 		return store.explain(err)
 	}
 	if v.problem() == nil && !others.doubt {
-		return v.nothingLost()
+		return nothingLost(v.name)
 	}
 	if err = store.hold(ctx, conn, acceptLock); err == nil {
 		err = v.review(ctx, true)

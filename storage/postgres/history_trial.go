@@ -318,14 +318,9 @@ func (t *trial) record(ctx context.Context, lost string) error {
 
 // warnOfAcceptance reports that the store continues in spite of the given reason.
 func (s *Store) warnOfAcceptance(ctx context.Context, lost string) {
-	warning := "a node without Consul accepts any loss when it starts, and the server may have lost commits: " + lost
 	if unproven(lost) {
-		warning = "a node without Consul accepts its server when it starts, but cannot verify that it has all commits: " + lost + "; " + harmlessIfComplete
 		s.options.Logger.WarnContext(ctx, "continuing with a PostgreSQL server whose commits cannot be verified", slog.String("reason", lost))
 	} else {
 		s.options.Logger.WarnContext(ctx, "continuing with a PostgreSQL server that may have lost commits", slog.String("reason", lost))
-	}
-	if !s.options.spread {
-		s.warn(ctx, "loss", warning+"; check your data, then restart the node to clear this warning")
 	}
 }

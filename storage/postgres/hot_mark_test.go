@@ -223,16 +223,18 @@ func TestHotTableOff(t *testing.T) {
 	}
 }
 
-func TestLossAcceptedAtStartIsReported(t *testing.T) {
+func TestRestartAcceptsNoLoss(t *testing.T) {
 	t.Parallel()
 	f := commonFarm(t)
-	for _, want := range []bool{false, true} {
+	for _, want := range []bool{false, true, true} {
 		s, err := postgres.Open(t.Context(), postgres.Options{URL: f.url(0), Lone: true})
 		must(t, err)
-		if got := s.Warnings(); strings.Contains(fmt.Sprint(got), "it was restored") != want {
-			t.Errorf("warnings %q, want the loss: %t", got, want)
+		if got := s.Loss(); strings.Contains(fmt.Sprint(got), "it was restored") != want {
+			t.Errorf("got %v, want the loss: %t", got, want)
 		}
 		must(t, s.Close(t.Context()))
-		f.exec(t, 0, `UPDATE SCHEMA.history SET lost = 'it was restored'`)
+		if !want {
+			f.exec(t, 0, `UPDATE SCHEMA.history SET lost = 'it was restored'`)
+		}
 	}
 }

@@ -13,8 +13,7 @@ import (
 )
 
 // TestMembersStopOnAnotherTimeline checks that claiming a shard, which members do automatically,
-// does not bypass the check for a promotion or a restore. Opening the store again, as a single
-// node does, accepts the loss.
+// does not bypass the check for a promotion or a restore. Only accepting the loss does.
 func TestMembersStopOnAnotherTimeline(t *testing.T) {
 	t.Parallel()
 	server := testservice.Postgres(t)
@@ -30,6 +29,7 @@ func TestMembersStopOnAnotherTimeline(t *testing.T) {
 	if err := s.Close(t.Context()); err != nil {
 		t.Error(err)
 	}
+	o.AcceptLoss = true
 	s = open(t, o)
 	defer func() { _ = s.Close(context.WithoutCancel(t.Context())) }()
 	for _, shard := range []uint32{1, 2, 3} {

@@ -57,6 +57,9 @@ type Options struct {
 	// cluster. The reservation is an advisory lock that lasts as long as its connection. Any other
 	// process that sets Lone is rejected with ErrTaken.
 	Lone bool
+	// AcceptLoss makes Open continue with a server that may have lost commits, as [Store.Accept] does. OpenSpread
+	// ignores it.
+	AcceptLoss bool
 	// Cluster is the name of the cluster whose members share the store. The name is recorded in a
 	// new schema; Open returns ErrCluster if the schema has a different name. Cluster members and
 	// a single node cannot use the store at the same time; whichever comes second gets ErrTaken.

@@ -44,7 +44,7 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 	v := w.named(name)
 	err = v.unchecked(ctx, func(ctx context.Context, store *Store, tx pgx.Tx, r serverRow) (err error) {
 		if r.lost == "" {
-			return v.nothingLost()
+			return nothingLost(v.name)
 		}
 		if incomplete, err = v.reconcile(ctx, store, tx, newest); err != nil {
 			return err
@@ -65,8 +65,8 @@ func (s *Spread) Accept(ctx context.Context, name string) (incomplete []uint32, 
 }
 
 // nothingLost returns the error for an Accept that has nothing to accept.
-func (v *server) nothingLost() error {
-	return fmt.Errorf("%w: %s has not lost commits, or the loss was already accepted", ErrChange, v.name)
+func nothingLost(server string) error {
+	return fmt.Errorf("%w: %s has not lost commits, or the loss was already accepted", ErrChange, server)
 }
 
 // unchecked runs f in a transaction even if the server has lost commits. The server's row is locked.

@@ -184,8 +184,7 @@ func (s *Store) start(ctx context.Context) error {
 			return err
 		}
 	}
-	// Without a cluster, starting the node is how an operator accepts a loss.
-	if _, err := s.review(ctx, true); err != nil {
+	if _, err := s.review(ctx, s.options.AcceptLoss); err != nil {
 		return err
 	}
 	watching, cancel := context.WithCancel(context.WithoutCancel(ctx))

@@ -88,7 +88,7 @@ func RunningIn(dir string) (pid int, ok bool) {
 }
 
 // mirrorDir is the subdirectory in which a node keeps its copy of a PostgreSQL store for backups, and the
-// evidence of crashes.
+// evidence of crashes. It also marks the directory as that of a node on PostgreSQL.
 const mirrorDir = "backup.mirror"
 
 // claimDir creates the data directory for a node that stores only node.json and mirrorDir there.

@@ -294,7 +294,7 @@ func revive(ctx context.Context, s storage.Store) error {
 // RestoredPostgres prepares a schema that PostgreSQL's own tools have restored; see
 // quern.RestoredPostgres.
 func RestoredPostgres(ctx context.Context, url string) (records int64, err error) {
-	s, err := postgres.Open(ctx, postgres.Options{URL: url, Lone: true, BeforeCreate: func() error {
+	s, err := postgres.Open(ctx, postgres.Options{URL: url, Lone: true, AcceptLoss: true, BeforeCreate: func() error {
 		return fmt.Errorf("%w: the database has no Quern tables: restore them with psql first", ErrConfig)
 	}})
 	if err != nil {

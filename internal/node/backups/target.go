@@ -2,12 +2,16 @@ package backups
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/node/s3"
@@ -87,6 +91,25 @@ func (t Target) open(o *backup.Options) (release func(), err error) {
 	}
 	o.Bucket = bucket
 	return bucket.Close, nil
+}
+
+// searchTimeout limits Target.AnyBackup.
+const searchTimeout = 30 * time.Second
+
+// AnyBackup returns the path of some backup in t or in one of its subdirectories, or "" if there is none.
+func (t Target) AnyBackup(ctx context.Context, fsys vfs.FS) (string, error) {
+	if t == (Target{}) {
+		return "", nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
+	defer cancel()
+	o := backup.Options{FS: fsys}
+	release, err := t.open(&o)
+	if err != nil {
+		return "", err
+	}
+	defer release()
+	return backup.Any(ctx, o)
 }
 
 // below resolves the name given by a remote caller. The result is inside t, so a caller cannot make

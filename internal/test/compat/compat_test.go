@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -24,6 +25,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	"github.com/quern-io/quern/internal/test/rig/untar"
+	"github.com/quern-io/quern/storage/postgres"
 )
 
 // This is the name of the recorded cluster.
@@ -172,6 +174,11 @@ func openNode(t *testing.T, cfg quern.Config) (*quern.Node, error) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), patience)
 	defer cancel()
+	if strings.HasPrefix(cfg.Store, "postgres://") && cfg.Consul == "" { // the dump comes from another server
+		store, err := postgres.Open(ctx, postgres.Options{URL: cfg.Store, Lone: true, AcceptLoss: true})
+		must(t, err)
+		must(t, store.Close(ctx))
+	}
 	cfg.Listen = "127.0.0.1:0"
 	if cfg.Kinds == nil {
 		cfg.Kinds = kinds()

@@ -205,7 +205,11 @@ func TestBadBuckets(t *testing.T) {
 		{"s3://backups/x", s.KeySecret + "x", "SignatureDoesNotMatch"},
 	} {
 		t.Setenv("AWS_SECRET_ACCESS_KEY", c.secret)
-		data := dataFolder(t)
+		data, refusal := dataFolder(t), strings.Replace(c.want, "backups of another store", "is a backup of an existing one", 1)
+		fails(refusal, "serve", "--data", data, "--backup-dir", c.target, "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0")
+		created := serve(t, data)
+		ready(t, created)
+		stop(t, created)
 		node := serve(t, data, "--backup-dir", c.target, "--backup-every", "1h", "--backup-keep", "1")
 		at := ready(t, node).GRPC
 		poll.Within(t, patience, "the log says "+c.want, func() bool { return strings.Contains(node.Stderr(), c.want) })

@@ -27,6 +27,7 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/pgproc"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
+	"github.com/quern-io/quern/storage/postgres"
 )
 
 type resident struct{ City string }
@@ -393,7 +394,11 @@ func TestFollowerNoticesAnAcceptedLoss(t *testing.T) {
 		t.Fatal(err)
 	}
 	succeeded(db.Exec(ctx, `DELETE FROM quern.states; INSERT INTO quern.states TABLE old; UPDATE quern.history SET lost = 'a test says so'`))(t)
-	n = openStore(t, 1, cfg)[0] // a single node accepts a loss when it starts
+	accepting := succeeded(postgres.Open(ctx, postgres.Options{URL: cfg.Store, AcceptLoss: true}))(t)
+	if err := accepting.Close(ctx); err != nil {
+		t.Fatal(err)
+	}
+	n = openStore(t, 1, cfg)[0]
 	if _, err := catchUp(ctx, n, cursor, copied); !errors.Is(err, failure.CursorAhead) || !strings.Contains(err.Error(), "lost") {
 		t.Errorf("the follower has %v, and got %v", copied, err)
 	}

@@ -2,10 +2,13 @@ package backup
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"io/fs"
+	"path"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -77,6 +80,41 @@ func Find(fsys vfs.FS, dir string) (*Backup, error) {
 		return nil, fmt.Errorf("%w in %s: the only backup is incomplete; run quern backup again to resume it", ErrNone, dir)
 	}
 	return nil, fmt.Errorf("%w in %s", ErrNone, dir)
+}
+
+// Any returns the path of some finished backup, of whichever store, in the target that o names or in one of its
+// subdirectories. It returns "" if there is none. The backup may be damaged.
+func Any(ctx context.Context, o Options) (string, error) {
+	if o.Bucket != nil {
+		return anyIn(ctx, o.Bucket)
+	}
+	fsys := o.withDefaults().FS
+	entries, err := fsys.List(o.Dir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return "", fmt.Errorf("backup: %w", err)
+	}
+	for _, below := range append([]string{""}, entries...) {
+		dir := fsys.PathJoin(o.Dir, below)
+		if all, _ := names(fsys, dir); len(all) > 0 { // an entry may be a file, or private like lost+found
+			return fsys.PathJoin(dir, all[len(all)-1]), nil
+		}
+	}
+	return "", nil
+}
+
+// anyIn implements Any for a bucket.
+func anyIn(ctx context.Context, b Bucket) (found string, err error) {
+	err = b.Walk(ctx, "", "", func(key string) bool {
+		name, done := strings.CutSuffix(key, doneSuffix)
+		if done && strings.Count(name, "/") <= 1 && IsBucketName(path.Base(name)) {
+			found = urlOf(b, name)
+		}
+		return found == ""
+	})
+	if err != nil {
+		return "", fmt.Errorf("backup: %w", err)
+	}
+	return found, nil
 }
 
 // newest opens the last of some backups. If nothing can be read of its manifest, it opens an earlier one instead,

@@ -148,8 +148,16 @@ func openLone(t *testing.T) (node *quern.Node, access string) {
 	cert, key := testcert.New(t, "test").Ending(t, "localhost").Write(t, folder, "node")
 	access = testcert.Replace(t, filepath.Join(folder, "access.yaml"), fmt.Appendf(nil,
 		"enforce: false\nusers: {ann: {certificate: ann, until: %s, rights: [operate]}}", time.Now().Add(48*time.Hour).Format(time.DateOnly)))
+	data := t.TempDir() // a node whose target for backups is unusable starts only if its store exists
+	created, err := quern.Open(t.Context(), quern.Config{DataDir: data, Shards: 8})
+	if err == nil {
+		err = created.Close(t.Context())
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
 	node = open(t, quern.Config{
-		DataDir: t.TempDir(), Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults(block)},
+		DataDir: data, Shards: 8, ResidentLimit: 1000, Kinds: []*grains.Kind{faults(block)},
 		TLSCert: cert, TLSKey: key, AllowPlaintext: true, Access: access, BackupDir: filepath.Join(cert, "backups"), BackupEvery: time.Minute,
 		BackupContinuous: true,
 	})

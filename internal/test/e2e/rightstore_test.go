@@ -1,0 +1,118 @@
+//go:build system
+
+package e2e
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/internal/test/rig/poll"
+	"github.com/quern-io/quern/internal/test/rig/testservice"
+	quernv1 "github.com/quern-io/quern/messages/quern/v1"
+)
+
+// wantNoStart checks that a node refuses to start with the given words.
+func wantNoStart(t *testing.T, cfg quern.Config, says string) {
+	t.Helper()
+	n, err := quern.Open(t.Context(), cfg)
+	if err == nil {
+		err = n.Close(t.Context())
+	}
+	if err == nil || !strings.Contains(err.Error(), says) {
+		t.Errorf("got %v, want %q", err, says)
+	}
+}
+
+func TestPostgresLeavesTraces(t *testing.T) {
+	t.Parallel()
+	server, ctx := testservice.Postgres(t), t.Context()
+	cfg := quern.Config{Store: server.URL(), Shards: 2, DataDir: t.TempDir()}
+	if err := succeeded(quern.Open(ctx, cfg))(t).Close(ctx); err != nil {
+		t.Fatal(err)
+	}
+	wantNoStart(t, quern.Config{DataDir: cfg.DataDir}, "belongs to a node on PostgreSQL")
+
+	cfg.BackupDir = t.TempDir()
+	n := succeeded(quern.Open(ctx, cfg))(t)
+	succeeded(n.Backup(ctx, cfg.BackupDir))(t)
+	if err := n.Close(ctx); err != nil {
+		t.Fatal(err)
+	}
+	cfg.Store = server.URL("schema=mistyped")
+	wantNoStart(t, cfg, "is a backup of an existing one")
+}
+
+// TestSingleNodeWaitsForAcceptance puts a node's server on a new timeline, once while the node runs and once while it is stopped.
+func TestSingleNodeWaitsForAcceptance(t *testing.T) {
+	t.Parallel()
+	server := testservice.Postgres(t)
+	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+	defer cancel()
+	cfg := quern.Config{Store: server.URL(), Shards: 2, Listen: "127.0.0.1:0"}
+	n := succeeded(quern.Open(ctx, cfg))(t)
+	cfg.Listen = n.GRPCAddr()
+	promote := func() {
+		if err := errors.Join(server.Stop(), server.StartAs(ctx, "recovery.signal")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	accept := func() {
+		poll.Within(t, time.Minute, "the node listens", func() bool {
+			conn, err := new(net.Dialer).DialContext(ctx, "tcp", cfg.Listen)
+			return err == nil && conn.Close() == nil
+		})
+		c := succeeded(client.DialWith(ctx, cfg.Listen, client.Options{Unary: true}))(t)
+		defer c.Close()
+		poll.Within(t, time.Minute, "the node asks for acceptance", func() bool {
+			s, err := c.StoreStatus(ctx)
+			return err == nil && strings.Contains(s.GetServers()[0].GetProblem(), "quern store accept main")
+		})
+		soon, cancel := context.WithTimeout(ctx, 100*time.Millisecond)
+		defer cancel()
+		if got, err := c.Counter("invoice").Add(soon, 100); err == nil {
+			t.Errorf("before the acceptance, the node issued %d", got)
+		}
+		succeeded(c.ChangeStore(ctx, &quernv1.StoreServiceChangeRequest{Action: "accept", Server: "main"}))(t)
+	}
+	issue := func(want int64) {
+		var got int64
+		poll.Within(t, time.Minute, "the node serves", func() bool {
+			var err error
+			got, err = n.Counter("invoice").IdempotencyKey(fmt.Sprint(want)).Add(ctx, 1)
+			return err == nil
+		})
+		if got != want {
+			t.Errorf("invoice %d, want %d", got, want)
+		}
+	}
+
+	issue(1)
+	promote()
+	accept()
+	issue(2)
+	if err := n.Close(ctx); err != nil {
+		t.Fatal(err)
+	}
+
+	promote()
+	wantNoStart(t, quern.Config{Store: cfg.Store}, "quern restore --store")
+	opened := make(chan error, 1)
+	go func() {
+		var err error
+		n, err = quern.Open(ctx, cfg)
+		opened <- err
+	}()
+	accept()
+	if err := <-opened; err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close(context.WithoutCancel(ctx))
+	issue(3)
+}
