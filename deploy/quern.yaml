@@ -1,7 +1,10 @@
 # Settings for "quern serve". The keys are the names of its flags; see "quern help configuration".
 data: /var/lib/quern
 
-# Before you expose a node, give it certificates and an access file; see "quern help access".
+# A node needs credentials for any address but loopback. Create them once for the whole cluster with
+#   quern credentials credentials --cluster polls --host 10.0.0.1 --host 10.0.0.2 --host 10.0.0.3
+# and copy credentials/node to this path on each machine, for the user quern; see "quern help access".
+#credentials: /etc/quern/credentials
 #listen: 0.0.0.0:7411
 #http: 0.0.0.0:7412
 # The public routes of your own program.

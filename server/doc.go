@@ -18,7 +18,8 @@
 // the origins in Config.AllowOrigins.
 //
 // If Config.TLS is set, both listeners use TLS for all of their protocols. A plaintext client is then
-// rejected with an error in its own protocol, unless AllowPlaintext is set.
+// rejected with an error in its own protocol, unless AllowPlaintext is set. So is a client without a
+// certificate, if RequireCertificate is set.
 //
 // # The path of a call
 //

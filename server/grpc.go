@@ -218,12 +218,16 @@ func (f stubTransport) Fail(ctx context.Context, e *failure.Error) error {
 	return f.grpcTransport.Fail(ctx, e)
 }
 
-// screenCall rejects a plaintext call if the node requires TLS, and a call from a client of another cluster.
+// screenCall rejects a call without the TLS or the certificate that the node requires, and a call from a client of another cluster.
 // It runs on the goroutine that reads the connection.
 func (s *Server) screenCall(ctx context.Context, call *tap.Info) (context.Context, error) {
 	conn := listen.InfoOf(ctx)
-	if s.cfg.tlsOnly() && !conn.TLS {
-		return ctx, wire.Status(admit.ErrPlaintext).Err()
+	refused := s.control.CheckConn(conn)
+	if refused != nil && strings.HasPrefix(call.FullMethodName, "/grpc.health.v1.Health/") {
+		refused = s.control.CheckTLS(conn)
+	}
+	if refused != nil {
+		return ctx, wire.Status(refused).Err()
 	}
 	for _, meant := range call.Header[wire.HeaderCluster] {
 		if s.peers == nil || !wire.SameLineage([]byte(meant), s.peers.ClusterID()) {

@@ -79,6 +79,7 @@ func newCore(cfg Config) *core {
 	}
 	if cfg.TLS != nil {
 		control.NodeName, control.Plaintext = cfg.NodeName, cfg.AllowPlaintext
+		control.RequireCertificate = cfg.RequireCertificate
 	}
 	return &core{cfg: cfg, peers: peers, control: control, submitter: web.NewSubmitter(cfg.Backend, control), watchRPCs: findWatchRPCs(cfg.Kinds)}
 }

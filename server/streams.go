@@ -72,10 +72,7 @@ func (s *Server) takeConn(ctx context.Context, c net.Conn) {
 		s.serveConn(ctx, c, admit.ErrStopping)
 		return
 	}
-	var refused *failure.Error
-	if s.cfg.tlsOnly() && !listen.InfoOf(ctx).TLS {
-		refused = admit.ErrPlaintext
-	}
+	refused := s.control.CheckConn(listen.InfoOf(ctx))
 	go func() {
 		defer s.framed.Done()
 		s.serveConn(ctx, c, refused)

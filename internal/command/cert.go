@@ -76,11 +76,29 @@ func (k *certCACommand) Run(a *app) error {
 	return k.write(a, caName, pair, err)
 }
 
-type certNodeCommand struct {
-	newCert
+// nodeNames holds the flags that say for which names a node's certificate is valid.
+type nodeNames struct {
 	Cluster string   `placeholder:"NAME" help:"Name of the node's cluster (default: none, for a standalone node)."`
 	Host    []string `placeholder:"HOST" help:"Host name or IP address at which clients reach the node, in addition to localhost. May be repeated."`
-	Days    int      `default:"365" placeholder:"N" help:"Number of days for which the certificate is valid."`
+}
+
+// hosts validates the flags, and returns all hosts of the certificate.
+func (k *nodeNames) hosts() ([]string, error) {
+	for _, host := range k.Host {
+		if !plainHost.MatchString(host) {
+			return nil, cli.Usagef("--host %q: must be a host name or an IP address", host)
+		}
+	}
+	if k.Cluster != "" && !plainName.MatchString(k.Cluster) {
+		return nil, cli.Usagef("--cluster %q: invalid cluster name", k.Cluster)
+	}
+	return append([]string{"localhost", "127.0.0.1", "::1"}, k.Host...), nil
+}
+
+type certNodeCommand struct {
+	newCert
+	nodeNames
+	Days int `default:"365" placeholder:"N" help:"Number of days for which the certificate is valid."`
 }
 
 // Run creates a node certificate.
@@ -89,19 +107,15 @@ func (k *certNodeCommand) Run(a *app) error {
 	if err != nil {
 		return err
 	}
-	for _, host := range k.Host {
-		if !plainHost.MatchString(host) {
-			return cli.Usagef("--host %q: must be a host name or an IP address", host)
-		}
-	}
-	if k.Cluster != "" && !plainName.MatchString(k.Cluster) {
-		return cli.Usagef("--cluster %q: invalid cluster name", k.Cluster)
+	hosts, err := k.hosts()
+	if err != nil {
+		return err
 	}
 	ca, err := k.loadCA()
 	if err != nil {
 		return err
 	}
-	pair, err := ca.Node(k.Cluster, append([]string{"localhost", "127.0.0.1", "::1"}, k.Host...), valid)
+	pair, err := ca.Node(k.Cluster, hosts, valid)
 	return k.write(a, "node", pair, err)
 }
 

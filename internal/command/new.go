@@ -40,6 +40,7 @@ const nextSteps = `Created %s. In that directory, run:
 
 Then open http://localhost:8080.
 In a cluster, start each node with --placement leader, as kubernetes.yaml does; see "quern help production".
+Nodes on a network need credentials, which "quern credentials" creates.
 `
 
 // ownCopy is the directory of a project's copy of Quern.

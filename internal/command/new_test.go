@@ -31,6 +31,8 @@ func TestTheImageFitsTheProject(t *testing.T) {
 		{"Containerfile", "FROM golang:1.99 "},
 		{"Containerfile", "1777 /image/tmp"},
 		{"main.go", `_ "time/tzdata"`},
+		{".dockerignore", "\ncredentials\n"},
+		{"kubernetes.yaml", "quern credentials credentials --cluster quern"},
 		{"kubernetes.yaml", "kind: StatefulSet"},
 		{"kubernetes.yaml", "{name: QUERN_PLACEMENT, value: leader}"},
 	} {

@@ -24,33 +24,34 @@ import (
 
 // commands defines the command line.
 type commands struct {
-	Serve    serving.Command   `cmd:"" help:"Run a node."`
-	New      newCommand        `cmd:"" help:"Create a project with a kind, a test and a web page."`
-	Generate generateCommand   `cmd:"" help:"Write the declarations and the handles of the kinds in Go packages."`
-	Dev      devCommand        `cmd:"" help:"Run your program, and generate, build and restart it whenever its sources change."`
-	Counter  counterCommands   `cmd:"" help:"Read and change counters."`
-	Lock     lockCommands      `cmd:"" help:"Acquire locks, and run programs while holding them."`
-	Map      mapCommands       `cmd:"" help:"Read, write and delete map entries."`
-	Txn      txnCommand        `cmd:"" help:"Apply several calls of grains, counters and map entries atomically."`
-	Export   exportCommand     `cmd:"" help:"Export keys and their data as lines of JSON."`
-	Import   importCommand     `cmd:"" help:"Import the keys of an export into this cluster."`
-	Grain    grainCommands     `cmd:"" help:"Call and inspect grains of your own kinds."`
-	Workflow workflowCommands  `cmd:"" help:"Inspect and repair the runs of workflows."`
-	Queue    queueCommands     `cmd:"" help:"Inspect, pause and repair queues."`
-	Cluster  clusterCommands   `cmd:"" help:"Inspect and manage the nodes of a cluster."`
-	Store    storeCommands     `cmd:"" help:"Free the disk space of deleted data, or manage the PostgreSQL servers."`
-	Top      topCommand        `cmd:"" help:"Show the cluster's health, problems and current load."`
-	Backup   backupCommand     `cmd:"" help:"Back up the store."`
-	Restore  restoreCommand    `cmd:"" help:"Restore a backup to a data directory or to PostgreSQL."`
-	Debug    debugCommand      `cmd:"" help:"Collect the settings, metrics, profiles and logs of all nodes for troubleshooting."`
-	Token    tokenCommands     `cmd:"" help:"Create access tokens, which identify callers."`
-	Cert     certCommands      `cmd:"" help:"Create TLS certificates and a certificate authority."`
-	Access   accessCommands    `cmd:"" help:"Check access files, which define each user's rights."`
-	Bench    benchCommands     `cmd:"" help:"Generate load on a node, and verify the writes that it acknowledged."`
-	Shell    completionCommand `cmd:"" name:"completion" help:"Print a script that makes bash, zsh or fish complete commands and flags."`
-	Version  versionCommand    `cmd:"" help:"Print the version."`
-	Explain  helpCommand       `cmd:"" name:"help" help:"Print a page of the manual, or the help for a command."`
-	ShowVer  versionFlag       `name:"version" help:"Print the version."`
+	Serve       serving.Command    `cmd:"" help:"Run a node."`
+	New         newCommand         `cmd:"" help:"Create a project with a kind, a test and a web page."`
+	Generate    generateCommand    `cmd:"" help:"Write the declarations and the handles of the kinds in Go packages."`
+	Dev         devCommand         `cmd:"" help:"Run your program, and generate, build and restart it whenever its sources change."`
+	Counter     counterCommands    `cmd:"" help:"Read and change counters."`
+	Lock        lockCommands       `cmd:"" help:"Acquire locks, and run programs while holding them."`
+	Map         mapCommands        `cmd:"" help:"Read, write and delete map entries."`
+	Txn         txnCommand         `cmd:"" help:"Apply several calls of grains, counters and map entries atomically."`
+	Export      exportCommand      `cmd:"" help:"Export keys and their data as lines of JSON."`
+	Import      importCommand      `cmd:"" help:"Import the keys of an export into this cluster."`
+	Grain       grainCommands      `cmd:"" help:"Call and inspect grains of your own kinds."`
+	Workflow    workflowCommands   `cmd:"" help:"Inspect and repair the runs of workflows."`
+	Queue       queueCommands      `cmd:"" help:"Inspect, pause and repair queues."`
+	Cluster     clusterCommands    `cmd:"" help:"Inspect and manage the nodes of a cluster."`
+	Store       storeCommands      `cmd:"" help:"Free the disk space of deleted data, or manage the PostgreSQL servers."`
+	Top         topCommand         `cmd:"" help:"Show the cluster's health, problems and current load."`
+	Backup      backupCommand      `cmd:"" help:"Back up the store."`
+	Restore     restoreCommand     `cmd:"" help:"Restore a backup to a data directory or to PostgreSQL."`
+	Debug       debugCommand       `cmd:"" help:"Collect the settings, metrics, profiles and logs of all nodes for troubleshooting."`
+	Credentials credentialsCommand `cmd:"" help:"Create the certificates and the access file of a cluster, and its administrator's token."`
+	Token       tokenCommands      `cmd:"" help:"Create access tokens, which identify callers."`
+	Cert        certCommands       `cmd:"" help:"Create TLS certificates and a certificate authority."`
+	Access      accessCommands     `cmd:"" help:"Check access files, which define each user's rights."`
+	Bench       benchCommands      `cmd:"" help:"Generate load on a node, and verify the writes that it acknowledged."`
+	Shell       completionCommand  `cmd:"" name:"completion" help:"Print a script that makes bash, zsh or fish complete commands and flags."`
+	Version     versionCommand     `cmd:"" help:"Print the version."`
+	Explain     helpCommand        `cmd:"" name:"help" help:"Print a page of the manual, or the help for a command."`
+	ShowVer     versionFlag        `name:"version" help:"Print the version."`
 }
 
 // app holds the commands' connections to the outside world, which tests replace with fakes.

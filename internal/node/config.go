@@ -60,8 +60,9 @@ type Config struct {
 	Listen, HTTP, Advertise string
 	Consul, Cluster, Node   string
 	Zone                    string
+	Credentials             string
 	Access                  string
-	Secure                  bool
+	Secure, Insecure        bool
 	TLSCert, TLSKey, TLSCA  string
 	AllowPlaintext          bool
 	AllowOrigins            []string
@@ -106,6 +107,7 @@ func (c Config) withDefaults() (Config, []actors.Kind, error) {
 	default:
 		c.Store = StoreEmbedded
 	}
+	c = c.withCredentials()
 	if err := c.validate(); err != nil {
 		return c, nil, fmt.Errorf("%w: %w", ErrConfig, err)
 	}
@@ -173,6 +175,8 @@ func (c Config) validate() error {
 		return fmt.Errorf("the %s store needs DataDir", c.Store)
 	case c.Shards != 0 && !keyspace.ValidShards(c.Shards):
 		return fmt.Errorf("invalid number of shards %d: must be a power of two no greater than %d", c.Shards, keyspace.MaxShards)
+	case c.Secure && c.Insecure:
+		return errors.New("the settings --secure and --insecure (Config.Secure and Config.Insecure) contradict each other: remove one")
 	case c.Secure && (c.Access == "" || c.TLSCert == "" || c.AllowPlaintext):
 		return errors.New("secure mode requires an access file and a TLS certificate, and does not allow plaintext")
 	case c.Secure && c.postgres() && !c.postgresOptions().Secured():

@@ -35,6 +35,7 @@ func openServedIn(t *testing.T, network *memnet.Network, cfg node.Config, env no
 	t.Helper()
 	cfg.Store = node.StoreMemory
 	cfg.Listen = "10.0.0.1:7411"
+	cfg.Insecure = true
 	cfg.Logger = slog.New(slog.DiscardHandler)
 	env.Bind = network.Host("10.0.0.1").Listen
 	n, err := node.OpenIn(t.Context(), cfg, env)

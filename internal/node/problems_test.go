@@ -162,7 +162,7 @@ func TestFailedListenerIsReported(t *testing.T) {
 			l, err := host.Listen(ctx, addr)
 			return brokenListener{l}, err
 		}
-		n := openAlone(t, node.Config{Listen: "10.0.0.1:1", HTTP: "10.0.0.1:2"}, node.Environment{Bind: bind})
+		n := openAlone(t, node.Config{Listen: "10.0.0.1:1", HTTP: "10.0.0.1:2", Insecure: true}, node.Environment{Bind: bind})
 		if got := problemsOf(t, n); !strings.Contains(got, "gRPC listener failed") || !strings.Contains(got, "HTTP listener failed") {
 			t.Errorf("the problems are %q", got)
 		}

@@ -27,7 +27,7 @@ func (c Config) settings() string {
 			name = "data"
 		case "AllowOrigins":
 			name = "allow-origin"
-		case "Access": // the paths of credentials stay private
+		case "Credentials", "Access": // the paths of credentials stay private
 			shown = !value.IsZero()
 		case "TLSCert":
 			name, shown = "tls", !value.IsZero()

@@ -54,12 +54,14 @@ type Command struct {
 	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
 	Node          string        `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host name)."`
 	Zone          string        `env:"QUERN_ZONE" placeholder:"NAME" help:"Availability zone or rack of this node. The replicated store spreads its voters over the zones."`
+	Credentials   string        `env:"QUERN_CREDENTIALS" placeholder:"DIR" local:"" help:"The directory 'node' from 'quern credentials'. Its files are the defaults of --access, --tls-cert, --tls-key and --tls-ca."`
 	Access        string        `env:"QUERN_ACCESS" placeholder:"FILE" local:"" help:"Access file that defines each user's rights. It is reloaded when it changes."`
 	Secure        bool          `env:"QUERN_SECURE" help:"Refuse to start unless the node is secured. The node then needs --tls-cert and an --access file that has 'enforce: true', and must not use --allow-plaintext."`
+	Insecure      bool          `env:"QUERN_INSECURE" help:"Serve anyone who can reach the node, unless it enforces an access file. Without this setting, --listen and --http need credentials for any address but loopback."`
 	TLSCert       string        `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" local:"" help:"TLS certificate of this node. Enables TLS on both listeners. The TLS files are reloaded when they change."`
 	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Private key for --tls-cert."`
-	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes."`
-	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports."`
+	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes. Without --access, every caller needs a certificate."`
+	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports. Except on loopback, this needs --insecure."`
 	AllowOrigins  []string      `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas. By default, no origin is allowed."`
 	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64, or 256 for the memory store. Choose more for a cluster that may grow beyond eight nodes or 64 processors."`
 	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
@@ -117,14 +119,7 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		log.WarnContext(ctx, "unknown environment variable ignored", about...)
 	}
 	warnAboutPasswords(ctx, log, parsed)
-	for _, addr := range []string{k.Listen, k.HTTP} {
-		if !loopback(addr) && k.Access == "" {
-			log.WarnContext(ctx, "listening on a non-loopback address without authentication", slog.String("addr", addr))
-		}
-		if !loopback(addr) && (k.TLSCert == "" || k.AllowPlain) {
-			log.WarnContext(ctx, "listening on a non-loopback address in plain text", slog.String("addr", addr))
-		}
-	}
+	k.warnAboutPorts(ctx, log)
 	if k.Advertise != "" && !loopback(k.Advertise) && loopback(k.Listen) {
 		log.WarnContext(ctx, "other machines cannot reach --advertise without a proxy, because --listen is a loopback address",
 			slog.String("advertise", k.Advertise), slog.String("listen", k.Listen))
@@ -180,6 +175,21 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	return nil
 }
 
+// warnAboutPorts logs what the settings leave unprotected on the network. The node itself refuses all other such settings.
+func (k *Command) warnAboutPorts(ctx context.Context, log *slog.Logger) {
+	for _, addr := range []string{k.Listen, k.HTTP} {
+		switch {
+		case loopback(addr):
+		case k.Insecure:
+			log.WarnContext(ctx, "listening on a non-loopback address with --insecure", slog.String("addr", addr))
+		case k.Access != "" && !k.hasCertificate():
+			log.WarnContext(ctx, "listening on a non-loopback address in plain text", slog.String("addr", addr))
+		}
+	}
+}
+
+func (k *Command) hasCertificate() bool { return k.TLSCert != "" || k.Credentials != "" }
+
 // ignoreClientCA lets a node without a certificate start even if QUERN_TLS_CA is set. The client
 // commands read the same variable, so the variable may have been set for those commands and not
 // for the node.
@@ -187,7 +197,7 @@ func (k *Command) ignoreClientCA(ctx context.Context, log *slog.Logger, parsed *
 	// parsed.Path includes the flags that were set on the command line or in the settings file,
 	// but not the flags that were set by environment variables.
 	named := slices.ContainsFunc(parsed.Path, func(at *kong.Path) bool { return at.Flag != nil && at.Flag.Name == "tls-ca" })
-	if k.TLSCA == "" || k.TLSCert != "" || named {
+	if k.TLSCA == "" || k.hasCertificate() || named {
 		return
 	}
 	k.TLSCA = ""
@@ -287,7 +297,7 @@ func (k *Command) dataDir() string {
 func (k *Command) config(log *slog.Logger) quern.Config {
 	cfg := quern.Config{
 		DataDir: k.dataDir(), Store: k.store(), Reads: k.Reads, Placement: k.Placement, Listen: k.Listen, HTTP: k.HTTP, Advertise: k.Advertise,
-		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Zone: k.Zone, Access: k.Access, Secure: k.Secure,
+		Consul: k.Consul, Cluster: k.Cluster, Node: k.Node, Zone: k.Zone, Credentials: k.Credentials, Access: k.Access, Secure: k.Secure, Insecure: k.Insecure,
 		TLSCert: k.TLSCert, TLSKey: k.TLSKey, TLSCA: k.TLSCA, AllowPlaintext: k.AllowPlain, ResidentLimit: k.ResidentLimit, BackupDir: k.BackupDir, Kinds: k.Kinds, Logger: log,
 		Interceptors: k.Interceptors,
 		AcceptTypes:  k.AcceptTypes,

@@ -181,8 +181,8 @@ func TestServeWarns(t *testing.T) {
 	clearEnv(t)
 	t.Setenv("QUERN_PORT_7411_TCP", "tcp://10.0.0.1:7411")
 	t.Setenv("QUERN_ADDR", "127.0.0.1:7411")
-	got := newFake().try(t, "--store", "memory", "--listen", "0.0.0.0:7411", "--http", "[::1]:7412", "--log-format", "json")
-	if got.code != 0 || strings.Count(got.stderr, `"WARN"`) != 3 ||
+	got := newFake().try(t, "--store", "memory", "--listen", "0.0.0.0:7411", "--http", "[::1]:7412", "--insecure", "--log-format", "json")
+	if got.code != 0 || strings.Count(got.stderr, `"WARN"`) != 2 ||
 		!strings.Contains(got.stderr, "QUERN_PORT_7411_TCP") || !strings.Contains(got.stderr, "0.0.0.0:7411") {
 		t.Errorf("%v", got)
 	}
@@ -301,10 +301,23 @@ func TestServeTLS(t *testing.T) {
 	if c := f.cfg; got.code != 0 || c.TLSCert != "c" || c.TLSKey != "k" || c.TLSCA != "a" || !c.AllowPlaintext {
 		t.Errorf("%+v %v", c, got)
 	}
+	got = f.try(t, "--store", "memory", "--listen", "0.0.0.0:0", "--access", "x")
 	if strings.Count(got.stderr, "listening on a non-loopback address in plain text") != 1 {
 		t.Errorf("no single warning about the plain-text port: %v", got)
 	}
 	if got := f.try(t, "--store", "memory", "--tls-cert", "c", "--tls-key", "k", "--listen", "0.0.0.0:0", "--access", "x"); strings.Contains(got.stderr, "non-loopback address") {
 		t.Errorf("%v", got)
+	}
+}
+
+func TestServeCredentials(t *testing.T) {
+	clearEnv(t)
+	t.Setenv("QUERN_CREDENTIALS", "dir")
+	t.Setenv("QUERN_TLS_CA", "a")
+	t.Setenv("QUERN_INSECURE", "true")
+	f := newFake()
+	got := f.try(t, "--store", "memory")
+	if c := f.cfg; got.code != 0 || c.Credentials != "dir" || c.TLSCA != "a" || !c.Insecure || strings.Contains(got.stderr, "WARN") {
+		t.Errorf("%+v %v", c, got)
 	}
 }

@@ -1,6 +1,8 @@
 # Three nodes, each with a replica of all data and with Consul beside it. They need Kubernetes 1.34 or newer,
 # three machines, and a namespace of their own. Build the Containerfile, push the image, put its name below, and run:
 #
+#   quern credentials credentials --cluster quern --host quern
+#   kubectl create secret generic quern-credentials --from-file=credentials/node
 #   kubectl apply -f kubernetes.yaml
 #
 # "quern help kubernetes" covers backups, upgrades and restores. This file is tested against a real API
@@ -29,8 +31,8 @@ spec:
   ports:
     - {name: gossip, port: 8301}
 ---
-# Only the web port is open to everyone. Ports 7411 and 7412 give full access to the data, unless the nodes
-# have an access file; see "quern help access". Your cluster's network plugin must enforce policies.
+# Only the web port is open to everyone. Ports 7411 and 7412 also demand credentials, but nothing else
+# protects Consul's ports, so your cluster's network plugin must enforce policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -81,7 +83,6 @@ spec:
       annotations:
         prometheus.io/scrape: "true"
         prometheus.io/port: "7412"
-        # With TLS add prometheus.io/scheme: https.
     spec:
       # Enough for preStop, the node's drain timeout (25 s), and Consul's departure.
       terminationGracePeriodSeconds: 60
@@ -120,7 +121,8 @@ spec:
             - {name: QUERN_ADVERTISE, value: "$(POD_IP):7411"} # the node adds the brackets for IPv6
             - {name: QUERN_LISTEN, value: ":7411"}
             - {name: QUERN_HTTP, value: ":7412"}
-            - {name: QUERN_CLUSTER, value: quern}
+            - {name: QUERN_CREDENTIALS, value: /credentials} # also for commands in "kubectl exec"
+            - {name: QUERN_CLUSTER, value: quern} # as in "quern credentials --cluster"
             # One pod runs all grains, so that transactions take one commit, and the others stand by.
             # If you outgrow one machine, choose "spread"; see "quern help production".
             - {name: QUERN_PLACEMENT, value: leader}
@@ -152,6 +154,7 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: credentials, mountPath: /credentials, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       initContainers:
         - name: consul
@@ -205,6 +208,7 @@ spec:
           volumeMounts:
             - {name: consul, mountPath: /consul/data}
       volumes:
+        - {name: credentials, secret: {secretName: quern-credentials, defaultMode: 288}} # 0440
         - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata: {name: data}

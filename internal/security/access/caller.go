@@ -60,6 +60,7 @@ type identity struct {
 	under   *state
 	by      *Credential
 	user    *user
+	enforce bool           // whether a request is rejected if the user lacks a right
 	refusal *failure.Error // set if the credential is invalid, in which case the field user has no rights of its own
 }
 
@@ -67,7 +68,10 @@ var errWrongToken = failure.New(failure.Unauthenticated, "the token does not bel
 
 // identify returns the identity for a credential, which may be nil.
 func (s *state) identify(c *Credential) identity {
-	found := identity{under: s, by: c, user: s.policy.anonymous}
+	found := identity{under: s, by: c, user: s.policy.anonymous, enforce: s.enforce}
+	if c == nil || len(c.names) == 0 {
+		found.enforce = s.enforceUncertified
+	}
 	switch {
 	case c == nil:
 	case c.token:

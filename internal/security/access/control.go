@@ -34,6 +34,7 @@ const (
 type Control struct {
 	log        *slog.Logger
 	set        *metrics.Set
+	closed     bool           // see Options
 	invalid    *metrics.Gauge // 1 while the file is invalid or unreadable
 	state      atomic.Pointer[state]
 	logged     reports
@@ -57,13 +58,24 @@ type Control struct {
 type state struct {
 	policy  *Policy
 	enforce bool
-	since   time.Time // when the state was created; the state is replaced if a user expires after this time
+	// enforceUncertified is like enforce, for a caller without a certificate; see Options.Closed.
+	enforceUncertified bool
+	since              time.Time // when the state was created; the state is replaced if a user expires after this time
+}
+
+// Options limit the ways in which a policy can allow everything.
+type Options struct {
+	// MustEnforce makes a file invalid unless it has "enforce: true".
+	MustEnforce bool
+	// Closed limits a suspension to the callers that have a certificate. They are the only ones
+	// that the cluster's nodes without an access file admit.
+	Closed bool
 }
 
 // Open reads an access file, and reloads the file whenever it changes, until Close is called. The
-// errors of Open name the file. If secure is set, a file that is not enforced is invalid.
-func Open(path string, secure bool, log *slog.Logger, set *metrics.Set) (*Control, error) {
-	c, err := load(path, secure, log, set, time.Now())
+// errors of Open name the file.
+func Open(path string, o Options, log *slog.Logger, set *metrics.Set) (*Control, error) {
+	c, err := load(path, o, log, set, time.Now())
 	if err != nil {
 		return nil, err
 	}
@@ -86,17 +98,17 @@ func Open(path string, secure bool, log *slog.Logger, set *metrics.Set) (*Contro
 }
 
 // load is like Open, but does not start polling the file.
-func load(path string, secure bool, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
+func load(path string, o Options, log *slog.Logger, set *metrics.Set, now time.Time) (*Control, error) {
 	text, err := textfile.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("access file: %w", err)
 	}
-	policy, err := parse(text, secure)
+	policy, err := parse(text, o.MustEnforce)
 	if err != nil {
 		return nil, fmt.Errorf("access file %s: %w", path, err)
 	}
-	c := &Control{log: log, set: set, done: make(chan struct{}), lasting: make(map[*Lasting]struct{})}
-	c.file = file{path: path, secure: secure, taken: string(text), last: string(text)}
+	c := &Control{log: log, set: set, closed: o.Closed, done: make(chan struct{}), lasting: make(map[*Lasting]struct{})}
+	c.file = file{path: path, mustEnforce: o.MustEnforce, taken: string(text), last: string(text)}
 	c.invalid = set.GetOrCreateGauge("quern_access_file_refused", nil)
 	c.adopt(policy, now)
 	return c, nil
@@ -137,7 +149,7 @@ func (c *Control) poll(now time.Time) {
 // A file tracks the contents of the access file.
 type file struct {
 	path        string
-	secure      bool
+	mustEnforce bool
 	taken, last string // the text that was last loaded or rejected, and the text from the last poll
 	missing     bool   // whether the file was unreadable at the last poll
 }
@@ -160,16 +172,17 @@ func (f *file) poll() (*Policy, error) {
 		return nil, nil
 	}
 	f.taken, f.missing = f.last, false
-	return parse(text, f.secure)
+	return parse(text, f.mustEnforce)
 }
 
-func parse(text []byte, secure bool) (*Policy, error) {
+func parse(text []byte, mustEnforce bool) (*Policy, error) {
 	p, err := Parse(text)
 	switch {
 	case err != nil:
 		return nil, err
-	case secure && !p.Enforce:
-		return nil, errors.New("secure mode requires the access file to be enforced: put 'enforce: true' in the file")
+	case mustEnforce && !p.Enforce:
+		return nil, errors.New("'enforce: false' allows all requests, so it needs a loopback address or --insecure (Config.Insecure), " +
+			"and cannot be used with --secure: put 'enforce: true' in the file")
 	}
 	return p, nil
 }
@@ -210,7 +223,11 @@ const unenforced = "access not enforced"
 func (c *Control) adopt(p *Policy, now time.Time) {
 	before := c.state.Load()
 	c.mu.Lock()
-	c.state.Store(&state{policy: p, enforce: p.Enforce && !c.suspended, since: now})
+	c.state.Store(&state{
+		policy: p, since: now,
+		enforce:            p.Enforce && !c.suspended,
+		enforceUncertified: p.Enforce && (!c.suspended || c.closed),
+	})
 	c.mu.Unlock()
 	if before != nil && before.policy != p {
 		for _, u := range before.policy.users {
@@ -253,7 +270,7 @@ func (c *Control) Enforced() bool { return c != nil && c.state.Load().enforce }
 
 // Suspend suspends or resumes enforcement of the policy. Enforcement is suspended while some members
 // of the cluster cannot enforce a policy. During a suspension, requests that would be rejected are
-// allowed and logged.
+// allowed and logged, within the limit of Options.Closed.
 func (c *Control) Suspend(on bool) {
 	c.following.Lock()
 	defer c.following.Unlock()
@@ -290,7 +307,7 @@ func (c *Control) Check(who *Caller, n *Need, request proto.Message) *failure.Er
 // the caller has no credential or an invalid one.
 func (c *Control) User(who *Caller) *callinfo.Info {
 	found := c.identify(who)
-	if found.under.enforce {
+	if found.enforce {
 		return cmp.Or(found.user.enforcedInfo, callinfo.Anonymous)
 	}
 	return cmp.Or(found.user.info, callinfo.Anonymous)
@@ -335,7 +352,7 @@ func (c *Control) refuse(who *identity, r right, refusal *failure.Error) *failur
 	if refusal == nil {
 		refusal = lacking(who.user, r)
 	}
-	enforce := who.under.enforce
+	enforce := who.enforce
 	c.set.GetOrCreateCounter(fmt.Sprintf("quern_access_refusals_total{user=%q,reason=%q,enforced=\"%t\"}", who.user.name, refusal.Reason, enforce)).Inc()
 	if text := who.user.name + " " + refusal.Message; c.logged.first(time.Now(), text) {
 		c.log.Warn("a caller lacks a right that its request requires", slog.Bool("refused", enforce), slog.String("user", who.user.name),

@@ -33,7 +33,7 @@ func opened(t *testing.T, text string) (c *Control, path string, log *bytes.Buff
 	t.Helper()
 	path, log = filepath.Join(t.TempDir(), "access.yaml"), new(bytes.Buffer)
 	replace(t, path, text)
-	c, err := load(path, false, slog.New(slog.NewTextHandler(log, nil)), metrics.NewSet(), start)
+	c, err := load(path, Options{}, slog.New(slog.NewTextHandler(log, nil)), metrics.NewSet(), start)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -290,13 +290,13 @@ func TestFileIsFollowed(t *testing.T) {
 func TestSecureFileStaysEnforced(t *testing.T) {
 	t.Parallel()
 	c, path, _ := opened(t, good)
-	c.file.secure = true
+	c.file.mustEnforce = true
 	replace(t, path, strings.Replace(good, "enforce: true", "enforce: false", 1))
 	later(c, start)
 	if !c.Enforced() || c.set.GetOrCreateGauge("quern_access_file_refused", nil).Get() != 1 {
 		t.Error("the file is not enforced any more")
 	}
-	if _, err := load(path, true, c.log, c.set, start); err == nil || !strings.Contains(err.Error(), "enforce: true") {
+	if _, err := load(path, Options{MustEnforce: true}, c.log, c.set, start); err == nil || !strings.Contains(err.Error(), "enforce: true") {
 		t.Error(err)
 	}
 }
@@ -437,6 +437,33 @@ func TestSuspendWhileTheFileIsFollowed(t *testing.T) {
 	following.Wait()
 	if c.Enforced() {
 		t.Error("it is enforced though it is held")
+	}
+}
+
+// A cluster that admits only callers with certificates must not open while its nodes get their access files.
+func TestSuspensionOfAClosedNode(t *testing.T) {
+	t.Parallel()
+	for _, closed := range []bool{false, true} {
+		c, _, _ := opened(t, good)
+		c.closed = closed
+		c.Suspend(true)
+		need := NeedOf(quernv1.CounterService_Add_FullMethodName)
+		if refused := c.Check(with("", "unlisted.example"), need, add("salary")); refused != nil {
+			t.Errorf("closed %v, with a certificate: %v", closed, refused)
+		}
+		for _, stranger := range []*Caller{new(Caller), with(""), with("wrong")} {
+			if refused := c.Check(stranger, need, add("salary")); (refused != nil) != closed {
+				t.Errorf("closed %v, without a certificate: %s", closed, says(refused))
+			}
+		}
+	}
+}
+
+func TestMetricsIsNoOtherRight(t *testing.T) {
+	t.Parallel()
+	c, _, _ := opened(t, "enforce: true\nusers: {anonymous: {rights: [metrics]}}")
+	if c.Check(with(""), Metrics, nil) != nil || c.Check(with(""), Known, nil) == nil {
+		t.Error("a caller with only the right metrics must get the metrics, and nothing else")
 	}
 }
 

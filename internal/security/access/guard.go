@@ -58,7 +58,7 @@ func readGuardOf(n *Need, request proto.Message) **quernv1.Guard {
 
 // mayFence reports whether a read may keep its guard, which may be nil.
 func (who *identity) mayFence(n *Need, request proto.Message, guard *quernv1.Guard) bool {
-	if guard == nil || !who.under.enforce {
+	if guard == nil || !who.enforce {
 		return true
 	}
 	key, lock := keyItem(n, request), lockItem(guard)

@@ -64,7 +64,7 @@ func (u *user) has(r *right) bool {
 	case measure:
 		return u.measure || u.operate
 	case known:
-		return u.operate || u.measure || len(u.reads) > 0
+		return u.operate || len(u.reads) > 0
 	case anything:
 		return true
 	default:

@@ -14,6 +14,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/internal/sys/atomicfile"
@@ -101,6 +102,29 @@ func newPair(t *x509.Certificate, valid time.Duration, by *Pair) (*Pair, error) 
 
 // Until returns the time at which the certificate expires.
 func (p *Pair) Until() time.Time { return p.cert.NotAfter }
+
+// PEM returns the certificate, without its key.
+func (p *Pair) PEM() []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: p.cert.Raw})
+}
+
+// ReadNodeName returns the [NodeName] for which the certificate in a file is valid.
+func ReadNodeName(path string) (string, error) {
+	text, err := textfile.ReadFile(path)
+	if err != nil {
+		return "", err
+	}
+	chain, err := parseAuthorities([]string{path}, [][]byte{text})
+	if err != nil {
+		return "", err
+	}
+	for _, name := range chain[0].DNSNames {
+		if strings.HasPrefix(name, "node.") && strings.HasSuffix(name, "."+domain) {
+			return name, nil
+		}
+	}
+	return "", fmt.Errorf("%s: the certificate has no name such as %s", path, NodeName("CLUSTER"))
+}
 
 // Read reads a pair that Write has written.
 func Read(dir, name string) (*Pair, error) {

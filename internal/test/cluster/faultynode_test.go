@@ -28,7 +28,7 @@ const (
 
 // faultyMain runs a node with the arguments of clusterproc.Cluster.Args until the process is killed.
 func faultyMain(args []string) error {
-	cfg := node.Config{Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
+	cfg := node.Config{Insecure: true, Logger: slog.New(slog.NewTextHandler(os.Stderr, nil))}
 	flags := flag.NewFlagSet(args[0], flag.ExitOnError)
 	for name, to := range map[string]*string{
 		"data": &cfg.DataDir, "node": &cfg.Node, "listen": &cfg.Listen, "http": &cfg.HTTP, "advertise": &cfg.Advertise,

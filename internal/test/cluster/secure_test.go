@@ -234,7 +234,7 @@ func (s *secured) settle() {
 // write shows immediately. The goroutines also hold a lock for as long as they use the same
 // client.
 type users struct {
-	s      *secured
+	t      *testing.T
 	name   string
 	client atomic.Pointer[client.Client]
 	lease  *handles.Lease
@@ -243,41 +243,41 @@ type users struct {
 	adds   atomic.Int64
 }
 
-func (s *secured) use(name string, count int) *users {
-	s.t.Helper()
-	u := &users{s: s, name: name, done: make(chan struct{})}
-	u.turn(s.status)
+func startUsers(t *testing.T, c *client.Client, name string, count int) *users {
+	t.Helper()
+	u := &users{t: t, name: name, done: make(chan struct{})}
+	u.turn(c)
 	for user := range count {
 		u.group.Go(func() { u.add(fmt.Sprintf("%s:%d", name, user)) })
 	}
-	s.t.Cleanup(u.leave)
+	t.Cleanup(u.leave)
 	return u
 }
 
 // turn switches the users to another client.
 func (u *users) turn(to *client.Client) {
-	u.s.t.Helper()
+	u.t.Helper()
 	u.held()
 	u.client.Store(to)
 	var err error
-	if u.lease, err = to.Lock("held by "+u.name).Acquire(soon(u.s.t), handles.LockOptions{TTL: 20 * time.Second}); err != nil {
-		u.s.t.Fatal(err)
+	if u.lease, err = to.Lock("held by "+u.name).Acquire(soon(u.t), handles.LockOptions{TTL: 20 * time.Second}); err != nil {
+		u.t.Fatal(err)
 	}
 }
 
 // held checks that the lock was never lost, and then releases the lock.
 func (u *users) held() {
-	u.s.t.Helper()
+	u.t.Helper()
 	if u.lease == nil {
 		return
 	}
 	select {
 	case <-u.lease.Lost():
-		u.s.t.Errorf("the lock was lost: %v", u.lease.Err())
+		u.t.Errorf("the lock was lost: %v", u.lease.Err())
 	default:
 	}
-	if err := u.lease.Release(soon(u.s.t)); err != nil {
-		u.s.t.Error(err)
+	if err := u.lease.Release(soon(u.t)); err != nil {
+		u.t.Error(err)
 	}
 	u.lease = nil
 }
@@ -293,7 +293,7 @@ func (u *users) add(key string) {
 		got, err := u.client.Load().Counter(key).Add(ctx, 1)
 		cancel()
 		if err != nil || got != n {
-			u.s.t.Errorf("add %d to %s: %d, %v", n, key, got, err)
+			u.t.Errorf("add %d to %s: %d, %v", n, key, got, err)
 			return
 		}
 		u.adds.Add(1)
@@ -302,21 +302,21 @@ func (u *users) add(key string) {
 
 // work waits until the users have made further progress.
 func (u *users) work(after string) {
-	u.s.t.Helper()
-	ctx := soon(u.s.t)
-	for due := u.adds.Load() + 300; u.adds.Load() < due && !u.s.t.Failed(); hold(u.s.t, 5*time.Millisecond) {
+	u.t.Helper()
+	ctx := soon(u.t)
+	for due := u.adds.Load() + 300; u.adds.Load() < due && !u.t.Failed(); hold(u.t, 5*time.Millisecond) {
 		if ctx.Err() != nil {
-			u.s.t.Fatalf("after %s the users get no answers", after)
+			u.t.Fatalf("after %s the users get no answers", after)
 		}
 	}
-	if u.s.t.Failed() {
-		u.s.t.Fatalf("that was after %s", after)
+	if u.t.Failed() {
+		u.t.Fatalf("that was after %s", after)
 	}
-	u.s.t.Logf("%d adds after %s", u.adds.Load(), after)
+	u.t.Logf("%d adds after %s", u.adds.Load(), after)
 }
 
 func (u *users) leave() {
-	if !u.s.t.Failed() {
+	if !u.t.Failed() {
 		u.held()
 	}
 	select {
@@ -339,7 +339,7 @@ func TestSecured(t *testing.T) {
 	}
 	s.status = s.dial(client.Options{})
 	s.settle()
-	u := s.use("user", 16)
+	u := startUsers(t, s.status, "user", 16)
 	u.work("the start")
 	s.put("user", "token-of-the-user-1")
 	s.allow(false, "token-of-the-user-1")

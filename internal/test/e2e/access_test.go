@@ -216,7 +216,7 @@ func TestClusterEnforcesRights(t *testing.T) {
 	accessFile(t, path, []string{"one"}, "write counter k*")
 	start := func(i int, file string) (*quern.Node, error) {
 		return quern.Open(ctx, secure(quern.Config{
-			Consul: consul.Addr(), Cluster: cluster, Node: fmt.Sprintf("n%d", i+1), Store: store, Shards: 32, Access: file,
+			Consul: consul.Addr(), Cluster: cluster, Node: fmt.Sprintf("n%d", i+1), Store: store, Shards: 32, Access: file, Insecure: true,
 		}, dir))
 	}
 	nodes := make([]*quern.Node, 3)
@@ -351,7 +351,7 @@ func TestNoWayRoundByNodeWithoutFile(t *testing.T) {
 	accessFile(t, path, []string{"one"}, "write counter k*")
 	open := func(name, file string) *quern.Node {
 		n, err := quern.Open(ctx, secure(quern.Config{
-			Consul: consul.Addr(), Cluster: cluster, Node: name, Store: quern.StoreMemory, Shards: 4, HTTP: "127.0.0.1:0", Access: file,
+			Consul: consul.Addr(), Cluster: cluster, Node: name, Store: quern.StoreMemory, Shards: 4, HTTP: "127.0.0.1:0", Access: file, Insecure: true,
 		}, dir))
 		if err != nil {
 			t.Fatal(err)

@@ -77,9 +77,16 @@ func (v visitor) setHeaders(h http.Header, lang string) {
 // ways returns the ways into both listeners of a node.
 func (v visitor) ways(t *testing.T, n *quern.Node) map[string]way {
 	t.Helper()
+	all := v.rawWays(t, n)
+	v.addClientWays(t, all, n)
+	return all
+}
+
+// rawWays is like ways without the Go client, which must be admitted before its first call.
+func (v visitor) rawWays(t *testing.T, n *quern.Node) map[string]way {
+	t.Helper()
 	scheme := map[bool]string{false: "http://", true: "https://"}[v.tls != nil]
 	all := v.httpWays(t, scheme+n.HTTPAddr())
-	v.addClientWays(t, all, n)
 	security := insecure.NewCredentials()
 	if v.tls != nil {
 		security = credentials.NewTLS(v.tls)

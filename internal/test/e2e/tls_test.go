@@ -79,11 +79,7 @@ func TestClusterOverTLS(t *testing.T) {
 				defer n.Close(context.WithoutCancel(ctx))
 				settle(ctx, t, n, len(nodes))
 			}
-			config, err := client.TLSFiles(filepath.Join(dir, "ca.crt"), "", "")
-			if err != nil {
-				t.Fatal(err)
-			}
-			config.ServerName = certs.NodeName(cluster)
+			config := certificateHolder(t, dir, cluster, "shop").tls
 			c, err := client.DialWith(ctx, nodes[1].GRPCAddr(), client.Options{TLS: config})
 			if err != nil {
 				t.Fatal(err)

@@ -40,6 +40,7 @@ plugins:
 
 // prelude turns warnings into errors. No container runs, so a command that waits for pods ends once they exist.
 const prelude = `
+quern() { "$QUERN" "$@"; }
 real() { "$KUBECTL" --warnings-as-errors "$@"; }
 kubectl() {
 	case $3 in
@@ -56,7 +57,7 @@ func TestAPIServer(t *testing.T) {
 	needNamespaces(t)
 	dir := t.TempDir()
 	kubectl := find(t, "kubectl", "kubernetes")
-	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "KUBECONFIG=" + filepath.Join(dir, "kubeconfig"), "KUBECTL=" + kubectl}
+	env := []string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, "KUBECONFIG=" + filepath.Join(dir, "kubeconfig"), "KUBECTL=" + kubectl, "QUERN=" + buildStarter(t)}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
 	defer cancel()
 	command := func(program string, args ...string) *exec.Cmd {

@@ -116,8 +116,18 @@ func (k *kubelet) open() {
 	k.t.Cleanup(k.network.Close)
 	k.set = readWorkload(k.t, manifest, "StatefulSet")
 	k.dir = k.t.TempDir()
+	k.createCredentials()
 	k.pods = make(map[int]*pod)
 	k.client = k.newPod("client", podSpec{})
+}
+
+// createCredentials runs the manual's command, and makes its files readable as those of the manifest's secret are.
+func (k *kubelet) createCredentials() {
+	command := regexp.MustCompile(`(?m)^quern (credentials .*)$`).FindStringSubmatch(read(k.t, page))[1]
+	script := fmt.Sprintf("%q %s; chown -R 0:%d credentials/node; chmod 440 credentials/node/*", k.app, command, k.set.Template.Spec.Security.User)
+	cmd := exec.Command("sh", "-ec", script)
+	cmd.Dir = k.dir
+	output(k.t, cmd)
 }
 
 // newPod returns a pod with an address that no pod has had.
@@ -258,6 +268,10 @@ func (k *kubelet) confinement(p *pod, c container) string {
 		mount --bind -r %q etc; mount --bind -r %q app; mount --bind -r %q image/consul
 		`, filepath.Join(k.dir, "etc"), k.app, k.consul)
 	for _, mount := range c.Mounts {
+		if mount["name"] == "credentials" {
+			script += fmt.Sprintf("mkdir .%s; mount --bind -r %q .%[1]s\n", mount["mountPath"], filepath.Join(k.dir, "credentials/node"))
+			continue
+		}
 		volume := filepath.Join(k.dir, k.namespace, mount["name"]+"-"+p.name)
 		must(k.t, os.MkdirAll(filepath.Join(volume, "lost+found"), 0o700))
 		must(k.t, os.Chown(volume, 0, user))

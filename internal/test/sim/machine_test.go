@@ -178,7 +178,7 @@ func (p *process) open(ctx context.Context, kinds []*grains.Kind) {
 	defer close(p.opened)
 	w := p.world
 	cfg := node.Config{
-		DataDir: dataDir, Listen: p.addr(), Consul: "consul:8500", Cluster: clusterName, Node: p.name, Zone: p.zone(),
+		DataDir: dataDir, Listen: p.addr(), Insecure: true, Consul: "consul:8500", Cluster: clusterName, Node: p.name, Zone: p.zone(),
 		Shards: w.shards, ResidentLimit: w.resident, MemoryBudget: w.budget, MinFreeBytes: diskReserve, TaskLimit: w.taskLimit, Kinds: kinds, Logger: p.log,
 		TracerProvider: p.telemetry.provider(),
 	}

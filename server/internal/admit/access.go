@@ -35,6 +35,32 @@ func CredentialOf(ctx context.Context) *access.Credential {
 	return access.ShowHeader(header, listen.InfoOf(ctx).Names)
 }
 
+var (
+	errPlaintext = failure.New(failure.Unauthenticated,
+		"this node requires TLS: connect with --credentials, --tls-ca, Options.TLS or https://")
+	errNoCertificate = failure.New(failure.Unauthenticated,
+		"this node has no access file, and requires a client certificate: connect with --client-cert and --client-key, or Options.TLS")
+)
+
+// CheckTLS returns an error if a connection is in plaintext although the node requires TLS.
+func (c *Control) CheckTLS(conn *listen.Info) *failure.Error {
+	if c.NodeName != "" && !c.Plaintext && !conn.TLS {
+		return errPlaintext
+	}
+	return nil
+}
+
+// CheckConn is like CheckTLS, and also returns an error if the client lacks a certificate that the node requires.
+func (c *Control) CheckConn(conn *listen.Info) *failure.Error {
+	if refused := c.CheckTLS(conn); refused != nil {
+		return refused
+	}
+	if c.RequireCertificate && !conn.Certified {
+		return errNoCertificate
+	}
+	return nil
+}
+
 // Forwarded reports whether a call comes from a node of this cluster, in which case that node has
 // already authorized the original caller.
 func (c *Control) Forwarded(ctx context.Context) bool {

@@ -49,6 +49,8 @@ type Control struct {
 	Clustered bool   // other nodes may forward requests to this one
 	NodeName  string // the DNS name in the certificates of nodes; empty if TLS is off
 	Plaintext bool   // connections without TLS are accepted although TLS is on
+	// RequireCertificate is set if a client must present a certificate.
+	RequireCertificate bool
 
 	Log     *slog.Logger
 	Metrics *metrics.Set
@@ -202,10 +204,6 @@ func (c *Control) Panicked(ctx context.Context, procedure string, value any) *fa
 }
 
 const seeLog = "internal error; see the node's log for details"
-
-// ErrPlaintext is returned to a plaintext client if the node requires TLS.
-var ErrPlaintext = failure.New(failure.Unauthenticated,
-	"this node requires TLS: connect with --tls-ca, Options.TLS or https://")
 
 // TooLarge returns the error for a message that exceeds the size limit.
 func TooLarge(limit int) *failure.Error {

@@ -17,6 +17,7 @@ type Info struct {
 
 	Transport string // grpc, http or frames
 	TLS       bool
+	Certified bool // the client has presented a valid certificate
 	// Names holds the DNS names of the verified client certificate, or the common name if the
 	// certificate has no DNS names. The field is nil if there is no certificate.
 	Names []string
@@ -63,6 +64,7 @@ func newInfo(transport string, state *tls.ConnectionState) *Info {
 	if len(state.VerifiedChains) == 0 {
 		return i
 	}
+	i.Certified = true
 	leaf := state.VerifiedChains[0][0]
 	i.Names = slices.Clone(leaf.DNSNames)
 	if len(i.Names) == 0 && leaf.Subject.CommonName != "" {

@@ -6,9 +6,10 @@ import (
 
 	"github.com/VictoriaMetrics/metrics"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/security/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
-	"github.com/quern-io/quern/server/internal/admit"
+	"github.com/quern-io/quern/server/internal/listen"
 )
 
 // Site describes the node's own HTTP listener.
@@ -17,7 +18,6 @@ type Site struct {
 	Bound   string   // as the operating system reports it
 	Names   []string // the node's other host names, with or without a port
 	Origins []string // the result of ParseOrigins
-	TLSOnly bool
 
 	// Ready answers /readyz, and Activity supplies the console; see server.Backend.
 	Ready    func(prober string) error
@@ -46,17 +46,36 @@ func (rt *Routes) Site(s *Site) http.Handler {
 	batches := &batcher{next: routes, own: rt.calls, memory: rt.cfg.Control.Memory, maxBytes: rt.cfg.MaxMessageBytes}
 	checked := localOnly(s.Bound, s.Addr, s.crossOrigin(rt, s.ownPages(rt, batches)))
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if s.TLSOnly && r.TLS == nil && !isProbe(r) {
+		if refused := rt.checkConn(r); refused != nil {
 			w.Header().Set("Connection", "close") // the body stays unread
-			writeError(w, r, connectFailure(admit.ErrPlaintext))
+			writeError(w, r, connectFailure(refused))
 			return
 		}
 		checked.ServeHTTP(w, rt.cfg.Control.WithHeaders(r))
 	})
 }
 
-// isProbe reports whether a request is a health probe. Probes need no TLS: they carry no secrets, and an
-// orchestrator can then use the same configuration for nodes with and without TLS.
-func isProbe(r *http.Request) bool {
-	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && (r.URL.Path == "/healthz" || r.URL.Path == "/readyz")
+// checkConn returns an error if a request lacks the TLS or the certificate that the node requires.
+//
+// Probes need neither: they carry no secrets, and an orchestrator can then use the same configuration for
+// secured and open nodes. A scrape needs no certificate. Without a token, it needs no TLS either if there is
+// an access file, which then decides whether everyone may read the metrics.
+func (rt *Routes) checkConn(r *http.Request) *failure.Error {
+	control, conn := rt.cfg.Control, listen.InfoOf(r.Context())
+	switch {
+	case isProbe(r), isScrape(r) && control.Access != nil && r.Header.Get("Authorization") == "":
+		return nil
+	case isScrape(r):
+		return control.CheckTLS(conn)
+	default:
+		return control.CheckConn(conn)
+	}
+}
+
+func isProbe(r *http.Request) bool { return gets(r, "/healthz") || gets(r, "/readyz") }
+
+func isScrape(r *http.Request) bool { return gets(r, "/metrics") }
+
+func gets(r *http.Request, path string) bool {
+	return (r.Method == http.MethodGet || r.Method == http.MethodHead) && r.URL.Path == path
 }

@@ -138,11 +138,15 @@ func (c *Cluster) Start(node int) error {
 
 // Run starts the program on a side with the given arguments.
 func (c *Cluster) Run(side int, args ...string) (*Process, error) {
-	if c.config.Command != nil {
-		return Start(c.config.Network, side, c.config.Command(side, args), c.LogFile(side))
-	}
 	cmd := exec.Command(c.config.Binary, args...)
 	cmd.Env = Environ()
+	if c.config.Command != nil {
+		cmd = c.config.Command(side, args)
+	}
+	if _, local := c.config.Network.(*loopback); !local {
+		// Nothing but the test can reach its namespaces. The command's own variables come later, and so take precedence.
+		cmd.Env = append([]string{"QUERN_INSECURE=true"}, cmd.Environ()...)
+	}
 	return Start(c.config.Network, side, cmd, c.LogFile(side))
 }
 

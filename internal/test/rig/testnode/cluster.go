@@ -46,6 +46,7 @@ func (p *Process) Open(ctx context.Context, cfg node.Config, env node.Environmen
 		cfg.Consul = "consul.invalid:8500"
 		env.Authority = authority{p.Consul}
 	}
+	cfg.Insecure = true // the network exists only in memory
 	env.Bind, env.Connect = p.Host.Listen, p.Host.Dial
 	env.SinceBoot = func() time.Duration { return time.Since(p.of.booted) }
 	p.Node, err = node.OpenIn(ctx, cfg, env)
