@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 work=$(mktemp -d "${TMPDIR:-/tmp}/quern-test.XXXXXX")
 trap 'rm -rf "$work"' EXIT
 # Tests append one line to this file for each use: "used NAME DETAIL" or "lacked NAME DETAIL".
-export QUERN_SERVICES_REPORT=$work/services
+export QUERN_TEST_SERVICES_REPORT=$work/services
 
 # The first PostgreSQL server saves its initial data directory here, and later ones copy it.
 export QUERN_TEST_POSTGRES=$work/postgres
@@ -40,8 +40,8 @@ code=${PIPESTATUS[0]}
 
 echo
 echo "Real services:"
-if [[ -s $QUERN_SERVICES_REPORT ]]; then
-	sort -u "$QUERN_SERVICES_REPORT" | sed 's/^/  /'
+if [[ -s $QUERN_TEST_SERVICES_REPORT ]]; then
+	sort -u "$QUERN_TEST_SERVICES_REPORT" | sed 's/^/  /'
 else
 	echo "  these tests needed none"
 fi

@@ -22,7 +22,7 @@ const asProgram = "QUERN_TEST_AS_PROGRAM"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(asProgram) != "" {
-		_ = os.Unsetenv(asProgram) // serve would warn about an unknown QUERN_ variable
+		_ = os.Unsetenv(asProgram) // the program's own children have other roles
 		os.Exit(Run(context.Background(), os.Args[1:], os.Stdout, os.Stderr))
 	}
 	if role := os.Getenv(asChild); role != "" {

@@ -55,3 +55,27 @@ func TestOtherCommandsReadNoFile(t *testing.T) {
 		t.Error(got)
 	}
 }
+
+// A node starts in a shell that has the variables of any other command.
+func TestNodeKnowsTheVariablesOfCommands(t *testing.T) {
+	parser, err := kong.New(new(commands))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, command := range parser.Model.Children {
+		if command.Name == "serve" {
+			continue
+		}
+		_ = kong.Visit(command, func(v kong.Visitable, next kong.Next) error {
+			if f, ok := v.(*kong.Flag); ok {
+				for _, name := range f.Envs {
+					t.Setenv(name, "1")
+				}
+			}
+			return next(nil)
+		})
+	}
+	if got := newFake().try(t, "serve", "--drain-timeout=0s"); !strings.Contains(got.stderr, "--drain-timeout 0s") {
+		t.Error(got)
+	}
+}

@@ -20,6 +20,8 @@ import (
 	"github.com/quern-io/quern/internal/hidden"
 	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/sys/machine"
+	"github.com/quern-io/quern/internal/text/localpath"
+	"github.com/quern-io/quern/internal/text/placeholder"
 	"github.com/quern-io/quern/internal/text/secret"
 	"github.com/quern-io/quern/keyspace"
 	"github.com/quern-io/quern/server"
@@ -159,6 +161,9 @@ func (c Config) validate() error {
 	if err := c.validateBackups(); err != nil {
 		return err
 	}
+	if err := c.validateExpanded(); err != nil {
+		return err
+	}
 	if _, err := server.ParseOrigins(c.AllowOrigins); err != nil {
 		return err
 	}
@@ -200,6 +205,29 @@ func (c Config) validate() error {
 	default:
 		return nil
 	}
+}
+
+// validateExpanded checks the settings in which a variable's own name would be accepted in place of its value.
+func (c Config) validateExpanded() error {
+	checkTarget := localpath.CheckExpanded
+	if localpath.IsBucket(c.BackupDir) {
+		checkTarget = func(url string) error { return placeholder.Check(secret.Hide(url)) }
+	}
+	for _, setting := range []struct {
+		name string
+		err  error
+	}{
+		{"data directory", localpath.CheckExpanded(c.DataDir)},
+		{"target for backups", checkTarget(c.BackupDir)},
+		{"node name", placeholder.Check(c.Node)},
+		{"zone", placeholder.Check(c.Zone)},
+		{"address to advertise", placeholder.Check(c.Advertise)},
+	} {
+		if setting.err != nil {
+			return fmt.Errorf("invalid %s: %w", setting.name, setting.err)
+		}
+	}
+	return nil
 }
 
 // validateBackups checks the settings that concern backups.

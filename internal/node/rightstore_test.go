@@ -2,6 +2,8 @@ package node_test
 
 import (
 	"errors"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -91,4 +93,25 @@ func TestDirectoryRemembersItsSortOfStore(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.starts(node.Config{DataDir: "/postgres"})
+}
+
+func TestUnexpandedSettings(t *testing.T) {
+	t.Parallel()
+	s := starter{t, vfs.NewMem()}
+	for _, cfg := range []node.Config{
+		{DataDir: "${VOLUME}/a"},
+		{DataDir: "~/a"},
+		{DataDir: "/a", BackupDir: "/mnt/$BACKUPS"},
+		{DataDir: "/a", BackupDir: "s3://bucket/{{.Env}}"},
+		{DataDir: "/a", Node: "$(POD_NAME)"},
+		{DataDir: "/a", Zone: "${ZONE}"},
+		{DataDir: "/a", Advertise: "$(POD_IP):7411"},
+	} {
+		s.refuses(cfg, "was not expanded")
+	}
+	literal := filepath.Join(t.TempDir(), "${VOLUME}")
+	if err := os.Mkdir(literal, 0o750); err != nil {
+		t.Fatal(err)
+	}
+	s.starts(node.Config{DataDir: filepath.Join(literal, "a")})
 }

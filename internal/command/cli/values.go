@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"io"
 	"reflect"
+	"regexp"
 	"strings"
 	"time"
 	"unicode/utf8"
@@ -64,6 +65,39 @@ func setDuration(ctx *kong.DecodeContext, target reflect.Value) error {
 	return err
 }
 
+var (
+	leadingZero    = regexp.MustCompile(`^[+-]?0_*\d`)
+	thousandsPoint = regexp.MustCompile(`^[+-]?[1-9]\d{0,2}(\.\d{3})+[^\deE.]*$`)
+)
+
+// CheckNumber returns an error if a number, which may have a unit, means one thing to a parser and another to
+// many of those who type it.
+func CheckNumber(text string) error {
+	switch {
+	case leadingZero.MatchString(text):
+		return fmt.Errorf("%q may be octal or decimal; omit the leading zero", text)
+	case thousandsPoint.MatchString(text):
+		return fmt.Errorf("%q may be a fraction, or have a point between its thousands; write a whole number without a point", text)
+	default:
+		return nil
+	}
+}
+
+// checkedIntegers returns the options that apply [CheckNumber] to all integers.
+func checkedIntegers() (options []kong.Option) {
+	builtIn := kong.NewRegistry().RegisterDefaults()
+	for _, zero := range []any{0, int32(0), int64(0), uint(0), uint32(0), uint64(0)} {
+		of := reflect.TypeOf(zero)
+		options = append(options, kong.KindMapper(of.Kind(), kong.MapperFunc(func(ctx *kong.DecodeContext, target reflect.Value) error {
+			if err := CheckNumber(ctx.Scan.Peek().String()); err != nil {
+				return err
+			}
+			return builtIn.ForType(of).Decode(ctx, target)
+		})))
+	}
+	return options
+}
+
 // CheckName returns an error if text is not UTF-8, and so cannot be sent as a name.
 func CheckName(text string) error {
 	if !utf8.ValidString(text) {
@@ -85,7 +119,7 @@ func HelpOf(v *kong.Value) string {
 
 // Options returns the parser options that all programs share.
 func Options(stdout, stderr io.Writer) []kong.Option {
-	return []kong.Option{
+	return append(checkedIntegers(),
 		kong.Writers(stdout, secret.Writer(stderr)),
 		kong.ConfigureHelp(kong.HelpOptions{Compact: true, NoExpandSubcommands: true}),
 		kong.ValueFormatter(HelpOf),
@@ -93,5 +127,5 @@ func Options(stdout, stderr io.Writer) []kong.Option {
 		kong.TypeMapper(reflect.TypeFor[time.Duration](), kong.MapperFunc(setDuration)),
 		kong.NamedMapper("name", kong.MapperFunc(SetName)),
 		kong.NamedMapper("cursor", kong.MapperFunc(setCursor)),
-	}
+	)
 }

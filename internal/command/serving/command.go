@@ -25,7 +25,6 @@ import (
 	"github.com/quern-io/quern/internal/command/cli"
 	"github.com/quern-io/quern/internal/command/job"
 	"github.com/quern-io/quern/internal/observe/logqueue"
-	"github.com/quern-io/quern/internal/observe/problem"
 	"github.com/quern-io/quern/internal/observe/readiness"
 	"github.com/quern-io/quern/internal/sys/machine"
 	"github.com/quern-io/quern/internal/text/secret"
@@ -100,6 +99,9 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 		*addr = bracketIPv6(*addr)
 	}
 	command := cli.Selected(parsed)
+	if err := checkVariables(command, os.Environ()); err != nil {
+		return err
+	}
 	if err := cli.ResolvePaths(command); err != nil {
 		return err
 	}
@@ -111,13 +113,6 @@ func (k *Command) Run(ctx context.Context, parsed *kong.Context) error {
 	log, lines := logqueue.ToWriter(parsed.Stderr, k.logHandler)
 	defer func() { _ = lines.Flush(context.WithoutCancel(ctx)) }() // which only the end of its context can fail
 	k.ignoreClientCA(ctx, log, parsed)
-	for _, name := range unknownVariables(command, os.Environ()) {
-		about := []any{slog.String("name", name)}
-		if !serviceLink.MatchString(name) {
-			about = append(about, problem.UnknownVariable.Lasting())
-		}
-		log.WarnContext(ctx, "unknown environment variable ignored", about...)
-	}
 	warnAboutPasswords(ctx, log, parsed)
 	k.warnAboutPorts(ctx, log)
 	if k.Advertise != "" && !loopback(k.Advertise) && loopback(k.Listen) {

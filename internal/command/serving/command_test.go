@@ -179,11 +179,8 @@ func TestServeRefusesABadFile(t *testing.T) {
 
 func TestServeWarns(t *testing.T) {
 	clearEnv(t)
-	t.Setenv("QUERN_PORT_7411_TCP", "tcp://10.0.0.1:7411")
-	t.Setenv("QUERN_ADDR", "127.0.0.1:7411")
 	got := newFake().try(t, "--store", "memory", "--listen", "0.0.0.0:7411", "--http", "[::1]:7412", "--insecure", "--log-format", "json")
-	if got.code != 0 || strings.Count(got.stderr, `"WARN"`) != 2 ||
-		!strings.Contains(got.stderr, "QUERN_PORT_7411_TCP") || !strings.Contains(got.stderr, "0.0.0.0:7411") {
+	if got.code != 0 || strings.Count(got.stderr, `"WARN"`) != 1 || !strings.Contains(got.stderr, "0.0.0.0:7411") {
 		t.Errorf("%v", got)
 	}
 	for line := range strings.Lines(got.stderr) {

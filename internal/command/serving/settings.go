@@ -110,6 +110,8 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 		value = value.Alias
 	}
 	switch flag := serve.Flags[at]; {
+	case !strings.HasPrefix(value.ShortTag(), "!!"):
+		return cli.Usagef("--config %s: line %d: the tag %s was not expanded, and Quern knows no tags; write the value itself", s.path, key.Line, value.Tag)
 	case value.Kind == yaml.SequenceNode && flag.IsSlice():
 		var items []string
 		if value.Decode(&items) != nil {
@@ -130,12 +132,12 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 
 // literalValue returns a value exactly as it is written in the file, whatever type YAML would give
 // the value, so that a node can be named 007. The exception is a numeric flag, whose value is
-// interpreted as a YAML number, such as 1e6.
+// interpreted as a YAML number, such as 1e6, unless the flag's parser has to refuse it.
 func literalValue(flag *kong.Flag, value *yaml.Node) string {
 	switch flag.Target.Interface().(type) {
 	case int, *uint32:
 		var n float64
-		if value.Decode(&n) == nil && n == math.Trunc(n) {
+		if cli.CheckNumber(value.Value) == nil && value.Decode(&n) == nil && n == math.Trunc(n) {
 			return strconv.FormatFloat(n, 'f', -1, 64)
 		}
 	}
@@ -154,22 +156,41 @@ func (s *settings) Resolve(_ *kong.Context, _ *kong.Path, flag *kong.Flag) (any,
 	return value, nil
 }
 
-// serviceLink matches the variables that Kubernetes sets for the services in a pod's namespace.
-var serviceLink = regexp.MustCompile(`_(SERVICE_HOST|PORT|PORT_.*)$`)
+// otherVariables lists the QUERN_ variables that are no settings of a node.
+var otherVariables = []string{
+	// The other commands, and package grainstest.
+	"QUERN_ADDR", "QUERN_CLIENT_CERT", "QUERN_CLIENT_KEY", "QUERN_FENCING_TOKEN", "QUERN_TOKEN", "QUERN_TOKEN_FILE", "QUERN_TYPES",
+	// Quern's own tests, which also have all names that begin with testPrefix.
+	"QUERN_ONLY_REPLAYS", "QUERN_POSTGRES_BIN", "QUERN_POSTGRES_FETCH", "QUERN_REPLAY", "QUERN_REQUIRE_SERVICES", "QUERN_SEED",
+}
 
-// unknownVariables returns the names of the QUERN_ variables that Quern does not use.
-func unknownVariables(serve *kong.Node, environ []string) []string {
-	known := []string{"QUERN_ADDR", "QUERN_FENCING_TOKEN", "QUERN_REQUIRE_SERVICES", "QUERN_TOKEN", "QUERN_TOKEN_FILE", "QUERN_CLIENT_CERT", "QUERN_CLIENT_KEY"}
+const testPrefix = "QUERN_TEST_"
+
+// serviceLink matches the entries that Kubernetes adds to a pod's environment for a Service. It does not match a
+// guess at a setting, such as QUERN_HTTP_PORT=8080.
+var serviceLink = regexp.MustCompile(`^\w+_(SERVICE_HOST=|SERVICE_PORT(_\w+)?=|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?=|PORT=(tcp|udp|sctp)://)`)
+
+// checkVariables returns an error for the QUERN_ variables that Quern does not use. A node that ignored a misspelled
+// one might lack its store or its access file.
+func checkVariables(serve *kong.Node, environ []string) error {
+	known := slices.Clone(otherVariables)
 	for _, f := range serve.Flags {
 		known = append(known, f.Envs...)
 	}
-	var out []string
+	var unknown []string
 	for _, entry := range environ {
 		name, value, _ := strings.Cut(entry, "=")
-		if strings.TrimSpace(value) != "" && strings.HasPrefix(name, "QUERN_") && !slices.Contains(known, name) {
-			out = append(out, name)
+		switch {
+		case !strings.HasPrefix(name, "QUERN_"), strings.TrimSpace(value) == "":
+		case slices.Contains(known, name), strings.HasPrefix(name, testPrefix), serviceLink.MatchString(entry):
+		default:
+			unknown = append(unknown, name)
 		}
 	}
-	slices.Sort(out)
-	return out
+	if len(unknown) == 0 {
+		return nil
+	}
+	slices.Sort(unknown)
+	return cli.Usagef("unknown environment variable %s: correct or remove it, or give a variable of your own another prefix; 'quern help configuration' lists the settings",
+		strings.Join(unknown, ", "))
 }

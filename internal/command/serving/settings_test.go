@@ -199,3 +199,44 @@ func TestAllowOrigin(t *testing.T) {
 	t.Setenv("QUERN_ALLOW_ORIGIN", first+","+second)
 	check()
 }
+
+func TestUnknownVariables(t *testing.T) {
+	for entry, starts := range map[string]bool{
+		"QUERN_ACCESS_FILE=hunter2": false, "QUERN_DATA_DIR=hunter2": false, "QUERN_PORT=7411": false, "QUERN_HTTP_PORT=8080": false, "QUERN_PORT_HTTP=8080": false,
+		"QUERN_ACCESS_FILE=": true, "QUERN_TOKEN=t": true, "QUERN_TYPES=record": true, "QUERNS=1": true,
+		"QUERN_PORT=tcp://10.0.0.1:7411": true, "QUERN_SERVICE_HOST=10.0.0.1": true, "QUERN_SERVICE_PORT=7411": true,
+		"QUERN_WEB_SERVICE_PORT_HTTP=80": true, "QUERN_PORT_7411_TCP=tcp://10.0.0.1:7411": true, "QUERN_HEADLESS_PORT_7411_TCP_ADDR=10.0.0.1": true,
+	} {
+		t.Run(entry, func(t *testing.T) {
+			clearEnv(t)
+			name, value, _ := strings.Cut(entry, "=")
+			t.Setenv(name, value)
+			got := newFake().try(t, "--store", "memory")
+			if (got.code == 0) != starts || strings.Contains(got.stderr, name) == starts || strings.Contains(got.stderr, "hunter2") {
+				t.Error(got)
+			}
+		})
+	}
+}
+
+func TestValuesThatCannotMeanWhatWasTyped(t *testing.T) {
+	clearEnv(t)
+	for line, says := range map[string]string{
+		"task-limit: 030": "leading zero", "task-limit: 08": "leading zero", "shards: 010": "leading zero",
+		"task-limit: 1.000": "thousands", "resident-limit: 1.000.000": "thousands", "memory-budget: 2.048MiB": "thousands",
+		"data: ${VOLUME}/a": "not expanded", "data: ~/$VOLUME": "not expanded", "access: <no value>": "not expanded", "data: !env DATA": "not expanded",
+		"task-limit: 0": "", "task-limit: 1_000": "", "task-limit: 16.0": "", "task-limit: 1.234e6": "", "memory-budget: 1.5GB": "", "memory-budget: 0.125GB": "", "node: 007": "",
+	} {
+		name, value, _ := strings.Cut(line, ": ")
+		got := newFake().try(t, "--store", "memory", "--config", serveFile(t, line))
+		if (got.code == 0) != (says == "") || !strings.Contains(got.stderr, says) {
+			t.Errorf("%s: %v", line, got)
+		}
+		if says == "" || strings.HasPrefix(value, "!") {
+			continue
+		}
+		if got := newFake().try(t, "--store", "memory", "--"+name, value); got.code != 2 || !strings.Contains(got.stderr, says) {
+			t.Errorf("--%s %s: %v", name, value, got)
+		}
+	}
+}

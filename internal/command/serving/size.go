@@ -20,6 +20,9 @@ func (s *byteSize) Decode(ctx *kong.DecodeContext) error {
 	if err != nil {
 		return err
 	}
+	if err := cli.CheckNumber(text); err != nil {
+		return err
+	}
 	n, err := humanize.ParseBytes(text)
 	if err != nil || n > math.MaxInt64 || strings.Contains(text, ",") { // ParseBytes reads 1,5GB as 15GB
 		return fmt.Errorf("%q is not a size, such as 512MiB or 1.5GB", text)

@@ -812,7 +812,4 @@ var (
 	DroppedEvidence = &Condition{
 		Remedy: "Repair the node's local disk. Until then, a handler that crashes the process is only delayed, and not stopped.",
 	}
-	UnknownVariable = &Condition{
-		Remedy: `Correct or remove the variable, and restart the node. "quern help configuration" lists the settings.`,
-	}
 )

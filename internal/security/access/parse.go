@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"regexp"
 	"strings"
 	"time"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/text/placeholder"
 	"github.com/quern-io/quern/internal/text/textfile"
 )
 
@@ -279,6 +281,14 @@ func (u *user) parseRight(v *yaml.Node) error {
 	return nil
 }
 
+var (
+	// kindName matches the characters that package grains allows in the name of a kind.
+	kindName = regexp.MustCompile(`^[\w.]+$`)
+	// secondRight matches a key that ends with a separator, or has another right after one. YAML joins the lines of
+	// a list with spaces if their dashes are missing or misaligned.
+	secondRight = regexp.MustCompile(`[,;\n]$|[\s,;](operate|metrics)([,;\n]|$)|[\s,;](read|write) ($|(counter|map|lock|\w*[A-Z.][\w.]*)( |$))`)
+)
+
 // check rejects a pattern that would match nothing, or that is probably a mistake.
 func (p pattern) check(v *yaml.Node) error {
 	kind, key, whole := strings.Cut(p.text, " ")
@@ -290,6 +300,12 @@ func (p pattern) check(v *yaml.Node) error {
 		return nil // all keys of all kinds
 	case kind != handles.KindCounter && kind != handles.KindMap && kind != handles.KindLock && !own:
 		return errorAt(v, "%q: unknown kind %q; use counter, map, lock or one of your own kinds", v.Value, kind)
+	case !kindName.MatchString(kind):
+		return errorAt(v, "%q: no kind can be named %q; write one kind, a space and the key, as in 'Order *'", v.Value, kind)
+	case secondRight.MatchString(key):
+		return errorAt(v, "%q seems to be more than one right; write each on a line of its own, after a dash and with the same indentation", v.Value)
+	case placeholder.Check(key) != nil:
+		return errorAt(v, "%q: %v", v.Value, placeholder.Check(key))
 	case !whole && (!p.prefix || !own), whole && key == "" && !p.prefix:
 		return errorAt(v, "%q: a key is missing; write '%s *' for all keys", v.Value, kind)
 	case strings.HasPrefix(key, " "):

@@ -98,11 +98,28 @@ func TestMistakesAreNamed(t *testing.T) {
 		rights("write counter  a"):                                                 "two spaces",
 		rights("write counter a*b"):                                                "* is allowed only at the end",
 		rights("write counter a**"):                                                "* is allowed only at the end",
+		rights("write Order/*"):                                                    `no kind can be named "Order/"`,
+		rights("write Order,Account *"):                                            `no kind can be named "Order,Account"`,
+		rights("read map prices, write counter page:*"):                            "more than one right",
+		rights("read map prices\n        - write Order a"):                         "more than one right",
+		rights("read map prices;read *"):                                           "more than one right",
+		rights("read map prices,"):                                                 "more than one right",
+		user("    rights:\n      read map prices\n      operate\n"):                "more than one right",
+		rights("write map user:${NAME}"):                                           "${NAME} was not expanded",
 		rights("operate all"):                                                      "line 5: operate takes no kind or key",
 	} {
 		_, err := Parse([]byte(text))
 		if err == nil || !strings.Contains(err.Error(), says) || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%q: got %v, want %q", text, err, says)
+		}
+	}
+}
+
+func TestKeysMayBeAnyText(t *testing.T) {
+	t.Parallel()
+	for _, right := range []string{"read map Doe, John", "read map how to write code", "read map metrics", "write bank.v1.Account a/b,c", "read bank.*", "read map {a}:*"} {
+		if _, err := Parse([]byte("enforce: true\nusers: {anonymous: {rights: ['" + right + "']}}")); err != nil {
+			t.Error(err)
 		}
 	}
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // drillEnv is the environment variable that turns the test binary into a node of a drill.
-const drillEnv = "QUERN_CLUSTERFAULT_DRILL"
+const drillEnv = "QUERN_TEST_CLUSTER_DRILL"
 
 // A mark is what one operation of a drill leaves on a sheet.
 type mark struct {

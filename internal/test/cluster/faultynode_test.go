@@ -18,7 +18,7 @@ import (
 )
 
 // faultyEnv is the environment variable that turns the test binary into a node whose machine can have faults.
-const faultyEnv = "QUERN_CLUSTERFAULT_FAULTY"
+const faultyEnv = "QUERN_TEST_CLUSTER_FAULTY"
 
 // Each fault is a duration in a file, whose path is that of the node's data directory plus one of these suffixes.
 const (

@@ -19,7 +19,7 @@ import (
 )
 
 // millEnv is the environment variable that turns the test binary into a node with the kind Mill.
-const millEnv = "QUERN_CLUSTERFAULT_MILL"
+const millEnv = "QUERN_TEST_CLUSTER_MILL"
 
 // grind costs a node much more CPU time than it costs the caller, so that the nodes saturate before the loaders do.
 var grind = grains.Write[int, int]("Mill", "Grind")

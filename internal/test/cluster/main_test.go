@@ -19,18 +19,18 @@ import (
 const (
 	// roleEnv is the environment variable that turns the test binary into a loader. The variable's
 	// value is the loader's configuration.
-	roleEnv = "QUERN_CLUSTERFAULT_LOADER"
+	roleEnv = "QUERN_TEST_CLUSTER_LOADER"
 	// binaryEnv names a prebuilt binary to test. shiftedEnv names a prebuilt binary that was built
 	// with the tag shiftedclock.
-	binaryEnv  = "QUERN_CLUSTERFAULT_BINARY"
-	shiftedEnv = "QUERN_CLUSTERFAULT_SHIFTED"
+	binaryEnv  = "QUERN_TEST_CLUSTER_BINARY"
+	shiftedEnv = "QUERN_TEST_CLUSTER_SHIFTED"
 	// builtEnv names the directory with the other programs that the tests start.
-	builtEnv = "QUERN_CLUSTERFAULT_BUILT"
+	builtEnv = "QUERN_TEST_CLUSTER_BUILT"
 	// proxiesEnv makes the tests use proxies instead of network namespaces.
-	proxiesEnv = "QUERN_CLUSTERFAULT_PROXIES"
+	proxiesEnv = "QUERN_TEST_CLUSTER_PROXIES"
 	// logsEnv is the directory for the logs of failed tests. The default is the temporary
 	// directory.
-	logsEnv = "QUERN_CLUSTERFAULT_LOGS"
+	logsEnv = "QUERN_TEST_CLUSTER_LOGS"
 	// patience is the timeout of every wait. It is far longer than any wait should take.
 	patience = 2 * time.Minute
 )
@@ -112,7 +112,7 @@ func enter(m *testing.M) int {
 
 // keepEnv reports whether a variable configures the tests rather than the nodes.
 func keepEnv(name string) bool {
-	return strings.HasPrefix(name, "QUERN_CLUSTERFAULT_") || strings.HasPrefix(name, "QUERN_SERVICES_") ||
+	return strings.HasPrefix(name, "QUERN_TEST_CLUSTER_") || strings.HasPrefix(name, "QUERN_TEST_SERVICES_") ||
 		name == seeds.Variable || name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 

@@ -14,7 +14,7 @@ const (
 	// parallelBank is like the program presentBank, but commits on the parallel paths.
 	parallelBank = "parallel bank"
 	// parallelEnv is the environment variable that turns the test binary into that program.
-	parallelEnv = "QUERN_CLUSTERFAULT_PARALLEL"
+	parallelEnv = "QUERN_TEST_CLUSTER_PARALLEL"
 )
 
 func parallelBankMain() {

@@ -21,7 +21,7 @@ import (
 
 // siteEnv is the environment variable that turns the test binary into a program with a web port. Its value is the
 // time that the program's Start takes.
-const siteEnv = "QUERN_CLUSTERFAULT_SITE"
+const siteEnv = "QUERN_TEST_CLUSTER_SITE"
 
 type mailbox struct{ Letters int }
 

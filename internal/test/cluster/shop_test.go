@@ -17,7 +17,7 @@ import (
 
 // versionEnv is the environment variable that turns the test binary into a node of the shop. The
 // variable's value is the version to run.
-const versionEnv = "QUERN_CLUSTERFAULT_VERSION"
+const versionEnv = "QUERN_TEST_CLUSTER_VERSION"
 
 // These are the versions of the shop. Each version includes the changes of the earlier versions.
 const (

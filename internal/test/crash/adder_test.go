@@ -28,8 +28,8 @@ const (
 	adderRole    = "adder"
 	adderWorkers = 8
 	adderKeys    = 64
-	addrEnv      = "QUERN_CRASHTEST_ADDR"
-	numberEnv    = "QUERN_CRASHTEST_NUMBER"
+	addrEnv      = "QUERN_TEST_CRASH_ADDR"
+	numberEnv    = "QUERN_TEST_CRASH_NUMBER"
 )
 
 func adderKey(i int) string { return "crash:" + strconv.Itoa(i) }

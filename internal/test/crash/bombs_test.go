@@ -16,7 +16,7 @@ const (
 	// bombRole is the role of a program that runs the kind Bomb.
 	bombRole = "bomb"
 	// defusedEnv names a file. Once it exists, the handlers behave, as after a fix.
-	defusedEnv = "QUERN_CRASHTEST_DEFUSED"
+	defusedEnv = "QUERN_TEST_CRASH_DEFUSED"
 )
 
 // The request of each method but Add and Count names a way to end the process.

@@ -24,7 +24,7 @@ import (
 const (
 	// mountedEnv is an environment variable that is set in the test process that runs in its own
 	// mount namespace.
-	mountedEnv = "QUERN_CRASHTEST_MOUNTED"
+	mountedEnv = "QUERN_TEST_CRASH_MOUNTED"
 	diskMiB    = 384
 	service    = "small disk (tmpfs)"
 )

@@ -26,9 +26,9 @@ import (
 const (
 	// roleEnv makes the test binary act as a client or a node, depending on the variable's value.
 	// If the variable is empty, the binary runs the tests.
-	roleEnv = "QUERN_CRASHTEST_ROLE"
+	roleEnv = "QUERN_TEST_CRASH_ROLE"
 	// binaryEnv names a prebuilt binary to test.
-	binaryEnv = "QUERN_CRASHTEST_BINARY"
+	binaryEnv = "QUERN_TEST_CRASH_BINARY"
 	// patience is the timeout of every wait. It is far longer than any wait should take.
 	patience = 3 * time.Minute
 )
@@ -77,7 +77,7 @@ func runTests(m *testing.M) int {
 
 // keepEnv reports whether a variable configures the tests rather than the nodes.
 func keepEnv(name string) bool {
-	return strings.HasPrefix(name, "QUERN_CRASHTEST_") || strings.HasPrefix(name, "QUERN_SERVICES_") ||
+	return strings.HasPrefix(name, "QUERN_TEST_CRASH_") || strings.HasPrefix(name, "QUERN_TEST_SERVICES_") ||
 		name == seeds.Variable || name == "QUERN_REQUIRE_SERVICES" || name == "QUERN_POSTGRES_BIN" || name == "QUERN_TEST_POSTGRES"
 }
 

@@ -1,13 +1,15 @@
 // Package localpath recognizes paths that the operating system would not interpret as the user
-// intends: URLs, paths on other machines, and paths that begin with a tilde.
+// intends: URLs, paths on other machines, and paths with a leading tilde or an unexpanded variable.
 package localpath
 
 import (
 	"fmt"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strings"
 
+	"github.com/quern-io/quern/internal/text/placeholder"
 	"github.com/quern-io/quern/internal/text/secret"
 )
 
@@ -26,15 +28,34 @@ func Check(path string) error {
 	return nil
 }
 
+// CheckExpanded returns an error if the part of path that does not exist has something that a shell or a
+// template should have replaced.
+func CheckExpanded(path string) error {
+	missing := ""
+	for at := filepath.Clean(path); at != filepath.Dir(at); at = filepath.Dir(at) {
+		if _, err := os.Lstat(at); err == nil {
+			break
+		}
+		missing = filepath.Join(filepath.Base(at), missing)
+	}
+	if err := placeholder.Check(missing); err != nil {
+		return fmt.Errorf("%s: %w or, if this is the name, create it first", path, err)
+	}
+	if strings.HasPrefix(path, "~/") && strings.HasPrefix(missing, "~") {
+		return fmt.Errorf("%s: ~ was not expanded; write the full path", path)
+	}
+	return nil
+}
+
 // Resolve replaces a leading ~ with the home directory, as a shell does, and rejects the paths
-// that [Check] rejects. As an exception, a path that exists is returned unchanged, so that data
+// that [Check] or [CheckExpanded] rejects. As an exception, a path that exists is returned unchanged, so that data
 // already stored under that literal name is still found.
 func Resolve(path string) (string, error) {
 	first, _, more := strings.Cut(path, "/")
 	tilde := first == "~" || (more && strings.HasPrefix(first, "~"))
 	wrong := Check(path)
 	if !tilde && wrong == nil {
-		return path, nil
+		return path, CheckExpanded(path)
 	}
 	if _, err := os.Lstat(path); err == nil {
 		return path, nil
@@ -49,5 +70,6 @@ func Resolve(path string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", path, err)
 	}
-	return home + path[1:], nil
+	path = home + path[1:]
+	return path, CheckExpanded(path)
 }

@@ -19,7 +19,7 @@ import (
 
 // enteredEnv is an environment variable that is set in a process that runs in its own network
 // namespace.
-const enteredEnv = "QUERN_CLUSTERPROC_ENTERED"
+const enteredEnv = "QUERN_TEST_CLUSTERPROC_ENTERED"
 
 // Entered reports whether this process was started by [Enter].
 func Entered() bool { return os.Getenv(enteredEnv) != "" }

@@ -22,7 +22,7 @@ import (
 // roleEnv is the environment variable that turns the test binary into an echo server. The
 // variable's value is the address to listen on. If the variable is set but empty, the binary is an
 // echo client.
-const roleEnv = "QUERN_CLUSTERPROC_ROLE"
+const roleEnv = "QUERN_TEST_CLUSTERPROC_ROLE"
 
 func TestMain(m *testing.M) {
 	if addr, ok := os.LookupEnv(roleEnv); ok {

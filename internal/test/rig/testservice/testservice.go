@@ -3,7 +3,7 @@
 //
 // A service is anything that a test needs beyond the Go toolchain, such as a database, a file
 // system that it may fill, or another program. Each used or missing service appends one line to
-// the file named by QUERN_SERVICES_REPORT. With QUERN_REQUIRE_SERVICES=1, a test fails if it needs
+// the file named by QUERN_TEST_SERVICES_REPORT. With QUERN_REQUIRE_SERVICES=1, a test fails if it needs
 // a service that could have been installed but is missing.
 package testservice
 
@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	reportEnv  = "QUERN_SERVICES_REPORT"
+	reportEnv  = "QUERN_TEST_SERVICES_REPORT"
 	requireEnv = "QUERN_REQUIRE_SERVICES"
 )
 

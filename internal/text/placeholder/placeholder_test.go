@@ -1,0 +1,21 @@
+package placeholder_test
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/quern-io/quern/internal/text/placeholder"
+)
+
+func TestCheck(t *testing.T) {
+	t.Parallel()
+	for text, want := range map[string]string{
+		"${VOLUME}/a": "${VOLUME}", "/srv/${a:-b}": "${a:-b}", "$(POD_NAME)": "$(POD_NAME)", "$volume/b": "$volume", "data-$i": "$i", "data$HOSTNAME": "$HOSTNAME",
+		`%APPDATA%\q`: "%APPDATA%", "{{ .Values.data }}": "{{ .Values.data }}", "<%= dir %>": "<%", "<no value>/a": "<no value>", "`pwd`/a": "`pwd`",
+		"./quern-data": "", "/mnt/c$/data": "", "price$usd": "", "$5": "", "{user}:cart": "", "a%C3%A4%20b": "", "100%": "",
+	} {
+		if err := placeholder.Check(text); (err == nil) != (want == "") || (err != nil && !strings.HasPrefix(err.Error(), want+" was")) {
+			t.Errorf("%s: got %v, want %q", text, err, want)
+		}
+	}
+}
