@@ -2,8 +2,8 @@ package grains
 
 import "context"
 
-// Interceptor wraps the calls, watches and follows that a node receives from its clients; see
-// quern.Config.Interceptors. It runs before the call is routed to its grain, may block, and must be
+// Interceptor wraps the calls, watches, follows and other requests for grains that a node receives from its clients;
+// see quern.Config.Interceptors. It runs before the call is routed to its grain, may block, and must be
 // safe for concurrent use.
 //
 // To allow the call, the interceptor calls next once and returns the result. For a watch or a follow,
@@ -24,7 +24,8 @@ type Call struct {
 	// Kind is the current name of a user-defined kind, even if the client has used the name that was
 	// passed to [Kind.StoredAs]. For a built-in kind it is "counter", "map" or "lock". Requests that
 	// concern several keys have the kind "many", "transaction" or "transfer" (an import), and
-	// their Key does not cover all of those keys.
+	// their Key does not cover all of those keys. A request that bypasses the handlers, such as an export
+	// or a purge, has the kind "admin". Inside its next, it passes again with each kind that it may concern.
 	Kind Name
 	Key  string
 	// Method is the method that is called or watched, such as "Post" or "$state". For a follow,
@@ -32,6 +33,7 @@ type Call struct {
 	Method, Feed string
 	// A query can read every grain of its kind, and has no Key. Its Method is "$changes", or else "$find",
 	// even for a total. Index is the index that "$find" uses, and is empty if the query selects keys, as [All] does.
+	// A list of keys and a read of many keys count as such a query.
 	Index string
 	// ReadOnly is true if the node knows that the call cannot change anything. It is false for a read with a guard,
 	// which can fence later writes.

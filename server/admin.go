@@ -66,14 +66,23 @@ type admin struct{ Admin }
 
 // administered returns the binding for a method that Config.Admin serves.
 func administered[Q, R any, PQ stream.Message[Q]](kind, procedure string, answer func(admin, context.Context, *Q) (*R, error)) binding {
-	return answered[Q, R, PQ](kind, procedure, func(ctx context.Context, c *core, in *Q) (*R, error) {
-		if c.cfg.Admin != nil {
-			return answer(admin{c.cfg.Admin}, ctx, in)
+	return answered[Q, R, PQ](kind, procedure, func(ctx context.Context, c *core, in *Q) (out *R, err error) {
+		if c.cfg.Admin == nil {
+			if err := c.cfg.Backend.Ready(); err != nil {
+				return nil, err
+			}
+			return nil, errNoMethod(procedure)
 		}
-		if err := c.cfg.Backend.Ready(); err != nil {
-			return nil, err
+		run := func(ctx context.Context) (err error) {
+			out, err = answer(admin{c.cfg.Admin}, ctx, in)
+			return err
 		}
-		return nil, errNoMethod(procedure)
+		if to, concernsGrains := c.adminTarget(PQ(in)); concernsGrains {
+			err = c.control.AroundAdmin(ctx, to, run)
+		} else {
+			err = run(ctx)
+		}
+		return out, err
 	})
 }
 

@@ -70,7 +70,7 @@ func (n *Node) currentName(name string) string {
 // it runs the call at most once, and never reports a write that may have been applied as refused.
 type interception struct {
 	chain []grains.Interceptor
-	// calls has the call, followed by the calls in it if it is a transaction. Each passes through the whole
+	// calls has the call, followed by those of server.Target.Calls. Each passes through the whole
 	// chain, inside the previous one. They lack the caller and the metadata, which each interceptor may change.
 	calls []grains.Call
 	log   *slog.Logger

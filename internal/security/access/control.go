@@ -313,6 +313,15 @@ func (c *Control) User(who *Caller) *callinfo.Info {
 	return cmp.Or(found.user.info, callinfo.Anonymous)
 }
 
+// Operates reports whether an enforced policy gives the caller the right to operate. c may be nil.
+func (c *Control) Operates(who *Caller) bool {
+	if c == nil {
+		return false
+	}
+	found := c.identify(who)
+	return found.under.enforce && found.refusal == nil && found.user.operate
+}
+
 // identify returns the caller's identity. The identity is cached until the policy or the caller's
 // credential changes.
 func (c *Control) identify(who *Caller) *identity {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/observe/tracing"
+	"github.com/quern-io/quern/internal/security/access"
 	"github.com/quern-io/quern/internal/values/feedpage"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
@@ -40,7 +41,8 @@ type Target struct {
 	Request  []byte
 	Encoding quernv1.Encoding
 	Strict   bool
-	// Calls holds the calls of user-defined kinds in a transaction.
+	// Calls holds the calls of user-defined kinds in a transaction, or the kinds that a request of an
+	// administrator concerns.
 	Calls []Target
 }
 
@@ -116,7 +118,7 @@ func (to *Target) setMethod(request proto.Message) {
 	}
 }
 
-// OperationWork is work that consists of one operation. Only such calls are intercepted and traced.
+// OperationWork is work that consists of one operation. Endpoint.Run intercepts and traces only such calls.
 type OperationWork interface {
 	Work
 	Operation() *handles.Operation
@@ -132,6 +134,17 @@ func (c *Control) intercepted(w OperationWork) WorkFunc {
 	return func(ctx context.Context) error {
 		return c.Around(ctx, to, func(ctx context.Context) error { return w.Run(ctx) })
 	}
+}
+
+// AroundAdmin is like Around for a request that is no operation. It does not intercept another node, or a caller
+// who has the right to operate under an enforced access file.
+func (c *Control) AroundAdmin(ctx context.Context, to Target, next func(context.Context) error) error {
+	var who access.Caller
+	who.Show(CredentialOf(ctx))
+	if c.Forwarded(ctx) || c.Access.Operates(&who) {
+		return next(ctx)
+	}
+	return c.Around(ctx, to, next)
 }
 
 // Around calls next, through the interceptor if there is one.
