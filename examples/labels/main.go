@@ -3,7 +3,6 @@
 package main
 
 import (
-	"log/slog"
 	"time"
 
 	"github.com/quern-io/quern/grains"
@@ -13,8 +12,8 @@ import (
 
 //go:generate go run github.com/quern-io/quern/cmd/quern-generate
 
-// Notice tells a seller about a label.
-type Notice struct{ Seller, Label string }
+// Notice tells a seller about a label, at a URL that the seller has chosen.
+type Notice struct{ URL, Label string }
 
 // Notices tells sellers about their labels.
 //
@@ -30,8 +29,7 @@ var notices = NewNoticesKind(workflow.Limits{
 //
 //quern:retries attempts=10
 func (Notices) Notify(a *workflow.Attempt, n Notice) error {
-	a.Log().Info("told a seller", slog.String("seller", n.Seller), slog.String("id", a.ID()))
-	return nil
+	return post(a, n.URL, a.ID(), n.Label)
 }
 
 // Labels leaves its jobs to workers.
@@ -42,10 +40,11 @@ type Labels func(address string) (label string)
 // Parcel is the state of one parcel.
 //
 //quern:kind
-type Parcel struct{ Seller, Address, Label, Problem string }
+type Parcel struct{ Seller, Webhook, Address, Label, Problem string }
 
 func (p *Parcel) Ship(t *grains.Turn, in Parcel) {
 	p.Seller, p.Address = in.Seller, in.Address
+	p.Webhook = in.Webhook
 	SendToLabels(t, "main").Add(workflow.Job[string]{Request: p.Address, Group: p.Seller, Reply: "Labeled"})
 }
 
@@ -56,7 +55,10 @@ func (p *Parcel) Labeled(t *grains.Turn, done workflow.Done[string]) {
 		return
 	}
 	p.Label = done.Reply
-	SendToNotices(t, "main").Add(workflow.Job[Notice]{Request: Notice{p.Seller, p.Label}, Group: p.Seller})
+	if p.Webhook == "" {
+		return
+	}
+	SendToNotices(t, "main").Add(workflow.Job[Notice]{Request: Notice{p.Webhook, p.Label}, Group: p.Seller})
 }
 
 func (p *Parcel) Show(*grains.View) Parcel { return *p }
