@@ -1,9 +1,11 @@
 package quern_test
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"log"
 	"log/slog"
 	"net"
 	"runtime"
@@ -17,6 +19,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/grains"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -26,7 +29,7 @@ func TestBlockedLoggerStopsNothing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		unread, out := io.Pipe()
 		defer unread.Close()
-		n, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(out, nil))})
+		n, err := quern.Open(t.Context(), quern.Config{DataDir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug}))})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -221,5 +224,40 @@ func TestHandlesKnowTheirKeys(t *testing.T) {
 	}
 	if got := node.Map("color").IdempotencyKey("id").Key(); got != "color" {
 		t.Errorf("the entry's key is %q", got)
+	}
+}
+
+func TestDefaultLogger(t *testing.T) {
+	var out bytes.Buffer
+	defer log.SetOutput(log.Writer()) // where the default logger writes
+	log.SetOutput(&out)
+	method := grains.Write[int, int]("Talker", "Say")
+	kind := grains.New("Talker", grains.OnWrite(method, func(_ *int, turn *grains.Turn, _ int) (int, error) {
+		turn.Log().Warn("worth a line")
+		return 0, nil
+	}))
+	n, err := quern.Open(t.Context(), quern.Config{Store: quern.StoreMemory, Kinds: []*grains.Kind{kind}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = method.Call(t.Context(), n, "k", 1)
+	if err := errors.Join(err, n.Close(t.Context())); err != nil || !strings.Contains(out.String(), "worth a line") || strings.Count(out.String(), "\n") != 1 {
+		t.Errorf("%v; the log has %q", err, &out)
+	}
+}
+
+func TestErrorsRepeatNoPassword(t *testing.T) {
+	t.Parallel()
+	for _, store := range []string{
+		"host=127.0.0.1 password='hunter2'", "quern:hunter2@127.0.0.1/quern", "Server=127.0.0.1;Pwd=hunter2", "mysql://quern:hunter2@127.0.0.1",
+		"postgres://127.0.0.1:1/hunter2@127.0.0.1/quern", "postgres://127.0.0.1:1/quern?password=hunter2&sslmode=wrong", "postgres://u:hunter2@127.0.0.1:1/quern?sslmode=wrong",
+	} {
+		if _, err := quern.Open(t.Context(), quern.Config{Store: store}); !errors.Is(err, quern.ErrConfig) || strings.Contains(err.Error(), "hunter2") {
+			t.Errorf("%s: %v", store, err)
+		}
+	}
+	cfg := quern.Config{Store: quern.StoreMemory, Consul: "http://u:a/hunter2@127.0.0.1:1", Cluster: "c"}
+	if _, err := quern.Open(t.Context(), cfg); !errors.Is(err, quern.ErrConfig) || strings.Contains(err.Error(), "hunter2") {
+		t.Error(err)
 	}
 }

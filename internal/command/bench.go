@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"regexp"
 	"runtime/pprof"
@@ -240,7 +241,7 @@ func (k *benchRunCommand) open(ctx context.Context, a *app) (to []handles.Invoke
 // openEmbedded starts a node in this process. Unless another store is wanted, it uses the memory store.
 // For a mix of calls, the node has the program's kinds and interceptors.
 func (a *app) openEmbedded(ctx context.Context, wanted string, calls []bench.Call) (to []handles.Invoker, store string, stop func() error, err error) {
-	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds()}
+	cfg := quern.Config{Store: quern.StoreMemory, Kinds: bench.Kinds(), Logger: slog.New(slog.DiscardHandler)}
 	if len(calls) > 0 && len(a.serve.Kinds) > 0 {
 		cfg.Kinds, cfg.Interceptors = a.serve.Kinds, a.serve.Interceptors
 	}

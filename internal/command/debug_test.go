@@ -55,7 +55,7 @@ func TestDebug(t *testing.T) {
 		}
 	}
 	for name, has := range map[string]string{
-		"cluster.json": `"n1"`, "n1/metrics.txt": "quern_shard_turns_total", "n1/log.txt": "actor system started", "n1/settings.txt": "shards 8",
+		"cluster.json": `"n1"`, "n1/metrics.txt": "quern_shard_turns_total", "n1/log.txt": "serving gRPC", "n1/settings.txt": "shards 8",
 		"n1/goroutines.txt": "goroutine profile", "n1/heap.pprof": "", "n1/cpu.pprof": "",
 	} {
 		if text, ok := texts[name]; !ok || !strings.Contains(text, has) || text == "" {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/url"
 	"os"
 	"slices"
 	"strings"
@@ -169,7 +170,7 @@ func (c Config) validate() error {
 	}
 	switch {
 	case c.Store != StoreEmbedded && c.Store != StoreReplicated && c.Store != StoreMemory && !c.postgres():
-		return fmt.Errorf("unknown store %q: use embedded, replicated, memory or postgres://…", secret.Hide(c.Store))
+		return errors.New("unknown store: use embedded, replicated, memory or postgres://…") // the value may have a password in any form
 	case c.postgres() && c.postgresOptions().Check() != nil:
 		return c.postgresOptions().Check()
 	case c.Reads != "" && c.Reads != ReadsLeased && c.Reads != ReadsConfirmed:
@@ -270,6 +271,8 @@ func (c Config) validateCluster() error {
 		return nil
 	case c.Consul == "":
 		return fmt.Errorf("cluster %q needs Consul: set Consul to the address of a Consul agent", c.Cluster)
+	case strayAt(c.Consul):
+		return errors.New("invalid address of Consul: write http://USER:PASSWORD@HOST:PORT with an escaped password, or set CONSUL_HTTP_AUTH")
 	case c.Cluster == "":
 		return errors.New("missing cluster name: set Cluster together with Consul")
 	case !consul.ValidCluster(c.Cluster):
@@ -281,6 +284,13 @@ func (c Config) validateCluster() error {
 	default:
 		return nil
 	}
+}
+
+// strayAt reports whether an address has an @ that does not end the user and the password of a URL. The errors of
+// its connections would then show the password as a part of the host or the path.
+func strayAt(address string) bool {
+	u, err := url.Parse(address)
+	return strings.Contains(address, "@") && (err != nil || (u.User == nil && u.Scheme != "unix"))
 }
 
 // anyAddress reports whether the given listen address is a wildcard address.

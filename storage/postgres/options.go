@@ -16,6 +16,7 @@ import (
 
 	"github.com/quern-io/quern/internal/sys/clock"
 	"github.com/quern-io/quern/internal/sys/machine"
+	"github.com/quern-io/quern/internal/text/secret"
 	"github.com/quern-io/quern/keyspace"
 )
 
@@ -275,6 +276,9 @@ func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 	if err != nil || (u.Scheme != "postgres" && u.Scheme != "postgresql") {
 		return nil, nil, fmt.Errorf("%w: it must have the form postgres://user@host/database", ErrURL) // omit the URL, which may contain a password
 	}
+	if u.User == nil && strings.Contains(u.EscapedPath()+u.EscapedFragment(), "@") { // errors would show a part of the password as the database
+		return nil, nil, fmt.Errorf("%w: it has an @ after the host; in a password or a name, write %%2F for /, %%23 for # and %%40 for @", ErrURL)
+	}
 	query := decodeQuery(u)
 	schema := defaultSchema
 	if query.Has("schema") {
@@ -299,7 +303,7 @@ func (o Options) parse() (*pgxpool.Config, *parameters, error) {
 	u.RawQuery = encodeQuery(query)
 	cfg, err := pgxpool.ParseConfig(u.String())
 	if err != nil {
-		return nil, nil, fmt.Errorf("%w: %w", ErrURL, err)
+		return nil, nil, fmt.Errorf("%w: %w", ErrURL, secret.Error(err))
 	}
 	if !conns {
 		cfg.MaxConns = defaultConns

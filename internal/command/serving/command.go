@@ -376,7 +376,7 @@ func (k *Command) checkStore() error {
 	case k.Consul == "" && k.Store == quern.StoreReplicated:
 		return cli.Usagef("--store replicated: requires --consul and --cluster")
 	case k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated && k.store() != quern.StoreMemory && !k.postgres():
-		return cli.Usagef("--store %q: must be embedded, replicated, memory or postgres://…", k.Store)
+		return cli.Usagef("--store: must be embedded, replicated, memory or postgres://…") // the value may have a password in any form
 	case k.Consul != "" && k.Cluster == "":
 		return cli.Usagef("--consul %s: name the cluster to join with --cluster", k.Consul)
 	case k.Consul == "" && k.Cluster != "":

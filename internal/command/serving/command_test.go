@@ -119,7 +119,7 @@ func TestServeRefusesWhatCannotWork(t *testing.T) {
 		{"--drain-timeout x", "--drain-timeout", 2},
 		{"--log-format xml", "--log-format", 2},
 		{"--log-level loud", "--log-level", 2},
-		{"--store sqlite", `--store "sqlite"`, 2},
+		{"--store quern:hunter2@127.0.0.1/quern", "program: --store: must be embedded", 2},
 		{"--store postgres://u:secret@h/d --data " + foreign, "contains photo.jpg", 1},
 		{"--consul 127.0.0.1:8500", "--consul 127.0.0.1:8500: name the cluster to join", 2},
 		{"--store replicated", "--store replicated: requires --consul", 2},

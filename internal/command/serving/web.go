@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -102,7 +103,7 @@ func (k *Command) startProgram(ctx context.Context, n node, w *web) error {
 	if handler != nil {
 		w.addr = k.Web
 		w.server = &http.Server{
-			Handler: handler, ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelWarn),
+			Handler: withoutDebugPages(handler), ErrorLog: slog.NewLogLogger(w.log.Handler(), slog.LevelWarn),
 			ReadHeaderTimeout: webHeaderTimeout, ReadTimeout: webReadTimeout, IdleTimeout: webIdleTimeout,
 		}
 		w.conns.attach(w.server)
@@ -112,6 +113,24 @@ func (k *Command) startProgram(ctx context.Context, n node, w *web) error {
 	}
 	w.starting.Store(false)
 	return nil
+}
+
+// withoutDebugPages hides the pages below /debug/ that imported packages register on http.DefaultServeMux, one of which
+// shows the command line. Any handler may lead to that mux, so a page stays only if the program's own mux has it.
+func withoutDebugPages(handler http.Handler) http.Handler {
+	debugs := func(mux *http.ServeMux, r *http.Request) bool {
+		_, pattern := mux.Handler(r)
+		return strings.Contains(pattern, "/debug/")
+	}
+	own, _ := handler.(*http.ServeMux)
+	mounted := func(r *http.Request) bool { return own != nil && own != http.DefaultServeMux && debugs(own, r) }
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.Contains(r.URL.Path, "/debug/") && debugs(http.DefaultServeMux, r) && !mounted(r) {
+			http.NotFound(w, r)
+			return
+		}
+		handler.ServeHTTP(w, r)
+	})
 }
 
 func (w *web) openPort(ctx context.Context) error {

@@ -3,10 +3,12 @@ package serving
 import (
 	"context"
 	"errors"
+	"expvar"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -155,5 +157,33 @@ func TestLeaveServesAcceptedConnections(t *testing.T) {
 	w.leave(t.Context(), time.Hour)
 	if len(served) != 2 {
 		t.Error("the node would stop before the request has run")
+	}
+}
+
+func TestDebugPagesAreHidden(t *testing.T) {
+	t.Parallel()
+	mux := func(pattern string, h http.Handler) http.Handler {
+		m := http.NewServeMux()
+		m.Handle(pattern, h)
+		return m
+	}
+	anything := http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+	for name, c := range map[string]struct {
+		handler http.Handler
+		path    string
+		want    int
+	}{
+		"default mux":           {http.DefaultServeMux, "/debug/vars", http.StatusNotFound},
+		"escaped":               {http.DefaultServeMux, "/%64ebug/vars", http.StatusNotFound},
+		"behind middleware":     {http.MaxBytesHandler(http.DefaultServeMux, 1), "/debug/vars", http.StatusNotFound},
+		"behind another mux":    {mux("/", http.DefaultServeMux), "/debug/vars", http.StatusNotFound},
+		"mounted on purpose":    {mux("/debug/vars", expvar.Handler()), "/debug/vars", http.StatusOK},
+		"the program's own one": {anything, "/debug/mine", http.StatusOK},
+	} {
+		got := httptest.NewRecorder()
+		withoutDebugPages(c.handler).ServeHTTP(got, httptest.NewRequestWithContext(t.Context(), http.MethodGet, c.path, nil))
+		if got.Code != c.want {
+			t.Errorf("%s: status %d, want %d", name, got.Code, c.want)
+		}
 	}
 }
