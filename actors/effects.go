@@ -292,6 +292,9 @@ func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects
 func (e *effects) decode(s *shard, g *grain, from *storev1.Effects, state State) (changed bool) {
 	if state != nil {
 		g.state = state
+		if g.kind.unstored {
+			s.residents.markWritten(g)
+		}
 	}
 	if len(from.GetGuards()) > 0 {
 		e.marks, _ = record.DecodeMarks(from.GetGuards()) // encode has written the record

@@ -11,15 +11,17 @@ func (r *residents) mayChangeUnstored(g *grain, c *call) {
 	if c.runner != nil {
 		writes = c.runner.cmd.Method.Write
 	}
-	if !writes {
-		return
+	if writes && g.kind.grains.Get(g.key) == g { // the step of a transaction runs on a copy
+		r.markWritten(g)
 	}
-	if g.kind.grains.Get(g.key) == g { // the step of a transaction runs on a copy
-		if r.written == nil {
-			r.written = make(map[*grain]struct{})
-		}
-		r.written[g] = struct{}{}
+}
+
+// markWritten notes that the unstored fields of a grain may change in this turn.
+func (r *residents) markWritten(g *grain) {
+	if r.written == nil {
+		r.written = make(map[*grain]struct{})
 	}
+	r.written[g] = struct{}{}
 	r.shard.unstoredChanged(g)
 }
 

@@ -36,6 +36,8 @@ type capture struct {
 
 	copy    *grain // shares everything but its state with the real grain
 	changed bool   // a step has changed the state of the copy
+	// touched is true if a step may have changed fields of the copy that are not stored.
+	touched bool
 	// stored has the effects, once all steps have succeeded.
 	stored storev1.Effects
 	moment kind.Moment // when the steps count as having run, if a deciding turn adopts them
@@ -79,6 +81,8 @@ func (k *capture) ran(i int, changed bool, err error) {
 		k.fail(i, err)
 	case changed:
 		k.changed = true
+	case k.copy != nil && k.copy.kind.unstored && !k.steps[i].ReadOnly:
+		k.touched = true
 	}
 }
 
@@ -208,7 +212,7 @@ func (k *capture) writes() bool { return k.stored.SizeVT() > 0 }
 
 // changedState returns the new state, or nil if the steps have not changed the state.
 func (k *capture) changedState() State {
-	if !k.changed {
+	if !k.changed && !k.touched {
 		return nil
 	}
 	return k.copy.state

@@ -251,9 +251,9 @@ func (tx *transactions) commit(c *call, captures []capture) (flags grainFlags) {
 		}
 	}
 	for i := range captures {
-		if k, o := &captures[i], t.participants[i].shard; k.writes() {
+		if k, o := &captures[i], t.participants[i].shard; k.writes() || k.touched {
 			o.effects.adopt(o, grainOf(&c.steps[k.stepIndexes[0]]), &k.stored, k.changedState(), k.moment)
-			c.wrote = true
+			c.wrote = c.wrote || k.writes()
 		}
 	}
 	s.counts.transactions.Add(1)

@@ -2,7 +2,9 @@ package grains_test
 
 import (
 	"context"
+	"errors"
 	"strconv"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,9 +13,11 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
+	"github.com/quern-io/quern/internal/test/rig/testnode"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -141,5 +145,38 @@ func TestWatchersSeeFieldsThatAreNotStored(t *testing.T) {
 			call(pointAt, strconv.Itoa(i), "x")
 		}
 		want("an eviction", "", "")
+	})
+}
+
+func TestTransactionKeepsChangesToFieldsThatAreNotStored(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T) *testnode.Rig { return testnode.On(t, faultstore.Durable(4)) }, func(t *testing.T, n *testnode.Rig) {
+		n.Deploy(easels())
+		keys := []string{"a", "b", "c", "d", "e"} // most of them are in another shard than the transaction's home
+		var watchers []*listener
+		for _, key := range keys {
+			watchers = append(watchers, listen(showEasel.Watch(t.Context(), n, key, struct{}{}), func(reply string) string { return reply }))
+		}
+		commit := func(step func(txn *handles.Txn, key string)) error {
+			txn := handles.NewTxn(n, "a")
+			for _, key := range keys {
+				step(txn, key)
+			}
+			return txn.Commit(t.Context())
+		}
+		written := commit(func(txn *handles.Txn, key string) { pointAt.In(txn, key, "1") })
+		read := commit(func(txn *handles.Txn, key string) { showEasel.In(txn, key, struct{}{}) })
+		refused := commit(func(txn *handles.Txn, key string) { pointAt.In(txn, key, strings.Trim(key, "e")) })
+		if written != nil || read != nil || !errors.Is(refused, smudged) {
+			t.Fatal(written, read, refused)
+		}
+		bubble.Pass(3 * time.Second)
+		for i, l := range watchers {
+			l.mu.Lock()
+			if got := l.seen[len(l.seen)-1]; got != "1/1" {
+				t.Errorf("the watcher of %s has %q, want 1/1", keys[i], got)
+			}
+			l.mu.Unlock()
+		}
 	})
 }
