@@ -51,7 +51,7 @@ func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 // Audience: operators.
 func BackupData(ctx context.Context, data, dir string, progress func(done, total int64)) (Backup, error) {
 	made, err := backups.WriteOffline(ctx, data, dir, progress)
-	return Backup(made), err
+	return Backup(made.InUTC()), err
 }
 
 // RestoreData creates a data directory at the path data by restoring a backup. The second argument
@@ -88,7 +88,7 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 // Audience: operators.
 func RestorePostgres(ctx context.Context, from, store string, others map[string]string, o RestoreOptions) (Backup, error) {
 	found, err := backups.RestorePostgres(ctx, from, store, others, backups.RestoreOptions(o))
-	return Backup(found), err
+	return Backup(found.InUTC()), err
 }
 
 // RestoredPostgres prepares a PostgreSQL store for use after the database was restored with psql

@@ -266,7 +266,7 @@ func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 		}
 	}
 	t := &s.turnArg
-	t.Due = msg.GetDueAtMs()
+	t.Due, t.Schedule = msg.GetDueAtMs(), msg.GetRepeat().GetSchedule()
 	if msg.GetRefusal() != nil {
 		t.Returned = &kind.Returned{
 			To: msg.GetKey(), Name: msg.GetName(), Kinds: s.rt.catalog.Names(msg.GetKind()), Identity: msg.identity(), Why: record.RefusalOf(msg.GetRefusal()),

@@ -187,7 +187,7 @@ func (ml *mail) current() *message { return ml.handling }
 func (ml *mail) endTurn() {
 	ml.handling = nil
 	t := &ml.shard.turnArg
-	t.Due = 0
+	t.Due, t.Schedule = 0, ""
 	t.Returned = nil
 	t.Result = nil
 	t.Message, t.Seq = false, 0

@@ -101,7 +101,8 @@
 //
 // Handlers need not be deterministic, because Quern stores states and does not replay calls. A handler
 // and its caller share no memory, so the state may keep a slice or a map of the request, and the reply may be
-// a part of the state.
+// a part of the state. After a write, Quern copies what the handler has added to the state, and gives it the form
+// that it has after a load. So a state shares no memory with a variable or another state.
 //
 // To reject a call, a handler returns a [failure.Refusal]. The state is left unchanged, and a
 // retry with the same idempotency key gets the same refusal. Any other error, or a panic, also

@@ -169,6 +169,6 @@ func (v *View) walkFeed(c *collection, from []byte, to kind.Direction, visit fun
 			v.unreadable(c, key, err)
 			return false
 		}
-		return visit(erasedEntry{Seq: seq, Time: time.UnixMilli(at), Value: value})
+		return visit(erasedEntry{Seq: seq, Time: time.UnixMilli(at).UTC(), Value: value})
 	})
 }

@@ -200,7 +200,7 @@ func TestValuesThatCannotBeStored(t *testing.T) {
 		"not UTF-8 in Next.Texts":         func(s *state) { s.Next = &state{Texts: map[string][]string{"\xff": nil}} },
 		"infinite or NaN in Rates":        func(s *state) { s.Rates = []float32{float32(math.NaN())} },
 		"a time outside the years":        func(s *state) { s.At = noon.AddDate(8000, 0, 0) },
-		"two keys that are both written":  func(s *state) { s.Days = map[time.Time]int{noon: 1, noon.In(time.FixedZone("", 0)): 2} },
+		"two keys for the instant":        func(s *state) { s.Days = map[time.Time]int{noon: 1, noon.In(time.FixedZone("", 0)): 2} },
 		"a cycle":                         func(s *state) { s.Next = s },
 		"limit 1 MiB":                     func(s *state) { s.Texts["b"] = []string{strings.Repeat("\x00", grains.MaxStateBytes/5)} },
 	} {
@@ -265,7 +265,7 @@ func TestWhatARefusalRestores(t *testing.T) {
 		s.At, s.Items["a"], s.Items["b"], s.Seen, s.Index["b"] = time.Time{}, 2, 2, 8, 2
 	})
 	b.write(func(s *state) {
-		if s.At.Location() != zone || fmt.Sprint(s.Items) != "map[a:1]" || s.Seen != 7 || s.Index != nil || !s.Lock.TryLock() {
+		if !s.At.Equal(time.Unix(1e9, 0)) || fmt.Sprint(s.Items) != "map[a:1]" || s.Seen != 7 || s.Index != nil || !s.Lock.TryLock() {
 			t.Errorf("after the refusal the state is %+v", s)
 		}
 	})

@@ -353,7 +353,11 @@ func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	creates := e.added && !e.deleted && s.absent()
 	if e.wrong == nil && len(e.sent) == 0 && !e.deleted && !creates {
-		return s.sharedState.check(s, t)
+		changed, err = s.sharedState.check(s, t)
+		if changed {
+			s.settleAbsent()
+		}
+		return changed, err
 	}
 	if e.wrong == nil && len(e.sent) > 0 {
 		e.wrong = s.sharedState.checkBackground(e.sent, t.Key())
@@ -379,6 +383,9 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 	if err != nil {
 		return false, err
 	}
+	if changed {
+		s.settleAbsent()
+	}
 	t.Sent = append(t.Sent, e.sent...)
 	return changed || e.deleted, nil
 }
@@ -386,7 +393,7 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 // create makes a grain exist although its state is zero, and reports whether it has. The state is then stored like any
 // other, so queries agree about the grain, whichever node runs them.
 func (s *state) create(t *kind.Turn) (created bool, err error) {
-	size, invalid := s.sharedState.form.plan.Check(s.value())
+	size, invalid := s.sharedState.form.plan.Settle(s.value())
 	if invalid != nil {
 		return false, nil //nolint:nilerr // a zero value that cannot be encoded is stored as no record
 	}

@@ -167,7 +167,7 @@ func (t *TaskTurn) ownID() string { return t.run.Identity.ID(t.attempt.Cluster, 
 func (t *TaskTurn) Attempt() int { return int(t.attempt.Attempt) }
 
 // Began returns the time at which this attempt began, by the clock of [View.Now].
-func (t *TaskTurn) Began() time.Time { return time.UnixMilli(t.attempt.Began) }
+func (t *TaskTurn) Began() time.Time { return time.UnixMilli(t.attempt.Began).UTC() }
 
 // Log returns the node's logger, with the grain's kind and key and the attempt's number as
 // attributes.

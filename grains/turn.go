@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/kind/schedule"
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 )
@@ -39,7 +40,7 @@ type turnClock struct {
 // Key returns the grain's key.
 func (v *View) Key() string { return v.key }
 
-// Now returns the time of the turn, with millisecond precision. It stands still during an ordinary
+// Now returns the time of the turn in UTC, with millisecond precision. It stands still during an ordinary
 // handler, and advances during a slow one. For any one grain the time never goes backwards, even
 // across restarts and shard moves. Many turns can have the same time, so use [Turn.ID] to identify one.
 func (v *View) Now() time.Time {
@@ -49,7 +50,7 @@ func (v *View) Now() time.Time {
 	} else {
 		v.clock.told = true
 	}
-	return time.UnixMilli(now)
+	return time.UnixMilli(now).UTC()
 }
 
 // millis returns the result of Now in Unix milliseconds.
@@ -128,6 +129,7 @@ type effects struct {
 	identity kind.Identity
 	id       string // derived from identity on first use
 	due      int64
+	schedule string // see kind.Turn.Schedule
 	seq      uint64
 	deleted  bool
 	purged   bool // implies deleted
@@ -166,6 +168,7 @@ func (e *effects) fail(err error) {
 func (e *effects) begin(t *kind.Turn) {
 	e.identity = t.Identity
 	e.due = t.Due
+	e.schedule = t.Schedule
 	e.seq = t.Seq
 	e.added = false
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
@@ -241,11 +244,12 @@ func (t *Turn) ID() string {
 // tick if the message is a periodic reminder. The message arrives at that time or later. For the
 // result of a task, Due returns the time at which the task ended. For calls, and for messages that
 // were not scheduled, Due returns the time of the turn, or the time at which a slow handler began.
+// A tick of [Cron] is in the zone of its schedule, and every other time is in UTC.
 func (t *Turn) Due() time.Time {
 	if t.due == 0 {
 		return t.Now()
 	}
-	return time.UnixMilli(t.due)
+	return time.UnixMilli(t.due).In(schedule.ZoneOf(t.schedule))
 }
 
 // face returns the Turn that is passed to handlers. Each shard reuses a single Turn, because a

@@ -185,6 +185,9 @@ func (s *state) replace(t *kind.Turn, other *state) error {
 	if s.empty() {
 		return nil
 	}
+	if _, err := s.sharedState.form.plan.Settle(s.value()); err != nil {
+		return failure.Wrap(err, failure.InvalidField, "the new state of %s/%s has %v", s.sharedState.name, t.Key(), err)
+	}
 	return s.grow(t, MaxStateBytes) // large enough to force an exact measurement
 }
 
@@ -200,7 +203,7 @@ func (s *state) checked() bool {
 }
 
 // check verifies that the state can be encoded and decoded after a turn, and reports whether the
-// turn changed the state.
+// turn changed the state. It settles the state, which then behaves like one that has just been loaded.
 func (shared *sharedState) check(s *state, t *kind.Turn) (changed bool, err error) {
 	at := s.value()
 	if s.meta == nil && shared.form.fixed() && shared.form.flat.Check(at) == nil {
@@ -209,12 +212,12 @@ func (shared *sharedState) check(s *state, t *kind.Turn) (changed bool, err erro
 	if s.absent() {
 		return shared.checkAbsent(s, t)
 	}
-	growth, err := shared.snapshot.Check(at)
+	growth, err := shared.snapshot.Settle(at)
 	if err == nil && growth == 0 {
 		return false, nil
 	}
 	if err == nil && !s.checked() {
-		growth, err = shared.form.plan.Check(at)
+		growth, err = shared.form.plan.Settle(at)
 	}
 	switch {
 	case err != nil && s.empty(): // a zero value that cannot be encoded is stored as no record
@@ -234,6 +237,14 @@ func (shared *sharedState) checkAbsent(s *state, t *kind.Turn) (changed bool, er
 		s.meta = &noRecord
 	}
 	return changed, err
+}
+
+// settleAbsent follows a turn that has changed the state. If the grain still has no record, a load would not give it the
+// empty maps and slices that the turn has made. Those of a message are nil already.
+func (s *state) settleAbsent() {
+	if s.absent() && !s.sharedState.form.message {
+		s.clear()
+	}
 }
 
 // fixed reports whether the type is flat and has no strings, so that all of its states are small.

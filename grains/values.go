@@ -90,6 +90,9 @@ func (c *collection) encode(b []byte, value unsafe.Pointer, at int64, unknown *p
 	b = kind.Entry{Version: f.version, Type: f.hash(), Time: at}.Append(b)
 	start := len(b)
 	b, err = f.coder.appendChecked(b, value)
+	if err == nil {
+		err = describeInvalid(f.coder.plan.CheckInstants(value))
+	}
 	if err != nil {
 		return nil, failure.Wrap(err, failure.HandlerFailed, "cannot store a value in %s: %v; the change was undone", c, err)
 	}

@@ -151,7 +151,11 @@ func (v *versions) read(e kind.Entry, room unsafe.Pointer) (value unsafe.Pointer
 	if value, err = v.upgrades[e.Version].convert(old, room, v.coder); err != nil {
 		return nil, false, fmt.Errorf("the %s from version %d failed: %w", v.terms.upgrade, e.Version, err)
 	}
-	return value, true, nil
+	if value != room && value != nil { // the function has returned a message, which it may have kept
+		v.coder.plan.Move(room, value)
+	}
+	_ = v.coder.plan.Own(room) // an invalid value can be read, and only storing it fails
+	return room, true, nil
 }
 
 // decodeStored decodes a stored value into a zero value. A message holds its own unknown fields, so it

@@ -112,7 +112,7 @@ func (s *state) checkUpgraded(t *kind.Turn) error {
 	if s.empty() {
 		return nil
 	}
-	size, err := s.sharedState.form.plan.Check(s.value())
+	size, err := s.sharedState.form.plan.Settle(s.value())
 	if err != nil {
 		return failure.Wrap(err, failure.HandlerFailed, "the upgraded state of %s/%s has %v", s.sharedState.name, t.Key(), err)
 	}

@@ -55,7 +55,7 @@ func Outcome(ctx context.Context, from interface {
 	call := out.GetCall()
 	outcome := CallOutcome{Status: CallStatus(call.GetStatus()), Refusal: call.GetRefusal(), Retention: time.Duration(call.GetRetentionMs()) * time.Millisecond}
 	if call.GetAtMs() != 0 {
-		outcome.Time = time.UnixMilli(call.GetAtMs())
+		outcome.Time = time.UnixMilli(call.GetAtMs()).UTC()
 	}
 	return outcome, nil
 }

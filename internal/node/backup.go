@@ -67,7 +67,7 @@ func (n *Node) newBackups() *backups.Service {
 // Backup writes a backup of the node's store; see quern.Node.
 func (n *Node) Backup(ctx context.Context, dir string) (Backup, error) {
 	made, err := n.backups.Write(ctx, dir)
-	return Backup(made), err
+	return Backup(made.InUTC()), err
 }
 
 // BackupStep starts a backup, or reports the progress of one that is running.
@@ -99,5 +99,5 @@ func RestoreData(ctx context.Context, from, data string, o RestoreOptions) (Back
 // RestoreDataIn is like [RestoreData] for directories in the file system fsys.
 func RestoreDataIn(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Backup, error) {
 	found, err := backups.Restore(ctx, fsys, from, data, backups.RestoreOptions(o))
-	return Backup(found), err
+	return Backup(found.InUTC()), err
 }

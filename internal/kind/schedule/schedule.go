@@ -65,6 +65,19 @@ func Parse(stored string) (Schedule, error) {
 	return Schedule{}, fmt.Errorf(`invalid schedule %.100q: want a form such as "every 1m30s" or "cron Europe/Berlin 30 2 * * *"`, stored)
 }
 
+// ZoneOf returns the time zone of a schedule in the form that [Schedule.String] returns. That is UTC for anything but a
+// cron expression that [Parse] accepts.
+func ZoneOf(stored string) *time.Location {
+	if !strings.HasPrefix(stored, "cron ") {
+		return time.UTC
+	}
+	s, err := Parse(stored)
+	if err != nil {
+		return time.UTC
+	}
+	return s.cron.zone
+}
+
 // IsZero reports whether s is the zero value.
 func (s Schedule) IsZero() bool { return s == Schedule{} }
 

@@ -59,6 +59,18 @@ type History struct {
 // Period is a range of times, including both ends.
 type Period struct{ From, To time.Time }
 
+// InUTC returns the description with all of its times in UTC. It changes the History in place.
+func (i Info) InUTC() Info {
+	i.MadeAt = i.MadeAt.UTC()
+	if h := i.History; h != nil {
+		h.At = h.At.UTC()
+		for j, p := range h.Periods {
+			h.Periods[j] = Period{p.From.UTC(), p.To.UTC()}
+		}
+	}
+	return i
+}
+
 // Restore restores a backup into a data directory in fsys; see quern.RestoreData.
 func Restore(ctx context.Context, fsys vfs.FS, from, data string, o RestoreOptions) (Info, error) {
 	if err := o.checkFollow(0); err != nil {

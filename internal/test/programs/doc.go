@@ -13,6 +13,9 @@
 // store is in memory, and outlives the nodes. It can fail at a chosen commit. It can also keep the holds of a
 // transaction open, by delaying the decision or by refusing to end them, while further commands run.
 //
+// The programs of reloads_test.go need no model. They share memory and use times carelessly, and must give the same
+// results with and without restarts, and on machines in two time zones.
+//
 // A failure prints the seed, and the program after everything that the failure does not need has been removed:
 //
 //	make programs SEED=17

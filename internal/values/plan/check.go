@@ -55,6 +55,13 @@ type checker struct {
 	// comparing is true if the caller only needs to know whether anything differs. New parts of
 	// the value are then not validated.
 	comparing bool
+	// settles is true if the checker gives the parts that have changed the form that they have after decoding. If copies
+	// is true too, it copies the blocks that are not the value's own. See settle.go.
+	settles, copies bool
+	copied          uintptr    // in bytes
+	replaced        *originals // nil unless the plan has cleared fields
+	// null is the address of the value that reload has settled last, if that value is encoded as null.
+	null unsafe.Pointer
 }
 
 // value checks the value at p. The argument "old" is the value's shallow copy in the snapshot, or
@@ -86,7 +93,11 @@ func (c *checker) value(n *node, p, old unsafe.Pointer, ref int) error {
 		}
 	case kindTime:
 		c.growth += timeBytes
-		if !encodable((*time.Time)(p)) {
+		t := (*time.Time)(p)
+		if c.settles {
+			*t = portable(*t)
+		}
+		if !encodable(t) {
 			return badTime()
 		}
 	case kindStruct:
@@ -146,6 +157,7 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 		if old != nil {
 			was = unsafe.Add(old, f.offset)
 		}
+		growth := c.growth
 		switch {
 		case f.role == lost && !Empty(reflect.NewAt(f.typ, at).Elem()):
 			return lostValue(f.name)
@@ -157,6 +169,9 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 		}
 		if err != nil {
 			return within(f.name, err)
+		}
+		if f.lossy && c.growth != growth && c.settles {
+			settleField(f, at)
 		}
 	}
 	c.depth = depth
@@ -175,7 +190,7 @@ func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
 	}
 	// A field that is not stored can also decide whether the struct around it is omitted.
 	if old != nil && !c.differs(f.node, p, old, ref) && f.omit(p) == f.omit(old) {
-		return nil
+		return c.unchanged(f.node, p, old, ref)
 	}
 	c.growth++
 	if f.omit(p) {
@@ -187,13 +202,23 @@ func (c *checker) guarded(f *field, p, old unsafe.Pointer, ref int) error {
 func (c *checker) differs(n *node, p, old unsafe.Pointer, ref int) bool {
 	probe := *c
 	probe.comparing = true
+	probe.settles, probe.copies = false, false
 	return probe.value(n, p, old, ref) != nil || probe.growth != c.growth
+}
+
+// unchanged handles a value that does not differ from the saved one. It may still consist of other memory.
+func (c *checker) unchanged(n *node, p, old unsafe.Pointer, ref int) error {
+	if !c.copies {
+		return nil
+	}
+	return c.value(n, p, old, ref)
 }
 
 // reference checks a pointer, a oneof, a slice or a map. A value of any of these types is nil if
 // and only if its first word is nil.
 func (c *checker) reference(n *node, p, old unsafe.Pointer, ref int) (err error) {
 	var was block
+	before := c.growth
 	switch {
 	case old == nil || (target(old) == nil) != (target(p) == nil):
 		c.growth += delimiters
@@ -212,12 +237,22 @@ func (c *checker) reference(n *node, p, old unsafe.Pointer, ref int) (err error)
 	if c.growth > maxGrowth {
 		return tooMuch()
 	}
+	if c.copies && !isOwn(n, p, old) {
+		if err := c.copyBlock(n, p); err != nil {
+			return err
+		}
+	}
 	switch n.kind {
 	case kindPointer:
 		err = c.value(n.elem, target(p), was.values, was.first)
+		if c.growth != before && c.settles && c.isNull(n.elem, target(p)) {
+			n.value(p).SetZero()
+		}
 	case kindOneof:
 		if wrapper := (*oneofHeader)(p).wrapper; wrapper != nil {
 			err = c.value(c.plan.variant(n, p), wrapper, was.values, was.first)
+		} else if c.settles {
+			n.value(p).SetZero()
 		}
 	case kindSlice:
 		h := (*sliceHeader)(p)
@@ -262,7 +297,7 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 			j -= shift
 		}
 		if shift <= 0 {
-			if err := c.value(n, n.at(p, i), n.at(was.values, j), was.first+j*n.refs); err != nil {
+			if err := c.item(n, n.at(p, i), n.at(was.values, j), was.first+j*n.refs); err != nil {
 				return err
 			}
 			i++
@@ -270,7 +305,7 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 		}
 		for ; shift > 0; shift-- {
 			c.growth += delimiters
-			if err := c.value(n, n.at(p, i), nil, 0); err != nil {
+			if err := c.item(n, n.at(p, i), nil, 0); err != nil {
 				return err
 			}
 			i++
@@ -281,6 +316,14 @@ func (c *checker) elements(n *node, p unsafe.Pointer, count int, was block) erro
 		c.growth++
 	}
 	return nil
+}
+
+// item checks an element of a list, or a value of a map.
+func (c *checker) item(n *node, p, old unsafe.Pointer, ref int) error {
+	if n.mode == inMessage && c.settles {
+		fill(n, p)
+	}
+	return c.value(n, p, old, ref)
 }
 
 // untouchedRun returns how many elements from i on are certainly unchanged.
@@ -303,6 +346,10 @@ func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
 	}
 	index, count, added := keyIndex{key: n.key, block: was}, 0, 0
 	var now cursor
+	var room unsafe.Pointer // for a value that may have to be settled, which is impossible within the map
+	if c.settles && n.elem.kind > kindString {
+		room = c.memory().allocate(n.elem, 1)
+	}
 	for now.iterator.Reset(n.value(p)); now.next(); count++ {
 		j, old := index.find(now.key), unsafe.Pointer(nil)
 		if j >= 0 {
@@ -318,15 +365,32 @@ func (c *checker) entries(n *node, p unsafe.Pointer, was block) error {
 				return err
 			}
 		}
-		if err := c.value(n.elem, now.value, old, was.first+j*n.elem.refs); err != nil {
+		value := now.value
+		if room != nil {
+			value = room
+			n.elem.move(room, now.value)
+		}
+		if err := c.item(n.elem, value, old, was.first+j*n.elem.refs); err != nil {
 			return err
+		}
+		if room != nil && !n.elem.same(room, now.value) {
+			n.value(p).SetMapIndex(n.key.value(now.key), n.elem.value(room))
 		}
 	}
 	c.depth--
-	if added > 0 || count != was.count {
-		c.growth++
+	if added == 0 && count == was.count {
+		return nil
 	}
-	if added == 0 || !n.textKeys || c.comparing {
+	c.growth++
+	if !n.textKeys || c.comparing {
+		return nil
+	}
+	if c.settles {
+		if err := c.settleKeys(n, p, &index); err != nil {
+			return err
+		}
+	}
+	if added == 0 {
 		return nil
 	}
 	_, err := c.sort(n, c.memory().entries(n, p)) // detects keys that encode to the same text
@@ -353,7 +417,8 @@ func (c *checker) key(n *node, p unsafe.Pointer) error {
 		return err
 	}
 	c.growth += escapedByte * len(text)
-	return checkTextKey(n, p)
+	_, err = readKeyBack(n, p)
+	return err
 }
 
 func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
@@ -362,7 +427,7 @@ func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
 	case old == nil:
 	case shape != nil:
 		if !c.differs(shape, p, old, ref) {
-			return nil
+			return c.unchanged(shape, p, old, ref)
 		}
 	case c.saved.blocks[ref].count >= 0:
 		was = c.saved.encoding(c.saved.blocks[ref])
@@ -374,6 +439,9 @@ func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
 		return err
 	}
 	if was != nil && bytes.Equal(encoded, was) {
+		if c.copies && !n.same(p, old) {
+			return c.reload(encoded, n, p)
+		}
 		if anySet(n.bypassed, n.value(p)) { // the encoding does not show a change to these fields
 			_, err = n.readBack(encoded, p)
 		}
@@ -383,5 +451,5 @@ func (c *checker) marshaler(n *node, p, old unsafe.Pointer, ref int) error {
 	if c.comparing {
 		return nil
 	}
-	return c.roundTrip(encoded, n, p)
+	return c.reload(encoded, n, p)
 }

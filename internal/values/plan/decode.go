@@ -149,8 +149,10 @@ func (d *decoder) value(n *node, p unsafe.Pointer) bool {
 	case kindString:
 		return d.string((*string)(p))
 	case kindTime:
-		token := d.token()
-		return len(token) > 2 && Ordinary(view(token[1:])) == len(token)-2 && (*time.Time)(p).UnmarshalJSON(token) == nil
+		token, t := d.token(), (*time.Time)(p)
+		ok := len(token) > 2 && Ordinary(view(token[1:])) == len(token)-2 && t.UnmarshalJSON(token) == nil
+		*t = portable(*t)
+		return ok
 	case kindMarshaler:
 		token := d.token()
 		d.noteOwn(n.typ, token)

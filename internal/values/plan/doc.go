@@ -15,6 +15,11 @@
 // bytes that those parts add to the encoding. Check does not have to encode the value to compute
 // the bound.
 //
+// [Snapshot.Settle] is such a check that also settles the value. A settled value shares no memory with anything else,
+// no two of its references lead to the same memory, and its stored parts equal the result of decoding its encoding.
+// Settle copies each block that is not where the snapshot has it, and changes each new part that decoding would
+// change: a time, an omitted field, a map's key, or a value with a marshaler.
+//
 // If the handler fails, [Snapshot.Restore] writes the changed blocks back to the addresses that
 // they were copied from. If the handler never returns, [Snapshot.Clone] builds a new value from
 // the blocks alone.
@@ -27,6 +32,7 @@
 //	kept     It is tagged json:"-" and holds no references other than strings and times.
 //	         It is restored, but changing it does not count as changing the value.
 //	cleared  It is tagged json:"-" and holds anything else. Restore and Clone zero it.
+//	         Settle zeroes all such fields if one of them refers to a block that it has copied.
 //	lost     encoding/json omits it even though it is not tagged json:"-", for example
 //	         because two embedded structs have a field with its name. It must be empty.
 //

@@ -235,7 +235,7 @@ func (e *encoder) sort(n *node, b block) ([]entry, error) {
 	for i := range b.count {
 		name, err := keyText(n, n.key.at(b.keys, i))
 		if err == nil && n.bypassed != nil {
-			err = checkTextKey(n, n.key.at(b.keys, i))
+			_, err = readKeyBack(n, n.key.at(b.keys, i))
 		}
 		if err != nil {
 			return nil, err

@@ -15,6 +15,8 @@ const (
 type layout struct {
 	typ  reflect.Type
 	size uintptr
+	// pointerType is the first word of an interface that holds a pointer to the type.
+	pointerType unsafe.Pointer
 	// pointers holds the offsets of the words that contain pointers, and scalars holds the offsets
 	// of the other words. The two lists are separate because the garbage collector must see every
 	// pointer write. Both lists are nil unless the field wordwise is true.
@@ -25,7 +27,8 @@ type layout struct {
 }
 
 func layoutOf(t reflect.Type) layout {
-	l := layout{typ: t, size: t.Size()}
+	pointer := reflect.Zero(reflect.PointerTo(t)).Interface()
+	l := layout{typ: t, size: t.Size(), pointerType: (*anyHeader)(unsafe.Pointer(&pointer)).typ}
 	if l.size > manyWords*wordSize {
 		l.large = true
 		return l
@@ -76,8 +79,11 @@ func markPointers(t reflect.Type, offset uintptr, words []bool) {
 	}
 }
 
-// value returns the addressable value at p.
-func (l *layout) value(p unsafe.Pointer) reflect.Value { return reflect.NewAt(l.typ, p).Elem() }
+// value returns the addressable value at p. It is faster than reflect.NewAt, which looks up the pointer's type each time.
+func (l *layout) value(p unsafe.Pointer) reflect.Value {
+	pointer := anyHeader{l.pointerType, p}
+	return reflect.ValueOf(*(*any)(unsafe.Pointer(&pointer))).Elem()
+}
 
 // at returns the address of an element of an array that starts at p.
 func (l *layout) at(p unsafe.Pointer, i int) unsafe.Pointer { return unsafe.Add(p, uintptr(i)*l.size) }
@@ -146,6 +152,9 @@ type sliceHeader struct {
 	data     unsafe.Pointer
 	len, cap int
 }
+
+// anyHeader is the memory layout of an empty interface that holds a pointer.
+type anyHeader struct{ typ, pointer unsafe.Pointer }
 
 // target returns the address that a pointer or a map holds.
 func target(p unsafe.Pointer) unsafe.Pointer { return *(*unsafe.Pointer)(p) }

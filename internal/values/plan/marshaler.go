@@ -197,30 +197,31 @@ func (n *node) readBack(encoded []byte, p unsafe.Pointer) (reflect.Value, error)
 	return back, n.checkBypassed(n.value(p), back.Elem())
 }
 
-// roundTrip checks that a value's encoding decodes to the same value.
-func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) error {
+// roundTrip checks that a value's encoding decodes to the same value, and returns the decoded one. It returns no value
+// for a json.RawMessage, which is its own encoding.
+func (e *encoder) roundTrip(encoded []byte, n *node, p unsafe.Pointer) (reflect.Value, error) {
 	if n.mode == inMessage {
 		back := reflect.New(n.typ).UnsafePointer()
 		n.marshaler.embedded.Allocate(back)
-		return n.decodeOpaqueMessage(encoded, back, proto.UnmarshalOptions{RecursionLimit: max(1, maxDepth-e.depth)})
+		return n.value(back), n.decodeOpaqueMessage(encoded, back, proto.UnmarshalOptions{RecursionLimit: max(1, maxDepth-e.depth)})
 	}
-	if n.typ == rawType { // it is its own encoding, which marshal has validated
-		return nil
+	if n.typ == rawType { // marshal has validated it
+		return reflect.Value{}, nil
 	}
 	back, err := n.readBack(encoded, p)
 	if err != nil {
-		return err
+		return reflect.Value{}, err
 	}
 	if hasReplacement(encoded) && invalidTexts(back, make(visited)) < invalidTexts(n.value(p), make(visited)) {
-		return notUTF8()
+		return reflect.Value{}, notUTF8()
 	}
 	again, err := e.marshal(nil, n, back.UnsafePointer())
 	// A marshaler may write the same value in several ways. For example, it may list the elements
 	// of a set in any order.
 	if err != nil || bytes.Equal(encoded, again) || reflect.DeepEqual(reflect.NewAt(n.typ, p).Interface(), back.Interface()) {
-		return err
+		return back.Elem(), err
 	}
-	return &Error{What: fmt.Sprintf("a %v that is written as %.100s and read back as %.100s", n.typ, encoded, again)}
+	return reflect.Value{}, &Error{What: fmt.Sprintf("a %v that is written as %.100s and read back as %.100s", n.typ, encoded, again)}
 }
 
 // appendMarshaler appends the output of a type's own marshaler. If the output may have lost data,
@@ -231,7 +232,7 @@ func (e *encoder) appendMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byte, 
 	switch {
 	case err != nil:
 	case hasReplacement(b[start:]):
-		err = e.roundTrip(b[start:], n, p)
+		_, err = e.roundTrip(b[start:], n, p)
 	case n.bypassed != nil:
 		_, err = n.readBack(b[start:], p)
 	}
@@ -259,29 +260,29 @@ func keyText(m *node, p unsafe.Pointer) (text string, err error) {
 	}
 }
 
-// checkTextKey checks that a key with marshaling methods survives a round trip.
-func checkTextKey(m *node, p unsafe.Pointer) (err error) {
+// readKeyBack checks that a key with marshaling methods survives a round trip, and returns the decoded key.
+func readKeyBack(m *node, p unsafe.Pointer) (_ reflect.Value, err error) {
 	text, err := keyText(m, p)
 	if err != nil {
-		return err
+		return reflect.Value{}, err
 	}
 	object, err := appendString([]byte("{"), text)
 	if err != nil {
-		return err
+		return reflect.Value{}, err
 	}
 	defer m.key.recoverFrom("read back", &err)
 	back, key := reflect.New(reflect.MapOf(m.key.typ, reflect.TypeFor[int]())), reflect.New(m.key.typ)
 	r := reader{decoder: decoder{text: append(object, ":0}"...)}}
 	if err := r.entries(back.Elem()); err != nil {
-		return m.key.cannotBe("read back", err)
+		return reflect.Value{}, m.key.cannotBe("read back", err)
 	}
 	key.Elem().Set(back.Elem().MapKeys()[0])
 	if err := m.checkBypassed(m.key.value(p), key.Elem()); err != nil {
-		return err
+		return reflect.Value{}, err
 	}
 	again, err := keyText(m, key.UnsafePointer())
 	if err == nil && again != text {
 		err = &Error{What: fmt.Sprintf("a key that is written as %.100q and read back as %.100q", text, again)}
 	}
-	return err
+	return key.Elem(), err
 }

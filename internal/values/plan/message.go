@@ -45,6 +45,13 @@ func (c *compiler) compileMessage(n *node) {
 	})
 }
 
+// compileMessageField compiles an exported field of a message, or of a oneof's wrapper.
+func (c *compiler) compileMessageField(f reflect.StructField, of reflect.Type) field {
+	isList := f.Type.Kind() == reflect.Slice || f.Type.Kind() == reflect.Map
+	hasPresence := slices.Contains(strings.Split(f.Tag.Get("protobuf"), ","), "oneof")
+	return field{node: c.compile(f.Type, inMessage), implicit: isList && !hasPresence, present: hasPresence && !isMessage(of)}
+}
+
 // transparentMessage reports whether a message consists only of its exported fields and its
 // unknown bytes, and is valid whenever its strings are valid UTF-8.
 func transparentMessage(t reflect.Type) bool {

@@ -17,6 +17,9 @@ type Plan struct {
 	unstored bool
 	// hasMessages is true if a value can contain a node with kindProtoJSON.
 	hasMessages bool
+	// clears is true if a value can contain a field with the role cleared, and timeKeys if it can contain a map whose keys
+	// are times. Both include the insides of types with marshalers.
+	clears, timeKeys bool
 	// scratch pools empty snapshots, whose memory is used for sorting map entries.
 	scratch sync.Pool
 	// variants maps the wrapper types of oneofs to their nodes. A wrapper type is compiled when it
@@ -50,6 +53,7 @@ func newPlan(t reflect.Type) *Plan {
 	p.root = p.compiler.complete(t, m)
 	p.losses, p.flat = p.compiler.losses, flatten(p.root)
 	p.unstored = p.compiler.unstored
+	p.clears, p.timeKeys = holdsCleared.finds(t), holdsTimeKeys.finds(t)
 	for _, n := range p.compiler.nodes {
 		p.hasMessages = p.hasMessages || n.kind == kindProtoJSON
 	}
@@ -169,6 +173,10 @@ type field struct {
 	guarded bool
 	// shallow is true if omit follows no reference, and so gives the right answer for a shallow copy.
 	shallow bool
+	// In a message, an implicit field is decoded as nil if it is empty, and a present one as empty if it is nil.
+	implicit, present bool
+	// lossy is true if the encoding may not tell a value from the one that it is decoded as; see settleField.
+	lossy bool
 }
 
 // use identifies a node by its type and its mode.
@@ -286,8 +294,10 @@ func (c *compiler) compileFields(n *node) {
 	n.kind, n.plain = kindStruct, true
 	for f := range n.typ.Fields() {
 		switch {
-		case n.mode == inMemory || f.IsExported():
+		case n.mode == inMemory:
 			n.add(f, field{node: c.compile(f.Type, n.mode)})
+		case f.IsExported():
+			n.add(f, c.compileMessageField(f, n.typ))
 		case f.Name == unknownFields:
 			n.add(f, field{node: c.unknownBytes()})
 		}
@@ -300,6 +310,7 @@ func (n *node) add(of reflect.StructField, f field) {
 	f.name = of.Name
 	f.offset = of.Offset
 	f.ref = n.refs
+	f.lossy = f.omit != nil || f.implicit || f.present || (n.mode&inJSON != 0 && f.label == "" && of.Type.Kind() == reflect.Pointer)
 	if f.node == nil {
 		n.plain, n.fresh = false, true
 	} else {

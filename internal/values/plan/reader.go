@@ -110,11 +110,12 @@ func (r *reader) inMember(err error) error {
 	return fmt.Errorf("member %.200q: %w", strings.Join(r.path, "."), err)
 }
 
-// unmarshal lets a value of the type t decode itself.
-func (r *reader) unmarshal(own json.Unmarshaler, t reflect.Type, text []byte) error {
-	r.noteOwn(t, text)
+// unmarshal lets the value v decode itself.
+func (r *reader) unmarshal(own json.Unmarshaler, v reflect.Value, text []byte) error {
+	r.noteOwn(v.Type(), text)
 	err := own.UnmarshalJSON(text)
-	if err != nil && t == timeType {
+	fixZones(v)
+	if err != nil && v.Type() == timeType {
 		err = fmt.Errorf(`%.100s is not a time in RFC 3339, such as "2030-01-31T12:00:00Z" or "2030-01-31T13:00:00+01:00"`, text)
 	}
 	return r.inMember(err)
@@ -159,7 +160,7 @@ func (r *reader) read(v reflect.Value, isTarget bool) error {
 	}
 	v, methods := destination(v, isTarget, false)
 	if own, ok := methods.(json.Unmarshaler); ok {
-		return r.unmarshal(own, v.Type(), r.next())
+		return r.unmarshal(own, v, r.next())
 	}
 	_, wantsText := methods.(encoding.TextUnmarshaler)
 	switch kind := v.Kind(); {
@@ -243,7 +244,7 @@ func (r *reader) literal(token []byte, v reflect.Value, isTarget bool) error {
 	null := token[0] == 'n'
 	v, methods := destination(v, isTarget, null)
 	if own, ok := methods.(json.Unmarshaler); ok {
-		return r.unmarshal(own, v.Type(), token)
+		return r.unmarshal(own, v, token)
 	}
 	own, wantsText := methods.(encoding.TextUnmarshaler)
 	text, isString := unquote(token)
@@ -255,7 +256,9 @@ func (r *reader) literal(token []byte, v reflect.Value, isTarget bool) error {
 		r.nulls = r.nulls || !takesNull(v.Type())
 		return nil
 	case wantsText && isString:
-		return r.inMember(own.UnmarshalText([]byte(text)))
+		err := own.UnmarshalText([]byte(text))
+		fixZones(v)
+		return r.inMember(err)
 	case wantsText:
 	case kind == reflect.Interface:
 		return json.Unmarshal(token, v.Addr().Interface())

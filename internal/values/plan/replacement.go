@@ -20,25 +20,10 @@ func hasReplacement(encoded []byte) bool {
 	return bytes.Contains(encoded, replacement) || bytes.Contains(encoded, []byte(`\ufffd`))
 }
 
-// visited holds the references that a walk has followed.
-type visited map[visit]bool
-
-type visit struct {
-	typ     reflect.Type
-	address uintptr
-}
-
 // invalidTexts counts the strings and byte slices in a value that are not UTF-8.
 func invalidTexts(v reflect.Value, seen visited) (count int) {
-	kind := v.Kind()
-	if kind == reflect.Pointer || kind == reflect.Map || kind == reflect.Slice {
-		here := visit{v.Type(), v.Pointer()}
-		if seen[here] {
-			return 0
-		}
-		seen[here] = true
-	}
-	switch {
+	switch kind := v.Kind(); {
+	case !seen.enter(v):
 	case kind == reflect.String && !utf8.ValidString(v.String()):
 		return 1
 	case kind == reflect.Slice && v.Type().Elem().Kind() == reflect.Uint8:

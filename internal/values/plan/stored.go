@@ -15,8 +15,18 @@ import (
 // This file reads values that another version of their type may have written.
 
 // DecodeStored is like [Plan.DecodeJSON], but decodes a member into a field whose name differs in case
-// only if that field has no member of its own.
+// only if that field has no member of its own. Times that are the keys of a map become UTC, except that two keys for the
+// same instant both keep their zones.
 func (p *Plan) DecodeStored(b []byte, value unsafe.Pointer) (complete bool, err error) {
+	complete, err = p.decodeMembers(b, value)
+	if p.timeKeys {
+		keysToUTC(p.root.value(value))
+	}
+	return complete, err
+}
+
+// decodeMembers is DecodeStored without the change of keys.
+func (p *Plan) decodeMembers(b []byte, value unsafe.Pointer) (complete bool, err error) {
 	if complete, err = p.DecodeJSON(b, value, false); complete {
 		return true, err
 	}

@@ -53,7 +53,11 @@ func (p *Plan) unknown(n *node, b []byte, depth int) *Unknown {
 			}
 		}
 	case kindMap:
-		for _, m := range splitObject(b) {
+		entries := splitObject(b)
+		if n.key.kind == kindTime {
+			utcNames(entries)
+		}
+		for _, m := range entries {
 			u.addChild(m.name, p.unknown(n.elem, m.value, depth+1))
 		}
 	case kindSlice, kindArray:
@@ -118,6 +122,7 @@ func (p *Plan) recode(n *node, b []byte) []byte {
 	if !v.IsValid() {
 		return nil
 	}
+	keysToUTC(v.Elem())
 	e := encoder{plan: p}
 	defer e.release()
 	b, err := e.value(nil, n, v.UnsafePointer())

@@ -88,7 +88,7 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 		} else if len(reply) > 0 {
 			page.Cursor, more, err = feedpage.Parse(reply, func(seq uint64, appended int64, value []byte) {
 				at = appended
-				u.Entries = append(u.Entries, FeedEntry{seq, time.UnixMilli(at), value})
+				u.Entries = append(u.Entries, FeedEntry{seq, time.UnixMilli(at).UTC(), value})
 			})
 		}
 		if err != nil {
@@ -108,7 +108,7 @@ func FollowFeed(ctx context.Context, to Invoker, in *quernv1.GrainServiceFollowR
 // setCursorTime sets the time of a follower's cursor. The time is unknown unless it is positive.
 func (p *poller) setCursorTime(at int64) {
 	if at > 0 {
-		p.next.CursorTimeMs, p.update.CursorTime = at, time.UnixMilli(at)
+		p.next.CursorTimeMs, p.update.CursorTime = at, time.UnixMilli(at).UTC()
 	} else {
 		p.next.CursorTimeMs, p.update.CursorTime = feedpage.AskTime, time.Time{}
 	}
