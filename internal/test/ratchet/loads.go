@@ -43,6 +43,9 @@ var loads = []load{
 	{embedded + "counter", addToCounter},
 	{embedded + "lock", lockAndRelease},
 	{embedded + "write", write},
+	{embedded + "fresh", func(ctx context.Context, d *doors, n int) error {
+		return errorOf(refill.Call(ctx, d.invoker, keyOf(n), n))
+	}},
 	{"go/counter", addToCounter},
 	{"go/lock", lockAndRelease},
 	{"go/map", func(ctx context.Context, d *doors, n int) error {
@@ -108,6 +111,11 @@ var loads = []load{
 type (
 	account struct{ Cents int64 }
 	amount  = wrapperspb.Int64Value
+	// Each write gives a team a new map and a new slice, which the node must copy.
+	team struct {
+		Limits map[string]int
+		Seats  []int
+	}
 )
 
 const noAmount failure.Refusal = "NO_AMOUNT"
@@ -116,6 +124,7 @@ var (
 	add      = grains.Write[int64, int64]("Account", "Add")
 	balance  = grains.Read[struct{}, int64]("Account", "Balance")
 	addProto = grains.Write[*amount, *amount]("Vault", "Add")
+	refill   = grains.Write[int, int]("Team", "Refill")
 	jobs     = workflow.NewQueue[int, int]("Jobs")
 	flow     = workflow.New[int, int]("Flow")
 	step     = workflow.NewStep[int, int]("Step")
@@ -143,6 +152,12 @@ func kinds() []*grains.Kind {
 			grains.OnWrite(addProto, func(sum *amount, _ *grains.Turn, in *amount) (*amount, error) {
 				sum.Value += in.GetValue()
 				return &amount{Value: sum.GetValue()}, nil
+			})),
+		grains.New("Team",
+			grains.OnWrite(refill, func(t *team, _ *grains.Turn, n int) (int, error) {
+				t.Limits = map[string]int{"seats": n, "projects": 3, "guests": 10}
+				t.Seats = []int{n, n + 1, n + 2}
+				return n, nil
 			})),
 		relayKind(),
 		orderKind(),

@@ -24,6 +24,13 @@ const (
 	shownFunctions = 12
 )
 
+// higherLimits has the limits of the loads for which a node does work that the release leaves out. The next release empties it.
+var higherLimits = map[string]float64{
+	embedded + "fresh": 1.15, // 0.9.0 does not copy what a write adds to a state
+}
+
+func (l load) limit() float64 { return max(limit, higherLimits[l.name]) }
+
 func main() {
 	release := flag.String("release", "", "the path of this program, built in the release")
 	only := flag.String("only", "", "a regular expression that selects loads")
@@ -84,7 +91,7 @@ func compare(out io.Writer, selected []load, release, current roundFunc) error {
 			return fmt.Errorf("%s: %w", l.name, err)
 		}
 		fmt.Fprintf(out, "%-20s %9d %9d %6.3f\n", l.name, before.total()/roundCalls, now.total()/roundCalls, now.ratio(before))
-		if now.ratio(before) <= limit {
+		if now.ratio(before) <= l.limit() {
 			continue
 		}
 		above = append(above, l.name)
@@ -101,7 +108,7 @@ func compare(out io.Writer, selected []load, release, current roundFunc) error {
 // measure returns the cheapest round of each build. Both run the same rounds, so that their stores stay alike.
 func measure(l load, release, current roundFunc) (before, now profile, _ error) {
 	for round := -warmRounds; round < maxRounds; round++ {
-		if round >= minRounds && now.ratio(before) <= limit {
+		if round >= minRounds && now.ratio(before) <= l.limit() {
 			break
 		}
 		ofRelease, err := release(l)
