@@ -50,3 +50,15 @@ func TestCredentials(t *testing.T) {
 	t.Setenv("QUERN_TOKEN", "another")
 	expect(1, "does not belong to any user", "counter get k")
 }
+
+// A pod's address is in no certificate.
+func TestCredentialsFitEveryAddress(t *testing.T) {
+	dir := t.TempDir()
+	if got := newFake().try(t, "credentials", dir, "--cluster", "shop", "--host", "node.example"); got.code != 0 {
+		t.Fatal(got)
+	}
+	as := identity{Credentials: filepath.Join(dir, "node")}
+	if config, err := as.tlsConfig(); err != nil || config.ServerName != "node.shop.quern.internal" {
+		t.Errorf("got %+v, %v", config, err)
+	}
+}

@@ -111,3 +111,19 @@ func TestSecureContradictsInsecure(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+func TestCredentialsAreTheSubdirectory(t *testing.T) {
+	t.Parallel()
+	cfg := node.Config{Store: node.StoreMemory, Credentials: filepath.Dir(newCredentials(t))}
+	if _, err := node.Open(t.Context(), cfg); !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), `the directory "node"`) {
+		t.Errorf("got %v", err)
+	}
+}
+
+func TestCredentialsNameTheCluster(t *testing.T) {
+	t.Parallel()
+	cfg := node.Config{Store: node.StoreMemory, Consul: "127.0.0.1:1", Cluster: "shop", Credentials: newCredentials(t)}
+	if _, err := node.Open(t.Context(), cfg); !errors.Is(err, node.ErrConfig) || !strings.Contains(err.Error(), "pass this node's --cluster") {
+		t.Errorf("got %v", err)
+	}
+}

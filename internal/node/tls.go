@@ -3,6 +3,7 @@ package node
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 
 	"github.com/quern-io/quern/internal/security/certs"
 )
@@ -35,6 +36,9 @@ func (c Config) openCertificates() (*certs.Source, error) {
 		name = certs.NodeName(c.Cluster)
 	}
 	s, err := certs.Open(certs.Files{Cert: c.TLSCert, Key: c.TLSKey, CA: c.TLSCA}, name, c.Logger, c.Metrics)
+	if errors.Is(err, fs.ErrNotExist) && c.Credentials != "" {
+		return nil, fmt.Errorf(`%w: --credentials must be the directory "node" from "quern credentials": %w`, ErrConfig, err)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("%w: TLS: %w", ErrConfig, err)
 	}

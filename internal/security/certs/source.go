@@ -154,6 +154,9 @@ func (m *material) checkNodeName(name string) error {
 	}
 	for _, use := range []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth} {
 		_, err := m.cert.Leaf.Verify(x509.VerifyOptions{Roots: m.pool, Intermediates: intermediates, DNSName: name, KeyUsages: []x509.ExtKeyUsage{use}})
+		if _, ok := errors.AsType[x509.HostnameError](err); ok {
+			return fmt.Errorf(`other nodes would refuse the certificate: %w; pass this node's --cluster to "quern credentials" or "quern cert node"`, Explain(err))
+		}
 		if wrong, ok := errors.AsType[x509.CertificateInvalidError](err); err != nil && (!ok || wrong.Reason != x509.Expired) {
 			return fmt.Errorf("other nodes would refuse the certificate: %w", Explain(err))
 		}
