@@ -25,6 +25,8 @@ type localQueues struct {
 	refused []*localQueue // retried by the next dispatcher.watch; protected by dispatcher.mu
 	// n and bytes count the messages, but not the offers.
 	n, bytes atomic.Int64
+	// arrived counts the messages that have left the queues.
+	arrived atomic.Int64
 }
 
 // localQueue holds the messages that are on their way to one shard. It implements dispatchable,
@@ -202,6 +204,7 @@ func (queue *localQueue) completed(err error) (senders callList, more bool) {
 		senders = queue.senders.take()
 	}
 	if queue.n > 0 {
+		queue.of.local.arrived.Add(int64(queue.n))
 		queue.of.local.n.Add(-int64(queue.n))
 		queue.of.local.bytes.Add(-int64(queue.bytes))
 		queue.n, queue.bytes = 0, 0

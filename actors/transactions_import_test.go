@@ -106,9 +106,10 @@ func exportWhileAdding(t *testing.T) {
 	if err != nil || len(page.GetKeys()) != 1 {
 		t.Fatal(page, err)
 	}
+	store.set(func(s *faultStore) { s.scan = nil })
 	k := page.GetKeys()[0]
 	value, _ := protowire.ConsumeVarint(k.GetState()[1:])
-	if n := protowire.DecodeZigZag(value); n != int64(len(k.GetAnswers())) || n < 2 {
+	if n := protowire.DecodeZigZag(value); n != int64(len(k.GetAnswers())) || n >= int64(adds) {
 		t.Errorf("the value %d with %d answers, after %d adds", n, len(k.GetAnswers()), adds)
 	}
 }

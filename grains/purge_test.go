@@ -15,7 +15,6 @@ import (
 	"github.com/quern-io/quern/internal/test/rig/bubble"
 	"github.com/quern-io/quern/internal/test/rig/faultstore"
 	"github.com/quern-io/quern/internal/wire/invoke"
-	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 )
 
@@ -185,9 +184,8 @@ func TestPurge(t *testing.T) {
 		s.do(purge)
 		s.restart()
 		bubble.Pass(time.Second)
-		_, exported := s.rt.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Stall", Limit: 10})
-		if retried := s.moveIn(4); s.copies() == 0 || !errors.Is(retried, failure.StoreUnavailable) || exported == nil {
-			t.Errorf("with %d copies left, a retry returned %v, and an export %v", s.copies(), retried, exported)
+		if retried := s.moveIn(4); s.copies() == 0 || !errors.Is(retried, failure.StoreUnavailable) {
+			t.Errorf("with %d copies left, a retry returned %v", s.copies(), retried)
 		}
 		s.restart()
 		s.faults.OnScan(faultstore.Scan.Do)

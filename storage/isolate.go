@@ -1,6 +1,9 @@
 package storage
 
-import "context"
+import (
+	"context"
+	"errors"
+)
 
 // Isolator is a Reader that offers snapshot isolation across all shards.
 type Isolator interface {
@@ -60,6 +63,43 @@ func Pin(ctx context.Context, store any, use func(context.Context) error) error 
 		return pinner.Pin(ctx, use)
 	}
 	return Isolate(ctx, store, use)
+}
+
+// Keeper is a store whose snapshots for [Isolator.Isolate] are too scarce to last for minutes, and that has others for that.
+type Keeper interface {
+	// Keep calls use once, and returns its error unchanged. The reader shows the store as in [Isolator.Isolate]. It needs
+	// a context that is derived from the one that use gets, and is valid until use returns.
+	Keep(ctx context.Context, use func(context.Context, Reader) error) error
+}
+
+// ErrNoSnapshots is the result of [Keep] for a store that has no snapshots.
+var ErrNoSnapshots = errors.New("the store has no snapshots")
+
+// Keep calls [Keeper.Keep], or else takes the snapshot with [Isolate]. If the store must release that snapshot, for example
+// to close, it cancels the context of use.
+func Keep(ctx context.Context, store Reader, use func(context.Context, Reader) error) error {
+	if keeper, ok := store.(Keeper); ok {
+		return keeper.Keep(ctx, use)
+	}
+	return Isolate(ctx, store, func(ctx context.Context) error {
+		switch snapshot := SnapshotOf(ctx).(type) {
+		case nil:
+			return ErrNoSnapshots
+		case interface{ Stopped() <-chan struct{} }:
+			limited, cancel := context.WithCancel(ctx)
+			defer cancel()
+			go func() {
+				select {
+				case <-snapshot.Stopped():
+					cancel()
+				case <-limited.Done():
+				}
+			}()
+			return use(limited, store)
+		default:
+			return use(ctx, store)
+		}
+	})
 }
 
 type snapshotKey struct{}

@@ -156,39 +156,20 @@ func (p *Past) committed(ctx context.Context, key string, hold *storev1.Hold) (b
 // changeCollections stores the changes of a hold.
 func (p *Past) changeCollections(ctx context.Context, key string, changes []*storev1.CollectionChange) error {
 	name, shard := p.of.kind.Name(), p.of.Shard(key)
-	headsKey := record.AppendHeadsKey(nil, name, key)
-	value, err := readRecord(ctx, p.scratch, shard, headsKey)
+	heads, err := readRecord(ctx, p.scratch, shard, record.AppendHeadsKey(nil, name, key))
 	if err != nil {
 		return err
 	}
-	heads, err := record.DecodeHeads(value)
+	records, err := query.ChangedCollections(name, key, heads, changes)
 	if err != nil {
-		return undecodable(name, key, err)
+		return err
 	}
-	for _, c := range changes {
-		at := slices.IndexFunc(heads, func(h record.Head) bool { return h.Name == c.GetName() })
-		if at < 0 {
-			at = len(heads)
-			heads = append(heads, record.Head{})
+	for _, r := range records {
+		if err := p.scratch.Put(ctx, shard, r); err != nil {
+			return err
 		}
-		h := record.Head{Generation: heads[at].Generation}
-		h.Apply(c)
-		if h.Generation == 0 || c.GetCleared() {
-			h.Generation = math.MaxUint64 - uint64(at) // no shard reaches this number
-		}
-		for _, e := range c.GetEntries() {
-			entryKey := append(record.AppendEntryPrefix(nil, name, key, h.Generation), e.GetKey()...)
-			if err := p.scratch.Put(ctx, shard, storage.Record{Key: entryKey, Value: e.GetValue(), Delete: e.GetDeleted()}); err != nil {
-				return err
-			}
-		}
-		if !h.HasStored() {
-			h.Generation = 0
-		}
-		heads[at] = h
 	}
-	value = record.AppendHeads(nil, heads)
-	return p.scratch.Put(ctx, shard, storage.Record{Key: headsKey, Value: value, Delete: len(value) == 0})
+	return nil
 }
 
 // Export calls yield for each part of a grain, in the form of an export.

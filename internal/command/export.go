@@ -38,9 +38,12 @@ type exportCommand struct {
 // Help implements kong.HelpProvider.
 func (k *exportCommand) Help() string {
 	return `Writes one line of JSON for each key, with its state and all related records. A grain with large collections takes
-several lines. Each key is read as a consistent whole, unless it keeps changing, which causes a warning. Different keys
-are read at different times; use "quern backup" for a consistent snapshot of the store. "quern import" reads the output.`
+several lines. All keys are as they were at one moment, while calls continue. Only a cluster on the memory store must be
+read-only for that. "quern import" reads the output.`
 }
+
+// exportTries is how many times an export to a file begins, if it keeps losing its snapshot.
+const exportTries = 3
 
 // Run writes the export. A file appears under its final name only when the export is complete.
 func (k *exportCommand) Run(ctx context.Context, a *app) error {
@@ -57,10 +60,15 @@ func (k *exportCommand) Run(ctx context.Context, a *app) error {
 	}
 	var n int
 	var failed error
-	err = atomicfile.Local{Path: k.File, Perm: 0o600}.Write(func(to *os.File) error {
-		n, failed = k.writeFile(ctx, a, c, to)
-		return failed
-	})
+	for range exportTries {
+		err = atomicfile.Local{Path: k.File, Perm: 0o600}.Write(func(to *os.File) error {
+			n, failed = k.writeFile(ctx, a, c, to)
+			return failed
+		})
+		if !errors.Is(failed, transfer.ErrInterrupted) {
+			break
+		}
+	}
 	if failed != nil {
 		return failed
 	}
@@ -91,14 +99,6 @@ func (k *exportCommand) write(ctx context.Context, a *app, c connection, to io.W
 	if shown.bar != nil {
 		report = shown.amount
 	}
-	file, err := transfer.Export(ctx, c, to, transfer.Filter{Prefix: k.Prefix, Kinds: k.Kind}, report)
-	shown.clear()
-	if file.Changed > 0 {
-		fmt.Fprintf(a.stderr, "quern: %d of %d keys, such as %s, kept changing while they were read, so their states, entries and messages may not agree. For a consistent copy, stop the writes to them, or use quern backup\n",
-			file.Changed, file.Keys, file.FirstChanged)
-	}
-	if file.MessagesMoved {
-		fmt.Fprintln(a.stderr, "quern: grains sent or received messages during the export, so the file may lack some messages, or contain messages without the change that sent them. For a consistent copy, stop the clients and run quern grain pause first, or use quern backup")
-	}
-	return file.Keys, err
+	defer shown.clear()
+	return transfer.Export(ctx, c, to, transfer.Filter{Prefix: k.Prefix, Kinds: k.Kind}, report)
 }

@@ -143,7 +143,7 @@ func (f *fake) ListBlocks(context.Context) (*quernv1.MaintenanceServiceListBlock
 }
 
 func (f *fake) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
-	return new(quernv1.TransferServiceExportResponse), f.err
+	return &quernv1.TransferServiceExportResponse{Snapshot: "s:"}, f.err
 }
 
 func (f *fake) CompareKeys(context.Context, *quernv1.TransferServiceCompareRequest) (*quernv1.TransferServiceCompareResponse, error) {

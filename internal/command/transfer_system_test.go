@@ -265,10 +265,14 @@ func TestTransferWhileANodeLeaves(t *testing.T) {
 	leaving.Wait()
 	leaving.Go(func() { leaves(1, "k00000") })
 	said.Reset()
-	if code := Run(t.Context(), []string{"export", "--addr", addrs}, &said, &said); code != 0 {
+	if code := Run(t.Context(), []string{"export", file, "--addr", addrs}, &said, &said); code != 0 {
 		t.Fatalf("exit code %d: %s", code, &said)
 	}
 	leaving.Wait()
-	got, want := strings.Split(said.String(), "\n"), strings.Split(string(text), "\n")
+	exported, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	got, want := strings.Split(string(exported), "\n"), strings.Split(string(text), "\n")
 	equalKeys(t, got[1:len(got)-2], want[1:len(want)-1])
 }

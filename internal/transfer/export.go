@@ -6,12 +6,13 @@ import (
 	"context"
 	"encoding/hex"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/paging"
 	"github.com/quern-io/quern/internal/transfer/keyfile"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -36,42 +37,45 @@ type Source interface {
 	ExportKeys(ctx context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error)
 }
 
-// Exported describes a complete export.
-type Exported struct {
-	Keys          int
-	Changed       int    // the number of keys that kept changing while they were read
-	FirstChanged  string // the kind and the key of the first of those
-	MessagesMoved bool   // grains sent or received messages during the export
-}
-
 // exportPage is the maximum number of keys per page.
 const exportPage = 50_000
 
-// Export writes the keys that match the filter. If progress is nil, the nodes need not count the keys.
-func Export(ctx context.Context, from Source, to io.Writer, filter Filter, progress Progress) (Exported, error) {
+// ErrInterrupted means that an export has lost its snapshot, for example with its node. A new export may succeed.
+var ErrInterrupted = errors.New("the export was interrupted")
+
+var errNoSnapshot = errors.New("the node runs an earlier release, which exports each key at a different moment; " +
+	"export from an upgraded node, or stop all writes and use the quern command of the node's release")
+
+// Export writes the keys that match the filter, as they were at one moment, and returns their number. If progress is nil,
+// the nodes need not count the keys.
+func Export(ctx context.Context, from Source, to io.Writer, filter Filter, progress Progress) (keys int, _ error) {
 	out := bufio.NewWriterSize(to, 1<<20)
 	var file exportLines
-	var traffic messageTraffic
+	var snapshot string // the cursor at which each further kind begins
 	kinds := filter.Kinds
 	if len(kinds) == 0 {
 		kinds = []string{""} // the empty name selects all kinds
 	}
-	for _, kind := range kinds {
-		of, total := "", int64(0)
+	for i, kind := range kinds {
+		of, total, start := "", int64(0), snapshot
 		pages := paging.Pages(ctx, func(ctx context.Context, after string) (*quernv1.TransferServiceExportResponse, string, error) {
-			q := &quernv1.TransferServiceExportRequest{Kind: kind, Prefix: filter.Prefix, After: after, Limit: exportPage, Parts: true}
+			q := &quernv1.TransferServiceExportRequest{Kind: kind, Prefix: filter.Prefix, After: cmp.Or(after, start), Limit: exportPage, Parts: true}
+			q.KeepSnapshot = i+1 < len(kinds)
 			q.Count = progress != nil && (after == "" || strings.HasSuffix(after, "/"))
 			page, err := from.ExportKeys(ctx, q)
 			return page, page.GetNext(), err
 		})
 		for page, err := range pages {
+			if snapshot != "" && errors.Is(err, failure.ConditionFailed) {
+				return 0, fmt.Errorf("%w: %w", ErrInterrupted, err)
+			}
 			if err == nil {
 				err = file.add(out, page)
 			}
 			if err != nil {
-				return Exported{}, err
+				return 0, err
 			}
-			traffic.add(page)
+			snapshot = page.GetSnapshot()
 			if page.GetKind() != of {
 				of, total = page.GetKind(), total+int64(page.GetCount())
 			}
@@ -80,44 +84,27 @@ func Export(ctx context.Context, from Source, to io.Writer, filter Filter, progr
 			case file.lineOfKey > 0: // the number of keys stands still during a large key
 				progress("exported", file.bytes, 0, "B")
 			default:
-				progress("exported", int64(file.Keys), total, "keys")
+				progress("exported", int64(file.keys), total, "keys")
 			}
 		}
 	}
-	_, _ = out.Write(keyfile.AppendEnd(nil, file.head, file.Keys)) // Flush reports the error
-	file.MessagesMoved = traffic.moved()
-	return file.Exported, out.Flush()
+	_, _ = out.Write(keyfile.AppendEnd(nil, file.head, file.keys)) // Flush reports the error
+	return file.keys, out.Flush()
 }
 
 // exportLines turns the pages of an export into lines.
 type exportLines struct {
-	Exported
+	keys      int
 	head      keyfile.Header
 	lines     []byte // reused for each page
 	bytes     int64
 	lineOfKey uint32 // the number of the next line within its key
-	// storeID and storeCopy identify the store of the earlier pages, as far as the nodes have reported it.
-	storeID, storeCopy string
-}
-
-var errStoreChanged = errors.New("the store was restored or replaced during the export, so the keys do not belong together: export them again")
-
-// checkStore returns an error if a page comes from another store than the earlier pages.
-func (f *exportLines) checkStore(page *quernv1.TransferServiceExportResponse) error {
-	differ := func(a, b string) bool { return a != b && a != "" && b != "" }
-	id := string(page.GetStoreId())
-	if differ(f.storeID, id) || differ(f.storeCopy, page.GetStoreCopy()) {
-		return errStoreChanged
-	}
-	f.storeID = cmp.Or(f.storeID, id)
-	f.storeCopy = cmp.Or(f.storeCopy, page.GetStoreCopy())
-	return nil
 }
 
 // add writes the lines of a page, preceded by the header if it is the first page.
 func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResponse) (err error) {
-	if err := f.checkStore(page); err != nil {
-		return err
+	if page.GetSnapshot() == "" {
+		return errNoSnapshot
 	}
 	f.lines = f.lines[:0]
 	if f.bytes == 0 {
@@ -135,41 +122,9 @@ func (f *exportLines) add(out io.Writer, page *quernv1.TransferServiceExportResp
 			continue
 		}
 		f.lineOfKey = 0
-		f.Keys++
-		if one.GetChanged() {
-			f.Changed++
-			f.FirstChanged = cmp.Or(f.FirstChanged, page.GetKind()+" "+strconv.Quote(one.GetKey()))
-		}
+		f.keys++
 	}
 	f.bytes += int64(len(f.lines))
 	_, err = out.Write(f.lines)
 	return err
-}
-
-// messageTraffic determines from the pages of an export whether messages were sent or delivered
-// while the export ran. All times are Unix milliseconds on the node's clock.
-type messageTraffic struct {
-	began, ended int64
-	// lastSent is when the newest message was sent, and firstDue is when the next message is due.
-	// Each field is 0 if there is no such message. No message is due while delivery is paused, but
-	// calls can still send messages.
-	lastSent, firstDue int64
-}
-
-func (m *messageTraffic) add(page *quernv1.TransferServiceExportResponse) {
-	m.began, m.ended = cmp.Or(m.began, page.GetBeganAtMs()), page.GetEndedAtMs()
-	for _, key := range page.GetKeys() {
-		for _, message := range key.GetMessages() {
-			m.lastSent = max(m.lastSent, message.GetSentAtMs())
-			if due := message.GetNextAtMs(); due != 0 && page.GetDelivering() {
-				m.firstDue = min(cmp.Or(m.firstDue, due), due)
-			}
-		}
-	}
-}
-
-// moved reports whether an exported message was sent during the export, or became due before the
-// export ended.
-func (m *messageTraffic) moved() bool {
-	return m.lastSent > m.began || (m.firstDue != 0 && m.firstDue <= m.ended)
 }

@@ -2,9 +2,11 @@ package transfer
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
@@ -14,64 +16,47 @@ import (
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
-// paged is a source that returns the given pages.
+// paged is a source that returns the given pages, and notes the requests.
 type paged struct {
 	pages []*quernv1.TransferServiceExportResponse
+	asked []string
 }
 
-func (p *paged) ExportKeys(context.Context, *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
+func (p *paged) ExportKeys(_ context.Context, in *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
+	p.asked = append(p.asked, fmt.Sprintf("%s after %q, keep %t", in.GetKind(), in.GetAfter(), in.GetKeepSnapshot()))
+	if len(p.pages) == 0 {
+		return nil, failure.New(failure.ConditionFailed, "there is no snapshot")
+	}
 	page := p.pages[0]
 	p.pages = p.pages[1:]
 	return page, nil
 }
 
-// TestExportWarnsIfMessagesMoved checks when an export warns about messages. The export starts at
-// time 1000 and ends at time 2000 on the node's clock.
-func TestExportWarnsIfMessagesMoved(t *testing.T) {
+func TestAllKindsOfAnExportShareASnapshot(t *testing.T) {
 	t.Parallel()
-	for name, test := range map[string]struct {
-		sent, next    int64
-		paused, warns bool
-	}{
-		"a later reminder":            {sent: 500, next: 2001},
-		"a refused message":           {sent: 500},
-		"due, but paused":             {sent: 500, next: 600, paused: true},
-		"sent while paused":           {sent: 1050, next: 1050, paused: true, warns: true},
-		"on its way":                  {sent: 500, next: 500, warns: true},
-		"due during a later page":     {sent: 500, next: 1500, warns: true},
-		"a reminder that was renewed": {sent: 1050, next: 9000, warns: true},
-	} {
-		key := &quernv1.KeyRecord{Key: "k", Messages: []*storev1.MessageRecord{{SentAtMs: test.sent, NextAtMs: test.next}}}
-		c := &paged{pages: []*quernv1.TransferServiceExportResponse{
-			{Kind: "Purse", Keys: []*quernv1.KeyRecord{key}, Delivering: !test.paused, BeganAtMs: 1000, EndedAtMs: 1100, Next: "counter/"},
-			{Kind: "counter", BeganAtMs: 1900, EndedAtMs: 2000},
-		}}
-		got, err := Export(t.Context(), c, io.Discard, Filter{}, nil)
-		if err != nil || got.MessagesMoved != test.warns {
-			t.Errorf("%s: got %+v, %v", name, got, err)
+	c := &paged{pages: []*quernv1.TransferServiceExportResponse{{Snapshot: "s:", Next: "s:lock/a"}, {Snapshot: "s:"}, {Snapshot: "s:"}}}
+	_, err := Export(t.Context(), c, io.Discard, Filter{Kinds: []string{"lock", "map"}}, nil)
+	want := []string{`lock after "", keep true`, `lock after "s:lock/a", keep true`, `map after "s:", keep false`}
+	if err != nil || !slices.Equal(c.asked, want) {
+		t.Errorf("asked for %q, %v; want %q", c.asked, err, want)
+	}
+}
+
+func TestOnlyAnExportThatHasBegunIsInterrupted(t *testing.T) {
+	t.Parallel()
+	for _, pages := range [][]*quernv1.TransferServiceExportResponse{nil, {{Snapshot: "s:", Next: "s:lock/a"}}} {
+		_, err := Export(t.Context(), &paged{pages: pages}, io.Discard, Filter{}, nil)
+		if !errors.Is(err, failure.ConditionFailed) || errors.Is(err, ErrInterrupted) != (pages != nil) {
+			t.Errorf("after %d pages: %v", len(pages), err)
 		}
 	}
 }
 
-func TestExportStopsIfTheStoreChanges(t *testing.T) {
+func TestExportRefusesPagesWithoutASnapshot(t *testing.T) {
 	t.Parallel()
-	for name, test := range map[string]struct {
-		id, storeCopy string
-		fails         bool
-	}{
-		"the same store":   {"a", "1", false},
-		"a restored store": {"a", "2", true},
-		"another store":    {"b", "1", true},
-	} {
-		c := &paged{pages: []*quernv1.TransferServiceExportResponse{
-			{StoreId: []byte("a"), StoreCopy: "1", Next: "lock/"},
-			{StoreId: []byte("a"), Next: "map/"}, // the name of the copy is optional
-			{StoreId: []byte(test.id), StoreCopy: test.storeCopy},
-		}}
-		_, err := Export(t.Context(), c, io.Discard, Filter{}, nil)
-		if (err != nil) != test.fails {
-			t.Errorf("%s: got %v", name, err)
-		}
+	c := &paged{pages: []*quernv1.TransferServiceExportResponse{{Kind: "lock"}}}
+	if _, err := Export(t.Context(), c, io.Discard, Filter{}, nil); !errors.Is(err, errNoSnapshot) {
+		t.Errorf("got %v", err)
 	}
 }
 

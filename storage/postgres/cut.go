@@ -30,16 +30,18 @@ var (
 
 // Cut implements [storage.Cutter] with one snapshot. It does not delay any commit.
 func (s *Store) Cut(ctx context.Context, read func(context.Context, storage.Frozen) error) error {
-	return readCut(ctx, read, func(ctx context.Context, limit time.Duration) (cut, error) {
-		c := cut{{store: s, name: firstServer}}
-		return c, c.take(ctx, s.info.Shards, false, limit)
-	})
+	return readCut(ctx, s.tryCut, read)
 }
 
 // Cut implements [storage.Cutter]. If the store has several servers, Cut pauses the commits of all processes
 // while it takes a snapshot on each server. It returns ErrServer if a server that has shards is down.
 func (s *Spread) Cut(ctx context.Context, read func(context.Context, storage.Frozen) error) error {
-	return readCut(ctx, read, s.tryCut)
+	return readCut(ctx, s.tryCut, read)
+}
+
+func (s *Store) tryCut(ctx context.Context, limit time.Duration) (cut, error) {
+	c := cut{newSnapshot(s, firstServer)}
+	return c, c.take(ctx, s.info.Shards, false, limit)
 }
 
 func (s *Spread) tryCut(ctx context.Context, limit time.Duration) (c cut, err error) {
@@ -54,7 +56,7 @@ func (s *Spread) tryCut(ctx context.Context, limit time.Duration) (c cut, err er
 	}
 	for _, v := range w.servers {
 		if store := v.store.Load(); store != nil && v.problem() == nil {
-			c = append(c, &snapshot{store: store, name: v.name})
+			c = append(c, newSnapshot(store, v.name))
 		}
 	}
 	if len(c) == 0 {
@@ -63,19 +65,32 @@ func (s *Spread) tryCut(ctx context.Context, limit time.Duration) (c cut, err er
 	return c, c.take(ctx, s.info.Shards, w.several(), limit)
 }
 
-// readCut calls try until it returns a cut, and then reads the cut's shards.
-func readCut(ctx context.Context, read func(context.Context, storage.Frozen) error, try func(context.Context, time.Duration) (cut, error)) error {
+// A cutter makes one try to take a cut, and pauses commits for at most the given time. It returns the snapshots that
+// it has begun even if it fails.
+type cutter func(ctx context.Context, limit time.Duration) (cut, error)
+
+// takeCut calls try until it returns a cut.
+func takeCut(ctx context.Context, try cutter) (cut, error) {
 	for n := 0; ; n++ {
 		limit := pauseLimit << (n / 2)
 		c, err := try(ctx, limit)
 		if err == nil {
-			return c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.read(ctx, read) })
+			return c, nil
 		}
 		c.close(ctx)
 		if len(c) == 0 || errors.Is(err, ErrClosed) || n+1 == cutTries || !wake.After(limit, ctx.Done()) {
-			return err
+			return nil, err
 		}
 	}
+}
+
+// readCut takes a cut, and reads its shards.
+func readCut(ctx context.Context, try cutter, read func(context.Context, storage.Frozen) error) error {
+	c, err := takeCut(ctx, try)
+	if err != nil {
+		return err
+	}
+	return c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.read(ctx, read) })
 }
 
 // A cut is a snapshot on each server. All of them show the same moment.
@@ -90,6 +105,14 @@ type snapshot struct {
 	// shards holds the shards that are read from this server, without their Scan functions.
 	shards []storage.Frozen
 	homes  []homeRow // nil if the store has one server
+
+	sending turnstile // guards conn while the snapshot is read
+	mu      sync.Mutex
+	waiting []*lookup // for the next round trip
+}
+
+func newSnapshot(store *Store, name string) *snapshot {
+	return &snapshot{store: store, name: name, sending: make(turnstile, 1)}
 }
 
 // each runs f for all servers concurrently. The first error cancels the other calls, and is returned.
@@ -136,7 +159,7 @@ func (c cut) take(ctx context.Context, shards uint32, several bool, limit time.D
 // on any of them. Each of those locks or changes a row of the table of shards, so a lock on that table holds
 // them. The first query of a transaction fixes its snapshot, which outlasts the rollback that releases the lock.
 func (c cut) synchronize(ctx context.Context, limit time.Duration) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no response within %v, which is how long a backup may hold commits", limit))
+	ctx, cancel := context.WithTimeoutCause(ctx, limit, fmt.Errorf("no response within %v, which is how long a backup or an export may hold commits", limit))
 	defer cancel()
 	for _, statements := range []string{
 		// With these timeouts, the servers release the lock even if this process freezes.
@@ -276,12 +299,43 @@ func (n *snapshot) read(ctx context.Context, f func(context.Context, storage.Fro
 	return nil
 }
 
+// fetch runs a lookup of keys or of a page. Concurrent calls share a round trip, and fail together.
 func (n *snapshot) fetch(ctx context.Context, l *lookup) error {
-	return n.call(ctx, func(ctx context.Context) error {
+	l.done = make(chan struct{})
+	n.mu.Lock()
+	n.waiting = append(n.waiting, l)
+	n.mu.Unlock()
+	select {
+	case <-l.done:
+	case n.sending <- struct{}{}:
+		n.sendWaiting(ctx)
+		n.sending.leave()
+	}
+	return l.err
+}
+
+func (n *snapshot) sendWaiting(ctx context.Context) {
+	n.mu.Lock()
+	group := n.waiting
+	n.waiting = nil
+	n.mu.Unlock()
+	if group == nil {
+		return
+	}
+	err := n.call(ctx, func(ctx context.Context) error {
 		var b pgx.Batch
-		n.store.queuePage(&b, l)
+		n.store.queueKeys(&b, group)
+		for _, l := range group {
+			if l.limit > 0 {
+				n.store.queuePage(&b, l)
+			}
+		}
 		return n.conn.SendBatch(ctx, &b).Close()
 	})
+	for _, l := range group {
+		l.err = err
+		close(l.done)
+	}
 }
 
 func (n *snapshot) close(ctx context.Context) {

@@ -2,8 +2,10 @@ package storagetest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"sync"
 
 	"github.com/quern-io/quern/storage"
 )
@@ -32,6 +34,44 @@ func testIsolate(f *fixture) {
 		f.wantSnapshot(first, 1, "a=1")
 		f.wantSnapshot(f.ctx, 0, "a=4", "b=3", "c=2")
 	})
+}
+
+// testKeep reads a snapshot for long use from several goroutines, after commits have changed it.
+func testKeep(f *fixture) {
+	const shards = 4
+	for shard := range uint32(shards) {
+		f.raise(shard, 1)
+		f.commit(shard, 1, set("a", fmt.Sprint(shard)), set("b", "1"))
+	}
+	err := storage.Keep(f.ctx, f.store, func(ctx context.Context, snapshot storage.Reader) error {
+		for shard := range uint32(shards) {
+			f.commit(shard, 1, set("a", "new"), del("b"), set("c", "new"))
+		}
+		var readers sync.WaitGroup
+		for shard := range uint32(shards) {
+			readers.Go(func() {
+				var got []string
+				add := func(key, value []byte) bool {
+					got = append(got, fmt.Sprintf("%s=%s", key, value))
+					return true
+				}
+				keys := [][]byte{[]byte("a"), []byte("c")}
+				err := errors.Join(
+					snapshot.Read(ctx, shard, keys, func(i int, value []byte) { add(keys[i], value) }),
+					snapshot.Scan(ctx, shard, nil, nil, add),
+					snapshot.ScanBackward(ctx, shard, nil, nil, add))
+				a := fmt.Sprint("a=", shard)
+				if want := []string{a, a, "b=1", "b=1", a}; err != nil || !slices.Equal(got, want) {
+					f.Errorf("shard %d: got %v, %v; want %v", shard, got, err, want)
+				}
+			})
+		}
+		readers.Wait()
+		return nil
+	})
+	if err != nil && !errors.Is(err, storage.ErrNoSnapshots) {
+		f.Fatalf("Keep: %v", err)
+	}
 }
 
 // inSnapshot calls read with a snapshot, unless the store has none.

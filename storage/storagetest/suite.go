@@ -63,6 +63,7 @@ func Run(t *testing.T, target Target) {
 		{"Survey", testSurvey},
 		{"ScanKeys", testScanKeys},
 		{"Isolate", testIsolate},
+		{"Keep", testKeep},
 		{"Pin", testPin},
 		{"Gather", testGather},
 		{"Merge", testMerge},

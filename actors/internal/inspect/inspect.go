@@ -23,6 +23,9 @@ type Node interface {
 	AwaitCommits(ctx context.Context) error
 	// AwaitRebuilds waits until the stored markers of the node's shards agree with the index functions of a kind.
 	AwaitRebuilds(ctx context.Context, k kind.Indexer) error
+	// LocalMessages returns the number of messages that have passed between shards without an outbox, and whether
+	// others are still on their way. Only a single node whose store is not durable has such messages.
+	LocalMessages() (arrived int64, underway bool)
 	// HighestEpoch returns the highest epoch of the node's shards.
 	HighestEpoch() uint64
 	// LoadGrain and ResolveHold are the functions Load and Resolve of a [query.Scanner].
@@ -65,6 +68,7 @@ type Inspector struct {
 	retention  time.Duration
 	log        *slog.Logger
 	build      atomic.Pointer[string] // see Build
+	exports    exports
 	// firstVersions holds the result of firstVersion for each stored name, or 0. The map never changes.
 	firstVersions map[string]*atomic.Uint32
 }
@@ -84,6 +88,7 @@ func New(cfg Config) *Inspector {
 		FindKind: cfg.Kinds.Find, Load: cfg.Node.LoadGrain, Resolve: cfg.Node.ResolveHold, Purging: ins.Repeats.Possible,
 		Measure: cfg.Measure, Now: cfg.Now, DecodeTimeout: cfg.DecodeTimeout, Log: cfg.Log,
 	}
+	ins.exports.init()
 	ins.Repeats.over.Store(!info.Durable)
 	if ins.scattered {
 		ins.scanner.Records = cfg.Owners

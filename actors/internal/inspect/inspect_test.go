@@ -38,6 +38,7 @@ type fakeNode struct {
 	unrecorded   Unrecorded
 	stopping     bool
 	rebuilds     error // the result of AwaitRebuilds
+	underway     bool  // as in LocalMessages
 }
 
 func newNode(t *testing.T, durable bool) *fakeNode {
@@ -53,6 +54,7 @@ func newNode(t *testing.T, durable bool) *fakeNode {
 
 func (n *fakeNode) Stopping() bool                                    { return n.stopping }
 func (n *fakeNode) AwaitRebuilds(context.Context, kind.Indexer) error { return n.rebuilds }
+func (n *fakeNode) LocalMessages() (int64, bool)                      { return 0, n.underway }
 func (*fakeNode) HighestEpoch() uint64                                { return 1 }
 func (*fakeNode) LoadGrain(context.Context, string, string)           {}
 

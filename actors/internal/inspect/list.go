@@ -59,28 +59,6 @@ func (ins *Inspector) ListEntries(ctx context.Context, kind, key string, q *quer
 	return page, scanError(ctx, err)
 }
 
-// ExportKeys returns one page of an export, without the epoch. It fails with UNKNOWN_KIND,
-// INVALID_FIELD, CONDITION_FAILED or STORE_UNAVAILABLE.
-func (ins *Inspector) ExportKeys(
-	ctx context.Context, q *quernv1.TransferServiceExportRequest,
-) (*quernv1.TransferServiceExportResponse, error) {
-	ctx, err := ins.prepareToShow(ctx, q.GetKind(), q.GetPrefix())
-	if err != nil {
-		return nil, err
-	}
-	out, err := ins.scanner.Export(ctx, q)
-	// The ID that a handler sees depends on the store in which its message was sent.
-	store := ins.store.Info().ClusterID
-	for _, key := range out.GetKeys() {
-		for _, m := range key.GetMessages() {
-			if len(m.GetStoreId()) == 0 && m.GetTask() == nil {
-				m.StoreId = store[:]
-			}
-		}
-	}
-	return out, scanError(ctx, err)
-}
-
 // CompareKeys reports what an import of the same keys would find. It fails with UNKNOWN_KIND, with
 // STORE_UNAVAILABLE, or with INVALID_FIELD if an import would reject the epoch.
 func (ins *Inspector) CompareKeys(

@@ -30,29 +30,13 @@
 //
 // # Consistency of an export
 //
-// An export also finds keys that have kept results, fencing tokens, messages or the sequence number
-// of a feed, but no state. An export has no snapshot, so it reads a key's results, its
-// messages and the heads of its collections twice, before and after reading the state. The export
-// tries again if the two reads disagree. The export gives up after a few tries, and then marks
-// the key as changed.
+// An export reads records that do not change: a snapshot, or a store that is read-only. [Scanner.Decided] first ends the
+// holds in them. The export also finds keys that have kept results, fencing tokens, messages or the sequence number of a
+// feed, but no state. A large key takes several pages.
 //
-// A large key takes several pages, whose cursor carries the heads that belong to the exported state.
-// The entries of a feed never change, so appends do not disturb an export. The key is marked as
-// changed if an entry of a feed has been swept, or if a table's head changes before the table has
-// been read.
-//
-// If a key's kept results are numerous or keep changing, they are read only after the state. The
-// results then include the result of every write that the state reflects, so no retry is applied
-// twice, but they may also include the results of later writes.
-//
-// A message in transit is exported with its recipient. The export takes the message from the outbox
-// of the sender's shard, unless the recipient's shard has already accepted the message. The highest
-// accepted message number is also read both before and after the state. Each message that was in
-// transit when the export began therefore appears exactly once, either as a waiting message or
-// through its effect on the state. A message that is sent or becomes due between two pages can
-// appear on both pages or on neither. Pausing the grains does not prevent that, because calls still
-// send messages. The messages of a transaction that has committed count as in transit, so the first page
-// waits for the holds that contain them.
+// A message in transit is exported with its recipient. The export takes the message from the outbox of the sender's
+// shard, unless the recipient's shard has already accepted it. Each message therefore appears exactly once, either as a
+// waiting message or through its effect on the state.
 //
 // # Conditions
 //

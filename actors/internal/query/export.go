@@ -12,7 +12,8 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// Export returns one page of an export, without the epoch. It fails with UNKNOWN_KIND if the kind
+// Export returns one page of an export, without the epoch. The records must neither change nor have holds; see
+// [Scanner.Decided]. Export fails with UNKNOWN_KIND if the kind
 // is neither served nor stored, with INVALID_FIELD if the cursor is invalid, and with
 // CONDITION_FAILED if the caller would not understand a key.
 func (s *Scanner) Export(ctx context.Context, q *quernv1.TransferServiceExportRequest) (*quernv1.TransferServiceExportResponse, error) {
@@ -48,9 +49,6 @@ func (p *exporter) page(ctx context.Context) (err error) {
 		return p.nextPart(ctx)
 	}
 	if p.q.GetAfter() == "" {
-		if err := p.awaitHeldMessages(ctx); err != nil {
-			return err
-		}
 		p.name, err = p.first(ctx)
 	} else if name, after, ok := strings.Cut(p.q.GetAfter(), "/"); ok && p.asksFor(name) {
 		p.name, p.after = name, after

@@ -106,10 +106,7 @@ func (p *exporter) findIn(ctx context.Context, shard uint32, q *Query) ([]chunk,
 	if err := p.s.readStates(ctx, shard, p.name, q, &states); err != nil {
 		return nil, err
 	}
-	// A hold may have the grain's only entries or messages, which no other table shows yet.
-	chunks := []chunk{states, chunkOf(states.stillHeld)}
-	// Read the other tables after the states, so that no record that was committed with one of
-	// those states is missed.
+	chunks := []chunk{states}
 	for _, table := range p.tables() {
 		t := tableScan{s: p.s, shard: shard, table: table, base: record.AppendKindPrefix(nil, table, p.name), q: q}
 		more, err := t.keys(ctx)

@@ -2,14 +2,12 @@ package query
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"slices"
-	"time"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/values/codec"
 	"github.com/quern-io/quern/keyspace"
@@ -19,120 +17,58 @@ import (
 )
 
 const (
-	// maxTries limits how many times the export reads a key that keeps changing.
-	maxTries = 8
 	// A key's results are exported together with its state unless they exceed wholeAnswers or
 	// wholeAnswerBytes.
 	wholeAnswers     = 10_000
 	wholeAnswerBytes = 33 << 20
 )
 
-// related holds the records that change together with a state, apart from its collections.
-type related struct {
-	// mail holds the messages, and the numbers of the messages that were accepted from other shards.
-	mail []storage.Record
-	// answers holds the kept results, unless manyAnswers is set.
-	answers     []storage.Record
-	manyAnswers bool
-}
-
-// readKey tries up to maxTries times to read a key as it was at one point in time. If the key
-// is too large for one record, r becomes its first part, and readKey returns a cursor for the
-// rest.
+// readKey reads all records of a key. If the key is too large for one record, r becomes its first part, and readKey
+// returns a cursor for the rest.
 func (p *exporter) readKey(ctx context.Context, r *quernv1.KeyRecord) (rest *partCursor, err error) {
 	key := r.GetKey()
 	shard := keyspace.Shard(key, uint32(p.s.Shards))
-	before, err := p.readRelated(ctx, shard, key)
-	if err != nil {
+	*r = quernv1.KeyRecord{Key: key}
+	c := &partCursor{Kind: p.name, Key: key}
+	if err := p.readSingles(ctx, shard, r, c); err != nil {
 		return nil, err
 	}
-	for try := 1; ; try++ {
-		if len(before.answers) > 0 || before.manyAnswers {
-			if err := p.awaitPurge(ctx, shard, key); err != nil {
-				return nil, err
-			}
-		}
-		*r = quernv1.KeyRecord{Key: key}
-		c := &partCursor{Kind: p.name, Key: key}
-		if err := p.readState(ctx, shard, r, c); err != nil {
-			return nil, err
-		}
-		after, err := p.readRelated(ctx, shard, key)
-		if err != nil {
-			return nil, err
-		}
-		c.Changed = c.Changed || !sameRecords(before.mail, after.mail)
-		// New results cause another try, but do not mark the key as changed; see doc.go.
-		retry := try < maxTries && (c.Changed || !sameRecords(before.answers, after.answers))
-		if !retry {
-			if r.More, err = p.readEntries(ctx, shard, r, c); err != nil {
-				return nil, err
-			}
-		}
-		if retry || (c.Changed && try < maxTries) {
-			before = after
-			continue
-		}
-		r.More = r.GetMore() || after.manyAnswers
-		if r.GetMore() {
-			rest, after.answers = c, nil
-		}
-		r.Changed = c.Changed
-		if err := p.readGuards(ctx, shard, r); err != nil {
-			return nil, err
-		}
-		return rest, p.addRelated(r, slices.Concat(after.mail, after.answers))
+	if err := p.readMessages(ctx, shard, r); err != nil {
+		return nil, err
 	}
+	if r.More, err = p.readEntries(ctx, shard, r, c); err != nil {
+		return nil, err
+	}
+	if !r.GetMore() {
+		r.More, err = p.readFewAnswers(ctx, shard, r, c)
+	}
+	if r.GetMore() {
+		rest = c
+	}
+	return rest, err
 }
 
-// awaitPurge waits for a moment if the results of a purged key are still being erased, and then fails.
-func (p *exporter) awaitPurge(ctx context.Context, shard uint32, key string) error {
-	const pause, pauses = 20 * time.Millisecond, 50
-	if !p.sends() {
-		return nil
-	}
-	again := time.NewTicker(pause)
-	defer again.Stop()
-	for range pauses {
-		marked := false
-		if err := p.s.Records.Read(ctx, shard, [][]byte{record.PurgeMark(p.name, key)}, func(int, []byte) { marked = true }); err != nil || !marked {
-			return err
-		}
-		select {
-		case <-again.C:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-	}
-	return failure.New(failure.Overloaded, "the results of the purged grain %s/%s are still being erased", p.name, key).After(time.Second)
-}
-
-// readState reads a key's state into r, and the heads of its collections into c. It reads the heads
-// before and after the state, in one call, so that even a busy grain rarely changes between the two
-// reads.
-func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) error {
-	keys := [][]byte{record.AppendStateKey(nil, p.name, c.Key)}
+// readSingles reads the records of which a key has at most one: its state and its fencing tokens into r, and the heads of
+// its collections and the mark of a purge into c.
+func (p *exporter) readSingles(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) error {
+	const state, guards, heads, purge = 0, 1, 2, 3
+	keys := [][]byte{state: record.AppendStateKey(nil, p.name, c.Key), guards: record.AppendGuardKey(nil, p.name, c.Key)}
 	if p.sends() {
-		heads := record.AppendHeadsKey(nil, p.name, c.Key)
-		keys = [][]byte{heads, keys[0], heads}
+		keys = append(keys, record.AppendHeadsKey(nil, p.name, c.Key), record.PurgeMark(p.name, c.Key))
 	}
-	values := make([][]byte, len(keys))
-	err := p.s.Records.Read(ctx, shard, keys, func(i int, value []byte) { values[i] = bytes.Clone(value) })
+	var values [purge + 1][]byte
+	err := p.s.Records.Read(ctx, shard, keys, func(i int, value []byte) { values[i] = append([]byte{}, value...) })
 	if err != nil {
 		return err
 	}
-	stored, err := p.s.wholeState(ctx, shard, p.name, keys[len(keys)/2], values[len(keys)/2])
-	if err != nil {
-		return err
+	c.Heads = values[heads]
+	c.Purged = values[purge] != nil
+	var marks storev1.GuardRecord
+	if err := proto.Unmarshal(values[guards], &marks); err != nil {
+		return undecodable(p.name, c.Key, err)
 	}
-	if p.sends() {
-		c.Heads, c.Changed = values[2], !bytes.Equal(values[0], values[2])
-	}
-	if record.HasHold(stored) { // the transaction may also change the collections and the messages
-		var changed bool
-		stored, changed, err = p.s.readUnheld(ctx, shard, p.name, c.Key, stored)
-		c.Changed = c.Changed || changed
-	}
+	r.Guards = marks.GetMarks()
+	stored, err := p.s.wholeState(ctx, shard, p.name, keys[state], values[state])
 	r.State = record.WithoutHeader(stored)
 	if p.sends() {
 		r.State, _ = kind.CutMark(r.State)
@@ -140,67 +76,37 @@ func (p *exporter) readState(ctx context.Context, shard uint32, r *quernv1.KeyRe
 	return err
 }
 
-// readGuards reads a key's fencing tokens. Tokens only increase, so reading the tokens after the
-// state is safe: higher tokens reject more writes, never fewer.
-func (p *exporter) readGuards(ctx context.Context, shard uint32, r *quernv1.KeyRecord) error {
-	marks, err := p.s.readRecord(ctx, shard, record.AppendGuardKey(nil, p.name, r.GetKey()))
-	if err != nil {
-		return err
-	}
-	var guards storev1.GuardRecord
-	if err := proto.Unmarshal(marks, &guards); err != nil {
-		return undecodable(p.name, r.GetKey(), err)
-	}
-	r.Guards = guards.GetMarks()
-	return nil
-}
-
-func sameRecords(a, b []storage.Record) bool {
-	return slices.EqualFunc(a, b, func(a, b storage.Record) bool { return bytes.Equal(a.Key, b.Key) && bytes.Equal(a.Value, b.Value) })
-}
-
 func cloneRecord(key, value []byte) storage.Record {
 	return storage.Record{Key: bytes.Clone(key), Value: bytes.Clone(value)}
 }
 
-func (p *exporter) readRelated(ctx context.Context, shard uint32, key string) (found related, err error) {
-	add := func(key, value []byte) bool {
-		found.mail = append(found.mail, cloneRecord(key, value))
-		return true
-	}
-	// Read the numbers of the accepted messages before the inbox. Each of those messages is then
-	// either found in the inbox or has already been applied.
-	if incoming := p.incoming[key]; incoming != nil {
-		marks := make([][]byte, len(incoming))
-		for i, sent := range incoming {
-			marks[i] = record.AppendTakenKey(nil, sent.from)
-		}
-		if err := p.s.Records.Read(ctx, shard, marks, func(i int, value []byte) { add(marks[i], value) }); err != nil {
-			return found, err
-		}
-	}
-	if p.sends() {
-		prefix := record.AppendMailPrefix(nil, p.name, key)
-		if err := p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), add); err != nil {
-			return found, err
-		}
-	}
-	prefix, size := record.AppendDedupPrefix(nil, p.name, key), 0
+// readFewAnswers adds a key's kept results to r. If they are too many for that, it adds none, and returns true.
+func (p *exporter) readFewAnswers(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) (many bool, err error) {
+	prefix := record.AppendDedupPrefix(nil, p.name, c.Key)
+	var failed error
+	count, size := 0, 0
 	err = p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, value []byte) bool {
+		count++
 		size += len(value)
-		if len(found.answers) == wholeAnswers || size > wholeAnswerBytes {
-			found.answers, found.manyAnswers = nil, true
+		many = count > wholeAnswers || size > wholeAnswerBytes
+		if many {
+			r.Answers = nil
 			return false
 		}
-		found.answers = append(found.answers, cloneRecord(key, value))
-		return true
+		failed = p.addAnswer(r, c, key[len(prefix):], value)
+		return failed == nil
 	})
-	return found, err
+	return many, cmp.Or(err, failed)
 }
 
 // addAnswer adds a kept result to r. It skips a binding, because the call that the binding protects
 // has another ID after an import.
-func (p *exporter) addAnswer(r *quernv1.KeyRecord, id, stored []byte) error {
+func (p *exporter) addAnswer(r *quernv1.KeyRecord, c *partCursor, id, stored []byte) error {
+	if c.Purged {
+		if erased := record.EraseResult(stored); erased != nil {
+			stored = erased
+		}
+	}
 	answer := new(storev1.OnceRecord)
 	if err := proto.Unmarshal(stored, answer); err != nil {
 		return undecodable(p.name, r.GetKey(), err)
@@ -211,32 +117,46 @@ func (p *exporter) addAnswer(r *quernv1.KeyRecord, id, stored []byte) error {
 	return nil
 }
 
-// addRelated adds to r the records that readRelated has returned, followed by the messages that are
-// still in transit.
-func (p *exporter) addRelated(r *quernv1.KeyRecord, records []storage.Record) error {
-	taken, named := make(map[uint32]uint64), len(record.AppendDedupPrefix(nil, p.name, r.GetKey()))
-	for _, one := range records {
-		switch one.Key[0] {
-		case record.TableDedup:
-			if err := p.addAnswer(r, one.Key[named:], one.Value); err != nil {
-				return err
-			}
-		case record.TableMail:
-			message := new(storev1.MessageRecord)
-			if err := record.DecodeMessage(one.Value, message); err != nil {
-				return undecodable(p.name, r.GetKey(), err)
-			}
-			if message.GetMethod() != kind.MethodExpire { // an import sets this reminder again
-				r.Messages = append(r.Messages, message)
-			}
-		case record.TableTaken:
-			if from, highest, ok := record.ParseTaken(one.Key, one.Value); ok {
-				taken[from] = highest
-			}
-		}
+// readMessages adds to r the messages in the key's inbox, followed by those that are still in transit.
+func (p *exporter) readMessages(ctx context.Context, shard uint32, r *quernv1.KeyRecord) error {
+	if !p.sends() {
+		return nil
 	}
-	for _, sent := range p.incoming[r.GetKey()] {
-		if sent.number <= taken[sent.from] {
+	prefix := record.AppendMailPrefix(nil, p.name, r.GetKey())
+	var malformed error
+	err := p.s.Records.Scan(ctx, shard, prefix, record.PrefixEnd(prefix), func(_, value []byte) bool {
+		message := new(storev1.MessageRecord)
+		malformed = record.DecodeMessage(bytes.Clone(value), message)
+		if message.GetMethod() != kind.MethodExpire { // an import sets this reminder again
+			r.Messages = append(r.Messages, message)
+		}
+		return malformed == nil
+	})
+	if malformed != nil {
+		return undecodable(p.name, r.GetKey(), malformed)
+	}
+	if err != nil {
+		return err
+	}
+	return p.addIncoming(ctx, shard, r)
+}
+
+// addIncoming adds to r the messages in outboxes that the key's shard has not accepted yet.
+func (p *exporter) addIncoming(ctx context.Context, shard uint32, r *quernv1.KeyRecord) error {
+	incoming := p.incoming[r.GetKey()]
+	if incoming == nil {
+		return nil
+	}
+	marks, accepted := make([][]byte, len(incoming)), make([]uint64, len(incoming))
+	for i, sent := range incoming {
+		marks[i] = record.AppendTakenKey(nil, sent.from)
+	}
+	err := p.s.Records.Read(ctx, shard, marks, func(i int, value []byte) { _, accepted[i], _ = record.ParseTaken(marks[i], value) })
+	if err != nil {
+		return err
+	}
+	for i, sent := range incoming {
+		if sent.number <= accepted[i] {
 			continue
 		}
 		message := new(storev1.MessageRecord)

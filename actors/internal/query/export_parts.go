@@ -24,20 +24,14 @@ const partBytes = 2 << 20
 // its kept results.
 type partCursor struct {
 	Kind, Key string
-	// Heads is the record of the key's collections as it was when the exported state was read.
+	// Heads is the record of the key's collections.
 	Heads []byte
+	// Purged is set if the results of the key are still being erased, so that the export must erase them itself.
+	Purged bool
 	// Done is the number of collections that have been exported.
 	Done int
 	// From is the key of the next entry or result to export, without its prefix.
 	From []byte
-	// LastAnswer is the highest idempotency key that the grain had when the export reached its
-	// results. It is nil until then.
-	LastAnswer []byte
-	// Seen is the number of entries of the current collection that have been exported.
-	Seen uint64
-	// Changed is set once the export has read anything that may be inconsistent with the exported
-	// state.
-	Changed bool
 }
 
 // partCursorMark starts an encoded partCursor. Other cursors start with the name of a kind.
@@ -70,7 +64,6 @@ func (p *exporter) readPart(ctx context.Context, c *partCursor) (_ *quernv1.KeyR
 	if r.More, err = p.readEntries(ctx, shard, r, c); err == nil && !r.GetMore() {
 		r.More, err = p.readAnswers(ctx, shard, r, c)
 	}
-	r.Changed = c.Changed
 	return r, err
 }
 
@@ -99,51 +92,26 @@ func (p *exporter) readEntries(ctx context.Context, shard uint32, r *quernv1.Key
 				return undecodable(p.name, c.Key, err)
 			}
 			out.Entries = append(out.Entries, e)
-			c.Seen++
 			return nil
 		})
 		if err != nil {
 			return false, err
 		}
 		if !more {
-			c.Changed = c.Changed || c.Seen != h.Len
-			c.Done = c.Done + 1
+			c.Done++
 			c.From = nil
-			c.Seen = 0
 		}
 	}
-	return more, p.checkTables(ctx, shard, c, heads)
-}
-
-// checkTables sets c.Changed if any of the tables among heads has changed. The entries of a feed
-// never change, so a feed is intact if none of its entries is missing.
-func (p *exporter) checkTables(ctx context.Context, shard uint32, c *partCursor, heads []record.Head) error {
-	if c.Changed || !slices.ContainsFunc(heads, func(h record.Head) bool { return !h.IsFeed() }) {
-		return nil
-	}
-	current, err := p.s.readHeads(ctx, shard, p.name, c.Key)
-	c.Changed = slices.ContainsFunc(heads, func(h record.Head) bool { return !h.IsFeed() && !slices.Contains(current, h) })
-	return err
+	return more, nil
 }
 
 // readAnswers adds the kept results at the cursor to r, and advances the cursor. It reports
-// whether results remain. The export stops at c.LastAnswer, because otherwise it might never catch
-// up with a grain that keeps adding higher idempotency keys. Any result beyond c.LastAnswer is
-// newer than the exported state.
+// whether results remain.
 func (p *exporter) readAnswers(ctx context.Context, shard uint32, r *quernv1.KeyRecord, c *partCursor) (more bool, err error) {
 	prefix, room := record.AppendDedupPrefix(nil, p.name, c.Key), partBytes
-	if c.LastAnswer == nil {
-		err := p.s.Records.ScanBackward(ctx, shard, prefix, record.PrefixEnd(prefix), func(key, _ []byte) bool {
-			c.LastAnswer = bytes.Clone(key[len(prefix):])
-			return false
-		})
-		if err != nil || c.LastAnswer == nil {
-			return false, err
-		}
-	}
-	answers := record.Range{From: prefix, To: slices.Concat(prefix, c.LastAnswer, []byte{0})}
+	answers := record.Range{From: prefix, To: record.PrefixEnd(prefix)}
 	return p.scanPart(ctx, shard, c, answers, prefix, &room, func(id, value []byte) error {
-		return p.addAnswer(r, id, value)
+		return p.addAnswer(r, c, id, value)
 	})
 }
 

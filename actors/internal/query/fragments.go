@@ -11,8 +11,12 @@ import (
 	"github.com/quern-io/quern/storage"
 )
 
-// newFragments is the number of fragments that a state may gain during one try of ReadSplit.
-const newFragments = 256
+const (
+	// maxTries limits how many times ReadSplit reads a state that keeps changing.
+	maxTries = 8
+	// newFragments is the number of fragments that a state may gain during one try.
+	newFragments = 256
+)
 
 // wholeState returns the record of a state together with its fragments, if it has any. The result may be newer
 // than the given record, and is empty if the state has since been deleted.

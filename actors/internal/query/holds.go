@@ -3,7 +3,6 @@ package query
 import (
 	"bytes"
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -48,21 +47,21 @@ func noteHold[K string | []byte](held []*heldKey, shard uint32, key K, value []b
 	return held
 }
 
-// readUnheld returns the record of a grain's state, given an earlier copy that may have a hold. It reports
-// whether the grain's other records may have changed since that copy was read.
-func (s *Scanner) readUnheld(ctx context.Context, shard uint32, name, key string, value []byte) (_ []byte, changed bool, err error) {
+// awaitEffects waits until the store has all effects of the hold in a copy of a grain's record, if there is one,
+// apart from those on the state.
+func (s *Scanner) awaitEffects(ctx context.Context, shard uint32, name, key string, value []byte) error {
 	held := noteHold(nil, shard, key, value)
 	if held == nil {
-		return value, false, nil
+		return nil
 	}
 	h := held[0]
 	if err := s.awaitHolds(ctx, name, held); err != nil {
-		return nil, false, err
+		return err
 	}
 	if !record.ChangesOnlyState(h.effects) {
-		return nil, false, failure.Wrap(h.refused, failure.Overloaded, "%s/%s has changes of a transaction that cannot be stored yet: %v", name, key, h.refused).After(time.Second)
+		return failure.Wrap(h.refused, failure.Overloaded, "%s/%s has changes of a transaction that cannot be stored yet: %v", name, key, h.refused).After(time.Second)
 	}
-	return h.record, h.refused == nil, nil
+	return nil
 }
 
 // CommittedHold is a hold whose transaction has committed.
@@ -101,26 +100,6 @@ func (s *Scanner) EachCommittedHold(decisions []byte, read func(shard uint32, ke
 		}
 	}
 	return nil
-}
-
-// awaitHeldMessages waits for the committed holds that have messages for the exported kinds. It is not enough
-// to wait for a hold when its grain is exported, because the recipients may have been exported by then.
-func (p *exporter) awaitHeldMessages(ctx context.Context) error {
-	s := p.s
-	read := func(shard uint32, key []byte) ([]byte, error) { return s.readRecord(ctx, shard, key) }
-	exported := func(m *storev1.SentMessage) bool { return !m.GetCancel() && p.asksFor(s.storedName(m.GetKind())) }
-	decisions, err := s.ReadEverywhere(ctx, []byte{record.TableDecisions})
-	if err != nil {
-		return err
-	}
-	return s.eachShard(func(home uint32) error {
-		return s.EachCommittedHold(decisions[home], read, func(h CommittedHold) (err error) {
-			if slices.ContainsFunc(h.Effects.GetMessages(), exported) {
-				_, _, err = s.readUnheld(ctx, h.Shard, h.Kind, h.Key, h.record)
-			}
-			return err
-		})
-	})
 }
 
 // awaitHolds returns once the given holds of a kind have ended or have a known outcome, and sets their records.

@@ -39,10 +39,6 @@ type entry struct {
 
 // chunk holds the records that one table of one shard contributes to a page, in key order.
 type chunk struct {
-	// stillHeld has the keys whose holds the store has refused to end. The chunk has their new states, but the
-	// store lacks the other effects of their transactions.
-	stillHeld []string
-
 	// more is true if the keys were found in a table other than the state table.
 	more      bool
 	keys      string // concatenated
@@ -144,7 +140,6 @@ func (s *Scanner) fillChunk(ctx context.Context, shard uint32, name string, q *Q
 	p.states = p.states[:0]
 	p.ends = slices.Grow(p.ends[:0], most)
 	p.truncated = false
-	p.stillHeld = nil
 	var held []*heldKey
 	split := false
 	err := scan(func(key, value []byte) bool {
@@ -175,9 +170,6 @@ func (p *chunk) replaceStates(held []*heldKey) {
 	for i := range ends {
 		e := p.at(i)
 		if len(held) > 0 && held[0].key == e.key {
-			if held[0].refused != nil {
-				p.stillHeld = append(p.stillHeld, e.key)
-			}
 			e.state = record.WithoutHeader(held[0].record)
 			held = held[1:]
 		}

@@ -4,12 +4,14 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"testing"
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -78,6 +80,12 @@ func TestKeysInMemoryOfNodes(t *testing.T) {
 		want = append(want, fmt.Sprintf("%04d{%d}", i, i%10))
 	}
 	if _, err := handles.AddMany(ctx, c, want, nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.ExportKeys(ctx, new(quernv1.TransferServiceExportRequest)); !errors.Is(err, failure.ConditionFailed) {
+		t.Errorf("an export of a writable cluster returned %v", err)
+	}
+	if err := c.SetReadOnly(ctx, true); err != nil {
 		t.Fatal(err)
 	}
 	check := func() {

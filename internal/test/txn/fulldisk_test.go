@@ -99,8 +99,6 @@ func TestReadsOfHeldCountersAndEntriesOnAFullDisk(t *testing.T) {
 			}
 			bubble.Pass(700 * time.Millisecond)
 		}
-		_, err := r.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Account", Prefix: bob})
-		wantError(t, err, failure.Overloaded, "the store refused")
 
 		r.Store.OnCommit(nil)
 		write(r, book, bob, "food")
@@ -149,7 +147,7 @@ func TestScansOfAHeldGrainOnAFullDisk(t *testing.T) {
 			t.Errorf("changes: %v, %v", changes, err)
 		}
 		page, err := r.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: "Account", Prefix: bob})
-		if err != nil || !strings.Contains(fmt.Sprint(page), fmt.Sprint(`"Balance\":`, want)) || page.GetKeys()[0].GetChanged() {
+		if err != nil || !strings.Contains(fmt.Sprint(page), fmt.Sprint(`"Balance\":`, want)) {
 			t.Errorf("export: %v, %v", page, err)
 		}
 	})

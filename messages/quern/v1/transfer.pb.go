@@ -110,8 +110,8 @@ type KeyRecord struct {
 	// of the grain when its last part arrives. That part lists every collection. Its state should
 	// start with the bytes 0x20 0x01, which make a node that does not know collections reject it.
 	Collections []*KeyCollection `protobuf:"bytes,8,rep,name=collections,proto3" json:"collections,omitempty"`
-	// Set if the grain was written while it was exported, so that its state, its entries and its
-	// messages may be from different moments. Only the value in the last part is final.
+	// Set in the files of 0.9.0 and earlier if the grain's state, its entries and its messages may be
+	// from different moments. Only the value in the last part is final.
 	Changed bool `protobuf:"varint,9,opt,name=changed,proto3" json:"changed,omitempty"`
 	// If the entries of an import take several requests, these have the same upload_id, which the
 	// caller chooses, and `part` counts them from 0. The parts of a large state should have it too,
@@ -499,8 +499,11 @@ type TransferServiceExportRequest struct {
 	// Whether the caller understands collections and keys in parts. If it is not set, the call
 	// fails with CONDITION_FAILED at the first key that needs them.
 	Parts bool `protobuf:"varint,6,opt,name=parts,proto3" json:"parts,omitempty"`
-	// Whether to return only the keys, without their data. Such a call is not added to the audit trail.
-	KeysOnly      bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// Whether to return only the keys, without their data. Such a call uses no snapshot, and is
+	// not added to the audit trail.
+	KeysOnly bool `protobuf:"varint,7,opt,name=keys_only,json=keysOnly,proto3" json:"keys_only,omitempty"`
+	// Whether the snapshot must outlast the last page, because the caller will export another kind.
+	KeepSnapshot  bool `protobuf:"varint,8,opt,name=keep_snapshot,json=keepSnapshot,proto3" json:"keep_snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -584,6 +587,13 @@ func (x *TransferServiceExportRequest) GetKeysOnly() bool {
 	return false
 }
 
+func (x *TransferServiceExportRequest) GetKeepSnapshot() bool {
+	if x != nil {
+		return x.KeepSnapshot
+	}
+	return false
+}
+
 type TransferServiceExportResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// The kind of all keys on this page.
@@ -604,7 +614,10 @@ type TransferServiceExportResponse struct {
 	EndedAtMs int64 `protobuf:"varint,9,opt,name=ended_at_ms,json=endedAtMs,proto3" json:"ended_at_ms,omitempty"`
 	// An opaque text that changes when the store is restored, or empty if it is unknown. Pages with
 	// different texts do not belong together.
-	StoreCopy     string `protobuf:"bytes,10,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
+	StoreCopy string `protobuf:"bytes,10,opt,name=store_copy,json=storeCopy,proto3" json:"store_copy,omitempty"`
+	// The value to pass as `after` to get the first page of another kind from the same snapshot,
+	// with the same prefix; see `keep_snapshot`. Empty only for `keys_only`.
+	Snapshot      string `protobuf:"bytes,11,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -705,6 +718,13 @@ func (x *TransferServiceExportResponse) GetEndedAtMs() int64 {
 func (x *TransferServiceExportResponse) GetStoreCopy() string {
 	if x != nil {
 		return x.StoreCopy
+	}
+	return ""
+}
+
+func (x *TransferServiceExportResponse) GetSnapshot() string {
+	if x != nil {
+		return x.Snapshot
 	}
 	return ""
 }
@@ -1188,7 +1208,7 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\n" +
 	"KeptAnswer\x12'\n" +
 	"\x0fidempotency_key\x18\x01 \x01(\tR\x0eidempotencyKey\x122\n" +
-	"\x06record\x18\x02 \x01(\v2\x1a.quern.store.v1.OnceRecordR\x06record\"\xbf\x01\n" +
+	"\x06record\x18\x02 \x01(\v2\x1a.quern.store.v1.OnceRecordR\x06record\"\xe4\x01\n" +
 	"\x1cTransferServiceExportRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x16\n" +
 	"\x06prefix\x18\x02 \x01(\tR\x06prefix\x12\x14\n" +
@@ -1196,7 +1216,8 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\x05limit\x18\x04 \x01(\rR\x05limit\x12\x14\n" +
 	"\x05count\x18\x05 \x01(\bR\x05count\x12\x14\n" +
 	"\x05parts\x18\x06 \x01(\bR\x05parts\x12\x1b\n" +
-	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\"\xb6\x02\n" +
+	"\tkeys_only\x18\a \x01(\bR\bkeysOnly\x12#\n" +
+	"\rkeep_snapshot\x18\b \x01(\bR\fkeepSnapshot\"\xd2\x02\n" +
 	"\x1dTransferServiceExportResponse\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x12\n" +
@@ -1211,7 +1232,8 @@ const file_quern_v1_transfer_proto_rawDesc = "" +
 	"\vended_at_ms\x18\t \x01(\x03R\tendedAtMs\x12\x1d\n" +
 	"\n" +
 	"store_copy\x18\n" +
-	" \x01(\tR\tstoreCopy\"\x98\x02\n" +
+	" \x01(\tR\tstoreCopy\x12\x1a\n" +
+	"\bsnapshot\x18\v \x01(\tR\bsnapshot\"\x98\x02\n" +
 	"\x1dTransferServiceCompareRequest\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12'\n" +
 	"\x04keys\x18\x02 \x03(\v2\x13.quern.v1.KeyRecordR\x04keys\x12\x14\n" +

@@ -31,8 +31,10 @@ const (
 // TransferService copies keys, with all of their associated data, from one store to another. It
 // is used by quern export and quern import.
 type TransferServiceClient interface {
-	// Export returns a page of stored keys. Each key is a consistent snapshot unless it has
-	// `changed` set, but different keys may be read at different times.
+	// Export returns a page of stored keys. All pages of an export show one moment of the store.
+	// The node keeps a snapshot from the first page to the last, so all requests must reach the
+	// same node, less than two minutes apart. Once the snapshot has ended, they fail with
+	// CONDITION_FAILED. A cluster on the memory store has no snapshots, and must be read-only.
 	Export(ctx context.Context, in *TransferServiceExportRequest, opts ...grpc.CallOption) (*TransferServiceExportResponse, error)
 	// Compare reports what Import would do with the same keys, without writing them. It fails
 	// with UNKNOWN_KIND if a node does not serve the kind.
@@ -88,8 +90,10 @@ func (c *transferServiceClient) Import(ctx context.Context, in *TransferServiceI
 // TransferService copies keys, with all of their associated data, from one store to another. It
 // is used by quern export and quern import.
 type TransferServiceServer interface {
-	// Export returns a page of stored keys. Each key is a consistent snapshot unless it has
-	// `changed` set, but different keys may be read at different times.
+	// Export returns a page of stored keys. All pages of an export show one moment of the store.
+	// The node keeps a snapshot from the first page to the last, so all requests must reach the
+	// same node, less than two minutes apart. Once the snapshot has ended, they fail with
+	// CONDITION_FAILED. A cluster on the memory store has no snapshots, and must be read-only.
 	Export(context.Context, *TransferServiceExportRequest) (*TransferServiceExportResponse, error)
 	// Compare reports what Import would do with the same keys, without writing them. It fails
 	// with UNKNOWN_KIND if a node does not serve the kind.

@@ -48,7 +48,7 @@ func (d *DB) isolate() (*DB, error) {
 	t.active.applying.Lock()
 	defer t.active.applying.Unlock()
 	t.active.isolated.Add(1)
-	past := &DB{base: it, gaps: d.gaps, waits: d.waits, merged: d.merged}
+	past := &DB{base: it, gaps: d.gaps, waits: d.waits, merged: d.merged, stop: d.stop}
 	if d.merged.complete.Load() == complete { // otherwise the iterator may lack the entries of a removed order
 		past.complete = *complete
 	}

@@ -87,6 +87,16 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 	return storage.Isolate(ctx, s.inner, read)
 }
 
+// Keep implements [storage.Keeper] with the wrapped store, whatever OfferSnapshots says.
+func (s *Store) Keep(ctx context.Context, use func(context.Context, storage.Reader) error) error {
+	return storage.Keep(ctx, s.inner, func(ctx context.Context, snapshot storage.Reader) error {
+		if snapshot == storage.Reader(s.inner) { // the snapshot is in the context, so the hooks can apply
+			snapshot = s
+		}
+		return use(ctx, snapshot)
+	})
+}
+
 // Inner returns the wrapped store, whose calls bypass the hooks.
 func (s *Store) Inner() storage.Store { return s.inner }
 

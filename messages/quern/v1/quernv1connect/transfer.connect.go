@@ -43,8 +43,10 @@ const (
 
 // TransferServiceClient is a client for the quern.v1.TransferService service.
 type TransferServiceClient interface {
-	// Export returns a page of stored keys. Each key is a consistent snapshot unless it has
-	// `changed` set, but different keys may be read at different times.
+	// Export returns a page of stored keys. All pages of an export show one moment of the store.
+	// The node keeps a snapshot from the first page to the last, so all requests must reach the
+	// same node, less than two minutes apart. Once the snapshot has ended, they fail with
+	// CONDITION_FAILED. A cluster on the memory store has no snapshots, and must be read-only.
 	Export(context.Context, *v1.TransferServiceExportRequest) (*v1.TransferServiceExportResponse, error)
 	// Compare reports what Import would do with the same keys, without writing them. It fails
 	// with UNKNOWN_KIND if a node does not serve the kind.
@@ -123,8 +125,10 @@ func (c *transferServiceClient) Import(ctx context.Context, req *v1.TransferServ
 
 // TransferServiceHandler is an implementation of the quern.v1.TransferService service.
 type TransferServiceHandler interface {
-	// Export returns a page of stored keys. Each key is a consistent snapshot unless it has
-	// `changed` set, but different keys may be read at different times.
+	// Export returns a page of stored keys. All pages of an export show one moment of the store.
+	// The node keeps a snapshot from the first page to the last, so all requests must reach the
+	// same node, less than two minutes apart. Once the snapshot has ended, they fail with
+	// CONDITION_FAILED. A cluster on the memory store has no snapshots, and must be read-only.
 	Export(context.Context, *v1.TransferServiceExportRequest) (*v1.TransferServiceExportResponse, error)
 	// Compare reports what Import would do with the same keys, without writing them. It fails
 	// with UNKNOWN_KIND if a node does not serve the kind.
