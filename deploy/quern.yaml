@@ -21,9 +21,6 @@ data: /var/lib/quern
 # Backups that can restore any time of the last two days; see "quern help backup".
 # For a directory outside /var/lib/quern, add ReadWritePaths= to the service.
 #backup-dir: s3://backups/polls
-#backup-every: 24h
-#backup-keep: 3
-#backup-continuous: true
 
-# Members can share a PostgreSQL server instead of keeping replicas. Omit backup-continuous then.
+# Members can share a PostgreSQL server instead of keeping replicas. Backups are then only daily.
 #store: postgres://quern@db.example/quern

@@ -14,7 +14,7 @@ import (
 func TestBackupAndRestore(t *testing.T) {
 	dir := t.TempDir()
 	data, backups, restored := filepath.Join(dir, "data"), filepath.Join(dir, "backups"), filepath.Join(dir, "restored")
-	node, err := quern.Open(t.Context(), quern.Config{DataDir: data, Listen: "127.0.0.1:0", BackupDir: backups})
+	node, err := quern.Open(t.Context(), quern.Config{DataDir: data, Listen: "127.0.0.1:0", BackupDir: backups, BackupEvery: -1})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 func TestRemotePathsAreRefused(t *testing.T) {
 	t.Chdir(t.TempDir())
 	backups := t.TempDir()
-	n := openPurses(t, quern.Config{DataDir: t.TempDir(), BackupDir: backups, Shards: 1})
+	n := openPurses(t, quern.Config{DataDir: t.TempDir(), BackupDir: backups, BackupEvery: -1, Shards: 1})
 	for _, target := range []string{"gs://bucket/x", "nas:/vol/q", "ann@nas:backups", `\\nas\backups`} {
 		for _, args := range [][]string{
 			{"backup", target},

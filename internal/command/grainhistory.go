@@ -79,7 +79,7 @@ const maxStates = 10_000
 
 // Help implements kong.HelpProvider.
 func (k *grainHistoryCommand) Help() string {
-	return `The node needs --backup-continuous. The first line has the state at the start of the period, and each further line has
+	return `The node needs continuous backup. The first line has the state at the start of the period, and each further line has
 a state that a commit has stored. Pass the time of a line to "quern grain put-back --to" to get that state back.`
 }
 

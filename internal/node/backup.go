@@ -56,9 +56,8 @@ type RestoreOptions struct {
 // newBackups returns the service that backs up the node's store, which must be open.
 func (n *Node) newBackups() *backups.Service {
 	return backups.New(backups.Config{
-		Target: n.backupTarget, Every: n.cfg.BackupEvery, Keep: n.cfg.BackupKeep, Secure: n.cfg.Secure,
-		Continuous: n.cfg.BackupContinuous,
-		Store:      n.store, Source: n.backupSource, FS: n.env.FS, DataDir: n.cfg.DataDir, MinFreeBytes: n.cfg.MinFreeBytes,
+		Policy: n.cfg.backupPolicy(), Target: n.backupTarget, Secure: n.cfg.Secure,
+		Store: n.store, Source: n.backupSource, FS: n.env.FS, DataDir: n.cfg.DataDir, MinFreeBytes: n.cfg.MinFreeBytes,
 		Node: n.cfg.Node, Clustered: n.member != nil, Logger: n.cfg.Logger, Metrics: n.cfg.Metrics,
 		Nodes: func(ctx context.Context) []*quernv1.ClusterNode { return n.status(ctx).GetNodes() },
 	})

@@ -231,9 +231,17 @@ func (c Config) validateExpanded() error {
 	return nil
 }
 
+// backupPolicy returns the default policy for a target without other settings, and otherwise exactly what those say.
+func (c Config) backupPolicy() backups.Policy {
+	if c.BackupDir != "" && c.BackupEvery == 0 && c.BackupKeep == 0 && !c.BackupContinuous {
+		return backups.DefaultPolicy
+	}
+	return backups.Policy{Every: max(c.BackupEvery, 0), Keep: c.BackupKeep, Continuous: c.BackupContinuous}
+}
+
 // validateBackups checks the settings that concern backups.
 func (c Config) validateBackups() error {
-	used := c.BackupDir != "" || c.BackupEvery != 0 || c.BackupKeep != 0 || c.BackupContinuous
+	used := c.BackupDir != "" || c.BackupEvery > 0 || c.BackupKeep != 0 || c.BackupContinuous
 	switch {
 	case used && c.Store == StoreMemory:
 		return errors.New("backups require a durable store, but the memory store keeps data only while the process runs")
@@ -241,7 +249,7 @@ func (c Config) validateBackups() error {
 		return backups.ErrNoLog
 	case used && c.DataDir == "":
 		return backups.ErrNoMirror
-	case c.BackupEvery != 0 && c.BackupEvery < backups.MinEvery:
+	case c.BackupEvery > 0 && c.BackupEvery < backups.MinEvery:
 		return fmt.Errorf("invalid backup interval %v: must be at least %v", c.BackupEvery, backups.MinEvery)
 	case c.BackupKeep < 0:
 		return fmt.Errorf("invalid number of backups to keep %d: must not be negative", c.BackupKeep)

@@ -17,11 +17,13 @@ import (
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/node"
+	"github.com/quern-io/quern/internal/node/backups"
 	"github.com/quern-io/quern/internal/test/rig/faultfs"
 	"github.com/quern-io/quern/internal/text/moment"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/storage"
 	"github.com/quern-io/quern/storage/embedded"
+	"github.com/quern-io/quern/storage/embedded/backup"
 	"github.com/quern-io/quern/storage/embedded/segments"
 )
 
@@ -136,6 +138,52 @@ func inArchive(t *testing.T, test func(a *archive)) {
 	synctest.Test(t, func(t *testing.T) { test(&archive{T: t, disk: vfs.NewMem()}) })
 }
 
+// TestOnlyATarget follows a node that has no other setting for backups through five days. An operator requests a backup
+// twice a day, which must neither be deleted nor keep the log from expiring.
+func TestOnlyATarget(t *testing.T) {
+	inArchive(t, func(a *archive) {
+		day := backups.DefaultPolicy.Every
+		open := func() *single { return a.open("/data", func(c *node.Config) { c.BackupDir = "/backups" }) }
+		var times []time.Time
+		var manual []string
+		for range 11 {
+			n := open()
+			a.pass(time.Second)
+			times = append(times, a.add(n))
+			made, err := n.Backup(a.Context(), "/backups")
+			a.must(err)
+			manual = append(manual, made.Path)
+			a.add(n)
+			a.must(n.Close(a.Context()))
+			a.pass(day / 2) // an open node would spend the test's time on its timers
+		}
+		names, err := a.disk.List("/backups")
+		a.must(err)
+		automatic := 0
+		for _, name := range names {
+			if b, err := backup.Find(a.disk, "/backups/"+name); err == nil && b.Automatic {
+				automatic++
+			}
+		}
+		if automatic != 3 {
+			a.Errorf("%d automatic backups are left, want 3: %v", automatic, names)
+		}
+		a.wantCount("/backups", time.Time{}, 22, 0)
+		a.wantCount("/backups", times[7], 15, 7)
+		if _, err := a.dryRun(times[2]); err == nil {
+			a.Error("the log of the second day is still there")
+		}
+		for i, path := range manual {
+			data, _ := a.restore(path, time.Time{})
+			n := a.open(data)
+			if got, err := handles.NewCounter(n, "k").Get(a.Context()); err != nil || got != int64(2*i+1) {
+				a.Errorf("%s has the counter %d, %v; want %d", path, got, err, 2*i+1)
+			}
+			a.must(n.Close(a.Context()))
+		}
+	})
+}
+
 // TestRestoreChoosesBackupAndLog covers the ways to name a time, and backups with and without a point.
 func TestRestoreChoosesBackupAndLog(t *testing.T) {
 	inArchive(t, func(a *archive) {
@@ -148,7 +196,7 @@ func TestRestoreChoosesBackupAndLog(t *testing.T) {
 		a.must(n.Close(a.Context()))
 
 		// A start without the setting ends the chain.
-		n = a.open("/data", func(c *node.Config) { c.BackupDir = "/backups" })
+		n = a.open("/data", func(c *node.Config) { c.BackupDir, c.BackupEvery = "/backups", -1 })
 		unlogged := a.add(n)
 		_, err = n.Backup(a.Context(), "/backups")
 		a.must(err)

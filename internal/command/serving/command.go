@@ -1,6 +1,7 @@
 package serving
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -41,46 +42,46 @@ type Command struct {
 	Interceptors []grains.Interceptor                                     `kong:"-"`
 	Start        func(context.Context, *quern.Node) (http.Handler, error) `kong:"-"`
 
-	Listen        string        `default:"127.0.0.1:7411" env:"QUERN_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on for gRPC. Port 0 picks a free port."`
-	HTTP          string        `name:"http" default:"127.0.0.1:7412" env:"QUERN_HTTP" placeholder:"HOST:PORT" help:"Address to listen on for HTTP: the JSON API, metrics and health checks."`
-	Web           string        `default:"127.0.0.1:8080" env:"QUERN_WEB" placeholder:"HOST:PORT" help:"Address to listen on for the program's own HTTP routes, if it has any."`
-	Advertise     string        `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address at which clients and other nodes can reach this node's gRPC listener (default: the listener's address)."`
-	Data          string        `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern. The default is ./quern-data, except that --store memory needs no directory."`
-	Store         string        `env:"QUERN_STORE" placeholder:"STORE" suggest:"embedded,replicated,memory" help:"Where to store the grains' states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
-	Reads         string        `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: 'leased' relies on the shard's lease, and 'confirmed' asks the store each time. Use 'confirmed' on machines that may be suspended or restored from a snapshot."`
-	Placement     string        `default:"spread" enum:"spread,leader" env:"QUERN_PLACEMENT" placeholder:"HOW" help:"Which nodes own the shards: 'spread' gives each node an equal share, and 'leader' gives all of them to one node, once all nodes have that setting. Choose 'leader' if one machine can run all handlers."`
-	Consul        string        `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
-	Cluster       string        `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
-	Node          string        `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host name)."`
-	Zone          string        `env:"QUERN_ZONE" placeholder:"NAME" help:"Availability zone or rack of this node. The replicated store spreads its voters over the zones."`
-	Credentials   string        `env:"QUERN_CREDENTIALS" placeholder:"DIR" local:"" help:"The directory 'node' from 'quern credentials'. Its files are the defaults of --access, --tls-cert, --tls-key and --tls-ca."`
-	Access        string        `env:"QUERN_ACCESS" placeholder:"FILE" local:"" help:"Access file that defines each user's rights. It is reloaded when it changes."`
-	Secure        bool          `env:"QUERN_SECURE" help:"Refuse to start unless the node is secured. The node then needs --tls-cert and an --access file that has 'enforce: true', and must not use --allow-plaintext."`
-	Insecure      bool          `env:"QUERN_INSECURE" help:"Serve anyone who can reach the node, unless it enforces an access file. Without this setting, --listen and --http need credentials for any address but loopback."`
-	TLSCert       string        `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" local:"" help:"TLS certificate of this node. Enables TLS on both listeners. The TLS files are reloaded when they change."`
-	TLSKey        string        `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Private key for --tls-cert."`
-	TLSCA         string        `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes. Without --access, every caller needs a certificate."`
-	AllowPlain    bool          `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports. Except on loopback, this needs --insecure."`
-	AllowOrigins  []string      `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas. By default, no origin is allowed."`
-	Shards        *uint32       `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64, or 256 for the memory store. Choose more for a cluster that may grow beyond eight nodes or 64 processors."`
-	ResidentLimit int           `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
-	MemoryBudget  byteSize      `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory, minus the store's caches)."`
-	MaxFollowers  int           `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: one for every 8 KiB of memory, up to 250,000)."`
-	Retention     time.Duration `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
-	TaskLimit     int           `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
-	TaskGrace     time.Duration `env:"QUERN_TASK_GRACE" placeholder:"D" help:"How long a stop or a shard move waits for running tasks; negative for not at all (default: 20s for a move, four fifths of the drain timeout for a stop)."`
-	BackupDir     string        `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"or-bucket" help:"Directory or s3://BUCKET/PREFIX in which the node stores backups (default: none, which disables backups of the running node)."`
-	BackupEvery   time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h. In a cluster, one node writes each backup (default: none, so only 'quern backup' writes backups)."`
-	BackupKeep    int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all)."`
-	Continuous    bool          `name:"backup-continuous" env:"QUERN_BACKUP_CONTINUOUS" help:"Also copy all commits to --backup-dir, once a second, so that any time since the oldest backup can be restored."`
-	StrictFlag    *bool         `name:"strict" env:"QUERN_STRICT" hidden:"" help:"Accepted if true, because every node is strict."`
-	Paused        bool          `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
-	AcceptTypes   bool          `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
-	StartGrace    time.Duration `env:"QUERN_START_GRACE" placeholder:"D" help:"How long /readyz waits for the program's Start to return; negative for not at all (default: 2m)."`
-	DrainTimeout  time.Duration `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
-	LogFormat     string        `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
-	LogLevel      slog.Level    `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" suggest:"debug,info,warn,error" help:"Minimum level to log: debug, info, warn or error."`
-	Config        settingsFile  `env:"QUERN_CONFIG" placeholder:"FILE" help:"YAML configuration file whose keys are the names of these flags."`
+	Listen        string         `default:"127.0.0.1:7411" env:"QUERN_LISTEN" placeholder:"HOST:PORT" help:"Address to listen on for gRPC. Port 0 picks a free port."`
+	HTTP          string         `name:"http" default:"127.0.0.1:7412" env:"QUERN_HTTP" placeholder:"HOST:PORT" help:"Address to listen on for HTTP: the JSON API, metrics and health checks."`
+	Web           string         `default:"127.0.0.1:8080" env:"QUERN_WEB" placeholder:"HOST:PORT" help:"Address to listen on for the program's own HTTP routes, if it has any."`
+	Advertise     string         `env:"QUERN_ADVERTISE" placeholder:"HOST:PORT" help:"Address at which clients and other nodes can reach this node's gRPC listener (default: the listener's address)."`
+	Data          string         `env:"QUERN_DATA" placeholder:"DIR" local:"" help:"Data directory on a local disk. It must be empty or have been created by Quern. The default is ./quern-data, except that --store memory needs no directory."`
+	Store         string         `env:"QUERN_STORE" placeholder:"STORE" suggest:"embedded,replicated,memory" help:"Where to store the grains' states: embedded (in the data directory), replicated (in the data directories of all nodes), a postgres://… URL, or memory (default embedded; replicated with --consul)."`
+	Reads         string         `default:"leased" enum:"leased,confirmed" env:"QUERN_READS" placeholder:"HOW" help:"How a node verifies that it owns a shard before it replies: 'leased' relies on the shard's lease, and 'confirmed' asks the store each time. Use 'confirmed' on machines that may be suspended or restored from a snapshot."`
+	Placement     string         `default:"spread" enum:"spread,leader" env:"QUERN_PLACEMENT" placeholder:"HOW" help:"Which nodes own the shards: 'spread' gives each node an equal share, and 'leader' gives all of them to one node, once all nodes have that setting. Choose 'leader' if one machine can run all handlers."`
+	Consul        string         `env:"QUERN_CONSUL" placeholder:"HOST:PORT" help:"Address of one Consul agent, preferably the local one. Do not use a load balancer in front of several agents."`
+	Cluster       string         `env:"QUERN_CLUSTER" placeholder:"NAME" help:"Name of the cluster to join."`
+	Node          string         `env:"QUERN_NODE" placeholder:"NAME" help:"Name of this node (default: the host name)."`
+	Zone          string         `env:"QUERN_ZONE" placeholder:"NAME" help:"Availability zone or rack of this node. The replicated store spreads its voters over the zones."`
+	Credentials   string         `env:"QUERN_CREDENTIALS" placeholder:"DIR" local:"" help:"The directory 'node' from 'quern credentials'. Its files are the defaults of --access, --tls-cert, --tls-key and --tls-ca."`
+	Access        string         `env:"QUERN_ACCESS" placeholder:"FILE" local:"" help:"Access file that defines each user's rights. It is reloaded when it changes."`
+	Secure        bool           `env:"QUERN_SECURE" help:"Refuse to start unless the node is secured. The node then needs --tls-cert and an --access file that has 'enforce: true', and must not use --allow-plaintext."`
+	Insecure      bool           `env:"QUERN_INSECURE" help:"Serve anyone who can reach the node, unless it enforces an access file. Without this setting, --listen and --http need credentials for any address but loopback."`
+	TLSCert       string         `name:"tls-cert" env:"QUERN_TLS_CERT" placeholder:"FILE" local:"" help:"TLS certificate of this node. Enables TLS on both listeners. The TLS files are reloaded when they change."`
+	TLSKey        string         `name:"tls-key" env:"QUERN_TLS_KEY" placeholder:"FILE" local:"" help:"Private key for --tls-cert."`
+	TLSCA         string         `name:"tls-ca" env:"QUERN_TLS_CA" placeholder:"FILE" local:"" help:"Certificate authorities for verifying clients and other nodes. Without --access, every caller needs a certificate."`
+	AllowPlain    bool           `name:"allow-plaintext" env:"QUERN_ALLOW_PLAINTEXT" help:"Accept plain-text connections as well as TLS on the same ports. Except on loopback, this needs --insecure."`
+	AllowOrigins  []string       `name:"allow-origin" env:"QUERN_ALLOW_ORIGIN" placeholder:"ORIGIN" help:"Web origin, such as https://app.example.com, whose pages may call the HTTP listener from a browser (CORS). Separate several origins with commas. By default, no origin is allowed."`
+	Shards        *uint32        `env:"QUERN_SHARDS" placeholder:"N" help:"Number of shards to create in a new store. It must be a power of two. An existing store keeps the number that it was created with. The default is 64, or 256 for the memory store. Choose more for a cluster that may grow beyond eight nodes or 64 processors."`
+	ResidentLimit int            `env:"QUERN_RESIDENT_LIMIT" placeholder:"N" help:"Number of grains to keep in memory (default: one per 2 KiB of memory)."`
+	MemoryBudget  byteSize       `env:"QUERN_MEMORY_BUDGET" placeholder:"SIZE" help:"Memory for grains and for the cached entries of tables and feeds, such as 512MiB (default: a quarter of the memory, minus the store's caches)."`
+	MaxFollowers  int            `env:"QUERN_MAX_FOLLOWERS" placeholder:"N" help:"Limit on the followers and watchers of this node's grains (default: one for every 8 KiB of memory, up to 250,000)."`
+	Retention     time.Duration  `name:"idempotency-retention" default:"24h" env:"QUERN_IDEMPOTENCY_RETENTION" placeholder:"D" help:"How long to keep the result of a write with an idempotency key, at least 1m. Use the same value on all nodes."`
+	TaskLimit     int            `default:"4096" env:"QUERN_TASK_LIMIT" placeholder:"N" help:"Number of tasks to run at the same time. Further tasks wait in the store."`
+	TaskGrace     time.Duration  `env:"QUERN_TASK_GRACE" placeholder:"D" help:"How long a stop or a shard move waits for running tasks; negative for not at all (default: 20s for a move, four fifths of the drain timeout for a stop)."`
+	BackupDir     string         `env:"QUERN_BACKUP_DIR" placeholder:"DIR" local:"or-bucket" help:"Directory or s3://BUCKET/PREFIX in which the node stores backups. Without the next three flags, it writes one every day, with the log if the store has one, and keeps the newest three of those (default: none, which disables backups of the running node)."`
+	BackupEvery   *time.Duration `env:"QUERN_BACKUP_EVERY" placeholder:"D" help:"Interval between backups to --backup-dir, such as 1h, or 0 for none. In a cluster, one node writes each backup (default: 24h, or 0 with --backup-keep or --backup-continuous)."`
+	BackupKeep    *int           `env:"QUERN_BACKUP_KEEP" placeholder:"N" help:"Number of backups to keep in --backup-dir. Older ones are deleted after each successful backup (default: all, except as described for --backup-dir)."`
+	Continuous    *bool          `name:"backup-continuous" env:"QUERN_BACKUP_CONTINUOUS" help:"Also copy all commits to --backup-dir, once a second, so that any time since the oldest backup can be restored."`
+	StrictFlag    *bool          `name:"strict" env:"QUERN_STRICT" hidden:"" help:"Accepted if true, because every node is strict."`
+	Paused        bool           `env:"QUERN_PAUSED" help:"Pause messages, reminders and tasks in the shards that this node acquires, until you run 'quern grain resume'."`
+	AcceptTypes   bool           `env:"QUERN_ACCEPT_TYPES" help:"Start even if the types of the kinds may misread or lose stored data."`
+	StartGrace    time.Duration  `env:"QUERN_START_GRACE" placeholder:"D" help:"How long /readyz waits for the program's Start to return; negative for not at all (default: 2m)."`
+	DrainTimeout  time.Duration  `default:"25s" env:"QUERN_DRAIN_TIMEOUT" placeholder:"D" help:"How long to wait for calls in progress during shutdown."`
+	LogFormat     string         `default:"text" enum:"text,json" env:"QUERN_LOG_FORMAT" placeholder:"FORMAT" help:"Log format: text or json."`
+	LogLevel      slog.Level     `default:"info" env:"QUERN_LOG_LEVEL" placeholder:"LEVEL" suggest:"debug,info,warn,error" help:"Minimum level to log: debug, info, warn or error."`
+	Config        settingsFile   `env:"QUERN_CONFIG" placeholder:"FILE" help:"YAML configuration file whose keys are the names of these flags."`
 
 	opened func(ctx context.Context, cfg quern.Config) (node, error) // set by tests; nil means quern.Open
 }
@@ -297,7 +298,10 @@ func (k *Command) config(log *slog.Logger) quern.Config {
 		Interceptors: k.Interceptors,
 		AcceptTypes:  k.AcceptTypes,
 		Paused:       k.Paused, MemoryBudget: int64(k.MemoryBudget), MaxFollowers: k.MaxFollowers, IdempotencyRetention: k.Retention, TaskLimit: k.TaskLimit, AllowOrigins: k.AllowOrigins,
-		BackupEvery: k.BackupEvery, BackupKeep: k.BackupKeep, BackupContinuous: k.Continuous, TaskGrace: k.TaskGrace,
+		BackupKeep: orZero(k.BackupKeep), BackupContinuous: orZero(k.Continuous), TaskGrace: k.TaskGrace,
+	}
+	if k.BackupEvery != nil || k.BackupKeep != nil || k.Continuous != nil { // even a zero turns the default backups off
+		cfg.BackupEvery = cmp.Or(orZero(k.BackupEvery), -1)
 	}
 	if k.Shards != nil {
 		cfg.Shards = *k.Shards
@@ -340,13 +344,14 @@ func (k *Command) check() error {
 
 // checkBackups checks the flags that concern backups.
 func (k *Command) checkBackups() error {
+	every, keep, continuous := orZero(k.BackupEvery), orZero(k.BackupKeep), orZero(k.Continuous)
 	var flag string
 	switch {
-	case k.BackupEvery != 0:
+	case every != 0:
 		flag = "--backup-every"
-	case k.BackupKeep != 0:
+	case keep != 0:
 		flag = "--backup-keep"
-	case k.Continuous:
+	case continuous:
 		flag = "--backup-continuous"
 	case k.BackupDir != "":
 		flag = "--backup-dir"
@@ -356,16 +361,24 @@ func (k *Command) checkBackups() error {
 	switch {
 	case k.store() == quern.StoreMemory:
 		return cli.Usagef("%s: requires a durable store, but --store memory keeps data only while the process runs", flag)
-	case k.BackupEvery != 0 && k.BackupEvery < time.Second:
-		return cli.Usagef("--backup-every %v: must be at least 1s", k.BackupEvery)
-	case k.Continuous && k.postgres():
+	case every != 0 && every < time.Second:
+		return cli.Usagef("--backup-every %v: must be at least 1s, or 0", every)
+	case continuous && k.postgres():
 		return cli.Usagef("--backup-continuous: requires the embedded or the replicated store; on PostgreSQL, archive the server's write-ahead log")
-	case k.BackupKeep < 0:
-		return cli.Usagef("--backup-keep %d: must not be negative", k.BackupKeep)
+	case keep < 0:
+		return cli.Usagef("--backup-keep %d: must not be negative", keep)
 	case k.BackupDir == "":
 		return cli.Usagef("%s: requires --backup-dir", flag)
 	}
 	return nil
+}
+
+// orZero returns the value of an optional flag.
+func orZero[T any](flag *T) (value T) {
+	if flag != nil {
+		value = *flag
+	}
+	return value
 }
 
 // checkStore checks --store together with --consul and --cluster.

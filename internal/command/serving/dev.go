@@ -40,8 +40,8 @@ func (k *Command) keepDevHistory() {
 	if !k.underDev() || k.BackupDir != "" {
 		return
 	}
-	k.BackupDir, k.Continuous = filepath.Join(k.dataDir(), devBackups), true
-	k.BackupEvery, k.BackupKeep = devBackupEvery, devBackupKeep
+	k.BackupDir, k.Continuous = filepath.Join(k.dataDir(), devBackups), new(true)
+	k.BackupEvery, k.BackupKeep = new(devBackupEvery), new(devBackupKeep)
 }
 
 // reportToDev writes the report, given the result of opening the node. After any error but a conflict, the

@@ -34,7 +34,7 @@ func TestUnderDevAProgramReportsDataThatIsInTheWay(t *testing.T) {
 		Run(t.Context(), k, []string{"app", "--data", data, "--shards=1", "--listen=127.0.0.1:0", "--http=127.0.0.1:0"}, &out, &out)
 		var got DevReport
 		text, _ := os.ReadFile(file)
-		if err := json.Unmarshal(text, &got); err != nil || got != (DevReport{data, name == "Article"}) || !k.Continuous {
+		if err := json.Unmarshal(text, &got); err != nil || got != (DevReport{data, name == "Article"}) || !orZero(k.Continuous) {
 			t.Errorf("%s: got %+v, %v:\n%s", name, got, err, &out)
 		}
 	}
@@ -44,7 +44,7 @@ func TestDevLeavesOtherStoresAndOwnBackupsAlone(t *testing.T) {
 	t.Setenv(DevVariable, "unused")
 	for _, k := range []*Command{{Store: quern.StoreMemory}, {Consul: "127.0.0.1:1"}, {BackupDir: "mine"}} {
 		k.keepDevHistory()
-		if k.Continuous {
+		if k.Continuous != nil {
 			t.Errorf("got %+v", k)
 		}
 	}

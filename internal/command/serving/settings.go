@@ -135,7 +135,7 @@ func (s *settings) entry(key, value *yaml.Node, serve *kong.Node) error {
 // interpreted as a YAML number, such as 1e6, unless the flag's parser has to refuse it.
 func literalValue(flag *kong.Flag, value *yaml.Node) string {
 	switch flag.Target.Interface().(type) {
-	case int, *uint32:
+	case int, *int, *uint32:
 		var n float64
 		if cli.CheckNumber(value.Value) == nil && value.Decode(&n) == nil && n == math.Trunc(n) {
 			return strconv.FormatFloat(n, 'f', -1, 64)

@@ -2,6 +2,7 @@ package serving
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -36,6 +37,27 @@ func TestBudgetAndRetention(t *testing.T) {
 		got := f.try(t, "--store", "memory", "--config", serveFile(t, "idempotency-retention: 7d\nmemory-budget: "+text))
 		if got.code != 0 || f.cfg.MemoryBudget != want || f.cfg.IdempotencyRetention.Hours() != 7*24 {
 			t.Errorf("%s: budget %d, want %d; retention %v: %v", text, f.cfg.MemoryBudget, want, f.cfg.IdempotencyRetention, got)
+		}
+	}
+}
+
+// A node applies its default backups only if it gets three zeros.
+func TestAnyBackupFlagReplacesTheDefaults(t *testing.T) {
+	clearEnv(t)
+	for text, want := range map[string]string{
+		"":                         "0s 0 false",
+		"backup-every:":            "0s 0 false",
+		"backup-every: 0":          "-1ns 0 false",
+		"backup-every: 2d":         "48h0m0s 0 false",
+		"backup-keep: 0":           "-1ns 0 false",
+		"backup-keep: 1e1":         "-1ns 10 false",
+		"backup-continuous: false": "-1ns 0 false",
+		"backup-continuous: true":  "-1ns 0 true",
+	} {
+		f := newFake()
+		ran := f.try(t, "--data", t.TempDir(), "--backup-dir", t.TempDir(), "--config", serveFile(t, text))
+		if got := fmt.Sprint(f.cfg.BackupEvery, f.cfg.BackupKeep, f.cfg.BackupContinuous); ran.code != 0 || got != want {
+			t.Errorf("%q: got %s, want %s: %v", text, got, want, ran)
 		}
 	}
 }

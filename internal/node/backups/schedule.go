@@ -162,7 +162,7 @@ func (s *Service) cycle(ctx context.Context, store backedUp) time.Duration {
 		age, turn = NewestAge(nodes), whoseTurn(nodes)
 	}
 	switch {
-	case s.hasOwnLog(ctx, age):
+	case s.hasOwnLog(ctx, age), s.lacksAutomatic(ctx, age):
 	case every == 0 || age < every.Seconds():
 		s.state.update(func() { s.state.err, s.state.failures = nil, 0 })
 		if every == 0 {
@@ -194,6 +194,21 @@ func (s *Service) hasOwnLog(ctx context.Context, newest float64) bool {
 	return s.readTarget(ctx) == nil && lacksIt() // that backup may have finished since the last reading
 }
 
+// lacksAutomatic reports whether an automatic backup is due although the newest backup, which has the given age, is not. Only
+// automatic backups let the log expire, so requested ones must not postpone them. The writer of the newest backup has the turn.
+func (s *Service) lacksAutomatic(ctx context.Context, newest float64) bool {
+	var last *backup.Backup
+	s.state.update(func() { last = s.state.last })
+	if !s.cfg.Automatic || newest >= s.cfg.Every.Seconds() || last == nil || last.Automatic {
+		return false
+	}
+	if s.cfg.Clustered && last.Node != s.cfg.Node {
+		return false
+	}
+	automatic, err := s.latest(ctx, true) // the next cycle reads the target again, and reports a lasting error
+	return err == nil && (automatic == nil || time.Since(automatic.StartedAt) >= s.cfg.Every)
+}
+
 // pause returns the time between two cycles while a backup is due. It doubles with each failure.
 func (s *Service) pause() time.Duration {
 	every := cmp.Or(s.cfg.Every, idleCheck)
@@ -206,12 +221,7 @@ func (s *Service) readTarget(ctx context.Context) error {
 	state := &s.state
 	var before *backup.Backup
 	state.update(func() { before = state.last })
-	o, release, err := s.options(s.cfg.Target)
-	if err != nil {
-		return err
-	}
-	defer release()
-	last, err := backup.Latest(ctx, s.cfg.Store.Info(), o)
+	last, err := s.latest(ctx, false)
 	if err != nil {
 		return err
 	}
@@ -221,6 +231,17 @@ func (s *Service) readTarget(ctx context.Context) error {
 		}
 	})
 	return nil
+}
+
+// latest calls [backup.Latest] for the node's target.
+func (s *Service) latest(ctx context.Context, automatic bool) (*backup.Backup, error) {
+	o, release, err := s.options(s.cfg.Target)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	o.Automatic = automatic
+	return backup.Latest(ctx, s.cfg.Store.Info(), o)
 }
 
 // backUpOnSchedule writes a backup to the node's own target, and reports whether it succeeded. It

@@ -25,7 +25,7 @@ import (
 func TestBackupOfSeveralServers(t *testing.T) {
 	t.Parallel()
 	backups := t.TempDir()
-	b := newBank(t, setting{postgres: true, args: []string{"--backup-dir", backups}}, presentBank)
+	b := newBank(t, setting{postgres: true, args: []string{"--backup-dir", backups, "--backup-every", "0"}}, presentBank)
 	servers := []*pgproc.Server{b.pg, testservice.Postgres(t), testservice.Postgres(t)}
 	others := []string{"--server=pg2=" + servers[1].URL(), "--server=pg3=" + servers[2].URL()}
 	b.storeCommand("add", "pg2", servers[1].URL())

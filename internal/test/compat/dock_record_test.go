@@ -20,7 +20,7 @@ func TestRecordDocks(t *testing.T) {
 	t.Setenv("QUERN_TASK_LIMIT", "16")
 	t.Setenv("QUERN_TASK_GRACE", "-1s")
 	data, backups := filepath.Join(t.TempDir(), "data"), t.TempDir()
-	node := startWriter(t, data, "released", "--backup-dir", backups, "--log-level", "debug")
+	node := startWriter(t, data, "released", "--backup-dir", backups, "--backup-every", "0", "--log-level", "debug")
 	addr := ready(t, node).GRPC
 	recordDocks(t, addr, func() bool { return strings.Contains(node.Stderr(), "sorted the keys of all shards") })
 	run(t, program, "backup", "--addr", addr)

@@ -52,7 +52,7 @@ var (
 func TestRecordEmbedded(t *testing.T) {
 	t.Setenv("SHIFTED_CLOCK", ahead)
 	data, backups := filepath.Join(t.TempDir(), "data"), t.TempDir()
-	node := startWriter(t, data, "released", "--backup-dir", backups)
+	node := startWriter(t, data, "released", "--backup-dir", backups, "--backup-every", "0")
 	addr := ready(t, node).GRPC
 	record(t, addr, "embedded.json")
 	run(t, program, "backup", "--addr", addr)
@@ -142,7 +142,7 @@ func recordServers(t *testing.T, mainURL, consul string) {
 	s3 := s3proc.Start(t)
 	urls := []string{mainURL, testservice.Postgres(t).URL()}
 	node := startWriter(t, t.TempDir(), "released", "--store", mainURL, "--consul", consul, "--cluster", cluster,
-		"--backup-dir", "s3://"+s3.Bucket+"/"+string(recorded))
+		"--backup-dir", "s3://"+s3.Bucket+"/"+string(recorded), "--backup-every", "0")
 	addr := ready(t, node).GRPC
 	run(t, program, "store", "add", serverNames[1], urls[1], "--addr", addr)
 	run(t, program, "store", "balance", "--wait", "--addr", addr)

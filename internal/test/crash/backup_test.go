@@ -132,7 +132,7 @@ func startTraffic(t *testing.T, c *client.Client) *traffic {
 func TestRestoreBackup(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
-	args := []string{"--listen", addr(t), "--shards", "16", "--backup-dir", backups}
+	args := []string{"--listen", addr(t), "--shards", "16", "--backup-dir", backups, "--backup-every", "0"}
 	node := serveBank(t, data, args...)
 	ready(t, node)
 	c := dial(t, args[1])
@@ -191,7 +191,7 @@ func TestRestoreBackup(t *testing.T) {
 func TestOthersGoOn(t *testing.T) {
 	t.Parallel()
 	data, backups := dataFolder(t), filepath.Join(t.TempDir(), "backups")
-	args := []string{"--listen", addr(t), "--shards", "16", "--backup-dir", backups}
+	args := []string{"--listen", addr(t), "--shards", "16", "--backup-dir", backups, "--backup-every", "0"}
 	node := serve(t, data, args...)
 	ready(t, node)
 	ctx := t.Context()

@@ -191,7 +191,7 @@ func TestBadBuckets(t *testing.T) {
 		}
 		checkNoKey(t, s, string(out), t.TempDir())
 	}
-	owner := serve(t, dataFolder(t), "--backup-dir", "s3://backups/taken")
+	owner := serve(t, dataFolder(t), "--backup-dir", "s3://backups/taken", "--backup-every", "0")
 	quern(t, "backup", "--addr", ready(t, owner).GRPC)
 	fails("outside s3://backups/taken", "backup", "s3://backups/other", "--addr", ready(t, owner).GRPC)
 	fails("no backup found", "restore", "s3://backups/other", "--dry-run")

@@ -114,7 +114,7 @@ func TestBackupFolders(t *testing.T) {
 			in.Id = out.GetId()
 		}
 	}
-	c := open(quern.Config{BackupDir: base})
+	c := open(quern.Config{BackupDir: base, BackupEvery: -1})
 	if err := errors.Join(os.Symlink(outside, filepath.Join(base, "link")), os.WriteFile(filepath.Join(base, "file"), nil, 0o600)); err != nil {
 		t.Fatal(err)
 	}

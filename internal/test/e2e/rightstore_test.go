@@ -39,7 +39,7 @@ func TestPostgresLeavesTraces(t *testing.T) {
 	}
 	wantNoStart(t, quern.Config{DataDir: cfg.DataDir}, "belongs to a node on PostgreSQL")
 
-	cfg.BackupDir = t.TempDir()
+	cfg.BackupDir, cfg.BackupEvery = t.TempDir(), -1
 	n := succeeded(quern.Open(ctx, cfg))(t)
 	succeeded(n.Backup(ctx, cfg.BackupDir))(t)
 	if err := n.Close(ctx); err != nil {

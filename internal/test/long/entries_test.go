@@ -95,7 +95,7 @@ func TestTransferOfAMillionEntries(t *testing.T) {
 	want := entriesOf(first)
 	stop()
 
-	second, stop := serveArchiveNode(t, "the importing node", t.TempDir(), "--shards", "16", "--backup-dir", backups)
+	second, stop := serveArchiveNode(t, "the importing node", t.TempDir(), "--shards", "16", "--backup-dir", backups, "--backup-every", "0")
 	run(io.Discard, "import", file, "--addr", second.GRPC)
 	run(io.Discard, "backup", "--addr", second.GRPC)
 	stop()

@@ -35,7 +35,7 @@ func BenchmarkTenMillionKeys(b *testing.B) {
 // includes both the command and the node.
 func keyCosts(b *testing.B, binary string, keys int) map[string]float64 {
 	b.Helper()
-	n := serveNode(b, binary, b.TempDir(), "--backup-dir", b.TempDir())
+	n := serveNode(b, binary, b.TempDir(), "--backup-dir", b.TempDir(), "--backup-every", "0")
 	some := make([]string, 10_000)
 	for from := 0; from < keys; from += len(some) {
 		for i := range some {

@@ -22,9 +22,11 @@ type Backup struct {
 	// the clock of its writer.
 	MadeAt, StartedAt time.Time
 	// Node is the name of the node that wrote the backup, if it is known.
-	Node  string
-	Files int
-	Bytes int64
+	Node string
+	// Automatic is as in [Options].
+	Automatic bool
+	Files     int
+	Bytes     int64
 
 	fs     vfs.FS
 	bucket Bucket // nil if the backup is in fs
@@ -40,7 +42,7 @@ type Backup struct {
 func newBackup(fsys vfs.FS, bucket Bucket, dir string, l *list) *Backup {
 	return &Backup{
 		Dir: dir, MadeAt: l.MadeAt, StartedAt: cmp.Or(l.StartedAt, l.MadeAt), Node: l.Node, Files: len(l.entries), Bytes: l.bytes(),
-		fs: fsys, bucket: bucket, list: l,
+		Automatic: l.Automatic, fs: fsys, bucket: bucket, list: l,
 	}
 }
 

@@ -43,6 +43,7 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 		switch {
 		case err != nil:
 			return nil, err
+		case good && o.Automatic && !b.Automatic:
 		case good && !b.archived && own.sameStore(&b.list.header):
 			return b, nil
 		case good:
@@ -58,6 +59,8 @@ func Latest(ctx context.Context, store storage.Info, o Options) (*Backup, error)
 // them. It deletes nothing if keep is not positive. Prune may be interrupted,
 // and may run while other processes write or prune. If the oldest backup to be kept turns out to be
 // damaged, Prune keeps another one, and returns ErrDamaged after its work.
+//
+// With Options.Automatic, Prune counts and deletes only automatic backups, and keeps no log for the others that are older.
 func Prune(ctx context.Context, store storage.Info, o Options, keep int) (deleted int, err error) {
 	if o = o.withDefaults(); keep <= 0 {
 		return 0, nil
@@ -89,6 +92,10 @@ func Prune(ctx context.Context, store storage.Info, o Options, keep int) (delete
 			unreadable = true
 			continue
 		case b.list.Source != own.Source || !own.sameStore(&b.list.header):
+		case o.Automatic && !b.Automatic:
+			if keep == 0 { // the backup stays, but without its log
+				continue
+			}
 		case keep == 0:
 			err := last.replaces(ctx, b)
 			if err == nil || !good {
