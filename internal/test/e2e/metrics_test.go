@@ -23,7 +23,7 @@ import (
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
 	"github.com/quern-io/quern/grains"
-	"github.com/quern-io/quern/internal/test/repo/manual"
+	"github.com/quern-io/quern/internal/observe/exposition"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testcert"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
@@ -131,14 +131,14 @@ func TestMetricsAreInTheManual(t *testing.T) {
 	for _, m := range unlisted.FindAllStringSubmatch(page.String(), -1) {
 		found[m[1]] = true
 	}
-	for _, m := range manual.Metrics {
+	for _, m := range exposition.Metrics {
 		if !found[m.Name] {
 			t.Errorf("nobody has the metric %s", m.Name)
 		}
 		delete(found, m.Name)
 	}
 	for name := range found {
-		t.Errorf("internal/test/repo/manual does not tell of %s", name)
+		t.Errorf("internal/observe/exposition does not describe %s", name)
 	}
 }
 

@@ -3,10 +3,12 @@ package web
 import (
 	"context"
 	"net/http"
+	"strings"
 
 	"github.com/VictoriaMetrics/metrics"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/observe/exposition"
 	"github.com/quern-io/quern/internal/security/access"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 	"github.com/quern-io/quern/server/internal/listen"
@@ -29,8 +31,10 @@ func (rt *Routes) Site(s *Site) http.Handler {
 	rt.addConsole(s)
 	rt.mux.Handle("GET /metrics", rt.needs(access.Metrics, func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
-		rt.cfg.Control.Metrics.WritePrometheus(w)
-		metrics.WriteProcessMetrics(w)
+		var samples strings.Builder
+		rt.cfg.Control.Metrics.WritePrometheus(&samples)
+		metrics.WriteProcessMetrics(&samples)
+		_, _ = w.Write(exposition.Page(samples.String())) // fails only if the scraper has left
 	}))
 	rt.mux.HandleFunc("GET /healthz", func(w http.ResponseWriter, _ *http.Request) {
 		writeText(w, http.StatusOK, "ok")

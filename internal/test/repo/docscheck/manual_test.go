@@ -7,6 +7,7 @@ import (
 	"regexp"
 	"testing"
 
+	"github.com/quern-io/quern/internal/observe/exposition"
 	"github.com/quern-io/quern/internal/test/repo/manual"
 )
 
@@ -41,7 +42,7 @@ var metric = regexp.MustCompile(`\b(quern_(?:authority|backup|client|kind|lease|
 func TestMetricNames(t *testing.T) {
 	t.Parallel()
 	known := make(map[string]bool)
-	for _, m := range manual.Metrics {
+	for _, m := range exposition.Metrics {
 		known[m.Name] = true
 	}
 	for _, doc := range documents(t) {
