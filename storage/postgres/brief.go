@@ -48,7 +48,7 @@ func (t *readTransaction) sendBrief(ctx context.Context, reads *pgx.Batch) error
 	var epochs []byte
 	first := !b.begun
 	if first {
-		all.Queue(beginSnapshot)
+		t.store.queueBegin(&all)
 		t.store.queueEpochs(&all, &epochs)
 	}
 	all.QueuedQueries = append(all.QueuedQueries, reads.QueuedQueries...)

@@ -141,7 +141,7 @@ func (c cut) close(ctx context.Context) {
 // take starts the snapshots, and decides from which of them each shard is read. If the store has several
 // servers, take pauses their commits for at most the given time.
 func (c cut) take(ctx context.Context, shards uint32, several bool, limit time.Duration) error {
-	if err := c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.begin(ctx) }); err != nil {
+	if err := c.each(ctx, func(ctx context.Context, n *snapshot) error { return n.begin(ctx, several) }); err != nil {
 		return err
 	}
 	if several {
@@ -251,7 +251,14 @@ func (n *snapshot) exec(ctx context.Context, statements string) error {
 
 // begin connects and starts the transaction, without fixing its snapshot. It does not take a connection from
 // the pool, which could not replace that connection while the server rejects logins.
-func (n *snapshot) begin(ctx context.Context) error {
+func (n *snapshot) begin(ctx context.Context, several bool) error {
+	statements := fmt.Sprintf(`%s; SET LOCAL idle_in_transaction_session_timeout = %d; %s`, beginSnapshot, snapshotIdle.Milliseconds(), lockTables)
+	if !n.store.bare.Load() {
+		statements += `; LOCK TABLE $commits IN ACCESS SHARE MODE`
+	}
+	if several {
+		statements += `; LOCK TABLE $homes IN ACCESS SHARE MODE`
+	}
 	return n.call(ctx, func(ctx context.Context) (err error) {
 		if n.conn, err = n.store.dial(ctx, n.store.pool.Config().ConnConfig); err != nil {
 			return err
@@ -260,8 +267,7 @@ func (n *snapshot) begin(ctx context.Context) error {
 			return err
 		}
 		return n.store.checked(func(ctx context.Context, conn *pgx.Conn) error {
-			const statements = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SET LOCAL idle_in_transaction_session_timeout = %d`
-			return conn.PgConn().Exec(ctx, fmt.Sprintf(statements, snapshotIdle.Milliseconds())).Close()
+			return conn.PgConn().Exec(ctx, n.store.expand(statements)).Close()
 		})(ctx, n.conn)
 	})
 }

@@ -97,13 +97,13 @@ func (s *Store) endTransaction(conn *pgx.Conn) {
 // reads the shards' rows, fixes the moment.
 func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn, pinned *pin) (*readTransaction, error) {
 	if pinned != nil {
-		if found, err := pinned.begin(ctx, conn); !found {
+		if found, err := pinned.begin(ctx, s, conn); !found {
 			return nil, err
 		}
 		return &readTransaction{store: s, conn: conn, errs: pinned.errs}, nil
 	}
 	var b pgx.Batch
-	b.Queue(beginSnapshot)
+	s.queueBegin(&b)
 	errs, err := s.sendWithEpochs(ctx, conn, &b)
 	if err != nil {
 		return nil, err
@@ -112,6 +112,17 @@ func (s *Store) beginSnapshot(ctx context.Context, conn *pgx.Conn, pinned *pin) 
 }
 
 const beginSnapshot = `begin isolation level repeatable read read only`
+
+// lockTables must precede the query that fixes a snapshot. A rewrite of a table, as by ALTER TABLE or pg_repack, gives its rows
+// new versions, which no earlier snapshot sees (PostgreSQL's manual, "Concurrency Control", "Caveats"). The lock makes the
+// rewrite wait for the snapshot, or the snapshot for the rewrite. It covers the table hot too.
+const lockTables = `lock table $shards, $states in access share mode`
+
+// queueBegin adds the statements that begin a transaction whose next query fixes its snapshot.
+func (s *Store) queueBegin(b *pgx.Batch) {
+	b.Queue(beginSnapshot)
+	b.Queue(s.sql.lockTables)
+}
 
 // allEpochsQuery returns the number and the epoch of each shard, all in one row. It has no parameter, so the server plans it
 // only once. The condition makes it use the primary key.

@@ -93,7 +93,7 @@ func (s *Store) fetchKeys(ctx context.Context, conn *pgx.Conn, k *keyScan) error
 	k.timeline = timelineOf(conn)
 	epochs := make(map[uint32]uint64, len(k.shards))
 	var b pgx.Batch
-	b.Queue("begin isolation level repeatable read read only")
+	s.queueBegin(&b)
 	queueEpochs(&b, s.sql.epochs, k.shards, epochs)
 	query := s.expand(keysQuery)
 	for i, r := range k.ranges {

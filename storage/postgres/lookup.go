@@ -241,7 +241,7 @@ func (s *Store) fetch(ctx context.Context, conn *pgx.Conn, group []*lookup) erro
 	snapshot := s.server.Load() != nil
 	if snapshot {
 		defer s.rollback(ctx, conn)
-		b.Queue("begin isolation level repeatable read read only")
+		s.queueBegin(&b)
 	}
 	s.queueKeys(&b, group)
 	shards := make([]int32, 0, len(group))

@@ -199,6 +199,7 @@ func (s *Store) export(ctx context.Context, conn *pgx.Conn) (*pin, error) {
 	if conn.PgConn().TxStatus() == 'I' {
 		b.Queue("begin isolation level read committed read only")
 		b.Queue(fmt.Sprintf("set local idle_in_transaction_session_timeout = %d", exporterIdle.Milliseconds()))
+		b.Queue(s.sql.lockTables)
 	}
 	p := &pin{timeline: timelineOf(conn)}
 	b.Queue("select pg_export_snapshot(), txid_current_snapshot()::text").QueryRow(func(row pgx.Row) error {
@@ -210,12 +211,13 @@ func (s *Store) export(ctx context.Context, conn *pgx.Conn) (*pin, error) {
 }
 
 // begin begins a transaction that has the pin's snapshot. It reports false if the server does not have that snapshot.
-func (p *pin) begin(ctx context.Context, conn *pgx.Conn) (found bool, _ error) {
+func (p *pin) begin(ctx context.Context, s *Store, conn *pgx.Conn) (found bool, _ error) {
 	// The name cannot be a parameter, and a batch would prepare a statement for each name.
-	const statements = "begin isolation level repeatable read read only; set transaction snapshot '%s'; select txid_current_snapshot()"
+	// The exporter's lock could end before this transaction has read anything, so it takes its own.
+	const statements = beginSnapshot + "; %s; set transaction snapshot '%s'; select txid_current_snapshot()"
 	err := withGrace(ctx, func(ctx context.Context) error {
-		results, err := conn.PgConn().Exec(ctx, fmt.Sprintf(statements, p.name)).ReadAll()
-		found = err == nil && string(results[2].Rows[0][0]) == p.visible && timelineOf(conn) == p.timeline
+		results, err := conn.PgConn().Exec(ctx, fmt.Sprintf(statements, s.sql.lockTables, p.name)).ReadAll()
+		found = err == nil && string(results[3].Rows[0][0]) == p.visible && timelineOf(conn) == p.timeline
 		return err
 	})
 	if sqlState(err) != "" && !conn.IsClosed() {
