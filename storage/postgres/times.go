@@ -4,8 +4,11 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"math/rand/v2"
+	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/jackc/pgx/v5"
 )
@@ -13,6 +16,8 @@ import (
 const (
 	// oldHorizon is the age, in transactions, beyond which a snapshot makes commits leave the shards' rows alone.
 	oldHorizon = 64
+	// standbyDelay is how long a standby must have been behind for that. An idle one reports its horizon every 10 s.
+	standbyDelay = 15 * time.Second
 	// sweepRows limits the rows that one sweep deletes.
 	sweepRows = 20_000
 )
@@ -23,6 +28,32 @@ type times struct {
 	horizon   atomic.Int64 // the oldest transaction whose row versions the server keeps
 	swept     atomic.Int64 // the horizon at the last sweep
 	clean     atomic.Bool  // this process has added no row since a sweep that left nothing to delete
+
+	mu sync.Mutex
+	// recent has the server's position at each check, from the last one that is at least standbyDelay old.
+	recent []position
+}
+
+// A position is the number that the server's next transaction had at some time.
+type position struct {
+	at   time.Time
+	next int64
+}
+
+// advance notes the server's current position. It returns the number of transactions since the time standbyDelay ago, or
+// math.MaxInt64 if that is not known yet.
+func (t *times) advance(now position) int64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.recent = append(t.recent, now)
+	expired := func(p position) bool { return now.at.Sub(p.at) >= standbyDelay }
+	for len(t.recent) > 1 && expired(t.recent[1]) {
+		t.recent = t.recent[1:]
+	}
+	if !expired(t.recent[0]) {
+		return math.MaxInt64
+	}
+	return now.next - t.recent[0].next
 }
 
 // shardTime returns an SQL expression for the time of the row s of the table of shards.
@@ -57,26 +88,49 @@ func (s *Store) queueTimes(b *pgx.Batch, items []*item) {
 	}
 }
 
+// A holder is the oldest session, or the oldest standby, for which the server keeps row versions.
+type holder struct {
+	Horizon int64 // transaction IDs wrap, so it is only compared for equality
+	Age     int64 // in transactions
+	Standby bool
+	Next    int64 // as in position
+}
+
+// oldestHolder returns the oldest holder, or zero. It ignores a standby that is behind by at most the given number of transactions.
+func oldestHolder(all []holder, usualLag int64) (oldest holder) {
+	for _, h := range all {
+		if h.Age > oldest.Age && (!h.Standby || h.Age > usualLag) {
+			oldest = h
+		}
+	}
+	return oldest
+}
+
 // checkHorizon finds out whether a snapshot, an open transaction or a standby keeps the server from removing
 // old row versions.
 func (s *Store) checkHorizon(ctx context.Context, conn *pgx.Conn) error {
 	// A plain VACUUM has a snapshot, but the server ignores it. The same holds for its parallel workers, which an
 	// ordinary role can recognize only by what they have in common with it.
-	const query = `SELECT x::text::bigint, age(x) > $1 FROM (
-	SELECT backend_xmin FROM pg_stat_activity a WHERE coalesce(datname = current_database(), true) AND NOT EXISTS (
+	const query = `WITH held(x, standby) AS (
+	SELECT backend_xmin, datname IS NULL FROM pg_stat_activity a WHERE coalesce(datname = current_database(), true) AND NOT EXISTS (
 		SELECT FROM pg_stat_progress_vacuum JOIN pg_stat_activity v USING (pid)
 		WHERE v.backend_xmin = a.backend_xmin AND v.application_name = a.application_name AND v.usesysid IS NOT DISTINCT FROM a.usesysid)
-	UNION ALL SELECT xmin FROM pg_replication_slots) AS held(x) WHERE x IS NOT NULL ORDER BY age(x) DESC LIMIT 1`
-	var horizon int64 // transaction IDs wrap, so it is only compared for equality
-	var old bool
-	rows, _ := conn.Query(ctx, query, oldHorizon) // ForEachRow returns the error
-	_, err := pgx.ForEachRow(rows, []any{&horizon, &old}, func() error { return nil })
+	UNION ALL SELECT xmin, true FROM pg_replication_slots)
+	SELECT coalesce(x::text::bigint, 0), coalesce(age(x), 0), coalesce(standby, false), txid_snapshot_xmax(txid_current_snapshot())
+	FROM (SELECT) one LEFT JOIN (SELECT DISTINCT ON (standby) * FROM held WHERE x IS NOT NULL ORDER BY standby, age(x) DESC) oldest ON true`
+	rows, _ := conn.Query(ctx, query) // CollectRows returns the error
+	holders, err := pgx.CollectRows(rows, pgx.RowToStructByPos[holder])
+	var oldest holder
+	if err == nil {
+		oldest = oldestHolder(holders, s.times.advance(position{time.Now(), holders[0].Next}))
+	}
+	old := oldest.Age > oldHorizon
 	err = s.optional(ctx, err, "commits slow down more than necessary during a backup", "SELECT ON pg_stat_activity, pg_stat_progress_vacuum, pg_replication_slots")
 	var others peers
 	if err == nil && old {
 		others, err = s.readPeers(ctx, conn)
 	}
-	s.times.horizon.Store(horizon)
+	s.times.horizon.Store(oldest.Horizon)
 	s.times.appending.Store(old && !others.unequipped)
 	s.heating.Store(s.times.appending.Load() && s.mayHeat(ctx, conn))
 	return err

@@ -65,6 +65,26 @@ func TestOpenSnapshot(t *testing.T) {
 	wantTime(103)
 }
 
+func TestFeedbackOfAStandbyIsNoOpenSnapshot(t *testing.T) {
+	t.Parallel()
+	f := newFarm(t, 1)
+	standby, err := f.servers[0].Standby(t.Context())
+	must(t, err)
+	t.Cleanup(func() { must(t, standby.Close()) })
+	admin(t, standby, `ALTER SYSTEM SET hot_standby_feedback = on`, `ALTER SYSTEM SET wal_receiver_status_interval = '1h'`, `SELECT pg_reload_conf()`)
+	eventually(t, func() bool {
+		return f.is(t, 0, `EXISTS (SELECT FROM pg_stat_replication WHERE backend_xmin IS NOT NULL)`)
+	})
+	s := openSpread(t, f.options(nil))
+	own(t, s, 1)
+	f.exec(t, 0, manyTransactions)
+	must(t, problem(t, s, "main"))
+	wantCommit(t, s, storage.Batch{Shard: 1, Epoch: 5, Time: 101}, storage.Done, nil)
+	if !f.is(t, 0, `time = 101 FROM SCHEMA.shards WHERE shard = 1`) {
+		t.Error("the commit has left the shard's row alone, as during a long snapshot")
+	}
+}
+
 func TestRejectedSweepIsReported(t *testing.T) {
 	t.Parallel()
 	f := newFarm(t, 1)
