@@ -40,7 +40,8 @@ type summand struct {
 //
 // A total reads no states. Each grain contributes exactly once, with the values that it had at some moment during the
 // call, so every acknowledged write is included. That moment is the same for all grains, except in a cluster on the memory
-// store and with several PostgreSQL servers, where a total may include only a part of a transaction.
+// store, where a total may include only a part of a transaction. With several PostgreSQL servers, each server has a moment
+// of its own, and the total fails with OVERLOADED if a transaction across them may have overlapped those.
 //
 // Count returns the same errors as [Index.Scan].
 func (ix Index[S, K]) Count(ctx context.Context, to handles.Invoker) (int64, error) {

@@ -65,6 +65,15 @@ func Pin(ctx context.Context, store any, use func(context.Context) error) error 
 	return Isolate(ctx, store, use)
 }
 
+// Divided is an [Isolator] that can have its shards on several servers, which have no common snapshot.
+type Divided interface {
+	// Several reports whether the store has several servers, or has had them. Isolate then takes no snapshot.
+	Several() bool
+	// IsolateServers is like Isolate, but each server has a moment of its own, with whole joints. If there are
+	// several moments, it first calls ready, and they all lie between the end of that call and the call of read.
+	IsolateServers(ctx context.Context, ready func() error, read func(context.Context) error) error
+}
+
 // Keeper is a store whose snapshots for [Isolator.Isolate] are too scarce to last for minutes, and that has others for that.
 type Keeper interface {
 	// Keep calls use once, and returns its error unchanged. The reader shows the store as in [Isolator.Isolate]. It needs

@@ -48,6 +48,11 @@ func (s *Store) Isolate(ctx context.Context, read func(context.Context) error) e
 		return err
 	}
 	defer s.isolating.leave()
+	return s.isolate(ctx, read)
+}
+
+// isolate is Isolate for a caller that has entered s.isolating.
+func (s *Store) isolate(ctx context.Context, read func(context.Context) error) error {
 	ctx, end := s.bounded(ctx)
 	defer end()
 	pinned, _ := ctx.Value(pinKey{s}).(*pin)
@@ -171,8 +176,13 @@ func (s *Store) judgeAll(packed []byte, timeline string) (errs map[uint32]error)
 
 // snapshotOf returns the snapshot of this store that a context has, or nil.
 func (s *Store) snapshotOf(ctx context.Context) *readTransaction {
-	if taken, ok := storage.SnapshotOf(ctx).(*readTransaction); ok && taken.store == s {
-		return taken
+	switch taken := storage.SnapshotOf(ctx).(type) {
+	case *readTransaction:
+		if taken.store == s {
+			return taken
+		}
+	case *serverSnapshots:
+		return taken.of(s)
 	}
 	return nil
 }

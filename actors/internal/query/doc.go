@@ -26,7 +26,7 @@
 //
 // A page or a total reads one snapshot if the store is a storage.Isolator; see isolate.go. A [Window] keeps such a
 // result, and reads again only the grains or the shards that commits have touched. Several queries share a snapshot through a
-// [Moment], and several windows through [Refresh].
+// [Moment], and several windows through [Refresh]. On several servers, only a total has snapshots; see servers.go.
 //
 // # Consistency of an export
 //

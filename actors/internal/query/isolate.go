@@ -72,7 +72,7 @@ func (s *Scanner) isolateOnce(ctx context.Context, long bool, read func(context.
 	} else {
 		own.markers = s.knownMarkers(kinds...)
 	}
-	return storage.Isolate(context.WithValue(ctx, isolationKey{}, own), s.Records, read)
+	return s.takeSnapshot(context.WithValue(ctx, isolationKey{}, own), read)
 }
 
 // pin calls use with a context in which all calls of isolate show one moment, if the store has snapshots.

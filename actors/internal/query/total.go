@@ -31,6 +31,9 @@ func (s *Scanner) Total(
 	}
 	cost := Cost{Kind: k.Name(), Index: index.Name, Operation: "total"}
 	defer s.measure(time.Now(), &cost)
+	if len(shards) > 1 {
+		ctx = demandWhole(ctx)
+	}
 	err = s.isolate(ctx, func(ctx context.Context) (err error) {
 		if t.Examined() > 0 { // the total starts again
 			t = t.emptyCopy()

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"time"
 )
 
@@ -59,7 +60,11 @@ func Refresh(ctx context.Context, windows []*Window, collect func(context.Contex
 	var err error
 	if ready != nil {
 		s := windows[0].scanner
-		err = s.isolate(reads[len(reads)-1], func(reads context.Context) error {
+		latest := reads[len(reads)-1]
+		if slices.ContainsFunc(ready, (*refresh).totalsShards) {
+			latest = demandWhole(latest)
+		}
+		err = s.isolate(latest, func(reads context.Context) error {
 			if isolated(reads) {
 				if err := collect(ctx); err != nil {
 					return err
@@ -72,6 +77,12 @@ func Refresh(ctx context.Context, windows []*Window, collect func(context.Contex
 		r.end(err)
 	}
 	return results
+}
+
+// totalsShards reports whether the window is a total over several shards.
+func (r *refresh) totalsShards() bool {
+	_, total := r.contents.(*totalContents)
+	return total && len(r.query.shards) > 1
 }
 
 // readWindows reads what is pending. Its only error is errLongRead.
