@@ -147,6 +147,9 @@ func (s *source) addMethod(k *kind, m *method) {
 	if m == nil {
 		return
 	}
+	if m.object != nil && m.object.Signature().TypeParams().Len() > 0 {
+		s.report(m.at, "%s is %s, which cannot have type parameters; write a method for each type, which may call a generic helper", m.goName, m.role)
+	}
 	k.methods = append(k.methods, m)
 	if m.decl == nil {
 		return
