@@ -291,10 +291,7 @@ func (e *effects) encode(s *shard, g *grain, changed bool, into *storev1.Effects
 // decode reverses encode. The argument state is the new state, or nil if the grain keeps its own.
 func (e *effects) decode(s *shard, g *grain, from *storev1.Effects, state State) (changed bool) {
 	if state != nil {
-		g.state = state
-		if g.kind.unstored {
-			s.residents.markWritten(g)
-		}
+		s.residents.adoptState(g, state)
 	}
 	if len(from.GetGuards()) > 0 {
 		e.marks, _ = record.DecodeMarks(from.GetGuards()) // encode has written the record

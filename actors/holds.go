@@ -362,7 +362,7 @@ func (hs *holds) acceptRead(g *grain, c *call) bool {
 	}
 	h := g.extra.hold
 	if h.commits && h.state != nil { // storing it beside the hold would do no harm
-		g.state = h.state
+		hs.shard.residents.adoptState(g, h.state)
 		h.state = nil
 	}
 	due := g.state.Due()

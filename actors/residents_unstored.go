@@ -16,6 +16,14 @@ func (r *residents) mayChangeUnstored(g *grain, c *call) {
 	}
 }
 
+// adoptState gives a grain the state on which the steps of a transaction have run.
+func (r *residents) adoptState(g *grain, state State) {
+	g.state = state
+	if g.kind.unstored {
+		r.markWritten(g)
+	}
+}
+
 // markWritten notes that the unstored fields of a grain may change in this turn.
 func (r *residents) markWritten(g *grain) {
 	if r.written == nil {
