@@ -156,6 +156,9 @@ func (c *checker) fields(n *node, p, old unsafe.Pointer, ref int) (err error) {
 		at, was := unsafe.Add(p, f.offset), old
 		if old != nil {
 			was = unsafe.Add(old, f.offset)
+			if f.role == stored && f.node.plain && f.node.same(at, was) { // most fields are plain and unchanged
+				continue
+			}
 		}
 		growth := c.growth
 		switch {

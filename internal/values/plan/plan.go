@@ -310,7 +310,7 @@ func (n *node) add(of reflect.StructField, f field) {
 	f.name = of.Name
 	f.offset = of.Offset
 	f.ref = n.refs
-	f.lossy = f.omit != nil || f.implicit || f.present || (n.mode&inJSON != 0 && f.label == "" && of.Type.Kind() == reflect.Pointer)
+	f.lossy = f.isLossy()
 	if f.node == nil {
 		n.plain, n.fresh = false, true
 	} else {

@@ -131,15 +131,33 @@ func copyMap(n *node, v reflect.Value) {
 	v.Set(own)
 }
 
+// isLossy reports whether settleField can have an effect on the field.
+func (f *field) isLossy() bool {
+	if f.role != stored {
+		return false
+	}
+	switch f.node.kind {
+	case kindBool, kindInt, kindUint, kindString:
+		return f.guarded // otherwise only the zero value is omitted
+	default:
+		return f.omit != nil || f.implicit || f.present || f.embedsPointer()
+	}
+}
+
+// embedsPointer reports whether the field is a pointer to a struct whose members belong to the outer object.
+func (f *field) embedsPointer() bool {
+	return f.node.kind == kindPointer && f.node.mode&inJSON != 0 && f.label == ""
+}
+
 // settleField gives a field that has changed the value that it has after decoding, if its encoding does not tell it from
 // that value.
 func settleField(f *field, p unsafe.Pointer) {
 	switch {
-	case f.omit != nil && f.omit(p), f.implicit && f.node.value(p).Len() == 0,
-		f.node.kind == kindPointer && target(p) != nil && f.node.elem.inline && !hasMembers(f.node.elem, target(p)):
-		f.node.value(p).SetZero()
 	case f.present:
 		fill(f.node, p)
+	case isReference(f.typ.Kind()) && target(p) == nil:
+	case f.omit != nil && f.omit(p), f.implicit && f.node.value(p).Len() == 0, f.embedsPointer() && !hasMembers(f.node.elem, target(p)):
+		f.node.value(p).SetZero()
 	}
 }
 
