@@ -18,10 +18,14 @@ import (
 )
 
 // JSON turns a function into an HTTP route beside those of [Node.Web], for work that is more than one call,
-// such as a login, a query or a transaction. The JavaScript module calls such a route with post, and repeats
-// a request whose outcome is unknown. So f must be safe to repeat: derive the idempotency keys of its writes
-// from the header Idempotency-Key, which is set to a random value if the client has not sent it. Like Web, the
-// route refuses cookies from a page of another origin. It admits everyone else, unless you pass it to [Route].
+// such as a login, a query or a transaction. Like Web, the route refuses cookies from a page of another origin. It
+// admits everyone else, unless you pass it to [Route].
+//
+// The JavaScript module calls such a route with post, and repeats a request whose outcome is unknown, with the same
+// header Idempotency-Key. Each write that f makes with the request's context gets an idempotency key from that header,
+// the user, the path, its grain and method, and its number among such writes. So a repeat gets the original results. A
+// write that differs in a repeat fails with ID_REUSED, unless it has its own key. To name a new grain, derive the name
+// from the user and the header, which is set to a random value if the client has not sent it.
 //
 // The request must be a POST with up to 1 MiB of JSON that has no unknown fields, and no null in place of a
 // number. It is decoded like the request of a method, so only an empty struct needs no body. The request counts against
@@ -38,7 +42,7 @@ func JSON[Q, A any](f func(w http.ResponseWriter, r *http.Request, in Q) (A, err
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var in Q
 		r = r.WithContext(callinfo.CountWrites(r.Context()))
-		server.ServeJSON(w, r, node.ClientMemory(), &in, func(w http.ResponseWriter) (any, error) { return f(w, r, in) })
+		server.ServeJSON(w, r, node.ClientMemory(), &in, func(w http.ResponseWriter, r *http.Request) (any, error) { return f(w, r, in) })
 	})
 }
 
@@ -60,7 +64,7 @@ func Webhook[Q, A any](verify func(r *http.Request, body []byte) bool, f func(w 
 		var event Q
 		r = r.WithContext(callinfo.CountWrites(r.Context()))
 		signed := func(body []byte) bool { return verify(r, body) }
-		server.ServeWebhook(w, r, node.ClientMemory(), signed, &event, func(w http.ResponseWriter) (any, error) { return f(w, r, event) })
+		server.ServeWebhook(w, r, node.ClientMemory(), signed, &event, func(w http.ResponseWriter, r *http.Request) (any, error) { return f(w, r, event) })
 	})
 }
 

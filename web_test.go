@@ -69,7 +69,10 @@ func TestJSONChecksHeaders(t *testing.T) {
 	})
 	post := func(site, key string) string {
 		r, got := httptest.NewRequestWithContext(t.Context(), http.MethodPost, "/", nil), httptest.NewRecorder()
-		r.Header = http.Header{"Content-Type": {"application/json"}, "Cookie": {"a=b"}, "Sec-Fetch-Site": {site}, "Idempotency-Key": {key}}
+		r.Header = http.Header{"Content-Type": {"application/json"}, "Cookie": {"a=b"}, "Sec-Fetch-Site": {site}}
+		if key != "" {
+			r.Header.Set("Idempotency-Key", key)
+		}
 		route.ServeHTTP(got, r)
 		return got.Body.String()
 	}

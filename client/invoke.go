@@ -10,7 +10,7 @@ import (
 	"github.com/quern-io/quern/internal/observe/tracing"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
-	"github.com/quern-io/quern/internal/wire/op"
+	"github.com/quern-io/quern/internal/wire/writekeys"
 )
 
 // Invoke implements handles.Invoker. In addition to the operation's own errors, it can return the
@@ -18,23 +18,28 @@ import (
 //
 // Audience: libraries.
 func (c *Client) Invoke(ctx context.Context, op *handles.Operation) error {
-	info := callinfo.From(ctx)
-	write := op.Method.Write
-	info.BeginCall(write)
 	var err error
-	switch present, sampled := tracing.Decision(ctx); {
-	case !present:
-		err = c.invoke(ctx, info, op)
-	case !sampled:
-		err = c.invoke(ctx, tracing.AsUnsampled(info), op)
-	default:
-		err = c.invokeTraced(ctx, op)
+	if info := callinfo.From(ctx); info.CountsWrites() {
+		err = writekeys.Invoke(ctx, op, func(ctx context.Context, op *handles.Operation) error { return c.invokeDescribed(ctx, info, op) })
+	} else {
+		err = c.invokeDescribed(ctx, info, op)
 	}
-	info.EndCall(write, err)
 	if (op.Method == invoke.GrainPoll || op.Method == invoke.KeyChanges) && errors.Is(err, failure.Stopping) { // STOPPING would end the watcher or follower
 		return failure.New(failure.Unreachable, "the node is stopping, and no other node can be reached")
 	}
 	return err
+}
+
+// invokeDescribed runs an operation that may have metadata or a trace context.
+func (c *Client) invokeDescribed(ctx context.Context, info *callinfo.Info, op *handles.Operation) error {
+	switch present, sampled := tracing.Decision(ctx); {
+	case !present:
+		return c.invoke(ctx, info, op)
+	case !sampled:
+		return c.invoke(ctx, tracing.AsUnsampled(info), op)
+	default:
+		return c.invokeTraced(ctx, op)
+	}
 }
 
 func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Operation) error {
@@ -62,8 +67,8 @@ func (c *Client) invoke(ctx context.Context, info *callinfo.Info, op *handles.Op
 //
 // Audience: libraries.
 func (c *Client) InvokeAll(ctx context.Context, ops []*handles.Operation) {
-	if info := callinfo.From(ctx); info.CountsWrites() {
-		defer op.CountWrites(info, ops)()
+	if callinfo.From(ctx).CountsWrites() {
+		defer writekeys.Begin(ctx, ops)()
 	}
 	if tracing.Present(ctx) {
 		var span tracing.Span

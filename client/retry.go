@@ -20,7 +20,7 @@ func (e *engine) onError(c *call, err *failure.Error) {
 	case err.Reason == failure.Slow && c.method == invoke.GrainWrite:
 		e.sendSlow(c)
 		return
-	case err.Outcome() == failure.Unknown && err.Reason != failure.Internal && err.Reason != failure.Purged && c.repeatable():
+	case err.Reason.Outcome() == failure.Unknown && err.Reason != failure.Internal && err.Reason != failure.Purged && c.repeatable():
 		c.maybeApplied = true
 	case !err.Retryable() || (c.method == invoke.GrainPoll && (err.Reason == failure.TooManyFollowers || err.Reason == failure.StateTooNew)):
 		// These refusals of a poll are not retried here, so that a new watcher or follower fails quickly.

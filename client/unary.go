@@ -389,7 +389,7 @@ func readFailure(err error) error {
 func (c *Client) failure(ctx context.Context, err error, sent, write bool) *failure.Error {
 	st := status.Convert(err)
 	if ended := ctx.Err(); ended != nil {
-		if e, ok := wire.FromStatus(st); ok && e.Outcome() == failure.NotDone {
+		if e, ok := wire.FromStatus(st); ok && e.Reason.Outcome() == failure.NotDone {
 			return e // ctx is done, but the node's definite rejection did arrive
 		}
 		return contextEnded(ended)

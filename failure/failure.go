@@ -120,8 +120,14 @@ func (e *Error) Is(target error) bool {
 	}
 }
 
-// Outcome reports whether the operation may have been applied.
-func (e *Error) Outcome() Outcome { return e.Reason.Outcome() }
+// Outcome reports whether the operation may have changed anything. That follows from the reason, unless a slow handler has
+// refused after it had written to another grain. Such a refusal is final, but its outcome is [Unknown].
+func (e *Error) Outcome() Outcome {
+	if e.Details()[detailWrote] != "" {
+		return Unknown
+	}
+	return e.Reason.Outcome()
+}
 
 // Retryable reports whether the same call can succeed later.
 func (e *Error) Retryable() bool { return e.Reason.Retryable() }

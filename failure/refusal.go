@@ -46,6 +46,12 @@ func (errorFuncs) Restore(r Refusal, message string, details map[string]string) 
 // made with [Refusal.Refuse].
 func (errorFuncs) Restored(e *Error) bool { return e.refusal != nil && e.refusal.restored }
 
+// detailWrote marks a refusal whose outcome is unknown. As a detail, it is stored and sent wherever the refusal is.
+const detailWrote = "wroteElsewhere"
+
+// AfterWrites returns a refusal whose outcome is unknown.
+func (errorFuncs) AfterWrites(e *Error) *Error { return e.With(detailWrote, "true") }
+
 // refusal holds the fields that only a REFUSED error has. It is immutable.
 type refusal struct {
 	name     Refusal

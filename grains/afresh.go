@@ -58,7 +58,7 @@ func (t *innerCalls) noteRefusal(w *namedWrite, e *failure.Error) {
 	}
 	t.naming.Lock()
 	defer t.naming.Unlock()
-	t.refusal = w.grain + " has refused a write with " + name
+	t.refusal = w.Group + " has refused a write with " + name
 	t.last, t.lastWhy = w, e
 }
 

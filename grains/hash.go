@@ -71,20 +71,25 @@ func (c *coder) hash(prefix []byte, in unsafe.Pointer) (kind.Hash, error) {
 		}
 		return hash, nil
 	}
-	text, isPruned, err := c.plan.AppendCanonical(prefix, in)
+	text, forms, err := c.plan.AppendCanonical(prefix, in)
 	if err != nil {
 		return kind.Hash{}, err
 	}
 	exact := digest(text)
 	hash := kind.Hash{Released: exact, Exact: exact}
-	if !isPruned {
+	if !forms.Pruned {
 		// After an error, older releases cannot have stored a hash of this value.
 		if text, err := c.plan.AppendPruned(prefix, in); err == nil {
 			hash.Released = digest(text)
 		}
 	}
-	if text, found := c.plan.AppendUnpacked(prefix, in); found {
-		hash.Normal = digest(text)
+	if forms.Varies {
+		hash.Normal = exact
+	}
+	if !forms.Normal {
+		if text, err := c.plan.AppendNormal(prefix, in); err == nil { // in UTC, a time may be out of range
+			hash.Normal = digest(text)
+		}
 	}
 	return hash, nil
 }

@@ -8,16 +8,14 @@ import (
 	"sync"
 
 	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
-	"github.com/quern-io/quern/internal/cause/tag"
 	"github.com/quern-io/quern/internal/kind"
-	"github.com/quern-io/quern/internal/values/packed"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
+	"github.com/quern-io/quern/internal/wire/writekeys"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -74,10 +72,10 @@ type innerCalls struct {
 	inherited *callinfo.Info
 	own       callinfo.Info
 
-	naming sync.Mutex       // guards the fields below
-	writes map[string]int64 // number of writes to each grain
-	failed []namedWrite     // writes without a definite result
-	fresh  int64            // number of writes through Afresh
+	writes writekeys.Sequence // has a group for each grain
+
+	naming sync.Mutex // guards the fields below
+	fresh  int64      // number of writes through Afresh
 	homes  map[string]*snapshots
 	// refusal describes the latest refusal that later runs get as a replay, or is empty.
 	refusal string
@@ -119,7 +117,7 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 	case w == nil && !t.needsKey(op):
 		err := t.invokeSigned(ctx, to, by, op, &namedWrite{idempotencyKey: op.IdempotencyKey})
 		t.run.NoteError(err)
-		if isSnapshot(op) && isResult(err) {
+		if writekeys.IsSnapshot(op) && writekeys.IsResult(err) {
 			t.noteSnapshot(op)
 		}
 		return err
@@ -131,37 +129,25 @@ func (t *innerCalls) invoke(ctx context.Context, to handles.Invoker, from signer
 		return t.write(ctx, to, by, op, w)
 	}
 	err := t.write(ctx, to, by, op, w)
-	purged := errors.Is(err, failure.Purged) // the write had a result, so the next one is not its retry
-	if !purged && !isResult(err) {
-		t.naming.Lock()
-		defer t.naming.Unlock()
-		e, _ := errors.AsType[*failure.Error](err)
-		w.unused = tag.Token.In(e)
-		t.failed = append(t.failed, *w)
+	if !t.writes.End(w.Write, err) {
 		return err
 	}
 	taken := t.takeSnapshots(op)
 	e, _ := errors.AsType[*failure.Error](err)
 	switch {
-	case err == nil, purged:
+	case err == nil, errors.Is(err, failure.Purged):
 		return err
 	case e.Reason != failure.IDReused:
 		t.noteRefusal(w, e)
 		return err
 	case taken == nil:
 		return failure.New(failure.IDReused, "an earlier run of this handler sent a different request to %s; "+
-			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers, fencing tokens or state that can change", w.grain)
+			"every run must make the same writes to a grain in the same order, so the requests must not depend on t.Now(), random numbers, fencing tokens or state that can change", w.Group)
 	}
 	if err := t.renumber(ctx, to, from, w, taken); err != nil {
 		return err
 	}
 	return t.invoke(ctx, to, from, op, nil)
-}
-
-// isResult reports whether a write has ended with a reply, or with an error that its retries get too.
-func isResult(err error) bool {
-	e, ok := errors.AsType[*failure.Error](err)
-	return err == nil || (ok && wire.Recorded(e.Reason) && !tag.Token.In(e))
 }
 
 // write performs a write and records the write for the runtime.
@@ -226,31 +212,11 @@ func (t *innerCalls) sign(by *quernv1.GrainCaller, op *handles.Operation, idempo
 	if named {
 		return func() {}
 	}
-	m := op.Request.ProtoReflect()
-	field := m.Descriptor().Fields().ByName("idempotency_key")
-	if field == nil {
-		return func() {}
-	}
-	m.Set(field, protoreflect.ValueOfString(op.IdempotencyKey))
-	return func() { m.Clear(field) }
+	wire.SetIdempotencyKey(op.Request, op.IdempotencyKey)
+	return func() { wire.SetIdempotencyKey(op.Request, "") }
 }
 
 func isCall(o *quernv1.TransactionOperation) bool { return o.GetCall() != nil }
-
-// unsigned returns a copy of a request without the fields that sign sets. A failed write keeps those
-// fields, and must still be recognized if it is retried.
-func unsigned(request proto.Message) proto.Message {
-	if request == nil {
-		return nil
-	}
-	m := proto.Clone(request).ProtoReflect()
-	for _, name := range []protoreflect.Name{"idempotency_key", "callers"} {
-		if field := m.Descriptor().Fields().ByName(name); field != nil && m.Has(field) {
-			m.Clear(field)
-		}
-	}
-	return m.Interface()
-}
 
 // plainCommand returns the GrainCommand of a request, or nil if the request is for a built-in
 // kind.
@@ -264,50 +230,26 @@ func plainCommand(m proto.Message) *command {
 
 // namedWrite is a write together with the idempotency key that nameWrite chose for it.
 type namedWrite struct {
-	grain          string
-	message        protoreflect.FullName
-	request        []byte
+	writekeys.Write
+
 	idempotencyKey string
 	fresh          bool // no later run repeats the key
 	optional       bool // made through Afresh, so a later run may omit it
-	unused         bool // a token has caused its refusal, so its key has no result
 	many           bool // a bulk write, of which some keys may have succeeded
 }
 
 // nameWrite chooses the idempotency key of a write. The first write to a grain uses the handler's
-// ID, and later writes to that grain append a number. The order in which different grains are
-// called therefore does not matter. A retried write keeps its idempotency key. If a retry got a
-// new key, the numbers would depend on which attempts happened to fail.
+// ID, and later writes to that grain append their number.
 func (t *innerCalls) nameWrite(id string, op *handles.Operation) namedWrite {
-	w := namedWrite{grain: op.Kind() + "/" + op.Key, message: proto.MessageName(op.Request), idempotencyKey: id}
-	request := unsigned(op.Request)
-	kind.ClearTokens(request)                                                 // the handler may take its lock again before it retries
-	w.request, _ = proto.MarshalOptions{Deterministic: true}.Marshal(request) // the write itself reports any error
-	t.naming.Lock()
-	defer t.naming.Unlock()
-	for i, failed := range t.failed {
-		if failed.grain == w.grain && failed.message == w.message && packed.Equal(failed.request, w.request) {
-			t.failed = slices.Delete(t.failed, i, i+1)
-			return failed
-		}
-	}
-	// A handler may act on a refusal with another write. If that had a new key, a later run could make both.
-	if i := slices.IndexFunc(t.failed, func(f namedWrite) bool { return f.unused && f.grain == w.grain }); i >= 0 && !op.Method.Many {
-		w.idempotencyKey = t.failed[i].idempotencyKey
-		t.failed = slices.Delete(t.failed, i, i+1)
-		return w
-	}
-	if t.writes == nil {
-		t.writes = make(map[string]int64)
-	}
-	t.writes[w.grain]++
-	if op.Method.Many {
-		w.many = true
+	w := namedWrite{Write: t.writes.Next(op.Kind()+"/"+op.Key, op), idempotencyKey: id, many: op.Method.Many}
+	if w.many {
 		w.idempotencyKey += "*" // keeps a bulk write distinct from single writes to the same keys
 	}
-	if n := t.writes[w.grain]; n > 1 {
-		w.idempotencyKey += "-" + strconv.FormatInt(n, 10)
+	if w.Number > 1 {
+		w.idempotencyKey += "-" + strconv.FormatInt(w.Number, 10)
 	}
+	t.naming.Lock()
+	defer t.naming.Unlock()
 	t.renameRepeated(&w)
 	return w
 }

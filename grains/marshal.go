@@ -82,17 +82,17 @@ func Hash[V any](value V) (uint64, error) {
 	return hash, err
 }
 
-// Hashes is like [Hash], for a value that may contain a protobuf Any. The result of Hash depends on the bytes inside
-// an Any, whose order varies, but the result unpacked does not. The two are equal if there is no Any, or if
-// each was packed deterministically.
+// Hashes is like [Hash], but also returns a hash that is the same for all values with the same meaning. That hash depends
+// neither on the zone of a time, nor on the spelling of a number in raw JSON, nor on how a protobuf Any was packed. For
+// most values, the two are equal.
 //
 // Audience: libraries.
-func Hashes[V any](value V) (hash, unpacked uint64, err error) {
+func Hashes[V any](value V) (hash, normal uint64, err error) {
 	of := valueTypeOf[V]()
 	return of.hashValue(place(of.hashed, value, nil))
 }
 
-func (of *valueType) hashValue(value unsafe.Pointer) (hash, unpacked uint64, err error) {
+func (of *valueType) hashValue(value unsafe.Pointer) (hash, normal uint64, err error) {
 	if of.invalid != nil {
 		return 0, 0, of.invalid
 	}
@@ -100,10 +100,12 @@ func (of *valueType) hashValue(value unsafe.Pointer) (hash, unpacked uint64, err
 		h, err := of.hashed.hash(nil, value)
 		return h.Released, cmp.Or(h.Normal, h.Released), err
 	}
-	text, _, err := of.plan.AppendCanonical(nil, value)
+	text, forms, err := of.plan.AppendCanonical(nil, value)
 	hash = digest(text)
-	if text, found := of.plan.AppendUnpacked(text[:0], value); found {
-		return hash, digest(text), nil
+	if err == nil && !forms.Normal {
+		if text, err := of.plan.AppendNormal(text[:0], value); err == nil {
+			return hash, digest(text), nil
+		}
 	}
 	return hash, hash, describeInvalid(err)
 }

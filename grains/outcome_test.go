@@ -111,7 +111,7 @@ func TestOutcomeAfterInnerCalls(t *testing.T) {
 				}
 				_, err := play.IdempotencyKey("order-17").Call(t.Context(), d.rig, "alice", "")
 				unknown := errors.Is(row.want, failure.OutcomeUnknown)
-				if !errors.Is(err, row.want) || (failure.OutcomeOf(err) == failure.Unknown) != unknown {
+				if !errors.Is(err, row.want) || (failure.OutcomeOf(err) == failure.Unknown) != (unknown || errors.Is(err, errNoSeats)) {
 					t.Fatalf("got %v, want %v", err, row.want)
 				}
 				if !unknown || row.reads {

@@ -103,7 +103,7 @@ func (t *TaskTurn) MarkUpgraded() {
 
 // name returns the Result.Refused of a write. It is a stored format.
 func (w *namedWrite) name() string {
-	return strconv.FormatUint(digest([]byte(w.idempotencyKey+" "+w.grain)), 36)
+	return strconv.FormatUint(digest([]byte(w.idempotencyKey+" "+w.Group)), 36)
 }
 
 // renameRepeated gives a write another idempotency key for each of its refusals that Repeat has set aside.

@@ -3,10 +3,10 @@ package grains
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/handles"
+	"github.com/quern-io/quern/internal/wire/writekeys"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -28,23 +28,13 @@ type snapshots struct {
 	settled, numbered bool
 }
 
-// isSnapshot reports whether an operation is a transaction that only reads.
-func isSnapshot(op *handles.Operation) bool {
-	q, ok := op.Request.(*quernv1.TransactionServiceCommitRequest)
-	return ok && !slices.ContainsFunc(q.GetOperations(), func(o *quernv1.TransactionOperation) bool { return !onlyReads(o) })
-}
-
-func onlyReads(o *quernv1.TransactionOperation) bool {
-	return o.GetCounterGet() != nil || o.GetMapGet() != nil || o.GetCall().GetReadOnly()
-}
-
 // needsKey reports whether an operation of a write method must have an idempotency key. An operation on a
 // lock need not: the owner or the token identifies the request, and leases expire on their own.
 func (t *innerCalls) needsKey(op *handles.Operation) bool {
 	if op.Method.Kind == handles.KindLock {
 		return false
 	}
-	if op.IdempotencyKey != "" || !isSnapshot(op) {
+	if op.IdempotencyKey != "" || !writekeys.IsSnapshot(op) {
 		return true
 	}
 	t.naming.Lock()
@@ -68,7 +58,7 @@ func (t *innerCalls) noteSnapshot(op *handles.Operation) {
 		*home = snapshots{settled: true}
 	}
 	if !home.settled {
-		home.taken = append(home.taken, &handles.Operation{Method: op.Method, Key: op.Key, Request: unsigned(op.Request)})
+		home.taken = append(home.taken, &handles.Operation{Method: op.Method, Key: op.Key, Request: writekeys.Unsigned(op.Request)})
 	}
 }
 
@@ -92,7 +82,7 @@ func (t *innerCalls) renumber(ctx context.Context, to handles.Invoker, from sign
 	for _, op := range taken {
 		op.Reply = new(quernv1.TransactionServiceCommitResponse)
 		err := t.invoke(ctx, to, from, op, w)
-		if errors.Is(err, failure.IDReused) || !isResult(err) {
+		if errors.Is(err, failure.IDReused) || !writekeys.IsResult(err) {
 			return err
 		}
 		t.naming.Lock()

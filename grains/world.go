@@ -9,6 +9,7 @@ import (
 	"github.com/quern-io/quern/handles"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/wire/invoke"
+	"github.com/quern-io/quern/internal/wire/writekeys"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -93,7 +94,7 @@ func (t *innerCalls) testify(op *handles.Operation, w kind.Write, err error) {
 		}
 	case *quernv1.TransactionServiceCommitRequest:
 		for _, o := range q.GetOperations() {
-			if !onlyReads(o) {
+			if writekeys.IsWrite(o) {
 				of, key := grainOf(o)
 				t.witness.Wrote(kind.Write{Kind: of, Key: key, IdempotencyKey: w.IdempotencyKey + " at " + w.Key}, err)
 			}

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -161,8 +160,12 @@ func (c *core) serveOwnKind(write, watch *admit.Endpoint, stream grpc.ServerStre
 		q := &quernv1.GrainServiceWatchRequest{Key: key, Kind: kind, Method: read, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO}
 		return c.watchReplies(ctx, watch, remoteAddr(ctx), q, func(reply []byte) error { return stream.SendMsg(&rawMessage{reply}) })
 	}
+	idempotencyKey, err := wire.IdempotencyKey(md, wire.HeaderIdempotencyKey, nil)
+	if err != nil {
+		return write.Transport.Fail(ctx, err)
+	}
 	out, failed := submit(ctx, c, write, &quernv1.GrainCommand{
-		Key: key, IdempotencyKey: strings.Join(md.Get(wire.HeaderIdempotencyKey), ","),
+		Key: key, IdempotencyKey: idempotencyKey,
 		Kind: kind, Method: method, Request: in.bytes, Encoding: quernv1.Encoding_ENCODING_PROTO,
 	})
 	if failed != nil {

@@ -106,8 +106,11 @@ func grpcMethod[Q, R any, PQ stream.Message[Q]](c *core, e *admit.Endpoint, call
 			if err != nil {
 				return nil, err
 			}
-			if values := metadata.ValueFromIncomingContext(ctx, wire.HeaderIdempotencyKey); len(values) > 0 {
-				wire.AdoptIdempotencyKey(PQ(in), values)
+			if wire.LacksIdempotencyKey(PQ(in)) { // the metadata is copied
+				md, _ := metadata.FromIncomingContext(ctx)
+				if wrong := wire.AdoptIdempotencyKey(PQ(in), md, wire.HeaderIdempotencyKey, nil); wrong != nil {
+					return nil, e.Transport.Fail(ctx, wrong)
+				}
 			}
 			return call(ctx, c, e, in)
 		},

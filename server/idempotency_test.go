@@ -1,9 +1,12 @@
 package server_test
 
 import (
+	"strings"
 	"testing"
 
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -41,5 +44,43 @@ func TestBuiltInServicesTakeTheIdempotencyKeyFromTheHeader(t *testing.T) {
 	_, err := quernv1.NewCounterServiceClient(plain(t, s.GRPCAddr())).Add(ctx, &quernv1.CounterServiceAddRequest{Key: "k"})
 	if err != nil || b.idempotencyKey() != "c" {
 		t.Errorf("over gRPC: got %v after %v", err, b.request)
+	}
+}
+
+func TestUnusableIdempotencyKeysAreRefused(t *testing.T) {
+	t.Parallel()
+	s := start(t, &asked{})
+	for _, test := range []struct {
+		path, body string
+		header     []string
+		says       string
+	}{
+		{addPath, `{"key":"k"}`, []string{"Idempotency-Key", ""}, "is empty"},
+		{addPath, `{"key":"k"}`, []string{"X-Idempotency-Key", "a"}, "X-Idempotency-Key has no effect"},
+		{addPath + "?idempotency_key=a", `{"key":"k"}`, nil, "idempotency_key has no effect"},
+		{addPath, `{"key":"k","idempotencyKey":""}`, nil, "is empty"},
+		{putPath, `{"key":"k","idempotency_key":""}`, nil, "is empty"},
+		{commitPath, `{"key":"k","idempotencyKey":""}`, nil, "is empty"},
+		{"/Order/Pay?key=k", `{}`, []string{"Idempotency-Key", " "}, "is empty"},
+		{"/Order/Pay?key=k", `{}`, []string{"Idempotency_Key", "a"}, "has no effect"},
+		{"/Order/Pay?key=k", `{}`, []string{"Quern-Idempotency-Key", "a"}, "has no effect"},
+		{"/Order/Pay?key=k&idempotencyKey=a", `{}`, nil, "idempotencyKey has no effect"},
+
+		{"/Order/Pay?key=k&idempotencyKey=a", `{}`, []string{"Idempotency-Key", "a"}, ""},
+		{"/Order/Pay?key=idempotency", `{}`, []string{"Quern-Meta-Idempotency-Key", "a"}, ""},
+		{putPath, `{"key":"idempotencyKey","text":"a"}`, nil, ""},
+		{"/quern.v1.CounterService/Get", `{"key":"k"}`, []string{"Idempotency-Key", ""}, ""},
+	} {
+		r := post(t, s, test.path, test.body, test.header...)
+		if (r.code == 200) != (test.says == "") || !strings.Contains(r.body, test.says) {
+			t.Errorf("%v: got %d %s", test, r.code, r.body)
+		}
+	}
+	for name, value := range map[string]string{"idempotency-key": "", "x-idempotency-key": "a"} {
+		ctx := metadata.AppendToOutgoingContext(t.Context(), name, value)
+		_, err := quernv1.NewCounterServiceClient(plain(t, s.GRPCAddr())).Add(ctx, &quernv1.CounterServiceAddRequest{Key: "k"})
+		if status.Code(err) != codes.InvalidArgument {
+			t.Errorf("%s: %q over gRPC: got %v", name, value, err)
+		}
 	}
 }

@@ -257,7 +257,7 @@ func TestOwnRoutesCountTheirBodies(t *testing.T) {
 					r.Header.Set("Content-Type", "application/json")
 					go func() {
 						w := httptest.NewRecorder()
-						server.ServeJSON(w, r, memory, new(struct{}), func(http.ResponseWriter) (any, error) { return 0, nil })
+						server.ServeJSON(w, r, memory, new(struct{}), func(http.ResponseWriter, *http.Request) (any, error) { return 0, nil })
 						reasons <- w.Header().Get("Quern-Reason")
 					}()
 					synctest.Wait()

@@ -33,7 +33,7 @@ func pay(ctx context.Context, cluster handles.Invoker, id, from string, p Paymen
 
 // worthRetrying reports whether the outcome is unknown or the failure is temporary.
 func worthRetrying(err error) bool {
-	if errors.Is(err, failure.Purged) { // every retry would get the same error
+	if errors.Is(err, failure.Refused) || errors.Is(err, failure.Purged) { // every retry would get the same error
 		return false
 	}
 	if e, ok := errors.AsType[*failure.Error](err); ok && e.Retryable() {

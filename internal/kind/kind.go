@@ -168,8 +168,8 @@ type Hash struct {
 	// is 0 if Released already distinguishes the requests, and in results that were stored by
 	// older releases.
 	Exact uint64
-	// Normal is 0 unless the request contains a protobuf Any or a fencing token. It is then as exact as the other
-	// fields, but depends neither on the token nor on how the Any was packed.
+	// Normal is the same for all requests with the same meaning. It depends neither on a fencing token, the zone of a time
+	// and the spelling of a number, nor on how a protobuf Any was packed. It is 0 if the request has none of those.
 	Normal uint64
 }
 

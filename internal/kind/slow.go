@@ -112,15 +112,17 @@ func (r *SlowRun) EndWrite(w Write, err error) {
 	defer r.mu.Unlock()
 	at := slices.Index(r.open, w)
 	r.open = slices.Delete(r.open, at, at+1)
-	// These errors are final, and mean that an earlier run or try has written with this idempotency key.
-	written := errors.Is(err, failure.IDReused) || errors.Is(err, failure.Purged)
+	// These errors are final. They mean that an earlier run or try has written with this idempotency key, or that the
+	// other grain's handler has written before it refused.
+	refused, unknown := errors.Is(err, failure.Refused), failure.OutcomeOf(err) == failure.Unknown
+	written := errors.Is(err, failure.IDReused) || errors.Is(err, failure.Purged) || (refused && unknown)
 	switch {
-	case !written && failure.OutcomeOf(err) == failure.Unknown:
+	case !written && unknown:
 		r.inDoubt = append(r.inDoubt, w)
 	case err == nil, written:
 		r.wrote = true
 		fallthrough
-	case errors.Is(err, failure.Refused):
+	case refused:
 		r.inDoubt = slices.DeleteFunc(r.inDoubt, func(earlier Write) bool { return earlier == w })
 	}
 }

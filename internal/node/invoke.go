@@ -15,6 +15,7 @@ import (
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
 	"github.com/quern-io/quern/internal/wire/op"
+	"github.com/quern-io/quern/internal/wire/writekeys"
 	"github.com/quern-io/quern/keyspace"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
@@ -32,10 +33,12 @@ func (n *Node) Invoke(ctx context.Context, op *handles.Operation) error {
 		ctx, done = n.handlers.BeginWait(ctx)
 		defer done()
 	}
-	write := op.Method.Write
-	info.BeginCall(write)
-	err := n.invokeGuarded(ctx, op)
-	info.EndCall(write, err)
+	var err error
+	if info.CountsWrites() {
+		err = writekeys.Invoke(ctx, op, n.invokeGuarded)
+	} else {
+		err = n.invokeGuarded(ctx, op)
+	}
 	if op.Method == invoke.GrainPoll {
 		return checkPoll(ctx, op.Key, err)
 	}
@@ -250,8 +253,8 @@ func (n *Node) SubmitCommands(c *op.Commands, places []uint32) { n.runtime.Submi
 
 // InvokeAll implements invoke.Batcher.
 func (n *Node) InvokeAll(ctx context.Context, ops []*handles.Operation) {
-	if info := callinfo.From(ctx); info.CountsWrites() {
-		defer op.CountWrites(info, ops)()
+	if callinfo.From(ctx).CountsWrites() {
+		defer writekeys.Begin(ctx, ops)()
 	}
 	if callinfo.From(ctx).UserName() != "" && slices.ContainsFunc(ops, isSlowWrite) {
 		var done func()

@@ -8,6 +8,7 @@ import (
 
 	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
+	"github.com/quern-io/quern/internal/wire/invoke"
 )
 
 // HashRequest returns the hash that distinguishes a retry from a different request with the same
@@ -30,7 +31,7 @@ func HashGuarded(method string, command proto.Message) (kind.Hash, error) {
 		return hash, err
 	}
 	bare := proto.Clone(command)
-	if !kind.ClearTokens(bare) {
+	if !invoke.ClearTokens(bare) {
 		return hash, nil
 	}
 	normal, err := HashRequest(method, bare)

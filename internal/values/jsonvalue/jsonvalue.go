@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"time"
 )
 
 var numberParts = regexp.MustCompile(`^(?:\+|(-))?(\d*)\.?(\d*)(?:[eE]([-+]?\d{1,9}))?$`)
@@ -55,26 +56,64 @@ func Integer(number string) string {
 	return d.sign + d.digits + strings.Repeat("0", d.exponent)
 }
 
-// mapNumbers returns a copy of a valid JSON text in which each number is replaced.
-func mapNumbers(text []byte, replace func(string) string) []byte {
-	out, quoted := make([]byte, 0, len(text)), false
-	for len(text) > 0 {
+// mapScalars returns a copy of a valid JSON text in which each number, and each string with its quotes, is replaced.
+func mapScalars(text []byte, number, quoted func(string) string) []byte {
+	out := make([]byte, 0, len(text))
+	for rest := string(text); rest != ""; {
 		n := 1
-		switch c := text[0]; {
-		case c == '\\':
-			n = 2
+		switch c := rest[0]; {
 		case c == '"':
-			quoted = !quoted
-		case !quoted && (c == '-' || ('0' <= c && c <= '9')):
-			rest := bytes.TrimLeft(text, "0123456789+-.eE")
-			out = append(out, replace(string(text[:len(text)-len(rest)]))...)
-			text = rest
-			continue
+			for ; rest[n] != '"'; n++ {
+				if rest[n] == '\\' {
+					n++
+				}
+			}
+			n++
+			out = append(out, quoted(rest[:n])...)
+		case c == '-' || ('0' <= c && c <= '9'):
+			n = len(rest) - len(strings.TrimLeft(rest, "0123456789+-.eE"))
+			out = append(out, number(rest[:n])...)
+		default:
+			out = append(out, c)
 		}
-		out = append(out, text[:n]...)
-		text = text[n:]
+		rest = rest[n:]
 	}
 	return out
+}
+
+// Normal returns a valid JSON text with one spelling for each number, and with each time of RFC 3339 in UTC. It reports whether
+// the text has either. Stored hashes depend on the result.
+func Normal(text []byte) (_ []byte, found bool) {
+	number := func(number string) string {
+		found = true
+		return shortestNumber(number)
+	}
+	return mapScalars(text, number, func(quoted string) string {
+		var t time.Time
+		if len(quoted) < len(`"2006-01-02T15:04:05Z"`) || quoted[11] != 'T' || t.UnmarshalJSON([]byte(quoted)) != nil {
+			return quoted
+		}
+		found = true
+		return t.UTC().Format(`"` + time.RFC3339Nano + `"`)
+	}), found
+}
+
+// shortestNumber writes a number without trailing zeros in its fraction, and without an exponent unless it needs many zeros.
+func shortestNumber(number string) string {
+	if !strings.ContainsAny(number, "eE") && (!strings.Contains(number, ".") || !strings.HasSuffix(number, "0")) {
+		return number
+	}
+	const maxZeros = 30
+	switch d, ok := parseDecimal(number); {
+	case !ok || d.digits == "" || d.exponent > maxZeros || -d.exponent > len(d.digits)+maxZeros:
+		return canonicalNumber(number)
+	case d.exponent >= 0:
+		return d.sign + d.digits + strings.Repeat("0", d.exponent)
+	default:
+		digits := strings.Repeat("0", max(0, 1-d.exponent-len(d.digits))) + d.digits
+		point := len(digits) + d.exponent
+		return d.sign + digits[:point] + "." + digits[point:]
+	}
 }
 
 // Canonical returns a text that is the same for all spellings of a JSON value. It returns invalid JSON
@@ -83,7 +122,7 @@ func Canonical(text []byte) []byte {
 	if !json.Valid(text) {
 		return text
 	}
-	decoder := json.NewDecoder(bytes.NewReader(mapNumbers(text, canonicalNumber)))
+	decoder := json.NewDecoder(bytes.NewReader(mapScalars(text, canonicalNumber, func(quoted string) string { return quoted })))
 	decoder.UseNumber()
 	var value any
 	if decoder.Decode(&value) != nil {

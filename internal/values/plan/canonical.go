@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"time"
 	"unsafe"
 )
 
@@ -16,6 +17,7 @@ const (
 	standardForm  form = iota // see Plan.AppendJSON
 	canonicalForm             // see Plan.AppendCanonical
 	prunedForm                // see Plan.AppendPruned
+	normalForm                // see Plan.AppendNormal
 )
 
 // AppendCanonical appends an encoding of a Go value that is meant for hashing. The encoding is
@@ -23,13 +25,19 @@ const (
 // Different values therefore have different encodings, but adding or reordering struct fields does
 // not change the encoding. Stored hashes depend on this format. AppendCanonical returns the same
 // errors as [Plan.AppendJSON].
-//
-// If isPruned is true, as it is for most values, [Plan.AppendPruned] would append the same bytes.
-func (p *Plan) AppendCanonical(b []byte, value unsafe.Pointer) (_ []byte, isPruned bool, err error) {
+func (p *Plan) AppendCanonical(b []byte, value unsafe.Pointer) (_ []byte, _ Forms, err error) {
 	e := encoder{plan: p, form: canonicalForm}
 	b, err = e.value(b, p.root, value)
 	e.release()
-	return b, !e.unpruned && !e.irregular, err
+	return b, Forms{Pruned: !e.unpruned && !e.irregular, Normal: !e.abnormal, Varies: e.varies}, err
+}
+
+// Forms relates the canonical form of a value to its other forms.
+type Forms struct {
+	// Pruned and Normal are true if [Plan.AppendPruned] or [Plan.AppendNormal] would append the same bytes, as for most values.
+	Pruned, Normal bool
+	// Varies is true if a value with the same meaning can have another canonical form.
+	Varies bool
 }
 
 // AppendPruned appends the output of encoding/json with sorted members, and without the members that
@@ -97,7 +105,7 @@ func IsBlank(value any) bool {
 func (e *encoder) omitsZero(f *field, p unsafe.Pointer) (zero bool) {
 	n := f.node
 	e.irregular = e.irregular || (f.guarded && n.kind != kindTime) // see zeroTest
-	if e.form != canonicalForm {
+	if e.form == prunedForm {
 		return false
 	}
 	blank := n.mode&quoted == 0 // whether the zero value is known to be blank
@@ -108,6 +116,10 @@ func (e *encoder) omitsZero(f *field, p unsafe.Pointer) (zero bool) {
 		zero = loadUint(p, n.size) == 0
 	case kindPointer, kindSlice, kindMap:
 		zero = target(p) == nil
+	case kindTime:
+		t := (*time.Time)(p)
+		zero, blank = n.value(p).IsZero() || (e.form == normalForm && t.IsZero()), false
+		e.noteSpelling(zero || !t.IsZero())
 	default:
 		zero, blank = n.value(p).IsZero(), false
 	}
@@ -154,7 +166,7 @@ func (e *encoder) canonicalMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byt
 		return nil, err
 	}
 	if n.marshaler.byValue && isSimple(encoded) {
-		return append(b, encoded...), nil
+		return append(b, e.respell(encoded)...), nil
 	}
 	e.irregular = true
 	tree, err := decodeTree(encoded)
@@ -171,7 +183,7 @@ func (e *encoder) canonicalMarshaler(b []byte, n *node, p unsafe.Pointer) ([]byt
 	if encoded, err = json.Marshal(tree); err != nil {
 		return nil, n.cannotBe("written", err)
 	}
-	return append(b, encoded...), nil
+	return append(b, e.respell(encoded)...), nil
 }
 
 // isSimple reports whether compact JSON is a scalar that encoding/json would write in the same way.

@@ -67,7 +67,7 @@ func isBlankJSON(value any) bool {
 // hashesAlike compares both hashed forms of the value that v points to with their definitions.
 func hashesAlike(v reflect.Value, slow *plan.Plan) error {
 	p, at := plan.Of(v.Type().Elem()), v.UnsafePointer()
-	exact, isPruned, err := p.AppendCanonical(nil, at)
+	exact, forms, err := p.AppendCanonical(nil, at)
 	want, _, wrong := slow.AppendCanonical(nil, at)
 	switch {
 	case err != nil && wrong != nil:
@@ -82,8 +82,8 @@ func hashesAlike(v reflect.Value, slow *plan.Plan) error {
 	if err != nil {
 		got = exact
 	}
-	if !bytes.Equal(got, want) || (isPruned && !bytes.Equal(exact, want)) {
-		return fmt.Errorf("%v: the pruned form is %s, want %s; canonical: %s, %t", v.Type(), got, want, exact, isPruned)
+	if !bytes.Equal(got, want) || (forms.Pruned && !bytes.Equal(exact, want)) {
+		return fmt.Errorf("%v: the pruned form is %s, want %s; canonical: %s, %t", v.Type(), got, want, exact, forms.Pruned)
 	}
 	return nil
 }
@@ -164,8 +164,8 @@ func TestCommonRequestsNeedOnePass(t *testing.T) {
 	const want = `{"At":"1970-01-01T00:00:00Z","Lines":[{"L":2}],"To":"bob"}`
 	p, buffer := plan.Of(v.Type().Elem()), make([]byte, 0, 100)
 	allocations := testing.AllocsPerRun(10, func() {
-		if got, isPruned, err := p.AppendCanonical(buffer, v.UnsafePointer()); string(got) != want || !isPruned || err != nil {
-			t.Fatalf("got %s, %t, %v", got, isPruned, err)
+		if got, forms, err := p.AppendCanonical(buffer, v.UnsafePointer()); string(got) != want || !forms.Pruned || err != nil {
+			t.Fatalf("got %s, %t, %v", got, forms.Pruned, err)
 		}
 	})
 	if allocations > 0 {

@@ -64,8 +64,8 @@ type encoder struct {
 	// unpruned is set if the canonical form may differ from the pruned form. irregular is set if
 	// encoding/json may write the value differently, and so has to supply the pruned form.
 	unpruned, irregular bool
-	// unpacks is set by Plan.AppendUnpacked, and foundAny is its result.
-	unpacks, foundAny bool
+	// abnormal is set if the canonical form may differ from the normal form. For varies, see Forms.
+	abnormal, varies bool
 }
 
 // memory returns the scratch memory. The scratch memory is acquired on first use, because most
@@ -105,7 +105,11 @@ func (e *encoder) value(b []byte, n *node, p unsafe.Pointer) ([]byte, error) {
 		b, err := appendScalar(append(b, '"'), n, p)
 		return append(b, '"'), err
 	case kindTime:
-		b, err := (*time.Time)(p).AppendText(append(b, '"'))
+		t := *(*time.Time)(p)
+		if e.form != standardForm {
+			t = e.rezone(t)
+		}
+		b, err := t.AppendText(append(b, '"'))
 		if err != nil {
 			return nil, badTime()
 		}

@@ -15,8 +15,6 @@ type Plan struct {
 	flat   *Flat
 	// unstored is the result of HasUnstored.
 	unstored bool
-	// hasMessages is true if a value can contain a node with kindProtoJSON.
-	hasMessages bool
 	// clears is true if a value can contain a field with the role cleared, and timeKeys if it can contain a map whose keys
 	// are times. Both include the insides of types with marshalers.
 	clears, timeKeys bool
@@ -54,9 +52,6 @@ func newPlan(t reflect.Type) *Plan {
 	p.losses, p.flat = p.compiler.losses, flatten(p.root)
 	p.unstored = p.compiler.unstored
 	p.clears, p.timeKeys = holdsCleared.finds(t), holdsTimeKeys.finds(t)
-	for _, n := range p.compiler.nodes {
-		p.hasMessages = p.hasMessages || n.kind == kindProtoJSON
-	}
 	if m != inMessage {
 		p.losses = appendIgnored(p.losses, t, make(map[reflect.Type]bool))
 	}

@@ -15,7 +15,6 @@ import (
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
 
-	"github.com/quern-io/quern/internal/values/packed"
 	"github.com/quern-io/quern/internal/values/shape"
 )
 
@@ -38,18 +37,6 @@ func AppendProtoJSON(b []byte, m proto.Message) ([]byte, error) {
 func (p *Plan) AppendSparse(b []byte, value unsafe.Pointer) ([]byte, error) {
 	e := encoder{plan: p, sparse: true}
 	return e.root(b, value)
-}
-
-// AppendUnpacked is like [Plan.AppendCanonical], but normalizes each Any; see package packed. The bytes have no
-// meaning unless the value is valid and has an Any, which found reports.
-func (p *Plan) AppendUnpacked(b []byte, value unsafe.Pointer) (_ []byte, found bool) {
-	if !p.hasMessages {
-		return b, false
-	}
-	e := encoder{plan: p, form: canonicalForm, unpacks: true}
-	b, err := e.value(b, p.root, value)
-	e.release()
-	return b, err == nil && e.foundAny
 }
 
 func appendProtoJSON(b []byte, m proto.Message, sparse bool) ([]byte, error) {
@@ -89,11 +76,7 @@ func (e *encoder) protoJSON(b []byte, n *node, p unsafe.Pointer) ([]byte, error)
 	}
 	if e.form != standardForm {
 		encoded, err := Of(n.typ.Elem()).AppendMessage(nil, reflect.ValueOf(m).UnsafePointer())
-		if e.unpacks {
-			var found bool
-			encoded, found = packed.Normalize(encoded)
-			e.foundAny = e.foundAny || found
-		}
+		encoded = e.repack(encoded)
 		return append(base64.StdEncoding.AppendEncode(append(b, '"'), encoded), '"'), err
 	}
 	if err := checkNesting(trail{}, m.ProtoReflect()); err != nil {

@@ -67,7 +67,7 @@ func readPlainCalls(body []byte) (calls []call, ok bool) {
 			case "key":
 				return in.text(&c.Key)
 			case "idempotencyKey":
-				return in.text(&c.IdempotencyKey)
+				return in.text(&c.IdempotencyKey) && c.IdempotencyKey != ""
 			case "request":
 				return in.raw(&c.Request)
 			default:
@@ -86,8 +86,8 @@ func decodeCalls(body []byte) (calls []call, err error) {
 		return nil, errors.New("the body is not an array")
 	}
 	for in.More() {
-		var c call
-		if err := in.Decode(&c); err != nil {
+		c, err := decodeCall(in)
+		if err != nil {
 			return nil, fmt.Errorf("call %d: %w", len(calls), err)
 		}
 		calls = append(calls, c)
@@ -102,6 +102,22 @@ func decodeCalls(body []byte) (calls []call, err error) {
 		return nil, errors.New("the array is followed by more text")
 	}
 	return calls, nil
+}
+
+func decodeCall(in *json.Decoder) (call, error) {
+	var element struct {
+		call
+
+		IdempotencyKey *string `json:"idempotencyKey"`
+	}
+	if err := in.Decode(&element); err != nil || element.IdempotencyKey == nil {
+		return element.call, err
+	}
+	if *element.IdempotencyKey == "" {
+		return call{}, errEmptyIdempotencyKey
+	}
+	element.call.IdempotencyKey = *element.IdempotencyKey
+	return element.call, nil
 }
 
 // check refuses the keys that could differ from those of the same call if it is repeated alone.

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json"
 	"net/http"
 	"slices"
@@ -24,7 +25,6 @@ type withReason struct {
 	http.ResponseWriter
 
 	failed bool // the body is an error, and has not begun
-	wrote  bool // something may have been written, whatever the error's reason says
 	short  bool // see short.go
 }
 
@@ -60,9 +60,7 @@ func (w *withReason) Write(p []byte) (int, error) {
 		body = shorten(p, reason)
 	}
 	v := verdictOf(reason, failure.Refusal(w.Header().Get(httpCode)))
-	if w.wrote {
-		v.Outcome = failure.Unknown.String()
-	}
+	v.Outcome = cmp.Or(w.Header().Get(httpOutcome), v.Outcome)
 	head, _ := json.Marshal(v) // has only strings
 	_, err := w.ResponseWriter.Write(slices.Concat(head[:len(head)-1], []byte(","), body[1:]))
 	return len(p), err

@@ -2,6 +2,7 @@ package web
 
 import (
 	"bytes"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/quern-io/quern/internal/text/textfile"
 	"github.com/quern-io/quern/internal/values/plan"
+	"github.com/quern-io/quern/internal/wire"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
 )
 
@@ -122,10 +124,22 @@ func (c jsonCodec) Unmarshal(data []byte, message any) error {
 	if err := protojson.Unmarshal(body, m); err != nil {
 		return withRemedy(err)
 	}
+	if wire.LacksIdempotencyKey(m) && hasEmptyIdempotencyKey(body) {
+		return errEmptyIdempotencyKey
+	}
 	if hasNull {
 		return checkNumbers(body, m)
 	}
 	return nil
+}
+
+var errEmptyIdempotencyKey = errors.New("the idempotencyKey is empty; send a key, or leave the member out")
+
+// hasEmptyIdempotencyKey reports whether a valid request has "" as its idempotency key. Like any other option, the key may be null.
+func hasEmptyIdempotencyKey(body []byte) bool {
+	var members map[string]json.RawMessage
+	return bytes.Contains(body, []byte("idempotency")) && json.Unmarshal(body, &members) == nil &&
+		(string(members["idempotencyKey"]) == `""` || string(members["idempotency_key"]) == `""`)
 }
 
 // remedies maps a part of an error of protojson to the remedy.

@@ -24,7 +24,7 @@ func readCommit(data []byte, q *quernv1.TransactionServiceCommitRequest) bool {
 		case "key":
 			return in.text(&q.Key)
 		case "idempotencyKey":
-			return in.text(&q.IdempotencyKey)
+			return in.text(&q.IdempotencyKey) && q.IdempotencyKey != ""
 		case "operations":
 			return in.list('[', ']', func() bool { return readCall(&in, q) })
 		default:

@@ -145,7 +145,7 @@ type calledGrain struct {
 }
 
 func grainOf(r *http.Request) *calledGrain {
-	to := &calledGrain{procedure: r.URL.Path, once: strings.Join(r.Header[httpIdempotencyKey], ",")}
+	to := &calledGrain{procedure: r.URL.Path}
 	to.hasJSON = r.ContentLength > 0 && r.Header.Get("Content-Encoding") == "" && strings.HasPrefix(r.Header.Get("Content-Type"), jsonType)
 	encoded := r.Header[httpBinaryKey]
 	for i, name := range encoded {
@@ -157,12 +157,15 @@ func grainOf(r *http.Request) *calledGrain {
 		encoded[i] = string(b)
 	}
 	inHeaders := slices.Concat(r.Header[httpKey], encoded)
-	inQuery, wrong := keysInQuery(r.Method, r.URL.RawQuery)
+	query, wrong := parseQuery(r.Method, r.URL.RawQuery)
 	if wrong != nil && (len(inHeaders) == 0 || strings.Contains("&"+r.URL.RawQuery, "&key=")) {
 		to.err = failure.New(failure.InvalidKey, "the URL's query is malformed: %v; percent-encode the grain's key (write '&' as %%26, '%%' as %%25 and ';' as %%3B)", wrong)
 		return to
 	}
-	to.key, to.err = wire.OnlyKey(inQuery, inHeaders)
+	to.key, to.err = wire.OnlyKey(query["key"], inHeaders)
+	if to.err == nil && r.Method == http.MethodPost {
+		to.once, to.err = wire.IdempotencyKey(r.Header, httpIdempotencyKey, query)
+	}
 	return to
 }
 
@@ -171,9 +174,9 @@ func hasParameter(r *http.Request, pair string) bool {
 	return strings.Contains("&"+r.URL.RawQuery+"&", "&"+pair+"&")
 }
 
-// keysInQuery returns the values of the parameter "key". It rejects a parameter without "=", which
+// parseQuery is like url.ParseQuery, but rejects a parameter without "=", which
 // is usually the rest of a key whose "&" was not escaped. Only a GET may have a cache buster.
-func keysInQuery(method, query string) ([]string, error) {
+func parseQuery(method, query string) (url.Values, error) {
 	for parameter := range strings.SplitSeq(query, "&") {
 		if method == http.MethodGet && bareCacheBuster.MatchString(parameter) {
 			continue
@@ -182,8 +185,7 @@ func keysInQuery(method, query string) ([]string, error) {
 			return nil, fmt.Errorf("parameter %.40q has no value", parameter)
 		}
 	}
-	values, err := url.ParseQuery(query)
-	return values["key"], err
+	return url.ParseQuery(query)
 }
 
 // rawCodec passes messages through Connect without decoding them. The string value is the name of

@@ -1,6 +1,7 @@
 package web
 
 import (
+	"cmp"
 	"crypto/rand"
 	"errors"
 	"fmt"
@@ -8,10 +9,13 @@ import (
 	"mime"
 	"net/http"
 	"regexp"
+	"strings"
 	"time"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
+	"github.com/quern-io/quern/internal/wire/writekeys"
 	"github.com/quern-io/quern/server/internal/admit"
 	"github.com/quern-io/quern/server/internal/listen"
 )
@@ -26,15 +30,32 @@ var position = regexp.MustCompile(`^operations\[\d+\](: |$)`)
 // module then reconnects its views, because their user may have changed.
 const httpCookies = "Quern-Cookies"
 
-// RouteFunc runs the function of a program's own route with a writer, and returns its reply.
-type RouteFunc = func(http.ResponseWriter) (any, error)
+// RouteFunc runs the function of a program's own route, and returns its reply.
+type RouteFunc = func(http.ResponseWriter, *http.Request) (any, error)
 
 // ServeJSON serves a request to a program's own route. It decodes the body into the pointer in, calls run,
 // and sends the reply or the error in the same form as a method's. The request's context should count the
 // route's writes; see callinfo.CountWrites. The request counts against the memory, which may be nil.
 func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in any, run RouteFunc) {
-	read := func(body *requestBody) *failure.Error { return readRequest(w, body, in) }
-	serveRoute(w, r, memory, read, run)
+	var key string
+	read := func(body *requestBody) (refused *failure.Error) {
+		refused = readRequest(w, body, in)
+		if refused == nil {
+			key, refused = wire.IdempotencyKey(r.Header, httpIdempotencyKey, r.URL.Query())
+		}
+		return refused
+	}
+	serveRoute(w, r, memory, read, func(w http.ResponseWriter, r *http.Request) (any, error) { return run(w, withKey(r, key)) })
+}
+
+// withKey returns the request that the function of a route gets. The key is the client's idempotency key, or empty.
+func withKey(r *http.Request, key string) *http.Request {
+	if key == "" { // a route may derive its own keys from the header, and all such requests would be retries of the first
+		r.Header.Set(httpIdempotencyKey, newIdempotencyKey())
+		return r
+	}
+	path, _, _ := strings.Cut(r.RequestURI, "?") // http.StripPrefix may have given two routes the same r.URL.Path
+	return r.WithContext(writekeys.ForRoute(r.Context(), cmp.Or(path, r.URL.Path), key))
 }
 
 // readFunc checks and decodes the request of a route.
@@ -62,7 +83,7 @@ func serveRoute(w http.ResponseWriter, r *http.Request, memory *listen.Memory, r
 
 func respond(w http.ResponseWriter, r *http.Request, run RouteFunc) {
 	own := &ownResponse{ResponseWriter: w, presetType: w.Header().Get("Content-Type")}
-	reply, err := run(own)
+	reply, err := run(own, r)
 	if w.Header().Get("Set-Cookie") != "" {
 		w.Header().Set(httpCookies, "changed")
 	}
@@ -102,7 +123,10 @@ func routeFailure(r *http.Request, err error) *failure.Error {
 // outcome of the request is unknown if the route may have written anything.
 func writeRouteError(w http.ResponseWriter, r *http.Request, e *failure.Error, wrote bool) {
 	response := withHeaders(connectError(e, ownDetails(e)), e)
-	_ = errorWriter.Write(&withReason{ResponseWriter: w, wrote: wrote, short: true}, r, response) // fails only if the client has gone
+	if wrote {
+		response.Meta().Set(httpOutcome, failure.Unknown.String())
+	}
+	_ = errorWriter.Write(&withReason{ResponseWriter: w, short: true}, r, response) // fails only if the client has gone
 }
 
 // readRequest checks a request from a page or from a client of the program, and decodes it into the pointer in.
@@ -119,16 +143,10 @@ func readRequest(w http.ResponseWriter, body *requestBody, in any) *failure.Erro
 		return refused
 	}
 	text, refused := body.text()
-	if refused == nil {
-		refused = decodeValue(text, in)
-	}
 	if refused != nil {
 		return refused
 	}
-	if r.Header.Get("Idempotency-Key") == "" { // all such requests would otherwise be retries of the first
-		r.Header.Set("Idempotency-Key", newIdempotencyKey())
-	}
-	return nil
+	return decodeValue(text, in)
 }
 
 // newIdempotencyKey returns a key that cannot be guessed. It begins with the time, so that the latest results of a grain are

@@ -1,4 +1,4 @@
-package kind
+package invoke
 
 import (
 	"google.golang.org/protobuf/proto"
