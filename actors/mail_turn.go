@@ -235,6 +235,10 @@ func (ml *mail) endRun(g *grain, ib *inbox, msg *message, err error) {
 	if e, ok := err.(*failure.Error); ok && e.Reason == failure.Refused && msg.GetRefusal() == nil {
 		refused = e
 	}
+	if refused != nil && msg.isEntry() && !s.subscriptions.mayRefuse(g, msg) {
+		msg.Failures = max(msg.GetFailures(), record.KeepsFailing)
+		refused, err = nil, unhandledRefusal(refused)
+	}
 	switch {
 	case isNotAdmitted(err):
 		ml.retryNotAdmitted(g, msg, asFailure(err))

@@ -3,12 +3,14 @@ package actors
 import (
 	"log/slog"
 	"slices"
+	"strings"
 
 	"google.golang.org/protobuf/proto"
 
 	"github.com/quern-io/quern/actors/internal/host"
 	"github.com/quern-io/quern/actors/internal/record"
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/internal/kind/fanout"
 	"github.com/quern-io/quern/keyspace"
 	storev1 "github.com/quern-io/quern/messages/quern/store/v1"
@@ -290,6 +292,26 @@ func (sb *subscriptions) sendAcks() {
 		}
 	}
 	sb.acks = nil
+}
+
+// mayRefuse reports whether the refusal of an entry ends its subscription. That loses the later entries, so either the
+// publisher must have a handler for it, or the subscriber must not exist. Otherwise the entry is stuck.
+func (sb *subscriptions) mayRefuse(g *grain, msg *message) bool {
+	if state, ok := g.state.(kind.Deletable); ok && state.Absent() {
+		return true
+	}
+	rt := sb.shard.rt
+	index := rt.catalog.KnownIndex(msg.GetFromKind())
+	if index < 0 {
+		return false
+	}
+	publisher, ok := rt.kinds[index].kind.(kind.Publisher)
+	return ok && publisher.HandlesRefusal(rt.catalog.Names(msg.GetKind()), msg.header().GetMethod())
+}
+
+func unhandledRefusal(why *failure.Error) error {
+	return failure.New(failure.HandlerFailed, "the entry was refused with %s; to end the subscription instead, give the publisher an OnRefusal handler",
+		strings.TrimPrefix(why.Error(), "quern: "))
 }
 
 // refused returns a refused entry to its publisher, and turns the entry's message into a marker.

@@ -34,6 +34,8 @@ var (
 	_ kind.Opener     = (*state)(nil)
 	_ kind.Detacher   = (*state)(nil)
 	_ kind.Sizer      = (*state)(nil)
+	_ kind.Deletable  = (*state)(nil)
+	_ kind.Publisher  = (*machine)(nil)
 	_ kind.Restricter = (*machine)(nil)
 )
 

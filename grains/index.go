@@ -202,7 +202,7 @@ func (s *state) List(t *kind.Turn, buffer []byte, only []string) (l kind.Listing
 	case record == nil && s.undecoded().unreadable != nil:
 		return l, s.Open(t)
 	case record == nil:
-		l.Empty = s.absent()
+		l.Empty = s.Absent()
 	case len(m.indexes) > 0:
 		if s, err = m.decodeSupervised(t, record); err != nil {
 			return l, failure.Wrap(kind.ErrUnreadable, failure.Internal, "the state cannot be read: %s", excerpt(err))

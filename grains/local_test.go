@@ -82,7 +82,7 @@ func withDevices(t *testing.T, cfg actors.Config, test func(*testing.T, *devices
 				func(*struct{}, *grains.Turn, grains.Result[struct{}, struct{}]) error { return nil }),
 			grains.OnRead(ping, func(*struct{}, *grains.View, struct{}) (struct{}, error) { return struct{}{}, nil }),
 			grains.OnWrite(uninstall, func(_ *struct{}, t *grains.Turn, _ struct{}) (struct{}, error) {
-				t.Delete()
+				t.DeleteAndCancel()
 				return struct{}{}, nil
 			})))
 		test(t, d)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
 	"sync/atomic"
 	"time"
 	"unsafe"
@@ -27,6 +26,7 @@ const (
 		"put the ID or the token into the request, and check it in the handler"
 	afterDelete mistake = "Put has added an entry to %s after t.Delete(), which removes it when the turn ends; to start over, use Clear"
 	lostTask    mistake = "the task %s never runs, because the turn that starts it also deletes its grain; delete the grain when the task's result arrives"
+	lostMessage mistake = "the delayed message %s is never sent, because the turn that sends it also deletes its grain; send it without a delay, or delete the grain later"
 	twoNames    mistake = "a message or task of %s has two options Named, and only the last name can cancel or replace it"
 	// This mistake fails no turn, because the node corrects it.
 	changingRead mistake = "the read %s has changed the state, and the change was undone; work on a copy, or make the method a write"
@@ -132,13 +132,16 @@ func (v *View) probeKeyTimes() map[timedPut]bool {
 	return *clock.puts
 }
 
-// checkLostTasks reports the tasks that a turn has started and not canceled, although it deletes its grain.
-func (m *machine) checkLostTasks(sent []kind.Message) error {
+// checkLostWork reports the tasks and the delayed messages to other grains that a turn has started and not canceled,
+// although it deletes the grain with the given key.
+func (m *machine) checkLostWork(sent []kind.Message, key string) error {
 	for i := range sent {
-		task := &sent[i]
-		cancels := func(later kind.Message) bool { return later.Cancel && later.Name == task.Name }
-		if task.Timeout != 0 && !slices.ContainsFunc(sent[i+1:], cancels) {
-			return failure.New(failure.HandlerFailed, string(lostTask), m.findTask(task.Method))
+		switch one := &sent[i]; {
+		case one.Due == 0, kind.Cancels(sent[i+1:], one.Name):
+		case one.Timeout != 0:
+			return failure.New(failure.HandlerFailed, string(lostTask), m.findTask(one.Method))
+		case one.Key != key || !m.isNamed(Name(one.Kind)):
+			return failure.New(failure.HandlerFailed, string(lostMessage), one.Kind+"/"+one.Method)
 		}
 	}
 	return nil

@@ -25,8 +25,8 @@ var (
 )
 
 // pads returns a kind whose methods jotFast and jotSlow call a function.
-func pads(do func(grains.AnyTurn)) *grains.Kind {
-	return grains.New("Pad",
+func pads(do func(grains.AnyTurn), more ...grains.Part[[]int]) *grains.Kind {
+	return grains.New("Pad", append(more,
 		grains.OnWrite(jotFast, func(_ *[]int, t *grains.Turn, _ int) (int, error) { do(t); return 0, nil }),
 		grains.OnWrite(jotSlow, func(_ *[]int, t *grains.SlowTurn, _ int) (int, error) { do(t); return 0, nil }),
 		grains.OnWrite(jotLines, func(s *[]int, _ *grains.Turn, lines []int) (int, error) {
@@ -35,7 +35,7 @@ func pads(do func(grains.AnyTurn)) *grains.Kind {
 		}),
 		grains.OnTask(padErase, func(*grains.TaskTurn, int) (int, error) { return 0, nil },
 			func(*[]int, *grains.Turn, grains.Result[int, int]) error { return nil }),
-	).Keeps(padTimes, padFeed)
+	)...).Keeps(padTimes, padFeed)
 }
 
 func TestMistakesFailTheTurn(t *testing.T) {
@@ -47,6 +47,8 @@ func TestMistakesFailTheTurn(t *testing.T) {
 		{"ends with t.Now()", func(t grains.AnyTurn) { padTimes.Put(t, t.Now().UTC(), 1) }},
 		{"after t.Delete()", func(t grains.AnyTurn) { t.Delete(); padTimes.Put(t, time.Time{}, 1) }},
 		{"Pad/Erase never runs", func(t grains.AnyTurn) { padErase.Start(t, 0); t.Delete() }},
+		{"Pad/Lines is never sent", func(t grains.AnyTurn) { jotLines.Send(t, "b", []int{1}, grains.After(time.Hour)); t.Delete() }},
+		{"", func(t grains.AnyTurn) { jotLines.Send(t, t.Key(), []int{1}, grains.After(time.Hour)); t.Delete() }},
 		{"one collection for each period", func(t grains.AnyTurn) { padBrief.Append(t, 1) }},
 		{"ignores IdempotencyKey", func(t grains.AnyTurn) { jotLines.IdempotencyKey("id").Send(t, "b", nil) }},
 		{"two options Named", func(t grains.AnyTurn) { jotLines.Send(t, "b", nil, grains.Named("a"), grains.Named("b")) }},
@@ -71,6 +73,45 @@ func TestMistakesFailTheTurn(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestDeleteLosesNoEarlierWork(t *testing.T) {
+	t.Parallel()
+	later := []grains.SendOption{grains.After(time.Hour), grains.Named("a")}
+	startTask := func(t grains.AnyTurn) { padErase.Start(t, 0, later...) }
+	sendLater := func(t grains.AnyTurn) { jotLines.Send(t, "b", nil, later...) }
+	for _, tt := range []struct {
+		want  string // empty if the deletion succeeds
+		turns [2]func(grains.AnyTurn)
+	}{
+		{"would cancel the task Pad/Erase", [...]func(grains.AnyTurn){startTask, grains.AnyTurn.Delete}},
+		{"would cancel the delayed message Pad/Lines", [...]func(grains.AnyTurn){sendLater, grains.AnyTurn.Delete}},
+		{"", [...]func(grains.AnyTurn){func(t grains.AnyTurn) { jotLines.Send(t, t.Key(), nil, later...) }, grains.AnyTurn.Delete}},
+		{"", [...]func(grains.AnyTurn){startTask, func(t grains.AnyTurn) { t.Delete(); t.Cancel("a") }}},
+		{"", [...]func(grains.AnyTurn){startTask, grains.AnyTurn.DeleteAndCancel}},
+		{"", [...]func(grains.AnyTurn){sendLater, grains.AnyTurn.Purge}},
+	} {
+		step := grains.Write[int, int]("Pad", "Step")
+		w := grainstest.New(t, pads(nil, grains.OnWrite(step, func(_ *[]int, t *grains.Turn, i int) (int, error) { tt.turns[i](t); return 0, nil })))
+		if _, err := step.Call(t.Context(), w, "calls", 0); err != nil {
+			t.Fatal(err)
+		}
+		_, alone := step.Call(t.Context(), w, "calls", 1)
+		txn := handles.NewTxn(w, "steps")
+		step.In(txn, "steps", 0)
+		step.In(txn, "steps", 1)
+		for _, err := range []error{alone, txn.Commit(t.Context())} {
+			if tt.want != "" {
+				wantFailure(t, err, failure.HandlerFailed, tt.want)
+			} else if err != nil {
+				t.Error(err)
+			}
+		}
+		w.Advance(2 * time.Hour)
+		if _, err := step.Call(t.Context(), w, "calls", 1); err != nil {
+			t.Errorf("once the work has ended: %v", err)
+		}
 	}
 }
 

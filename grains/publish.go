@@ -195,6 +195,11 @@ func (m *machine) confirm(t *Turn, request []byte) error {
 	return nil
 }
 
+// HandlesRefusal implements kind.Publisher.
+func (m *machine) HandlesRefusal(kinds []string, method string) bool {
+	return m.refusalOf(&command{Method: method}, kinds) != nil
+}
+
 // entryRefused ends the subscription whose entry has come back, and runs the kind's OnRefusal
 // handler for the subscriber's method, if there is one.
 func (s *state) entryRefused(t *kind.Turn, q *command) (changed bool, err error) {

@@ -55,7 +55,7 @@ func (s *state) Append(b []byte) ([]byte, error) {
 		return append(b, r.record...), nil
 	case r.unreadable != nil:
 		return nil, r.unreadable
-	case s.absent():
+	case s.Absent():
 		return b, nil
 	case !s.checked(): // the grain is being stored without a change, for example with a stored result
 		_, err := m.form.plan.Check(s.value())

@@ -190,7 +190,7 @@ func (m *machine) describeWork(s *state, t *Turn, q *command, a *answer) error {
 	if err != nil || a == nil {
 		return failure.New(failure.InvalidField, "%.100q is not the ID of a message", id)
 	}
-	unfinished := !s.absent() // a program that lacks the task cannot tell, and may be about to be replaced
+	unfinished := !s.Absent() // a program that lacks the task cannot tell, and may be about to be replaced
 	if task := m.findTask(name); task != nil && task.resumption != nil {
 		t.begin()
 		unfinished = task.resumption.unfinished(s, &t.View, string(work))

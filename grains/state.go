@@ -96,8 +96,8 @@ func (m *machine) absentState() *state {
 // If it is vacant, it also ends when its last entry expires.
 var noRecord stateMeta
 
-// absent reports whether the grain does not exist.
-func (s *state) absent() bool { return s.meta == &noRecord }
+// Absent implements kind.Deletable.
+func (s *state) Absent() bool { return s.meta == &noRecord }
 
 // vacant reports whether an entry has created the grain, and its state has never had data. The state must be open.
 func (s *state) vacant() bool { return s.meta != nil && s.meta.vacant }
@@ -345,13 +345,13 @@ func deleteGrain(_ *state, t *Turn, _ *command, a *answer) error {
 	if a != nil {
 		a.Reply, a.Encoding = append(a.Reply[:0], "{}"...), asJSON
 	}
-	t.Delete()
+	t.DeleteAndCancel()
 	return nil
 }
 
 // finish applies the effects of a handler and checks the resulting state.
 func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
-	creates := e.added && !e.deleted && s.absent()
+	creates := e.added && !e.deleted && s.Absent()
 	if e.wrong == nil && len(e.sent) == 0 && !e.deleted && !creates {
 		changed, err = s.sharedState.check(s, t)
 		if changed {
@@ -366,18 +366,18 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 		return false, failure.New(failure.HandlerFailed, "%v; the change was undone", e.wrong)
 	}
 	if e.deleted {
-		if err := s.sharedState.checkLostTasks(e.sent); err != nil {
+		if err := s.sharedState.checkLostWork(e.sent, t.Key()); err != nil {
 			return false, err
 		}
 		s.clear()
 		if t.Entries != nil {
 			t.Entries.ClearAll(!e.purged)
 		}
-		t.Sent = append(t.Sent, kind.Message{Cancel: true, Purge: e.purged})
+		t.Sent = append(t.Sent, kind.Message{Cancel: true, Purge: e.purged, IfIdle: !e.cancels && !e.purged})
 		e.sent = slices.DeleteFunc(e.sent, func(m kind.Message) bool { return m.Due != 0 })
 	}
 	changed, err = s.sharedState.check(s, t)
-	if err == nil && creates && s.absent() {
+	if err == nil && creates && s.Absent() {
 		changed, err = s.create(t)
 	}
 	if err != nil {

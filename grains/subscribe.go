@@ -17,11 +17,12 @@ import (
 // method does not exist, the entry is retried while later entries wait. Other subscribers are not
 // affected. The same holds if the entry cannot be decoded or upgraded.
 //
+// An entry that the subscriber refuses is retried in the same way, and is listed as stuck. But if the feed's kind has an
+// [OnRefusal] handler for m, or the subscriber does not exist, the refusal ends the subscription, and runs that handler.
+//
 // Deleting the feed's grain ends the subscription like [Feed.Unsubscribe]. The subscription also
-// ends if the subscriber refuses an entry, or falls more than 1,000,000 entries behind. A subscriber
-// that keeps failing while more than 100,000 entries or 64 MiB from all its subscriptions wait in
-// its inbox refuses the entry with OVERLOADED. A refusal also runs the
-// [OnRefusal] handler for m, if the feed's kind has one.
+// ends if the subscriber falls more than 1,000,000 entries behind, or keeps failing while more than
+// 100,000 entries or 64 MiB from all its subscriptions wait in its inbox.
 //
 // For a feed of protobuf messages, use [SubscribeValues] instead.
 func (f Feed[V]) Subscribe(t AnyTurn, m WriteMethod[Entry[V], struct{}], subscriber string) {

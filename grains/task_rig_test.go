@@ -79,7 +79,7 @@ func newErrands(t *testing.T, cfg actors.Config, more steps) *errands {
 	e.steps = steps{
 		"start": starts("in", grains.Named("x")), "start deaf": starts("deaf", grains.Named("x")),
 		"cancel": func(t *grains.Turn) error { t.Cancel("x"); return nil },
-		"delete": func(t *grains.Turn) error { t.Delete(); return nil },
+		"delete": func(t *grains.Turn) error { t.DeleteAndCancel(); return nil },
 	}
 	maps.Copy(e.steps, more)
 	e.open(t)

@@ -115,6 +115,7 @@ type AnyTurn interface {
 	Seq() uint64
 	Cancel(name string)
 	Delete()
+	DeleteAndCancel()
 	Purge()
 	more() *effects
 	ownKind() *machine
@@ -132,6 +133,7 @@ type effects struct {
 	schedule string // see kind.Turn.Schedule
 	seq      uint64
 	deleted  bool
+	cancels  bool // the handler has called DeleteAndCancel
 	purged   bool // implies deleted
 	added    bool // the handler has added an entry to a table or a feed
 	sent     []kind.Message
@@ -174,22 +176,29 @@ func (e *effects) begin(t *kind.Turn) {
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.wrong = "", nil
-		e.deleted, e.purged = false, false
+		e.deleted, e.cancels, e.purged = false, false, false
 		e.sent, e.bytes = e.sent[:0], 0
 	}
 }
 
 // Delete deletes the grain if the handler returns no error, regardless of what the state contains
 // at that point. Delete also empties the grain's tables and feeds, and ends the subscriptions to
-// those feeds. It cancels all of the grain's tasks and reminders, including those that are already
-// due and those that this turn has set. Messages that were sent without [After] or [At] are still
-// delivered, and subscribers still receive all entries up to the end of this turn.
+// those feeds. It cancels the grain's reminders to itself, including those that are already due and those that
+// this turn has set. Other messages are still delivered, and subscribers still receive all entries up to the end of this turn.
 //
-// The turn fails if it also starts a task that it does not cancel, or calls [Table.Put] after Delete.
+// The turn fails if the grain has a task that has not ended, or a message to another grain that waits for its [After] or [At],
+// unless the turn cancels it by name. It also fails if it calls [Table.Put] after Delete.
 func (e *effects) Delete() {
 	e.lock()
 	defer e.unlock()
 	e.deleted = true
+}
+
+// DeleteAndCancel is like Delete, but also cancels the tasks and the delayed messages of earlier turns.
+func (e *effects) DeleteAndCancel() {
+	e.lock()
+	defer e.unlock()
+	e.deleted, e.cancels = true, true
 }
 
 // noteEntry records that the handler has added an entry, and reports whether it has deleted its grain before.
@@ -201,7 +210,7 @@ func (e *effects) noteEntry() (deleted bool) {
 	return deleted
 }
 
-// Purge is like Delete, but leaves none of the grain's data. It also drops the entries that subscribers
+// Purge is like DeleteAndCancel, but leaves none of the grain's data. It also drops the entries that subscribers
 // have yet to be sent, and all messages that wait at the grain, whoever has sent them. It erases the
 // results of the grain's idempotency keys, including the result of this call. A retry then fails with
 // PURGED, and is not applied again. Messages that have been sent without [After] or [At] are still

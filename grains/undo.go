@@ -121,7 +121,7 @@ func (s *state) Undo() {
 	}
 	shared.saved = false
 	s.meta = shared.metaAt
-	if s.meta != nil && !s.absent() {
+	if s.meta != nil && !s.Absent() {
 		*s.meta = shared.metaBefore
 	}
 	s.loseIf(shared.snapshot.Restore(s.value()))
@@ -209,7 +209,7 @@ func (shared *sharedState) check(s *state, t *kind.Turn) (changed bool, err erro
 	if s.meta == nil && shared.form.fixed() && shared.form.flat.Check(at) == nil {
 		return !shared.snapshot.Unchanged(at), nil
 	}
-	if s.absent() {
+	if s.Absent() {
 		return shared.checkAbsent(s, t)
 	}
 	growth, err := shared.snapshot.Settle(at)
@@ -242,7 +242,7 @@ func (shared *sharedState) checkAbsent(s *state, t *kind.Turn) (changed bool, er
 // settleAbsent follows a turn that has changed the state. If the grain still has no record, a load would not give it the
 // empty maps and slices that the turn has made. Those of a message are nil already.
 func (s *state) settleAbsent() {
-	if s.absent() && !s.sharedState.form.message {
+	if s.Absent() && !s.sharedState.form.message {
 		s.clear()
 	}
 }

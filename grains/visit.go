@@ -56,7 +56,7 @@ func (s *state) visit(t *kind.Turn, v *kind.Visit, a *answer) (changed bool, err
 	}
 	shared := s.sharedState
 	shared.remindVisited(t)
-	if !s.absent() || !shared.hasEntries(t) {
+	if !s.Absent() || !shared.hasEntries(t) {
 		return changed, nil
 	}
 	if err := shared.remember(s); err != nil {

@@ -111,7 +111,7 @@ func (q *queueTurn) stopTimer(key *queueTimerKey) {
 func (q *queueTurn) runTimers(none) error {
 	q.s.Wake = 0
 	if q.isEmpty() && q.s.Pace.idleAt(q.totalLimit()) <= q.now {
-		q.t.Delete()
+		q.t.DeleteAndCancel()
 		return nil
 	}
 	q.sweep()

@@ -162,7 +162,7 @@ func (r *turn) answerCheck(in jobCheck) error {
 // checkRefused handles a job check of the run that has been refused.
 func (r *turn) checkRefused(in jobCheck) {
 	if in.Tag == "" && r.isParent(in.ID) && r.hasExpired() && !r.Erasing {
-		r.t.Delete()
+		r.t.DeleteAndCancel()
 	}
 	if in.Tag == flushTag && r.Erasing {
 		r.Queued = nil

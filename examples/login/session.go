@@ -43,5 +43,5 @@ func (s *Session) Close(t *grains.Turn) {
 // Disconnect makes the user's open pages prove their sessions again, on all nodes.
 func (*Session) Disconnect(t *grains.TaskTurn, user string) error { return t.EndStreams(user) }
 
-// DisconnectDone deletes the grain. An earlier deletion would cancel the task.
+// DisconnectDone deletes the grain. It cannot be deleted while the task runs.
 func (*Session) DisconnectDone(t *grains.Turn, _ grains.Result[string, struct{}]) { t.Delete() }

@@ -167,9 +167,6 @@ func (c *counter) expire(t *kind.Turn, q *quernv1.CounterServiceExpireRequest, a
 		return false, failure.New(failure.InvalidField, "ttl is %v, must be between 0 and %v", duration.Format(ttl), duration.Format(grains.MaxTTL))
 	}
 	a.Value, a.Found = c.value, c.value != 0 || c.expires != 0
-	if !a.GetFound() {
-		return false, nil
-	}
 	next := counter{value: c.value}
 	if ttl > 0 {
 		// Round up, so that the TTL is never shorter than requested.

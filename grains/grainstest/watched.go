@@ -26,6 +26,7 @@ type engine interface {
 	kind.Reader
 	kind.Aliased
 	kind.Replayer
+	kind.Publisher
 	kind.Restricter
 	kind.Describer
 	kind.Declarer
@@ -113,6 +114,7 @@ type grain interface {
 	kind.Detacher
 	kind.Forgetter
 	kind.Sizer
+	kind.Deletable
 	kind.Opener
 	kind.Indexed
 }

@@ -225,8 +225,5 @@ func (k *expireCommand) Run(ctx context.Context, a *app) error {
 		counted
 		Found bool `json:"found"`
 	}{newCounted(k.Key, reply.GetValue(), 0), reply.GetFound()})
-	if !k.JSON && !reply.GetFound() {
-		fmt.Fprintln(a.stderr, "quern: the counter does not exist, so no expiry was set")
-	}
 	return nil
 }

@@ -73,6 +73,12 @@ type Sizer interface {
 	Size() int
 }
 
+// Deletable is a State that can tell a grain that does not exist from one whose state is zero.
+type Deletable interface {
+	// Absent reports whether the grain does not exist.
+	Absent() bool
+}
+
 // Undoer is a State that is too large to be copied before each turn. Instead of copying the state
 // with Assign, the shard calls Begin before each Apply and Cancel, and calls Undo to roll the turn
 // back.
@@ -219,6 +225,14 @@ type Restricter interface {
 	// RefuseJSON returns an INVALID_FIELD error if the command's request, which is JSON, would be invalid in
 	// a strict command. RefuseJSON may be called concurrently.
 	RefuseJSON(command proto.Message) error
+}
+
+// Publisher is a Kind whose feeds can have subscribers.
+type Publisher interface {
+	Kind
+	// HandlesRefusal reports whether the kind has a handler for the entries that a subscriber's method refuses. The
+	// subscriber's kind has the given names. HandlesRefusal may be called concurrently.
+	HandlesRefusal(kinds []string, method string) bool
 }
 
 // Replayer is a Kind that can convert a stored reply, because a retry may ask for a different

@@ -49,7 +49,8 @@
 //
 // # Refusals
 //
-// A refused entry returns to the publisher like any refused message, and leaves a [MethodRefused]
+// If the publisher has no handler for it and the subscriber exists, a refusal counts as a failure. Otherwise
+// a refused entry returns to the publisher like any refused message, and leaves a [MethodRefused]
 // marker in the subscriber's inbox, which delays the entries behind it. The publisher ends the
 // subscription and replies with a [MethodCancel] message, which removes the marker and those
 // entries. Sequence numbers are never reused, so a receipt or a refusal that belongs to an earlier

@@ -278,7 +278,7 @@ func (g *generator) clientCall() *spec.Call {
 	}
 	step := g.step(oneOf(g, g.keys...), method)
 	if method == spec.Write && step.Script.ID%8 == 0 {
-		step.Script.Actions = slices.Insert(step.Script.Actions, 0, spec.Action{Op: spec.Delete})
+		step.Script.Actions = slices.Insert(step.Script.Actions, 0, spec.Action{Op: spec.DeleteIdle})
 	}
 	return g.identify(&spec.Call{Steps: []spec.Step{step}})
 }
@@ -383,7 +383,7 @@ func (g *generator) script(key string, allowed []spec.Op) *spec.Script {
 	for range oneOf(g, 1, 1, 2, 2, 3, 4) {
 		s.Actions = append(s.Actions, g.action(key, g.ops.choose(g, allowed)))
 	}
-	if s.LosesWork() { // a message or a task would fail forever, so only clientCall makes this mistake
+	if s.LosesWork(key) { // a message or a task would fail forever, so only clientCall makes this mistake
 		s.Actions = slices.DeleteFunc(s.Actions, func(a spec.Action) bool { return a.Op == spec.Delete || a.Op == spec.Purge })
 	}
 	// The reply of a message is discarded, so only a note shows what its handler has seen.

@@ -275,6 +275,8 @@ func (p performer[S, V]) change(s *S, t grains.AnyTurn, a spec.Action) {
 	case spec.Cancel:
 		t.Cancel(a.Name)
 	case spec.Delete:
+		t.DeleteAndCancel()
+	case spec.DeleteIdle:
 		t.Delete()
 	case spec.Purge:
 		t.Purge()
@@ -443,7 +445,7 @@ func isTransient(err error) bool {
 		return false
 	}
 	e, ok := errors.AsType[*failure.Error](err)
-	return !ok || e.Retryable() || e.Outcome() == failure.Unknown
+	return !ok || e.Retryable() || e.Reason.Outcome() == failure.Unknown
 }
 
 // isPlanned reports whether a script has caused a failure. A caller is not told the value of a panic.
@@ -472,8 +474,8 @@ func replyOf(out answer, err error) spec.Reply {
 	return spec.Reply(err.Error())
 }
 
-// isLostWork reports whether a node has failed a turn for the reason of spec.Script.LosesWork.
+// isLostWork reports whether a node has failed a turn because its deletion would lose something.
 func isLostWork(err error) bool {
 	text := err.Error()
-	return errors.Is(err, failure.HandlerFailed) && (strings.Contains(text, "after t.Delete()") || strings.Contains(text, "never runs"))
+	return errors.Is(err, failure.HandlerFailed) && (strings.Contains(text, "t.Delete()") || strings.Contains(text, "also deletes its grain"))
 }

@@ -85,7 +85,7 @@ func (m *localValues) kind(p *process) *grains.Kind {
 		grains.OnTask(talkTask, func(t *grains.TaskTurn, in talk) (none, error) { return use(t, in) },
 			func(*none, *grains.Turn, grains.Result[talk, none]) error { return nil }),
 		grains.OnWrite(deleteModem, func(_ *none, t *grains.Turn, _ none) (none, error) {
-			t.Delete()
+			t.DeleteAndCancel()
 			return none{}, nil
 		}))
 }

@@ -56,7 +56,8 @@ const (
 	Send        Op = "send"        // send Script to the Method of the grain To, with Name, After, Every and User
 	Start       Op = "start"       // start Script as a task, with Name, After, Attempts and User
 	Cancel      Op = "cancel"      // cancel the message, reminder or task with the Name
-	Delete      Op = "delete"      // delete the grain
+	Delete      Op = "delete"      // delete the grain, and cancel all that it has scheduled
+	DeleteIdle  Op = "deleteIdle"  // the same, but fail if that would cancel a task or a message to another grain
 	Purge       Op = "purge"       // purge the grain
 )
 

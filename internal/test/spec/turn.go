@@ -45,7 +45,7 @@ type turn struct {
 // run performs a script on a draft. If the reply is an error, the caller must discard the draft.
 func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 	t.seen = slices.Clone(t.seen) // other worlds share the replies of a job's calls
-	refuses := false
+	refuses, losesEarlier := false, s.Has(DeleteIdle) && !s.Has(Delete) && !s.Has(Purge) && d.hasWorkBeyond(s)
 	for i, a := range s.Actions {
 		t.perform(d, a, fmt.Sprint(t.id, ".", i))
 		if a.Op == Refuse || (a.Op == Require && d.state.Number < a.N) {
@@ -57,7 +57,7 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 		return Failed, false
 	case refuses:
 		return Refused, false
-	case s.LosesWork():
+	case losesEarlier, s.LosesWork(d.key):
 		return Failed, false
 	}
 
@@ -65,7 +65,7 @@ func (t *turn) run(d *draft, s *Script) (reply Reply, ok bool) {
 	switch {
 	case s.Has(Purge):
 		d.purge()
-	case s.Has(Delete):
+	case s.Has(Delete), s.Has(DeleteIdle):
 		d.delete()
 	case s.Has(Put) || s.Has(Measure) || s.Has(Append):
 		d.exists = true
@@ -81,15 +81,27 @@ func (s *Script) failsAt(hour int) bool {
 	return slices.ContainsFunc(s.Actions, func(a Action) bool { return (a.Op == Fail || a.Op == Panic) && hour < a.N })
 }
 
-// LosesWork reports whether a script deletes its grain, and also starts a task that it does not cancel, or later puts a row.
-func (s *Script) LosesWork() bool {
-	at := slices.IndexFunc(s.Actions, func(a Action) bool { return a.Op == Delete || a.Op == Purge })
+// hasWorkBeyond reports whether the grain has a task that has not ended, or a delayed message to another grain, that a
+// script does not cancel.
+func (d *draft) hasWorkBeyond(s *Script) bool {
+	return slices.ContainsFunc(d.scheduled, func(m message) bool {
+		return (m.to != d.key || (m.task && m.note == "")) && !cancels(s.Actions, m.name)
+	})
+}
+
+func cancels(actions []Action, name string) bool {
+	return name != "" && slices.ContainsFunc(actions, func(a Action) bool { return a.Op == Cancel && a.Name == name })
+}
+
+// LosesWork reports whether a script deletes the grain with the given key, and also starts a task or delays a message to another grain
+// without canceling it, or later puts a row.
+func (s *Script) LosesWork(key string) bool {
+	at := slices.IndexFunc(s.Actions, func(a Action) bool { return a.Op == Delete || a.Op == DeleteIdle || a.Op == Purge })
 	if at < 0 {
 		return false
 	}
 	for i, a := range s.Actions {
-		cancels := func(later Action) bool { return later.Op == Cancel && later.Name == a.Name && a.Name != "" }
-		if a.Op == Start && !slices.ContainsFunc(s.Actions[i:], cancels) {
+		if (a.Op == Start || (a.Op == Send && a.After != nil && a.To != key)) && !cancels(s.Actions[i:], a.Name) {
 			return true
 		}
 	}
@@ -152,7 +164,7 @@ func (t *turn) perform(d *draft, a Action, id string) {
 	case Cancel:
 		d.cancel(a.Name)
 
-	case Require, Refuse, Fail, Panic, Delete, Purge:
+	case Require, Refuse, Fail, Panic, Delete, DeleteIdle, Purge:
 		// They decide how the turn ends; see run.
 	case Invoke, Afresh:
 		// The job has made the call; see continueJob.

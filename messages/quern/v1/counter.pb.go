@@ -7,12 +7,13 @@
 package quernv1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -1024,7 +1025,7 @@ func (x *CounterServiceExpireRequest) GetTtl() *durationpb.Duration {
 type CounterServiceExpireResponse struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Value int64                  `protobuf:"varint,1,opt,name=value,proto3" json:"value,omitempty"`
-	// False if the counter does not exist, so there was nothing to expire.
+	// False if the counter was 0 and had no expiry. It gets the expiry in any case.
 	Found         bool `protobuf:"varint,2,opt,name=found,proto3" json:"found,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache

@@ -1,0 +1,37 @@
+package actors
+
+import (
+	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/kind"
+)
+
+// refuseDeletion returns an error if the deletion in sent[at] would cancel a task or a message to another grain, which
+// the program has not canceled by name. The messages before the deletion come from earlier steps of a transaction.
+func (ml *mail) refuseDeletion(g *grain, ib *inbox, sent []kind.Message, at int) error {
+	own, kinds := g.address(), &ml.shard.rt.catalog
+	isOther := func(of, key string) bool { return key != own.key || kinds.StoredName(of) != kinds.StoredName(own.kind) }
+	for i := at - 1; i >= 0; i-- {
+		one := &sent[i]
+		if one.Cancel && one.Name == "" { // an earlier deletion has dealt with the rest
+			return nil
+		}
+		if one.Due != 0 && (one.Timeout != 0 || isOther(one.Kind, one.Key)) && !kind.Cancels(sent[i+1:], one.Name) {
+			return deletionLoses(one.Timeout != 0, one.Kind, one.Method)
+		}
+	}
+	for msg := range ib.schedule.All {
+		if msg.reminder && (msg.awaitsAttempt() || isOther(msg.GetKind(), msg.GetKey())) && !kind.Cancels(sent, msg.GetName()) {
+			return deletionLoses(msg.awaitsAttempt(), msg.GetKind(), msg.handler())
+		}
+	}
+	return nil
+}
+
+func deletionLoses(isTask bool, of, method string) error {
+	what := "the delayed message"
+	if isTask {
+		what = "the task"
+	}
+	return failure.New(failure.HandlerFailed, "t.Delete() would cancel %s %s/%s, so the change was undone; "+
+		"delete the grain once that has ended, or call t.DeleteAndCancel() instead", what, of, method)
+}
