@@ -129,7 +129,7 @@ func TestDueReminderIsCancelled(t *testing.T) {
 		for how, end := range map[string]func(*grains.Turn){
 			"kept":     nil,
 			"Cancel":   func(t *grains.Turn) { t.Cancel("tick") },
-			"Delete":   func(t *grains.Turn) { t.Delete() },
+			"Delete":   func(t *grains.Turn) { t.DeleteAndCancel() },
 			"replaced": func(t *grains.Turn) { act.Send(t, t.Key(), "other", grains.After(time.Hour), grains.Named("tick")) },
 		} {
 			bubble.Subtest(t, when+", "+how, func(t *testing.T) {

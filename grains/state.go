@@ -366,7 +366,7 @@ func (s *state) finish(t *kind.Turn, e *effects) (changed bool, err error) {
 		return false, failure.New(failure.HandlerFailed, "%v; the change was undone", e.wrong)
 	}
 	if e.deleted {
-		if err := s.sharedState.checkLostWork(e.sent, t.Key()); err != nil {
+		if err := s.sharedState.checkLostWork(e.sent, t.Key()); err != nil && !e.cancels {
 			return false, err
 		}
 		s.clear()

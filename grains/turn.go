@@ -194,7 +194,7 @@ func (e *effects) Delete() {
 	e.deleted = true
 }
 
-// DeleteAndCancel is like Delete, but also cancels the tasks and the delayed messages of earlier turns.
+// DeleteAndCancel is like Delete, but also cancels the grain's tasks and delayed messages.
 func (e *effects) DeleteAndCancel() {
 	e.lock()
 	defer e.unlock()

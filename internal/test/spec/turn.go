@@ -101,7 +101,7 @@ func (s *Script) LosesWork(key string) bool {
 		return false
 	}
 	for i, a := range s.Actions {
-		if (a.Op == Start || (a.Op == Send && a.After != nil && a.To != key)) && !cancels(s.Actions[i:], a.Name) {
+		if (a.Op == Start || (a.Op == Send && a.After != nil && a.To != key)) && !cancels(s.Actions[i:], a.Name) && !s.Has(Delete) {
 			return true
 		}
 	}
