@@ -68,7 +68,8 @@ func TestEveryFieldOfAMessageSurvivesAHold(t *testing.T) {
 	t.Parallel()
 	unstored := []string{
 		"Value", "Size", // they are stored as the field Request
-		"Ran", // the hold has its own number and time
+		"Ran",    // the hold has its own number and time
+		"IfIdle", // it is checked before the hold is stored
 	}
 	for _, name := range exportedFields[kind.Message]() {
 		if slices.Contains(unstored, name) {

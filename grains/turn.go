@@ -176,7 +176,8 @@ func (e *effects) begin(t *kind.Turn) {
 	if e.id != "" || e.deleted || e.wrong != nil || len(e.sent) > 0 {
 		clear(e.sent)
 		e.id, e.wrong = "", nil
-		e.deleted, e.cancels, e.purged = false, false, false
+		e.deleted, e.purged = false, false
+		e.cancels = false
 		e.sent, e.bytes = e.sent[:0], 0
 	}
 }
