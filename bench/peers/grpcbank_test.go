@@ -57,7 +57,10 @@ func (t *trial) dial(addr string) *grpc.ClientConn {
 func (b grpcBank) conn() *grpc.ClientConn { return b[rand.IntN(len(b))] }
 
 func (b grpcBank) deposit(ctx context.Context, id, account string, cents int64) error {
-	ctx = metadata.AppendToOutgoingContext(ctx, "quern-key", account, "idempotency-key", id)
+	ctx = metadata.AppendToOutgoingContext(ctx, "quern-key", account)
+	if id != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, "idempotency-key", id)
+	}
 	return b.conn().Invoke(ctx, "/Vault/Add", wrapperspb.Int64(cents), new(amount))
 }
 

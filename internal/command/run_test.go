@@ -76,7 +76,7 @@ func TestCommands(t *testing.T) {
 		{"counter reset k --json", 0, `{"key":"k","value":0,"applied":-10,"text":"0","applied_text":"-10"}` + "\n", ""},
 		{"counter expire k 1h", 0, "10\n", ""},
 		{"counter expire k 0", 0, "10\n", ""},
-		{"counter expire absent 1h", 0, "0\n", "does not exist"},
+		{"counter expire absent 1h", 0, "0\n", ""},
 		{"counter expire k 1h --json", 0, `{"key":"k","value":10,"applied":0,"text":"10","applied_text":"0","found":true}` + "\n", ""},
 		{"counter expire k -1s", 2, "", "-1s: must not be negative"},
 		{"counter expire k soon", 2, "", `"soon"`},

@@ -113,7 +113,10 @@ func asWrite(to handles.Invoker) door {
 
 func stub(conn *grpc.ClientConn) door {
 	return func(ctx context.Context, c call) string {
-		ctx = metadata.AppendToOutgoingContext(ctx, "quern-key-bin", c.key, "idempotency-key", c.id)
+		ctx = metadata.AppendToOutgoingContext(ctx, "quern-key-bin", c.key)
+		if c.id != "" {
+			ctx = metadata.AppendToOutgoingContext(ctx, "idempotency-key", c.id)
+		}
 		var reply text
 		err := conn.Invoke(ctx, "/Note/"+c.method, &text{Value: c.request}, &reply)
 		if e, ok := wire.FromStatus(status.Convert(err)); ok {
@@ -148,7 +151,10 @@ func post(ctx context.Context, to string, header http.Header, request any) []byt
 
 func single(base string) door {
 	return func(ctx context.Context, c call) string {
-		header := http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {c.id}}
+		header := http.Header{"Content-Type": {"application/json"}}
+		if c.id != "" {
+			header.Set("Idempotency-Key", c.id)
+		}
 		return resultOfJSON(post(ctx, base+"/Note/"+c.method+"?key="+url.QueryEscape(c.key), header, c.request))
 	}
 }
@@ -156,7 +162,11 @@ func single(base string) door {
 func batched(base string) door {
 	return func(ctx context.Context, c call) string {
 		header := http.Header{"Content-Type": {"application/vnd.quern.batch+json"}}
-		body := post(ctx, base+"/Note/"+c.method, header, []map[string]string{{"key": c.key, "idempotencyKey": c.id, "request": c.request}})
+		element := map[string]string{"key": c.key, "request": c.request}
+		if c.id != "" {
+			element["idempotencyKey"] = c.id
+		}
+		body := post(ctx, base+"/Note/"+c.method, header, []map[string]string{element})
 		var line struct{ Body json.RawMessage }
 		if json.Unmarshal(body, &line) != nil || line.Body == nil {
 			return string(body)

@@ -299,6 +299,7 @@ func TestInvalidBatches(t *testing.T) {
 		{body: `[` + one + `,{"key":"ann","idempotency_key":"a"}]`, want: "unknown field"},
 		{body: `[` + one + ",{\"key\":\"\xff\"}]", want: "UTF-8"},
 		{body: `[` + strings.Repeat(one+",", 256) + one + `]`, want: "limit 256"},
+		{body: `[{"key":"a","idempotencyKey":"","request":{}}]`, want: "idempotencyKey is empty"},
 		{body: `[` + one + `]`, want: "own idempotencyKey", headers: []string{"Idempotency-Key", "a"}},
 		{body: `[` + one, want: "decompress", headers: []string{"Content-Encoding", "gzip"}},
 	} {

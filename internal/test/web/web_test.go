@@ -87,7 +87,9 @@ func (s site) send(path, body string, headers ...string) *http.Response {
 	}
 	r.Header.Set("Content-Type", "application/json")
 	for pair := range slices.Chunk(headers, 2) {
-		r.Header.Set(pair[0], pair[1])
+		if pair[0] != "Idempotency-Key" || pair[1] != "" { // an empty key stands for none
+			r.Header.Set(pair[0], pair[1])
+		}
 	}
 	response, err := s.Client().Do(r)
 	if err != nil {
