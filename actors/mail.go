@@ -5,7 +5,6 @@ import (
 
 	"github.com/quern-io/quern/actors/internal/messaging"
 	"github.com/quern-io/quern/actors/internal/record"
-	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/internal/kind"
 	"github.com/quern-io/quern/keyspace"
 )
@@ -58,7 +57,8 @@ import (
 //	mail_dispatcher.go  the workers that carry offers and deliveries, to mail_local.go or to another node
 //	mail_inbox.go       inboxes; mail_store.go stores and loads them
 //	mail_turn.go        the turns of messages that have had to wait, and the retries of those that fail
-//	mail_quota.go       the limits on senders; also mail_backlog.go, mail_loops.go and mail_pace.go
+//	mail_quota.go       the limits on senders; also mail_pace.go
+//	mail_waits.go       backpressure; also mail_backlog.go and mail_failing.go
 
 // send routes or cancels the messages that a turn of g has sent. If one of those messages
 // joined a local queue that is backed up, send returns that queue.
@@ -85,7 +85,6 @@ func (ml *mail) send(g *grain, t *Turn) (behind *localQueue) {
 			ml.keepUntilDue(g, ib, msg, sent)
 		}
 	}
-	ml.paceLoop(g, ib, t.Sent)
 	s.gate.markMailOnly(g) // so that the reply waits until the messages are durable
 	if revealsState {
 		s.gate.markDirty(g) // even an unchanged state may differ from its record, as after an upgrade
@@ -223,10 +222,6 @@ func (ml *mail) deliver(msg *message, by *call) {
 		ml.markUnserved(g, msg)
 		return
 	}
-	if msg.GetRefusal() == nil && ib.read && !msg.ofFeed() && (ml.fullness(ib) >= 1 || ib.backedUpByFailure(g, msg, s.rt.cfg.Mail.Backlog)) {
-		ml.sendBack(msg, failure.New(failure.Overloaded, "%d messages are waiting at %s/%s, which is not processing them", len(ib.messages), name, key))
-		return
-	}
 	ml.keep(g, ib, msg)
 	if by == nil || ib.size() > 1 || ib.called || !ml.canHandle(g, ib) || (s.checksActive() && !s.admission.admitFastPath(g, index, false)) {
 		ml.scheduleTurn(index, g)
@@ -241,7 +236,7 @@ func (ml *mail) deliver(msg *message, by *call) {
 // then not be completed.
 func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 	s := ml.shard
-	if !c.finished && msg.ofFeed() && s.subscriptions.intercept(g, ib, msg) {
+	if !c.finished && ((msg.ofFeed() && s.subscriptions.intercept(g, ib, msg)) || (ib.waits != nil && ml.followsSlowHandler(g, ib, msg))) {
 		ml.scheduleNext(g, ib, c)
 		return true
 	}
@@ -290,9 +285,13 @@ func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 		s.crashes.End()
 		return false
 	}
-	if c.finished {
+	switch full, undone := err.(*noRoom); { //nolint:errorlint // refuseSend returns it bare
+	case undone:
+		msg.Failures, msg.NextAtMs = failures, next
+		ml.await(g, ib, msg, full.at)
+	case c.finished:
 		ml.endSlowRun(g, c, err)
-	} else {
+	default:
 		ml.endRun(g, ib, msg, err)
 	}
 	ml.pace.chain = msg.chain

@@ -7,20 +7,21 @@ import (
 	"github.com/quern-io/quern/keyspace"
 )
 
-// A backlog at one grain slows the senders to that grain, and no other grain. Once an inbox is nearly
-// full, the calls that send to it fail with OVERLOADED, and their callers back off. Other nodes learn of it
-// from their next delivery. Once it is full, further messages return to their senders, where they count
-// against those senders' limits. A grain that sends in a loop has no caller, and is slowed by mail_loops.go.
+// A backlog at one grain slows the senders to that grain, and no other grain; see mail_waits.go. The node has a table of
+// its backlogs, and other nodes learn of them from their next delivery. The turns of messages wait at a smaller backlog than
+// the one at which calls fail, so that a loop or a pipeline leaves room for calls.
 
 const (
 	// inboxMessages and inboxBytes limit the size of an inbox, which grows if its grain is slow to
 	// process the messages from other grains.
 	inboxMessages = 100_000
 	inboxBytes    = 64 << 20
-	// slowingFullness is the fullness of an inbox from which calls may not send to it.
+	// slowingFullness is the fullness from which nobody may send to an inbox. The rest takes the messages in transit.
 	slowingFullness = 0.75
-	// largeFullness is the fullness from which all loops wait for it. The rest takes their messages in transit.
+	// largeFullness is the fullness from which the turns of messages wait for an inbox, as long as it makes progress.
 	largeFullness = 0.25
+	// cycleFullness is the fullness from which not even a cycle may add to an inbox, because its messages keep multiplying.
+	cycleFullness = 2
 )
 
 // fullness returns the part of an inbox that its backlog fills. The result is at least 1 if the inbox is
@@ -30,18 +31,18 @@ func (ml *mail) fullness(ib *inbox) float64 {
 	rt := ml.shard.rt
 	n, bytes := ib.backlog()
 	full := max(float64(n)/inboxMessages, float64(bytes)/inboxBytes)
-	if n-ib.failing.waiting < mailLimit {
+	if n-ib.failing.waiting.n < mailLimit {
 		return full
 	}
 	if rt.budget.Used() > rt.cfg.MemoryBudget {
-		return max(full, 1)
+		full = max(full, 1)
 	}
 	return max(full, float64(2*(bytes+n*messageOverhead))/float64(rt.cfg.MemoryBudget))
 }
 
 // noteBacklog updates the node's table after the size of an inbox has changed.
 func (ml *mail) noteBacklog(g *grain, ib *inbox) {
-	if len(ib.messages) < mailLimit && ib.bytes < mailBytes && !ib.reported.Listed() {
+	if len(ib.messages) < mailLimit && ib.bytes < mailBytes && ib.failing.waiting.n == 0 && !ib.reported.Listed() {
 		return
 	}
 	s, name := ml.shard, g.kind.kind.Name()
@@ -49,22 +50,33 @@ func (ml *mail) noteBacklog(g *grain, ib *inbox) {
 	now := messaging.Backlog{Kind: s.rt.catalog.CurrentName(name), Key: g.key, Shard: s.id, Messages: n, Reached: ib.reached}
 	fullness := ml.fullness(ib)
 	now.Slows, now.Large = fullness >= slowingFullness, fullness >= largeFullness
+	now.Barred = ib.failing.barred(s.rt.cfg.Mail.Backlog)
+	if fullness < cycleFullness {
+		now.Line = ib.waits.line()
+	}
 	moved := ib.movedAt
-	if ib.failing.waiting > n/2 { // the messages that pass a failing one do not shorten the backlog
+	if ib.failing.waiting.n > n/2 { // the messages that pass a failing one do not shorten the backlog
 		moved = 0
 	}
 	s.rt.mail.backlogs.Update(kind.Address{Kind: name, Key: g.key}, &ib.reported, now, moved, s.now())
 }
 
-// forgetBacklog takes a grain out of the node's table. It must be called before its inbox leaves memory.
+// leaveBacklog keeps a grain that is being evicted in the node's table, because its inbox stays as it is until it is loaded again.
+func (*mail) leaveBacklog(g *grain) {
+	if ib := g.inbox(); ib != nil {
+		ib.reported = messaging.ReportedBacklog{}
+	}
+}
+
+// forgetBacklog takes a grain out of the node's table. It or leaveBacklog must be called before the inbox leaves memory.
 func (ml *mail) forgetBacklog(g *grain) {
 	if ib := g.inbox(); ib != nil && ib.reported.Listed() {
 		ml.shard.rt.mail.backlogs.Update(kind.Address{Kind: g.kind.kind.Name(), Key: g.key}, &ib.reported, messaging.Backlog{}, 0, 0)
 	}
 }
 
-// refuseBacklogged returns an error if a message is due now at a grain whose inbox is nearly full.
-func (ml *mail) refuseBacklogged(sent []kind.Message) error {
+// refuseBacklogged returns an error if a call of g sends a message to a grain that has no room for it.
+func (ml *mail) refuseBacklogged(g *grain, sent []kind.Message) error {
 	rt := ml.shard.rt
 	if !rt.mail.anyBacklog() {
 		return nil
@@ -74,16 +86,24 @@ func (ml *mail) refuseBacklogged(sent []kind.Message) error {
 		if !ok {
 			continue
 		}
-		waiting := int(rt.mail.dispatcher.backlogs.Find(keyspace.Shard(to.Key, uint32(len(rt.shards))), to).GetMessages())
-		if here := rt.mail.backlogs.Find(to); here.Slows {
-			waiting = here.Messages
-		}
-		if waiting > 0 {
+		switch backlog := rt.backlogAt(to); {
+		case backlog.Slows:
 			return ml.overloaded("about %d messages are waiting at %s/%s, which does not keep up; run quern grain show to see why",
-				waiting, rt.catalog.CurrentName(to.Kind), to.Key)
+				backlog.Messages, rt.catalog.CurrentName(to.Kind), to.Key)
+		case backlog.Bars(g.storedAddress()):
+			return ml.overloaded("too many messages are waiting at %s/%s behind one that fails; run quern grain show to see why",
+				rt.catalog.CurrentName(to.Kind), to.Key)
 		}
 	}
 	return nil
+}
+
+// backlogAt returns what the node knows of a grain's backlog, which is usually the zero value.
+func (r *Runtime) backlogAt(at kind.Address) messaging.Backlog {
+	if here := r.mail.backlogs.Find(at); here.Messages > 0 {
+		return here
+	}
+	return r.mail.dispatcher.backlogs.Find(keyspace.Shard(at.Key, uint32(len(r.shards))), at)
 }
 
 // anyBacklog reports whether the node knows of a backlog at any grain.

@@ -1,15 +1,19 @@
 package actors
 
-import "github.com/quern-io/quern/actors/internal/isolation/crashes"
+import (
+	"github.com/quern-io/quern/actors/internal/isolation/crashes"
+	"github.com/quern-io/quern/actors/internal/messaging"
+	"github.com/quern-io/quern/internal/kind"
+)
 
 // A message whose handler fails holds back the later messages of its sender. They must not fill the inbox, which
-// all senders need. So the failing senders of an inbox get equal shares of a much lower limit, and only the messages
-// beyond a sender's share return to it.
+// all senders need. So the failing senders of an inbox share a much lower limit, beyond which it has no room for them.
 
 // failingSenders describes the other grains that have a failing message in an inbox.
 type failingSenders struct {
 	each    map[keyID]*failingSender
-	waiting int // the number of all their messages
+	waiting volume            // all their messages
+	listed  []messaging.Grain // caches the result of barred
 }
 
 type failingSender struct {
@@ -38,7 +42,7 @@ func (f *failingSenders) of(msg *message) *failingSender {
 func (f *failingSenders) count(msg *message, n int) {
 	if s := f.of(msg); s != nil {
 		s.waiting.add(msg.volume(), n)
-		f.waiting += n
+		f.waiting.add(msg.volume(), n)
 	}
 }
 
@@ -47,7 +51,8 @@ func (f *failingSenders) forget(msg *message) {
 	if s := f.of(msg); s != nil && s.failed == msg {
 		from, _ := msg.orderedSender()
 		delete(f.each, from)
-		f.waiting -= s.waiting.n
+		f.waiting.add(s.waiting, -1)
+		f.listed = nil
 	}
 }
 
@@ -65,7 +70,7 @@ func (ib *inbox) noteFailure(g *grain, msg *message) {
 	if f.each == nil {
 		f.each = make(map[keyID]*failingSender)
 	}
-	f.each[from] = &failingSender{failed: msg}
+	f.each[from], f.listed = &failingSender{failed: msg}, nil
 	for _, other := range ib.messages {
 		if other.samePair(msg) {
 			f.count(other, 1)
@@ -82,33 +87,21 @@ func (msg *message) failsItself() bool {
 	return !crashes.Delayed(&msg.MessageRecord) || msg.GetFailures() >= manyFailures
 }
 
-// unordered returns the number of the grain's tasks and refused messages, which are part of a backlog.
-func (ib *inbox) unordered() int { return ib.schedule.Len() - ib.scheduled.n }
+// maxBarred limits the senders that an inbox bars. The others can still fill it.
+const maxBarred = 1000
 
-// clogged reports whether a sender is failing, and the backlog has reached the limit. The inbox then stays in
-// memory while it is idle, because one that is not loaded accepts any message.
-func (ib *inbox) clogged(limit int) bool {
-	if len(ib.failing.each) == 0 {
-		return false
+// barred returns the senders for which the inbox has no room, given the limit on their messages. The caller may keep the result.
+func (f *failingSenders) barred(limit int) []messaging.Grain {
+	if f.waiting.n < limit && f.waiting.bytes < mailBytes {
+		return nil
 	}
-	n, bytes := ib.backlog()
-	return n+ib.unordered() >= limit || bytes >= mailBytes
-}
-
-// backedUpByFailure reports whether an arriving message must return, because its sender has used up its share of the
-// limit. Any other sender is turned away only if no share is left, because the handler then fails for everybody.
-func (ib *inbox) backedUpByFailure(g *grain, arriving *message, limit int) bool {
-	if !ib.clogged(limit) {
-		return false
+	if f.listed == nil {
+		for from := range f.each {
+			if len(f.listed) == maxBarred {
+				break
+			}
+			f.listed = append(f.listed, messaging.GrainAt(kind.Address{Kind: from.kind, Key: from.key}))
+		}
 	}
-	senders := len(ib.failing.each)
-	retrying := g.is(busy | held) // the failed message may be about to succeed
-	s := ib.failing.of(arriving)
-	if s == nil {
-		return senders >= limit && !retrying
-	}
-	if retrying && !s.failed.stuck() {
-		return false
-	}
-	return s.waiting.n >= (limit-ib.unordered())/senders || s.waiting.bytes >= mailBytes/senders
+	return f.listed
 }

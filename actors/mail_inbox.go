@@ -38,9 +38,9 @@ type inbox struct {
 	reported messaging.ReportedBacklog // the inbox's entry in sharedMail.backlogs
 	// movedAt is when a message last left the field messages, or that field was empty, by the shard's clock.
 	movedAt int64
-	reached int64     // the latest time at which a message that has left that field was sent
-	looping int       // the number of messages that have the flag loops
-	loop    *heldLoop // nil unless the grain's loop has been held
+	reached int64       // the latest time at which a message that has left that field was sent
+	waits   *inboxWaits // nil unless something waits for room
+	added   int         // the number of messages that the grain has added to backlogs since its last wait
 
 	idle  bool  // the inbox is listed in mail.idle
 	timer int64 // the inbox's due time in the timer table; 0 if none is known
@@ -64,10 +64,10 @@ func (g *grain) ownInbox() *inbox {
 	return x.inbox
 }
 
-// inUse reports whether outgoing messages, attempts or the polls of a loop refer to the inbox, which must
-// then stay in memory.
+// inUse reports whether the inbox must stay in memory. Outgoing messages, attempts or a wait refer to it, or it has a backlog
+// whose next turn would load all of it again.
 func (ib *inbox) inUse() bool {
-	return ib.away.Messages > 0 || ib.attempts > 0 || (ib.loop != nil && ib.loop.held)
+	return ib.away.Messages > 0 || ib.attempts > 0 || (ib.waits != nil && ib.waits.pinned) || (ib.called && ib.reported.Listed())
 }
 
 // count updates the inbox's totals for a message that was added (n is 1) or removed (n is -1).
@@ -77,9 +77,6 @@ func (ib *inbox) count(g *grain, msg *message, n int) {
 	if msg.ofFeed() {
 		ib.fed += n
 		ib.fedBytes += n * msg.bytes
-	}
-	if msg.loops {
-		ib.looping += n
 	}
 	ib.replyBytes += n * msg.replyBytes()
 	if msg.scheduled() {
@@ -111,7 +108,6 @@ func (ib *inbox) all(yield func(*message) bool) {
 // add adds a message that has been waiting since the given time.
 func (ib *inbox) add(g *grain, msg *message, since int64) {
 	msg.reminder = msg.GetDueAtMs() != 0 && msg.GetRefusal() == nil && msg.sentBy(g)
-	msg.loops = msg.continuesLoop(g)
 	ib.count(g, msg, 1)
 	if msg.belongsInSchedule() {
 		ib.schedule.Add(msg, msg.number, since, msg.status())
@@ -125,6 +121,10 @@ func (ib *inbox) remove(g *grain, msg *message) {
 	if msg.inSchedule() {
 		ib.schedule.Remove(msg)
 		ib.overtaken = 0
+		if msg.wait != nil {
+			delete(msg.wait.scheduled, msg)
+			msg.wait = nil
+		}
 	} else {
 		ib.dequeue(msg)
 	}
@@ -135,6 +135,9 @@ func (ib *inbox) dequeue(msg *message) {
 	ib.failing.forget(msg)
 	ib.overtaken = min(ib.overtaken+1, cycleMessages)
 	at := slices.Index(ib.messages, msg)
+	if ib.waits != nil && at < ib.waits.skipped {
+		ib.waits.skipped--
+	}
 	if at == 0 && len(ib.messages) > cycleMessages { // do not move a long backlog
 		ib.messages[0] = nil
 		ib.messages = ib.messages[1:]
@@ -209,16 +212,18 @@ func (ib *inbox) backlog() (n, bytes int) {
 	return len(ib.messages) - ib.fed, ib.bytes - ib.replyBytes - ib.fedBytes - ib.scheduled.bytes
 }
 
-// costly reports whether the inbox takes so long to load that only a lack of memory justifies
-// dropping it.
-func (ib *inbox) costly() bool { return ib.read && ib.schedule.Len() > mailLimit }
+// costly reports whether only a lack of memory justifies dropping the inbox. It may take long to load, or would
+// continue only when its timer fires.
+func (ib *inbox) costly() bool {
+	return ib.read && (ib.schedule.Len() > mailLimit || ib.reported.Listed() || ib.waits != nil)
+}
 
 // next returns the message to process now, or nil. The result is normally the first message that is
 // due. A failed message is ordered by the time of its retry instead, so that a handler that takes
 // long to fail cannot starve other messages.
 func (ib *inbox) next(now int64) (found *message) {
 	ib.each(func(msg *message) bool {
-		if msg.GetNextAtMs() > now || (msg.loops && ib.holdsLoop()) {
+		if msg.GetNextAtMs() > now {
 			return true
 		}
 		if found == nil || msg.overtakes(found) {
@@ -252,6 +257,9 @@ func (ib *inbox) due(now int64) (first int64) {
 	if msg := ib.schedule.First(); msg != nil {
 		first = msg.GetNextAtMs()
 	}
+	if ib.waits != nil {
+		first = host.Earlier(first, now+waitTimer)
+	}
 	ib.each(func(msg *message) bool {
 		first = host.Earlier(first, msg.GetNextAtMs())
 		return first > now
@@ -261,14 +269,14 @@ func (ib *inbox) due(now int64) (first int64) {
 
 // each calls the given function for every message that can run as soon as it is due. It
 // stops if the function returns false. A message is skipped if an earlier message with the same
-// sender and receiver has failed and must go first. The schedule is not visited. The
+// sender and receiver has failed or waits for room. The schedule is not visited. The
 // entries of a feed always stay in order.
 func (ib *inbox) each(visit func(*message) bool) {
 	var failed []*message
 	var stalled stalledFeeds
-	for _, msg := range ib.messages {
+	for _, msg := range ib.unheld() {
 		switch {
-		case msg.kept() || msg.queued():
+		case msg.kept() || msg.queued() || ib.waits.holds(msg):
 			continue
 		case msg.ofFeed():
 			if !stalled.mayRun(msg) {
@@ -283,6 +291,18 @@ func (ib *inbox) each(visit func(*message) bool) {
 			return
 		}
 	}
+}
+
+// unheld returns the field messages without those at its start that wait for room, of which there can be very many.
+func (ib *inbox) unheld() []*message {
+	w := ib.waits
+	if w == nil {
+		return ib.messages
+	}
+	for w.skipped < len(ib.messages) && w.holds(ib.messages[w.skipped]) {
+		w.skipped++
+	}
+	return ib.messages[w.skipped:]
 }
 
 // timerPassed reports whether the inbox's timer has expired. If so, either a message is due or the
@@ -313,7 +333,7 @@ func (msg *message) inSchedule() bool { return msg.position.InSchedule() }
 
 func (msg *message) status() messaging.ScheduleStatus {
 	status := messaging.ScheduleStatus{Due: msg.GetNextAtMs(), Ticket: msg.GetTask().GetTicket()}
-	if msg.kept() || msg.queued() {
+	if msg.kept() || msg.queued() || msg.wait != nil {
 		status.Due = messaging.NoTurn
 	}
 	status.Severity = messaging.Severity{Failed: msg.GetFailure() != "", Stuck: msg.stuck(), Kept: msg.kept(), Unserved: msg.awaitsKind()}
@@ -476,6 +496,7 @@ func (ml *mail) markChanged(g *grain, msg *message) {
 	ib.update(msg)
 	ib.noteFailure(g, msg)
 	ml.shard.residents.charge(ib.weight() - before)
+	ml.noteBacklog(g, ib)
 	ml.addToCommit(g, ib, msg)
 }
 

@@ -35,7 +35,7 @@ type message struct {
 	// reminder is set if the message was sent with a due time and is waiting in its sender's inbox.
 	// The flag is not set for a refused message that has returned to its sender's inbox.
 	reminder bool
-	loops    bool // the result of continuesLoop, while the message is in an inbox
+	wait     *roomWait // nil unless the message is in a schedule, and waits for room
 	// chain is the number of earlier messages in this message's chain, as far as this process
 	// knows. The field "rested" is set once a runaway chain has paused before this message. See
 	// mail_pace.go. If chain wraps, the runaway counts as a new chain, and is soon detected again.
@@ -197,6 +197,21 @@ func (msg *message) waitsToLeave(g *grain) bool {
 func (msg *message) sentBy(g *grain) bool {
 	at := g.address()
 	return msg.GetFromKey() == at.key && msg.GetFromKind() == at.kind && !msg.ofFeed()
+}
+
+// lane identifies the messages of an inbox that stay in order: those of one sender or of one subscription.
+type lane struct {
+	from     keyID
+	to, feed string
+	returned bool
+}
+
+func (msg *message) lane() lane {
+	l := lane{from: keyID{msg.GetFromKind(), msg.GetFromKey()}, to: msg.GetKey(), returned: msg.GetRefusal() != nil}
+	if msg.ofFeed() {
+		l.feed = msg.GetName()
+	}
+	return l
 }
 
 // samePair reports whether two messages in one inbox have the same sender and receiver. The

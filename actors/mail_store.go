@@ -69,7 +69,7 @@ func (ml *mail) evictIdle() {
 		}
 		ib := g.inbox()
 		ib.idle = false
-		if ib.costly() || g.unserved() || ib.clogged(s.rt.cfg.Mail.Backlog) { // the inbox leaves memory together with its grain
+		if ib.costly() || g.unserved() { // the inbox leaves memory together with its grain
 			continue
 		}
 		if g.flags&(dirty|committing|loading|busy|held) != 0 || !ib.read || ib.called || ib.inUse() || (!s.outbox.Paused() && s.admission.admitInboxes() && host.Earlier(ib.due(now), now+inboxIdleTime) != now+inboxIdleTime) {
@@ -211,6 +211,7 @@ func (ml *mail) install(g *grain, read []*message) {
 		ib.noteFailure(g, msg)
 	}
 	s.residents.charge(ib.weight() - before)
+	ib.reported = s.rt.mail.backlogs.Adopt(g.storedAddress())
 	ml.noteBacklog(g, ib)
 	ml.adoptOrphans(g, ib)
 }

@@ -125,8 +125,7 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 	case msg.GetRepeat() != nil && !ml.beginTick(g, msg):
 		ml.scheduleNext(g, ib, c)
 	case msg.GetRefusal() == nil && (msg.GetKey() != g.key || s.rt.catalog.Index(msg.GetKind()) != c.kindIndex):
-		ml.remove(g, ib, msg)
-		ml.route(ml.forward(msg), ib) // a reminder for another grain is now due
+		ml.sendDelayed(g, ib, msg)
 		ml.scheduleNext(g, ib, c)
 	default:
 		if !ml.handle(g, ib, msg, c) {
@@ -136,7 +135,17 @@ func (ml *mail) turn(g *grain, c *call, due int64) {
 	c.complete(nil)
 }
 
-// resumeInbox schedules the turn that a grain has skipped while it was busy or held.
+// sendDelayed sends a message for another grain whose time has come, unless it must wait for room.
+func (ml *mail) sendDelayed(g *grain, ib *inbox, msg *message) {
+	if to, lacksRoom := ml.awaitedRecipient(g, ib, []kind.Message{{Kind: msg.GetKind(), Key: msg.GetKey()}}); lacksRoom {
+		ml.await(g, ib, msg, to)
+		return
+	}
+	ml.remove(g, ib, msg)
+	ml.route(ml.forward(msg), ib)
+}
+
+// resumeInbox schedules the turn that a grain has skipped while it was busy or held, or had no room.
 func (ml *mail) resumeInbox(g *grain, kindIndex int) {
 	if ib, now := g.inbox(), ml.shard.now(); ib != nil && (ib.next(now) != nil || ib.timerPassed(now)) {
 		ml.scheduleTurn(kindIndex, g)

@@ -166,7 +166,8 @@ func continues(err error) bool {
 	}
 	_, slow := err.(kind.Slow)
 	_, waits := err.(*Parked)
-	return slow || waits
+	_, undone := err.(*noRoom) //nolint:errorlint // as above
+	return slow || waits || undone
 }
 
 // outcomeOf classifies the error of a run. An invalid request counts as refused, because the fault

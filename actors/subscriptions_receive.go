@@ -48,32 +48,21 @@ func (msg *message) endsSubscription() bool {
 	return msg.GetMethod() == fanout.MethodCancel || (msg.GetMethod() == fanout.MethodEntry && msg.GetRefusal() != nil)
 }
 
-// feedOrder identifies the messages of a subscription that are processed in order.
-type feedOrder struct {
-	from     keyID
-	to, name string
-	returned bool
-}
-
-func (msg *message) order() feedOrder {
-	return feedOrder{keyID{msg.GetFromKind(), msg.GetFromKey()}, msg.GetKey(), msg.GetName(), msg.GetRefusal() != nil}
-}
-
 // stalledFeeds holds the subscriptions that cannot advance, during one walk through an inbox.
-type stalledFeeds struct{ orders map[feedOrder]struct{} }
+type stalledFeeds struct{ orders map[lane]struct{} }
 
 // mayRun reports whether a message of a subscription may run once it is due. A message that has failed
 // holds back the later messages of its subscription. So does the marker of a refused entry, which
 // itself never runs.
 func (st *stalledFeeds) mayRun(msg *message) bool {
-	order := msg.order()
+	order := msg.lane()
 	if _, stalled := st.orders[order]; stalled {
 		return false
 	}
 	marker := msg.GetMethod() == fanout.MethodRefused
 	if marker || msg.GetFailures() > 0 {
 		if st.orders == nil {
-			st.orders = make(map[feedOrder]struct{})
+			st.orders = make(map[lane]struct{})
 		}
 		st.orders[order] = struct{}{}
 	}
@@ -192,8 +181,8 @@ func (sb *subscriptions) overflows(ib *inbox) bool {
 // retryEarly makes the failed entry due that holds back the newest message of an inbox, if there is
 // such an entry. Otherwise, an overflowing inbox could keep growing until the entry's next retry.
 func (sb *subscriptions) retryEarly(g *grain, ib *inbox) {
-	newest := ib.messages[len(ib.messages)-1].order()
-	first := ib.messages[slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.ofFeed() && msg.order() == newest })]
+	newest := ib.messages[len(ib.messages)-1].lane()
+	first := ib.messages[slices.IndexFunc(ib.messages, func(msg *message) bool { return msg.ofFeed() && msg.lane() == newest })]
 	if now := max(sb.shard.now(), 1); first.GetFailures() > 0 && first.GetNextAtMs() > now {
 		first.NextAtMs = now
 		sb.shard.mail.markChanged(g, first)

@@ -221,7 +221,7 @@ const resentMemory = 10 * queueCheck
 
 func resentKey(id string) string { return id + "/resent" }
 
-// noteResend is called when a message has come back from a full inbox, and when it is sent again. If it is a Done for a
+// noteResend is called when a message has come back from a full inbox of release 0.9.0, and when it is sent again. If it is a Done for a
 // run, the queue remembers its ID among the bodies.
 func (q *queueTurn) noteResend(m *jobBody) {
 	if m.To.Method != doneMethod {

@@ -336,22 +336,22 @@ func TestBadRecordsAreKept(t *testing.T) {
 	wantOutcomes(t, node, 10, 1, 2, 3, 4, 5)
 }
 
-// TestAFailingRecipient checks that no record is lost while an inbox is full.
-func TestAFailingRecipient(t *testing.T) {
+// TestARefusingRecipient checks that refused records are kept, and can be sent again.
+func TestARefusingRecipient(t *testing.T) {
 	b := newBroker(t)
 	var repaired atomic.Bool
 	node := openNode(t, grains.New(MeterKind,
 		grains.OnRead(MeterMethods.Get, func(n *int64, _ *grains.View, _ struct{}) (Meter, error) { return Meter{Readings: *n}, nil }),
 		grains.OnWrite(MeterMethods.Count, func(n *int64, _ *grains.Turn, _ Record) (none struct{}, _ error) {
 			if !repaired.Load() {
-				return none, errors.New("broken")
+				return none, failure.Refusal("BROKEN")
 			}
 			*n++
 			return none, nil
 		})))
 	b.consume(node)
 	partition := PartitionAt(node, streamName)
-	poll.Within(t, timeout, "the inbox is full", func() bool {
+	poll.Within(t, timeout, "a record has returned", func() bool {
 		if next, _ := partition.Offset(t.Context()); next >= b.last {
 			b.send(slices.Repeat([]string{`{"Meter":"m1"}`}, batchSize)...)
 		}

@@ -2,6 +2,8 @@ package messaging
 
 import (
 	"cmp"
+	"hash/fnv"
+	"io"
 	"maps"
 	"slices"
 	"sync"
@@ -17,29 +19,66 @@ type Backlog struct {
 	Kind, Key string
 	Shard     uint32
 	Messages  int
-	// Slows is set if the calls that send to the grain are refused.
-	Slows bool
-	// Large is set if the inbox is so full that the loops of other nodes must wait too.
+	// Slows is set if the grain has no room for any sender. Barred has further senders for which it has none.
+	Slows  bool
+	Barred []Grain
+	// Large is set if the inbox is so full that other nodes must know of it too.
 	Large bool
+	// Line is empty unless the grain itself waits for room.
+	Line Line
 	// Moved is about the time at which the grain last took a message, or had none.
 	Moved time.Time
 	// Reached is the latest time at which a message that the grain has taken was sent, in Unix milliseconds.
 	Reached int64
 }
 
-// StuckAfter is how long a backlog may make no progress before senders stop waiting for it.
-const StuckAfter = 3 * time.Second
+// Grain is the hash of a grain's address, with the stored name of its kind. It is the same on all nodes.
+type Grain = uint64
 
-// Moving returns the size of the backlog if the grain has taken a message lately, and 0 otherwise.
-func (b Backlog) Moving() int {
-	if b.Messages == 0 || time.Since(b.Moved) >= StuckAfter {
+// GrainAt returns the hash of an address.
+func GrainAt(at kind.Address) Grain {
+	h := fnv.New64a()
+	_, _ = io.WriteString(h, at.Kind+"/"+at.Key) // a hash never fails
+	return h.Sum64()
+}
+
+// Line has the grain for which a grain waits, the one for which that waits, and so on. It must not be modified.
+type Line []Grain
+
+// maxLine is the length at which a line counts as a cycle.
+const maxLine = 64
+
+// Behind returns the line of a grain that waits for the one at the given address, which has the line l.
+func (l Line) Behind(at kind.Address) Line { return append(Line{GrainAt(at)}, l...) }
+
+// stuckAfter is how long a backlog may make no progress before senders wait only if it is full.
+const stuckAfter = 3 * time.Second
+
+// Moving returns the size of the backlog if the grain has taken a message lately or waits for room, and 0 otherwise.
+func (b *Backlog) Moving() int {
+	if b.Messages == 0 || (len(b.Line) == 0 && time.Since(b.Moved) >= stuckAfter) {
 		return 0
 	}
 	return b.Messages
 }
 
-// isReported reports whether operators are told of the backlog.
-func (b Backlog) isReported() bool { return b.Messages >= reportedMessages || b.Slows }
+// Bars reports whether the grain has no room for a sender whose messages are failing.
+func (b *Backlog) Bars(sender kind.Address) bool {
+	return len(b.Barred) > 0 && slices.Contains(b.Barred, GrainAt(sender))
+}
+
+// Delays reports whether the turn of a message must wait before it sends to the grain. A sender that is ahead also waits for a
+// backlog that is not full. No sender waits for a grain that is waiting for it.
+func (b *Backlog) Delays(sender kind.Address, isAhead bool) bool {
+	if b.Bars(sender) {
+		return true
+	}
+	inCycle := len(b.Line) >= maxLine || (len(b.Line) > 0 && slices.Contains(b.Line, GrainAt(sender)))
+	return !inCycle && (b.Slows || (isAhead && b.Moving() > 0))
+}
+
+// isSevere reports whether the backlog is of interest to operators.
+func (b *Backlog) isSevere() bool { return b.Messages >= reportedMessages || b.Slows }
 
 // Backlogs is a node's table of the inboxes in memory that have a large backlog. The zero value is an
 // empty table. Its methods may be called concurrently.
@@ -67,6 +106,8 @@ type ReportedBacklog struct {
 	messages     int32 // 0 if the inbox has no entry
 	slows, large bool
 	moved        int64 // in milliseconds
+	barred       []Grain
+	line         Line
 }
 
 // Listed reports whether the inbox has an entry.
@@ -75,7 +116,7 @@ func (r *ReportedBacklog) Listed() bool { return r.messages != 0 }
 // Update adds, changes or removes the entry of a grain, given its current backlog. It derives the field Moved from
 // the time of the last move and the present, which are in milliseconds on the shard's clock.
 func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, moved, present int64) {
-	if now.Messages == 0 || (!now.isReported() && !now.Large) {
+	if now.Messages == 0 || (!now.isSevere() && !now.Large && len(now.Barred) == 0) {
 		if was.Listed() {
 			*was = ReportedBacklog{}
 			b.change(func() { delete(b.grains, at) })
@@ -84,11 +125,21 @@ func (b *Backlogs) Update(at kind.Address, was *ReportedBacklog, now Backlog, mo
 	}
 	change := now.Messages - int(was.messages)
 	hasMoved := moved-was.moved >= movePrecision.Milliseconds()
-	if now.Slows != was.slows || now.Large != was.large || max(change, -change) >= backlogPrecision || hasMoved {
-		*was = ReportedBacklog{int32(now.Messages), now.Slows, now.Large, moved}
-		now.Moved = time.Now().Add(-time.Duration(min(present-moved, StuckAfter.Milliseconds())) * time.Millisecond)
+	differs := now.Slows != was.slows || now.Large != was.large || !slices.Equal(now.Barred, was.barred) || !slices.Equal(now.Line, was.line)
+	if differs || max(change, -change) >= backlogPrecision || hasMoved {
+		*was = ReportedBacklog{int32(now.Messages), now.Slows, now.Large, moved, now.Barred, now.Line}
+		now.Moved = time.Now().Add(-time.Duration(min(present-moved, stuckAfter.Milliseconds())) * time.Millisecond)
 		b.change(func() { b.grains[at] = now })
 	}
+}
+
+// Adopt returns the note for an inbox that has just been loaded. The grain may have an entry from before its eviction,
+// which the next Update replaces.
+func (b *Backlogs) Adopt(at kind.Address) ReportedBacklog {
+	if b.Len() == 0 || b.Find(at).Messages == 0 {
+		return ReportedBacklog{}
+	}
+	return ReportedBacklog{messages: -backlogPrecision}
 }
 
 // RemoveShard removes the entries of a shard's grains.
@@ -115,14 +166,14 @@ func (b *Backlogs) Find(at kind.Address) Backlog {
 	return b.grains[at]
 }
 
-// Largest returns up to limit entries for operators, largest first.
+// Largest returns up to limit entries for operators, largest first. It omits the grains that wait for others.
 func (b *Backlogs) Largest(limit int) []Backlog {
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	all := slices.SortedFunc(maps.Values(b.grains), func(x, y Backlog) int {
 		return cmp.Or(cmp.Compare(y.Messages, x.Messages), cmp.Compare(x.Key, y.Key), cmp.Compare(x.Kind, y.Kind))
 	})
-	all = slices.DeleteFunc(all, func(one Backlog) bool { return !one.isReported() })
+	all = slices.DeleteFunc(all, func(one Backlog) bool { return !one.isSevere() || len(one.Line) > 0 })
 	return all[:min(len(all), limit)]
 }
 
@@ -146,10 +197,12 @@ func (b *Backlogs) Slowing(in func(shard uint32) bool) (all []*quernv1.PeerBackl
 	b.mu.RLock()
 	defer b.mu.RUnlock()
 	for at, one := range b.grains {
-		if (!one.Slows && !one.Large) || len(all) == maxResponseBacklogs || !in(one.Shard) {
+		if (!one.Slows && !one.Large && len(one.Barred) == 0) || len(all) == maxResponseBacklogs || !in(one.Shard) {
 			continue
 		}
-		told := &quernv1.PeerBacklog{Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving()), ReachedMs: one.Reached}
+		told := &quernv1.PeerBacklog{
+			Shard: one.Shard, Kind: at.Kind, Key: at.Key, Moving: uint32(one.Moving()), ReachedMs: one.Reached, Barred: one.Barred, Line: one.Line,
+		}
 		if one.Slows {
 			told.Messages = uint32(one.Messages)
 		}
@@ -168,7 +221,7 @@ type RemoteBacklogs struct {
 }
 
 type remoteShard struct {
-	backlogs     map[kind.Address]*quernv1.PeerBacklog // by the stored name of the kind
+	backlogs     map[kind.Address]Backlog // by the stored name of the kind
 	heard, asked time.Time
 }
 
@@ -181,10 +234,10 @@ func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 		return
 	}
 	now := time.Now()
-	news := &remoteShard{backlogs: make(map[kind.Address]*quernv1.PeerBacklog), heard: now, asked: now}
+	news := &remoteShard{backlogs: make(map[kind.Address]Backlog), heard: now, asked: now}
 	for _, one := range told {
 		if one.GetShard() == shard {
-			news.backlogs[kind.Address{Kind: one.GetKind(), Key: one.GetKey()}] = one
+			news.backlogs[kind.Address{Kind: one.GetKind(), Key: one.GetKey()}] = backlogOf(one, now)
 		}
 	}
 	r.mu.Lock()
@@ -199,14 +252,25 @@ func (r *RemoteBacklogs) Update(shard uint32, told []*quernv1.PeerBacklog) {
 	r.n.Store(int32(len(r.shards)))
 }
 
-// Find returns the entry of a grain, or nil.
-func (r *RemoteBacklogs) Find(shard uint32, at kind.Address) *quernv1.PeerBacklog {
+func backlogOf(told *quernv1.PeerBacklog, now time.Time) Backlog {
+	b := Backlog{
+		Messages: int(max(told.GetMessages(), told.GetMoving())), Slows: told.GetMessages() > 0,
+		Barred: told.GetBarred(), Line: told.GetLine(), Reached: told.GetReachedMs(),
+	}
+	if told.GetMoving() > 0 {
+		b.Moved = now
+	}
+	return b
+}
+
+// Find returns the entry of a grain, or the zero value.
+func (r *RemoteBacklogs) Find(shard uint32, at kind.Address) Backlog {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if s := r.shards[shard]; s != nil {
 		return s.backlogs[at]
 	}
-	return nil
+	return Backlog{}
 }
 
 // Due returns the shards that the caller must ask now, and forgets those that have stopped responding.

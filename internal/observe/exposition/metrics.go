@@ -114,7 +114,7 @@ var Metrics = []struct{ Name, Labels, Meaning string }{
 	{"quern_shard_queued_calls", "", "calls that wait for a processor"},
 	{"quern_shard_shed_calls_total", "", "calls that waited for a processor and did not run, because their callers had gone or the node was overloaded"},
 	{"quern_shard_shedding", "", "1 if the node has been [overloaded](overload.md) within the last 10 s"},
-	{"quern_shard_backlogged_grains", "", "grains in memory that have 10,000 waiting messages, or an inbox that is nearly full"},
+	{"quern_shard_backlogged_grains", "", "grains in memory that have 10,000 waiting messages, or an inbox that is nearly full, and that wait for no other grain"},
 	{"quern_shard_tasks_total", "", "tasks that have ended with a reply or an error"},
 	{"quern_shard_task_attempts_total", "", "attempts of tasks that have started"},
 	{"quern_shard_task_failures_total", "", "attempts of tasks that returned an error other than a refusal, panicked or timed out"},

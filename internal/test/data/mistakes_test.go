@@ -273,7 +273,7 @@ func TestFailingMessagesStayInOrder(t *testing.T) {
 
 func TestAFailingMessageStopsOnlyItsSender(t *testing.T) {
 	t.Parallel()
-	type hub struct{ Applied, Returned string }
+	type hub struct{ Applied string }
 	var (
 		tell   = grains.Write[string, int]("Hub", "Tell")
 		note   = grains.Write[rune, int]("Hub", "Note")
@@ -291,51 +291,32 @@ func TestAFailingMessageStopsOnlyItsSender(t *testing.T) {
 			if letter == '!' && broken.Load() {
 				return 0, errors.New("planned")
 			}
-			if letter == '~' {
-				time.Sleep(15 * time.Second) // keeps the hub busy during the next row
-			}
 			h.Applied += string(letter)
 			return 0, nil
-		}),
-		grains.OnRefusal(note, func(h *hub, _ *grains.Turn, r grains.Refused[rune]) error {
-			h.Returned += string(r.In)
-			return nil
 		}),
 		grains.OnRead(show, func(h *hub, _ *grains.View, _ int) (hub, error) { return *h, nil }))
 	bubble.Run(t, testnode.New, func(t *testing.T, n *testnode.Rig) {
 		n.Env.Mail.Backlog = 4
 		n.Deploy(hubs)
 		broken.Store(true)
-		send := func(from, letters, applied, returned string) {
+		send := func(from, letters, applied string, want error) {
 			t.Helper()
 			_, err := tell.Call(t.Context(), n, from, letters)
 			bubble.Pass(10 * time.Second)
-			at, errHub := show.Call(t.Context(), n, "hub", 0)
-			sender, errSender := show.Call(t.Context(), n, from, 0)
-			if err := errors.Join(err, errHub, errSender); err != nil || at.Applied != applied || sender.Returned != returned {
-				t.Fatalf("%s sends %q: %q was applied, and %q returned, %v", from, letters, at.Applied, sender.Returned, err)
+			if at, unread := show.Call(t.Context(), n, "hub", 0); unread != nil || !errors.Is(err, want) || at.Applied != applied {
+				t.Fatalf("%s sends %q: got %v, and %q was applied, %v", from, letters, err, at.Applied, unread)
 			}
 		}
-		send("ann", "!", "", "")
-		send("ann", "123", "", "")
-		send("ann", "4", "", "4")
-		send("bob", "b", "b", "")
+		send("ann", "!", "", nil)
+		send("ann", "123", "", nil)
+		send("ann", "4", "", failure.Overloaded)
+		send("bob", "b", "b", nil)
 		n.Deploy(hubs)
-		send("bob", "~", "b", "")
-		send("ann", "5", "b~", "45")
-		send("cat", "!", "b~", "")
-		send("cat", "xy", "b~", "y") // two senders share the limit
-		send("dan", "!", "b~", "")
-		send("bob", "b", "b~b", "")
-		send("eve", "!", "b~b", "")
-		send("bob", "c", "b~b", "c") // no share is left
+		send("bob", "c", "bc", nil)
+		send("ann", "5", "bc", failure.Overloaded)
 		broken.Store(false)
 		bubble.Pass(6 * time.Minute)
-		at, err := show.Call(t.Context(), n, "hub", 0)
-		if len(at.Applied) != len("b~b!123!x!!") || err != nil {
-			t.Fatalf("got %q, %v", at.Applied, err)
-		}
-		send("ann", "abcdef", at.Applied+"abcdef", "45")
+		send("ann", "abcdef", "bc!123abcdef", nil)
 	})
 }
 

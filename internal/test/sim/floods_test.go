@@ -2,6 +2,7 @@ package sim_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -10,7 +11,8 @@ import (
 )
 
 // floods is the workload for senders that drive themselves. A spring pours numbered drops into some basins as fast as it
-// can, in a loop of messages to itself, and the basins answer some of the drops.
+// can, in a loop of messages to itself, and the basins answer some of the drops. The drops for one basin pass through another, and
+// some drops fail for a moment.
 type floods struct {
 	world *world
 	// Each round has its own keys, because a restore undoes calls.
@@ -20,35 +22,39 @@ type floods struct {
 const (
 	springs = 2
 	basins  = 3
-	// A flood has more drops than a loop may have in transit, and a spring gets only a few floods in a round.
+	// A spring gets only a few floods in a round. Together they have more drops than it may have in transit.
 	floodDrops  = 1200
 	springDrops = 4 * floodDrops
 	echoEvery   = 16
+	failEvery   = 500
+	failFor     = 50 * time.Millisecond
 )
 
 type spring struct {
-	Ordered, Sent int
-	// Returned counts the drops that a full inbox has returned.
-	Returned, Echoes int
+	Ordered, Sent, Echoes int
 }
 
 type basin struct {
 	Drops, Echoes int
 	Last          [springs]int
-	// Disorder describes the first drop that did not have a higher number than the last one of its spring.
+	// Disorder describes the first drop that did not follow the last one of its spring.
 	Disorder string
 }
 
 // A flood is the order to pour some drops, PerTurn in each turn.
 type flood struct{ Round, Spring, PerTurn int }
 
-type drop struct{ Spring, Number int }
+type drop struct {
+	Round, Spring, Number int
+	FailsUntil            time.Time `json:",omitzero"`
+}
 
 var (
 	startFlood    = grains.Write[flood, none]("Spring", "Start")
 	continueFlood = grains.Write[flood, none]("Spring", "Continue")
 	echoDrop      = grains.Write[none, none]("Spring", "Echo")
 	readSpring    = grains.Read[none, spring]("Spring", "Read")
+	passDrop      = grains.Write[drop, none]("Basin", "Pass")
 	catchDrop     = grains.Write[drop, none]("Basin", "Catch")
 	readBasin     = grains.Read[none, basin]("Basin", "Read")
 )
@@ -67,7 +73,15 @@ func (s *spring) start(t *grains.Turn, f flood) (none, error) {
 func (s *spring) pour(t *grains.Turn, f flood) (none, error) {
 	for range min(f.PerTurn, s.Ordered-s.Sent) {
 		s.Sent++
-		catchDrop.Send(t, basinKey(f.Round, s.Sent%basins), drop{f.Spring, s.Sent})
+		d := drop{Round: f.Round, Spring: f.Spring, Number: s.Sent}
+		if d.Number%failEvery == 0 {
+			d.FailsUntil = t.Now().Add(failFor)
+		}
+		if n := d.Number % basins; n == 0 {
+			passDrop.Send(t, basinKey(f.Round, 1), d)
+		} else {
+			catchDrop.Send(t, basinKey(f.Round, n), d)
+		}
 	}
 	if s.Sent < s.Ordered {
 		continueFlood.Send(t, t.Key(), f)
@@ -83,24 +97,27 @@ func springKind() *grains.Kind {
 			s.Echoes++
 			return none{}, nil
 		}),
-		grains.OnRefusal(catchDrop, func(s *spring, _ *grains.Turn, _ grains.Refused[drop]) error {
-			s.Returned++
-			return nil
-		}),
 		grains.OnRead(readSpring, func(s *spring, _ *grains.View, _ none) (spring, error) { return *s, nil }))
 }
 
 func basinKind() *grains.Kind {
 	return grains.New("Basin",
+		grains.OnWrite(passDrop, func(_ *basin, t *grains.Turn, d drop) (none, error) {
+			catchDrop.Send(t, basinKey(d.Round, 0), d)
+			return none{}, nil
+		}),
 		grains.OnWrite(catchDrop, func(b *basin, t *grains.Turn, d drop) (none, error) {
-			if last := b.Last[d.Spring]; d.Number <= last && b.Disorder == "" {
+			if left := d.FailsUntil.Sub(t.Now()); 0 < left && left <= failFor { // clocks differ
+				return none{}, errors.New("the basin is covered")
+			}
+			if last := b.Last[d.Spring]; (d.Number <= last || d.Number > last+basins) && b.Disorder == "" {
 				b.Disorder = fmt.Sprintf("drop %d of spring %d arrived after %d", d.Number, d.Spring, last)
 			}
 			b.Last[d.Spring] = d.Number
 			b.Drops++
 			if d.Number%echoEvery == 0 {
 				b.Echoes++
-				echoDrop.Send(t, t.Caller().Key, none{})
+				echoDrop.Send(t, springKey(d.Round, d.Spring), none{})
 			}
 			return none{}, nil
 		}),
@@ -145,8 +162,8 @@ func (l *floods) audit(ctx context.Context, c *client.Client) (missing int, _ er
 		if err != nil {
 			return 0, err
 		}
-		ordered += s.Ordered - s.Returned
-		sent += s.Sent - s.Returned
+		ordered += s.Ordered
+		sent += s.Sent
 		unanswered -= s.Echoes
 	}
 	if caught > sent {

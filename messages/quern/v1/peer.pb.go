@@ -1922,12 +1922,17 @@ type PeerBacklog struct {
 	// The name under which the kind is stored.
 	Kind string `protobuf:"bytes,2,opt,name=kind,proto3" json:"kind,omitempty"`
 	Key  string `protobuf:"bytes,3,opt,name=key,proto3" json:"key,omitempty"`
-	// The number of those messages if calls may not send to the grain, or else 0.
+	// The number of those messages if the grain has no room for any sender, or else 0.
 	Messages uint32 `protobuf:"varint,4,opt,name=messages,proto3" json:"messages,omitempty"`
-	// The number of those messages if the grain has taken one lately, so that loops wait for it, or else 0.
+	// The number of those messages if the grain has taken one lately or waits for room, or else 0.
 	Moving uint32 `protobuf:"varint,5,opt,name=moving,proto3" json:"moving,omitempty"`
 	// The latest time at which a message that the grain has taken was sent, in Unix milliseconds.
-	ReachedMs     int64 `protobuf:"varint,6,opt,name=reached_ms,json=reachedMs,proto3" json:"reached_ms,omitempty"`
+	ReachedMs int64 `protobuf:"varint,6,opt,name=reached_ms,json=reachedMs,proto3" json:"reached_ms,omitempty"`
+	// The senders for which the grain has no room, because too many of their messages wait behind one that fails.
+	// Each is the 64-bit FNV-1a hash of KIND/KEY.
+	Barred []uint64 `protobuf:"fixed64,7,rep,packed,name=barred,proto3" json:"barred,omitempty"`
+	// The grain for which this grain waits, the one for which that waits, and so on, in the same form.
+	Line          []uint64 `protobuf:"fixed64,8,rep,packed,name=line,proto3" json:"line,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2002,6 +2007,20 @@ func (x *PeerBacklog) GetReachedMs() int64 {
 		return x.ReachedMs
 	}
 	return 0
+}
+
+func (x *PeerBacklog) GetBarred() []uint64 {
+	if x != nil {
+		return x.Barred
+	}
+	return nil
+}
+
+func (x *PeerBacklog) GetLine() []uint64 {
+	if x != nil {
+		return x.Line
+	}
+	return nil
 }
 
 // Permit says why the rules of a route have admitted a call. The call may wake from a wait only while
@@ -2265,7 +2284,7 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\bbacklogs\x18\x03 \x03(\v2\x15.quern.v1.PeerBacklogR\bbacklogs\x1a;\n" +
 	"\rFailuresEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x9c\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\xc8\x01\n" +
 	"\vPeerBacklog\x12\x14\n" +
 	"\x05shard\x18\x01 \x01(\rR\x05shard\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -2273,7 +2292,9 @@ const file_quern_v1_peer_proto_rawDesc = "" +
 	"\bmessages\x18\x04 \x01(\rR\bmessages\x12\x16\n" +
 	"\x06moving\x18\x05 \x01(\rR\x06moving\x12\x1d\n" +
 	"\n" +
-	"reached_ms\x18\x06 \x01(\x03R\treachedMs\"i\n" +
+	"reached_ms\x18\x06 \x01(\x03R\treachedMs\x12\x16\n" +
+	"\x06barred\x18\a \x03(\x06R\x06barred\x12\x12\n" +
+	"\x04line\x18\b \x03(\x06R\x04line\"i\n" +
 	"\x06Permit\x12*\n" +
 	"\x05reads\x18\x01 \x03(\v2\x14.quern.v1.PermitReadR\x05reads\x12\x16\n" +
 	"\x06lapsed\x18\x02 \x01(\bR\x06lapsed\x12\x1b\n" +
