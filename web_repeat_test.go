@@ -64,16 +64,17 @@ func TestRepeatedRoute(t *testing.T) {
 	node, c := openAndDial(t, tills())
 	for name, to := range map[string]handles.Invoker{"node": node, "client": c} {
 		counter := handles.NewCounter(to, name)
-		add := func(ctx context.Context) error { // adds 6 to the counter, and 2 to the till
+		add := func(ctx context.Context) error { // adds 8 to the counter, and 2 to the till
 			_, first := counter.Add(ctx, 1)
 			_, second := counter.Add(ctx, 1)
 			_, third := tillAdd.Call(ctx, to, name, 1)
+			_, bulk := handles.AddMany(ctx, to, []string{name, name}, nil)
 			batch, txn := handles.NewBatch(to), handles.NewTxn(to, name)
 			batch.CounterAdd(name, 1)
 			batch.CounterAdd(name, 2)
 			txn.CounterAdd(name, 1)
 			tillAdd.In(txn, name, 1)
-			return errors.Join(first, second, third, batch.Do(ctx), txn.Commit(ctx))
+			return errors.Join(first, second, third, bulk, batch.Do(ctx), txn.Commit(ctx))
 		}
 		for _, step := range []struct {
 			path, user, key string
@@ -86,12 +87,11 @@ func TestRepeatedRoute(t *testing.T) {
 			{"/a", "ann", "l", 4},
 			{"/a", "ann", "", 5},
 			{"/a", "ann", "", 6},
-			{"/a?try=2", "ann", "k", 6},
 		} {
 			body := postTo(t, step.path, step.user, step.key, add)
 			count, _ := counter.Get(t.Context())
 			cents, _ := tillAdd.Call(t.Context(), to, name, 0)
-			if body != `"ok"` || count != 6*step.applied || cents != 2*step.applied {
+			if body != `"ok"` || count != 8*step.applied || cents != 2*step.applied {
 				t.Fatalf("through the %s, after %v: got %s, a counter of %d, and %d cents", name, step, body, count, cents)
 			}
 		}
@@ -115,6 +115,40 @@ func TestRepeatedRouteThatDiffers(t *testing.T) {
 	add(hits.IdempotencyKey("own"), 10)
 	if n, err := hits.IdempotencyKey("own").Add(t.Context(), 10); n != 11 || err != nil {
 		t.Errorf("after a write with its own key: got %d, %v", n, err)
+	}
+}
+
+// TestOneKeyDoesNotPayForAnotherRequest sends one key with several requests, which all make the same payment.
+func TestOneKeyDoesNotPayForAnotherRequest(t *testing.T) {
+	t.Parallel()
+	node, c := openAndDial(t, tills())
+	for name, to := range map[string]handles.Invoker{"node": node, "client": c} {
+		for how, pay := range map[string]func(context.Context) error{
+			"counter": func(ctx context.Context) error { _, err := handles.NewCounter(to, name).Add(ctx, -1); return err },
+			"grain":   func(ctx context.Context) error { _, err := tillAdd.Call(ctx, to, name, -1); return err },
+			"transaction": func(ctx context.Context) error {
+				txn := handles.NewTxn(to, name)
+				tillAdd.In(txn, name, -1)
+				return txn.Commit(ctx)
+			},
+		} {
+			route := quern.JSON(func(_ http.ResponseWriter, r *http.Request, _ map[string]int) (string, error) {
+				return "ok", pay(r.Context())
+			})
+			for _, step := range []struct{ path, body, want string }{
+				{"/", `{"tea":1,"milk":2}`, `"ok"`},
+				{"/", `{"milk":2.0, "tea":1}`, `"ok"`},
+				{"/", `{"coffee":1}`, "ID_REUSED"},
+				{"/?gift=1", `{"tea":1,"milk":2}`, "ID_REUSED"},
+			} {
+				r, got := httptest.NewRequestWithContext(t.Context(), http.MethodPost, step.path, strings.NewReader(step.body)), httptest.NewRecorder()
+				r.Header = http.Header{"Content-Type": {"application/json"}, "Idempotency-Key": {how}}
+				route.ServeHTTP(got, r)
+				if !strings.Contains(got.Body.String(), step.want) {
+					t.Errorf("a %s through the %s, %v: got %s", how, name, step, got.Body)
+				}
+			}
+		}
 	}
 }
 

@@ -20,8 +20,9 @@ func (ml *mail) refuseDeletion(g *grain, ib *inbox, sent []kind.Message, at int)
 		}
 	}
 	for msg := range ib.schedule.All {
-		if msg.reminder && (msg.awaitsAttempt() || isOther(msg.GetKind(), msg.GetKey())) && !kind.Cancels(sent, msg.GetName()) {
-			return deletionLoses(msg.awaitsAttempt(), msg.GetKind(), msg.handler())
+		isTask := msg.GetTask() != nil && msg != ml.handling // until the grain has received its result
+		if msg.reminder && (isTask || isOther(msg.GetKind(), msg.GetKey())) && !kind.Cancels(sent, msg.GetName()) {
+			return deletionLoses(isTask, msg.GetKind(), msg.handler())
 		}
 	}
 	return nil

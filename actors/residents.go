@@ -267,7 +267,7 @@ func (r *residents) visit(now int64, forMemory bool) (evicted int) {
 
 // evictOne drops a grain that is evictable.
 func (r *residents) evictOne(g *grain) {
-	r.shard.mail.leaveBacklog(g)
+	r.shard.grainEvicted(g)
 	r.drop(g)
 	if ses := g.session(); ses != nil {
 		*ses = idempotency.Session{} // free the results, because a invoke.Memo may still refer to the grain

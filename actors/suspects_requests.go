@@ -47,7 +47,7 @@ func (sp *suspects) ensureHash(c *call) (err error) {
 		return nil
 	}
 	r := sp.shard.rt
-	op := Operation{Kind: r.kinds[c.kindIndex].kind.Name(), Key: c.key, Method: c.method, Command: c.command}
+	op := Operation{Kind: r.kinds[c.kindIndex].kind.Name(), Key: c.key, Method: c.method, Command: c.command, IdempotencyKey: c.idempotencyKey, Info: c.info}
 	defer r.recoverRequest(&op, &err)
 	c.hash, err = r.hash(&op, c.kindIndex, nil)
 	if err == nil {

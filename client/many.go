@@ -23,13 +23,16 @@ func (c *Client) many(ctx context.Context, info *callinfo.Info, bulk *handles.Op
 	case ctx.Err() != nil:
 		return contextEnded(ctx.Err())
 	}
-	one := handles.Operation{Method: invoke.CounterAdd, IdempotencyKey: in.GetIdempotencyKey()}
-	add := quernv1.CounterServiceAddRequest{IdempotencyKey: in.GetIdempotencyKey(), Guard: in.GetGuard()}
+	one := handles.Operation{Method: invoke.CounterAdd}
+	add := quernv1.CounterServiceAddRequest{Guard: in.GetGuard()}
 	one.Request = &add
 	e := c.engine
 	r := e.rounds.get(len(keys))
+	keyOfAdd := op.KeysOfAdds(in)
 	for i, key := range keys {
+		once := keyOfAdd(key)
 		add.Key, one.Key = key, key
+		add.IdempotencyKey, one.IdempotencyKey = once, once
 		if len(deltas) > 0 {
 			add.Delta = &deltas[i]
 		}

@@ -125,7 +125,7 @@ func (r *round) setInfo(info *callinfo.Info) bool {
 	err := info.Err()
 	switch {
 	case err != nil:
-	case info.Meta == "" && tracing.Unsampled(info):
+	case info.Meta == "" && info.Route == 0 && tracing.Unsampled(info):
 		r.info = append(r.info, unsampledInfo...)
 		return true
 	default:

@@ -253,7 +253,7 @@ func TestManySendersWaitForOneSink(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, func(*testing.T) *faultstore.Store { return slowStore() }, func(t *testing.T, store *faultstore.Store) {
 		var slow sluggish
-		p, sink := newPipelines(t, store, slow.consume), keyIn(1, "sink")
+		p, sink := newPipelines(t, store, slow.consume), keyIn(0, "sink")
 		const sources, each = 50, 4 * flowChunk
 		for i := range sources {
 			p.start(keyIn(0, fmt.Sprint("source", i, "-")), flow{Total: each, Route: []string{sink}, Delay: time.Second})

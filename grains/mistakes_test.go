@@ -115,6 +115,28 @@ func TestDeleteLosesNoEarlierWork(t *testing.T) {
 	}
 }
 
+func TestDeleteLosesNoResult(t *testing.T) {
+	t.Parallel()
+	w := grainstest.New(t, grains.New("Pad",
+		grains.OnWrite(jotFast, func(_ *int, t *grains.Turn, tasks int) (int, error) {
+			for i := range tasks {
+				padErase.Start(t, i)
+			}
+			return 0, nil
+		}),
+		grains.OnTask(padErase, func(*grains.TaskTurn, int) (int, error) { return 0, nil },
+			func(_ *int, t *grains.Turn, _ grains.Result[int, int]) error { t.Delete(); return nil })))
+	for key, tasks := range map[string]int{"one": 1, "two": 2} {
+		if _, err := jotFast.Call(t.Context(), w, key, tasks); err != nil {
+			t.Fatal(err)
+		}
+	}
+	w.Advance(time.Minute)
+	if stuck := w.Stuck(); len(stuck) != 2 || stuck[0].To != "Pad/two" || stuck[1].To != "Pad/two" {
+		t.Errorf("stuck: %v; want both results of the grain that has two tasks", stuck)
+	}
+}
+
 func TestAWorldTellsATruncatedTimeFromNow(t *testing.T) {
 	t.Parallel()
 	for _, m := range []grains.WriteMethod[int, int]{jotFast, jotSlow} {

@@ -48,7 +48,7 @@ const (
 func After(d time.Duration) SendOption { return SendOption{is: optionDelay, duration: d} }
 
 // At schedules a message for time t. If t has already passed, the message is sent right after the
-// turn. The time is rounded up to the millisecond. The zero time and a time after the year 9999 fail the turn.
+// turn. The time is rounded up to the millisecond. A time before 1970 or after the year 9999 fails the turn, and so does the zero time of Go or of protobuf.
 func At(t time.Time) SendOption { return SendOption{is: optionTime, at: t} }
 
 // Named gives a message a name of 1 to [MaxMessageName] bytes, with which [Turn.Cancel] can cancel
@@ -120,9 +120,12 @@ func applyOptions(to *kind.Message, options []SendOption, t AnyTurn) (err error)
 			}
 			at, timed = o.at, true
 			if delayed = o.is == optionDelay; delayed {
-				at = t.Now().Add(max(0, o.duration))
-			} else if at.IsZero() {
-				err = errors.New("the option At has the zero time, which was probably never set; use After(0) for no delay")
+				at = t.Now().Add(o.duration)
+			}
+			if at.Unix() <= 0 && (!delayed || o.duration < 0) { // the zero time of Go or of protobuf, or a time that was computed from it
+				err = errors.New("the message is due at the zero time or before 1970, so its time was probably never set; use After(0) for no delay")
+			} else if delayed && o.duration < 0 {
+				at = t.Now()
 			}
 		case optionEvery, optionCron:
 			if !ticks.IsZero() {

@@ -187,7 +187,7 @@ func (e *effects) begin(t *kind.Turn) {
 // those feeds. It cancels the grain's reminders to itself, including those that are already due and those that
 // this turn has set. Other messages are still delivered, and subscribers still receive all entries up to the end of this turn.
 //
-// The turn fails if the grain has a task that has not ended, or a message to another grain that waits for its [After] or [At],
+// The turn fails if the grain has a task whose result it has not received, or a message to another grain that waits for its [After] or [At],
 // unless the turn cancels it by name. It also fails if it calls [Table.Put] after Delete.
 func (e *effects) Delete() {
 	e.lock()

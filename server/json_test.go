@@ -57,6 +57,7 @@ func TestTextIsTheValue(t *testing.T) {
 		{"no text", putPath, `{"text":null,"key":"k"}`, nil, "field text of MapServicePutRequest is null"},
 		{"no options", putPath, `{"text":"dark","key":"k","ttl":null,"guard":null,"idempotencyKey":null,"ifVersion":0}`, put("dark"), ""},
 		{"minutes", putPath, `{"text":"dark","key":"k","ttl":"30m"}`, nil, "in seconds"},
+		{"no expiry", "/quern.v1.CounterService/Expire", `{"key":"k","ttl":null}`, nil, "field ttl"},
 		{"no delta", addPath, `{"key":"k","delta":null}`, nil, "field delta of CounterServiceAddRequest is null"},
 		{"no delta in a transaction", commitPath, `{"key":"k","operations":[{"counterAdd":{"key":"k","delta":null}}]}`, nil, "field delta"},
 		{"no number to exchange", "/quern.v1.CounterService/GetAndSet", `{"key":"k","value":null}`, nil, "is null"},

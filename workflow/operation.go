@@ -56,7 +56,7 @@ type timer struct {
 	isSet  bool
 	at     time.Time // if zero, the delay counts from the start of the operation
 	delay  time.Duration
-	isZero bool // the program has passed the zero time
+	isZero bool // the time is the zero time of Go or of protobuf, or was computed from that
 }
 
 // after returns a timer for a duration. If the branch has just read its clock, it may have computed the duration from
@@ -68,7 +68,7 @@ func (b *branch) after(d time.Duration) timer {
 	return timer{isSet: true, delay: d}
 }
 
-func until(at time.Time) timer { return timer{isSet: true, at: at, isZero: at.IsZero()} }
+func until(at time.Time) timer { return timer{isSet: true, at: at, isZero: at.Unix() <= 0} }
 
 // setting returns the argument of [Run.begin] for an operation with a timer.
 func (w *Run) setting(name string, t timer) func(*launchSpec) {

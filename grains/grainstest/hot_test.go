@@ -43,13 +43,12 @@ func TestHotReceiver(t *testing.T) {
 	}
 }
 
-// TestClogged checks that once 1,000 messages are waiting behind a failing handler, further
-// messages are returned to their senders.
+// TestClogged checks that once 1,000 messages are waiting behind a failing handler, their
+// sender can send no more.
 func TestClogged(t *testing.T) {
 	t.Parallel()
-	type state struct{ Back int }
+	type state struct{ N int }
 	take, send := grains.Write[int, int]("Clogged", "Take"), grains.Write[int, int]("Clogged", "Send")
-	look := grains.Read[struct{}, int]("Clogged", "Look")
 	ctx, w := t.Context(), grainstest.New(t, grains.New("Clogged",
 		grains.OnWrite(take, func(*state, *grains.Turn, int) (int, error) { return 0, errors.New("broken") }),
 		grains.OnWrite(send, func(_ *state, t *grains.Turn, n int) (int, error) {
@@ -57,22 +56,12 @@ func TestClogged(t *testing.T) {
 				take.Send(t, "broken", 0)
 			}
 			return n, nil
-		}),
-		grains.OnRead(look, func(s *state, _ *grains.View, _ struct{}) (int, error) { return s.Back, nil }),
-		grains.OnRefusal(take, func(s *state, _ *grains.Turn, r grains.Refused[int]) error {
-			if errors.Is(r.Why, failure.Overloaded) {
-				s.Back++
-			}
-			return nil
 		})))
-	for _, step := range []struct{ sends, back int }{{999, 0}, {1, 0}, {5, 5}} {
-		if _, err := send.Call(ctx, w, "alice", step.sends); err != nil {
-			t.Fatal(err)
+	for i, want := range []error{nil, nil, failure.Overloaded} {
+		if _, err := send.Call(ctx, w, "alice", 500); !errors.Is(err, want) {
+			t.Errorf("call %d: got %v, want %v", i, err, want)
 		}
 		w.Settle()
-		if back, err := look.Call(ctx, w, "alice", struct{}{}); back != step.back || err != nil {
-			t.Errorf("%d came back, %v; want %d", back, err, step.back)
-		}
 	}
 	wantStuck(t, w, 1)
 }

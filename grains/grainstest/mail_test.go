@@ -339,14 +339,15 @@ func TestMessagesWaitForRoom(t *testing.T) {
 		}
 	}
 	w.Advance(24 * time.Hour)
-	for want := range int64(2) {
-		if got := lookAt(t, w, "bob").Cents; got != want {
-			t.Errorf("bob has %d, want %d", got, want)
-		}
-		ask(t, w, invoke.GrainWrite, invoke.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
-		w.Advance(time.Minute)
+	if got := lookAt(t, w, "bob").Cents; got != 0 {
+		t.Errorf("bob has %d before there is room", got)
 	}
-	wantStuck(t, w, 999) // 998 of alice's payments, and carol's second, which has found alice's inbox full
+	ask(t, w, invoke.GrainWrite, invoke.GrainDrop, "alice", messagesOf(t, w, "alice")[0].ID)
+	w.Advance(time.Minute)
+	if got := lookAt(t, w, "bob").Cents; got != 2 {
+		t.Errorf("bob has %d, want 2", got)
+	}
+	wantStuck(t, w, 999)
 }
 
 // TestMessageToSlowHandler checks that a message's slow handler runs again with the same ID after

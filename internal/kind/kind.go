@@ -192,6 +192,18 @@ func (h Hash) Stored() Hash {
 	}
 }
 
+// Within returns the hash of the same request as a part of another, which has the given hash or 0.
+func (h Hash) Within(outer uint64) Hash {
+	h.Released ^= outer
+	if h.Exact != 0 {
+		h.Exact ^= outer
+	}
+	if h.Normal != 0 {
+		h.Normal ^= outer
+	}
+	return h
+}
+
 // Matches reports whether h, which is stored, belongs to the request that has the other hash.
 func (h Hash) Matches(other Hash) bool {
 	if other.Normal != 0 && (other.Normal == h.Released || other.Normal == h.Exact) {

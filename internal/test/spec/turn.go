@@ -81,11 +81,11 @@ func (s *Script) failsAt(hour int) bool {
 	return slices.ContainsFunc(s.Actions, func(a Action) bool { return (a.Op == Fail || a.Op == Panic) && hour < a.N })
 }
 
-// hasWorkBeyond reports whether the grain has a task that has not ended, or a delayed message to another grain, that a
+// hasWorkBeyond reports whether the grain has a task, or a delayed message to another grain, that a
 // script does not cancel.
 func (d *draft) hasWorkBeyond(s *Script) bool {
 	return slices.ContainsFunc(d.scheduled, func(m message) bool {
-		return (m.to != d.key || (m.task && m.note == "")) && !cancels(s.Actions, m.name)
+		return (m.to != d.key || m.task) && !cancels(s.Actions, m.name)
 	})
 }
 

@@ -18,6 +18,7 @@ const (
 	fieldUnprivileged = 8
 	fieldResent       = 9
 	fieldPermit       = 10
+	fieldRoute        = 11
 
 	fieldName  = 1
 	fieldValue = 2
@@ -31,7 +32,7 @@ func (i *Info) Append(b []byte) []byte {
 	b = appendFlag(i.AppendStored(b), fieldPersonal, i.Personal)
 	b = appendFlag(b, fieldUnprivileged, i.Unprivileged)
 	b = appendFlag(b, fieldResent, i.Resent)
-	return appendText(b, fieldPermit, i.Permit)
+	return appendNumber(appendText(b, fieldPermit, i.Permit), fieldRoute, i.Route)
 }
 
 // AppendResent sets the flag Resent in an encoded Info, which may be empty.
@@ -63,6 +64,13 @@ func appendFlag(b []byte, field protowire.Number, set bool) []byte {
 		return b
 	}
 	return append(protowire.AppendTag(b, field, protowire.VarintType), 1)
+}
+
+func appendNumber(b []byte, field protowire.Number, n uint64) []byte {
+	if n == 0 {
+		return b
+	}
+	return protowire.AppendVarint(protowire.AppendTag(b, field, protowire.VarintType), n)
 }
 
 // textSize returns the number of bytes that appendText appends.
@@ -114,14 +122,16 @@ func decode(b []byte, extended bool) (*Info, *failure.Error) {
 			i.Permit = string(text)
 		default: // a field of a later release
 		}
-	}, func(field protowire.Number, set bool) {
+	}, func(field protowire.Number, n uint64) {
 		switch field {
 		case fieldPersonal:
-			i.Personal = set
+			i.Personal = n != 0
 		case fieldUnprivileged:
-			i.Unprivileged = set
+			i.Unprivileged = n != 0
 		case fieldResent:
-			i.Resent = set
+			i.Resent = n != 0
+		case fieldRoute:
+			i.Route = n
 		default: // a field of a later release
 		}
 	})
@@ -143,12 +153,12 @@ func (i *Info) decodeEntry(b []byte) {
 			value = text
 		default: // a field of a later release
 		}
-	}, func(protowire.Number, bool) {})
+	}, func(protowire.Number, uint64) {})
 	i.SetMeta(string(name), string(value))
 }
 
-// eachField visits the length-delimited fields and the Boolean fields of a message, until i has an error.
-func (i *Info) eachField(b []byte, onText func(protowire.Number, []byte), onFlag func(protowire.Number, bool)) {
+// eachField visits the length-delimited fields and the varints of a message, until i has an error.
+func (i *Info) eachField(b []byte, onText func(protowire.Number, []byte), onNumber func(protowire.Number, uint64)) {
 	for len(b) > 0 && i.invalid == nil {
 		field, form, n := protowire.ConsumeField(b)
 		if n < 0 {
@@ -161,7 +171,7 @@ func (i *Info) eachField(b []byte, onText func(protowire.Number, []byte), onFlag
 			onText(field, text)
 		case protowire.VarintType:
 			number, _ := protowire.ConsumeVarint(b[tag:])
-			onFlag(field, number != 0)
+			onNumber(field, number)
 		default:
 		}
 		b = b[n:]

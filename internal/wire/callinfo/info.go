@@ -2,13 +2,15 @@
 // trace context. It is part of Quern's engine; programs use it through package grains.
 //
 // Each operation, turn and message has one *[Info], which is nil if there is nothing to carry. The
-// metadata, the trace context and the flag Resent are the caller's own claims. The other fields are trusted.
+// metadata, the trace context and the fields Resent and Route are the caller's own claims. The other fields are trusted.
 // Only the node's own process sets them, and a node accepts them from the network only if another node has
 // sent them.
 package callinfo
 
 import (
+	"cmp"
 	"context"
+	"strings"
 	"sync/atomic"
 	"unicode/utf8"
 
@@ -20,6 +22,8 @@ const (
 	MaxUserBytes = 256
 	// MaxTraceBytes is the maximum length of each part of a trace context.
 	MaxTraceBytes = 512
+	// RouteMark ends the idempotency keys that are derived for the writes of a route.
+	RouteMark = "@route"
 )
 
 // Info describes a call. An Info is immutable once it has been shared; use [Info.Copy] to derive
@@ -42,6 +46,9 @@ type Info struct {
 	Resent bool
 	// Permit is empty, or the encoded permit of a call from the web that may wait; see package permit.
 	Permit string
+	// Route is 0, or the hash of the request to a program's own route for which the call is made. It counts as a part of each
+	// write whose idempotency key ends with RouteMark, so that no other request gets the write's result.
+	Route uint64
 	// extended is set by Extend.
 	extended bool
 
@@ -187,6 +194,7 @@ func (i *Info) Overlay(top *Info) {
 	if top.TraceParent != "" {
 		i.TraceParent, i.TraceState = top.TraceParent, top.TraceState
 	}
+	i.Route = cmp.Or(top.Route, i.Route)
 	i.Fail(top.invalid)
 	if i.Meta == "" || i.Meta == top.Meta {
 		i.Meta = top.Meta
@@ -203,6 +211,14 @@ func (i *Info) UserName() string {
 		return ""
 	}
 	return i.User
+}
+
+// RouteOf returns the field Route if it applies to a write with the given idempotency key, and 0 otherwise.
+func (i *Info) RouteOf(idempotencyKey string) uint64 {
+	if i == nil || i.Route == 0 || !strings.HasSuffix(idempotencyKey, RouteMark) {
+		return 0
+	}
+	return i.Route
 }
 
 // FromGrain reports whether a grain makes the call.
@@ -246,11 +262,11 @@ func (i *Info) Inherited() *Info {
 
 // without returns a copy of i that has the given user and no calling grain, and is not resent.
 func (i *Info) without(user string) *Info {
-	if user == "" && i.Meta == "" && i.TraceParent == "" && i.invalid == nil {
+	if user == "" && i.Meta == "" && i.TraceParent == "" && i.Route == 0 && i.invalid == nil {
 		return nil
 	}
 	return &Info{
-		User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState,
+		User: user, Meta: i.Meta, TraceParent: i.TraceParent, TraceState: i.TraceState, Route: i.Route,
 		Personal: i.Personal && user != "", invalid: i.invalid, observed: i.observed,
 	}
 }

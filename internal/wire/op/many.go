@@ -1,6 +1,7 @@
 package op
 
 import (
+	"strconv"
 	"sync/atomic"
 	"time"
 
@@ -25,17 +26,25 @@ func CheckMany(op *handles.Operation) (*quernv1.CounterServiceAddManyRequest, *q
 		return nil, nil, failure.New(failure.InvalidField, "too many keys: %d, limit %d", len(keys), handles.MaxManyKeys)
 	case len(deltas) != 0 && len(deltas) != len(keys):
 		return nil, nil, failure.New(failure.InvalidField, "got %d deltas for %d keys; pass one delta per key, or none", len(deltas), len(keys))
-	case in.GetIdempotencyKey() == "":
-		return in, out, nil
-	}
-	seen := make(map[string]struct{}, len(keys))
-	for _, key := range keys {
-		if _, twice := seen[key]; twice {
-			return nil, nil, failure.New(failure.InvalidField, "duplicate key %q in a request with an idempotency key", key)
-		}
-		seen[key] = struct{}{}
 	}
 	return in, out, nil
+}
+
+// KeysOfAdds returns a function that gives the idempotency key for each add of a bulk add, in their order. The first add to a
+// counter has the key of the request, and each further one has a number before that.
+func KeysOfAdds(in *quernv1.CounterServiceAddManyRequest) func(counter string) string {
+	key := in.GetIdempotencyKey()
+	if key == "" {
+		return func(string) string { return "" }
+	}
+	adds := make(map[string]int, len(in.GetKeys()))
+	return func(counter string) string {
+		adds[counter]++
+		if n := adds[counter]; n > 1 {
+			return strconv.Itoa(n) + "*" + key
+		}
+		return key
+	}
 }
 
 // SubmitEach runs a bulk add. It splits the bulk add into one add per key, and
@@ -48,14 +57,15 @@ func SubmitEach(op *handles.Operation, submit func(*handles.Operation, time.Time
 	}
 	all := &eachAdd{op: op, adds: make([]oneAdd, len(in.GetKeys())), out: out, done: done}
 	all.remaining.Store(int32(len(all.adds)))
+	keyOfAdd := KeysOfAdds(in)
 	for i, key := range in.GetKeys() {
-		a := &all.adds[i]
+		a, once := &all.adds[i], keyOfAdd(key)
 		a.all = all
-		a.request = quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: in.GetIdempotencyKey(), Guard: in.GetGuard()}
+		a.request = quernv1.CounterServiceAddRequest{Key: key, IdempotencyKey: once, Guard: in.GetGuard()}
 		if len(in.GetDeltas()) > 0 {
 			a.request.Delta = &in.GetDeltas()[i]
 		}
-		a.op = handles.Operation{Method: invoke.CounterAdd, Key: key, IdempotencyKey: in.GetIdempotencyKey(), KeptFor: op.KeptFor, Info: op.Info, Request: &a.request, Reply: &a.reply}
+		a.op = handles.Operation{Method: invoke.CounterAdd, Key: key, IdempotencyKey: once, KeptFor: op.KeptFor, Info: op.Info, Request: &a.request, Reply: &a.reply}
 		submit(&a.op, deadline, a)
 	}
 }

@@ -4,11 +4,13 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"strings"
 
 	"github.com/quern-io/quern/failure"
+	"github.com/quern-io/quern/internal/values/jsonvalue"
 	"github.com/quern-io/quern/internal/wire"
 	"github.com/quern-io/quern/internal/wire/callinfo"
 	"github.com/quern-io/quern/internal/wire/invoke"
@@ -21,13 +23,20 @@ type route struct {
 	writes    Sequence
 }
 
-// The route is not a part of the call's Info, which travels on to handlers and messages.
+// The numbering is not a part of the call's Info, which travels on to handlers and messages.
 type routeKey struct{}
 
 // ForRoute returns a context whose writes get idempotency keys that are derived from the key of a client's request. The
-// context must count its writes; see [callinfo.CountWrites].
-func ForRoute(ctx context.Context, path, key string) context.Context {
-	return context.WithValue(ctx, routeKey{}, &route{path: path, key: key})
+// context must count its writes; see [callinfo.CountWrites]. The body is valid JSON, or empty.
+//
+// The query and the body are not a part of those keys, but of the writes' hashes. Otherwise a client could send one key with
+// several requests, and a write that they have in common, such as a payment, would be made only for the first.
+func ForRoute(ctx context.Context, path, query, key string, body []byte) context.Context {
+	body, _ = jsonvalue.Normal(jsonvalue.Canonical(body))
+	sum := sha256.Sum256(append(fmt.Appendf(nil, "%x %x ", key, query), body...))
+	info := callinfo.From(ctx).Copy()
+	info.Route = binary.BigEndian.Uint64(sum[:])
+	return context.WithValue(callinfo.With(ctx, &info), routeKey{}, &route{path: path, key: key})
 }
 
 // Begin reports the start of operations to a context that counts writes, and gives them their keys if it comes from
@@ -77,7 +86,7 @@ func (r *route) name(user string, op *invoke.Operation) Write {
 	w := r.writes.Next(fmt.Sprintf("%s/%s of %q", op.Kind(), methodOf(op), op.Key), op)
 	sum := sha256.Sum256(fmt.Appendf(nil, "%x %x %x %x %x %x %d", r.key, user, r.path, op.Kind(), op.Key, methodOf(op), w.Number))
 	prefix := strings.ToValidUTF8(r.key[:min(len(r.key), keptPrefix)], "")
-	setKey(op, prefix+base64.RawURLEncoding.EncodeToString(sum[:18]))
+	setKey(op, prefix+base64.RawURLEncoding.EncodeToString(sum[:18])+callinfo.RouteMark)
 	return w
 }
 
@@ -90,7 +99,7 @@ func (r *route) end(w Write, op *invoke.Operation) (differs bool) {
 	if !errors.Is(op.Err, failure.IDReused) {
 		return false
 	}
-	op.Err = failure.New(failure.IDReused, "an earlier request with the same Idempotency-Key has made a different write %s; a client must send a new key "+
+	op.Err = failure.New(failure.IDReused, "an earlier request with the same Idempotency-Key was different, or has made a different write %s; a client must send a new key "+
 		"with each new request, and a route whose writes depend on the time, on random numbers or on reads must give them their own keys with IdempotencyKey", w.Group)
 	return true
 }

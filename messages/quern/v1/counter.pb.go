@@ -179,7 +179,7 @@ type CounterServiceAddManyRequest struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	// At most 10,000 keys.
 	Keys []string `protobuf:"bytes,1,rep,name=keys,proto3" json:"keys,omitempty"`
-	// Applies to each key separately. If it is set, `keys` must not contain duplicates.
+	// Applies to each addition separately.
 	IdempotencyKey string `protobuf:"bytes,2,opt,name=idempotency_key,json=idempotencyKey,proto3" json:"idempotency_key,omitempty"`
 	// Applies to each counter separately.
 	Guard *Guard `protobuf:"bytes,3,opt,name=guard,proto3" json:"guard,omitempty"`

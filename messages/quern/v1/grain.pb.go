@@ -1428,6 +1428,9 @@ type CallInfo struct {
 	// Set if an earlier try of the call got no reply. The owner then notes the call in the store before
 	// it runs the handler, so that it can refuse a call that keeps crashing nodes.
 	Resent bool `protobuf:"varint,9,opt,name=resent,proto3" json:"resent,omitempty"`
+	// The hash of the request to a program's own route for which the call is made. It counts as a part of
+	// each write whose idempotency key ends with "@route".
+	Route uint64 `protobuf:"varint,11,opt,name=route,proto3" json:"route,omitempty"`
 	// A node ignores the remaining fields unless the sender is another node of its cluster.
 	//
 	// Set if the result of an idempotency key belongs to `user`, even if no handler reads the caller.
@@ -1517,6 +1520,13 @@ func (x *CallInfo) GetResent() bool {
 		return x.Resent
 	}
 	return false
+}
+
+func (x *CallInfo) GetRoute() uint64 {
+	if x != nil {
+		return x.Route
+	}
+	return 0
 }
 
 func (x *CallInfo) GetPersonal() bool {
@@ -2520,7 +2530,7 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	" \x01(\tR\akeptFor\x12\x12\n" +
 	"\x04info\x18\v \x01(\fR\x04info\x12#\n" +
 	"\rsettled_ahead\x18\x0e \x01(\fR\fsettledAhead\x12.\n" +
-	"\x13waits_settled_ahead\x18\x0f \x01(\fR\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\xe1\x02\n" +
+	"\x13waits_settled_ahead\x18\x0f \x01(\fR\x11waitsSettledAheadJ\x04\b\f\x10\rJ\x04\b\r\x10\x0e\"\xf7\x02\n" +
 	"\bCallInfo\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04kind\x18\x02 \x01(\tR\x04kind\x12\x10\n" +
@@ -2530,7 +2540,8 @@ const file_quern_v1_grain_proto_rawDesc = "" +
 	"\n" +
 	"tracestate\x18\x06 \x01(\tR\n" +
 	"tracestate\x12\x16\n" +
-	"\x06resent\x18\t \x01(\bR\x06resent\x12\x1a\n" +
+	"\x06resent\x18\t \x01(\bR\x06resent\x12\x14\n" +
+	"\x05route\x18\v \x01(\x04R\x05route\x12\x1a\n" +
 	"\bpersonal\x18\a \x01(\bR\bpersonal\x12\"\n" +
 	"\funprivileged\x18\b \x01(\bR\funprivileged\x12\x16\n" +
 	"\x06permit\x18\n" +

@@ -68,8 +68,13 @@ func holdsValues(m protoreflect.MessageDescriptor) bool {
 	return m.ParentFile() == quernv1.File_quern_v1_counter_proto || m.ParentFile() == quernv1.File_quern_v1_map_proto
 }
 
-// writtenMembers are the members of such a message that hold the value to write.
-var writtenMembers = []string{"value", "text", "delta", "deltas"}
+// isWritten reports whether a member of a message holds the value that a request writes.
+func isWritten(m protoreflect.MessageDescriptor, member string) bool {
+	if member == "ttl" {
+		return m.Name() == "CounterServiceExpireRequest"
+	}
+	return holdsValues(m) && slices.Contains([]string{"value", "text", "delta", "deltas"}, member)
+}
 
 // textAsValue rewrites a JSON object of message type m, replacing the "text" field of each map
 // entry with the equivalent base64 "value" field. Malformed input is returned in a form that
@@ -95,7 +100,7 @@ func textAsValue(object []byte, m protoreflect.MessageDescriptor) ([]byte, error
 		if err != nil || !named {
 			return object, nil //nolint:nilerr // as above
 		}
-		if string(value) == "null" && holdsValues(m) && slices.Contains(writtenMembers, name) {
+		if string(value) == "null" && isWritten(m, name) {
 			null = name
 			continue
 		}

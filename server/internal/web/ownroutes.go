@@ -38,24 +38,25 @@ type RouteFunc = func(http.ResponseWriter, *http.Request) (any, error)
 // route's writes; see callinfo.CountWrites. The request counts against the memory, which may be nil.
 func ServeJSON(w http.ResponseWriter, r *http.Request, memory *listen.Memory, in any, run RouteFunc) {
 	var key string
+	var text []byte
 	read := func(body *requestBody) (refused *failure.Error) {
-		refused = readRequest(w, body, in)
+		text, refused = readRequest(w, body, in)
 		if refused == nil {
 			key, refused = wire.IdempotencyKey(r.Header, httpIdempotencyKey, r.URL.Query())
 		}
 		return refused
 	}
-	serveRoute(w, r, memory, read, func(w http.ResponseWriter, r *http.Request) (any, error) { return run(w, withKey(r, key)) })
+	serveRoute(w, r, memory, read, func(w http.ResponseWriter, r *http.Request) (any, error) { return run(w, withKey(r, key, text)) })
 }
 
 // withKey returns the request that the function of a route gets. The key is the client's idempotency key, or empty.
-func withKey(r *http.Request, key string) *http.Request {
+func withKey(r *http.Request, key string, body []byte) *http.Request {
 	if key == "" { // a route may derive its own keys from the header, and all such requests would be retries of the first
 		r.Header.Set(httpIdempotencyKey, newIdempotencyKey())
 		return r
 	}
 	path, _, _ := strings.Cut(r.RequestURI, "?") // http.StripPrefix may have given two routes the same r.URL.Path
-	return r.WithContext(writekeys.ForRoute(r.Context(), cmp.Or(path, r.URL.Path), key))
+	return r.WithContext(writekeys.ForRoute(r.Context(), cmp.Or(path, r.URL.Path), r.URL.RawQuery, key, body))
 }
 
 // readFunc checks and decodes the request of a route.
@@ -129,24 +130,24 @@ func writeRouteError(w http.ResponseWriter, r *http.Request, e *failure.Error, w
 	_ = errorWriter.Write(&withReason{ResponseWriter: w, short: true}, r, response) // fails only if the client has gone
 }
 
-// readRequest checks a request from a page or from a client of the program, and decodes it into the pointer in.
-func readRequest(w http.ResponseWriter, body *requestBody, in any) *failure.Error {
+// readRequest checks a request from a page or from a client of the program, and decodes it into the pointer in. It returns the JSON.
+func readRequest(w http.ResponseWriter, body *requestBody, in any) ([]byte, *failure.Error) {
 	r := body.request
 	if refused := checkOrigin(r); refused != nil {
-		return refused
+		return nil, refused
 	}
 	// A page of another origin can send this type only if the program has approved it with CORS.
 	if mediaType, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); mediaType != jsonType || r.Method != http.MethodPost {
-		return failure.New(failure.InvalidField, "the request must be a POST with Content-Type: %s", jsonType)
+		return nil, failure.New(failure.InvalidField, "the request must be a POST with Content-Type: %s", jsonType)
 	}
 	if refused := body.read(w); refused != nil {
-		return refused
+		return nil, refused
 	}
 	text, refused := body.text()
 	if refused != nil {
-		return refused
+		return nil, refused
 	}
-	return decodeValue(text, in)
+	return text, decodeValue(text, in)
 }
 
 // newIdempotencyKey returns a key that cannot be guessed. It begins with the time, so that the latest results of a grain are
