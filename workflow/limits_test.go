@@ -188,7 +188,7 @@ func doneOf(kind grains.Name) grains.WriteMethod[anyDone, none] {
 	return grains.Write[anyDone, none](kind, "workflow_done")
 }
 
-// clogged plays a queue whose handlers fail until it is repaired. Meanwhile its inbox takes only 1 MiB.
+// clogged plays a queue whose handlers fail until it is repaired.
 type clogged struct {
 	repaired atomic.Bool
 }
@@ -231,37 +231,27 @@ func (c *clogged) repair(t *testing.T, w *grainstest.World) int {
 	return insist(t, func() (int, error) { return peerSeen.Call(t.Context(), w, "p", none{}) })
 }
 
-func TestOverloadedJobsAreSentAgain(t *testing.T) {
+func TestJobsWaitForAFailingPeer(t *testing.T) {
 	t.Parallel()
-	for _, cancel := range []bool{false, true} {
-		queue := new(clogged)
-		w := grainstest.New(t, queue.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
-			all := []workflow.Future[int]{peer.Go(w, "p", "")}
-			_ = w.Sleep("until the peer has failed", time.Second)
-			for i := range 7 {
-				all = append(all, peer.Go(w.Scope(i), "p", strings.Repeat("x", 250<<10)))
-			}
-			_, err := workflow.All(w, all...)
-			return "", err
-		}))
-		do(t, w, order.Start, "o", 0)
-		w.Advance(2 * time.Second)
-		if !cancel {
-			if got := queue.repair(t, w); got != 8 {
-				t.Errorf("the peer has got %d jobs, want 8", got)
-			}
-			wantRun(t, w, workflow.Succeeded, "")
-			continue
+	queue := new(clogged)
+	w := grainstest.New(t, queue.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {
+		all := []workflow.Future[int]{peer.Go(w, "p", "")}
+		_ = w.Sleep("until the peer has failed", time.Second)
+		for i := range 7 {
+			all = append(all, peer.Go(w.Scope(i), "p", strings.Repeat("x", 250<<10)))
 		}
-		do(t, w, order.Cancel, "o", "")
-		if got := queue.repair(t, w); got >= 8 {
-			t.Errorf("the peer has got %d jobs, although some had come back and were canceled", got)
-		}
-		wantRun(t, w, workflow.Stopped, "")
+		_, err := workflow.All(w, all...)
+		return "", err
+	}))
+	do(t, w, order.Start, "o", 0)
+	w.Advance(2 * time.Second)
+	if got := queue.repair(t, w); got != 8 {
+		t.Errorf("the peer has got %d jobs, want 8", got)
 	}
+	wantRun(t, w, workflow.Succeeded, "")
 }
 
-func TestOverloadedResultsAreSentAgain(t *testing.T) {
+func TestResultsWaitForAFailingParent(t *testing.T) {
 	t.Parallel()
 	parent := new(clogged)
 	w := grainstest.New(t, parent.kind(), order.Kind(func(w *workflow.Run, _ int) (string, error) {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/quern-io/quern/failure"
 	"github.com/quern-io/quern/grains"
 	"github.com/quern-io/quern/workflow"
 )
@@ -74,8 +75,8 @@ func TestQueueKeepsARefusedDone(t *testing.T) {
 	r.counts(0, 0, 0)
 }
 
-// The inbox of a failing grain takes 1 MiB, and returns further messages.
-func TestQueueResendsADone(t *testing.T) {
+// Once 1 MiB waits at a failing grain, the workers have to wait with their results.
+func TestFailingRecipientSlowsTheWorkers(t *testing.T) {
 	t.Parallel()
 	r := newQueueRig(t, forWorkers(workflow.Limits{}))
 	const jobs = 7
@@ -86,11 +87,22 @@ func TestQueueResendsADone(t *testing.T) {
 	}
 	r.Settle()
 	r.deaf.Store(&io.ErrUnexpectedEOF)
+	var refused []textOutcome
 	for _, l := range r.take(make([]string, jobs)...) {
-		queueDo(r, chores.Finish, textOutcome{Token: l.Token, Reply: strings.Repeat("x", 220<<10)})
+		outcome := textOutcome{Token: l.Token, Reply: strings.Repeat("x", 220<<10)}
+		if _, err := chores.Finish.Call(t.Context(), r, "main", outcome); errors.Is(err, failure.Overloaded) {
+			refused = append(refused, outcome)
+		}
+		r.Settle()
 	}
-	r.Advance(2 * time.Second)
+	if len(refused) != 2 {
+		t.Errorf("%d results were refused, want 2", len(refused))
+	}
 	r.deaf.Store(nil)
+	r.Advance(2 * time.Second)
+	for _, outcome := range refused {
+		queueDo(r, chores.Finish, outcome)
+	}
 	r.Advance(time.Minute)
 	if got := r.boss().Users; !slices.Equal(got, slices.Repeat([]string{"ann"}, jobs)) {
 		t.Errorf("the boss has heard from %q", got)

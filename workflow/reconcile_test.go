@@ -32,21 +32,6 @@ func wrongErrands() *grains.Kind {
 	return workflow.New[int, string]("Errand").Kind(func(*workflow.Run, int) (string, error) { return "", nil })
 }
 
-// deployClog deploys the kinds. A call of peerSend then fills the inbox of the given grain.
-func (n *realNode) deployClog(kind grains.Name, key string, kinds ...*grains.Kind) (unclog func()) {
-	kinds = append(kinds, grains.New("Peer", grains.OnWrite(peerSend, func(_ *int, t *grains.Turn, unreadable int) (none, error) {
-		grains.Write[int, none](kind, "workflow_done").Send(t, key, unreadable)
-		return none{}, nil
-	})))
-	n.Env.Mail.Backlog = 1
-	n.Deploy(kinds...)
-	return func() {
-		n.Env.Mail.Backlog = 0
-		n.Deploy(kinds...)
-		n.Settle()
-	}
-}
-
 func TestDelayedResultDoesNotBlockItsRun(t *testing.T) {
 	t.Parallel()
 	for request, result := range []string{"of a parent", "of a run's job"} {
@@ -124,67 +109,6 @@ func TestUnreadableJobIsNotLost(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestResultThatFindsAFullInboxIsNotLost(t *testing.T) {
-	t.Parallel()
-	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
-		unclog := n.deployClog("Order", "o", delegating(), forWorkers(workflow.Limits{}))
-		do(t, n, order.Start, "o", 1)
-
-		// The queue answers the first check before the result has come back, and the second one afterwards.
-		n.blockFor(time.Minute, "Chores", "workflow_inquire", func() {
-			n.Advance(time.Minute)
-			do(t, n, peerSend, "p", 1)
-			n.Settle()
-			n.must(n.PauseGrains(t.Context()))
-		})
-		n.finishChore("well")
-		n.must(n.ResumeGrains(t.Context()))
-		for _, d := range []time.Duration{0, 5 * time.Minute} {
-			n.Advance(d)
-			wantRun(t, n, workflow.Running, "")
-		}
-
-		unclog()
-		wantRun(t, n, workflow.Succeeded, "well")
-		n.Advance(12 * time.Minute)
-		if info, err := chores.Describe.Call(t.Context(), n, "main", none{}); info.Exists || err != nil {
-			t.Errorf("the empty queue is %+v, %v", info, err)
-		}
-	})
-}
-
-func TestFullInboxHidesNoLossOfAnotherRun(t *testing.T) {
-	t.Parallel()
-	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
-		n.deployClog("Order", "other", delegating(), forWorkers(workflow.Limits{}))
-		do(t, n, order.Start, "o", 1)
-		n.purge("Chores", "main")
-		do(t, n, order.Start, "other", 1)
-		do(t, n, peerSend, "p", 1)
-		n.Settle()
-		n.finishChore("well")
-		n.Advance(time.Minute)
-		wantRun(t, n, workflow.Blocked, "the outcome is unknown")
-	})
-}
-
-func TestRunStaysUntilItsResultHasFoundRoom(t *testing.T) {
-	t.Parallel()
-	bubble.Run(t, newNode, func(t *testing.T, n *realNode) {
-		rest := func(w *workflow.Run, _ string) (string, error) { return "", w.Sleep("rest", 5*time.Second) }
-		unclog := n.deployClog("Chores", "main", errand.Kind(rest, workflow.Keep(time.Second)), chores.KindFor(workflow.Limits{}, errand))
-		do(t, n, chores.Add, "main", textJob{})
-		do(t, n, peerSend, "p", 1)
-		n.Advance(10 * time.Second)
-		n.must(n.PauseGrains(t.Context()))
-		n.Advance(2 * time.Minute)
-		n.must(n.ResumeGrains(t.Context()))
-		n.Advance(5 * time.Minute)
-		unclog()
-		n.wantJobs(workflow.Stats{})
-	})
 }
 
 func TestQueuedRunKeepsItsSignalsWhileItsJobIsDelayed(t *testing.T) {

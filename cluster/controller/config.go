@@ -74,7 +74,7 @@ type Config struct {
 	NextEpoch func(found uint64) uint64
 	// Copies, if not nil, transfers the states of moving shards when the store is not shared.
 	Copies Copies
-	// Filling indicates that this node's replica of the store has yet to catch up. The node
+	// Filling indicates that this node cannot read the store yet, usually because its replica has to catch up. The node
 	// accepts no shards until Filled is called.
 	Filling bool
 	// Failing returns an error if this node's store has been unable to commit for a while, and nil

@@ -45,6 +45,16 @@ func (n *Node) checkDataDir() error {
 	}
 }
 
+// checkUnmarked returns an error if the data directory shows that the node has had a store on PostgreSQL. It applies only to a
+// node that is about to create a store.
+func (n *Node) checkUnmarked() error {
+	if dir := n.cfg.DataDir; dir != "" && embedded.UseOf(n.env.FS, dir) == embedded.HoldsMirror {
+		return fmt.Errorf("%w: the node would create an empty store, but %s belongs to a node that already had one: "+
+			"check the server, the database and the schema in --store; to start afresh, use an empty directory", ErrConfig, dir)
+	}
+	return nil
+}
+
 // markDataDir makes the data directory of a node on PostgreSQL known to checkDataDir. A failure does not prevent the
 // start, because no other store can be created in a directory that is full or read-only.
 func (n *Node) markDataDir(ctx context.Context) {

@@ -15,18 +15,18 @@ import (
 	"github.com/quern-io/quern/storage/postgres"
 )
 
-// acceptancePoll is how often a standalone node looks whether an operator has accepted a loss.
+// acceptancePoll is how often a node looks whether an operator has accepted a loss.
 const acceptancePoll = 250 * time.Millisecond
 
-// loss returns an error if the PostgreSQL server of a standalone node may have lost commits.
+// loss returns an error if a PostgreSQL server of the node may have lost commits.
 func (n *Node) loss() error {
-	if store, ok := n.store.(*postgres.Store); ok {
+	if store, ok := n.store.(onServers); ok {
 		return store.Loss()
 	}
 	return nil
 }
 
-// awaitAcceptance holds up the start of a standalone node while its server may have lost commits. The node
+// awaitAcceptance holds up the start of a node while a server may have lost commits. The node
 // listens meanwhile, so that an operator can accept the loss.
 func (n *Node) awaitAcceptance(ctx context.Context) error {
 	loss := n.loss()

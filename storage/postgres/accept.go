@@ -1,9 +1,22 @@
 package postgres
 
-import "context"
+import (
+	"context"
+	"errors"
+)
 
 // Loss returns an error that matches ErrBackwards if the server may have lost commits, until the loss is accepted.
 func (s *Store) Loss() error { return s.objection(s.history.verdict.Load()) }
+
+// Loss is like [Store.Loss], for any server.
+func (s *Spread) Loss() error {
+	for _, v := range s.view.Load().servers {
+		if problem := v.problem(); errors.Is(problem, ErrBackwards) {
+			return problem
+		}
+	}
+	return nil
+}
 
 // Era returns a number that changes when a loss is accepted.
 func (s *Store) Era() int64 { return s.history.verdict.Load().era }

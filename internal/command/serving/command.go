@@ -391,7 +391,7 @@ func (k *Command) checkStore() error {
 	case k.store() != quern.StoreEmbedded && k.store() != quern.StoreReplicated && k.store() != quern.StoreMemory && !k.postgres():
 		return cli.Usagef("--store: must be embedded, replicated, memory or postgres://…") // the value may have a password in any form
 	case k.Consul != "" && k.Cluster == "":
-		return cli.Usagef("--consul %s: name the cluster to join with --cluster", k.Consul)
+		return cli.Usagef("--consul: name the cluster to join with --cluster")
 	case k.Consul == "" && k.Cluster != "":
 		return cli.Usagef("--cluster %s: requires --consul", k.Cluster)
 	}

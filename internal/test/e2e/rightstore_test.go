@@ -13,6 +13,8 @@ import (
 
 	"github.com/quern-io/quern"
 	"github.com/quern-io/quern/client"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/consulproc"
 	"github.com/quern-io/quern/internal/test/rig/poll"
 	"github.com/quern-io/quern/internal/test/rig/testservice"
 	quernv1 "github.com/quern-io/quern/messages/quern/v1"
@@ -38,6 +40,7 @@ func TestPostgresLeavesTraces(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantNoStart(t, quern.Config{DataDir: cfg.DataDir}, "belongs to a node on PostgreSQL")
+	wantNoStart(t, quern.Config{DataDir: cfg.DataDir, Store: server.URL("schema=mistyped")}, "a node that already had one")
 
 	cfg.BackupDir, cfg.BackupEvery = t.TempDir(), -1
 	n := succeeded(quern.Open(ctx, cfg))(t)
@@ -47,6 +50,46 @@ func TestPostgresLeavesTraces(t *testing.T) {
 	}
 	cfg.Store = server.URL("schema=mistyped")
 	wantNoStart(t, cfg, "is a backup of an existing one")
+}
+
+// TestRestartedMemberWaitsForAcceptance restarts a cluster's only node, which must check its types, on a new timeline.
+func TestRestartedMemberWaitsForAcceptance(t *testing.T) {
+	t.Parallel()
+	server, consul := testservice.Postgres(t), testservice.Consul(t, consulproc.Options{})
+	ctx, cancel := context.WithTimeout(t.Context(), clusterPatience)
+	defer cancel()
+	note := grains.Write[string, int]("Note", "Set")
+	notes := grains.New("Note", grains.OnWrite(note, func(s *string, _ *grains.Turn, text string) (int, error) { *s = text; return 0, nil }))
+	cfg := quern.Config{Store: server.URL(), Shards: 2, Listen: "127.0.0.1:0", Consul: consul.Addr(), Cluster: "accepting", Kinds: []*grains.Kind{notes}}
+	n := succeeded(quern.Open(ctx, cfg))(t)
+	cfg.Listen = n.GRPCAddr()
+	succeeded(note.Call(ctx, n, "a", "before"))(t)
+	if err := errors.Join(n.Close(ctx), server.Stop(), server.StartAs(ctx, "recovery.signal")); err != nil {
+		t.Fatal(err)
+	}
+	opened := make(chan error, 1)
+	go func() {
+		var err error
+		n, err = quern.Open(ctx, cfg)
+		opened <- err
+	}()
+	poll.Within(t, time.Minute, "an operator can accept the loss", func() bool {
+		c, err := client.DialWith(ctx, cfg.Listen, client.Options{Unary: true})
+		if err != nil {
+			return false
+		}
+		defer c.Close()
+		_, err = c.ChangeStore(ctx, &quernv1.StoreServiceChangeRequest{Action: "accept", Server: "main"})
+		return err == nil
+	})
+	if err := <-opened; err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close(context.WithoutCancel(ctx))
+	poll.Within(t, time.Minute, "the node serves", func() bool {
+		_, err := note.Call(ctx, n, "a", "after")
+		return err == nil
+	})
 }
 
 // TestSingleNodeWaitsForAcceptance puts a node's server on a new timeline, once while the node runs and once while it is stopped.
