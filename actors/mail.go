@@ -285,7 +285,7 @@ func (ml *mail) handle(g *grain, ib *inbox, msg *message, c *call) bool {
 		s.crashes.End()
 		return false
 	}
-	switch full, undone := err.(*noRoom); { //nolint:errorlint // refuseSend returns it bare
+	switch full, undone := err.(*noRoom); {
 	case undone:
 		msg.Failures, msg.NextAtMs = failures, next
 		ml.await(g, ib, msg, full.at)

@@ -166,7 +166,7 @@ func continues(err error) bool {
 	}
 	_, slow := err.(kind.Slow)
 	_, waits := err.(*Parked)
-	_, undone := err.(*noRoom) //nolint:errorlint // as above
+	_, undone := err.(*noRoom)
 	return slow || waits || undone
 }
 
