@@ -28,6 +28,8 @@ import (
 type residents struct {
 	part
 	load loadQueue
+	// endedLoads counts the loads that have ended.
+	endedLoads uint64
 	// deleted holds the grains that were deleted recently. deletedAt is the time for evictDeleted, or 0.
 	deleted   map[*grain]struct{}
 	deletedAt atomic.Int64
@@ -152,6 +154,18 @@ func (r *residents) all(yield func(*grain) bool) {
 
 // busy reports whether a load is in progress.
 func (r *residents) busy() bool { return r.load.inProgress }
+
+// loads returns the number of loads that have ended, and that number plus the loads that have been requested.
+func (r *residents) loads() (ended, requested uint64) {
+	requested = r.endedLoads
+	if r.load.inProgress {
+		requested++
+	}
+	if r.load.next != nil {
+		requested++
+	}
+	return r.endedLoads, requested
+}
 
 // awaitsLoad reports whether a load is in progress or has been requested.
 func (r *residents) awaitsLoad() bool { return r.load.inProgress || r.load.next != nil }
@@ -482,6 +496,7 @@ func (r shardReader) scanRecords(ctx context.Context, from, to []byte, yield fun
 // loaded installs the records that were read, and resumes the calls that waited for those records.
 func (r *residents) loaded(items []wanted) {
 	r.load.inProgress = false
+	r.endedLoads++
 	for i := range items {
 		w := &items[i]
 		if w.grain.is(dropped) {

@@ -48,6 +48,8 @@ func (h timerHost) Crowded() bool {
 	return s.box.ready.n > 0 || s.residents.busy() || s.dedup.backedUp()
 }
 
+func (h timerHost) Loads() (ended, requested uint64) { return h.owner.residents.loads() }
+
 func (h timerHost) Fire(t *record.TimerKey) {
 	s := h.owner
 	if t.Class == record.TableMail {

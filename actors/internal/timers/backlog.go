@@ -75,6 +75,10 @@ func (p *Place) Init(b *Backlog, post func(event func())) {
 // NextPage requests the next page once the turns of the previous page have run. The shard calls it after
 // each quantum. If calls keep the shard crowded, Sweep requests the page instead.
 func (t *Table) NextPage() {
+	if t.fresh { // the turns of the page have asked for their grains
+		_, t.lastLoad = t.shard.Loads()
+		t.fresh = false
+	}
 	if t.cursor != nil || t.place.pageDone != nil {
 		t.endPage()
 	}

@@ -33,6 +33,8 @@ type Shard interface {
 	Crowded() bool
 	// Queued returns the number of timers that have fired, and whose turns wait for a processor.
 	Queued() int
+	// Loads returns the number of the shard's loads of grains that have ended, and that number plus the requested ones.
+	Loads() (ended, requested uint64)
 }
 
 // Table is the timer table of one activation. Its methods must be called in a turn, unless they say
@@ -50,6 +52,9 @@ type Table struct {
 	// restart is set if Again was called during that read, so that the sweep must start over.
 	// Invariant: it is set only while reading is set.
 	restart bool
+	// lastLoad is the number of the last load that the latest full page needs. It is yet to be determined if fresh is set.
+	lastLoad uint64
+	fresh    bool
 	// refused is set from a rollback until the next sweep; see BackingOff.
 	refused bool
 	// committing is the due time of the earliest timer in the commit in flight.
@@ -166,8 +171,11 @@ func (t *Table) Sweep() {
 	}
 }
 
-// saturated reports whether a page of timers waits for a processor. Further timers then stay in the store.
-func (t *Table) saturated() bool { return t.shard.Queued() >= backlogPage }
+// saturated reports whether a page of timers waits for a processor or for its grains. Further timers then stay in the store.
+func (t *Table) saturated() bool {
+	ended, requested := t.shard.Loads()
+	return t.shard.Queued() >= backlogPage || ended < min(requested, t.lastLoad)
+}
 
 // startRead starts to read the next page.
 func (t *Table) startRead() {
@@ -267,7 +275,7 @@ func (t *Table) fire(p page, err error) {
 		p.next = immediately
 	}
 	t.occupied = p.occupied
-	t.cursor = p.cursor
+	t.cursor, t.fresh = p.cursor, p.cursor != nil
 	next := host.Earlier(p.next, t.missed)
 	if p.cursor != nil {
 		next = s.Now()

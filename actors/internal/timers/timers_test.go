@@ -30,6 +30,8 @@ type shard struct {
 	awaited int // calls of FireAwaited
 	crowded bool
 	queued  int
+	// The results of Loads.
+	ended, requested uint64
 }
 
 // newBacklog returns a backlog that runs one page at a time.
@@ -66,6 +68,8 @@ func (s *shard) MayFire() bool { return true }
 func (s *shard) Crowded() bool { return s.crowded }
 
 func (s *shard) Queued() int { return s.queued }
+
+func (s *shard) Loads() (ended, requested uint64) { return s.ended, s.requested }
 
 func (s *shard) timer(key string, after time.Duration) record.TimerKey {
 	return record.TimerKey{Due: s.Now() + after.Milliseconds(), Class: record.TableState, Kind: "kind", Key: key}
@@ -261,6 +265,25 @@ func TestBacklogsAlternate(t *testing.T) {
 		check("during a long page of the second shard", 1, 1)
 		a.Advance(time.Millisecond)
 		check("after the timeout", 2, 1)
+	})
+}
+
+// TestNextPageWaitsForTheGrainsOfTheLast has a shard whose calls always keep a load in progress.
+func TestNextPageWaitsForTheGrainsOfTheLast(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		s := newShard(t, newBacklog(t))
+		s.store(1000)
+		s.crowded = true
+		for _, step := range []struct{ ended, fired int }{{0, 16}, {0, 16}, {1, 16}, {2, 16 + 128}, {3, 16 + 128}} {
+			s.ended, s.requested = uint64(step.ended), uint64(step.ended+2)
+			s.sweep()
+			s.endQuantum()
+			s.Advance(100 * time.Millisecond)
+			if len(s.fired) != step.fired {
+				t.Fatalf("after %d loads, %d timers have fired, want %d", step.ended, len(s.fired), step.fired)
+			}
+		}
 	})
 }
 
