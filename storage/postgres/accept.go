@@ -11,7 +11,7 @@ func (s *Store) Loss() error { return s.objection(s.history.verdict.Load()) }
 // Loss is like [Store.Loss], for any server.
 func (s *Spread) Loss() error {
 	for _, v := range s.view.Load().servers {
-		if problem := v.problem(); errors.Is(problem, ErrBackwards) {
+		if problem := v.problem(); errors.Is(problem, ErrBackwards) || errors.Is(problem, errUnconfirmed) {
 			return problem
 		}
 	}
