@@ -56,7 +56,7 @@ func TestPagesOfAnExport(t *testing.T) {
 	if err != nil || len(page.GetKeys()) < 20 {
 		t.Errorf("a page of %d keys, %v", len(page.GetKeys()), err)
 	}
-	page, err = c.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: handles.KindCounter, After: "map/"})
+	page, err = c.ExportKeys(t.Context(), &quernv1.TransferServiceExportRequest{Kind: handles.KindCounter, After: page.GetNext()})
 	if !errors.Is(err, failure.InvalidField) {
 		t.Errorf("behind the place of another kind: %d keys, %v", len(page.GetKeys()), err)
 	}
