@@ -359,7 +359,7 @@ func TestTimesOfMessages(t *testing.T) {
 		"the year 10000":        {grains.At(last.AddDate(1, 0, 0)), time.Time{}},
 		"2^62 seconds":          {grains.At(time.Unix(1<<62, 0)), time.Time{}},
 		"2^63 seconds":          {grains.At(time.Unix(math.MaxInt64, 999_999_999)), time.Time{}},
-		"far in the past":       {grains.At(time.Unix(-1<<62+1<<53, 0)), time.UnixMilli(1)},
+		"far in the past":       {grains.At(time.Unix(-1<<62+1<<53, 0)), time.Time{}},
 		"a fractional duration": {grains.After(time.Nanosecond), start},
 	} {
 		bubble.Subtest(t, name, func(t *testing.T) {
@@ -373,7 +373,11 @@ func TestTimesOfMessages(t *testing.T) {
 			r.pause()
 			_, err := act.Call(t.Context(), r, "k", "set")
 			if row.due.IsZero() {
-				if !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), "after the year 9999") {
+				limit := "after the year 9999"
+				if name == "far in the past" {
+					limit = "before 1970"
+				}
+				if !errors.Is(err, failure.HandlerFailed) || !strings.Contains(err.Error(), limit) {
 					t.Errorf("got %v, want an error that names the limit", err)
 				}
 			} else if waiting := r.messages("Script", "k"); err != nil || len(waiting) != 1 || !waiting[0].DueAt.Equal(row.due) {
