@@ -202,7 +202,12 @@ func TestDashboardAcrossKills(t *testing.T) {
 		alice.SavePicture(filepath.Join(*pictures, "fleet.png"))
 	}
 
-	bob.Run(`() => { for (let i = 0; i < 10; i++) order.click(); }`)
+	for range 10 {
+		if got := bob.Run(`() => { notes.length = 0; order.click(); order.click(); return Promise.resolve().then(() => notes); }`); got != "[Ordering…]" {
+			t.Errorf("two clicks have caused the notes %s", got)
+		}
+		bob.until(`note.textContent !== "Ordering…"`)
+	}
 	bob.Shows("#mine", "(Waiting.*){3}")
 	bob.Run(`() => mine.querySelector("li:last-child button").click()`)
 	bob.isTold("canceled")

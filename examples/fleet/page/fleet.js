@@ -17,10 +17,27 @@ function followDeliveries() {
   });
 }
 
-function order(x, y) {
+// An order keeps its ID until its outcome is known, so a second click or a retry cannot place it twice.
+let unsettled;
+let isOrdering = false;
+
+async function order(click, x, y) {
+  if (isOrdering || click.detail > 1) return; // a double click is one order
   const corner = (meters, size) => Math.min(Math.max(Math.round(meters / block) * block, block), size - block);
-  const id = crypto.getRandomValues(new Uint32Array(4)).join("-");
-  api.call("/Order/Place", id, { X: corner(x, width), Y: corner(y, height) }).then(() => note("Your order is on the map."), report);
+  const isRetry = unsettled !== undefined;
+  unsettled ??= { id: crypto.getRandomValues(new Uint32Array(4)).join("-"), to: { X: corner(x, width), Y: corner(y, height) } };
+  isOrdering = true;
+  note("Ordering…");
+  try {
+    await api.call("/Order/Place", unsettled.id, unsettled.to, { idempotencyKey: unsettled.id });
+    unsettled = undefined;
+    note("Your order is on the map.");
+  } catch (error) {
+    if (error.refusal || (error.outcome !== "unknown" && !isRetry)) unsettled = undefined;
+    report(error);
+  }
+  isOrdering = false;
+  $("order").textContent = unsettled ? "Try again" : "Order a delivery";
 }
 
 function cancel(id) {
@@ -28,15 +45,15 @@ function cancel(id) {
 }
 
 function report(error) {
-  if (error.outcome === "unknown") note("No answer yet. Check your orders before you try again.");
+  if (error.outcome === "unknown") note("There is no answer, so it may have worked. It is safe to try again.");
   else if (error.status === 429) note(`Too many orders. Try again in ${Math.ceil(error.retryAfter / 1000)} s.`);
   else note(`Sorry, ${error.message}.`);
 }
 
-$("order").onclick = () => order(Math.random() * width, Math.random() * height);
-$("map").onclick = ({ clientX, clientY }) => {
-  const { x, y } = new DOMPoint(clientX, clientY).matrixTransform($("map").getScreenCTM().inverse());
-  order(x, y);
+$("order").onclick = (click) => order(click, Math.random() * width, Math.random() * height);
+$("map").onclick = (click) => {
+  const { x, y } = new DOMPoint(click.clientX, click.clientY).matrixTransform($("map").getScreenCTM().inverse());
+  order(click, x, y);
 };
 
 // Drawing

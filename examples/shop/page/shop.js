@@ -14,6 +14,7 @@ let account = noAccount; // the latest reply of Customer.Look
 let stopAccount; // ends the watch of the account
 let deadline = 0; // when the holds end, on the clock of performance.now
 let sent; // the purchase from the click until its order appears in the account
+let unsure; // the latest purchase, if its outcome is unknown
 let awaited; // the ID of the order whose outcome the customer has yet to be told
 
 const mine = () => map.Seats.flatMap((state, seat) => (state === "mine" ? [seat] : []));
@@ -88,7 +89,7 @@ function showSeats(next) {
 function watchAccount() {
   stopAccount?.();
   account = noAccount;
-  sent = awaited = undefined;
+  sent = unsure = awaited = undefined;
   note("buy-note");
   if (!map.Customer) return;
   stopAccount = api.watch("/Customer/Look", map.Customer, {}, (next) => {
@@ -120,6 +121,7 @@ function followOrder() {
     awaited = sent.ID;
     sent = undefined;
   }
+  if (mine().length === 0) unsure = undefined; // a later purchase of the same seats is a new one
   awaited ??= unfinished()?.ID;
   const order = account.Orders[awaited];
   if (!order) return;
@@ -193,6 +195,9 @@ function drawOrders() {
 
 // Actions
 
+// The second click of a double click would release the seat that the first has held.
+addEventListener("click", (click) => click.detail > 1 && click.stopPropagation(), { capture: true });
+
 // choose holds a free seat, releases a held one, or says why it can do neither.
 async function choose(seat, button) {
   const state = stateOf(seat);
@@ -215,11 +220,16 @@ $("buy").onclick = async () => {
   if (unfinished()) return;
   if (mine().length === 0) return note("buy-note", "Pick a seat first.", "calm");
   const purchase = (sent = quote());
+  const request = JSON.stringify(purchase);
+  const idempotencyKey = unsure?.request === request ? unsure.idempotencyKey : crypto.getRandomValues(new Uint32Array(4)).join("-");
   note("buy-note");
   draw();
   try {
-    purchase.ID = await api.post("/buy", purchase);
+    purchase.ID = await api.post("/buy", purchase, { idempotencyKey });
+    unsure = undefined;
   } catch (error) {
+    if (error.outcome === "unknown") unsure = { request, idempotencyKey }; // paying again is then a retry
+    if (error.refusal) unsure = undefined;
     sent = undefined;
     note("buy-note", explain(error));
   }

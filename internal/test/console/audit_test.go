@@ -4,6 +4,7 @@ package console
 
 import (
 	"flag"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
@@ -17,7 +18,12 @@ import (
 
 var pictures = flag.String("pictures", "", "folder for pictures of the console")
 
-var laptop = browser.Screen{Width: 1280, Height: 800, Scheme: "light"}
+var surveyDir = flag.String("survey", "", "folder for pictures of every audited view, at three widths and in both color schemes")
+
+var (
+	laptop = browser.Screen{Width: 1280, Height: 800, Scheme: "light"}
+	tablet = browser.Screen{Width: 800, Height: 800, Scheme: "light"}
+)
 
 const mostWork = 200 * time.Millisecond
 
@@ -110,6 +116,7 @@ func (b *page) auditAccessibility(view string) {
 		}
 		b.Call("Runtime.evaluate", object{"expression": string(axe)})
 	}
+	b.survey(view)
 	for _, s := range []browser.Screen{browser.Phone, browser.Desktop} {
 		b.SetScreen(s)
 		if found := b.Run(`async () => (await axe.run({ preload: false, resultTypes: ["violations"] })).violations.map((v) => v.help + ": " + v.nodes[0].html).join("\n")`); found != "" {
@@ -131,6 +138,20 @@ func (b *page) picture(name string, s browser.Screen) {
 	b.Run(`() => { document.activeElement.blur(); scrollTo(0, 0); }`)
 	b.SavePicture(filepath.Join(*pictures, name+".png"))
 	b.SetScreen(browser.Desktop)
+}
+
+// survey saves screenshots of the current view if the -survey flag is set.
+func (b *page) survey(view string) {
+	b.Helper()
+	if *surveyDir == "" {
+		return
+	}
+	for _, width := range []int{browser.Phone.Width, tablet.Width, laptop.Width} {
+		for _, scheme := range []string{"light", "dark"} {
+			b.SetScreen(browser.Screen{Width: width, Height: 900, Scheme: scheme})
+			b.SavePicture(filepath.Join(*surveyDir, fmt.Sprintf("%s-%d-%s.png", view, width, scheme)))
+		}
+	}
 }
 
 // BenchmarkLimits checks the CPU time in which each view renders.

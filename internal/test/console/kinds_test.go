@@ -212,7 +212,7 @@ func TestStuckMessagesPage(t *testing.T) {
 	b.Shows("dialog", `Retry 58 messages\?`)
 	b.Shows("dialog", `match the last search: kind "Cart"`)
 	b.Use("Retry")
-	b.Shows("main", "Retried 58 of 58 messages.*No stuck messages match")
+	b.Shows("main", "Sent 58 of 58 messages again.*No stuck messages match")
 	b.Use("Messages")
 	b.Shows("main", "2 messages on this page")
 	b.Use("Select this page")
@@ -277,5 +277,5 @@ func TestBackgroundPages(t *testing.T) {
 	b.Shows("#messages", `failed\s.*feed: posts.*`+oddText)
 	b.audit("entry of a feed")
 	b.Run(`() => [...document.querySelectorAll("#messages button")].find((e) => e.innerText === "Retry").click()`)
-	b.Shows(".said", "^Done$")
+	b.Shows(".said", "^The message is being tried again")
 }

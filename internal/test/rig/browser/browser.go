@@ -214,6 +214,22 @@ func (b *Browser) Use(name string) {
 	b.Press(EnterKey)
 }
 
+// Click clicks the last button with the given name. count is 2 for the second click of a double click.
+func (b *Browser) Click(name string, count int) {
+	b.Helper()
+	var x, y int
+	_, err := fmt.Sscan(b.Run(`(name) => {
+		const button = [...document.querySelectorAll("button")].findLast((e) => (e.ariaLabel ?? e.innerText) === name);
+		button.scrollIntoView({ block: "center" });
+		const { x, y, width, height } = button.getBoundingClientRect();
+		return Math.round(x + width / 2) + " " + Math.round(y + height / 2);
+	}`, name), &x, &y)
+	must(b.T, err)
+	for _, event := range []string{"mousePressed", "mouseReleased"} {
+		b.Call("Input.dispatchMouseEvent", object{"type": event, "x": x, "y": y, "button": "left", "clickCount": count})
+	}
+}
+
 // Screen is the size and the color scheme of a display.
 type Screen struct {
 	Width, Height int

@@ -60,8 +60,7 @@ export async function query(method, request, signal) {
 }
 
 // change calls a write method of a built-in kind, which takes its idempotency key in the request.
-export const change = (method, request) =>
-  node().post(`./quern.v1.${method}`, { ...request, idempotencyKey: `console-${Date.now()}-${crypto.getRandomValues(new Uint32Array(4)).join("-")}` }).catch(fail);
+export const change = (method, request, idempotencyKey) => node().post(`./quern.v1.${method}`, { ...request, idempotencyKey }).catch(fail);
 
 // grain calls a method of a grain of a user-defined kind.
-export const grain = (kind, method, key, request) => node().call(`/${kind}/${method}`, key, request).catch(fail);
+export const grain = (kind, method, key, request, idempotencyKey) => node().call(`/${kind}/${method}`, key, request, { idempotencyKey }).catch(fail);

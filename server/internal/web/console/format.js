@@ -74,6 +74,9 @@ export function name(text) {
   }));
 }
 
+// wordsOf splits a name such as PasswordHash or api_key into its words, in lower case.
+export const wordsOf = (text) => text.replace(/(?<=[a-z])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])|[^A-Za-z]+/g, " ").toLowerCase();
+
 // hashOf returns the address of a view, without the fields that are empty.
 export const hashOf = (path, fields) => `#${path}?${new URLSearchParams(Object.entries(fields).filter(([, value]) => value))}`;
 

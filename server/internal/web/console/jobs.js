@@ -1,4 +1,5 @@
 // The view of one queue and its jobs. In the address, dead and pending are the IDs after which the two lists begin.
+import { act } from "./actions.js";
 import { call, exact, grain } from "./api.js";
 import { ask, h, noCard, numeric, table } from "./dom.js";
 import { foldedCell, oneLine, parse, shorten } from "./fields.js";
@@ -50,13 +51,15 @@ async function deadJobs(kind, key, after) {
   return jobs;
 }
 
-export function actions({ kind, key, Paused }, act) {
+export function actions({ kind, key, Paused }) {
   const [title, explanation, done] = Paused ?
     ["Resume", "The waiting jobs start again, within the limits of the queue.", "The queue was resumed."] :
     ["Pause", "Running attempts continue, and jobs can still be added, but no attempt starts.", "The queue was paused."];
-  return h("button", { type: "button", onclick: async () => {
-    if (await ask([`${title} the queue `, name(key), "?"], explanation, title)) await act(() => grain(kind, "Pause", key, !Paused), done);
-  } }, title);
+  return h("button", { type: "button", onclick: () => act({
+    title, of: [kind, key],
+    confirm: () => ask([`${title} the queue `, name(key), "?"], explanation, title),
+    run: (once) => grain(kind, "Pause", key, !Paused, once).then(() => done),
+  }) }, title);
 }
 
 // offers reports whether a method applies to the queue.
@@ -85,13 +88,14 @@ const repairs = {
   Interrupt: ["The running attempt counts as failed. The job is tried again if it has attempts left.", "The attempt was interrupted."],
 };
 
-// cards returns the view. act is undefined if the user may not change the queue.
-export function cards(queue, { of, act }) {
+// cards returns the view.
+export function cards(queue, { of, mayWrite }) {
   const { kind, key } = queue;
-  const button = (method, id) => act && h("button", { type: "button", "aria-label": `${method} ${id}`, onclick: async () => {
-    const [explanation, done] = repairs[method];
-    if (await ask([`${method} the job `, name(id), "?"], explanation, method)) await act(() => grain(kind, method, key, id), done);
-  } }, method);
+  const button = (method, id) => mayWrite && h("button", { type: "button", "aria-label": `${method} ${id}`, onclick: () => act({
+    title: `${method} of ${id}`, of: [kind, key],
+    confirm: () => ask([`${method} the job `, name(id), "?"], repairs[method][0], method),
+    run: (once) => grain(kind, method, key, id, once).then(() => repairs[method][1]),
+  }) }, method);
   const list = (id, title, columns, cells) => {
     const jobs = queue[id];
     if (jobs.length === 0 && !of.get(id)) return noCard();

@@ -1,8 +1,9 @@
 // The views for finding a key, showing its state and owner, and changing it.
+import { act, submit } from "./actions.js";
 import { answered, call, change, exact, grain } from "./api.js";
 import { ask, h, noCard, numeric, submitted, table } from "./dom.js";
 import { cell, fieldList, foldedCell, isRecord, member, namesOf, parse, pretty, source } from "./fields.js";
-import { hashOf, keyLink, lasted, listHash, moment, name, plural, seconds } from "./format.js";
+import { hashOf, keyLink, lasted, listHash, moment, name, plural, seconds, wordsOf } from "./format.js";
 import { historyLink } from "./history.js";
 import * as jobs from "./jobs.js";
 import { isInternal, kindLink, kindNamed, methodTitle, typeOf } from "./library.js";
@@ -91,7 +92,7 @@ const lists = { workflow: ["#/workflows", "Workflows"], queue: ["#/queues", "Que
 const isStuck = ({ status }) => ["failed", "refused"].includes(status);
 
 // key returns the view of the key in an address. The second argument is the result of read, or empty while that runs.
-export function key(of, { state, owner, messages, entries, subject }, declared, { act, hasHistory }) {
+export function key(of, { state, owner, messages, entries, subject }, declared, hasHistory) {
   const id = { kind: of.get("kind") ?? "", key: of.get("key") ?? "" };
   const own = kindNamed(declared, id.kind);
   const [href, title] = lists[typeOf(own)];
@@ -101,93 +102,120 @@ export function key(of, { state, owner, messages, entries, subject }, declared, 
   const storedLink = h("p", { class: "links" }, pageLink(id, { stored: true }, "Stored data"));
   if (!state) return [top(), unavailable()];
   const error = state.error ?? subject?.error;
-  if (error) return [top({ note }), h("p", { class: "notice bad" }, name(error)), !state.error && storedLink, pendingMessages(id, messages, act)];
+  if (error) return [top({ note }), h("p", { class: "notice bad" }, name(error)), !state.error && storedLink, pendingMessages(id, messages)];
 
   const view = subject && viewOf(of, declared);
   if (view) {
-    const change = own.methods.some(({ write }) => write) ? act : undefined;
+    const mayWrite = own.methods.some(({ write }) => write);
     return [
-      top({ status: view.status(subject), actions: change && view.actions(subject, change, messages) }),
-      h("div", { class: "stack" }, view.cards(subject, { of, messages, act: change })),
-      pendingMessages(id, messages.filter((message) => isStuck(message) && !message.task), act),
-      callForm(id, own.methods.filter((method) => view.offers?.(subject, method.name) ?? true), act),
+      top({ status: view.status(subject), actions: mayWrite && view.actions(subject, messages) }),
+      h("div", { class: "stack" }, view.cards(subject, { of, messages, mayWrite })),
+      pendingMessages(id, messages.filter((message) => isStuck(message) && !message.task)),
+      callForm(id, own.methods.filter((method) => view.offers?.(subject, method.name) ?? true)),
       storedLink,
     ];
   }
   return [
     top({ note }),
-    h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")), stateOf({ ...id, state }, act)),
+    h("section", {}, cardTitle("State", hasHistory && id.kind !== "lock" && historyLink(id, "History")), stateOf({ ...id, state })),
     state.collections?.length > 0 ? collections(id, state.collections) : noCard(),
     entries && entryPage(id, pageOf(of), entries),
-    pendingMessages(id, messages, act),
-    !builtIn.includes(id.kind) && callForm(id, own?.methods, act),
+    pendingMessages(id, messages),
+    !builtIn.includes(id.kind) && callForm(id, own?.methods),
   ];
 }
 
-function stateOf(of, act) {
+function stateOf(of) {
   const { counter, map, lock, grain } = of.state;
-  if (counter) return counterState(of, counter, act);
-  if (map) return mapState(of, map, act);
-  if (lock) return lockState(of, lock, act);
+  if (counter) return counterState(of, counter);
+  if (map) return mapState(of, map);
+  if (lock) return lockState(of, lock);
   return grain ? [fieldList(parse(grain)), source(pretty(grain))] : h("p", {}, "The grain has no state.");
 }
 
 const expiry = (ttl) => ttl && h("p", {}, `Expires in ${lasted(seconds(ttl))}.`);
 
-function counterState({ key }, { value, ttl }, act) {
+function counterState({ key }, { value, ttl }) {
+  const add = (delta) => submit({
+    title: `Adding ${delta}`, of: key, repeats: true,
+    run: (once) => change("CounterService/Add", { key, delta }, once).then(() => `Added ${delta}.`),
+  });
+  const set = (to) => act({
+    title: `Setting the value to ${to}`, of: key,
+    confirm: () => ask("Replace the value?", `The current value is ${value}. Any concurrent additions will be overwritten.`, "Replace"),
+    run: (once) => change("CounterService/Set", { key, value: to }, once).then(() => "The value was replaced."),
+  });
+  const number = (field, placeholder) => h("input", { name: field, inputmode: "numeric", pattern: "-?[0-9]+", required: true, autocomplete: "off", placeholder });
   return [
-    h("p", { class: "value" }, value), expiry(ttl),
-    h("form", { onsubmit: submitted(async (form, element) => {
-      if (await act(() => change("CounterService/Add", { key, delta: form.get("delta") }), "Added")) element.reset();
-    }) }, h("label", {}, "Add ", h("input", { name: "delta", inputmode: "numeric", pattern: "-?[0-9]+", required: true, placeholder: "1 or -1" })), h("button", {}, "Add")),
-    h("form", { onsubmit: submitted(async (form, element) => {
-      if (!(await ask("Replace the value?", `The current value is ${value}. Any concurrent additions will be overwritten.`, "Replace"))) return;
-      if (await act(() => change("CounterService/Set", { key, value: form.get("value") }), "Replaced")) element.reset();
-    }) }, h("label", {}, "Set to ", h("input", { name: "value", inputmode: "numeric", pattern: "-?[0-9]+", required: true })), h("button", {}, "Set")),
+    h("p", { class: "value" }, value), h("div", {}, expiry(ttl)),
+    h("form", { onsubmit: submitted((form) => add(form.get("delta"))) }, h("label", {}, "Add ", number("delta", "1 or -1")), h("button", {}, "Add")),
+    h("form", { onsubmit: submitted((form) => set(form.get("value"))) }, h("label", {}, "Set to ", number("value")), h("button", {}, "Set")),
   ];
 }
 
-function mapState({ key }, { found, value, text, version, ttl }, act) {
-  const binary = found && text === undefined;
+function mapState({ key }, { found, value, text, version, ttl }) {
+  const save = (form, element) => {
+    const typed = form.get("text");
+    const request = { key, expectedVersion: draft ?? version, text: text?.includes("\r\n") ? typed.replace(/\r?\n/g, "\r\n") : typed };
+    return submit({ title: "Saving the entry", of: [key, typed], run: async (once) => {
+      const saved = await change("MapService/CompareAndSwap", request, once);
+      if (!saved.swapped) throw new Error("The entry changed after you started editing it. Copy your text and open the key again.");
+      if (element.isConnected && element.elements.text.value === typed) {
+        element.elements.text.defaultValue = typed;
+        element.reset(); // the field follows the entry again
+        forgetDraft();
+      } else if (element.isConnected) {
+        draft = saved.version;
+      }
+      return "Saved.";
+    } });
+  };
+  const remove = () => act({
+    title: "Deleting the entry", of: key,
+    confirm: () => ask("Delete the entry?", "This cannot be undone.", "Delete"),
+    run: (once) => change("MapService/Delete", { key, ifVersion: version }, once).then(() => "The entry was deleted."),
+  });
   return [
-    found ? h("p", {}, `Version ${version}.`) : h("p", {}, "The entry does not exist."), expiry(ttl),
-    binary ? h("p", {}, `${atob(value).length} bytes of binary data.`) : h("form", {
-      oninput: () => (draft ??= version),
-      onsubmit: submitted(async (form, element) => {
-        const expectedVersion = draft ?? version;
-        const done = await act(async () => {
-          const { swapped } = await change("MapService/CompareAndSwap", { key, expectedVersion, text: text?.includes("\r\n") ? form.get("text").replace(/\r?\n/g, "\r\n") : form.get("text") });
-          if (!swapped) throw new Error("The entry changed after you started editing it. Copy your text and open the key again.");
-        }, "Saved");
-        if (done) {
-          forgetDraft();
-          element.reset();
-        }
-      }),
-    }, h("label", {}, "Value", h("textarea", { name: "text", rows: 8, dir: "auto", spellcheck: "false" }, text ?? "")), h("button", {}, "Save")),
-    found && h("button", { type: "button", onclick: async () => {
-      if (await ask("Delete the entry?", "This cannot be undone.", "Delete")) await act(() => change("MapService/Delete", { key, ifVersion: version }), "Deleted");
-    } }, "Delete"),
+    found ? h("p", {}, `Version ${version}.`) : h("p", {}, "The entry does not exist."), h("div", {}, expiry(ttl)),
+    found && text === undefined ? h("p", {}, `${atob(value).length} bytes of binary data.`) :
+      h("form", { oninput: () => (draft ??= version), onsubmit: submitted(save) },
+        h("label", {}, "Value", h("textarea", { name: "text", rows: 8, dir: "auto", spellcheck: "false" }, text ?? "")), h("button", {}, "Save")),
+    found && h("button", { type: "button", onclick: remove }, "Delete"),
   ];
 }
 
-function lockState({ key }, { held, permits, holds, waiters, holders, queue }, act) {
+function lockState({ key }, { held, permits, holds, waiters, holders, queue }) {
   if (!held && !waiters) return h("p", {}, "The lock is free.");
   return [
     h("p", {}, `${plural(holds, "holder")}${permits > 1 ? ` (at most ${permits})` : ""}, ${plural(waiters, "waiter")}.`),
     table("holders", "Holders", ["Owner", "Held for", "Lease expires in", "Token"], holders.slice(0, shown).map((holder) =>
       [name(holder.owner), holder.heldFor ? lasted(seconds(holder.heldFor)) : "–", lasted(seconds(holder.ttl)), holder.token])),
     queue.length > 0 && table("queue", "Waiters, in queue order", ["Owner", "State"], queue.slice(0, shown).map((waiter) => [name(waiter.owner), waiter.away ? "not reconnected yet" : "waiting"])),
-    held && h("button", { type: "button", onclick: async () => {
-      const reason = await ask("Force-release the lock?", "The holder is not notified and may still be working. Writes that it guards with its fencing token will be rejected. Make sure that it has stopped.", "Release", [{ label: "Reason (recorded in the log) ", maxlength: 200 }]);
-      if (reason) await act(() => change("LockService/ForceRelease", { key, reason: reason[0] }), "Released");
-    } }, "Force release"),
+    held && h("button", { type: "button", onclick: () => act({
+      title: "Releasing the lock", of: key,
+      confirm: () => ask("Force-release the lock?",
+        "The holder is not notified and may still be working. Writes that it guards with its fencing token will be rejected. Make sure that it has stopped.",
+        "Release", [{ label: "Reason (recorded in the log) ", maxlength: 200 }]),
+      run: (once, [reason]) => change("LockService/ForceRelease", { key, reason }, once).then(() => "The lock was released."),
+    }) }, "Force release"),
   ];
+}
+
+// A kind does not declare which of its methods destroy something, so the words of their names must tell.
+const destructive = /\b(abort|cancel|clear|close|delete|destroy|discard|drop|erase|forget|interrupt|leave|purge|remove|reset|revoke|terminate|truncate|wipe)\b/;
+
+function callMethod({ kind, key }, method, text, reads) {
+  const explanation = ["The method may destroy data or work of ", name(kind), " ", name(key), ". That cannot be undone."];
+  return (reads ? act : submit)({
+    title: method, of: [kind, key, pretty(text)], reads, repeats: !reads,
+    confirm: () => reads || !destructive.test(wordsOf(method)) || ask(["Call ", name(method), "?"], explanation, `Call ${method}`, [], "Back"),
+    run: async (once) => `${method} returned ${JSON.stringify(await grain(kind, method, key, text ? exact(text) : undefined, once))}`,
+  });
 }
 
 // callForm returns the form that calls a method. Choosing a method fills in a sample of its request.
 // methods is undefined if this node does not have the kind, and the user then types the method's name.
-function callForm({ kind, key }, methods, act) {
+function callForm({ kind, key }, methods) {
   if (methods?.every(({ internal }) => internal)) return noCard();
   const named = (method) => methods?.find(({ name }) => name === method);
   const group = (label, write) => {
@@ -196,12 +224,9 @@ function callForm({ kind, key }, methods, act) {
   };
   const fill = ({ target }) => (target.form.elements.request.value = pretty(named(target.value)?.sampleRequest ?? ""));
   return h("section", {}, h("h2", {}, "Call a method"),
-    h("form", { onsubmit: submitted(async (form) => {
+    h("form", { onsubmit: submitted((form) => {
       const method = form.get("method").trim();
-      await act(async () => {
-        const reply = await grain(kind, method, key, form.get("request").trim() ? exact(form.get("request")) : undefined);
-        return `${method} returned ${JSON.stringify(reply)}`;
-      });
+      return callMethod({ kind, key }, method, form.get("request").trim(), named(method)?.write === false);
     }) },
       h("label", {}, "Method ", methods ?
         h("select", { name: "method", required: true, oninput: fill }, h("option", { value: "" }, "Choose …"), group("Reads", false), group("Writes", true)) :
@@ -251,18 +276,22 @@ function backgroundNote({ schedule, task }) {
   return task.ended ? " (result of a task)" : task.attempt ? ` (task, attempt ${task.attempt})` : " (task)";
 }
 
+const results = { Retry: "The message is being tried again. It stays here if it fails again.", Drop: "The message was dropped." };
+
 // changeMessage retries or drops a message, and returns a description of the result.
 async function changeMessage(action, message) {
   const { done, failures } = (await call(`MessageService/${action}`, { messages: [message] })).results;
   if (failures.length) throw new Error(failures[0].message);
-  return done ? "Done" : "The message had already gone.";
+  return done ? results[action] : "The message had already gone.";
 }
 
-function pendingMessages({ kind, key }, messages, act) {
+function pendingMessages({ kind, key }, messages) {
   if (messages.length === 0) return noCard();
-  const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: async () => {
-    if (!explanation || (await ask(`${title} the message?`, explanation, title))) await act(() => changeMessage(title, { kind, key, id }));
-  } }, title);
+  const button = (title, id, explanation) => h("button", { type: "button", "aria-label": `${title} ${id}`, onclick: () => act({
+    title, of: [kind, key, id],
+    confirm: () => !explanation || ask(`${title} the message?`, explanation, title),
+    run: () => changeMessage(title, { kind, key, id }),
+  }) }, title);
   const other = (address) => address !== `${kind}/${key}` && name(address);
   const actions = ({ id, status, schedule, task }) => {
     const stuck = isStuck({ status });

@@ -1,4 +1,5 @@
 // The console's entry point: it selects the view and keeps it up to date.
+import * as actions from "./actions.js";
 import { activity, call, isDenied, signIn, signedIn, wasDenied } from "./api.js";
 import { draw } from "./charts.js";
 import { ask, h, patch } from "./dom.js";
@@ -24,9 +25,9 @@ const sign = document.getElementById("sign");
 
 // The state of the page. answer is the node's latest activity report, declared its kinds and their
 // methods, denied the reason why the user may not see that report, read the key being viewed, found the
-// latest search results, page a page of stuck messages or of past states, sizes the number of grains of
-// each kind, and said the result of the latest action.
-const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined, said: undefined };
+// latest search results, page a page of stuck messages or of past states, and sizes the number of grains of
+// each kind.
+const unknown = { answer: undefined, declared: undefined, denied: undefined, read: undefined, found: undefined, page: undefined, sizes: undefined };
 const known = { ...unknown };
 
 // visits counts the changes of the address and of the user. A response to an earlier visit is ignored.
@@ -58,9 +59,9 @@ function route() {
 
 function show() {
   const { path, of } = route();
-  const { answer, denied, said } = known;
+  const { answer, denied } = known;
   patch(view,
-    h("p", { role: "status", class: `said notice ${said?.bad ? "bad" : "good"}` }, said?.text && name(said.text)),
+    actions.notices(),
     dataPaths.includes(path) ? dataView(path, of) : activityView(path));
   if (answer && !denied) draw(answer.points);
   frame(path, of);
@@ -73,11 +74,11 @@ function dataView(path, of) {
   // Only the activity report says whether backups are continuous, so a user without it gets the links in any case.
   const hasHistory = Boolean(denied || answer?.status.nodes.some(({ backups }) => backups?.lagSeconds !== undefined));
   switch (path) {
-    case "/key": return keys.key(of, current(read) ?? {}, declared, { act, hasHistory });
+    case "/key": return keys.key(of, current(read) ?? {}, declared, hasHistory);
     case "/keys": return keys.search(of, current(found)?.results, declared);
     case "/grains": return grains(of, declared, hasHistory, show);
     case "/history": return past.history(of, current(page), reload);
-    case "/messages": return messages.messages(of, current(page), declared, { act, reload, show });
+    case "/messages": return messages.messages(of, current(page), declared, { reload, show });
     case "/workflows": return workflows(of, declared, show);
     default: return queues(of, declared, show);
   }
@@ -97,7 +98,7 @@ function activityView(path) {
     ];
   }
   if (!answer) return unavailable();
-  if (path === "/nodes") return nodes.nodes(answer, act, show);
+  if (path === "/nodes") return nodes.nodes(answer, show);
   return path === "/kinds" ? kinds(answer, declared, sizes, show) : overview(answer, known.declared, show);
 }
 
@@ -125,20 +126,12 @@ function frame(path, of) {
   document.title = `${away.textContent ? "? " : urgent ? `${urgent}! ` : ""}${answer?.status.cluster || "Quern"}`;
 }
 
-// act performs a change, shows the result, and reports whether it succeeded.
-async function act(change, done) {
-  try {
-    const result = await change();
-    known.said = { text: done ?? result };
-  } catch (error) {
-    known.said = { text: error.message, bad: true };
-  }
-  const succeeded = !known.said.bad;
+actions.events.addEventListener("change", show);
+actions.events.addEventListener("end", () => {
   polled.forget();
-  await refresh();
-  view.querySelector(".said").scrollIntoView({ block: "nearest" });
-  return succeeded;
-}
+  known.page = undefined;
+  refresh();
+});
 
 // refresh fetches the data for the current view and redraws it.
 async function refresh() {
@@ -234,9 +227,9 @@ async function follow() {
 addEventListener("hashchange", async () => {
   visits++;
   if (route().path !== "/grains") search.forget();
-  Object.assign(known, { said: undefined, page: undefined, sizes: undefined });
+  Object.assign(known, { page: undefined, sizes: undefined });
   keys.forgetDraft();
-  show();
+  actions.forgetEnded();
   view.focus();
   scrollTo(0, 0);
   await refresh();
@@ -269,7 +262,7 @@ async function changeUser() {
   search.forget();
   past.forget();
   polled.forget();
-  show();
+  actions.forgetAll();
   refresh();
 }
 

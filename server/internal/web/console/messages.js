@@ -1,4 +1,5 @@
 // The view of the stuck messages, in which many messages can be retried or dropped at once.
+import { act } from "./actions.js";
 import { answered, call } from "./api.js";
 import { ask, h, submitted, table } from "./dom.js";
 import { cell, masked, parse } from "./fields.js";
@@ -47,12 +48,12 @@ export async function read(query) {
   }
 }
 
-export function messages(query, page, kinds, { act, reload, show }) {
+export function messages(query, page, kinds, { reload, show }) {
   const filter = filterOf(query);
   const found = page?.messages ?? [];
   const picked = found.filter((message) => selected.has(idOf(message)));
   const button = (title, action, find, enabled, scope) =>
-    h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => act(() => change(action, find, scope, show, reload)) }, title);
+    h("button", { type: "button", disabled: !enabled || busy !== "", onclick: () => change(action, find, scope, show) }, title);
   const all = async () => (await list(filter, "", Infinity)).messages;
   const top = heading("Stuck messages", { note: "Messages that have failed at least three times, or whose sender has no handler for their refusal." });
   if (page?.messages?.length === 0 && query.size === 0) {
@@ -124,38 +125,46 @@ function approved(action, messages, scope) {
     action, n > 1 ? [{ label: `Type ${n} to confirm `, pattern: String(n), inputmode: "numeric", autocomplete: "off" }] : []);
 }
 
-// change retries or drops the messages that find returns, and returns a summary. Only messages that
-// the user has approved are changed, even if more messages have become stuck since.
-async function change(action, find, scope, show, reload) {
+// change retries or drops the messages that find returns. Only messages that the user has approved are changed, even
+// if more messages have become stuck since.
+async function change(action, find, scope, show) {
+  const address = location.hash;
   const report = (text) => {
     busy = text;
     show();
   };
+  report("Counting …");
+  const found = await Promise.resolve(find()).then((messages) => ({ messages }), (error) => ({ error }));
+  report("");
+  if (location.hash !== address) return;
+  const { messages = [], error } = found;
+  await act({
+    title: `${action} of ${plural(messages.length, "message")}`, of: address,
+    confirm: () => messages.length === 0 || approved(action, messages, scope),
+    run: () => (error ? Promise.reject(new Error(error.message)) : apply(action, messages, report).finally(() => report(""))),
+  });
+}
+
+// apply returns a summary. It is safe to repeat.
+async function apply(action, messages, report) {
+  if (messages.length === 0) return "No stuck messages match.";
   const sum = { done: 0, gone: 0, failures: [] };
-  let summary;
-  try {
-    report("Counting …");
-    const messages = await find();
-    report("");
-    if (!messages.length) return "No stuck messages match.";
-    if (!(await approved(action, messages, scope))) return "";
-    summary = () => `${action === "Retry" ? "Retried" : "Dropped"} ${sum.done} of ${plural(messages.length, "message")}${sum.gone ? `; ${sum.gone} had already gone` : ""}.`;
-    for (let at = 0; at < messages.length; at += perCall) {
-      report(summary());
-      const refs = messages.slice(at, at + perCall).map(({ ref }) => ref);
-      const failed = new Set(action === "Retry" ? sum.failures.map(({ ref }) => grainOf(ref)) : []); // their later messages must not overtake the failed ones
-      const ready = refs.filter((ref) => !failed.has(grainOf(ref)));
-      sum.failures.push(...refs.filter((ref) => failed.has(grainOf(ref))).map((ref) => ({ ref })));
-      if (!ready.length) continue;
-      const { results } = await call(`MessageService/${action}`, { messages: ready });
-      Object.assign(sum, { done: sum.done + results.done, gone: sum.gone + results.gone, failures: [...sum.failures, ...results.failures] });
-    }
-    if (sum.failures.length) throw new Error(`${sum.failures.length} failed, the first with ${sum.failures[0].reason}: ${sum.failures[0].message}`);
-    return summary();
-  } catch (error) {
-    throw new Error(`${summary?.() ?? ""} ${error.reason ? `${error.reason}: ` : ""}${error.message}`);
-  } finally {
-    busy = "";
-    if (summary) await reload();
+  const summary = () => `${action === "Retry" ? "Sent" : "Dropped"} ${sum.done} of ${plural(messages.length, "message")}` +
+    `${action === "Retry" ? " again" : ""}${sum.gone ? `; ${sum.gone} had already gone` : ""}.`;
+  for (let at = 0; at < messages.length; at += perCall) {
+    report(summary());
+    const refs = messages.slice(at, at + perCall).map(({ ref }) => ref);
+    const failed = new Set(action === "Retry" ? sum.failures.map(({ ref }) => grainOf(ref)) : []); // their later messages must not overtake the failed ones
+    const ready = refs.filter((ref) => !failed.has(grainOf(ref)));
+    sum.failures.push(...refs.filter((ref) => failed.has(grainOf(ref))).map((ref) => ({ ref })));
+    if (!ready.length) continue;
+    const { results } = await call(`MessageService/${action}`, { messages: ready }).catch((error) => {
+      error.message = `${summary()} ${error.message}`;
+      throw error;
+    });
+    Object.assign(sum, { done: sum.done + results.done, gone: sum.gone + results.gone, failures: [...sum.failures, ...results.failures] });
   }
+  const [first] = sum.failures;
+  if (first) throw new Error(`${summary()} ${sum.failures.length} failed, the first with ${first.reason}: ${first.message}`);
+  return action === "Retry" ? `${summary()} A message that fails again returns to this list.` : summary();
 }

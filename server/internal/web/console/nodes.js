@@ -1,4 +1,5 @@
 // The view of the nodes: which shards each one owns, and which shards are moving and why.
+import { act } from "./actions.js";
 import { call } from "./api.js";
 import { ask, h, noCard, numeric, steady, table } from "./dom.js";
 import { bytes, count, moment, name, plural, took } from "./format.js";
@@ -16,7 +17,7 @@ const field = (label, of, show, properties) => h("p", {}, h("label", {}, label, 
   show();
 } })));
 
-export function nodes({ status, nodes: activities, asked }, act, show) {
+export function nodes({ status, nodes: activities, asked }, show) {
   const many = status.nodes.length > shown;
   const listed = !many ? status.nodes :
     status.nodes.filter(({ node }) => node.includes(sought.node)).sort((a, b) => (a.state === "ready") - (b.state === "ready")).slice(0, shown);
@@ -39,7 +40,7 @@ export function nodes({ status, nodes: activities, asked }, act, show) {
             page(activity), state(node), node.release && name(node.release),
             count(node.shards), count(activity.operations), took(activity.slowest), processors.get(node.node) ?? "–", bytes(node.memoryBytes),
             node.diskFreeBytes === undefined ? "–" : bytes(node.diskFreeBytes), count(activity.grains),
-            status.cluster && actions(node, act),
+            status.cluster && actions(node),
           ];
         }))),
     moves(status.nodes),
@@ -78,13 +79,15 @@ const stateChanges = {
   ready: ["Uncordon", "The node accepts its share of the shards again."],
 };
 
-function actions({ node, state }, act) {
+function actions({ node, state }) {
   const choices = state === "ready" ? ["draining", "cordoned"] : state === "unreachable" || state === "joining" ? [] : ["ready"];
   return choices.map((choice) => {
     const [title, explanation] = stateChanges[choice];
-    return h("button", { type: "button", "aria-label": `${title} ${node}`, onclick: async () => {
-      if (await ask(`${title} ${node}?`, explanation, title)) await act(() => call("ClusterService/SetNodeState", { node, state: choice }), `${node} is ${choice}`);
-    } }, title);
+    return h("button", { type: "button", "aria-label": `${title} ${node}`, onclick: () => act({
+      title: `${title} ${node}`,
+      confirm: () => ask(`${title} ${node}?`, explanation, title),
+      run: () => call("ClusterService/SetNodeState", { node, state: choice }).then(() => `${node} is ${choice}`),
+    }) }, title);
   });
 }
 

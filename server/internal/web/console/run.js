@@ -1,4 +1,5 @@
 // The view of one run of a workflow.
+import { act } from "./actions.js";
 import { exact, grain } from "./api.js";
 import { ask, h, noCard } from "./dom.js";
 import { fieldList, isScalar, source, wholeCell } from "./fields.js";
@@ -25,12 +26,12 @@ export async function read({ kind, key }, state) {
 }
 
 // actions returns the buttons that apply to the run's phase.
-export function actions(run, act, messages) {
-  const button = (method, applies, explanation, done) => h("button", { type: "button", hidden: !applies, onclick: async () => {
-    const fields = method === "Retry" ? [] : [{ label: "Reason ", maxlength: 200 }];
-    const answers = await ask([`${method} the run `, name(run.key), "?"], explanation, `${method} the run`, fields, "Back");
-    if (answers) await act(() => grain(run.kind, method, run.key, answers[0]), done);
-  } }, method);
+export function actions(run, messages) {
+  const button = (method, applies, explanation, done) => h("button", { type: "button", hidden: !applies, onclick: () => act({
+    title: method, of: [run.kind, run.key],
+    confirm: () => ask([`${method} the run `, name(run.key), "?"], explanation, `${method} the run`, method === "Retry" ? [] : [{ label: "Reason ", maxlength: 200 }], "Back"),
+    run: (once, [reason]) => grain(run.kind, method, run.key, reason, once).then(() => done),
+  }) }, method);
   const unfinished = phaseOf(run) && !hasEnded(run);
   const undone = run.records.some(({ Name }) => Name.startsWith("$undo/"));
   const isFailing = unfinished && messages.some(({ task, why }) => task && why);

@@ -1,0 +1,152 @@
+//go:build long
+
+package console
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+
+	"github.com/quern-io/quern"
+	"github.com/quern-io/quern/grains"
+	"github.com/quern-io/quern/internal/test/rig/browser"
+)
+
+// TestOneIntentionIsOneWrite repeats clicks, and loses replies.
+func TestOneIntentionIsOneWrite(t *testing.T) {
+	t.Parallel()
+	onOneAndThree(t, quern.Config{Shards: 4, Kinds: []*grains.Kind{accounts()}}, func(t *testing.T, n *quern.Node) {
+		net, b := networkTo(t, n), newPage(t)
+		b.Refusals = true
+		b.Open(net.URL + "/console/#/key?kind=Account&key=ann")
+		enter := func(cents string) {
+			b.choose("method", "Deposit")
+			b.Fill("[name=request]", cents)
+		}
+
+		hold, release := holdReplies(t)
+		net.disturb("/Deposit", hold)
+		enter("1")
+		b.Click("Call", 1)
+		b.Shows(".said", "^Deposit is running")
+		b.Use("Call")
+		release()
+		b.Shows(".said", `^Deposit returned 1\s`)
+		b.Use("Call")
+		b.Shows(".said", `^Deposit returned 1\s+This was already done`)
+		b.Click("Do it again", 1)
+		b.Shows(".said", `^Deposit returned 2\s`)
+		b.Click("Do it again", 2)
+
+		net.disturb("/Deposit", loseReply)
+		enter("10")
+		b.Use("Call")
+		b.Shows(".said", "^Deposit may have been applied")
+		b.auditAccessibility("unknown outcome")
+		net.disturb("/Deposit", func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+			http.Error(w, "not now", http.StatusForbidden)
+		})
+		b.Use("Call")
+		b.Shows(".said", "^Deposit may have been applied.*not now")
+		net.disturb("", nil)
+		b.Use("Try again")
+		b.Shows(".said", `^Deposit returned 12\s`)
+
+		net.disturb("/Deposit", loseReply)
+		enter("100")
+		b.Use("Call")
+		b.Shows(".said", "^Deposit may have been applied")
+		net.disturb("", nil)
+		b.Call("Page.reload", nil)
+		b.Shows(".said", "^Deposit may have been applied. It is safe to enter")
+		enter("100")
+		b.Use("Call")
+		b.Shows(".said", `^Deposit returned 112\s`)
+		if cents, err := deposit.Call(t.Context(), n, "ann", 0); cents != 112 || err != nil {
+			t.Errorf("the account has %d cents, %v", cents, err)
+		}
+
+		b.openKey("counter", "hits")
+		net.disturb("/Add", loseReply)
+		b.Fill("[name=delta]", "5")
+		b.Click("Add", 1)
+		b.Click("Add", 2)
+		b.Shows(".said", "^Adding 5 may have been applied")
+		net.disturb("", nil)
+		b.Use("Add")
+		b.Shows(".said", "^Added 5")
+		if value, err := n.Counter("hits").Get(t.Context()); value != 5 || err != nil {
+			t.Errorf("the counter is %d, %v", value, err)
+		}
+
+		b.openKey("map", "motto")
+		b.Fill("textarea", "once")
+		b.Use("Save")
+		b.Use("Save")
+		b.Shows("main", `^Saved.*Version \d`)
+		b.Use("Save")
+		b.Shows(".said", `^Saved\.\s+This was already done`)
+	})
+}
+
+func TestDestructiveMethodAsks(t *testing.T) {
+	t.Parallel()
+	b := newPage(t)
+	n := openNodes(t, quern.Config{Shards: 2, Kinds: billing()})[0]
+	_, err := dunning.Start.Call(t.Context(), n, "inv-1", invoice{"ann", 4900})
+	must(t, err)
+	b.Open("http://" + n.HTTPAddr() + "/console/#/key?kind=Dunning&key=inv-1")
+	b.choose("method", "Erase")
+	b.Use("Call")
+	b.Shows("dialog", `^Call Erase\?`)
+	b.Click("Call Erase", 2) // the dialog has appeared under a double click
+	b.Shows("dialog", `^Call Erase\?`)
+	b.lacks("Erase is running|Erase returned")
+	b.Use("Call Erase")
+	b.Shows("main", "This key has no run")
+}
+
+// TestStarterPage votes on the page that "quern new" writes.
+func TestStarterPage(t *testing.T) {
+	t.Parallel()
+	vote, results := grains.Write[string, int]("Poll", "Vote"), grains.Read[struct{}, map[string]int]("Poll", "Results")
+	type votes struct{ By map[string]int }
+	n := openNodes(t, quern.Config{Shards: 2, Kinds: []*grains.Kind{grains.New("Poll",
+		grains.OnRead(results, func(v *votes, _ *grains.View, _ struct{}) (map[string]int, error) { return v.By, nil }),
+		grains.OnWrite(vote, func(v *votes, _ *grains.Turn, answer string) (int, error) {
+			if v.By == nil {
+				v.By = make(map[string]int)
+			}
+			v.By[answer]++
+			return v.By[answer], nil
+		}))}})[0]
+	mux := http.NewServeMux()
+	mux.Handle("/api/", http.StripPrefix("/api", n.Web(vote.Allow(grains.Anyone), results.Allow(grains.Anyone))))
+	mux.Handle("/", http.FileServer(http.Dir("../../command/starter/page")))
+	net, b := newNetwork(t, mux), newPage(t)
+	b.Refusals = true
+	b.Open(net.URL)
+	b.Shows("#total", "Nobody has voted")
+
+	hold, release := holdReplies(t)
+	net.disturb("/Vote", hold)
+	b.Fill("input", "soup")
+	b.Click("Vote", 1)
+	b.Shows("#outcome", "Voting")
+	b.Press(browser.EnterKey)
+	release()
+	b.Shows("#outcome", "Thank you")
+	b.Click("Vote", 2)
+
+	net.disturb("/Vote", loseReply)
+	b.Fill("input", "soup ")
+	b.Use("Vote")
+	b.Shows("#outcome", "may have been counted")
+	net.disturb("", nil)
+	b.Use("Try again")
+	b.Shows("#outcome", "Thank you")
+	b.Fill("input", odd+strings.Repeat("m", 30))
+	b.Use("Vote")
+	b.Shows("ul", `^soup\s+2\s+`+oddText+`m+\s+1$`)
+	b.auditAccessibility("poll")
+}
